@@ -133,6 +133,7 @@ type PartitionState struct {
 	Previous     State // state before FAILED; StateUnknown = not recorded
 	RetryAttempt int16 // failures in a row, 1 on the first
 	LME          int32 // last mirror epoch, NoEpoch if none
+	Hold         Hold  // why a FAILED partition is not retried; empty if it is not held
 
 	Error       string // text of the last failure, empty if none
 	CutRecords  int64  // records removed by truncation in this mirror's life

@@ -1,0 +1,71 @@
+package messages
+
+import "fmt"
+
+// RemovalReason says why records are to be removed from a mirror partition. The
+// values are stored in the journal, in quarantine manifests and in the audit trail,
+// and are shown to operators, so they must not change.
+type RemovalReason string
+
+// The reasons for a truncation, a log restart or a log start advance.
+const (
+	// RemovalFailback is the tail that the other cluster had not mirrored when it took over.
+	RemovalFailback RemovalReason = "failback"
+	// RemovalStopMarkers is the ABORT and MIRROR_PID_RESET markers of this cluster's own stop.
+	RemovalStopMarkers RemovalReason = "stop-markers"
+	// RemovalLocalRecords is any other local records that the source lacks at a start.
+	RemovalLocalRecords RemovalReason = "local-records"
+	// RemovalSourceDiverged is mirrored records that the source has since lost or replaced.
+	RemovalSourceDiverged RemovalReason = "source-diverged"
+	// RemovalSourceGap is the whole log, because the source's log start passed the local log end.
+	RemovalSourceGap RemovalReason = "source-gap"
+	// RemovalSourceDeleted is records below the source's log start.
+	RemovalSourceDeleted RemovalReason = "source-deleted"
+	// RemovalMissedCompaction is the whole log, because the source may have compacted away
+	// tombstones or transaction markers before they were mirrored.
+	RemovalMissedCompaction RemovalReason = "missed-compaction"
+)
+
+// Removal describes one request to remove records from a mirror partition.
+type Removal struct {
+	Reason RemovalReason
+	// Principal is the user whose request caused the removal; empty if it is automatic.
+	Principal string
+	// Detail is one sentence for operators, with the offsets involved.
+	Detail string
+}
+
+// String returns the reason and the detail, for logs.
+func (r Removal) String() string { return fmt.Sprintf("%s: %s", r.Reason, r.Detail) }
+
+// Hold is the durable reason why a FAILED partition is not retried. A held partition
+// stays readable and read-only, and nothing removes its records. The zero value means
+// that the partition is not held. The values are stored in __mirror_state.
+type Hold string
+
+// The holds.
+const (
+	// HoldSourceDiverged means that the source's log is shorter than the copy or differs from it.
+	HoldSourceDiverged Hold = "source-diverged"
+	// HoldMissedCompaction means that tombstones or transaction markers may be missing from the copy.
+	HoldMissedCompaction Hold = "missed-compaction"
+	// HoldLocalRecords means that a start would remove records that only this cluster has.
+	HoldLocalRecords Hold = "local-records"
+	// HoldTopicMissing means that the source no longer lists the topic.
+	HoldTopicMissing Hold = "topic-missing"
+	// HoldTopicMismatch means that the source's topic has another id or fewer partitions.
+	HoldTopicMismatch Hold = "topic-mismatch"
+	// HoldMirrorLoop means that the source is itself mirroring the topic.
+	HoldMirrorLoop Hold = "mirror-loop"
+	// HoldSourceChanged means that the source has another cluster id than the remembered one.
+	HoldSourceChanged Hold = "source-changed"
+)
+
+// HoldError is a failure that puts a partition on hold instead of being retried.
+type HoldError struct {
+	Hold   Hold
+	Detail string
+}
+
+// Error returns the detail.
+func (e *HoldError) Error() string { return e.Detail }
