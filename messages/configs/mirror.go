@@ -15,6 +15,7 @@ const (
 	MirrorGroupsExclude          = "mirror.groups.exclude"
 	MirrorACLInclude             = "mirror.acl.include"
 	MirrorTopicPropertiesExclude = "mirror.topic.properties.exclude"
+	MirrorLogStartFollow         = "mirror.log.start.follow"
 
 	// MirrorSourceClusterID is the id of the first source cluster that answered
 	// (OP-36). The controller removes it when a connection setting changes.
@@ -49,10 +50,11 @@ func CopyExcluded(mirror map[string]string, topicConfig string) bool {
 }
 
 // ReconnectNeeded reports whether a change of a mirror config touches the
-// connection: all but the five filter keys (OP-8) and the remembered cluster id.
+// connection: all but the filters, the sync settings and the remembered cluster id.
 func ReconnectNeeded(key string) bool {
 	switch key {
-	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID:
+	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID,
+		MirrorLogStartFollow:
 		return false
 	}
 	return true
@@ -137,6 +139,8 @@ func mirrorFilterDefs() []Def {
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +
 				"unclean.leader.election.enable,min.insync.replicas,mirror.name"),
 			Doc: "Topic configs that are not copied from the source. mirror.name, mirror.replication.throttled.replicas and mirror.support.unclean.leader.election never are."},
+		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
+			Doc: "Whether records that the source removes are removed here too. With false, only local retention applies and reductions of retention are not copied."},
 		{Name: MirrorSourceClusterID, Type: TypeString, Change: ChangeNever,
 			Doc: "Id of the source cluster, remembered from its first answer. Cleared when the connection settings change."},
 	}
