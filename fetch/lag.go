@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,6 +22,31 @@ type Lag struct {
 	seen        atomic.Int64 // source high watermark that was told last, kept without a fetcher; -1 = never
 	seenAt      atomic.Int64 // ms when it was, or was confirmed
 	lastErr     atomic.Pointer[LagError]
+
+	mu       sync.Mutex
+	complete completeness
+}
+
+// CompleteAt returns the latest time T such that the copy is known to contain everything
+// that the source had at T. It is zero until the initial copy has caught up.
+func (l *Lag) CompleteAt() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.complete.at
+}
+
+// SetCompleteAt replaces that time: with a stored one before fetching begins, or with
+// zero when the partition is copied again from the start.
+func (l *Lag) SetCompleteAt(at time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.complete = completeness{at: at}
+}
+
+func (l *Lag) observe(sent time.Time, sourceHW, end int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.complete.observe(target{at: sent, offset: sourceHW}, end)
 }
 
 // LagError is the last trouble of a partition.
@@ -84,13 +110,17 @@ func (l *Lag) reset() {
 }
 
 // confirm: the source answered, and has nothing new to tell of the partition.
-func (l *Lag) confirm(now time.Time) {
-	if l.sourceHW.Load() >= 0 && l.lastErr.Load() == nil {
+func (l *Lag) confirm(sent, now time.Time, sourceHW int64) {
+	if sourceHW >= 0 && l.sourceHW.Load() == sourceHW && l.lastErr.Load() == nil {
+		l.observe(sent, sourceHW, l.end.Load())
 		l.seenAt.Store(now.UnixMilli())
 	}
 }
 
-func (l *Lag) good(now time.Time, sourceHW, sourceStart, end int64) {
+func (l *Lag) good(sent, now time.Time, sourceHW, sourceStart, end int64) {
+	if sourceHW >= 0 {
+		l.observe(sent, sourceHW, end)
+	}
 	l.end.Store(end)
 	l.sourceHW.Store(sourceHW)
 	l.sourceStart.Store(sourceStart)

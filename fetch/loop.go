@@ -40,6 +40,7 @@ type round struct {
 	busy    bool         // some partition is left out because it is busy
 	next    time.Time    // when a partition that backs off is back; zero = none does
 	quench  bool
+	sent    time.Time // when the request was sent
 }
 
 type member struct {
@@ -210,10 +211,10 @@ func (w *Worker) fetch(ctx context.Context, r round) {
 		capped.highest = req.MaxVersion()
 	}
 	w.session.request(req, r.wants, r.byID, r.serial)
-	began := w.clock.Now()
+	r.sent = w.clock.Now()
 	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capped)
 	resp, ok := kresp.(*kmsg.FetchResponse)
-	whole := w.clock.Now().Sub(began)
+	whole := w.clock.Now().Sub(r.sent)
 	if err == nil {
 		err = w.rightCluster(ctx)
 	}
@@ -264,6 +265,7 @@ func (w *Worker) answered(ctx context.Context, r round, resp *kmsg.FetchResponse
 		w.refused(r, now, resp.ErrorCode)
 		return false
 	}
+	incremental := w.session.epoch != 0
 	if !w.session.answered(resp.Version, resp.SessionID) {
 		w.log.Debug("answer of another fetch session dropped", zap.Int32("session", resp.SessionID))
 		return false
@@ -284,15 +286,15 @@ func (w *Worker) answered(ctx context.Context, r round, resp *kmsg.FetchResponse
 			tp := messages.TopicPartition{Topic: name, Partition: t.Partitions[i].Partition}
 			if m, ok := r.members[tp]; ok {
 				told[tp] = struct{}{}
-				n := w.deliver(ctx, m, &t.Partitions[i], brokers, resp.Version)
+				n := w.deliver(ctx, m, &t.Partitions[i], brokers, item{version: resp.Version, sent: r.sent})
 				total += n
 				bounded = bounded || n > int64(m.asked/2)
 			}
 		}
 	}
 	for i, p := range r.parts { // a session leaves out what hasn't changed
-		if _, ok := told[r.wants[i].tp]; !ok && resp.ThrottleMillis == 0 {
-			p.lag.confirm(now)
+		if _, ok := told[r.wants[i].tp]; !ok && incremental && resp.ThrottleMillis == 0 {
+			p.lag.confirm(r.sent, now, p.reportedHW)
 		}
 	}
 	w.lastBytes = total
@@ -321,7 +323,7 @@ func (w *Worker) refused(r round, now time.Time, code int16) {
 }
 
 // deliver queues one partition's answer and returns its bytes.
-func (w *Worker) deliver(ctx context.Context, m member, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, version int16) int64 {
+func (w *Worker) deliver(ctx context.Context, m member, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, it item) int64 {
 	reply := Reply{
 		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset, Batches: kp.RecordBatches,
 		DivergingEpoch: kp.DivergingEpoch.Epoch, DivergingEnd: kp.DivergingEpoch.EndOffset,
@@ -334,7 +336,8 @@ func (w *Worker) deliver(ctx context.Context, m member, kp *kmsg.FetchResponseTo
 	if w.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
 		w.cfg.Throttle.Record(int(n))
 	}
-	taken, wake := m.p.offer(item{offset: m.offset, reply: reply, version: version}, frameBytesMax)
+	it.offset, it.reply, m.p.reportedHW = m.offset, reply, reply.HighWatermark
+	taken, wake := m.p.offer(it, frameBytesMax)
 	if !taken {
 		return n
 	}

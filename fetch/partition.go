@@ -36,6 +36,10 @@ type partition struct {
 	maxSize int32 // PartitionMaxBytes of the next request
 	unsure  bool  // the connection was lost since data was taken
 
+	// reportedHW is the high watermark in the latest response that listed the partition,
+	// which may not have been processed yet. Owned by the worker's loop.
+	reportedHW int64
+
 	// Owned by the steps, one of which runs at a time.
 	succeeded   bool
 	refreshSent bool
@@ -51,6 +55,7 @@ type item struct {
 	offset  int64 // that was asked for
 	reply   Reply
 	version int16
+	sent    time.Time // when the request was sent
 }
 
 func newPartition(a Assignment, maxSize int32) *partition {

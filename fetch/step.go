@@ -98,7 +98,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 	if d.Restart >= 0 {
 		p.rewind() // nothing was fetched ahead on an answer like that
 	}
-	p.lag.good(w.clock.Now(), it.reply.HighWatermark, it.reply.LogStart, end)
+	p.lag.good(it.sent, w.clock.Now(), it.reply.HighWatermark, it.reply.LogStart, end)
 	p.faults, p.refreshSent = 0, false
 	if d.Near && d.Scan.MaxEpoch != p.nearEpoch {
 		p.nearEpoch = d.Scan.MaxEpoch
