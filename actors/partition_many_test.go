@@ -69,7 +69,7 @@ func (r *idleReplica) SetMode(_ context.Context, m messages.Mode) (int64, error)
 	return 0, nil
 }
 
-func (r *idleReplica) Truncate(context.Context, int64, string) (persistence.Cut, error) {
+func (r *idleReplica) Truncate(context.Context, int64, messages.Removal) (persistence.Cut, error) {
 	return persistence.Cut{}, nil
 }
 
@@ -89,10 +89,10 @@ func (r *idleReplica) AppendMirrorAt(context.Context, int64, int64, []byte) (per
 	return persistence.AppendInfo{}, nil
 }
 
-func (r *idleReplica) RestartAt(context.Context, int64, string) (persistence.Cut, int64, error) {
+func (r *idleReplica) RestartAt(context.Context, int64, messages.Removal) (persistence.Cut, int64, error) {
 	return persistence.Cut{}, 0, nil
 }
-func (r *idleReplica) RaiseLogStart(context.Context, int64) error { return nil }
+func (r *idleReplica) FollowLogStart(context.Context, int64, messages.Removal) error { return nil }
 
 // crowd is a node with many partitions over one coordinator shard.
 type crowd struct {

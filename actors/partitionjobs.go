@@ -39,7 +39,7 @@ type replicaReader interface {
 
 type replicaChanger interface {
 	SetMode(ctx context.Context, mode messages.Mode) (int64, error)
-	Truncate(ctx context.Context, offset int64, reason string) (persistence.Cut, error)
+	Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error)
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
 	ForgetCuts(ctx context.Context, mirror string) error
 	SetAdmit(admit bool)
@@ -50,8 +50,8 @@ type replicaChanger interface {
 type replicaCopier interface {
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
 	// RestartAt returns the generation that begins with it as well.
-	RestartAt(ctx context.Context, offset int64, reason string) (persistence.Cut, int64, error)
-	RaiseLogStart(ctx context.Context, offset int64) error
+	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error)
+	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 
 // PartitionSource answers a partition's questions to its source. Calls of many
@@ -228,7 +228,7 @@ func (w partitionWorker) align(ctx context.Context, work uint32) fsm.Input {
 	}
 	var cut persistence.Cut
 	err = w.disk(ctx, func() error {
-		cut, err = w.replica.Truncate(ctx, offset, reason)
+		cut, err = w.replica.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalFailback, Detail: reason})
 		return err
 	})
 	if err != nil {

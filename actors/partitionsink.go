@@ -50,13 +50,13 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 
 // Truncate is described at [fetch.SinkWriter].
 func (s *replicaSink) Truncate(ctx context.Context, offset int64, reason string) (fetch.Cut, error) {
-	cut, err := s.replica.Truncate(ctx, offset, reason)
+	cut, err := s.replica.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: reason})
 	return sinkCut(cut), sinkError(err)
 }
 
 // RestartAt is described at [fetch.SinkWriter].
 func (s *replicaSink) RestartAt(ctx context.Context, offset int64, reason string) (fetch.Cut, error) {
-	cut, generation, err := s.replica.RestartAt(ctx, offset, reason)
+	cut, generation, err := s.replica.RestartAt(ctx, offset, messages.Removal{Reason: messages.RemovalSourceGap, Detail: reason})
 	if err == nil {
 		s.generation.Store(generation)
 	}
@@ -65,7 +65,7 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, reason string
 
 // RaiseLogStart is described at [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64) error {
-	return sinkError(s.replica.RaiseLogStart(ctx, offset))
+	return sinkError(s.replica.FollowLogStart(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDeleted}))
 }
 
 // sinkError: the log end moved, or the partition was opened meanwhile. Both mean

@@ -44,7 +44,7 @@ func TestSinkRestartThenAppend(t *testing.T) {
 			_, err = s.RestartAt(ctx, 4, "log start 5 lies within a batch")
 			require.NoError(t, err)
 			if row.cut {
-				_, _, err = replica.RestartAt(ctx, 4, "by somebody else")
+				_, _, err = replica.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap})
 				require.NoError(t, err)
 			}
 			got, err := s.AppendMirror(ctx, 4, sourceBatch(4, 3, false))

@@ -149,7 +149,7 @@ func TestSeveralCompact(t *testing.T) {
 		_, err := r.SetMode(t.Context(), mode)
 		require.NoError(t, err)
 	}
-	cut, err := r.Truncate(t.Context(), c.CleanedTo-20, "test")
+	cut, err := r.Truncate(t.Context(), c.CleanedTo-20, testRemoval)
 	require.NoError(t, err)
 	require.Less(t, cut.From, c.CleanedTo-20, "the hole goes with it")
 	s.awaitEnds(2, "t")
@@ -241,7 +241,7 @@ func TestSeveralCompactedCut(t *testing.T) {
 	r := s.nodes[1].get("t")
 	_, err := r.SetMode(t.Context(), messages.ModeSealed)
 	require.NoError(t, err)
-	cut, err := r.Truncate(t.Context(), c.CleanedTo-17, "test")
+	cut, err := r.Truncate(t.Context(), c.CleanedTo-17, testRemoval)
 	require.NoError(t, err)
 	require.Equal(t, c.CleanedTo-17, cut.From)
 	s.awaitEnds(1, "t")

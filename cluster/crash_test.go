@@ -107,7 +107,7 @@ func (g *rig) cut(rnd *rand.Rand, m *crashModel) {
 		return nil
 	}
 	want := g.r.wholeBatches(at)
-	_, err := g.r.Truncate(g.t.Context(), at, "test")
+	_, err := g.r.Truncate(g.t.Context(), at, testRemoval)
 	g.log.beforeCut = nil
 	if fails {
 		require.ErrorIs(g.t, err, errFault)

@@ -52,7 +52,7 @@ func TestDiskFullDuringChanges(t *testing.T) {
 			if _, err := g.r.SetMode(ctx, messages.ModeSealed); err != nil {
 				return err
 			}
-			if _, err := g.r.Truncate(ctx, 7, "test"); err != nil {
+			if _, err := g.r.Truncate(ctx, 7, testRemoval); err != nil {
 				return err
 			}
 			if err := g.r.Claim(ctx, g.r.State().LeaderEpoch+1); err != nil {
@@ -95,9 +95,9 @@ func TestDiskFullDuringChanges(t *testing.T) {
 // the result of the call or, if that failed, by TakeFinished.
 func TestC29DiskFullDuringReplicaCut(t *testing.T) {
 	cuts := map[string]func(r *Replica) (persistence.Cut, error){
-		"truncate": func(r *Replica) (persistence.Cut, error) { return r.Truncate(t.Context(), 7, "test") },
+		"truncate": func(r *Replica) (persistence.Cut, error) { return r.Truncate(t.Context(), 7, testRemoval) },
 		"restart": func(r *Replica) (persistence.Cut, error) {
-			cut, _, err := r.RestartAt(t.Context(), 3, "test")
+			cut, _, err := r.RestartAt(t.Context(), 3, testRemoval)
 			return cut, err
 		},
 	}

@@ -216,3 +216,5 @@ func (l *fakeLog) PurgedTo() int64 { return 0 }
 func (l *fakeLog) Renew() error { return nil }
 
 func (l *fakeLog) ExpireProducers(int64) {}
+
+func (l *fakeLog) CleanerDependsOn(int64) (bool, error) { return false, nil }

@@ -142,7 +142,7 @@ func stepCut(to int64) faultStep {
 		m.cut += m.end() - to
 		m.values = m.values[:to:to]
 		m.synced, m.seal = min(m.synced, to), min(m.seal, to)
-		return m, func() error { _, err := g.r.Truncate(ctx, to, "test"); return err }
+		return m, func() error { _, err := g.r.Truncate(ctx, to, testRemoval); return err }
 	}
 }
 
@@ -152,7 +152,7 @@ func stepRestartAt(to int64) faultStep {
 		if m.seal >= 0 {
 			m.seal = to
 		}
-		return m, func() error { _, _, err := g.r.RestartAt(ctx, to, "test"); return err }
+		return m, func() error { _, _, err := g.r.RestartAt(ctx, to, testRemoval); return err }
 	}
 }
 

@@ -297,12 +297,12 @@ func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64
 }
 
 // Truncate cuts the log to offset, whole batches only, so the new end may be
-// lower; reason goes into the log line. The cut is durable before it returns,
+// lower; why travels to every replica. The cut is durable before it returns,
 // and once begun it is finished, after a crash when the replica is opened
 // again. A writable partition wraps ErrWritable: seal it first.
-func (r *Replica) Truncate(ctx context.Context, offset int64, reason string) (persistence.Cut, error) {
+func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error) {
 	r.mu.Lock()
-	done, err := r.cutLocked(ctx, journal.OpTruncate, r.wholeBatches(offset), reason)
+	done, err := r.cutLocked(ctx, journal.OpTruncate, r.wholeBatches(offset), why)
 	r.mu.Unlock()
 	r.notify()
 	return done.Cut, err
@@ -311,15 +311,15 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, reason string) (pe
 // RestartAt removes everything and goes on empty at offset, because retention
 // on the source overtook this copy. Otherwise like Truncate. It returns the
 // generation that begins with it, for an append that belongs to the restart.
-func (r *Replica) RestartAt(ctx context.Context, offset int64, reason string) (persistence.Cut, int64, error) {
+func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error) {
 	r.mu.Lock()
-	done, err := r.cutLocked(ctx, journal.OpRestartAt, offset, reason)
+	done, err := r.cutLocked(ctx, journal.OpRestartAt, offset, why)
 	r.mu.Unlock()
 	r.notify()
 	return done.Cut, done.State.Generation, err
 }
 
-func (r *Replica) cutLocked(ctx context.Context, kind journal.OpKind, offset int64, reason string) (Applied, error) {
+func (r *Replica) cutLocked(ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal) (Applied, error) {
 	s := r.order.State()
 	if s.Mode == messages.ModeWritable {
 		return Applied{}, fmt.Errorf("%s of %s to %d: %w", kind, r.tp, offset, ErrWritable)
@@ -327,11 +327,11 @@ func (r *Replica) cutLocked(ctx context.Context, kind journal.OpKind, offset int
 	if stored := r.cutsStored.Swap(nil); stored != nil {
 		r.order.countCutsFrom(*stored)
 	}
-	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: reason})
+	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
 	r.hasCuts.Store(r.order.cutCount().To > 0)
 	r.cutSince.Store(true)
 	if c := done.Cut; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
-		r.zl.Info("cut the log", zap.Stringer("op", kind), zap.String("reason", reason),
+		r.zl.Info("cut the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 			zap.Int64("from", c.From), zap.Int64("to", c.To), zap.Int64("records", c.Records), zap.Int64("bytes", c.Bytes))
 	}

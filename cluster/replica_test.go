@@ -214,7 +214,7 @@ func TestReplicaFencesForgottenWorkers(t *testing.T) {
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 1))
 	require.NoError(t, err)
 	old := g.r.State().Generation
-	_, err = g.r.Truncate(t.Context(), 0, "test")
+	_, err = g.r.Truncate(t.Context(), 0, testRemoval)
 	require.NoError(t, err)
 	now := g.r.State().Generation
 	_, err = g.r.AppendMirrorAt(t.Context(), now, 0, records(0, 10, 2))
@@ -231,20 +231,20 @@ func TestReplicaTruncate(t *testing.T) {
 		_, err := g.r.AppendClient(t.Context(), records(0, 10, 0), anyEpoch)
 		require.NoError(t, err)
 	}
-	_, err := g.r.Truncate(t.Context(), 15, "not sealed")
+	_, err := g.r.Truncate(t.Context(), 15, testRemoval)
 	require.ErrorIs(t, err, ErrWritable)
 	require.Equal(t, int64(30), g.mode(messages.ModeSealed))
-	cut, err := g.r.Truncate(t.Context(), 15, "inside a batch")
+	cut, err := g.r.Truncate(t.Context(), 15, testRemoval)
 	require.NoError(t, err)
 	require.Equal(t, int64(10), cut.From)
 	require.Equal(t, int64(30), cut.To)
 	require.Equal(t, int64(20), cut.Records)
 	require.Equal(t, int64(10), g.r.State().End)
 	require.Equal(t, int64(10), g.mode(messages.ModeSealed), "the seal can't be above the end")
-	cut, err = g.r.Truncate(t.Context(), 10, "nothing to cut")
+	cut, err = g.r.Truncate(t.Context(), 10, testRemoval)
 	require.NoError(t, err)
 	require.Zero(t, cut.Records)
-	_, _, err = g.r.RestartAt(t.Context(), 500, "retention")
+	_, _, err = g.r.RestartAt(t.Context(), 500, testRemoval)
 	require.NoError(t, err)
 	s := g.r.State()
 	require.Equal(t, int64(500), s.LogStart)
@@ -267,7 +267,7 @@ func TestReplicaCountsCuts(t *testing.T) {
 		g.mode(messages.ModeMirroring)
 		_, err := g.r.AppendMirror(t.Context(), end, append(records(end, 3, 1), records(end+3, 2, 1)...))
 		require.NoError(t, err)
-		c, err := g.r.Truncate(t.Context(), to, "test")
+		c, err := g.r.Truncate(t.Context(), to, testRemoval)
 		require.NoError(t, err)
 		return c
 	}
@@ -291,7 +291,7 @@ func TestReplicaCountsCuts(t *testing.T) {
 
 	// A restart above the end is no cut, but its gap isn't lost (C12).
 	require.Equal(t, int64(3), g.r.State().End)
-	_, _, err := g.r.RestartAt(t.Context(), 10, "test")
+	_, _, err := g.r.RestartAt(t.Context(), 10, testRemoval)
 	require.NoError(t, err)
 	_, _, ok := g.r.GapAtOpen("other")
 	require.False(t, ok, "this process tells of it")
@@ -364,7 +364,7 @@ func TestReplicaWatch(t *testing.T) {
 	did("epoch", func() { require.NoError(t, g.r.Claim(t.Context(), 6)) })
 	did("gate", func() { g.r.SetAdmit(false) })
 	did("mode", func() { g.mode(messages.ModeSealed) })
-	did("cut", func() { _, err := g.r.Truncate(t.Context(), 0, "test"); require.NoError(t, err) })
+	did("cut", func() { _, err := g.r.Truncate(t.Context(), 0, testRemoval); require.NoError(t, err) })
 	did("close", func() { require.NoError(t, g.r.Close()) })
 	cancel()
 	cancel()
@@ -384,7 +384,7 @@ func TestReplicaCrash(t *testing.T) {
 	}{
 		{"before the cut", func(g *rig) {
 			g.log.beforeCut = func() error { return errFault }
-			_, err := g.r.Truncate(t.Context(), 10, "test")
+			_, err := g.r.Truncate(t.Context(), 10, testRemoval)
 			require.ErrorIs(t, err, errFault)
 			_, err = g.r.AppendMirror(t.Context(), g.log.End(), records(30, 1, 1))
 			require.ErrorIs(t, err, errFault, "nothing is appended behind a cut that isn't done")
@@ -392,12 +392,12 @@ func TestReplicaCrash(t *testing.T) {
 		}, 10},
 		{"before a restart", func(g *rig) {
 			g.log.beforeCut = func() error { return errFault }
-			_, _, err := g.r.RestartAt(t.Context(), 1000, "test")
+			_, _, err := g.r.RestartAt(t.Context(), 1000, testRemoval)
 			require.ErrorIs(t, err, errFault)
 			g.log.beforeCut = nil
 		}, 1000},
 		{"after the cut, refilled", func(g *rig) {
-			_, err := g.r.Truncate(t.Context(), 10, "test")
+			_, err := g.r.Truncate(t.Context(), 10, testRemoval)
 			require.NoError(t, err)
 			_, err = g.r.AppendMirror(t.Context(), 10, records(10, 40, 2))
 			require.NoError(t, err)

@@ -217,7 +217,7 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				i := r.IntN(len(history))
 				_, err := part.SetMode(t.Context(), messages.ModeSealed)
 				require.NoError(t, err)
-				_, err = part.Truncate(t.Context(), ends[i], "test")
+				_, err = part.Truncate(t.Context(), ends[i], testRemoval)
 				require.NoError(t, err)
 				_, err = part.SetMode(t.Context(), messages.ModeWritable)
 				require.NoError(t, err)

@@ -116,7 +116,7 @@ func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 	cut := func(to int64) {
 		t.Helper()
 		mode(messages.ModeSealed)
-		c, err := r.Truncate(ctx, to, "test")
+		c, err := r.Truncate(ctx, to, testRemoval)
 		require.NoError(t, err)
 		require.Equal(t, to, c.From)
 		mode(messages.ModeMirroring)

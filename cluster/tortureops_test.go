@@ -205,9 +205,9 @@ func (x *torture) operate(ctx context.Context, r *Replica, kind int) {
 	case kind < 82:
 		_, _ = r.SetMode(ctx, messages.Mode(1+x.intn(3)))
 	case kind < 90:
-		_, _ = r.Truncate(ctx, max(0, s.End-int64(x.intn(12))), "torture")
+		_, _ = r.Truncate(ctx, max(0, s.End-int64(x.intn(12))), testRemoval)
 	case kind < 93:
-		_, _, _ = r.RestartAt(ctx, max(0, s.End+int64(x.intn(20))-5), "torture")
+		_, _, _ = r.RestartAt(ctx, max(0, s.End+int64(x.intn(20))-5), testRemoval)
 	case kind < 98:
 		_ = r.RaiseLogStart(ctx, s.LogStart+int64(x.intn(8)))
 	default:
@@ -268,7 +268,7 @@ func (x *torture) cutAndCrash(n *tortureNode) {
 			for ctx.Err() == nil && n.cutting.Load() {
 				x.operate(ctx, r, 0)
 				_, _ = r.SetMode(ctx, messages.ModeSealed)
-				_, _ = r.Truncate(ctx, max(0, r.State().End-int64(1+x.intn(8))), "torture")
+				_, _ = r.Truncate(ctx, max(0, r.State().End-int64(1+x.intn(8))), testRemoval)
 				_, _ = r.SetMode(ctx, messages.ModeWritable)
 			}
 		})

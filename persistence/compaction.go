@@ -128,6 +128,9 @@ func (l *segLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compa
 	if err != nil || end <= plan.from {
 		return plan.result, false, err
 	}
+	if err := l.cleaning(plan.cuts, end); err != nil {
+		return plan.result, false, err
+	}
 	out := plan.result
 	out.Passes = 1
 	pass.Filtering()
@@ -281,6 +284,17 @@ func (s *producerState) active() map[int64]compact.Active {
 	return out
 }
 
+// cleaning durably records the end of a pass before the pass removes any record.
+func (l *segLog) cleaning(cuts uint64, to int64) error {
+	l.fmu.Lock()
+	defer l.fmu.Unlock()
+	if err := l.unchanged(cuts); err != nil {
+		return err
+	}
+	l.st.cleaningTo = max(l.st.cleaningTo, to)
+	return l.trySaveState(true)
+}
+
 // cleaned notes how far the log is clean now, unless it was cut meanwhile.
 func (l *segLog) cleaned(cuts uint64, to int64) error {
 	l.fmu.Lock()
@@ -288,7 +302,9 @@ func (l *segLog) cleaned(cuts uint64, to int64) error {
 	if err := l.unchanged(cuts); err != nil {
 		return err
 	}
-	l.st.cleanedTo = max(l.st.cleanedTo, to)
+	if l.st.cleanedTo = max(l.st.cleanedTo, to); l.st.cleaningTo <= to {
+		l.st.cleaningTo = 0
+	}
 	return l.trySaveState(false)
 }
 
@@ -313,4 +329,36 @@ func (l *segLog) PurgedTo() int64 {
 	l.fmu.Lock()
 	defer l.fmu.Unlock()
 	return l.st.purgedTo
+}
+
+// CleanerDependsOn is [Log.CleanerDependsOn].
+func (l *segLog) CleanerDependsOn(offset int64) (bool, error) {
+	l.wmu.Lock()
+	defer l.wmu.Unlock()
+	if err := l.ensureLocked(); err != nil {
+		return false, err
+	}
+	l.fmu.Lock()
+	defer l.fmu.Unlock()
+	return cleanerDependsOn(offset, l.LogStart(), max(l.st.cleanedTo, l.st.cleaningTo), l.End(), func() (producerState, error) {
+		snapshot, err := l.pickSnapshot(offset, l.segs[0].base)
+		if err != nil {
+			return producerState{}, err
+		}
+		return l.producersAt(snapshot, offset)
+	})
+}
+
+// cleanerDependsOn decides for a log [start, end) that is cleaned up to cleaned.
+// producers returns the producer state at offset.
+func cleanerDependsOn(offset, start, cleaned, end int64, producers func() (producerState, error)) (bool, error) {
+	if offset <= start || offset >= end || cleaned <= start {
+		return false, nil
+	}
+	if offset < cleaned {
+		return true, nil
+	}
+	state, err := producers()
+	first, open := state.firstUnstable(start)
+	return open && first < cleaned, err
 }

@@ -144,6 +144,10 @@ type Log interface {
 	// copy of the log that ends below it, and begins elsewhere than at the log start, has
 	// not seen what they deleted or ended.
 	PurgedTo() int64
+	// CleanerDependsOn reports whether Compact may have removed records below offset because
+	// of a newer value or a transaction marker at or above it. A truncation to offset would
+	// then leave a log that lacks records.
+	CleanerDependsOn(offset int64) (bool, error)
 
 	// Flush makes everything appended so far durable and moves RecoveryPoint.
 	Flush() error

@@ -41,6 +41,7 @@ type manifestLog struct {
 	lastTimeTS   int64 // of the active segment
 	cleanedTo    int64 // see logState
 	purgedTo     int64
+	cleaningTo   int64
 }
 
 type manifestSegment struct {
@@ -72,8 +73,11 @@ func (e *manifestLog) encode() []byte {
 	for _, s := range e.segs {
 		num(s.base, s.size, s.next-s.base, s.maxTS, s.maxTSOffset-s.base, s.txns)
 	}
-	if e.cleanedTo != 0 || e.purgedTo != 0 {
+	if e.cleanedTo != 0 || e.purgedTo != 0 || e.cleaningTo != 0 {
 		num(e.cleanedTo, e.purgedTo)
+	}
+	if e.cleaningTo != 0 {
+		num(e.cleaningTo)
 	}
 	return b
 }
@@ -132,6 +136,9 @@ func decodeManifestLog(line []byte) (*manifestLog, error) {
 	if len(r.b) > 0 {
 		e.cleanedTo, e.purgedTo = r.num(), r.num()
 	}
+	if len(r.b) > 0 {
+		e.cleaningTo = r.num()
+	}
 	if r.bad || len(e.segs) == 0 {
 		return nil, &CorruptError{File: manifestFile, Pos: -1, Offset: -1, Reason: "malformed line"}
 	}
@@ -165,7 +172,7 @@ func (e *manifestLog) segments(dir string) []*segment {
 func (e *manifestLog) state(key messages.PartitionKey) logState {
 	st := newLogState(key, e.start)
 	st.number, st.recoveryPoint, st.sidePoint = e.number, e.end, e.end
-	st.cleanedTo, st.purgedTo = e.cleanedTo, e.purgedTo
+	st.cleanedTo, st.purgedTo, st.cleaningTo = e.cleanedTo, e.purgedTo, e.cleaningTo
 	return st
 }
 
@@ -178,7 +185,7 @@ func (l *segLog) manifestLine() ([]byte, error) {
 		topic: l.info.TopicPartition.Topic, partition: l.info.TopicPartition.Partition,
 		topicID: l.info.Key.TopicID, createdAt: l.info.Key.CreatedAt, number: l.st.number,
 		start: l.start.Load(), end: l.end.Load(), hasProducers: len(l.prod.entries) > 0, epochs: l.epochs.entries,
-		cleanedTo: l.st.cleanedTo, purgedTo: l.st.purgedTo,
+		cleanedTo: l.st.cleanedTo, purgedTo: l.st.purgedTo, cleaningTo: l.st.cleaningTo,
 	}
 	if f := filepath.Base(l.dir); f != l.info.TopicPartition.String() {
 		e.folder = f

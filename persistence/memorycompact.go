@@ -143,3 +143,17 @@ func (l *memLog) PurgedTo() int64 {
 	defer l.mu.Unlock()
 	return l.purgedTo
 }
+
+// CleanerDependsOn is [Log.CleanerDependsOn].
+func (l *memLog) CleanerDependsOn(offset int64) (bool, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return cleanerDependsOn(offset, l.start, l.cleanedTo, l.end, func() (state producerState, _ error) {
+		for _, b := range l.batches {
+			if b.h.BaseOffset < offset {
+				state.apply(b.h, b.body)
+			}
+		}
+		return state, nil
+	})
+}

@@ -18,7 +18,7 @@ import (
 //	8   number uint64     16 topic id             32 partition int32
 //	36  unused            40 created at int64     48 log start int64
 //	56  recovery point    64 side point           72 cut to
-//	80  restart at        88 unused               96 CRC32C of bytes 0 to 95
+//	80  restart at        88 cleaning to          96 CRC32C of bytes 0 to 95
 //	128 magic "KGCL"      132 unused              136 number uint64
 //	144 cleaned to int64  152 purged to int64     160 CRC32C of bytes 128 to 159
 //
@@ -38,6 +38,7 @@ type logState struct {
 	restartAt     int64 // NoOffset = none
 	cleanedTo     int64 // compaction has read everything below
 	purgedTo      int64 // below it tombstones and markers may be gone
+	cleaningTo    int64 // end of a cleaner pass that may have replaced segments and has not finished; 0 = none
 }
 
 const (
@@ -68,7 +69,7 @@ func (s logState) encode() []byte {
 	be.PutUint64(b[8:], s.number)
 	copy(b[16:], s.key.TopicID[:])
 	be.PutUint32(b[32:], uint32(s.key.Partition))
-	for i, v := range []int64{s.key.CreatedAt, s.logStart, s.recoveryPoint, s.sidePoint, s.cutTo, s.restartAt, 0} {
+	for i, v := range []int64{s.key.CreatedAt, s.logStart, s.recoveryPoint, s.sidePoint, s.cutTo, s.restartAt, s.cleaningTo} {
 		be.PutUint64(b[40+8*i:], uint64(v))
 	}
 	be.PutUint32(b[96:], crc32.Checksum(b[:96], castagnoli))
@@ -103,7 +104,7 @@ func decodeSlot(b []byte) (logState, bool) {
 	i64 := func(i int) int64 { return int64(be.Uint64(b[i:])) }
 	s := logState{
 		number: be.Uint64(b[8:]), logStart: i64(48), recoveryPoint: i64(56), sidePoint: i64(64),
-		cutTo: i64(72), restartAt: i64(80),
+		cutTo: i64(72), restartAt: i64(80), cleaningTo: i64(88),
 	}
 	copy(s.key.TopicID[:], b[16:])
 	s.key.Partition = int32(be.Uint32(b[32:]))

@@ -80,6 +80,7 @@ func (l *segLog) truncateLocked(offset int64) (Cut, error) {
 	l.st.recoveryPoint = min(l.st.recoveryPoint, p.end)
 	l.st.sidePoint = min(l.st.sidePoint, snap)
 	l.st.cleanedTo, l.st.purgedTo = min(l.st.cleanedTo, p.end), min(l.st.purgedTo, p.end)
+	l.st.cleaningTo = min(l.st.cleaningTo, p.end)
 	if err := l.announce(before); err != nil {
 		return Cut{}, err
 	}

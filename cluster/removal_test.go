@@ -1,0 +1,5 @@
+package cluster
+
+import "kagami/messages"
+
+var testRemoval = messages.Removal{Reason: messages.RemovalFailback, Principal: "User:ops", Detail: "test"}
