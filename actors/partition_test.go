@@ -376,7 +376,7 @@ func TestC12GapBeforeARestart(t *testing.T) {
 		a.Sink.State()
 		_, err := a.Sink.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
 		require.NoError(t, err)
-		_, err = a.Sink.RestartAt(t.Context(), 9, "retention")
+		_, err = a.Sink.RestartAt(t.Context(), 9, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "retention"})
 		require.NoError(t, err)
 	})
 	t.Run("second life", func(t *testing.T) {

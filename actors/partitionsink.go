@@ -24,7 +24,7 @@ type replicaSink struct {
 
 var _ fetch.Sink = (*replicaSink)(nil)
 
-// State is described at [fetch.SinkState].
+// State is described at [fetch.LocalLog].
 func (s *replicaSink) State() fetch.LocalState {
 	st := s.replica.State()
 	s.generation.Store(st.Generation)
@@ -34,9 +34,25 @@ func (s *replicaSink) State() fetch.LocalState {
 	}
 }
 
-// EpochEndOffset is described at [fetch.SinkState].
+// EpochEndOffset is described at [fetch.LocalLog].
 func (s *replicaSink) EpochEndOffset(epoch int32) (int32, int64, bool) {
 	return s.replica.Log().EpochEndOffset(epoch)
+}
+
+// EpochForOffset is described at [fetch.LocalLog].
+func (s *replicaSink) EpochForOffset(offset int64) int32 {
+	return s.replica.Log().EpochForOffset(offset)
+}
+
+// ReadBatches is described at [fetch.LocalLog].
+func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
+	log := s.replica.Log()
+	chunk, err := log.Read(offset, maxBytes, log.End(), true)
+	if err != nil {
+		return nil, err
+	}
+	defer chunk.Release()
+	return chunk.ReadAll()
 }
 
 // AppendMirror is described at [fetch.SinkWriter].
@@ -49,14 +65,14 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 }
 
 // Truncate is described at [fetch.SinkWriter].
-func (s *replicaSink) Truncate(ctx context.Context, offset int64, reason string) (fetch.Cut, error) {
-	cut, err := s.replica.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: reason})
+func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	cut, err := s.replica.Truncate(ctx, offset, why)
 	return sinkCut(cut), sinkError(err)
 }
 
 // RestartAt is described at [fetch.SinkWriter].
-func (s *replicaSink) RestartAt(ctx context.Context, offset int64, reason string) (fetch.Cut, error) {
-	cut, generation, err := s.replica.RestartAt(ctx, offset, messages.Removal{Reason: messages.RemovalSourceGap, Detail: reason})
+func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	cut, generation, err := s.replica.RestartAt(ctx, offset, why)
 	if err == nil {
 		s.generation.Store(generation)
 	}

@@ -41,7 +41,7 @@ func TestSinkRestartThenAppend(t *testing.T) {
 
 			s := &replicaSink{replica: replica}
 			s.State()
-			_, err = s.RestartAt(ctx, 4, "log start 5 lies within a batch")
+			_, err = s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
 			require.NoError(t, err)
 			if row.cut {
 				_, _, err = replica.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap})

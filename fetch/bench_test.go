@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/messages"
 	"kagami/internal/clock"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
@@ -32,6 +33,10 @@ func (d *discard) State() fetch.LocalState {
 
 func (d *discard) EpochEndOffset(int32) (int32, int64, bool) { return -1, -1, false }
 
+func (d *discard) EpochForOffset(int64) int32 { return 0 }
+
+func (d *discard) ReadBatches(int64, int) ([]byte, error) { return nil, nil }
+
 func (d *discard) AppendMirror(_ context.Context, at int64, b []byte) (fetch.Appended, error) {
 	for len(b) > 0 {
 		h, err := batch.ParseHeader(b)
@@ -48,11 +53,11 @@ func (d *discard) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	return fetch.Appended{End: at, MaxTimestamp: -1}, nil
 }
 
-func (d *discard) Truncate(context.Context, int64, string) (fetch.Cut, error) {
+func (d *discard) Truncate(context.Context, int64, messages.Removal) (fetch.Cut, error) {
 	return fetch.Cut{}, nil
 }
 
-func (d *discard) RestartAt(context.Context, int64, string) (fetch.Cut, error) {
+func (d *discard) RestartAt(context.Context, int64, messages.Removal) (fetch.Cut, error) {
 	return fetch.Cut{}, nil
 }
 func (d *discard) RaiseLogStart(context.Context, int64) error { return nil }

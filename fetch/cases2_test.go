@@ -36,7 +36,7 @@ func TestC40SessionForgetsAndRestarts(t *testing.T) {
 	}
 	require.NoError(t, w.Remove(t.Context(), tp("t", 1)))
 	require.NoError(t, c.Wait(within(t, 10*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return forgets(seen, 1) }))
-	_, err := sinks[1].Truncate(t.Context(), 10, "test")
+	_, err := sinks[1].Truncate(t.Context(), 10, messages.Removal{})
 	require.NoError(t, err)
 	c.Update(func(st *stub.State) { st.StickySessions = true })
 	require.NoError(t, w.Add(t.Context(), assignment(sinks[1], 1)))

@@ -36,7 +36,7 @@ type View struct {
 	Unidentified bool
 }
 
-// EpochEnds is [SinkState.EpochEndOffset].
+// EpochEnds is [LocalLog.EpochEndOffset].
 type EpochEnds func(epoch int32) (e int32, end int64, found bool)
 
 // Verdict is the kind of a Decision.

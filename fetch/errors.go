@@ -101,8 +101,9 @@ func codeError(request string, code int16, text *string) error {
 // Retriable reports whether trying the same again may help without anybody
 // changing a setting or a topic. It is the only classifier of this package.
 func Retriable(err error) bool {
+	_, held := errors.AsType[*messages.HoldError](err)
 	switch {
-	case err == nil:
+	case err == nil, held:
 		return false
 	case errors.Is(err, ErrTopicRecreated), errors.Is(err, ErrMirrorLoop):
 		return false // an operator must decide which topic is the right one

@@ -53,7 +53,7 @@ func (w *Worker) outOfRange(ctx context.Context, p *partition, v View) {
 // restart: retention on the source overtook the copy (C12).
 func (w *Worker) restart(ctx context.Context, p *partition, v View, start int64) {
 	reason := fmt.Sprintf("source log starts at %d, above our end %d", start, v.FetchOffset)
-	cut, err := p.sink.RestartAt(ctx, start, reason)
+	cut, err := p.sink.RestartAt(ctx, start, messages.Removal{Reason: messages.RemovalSourceGap, Detail: reason})
 	if err != nil {
 		w.sinkFailed(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, start, err))
 		return
@@ -83,19 +83,11 @@ func (w *Worker) later(ctx context.Context, p *partition, err error) {
 func (w *Worker) sourceRange(ctx context.Context, p *partition) (start, end int64, err error) {
 	ctx, cancel := p.abortable(ctx)
 	defer cancel()
-	if start, err = w.listOffset(ctx, p, timestampEarliest); err != nil {
-		return 0, 0, err
-	}
-	end, err = w.listOffset(ctx, p, timestampLatest)
-	return start, end, err
+	return w.remoteLog(p).extent(ctx)
 }
 
-func (w *Worker) listOffset(ctx context.Context, p *partition, timestamp int64) (int64, error) {
-	kresp, err := w.client.SeedBrokers()[0].Request(ctx, listOffsetsRequest(p.tp, timestamp, p.sourceEpoch()))
-	if err != nil {
-		return 0, &ConnectionError{Address: w.cfg.Address, Request: "ListOffsets", Err: err}
-	}
-	return listedOffset(kresp, p.tp)
+func (w *Worker) remoteLog(p *partition) remoteLog {
+	return remoteLog{leader: w.client.SeedBrokers()[0], address: w.cfg.Address, tp: p.tp, epoch: p.sourceEpoch()}
 }
 
 func listOffsetsRequest(tp messages.TopicPartition, timestamp int64, epoch int32) *kmsg.ListOffsetsRequest {

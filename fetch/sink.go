@@ -10,32 +10,41 @@ import (
 // may do to it. One step runs at a time for a partition; a step never starts
 // after [Worker.Remove] has returned.
 type Sink interface {
-	SinkState
+	LocalLog
 	SinkWriter
 }
 
-// SinkState is what a worker asks before it decides.
-type SinkState interface {
+// LocalLog is read access to the local log of one partition.
+type LocalLog interface {
 	// State is a consistent snapshot.
 	State() LocalState
 	// EpochEndOffset finds the largest epoch <= epoch in the log's epoch cache and
 	// the offset at which it ends; found is false if there is none.
 	EpochEndOffset(epoch int32) (e int32, end int64, found bool)
+	// EpochForOffset returns the leader epoch of the record at offset, or NoEpoch.
+	EpochForOffset(offset int64) int32
+	// ReadBatches returns up to maxBytes of whole batches, starting with the first one that
+	// ends at or after offset. It returns that batch even if it is larger than maxBytes.
+	ReadBatches(offset int64, maxBytes int) ([]byte, error)
 }
 
 // SinkWriter is what a worker does to the local log. Errors that wrap
 // messages.ErrNotLeader, ErrFencedLeaderEpoch or ErrReadOnlyTopic say that the
 // partition changed hands or mode meanwhile: the data is dropped and the offset
 // is fetched again after a pause. Any other error fails the partition.
+//
+// The worker only detects that records should be removed; the sink applies the removal
+// policy. It may refuse with a *messages.HoldError, truncate further than requested, or
+// ignore RaiseLogStart.
 type SinkWriter interface {
 	// AppendMirror appends whole batches, bytes unchanged. at is the log end they
 	// were fetched for; the first base offset is at or above it (a compaction gap).
 	// Must not keep the slice after it returned.
 	AppendMirror(ctx context.Context, at int64, batches []byte) (Appended, error)
 	// Truncate cuts the log to offset, whole batches only.
-	Truncate(ctx context.Context, offset int64, reason string) (Cut, error)
+	Truncate(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
 	// RestartAt empties the log and goes on at offset.
-	RestartAt(ctx context.Context, offset int64, reason string) (Cut, error)
+	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
 	// RaiseLogStart moves the log start up to offset.
 	RaiseLogStart(ctx context.Context, offset int64) error
 }

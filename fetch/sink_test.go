@@ -73,6 +73,36 @@ func (s *memSink) EpochEndOffset(epoch int32) (int32, int64, bool) {
 	return e, end, found
 }
 
+func (s *memSink) EpochForOffset(offset int64) int32 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	epoch := messages.NoEpoch
+	for _, b := range s.batches {
+		if b.h.BaseOffset <= offset {
+			epoch = b.h.LeaderEpoch
+		}
+	}
+	return epoch
+}
+
+func (s *memSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if offset < s.start || offset > s.end {
+		return nil, fmt.Errorf("offset %d is outside [%d, %d]", offset, s.start, s.end)
+	}
+	var out []byte
+	for _, b := range s.batches {
+		if len(out) > 0 && len(out)+len(b.b) > maxBytes {
+			break
+		}
+		if b.h.LastOffset() >= offset {
+			out = append(out, b.b...)
+		}
+	}
+	return out, nil
+}
+
 func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.Appended, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,7 +146,7 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	return fetch.Appended{End: s.end, MaxTimestamp: ts}, nil
 }
 
-func (s *memSink) Truncate(_ context.Context, offset int64, _ string) (fetch.Cut, error) {
+func (s *memSink) Truncate(_ context.Context, offset int64, _ messages.Removal) (fetch.Cut, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cut := fetch.Cut{To: s.end}
@@ -133,7 +163,7 @@ func (s *memSink) Truncate(_ context.Context, offset int64, _ string) (fetch.Cut
 	return cut, nil
 }
 
-func (s *memSink) RestartAt(_ context.Context, offset int64, _ string) (fetch.Cut, error) {
+func (s *memSink) RestartAt(_ context.Context, offset int64, _ messages.Removal) (fetch.Cut, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cut := fetch.Cut{From: offset, To: s.end}

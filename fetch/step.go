@@ -68,7 +68,8 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 	at := it.offset
 	if d.Restart >= 0 {
 		at = d.Restart
-		if _, err := p.sink.RestartAt(ctx, at, fmt.Sprintf("log start %d lies within a batch", it.offset)); err != nil {
+		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: fmt.Sprintf("log start %d lies within a batch", it.offset)}
+		if _, err := p.sink.RestartAt(ctx, at, why); err != nil {
 			w.sinkFailed(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
 			return
 		}
@@ -191,7 +192,7 @@ func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, d
 
 // truncate is step 3, and the source's end below ours.
 func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, reason string) {
-	cut, err := p.sink.Truncate(ctx, offset, reason)
+	cut, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: reason})
 	if err != nil {
 		w.sinkFailed(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
 		return

@@ -1,0 +1,115 @@
+package fetch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+)
+
+// readWaitMillis gives a source with tiered storage time to load a batch.
+const readWaitMillis = 500
+
+// errNotReadable means that a comparison must be repeated later.
+var errNotReadable = errors.New("the source does not serve this offset yet: its high watermark is behind, or it throttles the mirror")
+
+// remoteLog reads one partition from its leader on the source, outside any fetch session.
+type remoteLog struct {
+	leader  kmsg.Requestor
+	address string
+	tp      messages.TopicPartition
+	epoch   int32 // current leader epoch; fences all requests, so that they see the same log
+}
+
+// leaderLog looks up the partition's current leader.
+func (s *Source) leaderLog(ctx context.Context, tp messages.TopicPartition) (remoteLog, error) {
+	c, err := s.metadata(ctx, []string{tp.Topic})
+	if err != nil {
+		return remoteLog{}, err
+	}
+	topic := c.Topics[tp.Topic]
+	if topic.Err != nil {
+		return remoteLog{}, topic.Err
+	}
+	if int(tp.Partition) >= len(topic.Partitions) {
+		return remoteLog{}, codeError("Metadata of "+tp.String(), codeUnknownTopic, nil)
+	}
+	leader := topic.Partitions[tp.Partition].Leader
+	if leader.ID < 0 {
+		return remoteLog{}, codeError("Metadata of "+tp.String(), kerr.LeaderNotAvailable.Code, nil)
+	}
+	return remoteLog{leader: s.client.Broker(int(leader.ID)), address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
+}
+
+func (r remoteLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	resp, err := r.leader.Request(ctx, req)
+	if err != nil {
+		return nil, &ConnectionError{Address: r.address, Request: kmsg.NameForKey(req.Key()), Err: err}
+	}
+	return resp, nil
+}
+
+// extent returns the log start and the high watermark.
+func (r remoteLog) extent(ctx context.Context) (start, end int64, err error) {
+	if start, err = r.listOffset(ctx, timestampEarliest); err != nil {
+		return 0, 0, err
+	}
+	end, err = r.listOffset(ctx, timestampLatest)
+	return start, end, err
+}
+
+func (r remoteLog) listOffset(ctx context.Context, timestamp int64) (int64, error) {
+	resp, err := r.request(ctx, listOffsetsRequest(r.tp, timestamp, r.epoch))
+	if err != nil {
+		return 0, err
+	}
+	return listedOffset(resp, r.tp)
+}
+
+// epochEnd returns the source's largest epoch at or below epoch, and its end offset.
+// The offset is negative if the source does not know the epoch.
+func (r remoteLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, error) {
+	part := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
+	part.Partition, part.CurrentLeaderEpoch, part.LeaderEpoch = r.tp.Partition, r.epoch, epoch
+	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	req.ReplicaID = -1
+	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: r.tp.Topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{part}}}
+	kresp, err := r.request(ctx, req)
+	if err != nil {
+		return 0, 0, err
+	}
+	resp, ok := kresp.(*kmsg.OffsetForLeaderEpochResponse)
+	if !ok || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
+		return 0, 0, fmt.Errorf("find epoch end of %s: %w", r.tp, errNotInAnswer)
+	}
+	got := resp.Topics[0].Partitions[0]
+	// Version 0 does not name the epoch. Before Kafka 2.3 only brokers are authorized.
+	if resp.Version == 0 || got.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
+		return 0, 0, ErrUnsupported
+	}
+	return got.LeaderEpoch, got.EndOffset, codeError("OffsetForLeaderEpoch of "+r.tp.String(), got.ErrorCode, nil)
+}
+
+// read returns batches from the one that contains offset. The last one may be incomplete.
+func (r remoteLog) read(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
+	part := kmsg.NewFetchRequestTopicPartition()
+	part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = r.tp.Partition, r.epoch, offset, int32(maxBytes)
+	req := kmsg.NewPtrFetchRequest()
+	req.ReplicaID, req.MinBytes, req.MaxWaitMillis = -1, 1, readWaitMillis
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: r.tp.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
+	kresp, err := r.request(ctx, cappedFetch{FetchRequest: req, highest: fetchVersionByName})
+	if err != nil {
+		return nil, err
+	}
+	if resp, ok := kresp.(*kmsg.FetchResponse); ok && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
+		got := resp.Topics[0].Partitions[0]
+		if got.ErrorCode != 0 || len(got.RecordBatches) > 0 || (got.HighWatermark > offset && resp.ThrottleMillis == 0) {
+			return got.RecordBatches, codeError("Fetch of "+r.tp.String(), got.ErrorCode, nil)
+		}
+	}
+	return nil, fmt.Errorf("compare %s at offset %d: %w", r.tp, offset, errNotReadable)
+}
