@@ -400,17 +400,32 @@ func (s *coordinator) store(c actor.Context, g stateGroup) {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateAppendTimeout, messages.ErrTimedOut)
 		defer cancel()
 		reached("coordinator", "append", "before")
-		var info persistence.AppendInfo
-		err := errStatesMoved
-		if s.replica.Log().End() == end {
-			info, err = s.replica.AppendInternal(ctx, batches)
-		}
+		info, err := appendStates(ctx, s.replica, end, batches)
 		reached("coordinator", "append", "after")
-		if err == nil && info.FirstOffset != end {
-			err = errStatesMoved
-		}
 		root.Send(self, coordinatorStored{attempt: attempt, info: info, err: err})
 	})
+}
+
+// stateAppendBytesMax fits into a journal of the smallest configurable size.
+const stateAppendBytesMax = 480 << 10
+
+// appendStates appends batches at the log end that they were planned for, and returns
+// the result of the last append.
+func appendStates(ctx context.Context, replica StateReplica, end int64, batches []byte) (info persistence.AppendInfo, err error) {
+	for ; len(batches) > 0; end = info.LastOffset + 1 {
+		if replica.Log().End() != end {
+			return info, errStatesMoved
+		}
+		var head []byte
+		head, batches = batch.Split(batches, stateAppendBytesMax)
+		if info, err = replica.AppendInternal(ctx, head); err != nil {
+			return info, err
+		}
+		if info.FirstOffset != end {
+			return info, errStatesMoved
+		}
+	}
+	return info, nil
 }
 
 // errStatesMoved: an append that was given up has landed after all, so the log has

@@ -33,6 +33,8 @@ type NodeConfig struct {
 	// Report says how a node's replica of a partition is, and whether it has applied
 	// the journal up to a position; nil in a cluster of one.
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) ReplicaReport
+	// AppendBytesMax is [fetch.WorkerConfig.AppendBytesMax]; 0 in a cluster of one.
+	AppendBytesMax int
 	// RefreshPause bounds how often a mirror asks its source by itself; 0: once a second.
 	RefreshPause time.Duration
 	Clock        clock.Clock
@@ -181,6 +183,7 @@ func (n *Node) mirrorSettings() MirrorSettings {
 			Throttle:          n.throttle,
 			Stats:             n.fetches,
 			AppendersMore:     n.appenders(),
+			AppendBytesMax:    n.config.AppendBytesMax,
 		},
 	}
 }

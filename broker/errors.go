@@ -65,6 +65,7 @@ var codes = []struct {
 	{messages.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch.Code},
 	{messages.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch.Code},
 	{messages.ErrTimedOut, kerr.RequestTimedOut.Code},
+	{messages.ErrTooLarge, kerr.MessageTooLarge.Code},
 	{messages.ErrStorage, kerr.KafkaStorageError.Code},
 	{messages.ErrThrottled, kerr.ThrottlingQuotaExceeded.Code},
 	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // OP-23

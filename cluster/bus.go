@@ -23,8 +23,8 @@ type BusOptions struct {
 	// Server to connect to; the caller closes it after the bus. Default: the bus
 	// starts one of a node that is alone, and stops it.
 	Server *Server
-	// MessageBytesMax limits a request and a reply. Default 20 MiB: records of
-	// 16 MiB pass.
+	// MessageBytesMax limits a request and a reply. The default has room for the
+	// largest journal message.
 	MessageBytesMax int
 	// RequestTimeout is for requests whose context has no deadline. Default 5 s.
 	RequestTimeout time.Duration
@@ -40,7 +40,7 @@ type BusOptions struct {
 
 func (o BusOptions) withDefaults() BusOptions {
 	if o.MessageBytesMax == 0 {
-		o.MessageBytesMax = 20 << 20
+		o.MessageBytesMax = batchBytesMax + busHeadroom
 	}
 	if o.RequestTimeout == 0 {
 		o.RequestTimeout = 5 * time.Second

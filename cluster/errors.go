@@ -28,8 +28,8 @@ var (
 	// ErrNoResponders: nobody serves the subject. A node that isn't there, or no
 	// leader of that shard at the moment.
 	ErrNoResponders = errors.New("nobody serves this subject")
-	// ErrTooLarge: a bus message above the limit.
-	ErrTooLarge = errors.New("message is too large for the bus")
+	// ErrTooLarge: a bus or journal message above the limit.
+	ErrTooLarge = messages.ErrTooLarge
 	// ErrHandler: the serving side failed; the text says how.
 	ErrHandler = errors.New("handler failed")
 	// ErrUnknownActor: the node has no actor of that name.

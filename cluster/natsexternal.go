@@ -117,7 +117,7 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 		return nil, err
 	}
 	defer conn.Close()
-	if need, have := int64(o.MessageBytesMax+64<<10), conn.MaxPayload(); have < need {
+	if need, have := int64(o.MessageBytesMax+natsHeadroom), conn.MaxPayload(); have < need {
 		return nil, fmt.Errorf("%w: NATS server %s takes messages of at most %d bytes, %d are needed: set max_payload on all its servers",
 			ErrBadOption, conn.ConnectedUrlRedacted(), have, need)
 	}

@@ -65,7 +65,7 @@ type ServerOptions struct {
 }
 
 func (o ServerOptions) withDefaults() ServerOptions {
-	setDefault(&o.MessageBytesMax, 20<<20)
+	setDefault(&o.MessageBytesMax, batchBytesMax)
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}
@@ -141,7 +141,7 @@ const (
 )
 
 func natsOptions(o ServerOptions) (*server.Options, error) {
-	payload := o.MessageBytesMax + 64<<10 // headers count too
+	payload := o.MessageBytesMax + natsHeadroom
 	options := &server.Options{
 		ServerName: natsName(o.Node),
 		DontListen: true,

@@ -204,17 +204,20 @@ func (s *shard) fed() {
 // published takes the stream's answer to a message.
 func (s *shard) published(number, sequence uint64, err error) {
 	s.mu.Lock()
-	var unknown []journal.Ticket
-	if err == nil {
-		unknown, s.backoff = s.proposer.Acked(number, sequence), 0
-	} else {
+	retried := false
+	switch {
+	case err == nil:
+		s.backoff = 0
+		s.failLocked(s.proposer.Acked(number, sequence), errUnknownOutcome)
+	case errors.Is(err, ErrTooLarge):
+		s.failLocked(s.proposer.Rejected(number), err)
+	default:
+		retried = !s.closed
 		s.proposer.Lost(number)
 		s.backoff = min(max(2*s.backoff, s.j.opts.LostBackoff), s.j.opts.LostBackoffMax)
 	}
-	closed := s.closed
-	s.failLocked(unknown, errUnknownOutcome)
 	s.mu.Unlock()
-	if err != nil && !closed {
+	if retried {
 		s.log.Warn("journal message is sent again", zap.Uint64("number", number), zap.Error(err))
 	}
 	s.fed()

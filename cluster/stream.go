@@ -98,7 +98,7 @@ func OpenStreams(ctx context.Context, srv *Server, o StreamsOptions) (*Streams, 
 		return nil, errors.New("open journal streams: the server is alone and has no JetStream")
 	}
 	s := &Streams{opts: o, log: o.Logger.Named("streams"), server: srv, waiting: make(map[uint64]*publish)}
-	s.opts.FollowBytesMax = max(o.FollowBytesMax, srv.opts.MessageBytesMax+64<<10)
+	s.opts.FollowBytesMax = max(o.FollowBytesMax, srv.opts.MessageBytesMax+natsHeadroom)
 	var err error
 	s.send, err = srv.connect("journal-send", s.log, nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { s.disconnected(err) }))
 	if err != nil {

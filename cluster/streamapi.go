@@ -22,6 +22,7 @@ const (
 	codeNotLeader      jetstream.ErrorCode = 10009
 	codeNoResources    jetstream.ErrorCode = 10023
 	codeNoMessage      jetstream.ErrorCode = 10037
+	codeMessageSize    jetstream.ErrorCode = 10054 // above the stream's max_msg_size
 	codeStreamExists   jetstream.ErrorCode = 10058 // with a different configuration
 	codeStreamNotFound jetstream.ErrorCode = 10059
 	codeWrongLast      jetstream.ErrorCode = 10071

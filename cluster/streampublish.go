@@ -33,7 +33,7 @@ const statusNoResponders = "503"
 //     same id and bytes, or look what comes by Follow. Without a leader the error
 //     also wraps ErrNoResponders, and it isn't stored.
 //   - ErrJournalFull: refused, not stored.
-//   - ErrTooLarge: not sent.
+//   - ErrTooLarge: not stored, and it never will be.
 //   - ErrClosed: Close was called; outcome unknown.
 func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, err error)) {
 	st.streams.publish(st, id, "", payload, done)
@@ -55,13 +55,17 @@ func (s *Streams) publish(st *Stream, id, expectLast string, payload []byte, don
 	if expectLast != "" {
 		m.Header[jetstream.ExpectedLastSeqHeader] = []string{expectLast}
 	}
-	err := s.send.PublishMsg(m)
+	err := nats.ErrMaxPayload
+	if len(payload) <= s.messageBytesMax() {
+		err = s.send.PublishMsg(m)
+	}
 	if err == nil {
 		return
 	}
 	switch {
 	case errors.Is(err, nats.ErrMaxPayload):
-		err = fmt.Errorf("%w: %d bytes", ErrTooLarge, len(payload))
+		err = fmt.Errorf("%w: %d bytes, the limit is %d (%d MiB or half of kagami.journal.max.bytes); use smaller batches or a single-node cluster",
+			ErrTooLarge, len(payload), min(int64(s.messageBytesMax()), s.send.MaxPayload()), s.server.opts.MessageBytesMax>>20)
 	case errors.Is(err, nats.ErrConnectionClosed):
 		err = ErrClosed
 	default:
@@ -149,6 +153,8 @@ func outcome(m *nats.Msg) (uint64, error) {
 		return 0, fmt.Errorf("%w: answer without a sequence", ErrOutcomeUnknown)
 	case e.ErrorCode == codeWrongLast, e.ErrorCode == codeWrongLastToo:
 		return 0, errWrongLast
+	case e.ErrorCode == codeMessageSize:
+		return 0, fmt.Errorf("%w: remove max_msg_size from the JetStream stream: %w", ErrTooLarge, e)
 	case e.ErrorCode == codeTooMany, e.ErrorCode == codeStoreFailed && e.Description == "maximum bytes exceeded":
 		return 0, fmt.Errorf("%w: %s", ErrJournalFull, e.Description)
 	default:

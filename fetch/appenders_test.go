@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
+	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
 )
 
@@ -79,4 +80,38 @@ func TestAppenders(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestResponseIsSplitIntoAppends(t *testing.T) {
+	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+		for i, size := range []int{300, 300, 300, 5000, 300} {
+			b := stub.Build(stub.Spec{Records: value(size)})
+			batch.SetOffsetAndEpoch(b, int64(i), 0)
+			topic.Partitions[0].Put(b)
+		}
+	})
+	start := func(t *testing.T) (*fetch.Worker, waitingSink) {
+		t.Helper()
+		w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.AppendBytesMax = 1000 })
+		s := waitingSink{newMemSink(), &appendGate{open: make(chan struct{})}}
+		a := assignment(s.memSink, 0)
+		a.Sink = s
+		require.NoError(t, w.Add(t.Context(), a))
+		require.Eventually(t, func() bool { return s.gate.count() == 1 }, 20*time.Second, time.Millisecond)
+		return w, s
+	}
+	t.Run("every batch arrives", func(t *testing.T) {
+		_, s := start(t)
+		close(s.gate.open)
+		s.waitEnd(t, 5)
+		require.Equal(t, sourceBytes(c, 0), s.bytes())
+		require.Equal(t, 4, s.gate.count())
+	})
+	t.Run("removal waits for one append only", func(t *testing.T) {
+		w, s := start(t)
+		require.Error(t, w.Remove(within(t, 0), tp("t", 0)), "the first append is still running")
+		close(s.gate.open)
+		require.NoError(t, w.Remove(t.Context(), tp("t", 0)))
+		require.EqualValues(t, 2, s.State().End)
+	})
 }

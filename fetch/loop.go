@@ -233,6 +233,7 @@ func (w *Worker) unanswered(r round, err *ConnectionError) {
 	now := w.clock.Now()
 	w.session.restart(true) // the source may have taken the request
 	w.faults++
+	w.window.stretch = 1 // a large response may be what timed out
 	w.outage.Store(true)
 	w.quietUntil = now.Add(w.cfg.Backoff)
 	for _, m := range r.members {

@@ -49,6 +49,9 @@ type WorkerConfig struct {
 	// AppendersMore may append at once while less than AppendersBytes are on their way
 	// to the logs; for logs whose appends wait long and compute little. Default none.
 	AppendersMore int
+	// AppendBytesMax splits a response into appends of at most this size; a larger
+	// batch is appended alone. Default: responses are not split.
+	AppendBytesMax int
 
 	Budget   *Budget  // of the node; nil = no limit
 	Throttle Throttle // of the node; nil = none
@@ -70,6 +73,16 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	if c.PartitionMaxBytes == 0 {
 		c.PartitionMaxBytes = 1 << 20
 	}
+	if c.Budget == nil {
+		c.Budget = NewBudget(1 << 62)
+	}
+	// A response must fit into a frame with its headers, and must leave most of the
+	// budget to other workers.
+	most := int32(min(frameBytesMax/2, max(c.Budget.limit/4, 1<<20)))
+	c.MaxBytes, c.PartitionMaxBytes, c.WindowMaxBytes = min(c.MaxBytes, most), min(c.PartitionMaxBytes, most), min(c.WindowMaxBytes, most)
+	if c.AppendBytesMax == 0 {
+		c.AppendBytesMax = frameBytesMax
+	}
 	if c.RequestTimeout == 0 {
 		c.RequestTimeout = 30 * time.Second
 	}
@@ -80,9 +93,6 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 		c.Appenders = 8
 	}
 	c.AppendersMore = max(c.AppendersMore, c.Appenders)
-	if c.Budget == nil {
-		c.Budget = NewBudget(1 << 62)
-	}
 	if c.Stats == nil {
 		c.Stats = NewStats(c.Clock)
 	}

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kagami/messages"
+	"kagami/messages/batch"
 )
 
 // cutOffsMax is how often in a row a source may send nothing but a cut-off batch
@@ -75,8 +76,13 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 		}
 	}
 	end := it.offset
-	if d.Scan.Batches > 0 {
-		got, err := p.sink.AppendMirror(ctx, at, d.Scan.Good)
+	for rest := d.Scan.Good; len(rest) > 0; at = end {
+		if p.isGone() {
+			return // a stop waits for one append, not for the whole response
+		}
+		var head []byte
+		head, rest = batch.Split(rest, w.cfg.AppendBytesMax)
+		got, err := p.sink.AppendMirror(ctx, at, head)
 		if err != nil {
 			if end := p.sink.State().End; end != at {
 				// Somebody else moved the log end meanwhile: step 1, only later.
@@ -88,7 +94,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 			return
 		}
 		end = got.End
-		p.lag.appended(got.MaxTimestamp, len(d.Scan.Good))
+		p.lag.appended(got.MaxTimestamp, len(head))
 		p.cutOffs, p.rangeTries = 0, 0
 		p.setMaxSize(p.baseBytes)
 	}

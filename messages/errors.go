@@ -87,3 +87,7 @@ var (
 	ErrTxnNotAuthorized         = errors.New("transactional id authorization failed")
 	ErrTxnCoordinatorFenced     = errors.New("transaction coordinator is fenced")
 )
+
+// ErrTooLarge means that a message exceeds what nodes can send to each other. Retrying
+// does not help.
+var ErrTooLarge = errors.New("message is too large to send between nodes")

@@ -56,7 +56,7 @@ type Ticket uint64
 // its acknowledgement (Acked) or until it comes back (Applied), whichever is first;
 // one that got lost, or may have (Lost), is given out again with the same bytes
 // before anything newer. An entry ends in exactly one of these ways: its ticket
-// comes back from Applied, once; it comes back from Passed or Acked, which means
+// comes back from Applied or Rejected, once; it comes back from Passed or Acked, which means
 // that nobody will ever know here what became of it; or its author has given it up
 // (Abandon). An abandoned entry that was sent already may still land. Two messages
 // may land in the other order when the first was lost.
@@ -330,6 +330,18 @@ func (p *Proposer) Lost(number uint64) bool {
 	}
 	heap.Push(&p.lost, number)
 	return true
+}
+
+// Rejected drops a message that the stream will never accept, so that it does not block
+// the messages behind it. It returns the tickets that were waiting for it.
+func (p *Proposer) Rejected(number uint64) []Ticket {
+	m := p.find(number)
+	if m == nil || m.state == sentAcked {
+		return nil
+	}
+	tickets := p.end(m)
+	p.shrink()
+	return tickets
 }
 
 // Unanswered are the numbers of the messages that were given out and neither came back

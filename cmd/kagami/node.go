@@ -234,8 +234,13 @@ func (n *node) startController(ctx context.Context) error {
 const fetchBudgetBytes = 256 << 20
 
 func (n *node) startMirroring(ctx context.Context) error {
+	appendBytesMax := 0
+	if n.streams != nil {
+		appendBytesMax = n.streams.AppendBytesMax()
+	}
 	n.mirroring = actors.NewNode(ctx, actors.NodeConfig{
-		System: n.system, Node: n.settings.nodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
+		AppendBytesMax: appendBytesMax,
+		System:         n.system, Node: n.settings.nodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
 		Static: n.settings.static, Secrets: n.settings.secrets, Budget: fetch.NewBudget(fetchBudgetBytes), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
 	})
 	n.defers(func(context.Context) error { return n.mirroring.Close() })

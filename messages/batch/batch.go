@@ -144,3 +144,23 @@ func SetLogAppendTime(b []byte, millis int64) {
 	size := int(int32(be.Uint32(b[8:]))) + Overhead
 	be.PutUint32(b[17:], crc32.Checksum(b[21:size], castagnoli))
 }
+
+// Split divides a sequence of batches into a head of at most bytesMax bytes and the
+// rest. The head holds the first batch even if that is larger. Input that cannot be
+// parsed is returned undivided, for the log to reject.
+func Split(batches []byte, bytesMax int) (head, rest []byte) {
+	if len(batches) <= bytesMax {
+		return batches, nil
+	}
+	for n := 0; n < len(batches); {
+		h, err := ParseHeader(batches[n:])
+		if err != nil {
+			break
+		}
+		if n > 0 && n+h.Size() > bytesMax {
+			return batches[:n:n], batches[n:]
+		}
+		n += h.Size()
+	}
+	return batches, nil
+}

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -23,6 +24,7 @@ type Records struct {
 	NullKeys   bool // every second record has no key
 	NullValues bool // every third record has no value
 	Keys       int  // number of different keys; default: all differ
+	Random     bool // values are incompressible
 	Seed       uint64
 	PerFlush   int // records between two flushes, each of which ends the batches; default 40
 }
@@ -47,7 +49,11 @@ func (r Records) record(topic string, i int, rng *rand.Rand) *kgo.Record {
 			size = 100
 		}
 		rec.Value = make([]byte, size)
-		for j := range rec.Value {
+		j := 0
+		for ; r.Random && j+8 <= size; j += 8 {
+			binary.LittleEndian.PutUint64(rec.Value[j:], rng.Uint64())
+		}
+		for ; j < size; j++ {
 			rec.Value[j] = "abcdefghijklmnop"[rng.IntN(16)]
 		}
 		copy(rec.Value, fmt.Sprintf("value-%d ", i))

@@ -1,0 +1,160 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/messages/configs"
+	"kagami/test/kafka"
+)
+
+// productDefaults undoes the short intervals that the harness gives to every node.
+func productDefaults() map[string]string {
+	out := map[string]string{}
+	for _, key := range []string{configs.MirrorRefreshInterval, configs.MirrorFetchBackoff, configs.MirrorFailedRetryInitial} {
+		out[key] = configs.BrokerValues(nil, nil).String(key)
+	}
+	return out
+}
+
+// eventually polls until f succeeds, for at most testTimeout.
+func (w *world) eventually(f func(ctx context.Context) error) {
+	w.t.Helper()
+	ctx, cancel := context.WithTimeout(w.ctx, testTimeout)
+	defer cancel()
+	require.NoError(w.t, kafka.Poll(ctx, func() error { return f(ctx) }))
+}
+
+// recordsOnB is the sum of a topic's log end offsets on the destination.
+func (w *world) recordsOnB(ctx context.Context, topic string) (n int64, err error) {
+	ends, err := w.b.TopicEnds(ctx, topic)
+	for _, e := range ends {
+		n += e.End
+	}
+	return n, err
+}
+
+// failOverAndWrite stops a topic and writes one record to each of its partitions.
+func (w *world) failOverAndWrite(bootstrap, mirror, topic string, partitions int32) {
+	w.t.Helper()
+	w.run("--stop", "--mirror", mirror, "--topics", topic)
+	w.await(mirror, "STOPPED", topic)
+	cl, err := producer(bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	require.NoError(w.t, err)
+	defer cl.Close()
+	w.eventually(func(ctx context.Context) error {
+		records := make([]*kgo.Record, partitions)
+		for p := range partitions {
+			records[p] = &kgo.Record{Topic: topic, Partition: p, Value: []byte("after the failover")}
+		}
+		return cl.ProduceSync(ctx, records...).FirstErr()
+	})
+}
+
+// TestClusterCopiesOneGiB mirrors a backlog into three nodes with default settings. It
+// fails over once in the middle of the copy and once after a complete copy.
+func TestClusterCopiesOneGiB(t *testing.T) {
+	const topic, partitions, records = "backlog", 16, 1 << 20
+	kafka.Require(t)
+	w := clusterWorldOf(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{Properties: productDefaults()}))
+	w.topic(topic, partitions, 1)
+	w.load(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
+	w.create("m")
+	awaitRecords := func(least int64) (n int64) {
+		w.eventually(func(ctx context.Context) (err error) {
+			if n, err = w.recordsOnB(ctx, topic); err == nil && n < least {
+				err = fmt.Errorf("%d of %d records are copied", n, least)
+			}
+			return err
+		})
+		return n
+	}
+
+	w.start("m", topic)
+	awaitRecords(records / 10)
+	w.failOverAndWrite(w.nodes.Bootstrap(), "m", topic, partitions)
+	t.Logf("stopped at %d of %d records", awaitRecords(0), records)
+	_, err := w.b.Admin.DeleteTopic(w.ctx, topic)
+	require.NoError(t, err)
+
+	w.start("m", topic)
+	awaitRecords(records)
+	t.Log("copied")
+	res, err := Run(w.ctx, "kagami", "verify", "--deep", "--bootstrap-server", w.nodes.Bootstrap(), "--mirror", "m")
+	require.NoError(t, err)
+	require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
+	w.failOverAndWrite(w.nodes.Bootstrap(), "m", topic, partitions)
+	awaitRecords(records + 2*partitions) // MIRROR_PID_RESET and the new record
+	w.replicas(3, topic)
+	for _, id := range w.nodes.IDs() {
+		peak, err := w.nodes.Node(id).Process().MemoryPeak()
+		require.NoError(t, err)
+		t.Logf("node %d: peak resident memory %d MiB", id, peak>>20)
+	}
+}
+
+// TestClusterBatchSizeLimit: a batch at the limit is replicated, also to a node that was
+// down. A larger one fails its partition with the cause and blocks nothing else.
+func TestClusterBatchSizeLimit(t *testing.T) {
+	const fits, exceeds, limit = "batch-fits", "batch-exceeds", 20 << 20
+	w := newClusterWorld(t, ClusterOptions{})
+	write := func(bootstrap, topic string, size int) error {
+		return Produce(w.ctx, bootstrap, topic, Records{Count: 1, Size: size, Random: true}, kgo.ProducerBatchMaxBytes(2*limit))
+	}
+	for _, topic := range []string{fits, exceeds} {
+		w.topic(topic, 1, 1, fmt.Sprint("max.message.bytes=", 2*limit))
+	}
+	w.create("m")
+	w.start("m", fits, exceeds)
+	require.NoError(t, write(w.source.Bootstrap(), exceeds, limit+1<<20))
+	w.eventually(func(ctx context.Context) error {
+		ps, err := w.partitionsOf(ctx, "m")
+		for _, p := range ps {
+			if p.Topic == exceeds && p.State == "FAILED" && strings.Contains(p.ErrorText, "too large") {
+				return nil
+			}
+		}
+		return errors.Join(err, fmt.Errorf("not FAILED: %+v", ps))
+	})
+	w.failOverAndWrite(w.nodes.Bootstrap(), "m", exceeds, 1)
+	require.ErrorIs(t, write(w.nodes.Bootstrap(), exceeds, limit+1<<20), kerr.MessageTooLarge)
+
+	require.NoError(t, w.nodes.Node(3).Stop())
+	require.NoError(t, write(w.source.Bootstrap(), fits, limit))
+	w.through([]int{1, 2}, func(w *world) { w.equal(fits) })
+	require.NoError(t, w.nodes.Start(w.ctx, 3))
+	w.replicas(3, fits)
+}
+
+func TestMorePartitionsThanOpenFiles(t *testing.T) {
+	const topic, partitions, records = "wide", 1200, 20_000
+	server, err := Program("kagami")
+	require.NoError(t, err)
+	limited := filepath.Join(t.TempDir(), "limited")
+	require.NoError(t, os.WriteFile(limited, fmt.Appendf(nil, "#!/bin/sh\nulimit -n 1024 && exec %q \"$@\"\n", server), 0o700))
+	source := StartNode(t, NodeOptions{Program: limited})
+	w := clusterWorldOf(t, nil, StartCluster(t, ClusterOptions{Program: limited}))
+	w.a, err = source.Side()
+	require.NoError(t, err)
+	t.Cleanup(w.a.Close)
+	w.topic(topic, partitions, 1)
+	require.NoError(t, Produce(w.ctx, source.Bootstrap(), topic, Records{Count: records, PerFlush: records}))
+
+	w.run("--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+source.Bootstrap()))
+	w.start("m", topic)
+	w.eventually(func(ctx context.Context) error { return AwaitEnds(ctx, w.a, w.b, topic) })
+	w.failOverAndWrite(w.nodes.Bootstrap(), "m", topic, partitions)
+	require.NoError(t, source.Restart(w.ctx))
+	for _, node := range []*Node{source, w.nodes.Node(1), w.nodes.Node(2), w.nodes.Node(3)} {
+		require.Zero(t, strings.Count(node.Process().Log(), "too many open files"))
+	}
+}
