@@ -1,0 +1,160 @@
+// Package logdedup logs a repeating warning or error once per cause. [Core] wraps a zap
+// core: it writes the first occurrence at once, counts the following ones, and writes the
+// latest of them once a minute with the field "repeated". A cause that stays away for a
+// minute is forgotten. Nothing is suppressed while the log level is debug.
+package logdedup
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"kagami/internal/clock"
+)
+
+const (
+	interval = time.Minute
+	// causesMax bounds memory. Further causes are logged every time.
+	causesMax = 4096
+)
+
+// Core is a [zapcore.Core] that suppresses repeats. It is safe for concurrent use.
+type Core struct {
+	zapcore.Core
+	context []zap.Field // added by With
+	table   *table
+}
+
+// table is shared by a core and those derived from it.
+type table struct {
+	clock clock.Clock
+
+	mu     sync.Mutex
+	causes map[string]*cause // nil after Close
+}
+
+// cause holds the latest suppressed entry.
+type cause struct {
+	core      zapcore.Core
+	entry     zapcore.Entry
+	fields    []zap.Field
+	repeats   int
+	stopTimer func() bool
+}
+
+// New wraps core. The caller must call Close.
+func New(core zapcore.Core, c clock.Clock) *Core {
+	return &Core{Core: core, table: &table{clock: c, causes: map[string]*cause{}}}
+}
+
+// With implements [zapcore.Core].
+func (c *Core) With(fields []zap.Field) zapcore.Core {
+	return &Core{Core: c.Core.With(fields), context: slices.Concat(c.context, fields), table: c.table}
+}
+
+// Check implements [zapcore.Core].
+func (c *Core) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if (e.Level == zap.WarnLevel || e.Level == zap.ErrorLevel) && c.Enabled(e.Level) && !c.Enabled(zap.DebugLevel) {
+		return checked.AddCore(e, c)
+	}
+	return c.Core.Check(e, checked)
+}
+
+// Write implements [zapcore.Core].
+func (c *Core) Write(e zapcore.Entry, fields []zap.Field) error {
+	key, t := causeKey(e, slices.Concat(c.context, fields)), c.table
+	frozen := make([]zap.Field, 0, len(fields)) // the caller may change what fields point to
+	for _, f := range fields {
+		if f.Interface != nil {
+			f = zap.Any(f.Key, valueOf(f))
+		}
+		frozen = append(frozen, f)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if known := t.causes[key]; known != nil {
+		known.core, known.entry, known.fields = c.Core, e, frozen
+		known.repeats++
+		return nil
+	}
+	if t.causes != nil && len(t.causes) < causesMax {
+		t.watchLocked(key)
+	}
+	return c.Core.Write(e, fields)
+}
+
+// Close writes the outstanding counts and ends suppression. It may be called twice.
+func (c *Core) Close() {
+	t := c.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, known := range t.causes {
+		known.stopTimer()
+		known.report(t.clock.Now())
+	}
+	t.causes = nil
+}
+
+// watchLocked counts the repeats of a cause for one interval.
+func (t *table) watchLocked(key string) {
+	t.causes[key] = &cause{stopTimer: t.clock.AfterFunc(interval, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		known := t.causes[key]
+		delete(t.causes, key)
+		if known != nil && known.report(t.clock.Now()) {
+			t.watchLocked(key)
+		}
+	})}
+}
+
+// report writes the count and reports whether there was one.
+func (c *cause) report(now time.Time) bool {
+	if c.repeats == 0 {
+		return false
+	}
+	c.fields = append(c.fields, zap.Int("repeated", c.repeats), zap.Time("last_seen", c.entry.Time))
+	c.entry.Time = now
+	_ = c.core.Write(c.entry, c.fields) // a broken log cannot be logged
+	return true
+}
+
+// numbers matches ports, offsets and durations, but not the digits in a word like "eu1".
+var numbers = regexp.MustCompile(`\b\d[\d.hmsµn]*`)
+
+// causeKey is equal for entries that repeat each other. Times and retry counters never
+// distinguish entries. If an entry carries an error, neither do its partition or the numbers
+// in the error's text. An entry without an error, such as a truncation, is about its partition.
+func causeKey(e zapcore.Entry, fields []zap.Field) string {
+	hasError := slices.ContainsFunc(fields, isError)
+	var key strings.Builder
+	fmt.Fprint(&key, e.Level, " ", e.LoggerName, " ", e.Message)
+	for _, f := range fields {
+		value := fmt.Sprint(valueOf(f))
+		switch {
+		case f.Type == zapcore.DurationType, f.Type == zapcore.TimeType, f.Key == "attempt", f.Key == "number":
+			continue
+		case isError(f), hasError && slices.Contains([]string{"partition", "partitions", "topic_partition", "replica", "shard"}, f.Key):
+			value = numbers.ReplaceAllString(value, "#")
+		}
+		fmt.Fprintf(&key, " %s=%q", f.Key, value)
+	}
+	return key.String()
+}
+
+// isError also recognises the fields in which errors are logged as text.
+func isError(f zap.Field) bool {
+	return f.Type == zapcore.ErrorType || f.Key == "why" || f.Key == "text"
+}
+
+func valueOf(f zap.Field) any {
+	enc := zapcore.NewMapObjectEncoder()
+	f.AddTo(enc)
+	return enc.Fields[f.Key]
+}
