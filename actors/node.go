@@ -35,6 +35,8 @@ type NodeConfig struct {
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) ReplicaReport
 	// AppendBytesMax is [fetch.WorkerConfig.AppendBytesMax]; 0 in a cluster of one.
 	AppendBytesMax int
+	// DiskParallel is [PartitionsConfig.DiskParallel]; 0 for its default.
+	DiskParallel int
 	// RefreshPause bounds how often a mirror asks its source by itself; 0: once a second.
 	RefreshPause time.Duration
 	Clock        clock.Clock
@@ -82,7 +84,7 @@ func NewNode(ctx context.Context, config NodeConfig) *Node {
 	link := n.Mirrors.Link()
 	n.Partitions = NewPartitions(ctx, PartitionsConfig{
 		System: config.System, Node: config.Node, Source: link, Fetchers: link, States: n.states, Bumper: nodeOutside{n},
-		Policy: n.retryPolicy, Random: config.Random, Convergence: n.convergence(), Clock: config.Clock, Log: config.Log,
+		DiskParallel: config.DiskParallel, Policy: n.retryPolicy, Random: config.Random, Convergence: n.convergence(), Clock: config.Clock, Log: config.Log,
 		Replica: func(tp messages.TopicPartition) (PartitionReplica, error) {
 			r, err := config.Replicas.Get(tp)
 			if err != nil {

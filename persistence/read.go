@@ -147,7 +147,9 @@ func (l *segLog) finishChunk(v segView, c Chunk) (Chunk, error) {
 		return Chunk{}, storageError("open", v.log.path(), err)
 	}
 	release := func() { l.m.cache.releaseChunk(v.log) }
-	if of := f.OS(); of != nil && !l.m.opts.VerifyReads {
+	// A chunk keeps its file open until it is sent, and one Fetch can name more
+	// partitions than the process may open files.
+	if of := f.OS(); of != nil && !l.m.opts.VerifyReads && l.m.cache.openFiles() <= l.m.opts.OpenFilesMax {
 		c.File = of
 		return NewChunk(c, release), nil
 	}

@@ -53,6 +53,8 @@ type settings struct {
 	snapshotBytes     int64         // of the metadata log between two snapshots
 	flushInterval     time.Duration // of data that isn't synced in its append
 
+	resources resources
+
 	secrets *secrets.Ring // nil: secrets of the metadata are written in clear
 
 	// static is everything as text, by Kafka's names, for DescribeConfigs and for
@@ -88,7 +90,7 @@ func parseSettings(static map[string]string) (settings, error) {
 	}
 	v := configs.BrokerValues(nil, static)
 	s := settings{
-		static: static, unknown: unknown,
+		static: static, unknown: unknown, resources: readResources(),
 		nodeID:            messages.NodeID(v.Int64(configs.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
 		adminAddr:         v.String(configs.AdminListen),

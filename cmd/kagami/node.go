@@ -140,6 +140,7 @@ func (n *node) openData(ctx context.Context) error {
 	var err error
 	n.manager, err = persistence.Open(ctx, n.settings.dataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.settings.nodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.settings.flushInterval,
+		OpenFilesMax: n.settings.resources.cachedFiles(), FlushParallel: n.settings.resources.diskParallel(),
 	})
 	if err != nil {
 		return err
@@ -230,18 +231,15 @@ func (n *node) startController(ctx context.Context) error {
 	return n.controller.WaitClaimed(ctx)
 }
 
-// fetchBudgetBytes bounds fetched data between the network and the logs.
-const fetchBudgetBytes = 256 << 20
-
 func (n *node) startMirroring(ctx context.Context) error {
 	appendBytesMax := 0
 	if n.streams != nil {
 		appendBytesMax = n.streams.AppendBytesMax()
 	}
 	n.mirroring = actors.NewNode(ctx, actors.NodeConfig{
-		AppendBytesMax: appendBytesMax,
-		System:         n.system, Node: n.settings.nodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
-		Static: n.settings.static, Secrets: n.settings.secrets, Budget: fetch.NewBudget(fetchBudgetBytes), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
+		AppendBytesMax: appendBytesMax, DiskParallel: n.settings.resources.diskParallel(),
+		System: n.system, Node: n.settings.nodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
+		Static: n.settings.static, Secrets: n.settings.secrets, Budget: fetch.NewBudget(n.settings.resources.bufferBytes()), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
 	})
 	n.defers(func(context.Context) error { return n.mirroring.Close() })
 	n.rpc = cluster.NewActorRPC(n.bus)

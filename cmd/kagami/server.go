@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime/debug"
 	"syscall"
 
 	"github.com/spf13/pflag"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/internal/clock"
+	"kagami/internal/logdedup"
 	"kagami/persistence"
 )
 
@@ -26,7 +29,13 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err != nil {
 		return err
 	}
-	log, level := newLogger(s, stderr)
+	core, level := newLogCore(s, stderr)
+	deduplicated := logdedup.New(core, clock.Wall{})
+	defer deduplicated.Close()
+	log := zap.New(deduplicated)
+	debug.SetMemoryLimit(s.resources.memoryBytes)
+	s.resources.lowerDefaults(s.static)
+	log.Info("caches are sized from the process's limits", zap.Int("open_files", s.resources.files), zap.Int64("memory_bytes", s.resources.memoryBytes))
 	for _, key := range s.unknown {
 		log.Warn("config key is not known and has no effect", zap.String("key", key))
 	}
@@ -58,7 +67,7 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	return nil
 }
 
-func newLogger(s settings, w io.Writer) (*zap.Logger, zap.AtomicLevel) {
+func newLogCore(s settings, w io.Writer) (zapcore.Core, zap.AtomicLevel) {
 	level := zap.NewAtomicLevelAt(s.level)
 	ec := zap.NewProductionEncoderConfig()
 	ec.EncodeTime = zapcore.ISO8601TimeEncoder
@@ -67,5 +76,5 @@ func newLogger(s settings, w io.Writer) (*zap.Logger, zap.AtomicLevel) {
 	if s.logJSON {
 		enc = zapcore.NewJSONEncoder(ec)
 	}
-	return zap.New(zapcore.NewCore(enc, zapcore.Lock(zapcore.AddSync(w)), level)), level
+	return zapcore.NewCore(enc, zapcore.Lock(zapcore.AddSync(w)), level), level
 }
