@@ -66,7 +66,7 @@ func decide(img *metadata.Image, cmd messages.Command, env controllerEnv) decisi
 	case messages.ResumeMirrorTopics:
 		p.mirrorRequest(func() error { return p.resumeTopics(c) })
 	case messages.BumpLeaderEpochs:
-		p.mirrorRequest(func() error { return p.bumpEpochs(c) })
+		p.fail(p.bumpEpochs(c)) // also with mirror.version=0: crash recovery and a stop in progress need it
 	case messages.AllocateProducerIDs:
 		p.fail(p.allocateProducerIDs(c))
 	case messages.RegisterNode:

@@ -367,7 +367,7 @@ func TestD36MirroringOff(t *testing.T) {
 	for _, cmd := range []messages.Command{
 		messages.CreateMirror{Name: "n"}, messages.DeleteMirror{Name: "m"}, messages.StartMirrorTopics{Mirror: "m"},
 		messages.StopMirrorTopics{Mirror: "m"}, messages.PauseMirrorTopics{Mirror: "m"}, messages.ResumeMirrorTopics{Mirror: "m"},
-		messages.BumpLeaderEpochs{},
+		
 	} {
 		if out := w.do(cmd); !errors.Is(out.Err, messages.ErrUnsupportedVersion) {
 			t.Errorf("%T: %v", cmd, out.Err)

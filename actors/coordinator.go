@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -253,11 +254,15 @@ func (s *coordinator) request(c actor.Context, m coordinatorRequest) {
 			m.reply <- resp.AppendTo(nil)
 			return
 		}
-		switch err := s.refuses(); {
+		lives, err := s.lives(), s.refuses()
+		for _, t := range req.Topics {
+			err = cmp.Or(err, checkCreation(lives, t.Name, t.CreatedAt))
+		}
+		switch {
 		case err != nil:
 			m.reply <- writeRefusal(req, err)
 		default:
-			s.queue = append(s.queue, pendingRequest{req: req, writes: writesOf(req, s.lives()), reply: m.reply})
+			s.queue = append(s.queue, pendingRequest{req: req, writes: writesOf(req, lives), reply: m.reply})
 			s.next(c)
 		}
 		return
@@ -279,12 +284,14 @@ func (s *coordinator) request(c actor.Context, m coordinatorRequest) {
 }
 
 func (s *coordinator) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byte) {
-	err := s.refuses()
+	lives, err := s.lives(), s.refuses()
+	for _, t := range req.Topics {
+		err = cmp.Or(err, checkCreation(lives, t.Name, t.CreatedAt))
+	}
 	if err != nil {
 		reply <- readAnswer(req, nil, 0, err)
 		return
 	}
-	lives := s.lives()
 	reply <- readAnswer(req, func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
 		created, ok := lives(tp.Topic)
 		if !ok {
@@ -292,6 +299,16 @@ func (s *coordinator) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byt
 		}
 		return s.shard.Read(req.MirrorName, tp, created, epoch, number)
 	}, s.shard.Ticket(), nil)
+}
+
+// checkCreation makes a leader retry while it and the coordinator know different topics of
+// the same name. Leader epochs restart with a recreated topic, so a state or fence that is
+// attributed to the wrong one would lock out the new topic's leader.
+func checkCreation(lives fsm.Lives, topic string, createdAt int64) error {
+	if known, _ := lives(topic); createdAt > 0 && createdAt != known {
+		return fmt.Errorf("topic %s was just created or deleted: %w", topic, messages.ErrCoordinatorLoading)
+	}
+	return nil
 }
 
 func (s *coordinator) answerReads() {

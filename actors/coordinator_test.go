@@ -180,13 +180,19 @@ func stateImage(tb testing.TB, mirror string, desired messages.Desired, epoch in
 			}))
 		}
 	}
-	recs = append(recs, metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, "bootstrap.servers", &servers))
+	recs = append(recs, mirroringEnabled(), metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, "bootstrap.servers", &servers))
 	if desired != messages.DesiredNone {
 		recs = append(recs, metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value))
 	}
 	d, err := metadata.EmptyImage().Apply(10, recs)
 	require.NoError(tb, err)
 	return d.New
+}
+
+func mirroringEnabled() metadata.Record {
+	rec := wire.NewFeatureLevelRecord()
+	rec.Name, rec.FeatureLevel = metadata.MirrorVersionFeature, 1
+	return &rec
 }
 
 // oneShard is a coordinator over a log, asked directly.
@@ -387,4 +393,19 @@ func TestStateRecordCodec(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
+	s := newOneShard(t, &stateLog{})
+	s.read(0) // waits for the replay
+	created := s.image.Load().Topic("t").CreatedAt
+	write := func(created int64, epoch int32) int16 {
+		w := fsm.NewWrite("m", messages.TopicPartition{Topic: "t"})
+		w.State, w.Created, w.LeaderEpoch, w.Number = messages.StateLogTruncation, created, epoch, 1
+		resp := wire.NewWriteMirrorStatesResponse()
+		require.NoError(t, resp.ReadFrom(s.ask(s.bus.MirrorWrite(s.number, s.epoch), writeRequest("m", []keeperWrite{{write: w}}))))
+		return resp.Topics[0].Partitions[0].ErrorCode
+	}
+	require.Equal(t, kafkaCoordinatorLoading, write(created-1, 20))
+	require.Equal(t, kafkaNone, write(created, 0))
 }

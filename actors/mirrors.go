@@ -203,12 +203,16 @@ func (p *mirrorParent) Receive(c actor.Context) {
 func (p *mirrorParent) follow(c actor.Context, m mirrorsImage) {
 	old := p.image
 	p.image = m.image
+	disabled := m.image.MirrorVersion() < 1
 	for name, child := range p.children {
-		if m.image.Mirror(name) == nil {
+		if disabled || m.image.Mirror(name) == nil {
 			p.owner.handles.Delete(name)
 			c.Stop(child.pid)
 			delete(p.children, name)
 		}
+	}
+	if disabled {
+		return
 	}
 	touched := p.touched(old, m)
 	for _, mi := range m.image.Mirrors() {

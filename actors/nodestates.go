@@ -32,7 +32,7 @@ func (n *Node) WaitStates(ctx context.Context) error {
 // stateMissing is a partition that WaitStates waits for, nil if there is none.
 func (n *Node) stateMissing(image *metadata.Image) *messages.TopicPartition {
 	for _, t := range image.Topics() {
-		if t.Mirror == "" {
+		if !needsPartitionActors(image, t) {
 			continue
 		}
 		for i := range t.Partitions {

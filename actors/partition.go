@@ -264,7 +264,7 @@ func (p *partition) report(o fsm.Output) {
 
 func (p *partition) read(c actor.Context, r fsm.ReadState) {
 	p.readNumber = r.Number
-	c.Send(p.shared.keeper, keeperRead{mirror: p.worker.mirror, tp: p.worker.tp, epoch: r.Epoch, number: r.Number, life: p.life, to: c.Self(), dead: p.gone})
+	c.Send(p.shared.keeper, keeperRead{mirror: p.worker.mirror, tp: p.worker.tp, created: p.worker.key.CreatedAt, epoch: r.Epoch, number: r.Number, life: p.life, to: c.Self(), dead: p.gone})
 }
 
 // loaded hands what the coordinator has stored to the core, and what it should

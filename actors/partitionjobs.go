@@ -294,6 +294,7 @@ func (w partitionWorker) unfetch(ctx context.Context) error {
 		if w.shared.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return err
 		}
+		w.shared.warn(w.tp, "remove fetcher", err)
 	}
 }
 
@@ -382,6 +383,7 @@ func (w partitionWorker) open(ctx context.Context) {
 		if err == nil || w.shared.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return
 		}
+		w.shared.warn(w.tp, "make writable", err)
 	}
 }
 
@@ -487,6 +489,7 @@ func (w partitionWorker) stopBump(ctx context.Context, o fsm.RunStep) fsm.Input 
 		if w.shared.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return nil
 		}
+		w.shared.warn(w.tp, "raise leader epoch", err)
 	}
 }
 

@@ -52,13 +52,14 @@ type (
 		dead  *atomic.Bool
 	}
 	keeperRead struct {
-		mirror string
-		tp     messages.TopicPartition
-		epoch  int32
-		number int64
-		life   int64
-		to     *actor.PID
-		dead   *atomic.Bool
+		mirror  string
+		tp      messages.TopicPartition
+		created int64 // metadata offset of the topic's creation; 0 = not checked
+		epoch   int32
+		number  int64
+		life    int64
+		to      *actor.PID
+		dead    *atomic.Bool
 	}
 	// keeperBump is answered on reply, which has room for it.
 	keeperBump struct {
@@ -218,7 +219,7 @@ func writeRequest(mirror string, sent []keeperWrite) []byte {
 			i = len(req.Topics)
 			topics[w.Partition.Topic] = i
 			t := wire.NewWriteMirrorStatesRequestTopicStates()
-			t.Name = w.Partition.Topic
+			t.Name, t.CreatedAt = w.Partition.Topic, w.Created
 			req.Topics = append(req.Topics, t)
 		}
 		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
@@ -338,7 +339,7 @@ func readStates(ctx context.Context, states StateClient, mirror string, reads []
 			i = len(req.Topics)
 			topics[r.tp.Topic] = i
 			t := wire.NewReadMirrorStatesRequestTopicStates()
-			t.Name = r.tp.Topic
+			t.Name, t.CreatedAt = r.tp.Topic, r.created
 			req.Topics = append(req.Topics, t)
 		}
 		p := wire.NewReadMirrorStatesRequestPartitionRef()

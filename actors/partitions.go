@@ -319,8 +319,9 @@ func (p *partitionParent) again(c actor.Context, tp messages.TopicPartition) {
 }
 
 func (p *partitionParent) apply(c actor.Context, m partitionsImage) {
+	toggled := p.image != nil && p.image.MirrorVersion() != m.image.MirrorVersion()
 	p.image = m.image
-	if m.topics != nil {
+	if m.topics != nil && !toggled {
 		for name := range m.topics {
 			p.topic(c, name)
 		}
@@ -416,7 +417,7 @@ func (p *partitionParent) partition(c actor.Context, t *metadata.Topic, n int32)
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
 		throttled: throttled(t.Configs[configs.MirrorThrottledReplicas], n, p.shared.config.Node),
 	}
-	replica, tenure := p.leads(c, tp, part.Leader == p.shared.config.Node && t.Mirror != "")
+	replica, tenure := p.leads(c, tp, part.Leader == p.shared.config.Node && needsPartitionActors(p.image, t))
 	led := replica != nil
 	h := p.children[tp]
 	switch {
@@ -434,6 +435,12 @@ func (p *partitionParent) partition(c actor.Context, t *metadata.Topic, n int32)
 			p.spawn(c, want, replica, tenure)
 		}
 	}
+}
+
+// needsPartitionActors reports whether a topic's state machines run. With mirror.version=0
+// only those of stopped topics do, so that a failover completes and stays writable.
+func needsPartitionActors(image *metadata.Image, t *metadata.Topic) bool {
+	return t.Mirror != "" && (image.MirrorVersion() >= 1 || t.Desired == messages.DesiredStopped)
 }
 
 func (p *partitionParent) end(c actor.Context, h *PartitionHandle) {

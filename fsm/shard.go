@@ -96,6 +96,7 @@ type Shard struct {
 type fence struct {
 	epoch          int32
 	reader, number int64
+	created        int64 // of the topic: leader epochs restart when it is recreated
 }
 
 // NewShard knows nothing. ticket is another one for each life of a coordinator,
@@ -121,6 +122,7 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	out := s.Get(mirror, tp, created)
 	k := planKey{mirror, tp}
 	f, ok := s.fences[k]
+	ok = ok && !otherLife(f.created, created)
 	switch {
 	case epoch == messages.NoEpoch || ok && epoch < f.epoch || epoch < out.LeaderEpoch:
 		return out // a mere reader, or an old leader
@@ -131,7 +133,7 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 		if ok {
 			known = max(known, f.number)
 		}
-		f = fence{epoch: epoch, reader: number, number: number}
+		f = fence{epoch: epoch, reader: number, number: number, created: created}
 		if number <= known {
 			f.number = known + fenceJump
 		}
@@ -148,7 +150,7 @@ func (s *Shard) fenced(k planKey, w Write) error {
 	}
 	f, ok := s.fences[k]
 	switch {
-	case !ok || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
+	case !ok || otherLife(f.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
 		return nil
 	case w.LeaderEpoch < f.epoch:
 		return fmt.Errorf("%w: write under epoch %d, but the leader of epoch %d has read", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, f.epoch)

@@ -146,6 +146,10 @@ type Lives func(topic string) (created int64, ok bool)
 //
 // A partition of a topic that lives again keeps nothing of its earlier life.
 func (s *Shard) PlanForget(lives Lives, cause string) Plan {
+	maps.DeleteFunc(s.fences, func(k planKey, f fence) bool {
+		created, ok := lives(k.tp.Topic)
+		return !ok || otherLife(f.created, created)
+	})
 	var plan Plan
 	for _, mirror := range s.Mirrors() {
 		m := s.mirrors[mirror]
@@ -163,7 +167,6 @@ func (s *Shard) PlanForget(lives Lives, cause string) Plan {
 		left := maps.Clone(m.epochs)
 		for tp := range gone {
 			delete(m.states, tp)
-			delete(s.fences, planKey{mirror, tp})
 			delete(left, tp)
 		}
 		if len(left) != len(m.epochs) {

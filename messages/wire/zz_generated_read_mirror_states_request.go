@@ -128,6 +128,8 @@ type ReadMirrorStatesRequestTopicStates struct {
 	Name string `json:"name"`
 	// Partitions to read.
 	Partitions []ReadMirrorStatesRequestPartitionRef `json:"partitions"`
+	// Metadata offset at which the sender's topic was created, to tell a recreated topic from its predecessor; 0 = not checked. Tag 2000.
+	CreatedAt int64 `json:"createdAt"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -137,6 +139,7 @@ type ReadMirrorStatesRequestTopicStates struct {
 func (m *ReadMirrorStatesRequestTopicStates) Default() {
 	m.Name = ""
 	m.Partitions = nil
+	m.CreatedAt = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -154,7 +157,12 @@ func (m *ReadMirrorStatesRequestTopicStates) append(dst []byte, v int16) []byte 
 		dst = m.Partitions[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.CreatedAt != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.CreatedAt)
+		t.end(2000)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -171,7 +179,16 @@ func (m *ReadMirrorStatesRequestTopicStates) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2000:
+			m.CreatedAt = t.int64()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 
