@@ -171,7 +171,7 @@ func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
 	if cmd.Replace {
 		for key := range r.old {
 			// What the cluster itself has set isn't the client's to replace.
-			if r.set.Settable(key) == nil || r.set.Lookup(key) == nil {
+			if r.set.Settable(key) == nil && key != configs.MirrorConfigsPending || r.set.Lookup(key) == nil {
 				delete(now, key)
 			}
 		}

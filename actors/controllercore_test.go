@@ -234,7 +234,7 @@ func TestStartCreatesTopics(t *testing.T) {
 	out := w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1}}})
 	a, b := w.img.Topic("a"), w.img.Topic("b")
 	if a.ID != id || len(a.Partitions) != 3 || a.Partitions[2].LeaderEpoch != 0 || a.Partitions[2].Leader != 1 ||
-		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m"}) || a.Desired != messages.DesiredActive {
+		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", configs.MirrorConfigsPending: "true"}) || a.Desired != messages.DesiredActive {
 		t.Fatalf("a %+v", a)
 	}
 	if b.ID.IsZero() || len(b.Partitions) != 1 || out.Items[0].TopicID != id || out.Items[0].Partitions != 3 {
@@ -513,7 +513,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("D13: mirror or membership is left")
 	}
-	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5"}) {
+	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", configs.MirrorConfigsPending: "true"}) {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
 	w.createMirror("m") // the name is free again

@@ -218,6 +218,7 @@ func (p *plan) startTopic(w *wishes, ask messages.MirrorTopic, exclude *messages
 	default:
 		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
 	}
+	p.setConfig(messages.ResourceTopic, ask.Name, configs.MirrorConfigsPending, new("true"))
 	w.set(ask.Name, messages.DesiredActive)
 	return item, nil
 }

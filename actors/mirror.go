@@ -46,6 +46,8 @@ type mirrorOutside interface {
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
 	// Coordinates reports whether this node leads the shard of the mirror.
 	Coordinates(mirror string) bool
+	// States reads the stored states of partitions of a mirror.
+	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
 }
 
 // mirrorPeers are the nodes of this cluster, this one included, as a mirror's syncs ask

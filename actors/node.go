@@ -211,6 +211,10 @@ func (o nodeOutside) Submit(ctx context.Context, who messages.Requester, cmd mes
 
 func (o nodeOutside) Coordinates(mirror string) bool { return o.n.Coordinators.Coordinates(mirror) }
 
+func (o nodeOutside) States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
+	return o.n.Partitions.ReadStates(ctx, mirror, tps)
+}
+
 // Bump sends BumpLeaderEpochs over the bus, wherever the controller is, until one
 // answers or ctx ends: a bump that is repeated does no harm.
 func (o nodeOutside) Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error) {

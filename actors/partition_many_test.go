@@ -184,3 +184,5 @@ func inUse() int64 {
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc + m.StackInuse)
 }
+
+func (*idleReplica) SetSourceLogStart(int64) {}

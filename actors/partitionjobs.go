@@ -48,6 +48,7 @@ type replicaChanger interface {
 }
 
 type replicaCopier interface {
+	SetSourceLogStart(offset int64)
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
 	// RestartAt returns the generation that begins with it as well.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error)

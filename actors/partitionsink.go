@@ -81,6 +81,7 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 
 // RaiseLogStart is described at [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64) error {
+	s.replica.SetSourceLogStart(offset)
 	return sinkError(s.replica.FollowLogStart(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDeleted}))
 }
 

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 
 	"go.uber.org/zap"
 
@@ -44,11 +46,36 @@ func (s *syncer) topicConfigs(ctx context.Context, topics []*metadata.Topic) err
 			return err
 		}
 	}
-	errs := plan.errs
-	for part := range parts(plan.changes, cycleRecordsMax, func(r messages.ResourceChange) int { return len(r.Changes) }) {
+	changes, err := s.withoutHeld(ctx, plan.changes)
+	errs := append(plan.errs, err)
+	for part := range parts(changes, syncConfigsAtOnce, func(r messages.ResourceChange) int { return len(r.Changes) }) {
 		errs = append(errs, outcomeError(s.outside.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part})))
 	}
 	return errors.Join(errs...)
+}
+
+// withoutHeld drops the changes of topics that have a held partition.
+func (s *syncer) withoutHeld(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
+	var tps []messages.TopicPartition
+	for _, c := range changes {
+		if t := s.outside.Image().Topic(c.Name); t != nil {
+			for i := range t.Partitions {
+				tps = append(tps, messages.TopicPartition{Topic: t.Name, Partition: int32(i)})
+			}
+		}
+	}
+	if len(tps) == 0 {
+		return nil, nil
+	}
+	states, err := s.outside.States(ctx, s.mirror, tps)
+	if err != nil {
+		return nil, fmt.Errorf("look for held partitions: %w", err)
+	}
+	held := map[string]bool{}
+	for tp, state := range states {
+		held[tp.Topic] = held[tp.Topic] || state.Hold != ""
+	}
+	return slices.DeleteFunc(changes, func(c messages.ResourceChange) bool { return held[c.Name] }), nil
 }
 
 func changedNames(changes []messages.ResourceChange) []string {
@@ -96,29 +123,44 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 	var changes []messages.ConfigChange
 	now := map[string]string{}
 	maps.Copy(now, t.Configs)
-	for _, key := range slices.Sorted(maps.Keys(read.Overrides)) {
-		value := read.Overrides[key]
+	source := sourceConfigs(read)
+	follow := configs.MirrorValues(mirror).Bool(configs.MirrorLogStartFollow)
+	cleanupKnown := !slices.ContainsFunc(read.Hidden, configs.ControlsCleanup)
+	for _, key := range slices.Sorted(maps.Keys(source)) {
+		value := source[key]
 		is, has := t.Configs[key]
-		if configs.CopyExcluded(mirror, key) || has && is == value {
+		if has && is == value || configs.CopyExcluded(mirror, key) {
 			continue
 		}
-		err := configs.Topic().Settable(key)
-		if err == nil {
-			err = configs.Topic().Check(key, value)
-		}
-		if err != nil {
+		if err := checkCopiedConfig(key, value); err != nil {
 			p.notes = append(p.notes, topicNote{topic: t.Name, text: err.Error()})
+			cleanupKnown = cleanupKnown && !configs.ControlsCleanup(key)
 			continue
+		}
+		if has && !follow {
+			if value = withoutReduction(key, is, value); value != source[key] {
+				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], configs.MirrorLogStartFollow)})
+			}
+			if value == is {
+				continue
+			}
 		}
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 		now[key] = value
 	}
 	for _, key := range messages.ParseList(t.Configs[configs.MirrorCopiedConfigs]) {
-		if _, set := read.Overrides[key]; set || slices.Contains(read.Hidden, key) || configs.CopyExcluded(mirror, key) {
+		_, set := source[key]
+		// A cleanup setting never falls back to this cluster's default.
+		keep := set || configs.ControlsCleanup(key) || slices.Contains(read.Hidden, key) || configs.CopyExcluded(mirror, key)
+		if keep && !configs.NeverCopied(key) {
 			continue
 		}
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
+	}
+	// A source that is itself a new copy reports its own defaults, not the topic's settings.
+	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
+		changes = append(changes, messages.ConfigChange{Name: configs.MirrorConfigsPending, Op: messages.ConfigDelete})
 	}
 	if len(changes) == 0 {
 		return
@@ -135,4 +177,67 @@ func wouldBeValid(now map[string]string) error {
 	known := maps.Clone(now)
 	maps.DeleteFunc(known, func(key, _ string) bool { return configs.Topic().Lookup(key) == nil })
 	return configs.Topic().Validate(known)
+}
+
+func configsPending(topicConfigs map[string]string) bool {
+	return topicConfigs[configs.MirrorConfigsPending] == "true"
+}
+
+// sourceConfigs returns the topic's overrides plus the cleanup and message size settings
+// that it inherits from the source's brokers. The latter become overrides here even if
+// they equal the local defaults, which can differ between nodes and can change.
+func sourceConfigs(read fetch.TopicConfigs) map[string]string {
+	out := map[string]string{}
+	for key, value := range read.Defaults {
+		if configs.ControlsCleanup(key) && !configsPending(read.Overrides) || key == configs.MaxMessageBytes || key == configs.MaxDecompressedBytes {
+			out[key] = value
+		}
+	}
+	maps.Copy(out, read.Overrides)
+	for _, key := range []string{configs.RetentionMs, configs.RetentionBytes} {
+		if configNumber(out[key]) < 0 {
+			out[key] = "-1" // Kafka treats every negative value as unlimited
+		}
+	}
+	return out
+}
+
+// copiedSizeLimitMin is the smallest batch size limit, in bytes, that is copied. Operators
+// set smaller ones to block the source's producers before a planned failover.
+const copiedSizeLimitMin = 256
+
+func checkCopiedConfig(key, value string) error {
+	if err := configs.Topic().Settable(key); err != nil {
+		return err
+	}
+	if err := configs.Topic().Check(key, value); err != nil {
+		return err
+	}
+	limitsSize := key == configs.MaxMessageBytes || key == configs.MaxDecompressedBytes || key == configs.SegmentBytes
+	if limitsSize && configNumber(value) < copiedSizeLimitMin {
+		return fmt.Errorf("%s=%s would reject writes after a failover", key, value)
+	}
+	return nil
+}
+
+// withoutReduction returns the value of a config that retains every record that either
+// the local or the source's value retains.
+func withoutReduction(key, local, source string) string {
+	switch key {
+	case configs.RetentionMs, configs.RetentionBytes:
+		if l, s := configNumber(local), configNumber(source); s >= 0 && (l < 0 || s < l) {
+			return local
+		}
+	case configs.CleanupPolicy:
+		return messages.FormatList(slices.DeleteFunc(messages.ParseList(source), func(policy string) bool {
+			return !slices.Contains(messages.ParseList(local), policy)
+		}))
+	}
+	return source
+}
+
+// configNumber returns 0 for a value that is not a number.
+func configNumber(value string) int64 {
+	n, _ := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
+	return n
 }

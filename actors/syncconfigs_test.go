@@ -6,12 +6,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap/zaptest/observer"
 
+	"kagami/cluster"
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/messages/configs"
@@ -20,7 +22,9 @@ import (
 )
 
 func TestPlanTopicConfigs(t *testing.T) {
-	const copied = configs.MirrorCopiedConfigs
+	const copied, pending = configs.MirrorCopiedConfigs, configs.MirrorConfigsPending
+	type m = map[string]string
+	keep := m{configs.MirrorLogStartFollow: "false"}
 	rows := []struct {
 		name   string
 		mirror map[string]string
@@ -39,12 +43,27 @@ func TestPlanTopicConfigs(t *testing.T) {
 		{name: "always excluded", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "x"}, source: fetch.TopicConfigs{Overrides: map[string]string{
 			"mirror.name": "other", "mirror.replication.throttled.replicas": "*", "mirror.support.unclean.leader.election": "true", copied: "retention.ms"}}},
 		{name: "list overruled", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "retention.ms"},
-			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "3", "min.insync.replicas": "2"}}, want: []string{"min.insync.replicas=2"}},
-		{name: "D52 dropped copied key, own key stays", here: map[string]string{"retention.ms": "2", "segment.bytes": "1048576", copied: "retention.ms"},
-			source: fetch.TopicConfigs{Overrides: map[string]string{}}, want: []string{"-retention.ms"}},
-		{name: "dropped, but excluded by now", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "retention.ms"},
-			here: map[string]string{"retention.ms": "2", copied: "retention.ms"}, source: fetch.TopicConfigs{Overrides: map[string]string{}}},
-		{name: "not dropped, only hidden", here: map[string]string{"retention.ms": "2", copied: "retention.ms"}, source: fetch.TopicConfigs{Hidden: []string{"retention.ms"}}},
+			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "3", "message.timestamp.type": "LogAppendTime"}}, want: []string{"message.timestamp.type=LogAppendTime"}},
+		{name: "nothing that blocks writes", mirror: m{configs.MirrorTopicPropertiesExclude: ""}, here: m{"min.insync.replicas": "3", copied: "min.insync.replicas"},
+			source: fetch.TopicConfigs{Overrides: m{"min.insync.replicas": "3", "message.timestamp.before.max.ms": "0", "max.message.bytes": "1", "segment.bytes": "14"}},
+			want:   []string{"-min.insync.replicas"}, notes: []string{"max.message.bytes", "segment.bytes"}},
+		{name: "broker defaults", here: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"retention.ms": "-1", "retention.bytes": "-2", "max.message.bytes": "9000000", "flush.ms": "5"}},
+			want: []string{"max.message.bytes=9000000", "retention.bytes=-1", "retention.ms=-1", "-" + pending}},
+		{name: "pending while the policy is unsupported", here: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"cleanup.policy": "archive"}}, notes: []string{"cleanup.policy"}},
+		{name: "pending while retention is hidden", here: m{pending: "true"}, source: fetch.TopicConfigs{Hidden: []string{"retention.ms"}}},
+		{name: "pending while the source is", here: m{pending: "true"}, source: fetch.TopicConfigs{Overrides: m{pending: "true"}, Defaults: m{"retention.ms": "5"}}},
+		{name: "no fallback to local retention", here: m{"retention.ms": "-1", copied: "retention.ms"}},
+		{name: "not following: reductions", mirror: keep, here: m{"retention.ms": "9", "retention.bytes": "-1", "cleanup.policy": "compact"},
+			source: fetch.TopicConfigs{Defaults: m{"retention.ms": "1", "retention.bytes": "5", "cleanup.policy": "compact,delete"}}, notes: []string{"cleanup.policy", "retention.bytes", "retention.ms"}},
+		{name: "not following: increases and first values", mirror: keep, here: m{"retention.ms": "9", "cleanup.policy": "compact,delete"},
+			source: fetch.TopicConfigs{Defaults: m{"retention.ms": "-1", "retention.bytes": "5", "cleanup.policy": "compact"}}, want: []string{"cleanup.policy=compact", "retention.bytes=5", "retention.ms=-1"}},
+		{name: "not following: replaced policy", mirror: keep, here: m{"cleanup.policy": "delete"},
+			source: fetch.TopicConfigs{Overrides: m{"cleanup.policy": "compact"}}, want: []string{"cleanup.policy="}, notes: []string{"cleanup.policy"}},
+		{name: "D52 dropped copied key, own key stays", here: map[string]string{"segment.ms": "2", "segment.bytes": "1048576", copied: "segment.ms"},
+			source: fetch.TopicConfigs{Overrides: map[string]string{}}, want: []string{"-segment.ms"}},
+		{name: "dropped, but excluded by now", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "segment.ms"},
+			here: map[string]string{"segment.ms": "2", copied: "segment.ms"}, source: fetch.TopicConfigs{Overrides: map[string]string{}}},
+		{name: "not dropped, only hidden", here: map[string]string{"segment.ms": "2", copied: "segment.ms"}, source: fetch.TopicConfigs{Hidden: []string{"segment.ms"}}},
 		{name: "unknown key and bad value alone", source: fetch.TopicConfigs{Overrides: map[string]string{"future.key": "1", "segment.bytes": "many", "remote.storage.enable": "true", "retention.ms": "5"}},
 			want: []string{"retention.ms=5"}, notes: []string{"future.key", "remote.storage.enable", "segment.bytes"}},
 		{name: "values that don't fit what is set here", here: map[string]string{"max.compaction.lag.ms": "10"},
@@ -88,7 +107,7 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 	const throttled = "follower.replication.throttled.replicas"
 	src.Update(func(s *stub.State) {
 		s.Topics["t"].Configs = map[string]string{
-			"retention.ms": "3600000", "cleanup.policy": "compact", "min.insync.replicas": "3",
+			"segment.ms": "3600000", "cleanup.policy": "compact", "min.insync.replicas": "3",
 			"message.timestamp.type": "LogAppendTime", throttled: "*", "future.key": "1",
 		}
 	})
@@ -107,18 +126,18 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 		}
 	}
 	first := map[string]string{
-		"retention.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", configs.MirrorCopiedConfigs: "cleanup.policy,retention.ms",
+		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", configs.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
 	}
 	n.await("copied", is(first))
-	n.alter(messages.ResourceTopic, "t", "retention.ms", "7") // overwritten by the next cycle
+	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // overwritten by the next cycle
 	n.await("copied again", is(first))
 
 	// Which keys were copied is known over a restart.
 	require.NoError(t, n.stop())
-	src.Update(func(s *stub.State) { delete(s.Topics["t"].Configs, "retention.ms") })
+	src.Update(func(s *stub.State) { delete(s.Topics["t"].Configs, "segment.ms") })
 	n = startMirrorNode(t, dir)
 	second := maps.Clone(first)
-	delete(second, "retention.ms")
+	delete(second, "segment.ms")
 	second[configs.MirrorCopiedConfigs] = "cleanup.policy"
 	n.await("removed here too", is(second))
 	n.refreshTwice()
@@ -130,7 +149,7 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 		messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
 	} {
 		n.submit(halt)
-		src.Update(func(s *stub.State) { s.Topics["t"].Configs["retention.ms"] = "1" })
+		src.Update(func(s *stub.State) { s.Topics["t"].Configs["segment.ms"] = "1" })
 		n.refreshTwice()
 		require.NoError(t, is(second)())
 	}
@@ -170,4 +189,74 @@ func TestSyncFailsForOneTopicOnly(t *testing.T) {
 	require.True(t, slices.ContainsFunc(n.logs.FilterMessage("metadata sync failed, the next cycle tries again").All(), func(e observer.LoggedEntry) bool {
 		return strings.Contains(fmt.Sprint(e.ContextMap()["error"]), "of t")
 	}))
+}
+
+func (n *mirrorNode) awaitConfig(key, want string) {
+	n.t.Helper()
+	n.await(key, func() error {
+		if got := n.store.Image().Topic("t").Configs[key]; got != want {
+			return fmt.Errorf("%q, want %q", got, want)
+		}
+		return nil
+	})
+}
+
+// cleanUp runs retention. It returns the log start of t-0 and whether the cleaner would visit it.
+func (n *mirrorNode) cleanUp() (start int64, compacted bool) {
+	n.t.Helper()
+	require.NoError(n.t, n.replicas.WaitApplied(n.t.Context(), n.store.Image().Offset()))
+	n.replicas.RetainNow(n.t.Context())
+	r, err := n.replicas.Get(tpOf("t", 0))
+	require.NoError(n.t, err)
+	n.replicas.Compacted(func(c *cluster.Replica, _ cluster.CompactionSettings) bool {
+		compacted = c == r
+		return !compacted
+	})
+	return r.State().LogStart, compacted
+}
+
+// The source's 20 records date from 1970, so every finite retention time has passed.
+func TestLocalCleanupOfMirrorTopics(t *testing.T) {
+	type m = map[string]string
+	const exclude = configs.MirrorTopicPropertiesExclude + "="
+	for _, row := range []struct {
+		name               string
+		defaults           m // of the source's brokers; nil: its configs are unreadable
+		mirror             []string
+		mirroring, stopped int64 // log start
+		compacted          bool
+	}{
+		{name: "unlimited retention on the source's brokers", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}},
+		{name: "compacted on the source", defaults: m{"cleanup.policy": "compact"}, compacted: true},
+		{name: "settings unknown"},
+		{name: "expired but still on the source", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, stopped: 20},
+		{name: "another limit excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, mirror: []string{exclude + "retention.bytes"}, stopped: 20},
+		{name: "retention excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}, mirror: []string{exclude + "retention.ms"}, mirroring: 20, stopped: 20},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			src := stubSource(t, 1, 1)
+			src.Update(func(s *stub.State) { s.TopicDefaults = row.defaults })
+			if row.defaults == nil {
+				src.Edit(32, func(_ *stub.Request, resp kmsg.Response) {
+					resp.(*kmsg.DescribeConfigsResponse).Resources[0].ErrorCode = 29
+				})
+			}
+			n := startMirrorNode(t, t.TempDir(), "log.cleanup.policy=compact,delete")
+			n.create(src, row.mirror...)
+			n.begin(src, "t")
+			if row.defaults != nil {
+				n.awaitConfig(configs.MirrorConfigsPending, "")
+			}
+			start, compacted := n.cleanUp()
+			require.Equal(t, row.mirroring, start)
+			require.Equal(t, row.compacted, compacted)
+			r, err := n.replicas.Get(tpOf("t", 0))
+			require.NoError(t, err)
+			require.NoError(t, r.Roll(t.Context()))
+			n.halt("t")
+			require.Eventually(t, func() bool { return !r.State().ReadOnly }, patience, time.Millisecond)
+			start, _ = n.cleanUp()
+			require.Equal(t, row.stopped, start, "after the failover")
+		})
+	}
 }

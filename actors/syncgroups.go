@@ -359,7 +359,7 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 // have.
 func aligned(s PartitionStatus) bool {
 	state := s.State
-	if state == messages.StateFailed {
+	if state == messages.StateFailed && s.Hold == "" {
 		state = s.Previous
 	}
 	return state == messages.StateMirroring || state == messages.StateEpochFencing

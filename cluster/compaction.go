@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -59,11 +60,11 @@ func (s *topicSettings) compactAs(topic string, v configs.Values, node map[strin
 // settings, in no order, until f returns false. Topics without cost a glance.
 func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 	for _, t := range rs.all() {
-		if !t.settings.compacts {
+		if !t.settings.compacts || t.settings.pending {
 			continue
 		}
 		for _, r := range t.replicas {
-			if r != nil && !f(r, t.settings.compaction) {
+			if r != nil && !r.sealed() && !f(r, t.settings.compaction) {
 				return
 			}
 		}
@@ -75,7 +76,7 @@ func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 // its own time: offsets and the log end are the same on all, and so is what a reader
 // of committed records comes to, but a superseded record, or a tombstone behind its
 // time, may be gone from one and not yet from another. It runs beside other changes.
-// A replica that is behind its journal is left alone.
+// A replica that is sealed or behind its journal is left alone.
 func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error) {
 	if r.closed.Load() {
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, ErrClosed)
@@ -87,8 +88,28 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 		}
 		p.Durable = s.settleTo
 	}
-	return r.log.Compact(ctx, p)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer r.Watch(func() {
+		if r.sealed() {
+			cancel(errSealed)
+		}
+	})()
+	if r.sealed() {
+		return persistence.Compaction{}, nil
+	}
+	done, err := r.log.Compact(ctx, p)
+	if errors.Is(err, errSealed) {
+		err = nil
+	}
+	return done, err
 }
+
+var errSealed = errors.New("the replica was sealed")
+
+// sealed reports whether the partition is held, starting or stopping. The mode is
+// replicated and durable, so followers and restarted nodes know it too.
+func (r *Replica) sealed() bool { return r.State().Mode == messages.ModeSealed }
 
 // settled: the replica follows its journal.
 func (s *streamed) settled() bool {

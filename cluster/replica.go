@@ -46,6 +46,8 @@ type Replica struct {
 
 	gate     atomic.Uint32
 	retained atomic.Int64 // log end at open, or when retention last looked
+	// sourceStart is the source's log start as last reported in this generation; 0 if unknown.
+	sourceStart atomic.Int64
 
 	// Counts of cuts, see cuts.go.
 	cutsAtOpen atomic.Pointer[CutCount] // nil without any
@@ -176,7 +178,9 @@ func (r *Replica) publish() {
 	s := r.order.State()
 	r.version.Add(1)
 	r.epoch.Store(s.Epoch)
-	r.generation.Store(s.Generation)
+	if r.generation.Swap(s.Generation) != s.Generation {
+		r.sourceStart.Store(0)
+	}
 	r.mode.Store(int32(s.Mode))
 	r.logStart.Store(s.LogStart)
 	r.end.Store(s.LogEnd)
@@ -389,19 +393,35 @@ func (r *Replica) raiseHere(offset int64) error {
 	return nil
 }
 
+// SetSourceLogStart records that the source of a mirror partition has no records below
+// offset, which allows local retention to remove them.
+func (r *Replica) SetSourceLogStart(offset int64) {
+	if r.sourceStart.Swap(offset) != offset {
+		r.retained.Store(messages.NoOffset) // due in the next retention round
+	}
+}
+
 // ApplyRetention deletes old segments by p and returns how many went. The
-// high watermark is filled in here.
+// high watermark is filled in here. A sealed replica keeps everything.
 func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
+	return r.applyRetention(ctx, p, false)
+}
+
+// applyRetention with keepSource spares the records that a mirror's source may still have.
+func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, keepSource bool) (int, error) {
 	r.mu.Lock()
 	if r.closed.Load() {
 		r.mu.Unlock()
 		return 0, fmt.Errorf("retention of %s: %w", r.tp, ErrClosed)
 	}
-	if r.replicated() && !r.Leads() {
+	if r.sealed() || r.replicated() && !r.Leads() { // a follower takes the leader's log start
 		r.mu.Unlock()
-		return 0, nil // it follows the leader's log start
+		return 0, nil
 	}
 	p.HighWatermark = r.order.State().LogEnd
+	if keepSource && r.State().ReadOnly {
+		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
+	}
 	n, err := r.log.ApplyRetention(ctx, p)
 	if r.order.settle(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
 		s := r.order.State()

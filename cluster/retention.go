@@ -6,6 +6,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/messages"
+	"kagami/messages/configs"
 	"kagami/persistence"
 )
 
@@ -50,6 +52,10 @@ func (rs *Replicas) RetainNow(ctx context.Context) (deleted int) {
 
 func (rs *Replicas) retainIf(ctx context.Context, due func(*Replica) bool) (deleted int) {
 	for _, t := range rs.all() {
+		if t.settings.pending && (t.topic.Desired == messages.DesiredStopped || t.topic.Desired == messages.DesiredNone) {
+			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: set them on the topic, then delete its config "+configs.MirrorConfigsPending,
+				zap.String(messages.FieldTopic, t.topic.Name))
+		}
 		if !t.settings.retains() {
 			continue
 		}
@@ -58,17 +64,34 @@ func (rs *Replicas) retainIf(ctx context.Context, due func(*Replica) bool) (dele
 				return deleted
 			}
 			if r != nil && t.settings.mayExpire(r.log.SizeBytes()) && due(r) {
-				deleted += rs.retainOne(ctx, r, t.settings)
+				deleted += rs.retainOne(ctx, r, t)
 			}
 		}
 	}
 	return deleted
 }
 
-func (rs *Replicas) retainOne(ctx context.Context, r *Replica, s topicSettings) int {
-	n, err := r.ApplyRetention(ctx, persistence.RetentionPolicy{
-		NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: s.retentionMillis, Bytes: s.retentionBytes,
-	})
+// retainOne applies a topic's limits to one log. On a mirror topic only the limits that
+// the operator excluded from config sync may remove what the source still has.
+func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas) int {
+	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
+	n, err := r.applyRetention(ctx, p, true)
+	rs.mu.RLock()
+	mirror := rs.latest.Mirror(t.topic.Mirror)
+	rs.mu.RUnlock()
+	if mirror != nil && err == nil {
+		if !configs.CopyExcluded(mirror.Configs, configs.RetentionMs) {
+			p.Millis = -1
+		}
+		if !configs.CopyExcluded(mirror.Configs, configs.RetentionBytes) {
+			p.Bytes = -1
+		}
+		if p.Millis >= 0 || p.Bytes >= 0 {
+			var more int
+			more, err = r.ApplyRetention(ctx, p)
+			n += more
+		}
+	}
 	if err != nil && !errors.Is(err, ErrClosed) && ctx.Err() == nil {
 		rs.log.Warn("apply retention", zap.Stringer("log", r.tp), zap.Error(err))
 	}

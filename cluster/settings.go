@@ -17,10 +17,11 @@ type topicSettings struct {
 	retentionBytes  int64 // -1: no limit
 	compacts        bool  // cleanup.policy has compact
 	compaction      CompactionSettings
+	pending         bool // the source's settings are not known yet: no retention, no compaction
 }
 
 func (s topicSettings) retains() bool {
-	return s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
+	return !s.pending && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
 }
 
 // mayExpire spares logs from being looked at that can't have anything to delete.
@@ -47,6 +48,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 		},
 		deletes:         slices.Contains(v.List(configs.CleanupPolicy), "delete"),
 		retentionMillis: v.Int64(configs.RetentionMs),
+		pending:         v.Bool(configs.MirrorConfigsPending),
 		retentionBytes:  v.Int64(configs.RetentionBytes),
 	}
 	s.compactAs(t.Name, v, node)

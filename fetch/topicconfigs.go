@@ -10,9 +10,11 @@ import (
 // TopicConfigs are the configs of one source topic or why they aren't known.
 type TopicConfigs struct {
 	// Overrides are the keys that are set on the topic itself, without the source's
-	// broker defaults: what metadata sync copies.
+	// broker defaults.
 	Overrides map[string]string
-	// Hidden are keys that are set on the topic and whose value the source doesn't give.
+	// Defaults are the effective values of all other keys.
+	Defaults map[string]string
+	// Hidden are keys whose value the source doesn't give.
 	Hidden []string
 	Err    error // a *CodeError, TOPIC_AUTHORIZATION_FAILED for instance
 }
@@ -46,16 +48,17 @@ func (s *Source) topicConfigs(ctx context.Context, names, keys []string) (map[st
 		return nil, errors.New("describe configs: answer of another kind")
 	}
 	for _, r := range resp.Resources {
-		c := TopicConfigs{Overrides: make(map[string]string), Err: codeError("DescribeConfigs of "+r.ResourceName, r.ErrorCode, r.ErrorMessage)}
+		c := TopicConfigs{Overrides: make(map[string]string), Defaults: make(map[string]string), Err: codeError("DescribeConfigs of "+r.ResourceName, r.ErrorCode, r.ErrorMessage)}
 		for _, e := range r.Configs {
 			override := e.Source == kmsg.ConfigSourceDynamicTopicConfig
 			if resp.Version == 0 {
 				override = !e.IsDefault
 			}
 			switch {
-			case !override:
 			case e.IsSensitive || e.Value == nil:
 				c.Hidden = append(c.Hidden, e.Name)
+			case !override:
+				c.Defaults[e.Name] = *e.Value
 			default:
 				c.Overrides[e.Name] = *e.Value
 			}

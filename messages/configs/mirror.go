@@ -2,6 +2,7 @@ package configs
 
 import (
 	"slices"
+	"strings"
 
 	"kagami/messages"
 )
@@ -22,31 +23,32 @@ const (
 	MirrorSourceClusterID = "mirror.source.cluster.id"
 )
 
-// neverCopied are topic configs that no mirror copies, whatever its exclude
-// list says (configs.md, Selection and filters).
-var neverCopied = []string{
-	MirrorName, MirrorThrottledReplicas, MirrorSupportUncleanElection, MirrorCopiedConfigs,
-	MessageTimestampBefore, MessageTimestampAfter,
-}
-
 // NeverCopied reports whether a topic config must not be copied from a source,
 // even if mirror.topic.properties.exclude doesn't name it.
 func NeverCopied(topicConfig string) bool {
-	return slices.Contains(neverCopied[:4], topicConfig)
+	switch topicConfig {
+	case MinInsyncReplicas, MessageTimestampBefore, MessageTimestampAfter:
+		// They could reject the first write after a failover: this cluster may have fewer
+		// replicas, and producers resend what they buffered during the outage.
+		return true
+	}
+	return strings.HasPrefix(topicConfig, "mirror.")
 }
 
 // CopyExcluded reports whether a mirror with these configs leaves a topic config
-// of its source alone. The two message.timestamp keys follow their log. twins,
-// which the default list prints with a prefix that topic configs don't have.
+// of its source alone.
 func CopyExcluded(mirror map[string]string, topicConfig string) bool {
-	if NeverCopied(topicConfig) {
+	return NeverCopied(topicConfig) || slices.Contains(MirrorValues(mirror).List(MirrorTopicPropertiesExclude), topicConfig)
+}
+
+// ControlsCleanup reports whether a topic config decides which records retention or
+// compaction removes.
+func ControlsCleanup(topicConfig string) bool {
+	switch topicConfig {
+	case CleanupPolicy, RetentionMs, RetentionBytes, DeleteRetentionMs, MinCompactionLagMs, MaxCompactionLagMs, MinCleanableDirtyRatio:
 		return true
 	}
-	list := MirrorValues(mirror).List(MirrorTopicPropertiesExclude)
-	if slices.Contains(list, topicConfig) {
-		return true
-	}
-	return slices.Contains(neverCopied, topicConfig) && slices.Contains(list, "log."+topicConfig)
+	return false
 }
 
 // ReconnectNeeded reports whether a change of a mirror config touches the
@@ -138,7 +140,7 @@ func mirrorFilterDefs() []Def {
 			Default: new("follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +
 				"unclean.leader.election.enable,min.insync.replicas,mirror.name"),
-			Doc: "Topic configs that are not copied from the source. mirror.name, mirror.replication.throttled.replicas and mirror.support.unclean.leader.election never are."},
+			Doc: "Topic configs that are not copied from the source. min.insync.replicas, message.timestamp.before.max.ms, message.timestamp.after.max.ms and all mirror.* keys never are."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether records that the source removes are removed here too. With false, only local retention applies and reductions of retention are not copied."},
 		{Name: MirrorSourceClusterID, Type: TypeString, Change: ChangeNever,

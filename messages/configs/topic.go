@@ -15,6 +15,10 @@ const (
 	// configs; a comma separated list.
 	MirrorCopiedConfigs = "mirror.copied.configs"
 
+	// MirrorConfigsPending suspends retention and compaction from the start of mirroring
+	// until the source's settings have been copied.
+	MirrorConfigsPending = "mirror.configs.pending"
+
 	MirrorSupportUncleanElection = "mirror.support.unclean.leader.election"
 	MirrorThrottledReplicas      = "mirror.replication.throttled.replicas"
 
@@ -152,6 +156,8 @@ func topicMirrorDefs() []Def {
 			Doc: "Replicas under the mirror throttle (mirror.replication.throttled.rate). Never copied from a source."},
 		{Name: MirrorSupportUncleanElection, Type: TypeBoolean, Default: new("false"),
 			Doc: "true: LOG_TRUNCATION waits for all assigned replicas, not only for the ISR. Never copied from a source."},
+		{Name: MirrorConfigsPending, Type: TypeBoolean, Default: new("false"),
+			Doc: "true: retention and compaction are suspended because the source's settings have not been copied yet. Set when mirroring starts. If it remains after a failover, set cleanup.policy and retention, then delete this key."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},
 	}

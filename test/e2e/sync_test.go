@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/messages/configs"
 	"kagami/test/kafka"
 )
 
@@ -53,12 +54,17 @@ func overrides(ctx context.Context, side *Side, topic string) (map[string]string
 	return out, nil
 }
 
+// awaitOverrides waits until B has these overrides, and others only for the settings that
+// are copied from the source's broker defaults.
 func (w *world) awaitOverrides(topic string, want map[string]string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(w.t, kafka.Poll(ctx, func() error {
 		got, err := overrides(ctx, w.b, topic)
+		maps.DeleteFunc(got, func(key, _ string) bool {
+			return want[key] == "" && (configs.ControlsCleanup(key) || key == configs.MaxMessageBytes || key == configs.MaxDecompressedBytes)
+		})
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("%s has %v, want %v", topic, got, want)
 		}

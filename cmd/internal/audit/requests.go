@@ -103,7 +103,7 @@ func changedConfigs(records []metadata.Record, kind messages.ResourceType, name 
 		if !ok || messages.ResourceType(c.ResourceType) != kind || c.ResourceName != name {
 			continue
 		}
-		if def := set.Lookup(c.Name); def != nil && def.Internal || c.Name == messages.MirrorNameConfig {
+		if def := set.Lookup(c.Name); def != nil && def.Internal || c.Name == messages.MirrorNameConfig || c.Name == configs.MirrorConfigsPending {
 			continue
 		}
 		out[c.Name] = shownConfig(set, c.Name, c.Value)

@@ -305,6 +305,11 @@ func (b *Broker) describeConfigs(req *kmsg.DescribeConfigsRequest) kmsg.Response
 				for name, value := range t.Configs {
 					r.Configs = append(r.Configs, config(name, value, kmsg.ConfigSourceDynamicTopicConfig))
 				}
+				for name, value := range s.TopicDefaults {
+					if _, set := t.Configs[name]; !set {
+						r.Configs = append(r.Configs, config(name, value, kmsg.ConfigSourceStaticBrokerConfig))
+					}
+				}
 				r.Configs = append(r.Configs, config("segment.jitter.ms", "0", kmsg.ConfigSourceDefaultConfig))
 			}
 			resp.Resources = append(resp.Resources, r)

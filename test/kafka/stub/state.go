@@ -14,6 +14,8 @@ type State struct {
 	Topics    map[string]*Topic
 	Groups    map[string]*Group
 	ACLs      []kmsg.DescribeACLsResponseResource
+	// TopicDefaults are the topic configs that come from the brokers' settings.
+	TopicDefaults map[string]string
 	// Mirrors is what each broker says to DescribeClusterMirrors, by broker id.
 	Mirrors map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror
 	// Versions offered, by API key: lowest and highest. Anything else costs the
