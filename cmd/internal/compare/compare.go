@@ -28,7 +28,7 @@ type Row struct {
 }
 
 // Equal reports whether the partition is the same on both sides: same batches
-// in the common range and the same log end.
+// in the common range, nothing missing below it, and the same log end.
 func (r Row) Equal() bool { return r.Difference == "" }
 
 // Topic is a topic to compare and its partition count on the destination.
@@ -80,16 +80,26 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 
 func partition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
 	row := Row{Topic: topic, Partition: p}
-	sb, err := source.bounds(ctx, topic, p)
+	// The destination first: its log start follows the source's, and must not seem to be ahead.
+	db, err := dest.bounds(ctx, topic, p)
 	if err != nil {
 		return row, err
 	}
-	db, err := dest.bounds(ctx, topic, p)
+	sb, err := source.bounds(ctx, topic, p)
 	if err != nil {
 		return row, err
 	}
 	row.SourceStart, row.SourceEnd, row.DestStart, row.DestEnd = sb.start, sb.end, db.start, db.end
 	from, to := max(sb.start, db.start), min(sb.end, db.end)
+	below := &reader{side: source, topic: topic, partition: p, offset: sb.start, end: min(db.start, sb.end)}
+	first, _, found, err := below.next(ctx)
+	if err != nil {
+		return row, err
+	}
+	if found && first.BaseOffset < below.end {
+		row.Difference = fmt.Sprintf("offsets %d to %d are on the source only", max(first.BaseOffset, sb.start), below.end-1)
+		return row, nil
+	}
 	a := &reader{side: source, topic: topic, partition: p, offset: from, end: to}
 	b := &reader{side: dest, topic: topic, partition: p, offset: from, end: to}
 	if opts.Compacted != nil && opts.Compacted(topic) {

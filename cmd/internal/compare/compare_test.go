@@ -36,6 +36,16 @@ func tombstone(offset int64, key string) []byte {
 	return stub.Build(stub.Spec{Base: offset, Epoch: 3, Timestamp: offset, Records: []stub.Record{{Key: []byte(key)}}})
 }
 
+func inTxn(offset int64, key string) []byte {
+	return stub.Build(stub.Spec{Base: offset, Epoch: 3, Producer: true, ProducerID: 7, Transactional: true, Records: []stub.Record{{Key: []byte(key), Value: []byte("v")}}})
+}
+
+func marker(offset int64, commit bool) []byte { return stub.EndMarker(offset, 3, 7, 0, commit) }
+
+func trimmed(start int64, batches ...[]byte) func(*stub.State, *stub.Topic) {
+	return func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(batches...); t.Partitions[0].Trim(start) }
+}
+
 func put(batches ...[]byte) func(*stub.State, *stub.Topic) {
 	return func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(batches...) }
 }
@@ -90,7 +100,22 @@ func TestRun(t *testing.T) {
 		{name: "tombstone aged out", compacted: true, batches: 1, removed: 1,
 			source: put(tombstone(0, "a"), record(1, "b", "2")), dest: put(record(1, "b", "2"))},
 		{name: "record is missing and nothing explains it", compacted: true, batches: 1,
-			source: put(record(0, "a", "1"), record(1, "b", "2")), dest: put(record(1, "b", "2")), want: "record at offset 0 is on the source only"},
+			source: put(record(0, "a", "1"), record(1, "b", "2")), dest: put(record(1, "b", "2")), want: "record at offset 0 is the committed value of its key on the source only"},
+		{name: "head is missing on the destination", source: put(three...), dest: trimmed(2, three...), want: "offsets 0 to 1 are on the source only"},
+		{name: "destination is empty at the same end", source: put(three...), dest: trimmed(3, three...), want: "offsets 0 to 2 are on the source only"},
+		{name: "source has no record below the destination's start", source: put(three[2]), dest: trimmed(2, three...), batches: 1},
+		{name: "tombstone is missing", compacted: true, batches: 2, want: "offset 0 is the committed value of its key on the destination only",
+			source: put(three[0], tombstone(1, "a"), three[2]), dest: put(three[0], three[2])},
+		{name: "deleted key is purged on one side", compacted: true, batches: 1, removed: 2,
+			source: put(three[2]), dest: put(three[0], tombstone(1, "a"), three[2])},
+		{name: "aborted record is purged on one side", compacted: true, batches: 1, removed: 2,
+			source: put(three[2]), dest: put(inTxn(0, "a"), marker(1, false), three[2])},
+		{name: "aborted record reads as committed", compacted: true, batches: 3, want: "offset 0 is the committed value of its key on the destination only",
+			source: put(inTxn(0, "a"), marker(1, false), inTxn(2, "b"), marker(3, true)), dest: put(inTxn(0, "a"), inTxn(2, "b"), marker(3, true))},
+		{name: "transaction never ends", compacted: true, batches: 1, want: "transaction at offset 0 is open on the destination only",
+			source: put(three[2]), dest: put(inTxn(0, "c"), three[2])},
+		{name: "aborted record explains no loss", compacted: true, batches: 2, want: "offset 0 is the committed value of its key on the source only",
+			source: put(three[0], inTxn(1, "a"), marker(2, false)), dest: put(inTxn(1, "a"), marker(2, false))},
 		{name: "other value", compacted: true, batches: 1,
 			source: put(record(0, "a", "1"), record(1, "b", "2")), dest: put(record(0, "a", "1"), record(1, "b", "3")), want: "record at offset 1 differs: value"},
 	} {

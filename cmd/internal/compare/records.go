@@ -2,6 +2,7 @@ package compare
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"hash/maphash"
@@ -13,9 +14,8 @@ import (
 const decompressedMax = 1 << 30
 
 // compareRecords compares a compacted topic record by record: offsets that both
-// sides still have must hold equal records, and one that only one side has must
-// be explained by compaction, i.e. the other side has a later record with the
-// same key, or it is a tombstone or control record that may have aged out.
+// sides still have must hold equal records, and a committed reader must end up with
+// the same value for every key.
 func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	keys := maphash.MakeSeed()
 	left, right := newWalker(a, keys), newWalker(b, keys)
@@ -25,16 +25,16 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	if err := right.step(ctx); err != nil {
 		return err
 	}
-	var only []lone
+	var oneSided int64
 	for left.ok || right.ok {
 		switch {
 		case left.ok && (!right.ok || left.rec.Offset < right.rec.Offset):
-			only = append(only, left.lone(a.side.Name))
+			oneSided++
 			if err := left.step(ctx); err != nil {
 				return err
 			}
 		case right.ok && (!left.ok || right.rec.Offset < left.rec.Offset):
-			only = append(only, right.lone(b.side.Name))
+			oneSided++
 			if err := right.step(ctx); err != nil {
 				return err
 			}
@@ -52,33 +52,20 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 			}
 		}
 	}
-	for _, l := range only {
-		other := left.last
-		if l.side == a.side.Name {
-			other = right.last
-		}
-		if !l.removable && other[l.key] <= l.offset {
-			row.Difference = fmt.Sprintf("record at offset %d is on the %s only, and no later record has its key on the other side", l.offset, l.side)
-			return nil
-		}
-		row.Compacted++
+	if row.SourceEnd == row.DestEnd { // Otherwise a record beyond the common range may explain a difference.
+		row.Difference = cmp.Or(left.view.surplus(right.view, a.side.Name), right.view.surplus(left.view, b.side.Name))
+	}
+	if row.Equal() {
+		row.Compacted = oneSided
 	}
 	return nil
-}
-
-// lone is a record that only one side has.
-type lone struct {
-	side      string
-	offset    int64
-	key       uint64
-	removable bool // tombstone, control record or no key
 }
 
 // walker walks the records of a reader.
 type walker struct {
 	r     *reader
-	seed  maphash.Seed
-	last  map[uint64]int64 // key hash -> last offset seen
+	from  int64 // the first batch may begin below the common range
+	view  *view
 	queue []batch.Record
 	head  batch.Header
 	rec   batch.Record
@@ -86,14 +73,7 @@ type walker struct {
 }
 
 func newWalker(r *reader, seed maphash.Seed) *walker {
-	return &walker{r: r, seed: seed, last: map[uint64]int64{}}
-}
-
-func (w *walker) lone(side string) lone {
-	return lone{
-		side: side, offset: w.rec.Offset, key: maphash.Bytes(w.seed, w.rec.Key),
-		removable: w.head.IsControl() || w.rec.Value == nil || w.rec.Key == nil,
-	}
+	return &walker{r: r, from: r.offset, view: newView(seed)}
 }
 
 func (w *walker) step(ctx context.Context) error {
@@ -109,13 +89,13 @@ func (w *walker) step(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("%s-%d on the %s: %w", w.r.topic, w.r.partition, w.r.side.Name, err)
 			}
-			w.queue = append(w.queue, rec)
+			if rec.Offset >= w.from {
+				w.queue = append(w.queue, rec)
+			}
 		}
 	}
 	w.rec, w.queue, w.ok = w.queue[0], w.queue[1:], true
-	if w.rec.Key != nil && !w.head.IsControl() {
-		w.last[maphash.Bytes(w.seed, w.rec.Key)] = w.rec.Offset
-	}
+	w.view.add(w.head, w.rec)
 	return nil
 }
 
