@@ -165,7 +165,7 @@ func (m *mirror) respread(c actor.Context) {
 		}
 		w := want{req: p.want.req, leader: p.want.leader, id: p.want.id}
 		// An answer that is older than the leader we follow moves nothing.
-		if l, id, known := view.Leader(tp); known && (l.Epoch >= w.leader.Epoch || m.wentBack(p, view.At, id)) {
+		if l, id, known := view.Leader(tp); known && (l.Epoch >= w.leader.Epoch || m.wentBack(p, view.At)) {
 			w.leader, w.id, p.backSince = l, id, time.Time{}
 		}
 		key := fetcherKey{broker: w.leader.ID, number: messages.FetcherNumber(tp, n)}
@@ -186,14 +186,11 @@ func (m *mirror) respread(c actor.Context) {
 	}
 }
 
-// wentBack: a source without topic ids names an older leader epoch than we follow,
-// and still does a refresh interval later. Its topic was made anew, else a lagging
-// broker would have caught up. Asked with our epoch the new leader answers
-// UNKNOWN_LEADER_EPOCH for ever; asked with its own, its log tells (C41).
-func (m *mirror) wentBack(p *fetchPlace, at time.Time, id messages.TopicID) bool {
-	if !id.IsZero() {
-		return false
-	}
+// wentBack reports whether the source has named an older leader epoch than the one we
+// follow for a whole refresh interval, in which a lagging broker would have caught up. The
+// topic was then recreated, or the source restored from a backup. Its leader rejects our
+// epoch for ever; with its own epoch, the fetcher can compare the logs.
+func (m *mirror) wentBack(p *fetchPlace, at time.Time) bool {
 	if p.backSince.IsZero() {
 		p.backSince = at
 	}

@@ -13,8 +13,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
-	"kagami/messages"
 	"kagami/internal/clock"
+	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
 )

@@ -87,7 +87,7 @@ func TestC41OldSource(t *testing.T) {
 		st.NewTopic("t", messages.TopicID{}, 1).Partitions[0].Fill(100)
 	})
 	s := newMemSink()
-	w, _ := follow(t, c, s, func(a *fetch.Assignment) { a.TopicID = messages.TopicID{} })
+	follow(t, c, s, func(a *fetch.Assignment) { a.TopicID = messages.TopicID{} })
 	s.waitEnd(t, 100)
 	require.Equal(t, sourceBytes(c, 0), s.bytes())
 	src := newSource(t, c.Address())
@@ -105,32 +105,6 @@ func TestC41OldSource(t *testing.T) {
 	for _, r := range fetches(c.Seen(keyFetch)) {
 		require.Equal(t, int16(10), r.Version)
 	}
-	// Without ids a log that ends below ours is never overlaid.
-	c.Update(func(st *stub.State) { st.NewTopic("t", messages.TopicID{}, 1).Partitions[0].Fill(40) })
-	require.ErrorIs(t, waitEvent[fetch.Failed](t, s).Err, fetch.ErrSourceBehind)
-	require.Equal(t, int64(100), s.State().End)
-	require.Zero(t, w.Len())
-}
-
-// C41: without ids a batch epoch that goes back is another topic's.
-func TestC41EpochWentBack(t *testing.T) {
-	c := startStub(t, 1)
-	c.Update(func(st *stub.State) {
-		st.Versions = stub.Versions21()
-		p := st.NewTopic("t", messages.TopicID{}, 1).Partitions[0]
-		p.Epoch = 4
-		p.Fill(10)
-	})
-	s := newMemSink()
-	follow(t, c, s, func(a *fetch.Assignment) { a.TopicID, a.LeaderEpoch = messages.TopicID{}, 4 })
-	s.waitEnd(t, 10)
-	c.Update(func(st *stub.State) {
-		p := st.NewTopic("t", messages.TopicID{}, 1).Partitions[0]
-		p.Fill(12)
-		p.Epoch = 4
-	})
-	require.ErrorIs(t, waitEvent[fetch.Failed](t, s).Err, fetch.ErrTopicRecreated)
-	require.Equal(t, int64(10), s.State().End)
 }
 
 // C42a: a throttled answer holds no topics; that is neither an error nor the end.
@@ -330,21 +304,6 @@ func TestLeaderMoves(t *testing.T) {
 			want.event(t, s, c)
 		})
 	}
-}
-
-// The source lost data: cut to its end, when it is known to be the same topic.
-func TestSourceLostData(t *testing.T) {
-	c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
-		topic.Partitions[0].Fill(10)
-		st.Versions[keyFetch] = stub.Range{Min: 4, Max: 11} // no diverging epoch
-	})
-	s := newMemSink()
-	follow(t, c, s, nil)
-	s.waitEnd(t, 10)
-	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Truncate(6) })
-	require.Equal(t, int64(6), waitEvent[fetch.Truncated](t, s).Cut.From)
-	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Fill(2) })
-	s.waitEnd(t, 8)
 }
 
 // What the log refuses because the partition changed hands is dropped and

@@ -98,7 +98,7 @@ func TestC13TwoFastElections(t *testing.T) {
 	s := newMemSink()
 	fill := func(from, to int64, epoch int32) {
 		for o := from; o < to; o++ {
-			_, err := s.AppendMirror(t.Context(), o, stub.Build(stub.Spec{Base: o, Epoch: epoch, Records: value(9)}))
+			_, err := s.AppendMirror(t.Context(), o, stub.Build(stub.Spec{Base: o, Epoch: epoch, Records: []stub.Record{{Value: []byte("value")}}}))
 			require.NoError(t, err)
 		}
 	}
@@ -118,7 +118,6 @@ func TestC13TwoFastElections(t *testing.T) {
 		require.Equal(t, int32(-1), r.ReplicaID)
 		require.Equal(t, int8(0), r.IsolationLevel)
 	}
-	require.Empty(t, c.Seen(keyEpochEnd))
 }
 
 // C11: the topic was made again under the same name.

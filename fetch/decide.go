@@ -23,6 +23,9 @@ type Reply struct {
 	Leader Leader
 }
 
+// plain reports whether the reply has neither an error nor a diverging epoch.
+func (r Reply) plain() bool { return r.Code == 0 && r.DivergingEpoch < 0 && r.DivergingEnd < 0 }
+
 // View is what the worker knows of the partition when it looks at a Reply.
 type View struct {
 	TopicPartition messages.TopicPartition
@@ -31,9 +34,6 @@ type View struct {
 	SourceBroker   messages.NodeID
 	Local          LocalState
 	BatchBytesMax  int
-	// Unidentified: the request named the topic by name only, so another topic of
-	// that name could answer; then an epoch that goes back is refused.
-	Unidentified bool
 }
 
 // EpochEnds is [LocalLog.EpochEndOffset].
@@ -54,7 +54,7 @@ const (
 	VerdictMoved
 	// VerdictLeaderUnknown: this broker doesn't lead it and names no other.
 	VerdictLeaderUnknown
-	// VerdictTruncate: cut the log to Offset and fetch again (step 3).
+	// VerdictTruncate: the logs diverge at Offset or below it (step 3).
 	VerdictTruncate
 	// VerdictAboveDLE: refuse all (step 5a).
 	VerdictAboveDLE
@@ -99,13 +99,12 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 	case v.SourceEpoch >= 0 && s.MaxEpoch > v.SourceEpoch:
 		d.Verdict = VerdictAboveSLE
 		return d
-	case v.Unidentified && s.Batches > 0 && s.MinEpoch >= 0 && s.MinEpoch < v.Local.LatestEpoch:
-		// A log's epochs never go down. Without topic ids this is how a topic that
-		// was made again under the same name shows (C11, C41).
-		d.Scan = nothing(v.FetchOffset)
-		d.Fail = fmt.Errorf("%w: %s: batch epoch went back from %d to %d at offset %d",
-			ErrTopicRecreated, v.TopicPartition, v.Local.LatestEpoch, s.MinEpoch, v.FetchOffset)
-		return d
+	case s.MinEpoch >= 0 && s.MinEpoch < v.Local.LatestEpoch && v.Local.LogStart < v.Local.End:
+		_, end, _ := ends(s.MinEpoch)
+		return Decision{
+			Verdict: VerdictTruncate, Offset: max(end, v.Local.LogStart),
+			Reason: fmt.Sprintf("its leader epoch went back from %d to %d", v.Local.LatestEpoch, s.MinEpoch),
+		}
 	}
 	d.Near = s.Batches > 0 && s.MaxEpoch > v.Local.LeaderEpoch-epochNear
 	if s.Err != nil {
@@ -116,9 +115,7 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 		// empty log again at the batch's base and keeps the log start
 		// (Partition.appendRecordsToFollowerOrFutureReplica); so do we.
 		if v.Local.LogStart != v.Local.End {
-			d.Scan = nothing(v.FetchOffset)
-			d.Fail = &CorruptError{TopicPartition: v.TopicPartition, Offset: s.Below, Reason: fmt.Sprintf("first batch begins below log end %d", v.Local.End)}
-			return d
+			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
 		}
 		d.Restart, d.LogStart = s.Below, v.Local.LogStart
 	}
@@ -156,9 +153,9 @@ func decideDiverging(v View, r Reply, ends EpochEnds) Decision {
 	e, end, found := ends(r.DivergingEpoch)
 	if found {
 		d.Offset = min(end, r.DivergingEnd)
-		d.Reason = fmt.Sprintf("source log diverges: its epoch %d ends at %d, ours of epoch %d at %d", r.DivergingEpoch, r.DivergingEnd, e, end)
+		d.Reason = fmt.Sprintf("its epoch %d ends at %d, ours of epoch %d at %d", r.DivergingEpoch, r.DivergingEnd, e, end)
 	} else {
-		d.Reason = fmt.Sprintf("source log diverges: its epoch %d ends at %d, we have no epoch that old", r.DivergingEpoch, r.DivergingEnd)
+		d.Reason = fmt.Sprintf("its epoch %d ends at %d, we have no epoch that old", r.DivergingEpoch, r.DivergingEnd)
 	}
 	d.Offset = max(0, min(d.Offset, v.Local.End))
 	return d

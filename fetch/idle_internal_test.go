@@ -75,7 +75,7 @@ func TestIdleRounds(t *testing.T) {
 	require.Zero(t, named(w.idleRound()))
 
 	p.mu.Lock()
-	p.next = 5
+	p.next, p.compared = 5, p.generation
 	p.mu.Unlock()
 	req := w.idleRound()
 	require.Equal(t, 1, named(req))
@@ -85,7 +85,7 @@ func TestIdleRounds(t *testing.T) {
 	// Another life of a partition at the same place is another one.
 	w.mu.Lock()
 	again := newPartition(Assignment{TopicPartition: tp, TopicID: p.id, Sink: still{}}, 1<<20)
-	again.next = 5
+	again.next, again.compared = 5, again.generation
 	w.partitions[tp], w.changed, w.left = again, true, []messages.TopicPartition{tp}
 	w.mu.Unlock()
 	require.Equal(t, partitions, named(w.idleRound()))

@@ -44,9 +44,10 @@ type round struct {
 }
 
 type member struct {
-	p      *partition
-	offset int64
-	asked  int32 // bytes at most
+	p       *partition
+	offset  int64
+	asked   int32 // bytes at most
+	overlap bool
 }
 
 // run is the worker's loop.
@@ -141,7 +142,7 @@ func (w *Worker) numbered(r round, fresh bool) round {
 	r.serial, r.byID = last.serial+1, true
 	r.members, r.names = make(map[messages.TopicPartition]member, len(r.wants)), make(map[messages.TopicID]string)
 	for i, p := range r.parts {
-		r.members[p.tp] = member{p: p, offset: r.wants[i].position.offset, asked: r.wants[i].position.maxBytes}
+		r.members[p.tp] = member{p: p, offset: r.wants[i].position.offset, asked: r.wants[i].position.maxBytes, overlap: r.wants[i].overlap}
 		r.byID = r.byID && !p.id.IsZero()
 		r.names[p.id] = p.tp.Topic
 	}
@@ -239,6 +240,7 @@ func (w *Worker) unanswered(r round, err *ConnectionError) {
 	for _, m := range r.members {
 		m.p.lag.fault(now, err)
 		m.p.markUnsure()
+		m.p.requireComparison()
 	}
 	level := zapcore.WarnLevel
 	switch {
@@ -272,6 +274,7 @@ func (w *Worker) answered(ctx context.Context, r round, resp *kmsg.FetchResponse
 		return false
 	}
 	w.sessionFaults = 0
+	w.noteConnection(incremental)
 	brokers := make(map[int32]kmsg.FetchResponseBroker, len(resp.Brokers))
 	for _, b := range resp.Brokers {
 		brokers[b.NodeID] = b
@@ -296,6 +299,7 @@ func (w *Worker) answered(ctx context.Context, r round, resp *kmsg.FetchResponse
 	for i, p := range r.parts { // a session leaves out what hasn't changed
 		if _, ok := told[r.wants[i].tp]; !ok && incremental && resp.ThrottleMillis == 0 {
 			p.lag.confirm(r.sent, now, p.reportedHW)
+			w.repeatShortResponse(ctx, p, r.wants[i])
 		}
 	}
 	w.lastBytes = total
@@ -338,6 +342,9 @@ func (w *Worker) deliver(ctx context.Context, m member, kp *kmsg.FetchResponseTo
 		w.cfg.Throttle.Record(int(n))
 	}
 	it.offset, it.reply, m.p.reportedHW = m.offset, reply, reply.HighWatermark
+	if it.overlap = m.overlap; it.overlap {
+		it.offset++
+	}
 	taken, wake := m.p.offer(it, frameBytesMax)
 	if !taken {
 		return n

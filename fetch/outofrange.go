@@ -23,30 +23,24 @@ const (
 // outOfRange is workflows.md "Retention on the source". Nothing is cut before
 // the topic is known to be the same one: a topic that was made again under its
 // name ends below our log end as well (C11).
-func (w *Worker) outOfRange(ctx context.Context, p *partition, v View) {
-	start, end, err := w.sourceRange(ctx, p)
+func (w *Worker) outOfRange(ctx context.Context, p *partition, v View, it item) {
+	requestCtx, cancel := p.abortable(ctx)
+	defer cancel()
+	start, err := w.remoteLog(p).listOffset(requestCtx, timestampEarliest)
 	if err != nil {
 		w.later(ctx, p, err)
 		return
 	}
-	if !w.confirmTopic(ctx, p) {
-		return
-	}
 	switch offset := v.FetchOffset; {
 	case offset < start:
-		w.restart(ctx, p, v, start)
-	case offset > end && p.id.IsZero():
-		w.fail(p, fmt.Errorf("%w: %s ends at %d on the source, at %d here, and the source has no topic ids to tell a new topic from lost data",
-			ErrSourceBehind, p.tp, end, offset))
-	case offset > end:
-		w.truncate(ctx, p, end, fmt.Sprintf("source log ends at %d, below our %d: the source lost data", end, offset))
-	default:
-		p.rangeTries++
-		if p.rangeTries >= rangeTriesMax {
-			w.fail(p, fmt.Errorf("%w: %s at %d, source has %d to %d", ErrSourceRange, p.tp, offset, start, end))
-			return
+		if w.confirmTopic(ctx, p) {
+			w.restart(ctx, p, v, start)
 		}
-		w.later(ctx, p, fmt.Errorf("%w: %s at %d, source has %d to %d", ErrSourceRange, p.tp, offset, start, end))
+	case offset == start && it.overlap: // Retention removed the batch to compare.
+		p.markCompared(it)
+		p.rewind()
+	default:
+		w.diverged(ctx, p, v.Local, offset, "it reports the end of the copy as out of range")
 	}
 }
 
@@ -77,13 +71,6 @@ func (w *Worker) later(ctx context.Context, p *partition, err error) {
 	p.lag.fault(now, err)
 	p.backoff(now.Add(w.cfg.Backoff))
 	p.rewind()
-}
-
-// sourceRange asks the source for the ends of the partition's log.
-func (w *Worker) sourceRange(ctx context.Context, p *partition) (start, end int64, err error) {
-	ctx, cancel := p.abortable(ctx)
-	defer cancel()
-	return w.remoteLog(p).extent(ctx)
 }
 
 func (w *Worker) remoteLog(p *partition) remoteLog {

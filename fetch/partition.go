@@ -35,6 +35,10 @@ type partition struct {
 	abort   context.CancelFunc
 	maxSize int32 // PartitionMaxBytes of the next request
 	unsure  bool  // the connection was lost since data was taken
+	empty   bool  // the local log has no batch to compare
+	// generation rises whenever the source's log may have been replaced. compared is the
+	// generation in which the last local batch was last found to match.
+	generation, compared uint64
 
 	// reportedHW is the high watermark in the latest response that listed the partition,
 	// which may not have been processed yet. Owned by the worker's loop.
@@ -52,17 +56,20 @@ type partition struct {
 
 // item is one answer that waits for its step.
 type item struct {
-	offset  int64 // that was asked for
-	reply   Reply
-	version int16
-	sent    time.Time // when the request was sent
+	offset     int64 // that was asked for
+	reply      Reply
+	version    int16
+	overlap    bool      // the request began one offset lower, to compare the last local batch
+	generation uint64    // of the partition when the response arrived
+	sent       time.Time // when the request was sent
 }
 
 func newPartition(a Assignment, maxSize int32) *partition {
 	p := &partition{
 		tp: a.TopicPartition, id: a.TopicID, sink: a.Sink, lag: a.Lag, notifyFn: a.Notify, baseBytes: maxSize,
 		sle: a.LeaderEpoch, throttled: a.Throttled, maxSize: maxSize, nearEpoch: messages.NoEpoch,
-		unsure: true, // nobody watched the topic until now
+		unsure:     true, // nobody watched the topic until now
+		generation: 1,
 	}
 	if p.lag == nil {
 		p.lag = NewLag()
@@ -101,6 +108,7 @@ func (p *partition) rewind() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.next, p.lastEpoch, p.hold = local.End, local.LatestEpoch, false
+	p.empty = local.LogStart == local.End
 }
 
 // backoff leaves the partition out until then.
@@ -183,11 +191,16 @@ func (p *partition) offer(it item, batchBytesMax int) (taken, wake bool) {
 	if p.gone || p.hold || it.offset != p.next {
 		return false, false // an answer to a question that we no longer ask
 	}
-	plain := it.reply.Code == 0 && it.reply.DivergingEpoch < 0 && it.reply.DivergingEnd < 0
+	it.generation = p.generation
 	switch {
-	case !plain:
+	case !it.reply.plain():
 		p.hold = true
+	case it.overlap:
+		p.hold = len(it.reply.Batches) > 0 || it.reply.HighWatermark < it.offset
+	case p.needsOverlapLocked():
+		return false, false
 	case len(it.reply.Batches) > 0:
+		p.compared, p.empty = p.generation, false
 		if next, epoch, ok := glance(it.reply.Batches, it.offset, batchBytesMax); ok {
 			p.next, p.lastEpoch = next, epoch
 		} else {
@@ -232,6 +245,9 @@ func (p *partition) ready(now time.Time, credit int, quench bool, window *window
 		return w, readyQuenched, until
 	}
 	w = want{tp: p.tp, id: p.id, position: position{offset: p.next, leaderEpoch: p.sle, lastEpoch: p.lastEpoch, maxBytes: size}, throttled: p.throttled && !p.caughtUp()}
+	if w.overlap = p.needsOverlapLocked(); w.overlap {
+		w.position.offset--
+	}
 	return w, readyYes, until
 }
 

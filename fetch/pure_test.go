@@ -65,7 +65,7 @@ func TestDecide(t *testing.T) {
 		"4 a gap is normal":             {with(func(r *fetch.Reply) { r.Batches = batchOf(15, 5) }), nil, short{Verdict: fetch.VerdictAppend, Batches: 1, LogStart: -1}},
 		"4 first batch reaches below": {with(func(r *fetch.Reply) {
 			r.Batches = stub.Build(stub.Spec{Base: 8, LastOffsetDelta: 4, Epoch: 5, Records: value(3)})
-		}), nil, short{Verdict: fetch.VerdictAppend, Fails: true, LogStart: -1}},
+		}), nil, short{Verdict: fetch.VerdictTruncate, Offset: 8}},
 		"4 below the log end": {with(func(r *fetch.Reply) { r.Batches = batchOf(9, 5) }), nil, short{Verdict: fetch.VerdictAppend, Fails: true, LogStart: -1}},
 		"4 going back":        {with(func(r *fetch.Reply) { r.Batches = join(batchOf(11, 5), batchOf(11, 5)) }), nil, short{Verdict: fetch.VerdictAppend, Batches: 1, Fails: true, LogStart: -1}},
 		"4 a cut-off tail": {
@@ -88,8 +88,8 @@ func TestDecide(t *testing.T) {
 		"5c three below isn't": {
 			with(func(r *fetch.Reply) { r.Batches = batchOf(10, 17) }), func(v *fetch.View) { v.SourceEpoch = 17 }, short{Verdict: fetch.VerdictAppend, Batches: 1, LogStart: -1},
 		},
-		"epoch went back, by name": {
-			with(func(r *fetch.Reply) { r.Batches = batchOf(10, 4) }), func(v *fetch.View) { v.Unidentified = true }, short{Verdict: fetch.VerdictAppend, Fails: true, LogStart: -1},
+		"epoch went back": {
+			with(func(r *fetch.Reply) { r.Batches = batchOf(10, 4) }), nil, short{Verdict: fetch.VerdictTruncate, Offset: 7},
 		},
 		"8 log start": {with(func(r *fetch.Reply) { r.LogStart = 3 }), nil, short{Verdict: fetch.VerdictAppend, LogStart: 3}},
 	} {

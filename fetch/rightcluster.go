@@ -28,9 +28,14 @@ func (w *Worker) rightCluster(ctx context.Context) error {
 	}
 	defer client.Close()
 	if _, err := w.metadata(ctx, client, ""); err != nil {
+		w.otherCluster = w.otherCluster || errors.Is(err, ErrOtherCluster)
 		return err
 	}
 	w.checkedDials = dials
+	if w.otherCluster { // The address may have changed back after the response was sent.
+		w.otherCluster = false
+		return ErrOtherCluster
+	}
 	return nil
 }
 

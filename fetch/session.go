@@ -15,6 +15,7 @@ type want struct {
 	position position
 
 	throttled bool // it counts for the throttle, and isn't known to have caught up
+	overlap   bool // position is one offset below the log end
 }
 
 // position is what an incremental session remembers per partition: a partition

@@ -28,6 +28,7 @@ type memSink struct {
 	gate      chan struct{} // an append waits for it when not nil
 	appends   int
 	inAppend  bool
+	holds     bool // refuse to remove records, as the removal policy does without --force
 }
 
 type memBatch struct {
@@ -146,9 +147,12 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	return fetch.Appended{End: s.end, MaxTimestamp: ts}, nil
 }
 
-func (s *memSink) Truncate(_ context.Context, offset int64, _ messages.Removal) (fetch.Cut, error) {
+func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.holds {
+		return fetch.Cut{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
+	}
 	cut := fetch.Cut{To: s.end}
 	for n := len(s.batches); n > 0 && s.batches[n-1].h.LastOffset() >= offset; n = len(s.batches) {
 		last := s.batches[n-1]
@@ -157,15 +161,18 @@ func (s *memSink) Truncate(_ context.Context, offset int64, _ messages.Removal) 
 		cut.Bytes += int64(len(last.b))
 		s.end = min(s.end, max(last.h.BaseOffset, s.start))
 	}
-	s.end = min(s.end, max(offset, s.start))
+	s.start, s.end = min(s.start, offset), min(s.end, offset)
 	cut.From = s.end
 	s.touchLocked()
 	return cut, nil
 }
 
-func (s *memSink) RestartAt(_ context.Context, offset int64, _ messages.Removal) (fetch.Cut, error) {
+func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.holds {
+		return fetch.Cut{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
+	}
 	cut := fetch.Cut{From: offset, To: s.end}
 	s.batches, s.start, s.end = nil, offset, offset
 	s.touchLocked()

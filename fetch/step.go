@@ -24,9 +24,20 @@ const idCheckEvery = 4
 // a partition.
 func (w *Worker) step(ctx context.Context, p *partition, it item) {
 	local := p.sink.State()
+	if it.overlap && it.reply.plain() && it.offset == local.End {
+		rest, ok := w.checkOverlap(ctx, p, local, it)
+		if !ok {
+			return
+		}
+		it.reply.Batches = rest
+		if _, size, err := peek(rest, frameBytesMax); err == nil && size <= 0 {
+			it.reply.Batches = nil // Only the first batch of a response must be whole.
+		}
+		defer p.rewind()
+	}
 	view := View{
 		TopicPartition: p.tp, FetchOffset: it.offset, SourceEpoch: p.sourceEpoch(), SourceBroker: w.cfg.SourceBroker,
-		Local: local, BatchBytesMax: frameBytesMax, Unidentified: it.version <= fetchVersionByName,
+		Local: local, BatchBytesMax: frameBytesMax,
 	}
 	d := Decide(view, it.reply, p.sink.EpochEndOffset)
 	switch d.Verdict {
@@ -37,6 +48,7 @@ func (w *Worker) step(ctx context.Context, p *partition, it item) {
 	case VerdictNewEpoch:
 		w.log.Info("source leader epoch rose, leader unchanged", p.field(), zap.Int32("epoch", it.reply.Leader.Epoch))
 		p.setSourceEpoch(it.reply.Leader.Epoch)
+		p.requireComparison()
 		p.rewind()
 		if it.reply.Leader.Epoch > local.LeaderEpoch-epochNear {
 			p.notify(NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: it.reply.Leader.Epoch, LeaderEpoch: local.LeaderEpoch})
@@ -46,7 +58,7 @@ func (w *Worker) step(ctx context.Context, p *partition, it item) {
 	case VerdictLeaderUnknown:
 		w.depart(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), it.reply.Code, nil)})
 	case VerdictTruncate:
-		w.diverged(ctx, p, local, d)
+		w.diverged(ctx, p, local, d.Offset, d.Reason)
 	case VerdictAboveDLE:
 		w.depart(p, BatchEpochAboveDLE{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
 	case VerdictAboveSLE:
@@ -183,33 +195,10 @@ func (w *Worker) fail(p *partition, err error) {
 	p.lag.fault(w.clock.Now(), err)
 }
 
-// diverged is step 3. Nothing is cut before the topic is known to be the same; a
-// source without topic ids can't tell, so there a cut of everything is refused.
-func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, d Decision) {
-	if !w.confirmTopic(ctx, p) {
-		return
-	}
-	if p.id.IsZero() && d.Offset <= local.LogStart {
-		w.fail(p, fmt.Errorf("%w: %s: %s, and the source has no topic ids to tell a new topic from lost data", ErrSourceBehind, p.tp, d.Reason))
-		return
-	}
-	w.truncate(ctx, p, d.Offset, d.Reason)
-}
-
-// truncate is step 3, and the source's end below ours.
-func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, reason string) {
-	cut, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: reason})
-	if err != nil {
-		w.sinkFailed(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
-		return
-	}
+// removed reports what the sink removed, and continues at the new log end.
+func (w *Worker) removed(p *partition, cut Cut, reason string) {
 	w.log.Warn("local log truncated", p.field(), zap.String("reason", reason), zap.Int64("from", cut.From), zap.Int64("to", cut.To), zap.Int64("records", cut.Records))
-	if cut.To > cut.From {
-		p.notify(Truncated{Cut: cut, Reason: reason})
-	} else {
-		// The source says that we differ, and there is nothing to cut: don't spin.
-		p.backoff(w.clock.Now().Add(w.cfg.Backoff))
-	}
+	p.notify(Truncated{Cut: cut, Reason: reason})
 	p.rewind()
 }
 
@@ -220,6 +209,9 @@ func (w *Worker) errorCode(ctx context.Context, p *partition, v View, it item) {
 	now := w.clock.Now()
 	p.lag.fault(now, err)
 	p.faults++
+	if row.Action != ActionOutOfRange {
+		p.requireComparison() // The source may recover from the error with another log.
+	}
 	level := row.Level
 	if p.faults > 1 && level > zapcore.DebugLevel {
 		level = zapcore.DebugLevel // said once; it goes on
@@ -233,7 +225,7 @@ func (w *Worker) errorCode(ctx context.Context, p *partition, v View, it item) {
 	}
 	switch row.Action {
 	case ActionOutOfRange:
-		w.outOfRange(ctx, p, v)
+		w.outOfRange(ctx, p, v, it)
 		return
 	case ActionRefresh:
 		if !p.refreshSent {

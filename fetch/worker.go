@@ -41,6 +41,8 @@ type Worker struct {
 	lastBytes     int64
 	wait          *waitMeter
 	checkedDials  int64 // connections up to this one lead to the right cluster
+	otherCluster  bool  // the last completed check found another cluster
+	seenDials     int64 // connections made up to the last delivered response
 	stats         *WorkerStats
 	window        window
 	lastRound     round

@@ -1,0 +1,166 @@
+package fetch
+
+// A source can lose records that were already mirrored, and write others in their place.
+// Leader epochs do not always show that: the epoch may be unchanged, and a source before
+// Kafka 2.7 does not check them in a fetch. So when fetching begins, after a reconnect and
+// after a source leader change, the partition is fetched from one offset below its log end
+// until the batch there has been compared. This overlap travels in the normal fetch request.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"kagami/messages"
+)
+
+// requireComparison keeps new data out until the last batch has been compared again.
+func (p *partition) requireComparison() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.generation++
+}
+
+// markCompared records that the source's log, as the response shows it, continues the local one.
+func (p *partition) markCompared(it item) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.compared = it.generation
+}
+
+func (p *partition) needsOverlapLocked() bool { return p.compared != p.generation && !p.empty }
+
+// noteConnection runs before a successful response is delivered. The client reconnects
+// without reporting it, and only a fetch session that survived rules out a broker restart.
+func (w *Worker) noteConnection(incremental bool) {
+	dials := w.wait.dials.Load()
+	if dials != w.seenDials && !incremental {
+		for _, p := range w.order {
+			p.requireComparison()
+		}
+	}
+	w.seenDials = dials
+}
+
+// repeatShortResponse handles a partition that an incremental response omits. A fetch session
+// reports a high watermark below our end only once, but the check of its cause may have failed.
+func (w *Worker) repeatShortResponse(ctx context.Context, p *partition, requested want) {
+	end := requested.position.offset + 1
+	if !requested.overlap || p.reportedHW >= end {
+		return
+	}
+	reply := Reply{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
+	if _, wake := p.offer(item{offset: end, overlap: true, reply: reply}, frameBytesMax); wake {
+		w.schedule(ctx, p)
+	}
+}
+
+// checkOverlap compares the start of a response with the last local batch. If the logs
+// agree, it returns the batches that follow. Otherwise it has dealt with the response.
+func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalState, it item) (rest []byte, ok bool) {
+	first, size, err := peek(it.reply.Batches, frameBytesMax)
+	switch {
+	case err != nil:
+		w.fail(p, &CorruptError{TopicPartition: p.tp, Offset: local.End - 1, Reason: err.Error()})
+		return nil, false
+	case size <= 0:
+		w.awaitOverlap(ctx, p, local, it, -size)
+		return nil, false
+	}
+	if local.LogStart < local.End {
+		last, err := p.sink.ReadBatches(local.End-1, 1)
+		if err != nil {
+			w.later(ctx, p, fmt.Errorf("read the last batch of %s: %w", p.tp, err))
+			return nil, false
+		}
+		c := compareBatches(last, it.reply.Batches, local.End)
+		if c.differsAt >= 0 {
+			w.diverged(ctx, p, local, c.differsAt, "it has other records at the end of the copy")
+			return nil, false
+		}
+		if c.equalEnd < 0 && !w.epochsAgree(ctx, p, local) {
+			return nil, false
+		}
+	}
+	p.markCompared(it)
+	p.cutOffs = 0
+	if first.LastOffset() < local.End {
+		return it.reply.Batches[size:], true
+	}
+	return it.reply.Batches, true
+}
+
+// awaitOverlap handles a response without a whole batch to compare. partial is the full
+// size of an incomplete batch in it, or zero.
+func (w *Worker) awaitOverlap(ctx context.Context, p *partition, local LocalState, it item, partial int) {
+	switch {
+	case it.reply.HighWatermark < local.End:
+		// Either a new leader's high watermark trails, or its log lacks exactly one record.
+		if w.epochsAgree(ctx, p, local) {
+			w.later(ctx, p, fmt.Errorf("compare %s at offset %d: %w", p.tp, local.End-1, errNotReadable))
+		}
+	case len(it.reply.Batches) > 0:
+		it.offset--
+		w.cutOff(p, it, Scanned{Partial: partial})
+	default: // The response was full, or compaction removed the end of the source's log.
+		p.lag.good(it.sent, w.clock.Now(), it.reply.HighWatermark, it.reply.LogStart, local.End)
+	}
+}
+
+// epochsAgree decides when there is no comparable batch. If it returns false, the partition
+// was truncated, has failed or backs off.
+func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState) bool {
+	requestCtx, cancel := p.abortable(ctx)
+	defer cancel()
+	end, err := epochCandidate(requestCtx, w.remoteLog(p), p.sink, local.LogStart, local.End)
+	switch {
+	case err != nil && !errors.Is(err, ErrUnsupported):
+		w.later(ctx, p, err)
+	case end < local.End:
+		w.diverged(ctx, p, local, end, "its leader epochs end earlier")
+	default:
+		return true
+	}
+	return false
+}
+
+// diverged finds the common prefix at or below limit and asks the sink to truncate to it.
+// symptom says what raised the suspicion. A topic that was recreated under the same name
+// has the same symptoms, so its id is checked first.
+func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
+	p.requireComparison() // The symptom may vanish before a retry, when the source grows.
+	if !w.confirmTopic(ctx, p) {
+		return
+	}
+	requestCtx, cancel := p.abortable(ctx)
+	defer cancel()
+	prefix, err := commonPrefix(requestCtx, w.remoteLog(p), p.sink, limit)
+	if err != nil {
+		w.later(ctx, p, err)
+		return
+	}
+	if prefix.End <= local.LogStart && local.LatestEpoch >= 0 { // Nothing stays, so copy all that the source has.
+		prefix.End = min(prefix.End, prefix.SourceStart)
+	}
+	if prefix.End < local.End {
+		w.truncate(ctx, p, prefix.End, fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); the copy ends at %d, the source at %d",
+			prefix.End, symptom, local.End, prefix.SourceEnd))
+		return
+	}
+	err = fmt.Errorf("%w: %s at %d, source has %d to %d", ErrSourceRange, p.tp, local.End, prefix.SourceStart, prefix.SourceEnd)
+	if p.rangeTries++; p.rangeTries >= rangeTriesMax {
+		w.fail(p, err)
+		return
+	}
+	w.later(ctx, p, err)
+}
+
+// truncate asks the sink to follow a source that diverged.
+func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, detail string) {
+	cut, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
+	if err != nil {
+		w.sinkFailed(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
+		return
+	}
+	w.removed(p, cut, detail)
+}
