@@ -46,6 +46,8 @@ type mirrorOutside interface {
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
 	// Coordinates reports whether this node leads the shard of the mirror.
 	Coordinates(mirror string) bool
+	// FinalOffsetSync is [Node.FinalOffsetSync].
+	FinalOffsetSync(ctx context.Context, mirror string)
 	// States reads the stored states of partitions of a mirror.
 	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
 }
@@ -196,22 +198,24 @@ type mirror struct {
 	shown    *atomic.Pointer[[]string]   // names of the fetchers, likewise
 	failures *atomic.Int64               // refreshes that failed, of all mirrors
 	syncs    *syncCounts
+	offsets  *offsetSync
 	clock    clock.Clock
 	log      *zap.Logger
 	plain    *zap.Logger // without the mirror's name, for those who add it
 	helpers  *sync.WaitGroup
 
-	ctx        context.Context //nolint:containedctx // bounds the actor's helpers, ended in Stopping
-	cancel     context.CancelFunc
-	configs    map[string]string // connection part that source was made with
-	connection int64             // number of the connection: answers of an older one are dropped
-	numbers    *atomic.Int64     // gives out numbers, over all lives of the actor
-	linked     context.Context   //nolint:containedctx // bounds work on this connection
-	unlink     context.CancelFunc
-	source     *fetch.Source
-	syncSource *fetch.Source // of syncs: answers on one connection come in order, and refreshes don't wait for slow ones
-	config     fetch.Config
-	fault      error // why there is no connection
+	ctx         context.Context //nolint:containedctx // bounds the actor's helpers, ended in Stopping
+	cancel      context.CancelFunc
+	configs     map[string]string // connection part that source was made with
+	connection  int64             // number of the connection: answers of an older one are dropped
+	numbers     *atomic.Int64     // gives out numbers, over all lives of the actor
+	linked      context.Context   //nolint:containedctx // bounds work on this connection
+	unlink      context.CancelFunc
+	source      *fetch.Source
+	syncSource  *fetch.Source // of syncs: answers on one connection come in order, and refreshes don't wait for slow ones
+	groupSource *fetch.Source // of the offset sync, which waits for neither
+	config      fetch.Config
+	fault       error // why there is no connection
 
 	refreshing   bool
 	cycle        int64 // number of the last refresh that began
@@ -307,7 +311,8 @@ func (m *mirror) connect() {
 	}
 	m.connection = m.ticket()
 	m.linked, m.unlink = context.WithCancel(m.ctx)
-	m.source, m.syncSource, m.configs, m.fault = nil, nil, nil, nil
+	m.offsets.basis.Store(nil)
+	m.source, m.syncSource, m.groupSource, m.configs, m.fault = nil, nil, nil, nil, nil
 	mi := m.outside.Image().Mirror(m.name)
 	if mi == nil {
 		m.fault = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
@@ -323,7 +328,13 @@ func (m *mirror) connect() {
 		if m.source, m.fault = fetch.NewSource(config); m.fault == nil {
 			m.syncSource, m.fault = fetch.NewSource(config)
 		}
+		if m.fault == nil {
+			m.groupSource, m.fault = fetch.NewSource(config)
+		}
 	}
+	// Without a connection it gets no basis and only tracks the age of the offsets.
+	linked, source, offsets := m.linked, m.groupSource, m.offsets
+	m.helpers.Go(func() { offsets.run(linked, source) })
 	if m.fault != nil {
 		m.log.Error("mirror can't connect to its source", zap.Error(m.fault))
 	}
@@ -395,7 +406,7 @@ func (m *mirror) show() {
 }
 
 func (m *mirror) closeSource() {
-	for _, s := range []*fetch.Source{m.source, m.syncSource} {
+	for _, s := range []*fetch.Source{m.source, m.syncSource, m.groupSource} {
 		if s == nil {
 			continue
 		}
@@ -405,7 +416,7 @@ func (m *mirror) closeSource() {
 			}
 		})
 	}
-	m.source, m.syncSource = nil, nil
+	m.source, m.syncSource, m.groupSource = nil, nil, nil
 }
 
 // close ends what runs and answers everybody who waits.

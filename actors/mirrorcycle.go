@@ -205,6 +205,7 @@ func (r refresher) execute(ctx context.Context, plan refreshPlan, view *SourceVi
 	}
 	for part := range parts(plan.excluded, cycleTopicsMax, nil) {
 		r.log.Info("topics match an exclude pattern, mirroring stops", zap.Int("count", len(part)), names(part, topicName))
+		r.outside.FinalOffsetSync(ctx, r.mirror)
 		r.step(ctx, "stop excluded topics", messages.StopMirrorTopics{Mirror: r.mirror, Topics: part})
 	}
 }

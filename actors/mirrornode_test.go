@@ -320,7 +320,7 @@ func (n *mirrorNode) refresh() error {
 	return seen.err
 }
 
-// refreshTwice waits until a cycle has begun and ended after the call.
+// refreshTwice waits until a cycle and an offset sync have begun and ended after the call.
 func (n *mirrorNode) refreshTwice() {
 	n.t.Helper()
 	at := n.Mirrors.syncs.cycles.Load()
@@ -330,6 +330,7 @@ func (n *mirrorNode) refreshTwice() {
 		}
 		return nil
 	})
+	n.Mirrors.handle("m").offsets.final(n.t.Context())
 }
 
 // never fails the test when a partition was in FAILED at any time.

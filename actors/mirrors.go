@@ -52,6 +52,7 @@ type mirrorHandle struct {
 	// numbers gives out numbers of connections and requests: none is used twice,
 	// whatever restarts.
 	numbers atomic.Int64
+	offsets *offsetSync
 }
 
 // Messages to the parent of the mirrors.
@@ -267,6 +268,7 @@ func (p *mirrorParent) touched(old *metadata.Image, m mirrorsImage) map[string]b
 
 func (p *mirrorParent) spawn(c actor.Context, name string) *actor.PID {
 	config, h := p.owner.config, &mirrorHandle{}
+	h.offsets = &offsetSync{mirror: name, outside: config.Outside, clock: config.Clock, requests: make(chan chan struct{})}
 	plain := config.Log.Named("mirror")
 	log := plain.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(props(config.Clock, log, func() actor.Actor {
@@ -274,7 +276,7 @@ func (p *mirrorParent) spawn(c actor.Context, name string) *actor.PID {
 			name: name, node: config.Node, outside: config.Outside, peers: config.Peers, listener: p.owner.listener, settings: config.Settings, secrets: config.Secrets,
 			view: &h.view, shown: &h.fetchers, numbers: &h.numbers, failures: &p.owner.failures, syncs: &p.owner.syncs, clock: config.Clock, log: log, plain: plain, helpers: &p.owner.helpers,
 			fetchers: map[fetcherKey]*fetcherChild{}, children: map[int64]*fetcherChild{}, places: map[messages.TopicPartition]*fetchPlace{},
-			held: map[messages.TopicPartition]*heldFetch{}, suspects: map[string]suspect{}, told: &onceTold{},
+			held: map[messages.TopicPartition]*heldFetch{}, suspects: map[string]suspect{}, told: &onceTold{}, offsets: h.offsets,
 		}
 		m.ctx, m.cancel = context.WithCancel(p.ctx)
 		return m

@@ -2,8 +2,8 @@ package actors
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,7 +20,7 @@ import (
 // beside the data (spec: metadata-sync.md, Cycle).
 type SyncTask int8
 
-// The tasks, in the order of a cycle.
+// The tasks. Those for groups have their own schedule, see offsetSync.
 const (
 	SyncTopicConfigs SyncTask = iota + 1
 	SyncGroups
@@ -50,8 +50,6 @@ var syncTasks = []struct {
 	run  func(s *syncer, ctx context.Context, topics []*metadata.Topic) error
 }{
 	{SyncTopicConfigs, (*syncer).topicConfigs},
-	{SyncGroups, (*syncer).groups},
-	{SyncShareGroups, (*syncer).shareGroups},
 	{SyncACLs, (*syncer).acls},
 }
 
@@ -80,19 +78,22 @@ const syncGap = time.Second
 // refreshes, which partitions wait for, one cycle of them at a time. Only a mirror's
 // coordinator has any.
 func (m *mirror) sync(c actor.Context, r refreshResult) {
+	basis := &syncer{
+		refresher: m.refresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, told: m.told,
+		count: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
+	}
+	for _, name := range r.healthy {
+		basis.healthy[name] = struct{}{}
+	}
+	m.offsets.basis.Store(basis)
 	now := m.clock.Now()
 	m.syncWanted = m.syncWanted || now.Sub(m.syncBegun) >= m.settings().Refresh
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.syncGap() {
 		return // later, or by whoever coordinates
 	}
 	m.syncing, m.syncWanted, m.syncBegun = true, false, now
-	s := &syncer{
-		refresher: m.refresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, told: m.told, count: func(t SyncTask) { m.syncs.failed[t].Add(1) },
-	}
-	s.source, s.authorizes = m.syncSource, m.settings().Authorizes
-	for _, name := range r.healthy {
-		s.healthy[name] = struct{}{}
-	}
+	s := *basis
+	s.source = m.syncSource
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.linked
 	m.syncCycle = cycle
 	m.helpers.Go(func() {
@@ -126,6 +127,7 @@ func (m *mirror) syncGap() time.Duration { return min(syncGap, m.settings().Refr
 type syncer struct {
 	refresher
 	listed  []fetch.SourceGroup // groups of the source, once they are known
+	round   *offsetRound        // nil outside the offset sync
 	peers   mirrorPeers
 	wall    clock.Clock
 	view    *SourceView
@@ -143,14 +145,20 @@ func (s *syncer) run(ctx context.Context) {
 		if ctx.Err() != nil || len(topics) == 0 || !s.outside.Coordinates(s.mirror) {
 			return
 		}
-		limited, cancel := context.WithTimeoutCause(ctx, syncTaskTimeout, fmt.Errorf("%s are copied too slowly: %w", t.task, messages.ErrTimedOut))
-		err := t.run(s, limited, topics)
-		cancel()
-		if err != nil && ctx.Err() == nil {
-			s.count(t.task)
-			s.log.Warn("metadata sync failed, the next cycle tries again", zap.Stringer("task", t.task), zap.Error(err))
-		}
+		s.runTask(ctx, t.task, func(ctx context.Context) error { return t.run(s, ctx, topics) })
 	}
+}
+
+// runTask reports whether a task succeeded. A failure is logged and counted.
+func (s *syncer) runTask(ctx context.Context, task SyncTask, run func(context.Context) error) bool {
+	limited, cancel := context.WithTimeoutCause(ctx, syncTaskTimeout, fmt.Errorf("%s are copied too slowly: %w", task, messages.ErrTimedOut))
+	defer cancel()
+	err := run(limited)
+	if err != nil && ctx.Err() == nil {
+		s.count(task)
+		s.log.Warn("metadata sync failed, the next cycle tries again", zap.Stringer("task", task), zap.Error(err))
+	}
+	return err == nil
 }
 
 // topics are the mirror's topics that take part: active ones that are the same ones on
@@ -165,41 +173,39 @@ func (s *syncer) topics() []*metadata.Topic {
 	return out
 }
 
-// same is nil if the source still is the cluster, and topics still the ones, that the
-// refresh saw: what was read of them meanwhile is of these.
-func (s *syncer) same(ctx context.Context, topics []string) error {
+// replaced returns those of the topics that the source has lost or recreated since the
+// refresh; what was read of them must not be used. It fails if another cluster responds.
+func (s *syncer) replaced(ctx context.Context, topics []string) (map[string]bool, error) {
 	now, err := s.source.Topics(ctx, topics)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if now.ID != s.view.ClusterID {
-		return fmt.Errorf("%w: cluster id %s after %s", errForeignSource, now.ID, s.view.ClusterID)
+		return nil, fmt.Errorf("%w: cluster id %s after %s", errForeignSource, now.ID, s.view.ClusterID)
 	}
+	out := map[string]bool{}
 	for _, name := range topics {
-		if is, was := now.Topics[name], s.view.Topics[name]; is.Err != nil || is.ID != was.ID {
-			return fmt.Errorf("topic %s of the source changed during the sync: %w", name, errors.Join(errTopicChanged, is.Err))
+		if is, ok := now.Topics[name]; !ok || is.Err != nil || is.ID != s.view.Topics[name].ID {
+			out[name] = true
 		}
 	}
-	return nil
+	return out, nil
 }
 
-var errTopicChanged = errors.New("another topic of that name, or none")
-
-// onceTold remembers what the log has been told, of one mirror. One sync uses it at a
-// time.
-type onceTold struct{ keys map[string]struct{} }
+// onceTold remembers what has been logged for one mirror. It is safe for concurrent use.
+type onceTold struct {
+	keys  sync.Map
+	count atomic.Int64
+}
 
 // onceToldMax bounds it: beyond that things are told again.
 const onceToldMax = 10_000
 
 // first reports whether that has not been told yet.
 func (o *onceTold) first(key string) bool {
-	if _, ok := o.keys[key]; ok {
-		return false
+	_, known := o.keys.LoadOrStore(key, nil)
+	if !known && o.count.Add(1)%onceToldMax == 0 {
+		o.keys.Clear()
 	}
-	if o.keys == nil || len(o.keys) >= onceToldMax {
-		o.keys = map[string]struct{}{}
-	}
-	o.keys[key] = struct{}{}
-	return true
+	return !known
 }

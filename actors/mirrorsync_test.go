@@ -12,7 +12,7 @@ import (
 )
 
 // A source that never answers about configs keeps neither refreshes of its own mirror
-// nor the syncs of another one waiting, and its own later tasks only for so long.
+// nor the syncs of another one waiting, nor its own group offsets.
 func TestSyncOfAHangingSource(t *testing.T) {
 	src := stubSource(t, 1, 1)
 	other := anotherSource(t, stub.Options{Brokers: 1, ClusterID: "other"}, 1)
@@ -22,7 +22,7 @@ func TestSyncOfAHangingSource(t *testing.T) {
 		delete(s.Topics, "t")
 		s.Topics["u"].Configs = map[string]string{"retention.ms": "5"}
 	})
-	n := startMirrorNode(t, t.TempDir(), configs.ReplicaSocketTimeout+"=1000")
+	n := startMirrorNode(t, t.TempDir(), configs.ReplicaSocketTimeout+"=600000")
 	src.Intercept(32, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
 	commitOnSource(src, "g", tpOf("t", 0), 5)
 	n.create(src)
@@ -38,6 +38,6 @@ func TestSyncOfAHangingSource(t *testing.T) {
 	})
 	require.NoError(t, n.refresh(), "a refresh doesn't wait for the sync")
 	n.awaitPosition("g", tpOf("t", 0), 5)
-	require.Positive(t, n.Mirrors.SyncErrors(SyncTopicConfigs))
+	require.Zero(t, n.Mirrors.SyncErrors(SyncTopicConfigs), "the request is still in flight")
 	require.Zero(t, n.Mirrors.SyncErrors(SyncGroups))
 }

@@ -211,6 +211,10 @@ func (o nodeOutside) Submit(ctx context.Context, who messages.Requester, cmd mes
 
 func (o nodeOutside) Coordinates(mirror string) bool { return o.n.Coordinators.Coordinates(mirror) }
 
+func (o nodeOutside) FinalOffsetSync(ctx context.Context, mirror string) {
+	o.n.FinalOffsetSync(ctx, mirror)
+}
+
 func (o nodeOutside) States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
 	return o.n.Partitions.ReadStates(ctx, mirror, tps)
 }

@@ -73,6 +73,11 @@ func (n *Node) query(ctx context.Context, name string, q *pb.Query) (*pb.QueryRe
 		if name == NodeActor {
 			return &pb.QueryResult{Result: &pb.QueryResult_PartitionRanges{PartitionRanges: n.partitionRanges(kind.PartitionRanges)}}, nil
 		}
+	case *pb.Query_SyncOffsets:
+		if name == NodeActor {
+			s, err := n.Mirrors.syncOffsets(ctx, kind.SyncOffsets.GetMirror())
+			return &pb.QueryResult{Result: &pb.QueryResult_SyncedOffsets{SyncedOffsets: s}}, err
+		}
 	case *pb.Query_PartitionState:
 		if rest, ok := strings.CutPrefix(name, partActorPrefix); ok {
 			s, err := n.partitionState(rest)

@@ -28,7 +28,7 @@ const (
 
 // acls copies ACLs (spec: metadata-sync.md, ACLs). Where either side has no authorizer
 // there is nothing to copy.
-func (s *syncer) acls(ctx context.Context, topics []*metadata.Topic) error {
+func (s *syncer) acls(ctx context.Context, _ []*metadata.Topic) error {
 	image := s.outside.Image()
 	mi := image.Mirror(s.mirror)
 	if mi == nil || !s.authorizes {
@@ -56,7 +56,7 @@ func (s *syncer) acls(ctx context.Context, topics []*metadata.Topic) error {
 	}
 	errs := []error{s.confirm(ctx, &plan)}
 	if len(plan.changes) > 0 { // and it isn't another cluster by now
-		if err := s.same(ctx, topicNames(topics[:1])); err != nil {
+		if err := s.probe(ctx, syncTaskTimeout); err != nil {
 			return errors.Join(append(errs, err)...)
 		}
 	}

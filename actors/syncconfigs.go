@@ -42,9 +42,11 @@ func (s *syncer) topicConfigs(ctx context.Context, topics []*metadata.Topic) err
 		}
 	}
 	if len(plan.changes) > 0 { // of these topics, not of some that were made meanwhile
-		if err := s.same(ctx, changedNames(plan.changes)); err != nil {
+		replaced, err := s.replaced(ctx, changedNames(plan.changes))
+		if err != nil {
 			return err
 		}
+		plan.changes = slices.DeleteFunc(plan.changes, func(c messages.ResourceChange) bool { return replaced[c.Name] })
 	}
 	changes, err := s.withoutHeld(ctx, plan.changes)
 	errs := append(plan.errs, err)

@@ -137,6 +137,7 @@ func (s *syncer) groupPart(ctx context.Context, names []string, active map[strin
 	topics := map[string]struct{}{}
 	for name, g := range source {
 		errs.add(g.Err)
+		s.round.offsets.Add(int64(len(g.Offsets)))
 		for tp := range g.Offsets {
 			if _, ok := active[tp.Topic]; ok {
 				topics[tp.Topic] = struct{}{}
@@ -152,14 +153,11 @@ func (s *syncer) groupPart(ctx context.Context, names []string, active map[strin
 		return
 	}
 	sorted := slices.Sorted(maps.Keys(topics))
-	if err := s.same(ctx, sorted); err != nil {
-		errs.add(err)
-		return
-	}
 	ranges := s.ranges(ctx, sorted, errs)
 	here := s.groupsHere(ctx, slices.Sorted(maps.Keys(source)), sorted, errs)
 	var follow []*pb.GroupOffsets
 	for _, name := range slices.Sorted(maps.Keys(source)) {
+		s.round.noteSkipped(maps.Keys(source[name].Offsets), ranges)
 		if g := planGroup(name, source[name].Offsets, ranges, here[name]); g != nil {
 			follow = append(follow, g)
 		}
@@ -168,8 +166,14 @@ func (s *syncer) groupPart(ctx context.Context, names []string, active map[strin
 }
 
 // ranges asks the leaders of topics how far their logs reach. Partitions of those that
-// don't answer are missing.
+// don't answer are missing, and so are topics that the source has replaced.
 func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
+	replaced, err := s.replaced(ctx, topics)
+	if err != nil {
+		errs.add(err)
+		return nil
+	}
+	topics = slices.DeleteFunc(slices.Clone(topics), func(name string) bool { return replaced[name] })
 	nodes := map[messages.NodeID]struct{}{}
 	image := s.outside.Image()
 	for _, name := range topics {

@@ -293,3 +293,48 @@ func TestThousandsOfGroups(t *testing.T) {
 	require.Less(t, len(src.Seen(9)), count/20)
 	require.Zero(t, n.Mirrors.SyncErrors(SyncGroups))
 }
+
+func TestOffsetSyncPauseBoundsTheLoad(t *testing.T) {
+	require.Less(t, offsetSyncPause(100, 5000, time.Millisecond), time.Second)
+	require.Equal(t, 20*time.Second, offsetSyncPause(10_000, 0, 0))
+	require.Equal(t, 50*time.Second, offsetSyncPause(1, 1_000_000, 0))
+	require.Equal(t, 5*time.Second, offsetSyncPause(1, 1, time.Minute), "a timeout does not postpone the next round for long")
+}
+
+func TestFinalOffsetSync(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) {
+		s.NewTopic("paused", messages.TopicID{8}, 1)
+		s.NewTopic("recreated", messages.TopicID{9}, 1)
+	})
+	at := tpOf("t", 0)
+	commitOnSource(src, "g", at, 3)
+	commitOnSource(src, "g", tpOf("recreated", 0), 0)
+	src.Update(func(s *stub.State) { s.Groups["g"].Type = "streams" })
+	n := startMirrorNode(t, t.TempDir(), configs.MirrorRefreshInterval+"=600000")
+	n.create(src, configs.MirrorGroupsSyncInterval+"=3600000")
+	n.begin(src, "t", "paused", "recreated")
+	var got map[string]messages.OffsetSync
+	sync := func() bool {
+		got = n.FinalOffsetSync(t.Context(), "m")
+		return got["t"].Final
+	}
+	require.Eventually(t, sync, patience, time.Millisecond)
+	require.Contains(t, n.Mirrors.OffsetSyncAges(), "m")
+
+	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
+	src.Update(func(s *stub.State) { s.Topics["recreated"].ID = messages.TopicID{10} })
+	commitOnSource(src, "g", at, 17)
+	require.Eventually(t, sync, patience, time.Millisecond)
+	require.EqualValues(t, 17, n.position("g", at).Offset)
+	for _, topic := range []string{"paused", "recreated"} {
+		require.Contains(t, got, topic)
+		require.False(t, got[topic].Final, topic)
+	}
+
+	src.Intercept(9, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
+	require.False(t, sync(), "the source hangs")
+	require.GreaterOrEqual(t, n.Mirrors.OffsetSyncAges()["m"], finalSyncTimeout-finalSyncMargin)
+	n.halt("t", "paused", "recreated")
+	require.Empty(t, n.Mirrors.OffsetSyncAges())
+}

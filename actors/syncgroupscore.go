@@ -6,6 +6,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/messages"
+	"kagami/messages/groups"
 	pb "kagami/messages/proto"
 )
 
@@ -64,15 +65,13 @@ func planGroup(group string, source map[messages.TopicPartition]fetch.CommittedO
 	return out
 }
 
-// consumerGroups are the names of groups that take part, in order.
+// consumerGroups are the names of groups that take part, in order. Every type but
+// share groups commits ordinary offsets, including streams groups (KIP-1071).
 func consumerGroups(listed []fetch.SourceGroup, include, exclude *messages.Patterns) []string {
 	var out []string
 	for _, g := range listed {
-		switch g.Type {
-		case "", "classic", "consumer":
-			if include.Match(g.Name) && !exclude.Match(g.Name) {
-				out = append(out, g.Name)
-			}
+		if g.Type != groups.TypeShare && include.Match(g.Name) && !exclude.Match(g.Name) {
+			out = append(out, g.Name)
 		}
 	}
 	slices.Sort(out)

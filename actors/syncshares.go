@@ -27,15 +27,6 @@ func (s *syncer) shareGroups(ctx context.Context, topics []*metadata.Topic) erro
 	if err != nil {
 		return err
 	}
-	switch knows, err := s.source.KnowsShareGroups(ctx, s.view.Brokers); {
-	case err != nil:
-		return err
-	case !knows:
-		if s.told.first("share groups") {
-			s.log.Warn("offsets of share groups aren't copied: the source doesn't tell them (Kafka does from 4.0 on)")
-		}
-		return nil
-	}
 	var errs groupErrors
 	listed, err := s.list(ctx)
 	errs.add(err)
@@ -44,6 +35,18 @@ func (s *syncer) shareGroups(ctx context.Context, topics []*metadata.Topic) erro
 		if g.Type == groups.TypeShare && include.Match(g.Name) && !exclude.Match(g.Name) {
 			names = append(names, g.Name)
 		}
+	}
+	if len(names) == 0 && !s.told.first("share group support") {
+		return errs.join()
+	}
+	switch knows, err := s.source.KnowsShareGroups(ctx, s.view.Brokers); {
+	case err != nil:
+		return err
+	case !knows:
+		if s.told.first("share groups") {
+			s.log.Warn("offsets of share groups aren't copied: the source doesn't tell them (Kafka does from 4.0 on)")
+		}
+		return nil
 	}
 	slices.Sort(names)
 	active := map[string]struct{}{}
@@ -60,6 +63,7 @@ func (s *syncer) sharePart(ctx context.Context, names []string, active map[strin
 	topics := map[string]struct{}{}
 	for name, g := range s.source.ShareGroupsOffsets(ctx, names) {
 		errs.add(g.Err)
+		s.round.offsets.Add(int64(len(g.Starts)))
 		maps.DeleteFunc(g.Starts, func(tp messages.TopicPartition, _ int64) bool {
 			_, ok := active[tp.Topic]
 			return !ok
@@ -73,14 +77,11 @@ func (s *syncer) sharePart(ctx context.Context, names []string, active map[strin
 		return
 	}
 	sorted := slices.Sorted(maps.Keys(topics))
-	if err := s.same(ctx, sorted); err != nil {
-		errs.add(err)
-		return
-	}
 	ranges := s.ranges(ctx, sorted, errs)
 	for node, some := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(source)), errs) {
 		q := &pb.FollowGroups{Mirror: s.mirror}
 		for _, name := range some {
+			s.round.noteSkipped(maps.Keys(source[name]), ranges)
 			if g := planShare(name, source[name], ranges); g != nil {
 				q.Groups = append(q.Groups, g)
 			}

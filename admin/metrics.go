@@ -15,6 +15,8 @@ import (
 // Sample is what the metrics of a node are made of, at one moment. Only
 // partitions that the node leads count, so that the sum over nodes is right.
 type Sample struct {
+	OffsetSyncAges map[string]time.Duration // by mirror, on its coordinator
+
 	States        map[messages.State]int // partitions by state
 	RefreshErrors int64                  // refreshes of source metadata that failed, since the start
 	ConfigErrors  int64                  // syncs of topic configs that failed, likewise
@@ -119,6 +121,15 @@ func mirrorMetrics() []metric {
 		{
 			name: manager + "consumer_group_offset_sync_error_total", help: "Syncs of consumer group offsets that failed, as a whole or for some groups.", kind: prometheus.CounterValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.GroupErrors)) },
+		},
+		{
+			name: "kagami_mirror_group_offset_sync_age_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
+			help: "Time since group offsets were last copied without errors, or else since this node began to coordinate the mirror. Only the coordinator reports it.",
+			values: func(s *Sample, add func(float64, ...string)) {
+				for mirror, age := range s.OffsetSyncAges {
+					add(age.Seconds(), mirror)
+				}
+			},
 		},
 		{
 			name: manager + "share_group_offset_sync_error_total", help: "Syncs of share group offsets that failed, as a whole or for some groups.", kind: prometheus.CounterValue,

@@ -68,6 +68,9 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {
 		return items, nil
 	}
+	if len(cmd.Exclude) > 0 { // active topics that match are stopped
+		s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
+	}
 	out := s.submit(ctx, r, 0, cmd)
 	if out.Err != nil {
 		return nil, out.Err

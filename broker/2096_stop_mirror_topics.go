@@ -3,7 +3,8 @@ package broker
 // StopMirrorTopics: served version 0 (KIP-1279).
 //
 // Every partition state is acceptable (OP-2), so the controller decides alone. The
-// answer holds the named topics, not those that only a pattern stopped.
+// answer holds the named topics, not those that only a pattern stopped. Group offsets
+// are copied one last time before the stop is submitted; tagged fields report their age.
 
 import (
 	"context"
@@ -18,12 +19,24 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
+	before := s.image()
+	var offsets map[string]messages.OffsetSync
+	if s.mayChangeTopics(r, req.MirrorName, topics) == nil {
+		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
+	}
 	items, err := s.changeTopics(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
 	a := answerTopics(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
 	for _, t := range a.topics {
-		resp.Topics = append(resp.Topics, wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
+		result := wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode}
+		if was := before.Topic(t.Name); t.ErrorCode == 0 && was != nil && was.Desired != messages.DesiredStopped {
+			result.OffsetsAgeMs = -1
+			if o, ok := offsets[t.Name]; ok {
+				result.FinalOffsetSync, result.OffsetsAgeMs = o.Final, max(1, o.Age.Milliseconds())
+			}
+		}
+		resp.Topics = append(resp.Topics, result)
 	}
 	return answer(resp)
 }

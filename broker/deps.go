@@ -89,6 +89,9 @@ type Mirrors interface {
 	// CheckStart is workflows.md "Start" step 3 and the loop check of OP-35. It
 	// returns one error per topic in order (nil = may start), or an error for all.
 	CheckStart(ctx context.Context, mirror string, topics []messages.MirrorTopic) ([]error, error)
+	// FinalOffsetSync makes a last, time-limited attempt to copy group offsets before a
+	// stop. It returns their freshness for the topics where that is known.
+	FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync
 	// CheckDelete is workflows.md "Delete" step 1: nil when every partition of
 	// every topic of the mirror is STOPPED, else wraps ErrInvalidMirrorStates, or
 	// the coordinator's refusal.

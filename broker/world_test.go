@@ -427,6 +427,8 @@ func (w *world) CheckStart(_ context.Context, _ string, topics []messages.Mirror
 	return errs, nil
 }
 
+func (w *world) FinalOffsetSync(context.Context, string) map[string]messages.OffsetSync { return nil }
+
 func (w *world) CheckDelete(context.Context, string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"kagami/internal/clock"
+	"kagami/messages"
 	"kagami/messages/wire"
 )
 
@@ -158,6 +159,9 @@ func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error)
 type TopicResult struct {
 	Topic string
 	Err   error
+	// Offsets is the freshness of the group offsets of a topic that this request stopped;
+	// nil otherwise, or if the server does not report it.
+	Offsets *messages.OffsetSync
 }
 
 // TopicResults are in the order of the response.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -96,13 +97,14 @@ type topicAnswer struct {
 }
 
 type topicCode struct {
-	name string
-	code int16
+	name    string
+	code    int16
+	offsets *messages.OffsetSync
 }
 
 func answerOf(r kmsg.Response) topicAnswer {
 	var a topicAnswer
-	add := func(name string, code int16) { a.topics = append(a.topics, topicCode{name, code}) }
+	add := func(name string, code int16) { a.topics = append(a.topics, topicCode{name: name, code: code}) }
 	switch r := r.(type) {
 	case *wire.StartMirrorTopicsResponse:
 		a.code, a.message = r.ErrorCode, r.ErrorMessage
@@ -113,6 +115,9 @@ func answerOf(r kmsg.Response) topicAnswer {
 		a.code, a.message = r.ErrorCode, r.ErrorMessage
 		for _, t := range r.Topics {
 			add(t.Name, t.ErrorCode)
+			if t.OffsetsAgeMs != 0 {
+				a.topics[len(a.topics)-1].offsets = &messages.OffsetSync{Final: t.FinalOffsetSync, Age: time.Duration(t.OffsetsAgeMs) * time.Millisecond}
+			}
 		}
 	case *wire.PauseMirrorTopicsResponse:
 		a.code, a.message = r.ErrorCode, r.ErrorMessage

@@ -373,6 +373,7 @@ func (n *node) sample() admin.Sample {
 		ConfigErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncTopicConfigs), GroupErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncGroups),
 		ShareErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncShareGroups), ACLErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncACLs),
 	}
+	s.OffsetSyncAges = n.mirroring.Mirrors.OffsetSyncAges()
 	n.sampleTraffic(&s)
 	n.sampleTxns(&s)
 	n.sampleLogins(&s)

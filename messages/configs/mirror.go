@@ -14,6 +14,7 @@ const (
 	MirrorTopicsExclude          = messages.MirrorTopicsExcludeConfig
 	MirrorGroupsInclude          = "mirror.groups.include"
 	MirrorGroupsExclude          = "mirror.groups.exclude"
+	MirrorGroupsSyncInterval     = "mirror.groups.sync.interval.ms"
 	MirrorACLInclude             = "mirror.acl.include"
 	MirrorTopicPropertiesExclude = "mirror.topic.properties.exclude"
 	MirrorLogStartFollow         = "mirror.log.start.follow"
@@ -56,7 +57,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID,
-		MirrorLogStartFollow:
+		MirrorLogStartFollow, MirrorGroupsSyncInterval:
 		return false
 	}
 	return true
@@ -131,9 +132,11 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), High: true, check: regexList(),
 			Doc: "Topics never mirrored; active topics that match are stopped. Wins over include."},
 		{Name: MirrorGroupsInclude, Type: TypeList, Default: new(".*"), check: regexList(),
-			Doc: "Groups, consumer and share, whose offsets are copied."},
+			Doc: "Groups of any type whose offsets are copied."},
 		{Name: MirrorGroupsExclude, Type: TypeList, Default: new(""), check: regexList(),
 			Doc: "Groups whose offsets are not copied. Wins over include."},
+		{Name: MirrorGroupsSyncInterval, Type: TypeInt, Default: new("1000"), check: atLeast(1),
+			Doc: "Pause, ms, between two syncs of group offsets. It is stretched for a source that has many groups or responds slowly."},
 		{Name: MirrorACLInclude, Type: TypeList, Default: new("*"), check: aclRules(),
 			Doc: "ACLs to copy: resourceType;resourceName;operation;permissionType;principal, trailing * left out. Empty: none."},
 		{Name: MirrorTopicPropertiesExclude, Type: TypeList,

@@ -273,6 +273,8 @@ type Query struct {
 	//	*Query_FollowGroups
 	//	*Query_FollowShareGroups
 	//	*Query_ShareStates
+	//	*Query_SyncOffsets
+	//	*Query_ClampOffsets
 	Query         isQuery_Query `protobuf_oneof:"query"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -414,6 +416,24 @@ func (x *Query) GetShareStates() *ShareStates {
 	return nil
 }
 
+func (x *Query) GetSyncOffsets() *SyncOffsets {
+	if x != nil {
+		if x, ok := x.Query.(*Query_SyncOffsets); ok {
+			return x.SyncOffsets
+		}
+	}
+	return nil
+}
+
+func (x *Query) GetClampOffsets() *ClampOffsets {
+	if x != nil {
+		if x, ok := x.Query.(*Query_ClampOffsets); ok {
+			return x.ClampOffsets
+		}
+	}
+	return nil
+}
+
 type isQuery_Query interface {
 	isQuery_Query()
 }
@@ -463,6 +483,14 @@ type Query_ShareStates struct {
 	ShareStates *ShareStates `protobuf:"bytes,11,opt,name=share_states,json=shareStates,proto3,oneof"`
 }
 
+type Query_SyncOffsets struct {
+	SyncOffsets *SyncOffsets `protobuf:"bytes,20,opt,name=sync_offsets,json=syncOffsets,proto3,oneof"`
+}
+
+type Query_ClampOffsets struct {
+	ClampOffsets *ClampOffsets `protobuf:"bytes,21,opt,name=clamp_offsets,json=clampOffsets,proto3,oneof"`
+}
+
 func (*Query_PartitionState) isQuery_Query() {}
 
 func (*Query_MirrorSummary) isQuery_Query() {}
@@ -485,6 +513,10 @@ func (*Query_FollowShareGroups) isQuery_Query() {}
 
 func (*Query_ShareStates) isQuery_Query() {}
 
+func (*Query_SyncOffsets) isQuery_Query() {}
+
+func (*Query_ClampOffsets) isQuery_Query() {}
+
 // QueryResult answers the Query of the same kind.
 type QueryResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -500,6 +532,7 @@ type QueryResult struct {
 	//	*QueryResult_GroupOffsets
 	//	*QueryResult_FollowedGroups
 	//	*QueryResult_ShareStates
+	//	*QueryResult_SyncedOffsets
 	Result        isQueryResult_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -632,6 +665,15 @@ func (x *QueryResult) GetShareStates() *ShareStatesResult {
 	return nil
 }
 
+func (x *QueryResult) GetSyncedOffsets() *SyncedOffsets {
+	if x != nil {
+		if x, ok := x.Result.(*QueryResult_SyncedOffsets); ok {
+			return x.SyncedOffsets
+		}
+	}
+	return nil
+}
+
 type isQueryResult_Result interface {
 	isQueryResult_Result()
 }
@@ -676,6 +718,10 @@ type QueryResult_ShareStates struct {
 	ShareStates *ShareStatesResult `protobuf:"bytes,11,opt,name=share_states,json=shareStates,proto3,oneof"`
 }
 
+type QueryResult_SyncedOffsets struct {
+	SyncedOffsets *SyncedOffsets `protobuf:"bytes,20,opt,name=synced_offsets,json=syncedOffsets,proto3,oneof"`
+}
+
 func (*QueryResult_PartitionState) isQueryResult_Result() {}
 
 func (*QueryResult_MirrorSummary) isQueryResult_Result() {}
@@ -695,6 +741,8 @@ func (*QueryResult_GroupOffsets) isQueryResult_Result() {}
 func (*QueryResult_FollowedGroups) isQueryResult_Result() {}
 
 func (*QueryResult_ShareStates) isQueryResult_Result() {}
+
+func (*QueryResult_SyncedOffsets) isQueryResult_Result() {}
 
 // ShareStates asks "shares" to set, forget and then read states of share groups, in
 // partitions of __share_group_state that the node leads.
@@ -1600,6 +1648,229 @@ func (x *FollowedGroup) GetStatus() *Status {
 	return nil
 }
 
+// SyncOffsets asks "node" on a mirror's coordinator to copy group offsets now.
+type SyncOffsets struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mirror        string                 `protobuf:"bytes,1,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SyncOffsets) Reset() {
+	*x = SyncOffsets{}
+	mi := &file_kagami_actor_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncOffsets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncOffsets) ProtoMessage() {}
+
+func (x *SyncOffsets) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncOffsets.ProtoReflect.Descriptor instead.
+func (*SyncOffsets) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *SyncOffsets) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
+}
+
+// SyncedOffsets lists the topics for which the time of the last complete sync is known.
+type SyncedOffsets struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topics        []*SyncedTopic         `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SyncedOffsets) Reset() {
+	*x = SyncedOffsets{}
+	mi := &file_kagami_actor_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncedOffsets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncedOffsets) ProtoMessage() {}
+
+func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncedOffsets.ProtoReflect.Descriptor instead.
+func (*SyncedOffsets) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *SyncedOffsets) GetTopics() []*SyncedTopic {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+// SyncedTopic is the freshness of one topic's group offsets.
+type SyncedTopic struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	AgeMillis int64                  `protobuf:"varint,2,opt,name=age_millis,json=ageMillis,proto3" json:"age_millis,omitempty"`
+	// The offsets were read after the request arrived.
+	Final         bool `protobuf:"varint,3,opt,name=final,proto3" json:"final,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SyncedTopic) Reset() {
+	*x = SyncedTopic{}
+	mi := &file_kagami_actor_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncedTopic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncedTopic) ProtoMessage() {}
+
+func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncedTopic.ProtoReflect.Descriptor instead.
+func (*SyncedTopic) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *SyncedTopic) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *SyncedTopic) GetAgeMillis() int64 {
+	if x != nil {
+		return x.AgeMillis
+	}
+	return 0
+}
+
+func (x *SyncedTopic) GetFinal() bool {
+	if x != nil {
+		return x.Final
+	}
+	return false
+}
+
+// ClampOffsets asks "groups" or "shares" to lower all offsets on a partition to at
+// most end. The result is empty.
+type ClampOffsets struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	End       int64                  `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	// The coordinator shards that the node must lead.
+	Shards        []int32 `protobuf:"varint,4,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClampOffsets) Reset() {
+	*x = ClampOffsets{}
+	mi := &file_kagami_actor_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClampOffsets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClampOffsets) ProtoMessage() {}
+
+func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClampOffsets.ProtoReflect.Descriptor instead.
+func (*ClampOffsets) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ClampOffsets) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ClampOffsets) GetPartition() int32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *ClampOffsets) GetEnd() int64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *ClampOffsets) GetShards() []int32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
 // GroupListQuery asks "groups": the groups that the node coordinates.
 type GroupListQuery struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1611,7 +1882,7 @@ type GroupListQuery struct {
 
 func (x *GroupListQuery) Reset() {
 	*x = GroupListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[20]
+	mi := &file_kagami_actor_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1894,7 @@ func (x *GroupListQuery) String() string {
 func (*GroupListQuery) ProtoMessage() {}
 
 func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[20]
+	mi := &file_kagami_actor_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1907,7 @@ func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupListQuery.ProtoReflect.Descriptor instead.
 func (*GroupListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{20}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GroupListQuery) GetGroup() string {
@@ -1656,7 +1927,7 @@ type GroupList struct {
 
 func (x *GroupList) Reset() {
 	*x = GroupList{}
-	mi := &file_kagami_actor_proto_msgTypes[21]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1939,7 @@ func (x *GroupList) String() string {
 func (*GroupList) ProtoMessage() {}
 
 func (x *GroupList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[21]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1952,7 @@ func (x *GroupList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupList.ProtoReflect.Descriptor instead.
 func (*GroupList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{21}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GroupList) GetGroups() []*GroupState {
@@ -1712,7 +1983,7 @@ type GroupState struct {
 
 func (x *GroupState) Reset() {
 	*x = GroupState{}
-	mi := &file_kagami_actor_proto_msgTypes[22]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1724,7 +1995,7 @@ func (x *GroupState) String() string {
 func (*GroupState) ProtoMessage() {}
 
 func (x *GroupState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[22]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1737,7 +2008,7 @@ func (x *GroupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupState.ProtoReflect.Descriptor instead.
 func (*GroupState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{22}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GroupState) GetGroup() string {
@@ -1805,7 +2076,7 @@ type PartitionStateQuery struct {
 
 func (x *PartitionStateQuery) Reset() {
 	*x = PartitionStateQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +2088,7 @@ func (x *PartitionStateQuery) String() string {
 func (*PartitionStateQuery) ProtoMessage() {}
 
 func (x *PartitionStateQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +2101,7 @@ func (x *PartitionStateQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionStateQuery.ProtoReflect.Descriptor instead.
 func (*PartitionStateQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
 }
 
 // PartitionState is all that a partition actor knows about itself.
@@ -1876,7 +2147,7 @@ type PartitionState struct {
 
 func (x *PartitionState) Reset() {
 	*x = PartitionState{}
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +2159,7 @@ func (x *PartitionState) String() string {
 func (*PartitionState) ProtoMessage() {}
 
 func (x *PartitionState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +2172,7 @@ func (x *PartitionState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionState.ProtoReflect.Descriptor instead.
 func (*PartitionState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PartitionState) GetMirror() string {
@@ -2095,7 +2366,7 @@ type Fetcher struct {
 
 func (x *Fetcher) Reset() {
 	*x = Fetcher{}
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2378,7 @@ func (x *Fetcher) String() string {
 func (*Fetcher) ProtoMessage() {}
 
 func (x *Fetcher) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2391,7 @@ func (x *Fetcher) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fetcher.ProtoReflect.Descriptor instead.
 func (*Fetcher) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Fetcher) GetName() string {
@@ -2189,7 +2460,7 @@ type Losses struct {
 
 func (x *Losses) Reset() {
 	*x = Losses{}
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2472,7 @@ func (x *Losses) String() string {
 func (*Losses) ProtoMessage() {}
 
 func (x *Losses) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2485,7 @@ func (x *Losses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Losses.ProtoReflect.Descriptor instead.
 func (*Losses) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Losses) GetCutRecords() int64 {
@@ -2284,7 +2555,7 @@ type PartitionListQuery struct {
 
 func (x *PartitionListQuery) Reset() {
 	*x = PartitionListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2567,7 @@ func (x *PartitionListQuery) String() string {
 func (*PartitionListQuery) ProtoMessage() {}
 
 func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2580,7 @@ func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionListQuery.ProtoReflect.Descriptor instead.
 func (*PartitionListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PartitionListQuery) GetMirror() string {
@@ -2359,7 +2630,7 @@ type PartitionList struct {
 
 func (x *PartitionList) Reset() {
 	*x = PartitionList{}
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2642,7 @@ func (x *PartitionList) String() string {
 func (*PartitionList) ProtoMessage() {}
 
 func (x *PartitionList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2655,7 @@ func (x *PartitionList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionList.ProtoReflect.Descriptor instead.
 func (*PartitionList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PartitionList) GetPartitions() []*PartitionState {
@@ -2413,7 +2684,7 @@ type MirrorListQuery struct {
 
 func (x *MirrorListQuery) Reset() {
 	*x = MirrorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2696,7 @@ func (x *MirrorListQuery) String() string {
 func (*MirrorListQuery) ProtoMessage() {}
 
 func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2709,7 @@ func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorListQuery.ProtoReflect.Descriptor instead.
 func (*MirrorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MirrorListQuery) GetMirror() string {
@@ -2458,7 +2729,7 @@ type MirrorList struct {
 
 func (x *MirrorList) Reset() {
 	*x = MirrorList{}
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2741,7 @@ func (x *MirrorList) String() string {
 func (*MirrorList) ProtoMessage() {}
 
 func (x *MirrorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2754,7 @@ func (x *MirrorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorList.ProtoReflect.Descriptor instead.
 func (*MirrorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MirrorList) GetMirrors() []*MirrorSummary {
@@ -2502,7 +2773,7 @@ type MirrorSummaryQuery struct {
 
 func (x *MirrorSummaryQuery) Reset() {
 	*x = MirrorSummaryQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2514,7 +2785,7 @@ func (x *MirrorSummaryQuery) String() string {
 func (*MirrorSummaryQuery) ProtoMessage() {}
 
 func (x *MirrorSummaryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2527,7 +2798,7 @@ func (x *MirrorSummaryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummaryQuery.ProtoReflect.Descriptor instead.
 func (*MirrorSummaryQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
 }
 
 // MirrorSummary is a mirror as its actor sees it.
@@ -2553,7 +2824,7 @@ type MirrorSummary struct {
 
 func (x *MirrorSummary) Reset() {
 	*x = MirrorSummary{}
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +2836,7 @@ func (x *MirrorSummary) String() string {
 func (*MirrorSummary) ProtoMessage() {}
 
 func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +2849,7 @@ func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummary.ProtoReflect.Descriptor instead.
 func (*MirrorSummary) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MirrorSummary) GetMirror() string {
@@ -2671,7 +2942,7 @@ type ActorListQuery struct {
 
 func (x *ActorListQuery) Reset() {
 	*x = ActorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2954,7 @@ func (x *ActorListQuery) String() string {
 func (*ActorListQuery) ProtoMessage() {}
 
 func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2967,7 @@ func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorListQuery.ProtoReflect.Descriptor instead.
 func (*ActorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ActorListQuery) GetNamePrefix() string {
@@ -2726,7 +2997,7 @@ type ActorList struct {
 
 func (x *ActorList) Reset() {
 	*x = ActorList{}
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +3009,7 @@ func (x *ActorList) String() string {
 func (*ActorList) ProtoMessage() {}
 
 func (x *ActorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +3022,7 @@ func (x *ActorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorList.ProtoReflect.Descriptor instead.
 func (*ActorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ActorList) GetNodeId() int32 {
@@ -2792,7 +3063,7 @@ type ActorInfo struct {
 
 func (x *ActorInfo) Reset() {
 	*x = ActorInfo{}
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +3075,7 @@ func (x *ActorInfo) String() string {
 func (*ActorInfo) ProtoMessage() {}
 
 func (x *ActorInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +3088,7 @@ func (x *ActorInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorInfo.ProtoReflect.Descriptor instead.
 func (*ActorInfo) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ActorInfo) GetName() string {
@@ -2875,7 +3146,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\apayload\x18\x02 \x01(\fR\apayload\"M\n" +
 	"\x06Status\x12)\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x15.kagami.actor.v1.CodeR\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xbf\x06\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\xc8\a\n" +
 	"\x05Query\x12O\n" +
 	"\x0fpartition_state\x18\x01 \x01(\v2$.kagami.actor.v1.PartitionStateQueryH\x00R\x0epartitionState\x12L\n" +
 	"\x0emirror_summary\x18\x02 \x01(\v2#.kagami.actor.v1.MirrorSummaryQueryH\x00R\rmirrorSummary\x12@\n" +
@@ -2891,8 +3162,10 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\rfollow_groups\x18\t \x01(\v2\x1d.kagami.actor.v1.FollowGroupsH\x00R\ffollowGroups\x12O\n" +
 	"\x13follow_share_groups\x18\n" +
 	" \x01(\v2\x1d.kagami.actor.v1.FollowGroupsH\x00R\x11followShareGroups\x12A\n" +
-	"\fshare_states\x18\v \x01(\v2\x1c.kagami.actor.v1.ShareStatesH\x00R\vshareStatesB\a\n" +
-	"\x05query\"\xdd\x05\n" +
+	"\fshare_states\x18\v \x01(\v2\x1c.kagami.actor.v1.ShareStatesH\x00R\vshareStates\x12A\n" +
+	"\fsync_offsets\x18\x14 \x01(\v2\x1c.kagami.actor.v1.SyncOffsetsH\x00R\vsyncOffsets\x12D\n" +
+	"\rclamp_offsets\x18\x15 \x01(\v2\x1d.kagami.actor.v1.ClampOffsetsH\x00R\fclampOffsetsB\a\n" +
+	"\x05query\"\xa6\x06\n" +
 	"\vQueryResult\x12J\n" +
 	"\x0fpartition_state\x18\x01 \x01(\v2\x1f.kagami.actor.v1.PartitionStateH\x00R\x0epartitionState\x12G\n" +
 	"\x0emirror_summary\x18\x02 \x01(\v2\x1e.kagami.actor.v1.MirrorSummaryH\x00R\rmirrorSummary\x12;\n" +
@@ -2906,7 +3179,8 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x10partition_ranges\x18\a \x01(\v2 .kagami.actor.v1.PartitionRangesH\x00R\x0fpartitionRanges\x12H\n" +
 	"\rgroup_offsets\x18\b \x01(\v2!.kagami.actor.v1.GroupOffsetsListH\x00R\fgroupOffsets\x12J\n" +
 	"\x0ffollowed_groups\x18\t \x01(\v2\x1f.kagami.actor.v1.FollowedGroupsH\x00R\x0efollowedGroups\x12G\n" +
-	"\fshare_states\x18\v \x01(\v2\".kagami.actor.v1.ShareStatesResultH\x00R\vshareStatesB\b\n" +
+	"\fshare_states\x18\v \x01(\v2\".kagami.actor.v1.ShareStatesResultH\x00R\vshareStates\x12G\n" +
+	"\x0esynced_offsets\x18\x14 \x01(\v2\x1e.kagami.actor.v1.SyncedOffsetsH\x00R\rsyncedOffsetsB\b\n" +
 	"\x06result\"\xa9\x01\n" +
 	"\vShareStates\x120\n" +
 	"\x03set\x18\x01 \x03(\v2\x1e.kagami.actor.v1.ShareStateSetR\x03set\x126\n" +
@@ -2967,7 +3241,21 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\rFollowedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05moved\x18\x02 \x01(\bR\x05moved\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.kagami.actor.v1.StatusR\x06status\"&\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.kagami.actor.v1.StatusR\x06status\"%\n" +
+	"\vSyncOffsets\x12\x16\n" +
+	"\x06mirror\x18\x01 \x01(\tR\x06mirror\"E\n" +
+	"\rSyncedOffsets\x124\n" +
+	"\x06topics\x18\x01 \x03(\v2\x1c.kagami.actor.v1.SyncedTopicR\x06topics\"X\n" +
+	"\vSyncedTopic\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
+	"\n" +
+	"age_millis\x18\x02 \x01(\x03R\tageMillis\x12\x14\n" +
+	"\x05final\x18\x03 \x01(\bR\x05final\"l\n" +
+	"\fClampOffsets\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\x03R\x03end\x12\x16\n" +
+	"\x06shards\x18\x04 \x03(\x05R\x06shards\"&\n" +
 	"\x0eGroupListQuery\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\"@\n" +
 	"\tGroupList\x123\n" +
@@ -3107,7 +3395,7 @@ func file_kagami_actor_proto_rawDescGZIP() []byte {
 }
 
 var file_kagami_actor_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kagami_actor_proto_goTypes = []any{
 	(Code)(0),                    // 0: kagami.actor.v1.Code
 	(*ActorRequest)(nil),         // 1: kagami.actor.v1.ActorRequest
@@ -3130,72 +3418,80 @@ var file_kagami_actor_proto_goTypes = []any{
 	(*FollowGroups)(nil),         // 18: kagami.actor.v1.FollowGroups
 	(*FollowedGroups)(nil),       // 19: kagami.actor.v1.FollowedGroups
 	(*FollowedGroup)(nil),        // 20: kagami.actor.v1.FollowedGroup
-	(*GroupListQuery)(nil),       // 21: kagami.actor.v1.GroupListQuery
-	(*GroupList)(nil),            // 22: kagami.actor.v1.GroupList
-	(*GroupState)(nil),           // 23: kagami.actor.v1.GroupState
-	(*PartitionStateQuery)(nil),  // 24: kagami.actor.v1.PartitionStateQuery
-	(*PartitionState)(nil),       // 25: kagami.actor.v1.PartitionState
-	(*Fetcher)(nil),              // 26: kagami.actor.v1.Fetcher
-	(*Losses)(nil),               // 27: kagami.actor.v1.Losses
-	(*PartitionListQuery)(nil),   // 28: kagami.actor.v1.PartitionListQuery
-	(*PartitionList)(nil),        // 29: kagami.actor.v1.PartitionList
-	(*MirrorListQuery)(nil),      // 30: kagami.actor.v1.MirrorListQuery
-	(*MirrorList)(nil),           // 31: kagami.actor.v1.MirrorList
-	(*MirrorSummaryQuery)(nil),   // 32: kagami.actor.v1.MirrorSummaryQuery
-	(*MirrorSummary)(nil),        // 33: kagami.actor.v1.MirrorSummary
-	(*ActorListQuery)(nil),       // 34: kagami.actor.v1.ActorListQuery
-	(*ActorList)(nil),            // 35: kagami.actor.v1.ActorList
-	(*ActorInfo)(nil),            // 36: kagami.actor.v1.ActorInfo
-	nil,                          // 37: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	(*SyncOffsets)(nil),          // 21: kagami.actor.v1.SyncOffsets
+	(*SyncedOffsets)(nil),        // 22: kagami.actor.v1.SyncedOffsets
+	(*SyncedTopic)(nil),          // 23: kagami.actor.v1.SyncedTopic
+	(*ClampOffsets)(nil),         // 24: kagami.actor.v1.ClampOffsets
+	(*GroupListQuery)(nil),       // 25: kagami.actor.v1.GroupListQuery
+	(*GroupList)(nil),            // 26: kagami.actor.v1.GroupList
+	(*GroupState)(nil),           // 27: kagami.actor.v1.GroupState
+	(*PartitionStateQuery)(nil),  // 28: kagami.actor.v1.PartitionStateQuery
+	(*PartitionState)(nil),       // 29: kagami.actor.v1.PartitionState
+	(*Fetcher)(nil),              // 30: kagami.actor.v1.Fetcher
+	(*Losses)(nil),               // 31: kagami.actor.v1.Losses
+	(*PartitionListQuery)(nil),   // 32: kagami.actor.v1.PartitionListQuery
+	(*PartitionList)(nil),        // 33: kagami.actor.v1.PartitionList
+	(*MirrorListQuery)(nil),      // 34: kagami.actor.v1.MirrorListQuery
+	(*MirrorList)(nil),           // 35: kagami.actor.v1.MirrorList
+	(*MirrorSummaryQuery)(nil),   // 36: kagami.actor.v1.MirrorSummaryQuery
+	(*MirrorSummary)(nil),        // 37: kagami.actor.v1.MirrorSummary
+	(*ActorListQuery)(nil),       // 38: kagami.actor.v1.ActorListQuery
+	(*ActorList)(nil),            // 39: kagami.actor.v1.ActorList
+	(*ActorInfo)(nil),            // 40: kagami.actor.v1.ActorInfo
+	nil,                          // 41: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
 }
 var file_kagami_actor_proto_depIdxs = []int32{
 	3,  // 0: kagami.actor.v1.ActorResponse.status:type_name -> kagami.actor.v1.Status
 	0,  // 1: kagami.actor.v1.Status.code:type_name -> kagami.actor.v1.Code
-	24, // 2: kagami.actor.v1.Query.partition_state:type_name -> kagami.actor.v1.PartitionStateQuery
-	32, // 3: kagami.actor.v1.Query.mirror_summary:type_name -> kagami.actor.v1.MirrorSummaryQuery
-	34, // 4: kagami.actor.v1.Query.actor_list:type_name -> kagami.actor.v1.ActorListQuery
-	28, // 5: kagami.actor.v1.Query.partition_list:type_name -> kagami.actor.v1.PartitionListQuery
-	30, // 6: kagami.actor.v1.Query.mirror_list:type_name -> kagami.actor.v1.MirrorListQuery
-	21, // 7: kagami.actor.v1.Query.group_list:type_name -> kagami.actor.v1.GroupListQuery
+	28, // 2: kagami.actor.v1.Query.partition_state:type_name -> kagami.actor.v1.PartitionStateQuery
+	36, // 3: kagami.actor.v1.Query.mirror_summary:type_name -> kagami.actor.v1.MirrorSummaryQuery
+	38, // 4: kagami.actor.v1.Query.actor_list:type_name -> kagami.actor.v1.ActorListQuery
+	32, // 5: kagami.actor.v1.Query.partition_list:type_name -> kagami.actor.v1.PartitionListQuery
+	34, // 6: kagami.actor.v1.Query.mirror_list:type_name -> kagami.actor.v1.MirrorListQuery
+	25, // 7: kagami.actor.v1.Query.group_list:type_name -> kagami.actor.v1.GroupListQuery
 	11, // 8: kagami.actor.v1.Query.partition_ranges:type_name -> kagami.actor.v1.PartitionRangesQuery
 	14, // 9: kagami.actor.v1.Query.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsQuery
 	18, // 10: kagami.actor.v1.Query.follow_groups:type_name -> kagami.actor.v1.FollowGroups
 	18, // 11: kagami.actor.v1.Query.follow_share_groups:type_name -> kagami.actor.v1.FollowGroups
 	6,  // 12: kagami.actor.v1.Query.share_states:type_name -> kagami.actor.v1.ShareStates
-	25, // 13: kagami.actor.v1.QueryResult.partition_state:type_name -> kagami.actor.v1.PartitionState
-	33, // 14: kagami.actor.v1.QueryResult.mirror_summary:type_name -> kagami.actor.v1.MirrorSummary
-	35, // 15: kagami.actor.v1.QueryResult.actor_list:type_name -> kagami.actor.v1.ActorList
-	29, // 16: kagami.actor.v1.QueryResult.partition_list:type_name -> kagami.actor.v1.PartitionList
-	31, // 17: kagami.actor.v1.QueryResult.mirror_list:type_name -> kagami.actor.v1.MirrorList
-	22, // 18: kagami.actor.v1.QueryResult.group_list:type_name -> kagami.actor.v1.GroupList
-	12, // 19: kagami.actor.v1.QueryResult.partition_ranges:type_name -> kagami.actor.v1.PartitionRanges
-	15, // 20: kagami.actor.v1.QueryResult.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsList
-	19, // 21: kagami.actor.v1.QueryResult.followed_groups:type_name -> kagami.actor.v1.FollowedGroups
-	9,  // 22: kagami.actor.v1.QueryResult.share_states:type_name -> kagami.actor.v1.ShareStatesResult
-	8,  // 23: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
-	7,  // 24: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
-	7,  // 25: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
-	7,  // 26: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
-	10, // 27: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
-	13, // 28: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
-	16, // 29: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
-	17, // 30: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
-	3,  // 31: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
-	16, // 32: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
-	20, // 33: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
-	3,  // 34: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
-	23, // 35: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
-	26, // 36: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
-	27, // 37: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
-	25, // 38: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
-	33, // 39: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
-	37, // 40: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
-	36, // 41: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
-	42, // [42:42] is the sub-list for method output_type
-	42, // [42:42] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	21, // 13: kagami.actor.v1.Query.sync_offsets:type_name -> kagami.actor.v1.SyncOffsets
+	24, // 14: kagami.actor.v1.Query.clamp_offsets:type_name -> kagami.actor.v1.ClampOffsets
+	29, // 15: kagami.actor.v1.QueryResult.partition_state:type_name -> kagami.actor.v1.PartitionState
+	37, // 16: kagami.actor.v1.QueryResult.mirror_summary:type_name -> kagami.actor.v1.MirrorSummary
+	39, // 17: kagami.actor.v1.QueryResult.actor_list:type_name -> kagami.actor.v1.ActorList
+	33, // 18: kagami.actor.v1.QueryResult.partition_list:type_name -> kagami.actor.v1.PartitionList
+	35, // 19: kagami.actor.v1.QueryResult.mirror_list:type_name -> kagami.actor.v1.MirrorList
+	26, // 20: kagami.actor.v1.QueryResult.group_list:type_name -> kagami.actor.v1.GroupList
+	12, // 21: kagami.actor.v1.QueryResult.partition_ranges:type_name -> kagami.actor.v1.PartitionRanges
+	15, // 22: kagami.actor.v1.QueryResult.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsList
+	19, // 23: kagami.actor.v1.QueryResult.followed_groups:type_name -> kagami.actor.v1.FollowedGroups
+	9,  // 24: kagami.actor.v1.QueryResult.share_states:type_name -> kagami.actor.v1.ShareStatesResult
+	22, // 25: kagami.actor.v1.QueryResult.synced_offsets:type_name -> kagami.actor.v1.SyncedOffsets
+	8,  // 26: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
+	7,  // 27: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
+	7,  // 28: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
+	7,  // 29: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
+	10, // 30: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
+	13, // 31: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
+	16, // 32: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
+	17, // 33: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
+	3,  // 34: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
+	16, // 35: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
+	20, // 36: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
+	3,  // 37: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
+	23, // 38: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
+	27, // 39: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
+	30, // 40: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
+	31, // 41: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
+	29, // 42: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
+	37, // 43: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
+	41, // 44: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	40, // 45: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_kagami_actor_proto_init() }
@@ -3215,6 +3511,8 @@ func file_kagami_actor_proto_init() {
 		(*Query_FollowGroups)(nil),
 		(*Query_FollowShareGroups)(nil),
 		(*Query_ShareStates)(nil),
+		(*Query_SyncOffsets)(nil),
+		(*Query_ClampOffsets)(nil),
 	}
 	file_kagami_actor_proto_msgTypes[4].OneofWrappers = []any{
 		(*QueryResult_PartitionState)(nil),
@@ -3227,6 +3525,7 @@ func file_kagami_actor_proto_init() {
 		(*QueryResult_GroupOffsets)(nil),
 		(*QueryResult_FollowedGroups)(nil),
 		(*QueryResult_ShareStates)(nil),
+		(*QueryResult_SyncedOffsets)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3234,7 +3533,7 @@ func file_kagami_actor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kagami_actor_proto_rawDesc), len(file_kagami_actor_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   37,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -138,6 +138,10 @@ type StopMirrorTopicsResponseTopicResult struct {
 	Name string `json:"name"`
 	// Error code, 0 = accepted.
 	ErrorCode int16 `json:"errorCode"`
+	// Group offsets were copied from the source as part of this stop. Tag 2250.
+	FinalOffsetSync bool `json:"finalOffsetSync"`
+	// Age of the copied group offsets, at least 1 ms; -1 if unknown, 0 if not reported. Tag 2251.
+	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -147,6 +151,8 @@ type StopMirrorTopicsResponseTopicResult struct {
 func (m *StopMirrorTopicsResponseTopicResult) Default() {
 	m.Name = ""
 	m.ErrorCode = 0
+	m.FinalOffsetSync = false
+	m.OffsetsAgeMs = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -161,7 +167,16 @@ func (m *StopMirrorTopicsResponseTopicResult) append(dst []byte, _ int16) []byte
 	dst = appendString(dst, m.Name, true)
 	dst = kbin.AppendInt16(dst, m.ErrorCode)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.FinalOffsetSync {
+		t.buf = kbin.AppendBool(t.buf, m.FinalOffsetSync)
+		t.end(2250)
+	}
+	if m.OffsetsAgeMs != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.OffsetsAgeMs)
+		t.end(2251)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -170,6 +185,18 @@ func (m *StopMirrorTopicsResponseTopicResult) read(r *reader, _ int16) {
 	m.Name = r.string(true)
 	m.ErrorCode = r.int16()
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2250:
+			m.FinalOffsetSync = t.bool()
+			it.done(r)
+		case 2251:
+			m.OffsetsAgeMs = t.int64()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages/configs"
 	"kagami/test/kafka"
@@ -218,4 +219,75 @@ func TestK5D27D29Groups(t *testing.T) {
 	after, err := committedOn(w.ctx, w.b, "k5-live")
 	require.NoError(t, err)
 	require.Equal(t, before, after)
+}
+
+// streamsGroup creates an empty streams group (KIP-1071) on A.
+func (w *world) streamsGroup(group, topic string) {
+	w.t.Helper()
+	join := kmsg.NewPtrStreamsGroupHeartbeatRequest()
+	join.Group, join.MemberID, join.ProcessID, join.RebalanceTimeoutMillis = group, "member", new("process"), 60_000
+	join.ActiveTasks, join.StandbyTasks, join.WarmupTasks = []kmsg.TaskIDs{}, []kmsg.TaskIDs{}, []kmsg.TaskIDs{}
+	join.Topology = &kmsg.StreamsGroupHeartbeatRequestTopology{
+		Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{{SubtopologyID: "0", SourceTopics: []string{topic}}},
+	}
+	leave := kmsg.NewPtrStreamsGroupHeartbeatRequest()
+	leave.Group, leave.MemberID, leave.MemberEpoch = group, "member", -1
+	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+	defer cancel()
+	for _, req := range []*kmsg.StreamsGroupHeartbeatRequest{join, leave} {
+		require.NoError(w.t, kafka.Poll(ctx, func() error {
+			coordinator := w.a.Admin.FindGroupCoordinators(ctx, group)[group]
+			if coordinator.Err != nil {
+				return coordinator.Err
+			}
+			resp, err := req.RequestWith(ctx, w.a.cl.Broker(int(coordinator.NodeID)))
+			if err == nil && resp.ErrorCode != 0 {
+				err = fmt.Errorf("error code %d", resp.ErrorCode)
+			}
+			return err
+		}))
+	}
+	listed, err := w.a.Admin.ListGroups(ctx)
+	require.NoError(w.t, err)
+	require.Equal(w.t, "streams", listed[group].GroupType)
+}
+
+// Whichever node receives a stop, B has A's latest offsets before the command returns.
+func TestClusterStopCopiesLatestOffsets(t *testing.T) {
+	w := newClusterWorld(t, ClusterOptions{})
+	topics, groups := []string{"final-0", "final-1", "final-2"}, []string{"final-streams", "final-a", "final-b", "final-c"}
+	for _, topic := range topics {
+		w.topic(topic, 1, 1)
+		w.load(topic, Records{Count: 20})
+	}
+	w.streamsGroup(groups[0], topics[0])
+	commit := func(topic string, at int64) {
+		var offsets kadm.Offsets
+		offsets.AddOffset(topic, 0, at, -1)
+		for _, group := range groups {
+			require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, group, offsets))
+		}
+	}
+	commit(topics[0], 5)
+	w.create("m", "mirror.groups.include=final-.*")
+	w.start("m", topics...)
+	w.equal(topics...)
+	for _, group := range groups {
+		w.awaitGroup(group)
+	}
+	for i, address := range strings.Split(w.nodes.Bootstrap(), ",") {
+		commit(topics[i], 17)
+		res, err := Run(w.ctx, "kafka-cluster-mirrors", "--bootstrap-server", address, "--stop", "--mirror", "m", "--topics", topics[i])
+		require.NoError(t, err)
+		require.Contains(t, res.Stderr, "Group offsets of 1 topic(s) were copied at the stop")
+		for _, group := range groups {
+			got, err := committedOn(w.ctx, w.b, group)
+			require.NoError(t, err)
+			require.EqualValues(t, 17, got[topics[i]+"-0"].At, group)
+		}
+		got, err := overrides(w.ctx, w.b, topics[i])
+		require.NoError(t, err)
+		require.Equal(t, "delete", got[configs.CleanupPolicy], "a default of A's brokers")
+		require.NotContains(t, got, configs.MirrorConfigsPending)
+	}
 }

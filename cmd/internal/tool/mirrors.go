@@ -1,6 +1,7 @@
 package tool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -218,7 +219,29 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 		t.outf("No matching topics found in mirror %s. Patterns moved to its exclude list.\n", *t.mirror)
 		return nil
 	}
+	t.reportOffsets(results)
 	return t.reported(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
+}
+
+// reportOffsets prints the age of the stopped topics' group offsets on the error stream.
+func (t *mirrorsTool) reportOffsets(results client.TopicResults) {
+	topics := map[messages.OffsetSync][]string{}
+	for _, r := range results {
+		if r.Offsets != nil {
+			topics[*r.Offsets] = append(topics[*r.Offsets], r.Topic)
+		}
+	}
+	for _, o := range slices.SortedFunc(maps.Keys(topics), func(a, b messages.OffsetSync) int { return cmp.Compare(a.Age, b.Age) }) {
+		age := fmt.Sprintf("they are %s old", o.Age)
+		if o.Age < 0 {
+			age = "their age is unknown"
+		}
+		if o.Final {
+			t.errf("Group offsets of %d topic(s) were copied at the stop; %s.\n", len(topics[o]), age)
+		} else {
+			t.errf("Warning: not all group offsets of [%s] could be copied at the stop; %s. Consumers may process records again.\n", strings.Join(topics[o], ", "), age)
+		}
+	}
 }
 
 func (t *mirrorsTool) pause(ctx context.Context) error {

@@ -1,0 +1,11 @@
+package messages
+
+import "time"
+
+// OffsetSync says how fresh a topic's copied group offsets were when it was stopped.
+type OffsetSync struct {
+	// Final is true if the offsets were read from the source after the stop was requested.
+	Final bool
+	// Age is the time since the last complete sync began; negative if it is unknown.
+	Age time.Duration
+}
