@@ -104,6 +104,9 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		forgetSource(r.old, now)
+		if _, ok := now[configs.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
+			now[configs.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(now).History)
+		}
 	}
 	if c.Type == messages.ResourceTopic && cmd.Internal {
 		rememberCopied(c.Changes, now)

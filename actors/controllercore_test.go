@@ -367,7 +367,6 @@ func TestD36MirroringOff(t *testing.T) {
 	for _, cmd := range []messages.Command{
 		messages.CreateMirror{Name: "n"}, messages.DeleteMirror{Name: "m"}, messages.StartMirrorTopics{Mirror: "m"},
 		messages.StopMirrorTopics{Mirror: "m"}, messages.PauseMirrorTopics{Mirror: "m"}, messages.ResumeMirrorTopics{Mirror: "m"},
-		
 	} {
 		if out := w.do(cmd); !errors.Is(out.Err, messages.ErrUnsupportedVersion) {
 			t.Errorf("%T: %v", cmd, out.Err)
@@ -418,14 +417,16 @@ func TestD38D39Patterns(t *testing.T) {
 			t.Fatalf("%s: %q", topic, got)
 		}
 	}
-	// OP-16: a narrower start is still excluded, with a text that names the entry.
-	out = w.do(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), Include: []string{"x"}})
-	wantItems(t, out, messages.ErrInvalidRequest)
-	if !strings.Contains(out.Items[0].Err.Error(), `".*"`) {
-		t.Fatal(out.Items[0].Err)
+	// Discovery does not adopt the stopped topic, but an operator's narrower start does.
+	wantItems(t, w.do(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
+	w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), Include: []string{"x"}})
+	// A later stop of another pattern does not apply the earlier one again.
+	w.ok(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"orders-internal"}})
+	if got := w.topicConfig("x", "mirror.name"); got != "m" {
+		t.Fatalf("x: %q", got)
 	}
 	// start .* moves it back.
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x", "orders-eu"), Include: []string{".*"}})
+	w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "orders-eu"), Include: []string{".*"}})
 	if got := lists(); got != "orders-.*,x,.* | __.*,orders-internal" {
 		t.Fatalf("lists %s", got)
 	}

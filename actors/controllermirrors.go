@@ -64,6 +64,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	}
 	for _, t := range topics {
 		p.setConfig(messages.ResourceTopic, t.Name, configs.MirrorName, nil)
+		p.keepEpochs(t.Name, c.LastEpochs)
 		if _, ok := t.Configs[configs.MirrorCopiedConfigs]; ok {
 			p.setConfig(messages.ResourceTopic, t.Name, configs.MirrorCopiedConfigs, nil)
 		}
@@ -89,26 +90,64 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	if err != nil {
 		return err
 	}
-	old := messages.EffectiveTopicPatterns(m.Configs)
-	now := old.Start(c.Include, c.Exclude)
+	now := messages.EffectiveTopicPatterns(m.Configs).Start(c.Include, c.Exclude)
 	exclude, err := p.editPatterns(m, now, append(slices.Clone(c.Include), c.Exclude...))
 	if err != nil {
 		return err
 	}
 	wish := wishes{plan: p, mirror: c.Mirror}
-	if !slices.Equal(old.Exclude, now.Exclude) {
-		wish.stopExcluded(exclude)
+	if len(c.Exclude) > 0 {
+		wish.stopMatching(exclude, messages.DesiredActive)
 	}
 	for _, t := range c.Topics {
 		before := len(p.records)
 		item := messages.Item{Name: t.Name}
-		if item, err = p.startTopic(&wish, t, exclude); err != nil {
+		if c.CreateOnly && p.img.Topic(t.Name) != nil {
+			err = fmt.Errorf("%w: %s", messages.ErrTopicExists, t.Name)
+		} else if item, err = p.startTopic(&wish, t, exclude); err != nil {
 			p.records = p.records[:before]
+		} else {
+			p.recordStart(t.Name, c)
 		}
 		item.Name, item.Err = t.Name, err
 		p.items = append(p.items, item)
 	}
 	return nil
+}
+
+// recordStart stores what LOG_TRUNCATION needs to know about the request. Every start
+// overwrites it, so --force applies to one request.
+func (p *plan) recordStart(topic string, c messages.StartMirrorTopics) {
+	forced := ""
+	if c.Force {
+		forced = "true"
+	}
+	p.updateTopicConfig(topic, configs.MirrorStartForced, forced)
+	if p.img.Topic(topic) != nil { // a new topic has nothing to remove
+		p.updateTopicConfig(topic, configs.MirrorStartPrincipal, c.Principal)
+	}
+	p.keepEpochs(topic, c.LastEpochs)
+}
+
+func (p *plan) keepEpochs(topic string, epochs map[string]messages.Epochs) {
+	if value := epochs[topic].String(); value != "" {
+		p.updateTopicConfig(topic, configs.MirrorLastEpochs, value)
+	}
+}
+
+// updateTopicConfig writes a config only if it changes. An empty value removes it.
+func (p *plan) updateTopicConfig(topic, key, value string) {
+	old := ""
+	if t := p.img.Topic(topic); t != nil {
+		old = t.Configs[key]
+	}
+	switch value {
+	case old:
+	case "":
+		p.setConfig(messages.ResourceTopic, topic, key, nil)
+	default:
+		p.setConfig(messages.ResourceTopic, topic, key, &value)
+	}
 }
 
 // editPatterns checks the patterns of a request and the lists they lead to,
@@ -131,6 +170,7 @@ func (p *plan) editPatterns(m *metadata.Mirror, now messages.TopicPatterns, give
 	}{
 		{configs.MirrorTopicsInclude, old.Include, now.Include},
 		{configs.MirrorTopicsExclude, old.Exclude, now.Exclude},
+		{configs.MirrorTopicsHistory, old.History, now.History},
 	} {
 		if slices.Equal(l.old, l.list) {
 			continue
@@ -167,37 +207,48 @@ func (w *wishes) set(topic string, d messages.Desired) {
 	w.plan.setConfig(messages.ResourceTopic, topic, configs.MirrorName, &value)
 }
 
-// stopExcluded stops the mirror's active topics that match an exclude pattern.
-func (w *wishes) stopExcluded(exclude *messages.Patterns) {
+// stopMatching stops the mirror's topics that match and have one of the desired states.
+func (w *wishes) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
 	for _, t := range w.plan.img.TopicsOfMirror(w.mirror) {
-		if w.of(t) == messages.DesiredActive && exclude.Match(t.Name) {
+		if slices.Contains(from, w.of(t)) && patterns.Match(t.Name) {
 			w.set(t.Name, messages.DesiredStopped)
 		}
 	}
 }
 
-// startTopic decides one topic of a start: the table of workflows.md "Start".
 // mirrorFactor is how many replicas a mirror topic begins with: what is configured,
 // as far as nodes are live. It grows as they come (OP-24, D51).
 func (p *plan) mirrorFactor() int16 {
 	return int16(min(p.settings().Int(configs.DefaultReplicationFactor), max(1, len(p.env.live))))
 }
 
+// checkAdoptable reports why the local topic t, which may be nil, cannot mirror source.
+func checkAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
+	switch {
+	case messages.IsInternalTopic(source.Name):
+		return fmt.Errorf("%w: internal topic %s is never mirrored", messages.ErrInvalidRequest, source.Name)
+	case t == nil:
+		return nil
+	case t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused:
+		return fmt.Errorf("%w: topic %s is %s in mirror %s", messages.ErrTopicInMirror, t.Name, t.Desired, t.Mirror)
+	case !source.ID.IsZero() && source.ID != t.ID:
+		return fmt.Errorf("%w: topic %s has id %s here and %s on the source; delete the topic here and start again",
+			messages.ErrInconsistentTopicID, t.Name, t.ID, source.ID)
+	case source.NumPartitions > 0 && len(t.Partitions) > int(source.NumPartitions):
+		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)
+	}
+	return nil
+}
+
+// startTopic decides one topic of a start.
 func (p *plan) startTopic(w *wishes, ask messages.MirrorTopic, exclude *messages.Patterns) (messages.Item, error) {
 	item := messages.Item{Name: ask.Name}
 	if _, again := p.newTopics[ask.Name]; again {
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, ask.Name)
 	}
-	if messages.IsInternalTopic(ask.Name) {
-		return item, fmt.Errorf("%w: internal topic %s is never mirrored", messages.ErrInvalidRequest, ask.Name)
-	}
 	t := p.img.Topic(ask.Name)
-	if t != nil && (t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused) {
-		return item, fmt.Errorf("%w: topic %s is %s in mirror %s", messages.ErrTopicInMirror, t.Name, t.Desired, t.Mirror)
-	}
-	if t != nil && !ask.ID.IsZero() && ask.ID != t.ID {
-		return item, fmt.Errorf("%w: topic %s has id %s here and %s on the source; delete the topic here and start again",
-			messages.ErrInconsistentTopicID, t.Name, t.ID, ask.ID)
+	if err := checkAdoptable(t, ask); err != nil {
+		return item, err
 	}
 	if entry, ok := exclude.MatchedBy(ask.Name); ok {
 		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s", messages.ErrInvalidRequest, ask.Name, entry, configs.MirrorTopicsExclude)
@@ -213,8 +264,6 @@ func (p *plan) startTopic(w *wishes, ask messages.MirrorTopic, exclude *messages
 		item = made
 	case w.made[ask.Name] != 0:
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, ask.Name)
-	case ask.NumPartitions > 0 && len(t.Partitions) > int(ask.NumPartitions):
-		return item, fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), ask.NumPartitions)
 	default:
 		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
 	}
@@ -230,7 +279,10 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		return err
 	}
 	now := messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)
-	exclude, err := p.editPatterns(m, now, c.Patterns)
+	if _, err := p.editPatterns(m, now, c.Patterns); err != nil {
+		return err
+	}
+	stopped, err := messages.CompilePatterns(c.Patterns)
 	if err != nil {
 		return err
 	}
@@ -242,9 +294,7 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		}
 		p.item(ask.Name, err)
 	}
-	if len(c.Patterns) > 0 {
-		wish.stopExcluded(exclude)
-	}
+	wish.stopMatching(stopped, messages.DesiredActive, messages.DesiredPaused)
 	return nil
 }
 

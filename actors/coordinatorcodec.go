@@ -18,6 +18,7 @@ import (
 // needs and keys and values, which stay as specified, have no room for.
 const (
 	headerWriter  = "writer"        // "epoch=N number=N", of the last accepted write (OP-42)
+	headerHold    = "hold"          // a messages.Hold
 	headerCreated = "topic-created" // metadata offset of the topic's creation
 )
 
@@ -87,6 +88,9 @@ func stateHeaders(r fsm.Record) []batch.RecordHeader {
 	var out []batch.RecordHeader
 	add := func(key, value string) { out = append(out, batch.RecordHeader{Key: key, Value: []byte(value)}) }
 	s := r.State
+	if s.Hold != "" {
+		add(headerHold, string(s.Hold))
+	}
 	if s.Error != "" {
 		add(wire.HeaderError, s.Error)
 	}
@@ -144,7 +148,7 @@ func decodeState(rec batch.Record, out *fsm.Record) error {
 	out.Partition = messages.TopicPartition{Topic: v.TopicName, Partition: v.Partition}
 	s := messages.UnknownPartitionState()
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
-	s.Error = header(rec, wire.HeaderError)
+	s.Error, s.Hold = header(rec, wire.HeaderError), messages.Hold(header(rec, headerHold))
 	if n := numbers(header(rec, wire.HeaderCut)); n != nil {
 		s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo = n["records"], n["bytes"], n["from"], n["to"]
 	}
@@ -215,7 +219,7 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lives fsm.Lives) []fsm.Write {
 		}
 		for _, p := range t.Partitions {
 			w := fsm.NewWrite(req.MirrorName, messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex})
-			w.State, w.LME = messages.State(p.State), p.LastMirrorEpoch
+			w.State, w.LME, w.Hold = messages.State(p.State), p.LastMirrorEpoch, messages.Hold(p.Hold)
 			w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.LeaderEpoch, p.WriteNumber, p.Ticket, created
 			w.Cause, w.Principal, w.RequestID = p.Cause, p.Principal, p.RequestID
 			w.Notes = fsm.Notes{
@@ -282,6 +286,7 @@ func readAnswer(req *wire.ReadMirrorStatesRequest, read func(tp messages.TopicPa
 
 func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.PartitionState) {
 	p.LastMirrorEpoch, p.State, p.PreviousState, p.RetryAttempt = s.LME, int8(s.State), int8(s.Previous), s.RetryAttempt
+	p.Hold = string(s.Hold)
 	p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = s.Error, s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo
 	p.GapFrom, p.GapTo, p.GapAtMs = s.GapFrom, s.GapTo, s.GapAtMillis
 	p.LeaderEpoch, p.WriteNumber = s.LeaderEpoch, s.WriteNumber
@@ -292,7 +297,7 @@ func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.Pa
 func stateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.PartitionState {
 	s := messages.PartitionState{
 		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LME: p.LastMirrorEpoch,
-		Error: p.ErrorText, CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
+		Hold: messages.Hold(p.Hold), Error: p.ErrorText, CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs, LeaderEpoch: p.LeaderEpoch, WriteNumber: p.WriteNumber,
 	}
 	if !s.State.Storable() {

@@ -65,11 +65,9 @@ type mirrorListener interface {
 	// topics that nothing is wrong with: what held their partitions is over.
 	Refreshed(mirror string, ok bool, well map[string]struct{})
 	// SourceChanged: the source's cluster id isn't the remembered one (OP-26).
-	// SourceBack: it is again, or what was remembered has been cleared.
 	SourceChanged(mirror, text string)
-	SourceBack(mirror string)
-	// TopicFault: the topic can't be mirrored until somebody acts.
-	TopicFault(mirror, topic, text string)
+	// TopicFault holds the partitions of a topic.
+	TopicFault(mirror, topic string, hold messages.Hold, text string)
 	// Reconnect: the connection settings changed, fetchers are gone.
 	Reconnect(mirror string)
 }
@@ -80,6 +78,9 @@ type SourceView struct {
 	At        time.Time // of the last good refresh
 	Topics    map[string]fetch.SourceTopic
 	Brokers   []fetch.Broker
+	// Conflicts are the source topics that discovery skipped because a local topic has
+	// the same name. Only the mirror's coordinator knows them.
+	Conflicts []string
 }
 
 // address of a source broker, "" if it isn't known.
@@ -226,7 +227,6 @@ type mirror struct {
 	lastError    error
 	foreign      bool               // another cluster answers
 	suspects     map[string]suspect // topics that may be at fault
-	settled      bool               // a good refresh of this life has been told
 	timerEpoch   int64
 	stopTimer    func() bool
 	lookingUp    bool

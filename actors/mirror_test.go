@@ -63,17 +63,27 @@ func TestK4Growth(t *testing.T) {
 	n.neverFailed()
 }
 
-func TestU11TopicDeletedOnSource(t *testing.T) {
+func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
 	src := stubSource(t, 1, 2)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
 	n.begin(src, "t")
-	src.Update(func(s *stub.State) { delete(s.Topics, "t") })
-	n.awaitIn(messages.StateStopped, tpOf("t", 0), tpOf("t", 1))
-	require.Equal(t, messages.DesiredStopped, n.store.Image().Topic("t").Desired)
+	var missing *stub.Topic
+	src.Update(func(s *stub.State) { missing = s.Topics["t"]; delete(s.Topics, "t") })
 	r, err := n.replicas.Get(tpOf("t", 0))
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, r.State().End, int64(20), "data is kept")
+	n.await("held and sealed", func() error {
+		if mode := r.State().Mode; mode != messages.ModeSealed {
+			return fmt.Errorf("mode is %v", mode)
+		}
+		return n.held(tpOf("t", 0), "no longer lists")
+	})
+	require.NoError(t, n.refresh())
+	require.Equal(t, messages.DesiredActive, n.store.Image().Topic("t").Desired)
+	require.True(t, r.State().ReadOnly)
+	require.EqualValues(t, 20, r.State().End)
+	src.Update(func(s *stub.State) { s.Topics["t"] = missing })
+	n.awaitIn(messages.StateMirroring, tpOf("t", 0), tpOf("t", 1))
 }
 
 func TestC11TopicRecreatedOnSource(t *testing.T) {
@@ -124,7 +134,7 @@ func TestU12ForeignClusterAnswers(t *testing.T) {
 	grow(src, 3)
 	require.ErrorIs(t, n.refresh(), errForeignSource)
 	require.Nil(t, n.store.Image().Topic("t-impostor"), "no discovery")
-	n.Recover(t.Context(), messages.Requester{}, "m", []string{"t"})
+	n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})
 	n.await("held again after recover", held)
 	r, err := n.replicas.Get(tpOf("t", 0))
 	require.NoError(t, err)
@@ -145,9 +155,8 @@ func TestOP26ForeignClusterCutsNothing(t *testing.T) {
 	n.awaitIn(messages.StateStopped, tpOf("t", 0))
 	src.Update(func(s *stub.State) { s.ClusterID = "impostor" })
 	topics := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}
-	refused, err := n.CheckStart(t.Context(), "m", topics)
-	require.NoError(t, err)
-	require.ErrorIs(t, refused[0], errForeignSource)
+	refused := n.CheckStart(t.Context(), messages.StartMirrorTopics{Mirror: "m", Topics: topics})
+	require.ErrorIs(t, refused[0].Err, errForeignSource)
 	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // it may change after the check
 	n.awaitIn(messages.StateFailed, tpOf("t", 0))
 	r, err := n.replicas.Get(tpOf("t", 0))
@@ -358,7 +367,8 @@ func TestMirrorDeletedAndMadeAgain(t *testing.T) {
 	for p := range int32(3) {
 		n.awaitIn(messages.StateStopped, tpOf("t", p))
 	}
-	require.NoError(t, n.CheckDelete(t.Context(), "m"))
+	_, refusal := n.CheckDelete(t.Context(), "m")
+	require.NoError(t, refusal)
 	n.submit(messages.DeleteMirror{Name: "m"})
 	n.await("all gone", func() error {
 		if n.Mirrors.PID("m") != nil || n.Partitions.Get(tpOf("t", 0)) != nil {

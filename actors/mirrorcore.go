@@ -39,28 +39,28 @@ type refreshInput struct {
 	// nil when it wasn't asked for or failed: then nothing is taken for deleted and
 	// nothing is discovered.
 	listed      map[string]sourceTopic
-	coordinator bool // this node coordinates the mirror
-	included    func(topic string) bool
-	excluded    func(topic string) bool
-	discovering bool // there is an effective include pattern
+	coordinator bool                    // this node coordinates the mirror
+	included    func(topic string) bool // discovery selects the topic
+	excluded    func(topic string) bool // the topic must not be mirrored
+	discovering bool                    // there is an effective include pattern
 }
 
 // topicFault stops a topic's partitions without a retry timer.
 type topicFault struct {
 	topic string
+	hold  messages.Hold
 	text  string
 }
 
 // refreshPlan is what the cycle leads to.
 type refreshPlan struct {
 	grow       []messages.PartitionCount
-	gone       []messages.MirrorTopic // deleted on the source
 	excluded   []messages.MirrorTopic // active topics that match an exclude pattern
 	discovered []messages.MirrorTopic
 	faults     []topicFault
 	healthy    []string // topics whose earlier fault is over, if they had one
 	bumps      []messages.EpochBump
-	notes      []topicNote // why a topic that matches isn't discovered, for the log
+	conflicts  []string // see SourceView.Conflicts
 }
 
 type topicNote struct{ topic, text string }
@@ -92,17 +92,17 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 		return
 	case src.missing:
 		// A stale answer looks alike, so only a second, complete list decides.
-		if _, still := in.listed[t.Name]; in.coordinator && in.listed != nil && !still {
-			plan.gone = append(plan.gone, here)
+		if _, still := in.listed[t.Name]; in.listed != nil && !still {
+			plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMissing, text: "the source no longer lists topic " + t.Name})
 		}
 		return
 	case !src.id.IsZero() && src.id != t.ID:
-		plan.faults = append(plan.faults, topicFault{topic: t.Name, text: fmt.Sprintf(
-			"topic %s was made anew on the source: its id there is %s, here %s; delete the topic here to copy the new one from the start",
+		plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMismatch, text: fmt.Sprintf(
+			"topic %s was made anew on the source: its id there is %s, here %s",
 			t.Name, src.id, t.ID)})
 		return
 	case len(src.partitions) < len(t.Partitions):
-		plan.faults = append(plan.faults, topicFault{topic: t.Name, text: fmt.Sprintf(
+		plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMismatch, text: fmt.Sprintf(
 			"topic %s has %d partitions here, %d on the source: a mirror topic can't have more than its source",
 			t.Name, len(t.Partitions), len(src.partitions))})
 		return
@@ -140,33 +140,22 @@ func planDiscovery(in refreshInput, plan *refreshPlan) {
 		if src.err != nil || src.missing || len(src.partitions) == 0 {
 			continue
 		}
-		if messages.IsInternalTopic(name) || !in.included(name) || in.excluded(name) {
+		if messages.IsInternalTopic(name) || !in.included(name) {
 			continue
 		}
 		if here := in.image.Topic(name); here != nil {
-			switch {
-			case here.Mirror == in.mirror:
-				continue // a member in any wish is left alone
-			case here.Desired == messages.DesiredActive || here.Desired == messages.DesiredPaused:
-				plan.note(name, "it matches the include patterns but is in mirror %s", here.Mirror)
-				continue
-			case !src.id.IsZero() && here.ID != src.id:
-				plan.note(name, "it matches the include patterns but exists here with id %s, on the source with %s: delete it here to mirror it", here.ID, src.id)
-				continue
-			case len(here.Partitions) > len(src.partitions):
-				plan.note(name, "it matches the include patterns but has %d partitions here, %d on the source", len(here.Partitions), len(src.partitions))
-				continue
+			// Discovery only creates topics: an existing one may be in use.
+			if here.Mirror != in.mirror {
+				plan.conflicts = append(plan.conflicts, name)
 			}
+			continue
 		}
 		plan.discovered = append(plan.discovered, messages.MirrorTopic{
 			Name: name, ID: src.id, NumPartitions: int32(len(src.partitions)),
 		})
 	}
 	sortTopics(plan.discovered)
-}
-
-func (p *refreshPlan) note(topic, format string, args ...any) {
-	p.notes = append(p.notes, topicNote{topic: topic, text: fmt.Sprintf(format, args...)})
+	slices.Sort(plan.conflicts)
 }
 
 func sortTopics(topics []messages.MirrorTopic) {

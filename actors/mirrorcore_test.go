@@ -73,7 +73,7 @@ func TestPlanRefresh(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return s.Include.Match, s.Exclude.Match
+		return s.Discovers, s.Exclude.Match
 	}
 	for _, tc := range []struct {
 		name             string
@@ -89,16 +89,18 @@ func TestPlanRefresh(t *testing.T) {
 			healthy: []string{"a"}, grow: []messages.PartitionCount{{Topic: "a", Count: 4}},
 		}},
 		{name: "C38 more partitions here", topics: []imageTopic{a}, described: byName(source("a", idA, 5)), want: refreshPlan{
-			faults: []topicFault{{topic: "a", text: "topic a has 2 partitions here, 1 on the source: a mirror topic can't have more than its source"}},
+			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a has 2 partitions here, 1 on the source: a mirror topic can't have more than its source"}},
 		}},
-		{name: "C11 recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", text: "topic a was made anew on the source: its id there is " + idB.String() + ", here " + idA.String() + "; delete the topic here to copy the new one from the start"}}}},
+		{name: "C11 recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was made anew on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
 		{name: "source without ids", topics: []imageTopic{a}, described: byName(source("a", messages.TopicID{}, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
 		{name: "U11 gone, the second list agrees", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), want: refreshPlan{
-			gone: []messages.MirrorTopic{{Name: "a", ID: idA}},
+			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
 		}},
 		{name: "gone, but the list has it", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(source("a", idA, 1, 1))},
 		{name: "gone, but the list failed", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true})},
-		{name: "gone, another node coordinates", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), notCoordinator: true},
+		{name: "gone, another node coordinates", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), notCoordinator: true, want: refreshPlan{
+			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
+		}},
 		{name: "error says nothing", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", err: errors.New("x")}), listed: byName()},
 		{name: "periodic bump at the threshold", topics: []imageTopic{a}, described: byName(source("a", idA, 17, 18)), want: refreshPlan{
 			healthy: []string{"a"}, bumps: []messages.EpochBump{{TopicID: idA, Partition: 1, MinLeaderEpoch: 28}},
@@ -112,10 +114,9 @@ func TestPlanRefresh(t *testing.T) {
 				{Name: "new1", ID: messages.TopicID{8}, NumPartitions: 1}, {Name: "new2", ID: messages.TopicID{9}, NumPartitions: 2},
 			}}},
 		{name: "discovery leaves foreign topics alone", topics: []imageTopic{{name: "x", id: idA, epochs: []int32{0}}, {name: "y", id: idB, mirror: "other", epochs: []int32{0}}},
-			listed: byName(source("x", idB, 1), source("y", idB, 1)), include: ".*", want: refreshPlan{notes: []topicNote{
-				{"x", "it matches the include patterns but exists here with id " + idA.String() + ", on the source with " + idB.String() + ": delete it here to mirror it"},
-				{"y", "it matches the include patterns but is in mirror other"},
-			}}},
+			listed: byName(source("x", idB, 1), source("y", idB, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
+		{name: "discovery never adopts a local topic", topics: []imageTopic{{name: "x", id: idA, epochs: []int32{0}}, {name: "y", id: idB, epochs: []int32{0}}},
+			listed: byName(source("x", idA, 1), source("y", messages.TopicID{}, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
 		{name: "exclude stops an active topic", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5)), exclude: "a", want: refreshPlan{
 			excluded: []messages.MirrorTopic{{Name: "a", ID: idA}},
 		}},
@@ -126,8 +127,7 @@ func TestPlanRefresh(t *testing.T) {
 				image: imageOf(t, tc.topics...), mirror: "m", described: tc.described, listed: tc.listed,
 				coordinator: !tc.notCoordinator, included: included, excluded: excluded, discovering: tc.include != "",
 			})
-			sortNotes := cmpopts.SortSlices(func(a, b topicNote) bool { return a.topic < b.topic })
-			if d := cmp.Diff(tc.want, got, cmp.AllowUnexported(refreshPlan{}, topicFault{}, topicNote{}), cmpopts.EquateEmpty(), sortNotes); d != "" {
+			if d := cmp.Diff(tc.want, got, cmp.AllowUnexported(refreshPlan{}, topicFault{}), cmpopts.EquateEmpty()); d != "" {
 				t.Errorf("plan (-want +got):\n%s", d)
 			}
 		})

@@ -61,7 +61,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	in := refreshInput{
 		image: image, mirror: r.mirror, described: map[string]sourceTopic{},
 		coordinator: r.outside.Coordinates(r.mirror),
-		included:    selector.Include.Match, excluded: selector.Exclude.Match,
+		included:    selector.Discovers, excluded: selector.Exclude.Match,
 		discovering: len(selector.Include.Items()) > 0,
 	}
 	view := &SourceView{ClusterID: cluster.ID, At: r.clock.Now(), Topics: map[string]fetch.SourceTopic{}, Brokers: cluster.Brokers}
@@ -72,16 +72,17 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		missing = missing || s.missing
 		in.described[name] = s
 	}
-	if in.coordinator && (missing || in.discovering) {
+	if missing || in.coordinator && in.discovering {
 		r.list(ctx, &in, view)
 	}
 	plan := planRefresh(in)
-	for _, n := range plan.notes {
-		r.log.Warn("topic of the source isn't mirrored", zap.String(messages.FieldTopic, n.topic), zap.String("why", n.text))
+	if view.Conflicts = plan.conflicts; len(plan.conflicts) > 0 {
+		r.log.Warn("source topics are not mirrored because local topics have the same names",
+			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
 	}
-	r.execute(ctx, plan, view)
+	r.execute(ctx, plan)
 	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
-	r.judgeLoops(ctx, image.ClusterID(), &result)
+	r.judgeLoops(ctx, &result)
 	return result
 }
 
@@ -184,14 +185,10 @@ func (r refresher) failed(what string, err error) {
 }
 
 // execute carries a plan out.
-func (r refresher) execute(ctx context.Context, plan refreshPlan, view *SourceView) {
+func (r refresher) execute(ctx context.Context, plan refreshPlan) {
 	for part := range parts(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("partitions were added on the source", zap.Int("count", len(part)), names(part, func(t messages.PartitionCount) string { return t.Topic }))
 		r.step(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true})
-	}
-	for part := range parts(plan.gone, cycleTopicsMax, nil) {
-		r.log.Warn("topics were deleted on the source, mirroring stops and the data is kept", zap.Int("count", len(part)), names(part, topicName))
-		r.step(ctx, "stop deleted topics", messages.StopMirrorTopics{Mirror: r.mirror, Topics: part})
 	}
 	for part := range parts(plan.bumps, cycleBumpsMax, nil) {
 		reached("mirror", "bump", "before")
@@ -199,9 +196,9 @@ func (r refresher) execute(ctx context.Context, plan refreshPlan, view *SourceVi
 		reached("mirror", "bump", "after")
 		r.failed("raise leader epochs", errors.Join(append(errs, err)...))
 	}
-	for part := range parts(r.withoutLoops(ctx, plan.discovered, view.ClusterID), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+	for part := range parts(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("topics discovered on the source", zap.Int("count", len(part)), names(part, topicName))
-		r.step(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part})
+		r.step(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true})
 	}
 	for part := range parts(plan.excluded, cycleTopicsMax, nil) {
 		r.log.Info("topics match an exclude pattern, mirroring stops", zap.Int("count", len(part)), names(part, topicName))
@@ -246,7 +243,7 @@ func parts[T any](items []T, limit int, weight func(T) int) func(yield func([]T)
 }
 
 // withoutLoops leaves out topics that the source itself mirrors (OP-35).
-func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic, sourceID string) []messages.MirrorTopic {
+func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) []messages.MirrorTopic {
 	if len(topics) == 0 {
 		return nil
 	}
@@ -257,7 +254,7 @@ func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTop
 	}
 	var out []messages.MirrorTopic
 	for _, t := range topics {
-		if err := mirrors.CheckLoop(t.Name, r.outside.Image().ClusterID(), sourceID); err != nil {
+		if err := mirrors.CheckLoop(t.Name); err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 			r.log.Warn("topic isn't discovered", zap.String(messages.FieldTopic, t.Name), zap.Error(err))
 			continue
 		}

@@ -48,7 +48,7 @@ func (m *mirror) loopSuspects() []string {
 // one. What this refresh can't say yet is in neither.
 func (m *mirror) judge(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
-		m.listener.TopicFault(m.name, f.topic, f.text)
+		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)
 		if s := m.suspects[f.topic]; !s.loop {
 			delete(m.suspects, f.topic) // found by every refresh, suspected or not
 		}
@@ -72,7 +72,7 @@ func (m *mirror) judge(r refreshResult) map[string]struct{} {
 
 // judgeLoops moves suspected topics that are in a loop now from the healthy ones
 // to the faults. While the source doesn't say, they are neither.
-func (r refresher) judgeLoops(ctx context.Context, own string, result *refreshResult) {
+func (r refresher) judgeLoops(ctx context.Context, result *refreshResult) {
 	if len(r.loops) == 0 {
 		return
 	}
@@ -87,9 +87,9 @@ func (r refresher) judgeLoops(ctx context.Context, own string, result *refreshRe
 		if err != nil {
 			return true
 		}
-		loop := mirrors.CheckLoop(topic, own, result.view.ClusterID)
+		loop := mirrors.CheckLoop(topic)
 		if errors.Is(loop, fetch.ErrMirrorLoop) {
-			result.faults = append(result.faults, topicFault{topic: topic, text: loop.Error()})
+			result.faults = append(result.faults, topicFault{topic: topic, hold: messages.HoldMirrorLoop, text: loop.Error()})
 		}
 		return loop != nil
 	})

@@ -21,7 +21,7 @@ func (n *mirrorNode) held(tp messages.TopicPartition, reason string) error {
 		return err
 	}
 	st := n.Partitions.Get(tp).Status()
-	if !st.NextRetry.IsZero() || !st.Cause.Held() || !strings.Contains(st.Error, reason) {
+	if !st.NextRetry.IsZero() || st.Hold == "" || !strings.Contains(st.Error, reason) {
 		return fmt.Errorf("%s: cause %s, retry at %v, error %q", tp, st.Cause, st.NextRetry, st.Error)
 	}
 	return nil
@@ -77,7 +77,7 @@ func TestOP35LoopUnknown(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, r.source.Close())
 	result := refreshResult{view: &SourceView{}, healthy: []string{"t", "u"}}
-	r.judgeLoops(t.Context(), "dest", &result)
+	r.judgeLoops(t.Context(), &result)
 	require.Equal(t, []string{"u"}, result.healthy)
 	require.Empty(t, result.faults)
 }

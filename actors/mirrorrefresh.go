@@ -123,16 +123,11 @@ func (m *mirror) refreshed(c actor.Context, done refreshDone) {
 	m.arm(c)
 }
 
-// answered takes in a cycle in which the right source answered. The first one of
-// a life ends what an earlier life may have told.
+// answered takes in a cycle in which the right source answered.
 func (m *mirror) answered(c actor.Context, r refreshResult) {
 	m.lastRefresh = r.view.At
 	m.view.Store(r.view)
-	if m.foreign || !m.settled {
-		m.foreign = false
-		m.listener.SourceBack(m.name)
-	}
-	m.settled = true
+	m.foreign = false
 	well := m.judge(r)
 	m.respread(c)
 	m.listener.Refreshed(m.name, true, well)
@@ -170,10 +165,8 @@ func (m *mirror) lookUpEpochs(c actor.Context) {
 	})
 }
 
-// sourceMirrors asks the source for all its mirrors, because of loops, and for
-// the one of our name by name: among "all" a source leaves out what we may not
-// see, and a partition without an LME is cut to zero. For the same reason the
-// cluster id is looked at first: another cluster has no LME of ours.
+// sourceMirrors describes the mirrors of the source, after checking that the expected
+// cluster responds.
 func sourceMirrors(ctx context.Context, source *fetch.Source, outside mirrorOutside, name string) (fetch.Mirrors, error) {
 	id, err := source.ClusterID(ctx)
 	if err != nil {
@@ -185,18 +178,7 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, outside mirrorOuts
 			return fetch.Mirrors{}, err
 		}
 	}
-	all, err := source.AllMirrors(ctx)
-	if err != nil || !all.Supported {
-		return all, err
-	}
-	ours, err := source.LastMirrorEpochs(ctx, name)
-	if err != nil {
-		return fetch.Mirrors{}, err
-	}
-	if !ours.Supported {
-		return fetch.Mirrors{}, fmt.Errorf("mirror %s: %w", name, fetch.ErrUnsupported)
-	}
-	return all.Merge(name, ours), nil
+	return source.AllMirrors(ctx)
 }
 
 // errForeignSource: another cluster answers than the one that was remembered
@@ -221,7 +203,7 @@ func (m *mirror) epochsKnown(c actor.Context, done epochsDone) {
 // source is an ordinary Kafka.
 func (m *mirror) noteOneWay(oneWay bool) {
 	if oneWay && !m.oneWay {
-		m.log.Info("the source has no mirror API: mirroring is one-way, a start copies everything again, no failback")
+		m.log.Info("the source has no mirror API: mirroring is one-way, failback into it is not available")
 	}
 	m.oneWay = oneWay
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/configs"
@@ -125,20 +124,6 @@ func (ms *Mirrors) PID(mirror string) *actor.PID {
 // Link is the way from partitions to these mirrors.
 func (ms *Mirrors) Link() MirrorLink {
 	return MirrorLink{System: ms.config.System, Mirror: ms.PID, Image: ms.config.Outside.Image, Clock: ms.config.Clock}
-}
-
-// SourceMirrors asks the source for all mirrors of its own, for loops; the
-// answer is from after the call.
-func (ms *Mirrors) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
-	answer, err := ms.Link().ask(ctx, mirror, mirrorAwaitEpochs{})
-	if err != nil {
-		return fetch.Mirrors{}, err
-	}
-	seen, ok := answer.(epochsSeen)
-	if !ok {
-		return fetch.Mirrors{}, fmt.Errorf("ask mirror %s: unexpected answer %T", mirror, answer)
-	}
-	return seen.mirrors, seen.err
 }
 
 // Status is a mirror as its actor sees it.

@@ -3,7 +3,7 @@ package actors
 import (
 	"context"
 	"errors"
-	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -94,7 +94,8 @@ func NewNode(ctx context.Context, config NodeConfig) *Node {
 		},
 	})
 	listener.Partitions = n.Partitions
-	n.serveRecover()
+	n.recoverCall().serve()
+	n.planCall().serve()
 	n.cancels = append(n.cancels,
 		config.Replicas.Subscribe(func(a cluster.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
@@ -225,76 +226,15 @@ func (o nodeOutside) Bump(ctx context.Context, bumps []messages.EpochBump) ([]er
 	return bumpAnywhere(ctx, o.n.config.Bus, o.n.config.Store.Image, o.n.config.Clock, o.n.config.Node, bumps)
 }
 
-// loopCheckTimeout bounds what a start waits for its source.
-const loopCheckTimeout = 5 * time.Second
-
-// CheckStart is workflows.md "Start" step 3 and the loop check of OP-35: one
-// error per topic, nil = may start. A source that doesn't answer refuses nothing
-// here: LOG_TRUNCATION looks for loops again before it cuts anything.
-func (n *Node) CheckStart(ctx context.Context, mirror string, topics []messages.MirrorTopic) ([]error, error) {
-	errs := make([]error, len(topics))
-	image := n.config.Store.Image()
-	if len(topics) == 0 || image.Mirror(mirror) == nil {
-		return errs, nil // the controller refuses an unknown mirror
+// Conflicts lists the source topics that match a mirror's patterns but are not mirrored,
+// because a local topic has the same name. Only the mirror's coordinator reports them.
+func (n *Node) Conflicts(mirror string) []string {
+	view, image := n.Mirrors.View(mirror), n.config.Store.Image()
+	if view == nil {
+		return nil
 	}
-	asking, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, messages.ErrTimedOut)
-	defer cancel()
-	sources, err := n.Mirrors.SourceMirrors(asking, mirror)
-	switch {
-	case errors.Is(err, fetch.ErrMirrorLoop), errors.Is(err, errForeignSource): // this cluster (C45), or not the remembered one
-		for i := range errs {
-			errs[i] = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
-		}
-		return errs, nil
-	case err != nil:
-		n.config.Log.Warn("loops aren't looked for at start, the source doesn't answer", zap.String(messages.FieldMirror, mirror), zap.Error(err))
-	}
-	sourceID := n.Mirrors.Link().SourceClusterID(mirror)
-	for i, t := range topics {
-		if err := sources.CheckLoop(t.Name, image.ClusterID(), sourceID); errors.Is(err, fetch.ErrMirrorLoop) {
-			errs[i] = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
-			continue
-		}
-		errs[i] = n.startable(ctx, image.Topic(t.Name))
-	}
-	return errs, nil
-}
-
-// startable: every partition is UNKNOWN or STOPPED.
-func (n *Node) startable(ctx context.Context, t *metadata.Topic) error {
-	if t == nil || t.Mirror == "" || t.Desired != messages.DesiredStopped {
-		return nil // new, or the controller refuses it
-	}
-	return n.stopped(ctx, t)
-}
-
-func (n *Node) stopped(ctx context.Context, t *metadata.Topic) error {
-	tps := make([]messages.TopicPartition, len(t.Partitions))
-	for i := range t.Partitions {
-		tps[i] = messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
-	}
-	states, err := n.Partitions.ReadStates(ctx, t.Mirror, tps)
-	if err != nil {
-		return err
-	}
-	for _, tp := range tps {
-		if s, ok := states[tp]; ok && s.State != messages.StateStopped && s.State != messages.StateUnknown {
-			return fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s.State)
-		}
-	}
-	return nil
-}
-
-// CheckDelete is workflows.md "Delete" step 1: nil when every partition of every
-// topic of the mirror is STOPPED.
-func (n *Node) CheckDelete(ctx context.Context, mirror string) error {
-	for _, t := range n.config.Store.Image().TopicsOfMirror(mirror) {
-		if t.Desired != messages.DesiredStopped {
-			continue // the controller refuses it: not empty
-		}
-		if err := n.stopped(ctx, t); err != nil {
-			return err
-		}
-	}
-	return nil
+	return slices.DeleteFunc(slices.Clone(view.Conflicts), func(name string) bool {
+		t := image.Topic(name)
+		return t == nil || t.Mirror == mirror // resolved since the last refresh
+	})
 }

@@ -61,8 +61,8 @@ type (
 	partitionProactive struct{ life int64 } // the background bump has ended
 	// partitionRecover is answered on reply, which has room: it is FAILED and goes on.
 	partitionRecover struct {
-		by    messages.Requester
-		reply chan<- bool
+		request fsm.Recover
+		reply   chan<- bool
 	}
 	// partitionResign: give up what runs, then end.
 	partitionResign struct{}
@@ -87,6 +87,10 @@ type partition struct {
 	number    int64 // of the running job
 	running   *partitionJob
 	cancelJob context.CancelFunc
+
+	// grant is set from a forced recover until the first successful fetch or the next
+	// failure, pause or stop. It is not stored: a new leader holds the partition again.
+	grant *removalGrant
 
 	readNumber int64  // of the last question to the coordinator
 	fetchWork  uint32 // work number of the fetcher's creation
@@ -152,13 +156,32 @@ func (p *partition) Receive(c actor.Context) {
 			p.proactive = false
 		}
 	case partitionRecover:
-		m.reply <- p.core.View().Loaded && p.core.State() == messages.StateFailed
-		p.feed(c, fsm.Recover{By: m.by})
+		m.reply <- p.recover(c, m.request)
 	case partitionResign:
 		p.resigning = true
 		p.feed(c, fsm.Resign{})
 		p.gone.Store(true)
 		p.endIfIdle(c)
+	}
+}
+
+// recover retries a FAILED partition and reports whether it was one.
+func (p *partition) recover(c actor.Context, request fsm.Recover) bool {
+	if !p.core.View().Loaded || p.core.State() != messages.StateFailed {
+		return false
+	}
+	if request.Force {
+		p.expireGrant()
+		p.grant = &removalGrant{principal: request.By.Principal, force: true}
+	}
+	p.feed(c, request)
+	return true
+}
+
+func (p *partition) expireGrant() {
+	if p.grant != nil {
+		p.grant.expired.Store(true)
+		p.grant = nil
 	}
 }
 
@@ -192,6 +215,12 @@ func (p *partition) feed(c actor.Context, in fsm.Input) {
 	v := p.core.View()
 	if v.State != p.state || p.since.IsZero() {
 		p.state, p.since = v.State, p.shared.config.Clock.Now()
+		if v.State != messages.StateLogTruncation && v.State != messages.StateMirroring && v.State != messages.StateEpochFencing {
+			p.expireGrant()
+		}
+	}
+	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
+		p.enqueue(c, partitionJob{name: "seal", run: p.worker.sealHeld})
 	}
 	status := PartitionStatus{View: v, Since: p.since, NextRetry: p.nextRetry}
 	p.handle.status.Store(&status)
@@ -245,6 +274,11 @@ func (p *partition) report(o fsm.Output) {
 	case fsm.Moved:
 		v := p.core.View()
 		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("row", o.Row.Number)}
+		if v.Hold != "" {
+			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("why", v.Error),
+				zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)
+			return
+		}
 		if o.To == messages.StateFailed {
 			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("why", v.Error))...)
 			return
@@ -297,8 +331,8 @@ func (p *partition) loaded(c actor.Context, m partitionRead) {
 	}
 	p.feed(c, in(missing))
 	if s.State == messages.StateFailed {
-		// What held it is kept in memory only: the source is asked again.
-		p.shared.config.Source.Suspect(w.mirror, w.tp.Topic, s.Previous == messages.StateLogTruncation)
+		// The cause may have ended while the partition had no leader.
+		p.shared.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
 		p.log.Warn("a gap that was met before the last restart is told now", zap.Int64("from", from), zap.Int64("to", to))
@@ -404,6 +438,7 @@ func (p *partition) endIfIdle(c actor.Context) {
 func (p *partition) event(c actor.Context, work uint32, e fetch.Event) {
 	switch e := e.(type) {
 	case fetch.FirstSuccess:
+		p.expireGrant()
 		p.feed(c, fsm.Healthy{Work: work})
 	case fetch.BatchEpochAboveDLE:
 		p.feed(c, fsm.EpochAhead{Work: work, BatchEpoch: e.BatchEpoch})
@@ -413,7 +448,7 @@ func (p *partition) event(c actor.Context, work uint32, e fetch.Event) {
 	case fetch.LeaderUnknown:
 		p.feed(c, fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: describeEvent(e)})
 	case fetch.Failed:
-		p.feed(c, fsm.Failed{Work: work, Cause: causeOf(e.Err), Text: describeEvent(e)})
+		p.feed(c, fsm.Failed{Work: work, Cause: causeOf(e.Err), Hold: holdOf(e.Err), Text: describeEvent(e)})
 	case fetch.NearEpoch:
 		p.bumpAhead(c, e.SourceEpoch)
 	case fetch.SourceLeaderMoved:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -83,7 +84,7 @@ func TestC29DiskFullInACut(t *testing.T) {
 			fsys.full.Store(false)
 			if by == "recover" {
 				n.until("recovered", func() bool {
-					_, err := n.partitions.Recover(t.Context(), messages.Requester{}, "m", "t")
+					_, err := n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 					return err == nil && n.status().State != messages.StateFailed
 				})
 			}

@@ -24,11 +24,12 @@ import (
 
 // fakeSource is a source with answers as fields; hang makes it a black hole.
 type fakeSource struct {
-	mu    sync.Mutex
-	lme   int32
-	epoch int32
-	err   error
-	hang  bool
+	mu     sync.Mutex
+	lme    int32
+	epoch  int32
+	err    error
+	hang   bool
+	prefix *fetch.Prefix // nil: epochs decide
 }
 
 func (f *fakeSource) answer(ctx context.Context, get func() int32) (int32, error) {
@@ -42,8 +43,17 @@ func (f *fakeSource) answer(ctx context.Context, get func() int32) (int32, error
 	return v, err
 }
 
-func (f *fakeSource) LastMirrorEpoch(ctx context.Context, _ string, _ messages.TopicPartition) (int32, error) {
-	return f.answer(ctx, func() int32 { return f.lme })
+func (f *fakeSource) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
+	lme, err := f.answer(ctx, func() int32 { return f.lme })
+	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {State: "STOPPED", LME: lme}}
+	return fetch.Mirrors{Supported: true, Mirrors: map[string]fetch.SourceMirror{mirror: {Partitions: stopped}}}, err
+}
+
+func (f *fakeSource) CommonPrefix(_ context.Context, _ string, _ messages.TopicPartition, _ fetch.LocalLog, limit int64) (fetch.Prefix, error) {
+	if f.prefix == nil {
+		return fetch.Prefix{End: limit}, nil
+	}
+	return fetch.Prefix{End: min(limit, f.prefix.End), Proven: f.prefix.Proven}, nil
 }
 
 func (f *fakeSource) SourceEpoch(ctx context.Context, _ string, _ messages.TopicPartition) (int32, error) {
@@ -444,11 +454,11 @@ func TestFailuresOfTheSource(t *testing.T) {
 	n.fetchers.mu.Lock()
 	n.fetchers.err = nil
 	n.fetchers.mu.Unlock()
-	count, err := n.partitions.Recover(t.Context(), messages.Requester{Principal: "User:op"}, "m", "t")
+	count, err := n.partitions.Recover(t.Context(), fsm.Recover{By: messages.Requester{Principal: "User:op"}}, "m", "t")
 	require.NoError(t, err)
 	require.Equal(t, 1, count)
 	n.untilState(messages.StateMirroring)
-	count, err = n.partitions.Recover(t.Context(), messages.Requester{}, "m", "t")
+	count, err = n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 	require.NoError(t, err)
 	require.Zero(t, count)
 
@@ -457,6 +467,6 @@ func TestFailuresOfTheSource(t *testing.T) {
 	n.untilState(messages.StateFailed)
 	_, fetching := n.fetchers.get(tp0)
 	require.False(t, fetching)
-	n.partitions.SourceBack("m")
+	n.partitions.Refreshed("m", true, nil)
 	n.untilState(messages.StateMirroring)
 }

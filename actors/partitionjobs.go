@@ -13,6 +13,7 @@ import (
 	"kagami/fsm"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/configs"
 	"kagami/persistence"
 )
 
@@ -32,6 +33,7 @@ type replicaReader interface {
 	CountCuts(mirror string, stored persistence.Cut) (missing persistence.Cut)
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasCuts() bool
+	TruncationNeedsRecopy(offset int64) bool
 	// TakeFinished returns once what cuts removed that were refused for want of room
 	// and have been finished since.
 	TakeFinished() persistence.Cut
@@ -59,10 +61,10 @@ type replicaCopier interface {
 // partitions of a mirror are gathered by the implementation. Errors are those of
 // package fetch.
 type PartitionSource interface {
-	// LastMirrorEpoch looks for loops (OP-35, fetch.ErrMirrorLoop) and returns the
-	// LME that the source has for the partition, NoEpoch if none. The look-up began
-	// after the call.
-	LastMirrorEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error)
+	// SourceMirrors describes the source's own mirrors, by a lookup that began after the call.
+	SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error)
+	// CommonPrefix is [fetch.Source.CommonPrefix] on the mirror's connection.
+	CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error)
 	// SourceEpoch is the source leader epoch by a refresh that began after the call.
 	SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error)
 	// SourceClusterID is the remembered id, "" if it was never learned.
@@ -113,7 +115,8 @@ func (p *partition) jobFor(c actor.Context, o fsm.Output) partitionJob {
 	w := p.worker
 	switch o := o.(type) {
 	case fsm.Align:
-		return partitionJob{name: "align", run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work) }}
+		grant := p.grant
+		return partitionJob{name: "align", run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work, grant) }}
 	case fsm.AwaitReplicas:
 		return partitionJob{name: "await replicas", run: func(ctx context.Context) fsm.Input { return w.await(ctx, o.Work) }}
 	case fsm.Fetch:
@@ -146,7 +149,7 @@ func (p *partition) fetchJob(c actor.Context, work uint32, leader *fetch.Leader)
 		p.handle.lag.Store(lag)
 	}
 	a := fetch.Assignment{
-		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: &replicaSink{replica: w.replica},
+		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.sink(p.grant),
 		Lag: lag, Throttled: w.throttled,
 		Notify: func(e fetch.Event) { root.Send(self, partitionEvent{life: life, work: work, event: e}) },
 	}
@@ -165,20 +168,30 @@ func failed(work uint32, what string, err error) fsm.Input {
 	if err == nil {
 		return nil
 	}
-	return fsm.Failed{Work: work, Cause: causeOf(err), Text: fmt.Sprintf("%s: %v", what, err)}
+	return fsm.Failed{Work: work, Cause: causeOf(err), Hold: holdOf(err), Text: fmt.Sprintf("%s: %v", what, err)}
 }
 
-// causeOf says how a failure is retried: a loop or another topic waits for people, a lost source
-// is re-armed when it is back (OP-21).
+// causeOf tells a lost connection, which is retried when the source is back, from other failures.
 func causeOf(err error) fsm.Cause {
 	var conn *fetch.ConnectionError
-	switch {
-	case errors.Is(err, fetch.ErrMirrorLoop), errors.Is(err, fetch.ErrTopicRecreated):
-		return fsm.CauseHeld
-	case errors.As(err, &conn), errors.Is(err, errLeaderUnknown), errors.Is(err, errNoSource):
+	if errors.As(err, &conn) || errors.Is(err, errLeaderUnknown) || errors.Is(err, errNoSource) {
 		return fsm.CauseConnection
+	}
+	return fsm.CauseInternal
+}
+
+// holdOf returns the hold that a failure calls for, or "" if it should be retried.
+func holdOf(err error) messages.Hold {
+	var held *messages.HoldError
+	switch {
+	case errors.As(err, &held):
+		return held.Hold
+	case errors.Is(err, fetch.ErrMirrorLoop):
+		return messages.HoldMirrorLoop
+	case errors.Is(err, fetch.ErrTopicRecreated):
+		return messages.HoldTopicMismatch
 	default:
-		return fsm.CauseInternal
+		return ""
 	}
 }
 
@@ -209,33 +222,62 @@ func (w partitionWorker) disk(ctx context.Context, f func() error) error {
 	return f()
 }
 
-// align is LOG_TRUNCATION up to the cut: seal, ask, cut (workflows.md,
-// "LOG_TRUNCATION in detail").
-func (w partitionWorker) align(ctx context.Context, work uint32) fsm.Input {
+// align is the work of LOG_TRUNCATION: it seals the log and truncates it to the prefix
+// that it shares with the source. grant is that of a forced recover; without one, the
+// start request stored with the topic applies.
+func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
 	if err := w.disk(ctx, func() error { return w.sealAnew(ctx) }); err != nil {
 		return failed(work, "seal", err)
 	}
-	lme, err := w.shared.config.Source.LastMirrorEpoch(ctx, w.mirror, w.tp)
-	if err != nil {
-		return failed(work, "ask the source for the last mirror epoch", err)
+	source, image := w.shared.config.Source, w.shared.image.Load()
+	t := image.Topic(w.tp.Topic)
+	if t == nil {
+		return nil // the topic was deleted and the actor is ending
 	}
-	offset := truncationOffset(w.replica.Log(), lme)
-	if w.replica.State().End <= offset {
+	if grant == nil {
+		grant = &removalGrant{principal: t.Configs[configs.MirrorStartPrincipal], force: t.Configs[configs.MirrorStartForced] != ""}
+	}
+	mirrors, err := source.SourceMirrors(ctx, w.mirror)
+	if err == nil {
+		err = mirrors.CheckLoop(t.Name)
+	}
+	if errors.Is(err, fetch.ErrMirrorLoop) {
+		source.Suspect(w.mirror, t.Name, true) // the mirror watches for the end of the loop
+	}
+	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
+		return failed(work, "describe the source's mirrors", err)
+	}
+	facts := startFacts{Force: grant.force, Unknown: unknownLoop(err, grant.force)}
+	facts.Own = messages.ParseEpochs(t.Configs[configs.MirrorLastEpochs])
+	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
+	plan, err := w.planTruncation(ctx, facts)
+	if err == nil && plan.dataRecords > 0 {
+		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // fails if the source has another topic of this name
+	}
+	if err != nil {
+		return failed(work, "compare the log with the source", err)
+	}
+	if w.replica.State().End <= plan.offset {
 		return fsm.Truncated{Work: work}
 	}
-	reason := fmt.Sprintf("start: last mirror epoch %d", lme)
-	if lme == messages.NoEpoch {
-		reason = "start: the source knows no last mirror epoch, everything is copied again"
-	}
-	var cut persistence.Cut
+	var cut fetch.Cut
 	err = w.disk(ctx, func() error {
-		cut, err = w.replica.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalFailback, Detail: reason})
+		cut, err = w.sink(grant).Truncate(ctx, plan.offset, plan.why)
 		return err
 	})
 	if err != nil {
 		return failed(work, "truncate", err)
 	}
-	return fsm.Truncated{Work: work, Cut: fsm.Cut{From: cut.From, To: cut.To, Records: cut.Records, Bytes: cut.Bytes}}
+	return fsm.Truncated{Work: work, Cut: cutOf(cut)}
+}
+
+// sealHeld seals the log of a held partition, which suspends retention and compaction
+// on every replica. The next metadata refresh repeats it after a failure.
+func (w partitionWorker) sealHeld(ctx context.Context) fsm.Input {
+	if err := w.disk(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
+		w.shared.warn(w.tp, "seal a held partition", err)
+	}
+	return nil
 }
 
 // sealAnew moves the seal to the log end. A repeated seal keeps its offset, and
@@ -250,18 +292,6 @@ func (w partitionWorker) sealAnew(ctx context.Context) error {
 	}
 	_, err := w.replica.SetMode(ctx, messages.ModeSealed)
 	return err
-}
-
-// truncationOffset is the end of the largest local epoch <= lme, 0 if there is
-// none or no lme.
-func truncationOffset(log persistence.Log, lme int32) int64 {
-	if lme == messages.NoEpoch {
-		return 0
-	}
-	if _, end, found := log.EpochEndOffset(lme); found {
-		return end
-	}
-	return 0
 }
 
 // await returns when the replicas have converged.
@@ -450,12 +480,7 @@ func resetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	if end <= sealed || end <= log.LogStart() {
 		return messages.NoEpoch, nil
 	}
-	chunk, err := log.Read(end-1, 1, end, true)
-	if err != nil {
-		return messages.NoEpoch, err
-	}
-	defer chunk.Release()
-	b, err := chunk.ReadAll()
+	b, err := readBatches(log, end-1, 1)
 	if err != nil || len(b) == 0 {
 		return messages.NoEpoch, err
 	}

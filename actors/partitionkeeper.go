@@ -226,6 +226,7 @@ func writeRequest(mirror string, sent []keeperWrite) []byte {
 		p.PartitionIndex, p.State, p.LastMirrorEpoch = w.Partition.Partition, int8(w.State), w.LME
 		p.LeaderEpoch, p.WriteNumber, p.Ticket = w.LeaderEpoch, w.Number, w.Ticket
 		p.Cause, p.Principal, p.RequestID = w.Cause, w.Principal, w.RequestID
+		p.Hold = string(w.Hold)
 		n := w.Notes
 		p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = n.Error, n.CutRecords, n.CutBytes, n.CutFrom, n.CutTo
 		p.GapFrom, p.GapTo, p.GapAtMs = n.GapFrom, n.GapTo, n.GapAtMillis

@@ -56,7 +56,8 @@ type Partitions struct {
 	principal string // of transitions that nobody asked for
 	pid       *actor.PID
 	keeper    *actor.PID
-	handles   sync.Map // messages.TopicPartition -> *PartitionHandle, of partitions led
+	handles   sync.Map                       // messages.TopicPartition -> *PartitionHandle, of partitions led
+	image     atomic.Pointer[metadata.Image] // the last one applied
 	slots     chan struct{}
 	lives     atomic.Int64
 	helpers   sync.WaitGroup
@@ -111,6 +112,7 @@ func NewPartitions(ctx context.Context, config PartitionsConfig) *Partitions {
 	ps := &Partitions{
 		config: config, principal: fmt.Sprintf("User:node-%d", config.Node), slots: make(chan struct{}, config.DiskParallel),
 	}
+	ps.image.Store(metadata.EmptyImage())
 	ctx, ps.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	root := config.System.Root
 	ps.keeper = root.SpawnPrefix(props(config.Clock, config.Log, func() actor.Actor {
@@ -130,6 +132,7 @@ func NewPartitions(ctx context.Context, config PartitionsConfig) *Partitions {
 // Apply takes an image that the replicas have carried out, in order
 // (cluster.Replicas.Subscribe). It doesn't block.
 func (ps *Partitions) Apply(image *metadata.Image, topics map[string]struct{}) {
+	ps.image.Store(image)
 	ps.config.System.Root.Send(ps.pid, partitionsImage{image: image, topics: topics})
 }
 
@@ -149,12 +152,12 @@ func (ps *Partitions) Range(f func(*PartitionHandle) bool) {
 
 // Recover takes the FAILED partitions of a topic that this node leads through
 // row 22 and returns how many there were (workflows.md, "Recover").
-func (ps *Partitions) Recover(ctx context.Context, by messages.Requester, mirror, topic string) (recovered int, err error) {
+func (ps *Partitions) Recover(ctx context.Context, request fsm.Recover, mirror, topic string) (recovered int, err error) {
 	var replies []chan bool
 	ps.Range(func(h *PartitionHandle) bool {
 		if h.Mirror == mirror && h.TopicPartition.Topic == topic {
 			reply := make(chan bool, 1)
-			ps.config.System.Root.Send(h.pid, partitionRecover{by: by, reply: reply})
+			ps.config.System.Root.Send(h.pid, partitionRecover{request: request, reply: reply})
 			replies = append(replies, reply)
 		}
 		return true
@@ -213,15 +216,12 @@ func (ps *Partitions) Refreshed(mirror string, ok bool, well map[string]struct{}
 
 // SourceChanged tells: another cluster answers (OP-26).
 func (ps *Partitions) SourceChanged(mirror, text string) {
-	ps.tell(mirror, "", false, fsm.SourceChanged{Text: text})
+	ps.tell(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
 }
 
-// SourceBack tells: the remembered one answers again.
-func (ps *Partitions) SourceBack(mirror string) { ps.tell(mirror, "", false, fsm.SourceBack{}) }
-
-// TopicFault tells: the topic can't be mirrored until somebody acts.
-func (ps *Partitions) TopicFault(mirror, topic, text string) {
-	ps.tell(mirror, topic, false, fsm.Fault{Text: text})
+// TopicFault holds the partitions of a topic.
+func (ps *Partitions) TopicFault(mirror, topic string, hold messages.Hold, text string) {
+	ps.tell(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
 }
 
 // Reconnect tells: the connection settings changed, fetchers are gone.

@@ -10,12 +10,15 @@ import (
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/messages"
+	"kagami/messages/configs"
 	"kagami/persistence"
 )
 
-// replicaSink is the local end of a mirrored partition, as a fetch worker sees it.
+// replicaSink is the local end of a mirrored partition, as a fetch worker sees it. Every
+// removal of records from a mirror partition passes through it and [fsm.DecideRemoval].
 type replicaSink struct {
-	replica PartitionReplica
+	partitionWorker
+	grant *removalGrant // nil if no operator request is being executed
 	// generation that the worker's decision stands on: taken with its State, shown
 	// with its append, so that a cut, claim or seal in between refuses the append.
 	// A restart of its own is part of the decision and moves it on.
@@ -23,6 +26,48 @@ type replicaSink struct {
 }
 
 var _ fetch.Sink = (*replicaSink)(nil)
+
+// removalGrant is the operator request on whose behalf records are removed.
+type removalGrant struct {
+	principal string
+	force     bool
+	expired   atomic.Bool
+}
+
+func (w partitionWorker) sink(grant *removalGrant) *replicaSink {
+	return &replicaSink{partitionWorker: w, grant: grant}
+}
+
+// decide applies the removal policy and attributes the removal to its principal.
+// The error is a *messages.HoldError.
+func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
+	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.shared.image.Load()
+	if s.grant != nil && !s.grant.expired.Load() {
+		why.Principal, facts.Force = s.grant.principal, s.grant.force
+	}
+	if t := image.Topic(s.tp.Topic); t != nil {
+		facts.FollowUnclean = configs.TopicValues(t.Configs, nil).Bool(configs.MirrorSupportUncleanElection)
+	}
+	if m := image.Mirror(s.mirror); m != nil {
+		facts.FollowLogStart = configs.MirrorValues(m.Configs).Bool(configs.MirrorLogStartFollow)
+	}
+	action, hold := fsm.DecideRemoval(why.Reason, facts)
+	if hold != "" {
+		return action, &messages.HoldError{Hold: hold, Detail: why.Detail}
+	}
+	return action, nil
+}
+
+// admitTruncation returns the truncation that the policy makes of a requested one.
+func (s *replicaSink) admitTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
+	state := s.replica.State()
+	action, err := s.decide(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
+	if action == fsm.RemoveLog {
+		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into a compacted range", offset, why.Reason)
+		offset, why.Reason = 0, messages.RemovalRecopy
+	}
+	return offset, why, err
+}
 
 // State is described at [fetch.LocalLog].
 func (s *replicaSink) State() fetch.LocalState {
@@ -46,13 +91,7 @@ func (s *replicaSink) EpochForOffset(offset int64) int32 {
 
 // ReadBatches is described at [fetch.LocalLog].
 func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
-	log := s.replica.Log()
-	chunk, err := log.Read(offset, maxBytes, log.End(), true)
-	if err != nil {
-		return nil, err
-	}
-	defer chunk.Release()
-	return chunk.ReadAll()
+	return readBatches(s.replica.Log(), offset, maxBytes)
 }
 
 // AppendMirror is described at [fetch.SinkWriter].
@@ -66,12 +105,19 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 
 // Truncate is described at [fetch.SinkWriter].
 func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	offset, why, err := s.admitTruncation(offset, why)
+	if err != nil {
+		return fetch.Cut{}, err
+	}
 	cut, err := s.replica.Truncate(ctx, offset, why)
 	return sinkCut(cut), sinkError(err)
 }
 
 // RestartAt is described at [fetch.SinkWriter].
 func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
+		return fetch.Cut{}, err
+	}
 	cut, generation, err := s.replica.RestartAt(ctx, offset, why)
 	if err == nil {
 		s.generation.Store(generation)
@@ -82,7 +128,11 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 // RaiseLogStart is described at [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64) error {
 	s.replica.SetSourceLogStart(offset)
-	return sinkError(s.replica.FollowLogStart(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDeleted}))
+	why := messages.Removal{Reason: messages.RemovalSourceDeleted}
+	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
+		return err
+	}
+	return sinkError(s.replica.FollowLogStart(ctx, offset, why))
 }
 
 // sinkError: the log end moved, or the partition was opened meanwhile. Both mean

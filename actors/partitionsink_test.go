@@ -9,6 +9,7 @@ import (
 	"kagami/cluster"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 )
 
 // TestSinkRestartThenAppend: when the source's log start lies within a batch, the
@@ -39,7 +40,9 @@ func TestSinkRestartThenAppend(t *testing.T) {
 			_, err = replica.SetMode(ctx, messages.ModeMirroring)
 			require.NoError(t, err)
 
-			s := &replicaSink{replica: replica}
+			shared := &Partitions{}
+			shared.image.Store(metadata.EmptyImage())
+			s := partitionWorker{shared: shared, replica: replica}.sink(nil)
 			s.State()
 			_, err = s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
 			require.NoError(t, err)

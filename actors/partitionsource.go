@@ -104,26 +104,47 @@ func (l MirrorLink) ask(ctx context.Context, mirror string, question any) (any, 
 	}
 }
 
-// LastMirrorEpoch is described at [PartitionSource].
-func (l MirrorLink) LastMirrorEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error) {
+// SourceMirrors is described at [PartitionSource].
+func (l MirrorLink) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
 	a, err := l.ask(ctx, mirror, mirrorAwaitEpochs{})
 	if err != nil {
-		return messages.NoEpoch, err
+		return fetch.Mirrors{}, err
 	}
 	seen, ok := a.(epochsSeen)
 	if !ok {
-		return messages.NoEpoch, fmt.Errorf("%w: mirror %s answers %T", errNoSource, mirror, a)
+		return fetch.Mirrors{}, fmt.Errorf("%w: mirror %s responded with %T", errNoSource, mirror, a)
 	}
-	if seen.err != nil {
-		return messages.NoEpoch, seen.err
+	return seen.mirrors, seen.err
+}
+
+// mirrorLend requests a mirror's connection to its source; the response is sourceLent.
+type (
+	mirrorLend struct{}
+	sourceLent struct {
+		source *fetch.Source // its requests fail once the mirror reconnects
+		err    error
 	}
-	if err := seen.mirrors.CheckLoop(tp.Topic, l.Image().ClusterID(), l.SourceClusterID(mirror)); err != nil {
-		if errors.Is(err, fetch.ErrMirrorLoop) {
-			l.Suspect(mirror, tp.Topic, true) // the mirror watches for its end
-		}
-		return messages.NoEpoch, err
+)
+
+func (l MirrorLink) source(ctx context.Context, mirror string) (*fetch.Source, error) {
+	a, err := l.ask(ctx, mirror, mirrorLend{})
+	if err != nil {
+		return nil, err
 	}
-	return seen.mirrors.LME(mirror, tp)
+	lent, ok := a.(sourceLent)
+	if !ok {
+		return nil, fmt.Errorf("%w: mirror %s responded with %T", errNoSource, mirror, a)
+	}
+	return lent.source, lent.err
+}
+
+// CommonPrefix is described at [PartitionSource].
+func (l MirrorLink) CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error) {
+	source, err := l.source(ctx, mirror)
+	if err != nil {
+		return fetch.Prefix{}, err
+	}
+	return source.CommonPrefix(ctx, tp, local, limit)
 }
 
 // SourceEpoch is described at [PartitionSource].
@@ -139,9 +160,12 @@ func (l MirrorLink) SourceEpoch(ctx context.Context, mirror string, tp messages.
 	if seen.err != nil {
 		return messages.NoEpoch, seen.err
 	}
-	leader, _, ok := seen.view.Leader(tp)
+	leader, id, ok := seen.view.Leader(tp)
 	if !ok {
 		return messages.NoEpoch, seen.view.leaderless(tp)
+	}
+	if t := l.Image().Topic(tp.Topic); t != nil && !id.IsZero() && id != t.ID {
+		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s", fetch.ErrTopicRecreated, id, t.ID)
 	}
 	return leader.Epoch, nil
 }

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"kagami/fetch"
 	"kagami/messages"
@@ -15,249 +16,270 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Limits of a plan.
+// Limits of checking a start.
 const (
-	planTimeout   = 20 * time.Second // for all answers of the source
-	planRoundsMax = 100              // cuts of one partition, one for each epoch
+	loopCheckTimeout = 5 * time.Second
+	planTimeout      = 20 * time.Second // for comparing all of a node's partitions with the source
+	planParallelism  = 64               // partitions that a node compares at a time
 )
 
-// mirrorLend asks a mirror for its connection; answered by sourceLent.
-type (
-	mirrorLend struct{}
-	sourceLent struct {
-		source *fetch.Source // its requests fail when the mirror connects anew
-		err    error
+// CheckStart decides, per topic and in order, whether a start may proceed, while the
+// topics are still writable. The leaders compare their logs with the source's.
+// LOG_TRUNCATION repeats the comparison on the sealed log, so a write that races with
+// this check holds the partition instead of being removed.
+func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
+	image := n.config.Store.Image()
+	request, checks := n.prepareStart(ctx, image, cmd)
+	responses, failures := n.planCall().onLeaders(ctx, image, slices.Collect(maps.Keys(request.Topics)), request)
+	rows := map[string][]messages.PlannedStart{}
+	for _, row := range slices.Concat(responses...) {
+		rows[row.Topic] = append(rows[row.Topic], row)
 	}
-)
-
-// planSource is what a plan asks the source; *fetch.Source is one.
-type planSource interface {
-	Topics(ctx context.Context, names []string) (fetch.Cluster, error)
-	EpochEnds(ctx context.Context, asks map[messages.TopicPartition]int32) map[messages.TopicPartition]fetch.EpochEnd
-	Ranges(ctx context.Context, topics []string) map[messages.TopicPartition]fetch.Range
-	FindsDivergence(ctx context.Context) (bool, error)
+	for i, t := range cmd.Topics {
+		if _, planned := request.Topics[t.Name]; !planned {
+			continue
+		}
+		if checks[i].Err = failures[t.Name]; checks[i].Err == nil {
+			checks[i].RemovedRecords, checks[i].Err = judgeTopic(rows[t.Name], len(image.Topic(t.Name).Partitions), cmd.Force)
+		}
+	}
+	return checks
 }
 
-// PlanStart says what a start of topics would cut, of the partitions that this
-// node leads, and changes nothing. It asks the source what LOG_TRUNCATION and the
-// first fetches would ask it. What the source doesn't answer is unknown, with the
-// reason; an error is for bad patterns.
-func (n *Node) PlanStart(ctx context.Context, mirror string, patterns messages.TopicPatterns) ([]messages.PlannedStart, error) {
-	image := n.config.Store.Image()
-	mi := image.Mirror(mirror)
-	if mi == nil {
-		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, mirror)
+// judgeTopic combines the plans of a topic's partitions. records is -1 if a forced
+// start proceeds without a complete plan.
+func judgeTopic(rows []messages.PlannedStart, partitions int, force bool) (records int64, err error) {
+	var refused []messages.PlannedStart
+	unknown := ""
+	if len(rows) != partitions {
+		unknown = "a partition is changing its leader"
 	}
-	lists := messages.EffectiveTopicPatterns(mi.Configs).Start(patterns.Include, patterns.Exclude)
-	selector, err := messages.TopicPatterns{Include: patterns.Include, Exclude: lists.Exclude}.Compile()
+	for _, row := range rows {
+		records += row.DataRecords
+		if row.Refused {
+			refused = append(refused, row)
+		}
+		if row.Unknown {
+			unknown = row.Reason
+		}
+	}
+	switch {
+	case len(refused) > 0:
+		return 0, fmt.Errorf("%w: starting would remove %d record(s) from %d partition(s) (partition %d: %s). The topic stays writable. "+
+			"Add --dry-run to list the partitions, or --force to quarantine the records and start",
+			messages.ErrInvalidRequest, records, len(refused), refused[0].Partition, refused[0].Reason)
+	case unknown != "" && force:
+		return -1, nil
+	case unknown != "":
+		return 0, fmt.Errorf("%w: cannot tell whether starting is safe: %s. The topic stays writable. "+
+			"Fix the cause and retry, or add --force to quarantine any records that the source lacks", messages.ErrInvalidRequest, unknown)
+	}
+	return records, nil
+}
+
+// planRequest asks a node to plan the start of the partitions that it leads.
+type planRequest struct {
+	Mirror         string
+	MetadataOffset int64 // the node must have applied this much metadata
+	Topics         map[string]startFacts
+}
+
+// prepareStart runs the checks that need no log. The request lists the topics that
+// passed them and exist locally.
+func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) (planRequest, []messages.StartCheck) {
+	lookup, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, errNoSource)
+	defer cancel()
+	mirrors, sourceErr := n.Mirrors.Link().SourceMirrors(lookup, cmd.Mirror)
+	request := planRequest{Mirror: cmd.Mirror, MetadataOffset: image.Offset(), Topics: map[string]startFacts{}}
+	checks := make([]messages.StartCheck, len(cmd.Topics))
+	for i, source := range cmd.Topics {
+		t, check, loop := image.Topic(source.Name), &checks[i], sourceErr
+		if loop == nil {
+			loop = mirrors.CheckLoop(source.Name)
+		}
+		if check.Err = checkAdoptable(t, source); check.Err != nil {
+			continue
+		}
+		if errors.Is(loop, fetch.ErrMirrorLoop) || errors.Is(loop, errForeignSource) {
+			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
+			continue
+		}
+		if t == nil {
+			continue
+		}
+		if check.LastEpochs, check.Err = n.stoppedEpochs(ctx, t); check.Err == nil {
+			facts := startFacts{Force: cmd.Force, Unknown: unknownLoop(loop, cmd.Force)}
+			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
+			request.Topics[t.Name] = facts
+		}
+	}
+	return request, checks
+}
+
+// stoppedEpochs returns this cluster's last mirror epochs of a topic, including those of
+// earlier mirrors. It fails unless every partition is STOPPED or has no state.
+func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
+	earlier := messages.ParseEpochs(t.Configs[configs.MirrorLastEpochs])
+	if t.Mirror == "" {
+		return earlier, nil
+	}
+	tps := make([]messages.TopicPartition, len(t.Partitions))
+	for i := range t.Partitions {
+		tps[i] = messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
+	}
+	states, err := n.Partitions.ReadStates(ctx, t.Mirror, tps)
 	if err != nil {
 		return nil, err
 	}
+	epochs := make(messages.Epochs, len(tps))
+	for i, tp := range tps {
+		s, ok := states[tp]
+		if ok && s.State != messages.StateStopped && s.State != messages.StateUnknown {
+			return nil, fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s.State)
+		}
+		if epochs[i] = earlier.At(tp.Partition); ok {
+			epochs[i] = max(epochs[i], s.LME)
+		}
+	}
+	return epochs, nil
+}
+
+// CheckDelete fails unless every partition of the mirror's stopped topics is STOPPED. It
+// returns their last mirror epochs by topic, which must outlive the mirror.
+func (n *Node) CheckDelete(ctx context.Context, mirror string) (map[string]messages.Epochs, error) {
+	epochs := map[string]messages.Epochs{}
+	for _, t := range n.config.Store.Image().TopicsOfMirror(mirror) {
+		var err error
+		if epochs[t.Name], err = n.stoppedEpochs(ctx, t); err != nil {
+			return nil, err
+		}
+	}
+	return epochs, nil
+}
+
+func (n *Node) planCall() nodeCall[planRequest, []messages.PlannedStart] {
+	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planHere}
+}
+
+// planHere plans the partitions that this node leads.
+func (n *Node) planHere(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, fmt.Errorf("%w within %s", errNoSource, planTimeout))
 	defer cancel()
-	p := &planner{node: n, image: image, mirror: mirror, clusterID: mi.Configs[configs.MirrorSourceClusterID]}
-	if err := p.ask(ctx); err != nil {
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-		if rows := p.unknown(selector, err); len(rows) > 0 {
-			return rows, nil
-		}
-		return nil, fmt.Errorf("%w: the source of mirror %s can't be asked which topics match: %w", messages.ErrTimedOut, mirror, err)
+	if err := n.config.Replicas.WaitApplied(ctx, r.MetadataOffset); err != nil {
+		return nil, err
 	}
-	return p.plan(ctx, selector), nil
+	var rows []messages.PlannedStart
+	for _, name := range slices.Sorted(maps.Keys(r.Topics)) {
+		if t := n.config.Store.Image().Topic(name); t != nil {
+			for i, p := range t.Partitions {
+				if p.Leader == n.config.Node {
+					rows = append(rows, unplanned(name, int32(i)))
+				}
+			}
+		}
+	}
+	var group errgroup.Group
+	group.SetLimit(planParallelism)
+	for i := range rows {
+		group.Go(func() error {
+			if err := n.planPartition(ctx, r, &rows[i]); err != nil {
+				rows[i].Unknown, rows[i].Reason = true, err.Error()
+			}
+			return nil
+		})
+	}
+	return rows, group.Wait()
 }
 
-// planner plans one start.
-type planner struct {
-	node      *Node
-	image     *metadata.Image
-	mirror    string
-	clusterID string
-
-	source   planSource
-	mirrors  fetch.Mirrors
-	topics   fetch.Cluster
-	diverges bool
-	ranges   map[messages.TopicPartition]fetch.Range
-
-	rows []messages.PlannedStart
-	cuts []*cutPlan // of those rows that have a log to look at
+func unplanned(topic string, partition int32) messages.PlannedStart {
+	return messages.PlannedStart{Topic: topic, Partition: partition, LogEnd: messages.NoOffset, CutTo: messages.NoOffset, Records: -1, Bytes: -1, LME: messages.NoEpoch}
 }
 
-// ask learns what is the same for all partitions.
-func (p *planner) ask(ctx context.Context) (err error) {
-	answer, err := p.node.Mirrors.Link().ask(ctx, p.mirror, mirrorLend{})
+func (n *Node) planPartition(ctx context.Context, r planRequest, row *messages.PlannedStart) error {
+	tp, facts := messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}, r.Topics[row.Topic]
+	replica, err := n.config.Replicas.Get(tp)
 	if err != nil {
 		return err
 	}
-	lent, ok := answer.(sourceLent)
-	if !ok || lent.err != nil {
-		return errors.Join(lent.err, ctx.Err())
-	}
-	p.source = lent.source
-	if p.mirrors, err = p.node.Mirrors.SourceMirrors(ctx, p.mirror); err != nil {
+	row.LogEnd, row.LME = replica.State().End, facts.Source.At(tp.Partition)
+	w := partitionWorker{shared: n.Partitions, replica: replica, tp: tp, mirror: r.Mirror}
+	plan, err := w.planTruncation(ctx, facts)
+	if err != nil {
 		return err
 	}
-	if p.topics, err = p.source.Topics(ctx, nil); err != nil {
-		return err
-	}
-	p.diverges, err = p.source.FindsDivergence(ctx)
-	return err
-}
-
-// unknown are the rows of the stopped topics that match, when the source can't
-// be asked; which others would be started isn't known either.
-func (p *planner) unknown(selector messages.TopicSelector, err error) []messages.PlannedStart {
-	for _, t := range p.image.TopicsOfMirror(p.mirror) {
-		if t.Desired != messages.DesiredStopped || !selector.Discovers(t.Name) {
-			continue
-		}
-		for i := range t.Partitions {
-			row := p.row(t, int32(i))
-			if row == nil {
-				continue
-			}
-			row.Reason = err.Error()
-			row.Unknown = !errors.Is(err, fetch.ErrMirrorLoop) && !errors.Is(err, errForeignSource)
-			row.Refused = !row.Unknown
-			p.rows = append(p.rows, *row)
+	offset, why, refusal := w.sink(&removalGrant{force: facts.Force}).admitTruncation(plan.offset, plan.why)
+	if offset != plan.offset {
+		if plan.logTail, err = scanTail(replica, offset); err != nil {
+			return err
 		}
 	}
-	return p.rows
-}
-
-// row is nil where another node leads.
-func (p *planner) row(t *metadata.Topic, n int32) *messages.PlannedStart {
-	if t.Partitions[n].Leader != p.node.config.Node {
-		return nil
-	}
-	row := &messages.PlannedStart{
-		Topic: t.Name, Partition: n, LogEnd: messages.NoOffset, CutTo: messages.NoOffset, Records: -1, Bytes: -1, LME: messages.NoEpoch,
-	}
-	if r, err := p.node.config.Replicas.Get(messages.TopicPartition{Topic: t.Name, Partition: n}); err == nil {
-		row.LogEnd = r.Log().End()
-	}
-	return row
-}
-
-func (p *planner) plan(ctx context.Context, selector messages.TopicSelector) []messages.PlannedStart {
-	var existing []string
-	for _, name := range slices.Sorted(maps.Keys(p.topics.Topics)) {
-		src := p.topics.Topics[name]
-		if src.Err != nil || !selector.Discovers(name) {
-			continue
-		}
-		t := p.image.Topic(name)
-		if p.topic(name, src, t) {
-			existing = append(existing, name)
-		}
-	}
-	if len(existing) > 0 {
-		p.ranges = p.source.Ranges(ctx, existing)
-	}
-	p.cut(ctx)
-	for _, c := range p.cuts {
-		c.finish(&p.rows[c.row])
-	}
-	return p.rows
-}
-
-// topic adds the rows of one topic; true if it has logs to cut.
-func (p *planner) topic(name string, src fetch.SourceTopic, t *metadata.Topic) (cuts bool) {
-	refused := p.refused(name, src, t)
-	for i := range src.Partitions {
-		n := int32(i)
-		if t == nil || i >= len(t.Partitions) {
-			row := messages.PlannedStart{Topic: name, Partition: n, LogEnd: messages.NoOffset, CutTo: 0, LME: messages.NoEpoch, Reason: "new partition, nothing to cut"}
-			if refused != nil {
-				row.Refused, row.Reason = true, refused.Error()
-			}
-			p.rows = append(p.rows, row)
-			continue
-		}
-		row := p.row(t, n)
-		if row == nil {
-			continue
-		}
-		tp := messages.TopicPartition{Topic: name, Partition: n}
-		replica, err := p.node.config.Replicas.Get(tp)
-		switch {
-		case errors.Is(refused, fetch.ErrMirrorMoving):
-			row.Unknown, row.Reason = true, refused.Error()
-		case refused != nil:
-			row.Refused, row.Reason = true, refused.Error()
-		case err != nil:
-			row.Unknown, row.Reason = true, err.Error()
-		default:
-			if row.LME, err = p.mirrors.LME(p.mirror, tp); err != nil {
-				row.Unknown, row.Reason = true, err.Error()
-				break
-			}
-			p.cuts = append(p.cuts, newCutPlan(len(p.rows), tp, replica.Log(), row.LME, !src.ID.IsZero(), p.mirrors.Supported))
-			cuts = true
-		}
-		p.rows = append(p.rows, *row)
-	}
-	return cuts
-}
-
-// refused is why the start would refuse the topic, nil if it wouldn't.
-func (p *planner) refused(name string, src fetch.SourceTopic, t *metadata.Topic) error {
-	if err := p.mirrors.CheckLoop(name, p.image.ClusterID(), p.clusterID); err != nil || t == nil {
-		return err
-	}
-	switch {
-	case t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused:
-		return fmt.Errorf("%w: the topic is in mirror %s", messages.ErrTopicInMirror, t.Mirror)
-	case !src.ID.IsZero() && src.ID != t.ID:
-		return fmt.Errorf("%w: the topic has id %s here, %s on the source", messages.ErrInconsistentTopicID, t.ID, src.ID)
-	case len(t.Partitions) > len(src.Partitions):
-		return fmt.Errorf("%w: the topic has %d partitions here, %d on the source", messages.ErrInvalidRequest, len(t.Partitions), len(src.Partitions))
-	}
-	for i := range t.Partitions {
-		tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
-		if h := p.node.Partitions.Get(tp); h != nil && h.Mirror != "" {
-			if s := h.Status().State; s != messages.StateStopped && s != messages.StateUnknown {
-				return fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s)
-			}
-		}
-	}
+	row.CutTo, row.Records, row.Bytes, row.DataRecords = offset, plan.records, plan.bytes, plan.dataRecords
+	row.Reason, row.Refused = why.Detail, refusal != nil
 	return nil
 }
 
-// cut finds the cuts of the first fetches: in each round the source is asked for
-// all partitions whose last epoch isn't settled.
-func (p *planner) cut(ctx context.Context) {
-	for _, c := range p.cuts {
-		r, ok := p.ranges[c.tp]
-		if !ok {
-			r = p.ranges[messages.TopicPartition{Topic: c.tp.Topic}] // why nothing is known of the topic
-		}
-		c.within(r, ok, p.diverges)
+// PlanStart is the dry run of a start with the patterns of cmd. It covers the partitions
+// that this node leads and those that need no log to be judged. It changes nothing.
+func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
+	image := n.config.Store.Image()
+	var err error
+	if cmd.Topics, err = n.selectTopics(ctx, image, cmd); err != nil {
+		return nil, err
 	}
-	for range planRoundsMax {
-		asks := map[messages.TopicPartition]int32{}
-		for _, c := range p.cuts {
-			if epoch, ok := c.next(); ok {
-				asks[c.tp] = epoch
+	request, checks := n.prepareStart(ctx, image, cmd)
+	rows, err := n.planHere(ctx, request)
+	for i, source := range cmd.Topics {
+		first := int32(0)
+		if _, planned := request.Topics[source.Name]; planned {
+			first = int32(len(image.Topic(source.Name).Partitions))
+		}
+		for p := first; p < source.NumPartitions; p++ {
+			row := unplanned(source.Name, p)
+			if row.Refused = checks[i].Err != nil; row.Refused {
+				row.Reason = checks[i].Err.Error()
+			} else {
+				row.CutTo, row.Records, row.Bytes, row.Reason = 0, 0, 0, "new partition"
 			}
-		}
-		if len(asks) == 0 {
-			return
-		}
-		answers := p.source.EpochEnds(ctx, asks)
-		for _, c := range p.cuts {
-			if _, asked := asks[c.tp]; asked {
-				c.answer(asks[c.tp], answers[c.tp])
-			}
+			rows = append(rows, row)
 		}
 	}
-	for _, c := range p.cuts {
-		if _, ok := c.next(); ok {
-			c.fault(fmt.Errorf("the source's answers don't settle after %d cuts", planRoundsMax))
-		}
-	}
+	return rows, err
 }
 
-func joinReasons(reasons []string) string { return strings.Join(reasons, "; ") }
+// selectTopics lists the source topics that a start selects. If the source does not
+// respond, it lists the mirror's stopped topics instead.
+func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) ([]messages.MirrorTopic, error) {
+	m := image.Mirror(cmd.Mirror)
+	if m == nil {
+		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, cmd.Mirror)
+	}
+	selector, err := messages.EffectiveTopicPatterns(m.Configs).StartSelector(cmd.Include, cmd.Exclude)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, errNoSource)
+	defer cancel()
+	var listed fetch.Cluster
+	source, err := n.Mirrors.Link().source(ctx, cmd.Mirror)
+	if err == nil {
+		listed, err = source.Topics(ctx, nil)
+	}
+	var topics []messages.MirrorTopic
+	for name, t := range listed.Topics {
+		if t.Err == nil && selector.Discovers(name) {
+			topics = append(topics, messages.MirrorTopic{Name: name, ID: t.ID, NumPartitions: int32(len(t.Partitions))})
+		}
+	}
+	if err == nil {
+		return topics, nil
+	}
+	for _, t := range image.TopicsOfMirror(cmd.Mirror) {
+		if t.Desired == messages.DesiredStopped && selector.Discovers(t.Name) {
+			topics = append(topics, messages.MirrorTopic{Name: t.Name, NumPartitions: int32(len(t.Partitions))})
+		}
+	}
+	if len(topics) == 0 {
+		return nil, fmt.Errorf("%w: list the topics of the source of mirror %s: %w", messages.ErrTimedOut, cmd.Mirror, err)
+	}
+	return topics, nil
+}

@@ -1,25 +1,18 @@
 package actors
 
 import (
-	"errors"
-	"fmt"
-	"math/rand/v2"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
+	"kagami/fsm"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
 )
 
 var planInfo = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}}}
-
-func memoryLog(*testing.T) persistence.Log {
-	return persistence.NewMemoryLog(planInfo, persistence.Config{})
-}
 
 // diskLog has several small segments.
 func diskLog(t *testing.T) persistence.Log {
@@ -49,105 +42,47 @@ func planLog(t *testing.T, log persistence.Log, start int64, batches ...[3]int64
 	return log
 }
 
-// TestLandingIsTheCut: what is planned is what Truncate does, at every offset of
-// logs with gaps, as compaction leaves them.
-func TestLandingIsTheCut(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
-	for round := range 30 {
-		create, step := memoryLog, int64(1)
-		if round == 0 {
-			create, step = diskLog, 29
-		}
-		var batches [][3]int64
-		next := int64(0)
-		for range 12 {
-			next += random.Int64N(3) * random.Int64N(40)
-			last := next + random.Int64N(4)
-			batches = append(batches, [3]int64{next, last, int64(len(batches) / 4)})
-			next = last + 1
-		}
-		for offset := int64(0); offset <= next+1; offset += step {
-			log := planLog(t, create(t), 0, batches...)
-			planned := landing(log, offset)
-			records, bytes, err := countFrom(log, planned)
-			require.NoError(t, err)
-			cut, err := log.Truncate(offset)
-			require.NoError(t, err)
-			require.Equal(t, log.End(), planned, "%v cut at %d", batches, offset)
-			require.Equal(t, []int64{cut.Records, cut.Bytes}, []int64{records, bytes}, "%v cut at %d", batches, offset)
-		}
-	}
+// logReplica is the read-only part of a replica.
+type logReplica struct {
+	PartitionReplica
+	log persistence.Log
 }
 
-// epochTable is a source's log as OffsetForLeaderEpoch shows it: the end of each
-// epoch.
-type epochTable map[int32]int64
+func (r logReplica) Log() persistence.Log { return r.log }
 
-func (e epochTable) end(epoch int32) fetch.EpochEnd {
-	for ; epoch >= 0; epoch-- {
-		if end, ok := e[epoch]; ok {
-			return fetch.EpochEnd{Epoch: epoch, End: end}
-		}
-	}
-	return fetch.EpochEnd{Epoch: messages.NoEpoch, End: messages.NoOffset}
+func (r logReplica) State() persistence.ReplicaState {
+	return persistence.ReplicaState{LogStart: r.log.LogStart(), End: r.log.End()}
 }
 
-func TestCutPlan(t *testing.T) {
-	ours := [][3]int64{{0, 9, 3}, {10, 14, 5}, {15, 24, 7}}
-	down := errors.New("down")
+func TestPlanTruncationClassifiesTheTail(t *testing.T) {
+	// Data up to offset 15, a COMMIT marker, and the two markers of a stop.
+	log := planLog(t, diskLog(t), 0, [3]int64{0, 9, 3}, [3]int64{10, 14, 5})
+	for i, b := range [][]byte{batch.CommitMarker(1, 0, 0, 0), batch.AbortMarker(2, 0, 0, 0), batch.MirrorPIDReset(7, 0, "c")} {
+		batch.SetOffsetAndEpoch(b, int64(15+i), []int32{5, 7, 7}[i])
+		_, err := log.Append(b, persistence.AppendOptions{})
+		require.NoError(t, err)
+	}
 	for _, tc := range []struct {
-		name     string
-		lme      int32
-		start    int64
-		source   fetch.Range
-		epochs   epochTable
-		old      bool // no divergence by epochs
-		noIDs    bool
-		askFault error
-		want     string // end records reason
+		name                    string
+		source, own             int32
+		prefix                  fetch.Prefix
+		want                    messages.RemovalReason
+		wantOffset, wantRecords int64
 	}{
-		{"one way", -1, 0, fetch.Range{End: 25}, epochTable{7: 25}, false, false, nil, "0 25 no last mirror epoch"},
-		{"equal", 7, 0, fetch.Range{End: 30}, epochTable{3: 10, 5: 15, 7: 30}, false, false, nil, "25 0 nothing to cut: last mirror epoch 7"},
-		{"above the last mirror epoch", 5, 0, fetch.Range{End: 40}, epochTable{3: 10, 5: 15, 9: 40}, false, false, nil, "15 10 last mirror epoch 5"},
-		{"C03 inside the last common epoch", 3, 0, fetch.Range{End: 11}, epochTable{3: 8, 6: 11}, false, false, nil, "0 25 last mirror epoch 3; diverging inside epoch 3, which ends at 8"},
-		{"inside, at a batch's edge", 5, 0, fetch.Range{End: 11}, epochTable{3: 10, 9: 11}, false, false, nil, "10 15 diverging from epoch 3 on"},
-		{"C13 two fast elections", 7, 0, fetch.Range{End: 30}, epochTable{3: 10, 8: 30}, false, false, nil, "10 15 diverging from epoch 3 on, which ends at 10"},
-		{"three cuts", 7, 0, fetch.Range{End: 30}, epochTable{3: 5, 5: 12, 7: 20, 8: 30}, false, false, nil, "0 25 diverging inside epoch 7, which ends at 20 on the source; diverging inside epoch 5, which ends at 12 on the source; diverging inside epoch 3, which ends at 5"},
-		{"retention on the source", 3, 0, fetch.Range{Start: 12, End: 30}, epochTable{3: 10, 8: 30}, false, false, nil, "12 25 the source's log starts at 12"},
-		{"a source before 2.7", 7, 0, fetch.Range{End: 15}, nil, true, false, nil, "15 10 last mirror epoch 7; the source's log ends at 15"},
-		{"a source before 2.7 that has all", 7, 0, fetch.Range{End: 30}, nil, true, false, nil, "25 0 nothing to cut"},
-		{"no topic ids", 7, 0, fetch.Range{End: 15}, nil, true, true, nil, "? the log ends at 15 there"},
-		{"nobody answers", 7, 0, fetch.Range{Err: down}, nil, false, false, nil, "? down"},
-		{"nobody answers for epochs", 7, 0, fetch.Range{End: 30}, nil, false, false, down, "? down"},
-		{"nothing is left to ask about", -1, 0, fetch.Range{Err: down}, nil, false, false, nil, "0 25 no last mirror epoch"},
-		{"an old log start", 3, 10, fetch.Range{End: 30}, epochTable{3: 8}, false, false, nil, "0 15 last mirror epoch 3"},
+		{"drill", -1, 5, fetch.Prefix{End: 16, Proven: true}, messages.RemovalStopMarkers, 16, 0},
+		{"drill without a comparable batch", -1, 5, fetch.Prefix{End: 18}, messages.RemovalStopMarkers, 16, 0},
+		{"source lost a commit", -1, 5, fetch.Prefix{End: 15, Proven: true}, messages.RemovalLocalRecords, 15, 0},
+		{"source lost records", -1, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
+		{"unrelated log with equal epochs", -1, -1, fetch.Prefix{End: 18}, messages.RemovalLocalRecords, 0, 15},
+		{"failback above the last mirror epoch", 3, -1, fetch.Prefix{End: 18}, messages.RemovalFailback, 10, 5},
+		{"failback inside the last mirror epoch", 5, 3, fetch.Prefix{End: 10, Proven: true}, messages.RemovalFailback, 10, 5},
+		{"wrong direction", 3, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			log := planLog(t, memoryLog(t), tc.start, ours...)
-			c := newCutPlan(0, messages.TopicPartition{Topic: "t"}, log, tc.lme, !tc.noIDs, true)
-			c.within(tc.source, true, !tc.old)
-			for range 10 {
-				epoch, ok := c.next()
-				if !ok {
-					break
-				}
-				a := tc.epochs.end(epoch)
-				a.Err = tc.askFault
-				c.answer(epoch, a)
-			}
-			var row messages.PlannedStart
-			c.finish(&row)
-			end, text, _ := strings.Cut(tc.want, " ")
-			if end == "?" {
-				require.True(t, row.Unknown)
-				require.Contains(t, row.Reason, text)
-				require.Equal(t, []int64{-1, -1}, []int64{row.Records, row.Bytes})
-				return
-			}
-			records, text, _ := strings.Cut(text, " ")
-			require.Equal(t, end+" "+records, fmt.Sprintf("%d %d", row.CutTo, row.Records), row.Reason)
-			require.Contains(t, row.Reason, text)
-			require.Equal(t, int64(25), log.End(), "nothing was cut")
+			w := partitionWorker{shared: &Partitions{config: PartitionsConfig{Source: &fakeSource{prefix: &tc.prefix}}}, replica: logReplica{log: log}}
+			plan, err := w.planTruncation(t.Context(), startFacts{Lineage: fsm.Lineage{Source: messages.Epochs{tc.source}, Own: messages.Epochs{tc.own}}})
+			require.NoError(t, err)
+			require.Equal(t, []any{tc.want, tc.wantOffset, tc.wantRecords}, []any{plan.why.Reason, plan.offset, plan.dataRecords})
 		})
 	}
 }

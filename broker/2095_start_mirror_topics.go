@@ -2,11 +2,10 @@ package broker
 
 // StartMirrorTopics: served version 0 (KIP-1279).
 //
-// The node checks partition states and loops (workflows.md "Start" step 3,
-// OP-35) for topics that exist here or are named; topics that fail get their own
-// code and the others go on to the controller, together with the patterns
-// (OP-33). A topic that is active or paused in some mirror is refused right
-// here: its states needn't be asked for.
+// The node checks each topic for its partition states, for a mirror loop and for local
+// records that the start would remove (docs/safety.md). A refused topic gets its own
+// error code. The others go to the controller together with the patterns. Force and
+// RemovedRecords are private tagged fields.
 
 import (
 	"context"
@@ -33,6 +32,9 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if err := s.mayChangeTopics(r, req.MirrorName, topics); err != nil {
 		return nil, err
 	}
+	if err := s.mayForce(r, req.Force, topics); err != nil {
+		return nil, err
+	}
 	if err := repeated(topics); err != nil {
 		return nil, err
 	}
@@ -49,20 +51,20 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 		}
 		ask, asked = append(ask, t), append(asked, i)
 	}
-	var errs []error
+	var checks []messages.StartCheck
 	if len(ask) > 0 {
-		var err error
-		if errs, err = s.deps.Mirrors.CheckStart(ctx, req.MirrorName, ask); err != nil {
-			return nil, err
-		}
+		checks = s.deps.Mirrors.CheckStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Topics: ask, Force: req.Force})
 	}
-	cmd := messages.StartMirrorTopics{Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns}
+	cmd := messages.StartMirrorTopics{
+		Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns,
+		Force: req.Force, Principal: r.who.Principal, LastEpochs: map[string]messages.Epochs{},
+	}
 	var sent []int
 	for n, i := range asked {
-		if n < len(errs) && errs[n] != nil {
-			items[i].Err = errs[n]
+		if items[i].Err = checks[n].Err; items[i].Err != nil {
 			continue
 		}
+		cmd.LastEpochs[topics[i].Name] = checks[n].LastEpochs
 		cmd.Topics, sent = append(cmd.Topics, topics[i]), append(sent, i)
 	}
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {
@@ -76,5 +78,10 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 		return nil, out.Err
 	}
 	spread(items, sent, out)
+	for n, i := range asked {
+		if items[i].Err == nil {
+			items[i].RemovedRecords = checks[n].RemovedRecords
+		}
+	}
 	return items, nil
 }

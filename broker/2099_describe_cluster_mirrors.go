@@ -14,6 +14,7 @@ import (
 	"slices"
 
 	"kagami/messages"
+	"kagami/messages/configs"
 	"kagami/messages/wire"
 )
 
@@ -48,6 +49,8 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			if req.IncludeAuthorizedOperations {
 				m.AuthorizedOperations = s.operations(r, KindClusterMirror, name)
 			}
+			m.SourceClusterID = img.Mirror(name).Configs[configs.MirrorSourceClusterID]
+			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
 			m.Topics, err = s.describeMirror(ctx, name)
 		}
 		m.ErrorCode = r.code(err)
@@ -87,6 +90,7 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	if p.SeenSourceAge >= 0 {
 		d.SeenSourceAgeMs = p.SeenSourceAge.Milliseconds()
 	}
+	d.Hold = string(p.State.Hold)
 	d.ErrorText, d.RetryAttempt = p.State.Error, p.State.RetryAttempt
 	d.CutRecords, d.CutBytes, d.CutFrom, d.CutTo = p.State.CutRecords, p.State.CutBytes, p.State.CutFrom, p.State.CutTo
 	d.GapFrom, d.GapTo, d.GapAtMs = p.State.GapFrom, p.State.GapTo, p.State.GapAtMillis

@@ -33,8 +33,9 @@ func (s *Server) deleteMirror(ctx context.Context, r *request, mirror string) er
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
-	if err := s.deps.Mirrors.CheckDelete(ctx, mirror); err != nil {
+	epochs, err := s.deps.Mirrors.CheckDelete(ctx, mirror)
+	if err != nil {
 		return err
 	}
-	return firstError(s.submit(ctx, r, 0, messages.DeleteMirror{Name: mirror}))
+	return firstError(s.submit(ctx, r, 0, messages.DeleteMirror{Name: mirror, LastEpochs: epochs}))
 }

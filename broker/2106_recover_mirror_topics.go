@@ -18,7 +18,7 @@ func (s *Server) handleRecoverMirrorTopics(ctx context.Context, r *request) repl
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
-	items, err := s.recoverTopics(ctx, r, req.MirrorName, topics)
+	items, err := s.recoverTopics(ctx, r, req, topics)
 	a := answerTopics(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrRecoverMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
@@ -28,8 +28,12 @@ func (s *Server) handleRecoverMirrorTopics(ctx context.Context, r *request) repl
 	return answer(resp)
 }
 
-func (s *Server) recoverTopics(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic) ([]messages.Item, error) {
+func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.RecoverMirrorTopicsRequest, topics []messages.MirrorTopic) ([]messages.Item, error) {
+	mirror := req.MirrorName
 	if err := s.mayChangeTopics(r, mirror, topics); err != nil {
+		return nil, err
+	}
+	if err := s.mayForce(r, req.Force, topics); err != nil {
 		return nil, err
 	}
 	if err := repeated(topics); err != nil {
@@ -49,6 +53,6 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, mirror string, t
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
-	spread(items, sent, messages.Outcome{Items: s.deps.Mirrors.Recover(ctx, r.who, mirror, names)})
+	spread(items, sent, messages.Outcome{Items: s.deps.Mirrors.Recover(ctx, messages.RecoverMirrorTopics{By: r.who, Mirror: mirror, Topics: names, Force: req.Force})})
 	return items, nil
 }

@@ -52,5 +52,5 @@ func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirror
 	if s.image().Mirror(req.MirrorName) == nil {
 		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.MirrorName)
 	}
-	return s.deps.Planner.PlanStart(ctx, req.MirrorName, messages.TopicPatterns{Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
+	return s.deps.Planner.PlanStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Force: req.Force, Include: req.IncludePatterns, Exclude: req.ExcludePatterns})
 }

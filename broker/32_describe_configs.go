@@ -145,7 +145,7 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 	}
 	for _, name := range d.set.Names() {
 		def := d.set.Lookup(name)
-		if def.Internal || len(names) > 0 && !wanted[name] {
+		if (def.Internal || len(names) > 0) && !wanted[name] {
 			continue
 		}
 		all := d.set.Candidates(name, d.own, d.node)

@@ -86,26 +86,27 @@ type Mirrors interface {
 	// State is what this node knows about a partition it leads, StateUnknown if
 	// nothing: only for texts shown to people.
 	State(tp messages.TopicPartition) messages.State
-	// CheckStart is workflows.md "Start" step 3 and the loop check of OP-35. It
-	// returns one error per topic in order (nil = may start), or an error for all.
-	CheckStart(ctx context.Context, mirror string, topics []messages.MirrorTopic) ([]error, error)
 	// FinalOffsetSync makes a last, time-limited attempt to copy group offsets before a
 	// stop. It returns their freshness for the topics where that is known.
 	FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync
+	// Conflicts lists source topics that discovery skipped because their names are taken.
+	Conflicts(mirror string) []string
+	// CheckStart decides whether each topic of the command may start, in order.
+	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
 	// CheckDelete is workflows.md "Delete" step 1: nil when every partition of
 	// every topic of the mirror is STOPPED, else wraps ErrInvalidMirrorStates, or
-	// the coordinator's refusal.
-	CheckDelete(ctx context.Context, mirror string) error
+	// the coordinator's refusal. It returns the last mirror epochs by topic.
+	CheckDelete(ctx context.Context, mirror string) (map[string]messages.Epochs, error)
 	// Recover is workflows.md "Recover" for topics whose membership has been
 	// checked. One item per topic in order.
-	Recover(ctx context.Context, who messages.Requester, mirror string, topics []string) []messages.Item
+	Recover(ctx context.Context, request messages.RecoverMirrorTopics) []messages.Item
 }
 
 // Planner says what a start would do, and does nothing.
 type Planner interface {
 	// PlanStart plans for the topics that a start with these patterns would name.
 	// Partitions that another node leads are left out. An error is for all.
-	PlanStart(ctx context.Context, mirror string, topics messages.TopicPatterns) ([]messages.PlannedStart, error)
+	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
 }
 
 // History reads the metadata log. *metadata.Store is one.

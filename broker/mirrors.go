@@ -40,6 +40,16 @@ func (s *Server) mayChangeTopics(r *request, mirror string, topics []messages.Mi
 	return nil
 }
 
+// mayForce requires DELETE on every topic of a forced request, which can remove records.
+func (s *Server) mayForce(r *request, force bool, topics []messages.MirrorTopic) error {
+	for _, t := range topics {
+		if force && !s.allowed(r, OpDelete, KindTopic, t.Name) {
+			return fmt.Errorf("%w: topic %q: --force needs DELETE on it", messages.ErrTopicNotAuthorized, t.Name)
+		}
+	}
+	return nil
+}
+
 // topicsAnswer is the response that start, stop, pause, resume and recover share
 // in shape; the wire package has one type for each.
 type topicsAnswer struct {
@@ -59,7 +69,7 @@ func answerTopics(r *request, mirror string, topics []messages.MirrorTopic, item
 	}
 	var lines []string
 	for i, t := range topics {
-		res := wire.StartMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: r.code(items[i].Err)}
+		res := wire.StartMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: r.code(items[i].Err), RemovedRecords: items[i].RemovedRecords}
 		if items[i].Err != nil {
 			lines = append(lines, t.Name+": "+*errorText(items[i].Err))
 		}

@@ -397,7 +397,7 @@ func (w *world) Describe(_ context.Context, mirror string) ([]MirrorPartition, e
 	return out, nil
 }
 
-func (w *world) PlanStart(context.Context, string, messages.TopicPatterns) ([]messages.PlannedStart, error) {
+func (w *world) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	return w.planned, w.planErr
 }
 
@@ -417,29 +417,31 @@ func (w *world) State(tp messages.TopicPartition) messages.State {
 	return messages.StateUnknown
 }
 
-func (w *world) CheckStart(_ context.Context, _ string, topics []messages.MirrorTopic) ([]error, error) {
+func (w *world) CheckStart(_ context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	errs := make([]error, len(topics))
-	for i, t := range topics {
-		errs[i] = w.startErrs[t.Name]
+	checks := make([]messages.StartCheck, len(cmd.Topics))
+	for i, t := range cmd.Topics {
+		checks[i].Err = w.startErrs[t.Name]
 	}
-	return errs, nil
+	return checks
 }
 
 func (w *world) FinalOffsetSync(context.Context, string) map[string]messages.OffsetSync { return nil }
 
-func (w *world) CheckDelete(context.Context, string) error {
+func (w *world) Conflicts(string) []string { return nil }
+
+func (w *world) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.deleteErr
+	return nil, w.deleteErr
 }
 
-func (w *world) Recover(_ context.Context, _ messages.Requester, _ string, topics []string) []messages.Item {
+func (w *world) Recover(_ context.Context, r messages.RecoverMirrorTopics) []messages.Item {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var items []messages.Item
-	for _, t := range topics {
+	for _, t := range r.Topics {
 		items = append(items, messages.Item{Name: t, Err: w.recoverErr[t]})
 	}
 	return items

@@ -162,6 +162,9 @@ type TopicResult struct {
 	// Offsets is the freshness of the group offsets of a topic that this request stopped;
 	// nil otherwise, or if the server does not report it.
 	Offsets *messages.OffsetSync
+	// RemovedRecords is how many local data records an accepted start moves to quarantine,
+	// counted when it was checked; -1 if a forced start could not compare the logs.
+	RemovedRecords int64
 }
 
 // TopicResults are in the order of the response.

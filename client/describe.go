@@ -44,6 +44,9 @@ type DescribedMirror struct {
 	Err                  error // unknown mirror, or no right to describe it
 	AuthorizedOperations int32 // bit field of ACL operations; -2147483648 = not asked for
 	Partitions           []DescribedPartition
+	// Conflicts are source topics that match the mirror's patterns but are not mirrored,
+	// because a local topic has the same name.
+	Conflicts []string
 
 	index map[messages.TopicPartition]int // of Partitions, until they are sorted
 }
@@ -61,9 +64,10 @@ type DescribedPartition struct {
 	LastMirrorEpoch   int32  // -1 if none
 	LeaderEpoch       int32  // -1 if unknown
 
-	RetryAttempt     int16  // failures in a row while FAILED
-	ErrorText        string // last error, "" if none
-	CutRecords       int64  // removed by truncation in this mirror's life
+	RetryAttempt     int16         // failures in a row while FAILED
+	Hold             messages.Hold // why a FAILED partition is not retried, "" if it is not held
+	ErrorText        string        // last error, "" if none
+	CutRecords       int64         // removed by truncation in this mirror's life
 	CutBytes         int64
 	CutFrom, CutTo   int64     // offsets of the last cut, -1 if none
 	GapFrom, GapTo   int64     // offsets never copied, -1 if none
@@ -167,6 +171,7 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		if err == nil { // one node that knows the mirror is enough: images may lag
 			have.Err, have.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
+		have.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(have.Conflicts, m.Conflicts...))))
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
 				have.add(described(node, t.TopicName, &t.Partitions[j]))
@@ -196,7 +201,7 @@ func described(node int32, topic string, p *wire.DescribeClusterMirrorsResponseP
 		Topic: topic, Partition: p.PartitionIndex, Node: node,
 		SourceOffset: p.SourceOffset, DestinationOffset: p.DestinationOffset, Lag: p.Lag,
 		State: p.State, LastMirrorEpoch: p.LastMirrorEpoch, LeaderEpoch: p.LeaderEpoch,
-		RetryAttempt: p.RetryAttempt, ErrorText: p.ErrorText,
+		RetryAttempt: p.RetryAttempt, ErrorText: p.ErrorText, Hold: messages.Hold(p.Hold),
 		CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: -1,

@@ -27,7 +27,7 @@ type Plan struct {
 // PlanMirrorStart asks every node what a start of the topics that match would
 // cut, of the partitions it leads, and merges the answers. Nothing is changed.
 // The cluster asks the source itself, with the mirror's own credentials.
-func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, include, exclude []string) (*Plan, error) {
+func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartOptions) (*Plan, error) {
 	meta, err := kadm.NewClient(c.kgo).BrokerMetadata(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
@@ -43,7 +43,7 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, include, ex
 			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout, fmt.Errorf("no answer in %s", planNodeTimeout))
 			defer cancel()
 			req := wire.NewPtrPlanMirrorStartRequest()
-			req.MirrorName, req.IncludePatterns, req.ExcludePatterns = mirror, include, exclude
+			req.MirrorName, req.IncludePatterns, req.ExcludePatterns, req.Force = mirror, opts.IncludePatterns, opts.ExcludePatterns, opts.Force
 			answers[i].resp, answers[i].err = req.RequestWith(ctx, c.kgo.Broker(int(b.NodeID)))
 			if answers[i].err != nil && ctx.Err() != nil {
 				answers[i].err = context.Cause(ctx)

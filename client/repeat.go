@@ -90,7 +90,7 @@ func (c *Client) topicRequest(ctx context.Context, w wish, req kmsg.Request) (To
 	a := answerOf(raw)
 	var out TopicResults
 	for _, t := range a.topics {
-		out = append(out, TopicResult{Topic: t.name, Err: wire.ErrorForCode(t.code, reason(a.message, t.name)), Offsets: t.offsets})
+		out = append(out, TopicResult{Topic: t.name, Err: wire.ErrorForCode(t.code, reason(a.message, t.name)), Offsets: t.offsets, RemovedRecords: t.removed})
 	}
 	if again {
 		return c.done(ctx, w, out)

@@ -23,13 +23,16 @@ type StartOptions struct {
 	// TopicMetadata of the topics on the source; a topic that isn't in it is sent
 	// with the zero id and no partition count, so it must exist on the destination.
 	TopicMetadata map[string]TopicMetadata
+	// Force starts topics even if local records that the source lacks must be
+	// quarantined. It needs DELETE on the topics. A failback does not need it.
+	Force bool
 }
 
 // StartMirrorTopics adds topics to a mirror and stores patterns for those to
 // come. topics may be empty when patterns are given.
 func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []string, opts StartOptions) (TopicResults, error) {
 	req := wire.NewPtrStartMirrorTopicsRequest()
-	req.MirrorName = mirror
+	req.MirrorName, req.Force = mirror, opts.Force
 	req.IncludePatterns, req.ExcludePatterns = opts.IncludePatterns, opts.ExcludePatterns
 	for _, topic := range topics {
 		d := wire.NewStartMirrorTopicsRequestTopicData()
@@ -79,8 +82,18 @@ func (c *Client) ResumeMirrorTopics(ctx context.Context, mirror string, topics [
 // RecoverMirrorTopics puts FAILED partitions back to their previous state with
 // a fresh retry counter (OP-25).
 func (c *Client) RecoverMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
+	return c.recover(ctx, mirror, topics, false)
+}
+
+// ForceRecoverMirrorTopics is [Client.RecoverMirrorTopics] for held partitions: they follow
+// the source and quarantine the local records that differ. It needs DELETE on the topics.
+func (c *Client) ForceRecoverMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
+	return c.recover(ctx, mirror, topics, true)
+}
+
+func (c *Client) recover(ctx context.Context, mirror string, topics []string, force bool) (TopicResults, error) {
 	req := wire.NewPtrRecoverMirrorTopicsRequest()
-	req.MirrorName = mirror
+	req.MirrorName, req.Force = mirror, force
 	for _, topic := range topics {
 		d := wire.NewRecoverMirrorTopicsRequestTopicData()
 		d.TopicName = topic
@@ -100,6 +113,7 @@ type topicCode struct {
 	name    string
 	code    int16
 	offsets *messages.OffsetSync
+	removed int64
 }
 
 func answerOf(r kmsg.Response) topicAnswer {
@@ -109,7 +123,7 @@ func answerOf(r kmsg.Response) topicAnswer {
 	case *wire.StartMirrorTopicsResponse:
 		a.code, a.message = r.ErrorCode, r.ErrorMessage
 		for _, t := range r.Topics {
-			add(t.Name, t.ErrorCode)
+			a.topics = append(a.topics, topicCode{name: t.Name, code: t.ErrorCode, removed: t.RemovedRecords})
 		}
 	case *wire.StopMirrorTopicsResponse:
 		a.code, a.message = r.ErrorCode, r.ErrorMessage

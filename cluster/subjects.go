@@ -61,6 +61,11 @@ func (s Subjects) NodeTxnMarkers(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.txn.markers", s.prefix, node)
 }
 
+// NodePlanStart is where a node compares the partitions that it leads with their source.
+func (s Subjects) NodePlanStart(node messages.NodeID) string {
+	return fmt.Sprintf("%snode.%d.plan", s.prefix, node)
+}
+
 // NodeRecover is where a node takes its share of RecoverMirrorTopics.
 func (s Subjects) NodeRecover(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.recover", s.prefix, node)

@@ -94,7 +94,7 @@ func TestC41OldSource(t *testing.T) {
 	topics, err := src.Topics(t.Context(), nil)
 	require.NoError(t, err)
 	require.True(t, topics.Topics["t"].ID.IsZero())
-	m, err := src.LastMirrorEpochs(t.Context(), "m")
+	m, err := src.AllMirrors(t.Context())
 	require.NoError(t, err)
 	require.False(t, m.Supported)
 	requireLME(t, messages.NoEpoch, m, tp("t", 0))

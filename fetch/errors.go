@@ -26,8 +26,6 @@ var (
 	ErrTopicRecreated = errors.New("topic was recreated on the source")
 	// ErrEpochAboveSource: a batch is newer than the source leader epoch we know.
 	ErrEpochAboveSource = errors.New("batch epoch is above the known source leader epoch")
-	// ErrSourceBehind: the source's log ends below ours and nothing explains it.
-	ErrSourceBehind = errors.New("source log ends below the copy")
 	// ErrSourceRange: the source refuses an offset that its own log contains.
 	ErrSourceRange = errors.New("source refuses an offset within its own range")
 	// ErrUnsupported: the source doesn't know the request.
@@ -35,6 +33,8 @@ var (
 	// ErrMirrorLoop: the topic is mirrored on the source as well, or the source is
 	// this cluster (OP-35). Not retried.
 	ErrMirrorLoop = errors.New("mirror loop")
+	// ErrLoopUnknown means that missing ACLs or a disabled feature hide the source's mirrors.
+	ErrLoopUnknown = errors.New("the source does not disclose whether it mirrors the topic")
 	// ErrMirrorMoving: the source mirrors the partition itself, or did, and none of its
 	// brokers answers for it now. What was agreed on isn't known, so nothing may be cut.
 	ErrMirrorMoving = errors.New("no broker of the source answers for the mirrored partition now")
@@ -201,3 +201,5 @@ func (e *ConnectionError) Auth() bool {
 	_, ok := errors.AsType[*StoreError](e.Err)
 	return ok
 }
+
+var errNotInAnswer = errors.New("the source's response lacks the requested item")

@@ -18,17 +18,18 @@ import (
 // Mirrors is what the source says about mirrors of its own, merged from all its
 // brokers (KIP-1279, DescribeClusterMirrors).
 type Mirrors struct {
-	// Supported: the source knows the request. Else nothing below is filled.
+	// Supported: the source knows the request.
 	Supported bool
-	Mirrors   map[string]SourceMirror
-	// Unlisted are the partitions of topics that are in a mirror there, or may be, and
-	// that no broker has listed: their leader is moving. AllMirrors fills it.
-	Unlisted map[messages.TopicPartition]UnlistedPartition
+	// Disabled is set if the source knows the request but has mirror.version=0.
+	Disabled bool
+	Mirrors  map[string]SourceMirror
+	// Unlisted are the topics that are in a mirror there, or may be, and have partitions
+	// that no broker has listed: a leader is moving, or the mirror is hidden from us.
+	Unlisted map[string]UnlistedTopic
 }
 
-// UnlistedPartition is what its topic's mirror.name on the source says, or why that
-// isn't known.
-type UnlistedPartition struct {
+// UnlistedTopic is a topic's mirror.name on the source, or the error of reading it.
+type UnlistedTopic struct {
 	Mirror  string
 	Desired messages.Desired
 	Err     error
@@ -36,7 +37,8 @@ type UnlistedPartition struct {
 
 // SourceMirror is one mirror of the source: its partitions there.
 type SourceMirror struct {
-	Partitions map[messages.TopicPartition]MirroredPartition
+	SourceClusterID string // of the cluster that it copies; empty if not reported
+	Partitions      map[messages.TopicPartition]MirroredPartition
 }
 
 // MirroredPartition is the source's view of a partition that it mirrors itself.
@@ -45,33 +47,28 @@ type MirroredPartition struct {
 	LME   int32  // last mirror epoch, NoEpoch if none
 }
 
-// LME is the last mirror epoch of a partition in the named mirror; NoEpoch when
-// the source doesn't know the request, the mirror or the partition (workflows.md
-// "LOG_TRUNCATION in detail", step 2). A partition that is in the mirror there and
-// that nobody lists is no such: the error wraps [ErrMirrorMoving].
-func (m Mirrors) LME(mirror string, tp messages.TopicPartition) (int32, error) {
-	own, known := m.Mirrors[mirror]
-	if p, ok := own.Partitions[tp]; ok {
-		return p.LME, nil
+// LastMirrorEpochs returns the last mirror epochs of the source's STOPPED copy of a
+// topic of cluster ownID. A mirror that does not report which cluster it copies counts
+// if it has the given name, as in KIP-1279.
+func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
+	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
+	for name, sm := range m.Mirrors {
+		if sm.SourceClusterID != ownID && (sm.SourceClusterID != "" || name != mirror) {
+			continue
+		}
+		for i := range epochs {
+			if p := sm.Partitions[messages.TopicPartition{Topic: topic, Partition: int32(i)}]; p.State == messages.StateStopped.String() {
+				epochs[i] = p.LME
+			}
+		}
 	}
-	u, ok := m.Unlisted[tp]
-	switch {
-	case ok && u.Err != nil && known:
-		return messages.NoEpoch, fmt.Errorf("%w: %s in mirror %s: whether it is in the mirror isn't known: %w", ErrMirrorMoving, tp, mirror, u.Err)
-	case ok && u.Mirror == mirror:
-		return messages.NoEpoch, fmt.Errorf("%w: %s in mirror %s", ErrMirrorMoving, tp, mirror)
-	}
-	return messages.NoEpoch, nil
+	return epochs
 }
 
-// CheckLoop is OP-35: an error that wraps [ErrMirrorLoop] when topic is in a
-// mirror on the source and not STOPPED there in every partition, or when the
-// source is this very cluster; one that wraps [ErrMirrorMoving] when that isn't
-// known now. ownID and sourceID may be "" if unknown.
-func (m Mirrors) CheckLoop(topic, ownID, sourceID string) error {
-	if ownID != "" && ownID == sourceID {
-		return fmt.Errorf("%w: the source is this cluster (%s)", ErrMirrorLoop, ownID)
-	}
+// CheckLoop returns an error that wraps [ErrMirrorLoop] if the source mirrors the topic
+// and has not STOPPED every partition. The result is inconclusive if the error wraps
+// [ErrMirrorMoving] or [ErrLoopUnknown].
+func (m Mirrors) CheckLoop(topic string) error {
 	names := make([]string, 0, len(m.Mirrors))
 	for name := range m.Mirrors {
 		names = append(names, name)
@@ -87,35 +84,31 @@ func (m Mirrors) CheckLoop(topic, ownID, sourceID string) error {
 	return m.unlistedLoop(topic)
 }
 
-// unlistedLoop judges the partitions of a topic that nobody lists.
+// unlistedLoop judges a topic by its mirror.name config on the source, for partitions
+// that no broker has listed.
 func (m Mirrors) unlistedLoop(topic string) error {
-	for tp, u := range m.Unlisted {
-		if tp.Topic != topic || u.Err != nil {
-			continue
-		}
-		if _, visible := m.Mirrors[u.Mirror]; visible {
-			return fmt.Errorf("%w: %s in mirror %s", ErrMirrorMoving, tp, u.Mirror)
-		}
-		if u.Desired != messages.DesiredStopped {
-			return fmt.Errorf("%w: topic %s is in mirror %s on the source, which this mirror's user may not see; stop it there first", ErrMirrorLoop, topic, u.Mirror)
-		}
+	u, unlisted := m.Unlisted[topic]
+	_, visible := m.Mirrors[u.Mirror]
+	switch {
+	case visible:
+		return fmt.Errorf("%w: topic %s in mirror %s", ErrMirrorMoving, topic, u.Mirror)
+	case u.Mirror != "" && u.Desired != messages.DesiredStopped:
+		return fmt.Errorf("%w: topic %s is in mirror %s on the source; stop it there first", ErrMirrorLoop, topic, u.Mirror)
+	case m.Disabled:
+		return fmt.Errorf("%w: it has mirror.version=0", ErrLoopUnknown)
+	case u.Err != nil:
+		return fmt.Errorf("%w: the mirror's user needs DESCRIBE_CONFIGS on topic %s there: %w", ErrLoopUnknown, topic, u.Err)
+	case unlisted:
+		return fmt.Errorf("%w: the mirror's user needs DESCRIBE on mirror %s there", ErrLoopUnknown, u.Mirror)
 	}
 	return nil
-}
-
-// LastMirrorEpochs asks every broker of the source about exactly one mirror.
-// An error means that the answer isn't known, never that there is none: no
-// broker that has the request may be left out, else a partition would look
-// unknown and be cut to zero.
-func (s *Source) LastMirrorEpochs(ctx context.Context, mirror string) (Mirrors, error) {
-	return s.mirrors(ctx, []string{mirror})
 }
 
 // AllMirrors asks every broker of the source about all its mirrors, for the loop
 // check.
 func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
-	m, err := s.mirrors(ctx, []string{})
-	if err != nil || len(m.Mirrors) == 0 {
+	m, err := s.mirrors(ctx)
+	if err != nil || !m.Supported && !m.Disabled {
 		return m, err
 	}
 	if m.Unlisted, err = s.unlisted(ctx, m); err != nil {
@@ -124,34 +117,13 @@ func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
 	return m, nil
 }
 
-// Merge adds what the source said about one mirror, asked for by its name: the
-// higher epoch where both have a partition. A mirror that it doesn't know is dropped.
-func (m Mirrors) Merge(name string, named Mirrors) Mirrors {
-	own, known := named.Mirrors[name]
-	if !known {
-		delete(m.Mirrors, name)
-		return m
-	}
-	all, ok := m.Mirrors[name]
-	if !ok {
-		m.Mirrors[name] = own
-		return m
-	}
-	for tp, p := range own.Partitions {
-		if was, ok := all.Partitions[tp]; !ok || p.LME >= was.LME {
-			all.Partitions[tp] = p
-		}
-	}
-	return m
-}
-
 // unlistedChunk is how many topics are asked for their mirror.name at a time.
 const unlistedChunk = 2000
 
 // unlisted asks for mirror.name of the topics that have partitions which no broker
 // listed. That is asked after the lists: a topic which left its mirror in between
 // has no name any more, one which entered it has one.
-func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[messages.TopicPartition]UnlistedPartition, error) {
+func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[string]UnlistedTopic, error) {
 	listed := make(map[messages.TopicPartition]struct{})
 	for _, sm := range m.Mirrors {
 		for tp := range sm.Partitions {
@@ -162,32 +134,30 @@ func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[messages.TopicPar
 	if err != nil {
 		return nil, err
 	}
-	missing := make(map[string][]messages.TopicPartition)
+	missing := make(map[string]bool)
 	for name, t := range c.Topics {
 		for n := range t.Partitions {
 			tp := messages.TopicPartition{Topic: name, Partition: int32(n)}
 			if _, ok := listed[tp]; !ok && !t.Internal {
-				missing[name] = append(missing[name], tp)
+				missing[name] = true
 			}
 		}
 	}
-	out := make(map[messages.TopicPartition]UnlistedPartition)
+	out := make(map[string]UnlistedTopic)
 	for names := range slices.Chunk(slices.Sorted(maps.Keys(missing)), unlistedChunk) {
 		configs, err := s.topicConfigs(ctx, names, []string{messages.MirrorNameConfig})
 		if err != nil {
 			return nil, err
 		}
 		for _, name := range names {
-			u := UnlistedPartition{Err: configs[name].Err}
+			u := UnlistedTopic{Err: configs[name].Err}
 			if u.Err == nil {
 				u.Mirror, u.Desired = messages.ParseMirrorName(configs[name].Overrides[messages.MirrorNameConfig])
 			}
 			if u.Mirror == "" && u.Err == nil || errors.Is(u.Err, kerr.UnknownTopicOrPartition) {
 				continue
 			}
-			for _, tp := range missing[name] {
-				out[tp] = u
-			}
+			out[name] = u
 		}
 	}
 	return out, nil
@@ -195,7 +165,7 @@ func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[messages.TopicPar
 
 var errMixedSource = errors.New("some brokers of the source know DescribeClusterMirrors and some don't; it is being upgraded")
 
-func (s *Source) mirrors(ctx context.Context, names []string) (Mirrors, error) {
+func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
 	out := Mirrors{Mirrors: make(map[string]SourceMirror)}
 	brokers, err := s.Brokers(ctx)
 	if err != nil {
@@ -204,7 +174,7 @@ func (s *Source) mirrors(ctx context.Context, names []string) (Mirrors, error) {
 	var unanswered []error
 	knowing, lacking := 0, 0
 	for _, b := range brokers {
-		known, err := s.mirrorsOf(ctx, b, names, out.Mirrors)
+		known, err := s.mirrorsOf(ctx, b, &out)
 		switch {
 		case IsConnection(err) && ctx.Err() == nil:
 			unanswered = append(unanswered, err)
@@ -232,13 +202,13 @@ func (s *Source) mirrors(ctx context.Context, names []string) (Mirrors, error) {
 
 // mirrorsOf asks one broker and merges its answer. known is false when it
 // doesn't have the request or has the feature off.
-func (s *Source) mirrorsOf(ctx context.Context, b Broker, names []string, into map[string]SourceMirror) (known bool, err error) {
+func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known bool, err error) {
 	broker := s.client.Broker(int(b.ID))
 	if known, err = s.knows(ctx, broker, b, wire.KeyDescribeClusterMirrors); !known || err != nil {
 		return false, err
 	}
 	req := wire.NewDescribeClusterMirrorsRequest()
-	req.MirrorNames = names
+	req.MirrorNames = []string{}
 	kresp, err := broker.Request(ctx, &req)
 	if err != nil {
 		return false, &ConnectionError{Address: b.Address(), Request: "DescribeClusterMirrors", Err: err}
@@ -249,6 +219,7 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, names []string, into m
 	}
 	const unsupportedVersion = 35
 	if resp.ErrorCode == unsupportedVersion {
+		into.Disabled = true
 		return false, nil
 	}
 	if err := codeError("DescribeClusterMirrors", resp.ErrorCode, resp.ErrorMessage); err != nil {
@@ -261,7 +232,7 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, names []string, into m
 		if err := codeError("DescribeClusterMirrors of "+m.MirrorName, m.ErrorCode, nil); err != nil {
 			return false, err
 		}
-		mergeMirror(into, m)
+		mergeMirror(into.Mirrors, m)
 	}
 	return true, nil
 }
@@ -271,7 +242,7 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, names []string, into m
 func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResponseDescribedMirror) {
 	sm, ok := into[m.MirrorName]
 	if !ok {
-		sm = SourceMirror{Partitions: make(map[messages.TopicPartition]MirroredPartition)}
+		sm = SourceMirror{SourceClusterID: m.SourceClusterID, Partitions: make(map[messages.TopicPartition]MirroredPartition)}
 		into[m.MirrorName] = sm
 	}
 	for _, t := range m.Topics {

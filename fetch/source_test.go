@@ -89,8 +89,7 @@ func TestSourceTopicConfigs(t *testing.T) {
 
 func requireLME(t *testing.T, want int32, m fetch.Mirrors, tp messages.TopicPartition) {
 	t.Helper()
-	got, err := m.LME("m", tp)
-	require.NoError(t, err)
+	got := m.LastMirrorEpochs("m", "ours", tp.Topic, 4).At(tp.Partition)
 	require.Equal(t, want, got)
 }
 
@@ -98,14 +97,14 @@ func requireLME(t *testing.T, want int32, m fetch.Mirrors, tp messages.TopicPart
 func TestLastMirrorEpochs(t *testing.T) {
 	c := startStub(t, 2)
 	s := newSource(t, c.Address())
-	m, err := s.LastMirrorEpochs(t.Context(), "m")
+	m, err := s.AllMirrors(t.Context())
 	require.NoError(t, err)
 	require.False(t, m.Supported, "the request isn't offered")
 	requireLME(t, messages.NoEpoch, m, tp("t", 0))
 
 	c.Update(func(st *stub.State) { st.Versions = stub.VersionsWithMirrors() })
 	s = newSource(t, c.Address())
-	m, err = s.LastMirrorEpochs(t.Context(), "m")
+	m, err = s.AllMirrors(t.Context())
 	require.NoError(t, err)
 	require.True(t, m.Supported)
 	requireLME(t, messages.NoEpoch, m, tp("t", 0))
@@ -119,26 +118,25 @@ func TestLastMirrorEpochs(t *testing.T) {
 			stub.Mirror("m", messages.StateStopped, map[messages.TopicPartition]int32{tp("t", 1): 7, tp("t", 2): -1}),
 		}
 	})
-	m, err = s.LastMirrorEpochs(t.Context(), "m")
+	m, err = s.AllMirrors(t.Context())
 	require.NoError(t, err)
 	for partition, want := range []int32{5, 7, -1, -1} {
 		requireLME(t, want, m, tp("t", int32(partition)))
 	}
 	m, err = s.AllMirrors(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, m.CheckLoop("t", "ours", "theirs"))
-	require.ErrorIs(t, m.CheckLoop("u", "ours", "theirs"), fetch.ErrMirrorLoop)
-	require.ErrorIs(t, m.CheckLoop("t", "same", "same"), fetch.ErrMirrorLoop)
-	require.False(t, fetch.Retriable(m.CheckLoop("u", "", "")))
+	require.NoError(t, m.CheckLoop("t"))
+	require.ErrorIs(t, m.CheckLoop("u"), fetch.ErrMirrorLoop)
+	require.False(t, fetch.Retriable(m.CheckLoop("u")))
 
 	// A broker that can't be asked must not look like one that knows nothing.
 	c.Broker(1).Down()
-	_, err = s.LastMirrorEpochs(t.Context(), "m")
+	_, err = s.AllMirrors(t.Context())
 	require.True(t, fetch.IsConnection(err), "%v", err)
 
 	// C46: but for a cluster that doesn't have the request one broker is enough.
 	c.Update(func(st *stub.State) { st.Versions = stub.NewestVersions() })
-	m, err = newSource(t, c.Address()).LastMirrorEpochs(t.Context(), "m")
+	m, err = newSource(t, c.Address()).AllMirrors(t.Context())
 	require.NoError(t, err)
 	require.False(t, m.Supported)
 }

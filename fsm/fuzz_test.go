@@ -112,9 +112,9 @@ func fuzzInput(b byte, p *Partition, timer uint32, epoch *int32) Input {
 	case 16:
 		return Recover{}
 	case 17:
-		return SourceChanged{Text: "x"}
+		return Fault{Hold: messages.HoldSourceChanged, Text: "x"}
 	case 18:
-		return SourceBack{}
+		return Refreshed{OK: true}
 	case 19:
 		return Refreshed{OK: b > 128}
 	case 20:
@@ -130,7 +130,7 @@ func fuzzInput(b byte, p *Partition, timer uint32, epoch *int32) Input {
 	case 25:
 		return PolicyChanged{}
 	case 26:
-		return Fault{Text: "x"}
+		return Fault{Hold: messages.HoldTopicMismatch, Text: "x"}
 	case 27:
 		return FaultOver{}
 	case 28:

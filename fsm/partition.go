@@ -76,6 +76,7 @@ type pendingWrite struct {
 	epoch      int32
 	transition Transition
 	cause      Cause
+	hold       messages.Hold
 	lme        int32
 }
 
@@ -104,7 +105,7 @@ type View struct {
 func (p *Partition) View() View {
 	v := View{
 		PartitionState: p.stored, Desired: p.desired, LeaderEpoch: p.epoch, Loaded: p.loaded,
-		Writing: p.pending != nil, Permanent: p.permanent || p.cause.Held(), Cause: p.cause, Stale: p.stale,
+		Writing: p.pending != nil, Permanent: p.permanent || p.stored.Hold != "", Cause: p.cause, Stale: p.stale,
 	}
 	v.State = p.machine.State()
 	return v
@@ -211,7 +212,9 @@ func (p *Partition) load(in Loaded, env Env) {
 	p.ticket = in.Ticket
 	p.number = max(p.number, in.State.WriteNumber)
 	p.cause = 0
-	if in.State.State == messages.StateFailed {
+	if in.State.Hold != "" {
+		p.cause = CauseHeld
+	} else if in.State.State == messages.StateFailed {
 		p.cause = CauseUnknown
 	}
 	p.evaluate(ReasonRead, env)
@@ -274,6 +277,7 @@ func (p *Partition) attempts() int16 { return max(p.stored.RetryAttempt, p.stopF
 type decision struct {
 	facts func(*Facts)
 	cause Cause
+	hold  messages.Hold
 	what  string // for the audit; the event's name if empty
 	text  string
 	by    messages.Requester
@@ -300,9 +304,12 @@ func (p *Partition) fire(on Event, env Env, d decision) {
 		p.do(tr.Row.Then, env)
 		return
 	}
-	pw := pendingWrite{kind: writeState, transition: tr, cause: d.cause}
+	if d.hold != "" {
+		d.cause, d.what = CauseHeld, "hold "+string(d.hold)
+	}
+	pw := pendingWrite{kind: writeState, transition: tr, cause: d.cause, hold: d.hold}
 	w := NewWrite(p.mirror, p.tp)
-	w.State = tr.To
+	w.State, w.Hold = tr.To, d.hold
 	if tr.Row.Persist == PersistReset {
 		pw.kind, w.State = writeReset, messages.StateUnknown
 	}
@@ -364,7 +371,7 @@ func (p *Partition) written(in Written, env Env) {
 func (p *Partition) moved(pw pendingWrite, env Env) {
 	tr := pw.transition
 	p.machine.Set(tr.To)
-	p.stored.State = tr.To
+	p.stored.State, p.stored.Hold = tr.To, pw.hold
 	p.emit(Moved{Transition: tr})
 	if tr.From == messages.StateFailed && tr.To != messages.StateFailed {
 		p.cause, p.permanent, p.timerSet = 0, false, false

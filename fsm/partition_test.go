@@ -446,24 +446,24 @@ func TestD47Recover(t *testing.T) {
 func TestD49SourceChanged(t *testing.T) {
 	r := mirroring(t)
 	r.hold = true
-	r.feed(SourceChanged{Text: "want A, got B"})
+	r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
 	require.Equal(t, []string{"Cancel", "Unfetch"}, r.acts, "before the record is stored")
 	r.hold = false
 	r.store(r.held[0])
 	require.Equal(t, messages.StateFailed, r.part.State())
 	require.Zero(t, r.timer.Delay)
 	require.Equal(t, "want A, got B", r.shard.Get("m", tp(0), messages.NoOffset).Error)
-	r.feed(SourceChanged{Text: "want A, got B"})
-	r.feed(Refreshed{OK: true})
+	r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
+	r.feed(Refreshed{OK: false})
 	require.Equal(t, messages.StateFailed, r.part.State())
-	r.feed(SourceBack{})
+	r.feed(Refreshed{OK: true})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 
 	t.Run("paused", func(t *testing.T) {
 		r.want(messages.DesiredPaused)
 		r.feed(FetcherGone{Work: r.work()})
-		r.feed(SourceChanged{Text: "x"})
-		r.feed(SourceBack{})
+		r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "x"})
+		r.feed(Refreshed{OK: true})
 		r.feed(FetcherGone{Work: r.work()})
 		require.Equal(t, messages.StatePaused, r.part.State())
 	})
@@ -471,7 +471,7 @@ func TestD49SourceChanged(t *testing.T) {
 		r.want(messages.DesiredActive)
 		r.fail(CauseInternal)
 		require.NotZero(t, r.timer.Delay)
-		r.feed(SourceChanged{Text: "x"})
+		r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "x"})
 		require.Zero(t, r.timer.Delay)
 	})
 }

@@ -63,6 +63,7 @@ type (
 	Failed struct {
 		Work  uint32
 		Cause Cause
+		Hold  messages.Hold // if set, the partition is not retried
 		Text  string
 	}
 	// Healthy says: the first successful fetch since the fetcher was created.
@@ -100,22 +101,22 @@ type (
 	// RetryDue says: a timer of SetTimer fired.
 	RetryDue struct{ Timer uint32 }
 	// Recover says: RecoverMirrorTopics (OP-25).
-	Recover struct{ By messages.Requester }
+	Recover struct {
+		By    messages.Requester
+		Force bool // recorded for the audit trail
+	}
 	// PolicyChanged says: the retry limits changed.
 	PolicyChanged struct{}
 	// Reconnect says: connection settings of the mirror changed (OP-8).
 	Reconnect struct{}
 	// Refreshed says: a metadata refresh of the mirror ended (OP-21).
 	Refreshed struct{ OK bool }
-	// SourceChanged says: the source has another cluster id (OP-26).
-	SourceChanged struct{ Text string }
-	// SourceBack says: it has the remembered one again, or what was remembered has
-	// been cleared.
-	SourceBack struct{}
-	// Fault says: something about the topic that only people can end (recreated,
-	// too many partitions, a loop).
-	Fault struct{ Text string }
-	// FaultOver says: it is over.
+	// Fault reports that a metadata refresh found a reason to hold the partition.
+	Fault struct {
+		Hold messages.Hold
+		Text string
+	}
+	// FaultOver reports that a metadata refresh found nothing wrong with the topic.
 	FaultOver struct{}
 )
 
@@ -140,8 +141,6 @@ func (Recover) input()       {}
 func (PolicyChanged) input() {}
 func (Reconnect) input()     {}
 func (Refreshed) input()     {}
-func (SourceChanged) input() {}
-func (SourceBack) input()    {}
 func (Fault) input()         {}
 func (FaultOver) input()     {}
 

@@ -72,7 +72,7 @@ func (p *Partition) do(list []Effect, env Env) {
 
 // schedule sets the retry timer, unless the failure is held or permanent.
 func (p *Partition) schedule(env Env) {
-	if p.cause.Held() {
+	if p.stored.Hold != "" {
 		return
 	}
 	attempt := p.attempts()
@@ -98,7 +98,7 @@ func (p *Partition) workDone(in Input, env Env) {
 			p.fire(EventAligned, env, decision{facts: func(f *Facts) { f.Converged = true }})
 		}
 	case Failed:
-		p.fire(EventError, env, decision{cause: in.Cause, text: in.Text})
+		p.fire(EventError, env, decision{cause: in.Cause, hold: in.Hold, text: in.Text})
 	case Healthy:
 		if p.State() == messages.StateMirroring && p.stored.RetryAttempt != 0 {
 			w := NewWrite(p.mirror, p.tp)
@@ -134,7 +134,11 @@ func (p *Partition) told(in Input, env Env) {
 		p.fire(EventRetry, env, decision{})
 	case Recover:
 		if failed {
-			p.fire(EventRecover, env, decision{by: in.By})
+			d := decision{by: in.By}
+			if in.Force {
+				d.what = "recover --force"
+			}
+			p.fire(EventRecover, env, d)
 		}
 	case PolicyChanged:
 		if failed && !p.timerSet {
@@ -146,16 +150,10 @@ func (p *Partition) told(in Input, env Env) {
 		}
 	case Refreshed:
 		p.refreshed(in.OK, env)
-	case SourceChanged:
-		p.hold(CauseSourceChanged, in.Text, env)
 	case Fault:
-		p.hold(CauseHeld, in.Text, env)
-	case SourceBack:
-		if failed && p.cause == CauseSourceChanged {
-			p.fire(EventRecover, env, decision{})
-		}
+		p.hold(in, env)
 	case FaultOver:
-		if failed && p.cause == CauseHeld {
+		if p.stored.Hold != "" && !p.stored.Hold.NeedsOperator() {
 			p.fire(EventRecover, env, decision{})
 		}
 	}
@@ -173,23 +171,23 @@ func (p *Partition) refreshed(ok bool, env Env) {
 		p.cause = CauseInternal
 	case p.cause == CauseUnknown:
 		p.cause = CauseConnection
-	case p.cause == CauseConnection && ok && p.permanent:
+	case p.cause == CauseConnection && ok && p.permanent, ok && p.stored.Hold == messages.HoldSourceChanged:
 		p.fire(EventRecover, env, decision{})
 	}
 }
 
-// hold fails the partition without a timer. One that is FAILED already loses its
-// timer, unless its stop failed: a stop needs no source.
-func (p *Partition) hold(cause Cause, text string, env Env) {
+// hold fails the partition without a retry timer. It leaves a failed stop alone, because
+// a stop does not need the source. It never replaces a hold that needs an operator,
+// because the new hold would end by itself.
+func (p *Partition) hold(in Fault, env Env) {
+	d := decision{hold: in.Hold, text: in.Text}
 	switch p.State() {
 	case messages.StateFailed:
-		if p.facts(env).fromStop() || p.cause == cause {
-			return
+		if !p.facts(env).fromStop() && p.stored.Hold != in.Hold && !p.stored.Hold.NeedsOperator() {
+			p.fire(EventError, env, d)
 		}
-		p.cause, p.permanent = cause, false
-		p.do([]Effect{CancelRetry}, env)
 	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StatePaused:
-		p.fire(EventSourceChanged, env, decision{cause: cause, what: cause.String(), text: text})
+		p.fire(EventSourceChanged, env, d)
 	case messages.StateUnknown, messages.StateStopping, messages.StateStopped:
 	}
 }

@@ -87,11 +87,10 @@ type Cause int8
 
 // The causes. CauseUnknown: FAILED was read from the store.
 const (
-	CauseUnknown       Cause = iota + 1
-	CauseInternal            // retried by the policy
-	CauseConnection          // lost connection, or no known source leader: OP-21
-	CauseSourceChanged       // another cluster id (OP-26): no timer
-	CauseHeld                // a fault only people can end (loop, recreated topic, too many partitions): no timer
+	CauseUnknown    Cause = iota + 1
+	CauseInternal         // retried by the policy
+	CauseConnection       // lost connection, or no known source leader: OP-21
+	CauseHeld             // not retried; PartitionState.Hold has the reason
 )
 
 // String is the cause in words.
@@ -103,14 +102,9 @@ func (c Cause) String() string {
 		return "internal"
 	case CauseConnection:
 		return "connection"
-	case CauseSourceChanged:
-		return "source changed"
 	case CauseHeld:
 		return "held"
 	default:
 		return fmt.Sprintf("Cause(%d)", int8(c))
 	}
 }
-
-// Held reports a failure that has no retry timer.
-func (c Cause) Held() bool { return c == CauseSourceChanged || c == CauseHeld }

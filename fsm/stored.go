@@ -15,6 +15,8 @@ type Write struct {
 	// without one the reset write over FAILED, else a note (below).
 	State messages.State
 	LME   int32 // last mirror epoch to store, NoEpoch = none
+	// Hold is stored with StateFailed and ignored with any other state.
+	Hold messages.Hold
 
 	// LeaderEpoch of the sender and number of the write (OP-42). NoEpoch = unknown
 	// sender, nothing is compared. Number 0 = never a repeat.
@@ -113,6 +115,9 @@ func Next(cur messages.PartitionState, w Write) (next messages.PartitionState, c
 			return cur, false, false, err
 		}
 		next, dropLME = entering(next, cur, w.State)
+		if w.State == sFailed {
+			next.Hold = w.Hold
+		}
 		changed = true
 	}
 	if !changed {
@@ -168,7 +173,7 @@ func allowed(cur messages.PartitionState, to messages.State) error {
 
 // entering computes previous state and attempt of a new state (OP-12, OP-5).
 func entering(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
-	next.State = to
+	next.State, next.Hold = to, ""
 	switch to {
 	case sFailed:
 		switch {

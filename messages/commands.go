@@ -102,7 +102,10 @@ type CreateMirror struct {
 
 // DeleteMirror is workflows.md "Delete mirror", step 2 on. The caller has
 // checked that every partition is STOPPED.
-type DeleteMirror struct{ Name string }
+type DeleteMirror struct {
+	Name       string
+	LastEpochs map[string]Epochs // by topic; kept with the topics, see [StartCheck]
+}
 
 // MirrorTopic names a topic in a mirror request. NumPartitions is used by start
 // only: the source's count, 0 or negative = do not create.
@@ -119,6 +122,14 @@ type StartMirrorTopics struct {
 	Topics  []MirrorTopic
 	Include []string
 	Exclude []string
+	// CreateOnly refuses topics that already exist. Discovery sets it.
+	CreateOnly bool
+	// Force allows LOG_TRUNCATION to remove local records that the source lacks.
+	Force bool
+	// Principal is recorded with the records that the start removes.
+	Principal string
+	// LastEpochs are the results of [StartCheck], by topic.
+	LastEpochs map[string]Epochs
 }
 
 // StopMirrorTopics is workflows.md "Stop", steps 2 and 3.
@@ -232,6 +243,7 @@ type Item struct {
 	Err             error // wraps a sentinel of errors.go
 	Partitions      int32
 	Replication     int16
+	RemovedRecords  int64 // see [StartCheck]
 	FirstProducerID int64
 	Count           int32
 	ACLs            []ACL // that a filter of DeleteACLs has found

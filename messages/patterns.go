@@ -11,6 +11,7 @@ import (
 const (
 	MirrorTopicsIncludeConfig  = "mirror.topics.include"
 	MirrorTopicsExcludeConfig  = "mirror.topics.exclude"
+	MirrorTopicsHistoryConfig  = "mirror.topics.history"
 	MirrorTopicsExcludeDefault = "__.*"
 )
 
@@ -109,6 +110,10 @@ func (p *Patterns) Items() []string {
 type TopicPatterns struct {
 	Include []string
 	Exclude []string
+	// History lists, oldest first, the exclude patterns that stops added ("-pattern") and
+	// the include patterns of later starts ("+pattern"). A stop's pattern only keeps
+	// discovery away, and a later start overrides it for the topics that it selects.
+	History []string
 }
 
 // EffectiveTopicPatterns reads the lists from the configs set on a mirror, with
@@ -119,22 +124,60 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 	if !ok {
 		exclude = MirrorTopicsExcludeDefault
 	}
-	return TopicPatterns{Include: ParseList(configs[MirrorTopicsIncludeConfig]), Exclude: ParseList(exclude)}
+	return TopicPatterns{
+		Include: ParseList(configs[MirrorTopicsIncludeConfig]), Exclude: ParseList(exclude), History: ParseList(configs[MirrorTopicsHistoryConfig]),
+	}.pruned()
 }
 
 // Start returns the lists after a start request (workflows.md, Start, step 4):
 // every include pattern is added to Include and removed from Exclude, then every
 // exclude pattern is added to Exclude and removed from Include.
 func (l TopicPatterns) Start(include, exclude []string) TopicPatterns {
-	return l.move(include, true).move(exclude, false)
+	out := l.move(include, true).move(exclude, false)
+	for _, p := range include {
+		out.History = append(out.History, "+"+p)
+	}
+	return out.pruned()
+}
+
+// StartSelector selects the topics that a start with these patterns names.
+func (l TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
+	return TopicPatterns{Include: include, Exclude: l.Start(include, exclude).configuredExcludes()}.Compile()
 }
 
 // Stop returns the lists after a stop request (OP-16): every pattern is removed
 // from Include and added to Exclude.
-func (l TopicPatterns) Stop(patterns []string) TopicPatterns { return l.move(patterns, false) }
+func (l TopicPatterns) Stop(patterns []string) TopicPatterns {
+	out, configured := l.move(patterns, false), l.configuredExcludes()
+	for _, p := range patterns {
+		if !slices.Contains(configured, p) {
+			out.History = append(out.History, "-"+p)
+		}
+	}
+	return out.pruned()
+}
+
+// configuredExcludes are the exclude patterns that no stop added.
+func (l TopicPatterns) configuredExcludes() []string {
+	return slices.DeleteFunc(slices.Clone(l.Exclude), func(p string) bool { return slices.Contains(l.History, "-"+p) })
+}
+
+// pruned drops history entries whose pattern has left its list, and starts that follow no stop.
+func (l TopicPatterns) pruned() TopicPatterns {
+	history := l.History
+	l.History = nil
+	for _, entry := range history {
+		stop := entry[0] == '-'
+		if stop && slices.Contains(l.Exclude, entry[1:]) || !stop && len(l.History) > 0 && slices.Contains(l.Include, entry[1:]) {
+			l.History = append(l.History, entry)
+		}
+	}
+	return l
+}
 
 func (l TopicPatterns) move(patterns []string, toInclude bool) TopicPatterns {
 	out := TopicPatterns{Include: slices.Clone(l.Include), Exclude: slices.Clone(l.Exclude)}
+	out.History = slices.DeleteFunc(slices.Clone(l.History), func(entry string) bool { return slices.Contains(patterns, entry[1:]) })
 	to, from := &out.Exclude, &out.Include
 	if toInclude {
 		to, from = from, to
@@ -154,18 +197,32 @@ func (l TopicPatterns) Compile() (TopicSelector, error) {
 	if err != nil {
 		return TopicSelector{}, fmt.Errorf("%s: %w", MirrorTopicsIncludeConfig, err)
 	}
-	exclude, err := CompilePatterns(l.Exclude)
+	exclude, err := CompilePatterns(l.configuredExcludes())
 	if err != nil {
 		return TopicSelector{}, fmt.Errorf("%s: %w", MirrorTopicsExcludeConfig, err)
 	}
-	return TopicSelector{Include: include, Exclude: exclude}, nil
+	s := TopicSelector{Include: include, Exclude: exclude}
+	for _, entry := range slices.Backward(l.History) {
+		re, err := compilePattern(entry[1:])
+		if err != nil {
+			return TopicSelector{}, err
+		}
+		s.history = append(s.history, requestPattern{re: re, stop: entry[0] == '-'})
+	}
+	return s, nil
 }
 
 // TopicSelector decides which topics a mirror takes. Exclude wins, and internal
 // topics are never taken.
 type TopicSelector struct {
 	Include *Patterns
-	Exclude *Patterns
+	Exclude *Patterns        // without the patterns of stops
+	history []requestPattern // newest first
+}
+
+type requestPattern struct {
+	re   *regexp.Regexp
+	stop bool
 }
 
 // Excludes reports whether only the excludes keep discovery from taking that topic.
@@ -175,5 +232,13 @@ func (s TopicSelector) Excludes(topic string) bool {
 
 // Discovers reports whether discovery takes a source topic of that name.
 func (s TopicSelector) Discovers(topic string) bool {
-	return s.Include.Match(topic) && !s.Exclude.Match(topic) && !IsInternalTopic(topic)
+	if !s.Include.Match(topic) || s.Exclude.Match(topic) || IsInternalTopic(topic) {
+		return false
+	}
+	for _, p := range s.history {
+		if p.re.MatchString(topic) {
+			return !p.stop
+		}
+	}
+	return true
 }

@@ -51,17 +51,17 @@ func TestTopicPatternsEditing(t *testing.T) {
 		want  lists
 	}{
 		{"OP-10 default stays", func(l lists) lists { return l.Start([]string{"a"}, []string{"b"}) }, nil,
-			lists{[]string{"a"}, []string{"__.*", "b"}}},
+			lists{Include: []string{"a"}, Exclude: []string{"__.*", "b"}}},
 		{"D38", func(l lists) lists { return l.Start([]string{"orders-.*"}, []string{"orders-internal"}) }, nil,
-			lists{[]string{"orders-.*"}, []string{"__.*", "orders-internal"}}},
+			lists{Include: []string{"orders-.*"}, Exclude: []string{"__.*", "orders-internal"}}},
 		{"D39 stop moves", func(l lists) lists { return l.Stop([]string{".*"}) }, map[string]string{MirrorTopicsIncludeConfig: ".*"},
-			lists{[]string{}, []string{"__.*", ".*"}}},
+			lists{Include: []string{}, Exclude: []string{"__.*", ".*"}}},
 		{"D39 start moves back", func(l lists) lists { return l.Stop([]string{".*"}).Start([]string{".*"}, nil) },
-			map[string]string{MirrorTopicsIncludeConfig: "x, .*"}, lists{[]string{"x", ".*"}, []string{"__.*"}}},
+			map[string]string{MirrorTopicsIncludeConfig: "x, .*"}, lists{Include: []string{"x", ".*"}, Exclude: []string{"__.*"}}},
 		{"both lists in one request: exclude last", func(l lists) lists { return l.Start([]string{"a"}, []string{"a"}) }, nil,
-			lists{[]string{}, []string{"__.*", "a"}}},
+			lists{Include: []string{}, Exclude: []string{"__.*", "a"}}},
 		{"explicitly empty exclude", func(l lists) lists { return l.Start([]string{"a", "a"}, nil) },
-			map[string]string{MirrorTopicsExcludeConfig: ""}, lists{[]string{"a"}, nil}},
+			map[string]string{MirrorTopicsExcludeConfig: ""}, lists{Include: []string{"a"}, Exclude: nil}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -85,5 +85,19 @@ func TestTopicSelectorDiscovers(t *testing.T) {
 	}
 	if (TopicSelector{}).Discovers("a") {
 		t.Error("no include pattern, yet discovered")
+	}
+}
+
+func TestStartOverridesEarlierStop(t *testing.T) {
+	l := EffectiveTopicPatterns(nil).Start([]string{"orders-.*", "pay"}, []string{"orders-secret"})
+	l = l.Stop([]string{".*", "orders-secret"}).Start([]string{"orders-.*"}, nil).Stop([]string{"orders-us"})
+	s, err := l.Compile()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]bool{"orders-eu": true, "orders-us": false, "orders-secret": false, "pay": false} {
+		if s.Discovers(name) != want {
+			t.Errorf("%s: want discovered=%v", name, want)
+		}
 	}
 }

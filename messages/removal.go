@@ -24,6 +24,8 @@ const (
 	// RemovalMissedCompaction is the whole log, because the source may have compacted away
 	// tombstones or transaction markers before they were mirrored.
 	RemovalMissedCompaction RemovalReason = "missed-compaction"
+	// RemovalRecopy is the whole log, because a truncation reached into a compacted range.
+	RemovalRecopy RemovalReason = "recopy"
 )
 
 // Removal describes one request to remove records from a mirror partition.
@@ -60,6 +62,35 @@ const (
 	// HoldSourceChanged means that the source has another cluster id than the remembered one.
 	HoldSourceChanged Hold = "source-changed"
 )
+
+// NeedsOperator reports whether the hold lasts until a recover or stop request. The
+// other holds end when a metadata refresh finds that their cause is gone.
+func (h Hold) NeedsOperator() bool {
+	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords
+}
+
+// Resolution tells an operator how to end the hold; it is empty if there is no hold.
+func (h Hold) Resolution(mirror, topic string) string {
+	target := fmt.Sprintf("--mirror %s --topics %s", mirror, topic)
+	var next string
+	switch h {
+	case HoldSourceDiverged, HoldLocalRecords:
+		next = "To follow the source and quarantine the difference, run --recover --force " + target
+	case HoldMissedCompaction:
+		next = "To copy the partition again, run --recover --force " + target
+	case HoldTopicMissing:
+		next = "Mirroring resumes when the source lists the topic again"
+	case HoldTopicMismatch:
+		next = "To mirror the source's topic instead, stop and delete the local topic and run --start " + target
+	case HoldMirrorLoop:
+		next = "Mirroring resumes when the topic is stopped on the source"
+	case HoldSourceChanged:
+		next = "Mirroring resumes when the original cluster responds or bootstrap.servers is altered"
+	default:
+		return ""
+	}
+	return next + ". To keep the local records and make the topic writable, run --stop " + target
+}
 
 // HoldError is a failure that puts a partition on hold instead of being retried.
 type HoldError struct {

@@ -28,7 +28,7 @@ func TestRecreatedMirrorAndTopicMirrorAgain(t *testing.T) {
 	p, ctx := startPair(t), t.Context()
 	_, err := p.adm.StopMirrorTopics(ctx, "m", []string{"t", "c"})
 	require.NoError(t, err)
-	await(t, "STOPPED", func() error { return p.dst.mirroring.CheckDelete(ctx, "m") })
+	await(t, "STOPPED", func() error { _, err := p.dst.mirroring.CheckDelete(ctx, "m"); return err })
 	p.restartDestination()
 	require.NoError(t, p.adm.DeleteClusterMirror(ctx, "m"))
 	_, err = kadm.NewClient(p.dstCl).DeleteTopic(ctx, "t")

@@ -12,6 +12,7 @@ const (
 	BootstrapServers             = "bootstrap.servers"
 	MirrorTopicsInclude          = messages.MirrorTopicsIncludeConfig
 	MirrorTopicsExclude          = messages.MirrorTopicsExcludeConfig
+	MirrorTopicsHistory          = messages.MirrorTopicsHistoryConfig
 	MirrorGroupsInclude          = "mirror.groups.include"
 	MirrorGroupsExclude          = "mirror.groups.exclude"
 	MirrorGroupsSyncInterval     = "mirror.groups.sync.interval.ms"
@@ -57,7 +58,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorGroupsSyncInterval:
+		MirrorLogStartFollow, MirrorGroupsSyncInterval, MirrorTopicsHistory:
 		return false
 	}
 	return true
@@ -130,7 +131,9 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorTopicsInclude, Type: TypeList, Default: new(""), High: true, check: regexList(),
 			Doc: "Topics to discover on the source. Each pattern must match the whole name."},
 		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), High: true, check: regexList(),
-			Doc: "Topics never mirrored; active topics that match are stopped. Wins over include."},
+			Doc: "Topics never mirrored; active topics that match are stopped. Wins over include, except that a start overrides the patterns of an earlier stop."},
+		{Name: MirrorTopicsHistory, Type: TypeList, Change: ChangeNever, Internal: true,
+			Doc: "Order in which stop and start requests added their patterns."},
 		{Name: MirrorGroupsInclude, Type: TypeList, Default: new(".*"), check: regexList(),
 			Doc: "Groups of any type whose offsets are copied."},
 		{Name: MirrorGroupsExclude, Type: TypeList, Default: new(""), check: regexList(),

@@ -18,6 +18,12 @@ const (
 	// MirrorConfigsPending suspends retention and compaction from the start of mirroring
 	// until the source's settings have been copied.
 	MirrorConfigsPending = "mirror.configs.pending"
+	// MirrorStartPrincipal and MirrorStartForced describe the topic's latest start request.
+	MirrorStartPrincipal = "mirror.start.principal"
+	MirrorStartForced    = "mirror.start.forced"
+	// MirrorLastEpochs keeps the topic's last mirror epochs (a messages.Epochs) when its
+	// mirror is deleted or it is started again.
+	MirrorLastEpochs = "mirror.last.epochs"
 
 	MirrorSupportUncleanElection = "mirror.support.unclean.leader.election"
 	MirrorThrottledReplicas      = "mirror.replication.throttled.replicas"
@@ -155,9 +161,12 @@ func topicMirrorDefs() []Def {
 		{Name: MirrorThrottledReplicas, Type: TypeList, Default: new(""), check: throttledReplicas(),
 			Doc: "Replicas under the mirror throttle (mirror.replication.throttled.rate). Never copied from a source."},
 		{Name: MirrorSupportUncleanElection, Type: TypeBoolean, Default: new("false"),
-			Doc: "true: LOG_TRUNCATION waits for all assigned replicas, not only for the ISR. Never copied from a source."},
+			Doc: "true: the copy follows a source that lost records, and quarantines them, instead of being held; LOG_TRUNCATION waits for all assigned replicas, not only for the ISR. Never copied from a source."},
 		{Name: MirrorConfigsPending, Type: TypeBoolean, Default: new("false"),
 			Doc: "true: retention and compaction are suspended because the source's settings have not been copied yet. Set when mirroring starts. If it remains after a failover, set cleanup.policy and retention, then delete this key."},
+		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
+		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
+		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},
 	}

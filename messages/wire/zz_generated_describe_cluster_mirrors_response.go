@@ -135,6 +135,10 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	MirrorName string `json:"mirrorName"`
 	// Bit field of allowed operations; the default = not requested. Default -2147483648.
 	AuthorizedOperations int32 `json:"authorizedOperations"`
+	// Cluster id of the source; empty if it is not known. Tag 2120.
+	SourceClusterID string `json:"sourceClusterId"`
+	// Source topics that match the patterns but are not mirrored, because a local topic has the same name. Tag 2121.
+	Conflicts []string `json:"conflicts"`
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
@@ -147,6 +151,8 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.ErrorCode = 0
 	m.MirrorName = ""
 	m.AuthorizedOperations = -2147483648
+	m.SourceClusterID = ""
+	m.Conflicts = nil
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -167,7 +173,19 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 		dst = m.Topics[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.SourceClusterID != "" {
+		t.buf = appendString(t.buf, m.SourceClusterID, true)
+		t.end(2120)
+	}
+	if len(m.Conflicts) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.Conflicts), true)
+		for i := range m.Conflicts {
+			t.buf = appendString(t.buf, m.Conflicts[i], true)
+		}
+		t.end(2121)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -186,7 +204,26 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.SourceClusterID = t.string(true)
+			it.done(r)
+		case 2121:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.Conflicts = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.Conflicts = append(m.Conflicts, e)
+				}
+			}
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 
@@ -259,6 +296,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	LastMirrorEpoch int32 `json:"lastMirrorEpoch"`
 	// Text of the last error, empty if none (OP-37). Tag 2000.
 	ErrorText string `json:"errorText"`
+	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
+	Hold string `json:"hold"`
 	// Failures in a row while FAILED (OP-37). Tag 2001.
 	RetryAttempt int16 `json:"retryAttempt"`
 	// Records removed by truncation in this mirror's life (OP-37). Tag 2002.
@@ -299,6 +338,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.State = ""
 	m.LastMirrorEpoch = -1
 	m.ErrorText = ""
+	m.Hold = ""
 	m.RetryAttempt = 0
 	m.CutRecords = 0
 	m.CutBytes = 0
@@ -387,6 +427,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.SeenSourceAgeMs)
 		t.end(2013)
 	}
+	if m.Hold != "" {
+		t.buf = appendString(t.buf, m.Hold, true)
+		t.end(2120)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -444,6 +488,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2013:
 			m.SeenSourceAgeMs = t.int64()
+			it.done(r)
+		case 2120:
+			m.Hold = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

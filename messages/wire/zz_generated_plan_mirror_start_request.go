@@ -5,6 +5,7 @@ package wire
 import (
 	"context"
 
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -19,6 +20,8 @@ type PlanMirrorStartRequest struct {
 	IncludePatterns []string `json:"includePatterns"`
 	// And what would be excluded.
 	ExcludePatterns []string `json:"excludePatterns"`
+	// Plan a forced start. Tag 2120.
+	Force bool `json:"force"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -29,6 +32,7 @@ func (m *PlanMirrorStartRequest) Default() {
 	m.MirrorName = ""
 	m.IncludePatterns = nil
 	m.ExcludePatterns = nil
+	m.Force = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -57,7 +61,12 @@ func (m *PlanMirrorStartRequest) append(dst []byte, _ int16) []byte {
 		dst = appendString(dst, m.ExcludePatterns[i], true)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Force {
+		t.buf = kbin.AppendBool(t.buf, m.Force)
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -81,7 +90,16 @@ func (m *PlanMirrorStartRequest) read(r *reader, _ int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.Force = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

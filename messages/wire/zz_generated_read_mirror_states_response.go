@@ -196,6 +196,8 @@ type ReadMirrorStatesResponsePartitionStateData struct {
 	RetryAttempt int16 `json:"retryAttempt"`
 	// Text of the last error, empty if none (OP-37). Tag 2000.
 	ErrorText string `json:"errorText"`
+	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
+	Hold string `json:"hold"`
 	// Records removed by truncation in this mirror's life (OP-37). Tag 2001.
 	CutRecords int64 `json:"cutRecords"`
 	// Bytes removed by truncation in this mirror's life (OP-37). Tag 2002.
@@ -230,6 +232,7 @@ func (m *ReadMirrorStatesResponsePartitionStateData) Default() {
 	m.PreviousState = 16
 	m.RetryAttempt = 0
 	m.ErrorText = ""
+	m.Hold = ""
 	m.CutRecords = 0
 	m.CutBytes = 0
 	m.CutFrom = -1
@@ -309,6 +312,10 @@ func (m *ReadMirrorStatesResponsePartitionStateData) append(dst []byte, _ int16)
 		t.buf = kbin.AppendInt64(t.buf, m.Ticket)
 		t.end(2010)
 	}
+	if m.Hold != "" {
+		t.buf = appendString(t.buf, m.Hold, true)
+		t.end(2120)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -361,6 +368,9 @@ func (m *ReadMirrorStatesResponsePartitionStateData) read(r *reader, _ int16) {
 			it.done(r)
 		case 2010:
 			m.Ticket = t.int64()
+			it.done(r)
+		case 2120:
+			m.Hold = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

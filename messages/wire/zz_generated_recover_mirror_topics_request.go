@@ -5,6 +5,7 @@ package wire
 import (
 	"context"
 
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
@@ -19,6 +20,8 @@ type RecoverMirrorTopicsRequest struct {
 	MirrorName string `json:"mirrorName"`
 	// Topics named by the request.
 	Topics []RecoverMirrorTopicsRequestTopicData `json:"topics"`
+	// Follow the source even if local records must be removed. Needs DELETE on the topics. Tag 2120.
+	Force bool `json:"force"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -28,6 +31,7 @@ type RecoverMirrorTopicsRequest struct {
 func (m *RecoverMirrorTopicsRequest) Default() {
 	m.MirrorName = ""
 	m.Topics = nil
+	m.Force = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -52,7 +56,12 @@ func (m *RecoverMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		dst = m.Topics[i].append(dst, v)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Force {
+		t.buf = kbin.AppendBool(t.buf, m.Force)
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -69,7 +78,16 @@ func (m *RecoverMirrorTopicsRequest) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.Force = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

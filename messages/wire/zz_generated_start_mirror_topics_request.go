@@ -24,6 +24,8 @@ type StartMirrorTopicsRequest struct {
 	IncludePatterns []string `json:"includePatterns"`
 	// Added to mirror.topics.exclude.
 	ExcludePatterns []string `json:"excludePatterns"`
+	// Start even if local records must be removed. Needs DELETE on the topics. Tag 2120.
+	Force bool `json:"force"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -35,6 +37,7 @@ func (m *StartMirrorTopicsRequest) Default() {
 	m.Topics = nil
 	m.IncludePatterns = nil
 	m.ExcludePatterns = nil
+	m.Force = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -67,7 +70,12 @@ func (m *StartMirrorTopicsRequest) append(dst []byte, v int16) []byte {
 		dst = appendString(dst, m.ExcludePatterns[i], true)
 	}
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.Force {
+		t.buf = kbin.AppendBool(t.buf, m.Force)
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -100,7 +108,16 @@ func (m *StartMirrorTopicsRequest) read(r *reader, v int16) {
 		}
 	}
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.Force = t.bool()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }
 

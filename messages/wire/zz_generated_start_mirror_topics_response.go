@@ -138,6 +138,8 @@ type StartMirrorTopicsResponseTopicResult struct {
 	Name string `json:"name"`
 	// Error code, 0 = accepted.
 	ErrorCode int16 `json:"errorCode"`
+	// Data records that the start removes from the local log; -1 if the source could not be compared. Tag 2120.
+	RemovedRecords int64 `json:"removedRecords"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -147,6 +149,7 @@ type StartMirrorTopicsResponseTopicResult struct {
 func (m *StartMirrorTopicsResponseTopicResult) Default() {
 	m.Name = ""
 	m.ErrorCode = 0
+	m.RemovedRecords = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -161,7 +164,12 @@ func (m *StartMirrorTopicsResponseTopicResult) append(dst []byte, _ int16) []byt
 	dst = appendString(dst, m.Name, true)
 	dst = kbin.AppendInt16(dst, m.ErrorCode)
 
-	dst = appendUnknownTags(dst, &m.UnknownTags)
+	var t tagWriter
+	if m.RemovedRecords != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.RemovedRecords)
+		t.end(2120)
+	}
+	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
 }
@@ -170,6 +178,15 @@ func (m *StartMirrorTopicsResponseTopicResult) read(r *reader, _ int16) {
 	m.Name = r.string(true)
 	m.ErrorCode = r.int16()
 
-	r.unknownTags(&m.UnknownTags)
+	for it := r.tags(); it.next(r); {
+		t := &it.value
+		switch it.tag {
+		case 2120:
+			m.RemovedRecords = t.int64()
+			it.done(r)
+		default:
+			it.keep(r, &m.UnknownTags)
+		}
+	}
 
 }

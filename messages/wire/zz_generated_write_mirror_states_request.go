@@ -221,6 +221,8 @@ type WriteMirrorStatesRequestPartitionStateData struct {
 	WriteNumber int64 `json:"writeNumber"`
 	// Text of the last error, empty if none (OP-37). Tag 2002.
 	ErrorText string `json:"errorText"`
+	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
+	Hold string `json:"hold"`
 	// Records removed by truncation in this mirror's life (OP-37). Tag 2003.
 	CutRecords int64 `json:"cutRecords"`
 	// Bytes removed by truncation in this mirror's life (OP-37). Tag 2004.
@@ -256,6 +258,7 @@ func (m *WriteMirrorStatesRequestPartitionStateData) Default() {
 	m.LeaderEpoch = -1
 	m.WriteNumber = 0
 	m.ErrorText = ""
+	m.Hold = ""
 	m.CutRecords = 0
 	m.CutBytes = 0
 	m.CutFrom = -1
@@ -339,6 +342,10 @@ func (m *WriteMirrorStatesRequestPartitionStateData) append(dst []byte, _ int16)
 		t.buf = kbin.AppendInt64(t.buf, m.Ticket)
 		t.end(2013)
 	}
+	if m.Hold != "" {
+		t.buf = appendString(t.buf, m.Hold, true)
+		t.end(2120)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -393,6 +400,9 @@ func (m *WriteMirrorStatesRequestPartitionStateData) read(r *reader, _ int16) {
 			it.done(r)
 		case 2013:
 			m.Ticket = t.int64()
+			it.done(r)
+		case 2120:
+			m.Hold = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

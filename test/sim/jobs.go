@@ -165,7 +165,7 @@ func (n *node) align(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 		case d.listed && !d.known:
 			return failed(o.Work, fsm.CauseConnection, "nobody leads it there")
 		case d.loops():
-			return failed(o.Work, fsm.CauseHeld, "a loop")
+			return fsm.Failed{Work: o.Work, Hold: messages.HoldMirrorLoop, Text: "a loop"}, false
 		}
 		j.asked, j.lme = true, d.lme
 		if n.c.blind {

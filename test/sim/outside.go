@@ -27,7 +27,7 @@ var outside = map[string]outsideCommand{
 	"want":     {"CLUSTER TOPIC active|paused|stopped: an operator", onPartition((*cluster).want)},
 	"all":      {"CLUSTER active|paused|stopped: the same for all topics, as with the pattern .*", onCluster((*cluster).wantAll)},
 	"recover":  {"CLUSTER TOPIC: RecoverMirrorTopics", toLeader(fsm.Recover{})},
-	"fault":    {"CLUSTER TOPIC: something only people can end", toLeader(fsm.Fault{Text: "a fault"})},
+	"fault":    {"CLUSTER TOPIC: something only people can end", toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"})},
 	"over":     {"CLUSTER TOPIC: it has ended", toLeader(fsm.FaultOver{})},
 	"policy":   {"CLUSTER TOPIC: the retry limits change", toLeader(fsm.PolicyChanged{})},
 	"refresh":  {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refresh)},
@@ -250,7 +250,7 @@ func (c *cluster) refresh(string) bool {
 	for p := range c.image {
 		switch c.link {
 		case linkUp:
-			c.tellLeaders(p, fsm.SourceBack{})
+			c.tellLeaders(p, fsm.Refreshed{OK: true})
 			c.tellLeaders(p, fsm.Refreshed{OK: true})
 			for _, n := range c.nodes {
 				if s := c.stored(p).State; n.holds(p) && s != messages.StateStopped && s != messages.StateStopping {
@@ -260,7 +260,7 @@ func (c *cluster) refresh(string) bool {
 		case linkDown:
 			c.tellLeaders(p, fsm.Refreshed{OK: false})
 		case linkForeign:
-			c.tellLeaders(p, fsm.SourceChanged{Text: "another cluster"})
+			c.tellLeaders(p, fsm.Fault{Hold: messages.HoldSourceChanged, Text: "another cluster"})
 		}
 	}
 	return true
@@ -269,7 +269,7 @@ func (c *cluster) refresh(string) bool {
 func (c *cluster) reconnect(string) bool {
 	for p := range c.image {
 		c.tellLeaders(p, fsm.Reconnect{})
-		c.tellLeaders(p, fsm.SourceBack{})
+		c.tellLeaders(p, fsm.Refreshed{OK: true})
 	}
 	return true
 }

@@ -136,6 +136,9 @@ func (r *requests) topicEvents(step metadata.Step, name string, at Event) []Even
 		if before == nil {
 			e.Detail = fmt.Sprintf("topic created, id %s, partitions: %d", now.ID, len(now.Partitions))
 		}
+		if kind == KindStart && now.Configs[configs.MirrorStartForced] != "" {
+			e.Detail = strings.TrimSpace("--force " + e.Detail)
+		}
 		out = append(out, e)
 	}
 	if !was || !is {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 
 	"kagami/client"
@@ -14,16 +15,18 @@ import (
 // LastMirrorEpoch appear only with --failed, or only when there is a fact to
 // tell (OP-37).
 type partitionJSON struct {
-	Mirror            string  `json:"mirror"`
-	Topic             string  `json:"topic"`
-	Partition         int32   `json:"partition"`
-	SourceOffset      int64   `json:"sourceOffset"`
-	DestinationOffset int64   `json:"destinationOffset"`
-	Lag               int64   `json:"lag"`
-	State             string  `json:"state"`
-	LastMirrorEpoch   int32   `json:"lastMirrorEpoch"`
-	Retry             *int16  `json:"retry,omitempty"`
-	Error             *string `json:"error,omitempty"`
+	Mirror            string        `json:"mirror"`
+	Topic             string        `json:"topic"`
+	Partition         int32         `json:"partition"`
+	SourceOffset      int64         `json:"sourceOffset"`
+	DestinationOffset int64         `json:"destinationOffset"`
+	Lag               int64         `json:"lag"`
+	State             string        `json:"state"`
+	LastMirrorEpoch   int32         `json:"lastMirrorEpoch"`
+	Retry             *int16        `json:"retry,omitempty"`
+	Error             *string       `json:"error,omitempty"`
+	Hold              messages.Hold `json:"hold,omitempty"`
+	Resolution        string        `json:"resolution,omitempty"`
 
 	CutRecords *int64 `json:"cutRecords,omitempty"` // removed by truncation so far
 	CutBytes   *int64 `json:"cutBytes,omitempty"`
@@ -51,6 +54,10 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 	}
 	var rows []partitionRow
 	for _, name := range d.Names() {
+		if conflicts := d.Mirrors[name].Conflicts; len(conflicts) > 0 {
+			t.errf("Warning: conflict in mirror %s: %d source topic(s) are not mirrored because local topics have the same names: [%s]. "+
+				"Exclude them, delete the local topics, or start them by name.\n", name, len(conflicts), strings.Join(conflicts, ", "))
+		}
 		for _, p := range d.Mirrors[name].Partitions {
 			if !*t.failed || p.State == messages.StateFailed.String() {
 				rows = append(rows, partitionRow{name, p})
@@ -67,6 +74,14 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 type partitionRow struct {
 	mirror string
 	client.DescribedPartition
+}
+
+// failure is the last error and, for a held partition, the commands that resolve it.
+func (r partitionRow) failure() string {
+	if r.Hold == "" {
+		return r.ErrorText
+	}
+	return fmt.Sprintf("held (%s): %s. %s", r.Hold, r.ErrorText, r.Hold.Resolution(r.mirror, r.Topic))
 }
 
 func (t *mirrorsTool) describeTable(rows []partitionRow) {
@@ -86,7 +101,7 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	for _, r := range rows {
 		values := []string{
 			r.mirror, r.Topic, number(r.Partition), number(r.SourceOffset),
-			number(r.DestinationOffset), number(r.Lag), r.State, number(r.RetryAttempt), oneLine(r.ErrorText),
+			number(r.DestinationOffset), number(r.Lag), r.State, number(r.RetryAttempt), oneLine(r.failure()),
 		}
 		printRow(t.Out, columns, values[:len(columns)]...)
 	}
@@ -122,6 +137,7 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 			Mirror: r.mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: r.SourceOffset,
 			DestinationOffset: r.DestinationOffset, Lag: r.Lag, State: r.State, LastMirrorEpoch: r.LastMirrorEpoch,
 		}
+		p.Hold, p.Resolution = r.Hold, r.Hold.Resolution(r.mirror, r.Topic)
 		if *t.failed {
 			p.Retry, p.Error = &r.RetryAttempt, &r.ErrorText
 		}

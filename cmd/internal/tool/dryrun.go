@@ -109,12 +109,10 @@ func (t *mirrorsTool) unstable(ctx context.Context, topics []string) map[message
 	return out
 }
 
-// dryRunStart prints what the start would cut from the destination's logs: down
-// to the last mirror epoch that the source knows, or to nothing (workflows.md,
-// "LOG_TRUNCATION in detail"), and what the first fetches would find diverging.
+// dryRunStart prints what the start would remove from the destination's logs.
 // The cluster asks the source: the tool doesn't have the credentials.
 func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string) error {
-	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, include, exclude)
+	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: *t.force})
 	if err != nil {
 		return t.named(err)
 	}
@@ -165,7 +163,8 @@ func (s *plannedSum) add(p messages.PlannedStart) {
 		s.unknown++
 	case p.Refused:
 		s.refused++
-	case p.Records > 0:
+	}
+	if p.Records > 0 {
 		s.cut++
 	}
 }

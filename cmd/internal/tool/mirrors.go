@@ -19,7 +19,7 @@ type mirrorsTool struct {
 	Streams
 	*flags
 	bootstrap, commandConfig, mirror, mirrorConfig, topics, exclude *string
-	asJSON, failed, dryRun, waits                                   *bool
+	asJSON, failed, dryRun, waits, force                            *bool
 	actions                                                         map[string]*bool
 
 	client *client.Client
@@ -82,6 +82,7 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 	t.asJSON = f.Bool("json", false, "Print JSON. Only with --describe.")
 	t.failed = f.Bool("failed", false, "Show failed partitions only, with retry counter and error. Only with --describe.")
 	t.dryRun = f.Bool("dry-run", false, "Change nothing; print per partition what would be cut (--start), or what is not mirrored yet (--stop).")
+	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. Only with --start and --recover; needs DELETE on the topics.")
 	t.waits = f.Bool("wait", false, "Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress on the error stream.")
 	return t
 }
@@ -134,6 +135,8 @@ func (t *mirrorsTool) check() (action, error) {
 		return a, usagef("--json is only supported for describing mirrors")
 	case *t.failed && a.name != "describe":
 		return a, usagef("--failed is only supported for describing mirrors")
+	case *t.force && a.name != "start" && a.name != "recover":
+		return a, usagef("--force is only valid with --start and --recover")
 	case *t.dryRun && a.name != "start" && a.name != "stop":
 		return a, usagef("--dry-run is only valid with --start and --stop")
 	case *t.waits && (*t.dryRun || a.name != "start" && a.name != "stop"):
@@ -253,7 +256,11 @@ func (t *mirrorsTool) resume(ctx context.Context) error {
 }
 
 func (t *mirrorsTool) recover(ctx context.Context) error {
-	return t.steer(ctx, t.client.RecoverMirrorTopics, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
+	send := t.client.RecoverMirrorTopics
+	if *t.force {
+		send = t.client.ForceRecoverMirrorTopics
+	}
+	return t.steer(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
 }
 
 func (t *mirrorsTool) steer(ctx context.Context, send func(context.Context, string, []string) (client.TopicResults, error), format string) error {

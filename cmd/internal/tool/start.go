@@ -14,6 +14,7 @@ import (
 	"kagami/client"
 	"kagami/fetch"
 	"kagami/messages"
+	settings "kagami/messages/configs"
 	"kagami/messages/wire"
 )
 
@@ -37,7 +38,7 @@ func openSource(_ context.Context, mirror string, configs map[string]string) (mi
 // storedConfigs are the settings of the mirror as the destination tells them:
 // values of passwords are missing, and their keys are in hidden.
 func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]string, hidden []string, err error) {
-	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false)
+	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false, settings.Mirror().Names()...)
 	if unknownMirror(err) {
 		return nil, nil, t.notFound()
 	}
@@ -69,8 +70,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if *t.dryRun {
 		return t.dryRunStart(ctx, include, exclude)
 	}
-	lists := messages.EffectiveTopicPatterns(configs).Start(include, exclude)
-	selector, err := messages.TopicPatterns{Include: include, Exclude: lists.Exclude}.Compile()
+	selector, err := messages.EffectiveTopicPatterns(configs).StartSelector(include, exclude)
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,8 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	var topics, excluded []string
 	meta := map[string]client.TopicMetadata{}
 	for name, st := range cluster.Topics {
-		if st.Err == nil && selector.Discovers(name) {
+		// A topic that is named literally is always sent, so that a refusal is reported.
+		if st.Err == nil && (selector.Discovers(name) || len(exclude) == 0 && slices.Contains(include, name)) {
 			topics = append(topics, name)
 			meta[name] = client.TopicMetadata{ID: st.ID, Partitions: int32(len(st.Partitions))}
 		} else if selector.Excludes(name) {
@@ -99,7 +100,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	}
 	slices.Sort(topics)
 	results, err := t.client.StartMirrorTopics(ctx, *t.mirror, topics, client.StartOptions{
-		IncludePatterns: include, ExcludePatterns: exclude, TopicMetadata: meta,
+		IncludePatterns: include, ExcludePatterns: exclude, TopicMetadata: meta, Force: *t.force,
 	})
 	if err != nil {
 		return err
@@ -108,10 +109,17 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		t.outf("No matching topics found yet. Patterns saved to mirror %s for auto-discovery.\n", *t.mirror)
 		if len(excluded) > 0 {
 			slices.Sort(excluded)
-			t.errf("Warning: %d topic(s) match, such as %s, but %s of the mirror leaves them out: %s. A stop puts its patterns there; a start of the very same pattern, or kafka-configs, takes one out.\n",
-				len(excluded), excluded[0], messages.MirrorTopicsExcludeConfig, strings.Join(lists.Exclude, ","))
+			t.errf("Warning: %d topic(s) match, such as %s, but %s of the mirror leaves them out: %s. Change it with kafka-configs.\n",
+				len(excluded), excluded[0], messages.MirrorTopicsExcludeConfig, strings.Join(selector.Exclude.Items(), ","))
 		}
 		return nil
+	}
+	for _, r := range results {
+		if r.RemovedRecords > 0 {
+			t.errf("%s: truncating %d local record(s); see 'kagami quarantine list'.\n", r.Topic, r.RemovedRecords)
+		} else if r.RemovedRecords < 0 {
+			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n", r.Topic)
+		}
 	}
 	return t.reported(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
 }
@@ -140,12 +148,14 @@ func (t *mirrorsTool) sourceConfigs(stored map[string]string, hidden []string) (
 	return out, nil
 }
 
-// describeResource asks for the configs of one resource. An error code of the
+// describeResource asks for the configs of one resource: the given keys, or all
+// but the internal ones. An error code of the
 // answer is a *wire.Error.
-func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
+func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(typ), name
+	res.ConfigNames = keys
 	req.Resources = append(req.Resources, res)
 	req.IncludeSynonyms = synonyms
 	resp, err := req.RequestWith(ctx, cl)

@@ -1,0 +1,42 @@
+package messages
+
+import (
+	"strconv"
+	"strings"
+)
+
+// Epochs holds one leader epoch per partition of a topic, indexed by partition.
+type Epochs []int32
+
+// At returns the epoch of a partition, or NoEpoch if there is none.
+func (e Epochs) At(partition int32) int32 {
+	if partition < 0 || int(partition) >= len(e) {
+		return NoEpoch
+	}
+	return e[partition]
+}
+
+// String returns the epochs separated by spaces, without trailing NoEpoch entries.
+func (e Epochs) String() string {
+	for len(e) > 0 && e[len(e)-1] == NoEpoch {
+		e = e[:len(e)-1]
+	}
+	fields := make([]string, len(e))
+	for i, epoch := range e {
+		fields[i] = strconv.Itoa(int(epoch))
+	}
+	return strings.Join(fields, " ")
+}
+
+// ParseEpochs is the inverse of [Epochs.String]. A malformed entry reads as NoEpoch.
+func ParseEpochs(s string) Epochs {
+	var out Epochs
+	for field := range strings.FieldsSeq(s) {
+		epoch, err := strconv.ParseInt(field, 10, 32)
+		if err != nil {
+			epoch = int64(NoEpoch)
+		}
+		out = append(out, int32(epoch))
+	}
+	return out
+}
