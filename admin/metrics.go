@@ -35,6 +35,7 @@ type Sample struct {
 	Txns          TxnSample
 	Cleaner       CleanerSample
 	Secrets       []SecretSample
+	Quarantine    QuarantineSample
 	SinceCleaner  time.Duration // since it had looked at all logs; 0: it hasn't yet
 }
 
@@ -97,7 +98,7 @@ func stateMetric(name string, state messages.State) metric {
 }
 
 func metrics() []metric {
-	return slices.Concat(mirrorMetrics(), workerMetrics(), trafficMetrics(), loginMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics())
+	return slices.Concat(mirrorMetrics(), workerMetrics(), trafficMetrics(), loginMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
 }
 
 func mirrorMetrics() []metric {

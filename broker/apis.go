@@ -122,6 +122,9 @@ func otherAPIs() []api {
 		mirrorAPI(wire.KeyRecoverMirrorTopics, (*Server).handleRecoverMirrorTopics),
 		mirrorAPI(wire.KeyReadMetadataLog, (*Server).handleReadMetadataLog),
 		mirrorAPI(wire.KeyPlanMirrorStart, (*Server).handlePlanMirrorStart),
+		mirrorAPI(wire.KeyListQuarantine, (*Server).handleListQuarantine),
+		mirrorAPI(wire.KeyReadQuarantine, (*Server).handleReadQuarantine),
+		mirrorAPI(wire.KeyDropQuarantine, (*Server).handleDropQuarantine),
 	}
 }
 

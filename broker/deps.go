@@ -9,6 +9,7 @@ import (
 	"kagami/messages/txns"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // Deps is all that the server needs from the rest of the node. Every field must
@@ -23,6 +24,7 @@ type Deps struct {
 	Mirrors    Mirrors
 	Planner    Planner
 	History    History
+	Quarantine Quarantine
 	Bus        Bus
 	Groups     Groups
 	Shares     Shares
@@ -107,6 +109,13 @@ type Planner interface {
 	// PlanStart plans for the topics that a start with these patterns would name.
 	// Partitions that another node leads are left out. An error is for all.
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
+}
+
+// Quarantine is this node's store of removed records. *quarantine.Store implements it.
+type Quarantine interface {
+	List() []messages.QuarantineEntry
+	Read(topic, id string, at quarantine.Cursor, committedOnly bool) (quarantine.Page, error)
+	Drop(topic, id, principal string) error
 }
 
 // History reads the metadata log. *metadata.Store is one.

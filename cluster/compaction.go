@@ -82,11 +82,12 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, ErrClosed)
 	}
 	p.HighWatermark = r.end.Load()
+	p.Durable = r.keepUncompacted
 	if s, ok := r.order.(*streamed); ok {
 		if !s.settled() {
 			return persistence.Compaction{}, nil
 		}
-		p.Durable = s.settleTo
+		p.Durable = func(offset int64) error { return errors.Join(s.settleTo(offset), r.keepUncompacted(offset)) }
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -226,10 +226,8 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	require.Equal(t, left, again, "the log wasn't cut, and nothing was copied")
 }
 
-// TestSeveralCompactedCut: a cut that is named by a replica with everything, into a hole
-// of another one: that one fills it, so that all end at the same offset, also after a
-// restart and with what comes next.
-func TestSeveralCompactedCut(t *testing.T) {
+// A follower has compacted away values that become current again after a truncation.
+func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
 	s := newSeveral(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2, 3)
 	for i := range 100 {
@@ -244,7 +242,7 @@ func TestSeveralCompactedCut(t *testing.T) {
 	cut, err := r.Truncate(t.Context(), c.CleanedTo-17, testRemoval)
 	require.NoError(t, err)
 	require.Equal(t, c.CleanedTo-17, cut.From)
-	s.awaitEnds(1, "t")
+	s.equal(1, "t")
 	s.nodes[2].stop()
 	s.nodes[2].start()
 	s.awaitEnds(1, "t")

@@ -62,7 +62,9 @@ type direct struct {
 	log         persistence.Log
 	checkpoints *Checkpoints
 	key         messages.PartitionKey
-	scope       string // of fault points
+	tp          messages.TopicPartition
+	quarantine  *nodeQuarantine // nil: removed records are not kept
+	scope       string          // of fault points
 	state       journal.State
 	durable     journal.State // what the checkpoint file says; the log has that, synced
 	failed      error         // a cut that was decided and couldn't be carried out
@@ -86,7 +88,7 @@ type direct struct {
 // came after it, a missing tail is what power loss took.
 func openDirect(o ReplicaOptions) (*direct, error) {
 	log, checkpoints, key, zl := o.Log, o.Checkpoints, o.Key, o.Logger
-	d := &direct{log: log, checkpoints: checkpoints, key: key, scope: pointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
+	d := &direct{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: pointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
 	cp, ok := checkpoints.Take(key)
 	if !ok {
 		d.settle()
@@ -188,6 +190,9 @@ func (d *direct) raise(next journal.State, op journal.Operation) error {
 	if next.LogStart <= d.log.LogStart() {
 		return nil
 	}
+	if err := d.keepDeleted(op); err != nil {
+		return err
+	}
 	if !d.replicated {
 		if err := d.checkpoints.Put(true, d.checkpoint(next)); err != nil {
 			return err
@@ -208,6 +213,9 @@ func (d *direct) checkpoint(s journal.State) Checkpoint {
 func (d *direct) applyCut(next journal.State, op journal.Operation) (persistence.Cut, error) {
 	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
 		return persistence.Cut{From: d.log.End(), To: d.log.End()}, nil // nothing to remove, nothing to remember
+	}
+	if err := d.keepTruncated(op); err != nil {
+		return persistence.Cut{}, err
 	}
 	before := d.cuts
 	pending := d.checkpoint(next)
@@ -265,8 +273,14 @@ func (d *direct) finishCut(next journal.State, op journal.Operation, before CutC
 	return made, nil
 }
 
+// removesWholeLog reports whether op leaves no record. The log is then restarted, which
+// unlinks its segments, so the quarantine does not have to copy any.
+func (d *direct) removesWholeLog(op journal.Operation) bool {
+	return op.Kind == journal.OpRestartAt || op.Offset <= d.log.LogStart()
+}
+
 func (d *direct) cut(op journal.Operation) (persistence.Cut, error) {
-	if op.Kind == journal.OpRestartAt {
+	if d.removesWholeLog(op) {
 		return d.log.RestartAt(op.Offset)
 	}
 	cut, err := d.log.Truncate(op.Offset)

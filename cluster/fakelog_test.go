@@ -218,3 +218,11 @@ func (l *fakeLog) Renew() error { return nil }
 func (l *fakeLog) ExpireProducers(int64) {}
 
 func (l *fakeLog) CleanerDependsOn(int64) (bool, error) { return false, nil }
+
+func (l *fakeLog) WithExtents(int64, int64, func([]persistence.Extent) error) error {
+	return errors.ErrUnsupported
+}
+
+func (l *fakeLog) PlanRetention(context.Context, persistence.RetentionPolicy) (int64, error) {
+	return 0, errors.ErrUnsupported
+}

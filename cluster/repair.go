@@ -274,6 +274,9 @@ func (s *streamed) beginCopyLocked(p piece) error {
 		}
 		start = min(start, h.BaseOffset)
 	}
+	if err := s.keepMissedLocked(p.state, s.d.log.End()); err != nil {
+		return err
+	}
 	// Behind the restart the log is a beginning of theirs, as of the last cut or later.
 	begun := s.d.state
 	begun.Sequence = max(p.state.CutAt, 1)
@@ -291,13 +294,16 @@ func (s *streamed) beginCopyLocked(p piece) error {
 }
 
 func (s *streamed) appendPieceLocked(p piece) error {
-	log := s.d.log
+	log, had := s.d.log, s.d.log.End()
 	if len(p.batches) > 0 {
 		if _, err := log.Append(p.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
 			return fmt.Errorf("append a copy to %s: %w", s.d.key, err)
 		}
 	}
 	if start := min(p.state.LogStart, log.End()); start > log.LogStart() {
+		if err := s.keepMissedLocked(p.state, min(start, had)); err != nil {
+			return err
+		}
 		if err := log.RaiseLogStart(start); err != nil {
 			return fmt.Errorf("raise the log start of %s: %w", s.d.key, err)
 		}

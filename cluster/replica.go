@@ -35,6 +35,8 @@ type Replica struct {
 	cps  *Checkpoints
 	zl   *zap.Logger
 
+	quarantine *nodeQuarantine // nil: removed records are not kept
+
 	mu    sync.Mutex // held for the whole of a change
 	order orderer
 	// localStart: the log start is this node's own business, with a stream too.
@@ -91,6 +93,8 @@ type ReplicaOptions struct {
 	Admit       bool // gate open: true for everything but mirror topics
 	Logger      *zap.Logger
 
+	quarantine *nodeQuarantine
+
 	shard   *shard // nil: the journal is direct
 	newborn bool   // its topic was created just now: there was no operation yet
 	late    bool   // the shard is followed already: operations may have been missed
@@ -100,7 +104,7 @@ type ReplicaOptions struct {
 // crash interrupted is finished here. Nothing can be appended before Claim.
 // [Replicas] does this for topics; the metadata log's owner does it itself.
 func OpenReplica(o ReplicaOptions) (*Replica, error) {
-	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, cps: o.Checkpoints, zl: o.Logger}
+	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, cps: o.Checkpoints, zl: o.Logger, quarantine: o.quarantine}
 	if err := r.openOrder(o); err != nil {
 		return nil, fmt.Errorf("open replica %s: %w", o.Partition, err)
 	}
@@ -422,7 +426,7 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 	if keepSource && r.State().ReadOnly {
 		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
 	}
-	n, err := r.log.ApplyRetention(ctx, p)
+	n, err := r.expireLocked(ctx, p)
 	if r.order.settle(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
 		s := r.order.State()
 		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})

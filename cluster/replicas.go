@@ -13,6 +13,7 @@ import (
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // LogStore owns the logs in a data folder; *persistence.Manager is one. All
@@ -39,6 +40,8 @@ type ReplicasOptions struct {
 	// Metadata is the metadata log's replica of a node that is alone; with the others it
 	// is brought back after a failure of the disk. May be nil.
 	Metadata *Replica
+	// Quarantine keeps the records that mirroring removes. If nil, they are not kept.
+	Quarantine *quarantine.Store
 	// Static is the node's own configuration, with Kafka's key names.
 	Static map[string]string
 	// FlushAlways syncs every append of data too. Internal topics always are. With a
@@ -91,6 +94,8 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 type Replicas struct {
 	opts ReplicasOptions
 	log  *zap.Logger
+
+	quarantine *nodeQuarantine // nil without opts.Quarantine
 
 	mu     sync.RWMutex
 	byName map[string]*topicReplicas
@@ -155,6 +160,10 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		todo: make(map[string]struct{}), wake: make(chan struct{}, 1), wanted: make(map[messages.TopicID]struct{}),
 		opened: messages.NoOffset, done: messages.NoOffset, moved: make(chan struct{}),
 		claims: claimWork{topics: make(map[string]struct{}), retry: make(map[string]struct{}), wake: make(chan struct{}, 1)},
+	}
+	if o.Quarantine != nil {
+		rs.quarantine = &nodeQuarantine{Store: o.Quarantine, clock: o.Clock, log: rs.log}
+		rs.running.Go(func() { rs.sweepQuarantine(ctx) })
 	}
 	rs.running.Go(func() { rs.run(ctx) })
 	rs.running.Go(func() { rs.claim(ctx) })

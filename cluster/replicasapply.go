@@ -60,6 +60,7 @@ func (rs *Replicas) round(ctx context.Context, img *metadata.Image, topics map[s
 			topics[t.topic.Name] = struct{}{}
 		}
 	}
+	rs.updateQuarantine(img, topics)
 	node := rs.nodeConfig(img)
 	left := make(map[messages.TopicID]*metadata.Topic, len(topics))
 	order := make([]*metadata.Topic, 0, len(topics))
@@ -277,7 +278,7 @@ func (rs *Replicas) open(ctx context.Context, k *task) (*Replica, error) {
 	r, err := OpenReplica(ReplicaOptions{
 		Key: info.Key, Partition: info.TopicPartition, Node: rs.opts.Node,
 		Log: log, Checkpoints: rs.opts.Checkpoints, Admit: k.topic.Desired == messages.DesiredNone, Logger: rs.log,
-		shard: rs.shardOf(info.Key), newborn: rs.newborn(k), late: rs.follows,
+		shard: rs.shardOf(info.Key), newborn: rs.newborn(k), late: rs.follows, quarantine: rs.quarantine,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())

@@ -45,6 +45,8 @@ func (s *streamed) reread(ctx context.Context) (bool, error) {
 	switch {
 	case errors.As(err, &hole):
 		s.held, err = false, nil
+	case !s.held: // an operation showed that the replica has to be copied
+		err = nil
 	case !errors.Is(err, errReread):
 		err = fmt.Errorf("read %s again: %w", s.d.key, err)
 	case s.ended || journal.SequenceOf(s.keptAt) > to:

@@ -20,6 +20,7 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // memStream is a stream in memory that all nodes of a test share.
@@ -177,6 +178,7 @@ type severalNode struct {
 	meta        *Replica
 	store       *metadata.Store
 	replicas    *Replicas
+	quarantine  *quarantine.Store
 	cancel      func()
 }
 
@@ -262,7 +264,8 @@ func (n *severalNode) start() {
 		Now: func() int64 { return time.Now().UnixMilli() }, Logger: log,
 	})
 	require.NoError(t, err)
-	n.replicas = NewReplicas(ctx, ReplicasOptions{Node: n.id, Logs: n.broken.over(n.manager), Checkpoints: n.checkpoints, Journal: n.journal, Logger: log, ClaimRetry: retry})
+	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.folder)
+	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.over(n.manager), Checkpoints: n.checkpoints, Journal: n.journal, Logger: log, ClaimRetry: retry})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	n.running = true
 	n.serving.Store(n.journal)

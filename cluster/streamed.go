@@ -72,7 +72,7 @@ type keptOperation struct {
 func openStreamed(o ReplicaOptions) (*streamed, error) {
 	s := &streamed{shard: o.shard}
 	s.d = direct{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: pointScope(o.Partition), replicated: true,
-		state: journal.NewState(), durable: journal.NewState()}
+		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
 	if known && !cp.Replicated {
 		// A cluster of one grows: this state goes into the stream as a Baseline.
@@ -273,6 +273,12 @@ func (s *streamed) carryOutLocked(position int64, op journal.Operation) (Applied
 			return Applied{State: s.d.state}, nil // it was this cut
 		}
 	}
+	if s.cleanedTooFarLocked(position, op) {
+		s.behind, s.cause, s.whole, s.held, s.keptAt = true, nil, false, false, max(s.keptAt, position)
+		s.markLocked()
+		s.shard.fellBehind(s)
+		return Applied{State: s.d.state}, nil
+	}
 	done, decided, err := s.d.apply(position, op)
 	if !decided {
 		s.behind, s.cause = true, err
@@ -339,7 +345,7 @@ func (s *streamed) replayLocked() {
 		}
 		if _, err := s.carryOutLocked(k.position, k.op); !s.behind {
 			continue
-		} else if err == nil { // a baseline of which this replica has nothing
+		} else if err == nil { // the replica has to be copied
 			s.kept, s.keptLen = kept[i+1:], keptBytes(kept[i+1:])
 		} else {
 			s.kept, s.keptLen, s.keptAt = kept[i:], keptBytes(kept[i:]), k.position-1
@@ -441,7 +447,7 @@ func (s *streamed) stabilise() (hold bool, err error) {
 		s.markLocked()
 		return true, nil
 	}
-	if err == nil && (s.d.state.CutAt != cp.State.CutAt || s.behind != cp.Behind || s.d.failed != nil) {
+	if err == nil && (s.d.state.CutAt != cp.State.CutAt || s.d.durable.Sequence > cp.State.Sequence || s.behind != cp.Behind || s.d.failed != nil) {
 		err = s.d.log.Flush()
 		cp = s.checkpointLocked()
 	}

@@ -28,6 +28,10 @@ const (
 	RemovalRecopy RemovalReason = "recopy"
 )
 
+// RemovalReplicaRepair is what a replica discards when it is repaired from a peer. It appears
+// only in quarantine entries: the partition itself loses nothing.
+const RemovalReplicaRepair = "replica-repair"
+
 // Removal describes one request to remove records from a mirror partition.
 type Removal struct {
 	Reason RemovalReason
@@ -35,6 +39,9 @@ type Removal struct {
 	Principal string
 	// Detail is one sentence for operators, with the offsets involved.
 	Detail string
+	// SourceEnd is the source's high watermark, or 0 if unknown. With RemovalSourceDeleted it
+	// tells retention by size from an early removal while the copy lags. It is not stored.
+	SourceEnd int64
 }
 
 // String returns the reason and the detail, for logs.

@@ -28,6 +28,9 @@ type FS interface {
 	ReadDir(dir string) ([]FileInfo, error)
 	MkdirAll(dir string) error
 	Rename(from, to string) error
+	// Link gives a file a second name. SameFile reports whether two names share a file.
+	Link(from, to string) error
+	SameFile(a, b string) bool
 	Remove(name string) error
 	RemoveAll(dir string) error
 	SyncDir(dir string) error
@@ -153,6 +156,16 @@ func (OSFS) Rename(from, to string) error {
 	return err
 }
 
+// Link is os.Link.
+func (OSFS) Link(from, to string) error { return os.Link(from, to) }
+
+// SameFile is os.SameFile for two names.
+func (OSFS) SameFile(a, b string) bool {
+	x, errA := os.Stat(a)
+	y, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(x, y)
+}
+
 // Remove is os.Remove.
 func (OSFS) Remove(name string) error {
 	reachedFile("remove", name, "before")
@@ -187,6 +200,11 @@ func (OSFS) Lock(name string) (io.Closer, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// ReplaceFile atomically and durably replaces the content of a file.
+func ReplaceFile(fsys FS, name string, data []byte) error {
+	return writeFileAtomic(fsys, name, data, true)
 }
 
 // writeFileAtomic replaces name by data: readers see the old or the new

@@ -63,6 +63,10 @@ type Log interface {
 	// changes nothing, and is called like a writer.
 	PlanCut(offset int64) (Cut, error)
 
+	// WithExtents calls use with the place of the offsets [from, to) in each segment file.
+	// No file changes during the call, and use must not call the log.
+	WithExtents(from, to int64, use func([]Extent) error) error
+
 	// RestartAt removes everything and goes on with an empty log whose LogStart and
 	// End are offset (retention on the source overtook us).
 	RestartAt(offset int64) (Cut, error)
@@ -125,6 +129,8 @@ type Log interface {
 	// one unless it is itself expired and rolled) and reports the new log start.
 	// Returns how many segments went. ctx bounds the work.
 	ApplyRetention(ctx context.Context, p RetentionPolicy) (deleted int, err error)
+	// PlanRetention returns the log start that ApplyRetention would leave.
+	PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error)
 	// ExpireProducers forgets producers without an open transaction that have written
 	// nothing for ProducerExpiryMs. ApplyRetention and Compact do it, too. A log that isn't
 	// loaded keeps none in memory, and isn't loaded for this.

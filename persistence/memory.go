@@ -433,6 +433,13 @@ func (l *memLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int, er
 	return l.raise(start), nil
 }
 
+// PlanRetention is [Log.PlanRetention].
+func (l *memLog) PlanRetention(_ context.Context, p RetentionPolicy) (int64, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return expiredStart(l.summaries(), l.start, l.end, p), l.check(nil)
+}
+
 // Flush is [Log.Flush].
 func (l *memLog) Flush() error {
 	l.mu.Lock()

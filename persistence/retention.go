@@ -37,6 +37,18 @@ func (l *segLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int, er
 	return l.raiseLocked(start)
 }
 
+// PlanRetention is [Log.PlanRetention].
+func (l *segLog) PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error) {
+	l.wmu.Lock()
+	defer l.wmu.Unlock()
+	if err := l.ensureLocked(); err != nil {
+		return 0, err
+	}
+	l.fmu.Lock()
+	defer l.fmu.Unlock()
+	return l.expired(ctx, l.segs, p)
+}
+
 // ExpireProducers forgets idle producers; see [Log].
 func (l *segLog) ExpireProducers(nowMillis int64) {
 	l.wmu.Lock()

@@ -65,7 +65,9 @@ type Operation struct {
 	Epoch int32           // Claim, Baseline
 	Node  messages.NodeID // Claim, Baseline
 
-	Reason string // Truncate, RestartAt: for logs and audit
+	// Reason says why a Truncate or RestartAt removes records. A RaiseLogStart has one if
+	// the records from Base on are to be quarantined; End is then the author's time in ms.
+	Reason string
 }
 
 // State is what the journal's rules know of one partition. It is a pure

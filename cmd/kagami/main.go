@@ -1,6 +1,6 @@
 // Command kagami is a Kafka-protocol cluster that mirrors topics from other
 // Kafka clusters (KIP-1279), and the tools that go with it: server, demo, query,
-// audit, verify.
+// audit, verify, quarantine.
 package main
 
 import (
@@ -74,6 +74,7 @@ func commands() []command {
 		{"query", "ask a running node: kagami query partitions|mirrors|actors|nodes|journal|groups", runQuery},
 		{"audit", "what happened to a mirror, and who asked for it", runAudit},
 		{"verify", "compare a mirror's topics with their source", runVerify},
+		{"quarantine", "recover records that mirroring removed: kagami quarantine list|export|restore|drop", runQuarantine},
 		{"secrets", "make a key that secrets of the metadata are encrypted with: kagami secrets new-key", runSecrets},
 		{"version", "print the version", runVersion},
 	}
@@ -97,7 +98,7 @@ func version() string {
 func usage(w io.Writer) {
 	say(w, "usage: kagami COMMAND [options]\n")
 	for _, c := range commands() {
-		sayf(w, "  %-8s %s\n", c.name, c.short)
+		sayf(w, "  %-10s %s\n", c.name, c.short)
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // closeTimeout is how long a node lets clients and appends finish when it stops.
@@ -42,6 +43,7 @@ type node struct {
 	journal      *cluster.Journal // nil in a cluster of one
 	manager      *persistence.Manager
 	checkpoints  *cluster.Checkpoints
+	quarantine   *quarantine.Store
 	metaReplica  *cluster.Replica
 	store        *metadata.Store
 	bus          *cluster.Bus
@@ -151,7 +153,11 @@ func (n *node) openData(ctx context.Context) error {
 		return err
 	}
 	n.defers(func(context.Context) error { return n.checkpoints.Close() })
-	return nil
+	n.quarantine, err = quarantine.Open(quarantine.Options{
+		FS: persistence.OSFS{}, DataDir: n.settings.dataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
+		Disk: func() (int64, int64) { return diskBytes(n.settings.dataDir) },
+	})
+	return err
 }
 
 func (n *node) openMetadata(ctx context.Context) error {
@@ -195,7 +201,7 @@ func (n *node) openBus(ctx context.Context) error {
 func (n *node) startReplicas(ctx context.Context) error {
 	n.replicas = cluster.NewReplicas(ctx, cluster.ReplicasOptions{
 		Node: n.settings.nodeID, Logs: n.manager, Checkpoints: n.checkpoints, Journal: n.journal, Metadata: n.metaReplica, Static: n.settings.static,
-		RetentionInterval: n.settings.retentionInterval, Clock: n.clock, Logger: n.log,
+		RetentionInterval: n.settings.retentionInterval, Quarantine: n.quarantine, Clock: n.clock, Logger: n.log,
 	})
 	n.defers(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
@@ -378,6 +384,7 @@ func (n *node) sample() admin.Sample {
 	n.sampleTxns(&s)
 	n.sampleLogins(&s)
 	n.sampleSecrets(&s)
+	s.Quarantine = admin.QuarantineSample{ByReason: n.quarantine.Stats(), EarlyRemovals: n.replicas.EarlyRemovals()}
 	c := n.cleaner.Counts()
 	s.Cleaner = admin.CleanerSample(c)
 	if c.LastMillis > 0 {

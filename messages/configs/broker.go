@@ -22,6 +22,9 @@ const (
 	QuotaWindowNum  = "quota.window.num"
 	QuotaWindowSize = "quota.window.size.seconds"
 
+	QuarantineRetentionMs = "kagami.quarantine.retention.ms"
+	QuarantineMaxBytes    = "kagami.quarantine.max.bytes"
+
 	MirrorStateTopicPartitions = "mirror.state.topic.num.partitions"
 	MirrorStateTopicRF         = "mirror.state.topic.replication.factor"
 	MirrorStateAuditRetention  = "mirror.state.audit.retention.ms"
@@ -158,6 +161,8 @@ func brokerMirrorDefs() []Def {
 		{Name: MirrorStateTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Partitions of __mirror_state. Read when the topic is created; must never change afterwards."},
 		{Name: MirrorStateTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replicas of __mirror_state: as many as there are nodes at first, this many once nodes have joined."},
 		{Name: MirrorStateAuditRetention, Type: TypeLong, Default: new("604800000"), check: atLeast(-1), Doc: "Age, ms, from which superseded records of __mirror_state may go. -1: never."},
+		{Name: QuarantineRetentionMs, Type: TypeLong, Default: new("604800000"), check: atLeast(0), Doc: "How long, ms, records that mirroring removed stay in quarantine. 0 disables the quarantine and deletes its entries."},
+		{Name: QuarantineMaxBytes, Type: TypeLong, Default: new("107374182400"), check: atLeast(-1), Doc: "Bytes per node of quarantined records that the source deleted; the oldest are evicted first. Truncated records do not count. -1: no bound."},
 		{Name: MirrorNumReplicaFetchers, Type: TypeInt, Default: new("1"), High: true, check: atLeast(1), Doc: "Fetchers per source broker and mirror on a node."},
 		{Name: MirrorRefreshInterval, Type: TypeLong, Default: new("30000"), High: true, check: atLeast(0), Doc: "Period, ms, of the metadata refresh. 0: again as soon as the last one ended, at most once per second."},
 		{Name: MirrorFetchBackoff, Type: TypeLong, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Pause, ms, of a partition or fetcher after a fetch error."},

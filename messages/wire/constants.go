@@ -20,6 +20,9 @@ const (
 	// what they ask. Their numbers keep clear of the KIP's.
 	KeyReadMetadataLog int16 = 2190
 	KeyPlanMirrorStart int16 = 2191
+	KeyListQuarantine  int16 = 2192
+	KeyReadQuarantine  int16 = 2193
+	KeyDropQuarantine  int16 = 2194
 )
 
 // Keys lists the API keys in rising order. Every one has version 0 only.
@@ -28,7 +31,7 @@ func Keys() []int16 {
 		KeyCreateClusterMirror, KeyStartMirrorTopics, KeyStopMirrorTopics, KeyListClusterMirrors,
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
-		KeyReadMetadataLog, KeyPlanMirrorStart,
+		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
 	}
 }
 
@@ -63,6 +66,12 @@ func KeyName(key int16) string {
 		return "ReadMetadataLog"
 	case KeyPlanMirrorStart:
 		return "PlanMirrorStart"
+	case KeyListQuarantine:
+		return "ListQuarantine"
+	case KeyReadQuarantine:
+		return "ReadQuarantine"
+	case KeyDropQuarantine:
+		return "DropQuarantine"
 	default:
 		return ""
 	}

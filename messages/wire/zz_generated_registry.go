@@ -37,6 +37,12 @@ func RequestForKey(key int16) kmsg.Request {
 		return NewPtrReadMetadataLogRequest()
 	case 2191:
 		return NewPtrPlanMirrorStartRequest()
+	case 2192:
+		return NewPtrListQuarantineRequest()
+	case 2193:
+		return NewPtrReadQuarantineRequest()
+	case 2194:
+		return NewPtrDropQuarantineRequest()
 	default:
 		return nil
 	}
@@ -73,6 +79,12 @@ func ResponseForKey(key int16) kmsg.Response {
 		return NewPtrReadMetadataLogResponse()
 	case 2191:
 		return NewPtrPlanMirrorStartResponse()
+	case 2192:
+		return NewPtrListQuarantineResponse()
+	case 2193:
+		return NewPtrReadQuarantineResponse()
+	case 2194:
+		return NewPtrDropQuarantineResponse()
 	default:
 		return nil
 	}
@@ -149,6 +161,12 @@ func allMessages() map[string]codec {
 		"ReadMetadataLogResponse":                    NewPtrReadMetadataLogResponse(),
 		"PlanMirrorStartRequest":                     NewPtrPlanMirrorStartRequest(),
 		"PlanMirrorStartResponse":                    NewPtrPlanMirrorStartResponse(),
+		"ListQuarantineRequest":                      NewPtrListQuarantineRequest(),
+		"ListQuarantineResponse":                     NewPtrListQuarantineResponse(),
+		"ReadQuarantineRequest":                      NewPtrReadQuarantineRequest(),
+		"ReadQuarantineResponse":                     NewPtrReadQuarantineResponse(),
+		"DropQuarantineRequest":                      NewPtrDropQuarantineRequest(),
+		"DropQuarantineResponse":                     NewPtrDropQuarantineResponse(),
 		"ShareGroupMetadataKey":                      NewPtrShareGroupMetadataKey(),
 		"ShareGroupMetadataValue":                    NewPtrShareGroupMetadataValue(),
 		"ShareGroupStatePartitionMetadataKey":        NewPtrShareGroupStatePartitionMetadataKey(),

@@ -263,6 +263,34 @@ func (f *FS) Rename(from, to string) error {
 	return nil
 }
 
+// Link gives a file a second name.
+func (f *FS) Link(from, to string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	n, err := f.find(from)
+	if err != nil {
+		return err
+	}
+	dir, base, err := f.parent(to)
+	if err != nil {
+		return err
+	}
+	if err := f.effect("link", to); err != nil {
+		return err
+	}
+	dir.set(base, n)
+	return nil
+}
+
+// SameFile reports whether two names share a file.
+func (f *FS) SameFile(a, b string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	x, _ := f.find(a)
+	y, _ := f.find(b)
+	return x != nil && x == y
+}
+
 // Remove removes a file.
 func (f *FS) Remove(name string) error {
 	f.mu.Lock()

@@ -111,6 +111,9 @@ func mirrorRequests() []kmsg.Request {
 		&wire.RecoverMirrorTopicsRequest{MirrorName: m, Topics: []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "t"}}},
 		&wire.ReadMetadataLogRequest{MaxBytes: 1},
 		&wire.PlanMirrorStartRequest{MirrorName: m},
+		&wire.ListQuarantineRequest{Topic: "t"},
+		&wire.ReadQuarantineRequest{Topic: "t"},
+		&wire.DropQuarantineRequest{Topic: "t"},
 	}
 }
 

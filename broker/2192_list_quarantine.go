@@ -1,0 +1,47 @@
+package broker
+
+// ListQuarantine: served version 0, private to this project.
+//
+// Lists the entries on this node; a client merges the responses of all nodes. Needs
+// DESCRIBE on the topic. Without a topic, entries that the client may not describe are
+// omitted.
+
+import (
+	"context"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+)
+
+func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
+	req, resp := r.body.(*wire.ListQuarantineRequest), wire.NewPtrListQuarantineResponse()
+	if req.Topic != "" {
+		if err := s.checkQuarantineAccess(r, OpDescribe, req.Topic); err != nil {
+			resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+			return answer(resp)
+		}
+	}
+	for _, node := range s.image().Nodes() {
+		resp.Nodes = append(resp.Nodes, int32(node.ID))
+	}
+	for _, e := range s.deps.Quarantine.List() {
+		if e.Topic == req.Topic || req.Topic == "" && s.checkQuarantineAccess(r, OpDescribe, e.Topic) == nil {
+			resp.Entries = append(resp.Entries, wire.ListQuarantineResponseEntry{
+				EntryID: e.ID, Topic: e.Topic, PartitionIndex: e.Partition, StartOffset: e.StartOffset, EndOffset: e.EndOffset,
+				Bytes: e.Bytes, Timestamp: e.Time.UnixMilli(), Reason: string(e.Reason), Principal: e.Principal, Detail: e.Detail,
+			})
+		}
+	}
+	return answer(resp)
+}
+
+func (s *Server) checkQuarantineAccess(r *request, op Operation, topic string) error {
+	switch {
+	case !s.allowed(r, op, KindTopic, topic):
+		return messages.ErrTopicNotAuthorized
+	case s.image().Topic(topic) == nil:
+		return messages.ErrUnknownTopicOrPartition
+	default:
+		return nil
+	}
+}

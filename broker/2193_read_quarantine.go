@@ -1,0 +1,25 @@
+package broker
+
+// ReadQuarantine: served version 0, private to this project.
+//
+// Returns about 1 MiB of this node's copy of an entry. Needs READ on the topic.
+
+import (
+	"context"
+
+	"kagami/messages/wire"
+	"kagami/persistence/quarantine"
+)
+
+func (s *Server) handleReadQuarantine(_ context.Context, r *request) reply {
+	req, resp := r.body.(*wire.ReadQuarantineRequest), wire.NewPtrReadQuarantineResponse()
+	var page quarantine.Page
+	err := s.checkQuarantineAccess(r, OpRead, req.Topic)
+	if err == nil {
+		page, err = s.deps.Quarantine.Read(req.Topic, req.EntryID, quarantine.Cursor{Offset: req.Offset, Position: req.Position}, req.CommittedOnly)
+	}
+	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.Batches, resp.StartOffset, resp.EndOffset = page.Batches, page.From, page.To
+	resp.NextOffset, resp.NextPosition = page.Next.Offset, page.Next.Position
+	return answer(resp)
+}

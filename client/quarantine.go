@@ -1,0 +1,220 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
+)
+
+const (
+	// listTimeout bounds the wait for one node's list of entries.
+	listTimeout = 10 * time.Second
+	// decompressedBytesMax bounds the records of one quarantined batch.
+	decompressedBytesMax = 1 << 30
+)
+
+// QuarantineEntry is a quarantine entry and the nodes that have a copy of it.
+type QuarantineEntry struct {
+	messages.QuarantineEntry
+	// Nodes has the most complete copy first. The copy of a node that was down may be partial.
+	Nodes []int32 `json:"nodes"`
+
+	copies []messages.QuarantineEntry // parallel to Nodes
+}
+
+// Quarantine is the merged quarantine of a cluster.
+type Quarantine struct {
+	// Entries is sorted by topic, partition and time.
+	Entries []QuarantineEntry
+	// Unanswered nodes may have further entries and copies.
+	Unanswered []NodeError
+}
+
+// ListQuarantine lists the quarantine entries of a topic, or with "" of all topics that the
+// caller may describe.
+func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine, error) {
+	list := func(ctx context.Context, to kmsg.Requestor) (*wire.ListQuarantineResponse, error) {
+		resp, err := (&wire.ListQuarantineRequest{Topic: topic}).RequestWith(ctx, to)
+		if err != nil {
+			return nil, err
+		}
+		return resp, topError(resp.ErrorCode, resp.ErrorMessage)
+	}
+	// Metadata omits nodes that are down, so the node list comes from the first response.
+	first, err := list(ctx, c.kgo)
+	if err != nil {
+		return nil, fmt.Errorf("list quarantine: %w", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	responses, errs := make([]*wire.ListQuarantineResponse, len(first.Nodes)), make([]error, len(first.Nodes))
+	var wg sync.WaitGroup
+	for i, node := range first.Nodes {
+		wg.Go(func() { responses[i], errs[i] = list(ctx, retryingBroker{c.kgo.Broker(int(node))}) })
+	}
+	wg.Wait()
+	q, byID := &Quarantine{}, map[string]QuarantineEntry{}
+	for i, node := range first.Nodes {
+		if errs[i] != nil {
+			q.Unanswered = append(q.Unanswered, NodeError{Node: node, Err: errs[i]})
+			continue
+		}
+		for _, e := range responses[i].Entries {
+			byID[e.EntryID] = byID[e.EntryID].withCopy(node, messages.QuarantineEntry{
+				ID: e.EntryID, Topic: e.Topic, Partition: e.PartitionIndex, StartOffset: e.StartOffset, EndOffset: e.EndOffset, Bytes: e.Bytes,
+				Time: time.UnixMilli(e.Timestamp).UTC(), Reason: messages.RemovalReason(e.Reason), Principal: e.Principal, Detail: e.Detail,
+			})
+		}
+	}
+	if err := errors.Join(errs...); err != nil && len(q.Unanswered) == len(errs) {
+		return nil, fmt.Errorf("list quarantine: no node responded: %w", err)
+	}
+	q.Entries = slices.SortedFunc(maps.Values(byID), func(a, b QuarantineEntry) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), a.Time.Compare(b.Time), cmp.Compare(a.StartOffset, b.StartOffset))
+	})
+	return q, nil
+}
+
+// retryingBroker repeats a request once. That replaces a stale connection without waiting
+// long for a node that is down.
+type retryingBroker struct{ broker *kgo.Broker }
+
+// Request implements kmsg.Requestor.
+func (b retryingBroker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	if resp, err := b.broker.Request(ctx, req); err == nil {
+		return resp, nil
+	}
+	return b.broker.Request(ctx, req)
+}
+
+func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) QuarantineEntry {
+	i := 0
+	for i < len(e.copies) && e.copies[i].Bytes >= add.Bytes {
+		i++
+	}
+	e.Nodes, e.copies = slices.Insert(e.Nodes, i, node), slices.Insert(e.copies, i, add)
+	e.QuarantineEntry = e.copies[0]
+	for _, c := range e.copies {
+		e.StartOffset, e.EndOffset = min(e.StartOffset, c.StartOffset), max(e.EndOffset, c.EndOffset)
+		if c.Time.Before(e.Time) { // a node that was down applied the removal late
+			e.Time = c.Time
+		}
+	}
+	return e
+}
+
+// Isolation selects the records of transactions that ExportQuarantine returns.
+type Isolation int8
+
+// The isolation levels. Neither returns transaction markers.
+const (
+	// ReadCommitted omits aborted transactions and those that never ended.
+	ReadCommitted Isolation = iota + 1
+	// ReadUncommitted returns every record.
+	ReadUncommitted
+)
+
+// ExportQuarantine calls visit with the records of an entry from ListQuarantine, in offset
+// order. If a node fails, it continues with another copy. It needs READ on the topic.
+func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolation Isolation, visit func(*kgo.Record) error) error {
+	failed := make([]error, len(e.copies))
+	for next := e.StartOffset; next < e.EndOffset; {
+		i := e.copyWith(next, failed)
+		if i < 0 {
+			return errors.Join(fmt.Errorf("export quarantine entry %s: no node can serve offset %d", e.ID, next), errors.Join(failed...))
+		}
+		next = max(next, e.copies[i].StartOffset)
+		req := &wire.ReadQuarantineRequest{Topic: e.Topic, EntryID: e.ID, Offset: next, CommittedOnly: isolation != ReadUncommitted}
+		for req.Offset < e.copies[i].EndOffset {
+			page, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(e.Nodes[i]))})
+			if err == nil {
+				err = topError(page.ErrorCode, page.ErrorMessage)
+			}
+			if err != nil {
+				failed[i] = fmt.Errorf("node %d: %w", e.Nodes[i], err)
+				break
+			}
+			err = eachRecord(page.Batches, func(r *kgo.Record) error {
+				if r.Offset < max(next, page.StartOffset) || r.Offset >= min(page.EndOffset, e.EndOffset) {
+					return nil
+				}
+				r.Topic, r.Partition, next = e.Topic, e.Partition, r.Offset+1
+				return visit(r)
+			})
+			if err != nil {
+				return fmt.Errorf("export quarantine entry %s: %w", e.ID, err)
+			}
+			req.Offset, req.Position, next = page.NextOffset, page.NextPosition, max(next, page.NextOffset)
+		}
+	}
+	return nil
+}
+
+// copyWith returns the best working copy that has the first quarantined offset at or above
+// offset, or -1.
+func (e QuarantineEntry) copyWith(offset int64, failed []error) int {
+	first := e.EndOffset
+	for _, c := range e.copies {
+		if offset < c.EndOffset {
+			first = min(first, max(offset, c.StartOffset))
+		}
+	}
+	for i, c := range e.copies {
+		if failed[i] == nil && c.StartOffset <= first && first < c.EndOffset {
+			return i
+		}
+	}
+	return -1
+}
+
+func eachRecord(batches []byte, visit func(*kgo.Record) error) error {
+	for len(batches) > 0 {
+		h, whole, rest, err := batch.Next(batches)
+		if err != nil {
+			return err
+		}
+		if batches = rest; h.IsControl() || h.Records == 0 {
+			continue
+		}
+		for r, err := range batch.DecompressRecords(whole, decompressedBytesMax) {
+			if err != nil {
+				return err
+			}
+			record := &kgo.Record{Offset: r.Offset, Timestamp: time.UnixMilli(r.Timestamp), Key: r.Key, Value: r.Value}
+			for _, header := range r.Headers {
+				record.Headers = append(record.Headers, kgo.RecordHeader(header))
+			}
+			if err := visit(record); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// DropQuarantine deletes an entry from the nodes that listed it. It needs DELETE on the topic.
+func (c *Client) DropQuarantine(ctx context.Context, e QuarantineEntry) error {
+	var errs []error
+	for _, node := range e.Nodes {
+		resp, err := (&wire.DropQuarantineRequest{Topic: e.Topic, EntryID: e.ID}).RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
+		if err == nil {
+			err = topError(resp.ErrorCode, resp.ErrorMessage)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("drop quarantine entry %s on node %d: %w", e.ID, node, err))
+		}
+	}
+	return errors.Join(errs...)
+}

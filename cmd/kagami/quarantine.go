@@ -1,0 +1,183 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/pflag"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/cmd/internal/tool"
+	"kagami/messages"
+)
+
+// quarantineOptions is the command line of kagami quarantine.
+type quarantineOptions struct {
+	action, bootstrap, commandConfig string
+	topic, toTopic                   string
+	ids                              []string
+	json, uncommitted                bool
+}
+
+func parseQuarantine(args []string, stdout, stderr io.Writer) (o quarantineOptions, _ error) {
+	const line = "quarantine list|export|restore|drop [--topic TOPIC] [--id ID] [options]"
+	fs := pflag.NewFlagSet("quarantine", pflag.ContinueOnError)
+	fs.StringVar(&o.bootstrap, "bootstrap-server", "localhost:9094", "cluster that has the quarantine")
+	fs.StringVar(&o.commandConfig, "command-config", "", "property file with client settings")
+	fs.StringVar(&o.topic, "topic", "", "select the entries of this topic")
+	fs.StringSliceVar(&o.ids, "id", nil, "select these entries (comma-separated)")
+	fs.StringVar(&o.toTopic, "to-topic", "", "restore: existing topic that receives the records")
+	fs.BoolVar(&o.json, "json", false, "list: print JSON")
+	fs.BoolVar(&o.uncommitted, "uncommitted", false, "export: include aborted and unfinished transactions")
+	if err := parse(fs, line, 1, args, stdout, stderr); err != nil {
+		return o, err
+	}
+	var fault string
+	switch o.action = fs.Arg(0); {
+	case !slices.Contains([]string{"list", "export", "restore", "drop"}, o.action):
+		fault = "specify list, export, restore or drop"
+	case fs.Changed("id") && len(o.ids) == 0:
+		fault = "--id is empty"
+	case o.action != "list" && o.topic == "" && len(o.ids) == 0:
+		fault = o.action + " needs --topic or --id"
+	case (o.action == "restore") != (o.toTopic != ""):
+		fault = "--to-topic is required for restore, and only valid there"
+	case o.uncommitted && o.action != "export":
+		fault = "--uncommitted is only valid for export"
+	default:
+		return o, nil
+	}
+	return o, usageFault(fs, line, stderr, fault)
+}
+
+func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	o, err := parseQuarantine(args, stdout, stderr)
+	if err != nil {
+		return err
+	}
+	conn, err := tool.Connect(o.bootstrap, o.commandConfig)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	c := client.Wrap(conn)
+	q, err := c.ListQuarantine(ctx, o.topic)
+	if err != nil {
+		return err
+	}
+	for _, n := range q.Unanswered {
+		sayf(stderr, "Warning: node %d did not respond and may have further entries: %v\n", n.Node, n.Err)
+	}
+	entries, err := o.selectEntries(q.Entries, stderr)
+	if err != nil {
+		return err
+	}
+	switch o.action {
+	case "list":
+		return o.list(entries, stdout)
+	case "export":
+		return o.export(ctx, c, entries, stdout)
+	case "restore":
+		n, err := c.RestoreQuarantine(ctx, o.toTopic, entries...)
+		if err == nil || n > 0 {
+			sayf(stdout, "Restored %d record(s) to topic %s\n", n, o.toTopic)
+		}
+		return err
+	}
+	for _, e := range entries {
+		if err := c.DropQuarantine(ctx, e); err != nil {
+			return err
+		}
+		sayf(stdout, "Dropped %s (%s-%d)\n", e.ID, e.Topic, e.Partition)
+	}
+	if len(q.Unanswered) > 0 {
+		return errors.New("nodes that did not respond keep their copies; repeat the command when they are back")
+	}
+	return nil
+}
+
+func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io.Writer) ([]client.QuarantineEntry, error) {
+	for _, id := range o.ids {
+		if !slices.ContainsFunc(all, func(e client.QuarantineEntry) bool { return e.ID == id }) {
+			return nil, fmt.Errorf("no entry %q that this user may describe; see kagami quarantine list", id)
+		}
+	}
+	reads := o.action == "export" || o.action == "restore"
+	selected := []client.QuarantineEntry{}
+	for _, e := range all {
+		switch {
+		case len(o.ids) == 0 && reads && e.Reason == messages.RemovalReplicaRepair:
+			sayf(stderr, "Skipping %s (%s), which normally repeats records of the log or of other entries; select it with --id\n", e.ID, e.Reason)
+		case len(o.ids) == 0 || slices.Contains(o.ids, e.ID):
+			selected = append(selected, e)
+		}
+	}
+	if reads && len(selected) == 0 {
+		return nil, fmt.Errorf("topic %s has no entries to %s", o.topic, o.action)
+	}
+	return selected, nil
+}
+
+func (o quarantineOptions) list(entries []client.QuarantineEntry, stdout io.Writer) error {
+	if o.json {
+		return json.NewEncoder(stdout).Encode(entries)
+	}
+	w := tabwriter.NewWriter(stdout, 0, 4, 2, ' ', 0)
+	say(w, "ID\tTOPIC\tPARTITION\tOFFSETS\tBYTES\tTIME\tREASON\tPRINCIPAL\tNODES\n")
+	for _, e := range entries {
+		nodes := strings.ReplaceAll(strings.Trim(fmt.Sprint(e.Nodes), "[]"), " ", ",")
+		sayf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
+			e.Time.Format(time.RFC3339), e.Reason, cmp.Or(e.Principal, "-"), nodes)
+	}
+	return w.Flush()
+}
+
+// export prints one JSON object per record.
+func (o quarantineOptions) export(ctx context.Context, c *client.Client, entries []client.QuarantineEntry, stdout io.Writer) error {
+	isolation := client.ReadCommitted
+	if o.uncommitted {
+		isolation = client.ReadUncommitted
+	}
+	w := bufio.NewWriter(stdout)
+	out := json.NewEncoder(w)
+	out.SetEscapeHTML(false)
+	for _, e := range entries {
+		err := c.ExportQuarantine(ctx, e, isolation, func(r *kgo.Record) error {
+			headers := make([]map[string]any, len(r.Headers))
+			for i, h := range r.Headers {
+				headers[i] = map[string]any{"key": h.Key, "value": jsonBytes(h.Value)}
+			}
+			return out.Encode(map[string]any{
+				"entry": e.ID, "topic": r.Topic, "partition": r.Partition, "offset": r.Offset, "timestamp": r.Timestamp.UnixMilli(),
+				"key": jsonBytes(r.Key), "value": jsonBytes(r.Value), "headers": headers,
+			})
+		})
+		if err != nil {
+			return errors.Join(err, w.Flush())
+		}
+	}
+	return w.Flush()
+}
+
+// jsonBytes represents bytes without loss: null, a string, or {"base64": "..."}.
+func jsonBytes(b []byte) any {
+	switch {
+	case b == nil:
+		return nil
+	case utf8.Valid(b):
+		return string(b)
+	default:
+		return map[string][]byte{"base64": b}
+	}
+}

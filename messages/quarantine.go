@@ -1,0 +1,28 @@
+package messages
+
+import "time"
+
+// QuarantineEntry describes records that were removed from a partition and can still be
+// read. Its JSON form is part of the manifest on disk.
+type QuarantineEntry struct {
+	// ID is the same on every replica that applied the same removal.
+	ID        string `json:"id"`
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	// The records had offsets in [StartOffset, EndOffset).
+	StartOffset int64 `json:"startOffset"`
+	EndOffset   int64 `json:"endOffset"`
+	Bytes       int64 `json:"bytes"`
+	// Time is when records were last added. The entry's retention counts from then.
+	Time      time.Time     `json:"time"`
+	Reason    RemovalReason `json:"reason"`
+	Principal string        `json:"principal"`
+	Detail    string        `json:"detail"`
+}
+
+// QuarantineStats counts the quarantined data of one reason on one node.
+type QuarantineStats struct {
+	Entries, Bytes int64
+	// EvictedBytes were deleted before they expired, since the node started.
+	EvictedBytes int64
+}

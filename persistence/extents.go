@@ -1,0 +1,77 @@
+package persistence
+
+import (
+	"errors"
+	"fmt"
+	"io"
+)
+
+// Extent is a run of whole batches in one segment file. Its first and last batch may also
+// contain records outside the offset range [From, To).
+type Extent struct {
+	Path      string
+	Pos, Size int64
+	From, To  int64
+}
+
+// WithExtents is [Log.WithExtents].
+func (l *segLog) WithExtents(from, to int64, use func([]Extent) error) error {
+	l.wmu.Lock()
+	defer l.wmu.Unlock()
+	if err := l.ensureLocked(); err != nil {
+		return err
+	}
+	l.fmu.Lock()
+	defer l.fmu.Unlock()
+	if err := l.writable(); err != nil {
+		return err
+	}
+	from, to = max(from, l.LogStart()), min(to, l.End())
+	var extents []Extent
+	for i := segAt(l.segs, from); from < to; i++ {
+		s, next := l.segs[i], l.End()
+		if i+1 < len(l.segs) {
+			next = l.segs[i+1].base
+		}
+		e := Extent{Path: s.log.path(), Size: s.size, From: from, To: min(to, next)}
+		if e.From > s.base || e.To < next {
+			// Damage must not block a removal: the extent then stays the whole segment.
+			if err := l.narrow(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
+				return err
+			}
+		}
+		extents, from = append(extents, e), next
+	}
+	return use(extents)
+}
+
+// narrow reduces an extent from the whole segment to the batches in its offset range.
+func (l *segLog) narrow(s *segment, e *Extent) error {
+	v, err := l.view(s)
+	if err != nil {
+		return err
+	}
+	f, err := l.m.cache.acquire(v.log, false)
+	if err != nil {
+		return storageError("open", e.Path, err)
+	}
+	defer l.m.cache.release(v.log, false)
+	_, start, err := v.locate(f, e.From)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	last, end, err := v.locate(f, e.To)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	if err == nil && last.BaseOffset < e.To {
+		end += int64(last.Size())
+	}
+	e.Pos, e.Size = start, end-start
+	return nil
+}
+
+// WithExtents fails: a log in memory has no files.
+func (l *memLog) WithExtents(int64, int64, func([]Extent) error) error {
+	return fmt.Errorf("list segment files of %s: %w", l.info.TopicPartition, errors.ErrUnsupported)
+}

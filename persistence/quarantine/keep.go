@@ -1,0 +1,151 @@
+package quarantine
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+	"kagami/persistence"
+)
+
+// Request names the records [From, To) that are about to be removed from a log.
+type Request struct {
+	persistence.Info
+	From, To int64
+	Removal  messages.Removal
+	// Lineage changes with every truncation of the log. Within one lineage an offset
+	// always names the same record.
+	Lineage int64
+	// Scope groups requests: those of one partition, lineage and scope share an entry.
+	Scope string
+	// InPlace means that the segment containing From will be truncated, so a link to it
+	// would not keep the records.
+	InPlace bool
+}
+
+func (r Request) id() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d %d %s", r.Key.TopicID, r.Key.CreatedAt, r.Key.Partition, r.Lineage, r.Scope))
+	return hex.EncodeToString(sum[:8])
+}
+
+// Keep durably quarantines a range of log. It skips offsets that the entry already covers,
+// so it can be repeated after a crash. Errors wrap persistence.ErrStorage.
+func (s *Store) Keep(log persistence.Log, r Request) error {
+	if s.limits.Load().RetentionMillis == 0 {
+		return nil
+	}
+	id := r.id()
+	defer s.lock(id)()
+	m, existed := s.get(id)
+	if !existed {
+		m = manifest{Version: formatVersion, Key: r.Key, Lineage: r.Lineage, QuarantineEntry: messages.QuarantineEntry{
+			ID: id, Topic: r.TopicPartition.Topic, Partition: r.TopicPartition.Partition,
+			Reason: r.Removal.Reason, Principal: r.Removal.Principal, Detail: r.Removal.Detail,
+		}}
+	}
+	r.From, r.To = max(r.From, m.EndOffset, log.LogStart()), min(r.To, log.End())
+	dir := filepath.Join(s.dir, id)
+	var err error
+	switch {
+	case r.From < r.To:
+		err = s.extend(&m, log, r)
+	case existed: // the previous process may have died before its last sync
+		err = s.opts.FS.SyncDir(dir)
+	}
+	switch {
+	case existed:
+	case err != nil || len(m.Segments) == 0:
+		err = errors.Join(err, s.opts.FS.RemoveAll(dir))
+	default:
+		s.logger(m).Warn("records quarantined; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
+	}
+	if err != nil {
+		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w", r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
+	}
+	return nil
+}
+
+func (s *Store) extend(m *manifest, log persistence.Log, r Request) error {
+	dir := filepath.Join(s.dir, m.ID)
+	if len(m.Segments) == 0 {
+		if err := s.makeDir(dir); err != nil {
+			return err
+		}
+	}
+	if err := log.Flush(); err != nil { // a link is only as durable as its file
+		return err
+	}
+	if err := m.addTransactions(log, r.From, r.To); err != nil {
+		return err
+	}
+	m.Segments, m.Time = slices.Clone(m.Segments), s.opts.Clock.Now().UTC()
+	err := log.WithExtents(r.From, r.To, func(extents []persistence.Extent) error {
+		for i, e := range extents {
+			if e.Size == 0 || s.growLastSegment(m, e) {
+				continue
+			}
+			seg, err := s.addSegment(m.ID, e, r.InPlace && i == 0)
+			if err != nil {
+				return err
+			}
+			m.Segments = append(m.Segments, seg)
+		}
+		return nil
+	})
+	if err != nil || len(m.Segments) == 0 {
+		return err
+	}
+	if err := s.opts.FS.SyncDir(dir); err != nil {
+		return err
+	}
+	return s.save(m)
+}
+
+// growLastSegment adds e to the last segment if that is a link to the same file. A log
+// start that advances in small steps then needs no file per step.
+func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
+	if len(m.Segments) == 0 {
+		return false
+	}
+	last := &m.Segments[len(m.Segments)-1]
+	if last.To != e.From || !s.opts.FS.SameFile(e.Path, s.path(m.ID, *last)) {
+		return false
+	}
+	last.To, last.Size = e.To, e.Pos+e.Size-last.Pos
+	return true
+}
+
+// addSegment links the file of an extent. It copies the extent instead if mustCopy is set
+// or the file system has no hard links.
+func (s *Store) addSegment(id string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
+	fsys, seg := s.opts.FS, segment{From: e.From, To: e.To, Size: e.Size}
+	path := s.path(id, seg)
+	// An interrupted attempt may have left a link. Writing through it would damage the log.
+	if err := fsys.RemoveAll(path); err != nil {
+		return seg, err
+	}
+	if !mustCopy && fsys.Link(e.Path, path) == nil {
+		seg.Pos = e.Pos
+		return seg, nil
+	}
+	src, err := fsys.OpenFile(e.Path, false)
+	if err != nil {
+		return seg, err
+	}
+	defer func() { err = errors.Join(err, src.Close()) }()
+	dst, err := fsys.OpenFile(path, true)
+	if err != nil {
+		return seg, err
+	}
+	if _, err = io.CopyN(io.NewOffsetWriter(dst, 0), io.NewSectionReader(src, e.Pos, e.Size), e.Size); err == nil {
+		err = dst.Sync()
+	}
+	return seg, errors.Join(err, dst.Close())
+}

@@ -1,0 +1,83 @@
+package quarantine
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+)
+
+// pageBytes is how much one Read scans, not counting the rest of its last batch.
+const pageBytes = 1 << 20
+
+// Cursor is a place in one node's copy of an entry. Reading starts at any of its offsets,
+// with position zero.
+type Cursor struct {
+	Offset   int64 // selects the segment
+	Position int64 // bytes of that segment already read
+}
+
+// Page is a run of whole batches. Only their records in [From, To) belong to the page.
+type Page struct {
+	Batches  []byte
+	From, To int64
+	Next     Cursor
+}
+
+// Read returns the page of a topic's entry at a cursor. With committedOnly it omits control
+// batches and aborted or open transactions, so a page may be empty. If the entry or that
+// part of it is gone, the error wraps messages.ErrResourceNotFound.
+func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, err error) {
+	defer s.lock(id)()
+	m, ok := s.get(id)
+	if !ok || m.Topic != topic || at.Offset < m.StartOffset || at.Offset >= m.EndOffset {
+		return Page{}, fmt.Errorf("%w: offset %d of quarantine entry %q; it may have expired or been evicted", messages.ErrResourceNotFound, at.Offset, id)
+	}
+	seg := m.Segments[slices.IndexFunc(m.Segments, func(seg segment) bool { return at.Offset < seg.To })]
+	if at.Position < 0 || at.Position >= seg.Size {
+		return Page{}, fmt.Errorf("%w: position %d is outside the segment", messages.ErrInvalidRequest, at.Position)
+	}
+	f, err := s.opts.FS.OpenFile(s.path(id, seg), false)
+	if err != nil {
+		return Page{}, fmt.Errorf("read quarantine entry %s: %w: %w", id, persistence.ErrStorage, err)
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	page, section := Page{From: max(seg.From, at.Offset), To: seg.To, Next: at}, io.NewSectionReader(f, seg.Pos, seg.Size)
+	for page.Next.Position < min(seg.Size, at.Position+pageBytes) {
+		h, b, err := readBatch(section, page.Next.Position)
+		if err != nil {
+			return Page{}, fmt.Errorf("read quarantine entry %s at byte %d of segment %d: %w: %w", id, page.Next.Position, seg.From, persistence.ErrStorage, err)
+		}
+		if h.LastOffset() >= page.From && h.BaseOffset < page.To && (!committedOnly || m.committed(h)) {
+			page.Batches = append(page.Batches, b...)
+		}
+		page.Next.Position += int64(len(b))
+	}
+	if page.Next.Position == seg.Size {
+		page.Next = Cursor{Offset: seg.To}
+	}
+	return page, nil
+}
+
+func readBatch(r *io.SectionReader, pos int64) (batch.Header, []byte, error) {
+	b := make([]byte, batch.HeaderSize)
+	if _, err := r.ReadAt(b, pos); err != nil {
+		return batch.Header{}, nil, err
+	}
+	h, err := batch.ParseHeader(b)
+	if err != nil {
+		return h, nil, err
+	}
+	if int64(h.Size()) > r.Size()-pos {
+		return h, nil, io.ErrUnexpectedEOF
+	}
+	b = make([]byte, h.Size())
+	if _, err := r.ReadAt(b, pos); err != nil {
+		return h, nil, err
+	}
+	return h, b, batch.CheckCRC(b)
+}

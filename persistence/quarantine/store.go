@@ -1,0 +1,237 @@
+package quarantine
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/persistence"
+)
+
+const (
+	manifestFile  = "manifest.json"
+	formatVersion = 1
+)
+
+// Options configures a Store. All fields are required.
+type Options struct {
+	FS      persistence.FS
+	DataDir string
+	// Disk returns the size and the free space of the disk in bytes, -1 if unknown.
+	Disk   func() (total, free int64)
+	Clock  clock.Clock
+	Logger *zap.Logger
+}
+
+// Limits bounds a Store.
+type Limits struct {
+	// RetentionMillis is the lifetime of an entry. Zero disables the quarantine.
+	RetentionMillis int64
+	// DeletedBytesMax bounds the records that the source deleted; -1 means no bound.
+	DeletedBytesMax int64
+}
+
+// Store is the quarantine of one node. It is safe for concurrent use.
+type Store struct {
+	opts   Options
+	dir    string
+	limits atomic.Pointer[Limits]
+	// stripes serialize the file operations of an entry. Take them before mu.
+	stripes [64]sync.Mutex
+	saving  sync.Mutex // serializes SavePolicies
+
+	mu            sync.Mutex
+	entries       map[string]manifest // the slices in a value are never modified
+	evicted       map[messages.RemovalReason]int64
+	policies      map[string]policyHistory
+	policiesDirty bool
+}
+
+// manifest is the content of manifest.json.
+type manifest struct {
+	Version int `json:"version"`
+	messages.QuarantineEntry
+	Key      messages.PartitionKey `json:"key"`
+	Lineage  int64                 `json:"lineage"`
+	Segments []segment             `json:"segments"`
+	Aborted  []transaction         `json:"abortedTransactions,omitempty"`
+	Open     []transaction         `json:"openTransactions,omitempty"`
+}
+
+// segment is the part of a file that belongs to an entry.
+type segment struct {
+	From int64 `json:"startOffset"`
+	To   int64 `json:"endOffset"`
+	Pos  int64 `json:"position"`
+	Size int64 `json:"bytes"`
+}
+
+// Open loads the quarantine of a data directory. Nothing expires before SetLimits.
+func Open(opts Options) (*Store, error) {
+	s := &Store{
+		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{},
+		evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
+	}
+	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
+	files, err := opts.FS.ReadDir(s.dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("open quarantine: %w", err)
+	}
+	for _, f := range files {
+		var err error
+		if f.Dir {
+			err = s.load(f.Name)
+		} else if f.Name == policiesFile {
+			err = s.readJSON(filepath.Join(s.dir, f.Name), &s.policies)
+		}
+		if err != nil {
+			opts.Logger.Error("ignoring unreadable quarantine data; inspect and delete it by hand", zap.String("path", filepath.Join(s.dir, f.Name)), zap.Error(err))
+		}
+	}
+	return s, nil
+}
+
+func (s *Store) load(id string) error {
+	var m manifest
+	switch err := s.readJSON(filepath.Join(s.dir, id, manifestFile), &m); {
+	case errors.Is(err, fs.ErrNotExist):
+		return s.opts.FS.RemoveAll(filepath.Join(s.dir, id))
+	case err != nil:
+		return err
+	case m.Version != formatVersion || m.ID != id || len(m.Segments) == 0:
+		return fmt.Errorf("not a manifest of version %d for this directory", formatVersion)
+	}
+	for len(m.Segments) > 0 { // a crash may have interrupted an eviction
+		if _, err := s.opts.FS.Stat(s.path(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) {
+			s.entries[id] = m.withTotals()
+			return nil
+		}
+		m.Segments = m.Segments[1:]
+	}
+	return s.deleteLocked(id)
+}
+
+// SetLimits changes the limits. The next Sweep applies them to existing entries.
+func (s *Store) SetLimits(l Limits) { s.limits.Store(&l) }
+
+func (s *Store) expired(since time.Time) bool {
+	return s.opts.Clock.Now().Sub(since).Milliseconds() >= s.limits.Load().RetentionMillis
+}
+
+func (s *Store) lock(name string) (unlock func()) {
+	stripe := &s.stripes[crc32.ChecksumIEEE([]byte(name))%uint32(len(s.stripes))]
+	stripe.Lock()
+	return stripe.Unlock
+}
+
+func (s *Store) get(id string) (manifest, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m, ok := s.entries[id]
+	return m, ok
+}
+
+// matching returns entries, oldest first. match must not call the store's locking methods.
+func (s *Store) matching(match func(manifest) bool) (out []manifest) {
+	s.mu.Lock()
+	for _, m := range s.entries {
+		if match(m) {
+			out = append(out, m)
+		}
+	}
+	s.mu.Unlock()
+	slices.SortFunc(out, func(a, b manifest) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.ID, b.ID)) })
+	return out
+}
+
+// List returns all entries, oldest first.
+func (s *Store) List() []messages.QuarantineEntry {
+	all := s.matching(func(manifest) bool { return true })
+	out := make([]messages.QuarantineEntry, len(all))
+	for i, m := range all {
+		out[i] = m.QuarantineEntry
+	}
+	return out
+}
+
+// Stats counts the entries by reason.
+func (s *Store) Stats() map[messages.RemovalReason]messages.QuarantineStats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := map[messages.RemovalReason]messages.QuarantineStats{messages.RemovalSourceDeleted: {}}
+	for reason, bytes := range s.evicted {
+		out[reason] = messages.QuarantineStats{EvictedBytes: bytes}
+	}
+	for _, m := range s.entries {
+		stats := out[m.Reason]
+		stats.Entries++
+		stats.Bytes += m.Bytes
+		out[m.Reason] = stats
+	}
+	return out
+}
+
+func (s *Store) path(id string, seg segment) string {
+	return filepath.Join(s.dir, id, fmt.Sprintf("%020d.log", seg.From))
+}
+
+func (m manifest) withTotals() manifest {
+	m.StartOffset, m.EndOffset, m.Bytes = m.Segments[0].From, m.Segments[len(m.Segments)-1].To, 0
+	for _, seg := range m.Segments {
+		m.Bytes += seg.Size
+	}
+	return m
+}
+
+// save recomputes the totals of m and makes it durable. The caller has locked the entry.
+func (s *Store) save(m *manifest) error {
+	*m = m.withTotals()
+	if err := s.writeJSON(filepath.Join(s.dir, m.ID, manifestFile), m); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.entries[m.ID] = *m
+	return nil
+}
+
+func (s *Store) readJSON(path string, v any) error {
+	b, err := s.opts.FS.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(b, v)
+}
+
+func (s *Store) writeJSON(path string, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return persistence.ReplaceFile(s.opts.FS, path, b)
+}
+
+// makeDir durably creates the quarantine directory, or an entry's directory in it.
+func (s *Store) makeDir(dir string) error {
+	if err := s.opts.FS.MkdirAll(dir); err != nil {
+		return err
+	}
+	return errors.Join(s.opts.FS.SyncDir(s.dir), s.opts.FS.SyncDir(s.opts.DataDir))
+}
+
+func (s *Store) logger(m manifest) *zap.Logger {
+	return s.opts.Logger.With(zap.String("id", m.ID), zap.String(messages.FieldTopic, m.Topic), zap.Int32(messages.FieldPartition, m.Partition),
+		zap.Int64("start_offset", m.StartOffset), zap.Int64("end_offset", m.EndOffset), zap.Int64("bytes", m.Bytes), zap.String("reason", string(m.Reason)))
+}

@@ -1,0 +1,242 @@
+package quarantine
+
+import (
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/faultfs"
+)
+
+const hourMillis = 3_600_000
+
+var info = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1}}
+
+// rig is a store and a log with small segments. It is also the store's clock.
+type rig struct {
+	clock.Wall
+	*Store
+	t    *testing.T
+	fs   *faultfs.FS
+	log  persistence.Log
+	now  time.Time
+	free int64
+}
+
+func (g *rig) Now() time.Time { return g.now }
+
+// newRig writes batches of two records, a minute apart.
+func newRig(t *testing.T, batches int) *rig {
+	t.Helper()
+	g := &rig{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis), free: 1 << 40}
+	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: g.fs, FlushInterval: -1})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, m.Close()) })
+	g.log, err = m.Create(t.Context(), info, persistence.Config{SegmentBytes: 1000})
+	require.NoError(t, err)
+	g.reopen()
+	for range batches {
+		r := batch.Record{Timestamp: g.now.UnixMilli(), Value: make([]byte, 50)}
+		g.append(batch.Append(nil, batch.Plain(), r, r))
+		g.now = g.now.Add(time.Minute)
+	}
+	return g
+}
+
+func (g *rig) reopen() {
+	var err error
+	g.Store, err = Open(Options{FS: g.fs, DataDir: "/data", Clock: g, Logger: zap.NewNop(), Disk: func() (int64, int64) { return 1 << 40, g.free }})
+	require.NoError(g.t, err)
+	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: -1})
+}
+
+func (g *rig) append(batches ...[]byte) {
+	for _, b := range batches {
+		batch.SetOffsetAndEpoch(b, g.log.End(), 0)
+		_, err := g.log.Append(b, persistence.AppendOptions{})
+		require.NoError(g.t, err)
+	}
+}
+
+func (g *rig) keep(reason messages.RemovalReason, from, to int64) (id string) {
+	r := Request{Info: info, From: from, To: to, Removal: messages.Removal{Reason: reason}, Scope: string(reason)}
+	require.NoError(g.t, g.Keep(g.log, r))
+	return r.id()
+}
+
+// committed returns the offsets of an entry's committed records.
+func (g *rig) committed(id string) (offsets []int64) {
+	m, _ := g.get(id)
+	for at := (Cursor{Offset: m.StartOffset}); at.Offset < m.EndOffset; {
+		page, err := g.Read("t", id, at, true)
+		require.NoError(g.t, err)
+		for b := page.Batches; len(b) > 0; {
+			h, _, rest, err := batch.Next(b)
+			require.NoError(g.t, err)
+			offsets, b = append(offsets, span(max(h.BaseOffset, page.From), min(h.LastOffset()+1, page.To))...), rest
+		}
+		at = page.Next
+	}
+	return offsets
+}
+
+func span(from, to int64) (offsets []int64) {
+	for ; from < to; from++ {
+		offsets = append(offsets, from)
+	}
+	return offsets
+}
+
+func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
+	for _, links := range []bool{true, false} {
+		g := newRig(t, 20)
+		g.fs.Fault = func(op faultfs.Op) error {
+			if op.Kind == "link" && !links {
+				return syscall.EPERM
+			}
+			return nil
+		}
+		var id string
+		for to := int64(2); to <= 35; to += 3 {
+			g.keep(messages.RemovalSourceDeleted, 1, to)
+			id = g.keep(messages.RemovalSourceDeleted, 1, to) // a journal replay
+			require.NoError(t, g.log.RaiseLogStart(to))
+		}
+		g.reopen()
+		require.Len(t, g.List(), 1)
+		require.Equal(t, span(1, 35), g.committed(id))
+		if m, _ := g.get(id); links {
+			require.Len(t, m.Segments, 4)
+		}
+	}
+}
+
+func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
+	g := newRig(t, 0)
+	for producer := range int64(5) {
+		g.append(batch.Append(nil, batch.Props{ProducerID: producer, Attributes: batch.AttrTransactional}, batch.Record{}))
+	}
+	g.append(batch.CommitMarker(0, 0, 0, 1), batch.AbortMarker(1, 0, 0, 1))
+	id := g.keep(messages.RemovalSourceDeleted, 0, 6)
+	require.NoError(t, g.log.RaiseLogStart(6))
+	require.Equal(t, []int64{0}, g.committed(id))
+
+	g.append(batch.AbortMarker(2, 0, 0, 1), batch.CommitMarker(3, 0, 0, 1))
+	require.NoError(t, g.Resolve(g.log, info.Key, 99))
+	require.Equal(t, []int64{0}, g.committed(id), "markers after a truncation belong to another history")
+	require.NoError(t, g.Resolve(g.log, info.Key, 0))
+	g.reopen()
+	require.Equal(t, []int64{0, 3}, g.committed(id))
+}
+
+func TestEvictionSparesTruncatedTails(t *testing.T) {
+	g := newRig(t, 20)
+	tail, gap := g.keep(messages.RemovalFailback, 30, 40), g.keep(messages.RemovalSourceGap, 0, 40)
+	deleted := g.keep(messages.RemovalSourceDeleted, 0, 30)
+	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: 1000})
+	require.NoError(t, g.Sweep())
+	require.Equal(t, span(20, 30), g.committed(deleted))
+	require.Positive(t, g.Stats()[messages.RemovalSourceDeleted].EvictedBytes)
+	_, err := g.Read("t", deleted, Cursor{Offset: 10}, true)
+	require.ErrorIs(t, err, messages.ErrResourceNotFound, "an export in progress must not skip records")
+
+	g.free = lowDiskBytes - 1
+	require.NoError(t, g.Sweep())
+	require.Empty(t, g.committed(deleted))
+	require.Equal(t, span(0, 40), g.committed(gap))
+	g.free = 0
+	require.NoError(t, g.Sweep())
+	require.Len(t, g.List(), 1)
+	require.Equal(t, span(30, 40), g.committed(tail))
+}
+
+func TestEntriesAreDeletedFromDisk(t *testing.T) {
+	for name, end := range map[string]func(g *rig, id string) error{
+		"expired":  func(g *rig, _ string) error { g.now = g.now.Add(time.Hour); return g.Sweep() },
+		"disabled": func(g *rig, _ string) error { g.SetLimits(Limits{}); return g.Sweep() },
+		"dropped":  func(g *rig, id string) error { return g.Drop("t", id, "User:ops") },
+		"topic deleted": func(g *rig, _ string) error {
+			return g.DropDeletedTopics(func(messages.PartitionKey) bool { return true })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newRig(t, 3)
+			require.NoError(t, end(g, g.keep(messages.RemovalFailback, 0, 6)))
+			files, err := g.fs.ReadDir(g.dir)
+			require.NoError(t, err)
+			require.Empty(t, files)
+			require.Empty(t, g.List())
+		})
+	}
+}
+
+func TestEntryIsReachableOnlyThroughItsTopic(t *testing.T) {
+	g := newRig(t, 3)
+	id := g.keep(messages.RemovalFailback, 0, 6)
+	_, err := g.Read("other", id, Cursor{}, true)
+	require.ErrorIs(t, err, messages.ErrResourceNotFound)
+	require.NoError(t, g.Drop("other", id, ""))
+	require.NoError(t, g.Drop("t", "..", ""))
+	require.Equal(t, span(0, 6), g.committed(id))
+}
+
+func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
+	g := newRig(t, 3)
+	id := g.keep(messages.RemovalFailback, 0, 6)
+	require.NoError(t, g.fs.Flip(g.path(id, segment{}), 100, 1))
+	_, err := g.Read("t", id, Cursor{}, true)
+	require.ErrorIs(t, err, persistence.ErrStorage)
+
+	path := filepath.Join(g.dir, id, manifestFile)
+	b, err := g.fs.ReadFile(path)
+	require.NoError(t, err)
+	require.NoError(t, persistence.ReplaceFile(g.fs, path, []byte(strings.Replace(string(b), `"version":1`, `"version":2`, 1))))
+	g.reopen()
+	require.Empty(t, g.List())
+	_, err = g.fs.Stat(path)
+	require.NoError(t, err)
+}
+
+func TestPolicyTellsEarlyRemovalsFromRetention(t *testing.T) {
+	g := newRig(t, 20)
+	half := g.log.SizeBytes() / 2
+	for name, row := range map[string]struct{ millis, bytes, sourceEnd, want int64 }{
+		"unlimited":                {-1, -1, 40, 0},
+		"all too young":            {hourMillis, -1, 40, 0},
+		"partly expired":           {hourMillis / 4, -1, 40, 12},
+		"expired":                  {hourMillis / 6, -1, 40, 20},
+		"everything expired":       {1, -1, 40, 20},
+		"by size":                  {hourMillis, half, 40, 20},
+		"less left than the limit": {hourMillis, half + 1, 40, 0},
+		"by size while lagging":    {hourMillis, 2 * half, 60, 20},
+	} {
+		got, err := Policy{RetentionMillis: row.millis, RetentionBytes: row.bytes}.FirstKept(g.log, 20, row.sourceEnd, g.now)
+		require.NoError(t, err)
+		require.Equal(t, row.want, got, name)
+	}
+}
+
+func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
+	g := newRig(t, 0)
+	generous, strict := Policy{RetentionMillis: -1}, Policy{RetentionMillis: 1}
+	for _, p := range []Policy{strict, generous, strict} {
+		g.ObservePolicy("t", info.Key, p)
+		require.NoError(t, g.SavePolicies())
+		g.reopen()
+	}
+	current, replaced := g.Policies("t")
+	require.Equal(t, strict, current)
+	require.Equal(t, []Policy{generous}, replaced)
+	g.now = g.now.Add(time.Hour)
+	_, replaced = g.Policies("t")
+	require.Empty(t, replaced)
+}

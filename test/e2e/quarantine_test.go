@@ -1,0 +1,136 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/test/kafka"
+)
+
+// quarantine runs kagami quarantine and requires an exit code.
+func (w *world) quarantine(bootstrap string, code int, args ...string) kafka.Result {
+	w.t.Helper()
+	res, err := Run(w.ctx, "kagami", append([]string{"quarantine", "--bootstrap-server", bootstrap}, args...)...)
+	require.NoError(w.t, err)
+	require.Equal(w.t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+	return res
+}
+
+// awaitLogStart waits until the log start of partition 0 on B is at least offset.
+func (w *world) awaitLogStart(topic string, offset int64) {
+	w.t.Helper()
+	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
+		ends, err := w.b.TopicEnds(w.ctx, topic)
+		if err == nil && ends[0].Start < offset {
+			err = fmt.Errorf("%s starts at %d", topic, ends[0].Start)
+		}
+		return err
+	}))
+}
+
+// committedContent reads count committed records, without their offsets.
+func (w *world) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
+	w.t.Helper()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	require.NoError(w.t, err)
+	defer cl.Close()
+	for len(out) < count {
+		fetches := cl.PollFetches(w.ctx)
+		require.NoError(w.t, fetches.Err())
+		for _, r := range fetches.Records() {
+			out = append(out, kgo.Record{Key: r.Key, Value: r.Value, Headers: r.Headers, Timestamp: r.Timestamp})
+		}
+	}
+	return out
+}
+
+func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
+	const topic, committed = "quarantine-mistake", 3000 + 26
+	w := newWorld(t, NodeOptions{})
+	b := w.node.Bootstrap()
+	w.topic(topic, 1, 1, "retention.ms=-1")
+	w.load(topic, Records{Count: 3000, Size: 1500, Random: true, Headers: 2, NullKeys: true, NullValues: true})
+	_, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 3, false)
+	require.NoError(t, err)
+	want := w.committedContent(w.source.Bootstrap(), topic, committed)
+	w.create("m")
+	w.start("m", topic)
+	w.equal(topic)
+
+	_, err = w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: new("1")}}, topic)
+	require.NoError(t, err)
+	w.awaitLogStart(topic, w.end(w.b, topic, 0))
+	require.NoError(t, w.node.Kill9())
+	require.NoError(t, w.node.Start(w.ctx))
+
+	require.Contains(t, w.quarantine(b, 0, "list").Stdout, "source-deleted")
+	require.Equal(t, committed+10, strings.Count(w.quarantine(b, 0, "export", "--topic", topic, "--uncommitted").Stdout, "\n"))
+	require.Contains(t, w.quarantine(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr, "must be writable")
+	require.Contains(t, w.quarantine(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr, "must exist")
+	_, err = w.b.Admin.CreateTopic(w.ctx, 1, 1, map[string]*string{"retention.ms": new("-1")}, "restored")
+	require.NoError(t, err)
+	require.Equal(t, "Restored 3026 record(s) to topic restored\n", w.quarantine(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
+	require.Equal(t, want, w.committedContent(b, "restored", committed))
+	w.quarantine(b, 0, "drop", "--topic", topic)
+	require.Equal(t, "[]\n", w.quarantine(b, 0, "list", "--json").Stdout)
+}
+
+func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
+	const byTime, bySize = "quarantine-by-time", "quarantine-by-size"
+	w := newWorld(t, NodeOptions{})
+	w.topic(byTime, 1, 1, "retention.ms=4000", "message.timestamp.type=LogAppendTime")
+	w.topic(bySize, 1, 1, "retention.ms=-1", "retention.bytes=2000000", "segment.bytes=1048576")
+	w.create("m")
+	w.start("m", byTime, bySize)
+	w.load(byTime, Records{Count: 100})
+	for range 3 { // in steps, so that retention cannot overtake the copy
+		w.load(bySize, Records{Count: 1500, Size: 1000, Random: true})
+		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, bySize))
+	}
+	w.awaitLogStart(byTime, 100)
+	w.awaitLogStart(bySize, 1)
+	require.Equal(t, "[]\n", w.quarantine(w.node.Bootstrap(), 0, "list", "--json").Stdout)
+}
+
+func TestQuarantineOutlivesANode(t *testing.T) {
+	const topic = "quarantine-deleted"
+	w := newClusterWorld(t, ClusterOptions{})
+	w.topic(topic, 1, 1, "retention.ms=-1")
+	w.load(topic, Records{Count: 100})
+	w.create("m")
+	w.start("m", topic)
+	w.equal(topic)
+	w.deleteRecords(topic, 0, 57) // inside a batch
+	var entry client.QuarantineEntry
+	require.NoError(t, kafka.Poll(w.ctx, func() error {
+		q, err := w.adm.ListQuarantine(w.ctx, topic)
+		require.NoError(t, err)
+		if len(q.Entries) != 1 || len(q.Entries[0].Nodes) != 3 {
+			return fmt.Errorf("quarantine is %+v", q)
+		}
+		entry = q.Entries[0]
+		return nil
+	}))
+	lost := int(entry.Nodes[0])
+	require.NoError(t, w.nodes.Node(lost).Kill9())
+	var next int64
+	require.NoError(t, w.adm.ExportQuarantine(w.ctx, entry, client.ReadCommitted, func(r *kgo.Record) error {
+		require.Equal(t, next, r.Offset)
+		next++
+		return nil
+	}))
+	require.EqualValues(t, 57, next)
+
+	b := w.nodes.BootstrapOf(w.nodes.Others(lost)...)
+	require.Contains(t, w.quarantine(b, 1, "drop", "--id", entry.ID).Stderr, "keep their copies")
+	var left []client.QuarantineEntry
+	require.NoError(t, json.Unmarshal([]byte(w.quarantine(b, 0, "list", "--json").Stdout), &left))
+	require.Empty(t, left)
+}
