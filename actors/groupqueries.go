@@ -30,6 +30,8 @@ func (gs *Groups) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
 		result = gs.committed(ctx, kind.GroupOffsets)
 	case *pb.Query_FollowGroups:
 		result = gs.follow(ctx, kind.FollowGroups)
+	case *pb.Query_ClampOffsets:
+		err = gs.clamp(ctx, kind.ClampOffsets)
 	default:
 		err = fmt.Errorf("%w: group coordinators have no answer to that query", messages.ErrInvalidRequest)
 	}

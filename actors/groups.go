@@ -105,6 +105,10 @@ func (gs *Groups) Ask(ctx context.Context, gone <-chan struct{}, req groups.Requ
 	if err != nil {
 		return groups.Refusal(req, err)
 	}
+	return gs.askShard(ctx, gone, child, req)
+}
+
+func (gs *Groups) askShard(ctx context.Context, gone <-chan struct{}, child shardChild, req groups.Request) groups.Answer {
 	reply := make(chan groups.Answer, 1)
 	gs.shards.send(child.pid, groupRequest{req: req, reply: reply})
 	select {

@@ -84,7 +84,7 @@ func NewNode(ctx context.Context, config NodeConfig) *Node {
 	link := n.Mirrors.Link()
 	n.Partitions = NewPartitions(ctx, PartitionsConfig{
 		System: config.System, Node: config.Node, Source: link, Fetchers: link, States: n.states, Bumper: nodeOutside{n},
-		DiskParallel: config.DiskParallel, Policy: n.retryPolicy, Random: config.Random, Convergence: n.convergence(), Clock: config.Clock, Log: config.Log,
+		DiskParallel: config.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: config.Random, Convergence: n.convergence(), Clock: config.Clock, Log: config.Log,
 		Replica: func(tp messages.TopicPartition) (PartitionReplica, error) {
 			r, err := config.Replicas.Get(tp)
 			if err != nil {

@@ -26,6 +26,9 @@ const replicaRetryDelay = 5 * time.Second
 
 // PartitionsConfig of NewPartitions. Required unless said otherwise.
 type PartitionsConfig struct {
+	// ClampOffsets lowers all group offsets on a partition to at most end; nil if there are no groups.
+	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, end int64) error
+
 	System *actor.ActorSystem
 	Node   messages.NodeID
 	// Replica finds this node's replica; an error means that there is none (yet).

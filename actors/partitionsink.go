@@ -109,7 +109,30 @@ func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.R
 	if err != nil {
 		return fetch.Cut{}, err
 	}
-	cut, err := s.replica.Truncate(ctx, offset, why)
+	end := offset
+	if plan, err := s.replica.Log().PlanCut(offset); err == nil {
+		end = min(end, plan.From) // only whole batches are removed
+	}
+	return s.clampAndRemove(ctx, end, func() (persistence.Cut, error) { return s.replica.Truncate(ctx, offset, why) })
+}
+
+// clampAndRemove runs a removal that moves the log end to end. Group offsets are clamped
+// first, so that a crash in between makes consumers repeat records rather than skip them,
+// and again afterwards for commits that arrived in between.
+func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Cut, error)) (fetch.Cut, error) {
+	state, clamp := s.replica.State(), s.shared.config.ClampOffsets
+	shortens := clamp != nil && end < state.End && state.Mode != messages.ModeWritable
+	if shortens {
+		if err := clamp(ctx, s.tp, end); err != nil {
+			return fetch.Cut{}, err
+		}
+	}
+	cut, err := remove()
+	if shortens && err == nil {
+		if err := clamp(ctx, s.tp, end); err != nil {
+			s.shared.warn(s.tp, "clamp group offsets after a truncation", err)
+		}
+	}
 	return sinkCut(cut), sinkError(err)
 }
 
@@ -118,11 +141,13 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
 		return fetch.Cut{}, err
 	}
-	cut, generation, err := s.replica.RestartAt(ctx, offset, why)
-	if err == nil {
-		s.generation.Store(generation)
-	}
-	return sinkCut(cut), sinkError(err)
+	return s.clampAndRemove(ctx, offset, func() (persistence.Cut, error) {
+		cut, generation, err := s.replica.RestartAt(ctx, offset, why)
+		if err == nil {
+			s.generation.Store(generation)
+		}
+		return cut, err
+	})
 }
 
 // RaiseLogStart is described at [fetch.SinkWriter].

@@ -99,6 +99,8 @@ func (s *ShareGroups) HandleQuery(ctx context.Context, msg []byte) ([]byte, erro
 		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_ShareStates{ShareStates: result}})
 	case *pb.Query_FollowShareGroups:
 		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: s.follow(ctx, kind.FollowShareGroups)}})
+	case *pb.Query_ClampOffsets:
+		return nil, s.clamp(ctx, kind.ClampOffsets)
 	default:
 		return nil, fmt.Errorf("%w: share groups have no answer to that query", messages.ErrInvalidRequest)
 	}

@@ -260,3 +260,61 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 		})
 	}
 }
+
+func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
+	n := startMirrorNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
+	n.create(src, configs.MirrorLogStartFollow+"=false")
+	n.begin(src, "t")
+	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
+	n.await("expired records go up to the source's log start", func() error {
+		if start, _ := n.cleanUp(); start != 10 {
+			return fmt.Errorf("log start %d", start)
+		}
+		return nil
+	})
+}
+
+func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
+	src, dir, at := stubSource(t, 1, 1), t.TempDir(), tpOf("t", 0)
+	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
+	commitOnSource(src, "synced", at, 18)
+	shareOnSource(src, "share", map[messages.TopicPartition]int64{at: 18})
+	n := startMirrorNode(t, dir)
+	n.create(src, configs.MirrorTopicPropertiesExclude+"=retention.ms")
+	n.begin(src, "t")
+	n.awaitConfig(configs.MirrorConfigsPending, "")
+	n.awaitPosition("synced", at, 18)
+	n.await("share", func() error { return n.startsAt("share", at, 18) })
+	n.commitHere("ahead", at, 20)
+	n.commitHere("behind", at, 4)
+
+	src.Update(func(s *stub.State) {
+		p := s.Topics["t"].Partitions[0]
+		p.Truncate(12)
+		p.Epoch++
+		p.Fill(30)
+		delete(s.Groups, "share")
+	})
+	n.awaitIn(messages.StateFailed, at)
+	require.NoError(t, n.stop())
+	commitOnSource(src, "synced", at, 2)
+	src.Update(func(s *stub.State) { s.TopicDefaults["cleanup.policy"] = "delete" })
+	n = startMirrorNode(t, dir)
+	n.awaitIn(messages.StateFailed, at)
+	n.refreshTwice()
+	start, compacted := n.cleanUp()
+	require.Zero(t, start)
+	require.False(t, compacted)
+	n.awaitConfig("cleanup.policy", "compact,delete")
+	n.awaitPosition("synced", at, 18)
+
+	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}, Force: true})[0].Err)
+	n.await("recovered", func() error { return n.equal(src, "t") })
+	require.EqualValues(t, 12, n.position("ahead", at).Offset)
+	require.EqualValues(t, 4, n.position("behind", at).Offset)
+	require.NoError(t, n.startsAt("share", at, 12))
+	n.awaitPosition("synced", at, 2)
+	n.awaitConfig("cleanup.policy", "delete")
+}

@@ -257,6 +257,8 @@ func (c *Core) Handle(now int64, ticket Ticket, fresh string, req groups.Request
 		c.settled(r.Group, func() { c.alterShare(ticket, r) })
 	case groups.Look:
 		c.reply(ticket, c.committed(r))
+	case groups.Clamp:
+		c.clamp(now, ticket, r)
 	case groups.Follow:
 		c.settled(r.Group, func() { c.follow(now, ticket, r) })
 	case groups.Delete:

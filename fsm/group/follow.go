@@ -2,6 +2,8 @@ package group
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -82,4 +84,50 @@ func (c *Core) mayFollow(g *group, at place, is *groups.Offset, p groups.FollowP
 		return fmt.Errorf("%w: %d is committed here, not %d", messages.ErrSettingsChanged, was, p.Was)
 	}
 	return nil
+}
+
+// clamp lowers offsets above the end of a truncated partition. A transaction's pending
+// offset above the end is superseded by the committed one, because it may still abort.
+func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
+	at := place{r.Topic, r.Partition}
+	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}
+	note := func(id string, o *groups.Offset, pending bool) {
+		if !pending {
+			committed[id] = o
+		}
+		if o != nil && o.Offset > r.End {
+			above[id] = struct{}{}
+		}
+	}
+	for id, g := range c.groups {
+		if o, ok := g.offsets[at]; ok {
+			note(id, &o, false)
+		}
+		for _, offsets := range g.txns {
+			if o, ok := offsets[at]; ok {
+				note(id, &o, true)
+			}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(c.open)) { // writes in flight precede ours in the log
+		for _, rec := range c.open[id].records {
+			if rec.Kind == groups.KindOffset && at == (place{rec.Topic, rec.Partition}) {
+				note(rec.Group, rec.Offset, c.open[id].txn != nil)
+			}
+		}
+	}
+	if len(above) == 0 {
+		c.reply(t, &groups.Committed{})
+		return
+	}
+	w := write{then: func(int64) { c.reply(t, &groups.Committed{}) }}
+	for _, id := range sortedKeys(above) {
+		o := committed[id]
+		if o != nil && o.Offset > r.End {
+			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: now, ExpireMillis: -1}
+		}
+		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Gone: o == nil})
+		w.groups = append(w.groups, c.get(id))
+	}
+	c.store(w)
 }

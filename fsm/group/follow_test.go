@@ -192,3 +192,32 @@ func (w *world) knows(m *groups.Joined) bool {
 	g := w.core.groups["g"]
 	return g != nil && g.members[m.Member] != nil
 }
+
+func TestClamp(t *testing.T) {
+	commit := func(w *txnWorld, offset int64) { w.ask(commitOf(outside, "t", offset)) }
+	inFlight := func(w *txnWorld, offset int64) { w.world.ask(commitOf(outside, "t", offset)) }
+	for _, row := range []struct {
+		name   string
+		before func(*txnWorld)
+		want   int64
+	}{
+		{"below the end", func(w *txnWorld) { commit(w, 5) }, 5},
+		{"above the end", func(w *txnWorld) { commit(w, 15) }, 10},
+		{"higher commit in flight", func(w *txnWorld) { commit(w, 5); inFlight(w, 15) }, 10},
+		{"lower commit in flight", func(w *txnWorld) { commit(w, 15); inFlight(w, 5) }, 5},
+		{"transaction above the end", func(w *txnWorld) { commit(w, 5); w.commitTxn(1, 15) }, 5},
+		{"transaction below the end", func(w *txnWorld) { commit(w, 5); w.commitTxn(1, 8) }, 8},
+		{"only a transaction", func(w *txnWorld) { w.commitTxn(1, 15) }, messages.NoOffset},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			w := newTxnWorld(t)
+			row.before(w)
+			require.NoError(t, answerOf[*groups.Committed](w.world, w.ask(groups.Clamp{Topic: "t", End: 10})).Err)
+			w.ask(groups.Clamp{Topic: "t", Partition: 1})
+			require.NoError(t, w.end(1, true))
+			w.core = w.again()
+			got, _ := w.at()
+			require.Equal(t, row.want, got)
+		})
+	}
+}

@@ -72,7 +72,7 @@ func (c *Core) Apply(r groups.ShareRecord) {
 // Handle takes a request; what it reads is read after what it sets is stored.
 func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 	var records []groups.ShareRecord
-	for _, s := range r.Set {
+	for _, s := range slices.Concat(r.Set, c.clamped(r.Clamp)) {
 		was, ok := c.states[s.Key]
 		if ok && was.Start == s.Start {
 			continue
@@ -92,6 +92,20 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 		return Effects{Replies: []Reply{{Ticket: t, Answer: c.read(r.Get)}}}
 	}
 	return c.store(open{records: records, ticket: t, get: r.Get})
+}
+
+// clamped returns the changes that lower all states on a partition to a limit.
+func (c *Core) clamped(limit *groups.ShareSet) (out []groups.ShareSet) {
+	if limit == nil {
+		return nil
+	}
+	for k, s := range c.states {
+		if k.Topic == limit.Key.Topic && k.Partition == limit.Key.Partition && s.Start > limit.Start {
+			out = append(out, groups.ShareSet{Key: k, Start: limit.Start})
+		}
+	}
+	slices.SortFunc(out, func(a, b groups.ShareSet) int { return compareKeys(a.Key, b.Key) })
+	return out
 }
 
 func (c *Core) store(o open) Effects {

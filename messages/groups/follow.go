@@ -41,3 +41,14 @@ func (r Look) GroupID() string { return r.Group }
 func (r Follow) GroupID() string { return r.Group }
 
 func (*Looked) answer() {}
+
+// Clamp lowers the offsets of all groups of a coordinator shard on one partition to at
+// most End, whether or not they have members. The response is *Committed.
+type Clamp struct {
+	Topic     string
+	Partition int32
+	End       int64
+}
+
+// GroupID is empty: the request addresses a shard.
+func (Clamp) GroupID() string { return "" }

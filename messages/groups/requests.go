@@ -257,7 +257,7 @@ func Refusal(r Request, err error) Answer {
 		return &Synced{Err: err}
 	case Leave:
 		return &Left{Err: err}
-	case Commit, DeleteOffsets, Follow:
+	case Commit, DeleteOffsets, Follow, Clamp:
 		return &Committed{Err: err}
 	case Fetch:
 		return &Fetched{Err: err}

@@ -84,6 +84,8 @@ type ShareStates struct {
 	Set    []ShareSet
 	Forget []ShareKey
 	Get    []ShareKey
+	// Clamp lowers the start of every group on a partition; its Key.Group is ignored.
+	Clamp *ShareSet
 }
 
 // ShareSet begins the state of a group in a partition anew.

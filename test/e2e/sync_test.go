@@ -253,7 +253,7 @@ func (w *world) streamsGroup(group, topic string) {
 }
 
 // Whichever node receives a stop, B has A's latest offsets before the command returns.
-func TestClusterStopCopiesLatestOffsets(t *testing.T) {
+func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 	w := newClusterWorld(t, ClusterOptions{})
 	topics, groups := []string{"final-0", "final-1", "final-2"}, []string{"final-streams", "final-a", "final-b", "final-c"}
 	for _, topic := range topics {
@@ -289,5 +289,20 @@ func TestClusterStopCopiesLatestOffsets(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "delete", got[configs.CleanupPolicy], "a default of A's brokers")
 		require.NotContains(t, got, configs.MirrorConfigsPending)
+	}
+
+	// A restart truncates the stop's marker; local groups that read past it must not skip a record.
+	w.await("m", "STOPPED", topics[0])
+	var past kadm.Offsets
+	past.AddOffset(topics[0], 0, 21, -1)
+	for _, group := range groups {
+		require.NoError(t, w.b.Admin.CommitAllOffsets(w.ctx, "local-"+group, past))
+	}
+	w.start("m", topics[0])
+	w.await("m", "MIRRORING", topics[0])
+	for _, group := range groups {
+		got, err := committedOn(w.ctx, w.b, "local-"+group)
+		require.NoError(t, err)
+		require.EqualValues(t, 20, got[topics[0]+"-0"].At, group)
 	}
 }

@@ -88,3 +88,20 @@ func TestStartWaits(t *testing.T) {
 	require.Contains(t, out, "Started 1 mirror topic(s)")
 	require.Equal(t, "MIRRORING 0 / 1\nMIRRORING 1 / 1\n", errs)
 }
+
+func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
+	b := newBench(t)
+	b.describes(sampleMirrors)
+	b.Handle(wire.KeyStopMirrorTopics, func(int32, kmsg.Request) kmsg.Response {
+		resp := wire.NewPtrStopMirrorTopicsResponse()
+		resp.Topics = []wire.StopMirrorTopicsResponseTopicResult{
+			{Name: "a", FinalOffsetSync: true, OffsetsAgeMs: 12}, {Name: "b", OffsetsAgeMs: 90_000}, {Name: "c", OffsetsAgeMs: -1},
+		}
+		return resp
+	})
+	code, _, errs := b.tool(t, "--stop", "--topics", ".*", "--mirror", "my-mirror")
+	require.Zero(t, code, errs)
+	require.Contains(t, errs, "Group offsets of 1 topic(s) were copied at the stop; they are 12ms old.")
+	require.Contains(t, errs, "[b] could be copied at the stop; they are 1m30s old.")
+	require.Contains(t, errs, "[c] could be copied at the stop; their age is unknown.")
+}
