@@ -151,9 +151,8 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 }
 
 // RaiseLogStart is described at [fetch.SinkWriter].
-func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64) error {
+func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	s.replica.SetSourceLogStart(offset)
-	why := messages.Removal{Reason: messages.RemovalSourceDeleted}
 	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
 		return err
 	}

@@ -27,9 +27,11 @@ var (
 	sourceDeleted = messages.Removal{Reason: messages.RemovalSourceDeleted}
 )
 
+func unknownDisk() (total, free int64) { return -1, -1 }
+
 func openQuarantine(t *testing.T, fs persistence.FS, dir string) *quarantine.Store {
 	t.Helper()
-	q, err := quarantine.Open(quarantine.Options{FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Disk: func() (int64, int64) { return -1, -1 }})
+	q, err := quarantine.Open(quarantine.Options{FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Disk: unknownDisk})
 	require.NoError(t, err)
 	return q
 }

@@ -165,6 +165,9 @@ func runTorture(t *testing.T, seed uint64) {
 		n.stop()
 	}
 	x.late.Wait()
+	for _, n := range x.nodes {
+		quarantined(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged an entry
+	}
 	t.Logf("%s; %d messages, %d appends acknowledged, %d pieces copied", &x.did, x.oracle.messages, x.acked.Load(), x.copied.Load())
 }
 

@@ -19,6 +19,7 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
 )
 
 // tortureLog fails the test on messages that must never come.
@@ -226,8 +227,12 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	if err != nil {
 		return err
 	}
+	kept, err := quarantine.Open(quarantine.Options{FS: n.fs, DataDir: "/data", Clock: n.clock(), Logger: log, Disk: unknownDisk})
+	if err != nil {
+		return err
+	}
 	run.replicas = NewReplicas(ctx, ReplicasOptions{
-		Node: n.id, Logs: run.manager, Checkpoints: run.checkpoints, Journal: run.journal, Logger: log,
+		Node: n.id, Logs: run.manager, Checkpoints: run.checkpoints, Journal: run.journal, Quarantine: kept, Logger: log,
 		ClaimRetry: 200 * time.Millisecond, ClaimTimeout: 3 * time.Second / tortureSpeed, Clock: n.clock(),
 	})
 	run.cancel = run.store.Subscribe(run.replicas.Apply)

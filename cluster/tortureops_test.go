@@ -209,7 +209,7 @@ func (x *torture) operate(ctx context.Context, r *Replica, kind int) {
 	case kind < 93:
 		_, _, _ = r.RestartAt(ctx, max(0, s.End+int64(x.intn(20))-5), testRemoval)
 	case kind < 98:
-		_ = r.RaiseLogStart(ctx, s.LogStart+int64(x.intn(8)))
+		_ = r.FollowLogStart(ctx, s.LogStart+int64(x.intn(8)), sourceDeleted)
 	default:
 		_ = r.Claim(ctx, s.LeaderEpoch)
 	}

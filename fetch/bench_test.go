@@ -60,7 +60,7 @@ func (d *discard) Truncate(context.Context, int64, messages.Removal) (fetch.Cut,
 func (d *discard) RestartAt(context.Context, int64, messages.Removal) (fetch.Cut, error) {
 	return fetch.Cut{}, nil
 }
-func (d *discard) RaiseLogStart(context.Context, int64) error { return nil }
+func (d *discard) RaiseLogStart(context.Context, int64, messages.Removal) error { return nil }
 
 // benchSource has parts partitions with 32 MiB together.
 func benchSource(b *testing.B, parts, batchBytes int) (*stub.Cluster, int64, int64) {

@@ -46,7 +46,7 @@ type SinkWriter interface {
 	// RestartAt empties the log and goes on at offset.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
 	// RaiseLogStart moves the log start up to offset.
-	RaiseLogStart(ctx context.Context, offset int64) error
+	RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 
 // LocalState is a snapshot of the local log and of who leads it.

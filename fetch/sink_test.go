@@ -179,7 +179,7 @@ func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Remova
 	return cut, nil
 }
 
-func (s *memSink) RaiseLogStart(_ context.Context, offset int64) error {
+func (s *memSink) RaiseLogStart(_ context.Context, offset int64, _ messages.Removal) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if offset > s.end {

@@ -110,7 +110,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 		p.cutOffs, p.rangeTries = 0, 0
 		p.setMaxSize(p.baseBytes)
 	}
-	if err := w.raiseLogStart(ctx, p, d.LogStart); err != nil {
+	if err := w.raiseLogStart(ctx, p, d.LogStart, it.reply.HighWatermark); err != nil {
 		w.sinkFailed(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
 		return
 	}
@@ -138,7 +138,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 
 // raiseLogStart is step 8: follow the source's log start, at most to the local
 // high watermark. What the cap held back is made up for by a later answer.
-func (w *Worker) raiseLogStart(ctx context.Context, p *partition, to int64) error {
+func (w *Worker) raiseLogStart(ctx context.Context, p *partition, to, sourceEnd int64) error {
 	if to < 0 {
 		return nil
 	}
@@ -147,7 +147,7 @@ func (w *Worker) raiseLogStart(ctx context.Context, p *partition, to int64) erro
 	if to <= local.LogStart {
 		return nil
 	}
-	return p.sink.RaiseLogStart(ctx, to)
+	return p.sink.RaiseLogStart(ctx, to, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
 }
 
 // cutOff handles an answer that holds nothing but a cut-off batch. That is no
