@@ -220,8 +220,12 @@ func (w *Worker) fetch(ctx context.Context, r round) {
 		err = w.rightCluster(ctx)
 	}
 	if err == nil && ok {
+		wait := w.wait.last()
+		if w.backlogged() {
+			wait = 0 // the logs had work meanwhile: larger responses would only use memory
+		}
 		bounded := w.answered(ctx, r, resp, int64(limit))
-		w.window.answered(bounded, w.wait.last(), whole)
+		w.window.answered(bounded, wait, whole)
 	} else if ctx.Err() == nil {
 		w.unanswered(r, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: err})
 	}

@@ -201,6 +201,13 @@ func (w *Worker) schedule(ctx context.Context, p *partition) {
 	w.done.Go(func() { w.appendLoop(ctx) })
 }
 
+// backlogged reports whether bulk data of earlier responses is still being appended.
+func (w *Worker) backlogged() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.appending >= AppendersBytes
+}
+
 // appendersLocked is how many there may be now.
 func (w *Worker) appendersLocked() int {
 	if w.appending < AppendersBytes {

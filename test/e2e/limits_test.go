@@ -44,11 +44,11 @@ func (w *world) recordsOnB(ctx context.Context, topic string) (n int64, err erro
 }
 
 // failOverAndWrite stops a topic and writes one record to each of its partitions.
-func (w *world) failOverAndWrite(bootstrap, mirror, topic string, partitions int32) {
+func (w *world) failOverAndWrite(mirror, topic string, partitions int32) {
 	w.t.Helper()
 	w.run("--stop", "--mirror", mirror, "--topics", topic)
 	w.await(mirror, "STOPPED", topic)
-	cl, err := producer(bootstrap, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := producer(w.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(w.t, err)
 	defer cl.Close()
 	w.eventually(func(ctx context.Context) error {
@@ -81,10 +81,18 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 
 	w.start("m", topic)
 	awaitRecords(records / 10)
-	w.failOverAndWrite(w.nodes.Bootstrap(), "m", topic, partitions)
+	w.failOverAndWrite("m", topic, partitions)
 	t.Logf("stopped at %d of %d records", awaitRecords(0), records)
 	_, err := w.b.Admin.DeleteTopic(w.ctx, topic)
 	require.NoError(t, err)
+	w.eventually(func(context.Context) error {
+		for _, id := range w.nodes.IDs() {
+			if _, err := os.Stat(filepath.Join(w.nodes.Node(id).DataDir(), topic+"-0")); err == nil {
+				return fmt.Errorf("node %d still has the topic", id)
+			}
+		}
+		return nil
+	})
 
 	w.start("m", topic)
 	awaitRecords(records)
@@ -92,13 +100,16 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	res, err := Run(w.ctx, "kagami", "verify", "--deep", "--bootstrap-server", w.nodes.Bootstrap(), "--mirror", "m")
 	require.NoError(t, err)
 	require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
-	w.failOverAndWrite(w.nodes.Bootstrap(), "m", topic, partitions)
+	w.failOverAndWrite("m", topic, partitions)
 	awaitRecords(records + 2*partitions) // MIRROR_PID_RESET and the new record
 	w.replicas(3, topic)
 	for _, id := range w.nodes.IDs() {
 		peak, err := w.nodes.Node(id).Process().MemoryPeak()
-		require.NoError(t, err)
+		if err != nil || os.Getenv("KAGAMI_E2E_RACE") != "" {
+			break // no /proc, or the race detector's memory is included
+		}
 		t.Logf("node %d: peak resident memory %d MiB", id, peak>>20)
+		require.Less(t, peak, int64(2<<30))
 	}
 }
 
@@ -125,7 +136,7 @@ func TestClusterBatchSizeLimit(t *testing.T) {
 		}
 		return errors.Join(err, fmt.Errorf("not FAILED: %+v", ps))
 	})
-	w.failOverAndWrite(w.nodes.Bootstrap(), "m", exceeds, 1)
+	w.failOverAndWrite("m", exceeds, 1)
 	require.ErrorIs(t, write(w.nodes.Bootstrap(), exceeds, limit+1<<20), kerr.MessageTooLarge)
 
 	require.NoError(t, w.nodes.Node(3).Stop())
@@ -142,19 +153,31 @@ func TestMorePartitionsThanOpenFiles(t *testing.T) {
 	limited := filepath.Join(t.TempDir(), "limited")
 	require.NoError(t, os.WriteFile(limited, fmt.Appendf(nil, "#!/bin/sh\nulimit -n 1024 && exec %q \"$@\"\n", server), 0o700))
 	source := StartNode(t, NodeOptions{Program: limited})
-	w := clusterWorldOf(t, nil, StartCluster(t, ClusterOptions{Program: limited}))
-	w.a, err = source.Side()
+	a, err := source.Side()
 	require.NoError(t, err)
-	t.Cleanup(w.a.Close)
-	w.topic(topic, partitions, 1)
-	require.NoError(t, Produce(w.ctx, source.Bootstrap(), topic, Records{Count: records, PerFlush: records}))
+	defer a.Close()
+	_, err = a.Admin.CreateTopic(t.Context(), partitions, 1, nil, topic)
+	require.NoError(t, err)
+	require.NoError(t, Produce(t.Context(), source.Bootstrap(), topic, Records{Count: records, PerFlush: records}))
+	require.NoError(t, source.Restart(t.Context()))
 
-	w.run("--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+source.Bootstrap()))
-	w.start("m", topic)
-	w.eventually(func(ctx context.Context) error { return AwaitEnds(ctx, w.a, w.b, topic) })
-	w.failOverAndWrite(w.nodes.Bootstrap(), "m", topic, partitions)
-	require.NoError(t, source.Restart(w.ctx))
-	for _, node := range []*Node{source, w.nodes.Node(1), w.nodes.Node(2), w.nodes.Node(3)} {
-		require.Zero(t, strings.Count(node.Process().Log(), "too many open files"))
+	for _, nodes := range []int{1, 3} {
+		t.Run(fmt.Sprint("nodes=", nodes), func(t *testing.T) {
+			w := clusterWorldOf(t, nil, StartCluster(t, ClusterOptions{
+				Nodes: nodes, Alone: nodes == 1, Program: limited, Properties: map[string]string{"default.replication.factor": fmt.Sprint(nodes)},
+			}))
+			if nodes == 1 {
+				require.NoError(t, w.nodes.Start(w.ctx, 1))
+			}
+			w.run("--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+source.Bootstrap()))
+			w.start("m", topic)
+			w.eventually(func(ctx context.Context) error { return AwaitEnds(ctx, a, w.b, topic) })
+			w.failOverAndWrite("m", topic, partitions)
+			logs := []string{source.Process().Log()}
+			for _, id := range w.nodes.IDs() {
+				logs = append(logs, w.nodes.Node(id).Process().Log())
+			}
+			require.Zero(t, strings.Count(strings.Join(logs, ""), "too many open files"))
+		})
 	}
 }
