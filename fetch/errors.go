@@ -75,9 +75,6 @@ func (e *CodeError) Error() string {
 	if e.Text != "" {
 		out += ": " + e.Text
 	}
-	if e.Code == wire.CodeClusterMirrorAuthorizationFailed {
-		out += ": the mirror's user needs DESCRIBE on the cluster mirror of this name there, also while there is none"
-	}
 	return out
 }
 

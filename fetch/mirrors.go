@@ -226,8 +226,8 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known 
 		return false, err
 	}
 	for _, m := range resp.Mirrors {
-		if m.ErrorCode == wire.CodeUnknownClusterMirror {
-			continue
+		if m.ErrorCode == wire.CodeUnknownClusterMirror || m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed {
+			continue // the topics of a hidden mirror are judged by their mirror.name
 		}
 		if err := codeError("DescribeClusterMirrors of "+m.MirrorName, m.ErrorCode, nil); err != nil {
 			return false, err

@@ -39,12 +39,10 @@ func (w *world) ownData(prepare func(*stub.State)) (topic string) {
 	return topic
 }
 
-const oneWay = "the source has no mirror API: mirroring is one-way, a start copies everything again, no failback"
+const oneWay = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 
-// TestU3NoLastMirrorEpoch: without an LME on the peer all is cut and copied
-// again, which is counted and said; where it can't be known whether there is one,
-// nothing is.
-func TestU3NoLastMirrorEpoch(t *testing.T) {
+// Without a last mirror epoch on the source, replacing an unrelated log needs --force.
+func TestStartWithoutLastMirrorEpoch(t *testing.T) {
 	mirror := func(w *world, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
 		return func(s *stub.State) {
 			s.Versions = stub.VersionsWithMirrors()
@@ -66,6 +64,11 @@ func TestU3NoLastMirrorEpoch(t *testing.T) {
 				m.ErrorCode = wire.CodeUnknownClusterMirror
 			})
 		}, false},
+		{"no permission to see the mirror", func(w *world) func(*stub.State) {
+			return mirror(w, func(m *wire.DescribeClusterMirrorsResponseDescribedMirror) {
+				m.ErrorCode = wire.CodeClusterMirrorAuthorizationFailed
+			})
+		}, false},
 		{"partition not listed", func(w *world) func(*stub.State) {
 			return mirror(w, func(*wire.DescribeClusterMirrorsResponseDescribedMirror) {})
 		}, false},
@@ -74,7 +77,8 @@ func TestU3NoLastMirrorEpoch(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			w := shared(t)
 			topic := w.ownData(row.peer(w))
-			require.NoError(t, w.tryStart(topic))
+			require.ErrorContains(t, w.tryStart(topic), "would remove 5 record(s)")
+			w.forceStart(topic)
 			w.awaitEqual(topic)
 			p := w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
 			require.Equal(t, []int64{6, 0, 6}, []int64{p.CutRecords, p.CutFrom, p.CutTo})
@@ -92,17 +96,6 @@ func TestU3NoLastMirrorEpoch(t *testing.T) {
 			require.Equal(t, want, said, "lines that say it")
 		})
 	}
-	t.Run("no right to see the mirror", func(t *testing.T) {
-		w := shared(t)
-		topic := w.ownData(mirror(w, func(m *wire.DescribeClusterMirrorsResponseDescribedMirror) {
-			m.ErrorCode = wire.CodeClusterMirrorAuthorizationFailed
-		}))
-		require.NoError(t, w.tryStart(topic))
-		w.failed(topic, 0, "AUTHORIZATION")
-		require.Equal(t, int64(6), w.end(topic, 0))
-		require.Zero(t, w.look(topic, 0).CutRecords)
-		w.stop(topic)
-	})
 }
 
 // TestU4UncleanElectionOnSource: the new leader lacks records that we have. The

@@ -116,7 +116,7 @@ func TestD5StopAndStartAfterPermanentFailure(t *testing.T) {
 	w.write(topic, "mine", before+1)
 	w.lift()
 	from := len(w.storedStates(topic, 0))
-	w.start(topic)
+	w.forceStart(topic)
 	w.awaitEqual(topic)
 	require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring}, states(w.storedStates(topic, 0)[from:]))
 }
@@ -242,7 +242,8 @@ func TestD2LookUpErrorStays(t *testing.T) {
 		})
 	}
 	fails(unknownServerError)
-	require.NoError(t, w.tryStart(topic))
+	require.ErrorContains(t, w.tryStart(topic), "cannot tell")
+	w.forceStart(topic)
 	for range 2 { // and after a restart
 		w.awaitStored(topic, fmt.Sprintf("FAILED/LOG_TRUNCATION/%d", limit))
 		w.part(other, 0, func(p *stub.Partition) { p.Fill(4) })

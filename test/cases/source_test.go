@@ -223,18 +223,19 @@ func TestC40ClientSession(t *testing.T) {
 		p.Fill(15)
 	})
 	before := len(w.src.Seen(keyFetch))
-	w.start(topic)
+	w.forceStart(topic)
 	w.awaitEqual(topic)
-	first := int64(-1)
+	var positions []int64
 	id := w.metadata(topic)[topic].ID
 	for _, s := range w.src.Seen(keyFetch)[before:] {
 		for _, ft := range s.Body.(*kmsg.FetchRequest).Topics {
-			if messages.TopicID(ft.TopicID) == id && first < 0 {
-				first = ft.Partitions[0].FetchOffset
+			if messages.TopicID(ft.TopicID) == id {
+				positions = append(positions, ft.Partitions[0].FetchOffset)
 			}
 		}
 	}
-	require.Equal(t, int64(10), first, "the new position")
+	require.Contains(t, positions, int64(9), "the last batch before the new position")
+	require.NotContains(t, positions, int64(20), "the old position")
 
 	moves := len(w.path(topic)) + len(w.path(two))
 	w.src.Broker(0).DropSessions() // 70

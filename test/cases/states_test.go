@@ -130,7 +130,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	w.write(topic, "x", 4)
 	seen := len(w.src.Seen())
 
-	// Both record types have tombstones, so a peer that asks truncates to zero.
+	// Both record types have tombstones.
 	w.await(func() error {
 		res, err := w.node.Tool(w.ctx, "kafka-dump-log", "--mirror-state-decoder")
 		if err != nil {
@@ -152,7 +152,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, ps)
 	require.GreaterOrEqual(t, len(w.src.Seen()), seen)
-	w.start(topic)
+	w.forceStart(topic)
 	w.awaitEqual(topic)
 }
 
@@ -253,7 +253,7 @@ func TestD38D39Patterns(t *testing.T) {
 	w.awaitState("STOPPED", in)
 	require.Equal(t, pre+".*", list("include"))
 	require.Equal(t, "__.*,"+out+",.*", list("exclude"))
-	require.ErrorIs(t, w.tryStart(in), kerr.InvalidRequest, "it still matches an exclude entry")
+	require.ErrorIs(t, w.tryStart(out), kerr.InvalidRequest, "it matches a configured exclude")
 	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{in}, client.StartOptions{IncludePatterns: []string{".*"}, TopicMetadata: w.metadata(in)})
 	w.done(res, err)
 	require.Equal(t, pre+".*,.*", list("include"))
@@ -467,13 +467,15 @@ func TestU10Discovery(t *testing.T) {
 	require.NotContains(t, w.topicsHere(), other)
 }
 
-// TestU11TopicDeletedOnSource: STOPPED, data kept.
+// TestU11TopicDeletedOnSource: the copy is held until an operator stops it.
 func TestU11TopicDeletedOnSource(t *testing.T) {
 	w := shared(t)
 	topic := w.topic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 	w.mirrored(topic)
 	w.src.Update(func(s *stub.State) { delete(s.Topics, topic) })
-	w.awaitState("STOPPED", topic)
+	w.failed(topic, 0, "no longer lists")
+	require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
+	w.stop(topic)
 	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, offsets(w.consume(topic, 0, 10)))
 	w.write(topic, "x", 11)
 	name, _ := w.config(topic, "mirror.name")

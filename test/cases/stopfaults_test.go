@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/messages/wire"
 	"kagami/test/chaos"
 	"kagami/test/e2e"
 	"kagami/test/kafka/stub"
@@ -59,11 +58,10 @@ func (h *hangs) begin(pass int) {
 	h.on, h.pass = true, pass
 }
 
-// reply lets questions for all mirrors pass.
-func (h *hangs) reply(r *stub.Request) stub.Reply {
+func (h *hangs) reply(*stub.Request) stub.Reply {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if all, ok := r.Body.(*wire.DescribeClusterMirrorsRequest); !h.on || ok && len(all.MirrorNames) == 0 {
+	if !h.on {
 		return stub.Reply{}
 	}
 	h.pass--

@@ -181,7 +181,7 @@ func TestC22CommittedReads(t *testing.T) {
 }
 
 // TestC03FailbackWithTail: A's records in the last common epoch that never
-// reached B go, by the LME and by divergence on the first fetch. A is the node, B
+// reached B are truncated before mirroring begins. A is the node, B
 // is scripted, as it is after its failover.
 func TestC03FailbackWithTail(t *testing.T) {
 	w := shared(t)
@@ -212,24 +212,13 @@ func TestC03FailbackWithTail(t *testing.T) {
 	})
 	w.src = b
 	w.create()
-	require.NoError(t, w.tryStart(topic))
+	require.ErrorContains(t, w.tryStart(topic), "would remove 2 record(s)", "equal last mirror epochs do not show who took over")
+	w.forceStart(topic)
 	w.awaitEqual(topic)
 	w.awaitState("MIRRORING", topic)
 	require.Equal(t, int64(11), w.end(topic, 0))
-	asked := false
-	for _, s := range b.Seen(1) {
-		for _, ft := range s.Body.(*kmsg.FetchRequest).Topics {
-			for _, fp := range ft.Partitions {
-				if fp.FetchOffset == 10 {
-					asked = true
-					require.Equal(t, int32(3), fp.LastFetchedEpoch)
-				}
-			}
-		}
-	}
-	require.True(t, asked, "A asks at 10 with epoch 3: the LME keeps all of it")
 	p := w.look(topic, 0)
-	require.Equal(t, []int64{8, 10}, []int64{p.CutFrom, p.CutTo}, "the last cut")
+	require.Equal(t, []int64{8, 11}, []int64{p.CutFrom, p.CutTo}, "the last cut")
 	require.Equal(t, int64(3), p.CutRecords, "A's own reset record, and 8 and 9")
 	require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
 

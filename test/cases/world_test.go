@@ -138,9 +138,16 @@ func (w *world) tryCreate(mirror string, configs ...string) error {
 }
 
 // tryStart asks for topics with what the source says of them.
-func (w *world) tryStart(topics ...string) error {
+func (w *world) tryStart(topics ...string) error { return w.requestStart(false, topics) }
+
+// forceStart requires that a start is accepted with --force.
+func (w *world) forceStart(topics ...string) {
 	w.t.Helper()
-	opts := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{}}
+	require.NoError(w.t, w.requestStart(true, topics))
+}
+
+func (w *world) requestStart(force bool, topics []string) error {
+	opts := client.StartOptions{Force: force, TopicMetadata: map[string]client.TopicMetadata{}}
 	w.src.Read(func(s *stub.State) {
 		for _, name := range topics {
 			if t := s.Topics[name]; t != nil {
