@@ -17,6 +17,9 @@ const policiesFile = "policies.json"
 // retention time, and within this many milliseconds, of expiring count as expired.
 const clockSkewMillisMax = 60_000
 
+// A retention below this is set to purge a topic, or by mistake.
+const purgeRetentionMillis = 1000
+
 // Policy is the cleanup settings of a topic. A limit of -1 means none.
 type Policy struct {
 	RetentionMillis int64 `json:"retentionMs"`
@@ -96,6 +99,10 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 	switch {
 	case !known || h.Key != key:
 		h = policyHistory{Key: key}
+		// Records are mirrored before the first config sync, so that sync may already see a purge.
+		if p.RetentionMillis >= 0 && p.RetentionMillis < purgeRetentionMillis {
+			h.Replaced = []replacedPolicy{{Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now()}}
+		}
 	case h.Current == p:
 		return
 	case h.Current.keepsMoreThan(p):

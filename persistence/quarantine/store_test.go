@@ -227,7 +227,7 @@ func TestPolicyTellsEarlyRemovalsFromRetention(t *testing.T) {
 
 func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
 	g := newRig(t, 0)
-	generous, strict := Policy{RetentionMillis: -1}, Policy{RetentionMillis: 1}
+	generous, strict := Policy{RetentionMillis: -1}, Policy{RetentionMillis: 5000}
 	for _, p := range []Policy{strict, generous, strict} {
 		g.ObservePolicy("t", info.Key, p)
 		require.NoError(t, g.SavePolicies())
@@ -239,4 +239,11 @@ func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
 	g.now = g.now.Add(time.Hour)
 	_, replaced = g.Policies("t")
 	require.Empty(t, replaced)
+}
+
+func TestPurgeBeforeTheFirstConfigSyncIsEarly(t *testing.T) {
+	g := newRig(t, 0)
+	g.ObservePolicy("t", info.Key, Policy{RetentionMillis: 1})
+	_, replaced := g.Policies("t")
+	require.Equal(t, []Policy{{RetentionMillis: -1, RetentionBytes: -1}}, replaced)
 }
