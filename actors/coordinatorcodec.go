@@ -17,9 +17,10 @@ import (
 // Headers of __mirror_state records beside those of package wire: what a replay
 // needs and keys and values, which stay as specified, have no room for.
 const (
-	headerWriter  = "writer"        // "epoch=N number=N", of the last accepted write (OP-42)
-	headerHold    = "hold"          // a messages.Hold
-	headerCreated = "topic-created" // metadata offset of the topic's creation
+	headerWriter   = "writer"        // "epoch=N number=N", of the last accepted write (OP-42)
+	headerHold     = "hold"          // a messages.Hold
+	headerCreated  = "topic-created" // metadata offset of the topic's creation
+	headerProgress = "progress"      // see formatProgress
 )
 
 // encodeStateRecord is one uncompressed single-record batch (records.md).
@@ -103,6 +104,9 @@ func stateHeaders(r fsm.Record) []batch.RecordHeader {
 	if s.LeaderEpoch != messages.NoEpoch {
 		add(headerWriter, fmt.Sprintf("epoch=%d number=%d", s.LeaderEpoch, s.WriteNumber))
 	}
+	if text := formatProgress(s.Progress); text != "" {
+		add(headerProgress, text)
+	}
 	if r.Created != messages.NoOffset {
 		add(headerCreated, strconv.FormatInt(r.Created, 10))
 	}
@@ -161,6 +165,7 @@ func decodeState(rec batch.Record, out *fsm.Record) error {
 	if created, err := strconv.ParseInt(header(rec, headerCreated), 10, 64); err == nil {
 		out.Created = created
 	}
+	s.Progress = parseProgress(header(rec, headerProgress))
 	out.State = s
 	return nil
 }
@@ -226,6 +231,7 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lives fsm.Lives) []fsm.Write {
 				Error: p.ErrorText, CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
 				GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs,
 			}
+			w.Progress = parseProgress(p.Progress)
 			out = append(out, w)
 		}
 	}
@@ -290,6 +296,7 @@ func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.Pa
 	p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = s.Error, s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo
 	p.GapFrom, p.GapTo, p.GapAtMs = s.GapFrom, s.GapTo, s.GapAtMillis
 	p.LeaderEpoch, p.WriteNumber = s.LeaderEpoch, s.WriteNumber
+	p.Progress = formatProgress(s.Progress)
 }
 
 // stateOf is the other way round. -1 and 16 count as UNKNOWN, and so does any
@@ -300,6 +307,7 @@ func stateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.Partiti
 		Hold: messages.Hold(p.Hold), Error: p.ErrorText, CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs, LeaderEpoch: p.LeaderEpoch, WriteNumber: p.WriteNumber,
 	}
+	s.Progress = parseProgress(p.Progress)
 	if !s.State.Storable() {
 		s.State = messages.StateUnknown
 	}

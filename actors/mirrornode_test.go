@@ -106,7 +106,8 @@ func (n *mirrorNode) start(log *zap.Logger) {
 	defers(func() error { stop(); return nil })
 	require.NoError(t, n.controller.WaitClaimed(ctx))
 	n.Node = NewNode(ctx, NodeConfig{
-		System: n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: bus, Controller: n.controller, Static: n.static,
+		ProgressFile: filepath.Join(n.dir, "mirror-progress"),
+		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: bus, Controller: n.controller, Static: n.static,
 		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, RefreshPause: 200 * time.Millisecond, Clock: wall, Log: log,
 	})
 	defers(n.Node.Close)

@@ -37,6 +37,8 @@ type NodeConfig struct {
 	AppendBytesMax int
 	// DiskParallel is [PartitionsConfig.DiskParallel]; 0 for its default.
 	DiskParallel int
+	// ProgressFile is where the node saves the progress of mirror partitions.
+	ProgressFile string
 	// RefreshPause bounds how often a mirror asks its source by itself; 0: once a second.
 	RefreshPause time.Duration
 	Clock        clock.Clock
@@ -97,6 +99,7 @@ func NewNode(ctx context.Context, config NodeConfig) *Node {
 	n.recoverCall().serve()
 	n.planCall().serve()
 	n.cancels = append(n.cancels,
+		n.trackProgress(ctx),
 		config.Replicas.Subscribe(func(a cluster.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)
@@ -119,23 +122,6 @@ type lateListener struct{ *Partitions }
 
 // States asks the coordinators of mirrors, wherever they are.
 func (n *Node) States() StateClient { return n.states }
-
-// Progress is how far the copy of a partition is: source high watermark, local
-// log end, lag. ok is false in every state without a fetcher, and before the
-// source's first answer.
-func (n *Node) Progress(h *PartitionHandle) (source, end, lag int64, ok bool) {
-	l := h.Lag()
-	if l == nil || h.Status().State != messages.StateMirroring {
-		return messages.NoOffset, messages.NoOffset, -1, false
-	}
-	s := l.Snapshot()
-	r, err := n.config.Replicas.Get(h.TopicPartition)
-	if err != nil || s.SourceHighWatermark < 0 {
-		return messages.NoOffset, messages.NoOffset, -1, false
-	}
-	end = r.State().End
-	return s.SourceHighWatermark, end, max(0, s.SourceHighWatermark-end), true
-}
 
 // Fetches counts what this node's fetchers do.
 func (n *Node) Fetches() *fetch.Stats { return n.fetches }

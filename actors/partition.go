@@ -139,6 +139,7 @@ func (p *partition) Receive(c actor.Context) {
 		p.feed(c, m.in)
 	case partitionRead:
 		if m.life == p.life && m.number == p.readNumber {
+			p.worker.restoreProgress(m.state)
 			p.loaded(c, m)
 		}
 	case partitionReadAgain:
@@ -223,6 +224,11 @@ func (p *partition) feed(c actor.Context, in fsm.Input) {
 		p.enqueue(c, partitionJob{name: "seal", run: p.worker.sealHeld})
 	}
 	status := PartitionStatus{View: v, Since: p.since, NextRetry: p.nextRetry}
+	status.Progress = p.handle.lag.Snapshot().Progress
+	before := p.handle.Status()
+	if status.DesiredSince = before.DesiredSince; before.Desired != v.Desired {
+		status.DesiredSince = p.shared.config.Clock.Now()
+	}
 	p.handle.status.Store(&status)
 }
 
@@ -237,6 +243,7 @@ func (p *partition) perform(c actor.Context, o fsm.Output) {
 		p.read(c, o)
 	case fsm.PersistWrite:
 		w := o.Write
+		w.Progress = p.worker.progressFor(w.State)
 		if w.Principal == "" {
 			w.Principal = p.shared.principal
 		}

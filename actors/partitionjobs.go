@@ -108,6 +108,7 @@ type partitionWorker struct {
 	mirror    string
 	replicas  int
 	throttled bool
+	lag       *fetch.Lag
 }
 
 // jobFor is the job of an output with a work number.
@@ -143,20 +144,16 @@ func (p *partition) jobFor(c actor.Context, o fsm.Output) partitionJob {
 
 func (p *partition) fetchJob(c actor.Context, work uint32, leader *fetch.Leader) partitionJob {
 	w, life, root, self := p.worker, p.life, c.ActorSystem().Root, c.Self()
-	lag := p.handle.lag.Load()
-	if lag == nil {
-		lag = fetch.NewLag()
-		p.handle.lag.Store(lag)
-	}
 	a := fetch.Assignment{
 		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.sink(p.grant),
-		Lag: lag, Throttled: w.throttled,
+		Lag: w.lag, Throttled: w.throttled,
 		Notify: func(e fetch.Event) { root.Send(self, partitionEvent{life: life, work: work, event: e}) },
 	}
 	// Not to be cancelled: an Add that was given up could overtake its Remove.
 	return partitionJob{name: "fetch", keep: true, run: func(ctx context.Context) fsm.Input {
 		err := w.disk(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
+			w.reconcileProgress(w.replica.State().End)
 			err = w.shared.config.Fetchers.Fetch(ctx, w.mirror, a, leader)
 		}
 		return failed(work, "start fetching", err)
@@ -463,6 +460,7 @@ func (w partitionWorker) detach(ctx context.Context, work uint32) fsm.Input {
 	if err != nil {
 		return failed(work, "seal", err)
 	}
+	w.reconcileProgress(sealed)
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)

@@ -225,6 +225,7 @@ func writeRequest(mirror string, sent []keeperWrite) []byte {
 		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
 		p.PartitionIndex, p.State, p.LastMirrorEpoch = w.Partition.Partition, int8(w.State), w.LME
 		p.LeaderEpoch, p.WriteNumber, p.Ticket = w.LeaderEpoch, w.Number, w.Ticket
+		p.Progress = formatProgress(w.Progress)
 		p.Cause, p.Principal, p.RequestID = w.Cause, w.Principal, w.RequestID
 		p.Hold = string(w.Hold)
 		n := w.Notes

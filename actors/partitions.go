@@ -66,6 +66,7 @@ type Partitions struct {
 	helpers   sync.WaitGroup
 	cancel    context.CancelFunc
 	closed    atomic.Bool
+	progress  atomic.Pointer[progressTable]
 }
 
 // PartitionHandle is what others see of a partition actor, at any time.
@@ -79,7 +80,7 @@ type PartitionHandle struct {
 	tenure   uint64 // of the replica, that it began in
 	assigned atomic.Pointer[assignment]
 	status   atomic.Pointer[PartitionStatus]
-	lag      atomic.Pointer[fetch.Lag]
+	lag      *fetch.Lag
 }
 
 // PartitionStatus is a partition as its actor sees it.
@@ -87,6 +88,8 @@ type PartitionStatus struct {
 	fsm.View
 	Since     time.Time // of the state, on this leader
 	NextRetry time.Time // zero: none is set
+	// DesiredSince is when this leader learned of the current desired state.
+	DesiredSince time.Time
 }
 
 // Status is the newest one.
@@ -97,8 +100,8 @@ func (h *PartitionHandle) Status() PartitionStatus {
 	return PartitionStatus{View: fsm.View{PartitionState: messages.UnknownPartitionState(), LeaderEpoch: messages.NoEpoch}}
 }
 
-// Lag is nil before the first fetcher. Its numbers count in MIRRORING only.
-func (h *PartitionHandle) Lag() *fetch.Lag { return h.lag.Load() }
+// Lag has the fetcher's raw values. Use Health for anything that is shown.
+func (h *PartitionHandle) Lag() *fetch.Lag { return h.lag }
 
 // partitionsImage is an image that the replicas have carried out; topics nil
 // stands for all.
@@ -116,6 +119,7 @@ func NewPartitions(ctx context.Context, config PartitionsConfig) *Partitions {
 		config: config, principal: fmt.Sprintf("User:node-%d", config.Node), slots: make(chan struct{}, config.DiskParallel),
 	}
 	ps.image.Store(metadata.EmptyImage())
+	ps.progress.Store(&progressTable{})
 	ctx, ps.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	root := config.System.Root
 	ps.keeper = root.SpawnPrefix(props(config.Clock, config.Log, func() actor.Actor {
@@ -457,12 +461,12 @@ func (p *partitionParent) end(c actor.Context, h *PartitionHandle) {
 
 func (p *partitionParent) spawn(c actor.Context, a assignment, replica PartitionReplica, tenure uint64) {
 	ps := p.shared
-	h := &PartitionHandle{TopicPartition: a.tp, Mirror: a.mirror, Key: a.key, replica: replica, tenure: tenure}
+	h := &PartitionHandle{TopicPartition: a.tp, Mirror: a.mirror, Key: a.key, replica: replica, tenure: tenure, lag: fetch.NewLag()}
 	h.assigned.Store(&a)
 	h.pid = c.SpawnPrefix(props(ps.config.Clock, ps.config.Log, func() actor.Actor {
 		w := &partition{
 			shared: ps, handle: h,
-			worker: partitionWorker{shared: ps, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas, throttled: a.throttled},
+			worker: partitionWorker{shared: ps, lag: h.lag, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas, throttled: a.throttled},
 			log: ps.config.Log.Named("partition").With(zap.String(messages.FieldMirror, a.mirror),
 				zap.String(messages.FieldTopic, a.tp.Topic), zap.Int32(messages.FieldPartition, a.tp.Partition)),
 		}

@@ -43,6 +43,9 @@ func MirrorActor(mirror string) string { return mirrorActorPrefix + mirror }
 // Partitions and coordinators answer from what their actor published last, so a
 // busy one doesn't keep the asker waiting.
 func (n *Node) HandleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
+	if name == progressActor {
+		return n.Partitions.currentProgress().encode()
+	}
 	var q pb.Query
 	if err := proto.Unmarshal(msg, &q); err != nil {
 		return nil, fmt.Errorf("%w: query can't be read: %w", messages.ErrInvalidRequest, err)
@@ -85,7 +88,7 @@ func (n *Node) query(ctx context.Context, name string, q *pb.Query) (*pb.QueryRe
 		}
 	case *pb.Query_MirrorSummary:
 		if mirror, ok := strings.CutPrefix(name, mirrorActorPrefix); ok {
-			s, err := n.mirrorSummary(ctx, mirror)
+			s, err := n.mirrorSummary(ctx, mirror, n.MirrorHealth()[mirror])
 			return &pb.QueryResult{Result: &pb.QueryResult_MirrorSummary{MirrorSummary: s}}, err
 		}
 	}
@@ -119,14 +122,15 @@ func (n *Node) PartitionState(id messages.TopicID, partition int32) (*pb.Partiti
 
 // describe is all that is known of a partition that this node leads.
 func (n *Node) describe(h *PartitionHandle) *pb.PartitionState {
-	st := h.Status()
+	st, health := h.Status(), h.Health(n.config.Clock.Now())
 	s := &pb.PartitionState{
 		Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition, TopicId: h.Key.TopicID[:],
 		State: st.State.String(), PreviousState: st.Previous.String(), Desired: st.Desired.String(),
-		RetryAttempt: int32(st.RetryAttempt), LastError: st.Error, StateSinceMillis: st.Since.UnixMilli(),
+		RetryAttempt: int32(st.RetryAttempt), LastError: health.Cause, StateSinceMillis: st.Since.UnixMilli(),
 		LeaderEpoch: messages.NoEpoch, SourceLeaderEpoch: messages.NoEpoch, LastMirrorEpoch: st.LME, LatestLogEpoch: messages.NoEpoch,
 		LogStart: messages.NoOffset, LogEnd: messages.NoOffset, HighWatermark: messages.NoOffset,
-		SourceHighWatermark: messages.NoOffset, Lag: -1,
+		SourceHighWatermark: health.SourceOffset, Lag: health.Lag, Stalled: health.Stalled,
+		LastKnownSourceOffset: health.SeenOffset, LastKnownLag: health.SeenLag, LastKnownAgeMillis: health.SeenAge.Milliseconds(),
 		Losses: &pb.Losses{
 			CutRecords: st.CutRecords, CutBytes: st.CutBytes, CutFrom: st.CutFrom, CutTo: st.CutTo,
 			GapFrom: st.GapFrom, GapTo: st.GapTo, GapAtMillis: st.GapAtMillis,
@@ -144,25 +148,18 @@ func (n *Node) describe(h *PartitionHandle) *pb.PartitionState {
 	if known {
 		s.SourceLeaderEpoch = leader.Epoch
 	}
-	if lag := h.Lag(); lag != nil && st.State == messages.StateMirroring {
-		ls := lag.Snapshot()
-		s.SourceHighWatermark, s.Lag = ls.SourceHighWatermark, ls.Lag
-		f := &pb.Fetcher{FetchedBytes: ls.Bytes}
+	if st.State == messages.StateMirroring {
+		ls := h.Lag().Snapshot()
+		f := &pb.Fetcher{FetchedBytes: ls.Bytes, LastFetchMillis: ls.Progress.SeenAt}
 		if known {
 			f.SourceBroker, f.SourceHost, f.SourcePort = int32(leader.ID), leader.Host, leader.Port
-		}
-		if !ls.Answered.IsZero() {
-			f.LastFetchMillis = ls.Answered.UnixMilli()
-		}
-		if ls.LastError != nil && s.LastError == "" {
-			s.LastError = ls.LastError.Err.Error()
 		}
 		s.Fetcher = f
 	}
 	return s
 }
 
-func (n *Node) mirrorSummary(ctx context.Context, mirror string) (*pb.MirrorSummary, error) {
+func (n *Node) mirrorSummary(ctx context.Context, mirror string, health MirrorHealth) (*pb.MirrorSummary, error) {
 	image := n.config.Store.Image()
 	mi := image.Mirror(mirror)
 	if mi == nil {
@@ -189,16 +186,14 @@ func (n *Node) mirrorSummary(ctx context.Context, mirror string) (*pb.MirrorSumm
 	}
 	n.Partitions.Range(func(h *PartitionHandle) bool {
 		if h.Mirror == mirror {
-			st := h.Status().State
-			s.PartitionsByState[st.String()]++
-			if lag := h.Lag(); lag != nil && st == messages.StateMirroring {
-				if l := lag.Snapshot().Lag; l >= 0 {
-					s.Lag = max(0, s.Lag) + l
-				}
-			}
+			s.PartitionsByState[h.Status().State.String()]++
 		}
 		return true
 	})
+	s.CurrentPartitions, s.StalledPartitions, s.RpoMillis, s.Problem = health.Current, health.Stalled, health.RPO.Milliseconds(), health.Problem
+	if health.Current > 0 && health.Unknown == 0 {
+		s.Lag = health.Lag
+	}
 	return s, nil
 }
 

@@ -39,12 +39,12 @@ func (n *Node) PartitionList(q *pb.PartitionListQuery) *pb.PartitionList {
 
 // MirrorList is this node's share of the mirrors, or of one of them.
 func (n *Node) MirrorList(ctx context.Context, mirror string) (*pb.MirrorList, error) {
-	out := &pb.MirrorList{}
+	out, health := &pb.MirrorList{}, n.MirrorHealth()
 	for _, m := range n.config.Store.Image().Mirrors() {
 		if mirror != "" && m.Name != mirror {
 			continue
 		}
-		s, err := n.mirrorSummary(ctx, m.Name)
+		s, err := n.mirrorSummary(ctx, m.Name, health[m.Name])
 		if err != nil {
 			return nil, err
 		}

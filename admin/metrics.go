@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"math"
 	"net/http"
 	"slices"
 	"time"
@@ -25,6 +26,7 @@ type Sample struct {
 	ACLErrors     int64                  // syncs of ACLs that failed, likewise
 	Partitions    []PartitionSample      // those that are being copied
 	Fetchers      int                    // workers
+	Health        []HealthSample
 	Workers       []WorkerSample
 	DeadFetchers  int64 // workers that couldn't be made
 	Traffic       TrafficSample
@@ -98,7 +100,7 @@ func stateMetric(name string, state messages.State) metric {
 }
 
 func metrics() []metric {
-	return slices.Concat(mirrorMetrics(), workerMetrics(), trafficMetrics(), loginMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
+	return slices.Concat(mirrorMetrics(), healthMetrics(), workerMetrics(), trafficMetrics(), loginMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
 }
 
 func mirrorMetrics() []metric {
@@ -141,11 +143,15 @@ func mirrorMetrics() []metric {
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ACLErrors)) },
 		},
 		{
-			name: fetcher + "max_lag", help: "Largest lag, records, of all partitions that are being copied.", kind: prometheus.GaugeValue,
+			name: fetcher + "max_lag", help: "Largest lag, records, of all partitions that are being copied. NaN instead of 0 if the lag of any is unknown.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) {
 				largest := int64(0)
 				for _, p := range s.Partitions {
 					largest = max(largest, p.Lag)
+				}
+				if largest == 0 && slices.ContainsFunc(s.Partitions, func(p PartitionSample) bool { return p.Lag < 0 }) {
+					add(math.NaN())
+					return
 				}
 				add(float64(largest))
 			},
@@ -159,7 +165,7 @@ func mirrorMetrics() []metric {
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.Fetchers)) },
 		},
 		{
-			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag, records, of one partition that is being copied.", kind: prometheus.GaugeValue,
+			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag, records, of one partition that is being copied. Absent while it is unknown or stale.", kind: prometheus.GaugeValue,
 			labels: []string{"mirror", "topic", "partition"},
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, p := range s.Partitions {

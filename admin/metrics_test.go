@@ -34,6 +34,11 @@ func TestMetricsGolden(t *testing.T) {
 				Listener: "CLIENTS", Successful: LoginCount{10, 0.5}, Failed: LoginCount{9, 0.25}, Reauthenticated: LoginCount{8, 0.125}, FailedReauths: LoginCount{7, 1},
 				ExpiredKilled: 6, HandshakeFailures: 5,
 			}},
+			Health: []HealthSample{
+				{Mirror: "m", Active: true, SourceUp: true, RPO: time.Second / 2},
+				{Mirror: "down", Active: true, RPO: 100 * time.Second, Stalled: 2},
+				{Mirror: "paused", RPO: time.Hour},
+			},
 			Certificates: []CertificateSample{{"CLIENTS", time.Unix(1800000000, 0)}},
 			Groups: []GroupSample{
 				{Type: "classic", State: "Stable", Groups: 2, Members: 5, Offsets: 7}, {Type: "consumer", State: "Empty", Groups: 1, Offsets: 1},

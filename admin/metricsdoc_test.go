@@ -36,12 +36,14 @@ func TestMetricsDocumented(t *testing.T) {
 }
 
 const metricsAlerts = `
-## What to be woken by
+## Alerts
+
+Start with the alerts on the recovery point, the source and stalls in [runbooks.md](runbooks.md#alerts). In addition:
 
 | When | Then |
 | --- | --- |
 | ` + "`kafka_server_mirror_metadata_manager_failed_partition_state`" + ` above 0 for longer than ` + "`mirror.failed.retry.max.backoff.ms`" + ` | it most likely won't mend itself: see FAILED in [runbooks.md](runbooks.md) |
-| ` + "`kafka_server_mirror_fetcher_manager_max_lag`" + ` grows | the source is away, the throttle is too low, or the way is too slow |
+| ` + "`kafka_server_mirror_fetcher_manager_max_lag`" + ` grows | the throttle is too low or the link is too slow; lag does not grow while the source is down |
 | ` + "`kafka_server_mirror_metadata_manager_log_truncation_partition_state`" + ` above 0 for long | a replica that must cut is missing, or there are fewer in-sync replicas than ` + "`min.insync.replicas`" + ` |
 | ` + "`kafka_server_mirror_metadata_manager_stopping_partition_state`" + ` above 0 for long | a failover doesn't get on: the controller or in-sync replicas are missing |
 | ` + "`kafka_server_mirror_fetcher_manager_dead_thread_count`" + ` above 0 | a mirror's connection settings can't be used; the log names them |

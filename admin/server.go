@@ -27,9 +27,10 @@ var ErrNotLoopback = errors.New("not a loopback address, as it was taken for")
 type Queries interface {
 	// Live returns nil when the node's parts run.
 	Live(ctx context.Context) error
-	// Ready returns nil when the node serves clients and its mirrors are close to
-	// their sources.
+	// Ready returns nil when the node can serve clients, whatever the state of its mirrors.
 	Ready(ctx context.Context) error
+	// MirrorHealth returns nil when every mirror in the cluster is close to its source.
+	MirrorHealth(ctx context.Context) error
 	// Query answers one of "partitions", "mirrors" and "actors" for the whole
 	// cluster. args are the URL's parameters ("mirror", "topic", "node"). An
 	// unknown name wraps messages.ErrInvalidRequest.
@@ -142,6 +143,7 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	}
 	mux.HandleFunc("GET /healthz", check(q.Live))
 	mux.HandleFunc("GET /readyz", check(q.Ready))
+	mux.HandleFunc("GET /healthz/mirrors", check(q.MirrorHealth))
 	mux.HandleFunc("GET /api/{what}", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), cfg.QueryTimeout)
 		defer cancel()
@@ -207,7 +209,7 @@ var statusTemplate = template.Must(template.New("status").Parse(`<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>Kagami</title>
 <style>body{font:14px sans-serif;margin:2em}pre{background:#f4f4f4;padding:1em;overflow:auto}</style></head>
 <body><h1>Kagami</h1>
-<p><a href="/healthz">health</a> <a href="/readyz">readiness</a> <a href="/metrics">metrics</a>
+<p><a href="/healthz">health</a> <a href="/readyz">readiness</a> <a href="/healthz/mirrors">mirror health</a> <a href="/metrics">metrics</a>
 <a href="/api/partitions">partitions</a> <a href="/api/mirrors">mirrors</a> <a href="/api/actors">actors</a></p>
 {{range .}}<h2>{{.Title}}</h2><pre>{{.Text}}</pre>{{end}}</body></html>
 `))

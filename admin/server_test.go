@@ -18,8 +18,9 @@ import (
 
 type fakeQueries struct{ readyErr error }
 
-func (fakeQueries) Live(context.Context) error    { return nil }
-func (f fakeQueries) Ready(context.Context) error { return f.readyErr }
+func (fakeQueries) Live(context.Context) error         { return nil }
+func (f fakeQueries) Ready(context.Context) error      { return f.readyErr }
+func (fakeQueries) MirrorHealth(context.Context) error { return errors.New("lag 7 on t-0") }
 func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, error) {
 	switch what {
 	case "mirrors":
@@ -33,7 +34,7 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 
 func TestAnswers(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("lag 7 on t-0")}, zap.NewNop())
+	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +44,8 @@ func TestAnswers(t *testing.T) {
 		status           int
 	}{
 		{name: "live", path: "/healthz", status: 200, want: "ok\n"},
-		{name: "not ready says why", path: "/readyz", status: 503, want: "lag 7 on t-0"},
+		{name: "not ready says why", path: "/readyz", status: 503, want: "shutting down"},
+		{name: "unhealthy mirror says why", path: "/healthz/mirrors", status: 503, want: "lag 7 on t-0"},
 		{name: "query with argument", path: "/api/mirrors?mirror=m", status: 200, want: `[{"mirror":"m"}]`},
 		{name: "unknown mirror", path: "/api/partitions", status: 404, want: "unknown cluster mirror"},
 		{name: "unknown query", path: "/api/x", status: 400, want: `no query "x"`},

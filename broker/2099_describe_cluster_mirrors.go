@@ -87,6 +87,10 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LME
 	d.LeaderEpoch, d.OpenTransactions = p.LeaderEpoch, p.OpenTransactions
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, -1
+	d.SeenLag, d.Stale, d.Stalled = p.SeenLag, p.Stale, p.Stalled
+	if stop := p.State.StopRecord(); stop != nil {
+		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
+	}
 	if p.SeenSourceAge >= 0 {
 		d.SeenSourceAgeMs = p.SeenSourceAge.Milliseconds()
 	}

@@ -127,7 +127,7 @@ type History interface {
 type MirrorPartition struct {
 	Topic     string
 	Partition int32
-	// Offsets and Lag are -1 without lag data, i.e. without a fetcher.
+	// Offsets and Lag are -1 without a fetcher. SourceOffset and Lag are also -1 when stale.
 	SourceOffset      int64
 	DestinationOffset int64
 	Lag               int64
@@ -135,9 +135,11 @@ type MirrorPartition struct {
 	OpenTransactions  int32 // -1 if unknown
 	LogEnd            int64 // in every state; -1 if unknown
 	// SeenSourceOffset is the source's high watermark when it last answered, in every
-	// state, SeenSourceAge how long ago that was; -1 if it never did since the start.
+	// state, SeenSourceAge how long ago that was; -1 if it never did.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
+	SeenLag          int64
+	Stale, Stalled   bool // State.Error has the cause
 	State            messages.PartitionState
 }
 

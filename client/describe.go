@@ -76,10 +76,15 @@ type DescribedPartition struct {
 
 	LogEnd int64 // log end here in every state, -1 if unknown
 	// SeenSourceOffset is the source's high watermark when it last answered, in every
-	// state, SeenSourceAge how long ago that was; -1 if it never did since the leader
-	// started.
+	// state, SeenSourceAge how long ago that was; -1 if it never did.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
+	SeenLag          int64 // last known lag, -1 if there is none
+
+	// Stale means that SourceOffset and Lag are -1 because they are over 15 s old. Stalled
+	// means no progress for 60 s while not known to be caught up. ErrorText has the cause.
+	Stale, Stalled bool
+	Stop           *messages.StopRecord // nil unless the partition is STOPPED
 }
 
 // DescribeClusterMirrors asks every node for the partitions it leads and merges
@@ -205,6 +210,10 @@ func described(node int32, topic string, p *wire.DescribeClusterMirrorsResponseP
 		CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: -1,
+		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled,
+	}
+	if p.LocalWritesFrom >= 0 {
+		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom}
 	}
 	if p.SeenSourceAgeMs >= 0 {
 		out.SeenSourceAge = time.Duration(p.SeenSourceAgeMs) * time.Millisecond
@@ -277,7 +286,7 @@ func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 		Topic: topic, Partition: partition, Node: leader, State: StateNotAnswered,
 		SourceOffset: -1, DestinationOffset: -1, Lag: -1, LastMirrorEpoch: -1, LeaderEpoch: -1,
 		CutFrom: -1, CutTo: -1, GapFrom: -1, GapTo: -1, OpenTransactions: -1,
-		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1,
+		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1,
 	})
 }
 

@@ -303,14 +303,13 @@ func TestC10LogStartWithinABatch(t *testing.T) {
 		p.Trim(15)
 	})
 	s := newMemSink()
-	_, lag := follow(t, c, s, nil)
+	follow(t, c, s, nil)
 	s.waitEnd(t, 30)
 	s.waitFor(t, "log start 15", func() bool { return s.start == 15 })
 	require.Equal(t, sourceBytes(c, 0), s.bytes())
 	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Fill(2) })
 	s.waitEnd(t, 32)
 	require.Equal(t, 1, countEvents[fetch.GapSkipped](s))
-	require.Equal(t, int64(15), lag.Snapshot().SourceLogStart)
 }
 
 // C11: a topic that is being made again answers with a diverging epoch that ends

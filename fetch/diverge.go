@@ -103,7 +103,7 @@ func (w *Worker) awaitOverlap(ctx context.Context, p *partition, local LocalStat
 		it.offset--
 		w.cutOff(p, it, Scanned{Partial: partial})
 	default: // The response was full, or compaction removed the end of the source's log.
-		p.lag.good(it.sent, w.clock.Now(), it.reply.HighWatermark, it.reply.LogStart, local.End)
+		p.lag.good(it.exchange, it.reply.HighWatermark, local.End)
 	}
 }
 

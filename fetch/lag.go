@@ -8,138 +8,206 @@ import (
 	"kagami/messages"
 )
 
-// Lag is how far one partition's copy is behind. The worker writes it, anybody
-// may read it at any time. Make one with [NewLag]; the owner keeps it when the
-// partition moves between workers.
+// StaleAfter is how long the source's last response about a partition counts as current.
+const StaleAfter = 15 * time.Second
+
+// longPollMax caps replica.fetch.wait.max.ms, so that an idle partition never looks stale.
+const longPollMax = StaleAfter / 3
+
+// targetSpacing thins out the targets of a copy that is far behind: two targets are at
+// least 1/targetSpacing of the backlog's age apart. Their number then grows with the
+// logarithm of that age, to a few hundred after a week.
+const targetSpacing = 16
+
+// Lag tracks how far one partition's copy is behind. It is safe for concurrent use. The
+// owner keeps it when the partition moves between workers.
 type Lag struct {
-	sourceHW    atomic.Int64
-	sourceStart atomic.Int64
-	end         atomic.Int64
-	answered    atomic.Int64 // ms of the last good answer, 0 = never
-	behindSince atomic.Int64 // ms since when the copy isn't complete, 0 = complete or unknown
-	timestamp   atomic.Int64 // largest record timestamp appended, ms
-	bytes       atomic.Int64 // appended since NewLag
-	seen        atomic.Int64 // source high watermark that was told last, kept without a fetcher; -1 = never
-	seenAt      atomic.Int64 // ms when it was, or was confirmed
-	lastErr     atomic.Pointer[LagError]
+	processing atomic.Bool // responses are queued or being processed
 
-	mu       sync.Mutex
-	complete completeness
+	mu    sync.Mutex
+	state LagSnapshot
+	// processedHW is the high watermark of the last response that was fully processed,
+	// or NoOffset if the current worker has processed none.
+	processedHW int64
+	// targets are earlier high watermarks that the copy has not reached, oldest first.
+	// Under constant load the lag is never zero, and CompleteAt advances by passing them.
+	targets []target
 }
 
-// CompleteAt returns the latest time T such that the copy is known to contain everything
-// that the source had at T. It is zero until the initial copy has caught up.
-func (l *Lag) CompleteAt() time.Time {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.complete.at
-}
+// target records that the source's high watermark was at most offset at a time (ms).
+type target struct{ at, offset int64 }
 
-// SetCompleteAt replaces that time: with a stored one before fetching begins, or with
-// zero when the partition is copied again from the start.
-func (l *Lag) SetCompleteAt(at time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.complete = completeness{at: at}
-}
-
-func (l *Lag) observe(sent time.Time, sourceHW, end int64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.complete.observe(target{at: sent, offset: sourceHW}, end)
-}
-
-// LagError is the last trouble of a partition.
+// LagError is the last error of a partition.
 type LagError struct {
 	At  time.Time
 	Err error
 }
 
-// LagSnapshot is one reading of a Lag. Unknown numbers are -1.
+// LagSnapshot is one consistent reading of a Lag.
 type LagSnapshot struct {
-	SourceHighWatermark int64
-	SourceLogStart      int64
-	Lag                 int64     // max(0, source high watermark - local end)
-	Answered            time.Time // last good answer, zero = never
-	BehindSince         time.Time // zero = caught up, or unknown
-	MaxTimestamp        int64     // largest timestamp appended, ms
-	Bytes               int64     // appended in this process
-	Seen                int64     // source high watermark that was told last, also without a fetcher
-	SeenAt              time.Time // when it was told or confirmed, zero = never
-	LastError           *LagError // nil after a good answer
+	Progress messages.Progress
+	// Lag is Progress.Lag, of any age, once the current worker has had a response; else -1.
+	Lag        int64
+	Bytes      int64     // appended in this process
+	AdvancedAt time.Time // when the copy last grew or was found to be caught up
+	LastError  *LagError // nil after a good response
+	Delay      string    // why the partition waits although nothing failed; empty if it does not
 }
 
 // NewLag returns a Lag that knows nothing.
-func NewLag() *Lag {
-	l := &Lag{}
-	l.seen.Store(messages.NoOffset)
-	l.reset()
-	return l
-}
+func NewLag() *Lag { return &Lag{processedHW: messages.NoOffset} }
 
 // Snapshot reads the values.
 func (l *Lag) Snapshot() LagSnapshot {
-	s := LagSnapshot{
-		SourceHighWatermark: l.sourceHW.Load(), SourceLogStart: l.sourceStart.Load(), Lag: -1,
-		MaxTimestamp: l.timestamp.Load(), Bytes: l.bytes.Load(), Seen: l.seen.Load(), LastError: l.lastErr.Load(),
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := l.state
+	if l.processing.Load() {
+		s.Delay = delayAppend
 	}
-	if ms := l.seenAt.Load(); ms > 0 {
-		s.SeenAt = time.UnixMilli(ms)
-	}
-	if s.SourceHighWatermark >= 0 {
-		s.Lag = max(0, s.SourceHighWatermark-l.end.Load())
-	}
-	if ms := l.answered.Load(); ms > 0 {
-		s.Answered = time.UnixMilli(ms)
-	}
-	if ms := l.behindSince.Load(); ms > 0 {
-		s.BehindSince = time.UnixMilli(ms)
+	s.Lag = -1
+	if l.processedHW >= 0 {
+		s.Lag = s.Progress.Lag()
 	}
 	return s
 }
 
-// reset forgets offsets: the partition has no fetcher. The last error stays, it
-// may be why.
+// CompleteAt returns the latest time T such that the copy is known to contain everything
+// that the source had at T. It is zero until the initial copy has caught up.
+func (l *Lag) CompleteAt() time.Time {
+	if ms := l.Snapshot().Progress.CompleteAt; ms > 0 {
+		return time.UnixMilli(ms)
+	}
+	return time.Time{}
+}
+
+// SetCompleteAt replaces that time. Zero means that the partition is copied from the start.
+func (l *Lag) SetCompleteAt(at time.Time) {
+	l.Update(at, func(p *messages.Progress) { p.CompleteAt = max(0, at.UnixMilli()) })
+}
+
+// Restore adopts stored progress unless newer progress is known.
+func (l *Lag) Restore(p messages.Progress) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p.Version > l.state.Progress.Version {
+		l.state.Progress = p
+	}
+}
+
+// Update changes the progress after something other than fetching changed the log.
+func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	change(&l.state.Progress)
+	l.targets = nil
+	l.nextVersionLocked(now)
+}
+
+// nextVersionLocked follows the clock, so that a new leader overtakes versions of the
+// previous leader that it never received.
+func (l *Lag) nextVersionLocked(now time.Time) {
+	l.state.Progress.Version = max(l.state.Progress.Version+1, now.UnixMilli())
+}
+
+// reset notes that the partition has no worker. The last error stays: it may be the reason.
 func (l *Lag) reset() {
-	l.sourceHW.Store(messages.NoOffset)
-	l.sourceStart.Store(messages.NoOffset)
-	l.end.Store(0)
-	l.answered.Store(0)
-	l.behindSince.Store(0)
-	l.timestamp.Store(-1)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.processedHW, l.state.Delay = messages.NoOffset, ""
+	l.processing.Store(false)
 }
 
-// confirm: the source answered, and has nothing new to tell of the partition.
-func (l *Lag) confirm(sent, now time.Time, sourceHW int64) {
-	if sourceHW >= 0 && l.sourceHW.Load() == sourceHW && l.lastErr.Load() == nil {
-		l.observe(sent, sourceHW, l.end.Load())
-		l.seenAt.Store(now.UnixMilli())
+func (l *Lag) sourceHighWatermark() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.processedHW
+}
+
+// exchange is the timing of one request. The source read its log between the two times.
+type exchange struct {
+	sent, received time.Time
+	throttled      bool // the source delays the next request
+}
+
+// behind takes the high watermark of a response before it is processed, so that the lag
+// shows even if the append hangs.
+func (l *Lag) behind(e exchange, sourceHW int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.Progress.SourceOffset, l.state.Progress.SeenAt = sourceHW, e.received.UnixMilli()
+	l.nextVersionLocked(e.received)
+}
+
+// confirm takes an incremental response that omits the partition because its high
+// watermark is still sourceHW. It returns false if the response that reported sourceHW
+// has not been processed successfully.
+func (l *Lag) confirm(e exchange, sourceHW int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.processedHW != sourceHW || l.state.LastError != nil {
+		return false
+	}
+	l.observeLocked(e, sourceHW)
+	return true
+}
+
+// good takes a processed response and the log end after it.
+func (l *Lag) good(e exchange, sourceHW, end int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.processedHW, l.state.Progress.End, l.state.LastError = sourceHW, end, nil
+	l.observeLocked(e, sourceHW)
+}
+
+func (l *Lag) observeLocked(e exchange, sourceHW int64) {
+	if sourceHW < 0 {
+		return
+	}
+	p, sent := &l.state.Progress, e.sent.UnixMilli()
+	// A later response, which still waits to be processed, may have reported more.
+	if received := e.received.UnixMilli(); received > p.SeenAt || sourceHW >= p.SourceOffset {
+		p.SourceOffset, p.SeenAt = sourceHW, received
+	}
+	l.state.Delay = ""
+	if e.throttled {
+		l.state.Delay = delaySourceQuota
+	}
+	l.nextVersionLocked(e.received)
+	if sourceHW <= p.End {
+		p.CompleteAt, l.state.AdvancedAt, l.targets = sent, e.received, nil
+		return
+	}
+	for len(l.targets) > 0 && l.targets[0].offset <= p.End {
+		p.CompleteAt, l.targets = l.targets[0].at, l.targets[1:]
+	}
+	if n := len(l.targets); n == 0 || sent-l.targets[n-1].at > (sent-l.targets[0].at)/targetSpacing {
+		l.targets = append(l.targets, target{at: sent, offset: sourceHW})
 	}
 }
 
-func (l *Lag) good(sent, now time.Time, sourceHW, sourceStart, end int64) {
-	if sourceHW >= 0 {
-		l.observe(sent, sourceHW, end)
-	}
-	l.end.Store(end)
-	l.sourceHW.Store(sourceHW)
-	l.sourceStart.Store(sourceStart)
-	l.seen.Store(sourceHW)
-	l.seenAt.Store(now.UnixMilli())
-	l.answered.Store(now.UnixMilli())
-	l.lastErr.Store(nil)
-	if sourceHW <= end {
-		l.behindSince.Store(0)
-	} else {
-		l.behindSince.CompareAndSwap(0, now.UnixMilli())
-	}
+func (l *Lag) appended(now time.Time, bytes int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.Bytes += int64(bytes)
+	l.state.AdvancedAt = now
 }
 
-func (l *Lag) appended(timestamp int64, n int) {
-	l.bytes.Add(int64(n))
-	if timestamp > l.timestamp.Load() {
-		l.timestamp.Store(timestamp)
-	}
+func (l *Lag) fault(now time.Time, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.LastError = &LagError{At: now, Err: err}
 }
 
-func (l *Lag) fault(now time.Time, err error) { l.lastErr.Store(&LagError{At: now, Err: err}) }
+// The values of LagSnapshot.Delay.
+const (
+	delaySourceQuota = "the source throttles this mirror's fetch requests: raise its quota on the source"
+	delayThrottle    = "mirror.replication.throttled.rate is exhausted"
+	delayAppend      = "fetched records are waiting to be verified and appended to the local log"
+)
+
+func (l *Lag) delayed(why string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.state.Delay = why
+}

@@ -110,6 +110,7 @@ func (w *Worker) plan(now time.Time) round {
 				// One answer of many partitions would use up seconds of a low rate.
 				if throttled > 0 && room < int64(w.cfg.PartitionMaxBytes) {
 					r.quench = true
+					p.lag.delayed(delayThrottle)
 					continue
 				}
 				throttled++
@@ -123,6 +124,7 @@ func (w *Worker) plan(now time.Time) round {
 				r.next = until
 			}
 		case readyQuenched:
+			p.lag.delayed(delayThrottle)
 			r.quench = true
 		case readyGone:
 		}
@@ -198,7 +200,7 @@ func (w *Worker) fetch(ctx context.Context, r round) {
 	}
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
-	req.MaxWaitMillis = int32(w.cfg.MaxWait.Milliseconds())
+	req.MaxWaitMillis = int32(min(w.cfg.MaxWait, longPollMax).Milliseconds())
 	if r.busy {
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(busyWait.Milliseconds()))
 	}
@@ -284,6 +286,7 @@ func (w *Worker) answered(ctx context.Context, r round, resp *kmsg.FetchResponse
 		brokers[b.NodeID] = b
 	}
 	var total int64
+	e := exchange{sent: r.sent, received: now, throttled: resp.ThrottleMillis > 0}
 	told := make(map[messages.TopicPartition]struct{}, len(resp.Topics))
 	for _, t := range resp.Topics {
 		name := t.Topic
@@ -294,16 +297,22 @@ func (w *Worker) answered(ctx context.Context, r round, resp *kmsg.FetchResponse
 			tp := messages.TopicPartition{Topic: name, Partition: t.Partitions[i].Partition}
 			if m, ok := r.members[tp]; ok {
 				told[tp] = struct{}{}
-				n := w.deliver(ctx, m, &t.Partitions[i], brokers, item{version: resp.Version, sent: r.sent})
+				n := w.deliver(ctx, m, &t.Partitions[i], brokers, item{version: resp.Version, exchange: e})
 				total += n
 				bounded = bounded || n > int64(m.asked/2)
 			}
 		}
 	}
 	for i, p := range r.parts { // a session leaves out what hasn't changed
-		if _, ok := told[r.wants[i].tp]; !ok && incremental && resp.ThrottleMillis == 0 {
-			p.lag.confirm(r.sent, now, p.reportedHW)
+		switch _, listed := told[r.wants[i].tp]; {
+		case listed:
+		case e.throttled:
+			p.lag.delayed(delaySourceQuota)
+		case incremental:
 			w.repeatShortResponse(ctx, p, r.wants[i])
+			if !p.confirm(e) {
+				w.session.restart(true)
+			}
 		}
 	}
 	w.lastBytes = total

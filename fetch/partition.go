@@ -59,9 +59,9 @@ type item struct {
 	offset     int64 // that was asked for
 	reply      Reply
 	version    int16
-	overlap    bool      // the request began one offset lower, to compare the last local batch
-	generation uint64    // of the partition when the response arrived
-	sent       time.Time // when the request was sent
+	overlap    bool   // the request began one offset lower, to compare the last local batch
+	generation uint64 // of the partition when the response arrived
+	exchange
 }
 
 func newPartition(a Assignment, maxSize int32) *partition {
@@ -144,6 +144,7 @@ func (p *partition) begin() (item, bool) {
 	defer p.mu.Unlock()
 	if p.gone || len(p.queue) == 0 {
 		p.active = false
+		p.lag.processing.Store(false)
 		return item{}, false
 	}
 	it := p.queue[0]
@@ -207,11 +208,23 @@ func (p *partition) offer(it item, batchBytesMax int) (taken, wake bool) {
 			p.hold = true
 		}
 	}
+	if it.reply.plain() && it.reply.HighWatermark > it.offset {
+		p.lag.behind(it.exchange, it.reply.HighWatermark)
+	}
 	p.queue = append(p.queue, it)
 	p.pending += len(it.reply.Batches)
+	p.lag.processing.Store(true)
 	wake = !p.active
 	p.active = true
 	return true, wake
+}
+
+// confirm takes an incremental response that omits the partition. It returns false if
+// the last response that listed it was dropped, so that the source must list it again.
+func (p *partition) confirm(e exchange) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.gone || p.active || p.lag.confirm(e, p.reportedHW)
 }
 
 // readiness is why a partition is or isn't in the next request.
@@ -253,7 +266,7 @@ func (p *partition) ready(now time.Time, credit int, quench bool, window *window
 
 // caughtUp: the source had nothing more when it answered last.
 func (p *partition) caughtUp() bool {
-	hw := p.lag.sourceHW.Load()
+	hw := p.lag.sourceHighWatermark()
 	return hw >= 0 && hw <= p.next
 }
 

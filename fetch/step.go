@@ -106,7 +106,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 			return
 		}
 		end = got.End
-		p.lag.appended(got.MaxTimestamp, len(head))
+		p.lag.appended(w.clock.Now(), len(head))
 		p.cutOffs, p.rangeTries = 0, 0
 		p.setMaxSize(p.baseBytes)
 	}
@@ -117,7 +117,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 	if d.Restart >= 0 {
 		p.rewind() // nothing was fetched ahead on an answer like that
 	}
-	p.lag.good(it.sent, w.clock.Now(), it.reply.HighWatermark, it.reply.LogStart, end)
+	p.lag.good(it.exchange, it.reply.HighWatermark, end)
 	p.faults, p.refreshSent = 0, false
 	if d.Near && d.Scan.MaxEpoch != p.nearEpoch {
 		p.nearEpoch = d.Scan.MaxEpoch

@@ -31,6 +31,9 @@ type Write struct {
 	// makes a record of its own.
 	Notes Notes
 
+	// Progress is stored with any record that the write causes; it never causes one.
+	Progress messages.Progress
+
 	// For the audit headers.
 	Cause, Principal, RequestID string
 
@@ -122,6 +125,9 @@ func Next(cur messages.PartitionState, w Write) (next messages.PartitionState, c
 	}
 	if !changed {
 		return cur, false, false, nil
+	}
+	if w.Progress.Version != 0 {
+		next.Progress = w.Progress
 	}
 	if w.LeaderEpoch != messages.NoEpoch {
 		next.LeaderEpoch, next.WriteNumber = w.LeaderEpoch, w.Number

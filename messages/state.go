@@ -144,6 +144,8 @@ type PartitionState struct {
 	GapTo       int64
 	GapAtMillis int64 // when the gap was met, ms since 1970
 
+	Progress Progress // as of the last record
+
 	// LeaderEpoch and WriteNumber of the last accepted write (OP-42).
 	LeaderEpoch int32
 	WriteNumber int64

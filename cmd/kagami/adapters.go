@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -61,21 +62,14 @@ func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPart
 		if h.Mirror != mirror {
 			return true
 		}
+		health := h.Health(m.clock.Now())
 		row := broker.MirrorPartition{
 			Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition,
-			SourceOffset: messages.NoOffset, DestinationOffset: messages.NoOffset, Lag: -1,
+			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Lag, Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
-			LogEnd: messages.NoOffset, SeenSourceOffset: messages.NoOffset, SeenSourceAge: -1,
+			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
 		}
-		if l := h.Lag(); l != nil {
-			s := l.Snapshot()
-			if !s.SeenAt.IsZero() {
-				row.SeenSourceOffset, row.SeenSourceAge = s.Seen, max(0, m.clock.Now().Sub(s.SeenAt))
-			}
-			if s.LastError != nil && row.State.Error == "" && row.State.State == messages.StateMirroring {
-				row.State.Error = s.LastError.Err.Error() // it stays in MIRRORING, and stands still
-			}
-		}
+		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := m.replicas.Get(h.TopicPartition); err == nil {
 			st := r.State()
 			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
@@ -84,9 +78,6 @@ func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPart
 				// isn't one that clients try again (C33).
 				row.State.State = messages.StateStopping
 			}
-		}
-		if src, end, lag, ok := m.Progress(h); ok {
-			row.SourceOffset, row.DestinationOffset, row.Lag = src, end, lag
 		}
 		out = append(out, row)
 		return true

@@ -96,7 +96,7 @@ func TestAdminOverTLS(t *testing.T) {
 		})
 	}
 	probe := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool(f.ca)}}}
-	for path, want := range map[string]int{"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/metrics": http.StatusForbidden, "/": http.StatusForbidden, "/loglevel": http.StatusForbidden} {
+	for path, want := range map[string]int{"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/healthz/mirrors": http.StatusForbidden, "/metrics": http.StatusForbidden, "/": http.StatusForbidden, "/loglevel": http.StatusForbidden} {
 		resp, err := probe.Get("https://" + at + path)
 		require.NoError(t, err, path)
 		require.NoError(t, resp.Body.Close())

@@ -359,3 +359,19 @@ func TestAuditFollowsOverARestart(t *testing.T) {
 	interrupt()
 	require.Equal(t, exitOK, <-ended)
 }
+
+func TestAuditShowsWhatAStopRecorded(t *testing.T) {
+	p := startPair(t)
+	stopT(t, p.adm)
+	end := contents(t, p.dstCl)["t-0"]
+	produce(t, p.dstCl, "t", 3)
+	for want, args := range map[string][]string{
+		`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`: nil,
+		`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:           {"--json"},
+		`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                       {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
+	} {
+		code, out, errs := p.kagami(append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.dst.kafka()}, args...)...)
+		require.Equal(t, exitOK, code, errs)
+		require.Regexp(t, want, out)
+	}
+}

@@ -243,7 +243,7 @@ func (n *node) startMirroring(ctx context.Context) error {
 		appendBytesMax = n.streams.AppendBytesMax()
 	}
 	n.mirroring = actors.NewNode(ctx, actors.NodeConfig{
-		AppendBytesMax: appendBytesMax, DiskParallel: n.settings.resources.diskParallel(),
+		AppendBytesMax: appendBytesMax, DiskParallel: n.settings.resources.diskParallel(), ProgressFile: filepath.Join(n.settings.dataDir, "mirror-progress"),
 		System: n.system, Node: n.settings.nodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
 		Static: n.settings.static, Secrets: n.settings.secrets, Budget: fetch.NewBudget(n.settings.resources.bufferBytes()), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
 	})
@@ -393,14 +393,16 @@ func (n *node) sample() admin.Sample {
 	for _, m := range n.store.Image().Mirrors() {
 		s.Fetchers += len(n.mirroring.Mirrors.Fetchers(m.Name))
 	}
+	for mirror, h := range n.mirroring.MirrorHealth() {
+		s.Health = append(s.Health, admin.HealthSample{Mirror: mirror, Active: h.Current+h.Unknown > 0, SourceUp: h.SourceUp, RPO: h.RPO, Stalled: h.Stalled})
+	}
 	n.mirroring.Partitions.Range(func(h *actors.PartitionHandle) bool {
 		state := h.Status().State
 		s.States[state]++
-		if lag := h.Lag(); lag != nil && state == messages.StateMirroring {
-			_, _, behind, _ := n.mirroring.Progress(h)
+		if state == messages.StateMirroring {
 			s.Partitions = append(s.Partitions, admin.PartitionSample{
 				Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: strconv.Itoa(int(h.TopicPartition.Partition)),
-				Lag: behind, Bytes: lag.Snapshot().Bytes,
+				Lag: h.Health(n.clock.Now()).Lag, Bytes: h.Lag().Snapshot().Bytes,
 			})
 		}
 		return true

@@ -34,24 +34,28 @@ type row map[string]any
 // bigger cluster lives without it; the replicas are what this node is for.
 func (q queries) Live(context.Context) error { return nil }
 
-// Ready: every MIRRORING partition of this node is close to its source.
+// Ready ignores mirrors: an orchestrator must not remove the node when the source fails.
+// The admin server starts after the Kafka listeners, so a starting node does not respond.
 func (q queries) Ready(context.Context) error {
-	v := configs.BrokerValues(q.n.store.Image().BrokerConfig(q.n.settings.nodeID), q.n.settings.static)
-	lagMax, ageMax := v.Int64(configs.ReadyMaxLagRecords), time.Duration(v.Int64(configs.ReadyMaxLagMs))*time.Millisecond
-	now := q.n.clock.Now()
-	var errs []error
-	q.n.mirroring.Partitions.Range(func(h *actors.PartitionHandle) bool {
-		_, _, lag, ok := q.n.mirroring.Progress(h)
-		if !ok {
-			return true
+	switch {
+	case q.n.members.Leaving(q.n.settings.nodeID):
+		return errors.New("this node is shutting down")
+	case q.n.journal != nil && q.n.journal.Isolated(cluster.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
+		// Isolation alone also occurs on healthy nodes, while the journal elects a leader.
+		return errors.New("this node cannot reach a majority of its cluster")
+	}
+	return nil
+}
+
+// MirrorHealth names one problem of each unhealthy mirror.
+func (q queries) MirrorHealth(ctx context.Context) error {
+	rows, err := q.mirrors(ctx, nil)
+	for _, r := range rows {
+		if r["problem"] != "" {
+			err = errors.Join(err, fmt.Errorf("mirror %s: %s", r["mirror"], r["problem"]))
 		}
-		since := h.Lag().Snapshot().BehindSince
-		if lag > lagMax || !since.IsZero() && now.Sub(since) > ageMax {
-			errs = append(errs, fmt.Errorf("%s lags by %d records", h.TopicPartition, lag))
-		}
-		return len(errs) < 10
-	})
-	return errors.Join(errs...)
+	}
+	return err
 }
 
 // Query answers for the whole cluster.
@@ -188,6 +192,10 @@ func (r row) fill(s *pb.PartitionState, err error) {
 	r["lme"], r["latestEpoch"], r["logStart"], r["end"] = s.GetLastMirrorEpoch(), s.GetLatestLogEpoch(), s.GetLogStart(), s.GetLogEnd()
 	r["highWatermark"], r["sourceOffset"], r["lag"] = s.GetHighWatermark(), s.GetSourceHighWatermark(), s.GetLag()
 	r["mode"], r["generation"], r["readOnly"] = s.GetMode(), s.GetGeneration(), s.GetReadOnly()
+	r["stalled"] = s.GetStalled()
+	if s.GetLag() < 0 && s.GetLastKnownLag() >= 0 {
+		r["lastKnownSourceOffset"], r["lastKnownLag"], r["lastKnownAgeMs"] = s.GetLastKnownSourceOffset(), s.GetLastKnownLag(), s.GetLastKnownAgeMillis()
+	}
 	if l := s.GetLosses(); l.GetCutRecords() > 0 || l.GetGapTo() > l.GetGapFrom() {
 		r["losses"] = l
 	}
@@ -199,7 +207,7 @@ func (r row) fill(s *pb.PartitionState, err error) {
 	}
 }
 
-func (q queries) mirrors(ctx context.Context, args url.Values) (any, error) {
+func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
 	rows, image, want := []row{}, q.n.store.Image(), args.Get("mirror")
 	if want != "" && image.Mirror(want) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, want)
@@ -238,7 +246,7 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		"mirror": m.Name, "bootstrap": m.Configs[configs.BootstrapServers], "sourceClusterId": m.Configs[configs.MirrorSourceClusterID],
 		"coordinator": shard, "node": coordinator, "states": states, "error": "", "reachable": false,
 	}
-	topics, partitions, lag := 0, 0, int64(-1)
+	topics, partitions := 0, 0
 	for _, t := range image.TopicsOfMirror(m.Name) {
 		topics++
 		for _, p := range t.Partitions {
@@ -252,9 +260,6 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		for state, n := range s.GetPartitionsByState() {
 			states[state] += n
 		}
-		if l := s.GetLag(); l >= 0 {
-			lag = max(0, lag) + l
-		}
 		if node != coordinator {
 			continue
 		}
@@ -263,7 +268,8 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 			r["lastRefresh"] = time.UnixMilli(ms).UTC().Format(time.RFC3339)
 		}
 	}
-	r["topics"], r["partitions"], r["lag"], r["failed"] = topics, partitions, lag, states[messages.StateFailed.String()]
+	r["topics"], r["partitions"], r["failed"] = topics, partitions, states[messages.StateFailed.String()]
+	r.fillHealth(image.TopicsOfMirror(m.Name), parts)
 	if err := silent[coordinator]; err != nil {
 		r["error"] = err.Error()
 	}
@@ -271,6 +277,37 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		r["silent"] = slices.Sorted(maps.Keys(silent))
 	}
 	return r
+}
+
+// fillHealth combines the nodes' shares of a mirror. A total that would leave out
+// partitions is reported as unknown.
+func (r row) fillHealth(topics []*metadata.Topic, parts map[messages.NodeID]*pb.MirrorSummary) {
+	var unreported, active, current, stalled int32
+	for _, t := range topics {
+		unreported += int32(len(t.Partitions))
+		if t.Desired == messages.DesiredActive {
+			active += int32(len(t.Partitions))
+		}
+	}
+	var lag, rpoMillis int64
+	problem := ""
+	for _, s := range parts {
+		for _, n := range s.GetPartitionsByState() {
+			unreported -= n
+		}
+		if s.GetLag() >= 0 {
+			current, lag = current+s.GetCurrentPartitions(), lag+s.GetLag()
+		}
+		stalled += s.GetStalledPartitions()
+		rpoMillis, problem = max(rpoMillis, s.GetRpoMillis()), cmp.Or(problem, s.GetProblem())
+	}
+	if current == 0 || current < active {
+		lag = -1
+	}
+	if unreported > 0 {
+		rpoMillis, problem = -1, fmt.Sprintf("%d partition(s) have no leader that responds", unreported)
+	}
+	r["lag"], r["rpoMs"], r["stalled"], r["problem"] = lag, rpoMillis, stalled, problem
 }
 
 // coordinatorOf is the node and the shard of a mirror's coordinator.

@@ -223,8 +223,8 @@ func brokerOwnDefs() []Def {
 		{Name: "kagami.log.format", Type: TypeString, Default: new("console"), Change: ChangeRestart, check: oneOf("console", "json"), Doc: "Form of the node's own log."},
 		{Name: "kagami.pprof.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Serve Go's profiler on the admin address."},
 		{Name: FetchWindowBytes, Type: TypeInt, Default: new("33554432"), Change: ChangeRestart, check: between(0, 268435456), Doc: "A mirror fetch from a source that is far (10 ms and more until the first byte of an answer, and most of the time spent on that) asks for more than replica.fetch.response.max.bytes and replica.fetch.max.bytes, at most so many bytes, so that a long way is filled. Partitions under mirror.replication.throttled.replicas don't. 0: never."},
-		{Name: ReadyMaxLagRecords, Type: TypeLong, Default: new("10000"), check: atLeast(0), Doc: "/readyz answers 503 while a MIRRORING partition that this node leads lags by more records."},
-		{Name: ReadyMaxLagMs, Type: TypeLong, Default: new("30000"), check: atLeast(0), Doc: "The same by the age, ms, of the oldest record not yet copied."},
+		{Name: ReadyMaxLagRecords, Type: TypeLong, Default: new("10000"), check: atLeast(0), Doc: "/healthz/mirrors returns 503 while a partition lags by more records. It does not affect /readyz."},
+		{Name: ReadyMaxLagMs, Type: TypeLong, Default: new("30000"), check: atLeast(0), Doc: "/healthz/mirrors returns 503 while a partition that is neither paused nor stopped was last complete longer ago than this, ms."},
 	}
 }
 

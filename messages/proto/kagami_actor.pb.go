@@ -2134,6 +2134,12 @@ type PartitionState struct {
 	HighWatermark       int64 `protobuf:"varint,32,opt,name=high_watermark,json=highWatermark,proto3" json:"high_watermark,omitempty"`
 	SourceHighWatermark int64 `protobuf:"varint,33,opt,name=source_high_watermark,json=sourceHighWatermark,proto3" json:"source_high_watermark,omitempty"`
 	Lag                 int64 `protobuf:"varint,34,opt,name=lag,proto3" json:"lag,omitempty"`
+	// The last known values and their age, also when the two above are stale.
+	LastKnownSourceOffset int64 `protobuf:"varint,35,opt,name=last_known_source_offset,json=lastKnownSourceOffset,proto3" json:"last_known_source_offset,omitempty"`
+	LastKnownLag          int64 `protobuf:"varint,36,opt,name=last_known_lag,json=lastKnownLag,proto3" json:"last_known_lag,omitempty"`
+	LastKnownAgeMillis    int64 `protobuf:"varint,37,opt,name=last_known_age_millis,json=lastKnownAgeMillis,proto3" json:"last_known_age_millis,omitempty"`
+	// last_error has the cause.
+	Stalled bool `protobuf:"varint,38,opt,name=stalled,proto3" json:"stalled,omitempty"`
 	// Journal of the local replica: writable, sealed or mirroring.
 	Mode       string `protobuf:"bytes,40,opt,name=mode,proto3" json:"mode,omitempty"`
 	Generation int64  `protobuf:"varint,41,opt,name=generation,proto3" json:"generation,omitempty"`
@@ -2313,6 +2319,34 @@ func (x *PartitionState) GetLag() int64 {
 		return x.Lag
 	}
 	return 0
+}
+
+func (x *PartitionState) GetLastKnownSourceOffset() int64 {
+	if x != nil {
+		return x.LastKnownSourceOffset
+	}
+	return 0
+}
+
+func (x *PartitionState) GetLastKnownLag() int64 {
+	if x != nil {
+		return x.LastKnownLag
+	}
+	return 0
+}
+
+func (x *PartitionState) GetLastKnownAgeMillis() int64 {
+	if x != nil {
+		return x.LastKnownAgeMillis
+	}
+	return 0
+}
+
+func (x *PartitionState) GetStalled() bool {
+	if x != nil {
+		return x.Stalled
+	}
+	return false
 }
 
 func (x *PartitionState) GetMode() string {
@@ -2818,8 +2852,15 @@ type MirrorSummary struct {
 	LastRefreshError  string `protobuf:"bytes,9,opt,name=last_refresh_error,json=lastRefreshError,proto3" json:"last_refresh_error,omitempty"`
 	SourceReachable   bool   `protobuf:"varint,10,opt,name=source_reachable,json=sourceReachable,proto3" json:"source_reachable,omitempty"`
 	CoordinatorShard  int32  `protobuf:"varint,11,opt,name=coordinator_shard,json=coordinatorShard,proto3" json:"coordinator_shard,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Partitions with a current lag, which lag is the sum of.
+	CurrentPartitions int32 `protobuf:"varint,20,opt,name=current_partitions,json=currentPartitions,proto3" json:"current_partitions,omitempty"`
+	StalledPartitions int32 `protobuf:"varint,21,opt,name=stalled_partitions,json=stalledPartitions,proto3" json:"stalled_partitions,omitempty"`
+	// Time since the copy was last known to be complete.
+	RpoMillis int64 `protobuf:"varint,22,opt,name=rpo_millis,json=rpoMillis,proto3" json:"rpo_millis,omitempty"`
+	// Describes one unhealthy partition; empty if there is none.
+	Problem       string `protobuf:"bytes,23,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MirrorSummary) Reset() {
@@ -2927,6 +2968,34 @@ func (x *MirrorSummary) GetCoordinatorShard() int32 {
 		return x.CoordinatorShard
 	}
 	return 0
+}
+
+func (x *MirrorSummary) GetCurrentPartitions() int32 {
+	if x != nil {
+		return x.CurrentPartitions
+	}
+	return 0
+}
+
+func (x *MirrorSummary) GetStalledPartitions() int32 {
+	if x != nil {
+		return x.StalledPartitions
+	}
+	return 0
+}
+
+func (x *MirrorSummary) GetRpoMillis() int64 {
+	if x != nil {
+		return x.RpoMillis
+	}
+	return 0
+}
+
+func (x *MirrorSummary) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
 }
 
 // ActorListQuery asks a node, actor name "node".
@@ -3270,7 +3339,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\aoffsets\x18\x06 \x01(\x05R\aoffsets\x12\x14\n" +
 	"\x05epoch\x18\a \x01(\x05R\x05epoch\x12\x14\n" +
 	"\x05shard\x18\b \x01(\x05R\x05shard\"\x15\n" +
-	"\x13PartitionStateQuery\"\xee\x06\n" +
+	"\x13PartitionStateQuery\"\x9a\b\n" +
 	"\x0ePartitionState\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1c\n" +
@@ -3293,7 +3362,11 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\alog_end\x18\x1f \x01(\x03R\x06logEnd\x12%\n" +
 	"\x0ehigh_watermark\x18  \x01(\x03R\rhighWatermark\x122\n" +
 	"\x15source_high_watermark\x18! \x01(\x03R\x13sourceHighWatermark\x12\x10\n" +
-	"\x03lag\x18\" \x01(\x03R\x03lag\x12\x12\n" +
+	"\x03lag\x18\" \x01(\x03R\x03lag\x127\n" +
+	"\x18last_known_source_offset\x18# \x01(\x03R\x15lastKnownSourceOffset\x12$\n" +
+	"\x0elast_known_lag\x18$ \x01(\x03R\flastKnownLag\x121\n" +
+	"\x15last_known_age_millis\x18% \x01(\x03R\x12lastKnownAgeMillis\x12\x18\n" +
+	"\astalled\x18& \x01(\bR\astalled\x12\x12\n" +
 	"\x04mode\x18( \x01(\tR\x04mode\x12\x1e\n" +
 	"\n" +
 	"generation\x18) \x01(\x03R\n" +
@@ -3337,7 +3410,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\n" +
 	"MirrorList\x128\n" +
 	"\amirrors\x18\x01 \x03(\v2\x1e.kagami.actor.v1.MirrorSummaryR\amirrors\"\x14\n" +
-	"\x12MirrorSummaryQuery\"\xad\x04\n" +
+	"\x12MirrorSummaryQuery\"\xc4\x05\n" +
 	"\rMirrorSummary\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12*\n" +
 	"\x11source_cluster_id\x18\x02 \x01(\tR\x0fsourceClusterId\x12+\n" +
@@ -3352,7 +3425,12 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x12last_refresh_error\x18\t \x01(\tR\x10lastRefreshError\x12)\n" +
 	"\x10source_reachable\x18\n" +
 	" \x01(\bR\x0fsourceReachable\x12+\n" +
-	"\x11coordinator_shard\x18\v \x01(\x05R\x10coordinatorShard\x1aD\n" +
+	"\x11coordinator_shard\x18\v \x01(\x05R\x10coordinatorShard\x12-\n" +
+	"\x12current_partitions\x18\x14 \x01(\x05R\x11currentPartitions\x12-\n" +
+	"\x12stalled_partitions\x18\x15 \x01(\x05R\x11stalledPartitions\x12\x1d\n" +
+	"\n" +
+	"rpo_millis\x18\x16 \x01(\x03R\trpoMillis\x12\x18\n" +
+	"\aproblem\x18\x17 \x01(\tR\aproblem\x1aD\n" +
 	"\x16PartitionsByStateEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"G\n" +

@@ -26,6 +26,9 @@ const prealloc = 256
 type reader struct {
 	src []byte
 	err error
+	// nullIsEmpty accepts null for every array and string. Requests are read this way:
+	// KIP-1279 describes "null or empty" for fields that its schemas do not mark nullable.
+	nullIsEmpty bool
 }
 
 func (r *reader) fail(format string, args ...any) {
@@ -141,7 +144,7 @@ func (r *reader) payload(width int, null, flex bool) (b []byte, ok bool) {
 }
 
 func (r *reader) string(flex bool) string {
-	b, _ := r.payload(2, false, flex)
+	b, _ := r.payload(2, r.nullIsEmpty, flex)
 	return string(b)
 }
 
@@ -168,8 +171,10 @@ func (r *reader) nullableBytes(null, flex bool) []byte {
 }
 
 // arrayLen reads the length of an array whose elements take at least size
-// bytes each; -1 is returned only after an error.
-func (r *reader) arrayLen(size int, flex bool) int { return r.nullableArrayLen(size, false, flex) }
+// bytes each; -1 is returned after an error and for an accepted null.
+func (r *reader) arrayLen(size int, flex bool) int {
+	return r.nullableArrayLen(size, r.nullIsEmpty, flex)
+}
 
 func (r *reader) nullableArrayLen(size int, null, flex bool) int {
 	n := r.length(4, flex)

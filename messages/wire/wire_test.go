@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -440,4 +441,19 @@ func FuzzRequest(f *testing.F) {
 			t.Fatalf("%s: %x became %x", name, once, twice)
 		}
 	})
+}
+
+func TestRequestsReadNullAsEmpty(t *testing.T) {
+	for _, req := range []codec{
+		NewPtrCreateClusterMirrorRequest(), NewPtrStartMirrorTopicsRequest(), NewPtrStopMirrorTopicsRequest(),
+		NewPtrDescribeClusterMirrorsRequest(), NewPtrPauseMirrorTopicsRequest(), NewPtrResumeMirrorTopicsRequest(),
+		NewPtrRecoverMirrorTopicsRequest(), NewPtrDeleteClusterMirrorRequest(), NewPtrReadMirrorStatesRequest(),
+		NewPtrWriteMirrorStatesRequest(), NewPtrBumpLeaderEpochsRequest(), NewPtrPlanMirrorStartRequest(),
+	} {
+		empty := req.AppendTo(nil)
+		nulls := bytes.ReplaceAll(empty, []byte{1}, []byte{0}) // compact lengths: 1 is empty, 0 is null
+		require.NotEqual(t, empty, nulls, "%T", req)
+		require.NoError(t, req.ReadFrom(nulls))
+		require.Equal(t, empty, req.AppendTo(nil), "%T", req)
+	}
 }

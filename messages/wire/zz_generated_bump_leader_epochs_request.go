@@ -111,7 +111,7 @@ func (m *BumpLeaderEpochsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *BumpLeaderEpochsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("BumpLeaderEpochsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -96,7 +96,7 @@ func (m *CreateClusterMirrorRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *CreateClusterMirrorRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("CreateClusterMirrorRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -80,7 +80,7 @@ func (m *DeleteClusterMirrorRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *DeleteClusterMirrorRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("DeleteClusterMirrorRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

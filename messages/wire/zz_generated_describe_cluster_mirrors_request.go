@@ -14,7 +14,7 @@ type DescribeClusterMirrorsRequest struct {
 	// Version of the encoding, 0 to 0. New sets the newest.
 	Version int16 `json:"-"`
 
-	// Mirrors to describe; empty = all.
+	// Mirrors to describe; null or empty = all.
 	MirrorNames []string `json:"mirrorNames"`
 	// Whether to fill AuthorizedOperations.
 	IncludeAuthorizedOperations bool `json:"includeAuthorizedOperations"`
@@ -96,7 +96,7 @@ func (m *DescribeClusterMirrorsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *DescribeClusterMirrorsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("DescribeClusterMirrorsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

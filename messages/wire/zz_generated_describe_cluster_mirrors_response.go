@@ -320,10 +320,22 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	LeaderEpoch int32 `json:"leaderEpoch"`
 	// Log end offset on the destination in every state, -1 = not known. Tag 2011. Default -1.
 	LogEnd int64 `json:"logEnd"`
-	// High watermark of the source when it last answered, in every state, -1 = never since the leader started. Tag 2012. Default -1.
+	// High watermark of the source when it last answered, in every state, -1 = never. Tag 2012. Default -1.
 	SeenSourceOffset int64 `json:"seenSourceOffset"`
 	// How long ago that was, ms, -1 = never. Tag 2013. Default -1.
 	SeenSourceAgeMs int64 `json:"seenSourceAgeMs"`
+	// Last known lag, of age SeenSourceAgeMs; -1 = none. Tag 2200. Default -1.
+	SeenLag int64 `json:"seenLag"`
+	// SourceOffset and Lag are -1 because they are over 15 s old. ErrorText has the cause. Tag 2201.
+	Stale bool `json:"stale"`
+	// The partition is not known to be caught up and made no progress for 60 s. ErrorText has the cause. Tag 2202.
+	Stalled bool `json:"stalled"`
+	// Last known lag at the stop, -1 = none. Tag 2203. Default -1.
+	StopLag int64 `json:"stopLag"`
+	// Age of StopLag at the stop, ms. Tag 2204. Default -1.
+	StopLagAgeMs int64 `json:"stopLagAgeMs"`
+	// Offset at which local writes begin, -1 unless STOPPED. Tag 2205. Default -1.
+	LocalWritesFrom int64 `json:"localWritesFrom"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -352,6 +364,12 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.LogEnd = -1
 	m.SeenSourceOffset = -1
 	m.SeenSourceAgeMs = -1
+	m.SeenLag = -1
+	m.Stale = false
+	m.Stalled = false
+	m.StopLag = -1
+	m.StopLagAgeMs = -1
+	m.LocalWritesFrom = -1
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -431,6 +449,30 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = appendString(t.buf, m.Hold, true)
 		t.end(2120)
 	}
+	if m.SeenLag != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.SeenLag)
+		t.end(2200)
+	}
+	if m.Stale {
+		t.buf = kbin.AppendBool(t.buf, m.Stale)
+		t.end(2201)
+	}
+	if m.Stalled {
+		t.buf = kbin.AppendBool(t.buf, m.Stalled)
+		t.end(2202)
+	}
+	if m.StopLag != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.StopLag)
+		t.end(2203)
+	}
+	if m.StopLagAgeMs != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.StopLagAgeMs)
+		t.end(2204)
+	}
+	if m.LocalWritesFrom != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.LocalWritesFrom)
+		t.end(2205)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -491,6 +533,24 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2120:
 			m.Hold = t.string(true)
+			it.done(r)
+		case 2200:
+			m.SeenLag = t.int64()
+			it.done(r)
+		case 2201:
+			m.Stale = t.bool()
+			it.done(r)
+		case 2202:
+			m.Stalled = t.bool()
+			it.done(r)
+		case 2203:
+			m.StopLag = t.int64()
+			it.done(r)
+		case 2204:
+			m.StopLagAgeMs = t.int64()
+			it.done(r)
+		case 2205:
+			m.LocalWritesFrom = t.int64()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

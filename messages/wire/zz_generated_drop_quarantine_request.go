@@ -85,7 +85,7 @@ func (m *DropQuarantineRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *DropQuarantineRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("DropQuarantineRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -74,7 +74,7 @@ func (m *ListClusterMirrorsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *ListClusterMirrorsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("ListClusterMirrorsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -98,7 +98,7 @@ func (m *PauseMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *PauseMirrorTopicsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("PauseMirrorTopicsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

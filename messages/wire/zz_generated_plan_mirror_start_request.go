@@ -128,7 +128,7 @@ func (m *PlanMirrorStartRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *PlanMirrorStartRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("PlanMirrorStartRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -97,7 +97,7 @@ func (m *ReadMirrorStatesRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *ReadMirrorStatesRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("ReadMirrorStatesRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -218,6 +218,8 @@ type ReadMirrorStatesResponsePartitionStateData struct {
 	WriteNumber int64 `json:"writeNumber"`
 	// Ticket for writes that build on this answer (OP-42). Tag 2010.
 	Ticket int64 `json:"ticket"`
+	// What the leader last knew about the source, as in the record header `progress`. Tag 2200.
+	Progress string `json:"progress"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -243,6 +245,7 @@ func (m *ReadMirrorStatesResponsePartitionStateData) Default() {
 	m.LeaderEpoch = -1
 	m.WriteNumber = 0
 	m.Ticket = 0
+	m.Progress = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -316,6 +319,10 @@ func (m *ReadMirrorStatesResponsePartitionStateData) append(dst []byte, _ int16)
 		t.buf = appendString(t.buf, m.Hold, true)
 		t.end(2120)
 	}
+	if m.Progress != "" {
+		t.buf = appendString(t.buf, m.Progress, true)
+		t.end(2200)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -371,6 +378,9 @@ func (m *ReadMirrorStatesResponsePartitionStateData) read(r *reader, _ int16) {
 			it.done(r)
 		case 2120:
 			m.Hold = t.string(true)
+			it.done(r)
+		case 2200:
+			m.Progress = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

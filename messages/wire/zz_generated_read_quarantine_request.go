@@ -101,7 +101,7 @@ func (m *ReadQuarantineRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *ReadQuarantineRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("ReadQuarantineRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -116,7 +116,7 @@ func (m *RecoverMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *RecoverMirrorTopicsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("RecoverMirrorTopicsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

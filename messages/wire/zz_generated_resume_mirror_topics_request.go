@@ -98,7 +98,7 @@ func (m *ResumeMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *ResumeMirrorTopicsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("ResumeMirrorTopicsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

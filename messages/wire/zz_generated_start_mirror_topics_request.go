@@ -146,7 +146,7 @@ func (m *StartMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *StartMirrorTopicsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("StartMirrorTopicsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -113,7 +113,7 @@ func (m *StopMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *StopMirrorTopicsRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("StopMirrorTopicsRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()

@@ -112,7 +112,7 @@ func (m *WriteMirrorStatesRequest) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
 func (m *WriteMirrorStatesRequest) ReadFrom(src []byte) error {
-	r := reader{src: src}
+	r := reader{src: src, nullIsEmpty: true}
 	r.version("WriteMirrorStatesRequest", m.Version, 0, 0)
 	if r.err == nil {
 		m.Default()
@@ -245,6 +245,8 @@ type WriteMirrorStatesRequestPartitionStateData struct {
 	RequestID string `json:"requestId"`
 	// Ticket of the read that the write builds on; 0 = none, another one is refused (OP-42). Tag 2013.
 	Ticket int64 `json:"ticket"`
+	// What the leader last knew about the source, as in the record header `progress`. Tag 2200.
+	Progress string `json:"progress"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -270,6 +272,7 @@ func (m *WriteMirrorStatesRequestPartitionStateData) Default() {
 	m.Principal = ""
 	m.RequestID = ""
 	m.Ticket = 0
+	m.Progress = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -346,6 +349,10 @@ func (m *WriteMirrorStatesRequestPartitionStateData) append(dst []byte, _ int16)
 		t.buf = appendString(t.buf, m.Hold, true)
 		t.end(2120)
 	}
+	if m.Progress != "" {
+		t.buf = appendString(t.buf, m.Progress, true)
+		t.end(2200)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -403,6 +410,9 @@ func (m *WriteMirrorStatesRequestPartitionStateData) read(r *reader, _ int16) {
 			it.done(r)
 		case 2120:
 			m.Hold = t.string(true)
+			it.done(r)
+		case 2200:
+			m.Progress = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -463,7 +463,7 @@ func (w *leakWorld) pages() {
 	w.t.Helper()
 	for _, login := range [][2]string{{"boss", w.secrets["password of the admin port"]}, {"boss", w.secrets["a wrong password"]}, {"", ""}} {
 		for _, path := range []string{
-			"/", "/metrics", "/loglevel", "/healthz", "/readyz", "/api/mirrors", "/api/partitions", "/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
+			"/", "/metrics", "/loglevel", "/healthz", "/healthz/mirrors", "/readyz", "/api/mirrors", "/api/partitions", "/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
 			"/debug/pprof/", "/debug/pprof/heap?debug=1", "/debug/pprof/goroutine?debug=2", "/debug/pprof/cmdline", "/debug/pprof/heap", "/debug/pprof/trace?seconds=0.1", "/debug/vars",
 		} {
 			w.page(w.ctx, http.MethodGet, "http://"+w.dst.AdminAddr()+path, login[0], login[1])

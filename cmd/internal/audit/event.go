@@ -64,6 +64,7 @@ type Event struct {
 	LeaderEpoch int32               // NoEpoch if unknown
 	Cut         *Cut
 	Gap         *Gap
+	Stop        *messages.StopRecord
 	Error       string
 	Configs     map[string]string // set to what; see shownConfig
 	Detail      string            // anything else in words
@@ -103,26 +104,27 @@ type requesterJSON struct {
 }
 
 type eventJSON struct {
-	Time        string            `json:"time"`
-	Event       Kind              `json:"event"`
-	Mirror      string            `json:"mirror"`
-	Topic       string            `json:"topic,omitempty"`
-	Partition   *int32            `json:"partition,omitempty"`
-	From        string            `json:"from,omitempty"`
-	To          string            `json:"to,omitempty"`
-	Cause       string            `json:"cause,omitempty"`
-	By          *requesterJSON    `json:"by,omitempty"`
-	For         *requesterJSON    `json:"for,omitempty"`
-	Attempt     int16             `json:"attempt,omitempty"`
-	LME         *int32            `json:"lastMirrorEpoch,omitempty"`
-	LeaderEpoch *int32            `json:"leaderEpoch,omitempty"`
-	Cut         *Cut              `json:"cut,omitempty"`
-	Gap         *Gap              `json:"gap,omitempty"`
-	Error       string            `json:"error,omitempty"`
-	Configs     map[string]string `json:"configs,omitempty"`
-	Detail      string            `json:"detail,omitempty"`
-	Log         string            `json:"log"`
-	Offset      int64             `json:"offset"`
+	Time        string               `json:"time"`
+	Event       Kind                 `json:"event"`
+	Mirror      string               `json:"mirror"`
+	Topic       string               `json:"topic,omitempty"`
+	Partition   *int32               `json:"partition,omitempty"`
+	From        string               `json:"from,omitempty"`
+	To          string               `json:"to,omitempty"`
+	Cause       string               `json:"cause,omitempty"`
+	By          *requesterJSON       `json:"by,omitempty"`
+	For         *requesterJSON       `json:"for,omitempty"`
+	Attempt     int16                `json:"attempt,omitempty"`
+	LME         *int32               `json:"lastMirrorEpoch,omitempty"`
+	LeaderEpoch *int32               `json:"leaderEpoch,omitempty"`
+	Cut         *Cut                 `json:"cut,omitempty"`
+	Gap         *Gap                 `json:"gap,omitempty"`
+	Stop        *messages.StopRecord `json:"stop,omitempty"`
+	Error       string               `json:"error,omitempty"`
+	Configs     map[string]string    `json:"configs,omitempty"`
+	Detail      string               `json:"detail,omitempty"`
+	Log         string               `json:"log"`
+	Offset      int64                `json:"offset"`
 }
 
 // MarshalJSON is one object of --json; what there is nothing to say about is
@@ -130,7 +132,7 @@ type eventJSON struct {
 func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
 		Time: timeText(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
-		Attempt: e.Attempt, Cut: e.Cut, Gap: e.Gap, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
+		Attempt: e.Attempt, Cut: e.Cut, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
 	}
 	if e.Partition >= 0 {
 		out.Partition = &e.Partition

@@ -91,6 +91,9 @@ func (e Event) fields() []string {
 		add("gap", fmt.Sprintf("offsets %d to %d", g.From, g.To))
 		add("gap-met", g.Time)
 	}
+	if e.Stop != nil {
+		add("stop", e.Stop.String())
+	}
 	for _, name := range slices.Sorted(maps.Keys(e.Configs)) {
 		out = append(out, name+"="+quoted(e.Configs[name]))
 	}
@@ -179,6 +182,8 @@ type rowJSON struct {
 	GapFrom    *int64 `json:"gapFrom,omitempty"`
 	GapTo      *int64 `json:"gapTo,omitempty"`
 	GapTime    string `json:"gapTime,omitempty"`
+
+	Stop *messages.StopRecord `json:"stop,omitempty"`
 }
 
 func (p printer) rows(mirror string, millis int64, rows []Row) error {
@@ -197,6 +202,7 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 		j := rowJSON{
 			Time: timeText(millis), Mirror: mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: -1, DestinationOffset: -1, Lag: -1,
 			State: r.State.String(), LastMirrorEpoch: r.LME, Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
+			Stop: r.StopRecord(),
 		}
 		if r.Previous != messages.StateUnknown {
 			j.Previous = r.Previous.String()

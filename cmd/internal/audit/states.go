@@ -106,7 +106,7 @@ func (s *states) state(r fsm.Record, e Event) Event {
 	if before.State == now.State && !again {
 		e.Kind = KindNote
 	} else {
-		s.since[tp] = e.Millis
+		s.since[tp], e.Stop = e.Millis, now.StopRecord()
 	}
 	if now.State == messages.StateFailed || now.Error != before.Error {
 		e.Error = now.Error

@@ -35,6 +35,8 @@ type partitionJSON struct {
 	GapFrom    *int64 `json:"gapFrom,omitempty"` // never copied, [from, to)
 	GapTo      *int64 `json:"gapTo,omitempty"`
 	GapTime    string `json:"gapTime,omitempty"`
+
+	healthJSON
 }
 
 func (t *mirrorsTool) describe(ctx context.Context) error {
@@ -64,6 +66,7 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 			}
 		}
 	}
+	defer t.explainRows(rows)
 	if *t.asJSON {
 		return t.describeJSON(rows)
 	}
@@ -140,6 +143,9 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 		p.Hold, p.Resolution = r.Hold, r.Hold.Resolution(r.mirror, r.Topic)
 		if *t.failed {
 			p.Retry, p.Error = &r.RetryAttempt, &r.ErrorText
+		}
+		if p.healthJSON = r.health(); r.Stale || r.Stalled {
+			p.Error = &r.ErrorText
 		}
 		if r.CutRecords > 0 || r.CutBytes > 0 || r.CutFrom >= 0 {
 			p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo

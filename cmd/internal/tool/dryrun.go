@@ -34,7 +34,7 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 	printHeader(t.Out, columns)
 	var lost int64
 	var oldest time.Duration
-	unknown := 0
+	unknown, stale := 0, 0
 	for _, p := range m.Partitions {
 		txns := number(p.OpenTransactions)
 		if p.OpenTransactions < 0 {
@@ -44,6 +44,9 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 			continue
 		}
 		lag, age := seenLag(p)
+		if lag >= 0 && p.Lag < 0 {
+			stale++
+		}
 		switch {
 		case lag >= 0:
 			lost, oldest = lost+lag, max(oldest, age)
@@ -53,8 +56,11 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		printRow(t.Out, columns, p.Topic, number(p.Partition), p.State, number(lag), ageText(age), txns)
 	}
 	t.outf("Would lose %d records by the source's last answers, the oldest %s ago.\n", lost, ageText(oldest))
+	if stale > 0 {
+		t.errf("Warning: the lag of %d partition(s) is not current. Records that the source accepted since would be lost too.\n", stale)
+	}
 	if unknown > 0 {
-		t.outf("Not known of %d partition(s): the source hasn't answered since their leader started.\n", unknown)
+		t.outf("Not known of %d partition(s): the source has never responded.\n", unknown)
 	}
 	t.outln(dryRunEnd)
 	return nil

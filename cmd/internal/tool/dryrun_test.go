@@ -143,7 +143,7 @@ foo                                      0          MIRRORING      3            
 foo                                      1          MIRRORING      10               -          none
 foo                                      2          MIRRORING      4                -          none
 Would lose 49 records by the source's last answers, the oldest 2h0m0s ago.
-Not known of 1 partition(s): the source hasn't answered since their leader started.
+Not known of 1 partition(s): the source has never responded.
 Dry run: nothing was changed.
 `, trimmed(out)))
 	require.Empty(t, b.Requests(wire.KeyStopMirrorTopics))

@@ -218,7 +218,11 @@ func (e *emitter) topCodec() {
 	if m.Hook != "" {
 		e.p("src = %s(src)", m.Hook)
 	}
-	e.p("r := reader{src: src}")
+	if m.Type == "request" {
+		e.p("r := reader{src: src, nullIsEmpty: true}")
+	} else {
+		e.p("r := reader{src: src}")
+	}
 	switch m.Type {
 	case "coordinator-key":
 		e.p("r.recordType(%d)", *m.APIKey)

@@ -1,0 +1,61 @@
+package messages
+
+import (
+	"fmt"
+	"time"
+)
+
+// Progress is what a mirror partition last knew about its source. It survives restarts
+// and leader changes. Times are milliseconds since 1970, and 0 means never.
+type Progress struct {
+	// Version orders the values of one partition. It is 0 if nothing is known.
+	Version int64
+	// SourceOffset is the source's high watermark at SeenAt.
+	SourceOffset, SeenAt int64
+	// End is the offset after the last mirrored record.
+	End int64
+	// CompleteAt is the latest time at which the source had nothing above End.
+	CompleteAt int64
+	// StoppedAt and LocalWritesFrom are set by a stop and cleared when mirroring resumes.
+	StoppedAt, LocalWritesFrom int64
+}
+
+// Lag returns the last known lag in records, or -1 if the source never responded.
+func (p Progress) Lag() int64 {
+	if p.SeenAt == 0 {
+		return -1
+	}
+	return max(0, p.SourceOffset-p.End)
+}
+
+// StopRecord is what was known about a partition when it failed over.
+type StopRecord struct {
+	// Lag is the last known lag in records, and LagAgeMillis is its age at the time of
+	// the stop. Both are -1 if the source never responded.
+	Lag          int64 `json:"lag"`
+	LagAgeMillis int64 `json:"lagAgeMs"`
+	// LocalWritesFrom is the offset of the first record that a client writes here.
+	LocalWritesFrom int64 `json:"localWritesFrom"`
+}
+
+// StopRecord returns the record of a STOPPED partition, and nil if there is none.
+func (s PartitionState) StopRecord() *StopRecord {
+	p := s.Progress
+	if s.State != StateStopped || p.StoppedAt == 0 {
+		return nil
+	}
+	r := &StopRecord{Lag: p.Lag(), LagAgeMillis: -1, LocalWritesFrom: p.LocalWritesFrom}
+	if p.SeenAt != 0 {
+		r.LagAgeMillis = max(0, p.StoppedAt-p.SeenAt)
+	}
+	return r
+}
+
+// String describes the stop for operators.
+func (r StopRecord) String() string {
+	lag := "lag unknown"
+	if r.Lag >= 0 {
+		lag = fmt.Sprintf("last known lag %d (%s old)", r.Lag, time.Duration(r.LagAgeMillis)*time.Millisecond)
+	}
+	return fmt.Sprintf("%s, local writes begin at offset %d", lag, r.LocalWritesFrom)
+}
