@@ -100,7 +100,7 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 	if err != nil {
 		return fetch.Appended{}, sinkError(err)
 	}
-	return fetch.Appended{End: info.End, MaxTimestamp: info.MaxTimestamp}, nil
+	return fetch.Appended{End: info.End}, nil
 }
 
 // Truncate is described at [fetch.SinkWriter].

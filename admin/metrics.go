@@ -144,17 +144,7 @@ func mirrorMetrics() []metric {
 		},
 		{
 			name: fetcher + "max_lag", help: "Largest lag, records, of all partitions that are being copied. NaN instead of 0 if the lag of any is unknown.", kind: prometheus.GaugeValue,
-			values: func(s *Sample, add func(float64, ...string)) {
-				largest := int64(0)
-				for _, p := range s.Partitions {
-					largest = max(largest, p.Lag)
-				}
-				if largest == 0 && slices.ContainsFunc(s.Partitions, func(p PartitionSample) bool { return p.Lag < 0 }) {
-					add(math.NaN())
-					return
-				}
-				add(float64(largest))
-			},
+			values: func(s *Sample, add func(float64, ...string)) { add(maxLag(s.Partitions)) },
 		},
 		{
 			name: fetcher + "failed_partitions_count", help: "Partitions that a worker gave up on (FAILED).", kind: prometheus.GaugeValue,
@@ -176,6 +166,18 @@ func mirrorMetrics() []metric {
 			},
 		},
 	}
+}
+
+// maxLag never claims that all partitions are caught up while the lag of one is unknown.
+func maxLag(partitions []PartitionSample) float64 {
+	largest, unknown := int64(0), false
+	for _, p := range partitions {
+		largest, unknown = max(largest, p.Lag), unknown || p.Lag < 0
+	}
+	if largest == 0 && unknown {
+		return math.NaN()
+	}
+	return float64(largest)
 }
 
 func groupMetrics() []metric {

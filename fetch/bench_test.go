@@ -50,7 +50,7 @@ func (d *discard) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	if at >= d.goal {
 		close(d.done)
 	}
-	return fetch.Appended{End: at, MaxTimestamp: -1}, nil
+	return fetch.Appended{End: at}, nil
 }
 
 func (d *discard) Truncate(context.Context, int64, messages.Removal) (fetch.Cut, error) {

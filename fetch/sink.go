@@ -60,8 +60,7 @@ type LocalState struct {
 
 // Appended is what an append did.
 type Appended struct {
-	End          int64 // log end after it
-	MaxTimestamp int64 // largest batch timestamp, ms; -1 if unknown
+	End int64 // log end after it
 }
 
 // Cut is what a truncation or restart removed; From = To when nothing was.

@@ -126,7 +126,6 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	if at != s.end {
 		return fetch.Appended{}, fmt.Errorf("append at %d, log end is %d", at, s.end)
 	}
-	ts := int64(-1)
 	for len(b) > 0 {
 		h, err := batch.ParseHeader(b)
 		if err != nil {
@@ -140,11 +139,10 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 		}
 		s.batches = append(s.batches, memBatch{h: h, b: bytes.Clone(b[:h.Size()])})
 		s.end = h.LastOffset() + 1
-		ts = max(ts, h.MaxTimestamp)
 		b = b[h.Size():]
 	}
 	s.touchLocked()
-	return fetch.Appended{End: s.end, MaxTimestamp: ts}, nil
+	return fetch.Appended{End: s.end}, nil
 }
 
 func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
