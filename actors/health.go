@@ -32,6 +32,8 @@ type Health struct {
 	// Stalled means that the partition should be mirroring, is not known to be caught
 	// up, and has not grown for a minute.
 	Stalled bool
+	// CompactionRisk means that messages.CompactionRiskWarning applies.
+	CompactionRisk bool
 	// Cause is the current error, or else why the partition is stale or stalled.
 	Cause string
 }
@@ -47,6 +49,7 @@ func assess(st PartitionStatus, lag fetch.LagSnapshot, end int64, now time.Time)
 		return h // the actor has not started yet
 	}
 	p, mirroring := lag.Progress, st.State == messages.StateMirroring
+	h.CompactionRisk = p.CompactionRiskAt != 0
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))
 	}

@@ -487,3 +487,16 @@ func TestC41RecreatedWithoutIDs(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, int64(20), r.State().End)
 }
+
+func TestSourceRestoredWithOlderEpochFailsPartition(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 4 })
+	n := startMirrorNode(t, t.TempDir())
+	n.create(src)
+	n.begin(src, "t")
+	src.Update(func(s *stub.State) { p := s.Topics["t"].Partitions[0]; p.Epoch = 0; p.Truncate(5) })
+	n.awaitIn(messages.StateFailed, tpOf("t", 0))
+	r, err := n.replicas.Get(tpOf("t", 0))
+	require.NoError(t, err)
+	require.Equal(t, int64(20), r.State().End)
+}

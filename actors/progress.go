@@ -176,7 +176,7 @@ func (w partitionWorker) progressFor(state messages.State) messages.Progress {
 		w.lag.Update(now, func(p *messages.Progress) {
 			if end >= p.LocalWritesFrom {
 				// A failback: this log has been the original since the stop.
-				*p = messages.Progress{Version: p.Version, End: end}
+				*p = messages.Progress{Version: p.Version, End: end, CompactionRiskAt: p.CompactionRiskAt}
 			}
 			p.StoppedAt, p.LocalWritesFrom = 0, 0
 		})
@@ -214,8 +214,8 @@ func formatProgress(p messages.Progress) string {
 	if p.Version == 0 {
 		return ""
 	}
-	return fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d",
-		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom)
+	return fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d",
+		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt)
 }
 
 func parseProgress(text string) messages.Progress {
@@ -223,5 +223,6 @@ func parseProgress(text string) messages.Progress {
 	return messages.Progress{
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"],
+		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"],
 	}
 }

@@ -87,7 +87,7 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LME
 	d.LeaderEpoch, d.OpenTransactions = p.LeaderEpoch, p.OpenTransactions
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, -1
-	d.SeenLag, d.Stale, d.Stalled = p.SeenLag, p.Stale, p.Stalled
+	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
 	if stop := p.State.StopRecord(); stop != nil {
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
 	}

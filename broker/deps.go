@@ -140,6 +140,7 @@ type MirrorPartition struct {
 	SeenSourceAge    time.Duration
 	SeenLag          int64
 	Stale, Stalled   bool // State.Error has the cause
+	CompactionRisk   bool // messages.CompactionRiskWarning applies
 	State            messages.PartitionState
 }
 

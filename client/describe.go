@@ -84,6 +84,7 @@ type DescribedPartition struct {
 	// Stale means that SourceOffset and Lag are -1 because they are over 15 s old. Stalled
 	// means no progress for 60 s while not known to be caught up. ErrorText has the cause.
 	Stale, Stalled bool
+	CompactionRisk bool                 // messages.CompactionRiskWarning applies
 	Stop           *messages.StopRecord // nil unless the partition is STOPPED
 }
 
@@ -210,7 +211,7 @@ func described(node int32, topic string, p *wire.DescribeClusterMirrorsResponseP
 		CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: -1,
-		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled,
+		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk,
 	}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom}

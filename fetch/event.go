@@ -6,8 +6,8 @@ import "kagami/messages"
 // below is closed. Events are rare: never one per batch.
 type Event interface{ event() }
 
-// FirstSuccess is the first good answer since the partition was added; clears the
-// retry counter (states.md).
+// FirstSuccess says that the partition has appended records or was found caught up, for the
+// first time since it was added. It clears the retry counter and ends a forced recovery.
 type FirstSuccess struct{}
 
 // BatchEpochAboveDLE says that a batch is newer than the local leader epoch. Nothing of

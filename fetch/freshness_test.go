@@ -23,8 +23,8 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	})
 	_, lag := follow(t, c, newMemSink(), nil)
 	advances := func() {
-		before := lag.CompleteAt()
-		require.Eventually(t, func() bool { return lag.CompleteAt().After(before) }, 20*time.Second, time.Millisecond)
+		before := lag.Snapshot().Progress.CompleteAt
+		require.Eventually(t, func() bool { return lag.Snapshot().Progress.CompleteAt > before }, 20*time.Second, time.Millisecond)
 	}
 	advances()
 	advances()

@@ -72,20 +72,6 @@ func (l *Lag) Snapshot() LagSnapshot {
 	return s
 }
 
-// CompleteAt returns the latest time T such that the copy is known to contain everything
-// that the source had at T. It is zero until the initial copy has caught up.
-func (l *Lag) CompleteAt() time.Time {
-	if ms := l.Snapshot().Progress.CompleteAt; ms > 0 {
-		return time.UnixMilli(ms)
-	}
-	return time.Time{}
-}
-
-// SetCompleteAt replaces that time. Zero means that the partition is copied from the start.
-func (l *Lag) SetCompleteAt(at time.Time) {
-	l.Update(at, func(p *messages.Progress) { p.CompleteAt = max(0, at.UnixMilli()) })
-}
-
 // Restore adopts stored progress unless newer progress is known.
 func (l *Lag) Restore(p messages.Progress) {
 	l.mu.Lock()
@@ -176,10 +162,14 @@ func (l *Lag) observeLocked(e exchange, sourceHW int64) {
 	l.nextVersionLocked(e.received)
 	if sourceHW <= p.End {
 		p.CompleteAt, l.state.AdvancedAt, l.targets = sent, e.received, nil
+		p.CopyStartedAt = 0
 		return
 	}
 	for len(l.targets) > 0 && l.targets[0].offset <= p.End {
 		p.CompleteAt, l.targets = l.targets[0].at, l.targets[1:]
+	}
+	if p.CompleteAt >= max(p.CopyStartedAt, sent-StaleAfter.Milliseconds()) {
+		p.CopyStartedAt = 0 // Caught up, although constant load keeps the lag above zero.
 	}
 	if n := len(l.targets); n == 0 || sent-l.targets[n-1].at > (sent-l.targets[0].at)/targetSpacing {
 		l.targets = append(l.targets, target{at: sent, offset: sourceHW})

@@ -17,11 +17,11 @@ func TestCompleteAtAdvancesWhileLagIsNeverZero(t *testing.T) {
 		for second := int64(1); second < 4*behind; second++ {
 			l.good(exchangeAt(second), second, max(0, second-behind))
 			if second <= behind {
-				require.Zero(t, l.CompleteAt())
+				require.Zero(t, l.Snapshot().Progress.CompleteAt)
 				continue
 			}
-			require.LessOrEqual(t, l.CompleteAt().Unix(), second-behind)
-			require.GreaterOrEqual(t, l.CompleteAt().Unix(), second-behind-behind/10)
+			require.LessOrEqual(t, l.Snapshot().Progress.CompleteAt/1000, second-behind)
+			require.GreaterOrEqual(t, l.Snapshot().Progress.CompleteAt/1000, second-behind-behind/10)
 			require.Less(t, len(l.targets), 200)
 		}
 	}
@@ -34,7 +34,7 @@ func TestOmittedPartitionIsCompleteOnlyAfterItsRecordsAreAppended(t *testing.T) 
 	l.behind(exchangeAt(3), 15)
 	require.False(t, l.confirm(exchangeAt(4), 15))
 	require.Equal(t, int64(5), l.Snapshot().Lag)
-	require.Equal(t, int64(2), l.CompleteAt().Unix())
+	require.Equal(t, int64(2), l.Snapshot().Progress.CompleteAt/1000)
 	l.good(exchangeAt(3), 15, 15)
-	require.Equal(t, int64(3), l.CompleteAt().Unix())
+	require.Equal(t, int64(3), l.Snapshot().Progress.CompleteAt/1000)
 }

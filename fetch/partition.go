@@ -52,6 +52,9 @@ type partition struct {
 	rangeTries  int
 	checkID     bool // make sure that the topic is the same before data is taken
 	faults      int  // error codes in a row
+
+	deleteRetentionMillis int64 // of the source topic
+	deleteRetentionExpiry time.Time
 }
 
 // item is one answer that waits for its step.

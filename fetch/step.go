@@ -64,7 +64,7 @@ func (w *Worker) step(ctx context.Context, p *partition, it item) {
 	case VerdictAboveSLE:
 		w.depart(p, BatchEpochAboveSLE{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
 	case VerdictAppend:
-		w.append(ctx, p, it, d)
+		w.appendUnlessCompacted(ctx, p, local, it, d)
 	}
 }
 
@@ -127,7 +127,7 @@ func (w *Worker) append(ctx context.Context, p *partition, it item, d Decision) 
 		w.fail(p, d.Fail)
 		return
 	}
-	if !p.succeeded {
+	if !p.succeeded && (d.Scan.Batches > 0 || it.reply.HighWatermark <= end) {
 		p.succeeded = true
 		p.notify(FirstSuccess{})
 	}

@@ -3,6 +3,7 @@ package fetch
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -27,6 +28,10 @@ func (s *Source) TopicConfigs(ctx context.Context, names []string) (map[string]T
 
 // topicConfigs asks for some keys only, or for all of them (nil).
 func (s *Source) topicConfigs(ctx context.Context, names, keys []string) (map[string]TopicConfigs, error) {
+	return describeTopicConfigs(ctx, s.client, strings.Join(s.cfg.Source.Bootstrap, ","), names, keys)
+}
+
+func describeTopicConfigs(ctx context.Context, to kmsg.Requestor, address string, names, keys []string) (map[string]TopicConfigs, error) {
 	out := make(map[string]TopicConfigs, len(names))
 	if len(names) == 0 {
 		return out, nil
@@ -39,9 +44,9 @@ func (s *Source) topicConfigs(ctx context.Context, names, keys []string) (map[st
 		req.Resources = append(req.Resources, r)
 		out[n] = TopicConfigs{Err: codeError("DescribeConfigs of "+n, codeUnknownTopic, nil)}
 	}
-	kresp, err := s.client.Request(ctx, req)
+	kresp, err := to.Request(ctx, req)
 	if err != nil {
-		return nil, s.unanswered("DescribeConfigs", err)
+		return nil, &ConnectionError{Address: address, Request: "DescribeConfigs", Err: err}
 	}
 	resp, ok := kresp.(*kmsg.DescribeConfigsResponse)
 	if !ok {

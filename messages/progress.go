@@ -16,9 +16,16 @@ type Progress struct {
 	End int64
 	// CompleteAt is the latest time at which the source had nothing above End.
 	CompleteAt int64
+	// CopyStartedAt is when the copy began from an empty log. It is 0 once that copy has caught up.
+	CopyStartedAt int64
+	// CompactionRiskAt is when CompactionRiskWarning became true. Only a new copy clears it.
+	CompactionRiskAt int64
 	// StoppedAt and LocalWritesFrom are set by a stop and cleared when mirroring resumes.
 	StoppedAt, LocalWritesFrom int64
 }
+
+// CompactionRiskWarning explains Progress.CompactionRiskAt to operators.
+const CompactionRiskWarning = "the initial copy took longer than the source's delete.retention.ms, so tombstones or transaction markers may be missing; check with kagami verify"
 
 // Lag returns the last known lag in records, or -1 if the source never responded.
 func (p Progress) Lag() int64 {

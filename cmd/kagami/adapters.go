@@ -68,6 +68,7 @@ func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPart
 			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Lag, Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
 			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
+			CompactionRisk: health.CompactionRisk,
 		}
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := m.replicas.Get(h.TopicPartition); err == nil {

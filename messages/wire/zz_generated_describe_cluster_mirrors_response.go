@@ -336,6 +336,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	StopLagAgeMs int64 `json:"stopLagAgeMs"`
 	// Offset at which local writes begin, -1 unless STOPPED. Tag 2205. Default -1.
 	LocalWritesFrom int64 `json:"localWritesFrom"`
+	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
+	CompactionRisk bool `json:"compactionRisk"`
 
 	// UnknownTags are tagged fields that this build doesn't know; they are kept.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -370,6 +372,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.StopLag = -1
 	m.StopLagAgeMs = -1
 	m.LocalWritesFrom = -1
+	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -473,6 +476,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.LocalWritesFrom)
 		t.end(2205)
 	}
+	if m.CompactionRisk {
+		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
+		t.end(2249)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -551,6 +558,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2205:
 			m.LocalWritesFrom = t.int64()
+			it.done(r)
+		case 2249:
+			m.CompactionRisk = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -162,3 +162,24 @@ func TestOP40CompactionOfMirrorTopics(t *testing.T) {
 	w.part(topic, 0, func(p *stub.Partition) { p.Fill(3) })
 	w.awaitEnd(topic, 0, n+3)
 }
+
+func TestSlowInitialCopyLeavesLastingWarning(t *testing.T) {
+	w := owned(t)
+	topic := w.topic("t", 1, func(tp *stub.Topic) {
+		tp.Configs["delete.retention.ms"] = "0"
+		tp.Partitions[0].Fill(5)
+		tp.Partitions[0].EndAt = 10 // The rest is not served yet.
+	})
+	w.create()
+	w.start(topic)
+	w.awaitEnd(topic, 0, 5)
+	w.restart()
+	w.part(topic, 0, func(p *stub.Partition) { p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)})) })
+	w.awaitEnd(topic, 0, 10)
+	w.restart()
+	w.awaitState("MIRRORING", topic)
+	res, err := w.node.Mirrors(w.ctx, "--describe", "--json")
+	require.NoError(t, err)
+	require.Contains(t, res.Stdout, `"compactionRisk":true`)
+	require.Contains(t, res.Stderr, "the initial copy took longer")
+}

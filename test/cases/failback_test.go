@@ -99,7 +99,7 @@ func TestStartWithoutLastMirrorEpoch(t *testing.T) {
 }
 
 // TestU4UncleanElectionOnSource: the new leader lacks records that we have. The
-// copy goes back to where they part, without a pause, whether the new leader is
+// copy is held, and a forced recovery truncates it to the common prefix, whether the new leader is
 // ahead of us by then, behind us, or empty; what went is counted and logged.
 func TestU4UncleanElectionOnSource(t *testing.T) {
 	for _, row := range []struct {
@@ -126,9 +126,10 @@ func TestU4UncleanElectionOnSource(t *testing.T) {
 					p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}}}))
 				}
 			})
+			w.followDivergedSource(topic, 25)
 			w.awaitEqual(topic)
 			p := w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.CutRecords > 0 })
-			require.Equal(t, []int64{row.cut, 25 - row.cut}, []int64{p.CutRecords, p.CutFrom}, "by one cut or two")
+			require.Equal(t, []int64{row.cut, 25 - row.cut}, []int64{p.CutRecords, p.CutFrom})
 			w.part(topic, 0, func(p *stub.Partition) { p.Fill(3) })
 			w.part(topic, 1, func(p *stub.Partition) { p.Fill(3) })
 			w.awaitEqual(topic)

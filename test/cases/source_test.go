@@ -289,9 +289,9 @@ func TestC41OldSource(t *testing.T) {
 		p := s.NewTopic(again, messages.TopicID{}, 1).Partitions[0]
 		p.Fill(5)
 	})
-	w.failed(again, 0, "ends at 5")
+	w.failed(again, 0, "the source at 5")
 	w.refreshes(2)
-	w.failed(again, 0, "ends at 5")
+	w.failed(again, 0, "the source at 5")
 	require.Equal(t, int64(10), w.end(again, 0), "no silent overlay")
 }
 

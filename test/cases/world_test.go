@@ -188,6 +188,14 @@ func (w *world) pause(topics ...string) {
 	w.awaitState("PAUSED", topics...)
 }
 
+// followDivergedSource waits until partition 0 is held with its records, and forces a recovery.
+func (w *world) followDivergedSource(topic string, end int64) {
+	w.t.Helper()
+	w.failed(topic, 0, "diverges from the copy")
+	require.Equal(w.t, end, w.end(topic, 0))
+	w.done(w.adm.ForceRecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
+}
+
 func (w *world) resume(topics ...string) {
 	w.t.Helper()
 	w.done(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, topics))

@@ -275,6 +275,7 @@ var scenarioCuts = crashScenario{
 	run: func(w *crashWorld) error {
 		return w.steps(
 			crashStep{"mirror", w.mirror},
+			crashStep{"follow unclean elections", w.followUncleanElections},
 			crashStep{"divergence", func() error {
 				w.part(func(p *stub.Partition) { p.Truncate(2); p.Epoch = 1; p.Fill(4) })
 				p, err := w.awaitCut(2, -1)
@@ -391,6 +392,7 @@ var scenarioFiles = crashScenario{
 			}},
 			crashStep{"failback", w.failback},
 			crashStep{"more", fill(4)},
+			crashStep{"follow unclean elections", w.followUncleanElections},
 			crashStep{"divergence", func() error {
 				w.part(func(p *stub.Partition) { p.Truncate(6); p.Epoch = 2; p.Fill(16) })
 				p, err := w.awaitCut(3+12, -1)

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
@@ -175,3 +177,15 @@ func (w *crashWorld) stopped(name string, p client.DescribedPartition, err error
 
 // stoppedTail is what stopped leaves in the log.
 var stoppedTail = []string{"MIRROR_PID_RESET", "kept 1", "kept 2", "kept other"}
+
+// followUncleanElections lets the copy follow a source that loses records, without a hold.
+func (w *crashWorld) followUncleanElections() error {
+	return w.try("alter topic config", func(ctx context.Context) error {
+		set := []kadm.AlterConfig{{Name: "mirror.support.unclean.leader.election", Value: new("true")}}
+		res, err := kadm.NewClient(w.cl).AlterTopicConfigs(ctx, set, crashTopic)
+		if err != nil {
+			return err
+		}
+		return res[0].Err
+	})
+}

@@ -18,6 +18,9 @@ func (t *mirrorsTool) explainRows(rows []partitionRow) {
 		if r.SeenLag >= 0 {
 			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, ageText(r.SeenSourceAge))
 		}
+		if r.CompactionRisk {
+			warnings = append(warnings, fmt.Sprintf("Warning: %s: %s.", name, messages.CompactionRiskWarning))
+		}
 		switch {
 		case r.Stalled:
 			warnings = append(warnings, fmt.Sprintf("Warning: %s is stalled: %s. %s", name, oneLine(r.ErrorText), last))
@@ -39,8 +42,9 @@ func (t *mirrorsTool) explainRows(rows []partitionRow) {
 
 // healthJSON is the part of --describe --json that says how current a partition is.
 type healthJSON struct {
-	Stale   bool `json:"stale,omitempty"`
-	Stalled bool `json:"stalled,omitempty"`
+	Stale          bool `json:"stale,omitempty"`
+	Stalled        bool `json:"stalled,omitempty"`
+	CompactionRisk bool `json:"compactionRisk,omitempty"`
 	// The last known values appear when the current ones are -1.
 	LastKnownSourceOffset *int64 `json:"lastKnownSourceOffset,omitempty"`
 	LastKnownLag          *int64 `json:"lastKnownLag,omitempty"`
@@ -50,7 +54,7 @@ type healthJSON struct {
 }
 
 func (r partitionRow) health() healthJSON {
-	h := healthJSON{Stale: r.Stale, Stalled: r.Stalled, Stop: r.Stop}
+	h := healthJSON{Stale: r.Stale, Stalled: r.Stalled, CompactionRisk: r.CompactionRisk, Stop: r.Stop}
 	if r.Lag < 0 && r.SeenLag >= 0 && r.Stop == nil {
 		h.LastKnownSourceOffset, h.LastKnownLag, h.LastKnownAgeMillis = &r.SeenSourceOffset, &r.SeenLag, new(r.SeenSourceAge.Milliseconds())
 	}
