@@ -219,9 +219,8 @@ func TestSourceRights(t *testing.T) {
 	revoke(t, admin, mirror)
 	all("")
 	l.start("m", "later")
-	told("m", "later", "2144")
+	l.awaitEnd("later") // a new topic has nothing to lose
 	give(t, admin, mirror)
-	l.awaitEnd("later")
 
 	// The topic can't be seen any more: it isn't taken for deleted, and nothing is cut.
 	had := end(t, kadm.NewClient(l.dstCl), "t")

@@ -338,7 +338,7 @@ func TestTxnOfMirrors(t *testing.T) {
 	for _, r := range []*kgo.Record{{Topic: "t", Value: []byte("lost")}, {Topic: "own", Value: []byte("kept")}} {
 		require.NoError(t, here.ProduceSync(ctx, r).FirstErr())
 	}
-	res, err = p.adm.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{})
+	res, err = p.adm.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{Force: true})
 	require.NoError(t, errors.Join(err, res.Err()))
 	require.NoError(t, here.EndTransaction(ctx, kgo.TryCommit))
 	await(t, "the end of the transaction", func() error {

@@ -182,7 +182,7 @@ func (w *world) failover() {
 		}
 	}
 	w.judgeStored(w.dest(), "t")
-	if w.rng.IntN(5) == 0 {
+	if w.force = w.rng.IntN(5) == 0; w.force {
 		w.deleteMirror()
 	}
 	w.src = 1 - w.src

@@ -155,6 +155,9 @@ func (c *cluster) usable() bool { return c.up && !c.frozen }
 
 // world is two clusters, of which one is the source for now.
 type world struct {
+	// force is set when the last failover's mirror was deleted, so nothing identifies the failback.
+	force bool
+
 	t      *testing.T
 	ctx    context.Context
 	rng    *rand.Rand
@@ -276,7 +279,7 @@ func (w *world) start(ctx context.Context, topics []string) error {
 	if err != nil {
 		return err
 	}
-	opts := client.StartOptions{IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
+	opts := client.StartOptions{Force: w.force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
 	for _, name := range topics {
 		d := list[name]
 		if d.Err != nil {

@@ -101,11 +101,11 @@ func TestD55LMEsOfOneStopKilled(t *testing.T) {
 	}
 
 	require.NoError(t, n.createMirror(source.Address()))
-	require.NoError(t, n.startTopic(id, 2))
+	require.NoError(t, n.startTopic(id, 2, false))
 	both("first copy", copied(3))
 	require.NoError(t, n.askStop())
 	both("first stop", stopped(1))
-	require.NoError(t, n.startTopic(id, 2))
+	require.NoError(t, n.startTopic(id, 2, false))
 	fill(7)
 	both("second copy", copied(6))
 

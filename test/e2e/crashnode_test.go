@@ -238,10 +238,10 @@ func (n *crashNode) createMirror(bootstrap string) error {
 	}, messages.ErrMirrorExists)
 }
 
-func (n *crashNode) startTopic(id messages.TopicID, partitions int32) error {
+func (n *crashNode) startTopic(id messages.TopicID, partitions int32, force bool) error {
 	return n.topics("start", func(ctx context.Context, mirror string, topics []string) (client.TopicResults, error) {
 		return n.adm.StartMirrorTopics(ctx, mirror, topics, client.StartOptions{
-			TopicMetadata: map[string]client.TopicMetadata{crashTopic: {ID: id, Partitions: partitions}},
+			TopicMetadata: map[string]client.TopicMetadata{crashTopic: {ID: id, Partitions: partitions}}, Force: force,
 		})
 	}, messages.ErrTopicInMirror)
 }

@@ -159,7 +159,7 @@ func (n *crashNode) write(values ...string) error {
 
 // follow starts the topic on n and waits until it has all of the other side.
 func (p *crashPair) follow(n, from *crashNode, id messages.TopicID) error {
-	if err := n.startTopic(id, 1); err != nil {
+	if err := n.startTopic(id, 1, false); err != nil {
 		return err
 	}
 	if err := p.level(n, from); err != nil {

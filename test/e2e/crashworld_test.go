@@ -140,7 +140,8 @@ func (w *crashWorld) mirror() error {
 	return err
 }
 
-func (w *crashWorld) start() error { return w.startTopic(w.id, 1) }
+// start is forced, because the scenarios discard local writes. The grant must survive a crash.
+func (w *crashWorld) start() error { return w.startTopic(w.id, 1, true) }
 
 // knowMirror makes the source answer for the mirror: where to cut is the end of
 // an epoch.

@@ -10,12 +10,11 @@ import (
 	"kagami/messages"
 )
 
-// TestOneWayFromKafka: a plain Kafka knows no last mirror epoch. A start on a
-// topic that has data here drops all of it and copies everything again, and one
-// line says that there is no way back; a topic of the same name that isn't the
-// source's is refused, untouched.
+// TestOneWayFromKafka: Apache Kafka reports no last mirror epoch. A restart keeps the common
+// prefix, and needs --force only if clients wrote to the copy. An unrelated topic of the same
+// name is refused and left untouched.
 func TestOneWayFromKafka(t *testing.T) {
-	const line = "the source has no mirror API: mirroring is one-way, a start copies everything again, no failback"
+	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 	w := newWorld(t, NodeOptions{})
 	const topic, foreign = "oneway", "oneway-foreign"
 	w.topic(topic, 2, 1)
@@ -27,6 +26,12 @@ func TestOneWayFromKafka(t *testing.T) {
 	w.create("m")
 	w.start("m", topic)
 	w.equal(topic)
+	w.run("--stop", "--mirror", "m", "--topics", topic, "--wait")
+	w.load(topic, Records{Count: 10, From: 500})
+	w.start("m", topic)
+	w.equal(topic)
+	shared, err := w.b.TopicEnds(w.ctx, topic)
+	require.NoError(t, err)
 	w.run("--stop", "--mirror", "m", "--topics", topic)
 	w.await("m", "STOPPED", topic)
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 20, From: 1000}))
@@ -34,13 +39,19 @@ func TestOneWayFromKafka(t *testing.T) {
 	had, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(t, err)
 
-	w.start("m", topic)
+	refused, err := w.node.Mirrors(w.ctx, "--start", "--mirror", "m", "--topics", topic)
+	require.NoError(t, err)
+	require.Equal(t, 1, refused.Code)
+	require.Contains(t, refused.Stderr, "would remove 20 record(s)")
+	w.run("--start", "--mirror", "m", "--topics", topic, "--force", "--wait")
 	w.equal(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
 	require.Len(t, ps, 2)
 	for _, p := range ps {
-		require.Equal(t, []int64{had[p.Partition].End, 0, had[p.Partition].End}, []int64{p.CutRecords, p.CutFrom, p.CutTo}, "partition %d", p.Partition)
+		from, to := shared[p.Partition].End, had[p.Partition].End
+		const drillMarker = 1
+		require.Equal(t, []int64{drillMarker + to - from, from, to}, []int64{p.CutRecords, p.CutFrom, p.CutTo}, "partition %d", p.Partition)
 	}
 	require.Equal(t, 1, strings.Count(w.node.Process().Log(), line), "once for the mirror")
 

@@ -139,6 +139,8 @@ func TestU11SourceTopicDeleted(t *testing.T) {
 
 	_, err = w.a.Admin.DeleteTopic(w.ctx, "u11")
 	require.NoError(t, err)
+	w.await("m", "FAILED", "u11")
+	w.run("--stop", "--mirror", "m", "--topics", "u11")
 	w.await("m", "STOPPED", "u11")
 	w.load("u11-stays", Records{Count: 20})
 	w.equal("u11-stays")
