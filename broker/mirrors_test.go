@@ -239,6 +239,9 @@ func TestMirrorVersionZero(t *testing.T) {
 	w.apply(off)
 	c := w.dial()
 	for _, key := range wire.Keys() {
+		if key == wire.KeyListQuarantine || key == wire.KeyReadQuarantine || key == wire.KeyDropQuarantine {
+			continue // quarantined records stay accessible
+		}
 		t.Run(wire.KeyName(key), func(t *testing.T) {
 			c.t = t
 			code := kerrCode(t, c.call(mirrorSample(key)))

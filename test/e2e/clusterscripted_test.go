@@ -240,7 +240,7 @@ func (s *scripted) laggingFollower() {
 	leader := s.rows(1, scriptMirror, "d20", inState(messages.StateStopped))[0].Leader
 	follower := s.nodes.Others(leader)[0]
 	held, release := s.hold(follower)
-	s.run("--start", "--mirror", scriptMirror, "--topics", "d20")
+	s.run("--start", "--mirror", scriptMirror, "--topics", "d20", "--force")
 	held()
 	cut := func(r MirrorRow) bool { return r.State == messages.StateLogTruncation.String() && r.End == 5 }
 	s.rows(leader, scriptMirror, "d20", cut)
@@ -263,7 +263,7 @@ func (s *scripted) laggingFollower() {
 func (s *scripted) leaderOfAFailed() {
 	const unknownServerError = -1
 	s.knows(nil, unknownServerError)
-	s.run("--start", "--mirror", failMirror, "--topics", "d3")
+	s.run("--start", "--mirror", failMirror, "--topics", "d3", "--force")
 	s.rows(1, failMirror, "d3", inState(messages.StateFailed))
 	fourth := s.rows(1, failMirror, "d3", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt == 4 })[0]
 	require.NoError(s.t, s.nodes.Node(fourth.Leader).Kill9())
