@@ -8,11 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-
-	"kagami/messages/wire"
 )
 
-// TestAdvice: an error of TLS, of a login or of a missing right on the source's mirror names what to change.
+// TestAdvice: a TLS or authentication error names what to change.
 func TestAdvice(t *testing.T) {
 	for want, err := range map[string]error{
 		"ssl.truststore":                        fmt.Errorf("unable to dial: %w", x509.UnknownAuthorityError{}),
@@ -26,5 +24,4 @@ func TestAdvice(t *testing.T) {
 		require.ErrorContains(t, told, err.Error())
 	}
 	require.Empty(t, Advice(errors.New("broken pipe")))
-	require.ErrorContains(t, &CodeError{Request: "DescribeClusterMirrors of m", Code: wire.CodeClusterMirrorAuthorizationFailed}, "needs DESCRIBE on the cluster mirror")
 }

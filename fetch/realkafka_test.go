@@ -62,6 +62,13 @@ func TestCopiesFromRealKafka(t *testing.T) {
 				require.NoError(t, err)
 				require.True(t, bytes.Equal(want, s.bytes()), "partition %d differs from the source's file", i)
 			}
+			for _, epoch := range []int32{0, 10} { // a local tail in the source's epoch, and in one that it has not reached
+				local := history{sinks[0].batches[0].b}
+				end := sinks[0].batches[0].h.LastOffset() + 1
+				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").sink(t), 300)
+				require.NoError(t, err)
+				require.Equal(t, fetch.Prefix{End: end, Proven: true, SourceEnd: 254}, prefix)
+			}
 			deleteRecords(t, c, 0, 120)
 			sinks[0].waitFor(t, "log start 120", func() bool { return sinks[0].start == 120 })
 			configs, err := src.TopicConfigs(t.Context(), []string{"t"})

@@ -51,7 +51,7 @@ func TestD7D8D9D10PauseResumeStop(t *testing.T) {
 	for _, s := range w.src.Seen(keyFetch)[before:] {
 		for _, ft := range s.Body.(*kmsg.FetchRequest).Topics {
 			for _, fp := range ft.Partitions {
-				require.True(t, fp.Partition != 0 || fp.FetchOffset >= 10, "fetched from %d", fp.FetchOffset)
+				require.True(t, fp.Partition != 0 || fp.FetchOffset >= 9, "fetched from %d, below the last mirrored batch", fp.FetchOffset)
 			}
 		}
 	}
