@@ -104,7 +104,8 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}
-		if t == nil {
+		if t == nil { // what the source stopped mirroring was an earlier topic of this name
+			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), commandRecordsMax))
 			continue
 		}
 		if check.LastEpochs, check.Err = n.stoppedEpochs(ctx, t); check.Err == nil {
@@ -118,6 +119,10 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 
 // stoppedEpochs returns this cluster's last mirror epochs of a topic, including those of
 // earlier mirrors. It fails unless every partition is STOPPED or has no state.
+//
+// A stop before the copy has caught up leaves an old last mirror epoch or none, and the
+// source's earlier stop would then look like the later one. So the result covers every
+// epoch below the one in which the partition became writable.
 func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
 	earlier := messages.ParseEpochs(t.Configs[configs.MirrorLastEpochs])
 	if t.Mirror == "" {
@@ -138,7 +143,7 @@ func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.E
 			return nil, fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s.State)
 		}
 		if epochs[i] = earlier.At(tp.Partition); ok {
-			epochs[i] = max(epochs[i], s.LME)
+			epochs[i] = max(epochs[i], s.LME, s.LeaderEpoch-1)
 		}
 	}
 	return epochs, nil

@@ -62,6 +62,10 @@ func (w partitionWorker) planTruncation(ctx context.Context, facts startFacts) (
 		// Unrelated logs can have the same epochs. Trust only those that were mirrored.
 		plan.offset = min(plan.offset, epochEnd(log, max(lme, own)))
 	}
+	if plan.offset <= log.LogStart() {
+		// No record stays, and the source may have other records at the offsets that expired here.
+		plan.offset = min(plan.offset, prefix.SourceStart)
+	}
 	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
 		return plan, err
 	}

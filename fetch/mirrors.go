@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
@@ -203,7 +202,7 @@ func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
 // mirrorsOf asks one broker and merges its answer. known is false when it
 // doesn't have the request or has the feature off.
 func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known bool, err error) {
-	broker := s.client.Broker(int(b.ID))
+	broker := redialingBroker{s.client.Broker(int(b.ID))}
 	if known, err = s.knows(ctx, broker, b, wire.KeyDescribeClusterMirrors); !known || err != nil {
 		return false, err
 	}
@@ -258,7 +257,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 
 // knows asks a broker by ApiVersions whether it has a request. kgo's own refusal
 // of a request that a broker lacks has no sentinel, and its text isn't ours.
-func (s *Source) knows(ctx context.Context, broker *kgo.Broker, b Broker, key int16) (bool, error) {
+func (s *Source) knows(ctx context.Context, broker kmsg.Requestor, b Broker, key int16) (bool, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = softwareName, softwareVersion
 	kresp, err := broker.Request(ctx, req)

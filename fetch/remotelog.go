@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
@@ -42,7 +44,20 @@ func (s *Source) leaderLog(ctx context.Context, tp messages.TopicPartition) (rem
 	if leader.ID < 0 {
 		return remoteLog{}, codeError("Metadata of "+tp.String(), kerr.LeaderNotAvailable.Code, nil)
 	}
-	return remoteLog{leader: s.client.Broker(int(leader.ID)), address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
+	return remoteLog{leader: redialingBroker{s.client.Broker(int(leader.ID))}, address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
+}
+
+// redialingBroker repeats a read-only request once if its connection was closed. The
+// client notices a broker restart only when it next uses an idle connection.
+type redialingBroker struct{ broker *kgo.Broker }
+
+// Request implements kmsg.Requestor.
+func (b redialingBroker) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	resp, err := b.broker.Request(ctx, req)
+	if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return b.broker.Request(ctx, req)
+	}
+	return resp, err
 }
 
 func (r remoteLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {

@@ -69,7 +69,7 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 type Lineage struct {
 	// Source is from the source's STOPPED copy of this cluster's topic.
 	Source messages.Epochs
-	// Own is from the last time this cluster stopped mirroring the topic.
+	// Own is the last epoch before this cluster last stopped mirroring the topic.
 	Own messages.Epochs
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -24,6 +25,7 @@ type site struct {
 	node    *node
 	dir     string
 	address string
+	options []string // further node settings
 	mirrors *client.Client
 	cl      *kgo.Client
 	adm     *kadm.Client
@@ -37,7 +39,8 @@ func newSite(t *testing.T) *site {
 }
 
 func (s *site) start() {
-	s.node = startTestNode(s.t, s.dir, "listeners=PLAINTEXT://"+s.address, adminACLs, "allow.everyone.if.no.acl.found=true")
+	defaults := []string{"listeners=PLAINTEXT://" + s.address, adminACLs, "allow.everyone.if.no.acl.found=true"}
+	s.node = startTestNode(s.t, s.dir, append(defaults, s.options...)...)
 	s.mirrors, s.cl, s.adm = connectTo(s.t, s.address)
 }
 
@@ -112,6 +115,31 @@ func (s *site) deny(kind messages.ACLResourceType, name string, op kmsg.ACLOpera
 	denied := right("ANONYMOUS", kind, name, messages.ACLOperation(op))
 	denied.PermissionType = kmsg.ACLPermissionTypeDeny
 	give(s.t, s.cl, right("ANONYMOUS", kind, name, messages.ACLOperation(kmsg.ACLOperationAll)), denied)
+}
+
+func (s *site) deleteACLs() {
+	s.t.Helper()
+	req := kmsg.NewPtrDeleteACLsRequest()
+	req.Filters = []kmsg.DeleteACLsRequestFilter{{
+		ResourceType: kmsg.ACLResourceTypeAny, ResourcePatternType: kmsg.ACLResourcePatternTypeAny,
+		Operation: kmsg.ACLOperationAny, PermissionType: kmsg.ACLPermissionTypeAny,
+	}}
+	resp, err := req.RequestWith(s.t.Context(), s.cl)
+	require.NoError(s.t, err)
+	require.NoError(s.t, kerr.ErrorForCode(resp.Results[0].ErrorCode))
+}
+
+func (s *site) setMirrorVersion(level int16) {
+	s.t.Helper()
+	update := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "mirror.version", MaxVersionLevel: level, UpgradeType: 1}
+	if level == 0 {
+		update.AllowDowngrade, update.UpgradeType = true, 3
+	}
+	req := kmsg.NewPtrUpdateFeaturesRequest()
+	req.FeatureUpdates = append(req.FeatureUpdates, update)
+	_, err := req.RequestWith(s.t.Context(), s.cl)
+	require.NoError(s.t, err)
+	require.EqualValues(s.t, level, s.node.store.Image().MirrorVersion())
 }
 
 func (s *site) requireAudit(want string) {
@@ -221,13 +249,7 @@ func TestOppositeMirrorLeavesTheOriginalAlone(t *testing.T) {
 			b.deny(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
 			b.deny(messages.ACLTopic, "t", kmsg.ACLOperationDescribeConfigs)
 		}, "needs DESCRIBE_CONFIGS"},
-		"mirroring is disabled": {func(b *site) {
-			req := kmsg.NewPtrUpdateFeaturesRequest()
-			req.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: "mirror.version", AllowDowngrade: true, UpgradeType: 3}}
-			_, err := req.RequestWith(b.t.Context(), b.cl)
-			require.NoError(b.t, err)
-			require.Zero(b.t, b.node.store.Image().MirrorVersion())
-		}, "mirror loop"},
+		"mirroring is disabled": {func(b *site) { b.setMirrorVersion(0) }, "mirror loop"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := mirroredSites(t)
@@ -265,4 +287,48 @@ func TestSourceDataLossHoldsTheCopy(t *testing.T) {
 	b.ok("--stop --topics t --wait")
 	require.Contains(t, b.tool(exitFailed, "--start --topics t"), "would remove 3 record(s)")
 	b.write(1)
+}
+
+func TestStartSurvivesConnectionsThatASourceRestartClosed(t *testing.T) {
+	a, b := mirroredSites(t)
+	b.ok("--stop --topics t --wait")
+	b.ok("--start --topics t --dry-run") // leaves an idle fetch connection
+	stopTestNode(t, a.node)
+	a.start()
+	a.write(1)
+	b.ok("--start --topics t")
+}
+
+func TestAbandonedFailbackDoesNotExcuseLaterWrites(t *testing.T) {
+	for name, recreate := range map[string]bool{"original topic": false, "recreated topic": true} {
+		t.Run(name, func(t *testing.T) {
+			a, b := mirroredSites(t)
+			b.ok("--stop --topics t --wait")
+			if recreate {
+				_, err := a.adm.DeleteTopic(t.Context(), "t")
+				require.NoError(t, err)
+			}
+			a.create(b)
+			b.deny(messages.ACLTopic, "t", kmsg.ACLOperationRead)
+			a.ok("--start --topics t --force")
+			a.awaitOutput("--describe --json", "TOPIC_AUTHORIZATION_FAILED")
+			a.ok("--stop --topics t --wait")
+			a.deleteACLs()
+			b.deleteACLs()
+			a.write(5)
+			require.Contains(t, a.tool(exitFailed, "--start --topics t"), "would remove 5 record(s)")
+		})
+	}
+}
+
+func TestFailbackAfterTheUnmirroredTailExpired(t *testing.T) {
+	a, b := mirroredSites(t)
+	b.ok("--stop --topics t --wait")
+	b.write(5)
+	a.write(3)
+	deleted, err := a.adm.DeleteRecords(t.Context(), kadm.OffsetsList{{Topic: "t", At: 23}}.Offsets())
+	require.NoError(t, errors.Join(err, deleted.Error()))
+	a.create(b)
+	a.ok("--start --topics t")
+	a.awaitCopyOf(b)
 }
