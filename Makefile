@@ -10,7 +10,7 @@ TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 BIN      := bin
 
-.PHONY: all build run demo test check lint format vet generate fuzz bench sim e2e clean
+.PHONY: all build run demo test check lint format vet generate fuzz bench sim random e2e clean
 
 all: build
 
@@ -66,6 +66,12 @@ bench:
 ##      and the shortest list of commands that was found: a script for test/sim/testdata
 sim:
 	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(SEEDS) $(GO) test -count=1 ./test/sim/...
+
+## random: random operator commands and faults on two real clusters: one seed (SEED=7), the first N (SEEDS=200), N from one
+##         on (both), or the first 50
+random:
+	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
+	  $(GO) test -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
 
 e2e:
 	$(GO) test -count=1 -timeout 40m -v ./test/e2e/...

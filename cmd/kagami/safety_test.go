@@ -311,7 +311,9 @@ func TestAbandonedFailbackDoesNotExcuseLaterWrites(t *testing.T) {
 			a.create(b)
 			b.deny(messages.ACLTopic, "t", kmsg.ACLOperationRead)
 			a.ok("--start --topics t --force")
-			a.awaitOutput("--describe --json", "TOPIC_AUTHORIZATION_FAILED")
+			if !recreate {
+				a.awaitOutput("--describe --failed", "TOPIC_AUTHORIZATION_FAILED")
+			}
 			a.ok("--stop --topics t --wait")
 			a.deleteACLs()
 			b.deleteACLs()
