@@ -123,6 +123,12 @@ func openDirect(o ReplicaOptions) (*direct, error) {
 		}
 	}
 	d.settle()
+	if log.End() < cp.State.LogStart {
+		// Offsets that may be in quarantine will be used again, as after a truncation.
+		d.state.Sequence++
+		d.state.CutAt = d.state.Sequence
+		return d, d.persist(true)
+	}
 	return d, nil
 }
 

@@ -113,11 +113,13 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 	if s.Below >= 0 {
 		// The log start lies within the first batch. A follower of Kafka's begins its
 		// empty log again at the batch's base and keeps the log start
-		// (Partition.appendRecordsToFollowerOrFutureReplica); so do we.
-		if v.Local.LogStart != v.Local.End {
+		// (Partition.appendRecordsToFollowerOrFutureReplica); so do we. A log that lies
+		// entirely below the source's log start is restarted too, as after any gap.
+		start := max(v.Local.LogStart, r.LogStart)
+		if start < v.Local.End {
 			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
 		}
-		d.Restart, d.LogStart = s.Below, v.Local.LogStart
+		d.Restart, d.LogStart = s.Below, start
 	}
 	if r.LogStart > v.Local.LogStart { // 8; the cap at the high watermark follows the append
 		d.LogStart = r.LogStart

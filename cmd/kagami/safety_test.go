@@ -149,6 +149,23 @@ func (s *site) requireAudit(want string) {
 	require.Contains(s.t, out, want)
 }
 
+func (s *site) deleteBelow(offset int64) {
+	s.t.Helper()
+	deleted, err := s.adm.DeleteRecords(s.t.Context(), kadm.OffsetsList{{Topic: "t", At: offset}}.Offsets())
+	require.NoError(s.t, errors.Join(err, deleted.Error()))
+}
+
+func (s *site) awaitQuarantined(records int) {
+	s.t.Helper()
+	await(s.t, fmt.Sprint("at least ", records, " records are in quarantine"), func() error {
+		out, err := s.kagami("quarantine", "export", "--topic", "t")
+		if got := strings.Count(out, "\n"); err == nil && got < records {
+			return fmt.Errorf("it has %d", got)
+		}
+		return err
+	})
+}
+
 func (s *site) losePartition() {
 	s.t.Helper()
 	stopTestNode(s.t, s.node)
@@ -328,9 +345,34 @@ func TestFailbackAfterTheUnmirroredTailExpired(t *testing.T) {
 	b.ok("--stop --topics t --wait")
 	b.write(5)
 	a.write(3)
-	deleted, err := a.adm.DeleteRecords(t.Context(), kadm.OffsetsList{{Topic: "t", At: 23}}.Offsets())
-	require.NoError(t, errors.Join(err, deleted.Error()))
+	a.deleteBelow(23)
 	a.create(b)
 	a.ok("--start --topics t")
 	a.awaitCopyOf(b)
+}
+
+func TestFailbackToALogThatStartsInsideABatch(t *testing.T) {
+	a, b := mirroredSites(t)
+	b.ok("--stop --topics t --wait")
+	a.write(2)
+	require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "t"}).FirstErr()) // offsets 21 and 22
+	b.deleteBelow(22)
+	a.create(b)
+	a.ok("--start --topics t")
+	a.awaitCopyOf(b)
+	a.awaitQuarantined(22)
+}
+
+func TestOffsetsReusedAfterLocalDataLossAreQuarantinedAgain(t *testing.T) {
+	a, b := mirroredSites(t)
+	a.deleteBelow(20)
+	b.awaitQuarantined(20)
+	a.losePartition()
+	b.ok("--stop --topics t --wait")
+	b.losePartition()
+	a.write(5)
+	b.ok("--start --topics t")
+	b.awaitCopyOf(a)
+	a.deleteBelow(5)
+	b.awaitQuarantined(25)
 }
