@@ -364,7 +364,7 @@ func sourceRights(t *testing.T, w *rightsWorld) {
 	w.waitFor("offsets again", missedGroup)
 
 	// No right at all: topics that can't be seen aren't taken for deleted, and nothing is
-	// cut; one that has been deleted meanwhile stops when that can be seen.
+	// cut; one that has been deleted meanwhile is held when that can be seen.
 	had, err := w.b.TopicEnds(w.ctx, rightsTopic)
 	require.NoError(t, err)
 	w.take(read, describe, configs, group, shares, cluster)
@@ -384,7 +384,7 @@ func sourceRights(t *testing.T, w *rightsWorld) {
 	require.Contains(t, now, read.String(), "copied, and still here")
 	w.give(read, configs, group, shares, cluster)
 	w.waitFor("data again", missed)
-	w.await("m", "STOPPED", "sr-gone")
+	w.await("m", "FAILED", "sr-gone")
 	ends, err := w.b.TopicEnds(w.ctx, "sr-gone")
 	require.NoError(t, err)
 	require.Zero(t, ends[0].Start)
