@@ -66,7 +66,7 @@ func assess(st PartitionStatus, lag fetch.LagSnapshot, end int64, now time.Time)
 		h.SourceOffset, h.End, h.Lag = h.SeenOffset, end, h.SeenLag
 	}
 	if st.Desired != messages.DesiredStopped {
-		h.RPO = age(p.CompleteAt)
+		h.RPO = age(cmp.Or(p.CompleteAt, p.CopyStartedAt))
 	}
 	h.Stalled = st.Desired == messages.DesiredActive && min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {

@@ -45,6 +45,7 @@ type replicaChanger interface {
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
 	ForgetCuts(ctx context.Context, mirror string) error
 	SetAdmit(admit bool)
+	SuspendCleanup() (resume func())
 	// Flush makes everything appended durable.
 	Flush(ctx context.Context) error
 }
@@ -202,6 +203,9 @@ func describeEvent(e fetch.Event) string {
 	case fetch.LeaderUnknown:
 		return fmt.Sprintf("source leader unknown: %v", e.Err)
 	case fetch.Failed:
+		if held, ok := errors.AsType[*messages.HoldError](e.Err); ok {
+			return held.Detail // without the removal that was refused
+		}
 		return e.Err.Error()
 	default:
 		return fmt.Sprintf("%T", e)

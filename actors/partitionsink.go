@@ -105,6 +105,7 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 
 // Truncate is described at [fetch.SinkWriter].
 func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	defer s.replica.SuspendCleanup()()
 	offset, why, err := s.admitTruncation(offset, why)
 	if err != nil {
 		return fetch.Cut{}, err

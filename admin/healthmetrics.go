@@ -32,7 +32,7 @@ func healthMetrics() []metric {
 		},
 		{
 			name: "kagami_mirror_rpo_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
-			help: "Time since the copy was last known to be complete, for the worst partition that is not stopped. During an initial copy, the time since this node began it.",
+			help: "Time since the copy was last known to be complete, for the worst partition that is not stopped. During an initial copy, the time since that copy began.",
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, h := range s.Health {
 					add(h.RPO.Seconds(), h.Mirror)

@@ -110,7 +110,18 @@ var errSealed = errors.New("the replica was sealed")
 
 // sealed reports whether the partition is held, starting or stopping. The mode is
 // replicated and durable, so followers and restarted nodes know it too.
-func (r *Replica) sealed() bool { return r.State().Mode == messages.ModeSealed }
+// SuspendCleanup has the same effect on this replica alone.
+func (r *Replica) sealed() bool {
+	return r.suspensions.Load() > 0 || r.State().Mode == messages.ModeSealed
+}
+
+// SuspendCleanup stops compaction until resume is called, so that the result of
+// TruncationNeedsRecopy stays valid until the truncation.
+func (r *Replica) SuspendCleanup() (resume func()) {
+	r.suspensions.Add(1)
+	r.notify() // cancels a running compaction
+	return func() { r.suspensions.Add(-1) }
+}
 
 // settled: the replica follows its journal.
 func (s *streamed) settled() bool {

@@ -76,7 +76,7 @@ func (d *direct) keepTruncated(op journal.Operation) error {
 	if !d.removesWholeLog(op) {
 		r.From, r.InPlace = op.Offset, true
 	}
-	// Removing stop markers from a compacted log can take the whole log with it.
+	// Only markers may be dropped without quarantine, whatever the reason claims.
 	if r.Removal.Reason == messages.RemovalStopMarkers && onlyMarkersFrom(d.log, r.From) {
 		r.From = r.To
 	}
@@ -197,7 +197,9 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		if t == nil || t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
 			continue
 		}
-		if s := rs.settings(t, node); !s.pending {
+		// Until the source's settings arrive, a topic that existed before its start has its own.
+		// They count as replaced afterwards, so that a failback cannot expire its history.
+		if s := rs.settings(t, node); !s.pending || t.Configs[configs.MirrorStartPrincipal] != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {
 				p.RetentionMillis, p.RetentionBytes = max(s.retentionMillis, -1), max(s.retentionBytes, -1)

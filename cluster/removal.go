@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -84,7 +85,7 @@ func (r *Replica) reportEarlyRemoval(op journal.Operation) {
 	r.quarantine.earlyOffsets.Add(op.Offset - op.Base)
 	r.zl.Warn("the source removed records early: DeleteRecords, shorter retention or a changed cleanup.policy",
 		zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
-		zap.Int64("start_offset", op.Base), zap.Int64("end_offset", op.Offset))
+		zap.String("why", fmt.Sprintf("offsets %d to %d had not expired", op.Base, op.Offset-1)))
 }
 
 // TruncationNeedsRecopy reports whether a truncation to offset would leave a log that

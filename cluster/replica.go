@@ -28,6 +28,8 @@ import (
 // batches messages.ErrReadOnlyTopic; a failing disk persistence.ErrStorage or
 // messages.ErrStorage.
 type Replica struct {
+	suspensions atomic.Int32 // see SuspendCleanup
+
 	key  messages.PartitionKey
 	tp   messages.TopicPartition
 	node messages.NodeID

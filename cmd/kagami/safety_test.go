@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -16,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/cluster"
 	"kagami/messages"
 )
 
@@ -300,8 +302,10 @@ func TestSourceDataLossHoldsTheCopy(t *testing.T) {
 
 	// The earlier --force does not cover a second loss, and a held topic can fail over.
 	a.losePartition()
+	b.awaitOutput("--describe --failed", "held (source-diverged): the source")
+	require.Contains(t, b.ok("--recover --topics t"), "held again")
 	b.awaitOutput("--describe --failed", "held (source-diverged)")
-	b.ok("--stop --topics t --wait")
+	require.Contains(t, b.ok("--stop --topics t --wait"), "may lack records")
 	require.Contains(t, b.tool(exitFailed, "--start --topics t"), "would remove 3 record(s)")
 	b.write(1)
 }
@@ -375,4 +379,50 @@ func TestOffsetsReusedAfterLocalDataLossAreQuarantinedAgain(t *testing.T) {
 	b.awaitCopyOf(a)
 	a.deleteBelow(5)
 	b.awaitQuarantined(25)
+}
+
+func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	topic(t, a.cl, "t", 1, 0, map[string]*string{"retention.ms": new("-1")})
+	require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("history"), Timestamp: time.Now().AddDate(0, -1, 0)}).FirstErr())
+	a.write(1)
+	b.create(a)
+	b.ok("--start --topics t")
+	b.awaitCopyOf(a)
+	b.ok("--stop --topics t --wait")
+	_, err := b.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("86400000")}}, "t")
+	require.NoError(t, err)
+	a.create(b)
+	a.ok("--start --topics t")
+	await(t, "the shorter retention is copied", func() error {
+		image := a.node.store.Image()
+		if got := image.Topic("t").Configs["retention.ms"]; got != "86400000" {
+			return errors.New(got)
+		}
+		return a.node.replicas.WaitApplied(t.Context(), image.Offset())
+	})
+	_, err = b.adm.DeleteRecords(t.Context(), kadm.Offsets{"t": {0: {Topic: "t", At: 1}}})
+	require.NoError(t, err)
+	await(t, "the old record is quarantined", func() error {
+		if out, err := a.kagami("quarantine", "export", "--topic", "t"); !strings.Contains(out, "history") {
+			return errors.Join(err, errors.New(out))
+		}
+		return nil
+	})
+}
+
+func TestSuspendedReplicaIsNotCompacted(t *testing.T) {
+	s := newSite(t)
+	topic(t, s.cl, "t", 1, 1, map[string]*string{"cleanup.policy": new("compact")})
+	replica, err := s.node.replicas.Get(messages.TopicPartition{Topic: "t"})
+	require.NoError(t, err)
+	offered := func() (found bool) {
+		s.node.replicas.Compacted(func(r *cluster.Replica, _ cluster.CompactionSettings) bool { found = r == replica; return !found })
+		return found
+	}
+	resume := replica.SuspendCleanup()
+	require.False(t, offered())
+	resume()
+	require.True(t, offered())
 }

@@ -120,13 +120,14 @@ func survivors(ctx context.Context, bootstrap, topic string, end int64, opts ...
 	}
 	defer cl.Close()
 	var out []survivor
-	for len(out) == 0 || out[len(out)-1].offset < end-1 {
+	// The record before end is never delivered if its ABORT marker was written after end was read.
+	for next := int64(0); next < end; {
 		f := cl.PollFetches(ctx)
 		if err := f.Err0(); err != nil {
 			return nil, err
 		}
 		f.EachRecord(func(r *kgo.Record) {
-			if r.Offset < end {
+			if next = r.Offset + 1; r.Offset < end {
 				out = append(out, survivor{r.Offset, string(r.Key), string(r.Value), r.Attrs.IsControl()})
 			}
 		})

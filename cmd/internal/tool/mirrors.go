@@ -223,7 +223,21 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 		return nil
 	}
 	t.reportOffsets(results)
+	t.warnIncomplete(m, results.Accepted())
 	return t.reported(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
+}
+
+// warnIncomplete reports the stopped partitions that were not known to be caught up.
+func (t *mirrorsTool) warnIncomplete(before *client.DescribedMirror, topics []string) {
+	count := 0
+	for _, p := range before.Partitions {
+		if p.Lag != 0 && p.State != messages.StateStopped.String() && slices.Contains(topics, p.Topic) {
+			count++
+		}
+	}
+	if count > 0 {
+		t.errf("Warning: %d partition(s) had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n", count)
+	}
 }
 
 // reportOffsets prints the age of the stopped topics' group offsets on the error stream.
@@ -259,6 +273,10 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	send := t.client.RecoverMirrorTopics
 	if *t.force {
 		send = t.client.ForceRecoverMirrorTopics
+	} else if topics, m, err := t.mirrorTopics(ctx); err == nil && slices.ContainsFunc(m.Partitions, func(p client.DescribedPartition) bool {
+		return p.Hold != "" && slices.Contains(topics, p.Topic)
+	}) {
+		t.errf("Warning: held partitions are held again unless the cause is gone; check with --describe --failed.\n")
 	}
 	return t.steer(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
 }

@@ -392,6 +392,9 @@ func TestD40Steer(t *testing.T) {
 			code, out, errs := b.tool(t, append(tc.args, "--mirror", "my-mirror")...)
 			require.Zero(t, code, errs)
 			require.Equal(t, tc.want, out)
+			if strings.Contains(t.Name(), "--stop") {
+				errs = strings.TrimPrefix(errs, incompleteWarning(3))
+			}
 			require.Empty(t, errs)
 			for _, r := range b.Requests(wire.KeyStopMirrorTopics) {
 				require.Equal(t, messages.ParseList(tc.args[2]), r.(*wire.StopMirrorTopicsRequest).Patterns, "patterns are sent, matched or not")

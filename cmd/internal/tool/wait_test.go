@@ -39,7 +39,7 @@ func TestStopWaits(t *testing.T) {
 	code, out, errs := b.tool(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
 	require.Zero(t, code, errs)
 	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [big]\n", out)
-	require.Equal(t, "STOPPED 0 / 3\nSTOPPED 1 / 3\nSTOPPED 2 / 3\nSTOPPED 3 / 3\n", errs)
+	require.Equal(t, incompleteWarning(3)+"STOPPED 0 / 3\nSTOPPED 1 / 3\nSTOPPED 2 / 3\nSTOPPED 3 / 3\n", errs)
 
 	b.states([]string{m, m, f}, []string{s, s, f})
 	code, _, errs = b.tool(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
@@ -104,4 +104,8 @@ func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
 	require.Contains(t, errs, "Group offsets of 1 topic(s) were copied at the stop; they are 12ms old.")
 	require.Contains(t, errs, "[b] could be copied at the stop; they are 1m30s old.")
 	require.Contains(t, errs, "[c] could be copied at the stop; their age is unknown.")
+}
+
+func incompleteWarning(partitions int) string {
+	return fmt.Sprintf("Warning: %d partition(s) had a non-zero or unknown lag and may lack records of the source; --describe shows the last known lag.\n", partitions)
 }
