@@ -2,6 +2,8 @@ package chaos
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -9,12 +11,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/messages"
 	"kagami/test/e2e"
 )
 
 // TestPowerCutOfSource: a power cut takes the last, unsynced second of the source,
 // which the destination has copied already; then the source gives the same offsets
-// to other records. The destination must find out and end with the source's bytes.
+// to other records. The destination must hold the partition, and end with the source's bytes
+// after a forced recover.
 func TestPowerCutOfSource(t *testing.T) {
 	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {
 		t.Run(name, func(t *testing.T) {
@@ -41,6 +45,15 @@ func TestPowerCutOfSource(t *testing.T) {
 			w.revive(a)
 			put(2000, more)
 			w.fault(Open)
+			w.poll(settleWithin, "held", func(ctx context.Context) error {
+				ps, err := w.partitions(ctx)
+				if p := ps["t-0"][0]; err == nil && (p.Hold != messages.HoldSourceDiverged || p.LogEnd != 50) {
+					err = fmt.Errorf("%+v", p)
+				}
+				return err
+			})
+			res, err := b.adm.ForceRecoverMirrorTopics(t.Context(), mirror, []string{"t-0"})
+			require.NoError(t, errors.Join(err, res.Err()))
 			w.poll(settleWithin, "the source's bytes", func(ctx context.Context) error {
 				return e2e.Different(ctx, a.side, b.side, "t-0", true)
 			})

@@ -49,7 +49,7 @@ func TestStopWaits(t *testing.T) {
 	b.states([]string{m, m, f}) // without --wait nobody looks again
 	code, _, errs = b.tool(t, "--stop", "--mirror", "m", "--topics", "big")
 	require.Zero(t, code)
-	require.Empty(t, errs)
+	require.Equal(t, incompleteWarning(3), errs)
 }
 
 func TestStopWaitsForManyPartitions(t *testing.T) {
@@ -74,7 +74,7 @@ func TestStopWaitsForManyPartitions(t *testing.T) {
 	for done := 0; done <= n; done += n / 4 {
 		want += fmt.Sprintf("STOPPED %d / %d\n", done, n)
 	}
-	require.Equal(t, want, errs)
+	require.Equal(t, incompleteWarning(10000)+want, errs)
 }
 
 func TestStartWaits(t *testing.T) {
