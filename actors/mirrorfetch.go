@@ -11,6 +11,7 @@ import (
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/messages/configs"
+	"kagami/persistence/metadata"
 )
 
 // fetchHoldLimit is how long a partition waits for a refresh that may tell its
@@ -41,13 +42,25 @@ func (m *mirror) fetch(c actor.Context, req mirrorFetch, to *actor.PID) {
 		m.answer(c, to, err)
 		return
 	}
-	if w, ok := m.wantOf(req, to); ok {
+	if w, ok := m.wantOf(req, to); ok && !m.awaitsConfigs(req) {
 		m.place(c, w)
 		return
 	}
 	m.held[req.tp] = &heldFetch{req: req, to: to, cycle: m.cycle + 1, since: m.clock.Now()}
 	m.armHold(c)
 	m.refresh(c, "no leader for "+req.tp.String())
+}
+
+// awaitsConfigs reports whether a request should wait for the topic's first config sync.
+// The quarantine recognises a reduced retention only if it saw the earlier value. After
+// fetchHoldLimit the partition is fetched anyway, since the source may hide its configs.
+func (m *mirror) awaitsConfigs(req mirrorFetch) bool {
+	t := m.outside.Image().Topic(req.tp.Topic)
+	return req.leader == nil && t != nil && needsFirstSync(t)
+}
+
+func needsFirstSync(t *metadata.Topic) bool {
+	return t.Desired == messages.DesiredActive && configsPending(t.Configs)
 }
 
 // closedFor is why nothing is fetched, nil if it may be.
@@ -89,7 +102,13 @@ func (m *mirror) holdOver(c actor.Context) {
 	m.holdArmed = false
 	now := m.clock.Now()
 	for tp, h := range m.held {
-		if now.Sub(h.since) >= fetchHoldLimit/2 { // one timer for all: from half the limit on
+		if now.Sub(h.since) < fetchHoldLimit/2 { // one timer for all: from half the limit on
+			continue
+		}
+		if w, ok := m.wantOf(h.req, h.to); ok && m.closedFor() == nil {
+			delete(m.held, tp)
+			m.place(c, w)
+		} else {
 			m.release(c, tp, fmt.Errorf("%w: %s: the source doesn't answer in time", errLeaderUnknown, tp))
 		}
 	}
@@ -107,8 +126,10 @@ func (m *mirror) retryHeld(c actor.Context, err error) {
 			continue
 		}
 		if w, ok := m.wantOf(h.req, h.to); ok {
-			delete(m.held, tp)
-			m.place(c, w)
+			if !m.awaitsConfigs(h.req) {
+				delete(m.held, tp)
+				m.place(c, w)
+			}
 			continue
 		}
 		switch {

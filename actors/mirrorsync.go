@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -120,7 +121,12 @@ func (m *mirror) syncDue() bool {
 	return m.syncWanted && !m.syncing && m.syncSource != nil && m.outside.Coordinates(m.name)
 }
 
-func (m *mirror) syncGap() time.Duration { return min(syncGap, m.settings().Refresh) }
+func (m *mirror) syncGap() time.Duration {
+	if slices.ContainsFunc(m.outside.Image().TopicsOfMirror(m.name), needsFirstSync) {
+		return refreshGap // partitions are waiting
+	}
+	return min(syncGap, m.settings().Refresh)
+}
 
 // syncer carries out the tasks of one cycle. It is used by one goroutine and
 // forgotten.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"kagami/cluster"
 	"kagami/fetch"
@@ -121,20 +122,40 @@ func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.R
 // first, so that a crash in between makes consumers repeat records rather than skip them,
 // and again afterwards for commits that arrived in between.
 func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Cut, error)) (fetch.Cut, error) {
-	state, clamp := s.replica.State(), s.shared.config.ClampOffsets
-	shortens := clamp != nil && end < state.End && state.Mode != messages.ModeWritable
+	state := s.replica.State()
+	shortens := s.shared.config.ClampOffsets != nil && end < state.End && state.Mode != messages.ModeWritable
 	if shortens {
-		if err := clamp(ctx, s.tp, end); err != nil {
+		if err := s.clamp(ctx, end); err != nil {
 			return fetch.Cut{}, err
 		}
 	}
 	cut, err := remove()
 	if shortens && err == nil {
-		if err := clamp(ctx, s.tp, end); err != nil {
+		if err := s.clamp(ctx, end); err != nil {
 			s.shared.warn(s.tp, "clamp group offsets after a truncation", err)
 		}
 	}
 	return sinkCut(cut), sinkError(err)
+}
+
+// clampStopGrace is how long clamping group offsets may delay a failover.
+const clampStopGrace = time.Second
+
+// clamp lowers group offsets to end. It gives up if the topic is being stopped, so that an
+// unavailable group coordinator cannot block a failover.
+func (s *replicaSink) clamp(ctx context.Context, end int64) error {
+	ctx, cancel := context.WithCancel(ctx)
+	watched := make(chan struct{})
+	defer func() { cancel(); <-watched }()
+	go func() {
+		defer close(watched)
+		for s.shared.config.Clock.Sleep(ctx, clampStopGrace) == nil {
+			if t := s.shared.image.Load().Topic(s.tp.Topic); t == nil || t.Desired == messages.DesiredStopped {
+				cancel()
+			}
+		}
+	}()
+	return s.shared.config.ClampOffsets(ctx, s.tp, end)
 }
 
 // RestartAt is described at [fetch.SinkWriter].

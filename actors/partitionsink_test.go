@@ -1,12 +1,14 @@
 package actors
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -57,6 +59,16 @@ func TestSinkRestartThenAppend(t *testing.T) {
 			}
 			require.NoError(t, err)
 			require.Equal(t, replica.State().End, got.End)
+
+			// The topic is no longer mirrored, and a group coordinator never responds.
+			shared.config.Clock = clock.Wall{}
+			shared.config.ClampOffsets = func(ctx context.Context, _ messages.TopicPartition, _ int64) error {
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			_, err = s.RestartAt(ctx, 0, messages.Removal{Reason: messages.RemovalSourceGap})
+			require.ErrorIs(t, err, context.Canceled)
+			require.Equal(t, got.End, replica.State().End)
 		})
 	}
 }

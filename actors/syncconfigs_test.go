@@ -318,3 +318,14 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	n.awaitPosition("synced", at, 2)
 	n.awaitConfig("cleanup.policy", "delete")
 }
+
+func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
+	n := startMirrorNode(t, t.TempDir())
+	n.create(src)
+	for _, topic := range []string{"t", "u"} { // the second start closely follows a sync
+		n.begin(src, topic)
+		require.False(t, configsPending(n.store.Image().Topic(topic).Configs), topic)
+	}
+}

@@ -349,3 +349,20 @@ func TestC11EmptyNewTopicCutsNothing(t *testing.T) {
 	require.Equal(t, int64(10), s.State().End)
 	require.Zero(t, countEvents[fetch.Truncated](s))
 }
+
+func TestBatchAboveTheResponseLimitFailsOnlyItsPartition(t *testing.T) {
+	c := oneTopic(t, 3, func(_ *stub.State, topic *stub.Topic) {
+		for _, p := range topic.Partitions {
+			p.Fill(5)
+		}
+		topic.Partitions[1].PutRaw(5, 5, 0, make([]byte, 257<<20))
+	})
+	w, sinks := newWorker(t, c.Address(), nil), []*memSink{newMemSink(), newMemSink(), newMemSink()}
+	for i, s := range sinks {
+		require.NoError(t, w.Add(t.Context(), assignment(s, int32(i))))
+	}
+	require.ErrorContains(t, waitEvent[fetch.Failed](t, sinks[1]).Err, "t-1 at offset 5 exceeds")
+	c.Update(func(s *stub.State) { s.Topics["t"].Partitions[2].Fill(5) })
+	sinks[2].waitEnd(t, 10)
+	require.Equal(t, 2, w.Len())
+}

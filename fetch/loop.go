@@ -189,6 +189,13 @@ type cappedFetch struct {
 	highest int16
 }
 
+func capFetch(req *kmsg.FetchRequest, byID bool) cappedFetch {
+	if byID {
+		return cappedFetch{req, req.MaxVersion()}
+	}
+	return cappedFetch{req, fetchVersionByName}
+}
+
 // MaxVersion is the highest version that may be negotiated.
 func (c cappedFetch) MaxVersion() int16 { return c.highest }
 
@@ -209,13 +216,9 @@ func (w *Worker) fetch(ctx context.Context, r round) {
 	for _, want := range r.wants {
 		req.MaxBytes = max(req.MaxBytes, want.position.maxBytes)
 	}
-	capped := cappedFetch{FetchRequest: req, highest: fetchVersionByName}
-	if r.byID {
-		capped.highest = req.MaxVersion()
-	}
 	w.session.request(req, r.wants, r.byID, r.serial)
 	r.sent = w.clock.Now()
-	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capped)
+	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetch(req, r.byID))
 	resp, ok := kresp.(*kmsg.FetchResponse)
 	whole := w.clock.Now().Sub(r.sent)
 	if err == nil {
@@ -229,6 +232,9 @@ func (w *Worker) fetch(ctx context.Context, r round) {
 		bounded := w.answered(ctx, r, resp, int64(limit))
 		w.window.answered(bounded, wait, whole)
 	} else if ctx.Err() == nil {
+		if isOversized(err) {
+			w.failOversized(ctx, r)
+		}
 		w.unanswered(r, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: err})
 	}
 	w.cfg.Budget.Give(reserve)

@@ -64,6 +64,7 @@ type item struct {
 	version    int16
 	overlap    bool   // the request began one offset lower, to compare the last local batch
 	generation uint64 // of the partition when the response arrived
+	fail       error  // set if the partition must fail instead
 	exchange
 }
 

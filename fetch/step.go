@@ -23,6 +23,10 @@ const idCheckEvery = 4
 // step does what one answer asks for. It runs in an appender, one at a time for
 // a partition.
 func (w *Worker) step(ctx context.Context, p *partition, it item) {
+	if it.fail != nil {
+		w.fail(p, it.fail)
+		return
+	}
 	local := p.sink.State()
 	if it.overlap && it.reply.plain() && it.offset == local.End {
 		rest, ok := w.checkOverlap(ctx, p, local, it)

@@ -99,7 +99,7 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 	switch {
 	case !known || h.Key != key:
 		h = policyHistory{Key: key}
-		// Records are mirrored before the first config sync, so that sync may already see a purge.
+		// The source may not have acted yet on a purge that was requested before the start.
 		if p.RetentionMillis >= 0 && p.RetentionMillis < purgeRetentionMillis {
 			h.Replaced = []replacedPolicy{{Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now()}}
 		}
