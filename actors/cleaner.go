@@ -14,8 +14,8 @@ import (
 
 	"kagami/cluster"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -107,10 +107,10 @@ func NewCleaner(ctx context.Context, config CleanerConfig) *Cleaner {
 
 // Settle takes the node's settings from an image. It doesn't block.
 func (c *Cleaner) Settle(image *metadata.Image) {
-	v := configs.BrokerValues(image.BrokerConfig(c.config.Node), c.config.Static)
+	v := config.BrokerValues(image.BrokerConfig(c.config.Node), c.config.Static)
 	c.current.Store(&cleanerSettings{
-		enabled: v.Bool(configs.CleanerEnable), backoff: time.Duration(v.Int64(configs.CleanerBackoff)) * time.Millisecond,
-		mapBytes: int(min(v.Int64(configs.CleanerMapBytes), math.MaxInt)), rate: v.Float(configs.CleanerRate),
+		enabled: v.Bool(config.CleanerEnable), backoff: time.Duration(v.Int64(config.CleanerBackoff)) * time.Millisecond,
+		mapBytes: int(min(v.Int64(config.CleanerMapBytes), math.MaxInt)), rate: v.Float(config.CleanerRate),
 	})
 	c.poke()
 }

@@ -15,9 +15,9 @@ import (
 
 	"kagami/cluster"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/compact"
 	"kagami/persistence/metadata"
@@ -201,7 +201,7 @@ func TestCleanerPace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newCleanLog(t, 1)
 		l.work, l.worked = 10<<20, make(chan time.Time, 2)
-		w := newCleanerWorld(t, map[string]string{configs.CleanerRate: "1048576"}, l)
+		w := newCleanerWorld(t, map[string]string{config.CleanerRate: "1048576"}, l)
 		began := time.Now()
 		require.Equal(t, 10*time.Second, (<-l.worked).Sub(began))
 		l.grow(t)
@@ -227,7 +227,7 @@ func TestCleanerStartsSlowly(t *testing.T) {
 			}
 			return n
 		}
-		off := newCleanerWorld(t, map[string]string{configs.CleanerEnable: "false"}, logs...)
+		off := newCleanerWorld(t, map[string]string{config.CleanerEnable: "false"}, logs...)
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		require.Zero(t, looks())

@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/internal/clock"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/secrets"
 	"kagami/persistence/metadata"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // preferred counts preferred leaders, of one topic or, with no name, of all.
@@ -74,7 +74,7 @@ func TestNewLeadersAreSpread(t *testing.T) {
 // topic and of the coordinators, too.
 func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
 	w := newWorld(t, 1)
-	w.env.static = map[string]string{configs.DefaultReplicationFactor: "3", configs.OffsetsTopicRF: "3"}
+	w.env.static = map[string]string{config.DefaultReplicationFactor: "3", config.OffsetsTopicRF: "3"}
 	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
 	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 1}}})
 	for i := range 12 {

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
 	"kagami/persistence/metadata"
 )
 
@@ -36,7 +36,7 @@ func (p *plan) alterConfigs(c messages.AlterConfigs) {
 // resource is what is set on a resource and what may be set.
 type resource struct {
 	change messages.ResourceChange
-	set    *configs.Set
+	set    *config.Set
 	old    map[string]string // secrets in clear
 	// shut are the secrets that can't be opened here, as they stand in the log.
 	shut map[string]string
@@ -53,18 +53,18 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		if cmd.Internal && t.Desired != messages.DesiredActive {
 			return fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, t.Name)
 		}
-		r.set, r.old = configs.Topic(), t.Configs
+		r.set, r.old = config.Topic(), t.Configs
 	case messages.ResourceBroker:
 		old, err := p.brokerConfigs(c.Name)
 		if err != nil {
 			return err
 		}
-		r.set, r.old = configs.Broker(), old
+		r.set, r.old = config.Broker(), old
 	case messages.ResourceClientMetrics:
 		if c.Name == "" {
 			return fmt.Errorf("%w: a subscription of client metrics needs a name", messages.ErrInvalidRequest)
 		}
-		r.set, r.old = configs.ClientMetrics(), p.img.ClientMetrics()[c.Name]
+		r.set, r.old = config.ClientMetrics(), p.img.ClientMetrics()[c.Name]
 	case messages.ResourceClusterMirror:
 		if err := p.mirroringOn(); err != nil {
 			return err
@@ -76,13 +76,13 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		if err := expectConnection(m, cmd.Expect); err != nil {
 			return err
 		}
-		r.set = configs.Mirror()
+		r.set = config.Mirror()
 		r.open(p.env.secrets, m.Configs)
 	case messages.ResourceGroup:
 		if c.Name == "" {
 			return fmt.Errorf("%w: groups have no common default; the nodes' settings are it", messages.ErrInvalidRequest)
 		}
-		r.set, r.old = configs.Group(), p.img.GroupConfigs()[c.Name]
+		r.set, r.old = config.Group(), p.img.GroupConfigs()[c.Name]
 	case messages.ResourceBrokerLogger:
 		return fmt.Errorf("%w: the level of a logger is set on its node", messages.ErrInvalidRequest)
 	default:
@@ -98,14 +98,14 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		return err
 	}
 	if c.Type == messages.ResourceGroup {
-		if err := configs.CheckGroup(now, p.settings()); err != nil {
+		if err := config.CheckGroup(now, p.settings()); err != nil {
 			return err
 		}
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		forgetSource(r.old, now)
-		if _, ok := now[configs.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
-			now[configs.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(now).History)
+		if _, ok := now[config.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
+			now[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(now).History)
 		}
 	}
 	if c.Type == messages.ResourceTopic && cmd.Internal {
@@ -148,7 +148,7 @@ func (r *resource) stillShut(cmd messages.AlterConfigs) error {
 		}
 		id, _ := secrets.Sealed(r.shut[name])
 		errs = append(errs, fmt.Errorf("%w: %s is encrypted with key %s, which the controller doesn't have or which doesn't open it: add the key to %s, or set or delete %s in the same request",
-			messages.ErrPolicyViolation, name, id, configs.SecretsKeyFile, name))
+			messages.ErrPolicyViolation, name, id, config.SecretsKeyFile, name))
 	}
 	return errors.Join(errs...)
 }
@@ -174,7 +174,7 @@ func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
 	if cmd.Replace {
 		for key := range r.old {
 			// What the cluster itself has set isn't the client's to replace.
-			if r.set.Settable(key) == nil && key != configs.MirrorConfigsPending || r.set.Lookup(key) == nil {
+			if r.set.Settable(key) == nil && key != config.MirrorConfigsPending || r.set.Lookup(key) == nil {
 				delete(now, key)
 			}
 		}
@@ -202,7 +202,7 @@ func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
 // source's cluster id; mirror.name has requests of its own, whoever asks. A key
 // that this build doesn't know may be deleted.
 func (r resource) settable(ch messages.ConfigChange, internal bool) error {
-	if r.change.Type == messages.ResourceClusterMirror && internal && ch.Name == configs.MirrorSourceClusterID {
+	if r.change.Type == messages.ResourceClusterMirror && internal && ch.Name == config.MirrorSourceClusterID {
 		return nil
 	}
 	if ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
@@ -213,7 +213,7 @@ func (r resource) settable(ch messages.ConfigChange, internal bool) error {
 	}
 	if r.change.Type == messages.ResourceTopic && messages.IsInternalTopic(r.change.Name) {
 		switch ch.Name {
-		case configs.CleanupPolicy, configs.RetentionMs, configs.RetentionBytes, configs.CompressionType:
+		case config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.CompressionType:
 			return fmt.Errorf("%w: %s of internal topic %s is the cluster's own", messages.ErrPolicyViolation, ch.Name, r.change.Name)
 		}
 	}
@@ -240,7 +240,7 @@ func (r resource) applyOne(now map[string]string, ch messages.ConfigChange) erro
 		now[ch.Name] = *ch.Value
 		return nil
 	}
-	if d.Type != configs.TypeList {
+	if d.Type != config.TypeList {
 		return fmt.Errorf("%w: %s is no list, nothing can be appended or subtracted", messages.ErrInvalidConfig, ch.Name)
 	}
 	// Lists that aren't set start from their default (OP-10).
@@ -280,8 +280,8 @@ func (r resource) check(now map[string]string) error {
 // checkMirrorConnection checks the connection settings against each other, as
 // the fetcher will read them.
 func checkMirrorConnection(values map[string]string) error {
-	if strings.TrimSpace(values[configs.BootstrapServers]) == "" {
-		return fmt.Errorf("%w: %s is required", messages.ErrInvalidConfig, configs.BootstrapServers)
+	if strings.TrimSpace(values[config.BootstrapServers]) == "" {
+		return fmt.Errorf("%w: %s is required", messages.ErrInvalidConfig, config.BootstrapServers)
 	}
 	_, err := fetch.ParseConfig(values)
 	return err
@@ -290,11 +290,11 @@ func checkMirrorConnection(values map[string]string) error {
 // forgetSource drops the remembered cluster id of the source when a connection
 // setting changes: the operator may point the mirror at another cluster (OP-36).
 func forgetSource(old, now map[string]string) {
-	for _, key := range configs.Mirror().Names() {
+	for _, key := range config.Mirror().Names() {
 		was, had := old[key]
 		is, has := now[key]
-		if configs.ConnectionSetting(key) && (had != has || was != is) {
-			delete(now, configs.MirrorSourceClusterID)
+		if config.ConnectionSetting(key) && (had != has || was != is) {
+			delete(now, config.MirrorSourceClusterID)
 			return
 		}
 	}
@@ -303,7 +303,7 @@ func forgetSource(old, now map[string]string) {
 // rememberCopied keeps the list of keys that the mirror copied to the topic
 // (OP-28): set = copied, deleted = not any more.
 func rememberCopied(changes []messages.ConfigChange, now map[string]string) {
-	copied := messages.ParseList(now[configs.MirrorCopiedConfigs])
+	copied := messages.ParseList(now[config.MirrorCopiedConfigs])
 	for _, ch := range changes {
 		copied = slices.DeleteFunc(copied, func(k string) bool { return k == ch.Name })
 		if ch.Op != messages.ConfigDelete {
@@ -312,10 +312,10 @@ func rememberCopied(changes []messages.ConfigChange, now map[string]string) {
 	}
 	slices.Sort(copied)
 	if len(copied) == 0 {
-		delete(now, configs.MirrorCopiedConfigs)
+		delete(now, config.MirrorCopiedConfigs)
 		return
 	}
-	now[configs.MirrorCopiedConfigs] = messages.FormatList(copied)
+	now[config.MirrorCopiedConfigs] = messages.FormatList(copied)
 }
 
 // diff adds the records that lead from old to now.

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/internal/config"
 	"kagami/internal/invariant"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -116,7 +116,7 @@ type plan struct {
 	newTopics map[string]struct{}           // created or named by this command
 	newIDs    map[messages.TopicID]struct{} // used by topics of this command
 	squashed  map[string]string             // names with '.' as '_' -> a topic that has it; built on first use
-	broker    *configs.Values
+	broker    *config.Values
 	loads     *leaderLoads // with what this command has placed; built on first use
 }
 
@@ -149,9 +149,9 @@ func (p *plan) mirroringOn() error {
 }
 
 // settings are the controller node's effective settings.
-func (p *plan) settings() configs.Values {
+func (p *plan) settings() config.Values {
 	if p.broker == nil {
-		v := configs.BrokerValues(p.img.BrokerConfig(p.env.node), p.env.static)
+		v := config.BrokerValues(p.img.BrokerConfig(p.env.node), p.env.static)
 		p.broker = &v
 	}
 	return *p.broker

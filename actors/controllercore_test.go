@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -234,7 +234,7 @@ func TestStartCreatesTopics(t *testing.T) {
 	out := w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1}}})
 	a, b := w.img.Topic("a"), w.img.Topic("b")
 	if a.ID != id || len(a.Partitions) != 3 || a.Partitions[2].LeaderEpoch != 0 || a.Partitions[2].Leader != 1 ||
-		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", configs.MirrorConfigsPending: "true"}) || a.Desired != messages.DesiredActive {
+		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}) || a.Desired != messages.DesiredActive {
 		t.Fatalf("a %+v", a)
 	}
 	if b.ID.IsZero() || len(b.Partitions) != 1 || out.Items[0].TopicID != id || out.Items[0].Partitions != 3 {
@@ -514,7 +514,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("D13: mirror or membership is left")
 	}
-	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", configs.MirrorConfigsPending: "true"}) {
+	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}) {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
 	w.createMirror("m") // the name is free again
@@ -541,7 +541,7 @@ func TestD23MirrorNameIsNotForClients(t *testing.T) {
 		"append":        alter(messages.ResourceTopic, "t", messages.ConfigChange{Name: "mirror.name", Op: messages.ConfigAppend, Value: new("x")}),
 		"by the node":   {Internal: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
 		"replace":       {Replace: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
-		"copied list":   alter(messages.ResourceTopic, "t", set(configs.MirrorCopiedConfigs, "x")...),
+		"copied list":   alter(messages.ResourceTopic, "t", set(config.MirrorCopiedConfigs, "x")...),
 		"validate only": {ValidateOnly: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
 	} {
 		before := w.img.Offset()

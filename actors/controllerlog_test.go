@@ -13,8 +13,8 @@ import (
 
 	"kagami/cluster"
 	"kagami/internal/clock"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/secrets"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"

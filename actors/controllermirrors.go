@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -18,7 +18,7 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 	if p.img.Mirror(c.Name) != nil {
 		return fmt.Errorf("%w: %q", messages.ErrMirrorExists, c.Name)
 	}
-	r := resource{change: messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: c.Name}, set: configs.Mirror()}
+	r := resource{change: messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: c.Name}, set: config.Mirror()}
 	seen := make(map[string]bool)
 	for _, ch := range c.Configs {
 		if seen[ch.Name] {
@@ -63,10 +63,10 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 		}
 	}
 	for _, t := range topics {
-		p.setConfig(messages.ResourceTopic, t.Name, configs.MirrorName, nil)
+		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
 		p.keepEpochs(t.Name, c.LastEpochs)
-		if _, ok := t.Configs[configs.MirrorCopiedConfigs]; ok {
-			p.setConfig(messages.ResourceTopic, t.Name, configs.MirrorCopiedConfigs, nil)
+		if _, ok := t.Configs[config.MirrorCopiedConfigs]; ok {
+			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
 		}
 	}
 	p.leaveACLs(c.Name)
@@ -122,16 +122,16 @@ func (p *plan) recordStart(topic string, c messages.StartMirrorTopics) {
 	if c.Force {
 		forced = "true"
 	}
-	p.updateTopicConfig(topic, configs.MirrorStartForced, forced)
+	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
 	if p.img.Topic(topic) != nil { // a new topic has nothing to remove
-		p.updateTopicConfig(topic, configs.MirrorStartPrincipal, c.Principal)
+		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
 	}
 	p.keepEpochs(topic, c.LastEpochs)
 }
 
 func (p *plan) keepEpochs(topic string, epochs map[string]messages.Epochs) {
 	if value := epochs[topic].String(); value != "" {
-		p.updateTopicConfig(topic, configs.MirrorLastEpochs, value)
+		p.updateTopicConfig(topic, config.MirrorLastEpochs, value)
 	}
 }
 
@@ -168,15 +168,15 @@ func (p *plan) editPatterns(m *metadata.Mirror, now messages.TopicPatterns, give
 		key       string
 		old, list []string
 	}{
-		{configs.MirrorTopicsInclude, old.Include, now.Include},
-		{configs.MirrorTopicsExclude, old.Exclude, now.Exclude},
-		{configs.MirrorTopicsHistory, old.History, now.History},
+		{config.MirrorTopicsInclude, old.Include, now.Include},
+		{config.MirrorTopicsExclude, old.Exclude, now.Exclude},
+		{config.MirrorTopicsHistory, old.History, now.History},
 	} {
 		if slices.Equal(l.old, l.list) {
 			continue
 		}
 		value := messages.FormatList(l.list)
-		if err := configs.Mirror().Check(l.key, value); err != nil {
+		if err := config.Mirror().Check(l.key, value); err != nil {
 			return nil, err
 		}
 		p.setConfig(messages.ResourceClusterMirror, m.Name, l.key, &value)
@@ -204,7 +204,7 @@ func (w *wishes) set(topic string, d messages.Desired) {
 	}
 	w.made[topic] = d
 	value := messages.FormatMirrorName(w.mirror, d)
-	w.plan.setConfig(messages.ResourceTopic, topic, configs.MirrorName, &value)
+	w.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 }
 
 // stopMatching stops the mirror's topics that match and have one of the desired states.
@@ -219,7 +219,7 @@ func (w *wishes) stopMatching(patterns *messages.Patterns, from ...messages.Desi
 // mirrorFactor is how many replicas a mirror topic begins with: what is configured,
 // as far as nodes are live. It grows as they come (OP-24, D51).
 func (p *plan) mirrorFactor() int16 {
-	return int16(min(p.settings().Int(configs.DefaultReplicationFactor), max(1, len(p.env.live))))
+	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.env.live))))
 }
 
 // checkAdoptable reports why the local topic t, which may be nil, cannot mirror source.
@@ -251,7 +251,7 @@ func (p *plan) startTopic(w *wishes, ask messages.MirrorTopic, exclude *messages
 		return item, err
 	}
 	if entry, ok := exclude.MatchedBy(ask.Name); ok {
-		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s", messages.ErrInvalidRequest, ask.Name, entry, configs.MirrorTopicsExclude)
+		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s", messages.ErrInvalidRequest, ask.Name, entry, config.MirrorTopicsExclude)
 	}
 	switch {
 	case t == nil && ask.NumPartitions <= 0:
@@ -267,7 +267,7 @@ func (p *plan) startTopic(w *wishes, ask messages.MirrorTopic, exclude *messages
 	default:
 		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
 	}
-	p.setConfig(messages.ResourceTopic, ask.Name, configs.MirrorConfigsPending, new("true"))
+	p.setConfig(messages.ResourceTopic, ask.Name, config.MirrorConfigsPending, new("true"))
 	w.set(ask.Name, messages.DesiredActive)
 	return item, nil
 }

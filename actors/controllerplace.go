@@ -3,8 +3,8 @@ package actors
 import (
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -70,15 +70,15 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 func (p *plan) factorOf(t *metadata.Topic, alone int64) int {
 	switch {
 	case t.Name == messages.MirrorStateTopic:
-		return p.settings().Int(configs.MirrorStateTopicRF)
+		return p.settings().Int(config.MirrorStateTopicRF)
 	case t.Name == messages.ConsumerOffsetsTopic:
-		return p.settings().Int(configs.OffsetsTopicRF)
+		return p.settings().Int(config.OffsetsTopicRF)
 	case t.Name == messages.TransactionStateTopic:
-		return p.settings().Int(configs.TransactionTopicRF)
+		return p.settings().Int(config.TransactionTopicRF)
 	case t.Name == messages.ShareGroupStateTopic:
-		return p.settings().Int(configs.ShareStateTopicRF)
+		return p.settings().Int(config.ShareStateTopicRF)
 	case t.Mirror != "", t.CreatedAt < alone:
-		return p.settings().Int(configs.DefaultReplicationFactor)
+		return p.settings().Int(config.DefaultReplicationFactor)
 	default:
 		return 0
 	}

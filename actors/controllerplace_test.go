@@ -8,8 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -150,7 +150,7 @@ func TestPlaceLeadersInSteps(t *testing.T) {
 // client made with one.
 func TestD51ReplicasGrow(t *testing.T) {
 	w := newWorld(t, 1)
-	w.env.static = map[string]string{configs.DefaultReplicationFactor: "3"}
+	w.env.static = map[string]string{config.DefaultReplicationFactor: "3"}
 	w.ok(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")})
 	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
 	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "own", Partitions: 2, ReplicationFactor: 1}}})

@@ -5,8 +5,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -22,7 +22,7 @@ func (a *controllerActor) seal(img *metadata.Image, d decision) ([]metadata.Reco
 		for id := range img.SecretCounts() {
 			if id != "" {
 				return refused(fmt.Errorf("%w: secrets of this cluster are encrypted (key %s), and the controller, node %d, has no key: set %s there as on the other nodes and restart it",
-					messages.ErrPolicyViolation, id, a.c.opts.Node, configs.SecretsKeyFile))
+					messages.ErrPolicyViolation, id, a.c.opts.Node, config.SecretsKeyFile))
 			}
 		}
 	}

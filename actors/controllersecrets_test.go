@@ -8,10 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/internal/security/secrets/secretstest"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
-	"kagami/messages/secrets/secretstest"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -20,7 +20,7 @@ import (
 func sealedWorld(t *testing.T, ring *secrets.Ring) *world {
 	t.Helper()
 	w := newWorld(t, 1)
-	w.ok(messages.CreateMirror{Name: "m", Configs: set(configs.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", "hunter-two")})
+	w.ok(messages.CreateMirror{Name: "m", Configs: set(config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", "hunter-two")})
 	records, err := metadata.Seal(ring, w.img.Reseal(ring))
 	require.NoError(t, err)
 	require.Len(t, records, 1)
@@ -59,8 +59,8 @@ func TestAlterShut(t *testing.T) {
 			alter := func(internal, replace bool, c ...messages.ConfigChange) messages.Outcome {
 				return w.do(messages.AlterConfigs{Internal: internal, Replace: replace, Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}})
 			}
-			wantItems(t, alter(true, false, set(configs.MirrorSourceClusterID, "src")...), nil)
-			require.Equal(t, "src", w.img.Mirror("m").Configs[configs.MirrorSourceClusterID])
+			wantItems(t, alter(true, false, set(config.MirrorSourceClusterID, "src")...), nil)
+			require.Equal(t, "src", w.img.Mirror("m").Configs[config.MirrorSourceClusterID])
 			require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
 			wantItems(t, alter(false, false, set("mirror.topics.include", "a")...), messages.ErrPolicyViolation)
 			w.ok(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
@@ -72,7 +72,7 @@ func TestAlterShut(t *testing.T) {
 
 			w = sealedWorld(t, secretstest.Ring(t, 1))
 			w.env.secrets = ring
-			wantItems(t, alter(false, true, set(configs.BootstrapServers, "h:1")...), nil)
+			wantItems(t, alter(false, true, set(config.BootstrapServers, "h:1")...), nil)
 			require.NotContains(t, w.img.Mirror("m").Configs, "ssl.truststore.password")
 		})
 	}

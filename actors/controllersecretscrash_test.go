@@ -16,10 +16,10 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/internal/security/secrets/secretstest"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
-	"kagami/messages/secrets/secretstest"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/metadata"
 )
@@ -46,7 +46,7 @@ func secretsBefore(t *testing.T) *faultfs.FS {
 	for i := range 6 {
 		submit(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("t", i), Partitions: 3, ReplicationFactor: 1}}})
 		submit(messages.CreateMirror{Name: fmt.Sprint("m", i), Configs: set(
-			configs.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", crashPassword)})
+			config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", crashPassword)})
 		submit(messages.AlterScram{Changes: []messages.ScramChange{{User: fmt.Sprint("u", i), Mechanism: messages.ScramSHA256, Set: messages.ScramCredential{
 			Salt: []byte{1}, StoredKey: []byte("0123456789stored0123456789stored"), ServerKey: []byte("0123456789server0123456789server"), Iterations: 4096}}}})
 		submit(messages.CreateACLs{Entries: []messages.ACL{readRight(fmt.Sprint("acl", i))}})

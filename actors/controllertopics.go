@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strconv"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -141,13 +141,13 @@ func (p *plan) assign(t messages.NewTopic) ([][]messages.NodeID, error) {
 	}
 	count, factor := t.Partitions, int(t.ReplicationFactor)
 	if count == -1 {
-		count = int32(p.settings().Int(configs.NumPartitions))
+		count = int32(p.settings().Int(config.NumPartitions))
 	}
 	if count < 1 || count > partitionsMax {
 		return nil, fmt.Errorf("%w: %d, want 1 to %d, or -1 for the default", messages.ErrInvalidPartitions, t.Partitions, partitionsMax)
 	}
 	if factor == -1 {
-		factor = p.settings().Int(configs.DefaultReplicationFactor)
+		factor = p.settings().Int(config.DefaultReplicationFactor)
 	}
 	if err := p.checkFactor(factor); err != nil {
 		return nil, err
@@ -209,7 +209,7 @@ func (p *plan) checkReplicas(partition int, replicas []messages.NodeID) error {
 func newTopicConfigs(given map[string]*string) (map[string]string, error) {
 	values := make(map[string]string, len(given))
 	for _, key := range slices.Sorted(maps.Keys(given)) {
-		if err := configs.Topic().Settable(key); err != nil {
+		if err := config.Topic().Settable(key); err != nil {
 			return nil, err
 		}
 		if given[key] == nil {
@@ -217,19 +217,19 @@ func newTopicConfigs(given map[string]*string) (map[string]string, error) {
 		}
 		values[key] = *given[key]
 	}
-	return values, configs.Topic().Validate(values)
+	return values, config.Topic().Validate(values)
 }
 
 // mirrorStateTopic is __mirror_state (spec: records.md): as many replicas as
 // there are nodes, at most the configured number (OP-29); large records (OP-45).
 func (p *plan) mirrorStateTopic() messages.NewTopic {
 	v := p.settings()
-	factor := min(v.Int(configs.MirrorStateTopicRF), len(p.env.live))
+	factor := min(v.Int(config.MirrorStateTopicRF), len(p.env.live))
 	return messages.NewTopic{
-		Name: messages.MirrorStateTopic, Partitions: int32(v.Int(configs.MirrorStateTopicPartitions)), ReplicationFactor: int16(factor),
+		Name: messages.MirrorStateTopic, Partitions: int32(v.Int(config.MirrorStateTopicPartitions)), ReplicationFactor: int16(factor),
 		Configs: map[string]*string{
-			configs.CleanupPolicy: new("compact"), configs.CompressionType: new("producer"),
-			configs.RetentionMs: new("-1"), configs.MaxMessageBytes: new(strconv.Itoa(16 << 20)),
+			config.CleanupPolicy: new("compact"), config.CompressionType: new("producer"),
+			config.RetentionMs: new("-1"), config.MaxMessageBytes: new(strconv.Itoa(16 << 20)),
 		},
 	}
 }
@@ -238,12 +238,12 @@ func (p *plan) mirrorStateTopic() messages.NewTopic {
 // replicas as there are nodes, at most the configured number.
 func (p *plan) consumerOffsetsTopic() messages.NewTopic {
 	v := p.settings()
-	factor := min(v.Int(configs.OffsetsTopicRF), len(p.env.live))
+	factor := min(v.Int(config.OffsetsTopicRF), len(p.env.live))
 	return messages.NewTopic{
-		Name: messages.ConsumerOffsetsTopic, Partitions: int32(v.Int(configs.OffsetsTopicPartitions)), ReplicationFactor: int16(factor),
+		Name: messages.ConsumerOffsetsTopic, Partitions: int32(v.Int(config.OffsetsTopicPartitions)), ReplicationFactor: int16(factor),
 		Configs: map[string]*string{
-			configs.CleanupPolicy: new("compact"), configs.CompressionType: new("producer"),
-			configs.SegmentBytes: new(strconv.Itoa(v.Int(configs.OffsetsTopicSegmentBytes))),
+			config.CleanupPolicy: new("compact"), config.CompressionType: new("producer"),
+			config.SegmentBytes: new(strconv.Itoa(v.Int(config.OffsetsTopicSegmentBytes))),
 		},
 	}
 }
@@ -251,12 +251,12 @@ func (p *plan) consumerOffsetsTopic() messages.NewTopic {
 // transactionStateTopic is __transaction_state, likewise.
 func (p *plan) transactionStateTopic() messages.NewTopic {
 	v := p.settings()
-	factor := min(v.Int(configs.TransactionTopicRF), len(p.env.live))
+	factor := min(v.Int(config.TransactionTopicRF), len(p.env.live))
 	return messages.NewTopic{
-		Name: messages.TransactionStateTopic, Partitions: int32(v.Int(configs.TransactionTopicPartitions)), ReplicationFactor: int16(factor),
+		Name: messages.TransactionStateTopic, Partitions: int32(v.Int(config.TransactionTopicPartitions)), ReplicationFactor: int16(factor),
 		Configs: map[string]*string{
-			configs.CleanupPolicy: new("compact"), configs.CompressionType: new("uncompressed"),
-			configs.SegmentBytes: new(strconv.Itoa(v.Int(configs.TransactionTopicSegmentBytes))),
+			config.CleanupPolicy: new("compact"), config.CompressionType: new("uncompressed"),
+			config.SegmentBytes: new(strconv.Itoa(v.Int(config.TransactionTopicSegmentBytes))),
 		},
 	}
 }
@@ -265,12 +265,12 @@ func (p *plan) transactionStateTopic() messages.NewTopic {
 // what is superseded by itself; here the cleaner does, by key.
 func (p *plan) shareGroupStateTopic() messages.NewTopic {
 	v := p.settings()
-	factor := min(v.Int(configs.ShareStateTopicRF), len(p.env.live))
+	factor := min(v.Int(config.ShareStateTopicRF), len(p.env.live))
 	return messages.NewTopic{
-		Name: messages.ShareGroupStateTopic, Partitions: int32(v.Int(configs.ShareStateTopicPartitions)), ReplicationFactor: int16(factor),
+		Name: messages.ShareGroupStateTopic, Partitions: int32(v.Int(config.ShareStateTopicPartitions)), ReplicationFactor: int16(factor),
 		Configs: map[string]*string{
-			configs.CleanupPolicy: new("compact"), configs.CompressionType: new("producer"),
-			configs.SegmentBytes: new(strconv.Itoa(v.Int(configs.ShareStateTopicSegmentBytes))),
+			config.CleanupPolicy: new("compact"), config.CompressionType: new("producer"),
+			config.SegmentBytes: new(strconv.Itoa(v.Int(config.ShareStateTopicSegmentBytes))),
 		},
 	}
 }

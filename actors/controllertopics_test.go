@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -277,7 +277,7 @@ func TestAlterConfigs(t *testing.T) {
 		{"mirror without bootstrap", alter(mirror, "m", del("bootstrap.servers")), messages.ErrInvalidConfig, "", ""},
 		{"mirror BKS", alter(mirror, "m", set("ssl.keystore.type", "BKS")...), messages.ErrInvalidConfig, "", ""},
 		{"mirror SASL without login", alter(mirror, "m", set("security.protocol", "SASL_PLAINTEXT")...), messages.ErrInvalidConfig, "", ""},
-		{"source id by a client", alter(mirror, "m", set(configs.MirrorSourceClusterID, "x")...), messages.ErrInvalidConfig, "", ""},
+		{"source id by a client", alter(mirror, "m", set(config.MirrorSourceClusterID, "x")...), messages.ErrInvalidConfig, "", ""},
 		{"other resource", alter(8, "1", set("a", "b")...), messages.ErrInvalidRequest, "", ""},
 	}
 	for _, tt := range tests {
@@ -335,11 +335,11 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 	// OP-28: which keys were copied stays with the topic.
 	w.ok(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
 	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
-	if got := w.topicConfig("t", configs.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {
+	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {
 		t.Fatalf("copied %q", got)
 	}
 	wantItems(t, internal(messages.ResourceTopic, "t", messages.ConfigChange{Name: "cleanup.policy", Op: messages.ConfigDelete}), nil)
-	if got := w.topicConfig("t", configs.MirrorCopiedConfigs); got != "retention.ms" || w.topicConfig("t", "cleanup.policy") != "" || w.topicConfig("t", "flush.ms") != "1" {
+	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "retention.ms" || w.topicConfig("t", "cleanup.policy") != "" || w.topicConfig("t", "flush.ms") != "1" {
 		t.Fatalf("copied %q, configs %v", got, w.img.Topic("t").Configs)
 	}
 	wantItems(t, internal(messages.ResourceTopic, "plain", set("retention.ms", "5")...), messages.ErrInvalidMirrorStates)
@@ -347,8 +347,8 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "6")...), messages.ErrInvalidMirrorStates)
 
 	// OP-36: the source's id stays until a connection setting changes.
-	id := func() string { return w.img.Mirror("m").Configs[configs.MirrorSourceClusterID] }
-	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(configs.MirrorSourceClusterID, "src")...), nil)
+	id := func() string { return w.img.Mirror("m").Configs[config.MirrorSourceClusterID] }
+	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
 	w.ok(alter(messages.ResourceClusterMirror, "m", set("mirror.topics.include", "a", "mirror.topic.properties.exclude", "b")...))
 	w.ok(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
 	w.ok(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // the same
@@ -359,7 +359,7 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 	if id() != "" {
 		t.Fatalf("source id %q after the connection changed", id())
 	}
-	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(configs.MirrorSourceClusterID, "src")...), nil)
+	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
 	w.ok(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...).Resources})
 	if id() != "src" {
 		t.Fatalf("source id %q after a replacement that leaves the connection", id())

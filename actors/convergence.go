@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"kagami/fsm"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // ReplicaReport is what is known of a replica of another node, or of this one, by
@@ -63,12 +63,12 @@ func (n *Node) convergence() func(tp messages.TopicPartition, waited time.Durati
 		if !ok || err != nil {
 			return fsm.Convergence{Assigned: 2, MinInSync: 2}
 		}
-		broker := configs.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
-		values := configs.TopicValues(t.Configs, broker)
+		broker := config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
+		values := config.TopicValues(t.Configs, broker)
 		position := r.State().Generation // that of the cut, or of what came after it
 		return ConvergenceView{
-			LagMax:   time.Duration(configs.BrokerValues(broker, nil).Int64(configs.ReplicaLagMax)) * time.Millisecond,
-			Replicas: slices.Clone(part.Replicas), MinInSync: values.Int(configs.MinInsyncReplicas), Unclean: values.Bool(configs.MirrorSupportUncleanElection), Waited: waited,
+			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
+			Replicas: slices.Clone(part.Replicas), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
 			Report: func(node messages.NodeID) ReplicaReport { return n.config.Report(node, r.Key(), position) },
 		}.Convergence()
 	}

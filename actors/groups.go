@@ -11,8 +11,8 @@ import (
 
 	"kagami/fsm/group"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
 )
@@ -73,23 +73,23 @@ func (gs *Groups) Apply(image *metadata.Image, topics map[string]struct{}) {
 
 // Settle takes the node's settings from an image.
 func (gs *Groups) Settle(image *metadata.Image) {
-	v := configs.BrokerValues(image.BrokerConfig(gs.config.Node), gs.config.Static)
+	v := config.BrokerValues(image.BrokerConfig(gs.config.Node), gs.config.Static)
 	of := map[string]group.ConsumerConfig{}
 	for name, own := range image.GroupConfigs() {
-		own := configs.GroupValues(own, v)
+		own := config.GroupValues(own, v)
 		of[name] = group.ConsumerConfig{Session: own.Session, Interval: own.Heartbeat, Assignment: own.Assignment}
 	}
 	gs.current.Store(&groupSettings{
 		Config: group.Config{
-			SessionMin: v.Int64(configs.GroupMinSessionTimeout), SessionMax: v.Int64(configs.GroupMaxSessionTimeout),
-			SizeMax: v.Int(configs.GroupMaxSize), InitialDelay: v.Int64(configs.GroupInitialRebalanceDelay),
-			MetadataMax: v.Int(configs.OffsetMetadataMaxBytes), Retention: v.Int64(configs.OffsetsRetentionMinutes) * time.Minute.Milliseconds(),
-			Consumer:        group.ConsumerConfig{Session: v.Int64(configs.ConsumerSessionTimeout), Interval: v.Int64(configs.ConsumerHeartbeatInterval), Assignment: v.Int64(configs.ConsumerAssignmentInterval)},
+			SessionMin: v.Int64(config.GroupMinSessionTimeout), SessionMax: v.Int64(config.GroupMaxSessionTimeout),
+			SizeMax: v.Int(config.GroupMaxSize), InitialDelay: v.Int64(config.GroupInitialRebalanceDelay),
+			MetadataMax: v.Int(config.OffsetMetadataMaxBytes), Retention: v.Int64(config.OffsetsRetentionMinutes) * time.Minute.Milliseconds(),
+			Consumer:        group.ConsumerConfig{Session: v.Int64(config.ConsumerSessionTimeout), Interval: v.Int64(config.ConsumerHeartbeatInterval), Assignment: v.Int64(config.ConsumerAssignmentInterval)},
 			ConsumerOf:      of,
-			ConsumerSizeMax: v.Int(configs.ConsumerMaxSize), Assignors: v.List(configs.ConsumerAssignors),
-			Migration: group.ParseMigration(v.String(configs.ConsumerMigrationPolicy)),
+			ConsumerSizeMax: v.Int(config.ConsumerMaxSize), Assignors: v.List(config.ConsumerAssignors),
+			Migration: group.ParseMigration(v.String(config.ConsumerMigrationPolicy)),
 		},
-		check: time.Duration(v.Int64(configs.OffsetsRetentionCheck)) * time.Millisecond,
+		check: time.Duration(v.Int64(config.OffsetsRetentionCheck)) * time.Millisecond,
 	})
 }
 

@@ -8,8 +8,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // stalledAfter is how long a partition may go without growing or being caught up.
@@ -100,7 +100,7 @@ type MirrorHealth struct {
 // MirrorHealth returns the health of every mirror of which this node leads a partition.
 func (n *Node) MirrorHealth() map[string]MirrorHealth {
 	now, v := n.config.Clock.Now(), n.settings()
-	lagMax, rpoMillisMax := v.Int64(configs.ReadyMaxLagRecords), v.Int64(configs.ReadyMaxLagMs)
+	lagMax, rpoMillisMax := v.Int64(config.ReadyMaxLagRecords), v.Int64(config.ReadyMaxLagMs)
 	out := map[string]MirrorHealth{}
 	n.Partitions.Range(func(p *PartitionHandle) bool {
 		m, h, st := out[p.Mirror], p.Health(now), p.Status()

@@ -13,10 +13,10 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
 	pb "kagami/messages/proto"
-	"kagami/messages/secrets"
 	"kagami/persistence/metadata"
 )
 
@@ -343,7 +343,7 @@ func (m *mirror) connect() {
 func connectionConfigs(all map[string]string) map[string]string {
 	out := map[string]string{}
 	for k, v := range all {
-		if configs.ReconnectNeeded(k) {
+		if config.ReconnectNeeded(k) {
 			out[k] = v
 		}
 	}

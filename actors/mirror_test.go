@@ -12,9 +12,9 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/test/kafka/stub"
 )
 
@@ -32,7 +32,7 @@ func lastOffset(t *testing.T, b []byte) int64 {
 func TestU10Discovery(t *testing.T) {
 	src := stubSource(t, 2, 2)
 	n := startMirrorNode(t, t.TempDir())
-	n.create(src, configs.MirrorTopicsInclude+"=t.*")
+	n.create(src, config.MirrorTopicsInclude+"=t.*")
 	n.await("t discovered", func() error { return n.equal(src, "t") })
 	id := messages.TopicID{7}
 	src.Update(func(s *stub.State) {
@@ -112,7 +112,7 @@ func TestC11TopicRecreatedOnSource(t *testing.T) {
 func TestU12ForeignClusterAnswers(t *testing.T) {
 	src := stubSource(t, 1, 2)
 	n := startMirrorNode(t, t.TempDir())
-	n.create(src, configs.MirrorTopicsInclude+"=t.*")
+	n.create(src, config.MirrorTopicsInclude+"=t.*")
 	n.begin(src, "t")
 	src.Update(func(s *stub.State) {
 		s.ClusterID = "impostor"
@@ -139,7 +139,7 @@ func TestU12ForeignClusterAnswers(t *testing.T) {
 	r, err := n.replicas.Get(tpOf("t", 0))
 	require.NoError(t, err)
 	require.Equal(t, int64(20), r.State().End, "nothing of the impostor was copied")
-	require.Equal(t, "source", n.store.Image().Mirror("m").Configs[configs.MirrorSourceClusterID])
+	require.Equal(t, "source", n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID])
 	src.Update(func(s *stub.State) { s.ClusterID = "source"; delete(s.Topics, "t-impostor") })
 	n.await("mirroring again", func() error { return n.equal(src, "t") })
 }
@@ -148,7 +148,7 @@ func TestU12ForeignClusterAnswers(t *testing.T) {
 // would cut the copy to zero.
 func TestOP26ForeignClusterCutsNothing(t *testing.T) {
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), configs.MirrorRefreshInterval+"=600000")
+	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
 	n.create(src)
 	n.begin(src, "t")
 	n.halt("t")
@@ -170,7 +170,7 @@ func TestU14AlterBootstrap(t *testing.T) {
 	n.create(src)
 	n.begin(src, "t")
 	old := n.actors("fetcher-")
-	n.alter(messages.ResourceClusterMirror, "m", configs.BootstrapServers, src.Broker(1).Address())
+	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, src.Broker(1).Address())
 	n.await("other fetchers", func() error {
 		now := n.actors("fetcher-")
 		if len(now) == 0 || slices.ContainsFunc(now, func(a *actor.PID) bool { return a.Id == old[0].Id }) {
@@ -185,7 +185,7 @@ func TestU14AlterBootstrap(t *testing.T) {
 }
 
 func (n *mirrorNode) remembers(id string) error {
-	if got := n.store.Image().Mirror("m").Configs[configs.MirrorSourceClusterID]; got != id {
+	if got := n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID]; got != id {
 		return fmt.Errorf("remembered id is %q, want %q", got, id)
 	}
 	return nil
@@ -198,7 +198,7 @@ func TestOP36AlterToAnotherCluster(t *testing.T) {
 	n.create(src)
 	n.begin(src, "t")
 	other := anotherSource(t, stub.Options{ClusterID: "other"}, 1)
-	n.alter(messages.ResourceClusterMirror, "m", configs.BootstrapServers, other.Address())
+	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, other.Address())
 	n.await("new id", func() error { return n.remembers("other") })
 	grow(other, 4)
 	n.await("goes on with the other", func() error { return n.equal(other, "t") })
@@ -217,7 +217,7 @@ func TestRespread(t *testing.T) {
 	n.create(src)
 	n.begin(src, "t")
 	for _, count := range []string{"4", "1", "3"} {
-		n.alter(messages.ResourceBroker, "", configs.MirrorNumReplicaFetchers, count)
+		n.alter(messages.ResourceBroker, "", config.MirrorNumReplicaFetchers, count)
 		grow(src, 10)
 		n.await("copied by "+count, func() error { return n.equal(src, "t") })
 		want := map[string]bool{}
@@ -321,7 +321,7 @@ func TestSourceDownAndUp(t *testing.T) {
 // pause, stop and the end of the node don't wait for it (C06).
 func TestC06HangingSource(t *testing.T) {
 	src := stubSource(t, 1, 8)
-	n := startMirrorNode(t, t.TempDir(), configs.ReplicaSocketTimeout+"=60000")
+	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
 	n.create(src)
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{4}, 1).Partitions[0].Fill(1) })
 	n.begin(src, "t", "u")
@@ -391,7 +391,7 @@ func TestLivesOfActors(t *testing.T) {
 			p.Leader = int32(i % 2)
 		}
 	})
-	n := startMirrorNode(t, t.TempDir(), configs.MirrorNumReplicaFetchers+"=2")
+	n := startMirrorNode(t, t.TempDir(), config.MirrorNumReplicaFetchers+"=2")
 	n.create(src)
 	n.begin(src, "t")
 	for _, who := range []string{"fetcher-", "mirror-m", "mirrors"} {
@@ -406,7 +406,7 @@ func TestLivesOfActors(t *testing.T) {
 // What a mirror is asked while it ends is answered, and soon.
 func TestMirrorAnswersWhenItEnds(t *testing.T) {
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), configs.ReplicaSocketTimeout+"=60000")
+	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
 	n.create(src)
 	n.await("reachable", n.refresh)
 	src.Broker(0).BlackHole(true)
@@ -453,10 +453,10 @@ func TestNodeRestarts(t *testing.T) {
 
 func TestThrottledReplicasChange(t *testing.T) {
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), configs.MirrorThrottledRate+"=1")
+	n := startMirrorNode(t, t.TempDir(), config.MirrorThrottledRate+"=1")
 	n.create(src)
 	n.begin(src, "t")
-	n.alter(messages.ResourceTopic, "t", configs.MirrorThrottledReplicas, "*")
+	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "*")
 	grow(src, 400) // more than the first second's allowance
 	n.await("throttled", func() error {
 		if n.throttle.Exceeded() {
@@ -465,7 +465,7 @@ func TestThrottledReplicasChange(t *testing.T) {
 		grow(src, 10)
 		return errors.New("the rate is below its limit")
 	})
-	n.alter(messages.ResourceTopic, "t", configs.MirrorThrottledReplicas, "")
+	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "")
 	n.await("free again", func() error { return n.equal(src, "t") })
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -187,7 +187,7 @@ func TestParts(t *testing.T) {
 
 // TestU12SourceIDBeforeAView: no fetcher begins without the id that was remembered.
 func TestU12SourceIDBeforeAView(t *testing.T) {
-	known := &metadata.Mirror{Configs: map[string]string{configs.MirrorSourceClusterID: "source"}}
+	known := &metadata.Mirror{Configs: map[string]string{config.MirrorSourceClusterID: "source"}}
 	for name, row := range map[string]struct {
 		view *SourceView
 		mi   *metadata.Mirror

@@ -9,8 +9,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -145,7 +145,7 @@ func foreign(mirror, known, id, own string) error {
 // checkClusterID remembers the first id that the source gives, durably (OP-36).
 // replaced: the id is another one now (OP-26).
 func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, own string) (replaced, err error) {
-	known := mi.Configs[configs.MirrorSourceClusterID]
+	known := mi.Configs[config.MirrorSourceClusterID]
 	if replaced := foreign(r.mirror, known, id, own); replaced != nil || id == "" || known == id {
 		return replaced, nil
 	}
@@ -153,7 +153,7 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	// source must not become the id of the new one, so the controller compares.
 	out := r.outside.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
 		Type: messages.ResourceClusterMirror, Name: r.mirror,
-		Changes: []messages.ConfigChange{{Name: configs.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
+		Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
 	}}})
 	switch err := outcomeError(out); {
 	case errors.Is(err, messages.ErrSettingsChanged):

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/test/kafka/stub"
 )
@@ -71,7 +71,7 @@ func TestOP35LoopUnknown(t *testing.T) {
 	n.create(src)
 	n.begin(src, "t")
 	r := refresher{mirror: "m", log: n.config.Log, loops: []string{"t"}}
-	config, err := fetch.ParseConfig(map[string]string{configs.BootstrapServers: src.Address()})
+	config, err := fetch.ParseConfig(map[string]string{config.BootstrapServers: src.Address()})
 	require.NoError(t, err)
 	r.source, err = fetch.NewSource(fetch.SourceConfig{Source: config, Mirror: "m", Log: n.config.Log})
 	require.NoError(t, err)
@@ -96,7 +96,7 @@ func TestC11HeldOverARestart(t *testing.T) {
 	held := func() error { return n.held(tpOf("t", 0), anew.String()) }
 	n.await("held", held)
 	require.NoError(t, n.stop())
-	n = startMirrorNode(t, dir, configs.MirrorFailedRetryInitial+"=600000", configs.MirrorFailedRetryMax+"=600000")
+	n = startMirrorNode(t, dir, config.MirrorFailedRetryInitial+"=600000", config.MirrorFailedRetryMax+"=600000")
 	n.await("held again", held)
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
 	grow(src, 3)
@@ -107,12 +107,12 @@ func TestC11HeldOverARestart(t *testing.T) {
 // the alter comes between the look at the settings and the write (OP-36).
 func TestOP36AlterDuringRefresh(t *testing.T) {
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), configs.MirrorRefreshInterval+"=600000")
+	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
 	n.create(src)
 	n.await("id learned", func() error { return n.remembers("source") })
 	mi := n.store.Image().Mirror("m")
 	before := connectionConfigs(mi.Configs)
-	n.alter(messages.ResourceClusterMirror, "m", configs.BootstrapServers, "127.0.0.1:1")
+	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, "127.0.0.1:1")
 	require.NoError(t, n.remembers(""))
 	r := refresher{mirror: "m", outside: nodeOutside{n.Node}, connection: before, log: n.config.Log}
 	_, err := r.checkClusterID(t.Context(), n.store.Image().Mirror("m"), "source", "dest")

@@ -9,8 +9,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -224,7 +224,7 @@ func (m *mirror) throttle(c actor.Context, topic string) {
 	if t == nil {
 		return
 	}
-	value := t.Configs[configs.MirrorThrottledReplicas]
+	value := t.Configs[config.MirrorThrottledReplicas]
 	for n := range t.Partitions {
 		p := m.places[messages.TopicPartition{Topic: topic, Partition: int32(n)}]
 		if p == nil {

@@ -22,8 +22,8 @@ import (
 	"kagami/cluster"
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/stub"
@@ -55,8 +55,8 @@ func startMirrorNode(t *testing.T, dir string, static ...string) *mirrorNode {
 	t.Helper()
 	core, logs := observer.New(zapcore.InfoLevel)
 	n := &mirrorNode{t: t, dir: dir, logs: logs, static: map[string]string{
-		configs.MirrorStateTopicPartitions: "3", configs.MirrorFailedRetryInitial: "50", configs.MirrorFetchBackoff: "50",
-		configs.ReplicaFetchWaitMax: "50", configs.MirrorRefreshInterval: "200", configs.OffsetsTopicPartitions: "3", configs.ShareStateTopicPartitions: "4",
+		config.MirrorStateTopicPartitions: "3", config.MirrorFailedRetryInitial: "50", config.MirrorFetchBackoff: "50",
+		config.ReplicaFetchWaitMax: "50", config.MirrorRefreshInterval: "200", config.OffsetsTopicPartitions: "3", config.ShareStateTopicPartitions: "4",
 	}}
 	for _, s := range static {
 		k, v, _ := strings.Cut(s, "=")
@@ -180,7 +180,7 @@ func (n *mirrorNode) submit(cmd messages.Command) {
 func (n *mirrorNode) create(src *stub.Cluster, settings ...string) {
 	n.t.Helper()
 	address := src.Address()
-	all := []messages.ConfigChange{{Name: configs.BootstrapServers, Op: messages.ConfigSet, Value: &address}}
+	all := []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}
 	for _, s := range settings {
 		k, v, _ := strings.Cut(s, "=")
 		all = append(all, messages.ConfigChange{Name: k, Op: messages.ConfigSet, Value: &v})

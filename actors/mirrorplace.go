@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -206,7 +206,7 @@ func sourceID(v *SourceView, mi *metadata.Mirror) string {
 	case v != nil && v.ClusterID != "":
 		return v.ClusterID
 	case mi != nil:
-		return mi.Configs[configs.MirrorSourceClusterID]
+		return mi.Configs[config.MirrorSourceClusterID]
 	}
 	return ""
 }

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // refreshTimeout bounds one cycle, so that a source that hangs costs its own
@@ -174,7 +174,7 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, outside mirrorOuts
 	}
 	image := outside.Image()
 	if mi := image.Mirror(name); mi != nil {
-		if err := foreign(name, mi.Configs[configs.MirrorSourceClusterID], id, image.ClusterID()); err != nil {
+		if err := foreign(name, mi.Configs[config.MirrorSourceClusterID], id, image.ClusterID()); err != nil {
 			return fetch.Mirrors{}, err
 		}
 	}

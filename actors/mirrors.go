@@ -10,9 +10,9 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
 	"kagami/persistence/metadata"
 )
 
@@ -222,7 +222,7 @@ func (p *mirrorParent) throttled(c actor.Context, old *metadata.Image, m mirrors
 	}
 	for name := range m.topics {
 		is, was := m.image.Topic(name), old.Topic(name)
-		if is == nil || was == nil || is.Configs[configs.MirrorThrottledReplicas] == was.Configs[configs.MirrorThrottledReplicas] {
+		if is == nil || was == nil || is.Configs[config.MirrorThrottledReplicas] == was.Configs[config.MirrorThrottledReplicas] {
 			continue
 		}
 		if child, ok := p.children[is.Mirror]; ok {

@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/test/kafka/stub"
 )
 
@@ -22,13 +22,13 @@ func TestSyncOfAHangingSource(t *testing.T) {
 		delete(s.Topics, "t")
 		s.Topics["u"].Configs = map[string]string{"retention.ms": "5"}
 	})
-	n := startMirrorNode(t, t.TempDir(), configs.ReplicaSocketTimeout+"=600000")
+	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=600000")
 	src.Intercept(32, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
 	commitOnSource(src, "g", tpOf("t", 0), 5)
 	n.create(src)
 	n.begin(src, "t")
 	address := other.Address()
-	n.submit(messages.CreateMirror{Name: "m2", Configs: []messages.ConfigChange{{Name: configs.BootstrapServers, Op: messages.ConfigSet, Value: &address}}})
+	n.submit(messages.CreateMirror{Name: "m2", Configs: []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}})
 	n.submit(messages.StartMirrorTopics{Mirror: "m2", Topics: []messages.MirrorTopic{{Name: "u", ID: messages.TopicID{8}, NumPartitions: 1}}})
 	n.await("u has its configs", func() error {
 		if v := n.store.Image().Topic("u").Configs["retention.ms"]; v != "5" {

@@ -12,9 +12,9 @@ import (
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
 	"kagami/persistence/metadata"
 )
 
@@ -61,18 +61,18 @@ type Node struct {
 
 // NewNode starts the actors; they get to work as the replicas carry out images.
 // ctx carries values only. The caller closes the node before what it was given.
-func NewNode(ctx context.Context, config NodeConfig) *Node {
-	if config.RefreshPause == 0 {
-		config.RefreshPause = refreshPauseMin
+func NewNode(ctx context.Context, cfg NodeConfig) *Node {
+	if cfg.RefreshPause == 0 {
+		cfg.RefreshPause = refreshPauseMin
 	}
-	n := &Node{config: config}
-	n.fetches = fetch.NewStats(config.Clock)
-	n.throttle = fetch.NewMeter(config.Clock, n.settings().Int64(configs.MirrorThrottledRate))
-	n.states = NewStateClient(config.Bus, config.Store.Image, config.Clock)
+	n := &Node{config: cfg}
+	n.fetches = fetch.NewStats(cfg.Clock)
+	n.throttle = fetch.NewMeter(cfg.Clock, n.settings().Int64(config.MirrorThrottledRate))
+	n.states = NewStateClient(cfg.Bus, cfg.Store.Image, cfg.Clock)
 	n.Coordinators = NewCoordinators(ctx, CoordinatorsConfig{
-		System: config.System, Node: config.Node, Server: config.Bus, Clock: config.Clock, Log: config.Log,
+		System: cfg.System, Node: cfg.Node, Server: cfg.Bus, Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (StateReplica, error) {
-			r, err := config.Replicas.Get(tp)
+			r, err := cfg.Replicas.Get(tp)
 			if err != nil {
 				return nil, err
 			}
@@ -81,14 +81,14 @@ func NewNode(ctx context.Context, config NodeConfig) *Node {
 	})
 	listener := &lateListener{}
 	n.Mirrors = NewMirrors(ctx, MirrorsConfig{
-		System: config.System, Node: config.Node, Outside: nodeOutside{n}, Peers: cluster.NewActorRPC(config.Bus), Settings: n.mirrorSettings, Secrets: config.Secrets, Clock: config.Clock, Log: config.Log,
+		System: cfg.System, Node: cfg.Node, Outside: nodeOutside{n}, Peers: cluster.NewActorRPC(cfg.Bus), Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 	}, listener)
 	link := n.Mirrors.Link()
 	n.Partitions = NewPartitions(ctx, PartitionsConfig{
-		System: config.System, Node: config.Node, Source: link, Fetchers: link, States: n.states, Bumper: nodeOutside{n},
-		DiskParallel: config.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: config.Random, Convergence: n.convergence(), Clock: config.Clock, Log: config.Log,
+		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: nodeOutside{n},
+		DiskParallel: cfg.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.convergence(), Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (PartitionReplica, error) {
-			r, err := config.Replicas.Get(tp)
+			r, err := cfg.Replicas.Get(tp)
 			if err != nil {
 				return nil, err
 			}
@@ -100,16 +100,16 @@ func NewNode(ctx context.Context, config NodeConfig) *Node {
 	n.planCall().serve()
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
-		config.Replicas.Subscribe(func(a cluster.AppliedImage) {
+		cfg.Replicas.Subscribe(func(a cluster.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)
 			n.Partitions.Apply(a.Image, a.Topics)
 		}),
-		config.Store.Subscribe(func(d metadata.Delta) {
+		cfg.Store.Subscribe(func(d metadata.Delta) {
 			if !d.Brokers {
 				return
 			}
-			n.throttle.SetLimit(configs.BrokerValues(d.New.BrokerConfig(config.Node), config.Static).Int64(configs.MirrorThrottledRate))
+			n.throttle.SetLimit(config.BrokerValues(d.New.BrokerConfig(cfg.Node), cfg.Static).Int64(config.MirrorThrottledRate))
 			n.Mirrors.Settled()
 			n.Partitions.PolicyChanged()
 		}))
@@ -127,16 +127,16 @@ func (n *Node) States() StateClient { return n.states }
 func (n *Node) Fetches() *fetch.Stats { return n.fetches }
 
 // settings are the node's effective configs now.
-func (n *Node) settings() configs.Values {
-	return configs.BrokerValues(n.config.Store.Image().BrokerConfig(n.config.Node), n.config.Static)
+func (n *Node) settings() config.Values {
+	return config.BrokerValues(n.config.Store.Image().BrokerConfig(n.config.Node), n.config.Static)
 }
 
 func (n *Node) retryPolicy() fsm.RetryPolicy {
 	v := n.settings()
 	return fsm.RetryPolicy{
-		Initial:     time.Duration(v.Int64(configs.MirrorFailedRetryInitial)) * time.Millisecond,
-		Max:         time.Duration(v.Int64(configs.MirrorFailedRetryMax)) * time.Millisecond,
-		MaxAttempts: int32(v.Int64(configs.MirrorFailedRetryAttempts)),
+		Initial:     time.Duration(v.Int64(config.MirrorFailedRetryInitial)) * time.Millisecond,
+		Max:         time.Duration(v.Int64(config.MirrorFailedRetryMax)) * time.Millisecond,
+		MaxAttempts: int32(v.Int64(config.MirrorFailedRetryAttempts)),
 	}
 }
 
@@ -157,17 +157,17 @@ func (n *Node) mirrorSettings() MirrorSettings {
 	v := n.settings()
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	return MirrorSettings{
-		Refresh:        max(n.config.RefreshPause, ms(configs.MirrorRefreshInterval)),
-		Fetchers:       int32(v.Int64(configs.MirrorNumReplicaFetchers)),
-		RequestTimeout: ms(configs.ReplicaSocketTimeout),
-		Authorizes:     v.String(configs.AuthorizerClass) != "",
+		Refresh:        max(n.config.RefreshPause, ms(config.MirrorRefreshInterval)),
+		Fetchers:       int32(v.Int64(config.MirrorNumReplicaFetchers)),
+		RequestTimeout: ms(config.ReplicaSocketTimeout),
+		Authorizes:     v.String(config.AuthorizerClass) != "",
 		Worker: fetch.WorkerConfig{
-			MaxWait:           ms(configs.ReplicaFetchWaitMax),
-			MinBytes:          int32(v.Int64(configs.ReplicaFetchMinBytes)),
-			MaxBytes:          int32(v.Int64(configs.ReplicaFetchResponseMaxBytes)),
-			PartitionMaxBytes: int32(v.Int64(configs.ReplicaFetchMaxBytes)),
-			WindowMaxBytes:    int32(v.Int64(configs.FetchWindowBytes)),
-			Backoff:           ms(configs.MirrorFetchBackoff),
+			MaxWait:           ms(config.ReplicaFetchWaitMax),
+			MinBytes:          int32(v.Int64(config.ReplicaFetchMinBytes)),
+			MaxBytes:          int32(v.Int64(config.ReplicaFetchResponseMaxBytes)),
+			PartitionMaxBytes: int32(v.Int64(config.ReplicaFetchMaxBytes)),
+			WindowMaxBytes:    int32(v.Int64(config.FetchWindowBytes)),
+			Backoff:           ms(config.MirrorFetchBackoff),
 			Budget:            n.config.Budget,
 			Throttle:          n.throttle,
 			Stats:             n.fetches,

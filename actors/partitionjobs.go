@@ -11,9 +11,9 @@ import (
 
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/persistence"
 )
 
@@ -236,7 +236,7 @@ func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalG
 		return nil // the topic was deleted and the actor is ending
 	}
 	if grant == nil {
-		grant = &removalGrant{principal: t.Configs[configs.MirrorStartPrincipal], force: t.Configs[configs.MirrorStartForced] != ""}
+		grant = &removalGrant{principal: t.Configs[config.MirrorStartPrincipal], force: t.Configs[config.MirrorStartForced] != ""}
 	}
 	mirrors, err := source.SourceMirrors(ctx, w.mirror)
 	if err == nil {
@@ -249,7 +249,7 @@ func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalG
 		return failed(work, "describe the source's mirrors", err)
 	}
 	facts := startFacts{Force: grant.force, Unknown: unknownLoop(err, grant.force)}
-	facts.Own = messages.ParseEpochs(t.Configs[configs.MirrorLastEpochs])
+	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	plan, err := w.planTruncation(ctx, facts)
 	if err == nil && plan.dataRecords > 0 {

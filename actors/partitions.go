@@ -15,8 +15,8 @@ import (
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -422,7 +422,7 @@ func (p *partitionParent) partition(c actor.Context, t *metadata.Topic, n int32)
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
-		throttled: throttled(t.Configs[configs.MirrorThrottledReplicas], n, p.shared.config.Node),
+		throttled: throttled(t.Configs[config.MirrorThrottledReplicas], n, p.shared.config.Node),
 	}
 	replica, tenure := p.leads(c, tp, part.Leader == p.shared.config.Node && needsPartitionActors(p.image, t))
 	led := replica != nil

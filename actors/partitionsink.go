@@ -10,8 +10,8 @@ import (
 	"kagami/cluster"
 	"kagami/fetch"
 	"kagami/fsm"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence"
 )
 
@@ -47,10 +47,10 @@ func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.Removal
 		why.Principal, facts.Force = s.grant.principal, s.grant.force
 	}
 	if t := image.Topic(s.tp.Topic); t != nil {
-		facts.FollowUnclean = configs.TopicValues(t.Configs, nil).Bool(configs.MirrorSupportUncleanElection)
+		facts.FollowUnclean = config.TopicValues(t.Configs, nil).Bool(config.MirrorSupportUncleanElection)
 	}
 	if m := image.Mirror(s.mirror); m != nil {
-		facts.FollowLogStart = configs.MirrorValues(m.Configs).Bool(configs.MirrorLogStartFollow)
+		facts.FollowLogStart = config.MirrorValues(m.Configs).Bool(config.MirrorLogStartFollow)
 	}
 	action, hold := fsm.DecideRemoval(why.Reason, facts)
 	if hold != "" {

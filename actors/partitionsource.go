@@ -10,8 +10,8 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -173,7 +173,7 @@ func (l MirrorLink) SourceEpoch(ctx context.Context, mirror string, tp messages.
 // SourceClusterID is described at [PartitionSource].
 func (l MirrorLink) SourceClusterID(mirror string) string {
 	if m := l.Image().Mirror(mirror); m != nil {
-		return m.Configs[configs.MirrorSourceClusterID]
+		return m.Configs[config.MirrorSourceClusterID]
 	}
 	return ""
 }

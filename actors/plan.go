@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -124,7 +124,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 // source's earlier stop would then look like the later one. So the result covers every
 // epoch below the one in which the partition became writable.
 func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
-	earlier := messages.ParseEpochs(t.Configs[configs.MirrorLastEpochs])
+	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	if t.Mirror == "" {
 		return earlier, nil
 	}

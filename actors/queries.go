@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"kagami/cluster"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	pb "kagami/messages/proto"
 )
 
@@ -170,7 +170,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirror string, health MirrorHe
 		return nil, err
 	}
 	s := &pb.MirrorSummary{
-		Mirror: mirror, SourceClusterId: mi.Configs[configs.MirrorSourceClusterID], BootstrapServers: mi.Configs[configs.BootstrapServers],
+		Mirror: mirror, SourceClusterId: mi.Configs[config.MirrorSourceClusterID], BootstrapServers: mi.Configs[config.BootstrapServers],
 		PartitionsByState: map[string]int32{}, Lag: -1, LastRefreshError: status.LastError, SourceReachable: status.LastError == "" && !status.LastRefresh.IsZero(),
 		CoordinatorShard: -1,
 	}

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -34,9 +34,9 @@ func (s *syncer) acls(ctx context.Context, _ []*metadata.Topic) error {
 	if mi == nil || !s.authorizes {
 		return nil
 	}
-	rules, err := configs.CompileACLRules(configs.MirrorValues(mi.Configs).List(configs.MirrorACLInclude))
+	rules, err := config.CompileACLRules(config.MirrorValues(mi.Configs).List(config.MirrorACLInclude))
 	if err != nil {
-		return fmt.Errorf("%s %w", configs.MirrorACLInclude, err)
+		return fmt.Errorf("%s %w", config.MirrorACLInclude, err)
 	}
 	if rules.Empty() {
 		return nil
@@ -133,7 +133,7 @@ type aclPlan struct {
 // side, source all that the source has: an entry goes only if this mirror made it, the
 // rules still name it, and the source has it no more (OP-31). Entries about cluster
 // mirrors are each cluster's own.
-func planACLs(mirror string, rules configs.ACLRules, here []metadata.StoredACL, source []messages.ACL) aclPlan {
+func planACLs(mirror string, rules config.ACLRules, here []metadata.StoredACL, source []messages.ACL) aclPlan {
 	var plan aclPlan
 	now := make(map[messages.ACL]*metadata.StoredACL, len(here))
 	for i := range here {

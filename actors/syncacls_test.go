@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/stub"
 )
@@ -58,7 +58,7 @@ func TestPlanACLs(t *testing.T) {
 			if tc.rules == "" {
 				tc.rules = "*"
 			}
-			rules, err := configs.CompileACLRules(messages.ParseList(tc.rules))
+			rules, err := config.CompileACLRules(messages.ParseList(tc.rules))
 			require.NoError(t, err)
 			plan := planACLs("m", rules, tc.here, tc.source)
 			var got []string
@@ -117,7 +117,7 @@ func (n *mirrorNode) acls(want ...messages.ACL) func() error {
 	}
 }
 
-const withAuthorizer = configs.AuthorizerClass + "=" + configs.StandardAuthorizer
+const withAuthorizer = config.AuthorizerClass + "=" + config.StandardAuthorizer
 
 // K6, D30, D53: ACLs follow the source, with what it has; the operator's own stay; a
 // source that can't be read, or not be asked, takes nothing away.
@@ -161,7 +161,7 @@ func TestK6D30D53ACLs(t *testing.T) {
 	require.NoError(t, n.acls(own, mirrorRight("m"), copied, later)())
 
 	// Out of the rules nothing goes, nor with the topics paused.
-	n.alter(messages.ResourceClusterMirror, "m", configs.MirrorACLInclude, "TOPIC;copied")
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	n.awaitIn(messages.StatePaused, tpOf("t", 0))
 	require.NoError(t, n.refresh())
@@ -171,10 +171,10 @@ func TestK6D30D53ACLs(t *testing.T) {
 	require.NoError(t, n.acls(own, mirrorRight("m"), copied, later)())
 	n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	n.await("removed", n.acls(own, mirrorRight("m"), later))
-	n.alter(messages.ResourceClusterMirror, "m", configs.MirrorACLInclude, "")
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "")
 	n.refreshTwice()
 	require.NoError(t, n.acls(own, mirrorRight("m"), later)())
-	n.alter(messages.ResourceClusterMirror, "m", configs.MirrorACLInclude, "*")
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "*")
 	n.await("removed as well", n.acls(own, mirrorRight("m")))
 	var told []string
 	for _, e := range n.logs.FilterMessage("ACLs follow the source").All() {

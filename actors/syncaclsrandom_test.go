@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -118,7 +118,7 @@ func TestFollowACLsRandomly(t *testing.T) {
 				}
 				text := ruleTexts[r.IntN(len(ruleTexts))]
 				what = name + " follows by " + text
-				rules, err := configs.CompileACLRules(messages.ParseList(text))
+				rules, err := config.CompileACLRules(messages.ParseList(text))
 				require.NoError(t, err)
 				var read []messages.ACL
 				for a := range source {

@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 )
 
@@ -126,22 +126,22 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 	now := map[string]string{}
 	maps.Copy(now, t.Configs)
 	source := sourceConfigs(read)
-	follow := configs.MirrorValues(mirror).Bool(configs.MirrorLogStartFollow)
-	cleanupKnown := !slices.ContainsFunc(read.Hidden, configs.ControlsCleanup)
+	follow := config.MirrorValues(mirror).Bool(config.MirrorLogStartFollow)
+	cleanupKnown := !slices.ContainsFunc(read.Hidden, config.ControlsCleanup)
 	for _, key := range slices.Sorted(maps.Keys(source)) {
 		value := source[key]
 		is, has := t.Configs[key]
-		if has && is == value || configs.CopyExcluded(mirror, key) {
+		if has && is == value || config.CopyExcluded(mirror, key) {
 			continue
 		}
 		if err := checkCopiedConfig(key, value); err != nil {
 			p.notes = append(p.notes, topicNote{topic: t.Name, text: err.Error()})
-			cleanupKnown = cleanupKnown && !configs.ControlsCleanup(key)
+			cleanupKnown = cleanupKnown && !config.ControlsCleanup(key)
 			continue
 		}
 		if has && !follow {
 			if value = withoutReduction(key, is, value); value != source[key] {
-				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], configs.MirrorLogStartFollow)})
+				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], config.MirrorLogStartFollow)})
 			}
 			if value == is {
 				continue
@@ -150,11 +150,11 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 		now[key] = value
 	}
-	for _, key := range messages.ParseList(t.Configs[configs.MirrorCopiedConfigs]) {
+	for _, key := range messages.ParseList(t.Configs[config.MirrorCopiedConfigs]) {
 		_, set := source[key]
 		// A cleanup setting never falls back to this cluster's default.
-		keep := set || configs.ControlsCleanup(key) || slices.Contains(read.Hidden, key) || configs.CopyExcluded(mirror, key)
-		if keep && !configs.NeverCopied(key) {
+		keep := set || config.ControlsCleanup(key) || slices.Contains(read.Hidden, key) || config.CopyExcluded(mirror, key)
+		if keep && !config.NeverCopied(key) {
 			continue
 		}
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
@@ -162,7 +162,7 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 	}
 	// A source that is itself a new copy reports its own defaults, not the topic's settings.
 	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
-		changes = append(changes, messages.ConfigChange{Name: configs.MirrorConfigsPending, Op: messages.ConfigDelete})
+		changes = append(changes, messages.ConfigChange{Name: config.MirrorConfigsPending, Op: messages.ConfigDelete})
 	}
 	if len(changes) == 0 {
 		return
@@ -177,12 +177,12 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 // wouldBeValid checks values against each other; keys of another build don't count.
 func wouldBeValid(now map[string]string) error {
 	known := maps.Clone(now)
-	maps.DeleteFunc(known, func(key, _ string) bool { return configs.Topic().Lookup(key) == nil })
-	return configs.Topic().Validate(known)
+	maps.DeleteFunc(known, func(key, _ string) bool { return config.Topic().Lookup(key) == nil })
+	return config.Topic().Validate(known)
 }
 
 func configsPending(topicConfigs map[string]string) bool {
-	return topicConfigs[configs.MirrorConfigsPending] == "true"
+	return topicConfigs[config.MirrorConfigsPending] == "true"
 }
 
 // sourceConfigs returns the topic's overrides plus the cleanup and message size settings
@@ -191,12 +191,12 @@ func configsPending(topicConfigs map[string]string) bool {
 func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {
-		if configs.ControlsCleanup(key) && !configsPending(read.Overrides) || key == configs.MaxMessageBytes || key == configs.MaxDecompressedBytes {
+		if config.ControlsCleanup(key) && !configsPending(read.Overrides) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes {
 			out[key] = value
 		}
 	}
 	maps.Copy(out, read.Overrides)
-	for _, key := range []string{configs.RetentionMs, configs.RetentionBytes} {
+	for _, key := range []string{config.RetentionMs, config.RetentionBytes} {
 		if configNumber(out[key]) < 0 {
 			out[key] = "-1" // Kafka treats every negative value as unlimited
 		}
@@ -209,13 +209,13 @@ func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 const copiedSizeLimitMin = 256
 
 func checkCopiedConfig(key, value string) error {
-	if err := configs.Topic().Settable(key); err != nil {
+	if err := config.Topic().Settable(key); err != nil {
 		return err
 	}
-	if err := configs.Topic().Check(key, value); err != nil {
+	if err := config.Topic().Check(key, value); err != nil {
 		return err
 	}
-	limitsSize := key == configs.MaxMessageBytes || key == configs.MaxDecompressedBytes || key == configs.SegmentBytes
+	limitsSize := key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || key == config.SegmentBytes
 	if limitsSize && configNumber(value) < copiedSizeLimitMin {
 		return fmt.Errorf("%s=%s would reject writes after a failover", key, value)
 	}
@@ -226,11 +226,11 @@ func checkCopiedConfig(key, value string) error {
 // the local or the source's value retains.
 func withoutReduction(key, local, source string) string {
 	switch key {
-	case configs.RetentionMs, configs.RetentionBytes:
+	case config.RetentionMs, config.RetentionBytes:
 		if l, s := configNumber(local), configNumber(source); s >= 0 && (l < 0 || s < l) {
 			return local
 		}
-	case configs.CleanupPolicy:
+	case config.CleanupPolicy:
 		return messages.FormatList(slices.DeleteFunc(messages.ParseList(source), func(policy string) bool {
 			return !slices.Contains(messages.ParseList(local), policy)
 		}))

@@ -15,16 +15,16 @@ import (
 
 	"kagami/cluster"
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/stub"
 )
 
 func TestPlanTopicConfigs(t *testing.T) {
-	const copied, pending = configs.MirrorCopiedConfigs, configs.MirrorConfigsPending
+	const copied, pending = config.MirrorCopiedConfigs, config.MirrorConfigsPending
 	type m = map[string]string
-	keep := m{configs.MirrorLogStartFollow: "false"}
+	keep := m{config.MirrorLogStartFollow: "false"}
 	rows := []struct {
 		name   string
 		mirror map[string]string
@@ -40,11 +40,11 @@ func TestPlanTopicConfigs(t *testing.T) {
 		{name: "equal", here: map[string]string{"retention.ms": "2"}, source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "2"}}},
 		{name: "D31 excluded by default", here: map[string]string{"min.insync.replicas": "1"}, source: fetch.TopicConfigs{Overrides: map[string]string{
 			"min.insync.replicas": "3", "message.timestamp.type": "LogAppendTime", "message.timestamp.after.max.ms": "1", "unclean.leader.election.enable": "true"}}},
-		{name: "always excluded", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "x"}, source: fetch.TopicConfigs{Overrides: map[string]string{
+		{name: "always excluded", mirror: map[string]string{config.MirrorTopicPropertiesExclude: "x"}, source: fetch.TopicConfigs{Overrides: map[string]string{
 			"mirror.name": "other", "mirror.replication.throttled.replicas": "*", "mirror.support.unclean.leader.election": "true", copied: "retention.ms"}}},
-		{name: "list overruled", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "retention.ms"},
+		{name: "list overruled", mirror: map[string]string{config.MirrorTopicPropertiesExclude: "retention.ms"},
 			source: fetch.TopicConfigs{Overrides: map[string]string{"retention.ms": "3", "message.timestamp.type": "LogAppendTime"}}, want: []string{"message.timestamp.type=LogAppendTime"}},
-		{name: "nothing that blocks writes", mirror: m{configs.MirrorTopicPropertiesExclude: ""}, here: m{"min.insync.replicas": "3", copied: "min.insync.replicas"},
+		{name: "nothing that blocks writes", mirror: m{config.MirrorTopicPropertiesExclude: ""}, here: m{"min.insync.replicas": "3", copied: "min.insync.replicas"},
 			source: fetch.TopicConfigs{Overrides: m{"min.insync.replicas": "3", "message.timestamp.before.max.ms": "0", "max.message.bytes": "1", "segment.bytes": "14"}},
 			want:   []string{"-min.insync.replicas"}, notes: []string{"max.message.bytes", "segment.bytes"}},
 		{name: "broker defaults", here: m{pending: "true"}, source: fetch.TopicConfigs{Defaults: m{"retention.ms": "-1", "retention.bytes": "-2", "max.message.bytes": "9000000", "flush.ms": "5"}},
@@ -61,7 +61,7 @@ func TestPlanTopicConfigs(t *testing.T) {
 			source: fetch.TopicConfigs{Overrides: m{"cleanup.policy": "compact"}}, want: []string{"cleanup.policy="}, notes: []string{"cleanup.policy"}},
 		{name: "D52 dropped copied key, own key stays", here: map[string]string{"segment.ms": "2", "segment.bytes": "1048576", copied: "segment.ms"},
 			source: fetch.TopicConfigs{Overrides: map[string]string{}}, want: []string{"-segment.ms"}},
-		{name: "dropped, but excluded by now", mirror: map[string]string{configs.MirrorTopicPropertiesExclude: "segment.ms"},
+		{name: "dropped, but excluded by now", mirror: map[string]string{config.MirrorTopicPropertiesExclude: "segment.ms"},
 			here: map[string]string{"segment.ms": "2", copied: "segment.ms"}, source: fetch.TopicConfigs{Overrides: map[string]string{}}},
 		{name: "not dropped, only hidden", here: map[string]string{"segment.ms": "2", copied: "segment.ms"}, source: fetch.TopicConfigs{Hidden: []string{"segment.ms"}}},
 		{name: "unknown key and bad value alone", source: fetch.TopicConfigs{Overrides: map[string]string{"future.key": "1", "segment.bytes": "many", "remote.storage.enable": "true", "retention.ms": "5"}},
@@ -118,7 +118,7 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 	is := func(want map[string]string) func() error {
 		return func() error {
 			got := maps.Clone(n.store.Image().Topic("t").Configs)
-			delete(got, configs.MirrorName)
+			delete(got, config.MirrorName)
 			if !maps.Equal(got, want) {
 				return fmt.Errorf("%v, want %v", got, want)
 			}
@@ -126,7 +126,7 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 		}
 	}
 	first := map[string]string{
-		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", configs.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
+		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", config.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
 	}
 	n.await("copied", is(first))
 	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // overwritten by the next cycle
@@ -138,7 +138,7 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 	n = startMirrorNode(t, dir)
 	second := maps.Clone(first)
 	delete(second, "segment.ms")
-	second[configs.MirrorCopiedConfigs] = "cleanup.policy"
+	second[config.MirrorCopiedConfigs] = "cleanup.policy"
 	n.await("removed here too", is(second))
 	n.refreshTwice()
 	require.Len(t, n.logs.FilterMessage("topic config isn't copied").All(), 1, "said once")
@@ -218,7 +218,7 @@ func (n *mirrorNode) cleanUp() (start int64, compacted bool) {
 // The source's 20 records date from 1970, so every finite retention time has passed.
 func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 	type m = map[string]string
-	const exclude = configs.MirrorTopicPropertiesExclude + "="
+	const exclude = config.MirrorTopicPropertiesExclude + "="
 	for _, row := range []struct {
 		name               string
 		defaults           m // of the source's brokers; nil: its configs are unreadable
@@ -245,7 +245,7 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 			n.create(src, row.mirror...)
 			n.begin(src, "t")
 			if row.defaults != nil {
-				n.awaitConfig(configs.MirrorConfigsPending, "")
+				n.awaitConfig(config.MirrorConfigsPending, "")
 			}
 			start, compacted := n.cleanUp()
 			require.Equal(t, row.mirroring, start)
@@ -265,7 +265,7 @@ func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
 	n := startMirrorNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
-	n.create(src, configs.MirrorLogStartFollow+"=false")
+	n.create(src, config.MirrorLogStartFollow+"=false")
 	n.begin(src, "t")
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
 	n.await("expired records go up to the source's log start", func() error {
@@ -282,9 +282,9 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	commitOnSource(src, "synced", at, 18)
 	shareOnSource(src, "share", map[messages.TopicPartition]int64{at: 18})
 	n := startMirrorNode(t, dir)
-	n.create(src, configs.MirrorTopicPropertiesExclude+"=retention.ms")
+	n.create(src, config.MirrorTopicPropertiesExclude+"=retention.ms")
 	n.begin(src, "t")
-	n.awaitConfig(configs.MirrorConfigsPending, "")
+	n.awaitConfig(config.MirrorConfigsPending, "")
 	n.awaitPosition("synced", at, 18)
 	n.await("share", func() error { return n.startsAt("share", at, 18) })
 	n.commitHere("ahead", at, 20)

@@ -14,8 +14,8 @@ import (
 	"kagami/cluster"
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
@@ -97,12 +97,12 @@ func (s *syncer) list(ctx context.Context) ([]fetch.SourceGroup, error) {
 }
 
 func groupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, err error) {
-	v := configs.MirrorValues(mi.Configs)
-	if include, err = messages.CompilePatterns(v.List(configs.MirrorGroupsInclude)); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", configs.MirrorGroupsInclude, err)
+	v := config.MirrorValues(mi.Configs)
+	if include, err = messages.CompilePatterns(v.List(config.MirrorGroupsInclude)); err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsInclude, err)
 	}
-	if exclude, err = messages.CompilePatterns(v.List(configs.MirrorGroupsExclude)); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", configs.MirrorGroupsExclude, err)
+	if exclude, err = messages.CompilePatterns(v.List(config.MirrorGroupsExclude)); err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", config.MirrorGroupsExclude, err)
 	}
 	return include, exclude, nil
 }

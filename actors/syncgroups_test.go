@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
 	"kagami/test/kafka/stub"
@@ -113,7 +113,7 @@ func TestK5D28D29C19GroupOffsets(t *testing.T) {
 	commitOnSource(src, "a-excluded", at, 15)
 	commitOnSource(src, "b", at, 15)
 	n := startMirrorNode(t, t.TempDir())
-	n.create(src, configs.MirrorGroupsInclude+"=a-.*", configs.MirrorGroupsExclude+"=a-excl.*")
+	n.create(src, config.MirrorGroupsInclude+"=a-.*", config.MirrorGroupsExclude+"=a-excl.*")
 	n.begin(src, "t")
 	n.awaitPosition("a-in", at, 15)
 	require.Equal(t, groups.Position{Topic: "t", Offset: 15, LeaderEpoch: 0, Metadata: "of the source"}, n.position("a-in", at))
@@ -143,7 +143,7 @@ func TestK5D28D29C19GroupOffsets(t *testing.T) {
 	require.Equal(t, int64(10), n.position("a-behind", at).Offset)
 	require.Zero(t, n.Mirrors.SyncErrors(SyncGroups))
 
-	n.alter(messages.ResourceClusterMirror, "m", configs.MirrorGroupsInclude, "b") // edited while it runs
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // edited while it runs
 	n.awaitPosition("b", at, 15)
 }
 
@@ -271,14 +271,14 @@ func TestThousandsOfGroups(t *testing.T) {
 		count = v
 	}
 	src := stubSource(t, 2, 4)
-	n := startMirrorNode(t, t.TempDir(), configs.MirrorRefreshInterval+"=600000")
+	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
 	n.create(src)
 	n.begin(src, "t")
 	for i := range count {
 		commitOnSource(src, fmt.Sprintf("g%04d", i), tpOf("t", int32(i%4)), int64(i%20))
 	}
 	began := time.Now()
-	n.alter(messages.ResourceClusterMirror, "m", configs.MirrorGroupsInclude, "g.*")
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "g.*")
 	for _, i := range []int{0, 1, 999, count - 1} {
 		n.awaitPosition(fmt.Sprintf("g%04d", i), tpOf("t", int32(i%4)), int64(i%20))
 	}
@@ -311,8 +311,8 @@ func TestFinalOffsetSync(t *testing.T) {
 	commitOnSource(src, "g", at, 3)
 	commitOnSource(src, "g", tpOf("recreated", 0), 0)
 	src.Update(func(s *stub.State) { s.Groups["g"].Type = "streams" })
-	n := startMirrorNode(t, t.TempDir(), configs.MirrorRefreshInterval+"=600000")
-	n.create(src, configs.MirrorGroupsSyncInterval+"=3600000")
+	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
+	n.create(src, config.MirrorGroupsSyncInterval+"=3600000")
 	n.begin(src, "t", "paused", "recreated")
 	var got map[string]messages.OffsetSync
 	sync := func() bool {

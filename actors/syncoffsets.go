@@ -14,8 +14,8 @@ import (
 	"kagami/cluster"
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
@@ -67,7 +67,7 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 		mi := o.outside.Image().Mirror(o.mirror)
 		wait, due := offsetSyncTick, false
 		if mi != nil {
-			interval := time.Duration(configs.MirrorValues(mi.Configs).Int64(configs.MirrorGroupsSyncInterval)) * time.Millisecond
+			interval := time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
 			if left := ended.Add(max(interval, pauseMin)).Sub(o.clock.Now()); left <= wait {
 				if due = true; left > 0 {
 					wait = left

@@ -11,8 +11,8 @@ import (
 
 	"kagami/fsm/txn"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/txns"
 	"kagami/persistence/metadata"
 )
@@ -97,10 +97,10 @@ func (ts *Txns) Apply(image *metadata.Image) { ts.shards.apply(image, nil) }
 
 // Settle takes the node's settings from an image.
 func (ts *Txns) Settle(image *metadata.Image) {
-	v := configs.BrokerValues(image.BrokerConfig(ts.config.Node), ts.config.Static)
+	v := config.BrokerValues(image.BrokerConfig(ts.config.Node), ts.config.Static)
 	ts.current.Store(&txnSettings{
-		Config: txn.Config{TimeoutMax: int32(v.Int(configs.TransactionMaxTimeout)), Expiration: v.Int64(configs.TransactionalIDExpiration)},
-		check:  time.Duration(v.Int64(configs.TransactionalIDCheck)) * time.Millisecond,
+		Config: txn.Config{TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)), Expiration: v.Int64(config.TransactionalIDExpiration)},
+		check:  time.Duration(v.Int64(config.TransactionalIDCheck)) * time.Millisecond,
 	})
 }
 

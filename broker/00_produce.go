@@ -28,9 +28,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -128,8 +128,8 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 		}
 		return err
 	}
-	if len(records) > s.topicConfigInt(t, configs.SegmentBytes) {
-		return refuse(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), s.topicConfigInt(t, configs.SegmentBytes)))
+	if len(records) > s.topicConfigInt(t, config.SegmentBytes) {
+		return refuse(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), s.topicConfigInt(t, config.SegmentBytes)))
 	}
 	if req.Acks == acksAll {
 		if mp, ok := t.Partition(p.Partition); ok && len(mp.ISR) < s.topicConfigInt(t, configMinISR) {
@@ -266,7 +266,7 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 	if kind := s.topicConfig(t, configCompression); kind != "producer" {
 		if codec, ok := codecOf(kind); ok {
 			to = &compression{codec: codec}
-			if level := "compression." + kind + ".level"; configs.Topic().Lookup(level) != nil {
+			if level := "compression." + kind + ".level"; config.Topic().Lookup(level) != nil {
 				to.level = s.topicConfigInt(t, level)
 			}
 		}
@@ -275,7 +275,7 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 		compress:      to,
 		version:       version,
 		maxBytes:      s.topicConfigInt(t, configMaxMessageBytes),
-		maxOpened:     s.topicConfigInt(t, configs.MaxDecompressedBytes),
+		maxOpened:     s.topicConfigInt(t, config.MaxDecompressedBytes),
 		now:           s.clock.Now().UnixMilli(),
 		logAppendTime: s.topicConfig(t, configTimestampType) == "LogAppendTime",
 		compacted:     strings.Contains(s.topicConfig(t, configCleanupPolicy), "compact"),

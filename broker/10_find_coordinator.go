@@ -20,8 +20,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 )
 
@@ -65,12 +65,12 @@ func (s *Server) coordinator(ctx context.Context, r *request, req *kmsg.FindCoor
 		if !s.allowed(r, OpDescribe, KindGroup, key) {
 			return nil, messages.ErrGroupNotAuthorized
 		}
-		return s.leaderOf(ctx, r, messages.ConsumerOffsetsTopic, configs.OffsetsTopicPartitions, key)
+		return s.leaderOf(ctx, r, messages.ConsumerOffsetsTopic, config.OffsetsTopicPartitions, key)
 	case req.CoordinatorType == coordinatorTransaction:
 		if !s.allowed(r, OpDescribe, KindTxn, key) {
 			return nil, messages.ErrTxnNotAuthorized
 		}
-		return s.leaderOf(ctx, r, messages.TransactionStateTopic, configs.TransactionTopicPartitions, key)
+		return s.leaderOf(ctx, r, messages.TransactionStateTopic, config.TransactionTopicPartitions, key)
 	case req.CoordinatorType != wire.CoordinatorTypeClusterMirror:
 		return nil, fmt.Errorf("%w: coordinator type %d", messages.ErrInvalidRequest, req.CoordinatorType)
 	case req.Version < coordinatorMirrorSince:
@@ -81,7 +81,7 @@ func (s *Server) coordinator(ctx context.Context, r *request, req *kmsg.FindCoor
 	if err := messages.CheckMirrorName(key); err != nil {
 		return nil, fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
 	}
-	return s.leaderOf(ctx, r, messages.MirrorStateTopic, configs.MirrorStateTopicPartitions, key)
+	return s.leaderOf(ctx, r, messages.MirrorStateTopic, config.MirrorStateTopicPartitions, key)
 }
 
 // leaderOf is the leader of a key's partition of an internal topic, which is

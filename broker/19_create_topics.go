@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
@@ -76,7 +76,7 @@ func (s *Server) partitionsOf(t messages.NewTopic) int {
 	case t.Partitions > 0:
 		return int(t.Partitions)
 	}
-	n, _ := strconv.Atoi(s.brokerConfig(configs.NumPartitions)) // was checked when set
+	n, _ := strconv.Atoi(s.brokerConfig(config.NumPartitions)) // was checked when set
 	return n
 }
 
@@ -132,7 +132,7 @@ func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt
 			own[c.Name] = *c.Value
 		}
 	}
-	d := described{set: configs.Topic(), own: []configs.Layer{{Source: configs.SourceTopic, Values: own}}, node: s.nodeLayers(s.image())}
+	d := described{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.nodeLayers(s.image())}
 	rt.Configs = []kmsg.CreateTopicsResponseTopicConfig{}
 	for _, c := range d.list(&kmsg.DescribeConfigsRequest{}, nil) {
 		rt.Configs = append(rt.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: c.Name, Value: c.Value, ReadOnly: c.ReadOnly, Source: int8(c.Source), IsSensitive: c.IsSensitive})

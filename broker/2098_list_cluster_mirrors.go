@@ -8,7 +8,7 @@ package broker
 import (
 	"context"
 
-	"kagami/messages/configs"
+	"kagami/internal/config"
 	"kagami/messages/wire"
 )
 
@@ -30,8 +30,8 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 		}
 		resp.Mirrors = append(resp.Mirrors, wire.ListClusterMirrorsResponseListedMirror{
 			MirrorName:      m.Name,
-			SourceBootstrap: m.Configs[configs.BootstrapServers],
-			SourceClusterID: m.Configs[configs.MirrorSourceClusterID],
+			SourceBootstrap: m.Configs[config.BootstrapServers],
+			SourceClusterID: m.Configs[config.MirrorSourceClusterID],
 			TopicCount:      counts[m.Name],
 		})
 	}

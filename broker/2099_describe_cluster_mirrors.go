@@ -13,8 +13,8 @@ import (
 	"fmt"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 )
 
@@ -49,7 +49,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			if req.IncludeAuthorizedOperations {
 				m.AuthorizedOperations = s.operations(r, KindClusterMirror, name)
 			}
-			m.SourceClusterID = img.Mirror(name).Configs[configs.MirrorSourceClusterID]
+			m.SourceClusterID = img.Mirror(name).Configs[config.MirrorSourceClusterID]
 			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
 			m.Topics, err = s.describeMirror(ctx, name)
 		}

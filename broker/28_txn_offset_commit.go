@@ -16,8 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/messages/groups"
 	"kagami/messages/txns"
 )
@@ -111,7 +111,7 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	guard := part.GuardTxn(add.Producer, add.Version, 0)
 	defer part.ReleaseTxn(add.Producer.ID, guard)
 	commit.Holds = func() bool { return part.HoldsTxn(add.Producer, guard) }
-	if guard != nil && !(add.VerifyOnly && s.brokerConfig(configs.TransactionVerification) == "false") {
+	if guard != nil && !(add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false") {
 		joined := s.join(ctx, add)
 		err := joined.Err
 		if err == nil && len(joined.Partitions) > 0 {

@@ -21,8 +21,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
@@ -54,8 +54,8 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 
 // described is a resource whose configs are asked for.
 type described struct {
-	set       *configs.Set
-	own, node []configs.Layer
+	set       *config.Set
+	own, node []config.Layer
 	setOnly   bool // only what is set on it
 	unlinked  bool // defaults aren't synonyms: no node setting stands behind them
 }
@@ -74,16 +74,16 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 		if t == nil {
 			return described{}, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, res.ResourceName)
 		}
-		return described{set: configs.Topic(), own: []configs.Layer{{Source: configs.SourceTopic, Values: t.Configs}}, node: s.nodeLayers(img)}, nil
+		return described{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.nodeLayers(img)}, nil
 	case messages.ResourceBroker:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
 			return described{}, messages.ErrClusterNotAuthorized
 		}
 		switch res.ResourceName {
 		case "":
-			return described{set: configs.Broker(), own: []configs.Layer{{Source: configs.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}}, setOnly: true}, nil
+			return described{set: config.Broker(), own: []config.Layer{{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}}, setOnly: true}, nil
 		case strconv.Itoa(int(s.cfg.NodeID)):
-			return described{set: configs.Broker(), own: s.nodeLayers(img)}, nil
+			return described{set: config.Broker(), own: s.nodeLayers(img)}, nil
 		default:
 			return described{}, fmt.Errorf("%w: this is node %d, configs of node %q must be asked for there", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
 		}
@@ -98,7 +98,7 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 		if m == nil {
 			return described{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, res.ResourceName)
 		}
-		return described{set: configs.Mirror(), own: []configs.Layer{{Source: configs.SourceMirror, Values: m.Configs}}}, nil
+		return described{set: config.Mirror(), own: []config.Layer{{Source: config.SourceMirror, Values: m.Configs}}}, nil
 	case messages.ResourceBrokerLogger:
 		return s.describedLogger(r, res.ResourceName)
 	case messages.ResourceGroup:
@@ -108,7 +108,7 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 		if res.ResourceName == "" {
 			return described{}, fmt.Errorf("%w: a group needs a name", messages.ErrInvalidRequest)
 		}
-		return described{set: configs.Group(), own: []configs.Layer{{Source: configs.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.nodeLayers(img)}, nil
+		return described{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.nodeLayers(img)}, nil
 	case messages.ResourceClientMetrics:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
 			return described{}, messages.ErrClusterNotAuthorized
@@ -116,7 +116,7 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 		if res.ResourceName == "" {
 			return described{}, fmt.Errorf("%w: a subscription needs a name", messages.ErrInvalidRequest)
 		}
-		return described{set: configs.ClientMetrics(), own: []configs.Layer{{Source: configs.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName]}}, unlinked: true}, nil
+		return described{set: config.ClientMetrics(), own: []config.Layer{{Source: config.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName]}}, unlinked: true}, nil
 	default:
 		return described{}, fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, res.ResourceType)
 	}
@@ -130,10 +130,10 @@ func (s *Server) describedLogger(r *request, name string) (described, error) {
 	case name != strconv.Itoa(int(s.cfg.NodeID)):
 		return described{}, fmt.Errorf("%w: this is node %d, loggers of node %q must be asked for there", messages.ErrInvalidRequest, s.cfg.NodeID, name)
 	case s.cfg.LogLevel == nil:
-		return described{set: configs.Logger(), own: []configs.Layer{{Source: configs.SourceLogger}}, setOnly: true}, nil
+		return described{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger}}, setOnly: true}, nil
 	}
 	level := strings.ToUpper(s.cfg.LogLevel.String())
-	return described{set: configs.Logger(), own: []configs.Layer{{Source: configs.SourceLogger, Values: map[string]string{configs.RootLogger: level}}}, setOnly: true}, nil
+	return described{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}}, setOnly: true}, nil
 }
 
 // list describes the configs named, all if there are no names.
@@ -149,8 +149,8 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 			continue
 		}
 		all := d.set.Candidates(name, d.own, d.node)
-		unset := all[0].Source == configs.SourceDefault
-		if unset && (d.setOnly || def.Change == configs.ChangeNever) {
+		unset := all[0].Source == config.SourceDefault
+		if unset && (d.setOnly || def.Change == config.ChangeNever) {
 			continue // mirror.name of a topic in no mirror isn't a setting
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
@@ -160,7 +160,7 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 		if req.IncludeSynonyms {
 			for _, syn := range all {
 				// A config that no node has a setting for has no synonyms.
-				if syn.Written != nil && (!d.unlinked && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != configs.SourceDefault) {
+				if syn.Written != nil && (!d.unlinked && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
 					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: shown(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
 				}
 			}
@@ -174,7 +174,7 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 }
 
 // shown hides passwords.
-func shown(d *configs.Def, value *string) *string {
+func shown(d *config.Def, value *string) *string {
 	if d.Sensitive() {
 		return nil
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
@@ -84,12 +84,12 @@ func (s *Server) alterLogger(r *request, c messages.ResourceChange, validateOnly
 	level := zap.NewAtomicLevel()
 	for _, change := range c.Changes {
 		switch {
-		case configs.Logger().Lookup(change.Name) == nil:
-			return fmt.Errorf("%w: there is no logger %q, only %s", messages.ErrInvalidConfig, change.Name, configs.RootLogger)
+		case config.Logger().Lookup(change.Name) == nil:
+			return fmt.Errorf("%w: there is no logger %q, only %s", messages.ErrInvalidConfig, change.Name, config.RootLogger)
 		case change.Op != messages.ConfigSet || change.Value == nil:
 			return fmt.Errorf("%w: the level of logger %s can be set only", messages.ErrInvalidRequest, change.Name)
 		}
-		if err := configs.Logger().Check(change.Name, *change.Value); err != nil {
+		if err := config.Logger().Check(change.Name, *change.Value); err != nil {
 			return err
 		}
 		if err := level.UnmarshalText([]byte(strings.ToLower(*change.Value))); err != nil {

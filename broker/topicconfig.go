@@ -5,32 +5,32 @@ import (
 	"strings"
 	"time"
 
-	"kagami/messages/configs"
+	"kagami/internal/config"
 	"kagami/persistence/metadata"
 )
 
 // Topic configs that the server itself acts on.
 const (
-	configCompression     = configs.CompressionType
-	configMaxMessageBytes = configs.MaxMessageBytes
-	configTimestampType   = configs.MessageTimestampType
-	configTimestampBefore = configs.MessageTimestampBefore
-	configTimestampAfter  = configs.MessageTimestampAfter
-	configCleanupPolicy   = configs.CleanupPolicy
-	configMinISR          = configs.MinInsyncReplicas
+	configCompression     = config.CompressionType
+	configMaxMessageBytes = config.MaxMessageBytes
+	configTimestampType   = config.MessageTimestampType
+	configTimestampBefore = config.MessageTimestampBefore
+	configTimestampAfter  = config.MessageTimestampAfter
+	configCleanupPolicy   = config.CleanupPolicy
+	configMinISR          = config.MinInsyncReplicas
 )
 
 // nodeLayers is what is set on this node: its own, the default of all, its file.
-func (s *Server) nodeLayers(img *metadata.Image) []configs.Layer {
-	return []configs.Layer{
-		{Source: configs.SourceBroker, Values: img.BrokerOwnConfig(s.cfg.NodeID)},
-		{Source: configs.SourceBrokerDefault, Values: img.BrokerDefaultConfig()},
-		{Source: configs.SourceStatic, Values: s.cfg.StaticConfigs},
+func (s *Server) nodeLayers(img *metadata.Image) []config.Layer {
+	return []config.Layer{
+		{Source: config.SourceBroker, Values: img.BrokerOwnConfig(s.cfg.NodeID)},
+		{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()},
+		{Source: config.SourceStatic, Values: s.cfg.StaticConfigs},
 	}
 }
 
 // effective is the first value of a key, "" for none.
-func effective(all []configs.Candidate) string {
+func effective(all []config.Candidate) string {
 	if len(all) == 0 || all[0].Value == nil {
 		return ""
 	}
@@ -42,7 +42,7 @@ func (s *Server) topicConfig(t *metadata.Topic, name string) string {
 	if v, ok := t.Configs[name]; ok {
 		return v
 	}
-	return effective(configs.Topic().Candidates(name, nil, s.nodeLayers(s.image())))
+	return effective(config.Topic().Candidates(name, nil, s.nodeLayers(s.image())))
 }
 
 // topicConfigInt is topicConfig for whole numbers, which were checked when set.
@@ -56,7 +56,7 @@ func (s *Server) topicConfigInt(t *metadata.Topic, name string) int {
 
 // brokerConfig is the effective value of a config of this node.
 func (s *Server) brokerConfig(name string) string {
-	return effective(configs.Broker().Candidates(name, s.nodeLayers(s.image()), nil))
+	return effective(config.Broker().Candidates(name, s.nodeLayers(s.image()), nil))
 }
 
 // brokerMillis is a config of this node in ms.

@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/messages/txns"
 	"kagami/persistence"
 )
@@ -100,7 +100,7 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 			add.Partitions = append(add.Partitions, messages.TopicPartition{Topic: topic.Name, Partition: p.Partition})
 		}
 	}
-	if len(places) == 0 || add.VerifyOnly && s.brokerConfig(configs.TransactionVerification) == "false" {
+	if len(places) == 0 || add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false" {
 		return out
 	}
 	added := s.join(ctx, add)
@@ -123,8 +123,8 @@ const joinPauseMin = time.Millisecond
 // join asks the coordinator; one that is still ending the transaction before is asked
 // again for a while.
 func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
-	left := s.brokerMillis(configs.TransactionAddBackoffMax)
-	longest := s.brokerMillis(configs.TransactionAddBackoff)
+	left := s.brokerMillis(config.TransactionAddBackoffMax)
+	longest := s.brokerMillis(config.TransactionAddBackoff)
 	for pause := min(joinPauseMin, longest); ; pause = min(2*pause, longest) {
 		out := s.deps.Transactions.Join(ctx, add)
 		if !errors.Is(out.Err, messages.ErrConcurrentTransactions) || !add.Version.Bumps() || left < pause {

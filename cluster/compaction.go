@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/compact"
 )
@@ -40,18 +40,18 @@ func (s CompactionSettings) Policy() persistence.CompactionPolicy {
 
 // compactAs fills in what the configs say of compaction. Segments roll early enough
 // for max.compaction.lag.ms, as Kafka's do: the active one is never cleaned.
-func (s *topicSettings) compactAs(topic string, v configs.Values, node map[string]string) {
-	s.compacts = slices.Contains(v.List(configs.CleanupPolicy), "compact")
+func (s *topicSettings) compactAs(topic string, v config.Values, node map[string]string) {
+	s.compacts = slices.Contains(v.List(config.CleanupPolicy), "compact")
 	if !s.compacts {
 		return
 	}
 	s.compaction = CompactionSettings{
-		DeleteRetentionMillis: v.Int64(configs.DeleteRetentionMs), MinLagMillis: v.Int64(configs.MinCompactionLagMs),
-		MaxLagMillis: v.Int64(configs.MaxCompactionLagMs), MinDirtyRatio: v.Float(configs.MinCleanableDirtyRatio),
+		DeleteRetentionMillis: v.Int64(config.DeleteRetentionMs), MinLagMillis: v.Int64(config.MinCompactionLagMs),
+		MaxLagMillis: v.Int64(config.MaxCompactionLagMs), MinDirtyRatio: v.Float(config.MinCleanableDirtyRatio),
 	}
 	if topic == messages.MirrorStateTopic {
 		s.compaction.MirrorStates = true
-		s.compaction.AuditMillis = configs.BrokerValues(node, nil).Int64(configs.MirrorStateAuditRetention)
+		s.compaction.AuditMillis = config.BrokerValues(node, nil).Int64(config.MirrorStateAuditRetention)
 	}
 	s.log.SegmentMillis = min(s.log.SegmentMillis, s.compaction.MaxLagMillis)
 }

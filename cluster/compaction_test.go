@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster/journal"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -33,12 +33,12 @@ func TestCompactionSettings(t *testing.T) {
 	s := settingsOf(topic("t"), nil, false)
 	require.False(t, s.compacts)
 	require.Equal(t, int64(604800000), s.log.SegmentMillis)
-	s = settingsOf(topic("t", configs.CleanupPolicy, "compact,delete", configs.MaxCompactionLagMs, "5000", configs.MinCompactionLagMs, "7"), nil, false)
+	s = settingsOf(topic("t", config.CleanupPolicy, "compact,delete", config.MaxCompactionLagMs, "5000", config.MinCompactionLagMs, "7"), nil, false)
 	require.True(t, s.compacts)
 	require.True(t, s.deletes)
 	require.Equal(t, int64(5000), s.log.SegmentMillis, "a segment rolls early enough to be cleaned in time")
 	require.Equal(t, CompactionSettings{DeleteRetentionMillis: 86400000, MinLagMillis: 7, MaxLagMillis: 5000, MinDirtyRatio: 0.5}, s.compaction)
-	s = settingsOf(topic(messages.MirrorStateTopic, configs.CleanupPolicy, "compact"), map[string]string{configs.MirrorStateAuditRetention: "99"}, false)
+	s = settingsOf(topic(messages.MirrorStateTopic, config.CleanupPolicy, "compact"), map[string]string{config.MirrorStateAuditRetention: "99"}, false)
 	require.True(t, s.compaction.MirrorStates)
 	require.Equal(t, int64(99), s.compaction.AuditMillis)
 	require.Equal(t, int64(math.MaxInt64), s.compaction.MaxLagMillis)
@@ -50,7 +50,7 @@ func (s *several) compacted(name string, id byte, replicas ...messages.NodeID) {
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	s.nodes[replicas[0]].change(r, p, topicConfig(name, configs.CleanupPolicy, "compact"), topicConfig(name, configs.SegmentBytes, "1000"))
+	s.nodes[replicas[0]].change(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
 }
 
 func (n *severalNode) put(topic, key, value string) {

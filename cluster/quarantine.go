@@ -13,9 +13,9 @@ import (
 
 	"kagami/cluster/journal"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
@@ -190,8 +190,8 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		return
 	}
 	node := rs.nodeConfig(img)
-	v := configs.BrokerValues(node, nil)
-	rs.quarantine.SetLimits(quarantine.Limits{RetentionMillis: v.Int64(configs.QuarantineRetentionMs), DeletedBytesMax: v.Int64(configs.QuarantineMaxBytes)})
+	v := config.BrokerValues(node, nil)
+	rs.quarantine.SetLimits(quarantine.Limits{RetentionMillis: v.Int64(config.QuarantineRetentionMs), DeletedBytesMax: v.Int64(config.QuarantineMaxBytes)})
 	for name := range topics {
 		t := img.Topic(name)
 		if t == nil || t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
@@ -199,7 +199,7 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		}
 		// Until the source's settings arrive, a topic that existed before its start has its own.
 		// They count as replaced afterwards, so that a failback cannot expire its history.
-		if s := rs.settings(t, node); !s.pending || t.Configs[configs.MirrorStartPrincipal] != "" {
+		if s := rs.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {
 				p.RetentionMillis, p.RetentionBytes = max(s.retentionMillis, -1), max(s.retentionBytes, -1)

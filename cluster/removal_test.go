@@ -13,9 +13,9 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
@@ -186,7 +186,7 @@ func mirroredOnThree(t *testing.T) *several {
 	t.Helper()
 	s := newSeveral(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
-	s.nodes[1].change(topicConfig("t", configs.SegmentBytes, "1000"), topicConfig("t", configs.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
+	s.nodes[1].change(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
 	mirrorInto(t, s.nodes[1].get("t"), batchRange(0, 40))
 	s.equal(1, "t")
 	return s
@@ -227,7 +227,7 @@ func TestEveryReplicaQuarantines(t *testing.T) {
 
 func TestCopiedRetentionIsQuarantinedAfterAFailover(t *testing.T) {
 	s := mirroredOnThree(t)
-	s.nodes[1].change(topicConfig("t", configs.RetentionMs, "1"))
+	s.nodes[1].change(topicConfig("t", config.RetentionMs, "1"))
 	s.nodes[1].change(topicConfig("t", messages.MirrorNameConfig, ""))
 	r := s.nodes[1].get("t")
 	_, err := r.SetMode(t.Context(), messages.ModeWritable)
@@ -242,7 +242,7 @@ func TestCopiedRetentionIsQuarantinedAfterAFailover(t *testing.T) {
 
 func TestRecordsAreQuarantinedWhenTheSourceEnablesCompaction(t *testing.T) {
 	s := mirroredOnThree(t)
-	s.nodes[1].change(topicConfig("t", configs.CleanupPolicy, "compact"))
+	s.nodes[1].change(topicConfig("t", config.CleanupPolicy, "compact"))
 	c := s.nodes[2].compact("t", 1<<40)
 	require.Positive(t, c.Segments)
 	require.Equal(t, batchRange(0, c.CleanedTo), quarantined(t, s.nodes[2].quarantine))

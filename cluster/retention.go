@@ -6,8 +6,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence"
 )
 
@@ -53,7 +53,7 @@ func (rs *Replicas) RetainNow(ctx context.Context) (deleted int) {
 func (rs *Replicas) retainIf(ctx context.Context, due func(*Replica) bool) (deleted int) {
 	for _, t := range rs.all() {
 		if t.settings.pending && (t.topic.Desired == messages.DesiredStopped || t.topic.Desired == messages.DesiredNone) {
-			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: set them on the topic, then delete its config "+configs.MirrorConfigsPending,
+			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: set them on the topic, then delete its config "+config.MirrorConfigsPending,
 				zap.String(messages.FieldTopic, t.topic.Name))
 		}
 		if !t.settings.retains() {
@@ -80,10 +80,10 @@ func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas)
 	mirror := rs.latest.Mirror(t.topic.Mirror)
 	rs.mu.RUnlock()
 	if mirror != nil && err == nil {
-		if !configs.CopyExcluded(mirror.Configs, configs.RetentionMs) {
+		if !config.CopyExcluded(mirror.Configs, config.RetentionMs) {
 			p.Millis = -1
 		}
-		if !configs.CopyExcluded(mirror.Configs, configs.RetentionBytes) {
+		if !config.CopyExcluded(mirror.Configs, config.RetentionBytes) {
 			p.Bytes = -1
 		}
 		if p.Millis >= 0 || p.Bytes >= 0 {

@@ -3,8 +3,8 @@ package cluster
 import (
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -36,20 +36,20 @@ const producerExpiry = "producer.id.expiration.ms"
 // synced in every append, whatever the configs say; others with flush.messages=1
 // or flush.ms=0. On a node of several the journal does that, see settings.
 func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) topicSettings {
-	v := configs.TopicValues(t.Configs, node)
+	v := config.TopicValues(t.Configs, node)
 	s := topicSettings{
 		log: persistence.Config{
-			SegmentBytes:       v.Int(configs.SegmentBytes),
-			SegmentMillis:      v.Int64(configs.SegmentMs),
-			IndexBytesMax:      v.Int(configs.SegmentIndexBytes),
-			IndexIntervalBytes: v.Int(configs.IndexIntervalBytes),
-			FlushAlways:        flushAlways || messages.IsInternalTopic(t.Name) || v.Int64(configs.FlushMessages) == 1 || v.Int64(configs.FlushMs) == 0,
-			ProducerExpiryMs:   configs.BrokerValues(node, nil).Int64(producerExpiry),
+			SegmentBytes:       v.Int(config.SegmentBytes),
+			SegmentMillis:      v.Int64(config.SegmentMs),
+			IndexBytesMax:      v.Int(config.SegmentIndexBytes),
+			IndexIntervalBytes: v.Int(config.IndexIntervalBytes),
+			FlushAlways:        flushAlways || messages.IsInternalTopic(t.Name) || v.Int64(config.FlushMessages) == 1 || v.Int64(config.FlushMs) == 0,
+			ProducerExpiryMs:   config.BrokerValues(node, nil).Int64(producerExpiry),
 		},
-		deletes:         slices.Contains(v.List(configs.CleanupPolicy), "delete"),
-		retentionMillis: v.Int64(configs.RetentionMs),
-		pending:         v.Bool(configs.MirrorConfigsPending),
-		retentionBytes:  v.Int64(configs.RetentionBytes),
+		deletes:         slices.Contains(v.List(config.CleanupPolicy), "delete"),
+		retentionMillis: v.Int64(config.RetentionMs),
+		pending:         v.Bool(config.MirrorConfigsPending),
+		retentionBytes:  v.Int64(config.RetentionBytes),
 	}
 	s.compactAs(t.Name, v, node)
 	return s
@@ -65,5 +65,5 @@ func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSet
 }
 
 func (rs *Replicas) nodeConfig(img *metadata.Image) map[string]string {
-	return configs.BrokerMap(img.BrokerConfig(rs.opts.Node), rs.opts.Static)
+	return config.BrokerMap(img.BrokerConfig(rs.opts.Node), rs.opts.Static)
 }

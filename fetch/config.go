@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // Names of a mirror's connection configs (spec: configs.md "Connection").
@@ -17,26 +17,26 @@ const (
 	keyBootstrap        = "bootstrap.servers"
 	keyProtocol         = "security.protocol"
 	keyMechanism        = "sasl.mechanism"
-	keyJAAS             = configs.SASLJAAS
+	keyJAAS             = config.SASLJAAS
 	keyClientCallback   = "sasl.client.callback.handler.class"
 	keyLoginCallback    = "sasl.login.callback.handler.class"
 	keyLoginClass       = "sasl.login.class"
 	keyKerberosService  = "sasl.kerberos.service.name"
 	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // the name of a setting
-	keyTLSProtocol      = configs.SSLProtocol
-	keyTLSProtocols     = configs.SSLProtocols
-	keyTLSCiphers       = configs.SSLCiphers
+	keyTLSProtocol      = config.SSLProtocol
+	keyTLSProtocols     = config.SSLProtocols
+	keyTLSCiphers       = config.SSLCiphers
 	keyTLSIdentify      = "ssl.endpoint.identification.algorithm"
-	keyKeyStoreType     = configs.SSLKeystoreType
-	keyKeyStoreFile     = configs.SSLKeystoreLocation
-	keyKeyStorePassword = configs.SSLKeystorePassword
-	keyKeyPassword      = configs.SSLKeyPassword
-	keyKey              = configs.SSLKeystoreKey
-	keyCertChain        = configs.SSLKeystoreChain
-	keyTrustType        = configs.SSLTruststoreType
-	keyTrustFile        = configs.SSLTruststoreLocation
-	keyTrustPassword    = configs.SSLTruststorePassword
-	keyTrustCerts       = configs.SSLTruststoreCerts
+	keyKeyStoreType     = config.SSLKeystoreType
+	keyKeyStoreFile     = config.SSLKeystoreLocation
+	keyKeyStorePassword = config.SSLKeystorePassword
+	keyKeyPassword      = config.SSLKeyPassword
+	keyKey              = config.SSLKeystoreKey
+	keyCertChain        = config.SSLKeystoreChain
+	keyTrustType        = config.SSLTruststoreType
+	keyTrustFile        = config.SSLTruststoreLocation
+	keyTrustPassword    = config.SSLTruststorePassword
+	keyTrustCerts       = config.SSLTruststoreCerts
 )
 
 // Config is a mirror's connection to its source, ready for use. It holds

@@ -12,7 +12,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/keytab"
 	"github.com/twmb/franz-go/pkg/sasl/kerberos"
 
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 )
 
 // krb5File is where realms and their KDCs are read from, unless KRB5_CONFIG names
@@ -87,7 +87,7 @@ var errKeytab = errors.New("it is no keytab, or damaged")
 // loadKeytab reads a keytab. What its parser says isn't told: that holds all bytes of the file, keys
 // among them.
 func loadKeytab(path string) (kt *keytab.Keytab, err error) {
-	b, err := stores.ReadFile(path)
+	b, err := keystore.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}

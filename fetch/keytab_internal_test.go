@@ -9,7 +9,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/keytab"
 	"github.com/stretchr/testify/require"
 
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 )
 
 // TestDamagedKeytab: a keytab that is cut off or damaged is refused, and no byte of it shows.
@@ -42,5 +42,5 @@ func TestDamagedKeytab(t *testing.T) {
 		}
 	}
 	_, err = loadKeytab("/dev/zero")
-	require.ErrorIs(t, err, stores.ErrNoFile)
+	require.ErrorIs(t, err, keystore.ErrNoFile)
 }

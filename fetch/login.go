@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"kagami/messages/jaas"
+	"kagami/internal/security/jaas"
 )
 
 // loginModules are the mechanisms that we have, with the class that Kafka's login

@@ -10,12 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pavlo-v-chernykh/keystore-go/v4"
+	jks "github.com/pavlo-v-chernykh/keystore-go/v4"
 	"github.com/stretchr/testify/require"
 	"software.sslmate.com/src/go-pkcs12"
 
 	"kagami/fetch"
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 )
 
 // javaStores writes a key store of a certificate by ca, and a trust store of ca.
@@ -39,18 +39,18 @@ func javaStores(t *testing.T, ca *authority, typ string) (key, trust string) {
 	}
 	secret, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
 	require.NoError(t, err)
-	write := func(file string, fill func(keystore.KeyStore) error) {
-		ks := keystore.New()
+	write := func(file string, fill func(jks.KeyStore) error) {
+		ks := jks.New()
 		var b bytes.Buffer
 		require.NoError(t, errors.Join(fill(ks), ks.Store(&b, []byte("store-4711"))))
 		require.NoError(t, os.WriteFile(file, b.Bytes(), 0o600))
 	}
-	write(key, func(ks keystore.KeyStore) error {
-		chain := []keystore.Certificate{{Type: "X509", Content: leaf.Raw}, {Type: "X509", Content: ca.cert.Raw}}
-		return ks.SetPrivateKeyEntry("a", keystore.PrivateKeyEntry{CreationTime: time.Now(), PrivateKey: secret, CertificateChain: chain}, []byte("key-4711"))
+	write(key, func(ks jks.KeyStore) error {
+		chain := []jks.Certificate{{Type: "X509", Content: leaf.Raw}, {Type: "X509", Content: ca.cert.Raw}}
+		return ks.SetPrivateKeyEntry("a", jks.PrivateKeyEntry{CreationTime: time.Now(), PrivateKey: secret, CertificateChain: chain}, []byte("key-4711"))
 	})
-	write(trust, func(ks keystore.KeyStore) error {
-		return ks.SetTrustedCertificateEntry("ca", keystore.TrustedCertificateEntry{CreationTime: time.Now(), Certificate: keystore.Certificate{Type: "X509", Content: ca.cert.Raw}})
+	write(trust, func(ks jks.KeyStore) error {
+		return ks.SetTrustedCertificateEntry("ca", jks.TrustedCertificateEntry{CreationTime: time.Now(), Certificate: jks.Certificate{Type: "X509", Content: ca.cert.Raw}})
 	})
 	return key, trust
 }
@@ -80,8 +80,8 @@ func TestJavaStores(t *testing.T) {
 			change []string
 			fault  error
 		}{
-			"wrong password of the key store":   {[]string{"ssl.keystore.password", "wrong-0815"}, stores.ErrPassword},
-			"wrong password of the trust store": {[]string{"ssl.truststore.password", "wrong-0815"}, stores.ErrPassword},
+			"wrong password of the key store":   {[]string{"ssl.keystore.password", "wrong-0815"}, keystore.ErrPassword},
+			"wrong password of the trust store": {[]string{"ssl.truststore.password", "wrong-0815"}, keystore.ErrPassword},
 			"no such file":                      {[]string{"ssl.keystore.location", "/does/not/exist"}, os.ErrNotExist},
 		} {
 			t.Run(typ+" "+name, func(t *testing.T) {

@@ -5,16 +5,16 @@ import (
 	"crypto/x509"
 	"slices"
 
+	"kagami/internal/security/keystore"
 	"kagami/messages"
-	"kagami/messages/stores"
 )
 
 // tlsSettings are the ssl.* configs. Files are read again for every new
 // connection, so that renewed certificates work without a restart (C44).
 type tlsSettings struct {
-	trust     stores.Store // empty: the system's certificates
-	key       stores.Store // empty: no client certificate
-	versions  stores.Versions
+	trust     keystore.Store // empty: the system's certificates
+	key       keystore.Store // empty: no client certificate
+	versions  keystore.Versions
 	checkHost bool
 }
 
@@ -46,7 +46,7 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 	default:
 		add(invalid(keyTLSIdentify, "%q is neither https nor empty", v))
 	}
-	versions, wrong := stores.ParseVersions(configs[keyTLSProtocol], messages.ParseList(configs[keyTLSProtocols]), messages.ParseList(configs[keyTLSCiphers]))
+	versions, wrong := keystore.ParseVersions(configs[keyTLSProtocol], messages.ParseList(configs[keyTLSProtocols]), messages.ParseList(configs[keyTLSCiphers]))
 	t.versions = versions
 	for _, f := range wrong {
 		add(invalid(f.Setting, "%s", f.Why))
@@ -57,11 +57,11 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 }
 
 func (t *tlsSettings) parseTrust(configs map[string]string) error {
-	t.trust = stores.Store{
+	t.trust = keystore.Store{
 		Type: valueOr(configs, keyTrustType, "JKS"), File: configs[keyTrustFile], Password: configs[keyTrustPassword], Chain: configs[keyTrustCerts],
 	}
 	switch {
-	case !slices.Contains(stores.Types(), t.trust.Type):
+	case !slices.Contains(keystore.Types(), t.trust.Type):
 		return invalid(keyTrustType, "%q is not supported: want JKS, PKCS12 or PEM", t.trust.Type)
 	case t.trust.Empty():
 		return nil
@@ -80,14 +80,14 @@ func (t *tlsSettings) parseTrust(configs map[string]string) error {
 }
 
 func (t *tlsSettings) parseKeys(configs map[string]string) error {
-	t.key = stores.Store{
+	t.key = keystore.Store{
 		Type: valueOr(configs, keyKeyStoreType, "JKS"), File: configs[keyKeyStoreFile], Password: configs[keyKeyStorePassword],
 		KeyPassword: configs[keyKeyPassword], Key: configs[keyKey], Chain: configs[keyCertChain],
 	}
 	k, isPEM := t.key, t.key.Type == "PEM"
 	text := k.Key != "" || k.Chain != ""
 	switch {
-	case !slices.Contains(stores.Types(), k.Type):
+	case !slices.Contains(keystore.Types(), k.Type):
 		return invalid(keyKeyStoreType, "%q is not supported: want JKS, PKCS12 or PEM", k.Type)
 	case k.Empty():
 		return nil

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 	"kagami/test/kafka"
 	"kagami/test/kafka/pki"
 )
@@ -31,7 +31,7 @@ func TestKeytool(t *testing.T) {
 			out, err := exec.CommandContext(t.Context(), "keytool", args...).CombinedOutput()
 			require.NoError(t, err, "%s", out)
 		}
-		s, err := NewServer(Settings{ClientAuth: "required", Key: stores.Store{Type: typ, File: store, Password: "storepass"}, Trust: stores.Store{Type: typ, File: trust, Password: "storepass"}}, zap.NewNop())
+		s, err := NewServer(Settings{ClientAuth: "required", Key: keystore.Store{Type: typ, File: store, Password: "storepass"}, Trust: keystore.Store{Type: typ, File: trust, Password: "storepass"}}, zap.NewNop())
 		require.NoError(t, err)
 		leaf, err := x509.ParseCertificate(s.current().Certificates[0].Certificate[0])
 		require.NoError(t, err)
@@ -43,7 +43,7 @@ func TestKeytool(t *testing.T) {
 
 func TestServerSettings(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
-	key := stores.Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))}
+	key := keystore.Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))}
 	s, err := NewServer(Settings{Protocols: []string{"TLSv1.2"}, Ciphers: []string{"TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"}, ClientAuth: "requested", Key: key}, zap.NewNop())
 	require.NoError(t, err)
 	c, err := s.Config().GetConfigForClient(nil)
@@ -61,18 +61,18 @@ func TestServerSettings(t *testing.T) {
 func TestStoreSettings(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
 	text := string(p.PEM(t))
-	good := stores.Store{Type: "PEM", Key: text, Chain: text}
+	good := keystore.Store{Type: "PEM", Key: text, Chain: text}
 	for name, tc := range map[string]struct {
-		key, trust stores.Store
+		key, trust keystore.Store
 		want       string
 	}{
-		"file and text":        {key: stores.Store{Type: "PEM", File: "/x", Key: text, Chain: text}, want: "ssl.keystore.key"},
-		"text of a JKS":        {key: stores.Store{Type: "JKS", Key: text, Chain: text}, want: "ssl.keystore.type"},
-		"key without chain":    {key: stores.Store{Type: "PEM", Key: text}, want: "ssl.keystore.certificate.chain"},
-		"PEM with a password":  {key: stores.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.keystore.password"},
-		"trust file and text":  {key: good, trust: stores.Store{Type: "PEM", File: "/x", Chain: text}, want: "ssl.truststore.certificates"},
-		"trust text of a JKS":  {key: good, trust: stores.Store{Type: "JKS", Chain: text}, want: "ssl.truststore.type"},
-		"trust PEM's password": {key: good, trust: stores.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.truststore.password"},
+		"file and text":        {key: keystore.Store{Type: "PEM", File: "/x", Key: text, Chain: text}, want: "ssl.keystore.key"},
+		"text of a JKS":        {key: keystore.Store{Type: "JKS", Key: text, Chain: text}, want: "ssl.keystore.type"},
+		"key without chain":    {key: keystore.Store{Type: "PEM", Key: text}, want: "ssl.keystore.certificate.chain"},
+		"PEM with a password":  {key: keystore.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.keystore.password"},
+		"trust file and text":  {key: good, trust: keystore.Store{Type: "PEM", File: "/x", Chain: text}, want: "ssl.truststore.certificates"},
+		"trust text of a JKS":  {key: good, trust: keystore.Store{Type: "JKS", Chain: text}, want: "ssl.truststore.type"},
+		"trust PEM's password": {key: good, trust: keystore.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.truststore.password"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := NewServer(Settings{Key: tc.key, Trust: tc.trust}, zap.NewNop())

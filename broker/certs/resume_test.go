@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 	"kagami/test/kafka/pki"
 )
 
@@ -24,7 +24,7 @@ func TestTicketsEndWithTheirAuthority(t *testing.T) {
 		key, trust := filepath.Join(dir, "key.pem"), filepath.Join(dir, "trust.pem")
 		pki.Put(t, key, old.Issue(t, "node", time.Now().Add(time.Hour)).PEM(t))
 		pki.Put(t, trust, old.CA())
-		s, err := NewServer(Settings{ClientAuth: "required", Key: stores.Store{Type: "PEM", File: key}, Trust: stores.Store{Type: "PEM", File: trust}}, zap.NewNop())
+		s, err := NewServer(Settings{ClientAuth: "required", Key: keystore.Store{Type: "PEM", File: key}, Trust: keystore.Store{Type: "PEM", File: trust}}, zap.NewNop())
 		require.NoError(t, err)
 		config := s.Config() // one for all connections, as of a listener
 		user := old.Issue(t, "user", time.Now().Add(time.Hour))

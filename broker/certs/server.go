@@ -11,22 +11,22 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 )
 
 // Settings are a listener's ssl.* settings.
 type Settings struct {
-	Protocol   string       // ssl.protocol
-	Protocols  []string     // ssl.enabled.protocols: TLSv1.2, TLSv1.3
-	Ciphers    []string     // ssl.cipher.suites, by their IANA names
-	ClientAuth string       // ssl.client.auth: none, requested, required
-	Key, Trust stores.Store // Trust empty: the system's
+	Protocol   string         // ssl.protocol
+	Protocols  []string       // ssl.enabled.protocols: TLSv1.2, TLSv1.3
+	Ciphers    []string       // ssl.cipher.suites, by their IANA names
+	ClientAuth string         // ssl.client.auth: none, requested, required
+	Key, Trust keystore.Store // Trust empty: the system's
 }
 
 // Server is the TLS side of one listener. Its methods may be called at any time.
 type Server struct {
 	settings Settings
-	versions stores.Versions
+	versions keystore.Versions
 	auth     tls.ClientAuthType
 	log      *zap.Logger
 
@@ -57,8 +57,8 @@ func (a stamps) same(b stamps) bool {
 func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	out := &Server{settings: s, log: log}
 	var errs []error
-	var faults []stores.Fault
-	if out.versions, faults = stores.ParseVersions(s.Protocol, s.Protocols, s.Ciphers); len(faults) > 0 {
+	var faults []keystore.Fault
+	if out.versions, faults = keystore.ParseVersions(s.Protocol, s.Protocols, s.Ciphers); len(faults) > 0 {
 		for _, f := range faults {
 			errs = append(errs, f)
 		}
@@ -89,7 +89,7 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 }
 
 // checkStores refuses what Kafka refuses, settings that would have no effect among it.
-func checkStores(key, trust stores.Store) (errs []error) {
+func checkStores(key, trust keystore.Store) (errs []error) {
 	bad := func(setting, why string) { errs = append(errs, fmt.Errorf("%s: %s", setting, why)) }
 	text := key.Key != "" || key.Chain != ""
 	switch {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"kagami/messages/stores"
+	"kagami/internal/security/keystore"
 )
 
 // adminOptions say how to reach the admin port of a node. Secrets come from files: on a
@@ -89,7 +89,7 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 func (o adminOptions) tls() (*tls.Config, error) {
 	out := &tls.Config{MinVersion: tls.VersionTLS12}
 	if o.ca != "" {
-		pool, err := stores.Store{Type: "PEM", File: o.ca}.Certificates()
+		pool, err := keystore.Store{Type: "PEM", File: o.ca}.Certificates()
 		if err != nil {
 			return nil, fmt.Errorf("read --ca: %w", err)
 		}
@@ -111,10 +111,10 @@ func (o adminOptions) tls() (*tls.Config, error) {
 	return out, nil
 }
 
-func (o adminOptions) keyStore() (stores.Store, error) {
-	store := stores.Store{Type: "PEM", File: o.certificate}
+func (o adminOptions) keyStore() (keystore.Store, error) {
+	store := keystore.Store{Type: "PEM", File: o.certificate}
 	if o.keyPassword != "" {
-		b, err := stores.ReadFile(o.keyPassword)
+		b, err := keystore.ReadFile(o.keyPassword)
 		if err != nil {
 			return store, fmt.Errorf("read --key-password: %w", err)
 		}
@@ -123,11 +123,11 @@ func (o adminOptions) keyStore() (stores.Store, error) {
 	if o.key == "" {
 		return store, nil
 	}
-	chain, err := stores.ReadFile(o.certificate)
+	chain, err := keystore.ReadFile(o.certificate)
 	if err != nil {
 		return store, fmt.Errorf("read --certificate: %w", err)
 	}
-	key, err := stores.ReadFile(o.key)
+	key, err := keystore.ReadFile(o.key)
 	if err != nil {
 		return store, fmt.Errorf("read --key: %w", err)
 	}

@@ -18,9 +18,9 @@ import (
 	"kagami/broker"
 	"kagami/cluster"
 	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
 )
 
 // Faults of the node's configuration.
@@ -84,21 +84,21 @@ func loadSettings(file string, overrides []string) (settings, error) {
 
 func parseSettings(static map[string]string) (settings, error) {
 	var errs []error
-	unknown, err := configs.ValidateFile(static)
+	unknown, err := config.ValidateFile(static)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", errConfigValue, err))
 	}
-	v := configs.BrokerValues(nil, static)
+	v := config.BrokerValues(nil, static)
 	s := settings{
 		static: static, unknown: unknown, resources: readResources(),
-		nodeID:            messages.NodeID(v.Int64(configs.NodeIDConfig)),
+		nodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
-		adminAddr:         v.String(configs.AdminListen),
-		adminUser:         v.String(configs.AdminUser),
+		adminAddr:         v.String(config.AdminListen),
+		adminUser:         v.String(config.AdminUser),
 		logJSON:           v.String("kagami.log.format") == "json",
 		pprof:             v.Bool("kagami.pprof.enable"),
 		flushInterval:     max(time.Millisecond, time.Duration(v.Int64("log.flush.interval.ms"))*time.Millisecond),
-		snapshotBytes:     v.Int64(configs.MetadataSnapshotBytes),
+		snapshotBytes:     v.Int64(config.MetadataSnapshotBytes),
 		retentionInterval: time.Duration(v.Int64("log.retention.check.interval.ms")) * time.Millisecond,
 	}
 	refused := fmt.Sprint(err)
@@ -115,7 +115,7 @@ func parseSettings(static map[string]string) (settings, error) {
 		fault("log.dirs", err.Error())
 	}
 	if err := checkHostPort(s.adminAddr); err != nil {
-		fault(configs.AdminListen, err.Error())
+		fault(config.AdminListen, err.Error())
 	}
 	if err := s.level.UnmarshalText([]byte(v.String("kagami.log.level"))); err != nil {
 		fault("kagami.log.level", "want debug, info, warn or error")
@@ -130,15 +130,15 @@ func parseSettings(static map[string]string) (settings, error) {
 		errs = append(errs, fmt.Errorf("%w: %w", errConfigValue, err))
 	}
 	s.checkAdminAddress(v, fault)
-	if (s.adminUser == "") != (v.String(configs.AdminPassword) == "") {
-		fault(configs.AdminUser, "goes with "+configs.AdminPassword+": set both or none")
+	if (s.adminUser == "") != (v.String(config.AdminPassword) == "") {
+		fault(config.AdminUser, "goes with "+config.AdminPassword+": set both or none")
 	}
-	if text := v.String(configs.BootstrapScram); text != "" {
+	if text := v.String(config.BootstrapScram); text != "" {
 		if _, err := parseScramUser(text); err != nil {
-			errs = append(errs, fmt.Errorf("%w: %s: %w", errConfigValue, configs.BootstrapScram, err))
+			errs = append(errs, fmt.Errorf("%w: %s: %w", errConfigValue, config.BootstrapScram, err))
 		}
 	}
-	if s.secrets, err = loadSecrets(v.String(configs.SecretsKeyFile), os.LookupEnv); err != nil {
+	if s.secrets, err = loadSecrets(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", errConfigValue, err))
 	}
 	if err := s.parseCluster(v, fault); err != nil {
@@ -148,50 +148,50 @@ func parseSettings(static map[string]string) (settings, error) {
 }
 
 // parseCluster reads what a node of several needs.
-func (s *settings) parseCluster(v configs.Values, fault func(key, why string)) error {
-	s.clusterID = v.String(configs.ClusterID)
-	s.checkpointInterval = time.Duration(v.Int64(configs.JournalCheckpointMs)) * time.Millisecond
-	peers, external := messages.ParseList(v.String(configs.ClusterPeers)), messages.ParseList(v.String(configs.NATSURL))
+func (s *settings) parseCluster(v config.Values, fault func(key, why string)) error {
+	s.clusterID = v.String(config.ClusterID)
+	s.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
+	peers, external := messages.ParseList(v.String(config.ClusterPeers)), messages.ParseList(v.String(config.NATSURL))
 	if len(peers) == 0 && len(external) == 0 {
 		return nil
 	}
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	o := cluster.Options{
-		Listen: v.String(configs.ClusterListen), Advertise: v.String(configs.ClusterAdvertised),
-		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.dataDir, journalFolder), SyncInterval: ms(configs.JournalSyncMs),
-		AllowClear: v.Bool(configs.ClusterAllowClear),
-		TLSCert:    v.String(configs.ClusterTLSCertificate), TLSKey: v.String(configs.ClusterTLSKey), TLSCA: v.String(configs.ClusterTLSCA),
-		User: v.String(configs.ClusterUser), Password: v.String(configs.ClusterPassword),
-		BeatInterval: ms(configs.ClusterBeatMs), DeadAfter: ms(configs.ClusterDeadMs), JournalBytesMax: v.Int64(configs.JournalBytes),
-		ElectionTimeout: ms(configs.JournalElectionMs),
+		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
+		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.dataDir, journalFolder), SyncInterval: ms(config.JournalSyncMs),
+		AllowClear: v.Bool(config.ClusterAllowClear),
+		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
+		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
+		BeatInterval: ms(config.ClusterBeatMs), DeadAfter: ms(config.ClusterDeadMs), JournalBytesMax: v.Int64(config.JournalBytes),
+		ElectionTimeout: ms(config.JournalElectionMs),
 	}
 	if len(external) > 0 {
 		if len(peers) > 0 {
-			fault(configs.ClusterPeers, "set together with "+configs.NATSURL+": nodes meet either one another's servers or the existing ones")
+			fault(config.ClusterPeers, "set together with "+config.NATSURL+": nodes meet either one another's servers or the existing ones")
 		}
 		o.External = &cluster.External{
-			URLs: external, User: v.String(configs.NATSUser), Password: v.String(configs.NATSPassword), Token: v.String(configs.NATSToken),
-			CredentialsFile: v.String(configs.NATSCredentials),
-			TLSCert:         v.String(configs.NATSTLSCertificate), TLSKey: v.String(configs.NATSTLSKey), TLSCA: v.String(configs.NATSTLSCA),
+			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword), Token: v.String(config.NATSToken),
+			CredentialsFile: v.String(config.NATSCredentials),
+			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey), TLSCA: v.String(config.NATSTLSCA),
 		}
-		s.natsReplicas, s.cluster = v.Int(configs.NATSReplicas), &o
+		s.natsReplicas, s.cluster = v.Int(config.NATSReplicas), &o
 		return o.Validate(s.nodeID)
 	}
 	for _, peer := range peers {
 		idText, address, ok := strings.Cut(peer, "@")
 		id, err := strconv.ParseInt(idText, 10, 32)
 		if !ok || err != nil || id < 0 {
-			fault(configs.ClusterPeers, fmt.Sprintf("%q is not id@host:port", peer))
+			fault(config.ClusterPeers, fmt.Sprintf("%q is not id@host:port", peer))
 			continue
 		}
 		if _, twice := o.Peers[messages.NodeID(id)]; twice {
-			fault(configs.ClusterPeers, fmt.Sprintf("node %d stands there twice", id))
+			fault(config.ClusterPeers, fmt.Sprintf("node %d stands there twice", id))
 		}
 		o.Peers[messages.NodeID(id)] = address
 	}
 	if o.Listen == "" {
 		if o.Listen = o.Peers[s.nodeID]; o.Listen == "" {
-			fault(configs.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", s.nodeID, configs.ClusterPeers))
+			fault(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", s.nodeID, config.ClusterPeers))
 			return nil
 		}
 	}

@@ -16,15 +16,15 @@ import (
 	"kagami/broker"
 	"kagami/broker/certs"
 	"kagami/broker/sasl"
+	"kagami/internal/config"
+	"kagami/internal/security/jaas"
+	"kagami/internal/security/keystore"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/jaas"
-	"kagami/messages/secrets"
-	"kagami/messages/stores"
 	"kagami/persistence/metadata"
 )
 
-func (s *settings) parseListeners(v configs.Values, fault func(key, why string)) {
+func (s *settings) parseListeners(v config.Values, fault func(key, why string)) {
 	advertised := map[string]messages.Endpoint{}
 	for _, item := range messages.ParseList(v.String("advertised.listeners")) {
 		name, host, port, err := parseListener(item)
@@ -76,7 +76,7 @@ func (s *settings) parseListeners(v configs.Values, fault func(key, why string))
 	if len(s.listeners) == 0 {
 		fault("listeners", "want at least one, e.g. PLAINTEXT://localhost:9094")
 	}
-	for _, key := range []string{configs.InterBrokerListenerName, "mirror.admin.listener.name"} {
+	for _, key := range []string{config.InterBrokerListenerName, "mirror.admin.listener.name"} {
 		if name := v.String(key); name != "" && !seen[strings.ToUpper(name)] {
 			fault(key, "there is no listener of that name")
 		}
@@ -130,7 +130,7 @@ func (x secured) secure(listeners []broker.Listener) ([]broker.Listener, error) 
 }
 
 func (x secured) one(l *broker.Listener) error {
-	own := configs.ListenerValues(l.Name, x.static)
+	own := config.ListenerValues(l.Name, x.static)
 	switch l.Protocol {
 	case broker.ProtocolPlaintext:
 		return nil
@@ -145,13 +145,13 @@ func (x secured) one(l *broker.Listener) error {
 	}
 }
 
-func (x secured) tls(l *broker.Listener, v configs.Values) error {
-	rules, err := certs.ParseRules(v.String(configs.SSLPrincipalRules))
+func (x secured) tls(l *broker.Listener, v config.Values) error {
+	rules, err := certs.ParseRules(v.String(config.SSLPrincipalRules))
 	if err != nil {
 		return err
 	}
 	s := tlsSettings(v)
-	if l.Protocol == broker.ProtocolSASLSSL && !configs.ListenerValues(l.Name, x.static).Has("", configs.SSLClientAuth) {
+	if l.Protocol == broker.ProtocolSASLSSL && !config.ListenerValues(l.Name, x.static).Has("", config.SSLClientAuth) {
 		s.ClientAuth = "none" // as in Kafka: who a client is, SASL says
 	}
 	server, err := certs.NewServer(s, x.log.Named("tls").With(zap.String("listener", l.Name)))
@@ -163,27 +163,27 @@ func (x secured) tls(l *broker.Listener, v configs.Values) error {
 }
 
 // tlsSettings are the ssl.* settings of a listener or of the admin server.
-func tlsSettings(v configs.Values) certs.Settings {
+func tlsSettings(v config.Values) certs.Settings {
 	return certs.Settings{
-		Protocol: v.String(configs.SSLProtocol), Protocols: v.List(configs.SSLProtocols), Ciphers: v.List(configs.SSLCiphers), ClientAuth: v.String(configs.SSLClientAuth),
-		Key: stores.Store{
-			Type: v.String(configs.SSLKeystoreType), File: v.String(configs.SSLKeystoreLocation), Password: v.String(configs.SSLKeystorePassword),
-			KeyPassword: v.String(configs.SSLKeyPassword), Key: v.String(configs.SSLKeystoreKey), Chain: v.String(configs.SSLKeystoreChain),
+		Protocol: v.String(config.SSLProtocol), Protocols: v.List(config.SSLProtocols), Ciphers: v.List(config.SSLCiphers), ClientAuth: v.String(config.SSLClientAuth),
+		Key: keystore.Store{
+			Type: v.String(config.SSLKeystoreType), File: v.String(config.SSLKeystoreLocation), Password: v.String(config.SSLKeystorePassword),
+			KeyPassword: v.String(config.SSLKeyPassword), Key: v.String(config.SSLKeystoreKey), Chain: v.String(config.SSLKeystoreChain),
 		},
-		Trust: stores.Store{
-			Type: v.String(configs.SSLTruststoreType), File: v.String(configs.SSLTruststoreLocation), Password: v.String(configs.SSLTruststorePassword),
-			Chain: v.String(configs.SSLTruststoreCerts),
+		Trust: keystore.Store{
+			Type: v.String(config.SSLTruststoreType), File: v.String(config.SSLTruststoreLocation), Password: v.String(config.SSLTruststorePassword),
+			Chain: v.String(config.SSLTruststoreCerts),
 		},
 	}
 }
 
-func (x secured) sasl(l *broker.Listener, own configs.Listener) error {
+func (x secured) sasl(l *broker.Listener, own config.Listener) error {
 	v := own.Of("")
-	names := v.List(configs.SASLMechanisms)
+	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
-		return fmt.Errorf("%s isn't set: name one of %s at least", configs.SASLMechanisms, strings.Join(configs.Mechanisms(), ", "))
+		return fmt.Errorf("%s isn't set: name one of %s at least", config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
 	}
-	l.SASL = &broker.SASL{ReceiveBytesMax: v.Int(configs.SASLMaxReceive), FailureDelay: time.Duration(v.Int64(configs.SASLFailureDelay)) * time.Millisecond}
+	l.SASL = &broker.SASL{ReceiveBytesMax: v.Int(config.SASLMaxReceive), FailureDelay: time.Duration(v.Int64(config.SASLFailureDelay)) * time.Millisecond}
 	var errs []error
 	for _, name := range names {
 		of := own.Of(name)
@@ -192,17 +192,17 @@ func (x secured) sasl(l *broker.Listener, own configs.Listener) error {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 			continue
 		}
-		l.SASL.Mechanisms = append(l.SASL.Mechanisms, broker.Mechanism{Mechanism: m, MaxReauth: time.Duration(of.Int64(configs.SASLMaxReauth)) * time.Millisecond})
+		l.SASL.Mechanisms = append(l.SASL.Mechanisms, broker.Mechanism{Mechanism: m, MaxReauth: time.Duration(of.Int64(config.SASLMaxReauth)) * time.Millisecond})
 	}
 	return errors.Join(errs...)
 }
 
-func (x secured) mechanism(name string, v configs.Values) (sasl.Mechanism, error) {
+func (x secured) mechanism(name string, v config.Values) (sasl.Mechanism, error) {
 	switch name {
 	case sasl.Plain:
-		users, err := plainUsers(v.String(configs.SASLJAAS))
+		users, err := plainUsers(v.String(config.SASLJAAS))
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", configs.SASLJAAS, err)
+			return nil, fmt.Errorf("%s: %w", config.SASLJAAS, err)
 		}
 		return sasl.NewPlain(users), nil
 	case sasl.ScramSHA256:
@@ -212,7 +212,7 @@ func (x secured) mechanism(name string, v configs.Values) (sasl.Mechanism, error
 	case sasl.OAuthBearer:
 		return x.oauth(v)
 	default:
-		return nil, fmt.Errorf("not supported: %s are", strings.Join(configs.Mechanisms(), ", "))
+		return nil, fmt.Errorf("not supported: %s are", strings.Join(config.Mechanisms(), ", "))
 	}
 }
 
@@ -262,20 +262,20 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 	return u.all
 }
 
-func (x secured) oauth(v configs.Values) (sasl.Mechanism, error) {
-	if v.String(configs.OAuthJWKS) == "" {
-		return nil, fmt.Errorf("%s isn't set: say where the keys are that tokens are signed with", configs.OAuthJWKS)
+func (x secured) oauth(v config.Values) (sasl.Mechanism, error) {
+	if v.String(config.OAuthJWKS) == "" {
+		return nil, fmt.Errorf("%s isn't set: say where the keys are that tokens are signed with", config.OAuthJWKS)
 	}
-	keys, err := sasl.NewKeySet(v.String(configs.OAuthJWKS), time.Duration(v.Int64(configs.OAuthJWKSRefresh))*time.Millisecond, x.now, x.log.Named("oauth"))
+	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, x.now, x.log.Named("oauth"))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", configs.OAuthJWKS, err)
+		return nil, fmt.Errorf("%s: %w", config.OAuthJWKS, err)
 	}
 	if err := keys.CheckFile(); err != nil {
-		return nil, fmt.Errorf("%s: %w", configs.OAuthJWKS, err)
+		return nil, fmt.Errorf("%s: %w", config.OAuthJWKS, err)
 	}
 	return sasl.NewOAuthBearer(sasl.OAuth{
-		Keys: keys, Issuer: v.String(configs.OAuthIssuer), Audience: v.List(configs.OAuthAudience), UserClaim: v.String(configs.OAuthUserClaim),
-		ClockSkew: time.Duration(v.Int64(configs.OAuthClockSkew)) * time.Second, Now: x.now,
+		Keys: keys, Issuer: v.String(config.OAuthIssuer), Audience: v.List(config.OAuthAudience), UserClaim: v.String(config.OAuthUserClaim),
+		ClockSkew: time.Duration(v.Int64(config.OAuthClockSkew)) * time.Second, Now: x.now,
 	}), nil
 }
 

@@ -18,8 +18,8 @@ import (
 	"kagami/cluster"
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 	"kagami/persistence/quarantine"
@@ -255,7 +255,7 @@ func (n *node) startMirroring(ctx context.Context) error {
 
 // bind opens the listeners, so that ports are known, and registers this node.
 func (n *node) bind(ctx context.Context) error {
-	v := configs.BrokerValues(nil, n.settings.static)
+	v := config.BrokerValues(nil, n.settings.static)
 	perIP := v.Int("max.connections.per.ip")
 	if perIP == 1<<31-1 {
 		perIP = 0
@@ -266,11 +266,11 @@ func (n *node) bind(ctx context.Context) error {
 	}
 	n.broker, err = broker.New(broker.Config{
 		NodeID: n.settings.nodeID, Listeners: listeners, StaticConfigs: n.settings.static,
-		RequestBytesQueued: v.Int(configs.QueuedRequestBytes), AnswerBytesQueued: v.Int(configs.QueuedAnswerBytes),
+		RequestBytesQueued: v.Int(config.QueuedRequestBytes), AnswerBytesQueued: v.Int(config.QueuedAnswerBytes),
 		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.shown, InSync: n.inSync(),
-		QuotaWindow: time.Duration((v.Int(configs.QuotaWindowNum)-1)*v.Int(configs.QuotaWindowSize)) * time.Second,
+		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
 		LogLevel:    &n.level, LogDir: n.logDir,
 	}, n.brokerDeps(), n.clock, n.log)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 
 	"kagami/actors"
 	"kagami/cluster"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
 )
@@ -243,7 +243,7 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 	coordinator, shard := coordinatorOf(image, m.Name)
 	states := map[string]int32{}
 	r := row{
-		"mirror": m.Name, "bootstrap": m.Configs[configs.BootstrapServers], "sourceClusterId": m.Configs[configs.MirrorSourceClusterID],
+		"mirror": m.Name, "bootstrap": m.Configs[config.BootstrapServers], "sourceClusterId": m.Configs[config.MirrorSourceClusterID],
 		"coordinator": shard, "node": coordinator, "states": states, "error": "", "reachable": false,
 	}
 	topics, partitions := 0, 0

@@ -20,9 +20,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 )
 
 type randomCommand struct {
@@ -195,8 +195,8 @@ func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			x.site.node.replicas.RetainNow(x.t.Context())
 			y.setRetention(longRetention)
 		}
-		if x.site.node.store.Image().Topic(y.name).Configs[configs.MirrorConfigsPending] == "true" {
-			y.setConfig(messages.ResourceTopic, y.name, configs.MirrorConfigsPending, "false") // resumes retention
+		if x.site.node.store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
+			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // resumes retention
 		}
 		y.checkRecords()
 		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, x.next()
@@ -258,7 +258,7 @@ func (x *siteTopic) recover() {
 }
 
 func (x *siteTopic) setIncludePatterns() {
-	x.setConfig(messages.ResourceClusterMirror, "m", configs.MirrorTopicsInclude, pickOne(x.randomRun, ".*", ".*", "t.*", ""))
+	x.setConfig(messages.ResourceClusterMirror, "m", config.MirrorTopicsInclude, pickOne(x.randomRun, ".*", ".*", "t.*", ""))
 }
 
 const longRetention = "604800000"

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"kagami/cluster"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // replicaLag tells which nodes have reached what was the end of a journal shard
@@ -63,7 +63,7 @@ func (n *node) watchLag(ctx context.Context) {
 	go func() {
 		defer close(ended)
 		for {
-			lag := time.Duration(configs.BrokerValues(n.store.Image().BrokerConfig(n.settings.nodeID), n.settings.static).Int64(configs.ReplicaLagMax)) * time.Millisecond
+			lag := time.Duration(config.BrokerValues(n.store.Image().BrokerConfig(n.settings.nodeID), n.settings.static).Int64(config.ReplicaLagMax)) * time.Millisecond
 			beats := map[messages.NodeID]cluster.Beat{}
 			for _, id := range n.members.Live() {
 				if b, _, ok := n.members.Beat(id); ok {

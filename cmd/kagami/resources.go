@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kagami/messages/configs"
+	"kagami/internal/config"
 )
 
 const (
@@ -46,12 +46,12 @@ func (r resources) bufferBytes() int64 { return max(1<<20, min(256<<20, r.memory
 // lowerDefaults sets the configs that the operator has not set and whose defaults do not
 // fit into the limits.
 func (r resources) lowerDefaults(static map[string]string) {
-	v := configs.BrokerValues(nil, static)
+	v := config.BrokerValues(nil, static)
 	for key, most := range map[string]int64{
-		"max.connections":          int64(r.files / 2),
-		configs.CleanerMapBytes:    r.bufferBytes(),
-		configs.QueuedAnswerBytes:  r.bufferBytes(),
-		configs.QueuedRequestBytes: max(r.bufferBytes(), v.Int64("socket.request.max.bytes")),
+		"max.connections":         int64(r.files / 2),
+		config.CleanerMapBytes:    r.bufferBytes(),
+		config.QueuedAnswerBytes:  r.bufferBytes(),
+		config.QueuedRequestBytes: max(r.bufferBytes(), v.Int64("socket.request.max.bytes")),
 	} {
 		if _, set := static[key]; !set && v.Int64(key) > most {
 			static[key] = strconv.FormatInt(most, 10)

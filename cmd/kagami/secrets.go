@@ -13,8 +13,8 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/admin"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/persistence/metadata"
 )
 
@@ -29,7 +29,7 @@ func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, e
 	text, set := env(secretsKeyEnv)
 	switch {
 	case file != "" && set:
-		return nil, fmt.Errorf("%s and %s in the environment are both set: set one", configs.SecretsKeyFile, secretsKeyEnv)
+		return nil, fmt.Errorf("%s and %s in the environment are both set: set one", config.SecretsKeyFile, secretsKeyEnv)
 	case set:
 		r, err := secrets.Parse(text)
 		if err != nil {
@@ -41,11 +41,11 @@ func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, e
 	}
 	b, err := readPrivate(file)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", configs.SecretsKeyFile, err)
+		return nil, fmt.Errorf("%s: %w", config.SecretsKeyFile, err)
 	}
 	r, err := secrets.Parse(string(b))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %s: %w", configs.SecretsKeyFile, file, err)
+		return nil, fmt.Errorf("%s: %s: %w", config.SecretsKeyFile, file, err)
 	}
 	return r, nil
 }
@@ -80,7 +80,7 @@ const unopenedShown = 5
 // checkSecrets refuses to go on when the image has secrets that none of the keys opens.
 func (n *node) checkSecrets() error {
 	faults := n.store.Image().Unopened(n.settings.secrets)
-	if len(faults) == 0 || configs.BrokerValues(nil, n.settings.static).Bool(configs.SecretsUnreadable) {
+	if len(faults) == 0 || config.BrokerValues(nil, n.settings.static).Bool(config.SecretsUnreadable) {
 		return nil
 	}
 	more := ""
@@ -92,7 +92,7 @@ func (n *node) checkSecrets() error {
 		texts[i] = strings.ReplaceAll(f.Error(), "\n", "; ")
 	}
 	return fmt.Errorf("%w: %s%s. Set %s (or %s in the environment) to the keys of the other nodes; if a key is lost, %s=true starts the node without, to set those secrets again",
-		errSecretsKey, strings.Join(texts, "; "), more, configs.SecretsKeyFile, secretsKeyEnv, configs.SecretsUnreadable)
+		errSecretsKey, strings.Join(texts, "; "), more, config.SecretsKeyFile, secretsKeyEnv, config.SecretsUnreadable)
 }
 
 // watchSecrets tells in the log what can't be read, now and when it changes, and under
@@ -107,7 +107,7 @@ func (n *node) watchSecrets(context.Context) error {
 		text := fmt.Sprint(errors.Join(faults...))
 		if len(faults) > 0 && text != told {
 			n.log.Error("secrets can't be read by this node: the mirrors and users don't work here", zap.Errors("secrets", faults),
-				zap.String("setting", configs.SecretsKeyFile), zap.Strings("keys", n.settings.secrets.IDs()))
+				zap.String("setting", config.SecretsKeyFile), zap.Strings("keys", n.settings.secrets.IDs()))
 		}
 		told = text
 		counts := d.New.SecretCounts()

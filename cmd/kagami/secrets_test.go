@@ -19,8 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/secrets"
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/leak"
 )

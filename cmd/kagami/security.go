@@ -14,18 +14,18 @@ import (
 	"kagami/broker"
 	"kagami/broker/acl"
 	"kagami/broker/sasl"
+	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/configs"
 )
 
 // authorizer is who decides what clients may do, nil for nobody.
 func (n *node) authorizer() broker.Authorizer {
-	v := configs.BrokerValues(nil, n.settings.static)
-	if v.String(configs.AuthorizerClass) == "" {
+	v := config.BrokerValues(nil, n.settings.static)
+	if v.String(config.AuthorizerClass) == "" {
 		return nil
 	}
 	return acl.New(acl.Options{
-		Image: n.store.Image, SuperUsers: configs.ParseSuperUsers(v.String(configs.SuperUsers)), AllowIfNone: v.Bool(configs.AllowEveryoneIfNoACL),
+		Image: n.store.Image, SuperUsers: config.ParseSuperUsers(v.String(config.SuperUsers)), AllowIfNone: v.Bool(config.AllowEveryoneIfNoACL),
 	})
 }
 
@@ -120,7 +120,7 @@ const bootstrapTimeout = time.Minute
 
 // bootstrapUser makes the first SCRAM user, while there is none.
 func (n *node) bootstrapUser(ctx context.Context) error {
-	text := configs.BrokerValues(nil, n.settings.static).String(configs.BootstrapScram)
+	text := config.BrokerValues(nil, n.settings.static).String(config.BootstrapScram)
 	if text == "" || len(n.store.Image().ScramUsers()) > 0 {
 		return nil
 	}

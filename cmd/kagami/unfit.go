@@ -6,14 +6,14 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/broker"
-	"kagami/messages/configs"
+	"kagami/internal/config"
 )
 
 // warnUnfit tells what a node may start with and clients then stumble over, or which lets in more
 // than its operator may think.
 func (n *node) warnUnfit(listeners []broker.Listener) {
-	v := configs.BrokerValues(nil, n.settings.static)
-	if v.String(configs.SuperUsers) != "" && v.String(configs.AuthorizerClass) == "" {
+	v := config.BrokerValues(nil, n.settings.static)
+	if v.String(config.SuperUsers) != "" && v.String(config.AuthorizerClass) == "" {
 		n.log.Warn("super.users has no effect without authorizer.class.name: everybody may do everything")
 	}
 	offered := map[string]bool{}
@@ -27,7 +27,7 @@ func (n *node) warnUnfit(listeners []broker.Listener) {
 			n.warnCertificate(l, n.settings.advertised[i].Host)
 		}
 	}
-	if u, err := parseScramUser(v.String(configs.BootstrapScram)); err == nil && !offered[u.mechanism.String()] {
+	if u, err := parseScramUser(v.String(config.BootstrapScram)); err == nil && !offered[u.mechanism.String()] {
 		n.log.Warn("no listener offers the mechanism of the user in kagami.bootstrap.scram", zap.String("mechanism", u.mechanism.String()))
 	}
 }

@@ -7,8 +7,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/security/secrets"
 	"kagami/messages/batch"
-	"kagami/messages/secrets"
 )
 
 // When secrets change their key, from clear text to the first one most of all, what the log

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strconv"
 
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
 	"kagami/messages/wire"
 )
 
@@ -18,18 +18,18 @@ import (
 // as the log has. Who uses one opens it then ([OpenConfigs], [OpenScram]).
 
 // configSet is the settings of a kind of resource, nil for none.
-func configSet(kind messages.ResourceType) *configs.Set {
+func configSet(kind messages.ResourceType) *config.Set {
 	switch kind {
 	case messages.ResourceTopic:
-		return configs.Topic()
+		return config.Topic()
 	case messages.ResourceBroker:
-		return configs.Broker()
+		return config.Broker()
 	case messages.ResourceClusterMirror:
-		return configs.Mirror()
+		return config.Mirror()
 	case messages.ResourceGroup:
-		return configs.Group()
+		return config.Group()
 	case messages.ResourceClientMetrics:
-		return configs.ClientMetrics()
+		return config.ClientMetrics()
 	case messages.ResourceBrokerLogger:
 		return nil
 	default:

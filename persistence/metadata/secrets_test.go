@@ -15,10 +15,10 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/internal/security/secrets/secretstest"
 	"kagami/messages"
-	"kagami/messages/configs"
-	"kagami/messages/secrets"
-	"kagami/messages/secrets/secretstest"
 	"kagami/messages/wire"
 )
 
@@ -203,5 +203,5 @@ func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 			}
 		}
 	}
-	require.True(t, configs.Mirror().Lookup("sasl.jaas.config").Sensitive())
+	require.True(t, config.Mirror().Lookup("sasl.jaas.config").Sensitive())
 }

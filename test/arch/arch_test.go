@@ -63,7 +63,7 @@ func room(importPath string) string {
 
 // ours says which of our own rooms a room may import (besides internal and itself).
 var ours = map[string][]string{
-	"internal":    {},
+	"internal":    {"messages"},
 	"messages":    {},
 	"fsm":         {"messages"},
 	"persistence": {"messages"},
@@ -97,9 +97,9 @@ var third = map[string][]string{
 	"golang.org/x/oauth2":                     {"fetch"},
 	"github.com/jcmturner/":                   {"fetch"},
 	"github.com/go-jose/go-jose":              {"broker"},
-	"github.com/pavlo-v-chernykh/":            {"messages"},
-	"github.com/youmark/pkcs8":                {"messages", "test"},
-	"software.sslmate.com/src/go-pkcs12":      {"messages"},
+	"github.com/pavlo-v-chernykh/":            {"internal"},
+	"github.com/youmark/pkcs8":                {"internal", "test"},
+	"software.sslmate.com/src/go-pkcs12":      {"internal"},
 	"github.com/klauspost/compress":           {"messages", "persistence", "broker", "cmd", "test"},
 	"github.com/pierrec/lz4":                  {"messages", "persistence", "broker", "cmd", "test"},
 }

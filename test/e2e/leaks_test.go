@@ -36,8 +36,8 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"kagami/client"
+	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/secrets"
 	"kagami/test/kafka"
 	"kagami/test/kafka/leak"
 	"kagami/test/kafka/pki"

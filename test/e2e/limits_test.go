@@ -13,15 +13,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"kagami/messages/configs"
+	"kagami/internal/config"
 	"kagami/test/kafka"
 )
 
 // productDefaults undoes the short intervals that the harness gives to every node.
 func productDefaults() map[string]string {
 	out := map[string]string{}
-	for _, key := range []string{configs.MirrorRefreshInterval, configs.MirrorFetchBackoff, configs.MirrorFailedRetryInitial} {
-		out[key] = configs.BrokerValues(nil, nil).String(key)
+	for _, key := range []string{config.MirrorRefreshInterval, config.MirrorFetchBackoff, config.MirrorFailedRetryInitial} {
+		out[key] = config.BrokerValues(nil, nil).String(key)
 	}
 	return out
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/messages/configs"
+	"kagami/internal/config"
 	"kagami/test/kafka"
 )
 
@@ -64,7 +64,7 @@ func (w *world) awaitOverrides(topic string, want map[string]string) {
 	require.NoError(w.t, kafka.Poll(ctx, func() error {
 		got, err := overrides(ctx, w.b, topic)
 		maps.DeleteFunc(got, func(key, _ string) bool {
-			return want[key] == "" && (configs.ControlsCleanup(key) || key == configs.MaxMessageBytes || key == configs.MaxDecompressedBytes)
+			return want[key] == "" && (config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
 		})
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("%s has %v, want %v", topic, got, want)
@@ -287,8 +287,8 @@ func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 		}
 		got, err := overrides(w.ctx, w.b, topics[i])
 		require.NoError(t, err)
-		require.Equal(t, "delete", got[configs.CleanupPolicy], "a default of A's brokers")
-		require.NotContains(t, got, configs.MirrorConfigsPending)
+		require.Equal(t, "delete", got[config.CleanupPolicy], "a default of A's brokers")
+		require.NotContains(t, got, config.MirrorConfigsPending)
 	}
 
 	// A restart truncates the stop's marker; local groups that read past it must not skip a record.

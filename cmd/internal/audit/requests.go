@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
-	"kagami/messages/configs"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -19,7 +19,7 @@ import (
 const hidden = "(hidden)"
 
 // shownConfig is what may be shown of a setting: never a secret.
-func shownConfig(set *configs.Set, name string, value *string) string {
+func shownConfig(set *config.Set, name string, value *string) string {
 	def := set.Lookup(name)
 	switch {
 	case value == nil:
@@ -92,18 +92,18 @@ func (r *requests) mirrorEvent(step metadata.Step, e Event) (Event, bool) {
 	default:
 		e.Kind = KindConfigs
 	}
-	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, configs.Mirror())
+	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
 	return e, true
 }
 
-func changedConfigs(records []metadata.Record, kind messages.ResourceType, name string, set *configs.Set) map[string]string {
+func changedConfigs(records []metadata.Record, kind messages.ResourceType, name string, set *config.Set) map[string]string {
 	out := map[string]string{}
 	for _, rec := range records {
 		c, ok := rec.(*wire.ConfigRecord)
 		if !ok || messages.ResourceType(c.ResourceType) != kind || c.ResourceName != name {
 			continue
 		}
-		if def := set.Lookup(c.Name); def != nil && def.Internal || c.Name == messages.MirrorNameConfig || c.Name == configs.MirrorConfigsPending {
+		if def := set.Lookup(c.Name); def != nil && def.Internal || c.Name == messages.MirrorNameConfig || c.Name == config.MirrorConfigsPending {
 			continue
 		}
 		out[c.Name] = shownConfig(set, c.Name, c.Value)
@@ -136,7 +136,7 @@ func (r *requests) topicEvents(step metadata.Step, name string, at Event) []Even
 		if before == nil {
 			e.Detail = fmt.Sprintf("topic created, id %s, partitions: %d", now.ID, len(now.Partitions))
 		}
-		if kind == KindStart && now.Configs[configs.MirrorStartForced] != "" {
+		if kind == KindStart && now.Configs[config.MirrorStartForced] != "" {
 			e.Detail = strings.TrimSpace("--force " + e.Detail)
 		}
 		out = append(out, e)
@@ -144,7 +144,7 @@ func (r *requests) topicEvents(step metadata.Step, name string, at Event) []Even
 	if !was || !is {
 		return out
 	}
-	if set := changedConfigs(step.Records, messages.ResourceTopic, name, configs.Topic()); len(set) > 0 {
+	if set := changedConfigs(step.Records, messages.ResourceTopic, name, config.Topic()); len(set) > 0 {
 		e := at
 		e.Kind, e.Configs = KindTopicSet, set
 		out = append(out, e)

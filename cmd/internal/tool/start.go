@@ -13,8 +13,8 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
+	"kagami/internal/config"
 	"kagami/messages"
-	settings "kagami/messages/configs"
 	"kagami/messages/wire"
 )
 
@@ -38,7 +38,7 @@ func openSource(_ context.Context, mirror string, configs map[string]string) (mi
 // storedConfigs are the settings of the mirror as the destination tells them:
 // values of passwords are missing, and their keys are in hidden.
 func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]string, hidden []string, err error) {
-	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false, settings.Mirror().Names()...)
+	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false, config.Mirror().Names()...)
 	if unknownMirror(err) {
 		return nil, nil, t.notFound()
 	}

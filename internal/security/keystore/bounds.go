@@ -1,4 +1,4 @@
-package stores
+package keystore
 
 import (
 	"encoding/asn1"

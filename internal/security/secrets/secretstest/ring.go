@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"kagami/messages/secrets"
+	"kagami/internal/security/secrets"
 )
 
 // Ring has a key for each seed, of that byte alone; the first one encrypts.

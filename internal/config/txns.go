@@ -1,4 +1,4 @@
-package configs
+package config
 
 // Keys of nodes for transactions.
 const (

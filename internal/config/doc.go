@@ -1,4 +1,4 @@
-// Package configs defines every configuration key that this cluster knows: of
+// Package config defines every configuration key that this cluster knows: of
 // topics, of nodes (Kafka's "broker configs") and of cluster mirrors.
 //
 // Its two main types are [Def], one key with its type, default, check and
@@ -10,6 +10,6 @@
 // The package owns no state: what is set on which resource stands in the
 // metadata log, what a node's file says in that node's memory. It opens no
 // files and never prints the value of a password.
-package configs
+package config
 
 //go:generate go test . -run TestReferenceIsUpToDate -update
