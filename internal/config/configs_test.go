@@ -26,7 +26,7 @@ func TestReferenceIsUpToDate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(have) != want {
-		t.Fatalf("%s differs from the definitions: run go test ./messages/configs -update", file)
+		t.Fatalf("%s differs from the definitions: run go test ./internal/config -update", file)
 	}
 }
 

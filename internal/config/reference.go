@@ -10,7 +10,7 @@ func Reference() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration reference
 
-Generated from the definitions in messages/configs; a test keeps it up to date.
+Generated from the definitions in internal/config; a test keeps it up to date.
 
 A node reads its own settings from a properties file. Topic, node and mirror
 settings that may change at run time are set with ` + "`kafka-configs`" + ` or any Kafka
