@@ -1,7 +1,7 @@
 package actors
 
 import (
-	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages/batch"
 )
 
@@ -9,4 +9,4 @@ import (
 // coordinator's replay does: for replays outside of one, such as an audit. Fold
 // what it returns with [fsm.Shard.Apply]. An error is for a damaged record, and
 // for one of a type or version that this build doesn't know.
-func DecodeStateRecord(rec batch.Record) (fsm.Record, error) { return decodeStateRecord(rec) }
+func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) { return decodeStateRecord(rec) }

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -60,7 +61,7 @@ type (
 	}
 	coordinatorLoaded struct {
 		attempt int64
-		shard   *fsm.Shard
+		shard   *mirrorstate.Shard
 		records int
 		end     int64
 		err     error
@@ -91,9 +92,9 @@ type coordinator struct {
 
 	ctx     context.Context //nolint:containedctx // bounds the shard's workers, ended in Stopping
 	cancel  context.CancelFunc
-	attempt int64      // of loading; answers of an older one are dropped
-	shard   *fsm.Shard // nil while loading
-	end     int64      // of the log, as far as shard is a replay of it
+	attempt int64              // of loading; answers of an older one are dropped
+	shard   *mirrorstate.Shard // nil while loading
+	end     int64              // of the log, as far as shard is a replay of it
 	queue   []pendingRequest
 	reads   []pendingRead // arrived while a group was on its way
 	storing *stateGroup
@@ -113,7 +114,7 @@ type pendingRead struct {
 
 // stateGroup is what one append stores.
 type stateGroup struct {
-	plan     fsm.Plan
+	plan     mirrorstate.Plan
 	requests []pendingRequest // answered with the plan's answers, in order
 }
 
@@ -191,8 +192,8 @@ func (s *coordinator) load(c actor.Context) {
 
 // replayStates folds a log of __mirror_state up to end. A corrupt record is logged and
 // left out; damage of the log itself is an error.
-func replayStates(ctx context.Context, log persistence.Log, end, ticket int64, zl *zap.Logger) (*fsm.Shard, int, error) {
-	shard := fsm.NewShard(ticket)
+func replayStates(ctx context.Context, log persistence.Log, end, ticket int64, zl *zap.Logger) (*mirrorstate.Shard, int, error) {
+	shard := mirrorstate.NewShard(ticket)
 	n, err := replayShard(ctx, log, end, func(rec batch.Record) {
 		r, err := decodeStateRecord(rec)
 		if err == nil {
@@ -304,7 +305,7 @@ func (s *coordinator) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byt
 // checkCreation makes a leader retry while it and the coordinator know different topics of
 // the same name. Leader epochs restart with a recreated topic, so a state or fence that is
 // attributed to the wrong one would lock out the new topic's leader.
-func checkCreation(lives fsm.Lives, topic string, createdAt int64) error {
+func checkCreation(lives mirrorstate.Lives, topic string, createdAt int64) error {
 	if known, _ := lives(topic); createdAt > 0 && createdAt != known {
 		return fmt.Errorf("topic %s was just created or deleted: %w", topic, messages.ErrCoordinatorLoading)
 	}
@@ -332,7 +333,7 @@ func (s *coordinator) refuses() error {
 }
 
 // lives tells a topic's life by the newest image.
-func (s *coordinator) lives() fsm.Lives {
+func (s *coordinator) lives() mirrorstate.Lives {
 	image := s.image()
 	return func(topic string) (int64, bool) {
 		t := image.Topic(topic)
@@ -363,9 +364,9 @@ func (s *coordinator) next(c actor.Context) {
 }
 
 // gone plans tombstones of deleted mirrors and drops what deleted topics left.
-func (s *coordinator) gone() fsm.Plan {
+func (s *coordinator) gone() mirrorstate.Plan {
 	image := s.image()
-	var plan fsm.Plan
+	var plan mirrorstate.Plan
 	for _, mirror := range s.shard.Stale(func(name string) bool { return image.Mirror(name) != nil }) {
 		plan.Records = append(plan.Records, s.shard.PlanDeleteMirror(mirror, "mirror deleted").Records...)
 	}

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -364,20 +365,20 @@ func TestStateRecordCodec(t *testing.T) {
 		CutRecords: 4, CutBytes: 500, CutFrom: 8, CutTo: 12, GapFrom: 1, GapTo: 2, GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
 	}
 	tp := messages.TopicPartition{Topic: "my-topic", Partition: 0}
-	tests := map[string]fsm.Record{
+	tests := map[string]mirrorstate.Record{
 		"state": {
-			Kind: fsm.RecordState, Mirror: "my-mirror", Partition: tp, State: full, Created: 17,
-			Cause: "error (row 14)", Principal: "User:node-1", RequestID: "r",
+			Kind: mirrorstate.RecordState, Mirror: "my-mirror", Partition: tp, State: full, Created: 17,
+			Cause: "error (fail)", Principal: "User:node-1", RequestID: "r",
 		},
-		"bare state": {Kind: fsm.RecordState, Mirror: "m", Partition: tp, State: func() messages.PartitionState {
+		"bare state": {Kind: mirrorstate.RecordState, Mirror: "m", Partition: tp, State: func() messages.PartitionState {
 			s := messages.UnknownPartitionState()
 			s.State = messages.StateMirroring
 			return s
 		}(), Created: messages.NoOffset},
-		"epochs":           {Kind: fsm.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{tp: 5}, Created: messages.NoOffset},
-		"no epochs":        {Kind: fsm.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{}, Created: messages.NoOffset},
-		"states tombstone": {Kind: fsm.RecordStatesTombstone, Mirror: "m", Created: messages.NoOffset, Cause: "mirror deleted"},
-		"epochs tombstone": {Kind: fsm.RecordEpochsTombstone, Mirror: "m", Created: messages.NoOffset},
+		"epochs":           {Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{tp: 5}, Created: messages.NoOffset},
+		"no epochs":        {Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{}, Created: messages.NoOffset},
+		"states tombstone": {Kind: mirrorstate.RecordStatesTombstone, Mirror: "m", Created: messages.NoOffset, Cause: "mirror deleted"},
+		"epochs tombstone": {Kind: mirrorstate.RecordEpochsTombstone, Mirror: "m", Created: messages.NoOffset},
 	}
 	for name, want := range tests {
 		t.Run(name, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
@@ -24,25 +25,25 @@ const (
 )
 
 // encodeStateRecord is one uncompressed single-record batch (records.md).
-func encodeStateRecord(r fsm.Record, millis int64) ([]byte, error) {
+func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 	headers := auditHeaders(r)
 	switch r.Kind {
-	case fsm.RecordState:
+	case mirrorstate.RecordState:
 		key := wire.NewMirrorPartitionStateKey()
 		key.MirrorName = r.Mirror
 		v := wire.NewMirrorPartitionStateValue()
 		v.TopicName, v.Partition = r.Partition.Topic, r.Partition.Partition
 		v.State, v.PreviousState, v.RetryAttempt = int8(r.State.State), int8(r.State.Previous), r.State.RetryAttempt
 		return batch.Single(millis, key.AppendTo(nil), v.AppendTo(nil), append(headers, stateHeaders(r)...)...), nil
-	case fsm.RecordEpochs:
+	case mirrorstate.RecordEpochs:
 		key := wire.NewLastMirrorEpochsKey()
 		key.MirrorName = r.Mirror
 		return batch.Single(millis, key.AppendTo(nil), epochsValue(r.Epochs), headers...), nil
-	case fsm.RecordStatesTombstone:
+	case mirrorstate.RecordStatesTombstone:
 		key := wire.NewMirrorPartitionStateKey()
 		key.MirrorName = r.Mirror
 		return batch.Single(millis, key.AppendTo(nil), nil, headers...), nil
-	case fsm.RecordEpochsTombstone:
+	case mirrorstate.RecordEpochsTombstone:
 		key := wire.NewLastMirrorEpochsKey()
 		key.MirrorName = r.Mirror
 		return batch.Single(millis, key.AppendTo(nil), nil, headers...), nil
@@ -70,7 +71,7 @@ func epochsValue(epochs map[messages.TopicPartition]int32) []byte {
 	return v.AppendTo(nil)
 }
 
-func auditHeaders(r fsm.Record) []batch.RecordHeader {
+func auditHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	var out []batch.RecordHeader
 	add := func(key, value string) {
 		if value != "" {
@@ -85,7 +86,7 @@ func auditHeaders(r fsm.Record) []batch.RecordHeader {
 
 // stateHeaders hold all private facts each time: the record before this one may
 // be compacted away.
-func stateHeaders(r fsm.Record) []batch.RecordHeader {
+func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	var out []batch.RecordHeader
 	add := func(key, value string) { out = append(out, batch.RecordHeader{Key: key, Value: []byte(value)}) }
 	s := r.State
@@ -117,12 +118,12 @@ func stateHeaders(r fsm.Record) []batch.RecordHeader {
 var errOtherRecord = errors.New("record of an unknown type")
 
 // decodeStateRecord reads one record of __mirror_state.
-func decodeStateRecord(rec batch.Record) (fsm.Record, error) {
+func decodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 	kind, err := wire.MirrorStateType(rec.Key)
 	if err != nil {
-		return fsm.Record{}, err
+		return mirrorstate.Record{}, err
 	}
-	out := fsm.Record{Created: messages.NoOffset}
+	out := mirrorstate.Record{Created: messages.NoOffset}
 	switch kind {
 	case wire.RecordTypePartitionState:
 		err = decodeState(rec, &out)
@@ -135,12 +136,12 @@ func decodeStateRecord(rec batch.Record) (fsm.Record, error) {
 	return out, err
 }
 
-func decodeState(rec batch.Record, out *fsm.Record) error {
+func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	key := wire.NewMirrorPartitionStateKey()
 	if err := key.ReadFrom(rec.Key); err != nil {
 		return err
 	}
-	out.Mirror, out.Kind = key.MirrorName, fsm.RecordStatesTombstone
+	out.Mirror, out.Kind = key.MirrorName, mirrorstate.RecordStatesTombstone
 	if rec.Value == nil {
 		return nil
 	}
@@ -148,7 +149,7 @@ func decodeState(rec batch.Record, out *fsm.Record) error {
 	if err := v.ReadFrom(rec.Value); err != nil {
 		return err
 	}
-	out.Kind = fsm.RecordState
+	out.Kind = mirrorstate.RecordState
 	out.Partition = messages.TopicPartition{Topic: v.TopicName, Partition: v.Partition}
 	s := messages.UnknownPartitionState()
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
@@ -170,12 +171,12 @@ func decodeState(rec batch.Record, out *fsm.Record) error {
 	return nil
 }
 
-func decodeEpochs(rec batch.Record, out *fsm.Record) error {
+func decodeEpochs(rec batch.Record, out *mirrorstate.Record) error {
 	key := wire.NewLastMirrorEpochsKey()
 	if err := key.ReadFrom(rec.Key); err != nil {
 		return err
 	}
-	out.Mirror, out.Kind = key.MirrorName, fsm.RecordEpochsTombstone
+	out.Mirror, out.Kind = key.MirrorName, mirrorstate.RecordEpochsTombstone
 	if rec.Value == nil {
 		return nil
 	}
@@ -183,7 +184,7 @@ func decodeEpochs(rec batch.Record, out *fsm.Record) error {
 	if err := v.ReadFrom(rec.Value); err != nil {
 		return err
 	}
-	out.Kind, out.Epochs = fsm.RecordEpochs, map[messages.TopicPartition]int32{}
+	out.Kind, out.Epochs = mirrorstate.RecordEpochs, map[messages.TopicPartition]int32{}
 	for _, t := range v.Topics {
 		for _, p := range t.Partitions {
 			out.Epochs[messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}] = p.LastMirrorEpoch
@@ -215,7 +216,7 @@ func numbers(text string) map[string]int64 {
 }
 
 // writesOf turns a WriteMirrorStates request into the core's writes, in order.
-func writesOf(req *wire.WriteMirrorStatesRequest, lives fsm.Lives) []fsm.Write {
+func writesOf(req *wire.WriteMirrorStatesRequest, lives mirrorstate.Lives) []fsm.Write {
 	var out []fsm.Write
 	for _, t := range req.Topics {
 		created := messages.NoOffset
@@ -239,7 +240,7 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lives fsm.Lives) []fsm.Write {
 }
 
 // writeAnswer answers a request; answers are in the order of writesOf.
-func writeAnswer(req *wire.WriteMirrorStatesRequest, answers []fsm.Answer) []byte {
+func writeAnswer(req *wire.WriteMirrorStatesRequest, answers []mirrorstate.Answer) []byte {
 	resp := wire.NewWriteMirrorStatesResponse()
 	n := 0
 	for _, t := range req.Topics {
@@ -267,7 +268,7 @@ func writeRefusal(req *wire.WriteMirrorStatesRequest, err error) []byte {
 	for _, t := range req.Topics {
 		n += len(t.Partitions)
 	}
-	return writeAnswer(req, slices.Repeat([]fsm.Answer{{Err: err, Previous: messages.StateUnknown}}, n))
+	return writeAnswer(req, slices.Repeat([]mirrorstate.Answer{{Err: err, Previous: messages.StateUnknown}}, n))
 }
 
 // readAnswer answers a read, or refuses every partition with err.

@@ -280,7 +280,7 @@ func (p *partition) report(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.Moved:
 		v := p.core.View()
-		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("row", o.Row.Number)}
+		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("transition", o.Transition.Name)}
 		if v.Hold != "" {
 			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("why", v.Error),
 				zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)

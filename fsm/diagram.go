@@ -10,8 +10,8 @@ import (
 func Mermaid() string {
 	var b strings.Builder
 	b.WriteString("stateDiagram-v2\n    [*] --> UNKNOWN\n")
-	for i := range rows {
-		r := &rows[i]
+	for i := range transitions {
+		r := &transitions[i]
 		for _, from := range r.From {
 			fmt.Fprintf(&b, "    %s --> %s: %s\n", from, r.To, label(r))
 		}
@@ -19,12 +19,12 @@ func Mermaid() string {
 	return b.String()
 }
 
-func label(r *Row) string {
+func label(r *Transition) string {
 	names := make([]string, len(r.On))
 	for i, e := range r.On {
 		names[i] = e.String()
 	}
-	out := "(" + r.Number + ") " + strings.Join(names, " / ")
+	out := "(" + r.Name + ") " + strings.Join(names, " / ")
 	if r.If.Name != "" {
 		out += " [" + r.If.Name + "]"
 	}
@@ -36,9 +36,9 @@ func label(r *Row) string {
 func Markdown() string {
 	var b strings.Builder
 	b.WriteString("| # | From | Event | Guard | To | Stored | Before | After | Why |\n| --- | --- | --- | --- | --- | --- | --- | --- | --- |\n")
-	for i := range rows {
-		r := &rows[i]
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s | %s |\n", r.Number, list(r.From), list(r.On), r.If.Name,
+	for i := range transitions {
+		r := &transitions[i]
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s | %s |\n", r.Name, list(r.From), list(r.On), r.If.Name,
 			r.To, r.Persist, list(r.Before), list(r.Then), r.Why)
 	}
 	return b.String()

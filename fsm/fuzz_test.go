@@ -1,8 +1,10 @@
-package fsm
+package fsm_test
 
 import (
 	"testing"
 
+	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 )
 
@@ -16,25 +18,25 @@ func FuzzTable(f *testing.F) {
 	f.Add([]byte{0, 2, 3, 22, 8, 9, 21, 8, 4, 20, 8})
 	f.Add([]byte{0, 2, 3, 24, 10, 12, 8, 13, 8, 14, 15, 8})
 	f.Fuzz(func(t *testing.T, script []byte) {
-		p, s := NewPartition("m", tp(0), messages.NoOffset), NewShard(1)
-		env := Env{Policy: RetryPolicy{MaxAttempts: 3}, Random: 0.5}
-		var inFlight []Write
+		p, s := fsm.NewPartition("m", testPartition, messages.NoOffset), mirrorstate.NewShard(1)
+		env := fsm.Env{Policy: fsm.RetryPolicy{MaxAttempts: 3}, Random: 0.5}
+		var inFlight []fsm.Write
 		var timer uint32
 		epoch := int32(5) // never goes down
 		state := p.State()
-		take := func(outs []Output, answered bool) {
+		take := func(outs []fsm.Output, answered bool) {
 			for _, o := range outs {
 				switch o := o.(type) {
-				case PersistWrite:
+				case fsm.PersistWrite:
 					inFlight = append(inFlight, o.Write)
-				case Moved:
-					if o.From != state || !Leads(o.From, o.To) || !answered {
+				case fsm.Moved:
+					if o.From != state || !fsm.Leads(o.From, o.To) || !answered {
 						t.Fatalf("moved %s -> %s in %s", o.From, o.To, state)
 					}
 					state = o.To
-				case SetTimer:
+				case fsm.SetTimer:
 					timer = o.Timer
-				case Align, Fetch, RaiseEpoch, OpenPartition:
+				case fsm.Align, fsm.Fetch, fsm.RaiseEpoch, fsm.OpenPartition:
 					if len(inFlight) > 0 {
 						t.Fatalf("%T before the write is stored", o)
 					}
@@ -56,12 +58,12 @@ func FuzzTable(f *testing.F) {
 				s.Commit(plan)
 				w := inFlight[0]
 				inFlight = nil
-				take(p.Step(Written{Number: w.Number, Previous: plan.Answers[0].Previous, Attempt: plan.Answers[0].Attempt}, env), true)
+				take(p.Step(fsm.Written{Number: w.Number, Previous: plan.Answers[0].Previous, Attempt: plan.Answers[0].Attempt}, env), true)
 				continue
 			case b%32 == 0 || b%32 == 1:
 				take(p.Step(in, env), false)
 				state, inFlight = p.State(), nil
-				take(p.Step(Loaded{State: s.Read("m", tp(0), messages.NoOffset, p.epoch, p.number), Ticket: 1}, env), false)
+				take(p.Step(fsm.Loaded{State: s.Read("m", testPartition, messages.NoOffset, p.View().LeaderEpoch, p.LastWriteNumber()), Ticket: 1}, env), false)
 				continue
 			}
 			take(p.Step(in, env), false)
@@ -71,72 +73,72 @@ func FuzzTable(f *testing.F) {
 
 // fuzzInput makes an input of one byte; the work number is right but for bytes
 // above 128.
-func fuzzInput(b byte, p *Partition, timer uint32, epoch *int32) Input {
-	work := p.work
+func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
+	work := p.CurrentWork()
 	if b > 128 {
 		work--
 	}
 	switch b % 32 {
 	case 0:
-		p.Step(Resign{}, Env{})
-		return Lead{Epoch: *epoch, Desired: messages.DesiredActive}
+		p.Step(fsm.Resign{}, fsm.Env{})
+		return fsm.Lead{Epoch: *epoch, Desired: messages.DesiredActive}
 	case 1:
-		p.Step(Resign{}, Env{})
-		return Lead{Epoch: *epoch, Desired: messages.DesiredStopped}
+		p.Step(fsm.Resign{}, fsm.Env{})
+		return fsm.Lead{Epoch: *epoch, Desired: messages.DesiredStopped}
 	case 2:
-		return Truncated{Work: work, Cut: Cut{From: 1, To: 3, Records: 2}}
+		return fsm.Truncated{Work: work, Cut: fsm.Cut{From: 1, To: 3, Records: 2}}
 	case 3:
-		return Converged{Work: work, Convergence: Convergence{Assigned: 1}}
+		return fsm.Converged{Work: work, Convergence: fsm.Convergence{Assigned: 1}}
 	case 4:
-		return Failed{Work: work, Cause: CauseConnection, Text: "x"}
+		return fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: "x"}
 	case 5:
-		return Healthy{Work: work}
+		return fsm.Healthy{Work: work}
 	case 6:
-		return EpochAhead{Work: work, BatchEpoch: 9}
+		return fsm.EpochAhead{Work: work, BatchEpoch: 9}
 	case 7:
-		return Raised{Work: work, Epoch: 20, Min: 19}
+		return fsm.Raised{Work: work, Epoch: 20, Min: 19}
 	case 9:
-		return FetcherGone{Work: work}
+		return fsm.FetcherGone{Work: work}
 	case 10:
-		return Sealed{Work: work, LastEpoch: 3, ResetEpoch: messages.NoEpoch}
+		return fsm.Sealed{Work: work, LastEpoch: 3, ResetEpoch: messages.NoEpoch}
 	case 11:
-		return Sealed{Work: work, LastEpoch: 3, ResetEpoch: 9}
+		return fsm.Sealed{Work: work, LastEpoch: 3, ResetEpoch: 9}
 	case 12:
-		return StepDone{Work: work, Step: StepBump, Epoch: 6}
+		return fsm.StepDone{Work: work, Step: fsm.StepBump, Epoch: 6}
 	case 13:
-		return StepDone{Work: work, Step: StepAbort}
+		return fsm.StepDone{Work: work, Step: fsm.StepAbort}
 	case 14:
-		return StepDone{Work: work, Step: StepReset}
+		return fsm.StepDone{Work: work, Step: fsm.StepReset}
 	case 15:
-		return RetryDue{Timer: timer}
+		return fsm.RetryDue{Timer: timer}
 	case 16:
-		return Recover{}
+		return fsm.Recover{}
 	case 17:
-		return Fault{Hold: messages.HoldSourceChanged, Text: "x"}
+		return fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"}
 	case 18:
-		return Refreshed{OK: true}
+		return fsm.Refreshed{OK: true}
 	case 19:
-		return Refreshed{OK: b > 128}
+		return fsm.Refreshed{OK: b > 128}
 	case 20:
-		return Wish{Desired: messages.DesiredActive}
+		return fsm.Wish{Desired: messages.DesiredActive}
 	case 21:
-		return Wish{Desired: messages.DesiredPaused}
+		return fsm.Wish{Desired: messages.DesiredPaused}
 	case 22:
-		return Wish{Desired: messages.DesiredStopped}
+		return fsm.Wish{Desired: messages.DesiredStopped}
 	case 23:
-		return Noted{Cut: Cut{From: 1, To: 2, Records: 1}, Gap: Gap{From: 2, To: 3}}
+		return fsm.Noted{Cut: fsm.Cut{From: 1, To: 2, Records: 1}, Gap: fsm.Gap{From: 2, To: 3}}
 	case 24:
-		return Reconnect{}
+		return fsm.Reconnect{}
 	case 25:
-		return PolicyChanged{}
+		return fsm.PolicyChanged{}
 	case 26:
-		return Fault{Hold: messages.HoldTopicMismatch, Text: "x"}
+		return fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "x"}
 	case 27:
-		return FaultOver{}
+		return fsm.FaultOver{}
 	case 28:
-		return Failed{Work: work, Cause: CauseInternal, Text: "x"}
+		return fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: "x"}
 	default:
 		*epoch++
-		return Lead{Epoch: *epoch, Desired: p.desired}
+		return fsm.Lead{Epoch: *epoch, Desired: p.View().Desired}
 	}
 }

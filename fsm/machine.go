@@ -15,11 +15,11 @@ import (
 // ErrRefused says that the table has no row for this state, event and facts.
 var ErrRefused = errors.New("transition refused")
 
-// Transition is an answer of [Machine.Ask]: where an event leads. Nothing has
+// Change is an answer of [Machine.Ask]: where an event leads. Nothing has
 // moved yet.
-type Transition struct {
-	From, To messages.State
-	Row      *Row
+type Change struct {
+	From, To   messages.State
+	Transition *Transition
 }
 
 // Machine is the state of one partition and the way to change it: ask, persist,
@@ -42,10 +42,10 @@ func (m *Machine) Set(s messages.State) { m.state = s }
 
 // Ask returns where event leads under the facts, or an error that wraps
 // [ErrRefused]. The machine doesn't move.
-func (m *Machine) Ask(on Event, f Facts) (Transition, error) {
+func (m *Machine) Ask(on Event, f Facts) (Change, error) {
 	row := find(m.state, on, f)
 	if row == nil {
-		return Transition{}, fmt.Errorf("%w: %q in %s (desired %s)", ErrRefused, on, m.state, f.Desired)
+		return Change{}, fmt.Errorf("%w: %q in %s (desired %s)", ErrRefused, on, m.state, f.Desired)
 	}
 	r, ok := runners.Get().(*runner)
 	if !ok {
@@ -54,9 +54,9 @@ func (m *Machine) Ask(on Event, f Facts) (Transition, error) {
 	defer runners.Put(r)
 	to, err := r.ask(m.state, row, on)
 	if err != nil {
-		return Transition{}, err
+		return Change{}, err
 	}
-	return Transition{From: m.state, To: to, Row: row}, nil
+	return Change{From: m.state, To: to, Transition: row}, nil
 }
 
 // runners are idle looplab machines; a pool, so that idle partitions cost none.
@@ -72,9 +72,9 @@ type runner struct {
 func newRunner() *runner {
 	r := &runner{}
 	var descs fsm.Events
-	for i := range rows {
-		for _, on := range rows[i].On {
-			descs = append(descs, fsm.EventDesc{Name: eventName(&rows[i], on), Src: stateNames(rows[i].From), Dst: rows[i].To.String()})
+	for i := range transitions {
+		for _, on := range transitions[i].On {
+			descs = append(descs, fsm.EventDesc{Name: eventName(&transitions[i], on), Src: stateNames(transitions[i].From), Dst: transitions[i].To.String()})
 		}
 	}
 	r.machine = fsm.NewFSM(messages.StateUnknown.String(), descs, fsm.Callbacks{
@@ -88,7 +88,7 @@ func newRunner() *runner {
 	return r
 }
 
-func (r *runner) ask(from messages.State, row *Row, on Event) (messages.State, error) {
+func (r *runner) ask(from messages.State, row *Transition, on Event) (messages.State, error) {
 	r.machine.SetState(from.String())
 	r.target = ""
 	err := r.machine.Event(uncancelled{}, eventName(row, on))
@@ -105,7 +105,7 @@ func (r *runner) ask(from messages.State, row *Row, on Event) (messages.State, e
 	return from, fmt.Errorf("%w: unknown target %q", ErrRefused, r.target)
 }
 
-func eventName(row *Row, on Event) string { return row.Number + " " + on.String() }
+func eventName(row *Transition, on Event) string { return row.Name + " " + on.String() }
 
 func stateNames(list []messages.State) []string {
 	out := make([]string, len(list))

@@ -74,7 +74,7 @@ type pendingWrite struct {
 	kind       writeKind
 	number     int64
 	epoch      int32
-	transition Transition
+	transition Change
 	cause      Cause
 	hold       messages.Hold
 	lme        int32
@@ -295,13 +295,13 @@ func (p *Partition) fire(on Event, env Env, d decision) {
 		p.emit(Refused{Err: err})
 		return
 	}
-	p.do(tr.Row.Before, env)
-	if tr.Row.Persist == PersistNothing {
-		if tr.Row.Number == "18" {
+	p.do(tr.Transition.Before, env)
+	if tr.Transition.Persist == PersistNothing {
+		if tr.Transition.Name == "give-up" {
 			p.permanent = true
 			p.emit(Permanent{Attempt: f.Attempts})
 		}
-		p.do(tr.Row.Then, env)
+		p.do(tr.Transition.Then, env)
 		return
 	}
 	if d.hold != "" {
@@ -310,14 +310,14 @@ func (p *Partition) fire(on Event, env Env, d decision) {
 	pw := pendingWrite{kind: writeState, transition: tr, cause: d.cause, hold: d.hold}
 	w := NewWrite(p.mirror, p.tp)
 	w.State, w.Hold = tr.To, d.hold
-	if tr.Row.Persist == PersistReset {
+	if tr.Transition.Persist == PersistReset {
 		pw.kind, w.State = writeReset, messages.StateUnknown
 	}
 	what := d.what
 	if what == "" {
 		what = on.String()
 	}
-	w.Cause = fmt.Sprintf("%s (row %s)", what, tr.Row.Number)
+	w.Cause = fmt.Sprintf("%s (%s)", what, tr.Transition.Name)
 	w.Principal, w.RequestID = d.by.Principal, d.by.RequestID
 	w.Notes.Error = d.text
 	p.send(pw, w)
@@ -356,7 +356,7 @@ func (p *Partition) written(in Written, env Env) {
 		p.moved(pw, env)
 	case writeReset:
 		p.stopFailures, p.permanent = 0, false
-		p.do(pw.transition.Row.Then, env)
+		p.do(pw.transition.Transition.Then, env)
 	case writeHealth:
 		p.stored.Error = ""
 	case writeLME:
@@ -372,7 +372,7 @@ func (p *Partition) moved(pw pendingWrite, env Env) {
 	tr := pw.transition
 	p.machine.Set(tr.To)
 	p.stored.State, p.stored.Hold = tr.To, pw.hold
-	p.emit(Moved{Transition: tr})
+	p.emit(Moved(tr))
 	if tr.From == messages.StateFailed && tr.To != messages.StateFailed {
 		p.cause, p.permanent, p.timerSet = 0, false, false
 		p.stopFailed = false
@@ -391,14 +391,14 @@ func (p *Partition) moved(pw pendingWrite, env Env) {
 		if p.stored.Previous == messages.StateUnknown {
 			p.stored.LME = messages.NoEpoch // an older stop's entry went with this record
 		}
-		if tr.From != messages.StateFailed || tr.Row.Number == "11 FAILED" {
+		if tr.From != messages.StateFailed || tr.Transition.Name == "stop-after-failure" {
 			p.stopFailures = 0
 		}
 	case messages.StateStopped, messages.StatePaused:
 		p.stopFailures, p.stored.Error = 0, ""
 	case messages.StateUnknown, messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing:
 	}
-	p.do(tr.Row.Then, env)
+	p.do(tr.Transition.Then, env)
 }
 
 // catchUp feeds what waited for the write.

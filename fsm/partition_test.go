@@ -1,4 +1,4 @@
-package fsm
+package fsm_test
 
 import (
 	"fmt"
@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 )
 
@@ -16,117 +18,131 @@ import (
 // are answered at once unless held; effects are noted and answered by the test.
 type rig struct {
 	t      *testing.T
-	part   *Partition
-	shard  *Shard
-	env    Env
+	part   *fsm.Partition
+	shard  *mirrorstate.Shard
+	env    fsm.Env
 	epoch  int32
 	wish   messages.Desired
-	path   []string // states as the partition moved
-	acts   []string // effects since the last clear
-	last   Output   // last effect with a work number
-	timer  SetTimer
+	path   []string   // states as the partition moved
+	acts   []string   // effects since the last clear
+	last   fsm.Output // last effect with a work number
+	timer  fsm.SetTimer
 	hold   bool // keep writes unanswered
-	held   []PersistWrite
+	held   []fsm.PersistWrite
 	empty  bool
 	millis int64
 }
 
 func newRig(t *testing.T, wish messages.Desired) *rig {
 	t.Helper()
-	r := &rig{t: t, shard: NewShard(1), env: Env{Policy: DefaultRetryPolicy(), Random: 0.5}, epoch: 50, wish: wish}
+	r := &rig{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy(), Random: 0.5}, epoch: 50, wish: wish}
 	r.restart()
 	return r
 }
 
 // restart: a new core, as after a crash; the shard is what was stored.
 func (r *rig) restart() {
-	r.part = NewPartition("m", tp(0), messages.NoOffset)
-	r.acts, r.held, r.timer = nil, nil, SetTimer{}
+	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
+	r.acts, r.held, r.timer = nil, nil, fsm.SetTimer{}
 	r.millis++
-	r.feed(Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
 }
 
-func (r *rig) feed(in Input) {
+func (r *rig) feed(in fsm.Input) {
 	r.t.Helper()
 	for _, o := range r.part.Step(in, r.env) {
 		r.take(o)
 	}
 }
 
-func (r *rig) take(o Output) {
+func (r *rig) take(o fsm.Output) {
 	switch o := o.(type) {
-	case ReadState:
-		r.feed(Loaded{State: r.shard.Read("m", tp(0), messages.NoOffset, o.Epoch, o.Number), LogEmpty: r.empty, Ticket: r.shard.Ticket()})
-	case PersistWrite:
+	case fsm.ReadState:
+		r.feed(fsm.Loaded{State: r.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: r.empty, Ticket: r.shard.Ticket()})
+	case fsm.PersistWrite:
 		if r.hold {
 			r.held = append(r.held, o)
 			return
 		}
 		r.store(o)
-	case Moved:
+	case fsm.Moved:
 		r.path = append(r.path, o.To.String())
-	case SetTimer:
+	case fsm.SetTimer:
 		r.timer = o
 		r.acts = append(r.acts, "timer")
-	case StopTimer:
-		r.timer = SetTimer{}
-	case Align, AwaitReplicas, Fetch, Unfetch, RaiseEpoch, RunStep, OpenPartition:
+	case fsm.StopTimer:
+		r.timer = fsm.SetTimer{}
+	case fsm.Align, fsm.AwaitReplicas, fsm.Fetch, fsm.Unfetch, fsm.RaiseEpoch, fsm.RunStep, fsm.OpenPartition:
 		r.last = o
 		r.acts = append(r.acts, actName(o))
-	case ClosePartition, Cancel, RefreshSource, Refused, Permanent, Fenced, Mismatch:
+	case fsm.ClosePartition, fsm.Cancel, fsm.RefreshSource, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
 		r.acts = append(r.acts, actName(o))
 	}
 }
 
-func actName(o Output) string {
+func actName(o fsm.Output) string {
 	name := strings.TrimPrefix(fmt.Sprintf("%T", o), "fsm.")
-	if s, ok := o.(RunStep); ok {
+	if s, ok := o.(fsm.RunStep); ok {
 		name += " " + s.Step.String()
 	}
 	return name
 }
 
-func (r *rig) store(o PersistWrite) {
-	p := r.shard.Plan([]Write{o.Write})
+func (r *rig) store(o fsm.PersistWrite) {
+	p := r.shard.Plan([]fsm.Write{o.Write})
 	a := p.Answers[0]
 	if a.Err != nil {
-		r.feed(WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
+		r.feed(fsm.WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
 		return
 	}
 	r.shard.Commit(p)
-	r.feed(Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
+	r.feed(fsm.Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
 }
 
-func (r *rig) work() uint32 { return r.part.work }
+func (r *rig) work() uint32 { return r.part.CurrentWork() }
 
-func (r *rig) want(desired messages.Desired) { r.wish = desired; r.feed(Wish{Desired: desired}) }
+func (r *rig) want(desired messages.Desired) { r.wish = desired; r.feed(fsm.Wish{Desired: desired}) }
 
 func (r *rig) align() {
-	r.feed(Truncated{Work: r.work()})
-	r.feed(Converged{Work: r.work(), Convergence: Convergence{Assigned: 1}})
+	r.feed(fsm.Truncated{Work: r.work()})
+	r.feed(fsm.Converged{Work: r.work(), Convergence: fsm.Convergence{Assigned: 1}})
 }
 
-func (r *rig) fail(c Cause) { r.feed(Failed{Work: r.work(), Cause: c, Text: "injected"}) }
+func (r *rig) fail(c fsm.Cause) { r.feed(fsm.Failed{Work: r.work(), Cause: c, Text: "injected"}) }
 
 func (r *rig) due() {
 	r.t.Helper()
 	require.NotZero(r.t, r.timer.Delay, "a timer is set")
 	due := r.timer
-	r.timer = SetTimer{}
-	r.feed(RetryDue{Timer: due.Timer})
+	r.timer = fsm.SetTimer{}
+	r.feed(fsm.RetryDue{Timer: due.Timer})
 }
 
 // stopFrom finishes a stop whose step 1 has been asked for.
 func (r *rig) stop(lastEpoch int32) {
-	r.feed(Sealed{Work: r.work(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
+	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
 	r.epoch++
-	r.feed(Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
-	r.feed(StepDone{Work: r.work(), Step: StepBump, Epoch: r.epoch})
-	r.feed(StepDone{Work: r.work(), Step: StepAbort})
-	r.feed(StepDone{Work: r.work(), Step: StepReset})
+	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
 }
 
-func (r *rig) stored() string { return stored(r.shard, 0) }
+func (r *rig) stored() string {
+	st := r.shard.Get("m", testPartition, messages.NoOffset)
+	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LME)
+}
+
+// storeAsOtherLeader stores a state at the coordinator without the partition's knowledge.
+func (r *rig) storeAsOtherLeader(state messages.State, epoch int32) {
+	w := fsm.NewWrite("m", testPartition)
+	w.State, w.LeaderEpoch, w.Number = state, epoch, 1
+	plan := r.shard.Plan([]fsm.Write{w})
+	require.Len(r.t, plan.Answers, 1)
+	r.shard.Commit(plan)
+}
+
+var testPartition = messages.TopicPartition{Topic: "t"}
 
 func mirroring(t *testing.T) *rig {
 	t.Helper()
@@ -140,7 +156,7 @@ func mirroring(t *testing.T) *rig {
 func TestStartToMirroring(t *testing.T) {
 	r := newRig(t, messages.DesiredActive)
 	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align"}, r.acts, "closed before anything is read")
-	r.feed(Converged{Work: r.work(), Convergence: Convergence{Assigned: 1}})
+	r.feed(fsm.Converged{Work: r.work(), Convergence: fsm.Convergence{Assigned: 1}})
 	require.Equal(t, messages.StateLogTruncation, r.part.State(), "not before the cut")
 	r.align()
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING"}, r.path)
@@ -162,7 +178,7 @@ func TestD02RetryDelays(t *testing.T) {
 	r := mirroring(t)
 	var delays []time.Duration
 	for range 9 {
-		r.fail(CauseInternal)
+		r.fail(fsm.CauseInternal)
 		require.Equal(t, messages.StateFailed, r.part.State())
 		delays = append(delays, r.timer.Delay)
 		r.due()
@@ -170,7 +186,7 @@ func TestD02RetryDelays(t *testing.T) {
 	}
 	s := time.Second
 	require.Equal(t, []time.Duration{2 * s, 4 * s, 8 * s, 16 * s, 32 * s, 64 * s, 128 * s, 256 * s, 300 * s}, delays)
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	require.Zero(t, r.timer.Delay)
 	require.True(t, r.part.View().Permanent)
 	require.Equal(t, "FAILED prev=2 attempt=10 lme=-1", r.stored())
@@ -179,15 +195,15 @@ func TestD02RetryDelays(t *testing.T) {
 
 	t.Run("a raised limit makes it eligible again", func(t *testing.T) {
 		r.env.Policy.MaxAttempts = 11
-		r.feed(PolicyChanged{})
+		r.feed(fsm.PolicyChanged{})
 		require.Equal(t, 300*s, r.timer.Delay)
 	})
 }
 
 func TestRetryPolicy(t *testing.T) {
-	p := DefaultRetryPolicy()
+	p := fsm.DefaultRetryPolicy()
 	tests := map[string]struct {
-		policy  RetryPolicy
+		policy  fsm.RetryPolicy
 		attempt int16
 		random  float64
 		want    time.Duration
@@ -197,8 +213,8 @@ func TestRetryPolicy(t *testing.T) {
 		"reset counter":     {p, 0, 0.5, 2 * time.Second},
 		"cap, high":         {p, 30, 1, 360 * time.Second},
 		"no overflow":       {p, math.MaxInt16, 0.5, 300 * time.Second},
-		"zero = defaults":   {RetryPolicy{}, 2, 0.5, 4 * time.Second},
-		"max below initial": {RetryPolicy{Initial: time.Second, Max: time.Millisecond}, 1, 0.5, time.Millisecond},
+		"zero = defaults":   {fsm.RetryPolicy{}, 2, 0.5, 4 * time.Second},
+		"max below initial": {fsm.RetryPolicy{Initial: time.Second, Max: time.Millisecond}, 1, 0.5, time.Millisecond},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -207,34 +223,34 @@ func TestRetryPolicy(t *testing.T) {
 	}
 	require.False(t, p.Permanent(9))
 	require.True(t, p.Permanent(10))
-	require.False(t, RetryPolicy{MaxAttempts: 0}.Permanent(math.MaxInt16), "0 = unlimited (OP-6)")
+	require.False(t, fsm.RetryPolicy{MaxAttempts: 0}.Permanent(math.MaxInt16), "0 = unlimited (OP-6)")
 }
 
 // TestD03NewLeaderCountsOn: the series goes on with the stored attempt.
 func TestD03NewLeaderCountsOn(t *testing.T) {
 	r := mirroring(t)
 	for range 3 {
-		r.fail(CauseInternal)
+		r.fail(fsm.CauseInternal)
 		r.due()
 	}
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	r.epoch++
 	r.restart()
 	require.Equal(t, 16*time.Second, r.timer.Delay, "the delay of attempt 4, from now")
 	r.due()
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	require.Equal(t, "FAILED prev=2 attempt=5 lme=-1", r.stored())
 }
 
 // TestD04HealthClears: the first good fetch stores 16 and 0.
 func TestD04HealthClears(t *testing.T) {
 	r := mirroring(t)
-	r.feed(Healthy{Work: r.work()})
+	r.feed(fsm.Healthy{Work: r.work()})
 	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.stored(), "nothing to clear, nothing written")
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	r.due()
 	require.Equal(t, "MIRRORING prev=2 attempt=1 lme=-1", r.stored())
-	r.feed(Healthy{Work: r.work()})
+	r.feed(fsm.Healthy{Work: r.work()})
 	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.stored())
 	require.Equal(t, []string{"FAILED", "MIRRORING"}, r.path, "the health write is no transition")
 }
@@ -243,7 +259,7 @@ func TestD04HealthClears(t *testing.T) {
 func TestD05PermanentStopStart(t *testing.T) {
 	r := mirroring(t)
 	r.env.Policy.MaxAttempts = 1
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	require.True(t, r.part.View().Permanent)
 	r.path = nil
 	r.want(messages.DesiredStopped)
@@ -257,7 +273,7 @@ func TestD05PermanentStopStart(t *testing.T) {
 // TestD06FailedThenStop.
 func TestD06FailedThenStop(t *testing.T) {
 	r := mirroring(t)
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	r.want(messages.DesiredStopped)
 	require.Zero(t, r.timer.Delay, "the retry timer is cancelled")
 	r.stop(7)
@@ -270,7 +286,7 @@ func TestD07D08PauseAndResume(t *testing.T) {
 	r := mirroring(t)
 	r.want(messages.DesiredPaused)
 	require.Equal(t, messages.StatePausing, r.part.State())
-	r.feed(FetcherGone{Work: r.work()})
+	r.feed(fsm.FetcherGone{Work: r.work()})
 	require.Equal(t, messages.StatePaused, r.part.State())
 	r.acts = nil
 	r.want(messages.DesiredActive)
@@ -284,7 +300,7 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 		t.Run(fmt.Sprintf("after step %d", killAfter), func(t *testing.T) {
 			r := mirroring(t)
 			r.want(messages.DesiredStopped)
-			log := Sealed{LastEpoch: 7, ResetEpoch: messages.NoEpoch}
+			log := fsm.Sealed{LastEpoch: 7, ResetEpoch: messages.NoEpoch}
 			steps := []func(){
 				func() {},
 				func() { r.hold = true; log.Work = r.work(); r.feed(log); r.hold = false }, // sealed, LME not stored
@@ -296,13 +312,13 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 				},
 				func() {
 					r.epoch++
-					r.feed(Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
-					r.feed(StepDone{Work: r.work(), Step: StepBump, Epoch: r.epoch})
+					r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+					r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
 				},
-				func() { r.feed(StepDone{Work: r.work(), Step: StepAbort}) },
+				func() { r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort}) },
 				func() {
 					r.hold = true
-					r.feed(StepDone{Work: r.work(), Step: StepReset})
+					r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
 					r.hold = false
 					log.ResetEpoch = r.epoch
 				},
@@ -323,10 +339,10 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 			r.feed(log)
 			if log.ResetEpoch == messages.NoEpoch {
 				r.epoch++
-				r.feed(Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
-				r.feed(StepDone{Work: r.work(), Step: StepBump, Epoch: r.epoch})
-				r.feed(StepDone{Work: r.work(), Step: StepAbort})
-				r.feed(StepDone{Work: r.work(), Step: StepReset})
+				r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
+				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
+				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
 			} else {
 				require.Equal(t, before, r.epoch, "no second bump")
 			}
@@ -338,24 +354,24 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 // TestD18D19Fencing: a batch above DLE is refused and the epoch raised.
 func TestD18D19Fencing(t *testing.T) {
 	r := mirroring(t)
-	r.feed(EpochAhead{Work: r.work(), BatchEpoch: 9})
+	r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 9})
 	require.Equal(t, messages.StateEpochFencing, r.part.State())
 	require.Equal(t, []string{"Unfetch", "RaiseEpoch"}, r.acts)
-	require.Equal(t, int32(9), r.last.(RaiseEpoch).BatchEpoch)
-	r.feed(Raised{Work: r.work(), Epoch: 19, Min: 19})
+	require.Equal(t, int32(9), r.last.(fsm.RaiseEpoch).BatchEpoch)
+	r.feed(fsm.Raised{Work: r.work(), Epoch: 19, Min: 19})
 	require.Equal(t, messages.StateEpochFencing, r.part.State(), "must be above the minimum")
-	r.feed(Raised{Work: r.work(), Epoch: 20, Min: 19})
+	r.feed(fsm.Raised{Work: r.work(), Epoch: 20, Min: 19})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 	require.Equal(t, "Fetch", r.acts[len(r.acts)-1])
-	target, err := BumpTarget(9)
+	target, err := fsm.BumpTarget(9)
 	require.NoError(t, err)
 	require.Equal(t, int32(19), target)
-	_, err = BumpTarget(math.MaxInt32 - 5)
+	_, err = fsm.BumpTarget(math.MaxInt32 - 5)
 	require.Error(t, err)
 
 	t.Run("a failed bump comes back to EPOCH_FENCING (OP-7)", func(t *testing.T) {
-		r.feed(EpochAhead{Work: r.work(), BatchEpoch: 30})
-		r.fail(CauseInternal)
+		r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 30})
+		r.fail(fsm.CauseInternal)
 		r.due()
 		require.Equal(t, messages.StateEpochFencing, r.part.State())
 	})
@@ -364,15 +380,15 @@ func TestD18D19Fencing(t *testing.T) {
 // TestD20D21Convergence: MIRRORING only after the right replicas are cut.
 func TestD20D21Convergence(t *testing.T) {
 	tests := map[string]struct {
-		c    Convergence
+		c    fsm.Convergence
 		want bool
 	}{
-		"one replica":                  {Convergence{Assigned: 1, InSync: 1, MinInSync: 2}, true},
-		"follower not cut (D20)":       {Convergence{Assigned: 3, InSync: 3, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, false},
-		"all of the ISR cut":           {Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, true},
-		"ISR below minimum (D21)":      {Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 2}, false},
-		"unclean, one replica missing": {Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2, Unclean: true}, false},
-		"unclean, all":                 {Convergence{Assigned: 3, InSync: 3, InSyncCut: 3, AssignedCut: 3, MinInSync: 2, Unclean: true}, true},
+		"one replica":                  {fsm.Convergence{Assigned: 1, InSync: 1, MinInSync: 2}, true},
+		"follower not cut (D20)":       {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, false},
+		"all of the ISR cut":           {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, true},
+		"ISR below minimum (D21)":      {fsm.Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 2}, false},
+		"unclean, one replica missing": {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2, Unclean: true}, false},
+		"unclean, all":                 {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 3, AssignedCut: 3, MinInSync: 2, Unclean: true}, true},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) { require.Equal(t, tt.want, tt.c.Done()) })
@@ -396,7 +412,7 @@ func TestD22Gate(t *testing.T) {
 func TestD42PauseOvertakesStart(t *testing.T) {
 	r := newRig(t, messages.DesiredPaused)
 	r.align()
-	r.feed(FetcherGone{Work: r.work()})
+	r.feed(fsm.FetcherGone{Work: r.work()})
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, r.path)
 }
 
@@ -404,24 +420,24 @@ func TestD42PauseOvertakesStart(t *testing.T) {
 func TestD44StopRaisesEpochAlways(t *testing.T) {
 	r := mirroring(t)
 	r.want(messages.DesiredStopped)
-	r.feed(Sealed{Work: r.work(), LastEpoch: 2, ResetEpoch: messages.NoEpoch})
-	step := r.last.(RunStep)
-	require.Equal(t, StepBump, step.Step)
+	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 2, ResetEpoch: messages.NoEpoch})
+	step := r.last.(fsm.RunStep)
+	require.Equal(t, fsm.StepBump, step.Step)
 	require.Equal(t, int32(2), step.Min)
-	r.feed(StepDone{Work: r.work(), Step: StepBump, Epoch: 2})
-	require.Equal(t, StepBump, r.last.(RunStep).Step, "not above the LME: again")
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: 2})
+	require.Equal(t, fsm.StepBump, r.last.(fsm.RunStep).Step, "not above the LME: again")
 }
 
 // TestD46FailedAlignThenPause.
 func TestD46FailedAlignThenPause(t *testing.T) {
 	r := newRig(t, messages.DesiredActive)
-	r.fail(CauseConnection)
+	r.fail(fsm.CauseConnection)
 	r.path = nil
 	r.want(messages.DesiredPaused)
 	require.Equal(t, messages.StateFailed, r.part.State(), "the timer leads on")
 	r.due()
 	r.align()
-	r.feed(FetcherGone{Work: r.work()})
+	r.feed(fsm.FetcherGone{Work: r.work()})
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, r.path)
 }
 
@@ -430,14 +446,14 @@ func TestD46FailedAlignThenPause(t *testing.T) {
 func TestD47Recover(t *testing.T) {
 	r := mirroring(t)
 	r.env.Policy.MaxAttempts = 1
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	r.acts = nil
-	r.feed(Recover{By: messages.Requester{Principal: "User:op"}})
+	r.feed(fsm.Recover{By: messages.Requester{Principal: "User:op"}})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 	require.Equal(t, []string{"Fetch"}, r.acts)
 	require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.stored())
 	r.acts = nil
-	r.feed(Recover{})
+	r.feed(fsm.Recover{})
 	require.Empty(t, r.acts)
 }
 
@@ -446,39 +462,39 @@ func TestD47Recover(t *testing.T) {
 func TestD49SourceChanged(t *testing.T) {
 	r := mirroring(t)
 	r.hold = true
-	r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
+	r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
 	require.Equal(t, []string{"Cancel", "Unfetch"}, r.acts, "before the record is stored")
 	r.hold = false
 	r.store(r.held[0])
 	require.Equal(t, messages.StateFailed, r.part.State())
 	require.Zero(t, r.timer.Delay)
-	require.Equal(t, "want A, got B", r.shard.Get("m", tp(0), messages.NoOffset).Error)
-	r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
-	r.feed(Refreshed{OK: false})
+	require.Equal(t, "want A, got B", r.shard.Get("m", testPartition, messages.NoOffset).Error)
+	r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
+	r.feed(fsm.Refreshed{OK: false})
 	require.Equal(t, messages.StateFailed, r.part.State())
-	r.feed(Refreshed{OK: true})
+	r.feed(fsm.Refreshed{OK: true})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 
 	t.Run("paused", func(t *testing.T) {
 		r.want(messages.DesiredPaused)
-		r.feed(FetcherGone{Work: r.work()})
-		r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "x"})
-		r.feed(Refreshed{OK: true})
-		r.feed(FetcherGone{Work: r.work()})
+		r.feed(fsm.FetcherGone{Work: r.work()})
+		r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
+		r.feed(fsm.Refreshed{OK: true})
+		r.feed(fsm.FetcherGone{Work: r.work()})
 		require.Equal(t, messages.StatePaused, r.part.State())
 	})
 	t.Run("a failed one loses its timer", func(t *testing.T) {
 		r.want(messages.DesiredActive)
-		r.fail(CauseInternal)
+		r.fail(fsm.CauseInternal)
 		require.NotZero(t, r.timer.Delay)
-		r.feed(Fault{Hold: messages.HoldSourceChanged, Text: "x"})
+		r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
 		require.Zero(t, r.timer.Delay)
 	})
 }
 
 // TestD45RearmAfterOutage (OP-21).
 func TestD45RearmAfterOutage(t *testing.T) {
-	permanent := func(t *testing.T, c Cause) *rig {
+	permanent := func(t *testing.T, c fsm.Cause) *rig {
 		t.Helper()
 		r := mirroring(t)
 		r.env.Policy.MaxAttempts = 2
@@ -490,32 +506,32 @@ func TestD45RearmAfterOutage(t *testing.T) {
 		return r
 	}
 	t.Run("connection", func(t *testing.T) {
-		r := permanent(t, CauseConnection)
+		r := permanent(t, fsm.CauseConnection)
 		require.Contains(t, r.acts, "RefreshSource")
-		r.feed(Refreshed{OK: false})
+		r.feed(fsm.Refreshed{OK: false})
 		require.Equal(t, messages.StateFailed, r.part.State())
-		r.feed(Refreshed{OK: true})
+		r.feed(fsm.Refreshed{OK: true})
 		require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.stored())
 	})
 	t.Run("other causes stay", func(t *testing.T) {
-		r := permanent(t, CauseInternal)
-		r.feed(Refreshed{OK: false})
-		r.feed(Refreshed{OK: true})
+		r := permanent(t, fsm.CauseInternal)
+		r.feed(fsm.Refreshed{OK: false})
+		r.feed(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateFailed, r.part.State())
 	})
 	t.Run("restarted in the outage", func(t *testing.T) {
-		r := permanent(t, CauseInternal)
+		r := permanent(t, fsm.CauseInternal)
 		r.restart()
-		r.feed(Refreshed{OK: false})
-		r.feed(Refreshed{OK: true})
+		r.feed(fsm.Refreshed{OK: false})
+		r.feed(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateMirroring, r.part.State())
 	})
 	t.Run("restarted without an outage", func(t *testing.T) {
-		r := permanent(t, CauseInternal)
+		r := permanent(t, fsm.CauseInternal)
 		r.restart()
-		r.feed(Refreshed{OK: true})
-		r.feed(Refreshed{OK: false})
-		r.feed(Refreshed{OK: true})
+		r.feed(fsm.Refreshed{OK: true})
+		r.feed(fsm.Refreshed{OK: false})
+		r.feed(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateFailed, r.part.State())
 	})
 }
@@ -546,7 +562,7 @@ func TestD57StopFailsForGood(t *testing.T) {
 			r.env.Policy.MaxAttempts = 3
 			for n := range 3 {
 				require.Equal(t, messages.StateStopping, r.part.State())
-				r.fail(CauseInternal)
+				r.fail(fsm.CauseInternal)
 				require.Equal(t, messages.StateFailed, r.part.State(), "not at once")
 				if n < 2 {
 					require.Equal(t, time.Duration(2<<n)*time.Second, r.timer.Delay)
@@ -554,7 +570,7 @@ func TestD57StopFailsForGood(t *testing.T) {
 				}
 			}
 			require.True(t, r.part.View().Permanent)
-			r.feed(Recover{})
+			r.feed(fsm.Recover{})
 			require.Equal(t, messages.StateStopping, r.part.State())
 			r.stop(6)
 			require.Equal(t, messages.StateStopped, r.part.State())
@@ -564,7 +580,7 @@ func TestD57StopFailsForGood(t *testing.T) {
 
 func TestOP44LostState(t *testing.T) {
 	t.Run("empty log", func(t *testing.T) {
-		r := &rig{t: t, shard: NewShard(1), env: Env{Policy: DefaultRetryPolicy()}, epoch: 50, wish: messages.DesiredStopped, empty: true}
+		r := &rig{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy()}, epoch: 50, wish: messages.DesiredStopped, empty: true}
 		r.restart()
 		require.Equal(t, []string{"STOPPED"}, r.path)
 	})
@@ -573,17 +589,17 @@ func TestOP44LostState(t *testing.T) {
 		r.stop(3)
 		require.Equal(t, []string{"STOPPING", "STOPPED"}, r.path)
 		// The log may be ours alone: its last epoch is nothing that both sides agree on.
-		require.Equal(t, messages.NoEpoch, r.shard.Get("m", tp(0), messages.NoOffset).LME)
+		require.Equal(t, messages.NoEpoch, r.shard.Get("m", testPartition, messages.NoOffset).LME)
 	})
 	t.Run("an LME that is stored stays", func(t *testing.T) {
 		r := newRig(t, messages.DesiredActive)
-		require.NoError(t, r.shard.Apply(Record{Kind: RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{tp(0): 2}}))
-		r.shard.mirrors["m"].states = map[messages.TopicPartition]entry{} // lost
+		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{testPartition: 2}}))
+		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordStatesTombstone, Mirror: "m"})) // The states are lost.
 		r.wish = messages.DesiredStopped
 		r.restart()
 		r.stop(3)
 		require.Equal(t, "STOPPED", r.path[len(r.path)-1])
-		require.Equal(t, int32(2), r.shard.Get("m", tp(0), messages.NoOffset).LME)
+		require.Equal(t, int32(2), r.shard.Get("m", testPartition, messages.NoOffset).LME)
 	})
 }
 
@@ -593,23 +609,23 @@ func TestOP44LostState(t *testing.T) {
 func TestCutsOutliveARefusedWrite(t *testing.T) {
 	r := mirroring(t)
 	r.hold = true
-	r.feed(Noted{Cut: Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
-	r.feed(Noted{Gap: Gap{From: 9, To: 12, AtMillis: 1}})
+	r.feed(fsm.Noted{Cut: fsm.Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
+	r.feed(fsm.Noted{Gap: fsm.Gap{From: 9, To: 12, AtMillis: 1}})
 	require.Len(t, r.held, 1)
 	r.hold = false
 	lost := r.held[0].Write.Number
-	r.feed(WriteRefused{Number: lost, Text: "another coordinator"})
-	s := r.shard.Get("m", tp(0), messages.NoOffset)
+	r.feed(fsm.WriteRefused{Number: lost, Text: "another coordinator"})
+	s := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, [3]int64{4, 5, 9}, [3]int64{s.CutRecords, s.CutFrom, s.CutTo})
 	require.Equal(t, [2]int64{9, 12}, [2]int64{s.GapFrom, s.GapTo})
 
 	// What the journal has counted and nobody has stored is a total, not one more.
-	r.part = NewPartition("m", tp(0), messages.NoOffset)
+	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.millis++
-	r.part.Step(Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis}, r.env)
-	r.feed(Noted{Cut: Cut{From: 2, To: 3, Records: 1}}) // before anything is read: on top
-	r.feed(Loaded{State: s, Ticket: r.shard.Ticket(), Cuts: Cut{From: 4, To: 5, Records: 6}})
-	s = r.shard.Get("m", tp(0), messages.NoOffset)
+	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis}, r.env)
+	r.feed(fsm.Noted{Cut: fsm.Cut{From: 2, To: 3, Records: 1}}) // before anything is read: on top
+	r.feed(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Cuts: fsm.Cut{From: 4, To: 5, Records: 6}})
+	s = r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(7), s.CutRecords)
 }
 
@@ -618,24 +634,24 @@ func TestCutsOutliveARefusedWrite(t *testing.T) {
 func TestNotesKeepTheLME(t *testing.T) {
 	r := mirroring(t)
 	r.want(messages.DesiredStopped)
-	r.feed(Sealed{Work: r.work(), LastEpoch: 7, ResetEpoch: messages.NoEpoch})
-	r.feed(Noted{Cut: Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
-	require.Equal(t, int32(7), r.shard.Get("m", tp(0), messages.NoOffset).LME)
+	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 7, ResetEpoch: messages.NoEpoch})
+	r.feed(fsm.Noted{Cut: fsm.Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
+	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LME)
 
-	w := NewWrite("m", tp(0)) // of a leader that doesn't know better
+	w := fsm.NewWrite("m", testPartition) // of a leader that doesn't know better
 	w.Notes.CutRecords, w.Notes.CutFrom, w.Notes.CutTo = 9, 0, 9
 	for _, state := range []messages.State{messages.StateUnknown, messages.StateStopping} {
 		w.State = state
-		r.shard.Commit(r.shard.Plan([]Write{w}))
-		require.Equal(t, int32(7), r.shard.Get("m", tp(0), messages.NoOffset).LME)
+		r.shard.Commit(r.shard.Plan([]fsm.Write{w}))
+		require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LME)
 	}
 
 	r.epoch++
-	r.feed(Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
-	r.feed(StepDone{Work: r.work(), Step: StepBump, Epoch: r.epoch})
-	r.feed(StepDone{Work: r.work(), Step: StepAbort})
-	r.feed(StepDone{Work: r.work(), Step: StepReset})
-	s := r.shard.Get("m", tp(0), messages.NoOffset)
+	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
+	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
+	s := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, messages.StateStopped, s.State)
 	require.Equal(t, int64(4), s.CutRecords)
 	require.Equal(t, int32(7), s.LME)
@@ -645,14 +661,14 @@ func TestStaleAnswersAreDropped(t *testing.T) {
 	r := mirroring(t)
 	old := r.work()
 	r.want(messages.DesiredPaused)
-	r.feed(FetcherGone{Work: r.work()})
+	r.feed(fsm.FetcherGone{Work: r.work()})
 	r.want(messages.DesiredActive)
 	r.path, r.acts = nil, nil
-	r.feed(Failed{Work: old, Cause: CauseInternal})
-	r.feed(EpochAhead{Work: old, BatchEpoch: 99})
-	r.feed(FetcherGone{Work: old})
-	r.feed(RetryDue{Timer: 1})
-	r.feed(Written{Number: 1})
+	r.feed(fsm.Failed{Work: old, Cause: fsm.CauseInternal})
+	r.feed(fsm.EpochAhead{Work: old, BatchEpoch: 99})
+	r.feed(fsm.FetcherGone{Work: old})
+	r.feed(fsm.RetryDue{Timer: 1})
+	r.feed(fsm.Written{Number: 1})
 	require.Empty(t, r.path)
 	require.Empty(t, r.acts)
 	require.Equal(t, uint64(5), r.part.View().Stale)
@@ -660,32 +676,30 @@ func TestStaleAnswersAreDropped(t *testing.T) {
 
 func TestNotesAndInputsDuringWrites(t *testing.T) {
 	r := mirroring(t)
-	r.fail(CauseInternal)
+	r.fail(fsm.CauseInternal)
 	r.due()
 	r.path = nil
 	r.hold = true
-	r.feed(Healthy{Work: r.work()})
-	r.feed(Noted{Cut: Cut{From: 8, To: 10, Records: 2}, Gap: Gap{From: 50, To: 100, AtMillis: 1}})
-	r.fail(CauseInternal)
+	r.feed(fsm.Healthy{Work: r.work()})
+	r.feed(fsm.Noted{Cut: fsm.Cut{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
+	r.fail(fsm.CauseInternal)
 	r.want(messages.DesiredStopped)
 	require.Len(t, r.held, 1, "one write at a time")
 	r.hold = false
 	r.store(r.held[0])
 	// The wish came first; the error was about the state that was left.
 	require.Equal(t, []string{"STOPPING"}, r.path)
-	st := r.shard.Get("m", tp(0), messages.NoOffset)
+	st := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(2), st.CutRecords)
 	require.Equal(t, int64(50), st.GapFrom)
 }
 
 func TestFencedLeaderStops(t *testing.T) {
 	r := mirroring(t)
-	w := write(0, sFailed)
-	w.LeaderEpoch, w.Number = 90, 1
-	do(t, r.shard, w)
+	r.storeAsOtherLeader(messages.StateFailed, 90)
 	r.hold = true
-	r.fail(CauseInternal)
-	r.feed(WriteRefused{Number: r.held[0].Write.Number, Fenced: true})
+	r.fail(fsm.CauseInternal)
+	r.feed(fsm.WriteRefused{Number: r.held[0].Write.Number, Fenced: true})
 	require.Equal(t, []string{"Cancel", "Fenced", "Cancel", "ClosePartition", "Unfetch"}, r.acts)
 	require.Equal(t, messages.StateUnknown, r.part.State())
 }
@@ -693,22 +707,23 @@ func TestFencedLeaderStops(t *testing.T) {
 func TestRefusedWriteReads(t *testing.T) {
 	r := mirroring(t)
 	// Somebody put the partition into PAUSED behind our back.
-	do(t, r.shard, write(0, sPausing), write(0, sPaused))
+	r.storeAsOtherLeader(messages.StatePausing, messages.NoEpoch)
+	r.storeAsOtherLeader(messages.StatePaused, messages.NoEpoch)
 	r.path = nil
-	r.feed(EpochAhead{Work: r.work(), BatchEpoch: 9})
+	r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 9})
 	require.Equal(t, []string{"MIRRORING"}, r.path, "read again, and resumed from what is stored")
 }
 
 func TestResignAndReconnect(t *testing.T) {
 	r := mirroring(t)
-	r.feed(Reconnect{})
+	r.feed(fsm.Reconnect{})
 	require.Equal(t, []string{"ClosePartition", "Fetch"}, r.acts)
 	r.acts = nil
-	r.feed(Resign{})
+	r.feed(fsm.Resign{})
 	require.Equal(t, []string{"Cancel", "ClosePartition", "Unfetch"}, r.acts)
 	r.acts = nil
-	r.feed(Failed{Work: r.work()})
-	r.feed(Recover{})
-	r.feed(Resign{})
+	r.feed(fsm.Failed{Work: r.work()})
+	r.feed(fsm.Recover{})
+	r.feed(fsm.Resign{})
 	require.Empty(t, r.acts)
 }

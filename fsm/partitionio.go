@@ -237,7 +237,7 @@ type (
 	RefreshSource struct{}
 
 	// Moved is for logs and metrics, like all that follow.
-	Moved struct{ Transition }
+	Moved Change
 	// Refused is an event without a row.
 	Refused struct{ Err error }
 	// Permanent is a failure without a retry.

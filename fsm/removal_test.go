@@ -1,37 +1,38 @@
-package fsm
+package fsm_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm"
 	"kagami/messages"
 )
 
 func TestDecideRemoval(t *testing.T) {
 	for _, tc := range []struct {
 		reason   messages.RemovalReason
-		facts    RemovalFacts
-		want     RemovalAction
+		facts    fsm.RemovalFacts
+		want     fsm.RemovalAction
 		wantHold messages.Hold
 	}{
-		{messages.RemovalFailback, RemovalFacts{}, RemoveRecords, ""},
-		{messages.RemovalFailback, RemovalFacts{Compacted: true}, RemoveLog, ""},
-		{messages.RemovalStopMarkers, RemovalFacts{}, RemoveRecords, ""},
-		{messages.RemovalStopMarkers, RemovalFacts{Compacted: true}, RemoveLog, ""},
-		{messages.RemovalLocalRecords, RemovalFacts{FollowUnclean: true, Compacted: true}, KeepRecords, messages.HoldLocalRecords},
-		{messages.RemovalLocalRecords, RemovalFacts{Force: true}, RemoveRecords, ""},
-		{messages.RemovalSourceDiverged, RemovalFacts{FollowLogStart: true}, KeepRecords, messages.HoldSourceDiverged},
-		{messages.RemovalSourceDiverged, RemovalFacts{FollowUnclean: true}, RemoveRecords, ""},
-		{messages.RemovalSourceDiverged, RemovalFacts{Force: true, Compacted: true}, RemoveLog, ""},
-		{messages.RemovalSourceGap, RemovalFacts{}, RemoveRecords, ""},
-		{messages.RemovalSourceDeleted, RemovalFacts{FollowLogStart: true}, RemoveRecords, ""},
-		{messages.RemovalSourceDeleted, RemovalFacts{Force: true}, KeepRecords, ""},
-		{messages.RemovalMissedCompaction, RemovalFacts{FollowUnclean: true}, KeepRecords, messages.HoldMissedCompaction},
-		{messages.RemovalMissedCompaction, RemovalFacts{Force: true}, RemoveRecords, ""},
-		{"not a reason", RemovalFacts{Force: true}, KeepRecords, messages.HoldLocalRecords},
+		{messages.RemovalFailback, fsm.RemovalFacts{}, fsm.RemoveRecords, ""},
+		{messages.RemovalFailback, fsm.RemovalFacts{Compacted: true}, fsm.RemoveLog, ""},
+		{messages.RemovalStopMarkers, fsm.RemovalFacts{}, fsm.RemoveRecords, ""},
+		{messages.RemovalStopMarkers, fsm.RemovalFacts{Compacted: true}, fsm.RemoveLog, ""},
+		{messages.RemovalLocalRecords, fsm.RemovalFacts{FollowUnclean: true, Compacted: true}, fsm.KeepRecords, messages.HoldLocalRecords},
+		{messages.RemovalLocalRecords, fsm.RemovalFacts{Force: true}, fsm.RemoveRecords, ""},
+		{messages.RemovalSourceDiverged, fsm.RemovalFacts{FollowLogStart: true}, fsm.KeepRecords, messages.HoldSourceDiverged},
+		{messages.RemovalSourceDiverged, fsm.RemovalFacts{FollowUnclean: true}, fsm.RemoveRecords, ""},
+		{messages.RemovalSourceDiverged, fsm.RemovalFacts{Force: true, Compacted: true}, fsm.RemoveLog, ""},
+		{messages.RemovalSourceGap, fsm.RemovalFacts{}, fsm.RemoveRecords, ""},
+		{messages.RemovalSourceDeleted, fsm.RemovalFacts{FollowLogStart: true}, fsm.RemoveRecords, ""},
+		{messages.RemovalSourceDeleted, fsm.RemovalFacts{Force: true}, fsm.KeepRecords, ""},
+		{messages.RemovalMissedCompaction, fsm.RemovalFacts{FollowUnclean: true}, fsm.KeepRecords, messages.HoldMissedCompaction},
+		{messages.RemovalMissedCompaction, fsm.RemovalFacts{Force: true}, fsm.RemoveRecords, ""},
+		{"not a reason", fsm.RemovalFacts{Force: true}, fsm.KeepRecords, messages.HoldLocalRecords},
 	} {
-		got, hold := DecideRemoval(tc.reason, tc.facts)
+		got, hold := fsm.DecideRemoval(tc.reason, tc.facts)
 		require.Equal(t, []any{tc.want, tc.wantHold}, []any{got, hold}, "%s %+v", tc.reason, tc.facts)
 	}
 }
@@ -49,7 +50,7 @@ func TestIsFailback(t *testing.T) {
 		"empty and added partitions": {"-1 3", "", []bool{true, true, true}},
 		"partitions disagree":        {"5 3", "3 5", []bool{true, false, false}},
 	} {
-		l := Lineage{Source: messages.ParseEpochs(tc.source), Own: messages.ParseEpochs(tc.own)}
+		l := fsm.Lineage{Source: messages.ParseEpochs(tc.source), Own: messages.ParseEpochs(tc.own)}
 		for p, want := range tc.want {
 			require.Equal(t, want, l.IsFailback(int32(p)), "%s, partition %d", name, p)
 		}
@@ -58,9 +59,9 @@ func TestIsFailback(t *testing.T) {
 
 func TestHoldSurvivesRestartAndOnlyAnOperatorEndsIt(t *testing.T) {
 	r := mirroring(t)
-	r.feed(Failed{Work: r.work(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
+	r.feed(fsm.Failed{Work: r.work(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
 	r.restart()
-	for _, in := range []Input{Refreshed{}, Fault{Hold: messages.HoldTopicMissing}, FaultOver{}, Refreshed{OK: true}, PolicyChanged{}} {
+	for _, in := range []fsm.Input{fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultOver{}, fsm.Refreshed{OK: true}, fsm.PolicyChanged{}} {
 		r.feed(in)
 		require.Equal(t, messages.HoldSourceDiverged, r.part.View().Hold, "after %T", in)
 		require.Zero(t, r.timer.Delay)
@@ -68,16 +69,16 @@ func TestHoldSurvivesRestartAndOnlyAnOperatorEndsIt(t *testing.T) {
 	r.want(messages.DesiredStopped)
 	r.stop(3)
 	require.Equal(t, messages.StateStopped, r.part.State())
-	require.Empty(t, r.shard.Get("m", tp(0), messages.NoOffset).Hold)
+	require.Empty(t, r.shard.Get("m", testPartition, messages.NoOffset).Hold)
 }
 
 func TestHoldOnAFailedPartitionIsStoredAndEndsWithItsCause(t *testing.T) {
 	r := mirroring(t)
-	r.fail(CauseConnection)
-	r.feed(Fault{Hold: messages.HoldTopicMissing, Text: "missing"})
+	r.fail(fsm.CauseConnection)
+	r.feed(fsm.Fault{Hold: messages.HoldTopicMissing, Text: "missing"})
 	r.restart()
 	require.Equal(t, messages.HoldTopicMissing, r.part.View().Hold)
 	require.Zero(t, r.timer.Delay)
-	r.feed(FaultOver{})
+	r.feed(fsm.FaultOver{})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 }

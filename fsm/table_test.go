@@ -34,28 +34,28 @@ func TestValidate(t *testing.T) {
 }
 
 func TestValidateFindsFaults(t *testing.T) {
-	good := Row{Number: "x", From: states{sUnknown}, On: events{EventActive}, If: always, To: sTruncation, Persist: PersistState, Why: "w"}
+	good := Transition{Name: "x", From: states{sUnknown}, On: events{EventActive}, If: always, To: sTruncation, Persist: PersistState, Why: "w"}
 	tests := map[string]struct {
-		change func(*Row)
+		change func(*Transition)
 		want   string
 	}{
-		"no reason":        {func(r *Row) { r.Why = "" }, "doesn't say why"},
-		"no guard":         {func(r *Row) { r.If = Guard{} }, "no guard"},
-		"unknown state":    {func(r *Row) { r.To = 9 }, "unknown state"},
-		"unknown event":    {func(r *Row) { r.On = events{99} }, "unknown event"},
-		"unknown effect":   {func(r *Row) { r.Then = effects{99} }, "unknown effect"},
-		"act too early":    {func(r *Row) { r.Before = effects{StartTruncation} }, "before the record"},
-		"not stored":       {func(r *Row) { r.Persist = PersistNothing }, "stores nothing"},
-		"paused to cut":    {func(r *Row) { r.From = states{sPaused} }, "PAUSED never"},
-		"stopped to fetch": {func(r *Row) { r.From, r.To = states{sStopped}, sMirroring }, "STOPPED never"},
-		"unknown to stop":  {func(r *Row) { r.To = sStopping }, "UNKNOWN never"},
-		"row twice":        {func(r *Row) { r.From = states{sUnknown, sUnknown} }, "repeats row"},
+		"no reason":        {func(r *Transition) { r.Why = "" }, "doesn't say why"},
+		"no guard":         {func(r *Transition) { r.If = Guard{} }, "no guard"},
+		"unknown state":    {func(r *Transition) { r.To = 9 }, "unknown state"},
+		"unknown event":    {func(r *Transition) { r.On = events{99} }, "unknown event"},
+		"unknown effect":   {func(r *Transition) { r.Then = effects{99} }, "unknown effect"},
+		"act too early":    {func(r *Transition) { r.Before = effects{StartTruncation} }, "before the record"},
+		"not stored":       {func(r *Transition) { r.Persist = PersistNothing }, "stores nothing"},
+		"paused to cut":    {func(r *Transition) { r.From = states{sPaused} }, "PAUSED never"},
+		"stopped to fetch": {func(r *Transition) { r.From, r.To = states{sStopped}, sMirroring }, "STOPPED never"},
+		"unknown to stop":  {func(r *Transition) { r.To = sStopping }, "UNKNOWN never"},
+		"row twice":        {func(r *Transition) { r.From = states{sUnknown, sUnknown} }, "repeats row"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			row := good
 			tt.change(&row)
-			err := validate([]Row{row})
+			err := validate([]Transition{row})
 			require.ErrorContains(t, err, tt.want)
 		})
 	}
@@ -91,14 +91,14 @@ func TestD01EveryStateEveryEvent(t *testing.T) {
 			taken := map[string]messages.State{}
 			for _, f := range facts {
 				var matching []string
-				for i := range rows {
-					if rows[i].matches(from, on, f) {
-						matching = append(matching, rows[i].Number)
+				for i := range transitions {
+					if transitions[i].matches(from, on, f) {
+						matching = append(matching, transitions[i].Name)
 					}
 				}
 				require.LessOrEqual(t, len(matching), 1, "%s %s %+v: rows %v", from, on, f, matching)
 				if row := find(from, on, f); row != nil {
-					taken[row.Number] = row.To
+					taken[row.Name] = row.To
 				}
 			}
 			fmt.Fprintf(&got, "%-14s | %-15s |", from, on)
@@ -106,9 +106,9 @@ func TestD01EveryStateEveryEvent(t *testing.T) {
 				got.WriteString(" refused\n")
 				continue
 			}
-			for i := range rows {
-				if to, ok := taken[rows[i].Number]; ok {
-					fmt.Fprintf(&got, " %s -> %s (%s);", rows[i].Number, to, rows[i].Persist)
+			for i := range transitions {
+				if to, ok := taken[transitions[i].Name]; ok {
+					fmt.Fprintf(&got, " %s -> %s (%s);", transitions[i].Name, to, transitions[i].Persist)
 				}
 			}
 			got.WriteString("\n")
@@ -142,61 +142,60 @@ func TestD01MachineAsksAndStays(t *testing.T) {
 func TestD01Rows(t *testing.T) {
 	active, paused, stopped := messages.DesiredActive, messages.DesiredPaused, messages.DesiredStopped
 	tests := []struct {
-		name  string
 		from  messages.State
 		on    Event
 		facts Facts
 		to    messages.State // StateUnknown: refused
 		row   string
 	}{
-		{"1 active", sUnknown, EventActive, Facts{}, sTruncation, "1"},
-		{"1 paused", sUnknown, EventPaused, Facts{}, sTruncation, "1"},
-		{"2", sStopped, EventActive, Facts{}, sTruncation, "2"},
-		{"3 waits", sTruncation, EventAligned, Facts{}, sUnknown, ""},
-		{"3", sTruncation, EventAligned, Facts{Converged: true}, sMirroring, "3"},
-		{"4", sTruncation, EventError, Facts{}, sFailed, "4"},
-		{"5", sMirroring, EventEpochAhead, Facts{}, sFencing, "5"},
-		{"6 not above", sFencing, EventEpochRaised, Facts{}, sUnknown, ""},
-		{"6", sFencing, EventEpochRaised, Facts{EpochRaised: true}, sMirroring, "6"},
-		{"7", sFencing, EventError, Facts{}, sFailed, "7"},
-		{"8", sMirroring, EventPaused, Facts{}, sPausing, "8"},
-		{"9", sPausing, EventFetcherGone, Facts{}, sPaused, "9"},
-		{"10", sPaused, EventActive, Facts{}, sMirroring, "10"},
-		{"11 from truncation", sTruncation, EventStopped, Facts{}, sStopping, "11"},
-		{"11 from fencing", sFencing, EventStopped, Facts{}, sStopping, "11"},
-		{"11 from mirroring", sMirroring, EventStopped, Facts{}, sStopping, "11"},
-		{"11 from pausing", sPausing, EventStopped, Facts{}, sStopping, "11"},
-		{"11 from paused", sPaused, EventStopped, Facts{}, sStopping, "11"},
-		{"11 from failed", sFailed, EventStopped, Facts{Previous: sMirroring}, sStopping, "11 FAILED"},
-		{"11 stop failed", sFailed, EventStopped, Facts{Previous: sStopping}, sUnknown, ""},
-		{"11 stop failed, record keeps 0", sFailed, EventStopped, Facts{Previous: sTruncation, StopFailed: true}, sUnknown, ""},
-		{"12 not acknowledged", sStopping, EventStopDone, Facts{}, sUnknown, ""},
-		{"12", sStopping, EventStopDone, Facts{ResetAcked: true}, sStopped, "12"},
-		{"13", sStopping, EventError, Facts{}, sFailed, "13"},
-		{"14 mirroring", sMirroring, EventError, Facts{}, sFailed, "14"},
-		{"14 not stopped", sStopped, EventError, Facts{}, sUnknown, ""},
-		{"14 not unknown", sUnknown, EventError, Facts{}, sUnknown, ""},
-		{"15 truncation", sFailed, EventRetry, Facts{Desired: active, Previous: sTruncation}, sTruncation, "15a"},
-		{"15 truncation, paused", sFailed, EventRetry, Facts{Desired: paused, Previous: sTruncation}, sTruncation, "15a"},
-		{"15 fencing (OP-7)", sFailed, EventRetry, Facts{Desired: active, Previous: sFencing}, sFencing, "15b"},
-		{"15 mirroring", sFailed, EventRetry, Facts{Desired: active, Previous: sMirroring}, sMirroring, "15c"},
-		{"15 paused", sFailed, EventRetry, Facts{Desired: active, Previous: sPaused}, sMirroring, "15c"},
-		{"15 not recorded", sFailed, EventRetry, Facts{Desired: active, Previous: sUnknown}, sMirroring, "15c"},
-		{"15 pausing", sFailed, EventRetry, Facts{Desired: active, Previous: sPausing}, sPausing, "15d"},
-		{"15 stopping", sFailed, EventRetry, Facts{Desired: active, Previous: sStopping}, sStopping, "15e"},
-		{"16", sFailed, EventRetry, Facts{Desired: stopped, Previous: sStopping}, sStopping, "16"},
-		{"17", sFailed, EventRetry, Facts{Desired: paused, Previous: sMirroring}, sPausing, "17"},
-		{"18", sFailed, EventRetry, Facts{Desired: active, Attempts: 10, Limit: 10}, sFailed, "18"},
-		{"19", sMirroring, EventReenter, Facts{}, sMirroring, "19c"},
-		{"20 waits", sStopped, EventMirrorDeleted, Facts{}, sUnknown, ""},
-		{"21", sUnknown, EventStopped, Facts{LogEmpty: true}, sStopped, "21"},
-		{"21 OP-44", sUnknown, EventStopped, Facts{}, sStopping, "21 OP-44"},
-		{"22", sFailed, EventRecover, Facts{Attempts: 10, Limit: 10}, sFailed, "22"},
-		{"23", sPaused, EventSourceChanged, Facts{}, sFailed, "23"},
-		{"23 not stopping", sStopping, EventSourceChanged, Facts{}, sUnknown, ""},
+		{sUnknown, EventActive, Facts{}, sTruncation, "start"},
+		{sUnknown, EventPaused, Facts{}, sTruncation, "start"},
+		{sStopped, EventActive, Facts{}, sTruncation, "start-after-stop"},
+		{sTruncation, EventAligned, Facts{}, sUnknown, ""},
+		{sTruncation, EventAligned, Facts{Converged: true}, sMirroring, "finish-truncation"},
+		{sTruncation, EventError, Facts{}, sFailed, "fail-truncation"},
+		{sMirroring, EventEpochAhead, Facts{}, sFencing, "begin-epoch-bump"},
+		{sFencing, EventEpochRaised, Facts{}, sUnknown, ""},
+		{sFencing, EventEpochRaised, Facts{EpochRaised: true}, sMirroring, "finish-epoch-bump"},
+		{sFencing, EventError, Facts{}, sFailed, "fail-epoch-bump"},
+		{sMirroring, EventPaused, Facts{}, sPausing, "pause"},
+		{sPausing, EventFetcherGone, Facts{}, sPaused, "finish-pause"},
+		{sPaused, EventActive, Facts{}, sMirroring, "resume"},
+		{sTruncation, EventStopped, Facts{}, sStopping, "stop"},
+		{sFencing, EventStopped, Facts{}, sStopping, "stop"},
+		{sMirroring, EventStopped, Facts{}, sStopping, "stop"},
+		{sPausing, EventStopped, Facts{}, sStopping, "stop"},
+		{sPaused, EventStopped, Facts{}, sStopping, "stop"},
+		{sFailed, EventStopped, Facts{Previous: sMirroring}, sStopping, "stop-after-failure"},
+		{sFailed, EventStopped, Facts{Previous: sStopping}, sUnknown, ""},
+		{sFailed, EventStopped, Facts{Previous: sTruncation, StopFailed: true}, sUnknown, ""},
+		{sStopping, EventStopDone, Facts{}, sUnknown, ""},
+		{sStopping, EventStopDone, Facts{ResetAcked: true}, sStopped, "finish-stop"},
+		{sStopping, EventError, Facts{}, sFailed, "fail-stop"},
+		{sMirroring, EventError, Facts{}, sFailed, "fail"},
+		{sStopped, EventError, Facts{}, sUnknown, ""},
+		{sUnknown, EventError, Facts{}, sUnknown, ""},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sTruncation}, sTruncation, "retry-truncation"},
+		{sFailed, EventRetry, Facts{Desired: paused, Previous: sTruncation}, sTruncation, "retry-truncation"},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sFencing}, sFencing, "retry-epoch-bump"},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sMirroring}, sMirroring, "retry-mirroring"},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sPaused}, sMirroring, "retry-mirroring"},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sUnknown}, sMirroring, "retry-mirroring"},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sPausing}, sPausing, "retry-unfinished-pause"},
+		{sFailed, EventRetry, Facts{Desired: active, Previous: sStopping}, sStopping, "retry-unfinished-stop"},
+		{sFailed, EventRetry, Facts{Desired: stopped, Previous: sStopping}, sStopping, "retry-stop"},
+		{sFailed, EventRetry, Facts{Desired: paused, Previous: sMirroring}, sPausing, "retry-pause"},
+		{sFailed, EventRetry, Facts{Desired: active, Attempts: 10, Limit: 10}, sFailed, "give-up"},
+		{sMirroring, EventReenter, Facts{}, sMirroring, "reenter-mirroring"},
+		{sStopped, EventMirrorDeleted, Facts{}, sUnknown, ""},
+		{sUnknown, EventStopped, Facts{LogEmpty: true}, sStopped, "stop-empty-log"},
+		{sUnknown, EventStopped, Facts{}, sStopping, "stop-without-state"},
+		{sFailed, EventRecover, Facts{Attempts: 10, Limit: 10}, sFailed, "reset-attempts"},
+		{sPaused, EventSourceChanged, Facts{}, sFailed, "hold"},
+		{sStopping, EventSourceChanged, Facts{}, sUnknown, ""},
 	}
 	for _, tt := range tests {
-		t.Run(tt.name, func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s in %s", tt.on, tt.from), func(t *testing.T) {
 			m := NewMachine(tt.from)
 			tr, err := m.Ask(tt.on, tt.facts)
 			if tt.row == "" {
@@ -205,17 +204,17 @@ func TestD01Rows(t *testing.T) {
 			}
 			require.NoError(t, err)
 			require.Equal(t, tt.to, tr.To)
-			require.Equal(t, tt.row, tr.Row.Number)
+			require.Equal(t, tt.row, tr.Transition.Name)
 		})
 	}
 }
 
 func TestLooplabRefusesUnlisted(t *testing.T) {
 	r := newRunner()
-	_, err := r.ask(sPaused, &rows[1], EventActive)
+	_, err := r.ask(sPaused, &transitions[1], EventActive)
 	require.ErrorIs(t, err, ErrRefused)
 	// The runner isn't jammed by it.
-	to, err := r.ask(sStopped, &rows[1], EventActive)
+	to, err := r.ask(sStopped, &transitions[1], EventActive)
 	require.NoError(t, err)
 	require.Equal(t, sTruncation, to)
 	require.False(t, errors.Is(err, ErrRefused))

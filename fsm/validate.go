@@ -11,12 +11,12 @@ import (
 // Validate checks the table and reports every fault in it. looplab/fsm accepts
 // a misspelt name, a doubled row and an unknown first state without a word, so a
 // node calls this at start, and a test does.
-func Validate() error { return validate(rows) }
+func Validate() error { return validate(transitions) }
 
-func validate(table []Row) error {
+func validate(table []Transition) error {
 	var faults []error
-	fault := func(r Row, format string, args ...any) {
-		faults = append(faults, fmt.Errorf("row %s: "+format, append([]any{r.Number}, args...)...))
+	fault := func(r Transition, format string, args ...any) {
+		faults = append(faults, fmt.Errorf("row %s: "+format, append([]any{r.Name}, args...)...))
 	}
 	numbers := map[string]bool{}
 	reached := map[messages.State]bool{messages.StateUnknown: true}
@@ -27,10 +27,10 @@ func validate(table []Row) error {
 	}
 	cells := map[cell]string{}
 	for _, r := range table {
-		if r.Number == "" || numbers[r.Number] {
+		if r.Name == "" || numbers[r.Name] {
 			fault(r, "number is empty or used twice")
 		}
-		numbers[r.Number] = true
+		numbers[r.Name] = true
 		if r.Why == "" {
 			fault(r, "doesn't say why")
 		}
@@ -48,7 +48,7 @@ func validate(table []Row) error {
 				if other, twice := cells[c]; twice {
 					fault(r, "%s on %q repeats row %s", from, on, other)
 				}
-				cells[c] = r.Number
+				cells[c] = r.Name
 			}
 		}
 	}
@@ -60,7 +60,7 @@ func validate(table []Row) error {
 	return errors.Join(faults...)
 }
 
-func validateCodes(r Row, fault func(Row, string, ...any)) {
+func validateCodes(r Transition, fault func(Transition, string, ...any)) {
 	if len(r.From) == 0 || len(r.On) == 0 {
 		fault(r, "has no source or no event")
 	}
@@ -96,7 +96,7 @@ func validateCodes(r Row, fault func(Row, string, ...any)) {
 }
 
 // forbidden names what states.md rules out in words below its table.
-func forbidden(r Row, from messages.State) string {
+func forbidden(r Transition, from messages.State) string {
 	switch {
 	case from == messages.StatePaused && r.To == messages.StateLogTruncation:
 		return "PAUSED never goes to LOG_TRUNCATION"

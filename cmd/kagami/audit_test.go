@@ -207,7 +207,7 @@ func TestAuditIsTheLiveState(t *testing.T) {
 		"start requested", "pause requested", "resume requested", "stop requested", "topic created, id ", "partitions: 2",
 		"UNKNOWN -> LOG_TRUNCATION", "LOG_TRUNCATION -> MIRRORING", "MIRRORING -> PAUSING", "PAUSING -> PAUSED", "PAUSED -> MIRRORING",
 		"MIRRORING -> FAILED", "attempt=1", "FAILED -> STOPPING", "last mirror epoch", "STOPPING -> STOPPED",
-		`cause="desired stopped (row 11 FAILED)"`, "for=User:ANONYMOUS",
+		`cause="desired stopped (stop-after-failure)"`, "for=User:ANONYMOUS",
 	} {
 		require.Contains(t, out, want)
 	}

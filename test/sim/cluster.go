@@ -3,7 +3,7 @@ package sim
 import (
 	"slices"
 
-	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 )
 
@@ -33,8 +33,8 @@ type cluster struct {
 	replicas []*replica
 	nodes    []*node
 	coord    coordinator
-	log      []fsm.Record // __mirror_state
-	known    *fsm.Shard   // the fold over log: what any coordinator would know
+	log      []mirrorstate.Record // __mirror_state
+	known    *mirrorstate.Shard   // the fold over log: what any coordinator would know
 	audits   []audit
 
 	link   link
@@ -48,7 +48,7 @@ type cluster struct {
 }
 
 func newCluster(w *world, name string) *cluster {
-	c := &cluster{w: w, name: name, link: linkUp, hints: true, follower: followerUp, behind: map[int]bool{}, known: fsm.NewShard(0)}
+	c := &cluster{w: w, name: name, link: linkUp, hints: true, follower: followerUp, behind: map[int]bool{}, known: mirrorstate.NewShard(0)}
 	for p := range simPartitions {
 		c.image = append(c.image, topicImage{desired: messages.DesiredNone, leader: p % simNodes})
 		c.replicas = append(c.replicas, newReplica())
@@ -80,7 +80,7 @@ func (c *cluster) stored(p int) messages.PartitionState {
 }
 
 // append stores one record of __mirror_state and checks what it claims.
-func (c *cluster) append(r fsm.Record) {
+func (c *cluster) append(r mirrorstate.Record) {
 	before := make([]messages.PartitionState, simPartitions)
 	for p := range before {
 		before[p] = c.stored(p)

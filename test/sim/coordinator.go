@@ -2,19 +2,20 @@ package sim
 
 import (
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 )
 
 // coordinator is the one shard of a cluster. Requests wait and become a group; it
 // may crash before, within and after the append.
 type coordinator struct {
-	shard *fsm.Shard // nil: down or loading
+	shard *mirrorstate.Shard // nil: down or loading
 	queue []waitingWrite
 	life  int64
 }
 
 type waitingWrite struct {
 	write  fsm.Write
-	answer func(fsm.Answer)
+	answer func(mirrorstate.Answer)
 }
 
 func (k *coordinator) crash(c *cluster) {
@@ -29,7 +30,7 @@ func (k *coordinator) crash(c *cluster) {
 
 func (k *coordinator) load(c *cluster) {
 	k.life++
-	k.shard = fsm.NewShard(k.life)
+	k.shard = mirrorstate.NewShard(k.life)
 	for _, r := range c.log {
 		if err := k.shard.Apply(r); err != nil {
 			c.w.fail(invRecord, "replay on %s: %v", c.name, err)

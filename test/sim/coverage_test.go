@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 )
 
@@ -33,7 +34,7 @@ func (v *coverage) add(w *world) {
 func (v *coverage) history(c *cluster, p int, met map[string]bool) {
 	was, stops := messages.StateUnknown, 0
 	for _, r := range c.log {
-		if r.Kind != fsm.RecordState || r.Partition != topicOf(p) {
+		if r.Kind != mirrorstate.RecordState || r.Partition != topicOf(p) {
 			continue
 		}
 		to := r.State.State

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 )
 
@@ -180,8 +181,8 @@ func (c *cluster) reset(p int, b record) {
 }
 
 // recorded checks a record of __mirror_state at the moment it becomes true.
-func (c *cluster) recorded(p int, r fsm.Record, before, after messages.PartitionState) {
-	mine := r.Kind == fsm.RecordState && r.Partition == topicOf(p)
+func (c *cluster) recorded(p int, r mirrorstate.Record, before, after messages.PartitionState) {
+	mine := r.Kind == mirrorstate.RecordState && r.Partition == topicOf(p)
 	if before.LME != after.LME {
 		c.lmeChanged(p, r, mine, before, after)
 	}
@@ -262,7 +263,7 @@ func (c *cluster) stopped(p int, before messages.PartitionState) {
 	}
 }
 
-func (c *cluster) lmeChanged(p int, r fsm.Record, mine bool, before, after messages.PartitionState) {
+func (c *cluster) lmeChanged(p int, r mirrorstate.Record, mine bool, before, after messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
 	c.w.event("%s %s: LME %d -> %d", c.name, topics[p], before.LME, after.LME)
 	if after.LME == messages.NoEpoch {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 )
 
@@ -211,7 +212,7 @@ func (n *node) sendWrite(p int, w fsm.Write) {
 	life, c := n.life, n.c
 	name := n.name + ":write:" + topics[p] + ":" + strings.ToLower(w.State.String())
 	c.w.later(&action{name: name, net: true, run: func(bool) {
-		c.coord.write(c, waitingWrite{write: w, answer: func(a fsm.Answer) {
+		c.coord.write(c, waitingWrite{write: w, answer: func(a mirrorstate.Answer) {
 			c.w.later(&action{name: name + ":answer", net: true, run: func(bool) {
 				if n.life == life {
 					n.answered(p, w, a)
@@ -221,7 +222,7 @@ func (n *node) sendWrite(p int, w fsm.Write) {
 	}})
 }
 
-func (n *node) answered(p int, w fsm.Write, a fsm.Answer) {
+func (n *node) answered(p int, w fsm.Write, a mirrorstate.Answer) {
 	if pt := n.parts[p]; pt.write != nil && pt.write.Number == w.Number {
 		pt.write = nil
 	}

@@ -196,15 +196,15 @@ func (f *testFolder) life() {
 	with := func(cause string, more ...string) []string {
 		return append(append([]string{"cause", cause}, by...), more...)
 	}
-	f.state("m", "t", 0, messages.StateLogTruncation, gone, 0, with("desired active (row 1)")...)
-	f.state("m", "t", 1, messages.StateLogTruncation, gone, 0, with("desired active (row 1)")...)
+	f.state("m", "t", 0, messages.StateLogTruncation, gone, 0, with("desired active (start)")...)
+	f.state("m", "t", 1, messages.StateLogTruncation, gone, 0, with("desired active (start)")...)
 	f.state("another", "u", 0, messages.StateMirroring, gone, 0)
-	f.state("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (row 4)", "error", "look up last mirror epoch: dial tcp: refused")...)
-	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (row 15)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	f.state("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
 	cut := []string{"cut", "records=12 bytes=900 from=100 to=112"}
-	f.state("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (row 3)", cut...)...)
+	f.state("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", cut...)...)
 	f.state("m", "t", 0, messages.StateMirroring, gone, 0, with("healthy", cut...)...)
-	f.state("m", "t", 1, messages.StateMirroring, gone, 0, with("aligned (row 3)")...)
+	f.state("m", "t", 1, messages.StateMirroring, gone, 0, with("aligned (finish-truncation)")...)
 	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", f.millis)}
 	f.state("m", "t", 1, messages.StateMirroring, gone, 0, with("cut or gap", gap...)...)
 	f.change(node, config(messages.ResourceTopic, "t", "retention.ms", "1000"), config(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
@@ -215,11 +215,11 @@ func (f *testFolder) life() {
 		f.change(bob, config(messages.ResourceTopic, "t", messages.MirrorNameConfig, wish))
 	}
 	f.roll(stateFolder)
-	f.state("m", "t", 0, messages.StateStopping, gone, 0, with("desired stopped (row 11)", cut...)...)
-	f.state("m", "t", 1, messages.StateStopping, gone, 0, with("desired stopped (row 11)", gap...)...)
+	f.state("m", "t", 0, messages.StateStopping, gone, 0, with("desired stopped (stop)", cut...)...)
+	f.state("m", "t", 1, messages.StateStopping, gone, 0, with("desired stopped (stop)", gap...)...)
 	f.lmes("m", "t", 5, 7)
-	f.state("m", "t", 0, messages.StateStopped, gone, 0, with("stop done (row 12)", "cut", "records=14 bytes=1000 from=90 to=92")...)
-	f.state("m", "t", 1, messages.StateStopped, gone, 0, with("stop done (row 12)", gap...)...)
+	f.state("m", "t", 0, messages.StateStopped, gone, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
+	f.state("m", "t", 1, messages.StateStopped, gone, 0, with("stop done (finish-stop)", gap...)...)
 	f.append(stateFolder, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
 }
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"kagami/actors"
-	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 	"kagami/messages/batch"
 )
@@ -12,7 +12,7 @@ import (
 // states folds the mirror's partition of __mirror_state.
 type states struct {
 	mirror string
-	shard  *fsm.Shard
+	shard  *mirrorstate.Shard
 	since  map[messages.TopicPartition]int64 // when it entered its state, ms
 	others map[string]struct{}               // names of mirrors met, this one too
 
@@ -24,7 +24,7 @@ type states struct {
 
 func newStates(mirror string) *states {
 	return &states{
-		mirror: mirror, shard: fsm.NewShard(0), since: map[messages.TopicPartition]int64{}, others: map[string]struct{}{},
+		mirror: mirror, shard: mirrorstate.NewShard(0), since: map[messages.TopicPartition]int64{}, others: map[string]struct{}{},
 	}
 }
 
@@ -32,7 +32,7 @@ func newStates(mirror string) *states {
 // when the mirror's history begins.
 func (s *states) freeze() {
 	s.frozen = &states{mirror: s.mirror, shard: s.shard, since: s.since}
-	s.shard, s.since = fsm.NewShard(0), map[messages.TopicPartition]int64{}
+	s.shard, s.since = mirrorstate.NewShard(0), map[messages.TopicPartition]int64{}
 }
 
 // take folds one batch and returns what it tells of the mirror. Records that
@@ -55,13 +55,13 @@ func (s *states) take(b []byte) ([]Event, error) {
 		at := newEvent("", LogStates, s.mirror, rec.Timestamp, rec.Offset)
 		at.Cause, at.By.Principal, at.By.RequestID = r.Cause, r.Principal, r.RequestID
 		switch r.Kind {
-		case fsm.RecordState:
+		case mirrorstate.RecordState:
 			out = append(out, s.state(r, at))
-		case fsm.RecordEpochs:
+		case mirrorstate.RecordEpochs:
 			out = append(out, s.epochs(r, at)...)
-		case fsm.RecordStatesTombstone, fsm.RecordEpochsTombstone:
+		case mirrorstate.RecordStatesTombstone, mirrorstate.RecordEpochsTombstone:
 			at.Kind, at.Detail = KindForgotten, "all states"
-			if r.Kind == fsm.RecordEpochsTombstone {
+			if r.Kind == mirrorstate.RecordEpochsTombstone {
 				at.Detail = "all last mirror epochs"
 			} else {
 				clear(s.since)
@@ -91,7 +91,7 @@ func (s *states) damaged(rec batch.Record, mirror string, err error) []Event {
 	return nil
 }
 
-func (s *states) state(r fsm.Record, e Event) Event {
+func (s *states) state(r mirrorstate.Record, e Event) Event {
 	tp := r.Partition
 	e.Topic, e.Partition, e.LeaderEpoch = tp.Topic, tp.Partition, r.State.LeaderEpoch
 	before := s.shard.Get(s.mirror, tp, r.Created)
@@ -127,7 +127,7 @@ func (s *states) state(r fsm.Record, e Event) Event {
 }
 
 // epochs tells what an LME record, which holds all of the mirror, changes.
-func (s *states) epochs(r fsm.Record, at Event) []Event {
+func (s *states) epochs(r mirrorstate.Record, at Event) []Event {
 	before := map[messages.TopicPartition]int32{}
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		before[tp] = s.shard.Get(s.mirror, tp, messages.NoOffset).LME

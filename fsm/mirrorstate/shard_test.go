@@ -1,33 +1,46 @@
-package fsm
+package mirrorstate
 
 import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm"
 	"kagami/messages"
+)
+
+const (
+	stateTruncation = messages.StateLogTruncation
+	stateMirroring  = messages.StateMirroring
+	statePausing    = messages.StatePausing
+	statePaused     = messages.StatePaused
+	stateStopping   = messages.StateStopping
+	stateStopped    = messages.StateStopped
+	stateFailed     = messages.StateFailed
+	stateUnknown    = messages.StateUnknown
 )
 
 func tp(n int32) messages.TopicPartition { return messages.TopicPartition{Topic: "t", Partition: n} }
 
-func write(n int32, s messages.State) Write {
-	w := NewWrite("m", tp(n))
+func write(n int32, s messages.State) fsm.Write {
+	w := fsm.NewWrite("m", tp(n))
 	w.State = s
 	return w
 }
 
-func lme(n, epoch int32) Write {
-	w := NewWrite("m", tp(n))
+func lme(n, epoch int32) fsm.Write {
+	w := fsm.NewWrite("m", tp(n))
 	w.LME = epoch
 	return w
 }
 
 // do plans and commits one group, and returns the plan.
-func do(t *testing.T, s *Shard, writes ...Write) Plan {
+func do(t *testing.T, s *Shard, writes ...fsm.Write) Plan {
 	t.Helper()
 	p := s.Plan(writes)
 	require.Len(t, p.Answers, len(writes))
@@ -44,55 +57,55 @@ func stored(s *Shard, n int32) string {
 func TestWritingAState(t *testing.T) {
 	tests := []struct {
 		name   string
-		writes []Write
+		writes []fsm.Write
 		want   string
 		record int // records written by the last write
 	}{
-		{"first", []Write{write(0, sTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 1},
-		{"same state again", []Write{write(0, sTruncation), write(0, sTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
-		{"first failure (OP-12)", []Write{write(0, sTruncation), write(0, sFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
-		{"failed over failed", []Write{write(0, sTruncation), write(0, sFailed), write(0, sFailed)}, "FAILED prev=0 attempt=2 lme=-1", 1},
+		{"first", []fsm.Write{write(0, stateTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 1},
+		{"same state again", []fsm.Write{write(0, stateTruncation), write(0, stateTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
+		{"first failure (OP-12)", []fsm.Write{write(0, stateTruncation), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
+		{"failed over failed", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed)}, "FAILED prev=0 attempt=2 lme=-1", 1},
 		{
-			"retry keeps the counter", []Write{write(0, sTruncation), write(0, sFailed), write(0, sTruncation), write(0, sMirroring)},
+			"retry keeps the counter", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring)},
 			"MIRRORING prev=0 attempt=1 lme=-1", 1,
 		},
 		{
-			"fails again elsewhere", []Write{write(0, sTruncation), write(0, sFailed), write(0, sTruncation), write(0, sMirroring), write(0, sFailed)},
+			"fails again elsewhere", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateFailed)},
 			"FAILED prev=2 attempt=2 lme=-1", 1,
 		},
 		{
-			"D4 health write", []Write{write(0, sTruncation), write(0, sFailed), write(0, sTruncation), write(0, sMirroring), write(0, sMirroring)},
+			"D4 health write", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateMirroring)},
 			"MIRRORING prev=16 attempt=0 lme=-1", 1,
 		},
-		{"reset write", []Write{write(0, sTruncation), write(0, sFailed), write(0, sFailed), write(0, sUnknown)}, "FAILED prev=0 attempt=0 lme=-1", 1},
-		{"reset of a healthy one", []Write{write(0, sTruncation), write(0, sUnknown)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
+		{"reset write", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed), write(0, stateUnknown)}, "FAILED prev=0 attempt=0 lme=-1", 1},
+		{"reset of a healthy one", []fsm.Write{write(0, stateTruncation), write(0, stateUnknown)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
 		{
-			"paused clears", []Write{write(0, sTruncation), write(0, sFailed), write(0, sTruncation), write(0, sMirroring), write(0, sPausing), write(0, sPaused)},
+			"paused clears", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, statePausing), write(0, statePaused)},
 			"PAUSED prev=16 attempt=0 lme=-1", 1,
 		},
-		{"stop from mirroring", []Write{write(0, sTruncation), write(0, sMirroring), write(0, sStopping)}, "STOPPING prev=16 attempt=0 lme=-1", 1},
-		{"stop from truncation (OP-5)", []Write{write(0, sTruncation), write(0, sStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
-		{"stop from failed truncation", []Write{write(0, sTruncation), write(0, sFailed), write(0, sStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
-		{"failure over stopping with 0 keeps it", []Write{write(0, sTruncation), write(0, sStopping), write(0, sFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
+		{"stop from mirroring", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)}, "STOPPING prev=16 attempt=0 lme=-1", 1},
+		{"stop from truncation (OP-5)", []fsm.Write{write(0, stateTruncation), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
+		{"stop from failed truncation", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
+		{"failure over stopping with 0 keeps it", []fsm.Write{write(0, stateTruncation), write(0, stateStopping), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
 		{
-			"failed stop", []Write{write(0, sTruncation), write(0, sMirroring), write(0, sStopping), write(0, sFailed)},
+			"failed stop", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), write(0, stateFailed)},
 			"FAILED prev=5 attempt=1 lme=-1", 1,
 		},
 		{
-			"stop resumed counts on", []Write{write(0, sTruncation), write(0, sMirroring), write(0, sStopping), lme(0, 7), write(0, sFailed), write(0, sStopping), write(0, sFailed)},
+			"stop resumed counts on", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateFailed), write(0, stateStopping), write(0, stateFailed)},
 			"FAILED prev=5 attempt=2 lme=7", 1,
 		},
 		{
-			"a new stop drops the old LME", []Write{write(0, sTruncation), write(0, sMirroring), write(0, sStopping), lme(0, 7), write(0, sStopped), write(0, sTruncation), write(0, sMirroring), write(0, sStopping)},
+			"a new stop drops the old LME", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
 			"STOPPING prev=16 attempt=0 lme=-1", 1,
 		},
 		{
-			"a stop out of truncation keeps it", []Write{write(0, sTruncation), write(0, sMirroring), write(0, sStopping), lme(0, 7), write(0, sStopped), write(0, sTruncation), write(0, sStopping), write(0, sStopped)},
+			"a stop out of truncation keeps it", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
 			"STOPPED prev=16 attempt=0 lme=7", 1,
 		},
-		{"stopped directly", []Write{write(0, sStopped)}, "STOPPED prev=16 attempt=0 lme=-1", 1},
-		{"LME only", []Write{lme(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 1},
-		{"LME again", []Write{lme(0, 3), lme(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 0},
+		{"stopped directly", []fsm.Write{write(0, stateStopped)}, "STOPPED prev=16 attempt=0 lme=-1", 1},
+		{"LME only", []fsm.Write{lme(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 1},
+		{"LME again", []fsm.Write{lme(0, 3), lme(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 0},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -114,10 +127,10 @@ func TestWritesOutsideTheTableAreRefused(t *testing.T) {
 			for _, previous := range messages.States() {
 				cur := messages.UnknownPartitionState()
 				cur.State, cur.Previous = from, previous
-				_, changed, _, err := Next(cur, write(0, to))
+				_, changed, _, err := nextState(cur, write(0, to))
 				ok := to == messages.StateUnknown || to == from
-				for i := range rows {
-					ok = ok || rows[i].Persist == PersistState && rows[i].To == to && rows[i].matches(from, rows[i].On[0], facts(rows[i], previous))
+				for _, tr := range fsm.Transitions() {
+					ok = ok || tr.Persist == fsm.PersistState && tr.To == to && slices.Contains(tr.From, from) && tr.If.Holds(permissiveFacts(tr, previous))
 				}
 				require.Equal(t, ok, err == nil, "%s (previous %s) -> %s: %v", from, previous, to, err)
 				if err != nil {
@@ -129,43 +142,43 @@ func TestWritesOutsideTheTableAreRefused(t *testing.T) {
 	}
 }
 
-// facts under which a row may hold: everything granted, the wish that fits.
-func facts(r Row, previous messages.State) Facts {
-	f := Facts{Previous: previous, LogEmpty: r.If.Name == emptyLog.Name, Converged: true, EpochRaised: true, ResetAcked: true, Desired: messages.DesiredActive}
-	switch r.Number {
-	case "16":
+// permissiveFacts returns the facts under which tr is most likely to be accepted.
+func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
+	f := fsm.Facts{Previous: previous, LogEmpty: tr.Name == "stop-empty-log", Converged: true, EpochRaised: true, ResetAcked: true, Desired: messages.DesiredActive}
+	switch tr.Name {
+	case "retry-stop":
 		f.Desired = messages.DesiredStopped
-	case "17":
+	case "retry-pause":
 		f.Desired = messages.DesiredPaused
-	case "11 FAILED":
-		f.Previous = messages.StateMirroring // the coordinator can't know that a stop failed
+	case "stop-after-failure":
+		f.Previous = messages.StateMirroring // The coordinator cannot know that a stop failed.
 	}
 	return f
 }
 
 // TestFencedWrites is OP-42.
 func TestFencedWrites(t *testing.T) {
-	by := func(w Write, epoch int32, number int64) Write {
+	by := func(w fsm.Write, epoch int32, number int64) fsm.Write {
 		w.LeaderEpoch, w.Number = epoch, number
 		return w
 	}
 	s := NewShard(1)
-	do(t, s, by(write(0, sTruncation), 5, 1), by(write(0, sMirroring), 5, 2))
-	first := do(t, s, by(write(0, sFailed), 5, 3))
+	do(t, s, by(write(0, stateTruncation), 5, 1), by(write(0, stateMirroring), 5, 2))
+	first := do(t, s, by(write(0, stateFailed), 5, 3))
 
 	t.Run("a repeat gets the same answer", func(t *testing.T) {
-		again := do(t, s, by(write(0, sFailed), 5, 3))
+		again := do(t, s, by(write(0, stateFailed), 5, 3))
 		require.Empty(t, again.Records)
 		require.Equal(t, first.Answers, again.Answers)
 	})
 	t.Run("a late copy of an older write", func(t *testing.T) {
-		require.ErrorIs(t, do(t, s, by(write(0, sMirroring), 5, 2)).Answers[0].Err, messages.ErrInvalidMirrorStates)
+		require.ErrorIs(t, do(t, s, by(write(0, stateMirroring), 5, 2)).Answers[0].Err, messages.ErrInvalidMirrorStates)
 	})
 	t.Run("a new leader", func(t *testing.T) {
-		require.NoError(t, do(t, s, by(write(0, sStopping), 6, 1)).Answers[0].Err)
+		require.NoError(t, do(t, s, by(write(0, stateStopping), 6, 1)).Answers[0].Err)
 	})
 	t.Run("the old leader wakes up", func(t *testing.T) {
-		p := do(t, s, by(write(0, sFailed), 5, 4), by(lme(0, 9), 5, 5))
+		p := do(t, s, by(write(0, stateFailed), 5, 4), by(lme(0, 9), 5, 5))
 		require.ErrorIs(t, p.Answers[0].Err, messages.ErrFencedLeaderEpoch)
 		require.ErrorIs(t, p.Answers[1].Err, messages.ErrFencedLeaderEpoch)
 		require.Empty(t, p.Records)
@@ -175,43 +188,43 @@ func TestFencedWrites(t *testing.T) {
 
 // TestFencesAndTickets: a leader's read rules out what older ones still write.
 func TestFencesAndTickets(t *testing.T) {
-	by := func(w Write, epoch int32, number, ticket int64) Write {
+	by := func(w fsm.Write, epoch int32, number, ticket int64) fsm.Write {
 		w.LeaderEpoch, w.Number, w.Ticket = epoch, number, ticket
 		return w
 	}
 	s := NewShard(7)
-	stored := do(t, s, by(write(0, sStopped), 5, 1, 7))
+	stored := do(t, s, by(write(0, stateStopped), 5, 1, 7))
 	require.Equal(t, int64(100), s.Read("m", tp(0), messages.NoOffset, 6, 100).WriteNumber)
-	err := func(w Write) error { return s.Plan([]Write{w}).Answers[0].Err }
-	require.ErrorIs(t, err(by(write(0, sTruncation), 5, 2, 7)), messages.ErrFencedLeaderEpoch, "the old leader's late write")
-	require.ErrorIs(t, err(by(write(0, sTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates, "an earlier incarnation's")
-	require.ErrorIs(t, err(by(write(0, sTruncation), 6, 101, 8)), messages.ErrInvalidMirrorStates, "read from another coordinator")
-	require.NoError(t, err(by(write(0, sTruncation), 6, 101, 7)))
-	require.NoError(t, err(by(write(0, sTruncation), 6, 101, 0)), "without a ticket nothing is compared")
-	require.Equal(t, stored.Answers, s.Plan([]Write{by(write(0, sStopped), 5, 1, 3)}).Answers, "a repeat gets its answer")
+	err := func(w fsm.Write) error { return s.Plan([]fsm.Write{w}).Answers[0].Err }
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 5, 2, 7)), messages.ErrFencedLeaderEpoch, "the old leader's late write")
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates, "an earlier incarnation's")
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 8)), messages.ErrInvalidMirrorStates, "read from another coordinator")
+	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)))
+	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 0)), "without a ticket nothing is compared")
+	require.Equal(t, stored.Answers, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Answers, "a repeat gets its answer")
 	s.Read("m", tp(0), messages.NoOffset, 5, 200)
-	require.NoError(t, err(by(write(0, sTruncation), 6, 101, 7)), "an older reader moves nothing")
+	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older reader moves nothing")
 	behind := s.Read("m", tp(0), messages.NoOffset, 6, 3)
 	require.Equal(t, int64(100+fenceJump), behind.WriteNumber, "a clock that is behind")
 	require.Equal(t, behind, s.Read("m", tp(0), messages.NoOffset, 6, 3), "the same read again")
-	require.ErrorIs(t, err(by(write(0, sTruncation), 6, 101, 7)), messages.ErrInvalidMirrorStates)
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 7)), messages.ErrInvalidMirrorStates)
 }
 
 // TestD55LMEsOfOneStop: one record per mirror holds all; an LME record that
 // another partition's stop writes carries no stale entry.
 func TestD55LMEsOfOneStop(t *testing.T) {
 	s := NewShard(1)
-	do(t, s, write(0, sTruncation), write(1, sTruncation))
-	do(t, s, write(0, sMirroring), write(1, sMirroring))
-	do(t, s, write(0, sStopping), write(1, sStopping))
+	do(t, s, write(0, stateTruncation), write(1, stateTruncation))
+	do(t, s, write(0, stateMirroring), write(1, stateMirroring))
+	do(t, s, write(0, stateStopping), write(1, stateStopping))
 	p := do(t, s, lme(0, 3), lme(1, 4))
 	require.Len(t, p.Records, 1, "one LME record for both")
 	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 3, tp(1): 4}, p.Records[0].Epochs)
-	do(t, s, write(0, sStopped), write(1, sStopped))
-	do(t, s, write(0, sTruncation), write(1, sTruncation))
-	do(t, s, write(0, sMirroring), write(1, sMirroring))
+	do(t, s, write(0, stateStopped), write(1, stateStopped))
+	do(t, s, write(0, stateTruncation), write(1, stateTruncation))
+	do(t, s, write(0, stateMirroring), write(1, stateMirroring))
 
-	do(t, s, write(0, sStopping), write(1, sStopping))
+	do(t, s, write(0, stateStopping), write(1, stateStopping))
 	p = do(t, s, lme(0, 8))
 	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs, "not the old 4 of partition 1")
 	require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", stored(s, 1))
@@ -219,8 +232,8 @@ func TestD55LMEsOfOneStop(t *testing.T) {
 
 func TestNotesMakeARecord(t *testing.T) {
 	s := NewShard(1)
-	do(t, s, write(0, sTruncation), write(0, sMirroring))
-	w := NewWrite("m", tp(0))
+	do(t, s, write(0, stateTruncation), write(0, stateMirroring))
+	w := fsm.NewWrite("m", tp(0))
 	w.Notes.CutRecords, w.Notes.CutFrom, w.Notes.CutTo = 2, 8, 10
 	require.Len(t, do(t, s, w).Records, 1)
 	require.Empty(t, do(t, s, w).Records, "nothing new")
@@ -237,12 +250,12 @@ func TestReplayOddRecords(t *testing.T) {
 		st.State, st.Previous = state, previous
 		return Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: st, Created: messages.NoOffset}
 	}
-	require.NoError(t, s.Apply(rec(sMirroring, sUnknown)))
-	require.Error(t, s.Apply(rec(9, sUnknown)), "code 9 is corrupt")
+	require.NoError(t, s.Apply(rec(stateMirroring, stateUnknown)))
+	require.Error(t, s.Apply(rec(9, stateUnknown)), "code 9 is corrupt")
 	require.Equal(t, "UNKNOWN prev=16 attempt=0 lme=-1", stored(s, 0))
-	require.Error(t, s.Apply(rec(sUnknown, sUnknown)), "16 is never stored")
-	require.Error(t, s.Apply(rec(sFailed, 9)))
-	require.NoError(t, s.Apply(rec(sFailed, sMirroring)))
+	require.Error(t, s.Apply(rec(stateUnknown, stateUnknown)), "16 is never stored")
+	require.Error(t, s.Apply(rec(stateFailed, 9)))
+	require.NoError(t, s.Apply(rec(stateFailed, stateMirroring)))
 	require.Equal(t, "FAILED prev=2 attempt=0 lme=-1", stored(s, 0))
 	require.NoError(t, s.Apply(Record{Kind: RecordStatesTombstone, Mirror: "m"}))
 	require.Empty(t, s.Mirrors())
@@ -250,9 +263,9 @@ func TestReplayOddRecords(t *testing.T) {
 
 func TestDeleteAndForget(t *testing.T) {
 	s := NewShard(1)
-	a := write(0, sStopped)
+	a := write(0, stateStopped)
 	a.Created = 10
-	b := write(1, sStopped)
+	b := write(1, stateStopped)
 	b.Partition.Topic, b.Created = "u", 11
 	do(t, s, a, b)
 	la, lb := lme(0, 3), lme(1, 4)
@@ -262,9 +275,9 @@ func TestDeleteAndForget(t *testing.T) {
 	t.Run("a topic that was made anew has no state", func(t *testing.T) {
 		require.Equal(t, messages.StateUnknown, s.Get("m", tp(0), 99).State)
 		require.Equal(t, messages.StateStopped, s.Get("m", tp(0), 10).State)
-		w := write(0, sTruncation)
+		w := write(0, stateTruncation)
 		w.Created = 99
-		require.NoError(t, s.Plan([]Write{w}).Answers[0].Err)
+		require.NoError(t, s.Plan([]fsm.Write{w}).Answers[0].Err)
 	})
 	t.Run("topic deleted", func(t *testing.T) {
 		p := s.PlanForget(func(topic string) (int64, bool) { return 11, topic == "u" }, "topic deleted")
@@ -290,7 +303,7 @@ func TestReplayEqualsLive(t *testing.T) {
 		live := NewShard(1)
 		var log []Record
 		for range 60 {
-			var group []Write
+			var group []fsm.Write
 			for range 1 + rng.IntN(6) {
 				group = append(group, randomWrite(rng, live))
 			}
@@ -314,13 +327,13 @@ func TestReplayEqualsLive(t *testing.T) {
 	}
 }
 
-func randomWrite(rng *rand.Rand, s *Shard) Write {
-	w := NewWrite([]string{"m", "n"}[rng.IntN(2)], tp(rng.Int32N(4)))
+func randomWrite(rng *rand.Rand, s *Shard) fsm.Write {
+	w := fsm.NewWrite([]string{"m", "n"}[rng.IntN(2)], tp(rng.Int32N(4)))
 	cur := s.Get(w.Mirror, w.Partition, messages.NoOffset).State
 	all := messages.States()
 	w.State = all[rng.IntN(len(all))]
 	for range 20 {
-		if Leads(cur, w.State) || rng.IntN(10) == 0 {
+		if fsm.Leads(cur, w.State) || rng.IntN(10) == 0 {
 			break
 		}
 		w.State = all[rng.IntN(len(all))]
@@ -355,16 +368,16 @@ func TestLMEOfAHalfStoredGroup(t *testing.T) {
 	state := messages.UnknownPartitionState()
 	state.State, state.LeaderEpoch, state.WriteNumber = messages.StateStopping, 5, 1
 	require.NoError(t, s.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
-	w := NewWrite("m", tp(0))
+	w := fsm.NewWrite("m", tp(0))
 	w.LME, w.LeaderEpoch, w.Number = 7, 5, 2
 	w.Notes.GapFrom, w.Notes.GapTo, w.Notes.GapAtMillis = 1, 3, 1
-	for stored := range len(s.Plan([]Write{w}).Records) + 1 {
+	for stored := range len(s.Plan([]fsm.Write{w}).Records) + 1 {
 		again := NewShard(2)
 		require.NoError(t, again.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
-		for _, r := range s.Plan([]Write{w}).Records[:stored] {
+		for _, r := range s.Plan([]fsm.Write{w}).Records[:stored] {
 			require.NoError(t, again.Apply(r))
 		}
-		again.Commit(again.Plan([]Write{w}))
+		again.Commit(again.Plan([]fsm.Write{w}))
 		require.Equal(t, int32(7), again.Get("m", tp(0), messages.NoOffset).LME)
 	}
 }

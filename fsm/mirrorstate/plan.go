@@ -1,10 +1,11 @@
-package fsm
+package mirrorstate
 
 import (
 	"fmt"
 	"maps"
 	"slices"
 
+	"kagami/fsm"
 	"kagami/messages"
 )
 
@@ -14,7 +15,7 @@ type planner struct {
 	plan   Plan
 	states map[planKey]entry
 	epochs map[string]map[messages.TopicPartition]int32 // private copies
-	dirty  map[string]Write                             // mirrors whose LME record is due, and who asked last
+	dirty  map[string]fsm.Write                         // mirrors whose LME record is due, and who asked last
 	order  []string
 }
 
@@ -26,10 +27,10 @@ type planKey struct {
 // Plan turns a group of writes into records and answers. States come first, in
 // order; then one LME record per mirror with all its LMEs, so that a stop of
 // many partitions costs one. Nothing changes until [Shard.Commit].
-func (s *Shard) Plan(writes []Write) Plan {
+func (s *Shard) Plan(writes []fsm.Write) Plan {
 	p := &planner{
 		base: s, states: map[planKey]entry{},
-		epochs: map[string]map[messages.TopicPartition]int32{}, dirty: map[string]Write{},
+		epochs: map[string]map[messages.TopicPartition]int32{}, dirty: map[string]fsm.Write{},
 	}
 	for _, w := range writes {
 		p.plan.Answers = append(p.plan.Answers, p.write(w))
@@ -58,10 +59,10 @@ func (p *planner) entry(k planKey, created int64) entry {
 	return e
 }
 
-func (p *planner) write(w Write) Answer {
+func (p *planner) write(w fsm.Write) Answer {
 	k := planKey{w.Mirror, w.Partition}
 	cur := p.entry(k, w.Created)
-	next, changed, drop, err := Next(cur.state, w)
+	next, changed, drop, err := nextState(cur.state, w)
 	if err == nil && !repeat(cur.state, w) {
 		err = p.base.fenced(k, w)
 	}
@@ -104,7 +105,7 @@ func (p *planner) drop(mirror string, tp messages.TopicPartition) {
 	}
 }
 
-func (p *planner) setLME(w Write) {
+func (p *planner) setLME(w fsm.Write) {
 	epochs, ok := p.epochs[w.Mirror]
 	if !ok {
 		epochs = map[messages.TopicPartition]int32{}

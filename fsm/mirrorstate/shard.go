@@ -1,4 +1,4 @@
-package fsm
+package mirrorstate
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm"
 	"kagami/messages"
 )
 
@@ -144,7 +145,7 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 }
 
 // fenced refuses writes that a reader has ruled out.
-func (s *Shard) fenced(k planKey, w Write) error {
+func (s *Shard) fenced(k planKey, w fsm.Write) error {
 	if w.Ticket != 0 && s.ticket != 0 && w.Ticket != s.ticket {
 		return fmt.Errorf("%w: written after a read from an earlier coordinator, read again", messages.ErrInvalidMirrorStates)
 	}

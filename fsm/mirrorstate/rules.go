@@ -1,72 +1,14 @@
-package fsm
+package mirrorstate
 
 import (
 	"fmt"
 
+	"kagami/fsm"
 	"kagami/messages"
 )
 
-// Write is one partition's part of a WriteMirrorStates request. Start from
-// [NewWrite]; zero is not every field's "nothing".
-type Write struct {
-	Mirror    string
-	Partition messages.TopicPartition
-	// State to store; StateUnknown keeps the stored one: with an LME "LME only",
-	// without one the reset write over FAILED, else a note (below).
-	State messages.State
-	LME   int32 // last mirror epoch to store, NoEpoch = none
-	// Hold is stored with StateFailed and ignored with any other state.
-	Hold messages.Hold
-
-	// LeaderEpoch of the sender and number of the write (OP-42). NoEpoch = unknown
-	// sender, nothing is compared. Number 0 = never a repeat.
-	LeaderEpoch int32
-	Number      int64
-	// Ticket of the read that the write builds on, 0 = none: a coordinator that
-	// gave another one refuses it, because what the writer knows may be history.
-	Ticket int64
-
-	// Notes (OP-37): absolute values, kept by the coordinator where they say
-	// nothing ("" , 0, NoOffset). A write that keeps the state and brings new notes
-	// makes a record of its own.
-	Notes Notes
-
-	// Progress is stored with any record that the write causes; it never causes one.
-	Progress messages.Progress
-
-	// For the audit headers.
-	Cause, Principal, RequestID string
-
-	// Created is the metadata offset at which the topic was created, as the
-	// coordinator's image has it; NoOffset if it doesn't know the topic. A state of
-	// an earlier life of the topic counts as none.
-	Created int64
-}
-
-// Notes are the private facts that a leader reports with its writes.
-type Notes struct {
-	Error                string
-	CutRecords, CutBytes int64
-	CutFrom, CutTo       int64
-	GapFrom, GapTo       int64
-	GapAtMillis          int64
-}
-
-// NoNotes says nothing.
-func NoNotes() Notes {
-	return Notes{CutFrom: messages.NoOffset, CutTo: messages.NoOffset, GapFrom: messages.NoOffset, GapTo: messages.NoOffset}
-}
-
-// NewWrite keeps the state, stores no LME and says nothing.
-func NewWrite(mirror string, tp messages.TopicPartition) Write {
-	return Write{
-		Mirror: mirror, Partition: tp, State: messages.StateUnknown, LME: messages.NoEpoch,
-		LeaderEpoch: messages.NoEpoch, Notes: NoNotes(), Created: messages.NoOffset,
-	}
-}
-
 // note lays n over s.
-func (n Notes) over(s messages.PartitionState) messages.PartitionState {
+func applyNotes(s messages.PartitionState, n fsm.Notes) messages.PartitionState {
 	if n.Error != "" {
 		s.Error = n.Error
 	}
@@ -80,24 +22,24 @@ func (n Notes) over(s messages.PartitionState) messages.PartitionState {
 	return s
 }
 
-// Next is what a write makes of the stored state: the rules of "Writing a state"
+// nextState is what a write makes of the stored state: the rules of "Writing a state"
 // in states.md. changed is false where no record is to be written. dropLME: the
 // record takes the partition's LME entry out of the map (OP-5). A refusal wraps
 // [messages.ErrFencedLeaderEpoch] or [messages.ErrInvalidMirrorStates].
 //
 // The leader uses it too, to know what its own write will have stored.
-func Next(cur messages.PartitionState, w Write) (next messages.PartitionState, changed, dropLME bool, err error) {
+func nextState(cur messages.PartitionState, w fsm.Write) (next messages.PartitionState, changed, dropLME bool, err error) {
 	if err := fenced(cur, w); err != nil {
 		return cur, false, false, err
 	}
 	if repeat(cur, w) {
 		return cur, false, false, nil
 	}
-	next = w.Notes.over(cur)
+	next = applyNotes(cur, w.Notes)
 	// Notes alone make no record over STOPPING: it would drop the LME that this stop
 	// has stored, or, stored just before the LME that came with it, make a repeat of
 	// the write look done. They are totals, a later write brings them again.
-	noted := next != cur && cur.State != sStopping
+	noted := next != cur && cur.State != messages.StateStopping
 	switch {
 	case w.State == messages.StateUnknown && w.LME == messages.NoEpoch && cur.State == messages.StateFailed:
 		next.RetryAttempt = 0
@@ -118,7 +60,7 @@ func Next(cur messages.PartitionState, w Write) (next messages.PartitionState, c
 			return cur, false, false, err
 		}
 		next, dropLME = entering(next, cur, w.State)
-		if w.State == sFailed {
+		if w.State == messages.StateFailed {
 			next.Hold = w.Hold
 		}
 		changed = true
@@ -136,7 +78,7 @@ func Next(cur messages.PartitionState, w Write) (next messages.PartitionState, c
 }
 
 // fenced refuses writes of an older leader, and late copies of older writes.
-func fenced(cur messages.PartitionState, w Write) error {
+func fenced(cur messages.PartitionState, w fsm.Write) error {
 	switch {
 	case w.LeaderEpoch == messages.NoEpoch:
 		return nil
@@ -149,25 +91,25 @@ func fenced(cur messages.PartitionState, w Write) error {
 }
 
 // repeat: this very write was accepted before; it gets the same answer again.
-func repeat(cur messages.PartitionState, w Write) bool {
+func repeat(cur messages.PartitionState, w fsm.Write) bool {
 	return w.LeaderEpoch != messages.NoEpoch && w.Number != 0 && w.LeaderEpoch == cur.LeaderEpoch && w.Number == cur.WriteNumber
 }
 
 // allowed checks the table, and for FAILED the recorded previous state.
 func allowed(cur messages.PartitionState, to messages.State) error {
-	ok := Leads(cur.State, to)
+	ok := fsm.Leads(cur.State, to)
 	if ok && cur.State == messages.StateFailed {
 		switch to {
-		case sTruncation:
-			ok = cur.Previous == sTruncation
-		case sFencing:
-			ok = cur.Previous == sFencing
-		case sMirroring:
-			ok = cur.Previous == sMirroring || cur.Previous == sPaused || cur.Previous == sUnknown
-		case sPausing:
-			ok = cur.Previous != sTruncation
-		case sStopping, sFailed:
-		case sPaused, sStopped, sUnknown:
+		case messages.StateLogTruncation:
+			ok = cur.Previous == messages.StateLogTruncation
+		case messages.StateEpochFencing:
+			ok = cur.Previous == messages.StateEpochFencing
+		case messages.StateMirroring:
+			ok = cur.Previous == messages.StateMirroring || cur.Previous == messages.StatePaused || cur.Previous == messages.StateUnknown
+		case messages.StatePausing:
+			ok = cur.Previous != messages.StateLogTruncation
+		case messages.StateStopping, messages.StateFailed:
+		case messages.StatePaused, messages.StateStopped, messages.StateUnknown:
 			ok = false
 		}
 	}
@@ -181,10 +123,10 @@ func allowed(cur messages.PartitionState, to messages.State) error {
 func entering(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
 	next.State, next.Hold = to, ""
 	switch to {
-	case sFailed:
+	case messages.StateFailed:
 		switch {
-		case cur.State == sFailed:
-		case cur.State == sStopping && cur.Previous == sTruncation:
+		case cur.State == messages.StateFailed:
+		case cur.State == messages.StateStopping && cur.Previous == messages.StateLogTruncation:
 			// keeps the 0: the next STOPPING must not compute an LME either
 		default:
 			next.Previous = cur.State
@@ -192,11 +134,11 @@ func entering(next, cur messages.PartitionState, to messages.State) (messages.Pa
 		if next.RetryAttempt < 1<<15-1 {
 			next.RetryAttempt++
 		}
-	case sStopped, sPaused:
-		next.Previous, next.RetryAttempt, next.Error = sUnknown, 0, ""
-	case sStopping:
+	case messages.StateStopped, messages.StatePaused:
+		next.Previous, next.RetryAttempt, next.Error = messages.StateUnknown, 0, ""
+	case messages.StateStopping:
 		return enteringStopping(next, cur)
-	case sTruncation, sFencing, sMirroring, sPausing, sUnknown:
+	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StateUnknown:
 		// Recovering: a retry that fails again counts on. A start after a stop
 		// finds both fields cleared.
 	}
@@ -206,16 +148,16 @@ func entering(next, cur messages.PartitionState, to messages.State) (messages.Pa
 // enteringStopping: the record says what the partition's LME entry is worth.
 func enteringStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
-	case cur.State == sTruncation, cur.State == sFailed && cur.Previous == sTruncation, cur.State == sUnknown:
+	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
 		// Not aligned in this cycle, or not as far as anybody knows (OP-44): the last
 		// epoch in the log may be one of our own, and an LME made of it would have the
 		// peer keep records of the same epoch number that aren't ours.
-		next.Previous, next.RetryAttempt = sTruncation, 0
+		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
 		return next, false
-	case cur.State == sFailed && cur.Previous == sStopping:
+	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:
 		return next, false
 	default:
-		next.Previous, next.RetryAttempt = sUnknown, 0
+		next.Previous, next.RetryAttempt = messages.StateUnknown, 0
 		return next, true
 	}
 }
