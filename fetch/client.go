@@ -2,7 +2,6 @@ package fetch
 
 import (
 	"context"
-	"crypto/tls"
 	"net"
 	"time"
 
@@ -19,8 +18,6 @@ const (
 	// frameBytesMax bounds one response of the source, and with it the largest
 	// batch that can be copied.
 	frameBytesMax = 256 << 20
-	// dialTimeout bounds a dial with its TLS handshake.
-	dialTimeout = 10 * time.Second
 	// What we call ourselves in ApiVersions (KIP-511).
 	softwareName, softwareVersion = "kagami", "1"
 	// fetchVersionMin is the first Fetch version with record batches (magic 2).
@@ -42,7 +39,7 @@ type clientOptions struct {
 }
 
 func (o clientOptions) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	c, err := o.config.dial(ctx, network, address)
+	c, err := o.config.Auth.Dial(ctx, network, address)
 	if o.wait == nil {
 		return c, err
 	}
@@ -59,8 +56,9 @@ func (o clientOptions) level() kgo.LogLevel {
 // newClient makes a kgo client that only carries requests of ours: no group, no
 // producing, no retries of its own.
 func newClient(o clientOptions) (*kgo.Client, error) {
-	if o.config.unusable != nil {
-		return nil, o.config.unusable
+	authOpts, err := o.config.Auth.ClientOptions()
+	if err != nil {
+		return nil, err
 	}
 	versions := kversion.Stable()
 	wire.RaiseMaxVersions(versions) // kgo refuses keys that its table lacks
@@ -80,22 +78,5 @@ func newClient(o clientOptions) (*kgo.Client, error) {
 		kgo.WithLogger(kzap.New(o.log.WithOptions(zap.AddStacktrace(zapcore.DPanicLevel)), kzap.LevelFn(o.level))),
 		kgo.Dialer(o.dial),
 	}
-	return kgo.NewClient(append(opts, o.config.login()...)...)
-}
-
-// dial opens a connection, with TLS if the mirror says so.
-func (c Config) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	dialer := &net.Dialer{Timeout: dialTimeout}
-	if c.tls == nil {
-		return dialer.DialContext(ctx, network, address)
-	}
-	host, _, err := net.SplitHostPort(address)
-	if err != nil {
-		return nil, err
-	}
-	settings, err := c.tls.config(host)
-	if err != nil {
-		return nil, err
-	}
-	return (&tls.Dialer{NetDialer: dialer, Config: settings}).DialContext(ctx, network, address)
+	return kgo.NewClient(append(opts, authOpts...)...)
 }

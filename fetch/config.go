@@ -8,35 +8,9 @@ import (
 	"strconv"
 	"strings"
 
+	"kagami/fetch/auth"
 	"kagami/internal/config"
 	"kagami/messages"
-)
-
-// Names of a mirror's connection configs (spec: configs.md "Connection").
-const (
-	keyBootstrap        = "bootstrap.servers"
-	keyProtocol         = "security.protocol"
-	keyMechanism        = "sasl.mechanism"
-	keyJAAS             = config.SASLJAAS
-	keyClientCallback   = "sasl.client.callback.handler.class"
-	keyLoginCallback    = "sasl.login.callback.handler.class"
-	keyLoginClass       = "sasl.login.class"
-	keyKerberosService  = "sasl.kerberos.service.name"
-	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // the name of a setting
-	keyTLSProtocol      = config.SSLProtocol
-	keyTLSProtocols     = config.SSLProtocols
-	keyTLSCiphers       = config.SSLCiphers
-	keyTLSIdentify      = "ssl.endpoint.identification.algorithm"
-	keyKeyStoreType     = config.SSLKeystoreType
-	keyKeyStoreFile     = config.SSLKeystoreLocation
-	keyKeyStorePassword = config.SSLKeystorePassword
-	keyKeyPassword      = config.SSLKeyPassword
-	keyKey              = config.SSLKeystoreKey
-	keyCertChain        = config.SSLKeystoreChain
-	keyTrustType        = config.SSLTruststoreType
-	keyTrustFile        = config.SSLTruststoreLocation
-	keyTrustPassword    = config.SSLTruststorePassword
-	keyTrustCerts       = config.SSLTruststoreCerts
 )
 
 // Config is a mirror's connection to its source, ready for use. It holds
@@ -45,27 +19,15 @@ const (
 type Config struct {
 	// Bootstrap are host:port, with brackets around IPv6 addresses.
 	Bootstrap []string
-	// Protocol is PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
-	Protocol string
-	// Mechanism is PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI; "" without SASL.
-	Mechanism string
-	// User is the login name, of OAUTHBEARER the client id, of GSSAPI the principal; "" without SASL.
-	User string
-
-	password string
-	tokens   *tokens        // of OAUTHBEARER, shared by all connections; else nil
-	kerberos *kerberosLogin // of GSSAPI, else nil
-	tls      *tlsSettings   // nil without TLS
-	// unusable is a setting that may be stored but not used: refused at connect
-	// time (configs.md, callback handler classes).
-	unusable error
+	// Auth holds the TLS and SASL settings.
+	Auth auth.Config
 }
 
 // String shows where to and as whom, no secret.
 func (c Config) String() string {
-	s := c.Protocol + " " + strings.Join(c.Bootstrap, ",")
-	if c.User != "" {
-		s += " as " + c.User + " by " + c.Mechanism
+	s := c.Auth.Protocol + " " + strings.Join(c.Bootstrap, ",")
+	if c.Auth.User != "" {
+		s += " as " + c.Auth.User + " by " + c.Auth.Mechanism
 	}
 	return s
 }
@@ -79,34 +41,12 @@ func (c Config) GoString() string { return "fetch.Config{" + c.String() + "}" }
 // login entry. Files that are named are not opened: they need to exist only
 // where and when a connection is made.
 func ParseConfig(configs map[string]string) (Config, error) {
-	c := Config{Protocol: valueOr(configs, keyProtocol, "PLAINTEXT")}
-	var faults []error
-	var err error
-	if c.Bootstrap, err = parseBootstrap(configs[keyBootstrap]); err != nil {
-		faults = append(faults, err)
+	bootstrap, bootstrapErr := parseBootstrap(configs[config.BootstrapServers])
+	security, authErr := auth.Parse(configs)
+	if err := errors.Join(bootstrapErr, authErr); err != nil {
+		return Config{}, err
 	}
-	useTLS, useSASL := false, false
-	switch c.Protocol {
-	case "PLAINTEXT":
-	case "SSL":
-		useTLS = true
-	case "SASL_PLAINTEXT":
-		useSASL = true
-	case "SASL_SSL":
-		useTLS, useSASL = true, true
-	default:
-		faults = append(faults, invalid(keyProtocol, "%q is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
-	}
-	faults = append(faults, c.parseSASL(configs, useSASL)...)
-	settings, tlsFaults := parseTLS(configs)
-	faults = append(faults, tlsFaults...)
-	if useTLS {
-		c.tls = settings
-	}
-	if len(faults) > 0 {
-		return Config{}, errors.Join(faults...)
-	}
-	return c, nil
+	return Config{Bootstrap: bootstrap, Auth: security}, nil
 }
 
 // parseBootstrap splits a list of host:port. IPv6 addresses stand in brackets,
@@ -121,7 +61,7 @@ func parseBootstrap(list string) ([]string, error) {
 		}
 		addr, why := parseAddress(item)
 		if why != "" {
-			faults = append(faults, invalid(keyBootstrap, "%q %s", item, why))
+			faults = append(faults, invalidBootstrap("%q %s", item, why))
 			continue
 		}
 		if !slices.Contains(out, addr) {
@@ -129,7 +69,7 @@ func parseBootstrap(list string) ([]string, error) {
 		}
 	}
 	if len(out) == 0 && len(faults) == 0 {
-		faults = append(faults, invalid(keyBootstrap, "is required: host:port of one broker of the source at least"))
+		faults = append(faults, invalidBootstrap("is required: host:port of one broker of the source at least"))
 	}
 	return out, errors.Join(faults...)
 }
@@ -159,13 +99,6 @@ func parseAddress(item string) (addr, why string) {
 	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), ""
 }
 
-func valueOr(configs map[string]string, key, otherwise string) string {
-	if v, ok := configs[key]; ok && strings.TrimSpace(v) != "" {
-		return strings.TrimSpace(v)
-	}
-	return otherwise
-}
-
-func invalid(key, format string, args ...any) error {
-	return fmt.Errorf("%w: %s: %s", messages.ErrInvalidConfig, key, fmt.Sprintf(format, args...))
+func invalidBootstrap(format string, args ...any) error {
+	return fmt.Errorf("%w: %s: %s", messages.ErrInvalidConfig, config.BootstrapServers, fmt.Sprintf(format, args...))
 }

@@ -2,15 +2,12 @@ package fetch
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"strings"
 
-	"github.com/jcmturner/gokrb5/v8/krberror"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"kagami/fetch/auth"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/wire"
@@ -138,65 +135,13 @@ type ConnectionError struct {
 // be reached from here is recognised.
 func (e *ConnectionError) Error() string {
 	out := fmt.Sprintf("%s to source %s: %v", e.Request, e.Address, e.Err)
-	if advice := Advice(e.Err); advice != "" {
+	if advice := auth.Advice(e.Err); advice != "" {
 		out += " (" + advice + ")"
 	}
 	return out
 }
 
-// Advice names the settings of a connection to look at after an error of TLS or of a login; "" if
-// the error says it itself.
-func Advice(err error) string {
-	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "is the broker's CA among those of ssl.truststore.*?"
-	}
-	if _, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "connect by a name that the broker's certificate has, or set ssl.endpoint.identification.algorithm to nothing"
-	}
-	switch {
-	case errors.Is(err, kerr.SaslAuthenticationFailed):
-		return "are user and password in sasl.jaas.config right?"
-	case errors.Is(err, kerr.UnsupportedSaslMechanism):
-		return "is sasl.mechanism one that the listener offers?"
-	case err != nil && strings.HasSuffix(err.Error(), "tls: certificate required"):
-		return "the listener wants a certificate of its clients: set ssl.keystore.*"
-	}
-	return ""
-}
-
 // Unwrap is the network's error.
 func (e *ConnectionError) Unwrap() error { return e.Err }
-
-// Auth reports a failure of authentication or TLS, which is logged as an error
-// because time alone rarely heals it.
-func (e *ConnectionError) Auth() bool {
-	if errors.Is(e.Err, kerr.SaslAuthenticationFailed) || errors.Is(e.Err, kerr.IllegalSaslState) ||
-		errors.Is(e.Err, kerr.UnsupportedSaslMechanism) {
-		return true
-	}
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](e.Err); ok {
-		return true
-	}
-	if _, ok := errors.AsType[tls.RecordHeaderError](e.Err); ok {
-		return true
-	}
-	if _, ok := errors.AsType[tls.AlertError](e.Err); ok {
-		return true
-	}
-	if _, ok := errors.AsType[x509.UnknownAuthorityError](e.Err); ok {
-		return true
-	}
-	if token, ok := errors.AsType[*TokenError](e.Err); ok && token.Refused {
-		return true
-	}
-	if _, ok := errors.AsType[*KerberosError](e.Err); ok {
-		return true
-	}
-	if kdc, ok := errors.AsType[krberror.Krberror](e.Err); ok && kdc.RootCause == krberror.KDCError {
-		return true
-	}
-	_, ok := errors.AsType[*StoreError](e.Err)
-	return ok
-}
 
 var errNotInAnswer = errors.New("the source's response lacks the requested item")

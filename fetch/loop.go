@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"kagami/fetch/auth"
 	"kagami/messages"
 )
 
@@ -258,7 +259,7 @@ func (w *Worker) unanswered(r round, err *ConnectionError) {
 	switch {
 	case w.faults > 1:
 		level = zapcore.DebugLevel // said once; it goes on
-	case err.Auth(), errors.Is(err, ErrOtherCluster):
+	case auth.IsFailure(err), errors.Is(err, ErrOtherCluster):
 		level = zapcore.ErrorLevel
 	}
 	w.log.Log(level, "source broker doesn't answer, backing off", zap.Error(err), zap.Duration("backoff", w.cfg.Backoff))

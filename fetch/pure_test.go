@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
+	"kagami/fetch/auth"
 	"kagami/messages"
 	"kagami/test/kafka/stub"
 )
@@ -207,6 +208,7 @@ func TestRetriable(t *testing.T) {
 		"closed":     {fetch.ErrClosed, false},
 		"corrupt":    {&fetch.CorruptError{}, true},
 		"connection": {&fetch.ConnectionError{Err: errors.New("refused")}, true},
+		"token":      {&auth.TokenError{Refused: true}, true},
 		"disk":       {messages.ErrStorage, true},
 		"code":       {&fetch.CodeError{Code: 29}, true},
 		"old source": {&fetch.CodeError{Code: 35}, false},

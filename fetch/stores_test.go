@@ -15,6 +15,7 @@ import (
 	"software.sslmate.com/src/go-pkcs12"
 
 	"kagami/fetch"
+	"kagami/fetch/auth"
 	"kagami/internal/security/keystore"
 )
 
@@ -89,7 +90,7 @@ func TestJavaStores(t *testing.T) {
 				require.ErrorIs(t, err, row.fault)
 				conn, ok := errors.AsType[*fetch.ConnectionError](err)
 				require.True(t, ok)
-				require.True(t, conn.Auth(), "it is told as an error: waiting doesn't heal it")
+				require.True(t, auth.IsFailure(conn), "it is told as an error: waiting doesn't heal it")
 				require.ErrorContains(t, err, "ssl."+map[bool]string{true: "truststore", false: "keystore"}[row.change[0] == "ssl.truststore.password"]+".location")
 				for _, secret := range []string{"4711", "0815"} {
 					require.NotContains(t, err.Error(), secret)

@@ -8,12 +8,12 @@ import (
 	"os/signal"
 	"syscall"
 
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := tool.Configs(ctx, os.Args[1:], tool.Streams{Out: os.Stdout, Err: os.Stderr})
+	code := kafkacli.Configs(ctx, os.Args[1:], kafkacli.Streams{Out: os.Stdout, Err: os.Stderr})
 	stop()
 	os.Exit(code)
 }

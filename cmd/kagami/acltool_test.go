@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 )
 
@@ -23,7 +23,7 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 `)
 	run := func(args string) (out, errs string, code int) {
 		var o, e bytes.Buffer
-		code = tool.ACLs(t.Context(), append([]string{"--bootstrap-server", n.at("SASL_PLAINTEXT"), "--command-config", login}, strings.Fields(args)...), tool.Streams{Out: &o, Err: &e})
+		code = kafkacli.ACLs(t.Context(), append([]string{"--bootstrap-server", n.at("SASL_PLAINTEXT"), "--command-config", login}, strings.Fields(args)...), kafkacli.Streams{Out: &o, Err: &e})
 		return o.String(), e.String(), code
 	}
 	says := func(args, want string) {

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 )
 
@@ -27,7 +27,7 @@ type plannedRow struct{ cutTo, records, bytes int64 }
 func mirrorTool(t *testing.T, n *node, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
-	code = tool.ClusterMirrors(t.Context(), append([]string{"--bootstrap-server", n.kafka(), "--mirror", "m"}, args...), tool.Streams{Out: &out, Err: &errs})
+	code = kafkacli.ClusterMirrors(t.Context(), append([]string{"--bootstrap-server", n.kafka(), "--mirror", "m"}, args...), kafkacli.Streams{Out: &out, Err: &errs})
 	return code, out.String(), errs.String()
 }
 

@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 )
 
@@ -66,7 +66,7 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 	if err != nil {
 		return err
 	}
-	conn, err := tool.Connect(o.bootstrap, o.commandConfig)
+	conn, err := kafkacli.Connect(o.bootstrap, o.commandConfig)
 	if err != nil {
 		return err
 	}

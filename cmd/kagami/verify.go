@@ -19,7 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cmd/internal/compare"
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/fetch"
 	"kagami/messages"
 )
@@ -74,7 +74,7 @@ func runVerify(ctx context.Context, args []string, stdout, stderr io.Writer) err
 
 // verify connects to both clusters and compares.
 func verify(ctx context.Context, o verifyOptions) ([]compare.Row, error) {
-	dst, err := tool.Connect(o.bootstrap, o.command)
+	dst, err := kafkacli.Connect(o.bootstrap, o.command)
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )
@@ -25,22 +25,22 @@ const answerTimeout = 15 * time.Second
 type running struct {
 	client *kgo.Client
 	mirror string
-	log    *tool.StateLog // nil: look it up
+	log    *kafkacli.StateLog // nil: look it up
 	next   int64
 }
 
 // requestLog reads the metadata log of a running cluster.
 type requestLog struct {
-	log  tool.MetadataLog
+	log  kafkacli.MetadataLog
 	next int64
 }
 
 // openRequests adds the metadata log to a history, unless the caller may not
 // read it: then a note says so.
 func openRequests(ctx context.Context, cl *kgo.Client, h *history) error {
-	r := &requestLog{log: tool.NewMetadataLog(cl)}
+	r := &requestLog{log: kafkacli.NewMetadataLog(cl)}
 	snapshot, offset, err := r.log.Snapshot(ctx)
-	if errors.Is(err, tool.ErrMetadataRefused) {
+	if errors.Is(err, kafkacli.ErrMetadataRefused) {
 		h.refused = err
 		return nil
 	}
@@ -93,7 +93,7 @@ func (r *requestLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 // openCluster connects and looks up the mirror's partition. close is the
 // caller's to call.
 func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *history, closing func(), err error) {
-	cl, err := tool.Connect(bootstrap, commandConfig)
+	cl, err := kafkacli.Connect(bootstrap, commandConfig)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -110,7 +110,7 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 	r := &running{client: cl, mirror: mirror}
 	h = newHistory(mirror)
 	h.known = known
-	r.log, err = tool.OpenStateLog(ctx, cl, mirror)
+	r.log, err = kafkacli.OpenStateLog(ctx, cl, mirror)
 	switch {
 	case err == nil:
 		h.states.batches = r.batches
@@ -144,7 +144,7 @@ func mirrorNames(ctx context.Context, cl *kgo.Client) ([]string, error) {
 func (r *running) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		if r.log == nil {
-			log, err := tool.OpenStateLog(ctx, r.client, r.mirror)
+			log, err := kafkacli.OpenStateLog(ctx, r.client, r.mirror)
 			if err != nil {
 				yield(nil, err)
 				return

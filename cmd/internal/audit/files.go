@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -105,7 +105,7 @@ func (f *folder) segment(s segment, last bool, yield func([]byte, error) bool) (
 	}
 	f.torn = ""
 	for f.pos < info.Size() {
-		b, err := tool.ReadBatch(file, f.pos, info.Size())
+		b, err := kafkacli.ReadBatch(file, f.pos, info.Size())
 		if err == nil {
 			err = batch.CheckCRC(b)
 		}

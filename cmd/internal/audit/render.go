@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"kagami/cmd/internal/tool"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 )
 
@@ -188,14 +188,14 @@ type rowJSON struct {
 
 func (p printer) rows(mirror string, millis int64, rows []Row) error {
 	if !p.asJSON {
-		table := make([]tool.StateRow, len(rows))
+		table := make([]kafkacli.StateRow, len(rows))
 		for i, r := range rows {
-			table[i] = tool.StateRow{
+			table[i] = kafkacli.StateRow{
 				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LME: r.LME,
 				Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error,
 			}
 		}
-		tool.PrintStates(p.out, table)
+		kafkacli.PrintStates(p.out, table)
 		return nil
 	}
 	for _, r := range rows {

@@ -1,0 +1,62 @@
+package kafkacli
+
+import (
+	"fmt"
+
+	"kagami/messages"
+)
+
+// notesMax bounds the lines of each kind that --describe prints on standard error.
+const notesMax = 20
+
+// explainRows prints on standard error what the columns of KIP-1279 have no room for.
+func (t *mirrorsTool) explainRows(rows []partitionRow) {
+	var warnings, stops []string
+	for _, r := range rows {
+		name := fmt.Sprintf("%s-%d in mirror %s", r.Topic, r.Partition, r.mirror)
+		last := "No lag was ever known."
+		if r.SeenLag >= 0 {
+			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, ageText(r.SeenSourceAge))
+		}
+		if r.CompactionRisk {
+			warnings = append(warnings, fmt.Sprintf("Warning: %s: %s.", name, messages.CompactionRiskWarning))
+		}
+		switch {
+		case r.Stalled:
+			warnings = append(warnings, fmt.Sprintf("Warning: %s is stalled: %s. %s", name, oneLine(r.ErrorText), last))
+		case r.Stale:
+			warnings = append(warnings, fmt.Sprintf("Warning: the lag of %s is unknown: %s. %s", name, oneLine(r.ErrorText), last))
+		case r.Stop != nil && !*t.asJSON:
+			stops = append(stops, fmt.Sprintf("%s was stopped: %s.", name, r.Stop))
+		}
+	}
+	for _, lines := range [][]string{stops, warnings} {
+		for _, line := range lines[:min(len(lines), notesMax)] {
+			t.errf("%s\n", line)
+		}
+		if len(lines) > notesMax {
+			t.errf("... and %d more; --json shows every partition.\n", len(lines)-notesMax)
+		}
+	}
+}
+
+// healthJSON is the part of --describe --json that says how current a partition is.
+type healthJSON struct {
+	Stale          bool `json:"stale,omitempty"`
+	Stalled        bool `json:"stalled,omitempty"`
+	CompactionRisk bool `json:"compactionRisk,omitempty"`
+	// The last known values appear when the current ones are -1.
+	LastKnownSourceOffset *int64 `json:"lastKnownSourceOffset,omitempty"`
+	LastKnownLag          *int64 `json:"lastKnownLag,omitempty"`
+	LastKnownAgeMillis    *int64 `json:"lastKnownAgeMs,omitempty"`
+
+	Stop *messages.StopRecord `json:"stop,omitempty"`
+}
+
+func (r partitionRow) health() healthJSON {
+	h := healthJSON{Stale: r.Stale, Stalled: r.Stalled, CompactionRisk: r.CompactionRisk, Stop: r.Stop}
+	if r.Lag < 0 && r.SeenLag >= 0 && r.Stop == nil {
+		h.LastKnownSourceOffset, h.LastKnownLag, h.LastKnownAgeMillis = &r.SeenSourceOffset, &r.SeenLag, new(r.SeenSourceAge.Milliseconds())
+	}
+	return h
+}

@@ -1,0 +1,138 @@
+// Package auth secures client connections to a Kafka cluster with TLS and SASL (PLAIN,
+// SCRAM, OAUTHBEARER and GSSAPI). It accepts the config keys of Kafka's Java clients.
+//
+// Start with [Parse], which validates those keys and returns a [Config]. The Config dials
+// connections and supplies the SASL options for a kgo client. Errors from this package
+// never contain passwords, keys or tokens.
+package auth
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// dialTimeout limits a dial, including its TLS handshake.
+const dialTimeout = 10 * time.Second
+
+// These config keys have the same meaning as in Kafka's Java clients.
+const (
+	keyProtocol         = "security.protocol"
+	keyMechanism        = "sasl.mechanism"
+	keyJAAS             = config.SASLJAAS
+	keyClientCallback   = "sasl.client.callback.handler.class"
+	keyLoginCallback    = "sasl.login.callback.handler.class"
+	keyLoginClass       = "sasl.login.class"
+	keyKerberosService  = "sasl.kerberos.service.name"
+	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // the name of a setting
+	keyTLSProtocol      = config.SSLProtocol
+	keyTLSProtocols     = config.SSLProtocols
+	keyTLSCiphers       = config.SSLCiphers
+	keyTLSIdentify      = "ssl.endpoint.identification.algorithm"
+	keyKeyStoreType     = config.SSLKeystoreType
+	keyKeyStoreFile     = config.SSLKeystoreLocation
+	keyKeyStorePassword = config.SSLKeystorePassword
+	keyKeyPassword      = config.SSLKeyPassword
+	keyKey              = config.SSLKeystoreKey
+	keyCertChain        = config.SSLKeystoreChain
+	keyTrustType        = config.SSLTruststoreType
+	keyTrustFile        = config.SSLTruststoreLocation
+	keyTrustPassword    = config.SSLTruststorePassword
+	keyTrustCerts       = config.SSLTruststoreCerts
+)
+
+// Config holds validated TLS and SASL settings. The zero value connects in plaintext.
+// It contains secrets, so log it only through its String method.
+type Config struct {
+	// Protocol is PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
+	Protocol string
+	// Mechanism is the SASL mechanism, or empty if SASL is not used.
+	Mechanism string
+	// User is the SASL user name, OAuth client id or Kerberos principal.
+	User string
+
+	password string
+	tokens   *tokens        // set for OAUTHBEARER and shared by all connections
+	kerberos *kerberosLogin // set for GSSAPI
+	tls      *tlsSettings   // nil if TLS is not used
+	// unusable is set if the config names a Java callback class. Such a config may be
+	// stored, but connecting with it fails.
+	unusable error
+}
+
+// String returns the security protocol, so that formatting a Config prints no secrets.
+func (c Config) String() string { return c.Protocol }
+
+// GoString prevents %#v from printing secrets.
+func (c Config) GoString() string { return "auth.Config{" + c.String() + "}" }
+
+// Parse validates security.protocol and the sasl.* and ssl.* keys. It reports all problems
+// together, each wrapping messages.ErrInvalidConfig. It opens no files, because they need
+// to exist only on the node that connects.
+func Parse(configs map[string]string) (Config, error) {
+	c := Config{Protocol: valueOr(configs, keyProtocol, "PLAINTEXT")}
+	var faults []error
+	useTLS, useSASL := false, false
+	switch c.Protocol {
+	case "PLAINTEXT":
+	case "SSL":
+		useTLS = true
+	case "SASL_PLAINTEXT":
+		useSASL = true
+	case "SASL_SSL":
+		useTLS, useSASL = true, true
+	default:
+		faults = append(faults, invalid(keyProtocol, "%q is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
+	}
+	faults = append(faults, c.parseSASL(configs, useSASL)...)
+	settings, tlsFaults := parseTLS(configs)
+	faults = append(faults, tlsFaults...)
+	if useTLS {
+		c.tls = settings
+	}
+	if len(faults) > 0 {
+		return Config{}, errors.Join(faults...)
+	}
+	return c, nil
+}
+
+// ClientOptions returns the kgo options for SASL authentication. It fails if the config
+// relies on a Java class. TLS is applied by [Config.Dial].
+func (c Config) ClientOptions() ([]kgo.Opt, error) { return c.login(), c.unusable }
+
+// Dial opens a connection and performs the TLS handshake if the protocol requires one.
+func (c Config) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: dialTimeout}
+	if c.tls == nil {
+		return dialer.DialContext(ctx, network, address)
+	}
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	settings, err := c.tls.config(host)
+	if err != nil {
+		return nil, err
+	}
+	return (&tls.Dialer{NetDialer: dialer, Config: settings}).DialContext(ctx, network, address)
+}
+
+func valueOr(configs map[string]string, key, otherwise string) string {
+	if v, ok := configs[key]; ok && strings.TrimSpace(v) != "" {
+		return strings.TrimSpace(v)
+	}
+	return otherwise
+}
+
+func invalid(key, format string, args ...any) error {
+	return fmt.Errorf("%w: %s: %s", messages.ErrInvalidConfig, key, fmt.Sprintf(format, args...))
+}
