@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -76,14 +77,14 @@ type keptACL struct {
 	from int64    // offset from which on images have it
 }
 
-func (g *aclGuard) watch(n *node) {
-	n.store.Subscribe(func(d metadata.Delta) {
+func (g *aclGuard) watch(n *testNode) {
+	n.Store.Subscribe(func(d metadata.Delta) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		for a, kept := range g.kept {
 			now := d.New.ACL(a)
 			if d.New.Offset() >= kept.from && len(g.bad) < 10 && (now == nil || kept.of != nil && !slices.Equal(now.Mirrors, kept.of)) {
-				g.bad = append(g.bad, fmt.Sprintf("node %d at %d: %s is %v", n.settings.nodeID, d.New.Offset(), a, now))
+				g.bad = append(g.bad, fmt.Sprintf("node %d at %d: %s is %v", n.Config.NodeID, d.New.Offset(), a, now))
 			}
 		}
 	})
@@ -117,12 +118,12 @@ func TestACLsOverNodes(t *testing.T) {
 	give(t, dstCl, creations(own)...)
 	guard := &aclGuard{kept: map[messages.ACL]keptACL{}}
 	await(t, "the operator's own on node 1", func() error {
-		if n := len(c.nodes[1].store.Image().ACLs()); n < len(own) {
+		if n := len(c.nodes[1].Store.Image().ACLs()); n < len(own) {
 			return fmt.Errorf("%d entries", n)
 		}
 		return nil
 	})
-	guard.keep(own, []string{}, c.nodes[1].store.Image())
+	guard.keep(own, []string{}, c.nodes[1].Store.Image())
 	for id := range c.nodes {
 		guard.watch(c.nodes[id])
 	}
@@ -147,7 +148,7 @@ func TestACLsOverNodes(t *testing.T) {
 		began := time.Now()
 		for id, n := range c.nodes {
 			await(t, fmt.Sprintf("%s on node %d", what, id), func() error {
-				got := n.store.Image().ACLs()
+				got := n.Store.Image().ACLs()
 				if !slices.EqualFunc(got, want, func(s metadata.StoredACL, a messages.ACL) bool { return s.ACL == a }) {
 					return fmt.Errorf("%d entries, want %d", len(got), len(want))
 				}
@@ -170,10 +171,10 @@ func TestACLsOverNodes(t *testing.T) {
 	// The other one's coordinator isn't with the controller.
 	all := ""
 	await(t, "a mirror whose coordinator isn't with the controller", func() error {
-		image := c.nodes[1].store.Image()
+		image := c.nodes[1].Store.Image()
 		for i := range 100 {
 			all = fmt.Sprint("all-", i)
-			if id, _ := coordinatorOf(image, all); id != messages.NoNode && id != image.Controller() {
+			if id, _ := node.CoordinatorOf(image, all); id != messages.NoNode && id != image.Controller() {
 				return nil
 			}
 		}
@@ -181,13 +182,13 @@ func TestACLsOverNodes(t *testing.T) {
 	})
 	mirror(all, "u", "*")
 	converge("copied", want(stay, first))
-	guard.keep(stay[1:], nil, c.nodes[1].store.Image())
+	guard.keep(stay[1:], nil, c.nodes[1].Store.Image())
 
 	// Half of them change, and a node ends when the first of that has been seen.
 	begun := func(set []messages.ACL) func() error {
 		return func() error {
 			for id := range c.nodes {
-				image := c.nodes[id].store.Image()
+				image := c.nodes[id].Store.Image()
 				if slices.ContainsFunc(set, func(a messages.ACL) bool { return !slices.Contains(own, a) && image.ACL(a) != nil }) {
 					return nil
 				}
@@ -210,10 +211,10 @@ func TestACLsOverNodes(t *testing.T) {
 		guard.watch(c.nodes[id])
 		converge(what+", on all", want(stay, to))
 	}
-	change("the controller ended", func() messages.NodeID { return c.nodes[1].store.Image().Controller() }, first, second)
+	change("the controller ended", func() messages.NodeID { return c.nodes[1].Store.Image().Controller() }, first, second)
 	some := func() messages.NodeID {
 		for id := range c.nodes {
-			at, _ := coordinatorOf(c.nodes[id].store.Image(), all)
+			at, _ := node.CoordinatorOf(c.nodes[id].Store.Image(), all)
 			return at
 		}
 		return messages.NoNode
@@ -223,7 +224,7 @@ func TestACLsOverNodes(t *testing.T) {
 	// Whose they are: of both where the rules of both name them.
 	for id := range c.nodes {
 		await(t, "owners", func() error {
-			for _, s := range c.nodes[id].store.Image().ACLs() {
+			for _, s := range c.nodes[id].Store.Image().ACLs() {
 				want := []string{all}
 				switch {
 				case slices.Contains(own, s.ACL):

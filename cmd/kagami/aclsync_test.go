@@ -29,7 +29,7 @@ func TestACLsOfSecuredKagami(t *testing.T) {
 	adm, dstCl, _ := connectTo(t, dst.kafka())
 	give(t, dstCl, right("bob", messages.ACLTopic, "mine", messages.ACLRead))
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{
-		"bootstrap.servers": new(src.at("SASL_PLAINTEXT")), "security.protocol": new("SASL_PLAINTEXT"),
+		"bootstrap.servers": new(src.Addr("SASL_PLAINTEXT")), "security.protocol": new("SASL_PLAINTEXT"),
 		"sasl.jaas.config": new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="alice" password="alice-4711";`),
 	}))
 	details, err := kadm.NewClient(admin).ListTopics(t.Context(), "t")
@@ -39,14 +39,14 @@ func TestACLsOfSecuredKagami(t *testing.T) {
 	(&pair{t: t, src: src, dst: dst, srcCl: admin, dstCl: dstCl, adm: adm}).awaitEnd("t")
 
 	here := func() (out []string) {
-		for _, s := range dst.store.Image().ACLs() {
+		for _, s := range dst.Store.Image().ACLs() {
 			out = append(out, fmt.Sprint(s.ACL, s.Mirrors))
 		}
 		return out
 	}
 	own := here()
 	await(t, "the error is told", func() error {
-		resp, err := http.Get("http://" + dst.admin.Addr() + "/metrics")
+		resp, err := http.Get("http://" + dst.Admin.Addr() + "/metrics")
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func TestACLsOfSecuredKagami(t *testing.T) {
 	give(t, admin, right("alice", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe))
 	await(t, "copied", func() error {
 		var want []string
-		for _, s := range src.store.Image().ACLs() {
+		for _, s := range src.Store.Image().ACLs() {
 			if s.Type != messages.ACLClusterMirror {
 				want = append(want, fmt.Sprint(s.ACL, []string{"m"}))
 			}
@@ -79,7 +79,7 @@ func TestACLsOfSecuredKagami(t *testing.T) {
 	require.NoError(t, errors.Join(err, res2.Err()))
 	await(t, "deleted", func() error { return adm.DeleteClusterMirror(t.Context(), "m") })
 	await(t, "the operator's", func() error {
-		for _, s := range dst.store.Image().ACLs() {
+		for _, s := range dst.Store.Image().ACLs() {
 			if len(s.Mirrors) > 0 {
 				return fmt.Errorf("%s is of %v", s.ACL, s.Mirrors)
 			}

@@ -23,7 +23,7 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 `)
 	run := func(args string) (out, errs string, code int) {
 		var o, e bytes.Buffer
-		code = kafkacli.ACLs(t.Context(), append([]string{"--bootstrap-server", n.at("SASL_PLAINTEXT"), "--command-config", login}, strings.Fields(args)...), kafkacli.Streams{Out: &o, Err: &e})
+		code = kafkacli.ACLs(t.Context(), append([]string{"--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", login}, strings.Fields(args)...), kafkacli.Streams{Out: &o, Err: &e})
 		return o.String(), e.String(), code
 	}
 	says := func(args, want string) {
@@ -80,7 +80,7 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 	says := func(code int, text string) {
 		t.Helper()
 		await(t, "the audit says "+text, func() error {
-			got, _, errs := runs(t, "audit", "--mirror", "m", "--bootstrap-server", n.at("SASL_PLAINTEXT"), "--command-config", login)
+			got, _, errs := runs(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", login)
 			if got != code || !strings.Contains(errs, text) {
 				return fmt.Errorf("exit code %d: %s", got, errs)
 			}

@@ -62,8 +62,8 @@ func TestAdminOverTLS(t *testing.T) {
 		"kagami.admin.user=ops", "kagami.admin.password=ops-4711")
 	login := writeFile(t, filepath.Join(f.dir, "login"), "ops:ops-4711\n")
 	wrong := writeFile(t, filepath.Join(f.dir, "wrong"), "ops:wrong-0815\n")
-	at := n.admin.Addr()
-	require.Equal(t, "https://"+at, n.adminURL())
+	at := n.Admin.Addr()
+	require.Equal(t, "https://"+at, n.AdminURL())
 	for _, tc := range []struct {
 		name string
 		args []string
@@ -133,7 +133,7 @@ func TestAdminCertificateReplaced(t *testing.T) {
 			c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 		}
 		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: c}}
-		resp, err := client.Get("https://" + n.admin.Addr() + "/healthz")
+		resp, err := client.Get("https://" + n.Admin.Addr() + "/healthz")
 		if err != nil {
 			return "", err
 		}
@@ -176,10 +176,10 @@ func TestEncryptedKeys(t *testing.T) {
 		"listener.name.text.ssl.keystore.key="+string(key), "listener.name.text.ssl.keystore.certificate.chain="+string(chain), "listener.name.file.ssl.keystore.location="+both,
 		"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.location="+both, "kagami.admin.ssl.client.auth=required")
 	password := writeFile(t, filepath.Join(f.dir, "password"), "key-4711\n")
-	code, out, errs := runs(t, "query", "nodes", "--admin", "https://"+n.admin.Addr(), "--ca", f.caFile, "--certificate", both, "--key-password", password)
+	code, out, errs := runs(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile, "--certificate", both, "--key-password", password)
 	require.Equal(t, exitOK, code, errs)
 	require.Contains(t, out, "CONTROLLER")
-	code, _, errs = runs(t, "query", "nodes", "--admin", "https://"+n.admin.Addr(), "--ca", f.caFile, "--certificate", both)
+	code, _, errs = runs(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile, "--certificate", both)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "set the password of the key")
 
@@ -188,7 +188,7 @@ func TestEncryptedKeys(t *testing.T) {
 	for i, listener := range []string{"TEXT", "FILE"} {
 		name := "m" + listener
 		settings := map[string]*string{
-			"bootstrap.servers": new(n.broker.Addr(listener).String()), "security.protocol": new("SSL"), "ssl.truststore.type": new("PEM"), "ssl.truststore.location": &f.caFile,
+			"bootstrap.servers": new(n.Addr(listener)), "security.protocol": new("SSL"), "ssl.truststore.type": new("PEM"), "ssl.truststore.location": &f.caFile,
 			"ssl.keystore.type": new("PEM"), "ssl.key.password": new("key-4711"),
 		}
 		if i == 0 {
@@ -200,11 +200,11 @@ func TestEncryptedKeys(t *testing.T) {
 		require.Eventually(t, func() bool {
 			all, err := mirrors.ListClusterMirrors(t.Context())
 			i := slices.IndexFunc(all, func(m client.ListedMirror) bool { return m.Name == name })
-			return err == nil && i >= 0 && all[i].SourceClusterID == n.clusterID
+			return err == nil && i >= 0 && all[i].SourceClusterID == n.ClusterID()
 		}, patience, 50*time.Millisecond, listener)
 	}
 	wrong := map[string]*string{
-		"bootstrap.servers": new(n.broker.Addr("TEXT").String()), "security.protocol": new("SSL"), "ssl.keystore.type": new("PEM"), "ssl.key.password": new("wrong-0815"),
+		"bootstrap.servers": new(n.Addr("TEXT")), "security.protocol": new("SSL"), "ssl.keystore.type": new("PEM"), "ssl.key.password": new("wrong-0815"),
 		"ssl.keystore.key": new(string(key)), "ssl.keystore.certificate.chain": new(string(chain)),
 	}
 	err := mirrors.CreateClusterMirror(t.Context(), "wrong", wrong)
@@ -212,46 +212,21 @@ func TestEncryptedKeys(t *testing.T) {
 	require.NotContains(t, err.Error(), "-0815")
 }
 
-// TestAdminTLSSettings: what can't be honoured stops the node, and says so.
-func TestAdminTLSSettings(t *testing.T) {
-	f := newAdminFiles(t)
-	for name, tc := range map[string]struct {
-		set  []string
-		want string
-	}{
-		"keys without TLS":        {[]string{"kagami.admin.ssl.keystore.location=" + f.node}, "set kagami.admin.security.protocol=SSL"},
-		"no key":                  {[]string{"kagami.admin.security.protocol=SSL"}, "ssl.keystore.location"},
-		"wrong password":          {[]string{"kagami.admin.security.protocol=SSL", "ssl.keystore.location=" + f.node, "kagami.admin.ssl.keystore.type=JKS"}, "set the type of the store to PEM"},
-		"certificates of anybody": {[]string{"kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=" + f.node, "kagami.admin.ssl.client.auth=required"}, "needs kagami.admin.ssl.truststore.location"},
-		"no such protocol":        {[]string{"kagami.admin.security.protocol=SASL_SSL"}, "kagami.admin.security.protocol"},
-		"bad value":               {[]string{"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.client.auth=maybe"}, "kagami.admin.ssl.client.auth"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			_, err := loadSettings("", append([]string{"log.dirs=/data"}, tc.set...))
-			require.ErrorIs(t, err, errConfigValue)
-			require.ErrorContains(t, err, tc.want)
-		})
-	}
-	s, err := loadSettings("", []string{"log.dirs=/data", "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=" + f.node, "kagami.admin.ssl.principal.mapping.rules=DEFAULT"})
-	require.NoError(t, err)
-	require.Equal(t, []string{"kagami.admin.ssl.principal.mapping.rules"}, s.unknown)
-}
-
 // TestAdminGarbage: what isn't TLS costs its own connection.
 func TestAdminGarbage(t *testing.T) {
 	f := newAdminFiles(t)
 	n := startTestNode(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location="+f.node)
-	resp, err := http.Get("http://" + n.admin.Addr() + "/healthz")
+	resp, err := http.Get("http://" + n.Admin.Addr() + "/healthz")
 	require.NoError(t, err)
 	body, err := io.ReadAll(resp.Body)
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
 	require.Equal(t, http.StatusBadRequest, resp.StatusCode)
 	require.True(t, strings.Contains(string(body), "HTTP request to an HTTPS server"))
-	code, _, errs := runs(t, "query", "nodes", "--admin", "https://"+n.admin.Addr(), "--ca", f.caFile)
+	code, _, errs := runs(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile)
 	require.Equal(t, exitOK, code, errs)
 	plain := startTestNode(t, t.TempDir())
-	code, _, errs = runs(t, "query", "nodes", "--admin", "https://"+plain.admin.Addr(), "--ca", f.caFile)
+	code, _, errs = runs(t, "query", "nodes", "--admin", "https://"+plain.Admin.Addr(), "--ca", f.caFile)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "it speaks http, not https")
 }

@@ -70,7 +70,7 @@ func describedRows(t *testing.T, adm *client.Client) []auditRow {
 }
 
 // readRows asks the coordinator itself. One that has just begun may not serve yet.
-func readRows(t *testing.T, n *node, like []auditRow) ([]auditRow, error) {
+func readRows(t *testing.T, n *testNode, like []auditRow) ([]auditRow, error) {
 	t.Helper()
 	req := wire.NewPtrReadMirrorStatesRequest()
 	req.MirrorName = "m"
@@ -82,9 +82,9 @@ func readRows(t *testing.T, n *node, like []auditRow) ([]auditRow, error) {
 		rt.Partitions = append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
 	}
-	states := n.store.Image().Topic(messages.MirrorStateTopic)
+	states := n.Store.Image().Topic(messages.MirrorStateTopic)
 	shard := messages.CoordinatorShard("m", int32(len(states.Partitions)))
-	body, err := n.bus.Request(t.Context(), n.bus.MirrorRead(shard, states.Partitions[shard].LeaderEpoch), req.AppendTo(nil))
+	body, err := n.Bus.Request(t.Context(), n.Bus.MirrorRead(shard, states.Partitions[shard].LeaderEpoch), req.AppendTo(nil))
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func requireAuditEqual(t *testing.T, p *pair, adm *client.Client, wantStates ...
 			return err
 		}
 		byProtocol, err1 := auditRows(t, p, "--bootstrap-server", p.dst.kafka())
-		byFiles, err2 := auditRows(t, p, "--data", p.dst.settings.dataDir)
+		byFiles, err2 := auditRows(t, p, "--data", p.dst.Config.DataDir)
 		if err := errors.Join(err1, err2); err != nil {
 			return err
 		}
@@ -145,7 +145,7 @@ func requireSameOutput(t *testing.T, p *pair) {
 	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
 		await(t, fmt.Sprintf("the same output %v", more), func() error { // the node goes on between the two
 			args := append([]string{"audit", "--mirror", "m"}, more...)
-			code1, files, notes1 := p.kagami(append(args, "--data", p.dst.settings.dataDir)...)
+			code1, files, notes1 := p.kagami(append(args, "--data", p.dst.Config.DataDir)...)
 			code2, protocol, notes2 := p.kagami(append(args, "--bootstrap-server", p.dst.kafka())...)
 			if code1 != exitOK || code2 != exitOK {
 				return fmt.Errorf("exit codes %d and %d: %s%s", code1, code2, notes1, notes2)
@@ -197,7 +197,7 @@ func TestAuditIsTheLiveState(t *testing.T) {
 	requireAuditEqual(t, p, adm, "FAILED", "STOPPED", "STOPPED")
 	requireSameOutput(t, p)
 
-	dir := p.dst.settings.dataDir
+	dir := p.dst.Config.DataDir
 	stopTestNode(t, p.dst)
 	code, out, errs := p.kagami("audit", "--mirror", "m", "--data", dir)
 	require.Equal(t, exitOK, code, errs)
@@ -223,7 +223,7 @@ func TestAuditIsTheLiveState(t *testing.T) {
 
 func TestAuditRefuses(t *testing.T) {
 	p := startPair(t)
-	dir, future := p.dst.settings.dataDir, fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
+	dir, future := p.dst.Config.DataDir, fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
 	for _, tc := range []struct {
 		name string
 		args []string
@@ -260,7 +260,7 @@ func TestAuditShowsNoSecrets(t *testing.T) {
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
 	for _, more := range [][]string{nil, {"--json"}} {
 		var out, errs bytes.Buffer
-		require.Equal(t, exitOK, run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.settings.dataDir}, more...), &out, &errs), errs.String())
+		require.Equal(t, exitOK, run(t.Context(), append([]string{"audit", "--mirror", "m", "--data", n.Config.DataDir}, more...), &out, &errs), errs.String())
 		require.Contains(t, out.String(), "127.0.0.1:1")
 		require.Contains(t, out.String(), "(hidden)")
 		require.NotContains(t, out.String()+errs.String(), "s3cret")
@@ -292,7 +292,7 @@ func (w lineWriter) wait(t *testing.T, text string) {
 
 func TestAuditFollows(t *testing.T) {
 	p := startPair(t)
-	for _, place := range [][]string{{"--bootstrap-server", p.dst.kafka()}, {"--data", p.dst.settings.dataDir}} {
+	for _, place := range [][]string{{"--bootstrap-server", p.dst.kafka()}, {"--data", p.dst.Config.DataDir}} {
 		t.Run(place[0], func(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer interrupt()
@@ -328,7 +328,7 @@ func TestAuditShowsCuts(t *testing.T) {
 	require.NoError(t, errors.Join(err, res.Err()))
 	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
 	await(t, "the cut is stored", func() error { // found by the first fetch: same epoch, other records
-		rows, err := auditRows(t, q, "--data", p.src.settings.dataDir)
+		rows, err := auditRows(t, q, "--data", p.src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil
 		}
@@ -342,7 +342,7 @@ func TestAuditShowsCuts(t *testing.T) {
 // TestAuditFollowsOverARestart: a node that is away for a while is waited for.
 func TestAuditFollowsOverARestart(t *testing.T) {
 	p := startPair(t)
-	addr, dir := p.dst.kafka(), p.dst.settings.dataDir
+	addr, dir := p.dst.kafka(), p.dst.Config.DataDir
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	lines, notes, ended := make(lineWriter, 1000), make(lineWriter, 1000), make(chan int, 1)

@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/client"
+	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/kafka/pki"
 )
@@ -122,12 +123,12 @@ func newCredentialsWorld(t *testing.T, source ...string) *credentialsWorld {
 	w := &credentialsWorld{relay: newRelay(t)}
 	src := startTestNode(t, t.TempDir(), append(source, "listeners=PLAINTEXT://127.0.0.1:0,MIRROR://127.0.0.1:0", "advertised.listeners=MIRROR://"+w.relay.Addr().String())...)
 	w.relay.mu.Lock()
-	w.relay.to = src.at("MIRROR")
+	w.relay.to = src.Addr("MIRROR")
 	w.relay.mu.Unlock()
-	s, err := loadSettings("", options(t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100"))
+	s, err := node.LoadConfig("", options(t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100"))
 	require.NoError(t, err)
 	core, logs := observer.New(zap.DebugLevel)
-	dst, err := startNode(t.Context(), s, zap.New(core), zap.NewAtomicLevel())
+	dst, err := launch(t.Context(), s, zap.New(core))
 	require.NoError(t, err)
 	t.Cleanup(func() { stopTestNode(t, dst) })
 	w.logs = logs
@@ -187,10 +188,10 @@ func TestC44ShortSessions(t *testing.T) {
 	w.mirror(scramConfigs("mirror", "mirror-4711"))
 	before, began := w.relay.connections(), time.Now()
 	app := func(opts ...kgo.Opt) *kgo.Client {
-		return dialAs(t, w.src.at("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
+		return dialAs(t, w.src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
 			kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) { // past the relay
 				var d net.Dialer
-				return d.DialContext(ctx, network, w.src.at("MIRROR"))
+				return d.DialContext(ctx, network, w.src.Addr("MIRROR"))
 			}))...)
 	}
 	var start kadm.Offsets

@@ -24,14 +24,14 @@ import (
 type plannedRow struct{ cutTo, records, bytes int64 }
 
 // mirrorTool runs kafka-cluster-mirrors against a node.
-func mirrorTool(t *testing.T, n *node, args ...string) (code int, stdout, stderr string) {
+func mirrorTool(t *testing.T, n *testNode, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
 	code = kafkacli.ClusterMirrors(t.Context(), append([]string{"--bootstrap-server", n.kafka(), "--mirror", "m"}, args...), kafkacli.Streams{Out: &out, Err: &errs})
 	return code, out.String(), errs.String()
 }
 
-func dryRun(t *testing.T, n *node) map[string]plannedRow {
+func dryRun(t *testing.T, n *testNode) map[string]plannedRow {
 	t.Helper()
 	code, out, errs := mirrorTool(t, n, "--start", "--topics", "t", "--dry-run")
 	require.Equal(t, exitOK, code, out+errs)
@@ -52,7 +52,7 @@ func dryRun(t *testing.T, n *node) map[string]plannedRow {
 	return rows
 }
 
-func cutRows(t *testing.T, n *node) (map[string]plannedRow, error) {
+func cutRows(t *testing.T, n *testNode) (map[string]plannedRow, error) {
 	t.Helper()
 	code, out, errs := mirrorTool(t, n, "--describe", "--json")
 	require.Equal(t, exitOK, code, errs)
@@ -124,7 +124,7 @@ func TestDryRunIsWhatStartCuts(t *testing.T) {
 			bootstrap := p.dst.kafka()
 			require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 			await(t, "the source's id is learned", func() error {
-				if m := p.src.store.Image().Mirror("m"); m == nil || m.Configs["mirror.source.cluster.id"] == "" {
+				if m := p.src.Store.Image().Mirror("m"); m == nil || m.Configs["mirror.source.cluster.id"] == "" {
 					return errors.New("not yet")
 				}
 				return nil
@@ -132,7 +132,7 @@ func TestDryRunIsWhatStartCuts(t *testing.T) {
 			changes := func() string {
 				ends, err := kadm.NewClient(p.srcCl).ListEndOffsets(t.Context(), messages.MirrorStateTopic, "t")
 				require.NoError(t, err)
-				all := []string{fmt.Sprint(p.src.store.Image().Offset())}
+				all := []string{fmt.Sprint(p.src.Store.Image().Offset())}
 				for _, o := range ends.Offsets().Sorted() {
 					all = append(all, fmt.Sprintf("%s-%d ends at %d", o.Topic, o.Partition, o.At))
 				}
@@ -168,23 +168,23 @@ func TestDryRunIsWhatStartCuts(t *testing.T) {
 }
 
 // raise brings the leader epochs of t to those of another cluster.
-func raise(t *testing.T, n *node, like []client.DescribedPartition) {
+func raise(t *testing.T, n *testNode, like []client.DescribedPartition) {
 	t.Helper()
-	topic := n.store.Image().Topic("t")
+	topic := n.Store.Image().Topic("t")
 	var cmd messages.BumpLeaderEpochs
 	for _, p := range like {
 		if p.Topic == "t" {
 			cmd.Bumps = append(cmd.Bumps, messages.EpochBump{TopicID: topic.ID, Partition: p.Partition, MinLeaderEpoch: p.LeaderEpoch - 1})
 		}
 	}
-	out := n.controller.Submit(t.Context(), messages.Requester{Principal: "User:test"}, cmd)
+	out := n.Controller.Submit(t.Context(), messages.Requester{Principal: "User:test"}, cmd)
 	require.NoError(t, out.Err)
 	for _, i := range out.Items {
 		require.NoError(t, i.Err)
 	}
 	for _, p := range like {
 		if p.Topic == "t" {
-			require.Equal(t, p.LeaderEpoch, n.store.Image().Topic("t").Partitions[p.Partition].LeaderEpoch)
+			require.Equal(t, p.LeaderEpoch, n.Store.Image().Topic("t").Partitions[p.Partition].LeaderEpoch)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster"
+	"kagami/internal/node"
 	"kagami/messages"
 )
 
@@ -60,20 +61,20 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 
 	c := newTestNodes(t, nil, "nats.url="+strings.Join(urls, ","), "nats.user=kagami", "nats.password=right-4711", "nats.tls.ca.file="+path(0), "kagami.journal.max.bytes=67108864")
 	c.start(1, 2, 3)
-	id := c.nodes[1].clusterID
-	require.Equal(t, id, c.nodes[3].clusterID)
+	id := c.nodes[1].ClusterID()
+	require.Equal(t, id, c.nodes[3].ClusterID())
 	_, cl, adm := c.connect(1)
 	c.create(adm, "t", 6)
 	produce(t, cl, "t", 20)
 	c.equal("t", 6, 1, 2)
 	c.equal("t", 6, 1, 3)
-	require.NoDirExists(t, c.folder(1)+"/"+journalFolder)
+	require.NoDirExists(t, c.folder(1)+"/"+node.JournalFolder)
 
 	servers[0].Shutdown()
 	c.stop(2)
 	await(t, "appends with one server and one node less", func() error {
 		for p := range int32(6) {
-			if part := c.nodes[1].store.Image().Topic("t").Partitions[p]; part.Leader == 2 {
+			if part := c.nodes[1].Store.Image().Topic("t").Partitions[p]; part.Leader == 2 {
 				return fmt.Errorf("partition %d is led by node 2", p)
 			}
 		}
@@ -81,7 +82,7 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 	})
 	produce(t, cl, "t", 20)
 	c.start(2)
-	require.Equal(t, id, c.nodes[2].clusterID)
+	require.Equal(t, id, c.nodes[2].ClusterID())
 	c.equal("t", 6, 1, 2)
 
 	// A folder of another cluster, wrong credentials and an unknown CA are refused.
@@ -91,7 +92,7 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 	err = c.try(4)
 	require.ErrorIs(t, err, cluster.ErrForeignCluster)
 	require.ErrorContains(t, err, id)
-	require.ErrorContains(t, err, alone.clusterID)
+	require.ErrorContains(t, err, alone.ClusterID())
 	err = c.try(5, "nats.password=wrong-0815")
 	for i, url := range urls { // each server is named with what it says, whichever was asked last
 		want := "Authorization Violation (check nats.user"
@@ -121,7 +122,7 @@ func TestExternalNATSRefused(t *testing.T) {
 		{[]string{"nats.url=nats://h:1", "nats.token=t", "nats.credentials.file=f"}, "more than one"},
 		{[]string{"nats.url=nats://h:1", "cluster.peers=1@127.0.0.1:1,2@127.0.0.1:2"}, "nats.url"},
 	} {
-		_, err := loadSettings("", options(dir, tc.set...))
+		_, err := node.LoadConfig("", options(dir, tc.set...))
 		require.ErrorContains(t, err, tc.want)
 		require.NotContains(t, err.Error(), "secret")
 	}

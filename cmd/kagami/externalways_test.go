@@ -171,12 +171,12 @@ authorization { users: [{user: "CN=node-2"}] }`, file(certificates, 1, cert), fi
 			require.NotContains(t, err.Error(), "-0815")
 			c.options = append(c.options, tc.right...)
 			c.start(1)
-			id := c.nodes[1].clusterID
+			id := c.nodes[1].ClusterID()
 			_, cl, _ := c.connect(1)
 			topic(t, cl, "t", 1, 10, nil)
 			c.stop(1)
 			c.start(1)
-			require.Equal(t, id, c.nodes[1].clusterID)
+			require.Equal(t, id, c.nodes[1].ClusterID())
 			for _, e := range c.logs.All() {
 				require.NotContains(t, fmt.Sprint(e.Message, e.ContextMap()), "-4711")
 			}

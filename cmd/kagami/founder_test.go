@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -20,15 +21,15 @@ import (
 // foundOnly is a node that ends when it has founded the cluster: it has written nothing.
 func (c *testNodes) foundOnly(id messages.NodeID) cluster.Formation {
 	c.t.Helper()
-	s, err := loadSettings("", c.settings(id))
+	s, err := node.LoadConfig("", c.settings(id))
 	require.NoError(c.t, err)
-	require.NoError(c.t, os.MkdirAll(s.dataDir, 0o750))
-	meta, _, err := persistence.ReadMeta(persistence.OSFS{}, s.dataDir)
+	require.NoError(c.t, os.MkdirAll(s.DataDir, 0o750))
+	meta, _, err := persistence.ReadMeta(persistence.OSFS{}, s.DataDir)
 	require.NoError(c.t, err)
-	srv, err := cluster.OpenServer(c.t.Context(), cluster.ServerOptions{Node: id, Cluster: s.cluster, Logger: zap.NewNop()})
+	srv, err := cluster.OpenServer(c.t.Context(), cluster.ServerOptions{Node: id, Cluster: s.ClusterOptions(), Logger: zap.NewNop()})
 	require.NoError(c.t, err)
 	defer srv.Close()
-	streams, err := cluster.OpenStreams(c.t.Context(), srv, cluster.StreamsOptions{BytesMax: s.cluster.JournalBytesMax, Logger: zap.NewNop()})
+	streams, err := cluster.OpenStreams(c.t.Context(), srv, cluster.StreamsOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
 	require.NoError(c.t, err)
 	formed, err := cluster.Form(c.t.Context(), cluster.FormationOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
 	require.NoError(c.t, err)
@@ -59,15 +60,15 @@ func TestSeveralNodesFounderLost(t *testing.T) {
 	started := c.starting(2, 3)
 	formed := c.foundOnly(1)
 	require.NoError(t, <-started)
-	require.Equal(t, formed.ClusterID, c.nodes[2].clusterID)
+	require.Equal(t, formed.ClusterID, c.nodes[2].ClusterID())
 	_, cl, adm := c.connect(2)
 	resp, err := adm.CreateTopic(t.Context(), 4, 2, nil, "t")
 	require.NoError(t, err)
 	require.NoError(t, resp.Err)
 	produce(t, cl, "t", 10)
 	c.start(1)
-	require.Equal(t, formed.ClusterID, c.nodes[1].clusterID)
-	require.NotNil(t, c.nodes[1].store.Image().Topic("t"))
+	require.Equal(t, formed.ClusterID, c.nodes[1].ClusterID())
+	require.NotNil(t, c.nodes[1].Store.Image().Topic("t"))
 }
 
 // A cluster of one grows and its node is lost before it has put its data there: the
@@ -94,15 +95,15 @@ func TestSeveralNodesFounderWithDataLost(t *testing.T) {
 	})
 	kept := filepath.Join(c.dir, "kept")
 	require.NoError(t, os.Rename(c.folder(1), kept))
-	require.ErrorIs(t, c.try(1), errFounderEmpty)
-	require.ErrorIs(t, c.try(1), errFounderEmpty, "again")
+	require.ErrorIs(t, c.try(1), node.ErrBootstrapDataMissing)
+	require.ErrorIs(t, c.try(1), node.ErrBootstrapDataMissing, "again")
 	require.NoError(t, os.RemoveAll(c.folder(1)))
 	require.NoError(t, os.Rename(kept, c.folder(1)))
 	c.start(1)
 	require.NoError(t, <-started)
-	require.Equal(t, formed.ClusterID, c.nodes[3].clusterID)
+	require.Equal(t, formed.ClusterID, c.nodes[3].ClusterID())
 	await(t, "the data on all nodes", func() error {
-		if n := len(c.nodes[2].store.Image().Topic("t").Partitions[0].Replicas); n != 3 {
+		if n := len(c.nodes[2].Store.Image().Topic("t").Partitions[0].Replicas); n != 3 {
 			return fmt.Errorf("%d replicas", n)
 		}
 		return nil

@@ -93,7 +93,7 @@ func TestGroupOverNodes(t *testing.T) {
 	}
 	before := coordinator()
 	require.NotEqual(t, messages.NoNode, before)
-	replicas := c.nodes[before].store.Image().Topic(messages.ConsumerOffsetsTopic).Partitions[0].Replicas
+	replicas := c.nodes[before].Store.Image().Topic(messages.ConsumerOffsetsTopic).Partitions[0].Replicas
 	require.Len(t, replicas, 3)
 	c.stop(before)
 	for id := range c.nodes {

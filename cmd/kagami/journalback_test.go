@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/cluster"
+	"kagami/internal/node"
 	"kagami/messages"
 )
 
@@ -28,7 +29,7 @@ func put(t *testing.T, from, to string) {
 func TestSeveralNodesJournalPutBack(t *testing.T) {
 	ids := []messages.NodeID{1, 2, 3}
 	c := newTestNodes(t, ids)
-	journal := func(id messages.NodeID) string { return filepath.Join(c.folder(id), journalFolder) }
+	journal := func(id messages.NodeID) string { return filepath.Join(c.folder(id), node.JournalFolder) }
 	kept := func(what string, id messages.NodeID) string { return filepath.Join(c.dir, fmt.Sprint(what, id)) }
 	c.start(ids...)
 	_, cl, adm := c.connect(1)
@@ -97,15 +98,15 @@ func TestSeveralNodesJournalGrows(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, resp.Err)
 	produce(t, cl, "t", 10)
-	id := c.nodes[1].clusterID
+	id := c.nodes[1].ClusterID()
 	c.stop(1)
 	c.stop(2)
 	c.peers[3] = testAddress(t)
 	c.start(1, 2, 3)
-	require.Equal(t, id, c.nodes[3].clusterID)
-	for _, shard := range []int32{cluster.MetadataShard, 0, journalShards - 1} {
+	require.Equal(t, id, c.nodes[3].ClusterID())
+	for _, shard := range []int32{cluster.MetadataShard, 0, node.JournalShards - 1} {
 		await(t, "three copies of the journal", func() error {
-			st, err := c.nodes[1].streams.Lookup(t.Context(), cluster.ShardName(shard))
+			st, err := c.nodes[1].Streams.Lookup(t.Context(), cluster.ShardName(shard))
 			if err != nil {
 				return err
 			}
@@ -129,11 +130,11 @@ func TestSeveralNodesGrowFromOne(t *testing.T) {
 	_, cl, _ := connectTo(t, alone.kafka())
 	topic(t, cl, "t", 2, 30, nil)
 	cl.Close()
-	id := alone.clusterID
+	id := alone.ClusterID()
 	stopTestNode(t, alone)
 
 	c.start(1, 2, 3)
-	require.Equal(t, id, c.nodes[2].clusterID)
+	require.Equal(t, id, c.nodes[2].ClusterID())
 	_, cl, adm := c.connect(2)
 	await(t, "the grown partition is led", func() error {
 		offsets, err := adm.ListEndOffsets(t.Context(), "t")

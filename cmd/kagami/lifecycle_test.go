@@ -10,13 +10,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
+	"kagami/internal/node"
 	"kagami/messages"
 )
 
 func (p *pair) restartDestination() {
 	p.t.Helper()
 	stopTestNode(p.t, p.dst)
-	p.dst = startTestNode(p.t, p.dst.settings.dataDir)
+	p.dst = startTestNode(p.t, p.dst.Config.DataDir)
 	p.adm, p.dstCl, _ = connectTo(p.t, p.dst.kafka())
 }
 
@@ -28,7 +29,7 @@ func TestRecreatedMirrorAndTopicMirrorAgain(t *testing.T) {
 	p, ctx := startPair(t), t.Context()
 	_, err := p.adm.StopMirrorTopics(ctx, "m", []string{"t", "c"})
 	require.NoError(t, err)
-	await(t, "STOPPED", func() error { _, err := p.dst.mirroring.CheckDelete(ctx, "m"); return err })
+	await(t, "STOPPED", func() error { _, err := p.dst.Mirroring.CheckDelete(ctx, "m"); return err })
 	p.restartDestination()
 	require.NoError(t, p.adm.DeleteClusterMirror(ctx, "m"))
 	_, err = kadm.NewClient(p.dstCl).DeleteTopic(ctx, "t")
@@ -36,7 +37,7 @@ func TestRecreatedMirrorAndTopicMirrorAgain(t *testing.T) {
 
 	require.NoError(t, p.adm.CreateClusterMirror(ctx, "m", map[string]*string{"bootstrap.servers": new(p.src.kafka())}))
 	res, err := p.adm.StartMirrorTopics(ctx, "m", []string{"t"}, client.StartOptions{
-		TopicMetadata: map[string]client.TopicMetadata{"t": {ID: p.src.store.Image().Topic("t").ID, Partitions: 2}},
+		TopicMetadata: map[string]client.TopicMetadata{"t": {ID: p.src.Store.Image().Topic("t").ID, Partitions: 2}},
 	})
 	require.NoError(t, errors.Join(err, res.Err()))
 	p.awaitEnd("t")
@@ -46,8 +47,8 @@ func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 	p, ctx := startPair(t), t.Context()
 	update := func(u messages.FeatureUpdate) {
 		u.Name = messages.MirrorVersionFeature
-		out := p.dst.controller.Submit(ctx, p.dst.self("test"), messages.UpdateFeatures{Updates: []messages.FeatureUpdate{u}})
-		require.NoError(t, errors.Join(out.Err, itemErrors(out.Items)))
+		out := p.dst.Controller.Submit(ctx, messages.Requester{}, messages.UpdateFeatures{Updates: []messages.FeatureUpdate{u}})
+		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
 	}
 	_, err := p.adm.StopMirrorTopics(ctx, "m", []string{"c"})
 	require.NoError(t, err)
@@ -58,7 +59,7 @@ func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 			p.restartDestination()
 		}
 		require.Eventually(t, func() bool {
-			return p.dst.mirroring.Mirrors.PID("m") == nil && len(p.dst.mirroring.Fetches().Workers()) == 0
+			return p.dst.Mirroring.Mirrors.PID("m") == nil && len(p.dst.Mirroring.Fetches().Workers()) == 0
 		}, 30*time.Second, 5*time.Millisecond)
 		produce(t, p.srcCl, "t", 10)
 		await(t, "the stopped topic is writable", func() error { return p.writeDestination("c") })

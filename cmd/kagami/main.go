@@ -10,10 +10,11 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 
 	"github.com/spf13/pflag"
+
+	"kagami/internal/node"
 )
 
 // errUsage: the command line is wrong; the text has been printed.
@@ -84,15 +85,8 @@ func runVersion(_ context.Context, args []string, stdout, stderr io.Writer) erro
 	if err := parse(pflag.NewFlagSet("version", pflag.ContinueOnError), "version", 0, args, stdout, stderr); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(stdout, "kagami", version())
+	_, err := fmt.Fprintln(stdout, "kagami", node.Version())
 	return err
-}
-
-func version() string {
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
-	}
-	return "(unknown)"
 }
 
 func usage(w io.Writer) {

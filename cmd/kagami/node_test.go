@@ -22,6 +22,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/client"
+	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -47,7 +48,7 @@ func options(dir string, more ...string) []string {
 }
 
 // startTestNode starts a node in this process; it ends with the test at the latest.
-func startTestNode(t *testing.T, dir string, more ...string) *node {
+func startTestNode(t *testing.T, dir string, more ...string) *testNode {
 	t.Helper()
 	n, err := tryNode(t, dir, more...)
 	require.NoError(t, err)
@@ -55,21 +56,21 @@ func startTestNode(t *testing.T, dir string, more ...string) *node {
 	return n
 }
 
-func tryNode(t *testing.T, dir string, more ...string) (*node, error) {
+func tryNode(t *testing.T, dir string, more ...string) (*testNode, error) {
 	t.Helper()
-	s, err := loadSettings("", options(dir, more...))
+	s, err := node.LoadConfig("", options(dir, more...))
 	require.NoError(t, err)
-	return startNode(t.Context(), s, zap.NewNop(), zap.NewAtomicLevel())
+	return launch(t.Context(), s, zap.NewNop())
 }
 
-func stopTestNode(t *testing.T, n *node) {
+func stopTestNode(t *testing.T, n *testNode) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	require.NoError(t, n.close(ctx))
+	require.NoError(t, n.Close(ctx))
 }
 
-func (n *node) kafka() string { return n.broker.Addr("PLAINTEXT").String() }
+func (n *testNode) kafka() string { return n.Addr("PLAINTEXT") }
 
 // connectTo is an admin client with the KIP's requests.
 func connectTo(t *testing.T, addr string) (*client.Client, *kgo.Client, *kadm.Client) {
@@ -134,12 +135,12 @@ func TestNodeTwiceInOneFolder(t *testing.T) {
 	n := startTestNode(t, dir)
 	_, cl, _ := connectTo(t, n.kafka())
 	topic(t, cl, "t", 1, 10, nil)
-	cluster := n.clusterID
+	cluster := n.ClusterID()
 	cl.Close()
 	stopTestNode(t, n)
 	stopTestNode(t, n)
 	again := startTestNode(t, dir)
-	require.Equal(t, cluster, again.clusterID)
+	require.Equal(t, cluster, again.ClusterID())
 	_, cl, adm := connectTo(t, again.kafka())
 	require.Equal(t, int64(10), end(t, adm, "t"))
 	produce(t, cl, "t", 1)
@@ -177,8 +178,8 @@ func TestPortInUseIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	_, err := tryNode(t, dir, "listeners=PLAINTEXT://"+n.kafka())
 	require.ErrorContains(t, err, n.kafka())
-	_, err = tryNode(t, dir, "kagami.admin.listen="+n.admin.Addr())
-	require.ErrorContains(t, err, n.admin.Addr())
+	_, err = tryNode(t, dir, "kagami.admin.listen="+n.Admin.Addr())
+	require.ErrorContains(t, err, n.Admin.Addr())
 	startTestNode(t, dir) // what was started has been stopped
 }
 
@@ -249,7 +250,7 @@ func TestKilledNodeComesBack(t *testing.T) {
 // mirrored from one to the other.
 type pair struct {
 	t        *testing.T
-	src, dst *node
+	src, dst *testNode
 	srcCl    *kgo.Client
 	dstCl    *kgo.Client
 	adm      *client.Client
@@ -299,9 +300,9 @@ func (p *pair) kagami(args ...string) (code int, stdout, stderr string) {
 
 func TestQuery(t *testing.T) {
 	p := startPair(t)
-	admin := p.dst.admin.Addr()
+	admin := p.dst.Admin.Addr()
 	await(t, "the mirror's first refresh", func() error {
-		if _, out, _ := p.kagami("query", "mirrors", "--admin", admin); !strings.Contains(out, p.src.clusterID) {
+		if _, out, _ := p.kagami("query", "mirrors", "--admin", admin); !strings.Contains(out, p.src.ClusterID()) {
 			return errors.New(out)
 		}
 		return nil
@@ -315,7 +316,7 @@ func TestQuery(t *testing.T) {
 	}{
 		{name: "partitions", args: []string{"partitions", "--admin", admin}, want: []string{"MIRROR", "SOURCE-OFFSET", "MIRRORING", "t", "c"}},
 		{name: "of a topic", args: []string{"partitions", "--admin", admin, "--topic", "c"}, want: []string{"c"}, not: []string{"t      "}},
-		{name: "mirrors", args: []string{"mirrors", "--admin", admin}, want: []string{p.src.clusterID, p.src.kafka()}},
+		{name: "mirrors", args: []string{"mirrors", "--admin", admin}, want: []string{p.src.ClusterID(), p.src.kafka()}},
 		{name: "actors", args: []string{"actors", "--admin", admin}, want: []string{"controller", "mirror/m", "fetcher/m/", "partition/"}},
 		{name: "actors by name", args: []string{"actors", "--admin", admin, "--prefix", "mirror/"}, want: []string{"mirror/m"}, not: []string{"controller", "fetcher"}},
 		{name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"}, want: []string{"mirror/m", "partition/"}, not: []string{"controller"}},
@@ -394,4 +395,18 @@ func TestVerify(t *testing.T) {
 	code, out, _ := verify()
 	require.Equal(t, exitDifferent, code, out)
 	require.Contains(t, out, "DIFFERENT")
+}
+
+type testNode struct {
+	*node.Node
+	node.Components
+	Config node.Config
+}
+
+func launch(ctx context.Context, cfg node.Config, log *zap.Logger) (*testNode, error) {
+	n, err := node.Start(ctx, cfg, log, zap.NewAtomicLevel())
+	if err != nil {
+		return nil, err
+	}
+	return &testNode{n, n.Components(), cfg}, nil
 }

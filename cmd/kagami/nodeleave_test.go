@@ -12,26 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/internal/node"
 	"kagami/messages"
-	"kagami/messages/wire"
-	"kagami/persistence/metadata"
 )
-
-func TestLeadable(t *testing.T) {
-	var records []metadata.Record
-	for i, replicas := range [][]messages.NodeID{{1, 2, 3}, {1}, {1, 3}, {1, 4}, {2, 1}} {
-		r := wire.NewPtrTopicRecord()
-		r.Name, r.TopicID = fmt.Sprint("t", i), messages.TopicID{byte(i + 1)}
-		records = append(records, r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
-	}
-	d, err := metadata.EmptyImage().Apply(7, records)
-	require.NoError(t, err)
-	// t0 can go to 2; t1 has no other replica; t2's is behind; t3's isn't there; t4
-	// isn't led by node 1.
-	whole := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
-	require.Equal(t, 1, leadable(d.New, 1, []messages.NodeID{1, 2, 3}, whole))
-	require.Equal(t, 0, leadable(d.New, 1, []messages.NodeID{1}, whole))
-}
 
 // TestRollingRestart: each node hands over what it leads before it ends; a producer
 // loses nothing and writes nothing twice. The longest gap is told, not judged.
@@ -43,7 +26,7 @@ func TestRollingRestart(t *testing.T) {
 	c.create(adm, "t", partitions)
 	await(t, "every node knows the topic", func() error {
 		for id, n := range c.nodes {
-			if n.store.Image().Topic("t") == nil {
+			if n.Store.Image().Topic("t") == nil {
 				return fmt.Errorf("node %d doesn't", id)
 			}
 		}
@@ -55,14 +38,14 @@ func TestRollingRestart(t *testing.T) {
 	}
 	p := startProducer(t, addresses, partitions)
 	for _, id := range []messages.NodeID{1, 2, 3} {
-		led := leadable(c.nodes[id].store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
+		led := node.Leadable(c.nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
 		c.stop(id)
-		var other *node
+		var other *testNode
 		for _, n := range c.nodes {
 			other = n
 		}
 		await(t, "the others' image shows it", func() error {
-			for _, topic := range other.store.Image().Topics() {
+			for _, topic := range other.Store.Image().Topics() {
 				for i, part := range topic.Partitions {
 					if part.Leader == id {
 						return fmt.Errorf("%s-%d is still led by node %d, which has ended", topic.Name, i, id)
@@ -75,7 +58,7 @@ func TestRollingRestart(t *testing.T) {
 		require.NotEmpty(t, c.logs.FilterMessage("other nodes lead what this one led").All())
 		c.start(id)
 		await(t, "the node is whole again", func() error {
-			img := other.store.Image()
+			img := other.Store.Image()
 			for i, part := range img.Topic("t").Partitions {
 				if part.Leader != part.Replicas[0] {
 					return fmt.Errorf("t-%d is led by %d, not %d", i, part.Leader, part.Replicas[0])

@@ -30,7 +30,7 @@ func TestOddNames(t *testing.T) {
 		res, err := adm.AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &name}}, Ops: []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: float64(1000 + i)}}}})
 		require.NoError(t, err)
 		require.NoError(t, res[0].Err, "%q", name)
-		as[name] = dialAs(t, n.at("SASL_PLAINTEXT"), kgo.SASL(scram.Auth{User: name, Pass: "pass-4711"}.AsSha256Mechanism()))
+		as[name] = dialAs(t, n.Addr("SASL_PLAINTEXT"), kgo.SASL(scram.Auth{User: name, Pass: "pass-4711"}.AsSha256Mechanism()))
 	}
 	for i, name := range names {
 		topics, err := kadm.NewClient(as[name]).ListTopics(t.Context())

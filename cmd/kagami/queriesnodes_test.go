@@ -9,11 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/internal/node"
 	"kagami/messages"
 )
 
 // mirrored starts three nodes and a source, and a mirror m of its topic t.
-func mirrored(t *testing.T, partitions int32, options ...string) (*testNodes, *node) {
+func mirrored(t *testing.T, partitions int32, options ...string) (*testNodes, *testNode) {
 	t.Helper()
 	src := startTestNode(t, t.TempDir())
 	_, cl, _ := connectTo(t, src.kafka())
@@ -24,16 +25,16 @@ func mirrored(t *testing.T, partitions int32, options ...string) (*testNodes, *n
 	bootstrap := src.kafka()
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 	res, err := adm.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
-		"t": {ID: src.store.Image().Topic("t").ID, Partitions: partitions},
+		"t": {ID: src.Store.Image().Topic("t").ID, Partitions: partitions},
 	}})
 	require.NoError(t, errors.Join(err, res.Err()))
 	await(t, "all partitions mirror", func() error {
 		for id := range c.nodes {
-			rows, err := c.nodes[id].queries().Query(t.Context(), "partitions", url.Values{})
+			rows, err := c.nodes[id].Queries().Query(t.Context(), "partitions", url.Values{})
 			if err != nil {
 				return err
 			}
-			got := rows.([]row)
+			got := rows.([]node.Row)
 			if len(got) != int(partitions) {
 				return fmt.Errorf("node %d: %d rows", id, len(got))
 			}
@@ -50,11 +51,11 @@ func mirrored(t *testing.T, partitions int32, options ...string) (*testNodes, *n
 
 func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 	c, _ := mirrored(t, 6)
-	one := func(id messages.NodeID, what string) []row {
+	one := func(id messages.NodeID, what string) []node.Row {
 		t.Helper()
-		rows, err := c.nodes[id].queries().Query(t.Context(), what, url.Values{})
+		rows, err := c.nodes[id].Queries().Query(t.Context(), what, url.Values{})
 		require.NoError(t, err)
-		return rows.([]row)
+		return rows.([]node.Row)
 	}
 	for id := range c.nodes {
 		m := one(id, "mirrors")
@@ -66,7 +67,7 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 		controllers, leaders := 0, 0
 		for _, n := range nodes {
 			require.Equal(t, true, n["live"])
-			require.Len(t, n["applied"], journalShards+1)
+			require.Len(t, n["applied"], node.JournalShards+1)
 			if leaders += n["leaders"].(int); n["controller"] == true {
 				controllers++
 			}

@@ -111,8 +111,8 @@ func (r *randomRun) run() {
 		// One stream per step keeps a race in one step from shifting all later choices.
 		r.rand = rand.New(rand.NewPCG(r.seed, uint64(r.step)))
 		r.runCommand()
-		a.node.replicas.RetainNow(r.t.Context())
-		b.node.replicas.RetainNow(r.t.Context())
+		a.node.Replicas.RetainNow(r.t.Context())
+		b.node.Replicas.RetainNow(r.t.Context())
 		r.check()
 		if r.chance(60) { // otherwise the next command meets partitions in transition
 			r.settle()

@@ -177,7 +177,7 @@ func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 		return nil
 	}
 	for _, y := range x.site.topics {
-		if t := x.site.node.store.Image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
+		if t := x.site.node.Store.Image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
 			y.noteDiscovery() // it was discovered just before the stop
 		}
 		if !y.isCopy() || !y.matches(pattern) {
@@ -192,10 +192,10 @@ func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			})
 		}
 		if y.mayExpire {
-			x.site.node.replicas.RetainNow(x.t.Context())
+			x.site.node.Replicas.RetainNow(x.t.Context())
 			y.setRetention(longRetention)
 		}
-		if x.site.node.store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
+		if x.site.node.Store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
 			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // resumes retention
 		}
 		y.checkRecords()
@@ -281,7 +281,7 @@ func (x *siteTopic) setConfig(kind messages.ResourceType, name, key, value strin
 }
 
 func (x *siteTopic) awaitMetadata() {
-	require.NoError(x.t, x.site.node.replicas.WaitApplied(x.t.Context(), x.site.node.store.Image().Offset()))
+	require.NoError(x.t, x.site.node.Replicas.WaitApplied(x.t.Context(), x.site.node.Store.Image().Offset()))
 }
 
 func (x *siteTopic) createTopic() {
@@ -342,7 +342,7 @@ func (x *siteTopic) write(p int32) error {
 }
 
 func (x *siteTopic) produceBatch(p int32, records []byte) (base int64, err error) {
-	t := x.site.node.store.Image().Topic(x.name)
+	t := x.site.node.Store.Image().Topic(x.name)
 	require.NotNil(x.t, t, "invariant durability: %s no longer exists", x)
 	req := kmsg.NewPtrProduceRequest()
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: x.name, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}}}}
@@ -412,7 +412,7 @@ func (x *siteTopic) expireRecords() {
 	x.setRetention("1")
 	if x.chance(50) && x.peer.active() && x.peer.complete() {
 		await(x.t, fmt.Sprint("invariant convergence: retention of ", x.peer), func() error {
-			if got := x.peer.site.node.store.Image().Topic(x.name).Configs["retention.ms"]; got != "1" {
+			if got := x.peer.site.node.Store.Image().Topic(x.name).Configs["retention.ms"]; got != "1" {
 				return fmt.Errorf("retention.ms is %q", got)
 			}
 			return nil
@@ -420,7 +420,7 @@ func (x *siteTopic) expireRecords() {
 	}
 	for p := range int32(randomPartitions) {
 		await(x.t, fmt.Sprint("retention empties ", x), func() error {
-			x.site.node.replicas.RetainNow(x.t.Context())
+			x.site.node.Replicas.RetainNow(x.t.Context())
 			if log := x.read(p); log.start < log.end {
 				return fmt.Errorf("the log has %v", log)
 			}
@@ -462,9 +462,9 @@ func (x *siteTopic) loseRecords() {
 	// Once compaction has rewritten the batches, only a new epoch can reveal the loss.
 	if x.chance(30) || x.name == compactedTopic {
 		x.logf("begin a new leader epoch of %s-%d", x.name, p)
-		t := x.site.node.store.Image().Topic(x.name)
+		t := x.site.node.Store.Image().Topic(x.name)
 		bump := messages.EpochBump{TopicID: t.ID, Partition: p, MinLeaderEpoch: t.Partitions[p].LeaderEpoch}
-		require.NoError(x.t, x.site.node.controller.Submit(x.t.Context(), messages.Requester{}, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
+		require.NoError(x.t, x.site.node.Controller.Submit(x.t.Context(), messages.Requester{}, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
 		x.awaitMetadata()
 	}
 	x.checkAccess()

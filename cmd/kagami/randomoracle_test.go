@@ -123,7 +123,7 @@ func (r *randomRun) check() {
 }
 
 func (x *siteTopic) noteDiscovery() {
-	if x.absent() && x.site.node.store.Image().Topic(x.name) != nil {
+	if x.absent() && x.site.node.Store.Image().Topic(x.name) != nil {
 		x.logf("(discovered %s)", x.name)
 		x.role = roleCopy
 	}
@@ -272,7 +272,7 @@ func (x *siteTopic) compareWithSource(p int32) error {
 	covers := func(a, b logContents) bool {
 		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !x.accountedFor(rec, a.records) })
 	}
-	sameTopic := x.site.node.store.Image().Topic(x.name).ID == x.peer.site.node.store.Image().Topic(x.name).ID
+	sameTopic := x.site.node.Store.Image().Topic(x.name).ID == x.peer.site.node.Store.Image().Topic(x.name).ID
 	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start || !covers(ours, theirs) || !covers(theirs, ours) {
 		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)", ours, theirs, sameTopic)
 	}
@@ -283,7 +283,7 @@ func (x *siteTopic) compareWithSource(p int32) error {
 func (x *siteTopic) read(p int32) (c logContents) {
 	var batches []byte
 	await(x.t, fmt.Sprint("read ", x), func() error {
-		replica, err := x.site.node.replicas.Get(messages.TopicPartition{Topic: x.name, Partition: p})
+		replica, err := x.site.node.Replicas.Get(messages.TopicPartition{Topic: x.name, Partition: p})
 		if err != nil {
 			return err
 		}

@@ -20,15 +20,15 @@ import (
 )
 
 // rightsNode is a node with users alice and bob, and admin, who may do everything.
-func rightsNode(t *testing.T, dir string) *node {
+func rightsNode(t *testing.T, dir string) *testNode {
 	t.Helper()
 	return startTestNode(t, dir, "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=PLAIN",
 		"listener.name.sasl_plaintext.plain.sasl.jaas.config="+plainUsersConfig, adminACLs, "super.users=User:admin")
 }
 
-func (n *node) as(t *testing.T, user string) *kgo.Client {
+func (n *testNode) as(t *testing.T, user string) *kgo.Client {
 	t.Helper()
-	return dialAs(t, n.at("SASL_PLAINTEXT"), asPlain(user, user+"-4711"), client.MaxVersions())
+	return dialAs(t, n.Addr("SASL_PLAINTEXT"), asPlain(user, user+"-4711"), client.MaxVersions())
 }
 
 func right(who string, kind messages.ACLResourceType, name string, op messages.ACLOperation) kmsg.CreateACLsRequestCreation {
@@ -222,7 +222,7 @@ func TestRightsLast(t *testing.T) {
 // TestAdminLogin: the admin server asks for user and password, but for whether it lives.
 func TestAdminLogin(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), "kagami.admin.user=ops", "kagami.admin.password=ops-4711")
-	base := "http://" + n.admin.Addr()
+	base := "http://" + n.Admin.Addr()
 	get := func(path, user, password string) int {
 		t.Helper()
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, base+path, nil)
@@ -250,7 +250,7 @@ func TestRightsOnSeveralNodes(t *testing.T) {
 		"listeners=PLAINTEXT://127.0.0.1:0,CLIENTS://127.0.0.1:0", "listener.name.clients.plain.sasl.jaas.config="+plainUsersConfig, adminACLs, "super.users=User:admin")
 	c.start(1, 2, 3)
 	at := func(id messages.NodeID, opts ...kgo.Opt) *kgo.Client {
-		return dialAs(t, c.nodes[id].at("CLIENTS"), opts...)
+		return dialAs(t, c.nodes[id].Addr("CLIENTS"), opts...)
 	}
 	admin := at(2, asPlain("admin", "admin-4711"))
 	_, err := kadm.NewClient(admin).CreateTopic(t.Context(), 3, 1, nil, "t")
@@ -272,7 +272,7 @@ func TestRightsOnSeveralNodes(t *testing.T) {
 			return err
 		})
 		for _, b := range brokers {
-			_, port, err := net.SplitHostPort(c.nodes[messages.NodeID(b.NodeID)].at("CLIENTS"))
+			_, port, err := net.SplitHostPort(c.nodes[messages.NodeID(b.NodeID)].Addr("CLIENTS"))
 			require.NoError(t, err)
 			require.Equal(t, port, fmt.Sprint(b.Port), "clients stay on their listener")
 		}

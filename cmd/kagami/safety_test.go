@@ -24,7 +24,7 @@ import (
 // site is a cluster whose mirror "m" is operated through kafka-cluster-mirrors.
 type site struct {
 	t       *testing.T
-	node    *node
+	node    *testNode
 	dir     string
 	address string
 	options []string // further node settings
@@ -141,7 +141,7 @@ func (s *site) setMirrorVersion(level int16) {
 	req.FeatureUpdates = append(req.FeatureUpdates, update)
 	_, err := req.RequestWith(s.t.Context(), s.cl)
 	require.NoError(s.t, err)
-	require.EqualValues(s.t, level, s.node.store.Image().MirrorVersion())
+	require.EqualValues(s.t, level, s.node.Store.Image().MirrorVersion())
 }
 
 func (s *site) requireAudit(want string) {
@@ -192,7 +192,7 @@ func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
 	// A start that passed its check before a client wrote is held.
 	b.ok("--stop --topics t --wait")
 	b.write(1)
-	out := b.node.controller.Submit(t.Context(), messages.Requester{}, messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
+	out := b.node.Controller.Submit(t.Context(), messages.Requester{}, messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	require.NoError(t, errors.Join(out.Err, out.Items[0].Err))
 	b.awaitOutput("--describe --failed", "held (local-records)")
 	require.EqualValues(t, 22, end(t, b.adm, "t"))
@@ -396,11 +396,11 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 	a.create(b)
 	a.ok("--start --topics t")
 	await(t, "the shorter retention is copied", func() error {
-		image := a.node.store.Image()
+		image := a.node.Store.Image()
 		if got := image.Topic("t").Configs["retention.ms"]; got != "86400000" {
 			return errors.New(got)
 		}
-		return a.node.replicas.WaitApplied(t.Context(), image.Offset())
+		return a.node.Replicas.WaitApplied(t.Context(), image.Offset())
 	})
 	_, err = b.adm.DeleteRecords(t.Context(), kadm.Offsets{"t": {0: {Topic: "t", At: 1}}})
 	require.NoError(t, err)
@@ -415,10 +415,10 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 func TestSuspendedReplicaIsNotCompacted(t *testing.T) {
 	s := newSite(t)
 	topic(t, s.cl, "t", 1, 1, map[string]*string{"cleanup.policy": new("compact")})
-	replica, err := s.node.replicas.Get(messages.TopicPartition{Topic: "t"})
+	replica, err := s.node.Replicas.Get(messages.TopicPartition{Topic: "t"})
 	require.NoError(t, err)
 	offered := func() (found bool) {
-		s.node.replicas.Compacted(func(r *cluster.Replica, _ cluster.CompactionSettings) bool { found = r == replica; return !found })
+		s.node.Replicas.Compacted(func(r *cluster.Replica, _ cluster.CompactionSettings) bool { found = r == replica; return !found })
 		return found
 	}
 	resume := replica.SuspendCleanup()

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"maps"
 	"net/url"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -19,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"kagami/internal/node"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -73,21 +73,21 @@ func writeSecrets(t *testing.T, addr, mirror string) {
 }
 
 // opened is what the metadata's secrets are, by the node's keys.
-func (n *node) openSecrets(t *testing.T, mirror string) (map[string]string, messages.ScramCredential) {
+func (n *testNode) openSecrets(t *testing.T, mirror string) (map[string]string, messages.ScramCredential) {
 	t.Helper()
-	img := n.store.Image()
-	values, err := metadata.OpenConfigs(n.settings.secrets, messages.ResourceClusterMirror, mirror, img.Mirror(mirror).Configs)
+	img := n.Store.Image()
+	values, err := metadata.OpenConfigs(n.Secrets(), messages.ResourceClusterMirror, mirror, img.Mirror(mirror).Configs)
 	require.NoError(t, err)
 	u := metadata.ScramUser{Name: "u", Mechanism: messages.ScramSHA512}
 	c, ok := img.ScramCredential(u)
 	require.True(t, ok)
-	c, err = metadata.OpenScram(n.settings.secrets, u, c)
+	c, err = metadata.OpenScram(n.Secrets(), u, c)
 	require.NoError(t, err)
 	return values, c
 }
 
 // hunter looks for all that must not be read.
-func secretsHunter(t *testing.T, n *node, more map[string]string) *leak.Hunter {
+func secretsHunter(t *testing.T, n *testNode, more map[string]string) *leak.Hunter {
 	t.Helper()
 	values, c := n.openSecrets(t, "m")
 	all := map[string]string{
@@ -147,11 +147,11 @@ func TestSecretsAtRest(t *testing.T) {
 	writeSecrets(t, n.kafka(), "m")
 	hunter := secretsHunter(t, n, nil)
 	require.NotEmpty(t, hunter.Folder(t, dir), "it looks for nothing")
-	requireLogin(t, n.at("SCRAM"), true)
+	requireLogin(t, n.Addr("SCRAM"), true)
 	stopTestNode(t, n)
 
 	first, second := newSecretsKey(t), newSecretsKey(t)
-	awaitClean := func(n *node, hunter *leak.Hunter) {
+	awaitClean := func(n *testNode, hunter *leak.Hunter) {
 		t.Helper()
 		await(t, "the secrets to go", func() error {
 			if found := hunter.Folder(t, dir); len(found) > 0 {
@@ -162,15 +162,15 @@ func TestSecretsAtRest(t *testing.T) {
 		values, _ := n.openSecrets(t, "m")
 		require.Contains(t, values["sasl.jaas.config"], mirrorPassword)
 		require.Equal(t, storePassword, values["ssl.truststore.password"])
-		requireLogin(t, n.at("SCRAM"), true)
+		requireLogin(t, n.Addr("SCRAM"), true)
 	}
 	n = startTestNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, first))...)
-	require.Equal(t, map[string]int{secretsID(t, first): 4}, n.store.Image().SecretCounts())
+	require.Equal(t, map[string]int{secretsID(t, first): 4}, n.Store.Image().SecretCounts())
 	hunter = secretsHunter(t, n, map[string]string{"the key": first})
 	awaitClean(n, hunter)
 	requirePrivate(t, dir)
 	writeSecrets(t, n.kafka(), "m2")
-	require.Equal(t, map[string]int{secretsID(t, first): 6}, n.store.Image().SecretCounts())
+	require.Equal(t, map[string]int{secretsID(t, first): 6}, n.Store.Image().SecretCounts())
 	require.Empty(t, hunter.Folder(t, dir))
 	_, cl, _ := connectTo(t, n.kafka())
 	alter := alterMirror(t, cl, "m2", map[string]*string{"ssl.truststore.password": new("another word 99")})
@@ -178,11 +178,11 @@ func TestSecretsAtRest(t *testing.T) {
 	stopTestNode(t, n)
 
 	_, err := tryNode(t, dir, securedClear()...)
-	require.ErrorIs(t, err, errSecretsKey)
+	require.ErrorIs(t, err, node.ErrSecretsKey)
 	require.ErrorContains(t, err, secretsID(t, first))
 	require.ErrorContains(t, err, "kagami.secrets.key.file")
 	_, err = tryNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, second))...)
-	require.ErrorIs(t, err, errSecretsKey)
+	require.ErrorIs(t, err, node.ErrSecretsKey)
 
 	// the second key encrypts, the first one opens what there is
 	old := leak.New(t, map[string]string{"id of the first key": secretsID(t, first)})
@@ -199,11 +199,11 @@ func TestSecretsAtRest(t *testing.T) {
 
 	// and back to clear text
 	n = startTestNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, "clear", second))...)
-	require.Equal(t, map[string]int{"": 6}, n.store.Image().SecretCounts())
-	requireLogin(t, n.at("SCRAM"), true)
+	require.Equal(t, map[string]int{"": 6}, n.Store.Image().SecretCounts())
+	requireLogin(t, n.Addr("SCRAM"), true)
 	stopTestNode(t, n)
 	n = startTestNode(t, dir, securedClear()...)
-	requireLogin(t, n.at("SCRAM"), true)
+	requireLogin(t, n.Addr("SCRAM"), true)
 }
 
 func alterMirror(t *testing.T, cl *kgo.Client, mirror string, values map[string]*string) kmsg.IncrementalAlterConfigsResponseResource {
@@ -236,9 +236,9 @@ func TestSecretsKeyLost(t *testing.T) {
 	stopTestNode(t, n)
 
 	n = startTestNode(t, dir, securedClear("kagami.secrets.unreadable.allow=true")...)
-	requireLogin(t, n.at("SCRAM"), false)
+	requireLogin(t, n.Addr("SCRAM"), false)
 	await(t, "the mirror's error", func() error {
-		answer, err := n.queries().Query(t.Context(), "mirrors", url.Values{})
+		answer, err := n.Queries().Query(t.Context(), "mirrors", url.Values{})
 		if text := fmt.Sprint(answer); err != nil || !strings.Contains(text, secrets.ErrNoKey.Error()) || !strings.Contains(text, "sasl.jaas.config") {
 			return fmt.Errorf("%s: %w", text, err)
 		}
@@ -264,41 +264,7 @@ func TestSecretsKeyLost(t *testing.T) {
 	require.Zero(t, done.ErrorCode, done.ErrorMessage)
 	res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
 	require.NoError(t, errors.Join(err, res.Error()))
-	requireLogin(t, n.at("SCRAM"), true)
-	require.Empty(t, n.store.Image().Unopened(n.settings.secrets))
+	requireLogin(t, n.Addr("SCRAM"), true)
+	require.Empty(t, n.Store.Image().Unopened(n.Secrets()))
 	require.Empty(t, secretsHunter(t, n, nil).Folder(t, dir))
-}
-
-// TestSecretsKeyFile: where keys may come from, and what is wrong with them.
-func TestSecretsKeyFile(t *testing.T) {
-	key := newSecretsKey(t)
-	file := keyFile(t, key)
-	none := func(string) (string, bool) { return "", false }
-	set := func(name string) (string, bool) { return key, name == secretsKeyEnv }
-	r, err := loadSecrets("", none)
-	require.NoError(t, err)
-	require.Nil(t, r)
-	for _, got := range []struct {
-		file string
-		env  func(string) (string, bool)
-	}{{file, none}, {"", set}} {
-		r, err := loadSecrets(got.file, got.env)
-		require.NoError(t, err)
-		require.Equal(t, secretsID(t, key), r.Primary())
-	}
-	_, err = loadSecrets(file, set)
-	require.ErrorContains(t, err, "both")
-	_, err = loadSecrets("", func(string) (string, bool) { return "", true })
-	require.ErrorIs(t, err, secrets.ErrKeys)
-	_, err = loadSecrets(t.TempDir(), none)
-	require.Error(t, err)
-	require.NoError(t, os.Chmod(file, 0o640))
-	_, err = loadSecrets(file, none)
-	require.ErrorContains(t, err, "chmod 600")
-	require.NotContains(t, fmt.Sprint(err), key)
-	bad := keyFile(t, key+"x")
-	_, err = loadSettings("", options(t.TempDir(), "kagami.secrets.key.file="+bad))
-	require.ErrorContains(t, err, "line 1")
-	require.NotContains(t, err.Error(), key)
-
 }

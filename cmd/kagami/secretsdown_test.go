@@ -34,7 +34,7 @@ func TestSecretsNodeDown(t *testing.T) {
 	hunter := secretsHunter(t, c.nodes[1], nil)
 	first, second := newSecretsKey(t), newSecretsKey(t)
 	await(t, "node 3 to know the ACL", func() error {
-		if len(c.nodes[3].store.Image().ACLs()) == 0 {
+		if len(c.nodes[3].Store.Image().ACLs()) == 0 {
 			return errors.New("none")
 		}
 		return nil
@@ -50,11 +50,11 @@ func TestSecretsNodeDown(t *testing.T) {
 	forgotten := func(id messages.NodeID) {
 		t.Helper()
 		awaitFor(t, 2*severalPatience, fmt.Sprint("node ", id, " to forget"), func() error {
-			img := c.nodes[id].store.Image()
+			img := c.nodes[id].Store.Image()
 			if counts := img.SecretCounts(); !maps.Equal(counts, map[string]int{secretsID(t, second): 4}) {
 				return fmt.Errorf("secrets under %v", counts)
 			}
-			dir := c.nodes[id].settings.dataDir + "/__cluster_metadata-0"
+			dir := c.nodes[id].Config.DataDir + "/__cluster_metadata-0"
 			if found := hunter.Folder(t, dir); len(found) > 0 {
 				return errors.New(leak.Describe(found))
 			}
@@ -68,7 +68,7 @@ func TestSecretsNodeDown(t *testing.T) {
 	c.start(3)
 	forgotten(3)
 	await(t, "the same image", func() error {
-		a, b := c.nodes[1].store.Image(), c.nodes[3].store.Image()
+		a, b := c.nodes[1].Store.Image(), c.nodes[3].Store.Image()
 		if len(a.ACLs()) != 2 || fmt.Sprint(a.ACLs()) != fmt.Sprint(b.ACLs()) || b.Topic("before") == nil || len(b.Topic("before").Partitions) != 2 {
 			return fmt.Errorf("ACLs %v and %v, topic %v", a.ACLs(), b.ACLs(), b.Topic("before"))
 		}
@@ -76,5 +76,5 @@ func TestSecretsNodeDown(t *testing.T) {
 	})
 	values, _ := c.nodes[3].openSecrets(t, "m")
 	require.Contains(t, values["sasl.jaas.config"], mirrorPassword)
-	requireLogin(t, c.nodes[3].at("SCRAM"), true)
+	requireLogin(t, c.nodes[3].Addr("SCRAM"), true)
 }

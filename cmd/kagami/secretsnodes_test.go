@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/kafka/leak"
 )
@@ -44,7 +45,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 			c.stop(id)
 			c.start(id)
 			for other := range c.nodes { // nobody is in the dark at any time
-				requireLogin(t, c.nodes[other].at("SCRAM"), true)
+				requireLogin(t, c.nodes[other].Addr("SCRAM"), true)
 			}
 		}
 	}
@@ -52,7 +53,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 	lie := func(hunter *leak.Hunter) map[string][]string {
 		found := hunter.Folder(t, c.dir)
 		if !long {
-			maps.DeleteFunc(found, func(path string, _ []string) bool { return strings.Contains(path, "/"+journalFolder+"/") })
+			maps.DeleteFunc(found, func(path string, _ []string) bool { return strings.Contains(path, "/"+node.JournalFolder+"/") })
 		}
 		return found
 	}
@@ -74,7 +75,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 				}
 			}
 			for id := range c.nodes {
-				counts := c.nodes[id].store.Image().SecretCounts()
+				counts := c.nodes[id].Store.Image().SecretCounts()
 				if len(counts) != 1 || counts[secretsID(t, key)] == 0 {
 					return fmt.Errorf("node %d has secrets under %v", id, counts)
 				}
@@ -86,7 +87,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 		})
 	}
 	roll("clear", first) // all can open it before anybody writes with it
-	require.Contains(t, c.nodes[1].store.Image().SecretCounts(), "")
+	require.Contains(t, c.nodes[1].Store.Image().SecretCounts(), "")
 	roll(first)
 	clean("clear text to go", hunter, first)
 	writeSecrets(t, c.nodes[2].kafka(), "m2")
@@ -101,7 +102,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 	}
 	c.stop(3)
 	err := c.try(3, "kagami.secrets.key.file=")
-	require.ErrorIs(t, err, errSecretsKey)
+	require.ErrorIs(t, err, node.ErrSecretsKey)
 	require.ErrorContains(t, err, secretsID(t, first))
 	c.start(3)
 

@@ -88,7 +88,7 @@ func TestSeveralNodesSecured(t *testing.T) {
 			require.ErrorContains(t, err, "form cluster")
 		})
 	}
-	require.Len(t, c.nodes[1].members.Live(), 3)
+	require.Len(t, c.nodes[1].Members.Live(), 3)
 	refused := false
 	for _, e := range c.logs.All() {
 		line := fmt.Sprint(e.Message, e.ContextMap())

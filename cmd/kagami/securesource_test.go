@@ -21,7 +21,7 @@ func TestMirrorOfSecuredKagami(t *testing.T) {
 	a := newAuthority(t)
 	src := startTestNode(t, t.TempDir(), append(allListeners(t, a), "connections.max.reauth.ms=1000")...)
 	dst := startTestNode(t, t.TempDir())
-	admin := dialAs(t, src.at("BOTH"), asPlain("admin", "admin-4711"), kgo.DialTLSConfig(a.client("")), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	admin := dialAs(t, src.Addr("BOTH"), asPlain("admin", "admin-4711"), kgo.DialTLSConfig(a.client("")), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	topic(t, admin, "t", 1, 30, nil)
 	_, err := kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "mirror-4711"}})
 	require.NoError(t, err)
@@ -32,7 +32,7 @@ func TestMirrorOfSecuredKagami(t *testing.T) {
 	adm, dstCl, _ := connectTo(t, dst.kafka())
 	set := func(password string) map[string]*string {
 		return map[string]*string{
-			"bootstrap.servers": new(src.at("BOTH")), "security.protocol": new("SASL_SSL"), "sasl.mechanism": new("SCRAM-SHA-256"),
+			"bootstrap.servers": new(src.Addr("BOTH")), "security.protocol": new("SASL_SSL"), "sasl.mechanism": new("SCRAM-SHA-256"),
 			"sasl.jaas.config":    new(`org.apache.kafka.common.security.scram.ScramLoginModule required username="mirror" password="` + password + `";`),
 			"ssl.truststore.type": new("PEM"), "ssl.truststore.location": new(writeFile(t, filepath.Join(t.TempDir(), "ca.pem"), a.pem())),
 		}
@@ -68,10 +68,10 @@ func TestMirrorOfSecuredKagami(t *testing.T) {
 	code, _, errs = runs(t, "verify", "--bootstrap-server", dst.kafka(), "--mirror", "m")
 	require.Equal(t, exitNoVerdict, code)
 	require.Contains(t, errs, "--source-config")
-	code, out, errs = runs(t, "verify", "--bootstrap-server", src.at("BOTH"), "--command-config", plain, "--mirror", "none")
+	code, out, errs = runs(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--command-config", plain, "--mirror", "none")
 	require.Equal(t, exitNoVerdict, code, out)
 	require.Contains(t, errs, `unknown cluster mirror: "none"`)
-	code, _, errs = runs(t, "verify", "--bootstrap-server", src.at("BOTH"), "--mirror", "none", "--timeout", "10s")
+	code, _, errs = runs(t, "verify", "--bootstrap-server", src.Addr("BOTH"), "--mirror", "none", "--timeout", "10s")
 	require.Equal(t, exitNoVerdict, code)
 	require.NotContains(t, errs, "unknown cluster mirror")
 }

@@ -122,8 +122,6 @@ func allListeners(t *testing.T, a *authority) []string {
 	}
 }
 
-func (n *node) at(listener string) string { return n.broker.Addr(listener).String() }
-
 func dialAs(t *testing.T, addr string, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(addr), kgo.RequestRetries(0), kgo.MetadataMinAge(10*time.Millisecond))...)
@@ -159,12 +157,12 @@ func TestEveryListener(t *testing.T) {
 		{"SCRAM over TLS", "BOTH", []kgo.Opt{kgo.SASL(admin.AsSha512Mechanism()), kgo.DialTLSConfig(a.client(""))}, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			cl := dialAs(t, n.at(tc.listener), tc.opts...)
+			cl := dialAs(t, n.Addr(tc.listener), tc.opts...)
 			adm := kadm.NewClient(cl)
 			meta, err := adm.BrokerMetadata(ctx)
 			require.NoError(t, err)
 			require.Len(t, meta.Brokers, 1)
-			host, port, err := net.SplitHostPort(n.at(tc.listener))
+			host, port, err := net.SplitHostPort(n.Addr(tc.listener))
 			require.NoError(t, err)
 			require.Equal(t, host, meta.Brokers[0].Host)
 			require.Equal(t, port, fmt.Sprint(meta.Brokers[0].Port))
@@ -198,7 +196,7 @@ func TestEveryListener(t *testing.T) {
 		{"a certificate of another authority", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(newAuthority(t).issue(pkix.Name{CommonName: "root"})))}},
 	} {
 		t.Run("not with "+tc.name, func(t *testing.T) {
-			cl := dialAs(t, n.at(tc.listener), tc.opts...)
+			cl := dialAs(t, n.Addr(tc.listener), tc.opts...)
 			asked, cancel := context.WithTimeout(ctx, 20*time.Second)
 			defer cancel()
 			require.Error(t, cl.Ping(asked))
@@ -220,7 +218,7 @@ func TestCertificatesChange(t *testing.T) {
 		"listener.name.ssl.ssl.truststore.type=PEM", "listener.name.ssl.ssl.truststore.location="+trust)
 	user := a.issue(pkix.Name{CommonName: "user"})
 	ping := func(c *tls.Config) error {
-		return dialAs(t, n.at("SSL"), kgo.DialTLSConfig(c)).Ping(t.Context())
+		return dialAs(t, n.Addr("SSL"), kgo.DialTLSConfig(c)).Ping(t.Context())
 	}
 	require.NoError(t, ping(a.client(user)))
 	writeFile(t, pair, "half of a key")
@@ -277,7 +275,7 @@ func TestOAuthBearer(t *testing.T) {
 		"no token":       {"x", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cl := dialAs(t, n.at("SASL_PLAINTEXT"), kgo.SASL(oauth.Auth{Token: tc.token}.AsMechanism()))
+			cl := dialAs(t, n.Addr("SASL_PLAINTEXT"), kgo.SASL(oauth.Auth{Token: tc.token}.AsMechanism()))
 			_, err := kmsg.NewPtrMetadataRequest().RequestWith(t.Context(), cl)
 			if tc.ok {
 				require.NoError(t, err)
@@ -294,7 +292,7 @@ func TestScramUsers(t *testing.T) {
 	set := []string{"listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512", "kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=first-4711]"}
 	n := startTestNode(t, dir, set...)
 	as := func(user, password string, m func(scram.Auth) sasl.Mechanism) *kgo.Client {
-		return dialAs(t, n.at("SASL_PLAINTEXT"), kgo.SASL(m(scram.Auth{User: user, Pass: password})))
+		return dialAs(t, n.Addr("SASL_PLAINTEXT"), kgo.SASL(m(scram.Auth{User: user, Pass: password})))
 	}
 	sha256 := func(a scram.Auth) sasl.Mechanism { return a.AsSha256Mechanism() }
 	sha512 := func(a scram.Auth) sasl.Mechanism { return a.AsSha512Mechanism() }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"runtime/debug"
 	"syscall"
 
 	"github.com/spf13/pflag"
@@ -14,6 +13,7 @@ import (
 
 	"kagami/internal/clock"
 	"kagami/internal/logdedup"
+	"kagami/internal/node"
 	"kagami/persistence"
 )
 
@@ -25,7 +25,7 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err := parse(fs, "server [options]", 0, args, stdout, stderr); err != nil {
 		return err
 	}
-	s, err := loadSettings(*file, *overrides)
+	s, err := node.LoadConfig(*file, *overrides)
 	if err != nil {
 		return err
 	}
@@ -33,13 +33,8 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	deduplicated := logdedup.New(core, clock.Wall{})
 	defer deduplicated.Close()
 	log := zap.New(deduplicated)
-	debug.SetMemoryLimit(s.resources.memoryBytes)
-	s.resources.lowerDefaults(s.static)
-	log.Info("caches are sized from the process's limits", zap.Int("open_files", s.resources.files), zap.Int64("memory_bytes", s.resources.memoryBytes))
-	for _, key := range s.unknown {
-		log.Warn("config key is not known and has no effect", zap.String("key", key))
-	}
-	n, err := startNode(ctx, s, log, level)
+	s.ApplyProcessLimits(log)
+	n, err := node.Start(ctx, s, log, level)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return fmt.Errorf("%w: is another node running? Otherwise choose free ports with listeners and kagami.admin.listen", err)
@@ -48,32 +43,32 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	case err != nil:
 		return err
 	}
-	for _, ep := range s.advertised {
-		sayf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.nodeID, n.clusterID, ep.Listener, n.broker.Addr(ep.Listener))
+	for _, ep := range s.Advertised {
+		sayf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
 	}
-	sayf(stdout, "kagami node %d: admin at %s, data in %s\n", s.nodeID, n.adminURL(), s.dataDir)
+	sayf(stdout, "kagami node %d: admin at %s, data in %s\n", s.NodeID, n.AdminURL(), s.DataDir)
 	var ended error
 	select {
 	case <-ctx.Done():
-	case ended = <-n.ended:
+	case ended = <-n.Failed():
 	}
 	log.Info("stopping")
-	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), node.CloseTimeout)
 	defer cancel()
-	if err := errors.Join(ended, n.close(closing)); err != nil {
+	if err := errors.Join(ended, n.Close(closing)); err != nil {
 		return fmt.Errorf("stop: %w", err)
 	}
 	log.Info("stopped")
 	return nil
 }
 
-func newLogCore(s settings, w io.Writer) (zapcore.Core, zap.AtomicLevel) {
-	level := zap.NewAtomicLevelAt(s.level)
+func newLogCore(s node.Config, w io.Writer) (zapcore.Core, zap.AtomicLevel) {
+	level := zap.NewAtomicLevelAt(s.LogLevel)
 	ec := zap.NewProductionEncoderConfig()
 	ec.EncodeTime = zapcore.ISO8601TimeEncoder
 	ec.EncodeDuration = zapcore.StringDurationEncoder
 	enc := zapcore.NewConsoleEncoder(ec)
-	if s.logJSON {
+	if s.LogJSON {
 		enc = zapcore.NewJSONEncoder(ec)
 	}
 	return zapcore.NewCore(enc, zapcore.Lock(zapcore.AddSync(w)), level), level

@@ -21,6 +21,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/client"
+	"kagami/internal/node"
 	"kagami/internal/ports"
 	"kagami/messages"
 )
@@ -37,14 +38,14 @@ type testNodes struct {
 	log     *zap.Logger
 
 	mu    sync.Mutex
-	nodes map[messages.NodeID]*node
+	nodes map[messages.NodeID]*testNode
 }
 
 const severalPatience = 90 * time.Second
 
 func newTestNodes(t *testing.T, ids []messages.NodeID, options ...string) *testNodes {
 	t.Helper()
-	c := &testNodes{t: t, dir: t.TempDir(), peers: map[messages.NodeID]string{}, options: options, nodes: map[messages.NodeID]*node{}}
+	c := &testNodes{t: t, dir: t.TempDir(), peers: map[messages.NodeID]string{}, options: options, nodes: map[messages.NodeID]*testNode{}}
 	level := zapcore.InfoLevel
 	var core zapcore.Core
 	core, c.logs = observer.New(level)
@@ -104,11 +105,11 @@ func (c *testNodes) try(id messages.NodeID, more ...string) error {
 }
 
 func (c *testNodes) tryFor(ctx context.Context, id messages.NodeID, more ...string) error {
-	s, err := loadSettings("", c.settings(id, more...))
+	s, err := node.LoadConfig("", c.settings(id, more...))
 	if err != nil {
 		return err
 	}
-	n, err := startNode(ctx, s, c.log.With(zap.Int32("at", int32(id))), zap.NewAtomicLevel())
+	n, err := launch(ctx, s, c.log.With(zap.Int32("at", int32(id))))
 	if err != nil {
 		return err
 	}
@@ -140,7 +141,7 @@ func (c *testNodes) stop(id messages.NodeID) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	if err := n.close(ctx); err != nil {
+	if err := n.Close(ctx); err != nil {
 		c.t.Errorf("stop node %d: %v", id, err)
 	}
 }
@@ -163,7 +164,7 @@ func (c *testNodes) create(adm *kadm.Client, name string, partitions int32) {
 func (c *testNodes) equal(topic string, partitions int32, a, b messages.NodeID) {
 	c.t.Helper()
 	read := func(id messages.NodeID, p int32) (string, error) {
-		r, err := c.nodes[id].replicas.Get(messages.TopicPartition{Topic: topic, Partition: p})
+		r, err := c.nodes[id].Replicas.Get(messages.TopicPartition{Topic: topic, Partition: p})
 		if err != nil {
 			return "", err
 		}

@@ -44,10 +44,10 @@ type limited struct {
 	value  int64        // of the last thing that was changed on the source
 }
 
-func asUser(t *testing.T, src *node, user, password string) map[string]*string {
+func asUser(t *testing.T, src *testNode, user, password string) map[string]*string {
 	t.Helper()
 	return map[string]*string{
-		"bootstrap.servers": new(src.at("SASL_PLAINTEXT")), "security.protocol": new("SASL_PLAINTEXT"),
+		"bootstrap.servers": new(src.Addr("SASL_PLAINTEXT")), "security.protocol": new("SASL_PLAINTEXT"),
 		"sasl.jaas.config": new(`org.apache.kafka.common.security.plain.PlainLoginModule required username="` + user + `" password="` + password + `";`),
 	}
 }
@@ -70,7 +70,7 @@ func (l *limited) config() func() error {
 	require.NoError(l.t, err)
 	require.NoError(l.t, res[0].Err)
 	return func() error {
-		if got := l.dst.store.Image().Topic("t").Configs["retention.ms"]; got != want {
+		if got := l.dst.Store.Image().Topic("t").Configs["retention.ms"]; got != want {
 			return fmt.Errorf("retention.ms is %q, want %s", got, want)
 		}
 		return nil
@@ -125,7 +125,7 @@ func (l *limited) errorOf(mirror, topic string) string {
 
 // failures is a counter of failed syncs.
 func (l *limited) failures(of string) (n int64, err error) {
-	resp, err := http.Get("http://" + l.dst.admin.Addr() + "/metrics")
+	resp, err := http.Get("http://" + l.dst.Admin.Addr() + "/metrics")
 	if err != nil {
 		return 0, err
 	}

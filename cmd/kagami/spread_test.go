@@ -11,9 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/cluster"
 	"kagami/messages"
-	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -67,7 +65,7 @@ func TestSeveralNodesGrowAndSpread(t *testing.T) {
 		sent <- n
 	}()
 	await(t, "leaders on all nodes", func() error {
-		img := c.nodes[1].store.Image()
+		img := c.nodes[1].Store.Image()
 		for _, topic := range []string{"t", messages.ConsumerOffsetsTopic} {
 			for i, p := range img.Topic(topic).Partitions {
 				if len(p.Replicas) != 3 {
@@ -81,8 +79,8 @@ func TestSeveralNodesGrowAndSpread(t *testing.T) {
 		return nil
 	})
 	await(t, "leaders that serve", func() error {
-		for i, p := range c.nodes[1].store.Image().Topic("t").Partitions {
-			if _, err := c.nodes[p.Leader].replicas.Leading(messages.TopicPartition{Topic: "t", Partition: int32(i)}, messages.TopicID{}); err != nil {
+		for i, p := range c.nodes[1].Store.Image().Topic("t").Partitions {
+			if _, err := c.nodes[p.Leader].Replicas.Leading(messages.TopicPartition{Topic: "t", Partition: int32(i)}, messages.TopicID{}); err != nil {
 				return err
 			}
 		}
@@ -103,50 +101,14 @@ func TestSeveralNodesGrowAndSpread(t *testing.T) {
 
 	// One is away and comes back: it leads its share again, without being asked.
 	c.stop(3)
-	await(t, "two lead", func() error { return c.spreadOver(c.nodes[1].store.Image(), "t", 1, 2) })
+	await(t, "two lead", func() error { return c.spreadOver(c.nodes[1].Store.Image(), "t", 1, 2) })
 	c.start(3)
 	await(t, "every partition is led by its preferred leader", func() error {
-		for i, p := range c.nodes[1].store.Image().Topic("t").Partitions {
+		for i, p := range c.nodes[1].Store.Image().Topic("t").Partitions {
 			if p.Leader != p.Replicas[0] {
 				return fmt.Errorf("partition %d is led by %d, not by %d", i, p.Leader, p.Replicas[0])
 			}
 		}
-		return c.spreadOver(c.nodes[1].store.Image(), "t", 1, 2, 3)
+		return c.spreadOver(c.nodes[1].Store.Image(), "t", 1, 2, 3)
 	})
-}
-
-// A node that was given replicas is not trusted with leaderships before its beats are
-// as new as that.
-func TestReplicasUnheardOf(t *testing.T) {
-	part := func(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
-		return metadata.Partition{Leader: leader, Replicas: replicas, ISR: replicas}
-	}
-	id, offset := messages.NewTopicID(), int64(0)
-	image := func(parts ...metadata.Partition) *metadata.Image {
-		t.Helper()
-		topic := wire.NewPtrTopicRecord()
-		topic.Name, topic.TopicID, topic.CreatedAt = "t", id, 1
-		records := []metadata.Record{topic}
-		for i, p := range parts {
-			records = append(records, metadata.PartitionRecord(id, int32(i), p))
-		}
-		offset += 100
-		d, err := metadata.EmptyImage().Apply(offset, records)
-		require.NoError(t, err)
-		return d.New
-	}
-	beat := func(opened int64) cluster.Beat { return cluster.Beat{Extension: cluster.AppendOpened(nil, opened)} }
-	var s replicaSets
-	first := image(part(1, 1))
-	at := first.Offset()
-	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]cluster.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "what was before isn't known")
-	moved := image(part(1, 1), part(2, 2, 1))
-	more := moved.Offset()
-	require.Greater(t, more, at)
-	require.Equal(t, []messages.NodeID{2}, s.unheard(moved, map[messages.NodeID]cluster.Beat{1: beat(more), 2: beat(more - 1)}))
-	require.Empty(t, s.unheard(moved, map[messages.NodeID]cluster.Beat{1: beat(more + 5), 2: beat(more)}))
-	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // a new partition
-	require.Len(t, s.unheard(led, map[messages.NodeID]cluster.Beat{1: beat(more), 2: beat(more)}), 2)
-	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
-	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))
 }

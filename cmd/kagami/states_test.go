@@ -19,7 +19,7 @@ func TestRestartedNodeTakesWritesAtOnce(t *testing.T) {
 	await(t, "STOPPED", func() error {
 		return p.dstCl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("first")}).FirstErr()
 	})
-	dir := p.dst.settings.dataDir
+	dir := p.dst.Config.DataDir
 	for range 3 {
 		stopTestNode(t, p.dst)
 		p.dst = startTestNode(t, dir)
@@ -27,7 +27,7 @@ func TestRestartedNodeTakesWritesAtOnce(t *testing.T) {
 		for partition := range int32(2) {
 			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: partition, Value: []byte("at once")}).FirstErr())
 		}
-		r, err := p.dst.replicas.Get(messages.TopicPartition{Topic: "c"})
+		r, err := p.dst.Replicas.Get(messages.TopicPartition{Topic: "c"})
 		require.NoError(t, err)
 		require.True(t, r.State().ReadOnly, "the other one still mirrors")
 		cl.Close()

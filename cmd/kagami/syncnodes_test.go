@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/internal/node"
 	"kagami/messages"
 )
 
@@ -80,13 +81,13 @@ func TestSyncOverNodes(t *testing.T) {
 	await(t, "offsets over three nodes", func() error { return groupsAt(t.Context(), adm, names, partitions, 7) })
 	leaders := map[messages.NodeID]bool{}
 	for _, topic := range []string{"t", messages.ConsumerOffsetsTopic, messages.ShareGroupStateTopic} {
-		for _, p := range c.nodes[1].store.Image().Topic(topic).Partitions {
+		for _, p := range c.nodes[1].Store.Image().Topic(topic).Partitions {
 			leaders[p.Leader] = true
 		}
 	}
 	require.Len(t, leaders, 3)
 
-	coordinator, _ := coordinatorOf(c.nodes[1].store.Image(), "m")
+	coordinator, _ := node.CoordinatorOf(c.nodes[1].Store.Image(), "m")
 	c.stop(coordinator)
 	for id := range c.nodes {
 		_, _, adm = c.connect(id)

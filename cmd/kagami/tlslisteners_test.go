@@ -73,7 +73,7 @@ func TestTLSSettingsOfListeners(t *testing.T) {
 		{"the user is that of SASL", "BOTH", []kgo.Opt{client(known, nil), asPlain("alice", "alice-4711")}, anonymous},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			cl := dialAs(t, n.at(tc.listener), tc.opts...)
+			cl := dialAs(t, n.Addr(tc.listener), tc.opts...)
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
 			err := cl.Ping(ctx)
@@ -114,7 +114,7 @@ func TestDelegationTokensRefused(t *testing.T) {
 		if listener == "USERS" {
 			opts = append(opts, asPlain("admin", "admin-4711"))
 		}
-		cl := dialAs(t, n.at(listener), opts...)
+		cl := dialAs(t, n.Addr(listener), opts...)
 		for _, req := range []kmsg.Request{
 			kmsg.NewPtrCreateDelegationTokenRequest(), kmsg.NewPtrRenewDelegationTokenRequest(), kmsg.NewPtrExpireDelegationTokenRequest(), kmsg.NewPtrDescribeDelegationTokenRequest(),
 		} {

@@ -76,11 +76,11 @@ func TestTxnVersions(t *testing.T) {
 }
 
 // setFeature changes a feature and waits until it is told.
-func setFeature(ctx context.Context, t *testing.T, n *node, cl *kgo.Client, name string, level int16) {
+func setFeature(ctx context.Context, t *testing.T, n *testNode, cl *kgo.Client, name string, level int16) {
 	t.Helper()
 	f, ok := messages.FeatureByName(name)
 	require.True(t, ok)
-	now := n.store.Image().FeatureLevel(f)
+	now := n.Store.Image().FeatureLevel(f)
 	if now == level {
 		return
 	}
@@ -95,7 +95,7 @@ func setFeature(ctx context.Context, t *testing.T, n *node, cl *kgo.Client, name
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(resp.ErrorCode))
 	await(t, "the feature's level", func() error {
-		if got := n.store.Image().FeatureLevel(f); got != level {
+		if got := n.Store.Image().FeatureLevel(f); got != level {
 			return fmt.Errorf("%s is %d", name, got)
 		}
 		return nil

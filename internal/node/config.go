@@ -1,0 +1,214 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/magiconair/properties"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"kagami/broker"
+	"kagami/cluster"
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/messages"
+)
+
+// Faults of the node's configuration.
+var (
+	ErrConfigFile  = errors.New("config file")
+	ErrConfigValue = errors.New("config value")
+)
+
+// Config is a node's configuration, read once at start.
+type Config struct {
+	NodeID      messages.NodeID
+	DataDir     string
+	listeners   []broker.Listener   // without their security, which secureListeners adds
+	Advertised  []messages.Endpoint // host and port as clients are told; port 0 = the bound one
+	adminAddr   string
+	adminUser   string        // that the admin server asks for; "": nobody
+	adminSecure adminSecurity // as far as the settings tell it
+	LogLevel    zapcore.Level
+	LogJSON     bool
+	pprof       bool
+	rack        string
+	unknown     []string // keys of the file that nobody here knows
+
+	cluster            *cluster.Options // nil: a cluster of one
+	clusterID          string           // that the configuration demands
+	natsReplicas       int              // of the journal's streams on an external NATS cluster
+	checkpointInterval time.Duration
+
+	retentionInterval time.Duration
+	snapshotBytes     int64         // of the metadata log between two snapshots
+	flushInterval     time.Duration // of data that isn't synced in its append
+
+	resources resources
+
+	secrets *secrets.Ring // nil: secrets of the metadata are written in clear
+
+	// static is everything as text, by Kafka's names, for DescribeConfigs and for
+	// the parts that read keys of their own.
+	static map[string]string
+}
+
+// LoadConfig reads the file (none if empty) and the overrides, key=value each.
+func LoadConfig(file string, overrides []string) (Config, error) {
+	values := map[string]string{}
+	if file != "" {
+		p, err := (&properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}).LoadFile(file)
+		if err != nil {
+			return Config{}, fmt.Errorf("%w: read %s: %w", ErrConfigFile, file, err)
+		}
+		maps.Copy(values, p.Map())
+	}
+	for _, o := range overrides {
+		k, v, ok := strings.Cut(o, "=")
+		if !ok {
+			return Config{}, fmt.Errorf("%w: --set %q is not key=value", ErrConfigValue, o)
+		}
+		values[strings.TrimSpace(k)] = strings.TrimSpace(v)
+	}
+	return parseSettings(values)
+}
+
+func parseSettings(static map[string]string) (Config, error) {
+	var errs []error
+	unknown, err := config.ValidateFile(static)
+	if err != nil {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
+	}
+	v := config.BrokerValues(nil, static)
+	s := Config{
+		static: static, unknown: unknown, resources: readResources(),
+		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
+		rack:              v.String("broker.rack"),
+		adminAddr:         v.String(config.AdminListen),
+		adminUser:         v.String(config.AdminUser),
+		LogJSON:           v.String("kagami.log.format") == "json",
+		pprof:             v.Bool("kagami.pprof.enable"),
+		flushInterval:     max(time.Millisecond, time.Duration(v.Int64("log.flush.interval.ms"))*time.Millisecond),
+		snapshotBytes:     v.Int64(config.MetadataSnapshotBytes),
+		retentionInterval: time.Duration(v.Int64("log.retention.check.interval.ms")) * time.Millisecond,
+	}
+	refused := fmt.Sprint(err)
+	fault := func(key, why string) {
+		if strings.Contains(refused, ": "+key+": ") {
+			return // it has been said
+		}
+		errs = append(errs, fmt.Errorf("%w: %s=%s: %s", ErrConfigValue, key, v.String(key), why))
+	}
+	dirs := v.String("log.dirs")
+	if dirs == "" || strings.Contains(dirs, ",") {
+		fault("log.dirs", "want exactly one folder")
+	} else if s.DataDir, err = filepath.Abs(dirs); err != nil {
+		fault("log.dirs", err.Error())
+	}
+	if err := checkHostPort(s.adminAddr); err != nil {
+		fault(config.AdminListen, err.Error())
+	}
+	if err := s.LogLevel.UnmarshalText([]byte(v.String("kagami.log.level"))); err != nil {
+		fault("kagami.log.level", "want debug, info, warn or error")
+	}
+	s.parseListeners(v, fault)
+	// Looked at here so that all faults are told together; the node does it again with
+	// what it has then.
+	if _, err := (secured{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).secure(s.listeners); err != nil {
+		errs = append(errs, err)
+	}
+	if s.adminSecure, err = adminTLS(static, zap.NewNop()); err != nil {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
+	}
+	s.checkAdminAddress(v, fault)
+	if (s.adminUser == "") != (v.String(config.AdminPassword) == "") {
+		fault(config.AdminUser, "goes with "+config.AdminPassword+": set both or none")
+	}
+	if text := v.String(config.BootstrapScram); text != "" {
+		if _, err := parseScramUser(text); err != nil {
+			errs = append(errs, fmt.Errorf("%w: %s: %w", ErrConfigValue, config.BootstrapScram, err))
+		}
+	}
+	if s.secrets, err = loadSecrets(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
+	}
+	if err := s.parseCluster(v, fault); err != nil {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
+	}
+	return s, errors.Join(errs...)
+}
+
+// parseCluster reads what a node of several needs.
+func (s *Config) parseCluster(v config.Values, fault func(key, why string)) error {
+	s.clusterID = v.String(config.ClusterID)
+	s.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
+	peers, external := messages.ParseList(v.String(config.ClusterPeers)), messages.ParseList(v.String(config.NATSURL))
+	if len(peers) == 0 && len(external) == 0 {
+		return nil
+	}
+	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
+	o := cluster.Options{
+		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
+		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.DataDir, journalFolder), SyncInterval: ms(config.JournalSyncMs),
+		AllowClear: v.Bool(config.ClusterAllowClear),
+		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
+		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
+		BeatInterval: ms(config.ClusterBeatMs), DeadAfter: ms(config.ClusterDeadMs), JournalBytesMax: v.Int64(config.JournalBytes),
+		ElectionTimeout: ms(config.JournalElectionMs),
+	}
+	if len(external) > 0 {
+		if len(peers) > 0 {
+			fault(config.ClusterPeers, "set together with "+config.NATSURL+": nodes meet either one another's servers or the existing ones")
+		}
+		o.External = &cluster.External{
+			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword), Token: v.String(config.NATSToken),
+			CredentialsFile: v.String(config.NATSCredentials),
+			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey), TLSCA: v.String(config.NATSTLSCA),
+		}
+		s.natsReplicas, s.cluster = v.Int(config.NATSReplicas), &o
+		return o.Validate(s.NodeID)
+	}
+	for _, peer := range peers {
+		idText, address, ok := strings.Cut(peer, "@")
+		id, err := strconv.ParseInt(idText, 10, 32)
+		if !ok || err != nil || id < 0 {
+			fault(config.ClusterPeers, fmt.Sprintf("%q is not id@host:port", peer))
+			continue
+		}
+		if _, twice := o.Peers[messages.NodeID(id)]; twice {
+			fault(config.ClusterPeers, fmt.Sprintf("node %d stands there twice", id))
+		}
+		o.Peers[messages.NodeID(id)] = address
+	}
+	if o.Listen == "" {
+		if o.Listen = o.Peers[s.NodeID]; o.Listen == "" {
+			fault(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", s.NodeID, config.ClusterPeers))
+			return nil
+		}
+	}
+	s.cluster = &o
+	return o.Validate(s.NodeID)
+}
+
+// journalFolder is where JetStream keeps the journal, in the data folder.
+const journalFolder = "kagami-journal"
+
+func checkHostPort(addr string) error {
+	_, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return fmt.Errorf("want host:port: %w", err)
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return fmt.Errorf("port %s is not from 0 to 65535", port)
+	}
+	return nil
+}

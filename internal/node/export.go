@@ -1,0 +1,26 @@
+package node
+
+import (
+	"kagami/admin"
+	"kagami/cluster"
+	"kagami/internal/security/secrets"
+)
+
+// Internals that the tests in package node_test use.
+const (
+	JournalFolder = journalFolder
+	JournalShards = journalShards
+)
+
+var (
+	ItemErrors    = itemErrors
+	CoordinatorOf = coordinatorOf
+	Leadable      = leadable
+)
+
+type Row = row
+
+func (n *Node) Queries() admin.Queries             { return n.queries() }
+func (n *Node) Sample() admin.Sample               { return n.sample() }
+func (n *Node) Secrets() *secrets.Ring             { return n.cfg.secrets }
+func (s *Config) ClusterOptions() *cluster.Options { return s.cluster }

@@ -1,0 +1,76 @@
+package node
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+func TestLaggingNodes(t *testing.T) {
+	at := time.Unix(1000, 0)
+	beat := func(a, b uint64) cluster.Beat {
+		return cluster.Beat{Shards: []cluster.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
+	}
+	var e shardEnds
+	for i, step := range []struct {
+		after    time.Duration
+		one, two cluster.Beat
+		want     []messages.NodeID
+	}{
+		{0, beat(10, 10), beat(10, 10), nil},
+		{0, beat(10, 10), beat(10, 4), []messages.NodeID{2}},
+		{900 * time.Millisecond, beat(90, 90), beat(10, 10), nil},                      // the end of a moment ago
+		{1000 * time.Millisecond, beat(100, 100), beat(50, 50), nil},                   // the one of a second ago
+		{2100 * time.Millisecond, beat(200, 200), beat(50, 150), []messages.NodeID{2}}, // 100, 100 then
+		{2200 * time.Millisecond, beat(200, 200), beat(199, 199), nil},
+		{2300 * time.Millisecond, beat(200, 200), cluster.Beat{}, []messages.NodeID{2}}, // follows nothing yet
+		{2400 * time.Millisecond, beat(200, 200), cluster.Beat{Starting: true, Shards: beat(200, 200).Shards}, []messages.NodeID{2}},
+	} {
+		if got := e.lagging(at.Add(step.after), map[messages.NodeID]cluster.Beat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
+			t.Errorf("step %d: %v, want %v", i, got, step.want)
+		}
+	}
+}
+
+// A node that was given replicas is not trusted with leaderships before its beats are
+// as new as that.
+func TestReplicasUnheardOf(t *testing.T) {
+	part := func(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
+		return metadata.Partition{Leader: leader, Replicas: replicas, ISR: replicas}
+	}
+	id, offset := messages.NewTopicID(), int64(0)
+	image := func(parts ...metadata.Partition) *metadata.Image {
+		t.Helper()
+		topic := wire.NewPtrTopicRecord()
+		topic.Name, topic.TopicID, topic.CreatedAt = "t", id, 1
+		records := []metadata.Record{topic}
+		for i, p := range parts {
+			records = append(records, metadata.PartitionRecord(id, int32(i), p))
+		}
+		offset += 100
+		d, err := metadata.EmptyImage().Apply(offset, records)
+		require.NoError(t, err)
+		return d.New
+	}
+	beat := func(opened int64) cluster.Beat { return cluster.Beat{Extension: cluster.AppendOpened(nil, opened)} }
+	var s replicaSets
+	first := image(part(1, 1))
+	at := first.Offset()
+	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]cluster.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "what was before isn't known")
+	moved := image(part(1, 1), part(2, 2, 1))
+	more := moved.Offset()
+	require.Greater(t, more, at)
+	require.Equal(t, []messages.NodeID{2}, s.unheard(moved, map[messages.NodeID]cluster.Beat{1: beat(more), 2: beat(more - 1)}))
+	require.Empty(t, s.unheard(moved, map[messages.NodeID]cluster.Beat{1: beat(more + 5), 2: beat(more)}))
+	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // a new partition
+	require.Len(t, s.unheard(led, map[messages.NodeID]cluster.Beat{1: beat(more), 2: beat(more)}), 2)
+	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
+	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))
+}

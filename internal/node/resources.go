@@ -1,0 +1,97 @@
+package node
+
+import (
+	"io/fs"
+	"math"
+	"os"
+	"path"
+	"runtime/debug"
+	"strconv"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"kagami/internal/config"
+)
+
+const (
+	filesUnlimited = math.MaxInt32
+	// heapPercentOfMemory leaves room for the program's code and for socket buffers.
+	heapPercentOfMemory = 75
+)
+
+// resources are the limits of this process, from which caches and buffers are sized.
+// docs/limits.md lists the shares.
+type resources struct {
+	files       int
+	memoryBytes int64 // that the Go runtime may use
+}
+
+func readResources() resources {
+	r := resources{files: openFilesLimit(), memoryBytes: memoryLimit(os.DirFS("/")) / 100 * heapPercentOfMemory}
+	if os.Getenv("GOMEMLIMIT") != "" {
+		r.memoryBytes = debug.SetMemoryLimit(-1)
+	}
+	return r
+}
+
+// cachedFiles is how many segment and index files stay open.
+func (r resources) cachedFiles() int { return min(4096, r.files/4) }
+
+// diskParallel is how many logs may be flushed at once, and how many sealed or truncated.
+// Each holds a few files open outside the cache.
+func (r resources) diskParallel() int { return max(1, min(256, r.files/32)) }
+
+// bufferBytes is the size of each of the node's large buffers.
+func (r resources) bufferBytes() int64 { return max(1<<20, min(256<<20, r.memoryBytes/8)) }
+
+// lowerDefaults sets the configs that the operator has not set and whose defaults do not
+// fit into the limits.
+func (r resources) lowerDefaults(static map[string]string) {
+	v := config.BrokerValues(nil, static)
+	for key, most := range map[string]int64{
+		"max.connections":         int64(r.files / 2),
+		config.CleanerMapBytes:    r.bufferBytes(),
+		config.QueuedAnswerBytes:  r.bufferBytes(),
+		config.QueuedRequestBytes: max(r.bufferBytes(), v.Int64("socket.request.max.bytes")),
+	} {
+		if _, set := static[key]; !set && v.Int64(key) > most {
+			static[key] = strconv.FormatInt(most, 10)
+		}
+	}
+}
+
+// memoryLimit is the smallest of the machine's memory and the limits of the process's
+// cgroup (v1 or v2) and its ancestors. It is math.MaxInt64 if none can be read.
+func memoryLimit(root fs.FS) int64 {
+	read := func(name string) string {
+		b, _ := fs.ReadFile(root, name) // a missing file sets no limit
+		return strings.TrimSpace(string(b))
+	}
+	limit := int64(math.MaxInt64)
+	lower := func(number string, unit int64) {
+		if n, err := strconv.ParseInt(number, 10, 64); err == nil && n > 0 {
+			limit = min(limit, n*unit)
+		}
+	}
+	if f := strings.Fields(read("proc/meminfo")); len(f) > 1 && f[0] == "MemTotal:" {
+		lower(f[1], 1<<10)
+	}
+	for line := range strings.SplitSeq(read("proc/self/cgroup"), "\n") {
+		_, line, _ = strings.Cut(line, ":")
+		controller, group, _ := strings.Cut(line, ":")
+		file, ok := map[string]string{"": "memory.max", "memory": "memory.limit_in_bytes"}[controller]
+		for group = path.Join("/", group); ok; group, ok = path.Dir(group), group != "/" {
+			lower(read(path.Join("sys/fs/cgroup", controller, group, file)), 1)
+		}
+	}
+	return limit
+}
+
+// ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
+// fit the process's limits. Call it before Start if the node is the only one in its process.
+func (s *Config) ApplyProcessLimits(log *zap.Logger) {
+	debug.SetMemoryLimit(s.resources.memoryBytes)
+	s.resources.lowerDefaults(s.static)
+	log.Info("caches are sized from the process's limits", zap.Int("open_files", s.resources.files), zap.Int64("memory_bytes", s.resources.memoryBytes))
+}

@@ -1,0 +1,5 @@
+//go:build !unix
+
+package node
+
+func openFilesLimit() int { return filesUnlimited }

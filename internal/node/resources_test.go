@@ -1,0 +1,43 @@
+package node
+
+import (
+	"math"
+	"testing"
+	"testing/fstest"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/config"
+)
+
+func TestMemoryLimit(t *testing.T) {
+	for name, row := range map[string]struct {
+		files map[string]string
+		want  int64
+	}{
+		"unknown": {want: math.MaxInt64},
+		"machine": {map[string]string{"proc/meminfo": "MemTotal:  4 kB\nMemFree: 1 kB", "proc/self/cgroup": "0::/", "sys/fs/cgroup/memory.max": "max"}, 4096},
+		"cgroup v2 ancestor": {map[string]string{
+			"proc/self/cgroup": "0::/a/b", "sys/fs/cgroup/a/b/memory.max": "900", "sys/fs/cgroup/a/memory.max": "500",
+		}, 500},
+		"cgroup v1 mounted in a container": {map[string]string{
+			"proc/self/cgroup": "5:cpu:/x\n4:memory:/docker/x", "sys/fs/cgroup/memory/memory.limit_in_bytes": "700",
+		}, 700},
+	} {
+		root := fstest.MapFS{}
+		for file, text := range row.files {
+			root[file] = &fstest.MapFile{Data: []byte(text + "\n")}
+		}
+		require.Equal(t, row.want, memoryLimit(root), name)
+	}
+}
+
+func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
+	static := map[string]string{config.QueuedAnswerBytes: "999999999"}
+	resources{files: filesUnlimited, memoryBytes: math.MaxInt64}.lowerDefaults(static)
+	require.Len(t, static, 1)
+	resources{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
+	require.Equal(t, map[string]string{
+		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedAnswerBytes: "999999999", config.QueuedRequestBytes: "104857600",
+	}, static)
+}

@@ -1,0 +1,142 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/broker"
+	"kagami/broker/acl"
+	"kagami/broker/sasl"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// authorizer is who decides what clients may do, nil for nobody.
+func (n *Node) authorizer() broker.Authorizer {
+	v := config.BrokerValues(nil, n.cfg.static)
+	if v.String(config.AuthorizerClass) == "" {
+		return nil
+	}
+	return acl.New(acl.Options{
+		Image: n.store.Image, SuperUsers: config.ParseSuperUsers(v.String(config.SuperUsers)), AllowIfNone: v.Bool(config.AllowEveryoneIfNoACL),
+	})
+}
+
+// secureListeners adds TLS and SASL to the listeners of the settings.
+func (n *Node) secureListeners() ([]broker.Listener, error) {
+	n.warnClear()
+	out, err := secured{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.secure(n.cfg.listeners)
+	if err == nil {
+		n.warnUnfit(out)
+	}
+	return out, err
+}
+
+// warnClear tells what others can read or use, as the settings allow it.
+func (n *Node) warnClear() {
+	for _, l := range n.cfg.listeners {
+		if l.Protocol != broker.ProtocolSSL && l.Protocol != broker.ProtocolSASLSSL && !loopback(l.Address) {
+			n.log.Warn("clients of this listener are served without encryption", zap.String("listener", l.Name), zap.String("address", l.Address))
+		}
+	}
+	if loopback(n.cfg.adminAddr) {
+		return
+	}
+	if n.cfg.adminSecure.config == nil {
+		n.log.Warn("the admin server is in the clear", zap.String("address", n.cfg.adminAddr))
+	}
+	if !n.cfg.adminAsksWho() {
+		n.log.Warn("the admin server asks nobody who they are", zap.String("address", n.cfg.adminAddr))
+	}
+}
+
+// loopback reports whether an address can be reached from this machine only, by what is
+// written: of names only localhost counts.
+func loopback(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	ip := net.ParseIP(host)
+	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
+}
+
+// scramUser is a user that kagami.bootstrap.scram names.
+type scramUser struct {
+	mechanism  messages.ScramMechanism
+	name       string
+	password   string
+	iterations int
+}
+
+var errScramUser = errors.New("must be SCRAM-SHA-256=[name=<user>,password=<password>] or SCRAM-SHA-512=[...]; iterations=<number> may be added")
+
+// parseScramUser reads it as kafka-storage does. Its errors don't show the password.
+func parseScramUser(text string) (scramUser, error) {
+	out := scramUser{iterations: messages.ScramIterationsMin}
+	name, rest, ok := strings.Cut(strings.TrimSpace(text), "=")
+	switch name {
+	case messages.ScramSHA256.String():
+		out.mechanism = messages.ScramSHA256
+	case messages.ScramSHA512.String():
+		out.mechanism = messages.ScramSHA512
+	default:
+		ok = false
+	}
+	if !ok || !strings.HasPrefix(rest, "[") || !strings.HasSuffix(rest, "]") {
+		return scramUser{}, errScramUser
+	}
+	for pair := range strings.SplitSeq(rest[1:len(rest)-1], ",") {
+		key, value, ok := strings.Cut(strings.TrimSpace(pair), "=")
+		value = strings.Trim(value, `"`)
+		switch {
+		case !ok:
+			return scramUser{}, errScramUser
+		case key == "name":
+			out.name = value
+		case key == "password":
+			out.password = value
+		case key == "iterations":
+			n, err := strconv.Atoi(value)
+			if err != nil || n < messages.ScramIterationsMin || n > messages.ScramIterationsMax {
+				return scramUser{}, fmt.Errorf("iterations must be from %d to %d", messages.ScramIterationsMin, messages.ScramIterationsMax)
+			}
+			out.iterations = n
+		default:
+			return scramUser{}, errScramUser
+		}
+	}
+	if out.name == "" || out.password == "" {
+		return scramUser{}, errScramUser
+	}
+	return out, nil
+}
+
+const bootstrapTimeout = time.Minute
+
+// bootstrapUser makes the first SCRAM user, while there is none.
+func (n *Node) bootstrapUser(ctx context.Context) error {
+	text := config.BrokerValues(nil, n.cfg.static).String(config.BootstrapScram)
+	if text == "" || len(n.store.Image().ScramUsers()) > 0 {
+		return nil
+	}
+	u, err := parseScramUser(text)
+	if err != nil {
+		return err
+	}
+	c, err := sasl.NewCredential(u.mechanism, u.name, u.password, u.iterations)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, bootstrapTimeout, messages.ErrTimedOut)
+	defer cancel()
+	out := n.controller.Submit(ctx, n.self("bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
+	if err := errors.Join(out.Err, itemErrors(out.Items)); err != nil {
+		return fmt.Errorf("make the first SCRAM user: %w", err)
+	}
+	return nil
+}

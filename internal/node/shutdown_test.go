@@ -1,0 +1,28 @@
+package node
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+func TestLeadable(t *testing.T) {
+	var records []metadata.Record
+	for i, replicas := range [][]messages.NodeID{{1, 2, 3}, {1}, {1, 3}, {1, 4}, {2, 1}} {
+		r := wire.NewPtrTopicRecord()
+		r.Name, r.TopicID = fmt.Sprint("t", i), messages.TopicID{byte(i + 1)}
+		records = append(records, r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+	}
+	d, err := metadata.EmptyImage().Apply(7, records)
+	require.NoError(t, err)
+	// t0 can go to 2; t1 has no other replica; t2's is behind; t3's isn't there; t4
+	// isn't led by node 1.
+	whole := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
+	require.Equal(t, 1, leadable(d.New, 1, []messages.NodeID{1, 2, 3}, whole))
+	require.Equal(t, 0, leadable(d.New, 1, []messages.NodeID{1}, whole))
+}
