@@ -1,3 +1,5 @@
+//go:build integration
+
 package kafka
 
 import (
@@ -14,12 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
-
-func TestMain(m *testing.M) {
-	code := m.Run()
-	PrintSkipped(os.Stderr)
-	os.Exit(code)
-}
 
 func deadline(t *testing.T) context.Context {
 	t.Helper()
@@ -172,7 +168,7 @@ func TestClassPathAtOnce(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
-			cp, err := resolve(deadlineOf(t), dir, filepath.Join(dir, "x.classpath"), Latest, pom)
+			cp, err := resolve(deadline(t), dir, filepath.Join(dir, "x.classpath"), Latest, pom)
 			if err != nil || !strings.Contains(cp, "kafka_2.13-4.4.0.jar") {
 				t.Errorf("class path %q, error %v", cp, err)
 			}
@@ -182,16 +178,4 @@ func TestClassPathAtOnce(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "x.classpath"), []byte("/gone.jar"), 0o644))
 	_, ok := readClassPath(filepath.Join(dir, "x.classpath"))
 	require.False(t, ok, "a class path with a missing jar is resolved again")
-}
-
-func deadlineOf(t *testing.T) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	t.Cleanup(cancel)
-	return ctx
-}
-
-func TestUnknownVersion(t *testing.T) {
-	_, err := ClassPath(deadlineOf(t), "1.0.0")
-	require.ErrorContains(t, err, "find Kafka 1.0.0")
 }

@@ -44,3 +44,14 @@ func TestRequireRule(t *testing.T) {
 	require.Contains(t, out, "needed in CI: java is not installed", out)
 	require.NotContains(t, out, "not reached")
 }
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	PrintSkipped(os.Stderr)
+	os.Exit(code)
+}
+
+func TestUnknownVersion(t *testing.T) {
+	_, err := ClassPath(t.Context(), "1.0.0")
+	require.ErrorContains(t, err, "find Kafka 1.0.0")
+}

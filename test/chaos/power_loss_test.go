@@ -1,0 +1,71 @@
+//go:build integration
+
+package chaos
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/test/e2e"
+)
+
+// TestPowerCutOfSource: a power cut takes the last, unsynced second of the source,
+// which the destination has copied already; then the source gives the same offsets
+// to other records. The destination must hold the partition, and end with the source's bytes
+// after a forced recover.
+func TestPowerCutOfSource(t *testing.T) {
+	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {
+		t.Run(name, func(t *testing.T) {
+			a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
+			w := single(t, b, a)
+			require.NoError(t, w.newTopic("t", 1))
+			put := func(from, count int) {
+				t.Helper()
+				require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: count, From: from, PerFlush: 1}, wholeInSegment))
+			}
+			put(0, 20)
+			w.poll(settleWithin, "mirror", w.create)
+			w.normalise()
+			w.settle()
+
+			old := filepath.Join(t.TempDir(), "old")
+			copyDir(t, a.node.DataDir(), old)
+			put(1000, 30)
+			w.settle()
+			w.fault(BlackHole)
+			w.kill(a)
+			require.NoError(t, os.RemoveAll(a.node.DataDir()))
+			copyDir(t, old, a.node.DataDir())
+			w.revive(a)
+			put(2000, more)
+			w.fault(Open)
+			w.poll(settleWithin, "held", func(ctx context.Context) error {
+				ps, err := w.partitions(ctx)
+				if p := ps["t-0"][0]; err == nil && (p.Hold != messages.HoldSourceDiverged || p.LogEnd != 50) {
+					err = fmt.Errorf("%+v", p)
+				}
+				return err
+			})
+			res, err := b.adm.ForceRecoverMirrorTopics(t.Context(), mirror, []string{"t-0"})
+			require.NoError(t, errors.Join(err, res.Err()))
+			w.poll(settleWithin, "the source's bytes", func(ctx context.Context) error {
+				return e2e.Different(ctx, a.side, b.side, "t-0", true)
+			})
+			w.end()
+		})
+	}
+}
+
+func copyDir(t *testing.T, from, to string) {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), "cp", "-a", from, to).CombinedOutput()
+	require.NoError(t, err, string(out))
+}

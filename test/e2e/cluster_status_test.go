@@ -1,0 +1,85 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/test/kafka/stub"
+)
+
+func TestClusterStatusWhenSourceHangs(t *testing.T) {
+	s := &scripted{world: clusterWorldOf(t, nil, StartCluster(t, ClusterOptions{}))}
+	var err error
+	s.script, err = stub.Start(stub.Options{ClusterID: "the-source"})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.script.Close()) })
+	s.topics(20, map[string]int{"t": 3})
+	s.createScripted("m")
+	s.start("m", "t")
+	awaitAll := func(ok func(client.DescribedPartition) bool) {
+		require.NoError(t, s.poll(s.ctx, func() error {
+			ps, err := s.partitionsOf(s.ctx, "m")
+			if wrong := slices.DeleteFunc(slices.Clone(ps), ok); len(ps) != 3 || len(wrong) > 0 {
+				return errors.Join(err, fmt.Errorf("%+v", ps))
+			}
+			return nil
+		}))
+	}
+	awaitAll(func(p client.DescribedPartition) bool { return p.Lag == 0 })
+	leader := int(s.led([]string{"t"}, s.nodes.IDs()...)["t"][0])
+	get := func(path string) string {
+		body, err := s.nodes.Node(leader).Get(s.ctx, path)
+		require.NoError(t, err)
+		return string(bytes.TrimSpace(body))
+	}
+	require.Equal(t, "ok", get("/healthz/mirrors"))
+	require.Contains(t, get("/metrics"), `kagami_mirror_source_up{mirror="m"} 1`)
+
+	s.script.Broker(0).BlackHole(true)
+	awaitAll(func(p client.DescribedPartition) bool { return p.Stale && p.Lag == -1 && p.SourceOffset == -1 })
+	table, err := s.mirrors("--describe")
+	require.NoError(t, err)
+	require.Regexp(t, `t +0 +- +20 +- +MIRRORING`, table.Stdout)
+	require.Contains(t, table.Stderr, "the lag of t-0 in mirror m is unknown")
+	require.Regexp(t, `"lastKnownSourceOffset":20,"lastKnownLag":0,"lastKnownAgeMs":\d{5}`, s.run("--describe", "--json"))
+	require.Contains(t, get("/api/mirrors"), `"lag":-1`)
+	require.NotContains(t, get("/api/partitions"), `"lag":0`)
+	metrics := get("/metrics")
+	require.Contains(t, metrics, `kagami_mirror_source_up{mirror="m"} 0`)
+	require.Regexp(t, `kagami_mirror_rpo_seconds{mirror="m"} \d\d`, metrics)
+	require.Contains(t, metrics, "manager_max_lag NaN")
+	require.NotContains(t, metrics, "consumer_lag{")
+	require.Equal(t, "ok", get("/readyz"))
+	for _, id := range s.nodes.IDs() {
+		_, err := s.nodes.Node(id).Get(s.ctx, "/healthz/mirrors")
+		require.ErrorContains(t, err, "503")
+	}
+
+	// The next leader of t-0 never hears from the source, yet records the lag.
+	require.NoError(t, s.nodes.Node(leader).Kill9())
+	rest := s.nodes.Others(leader)
+	s.led([]string{"t"}, rest...)
+	s.run("--stop", "--mirror", "m", "--topics", "t")
+	awaitAll(func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
+	const recorded = `t-0 .*last known lag 0 \(.+ old\), local writes begin at offset 21`
+	table, err = s.mirrors("--describe")
+	require.NoError(t, err)
+	require.Regexp(t, recorded, table.Stderr)
+	require.Regexp(t, `"partition":0[^}]*"stop":{"lag":0,"lagAgeMs":\d{5,},"localWritesFrom":21}`, s.run("--describe", "--json"))
+
+	require.NoError(t, s.nodes.Node(rest[0]).Kill9())
+	require.NoError(t, s.poll(s.ctx, func() error {
+		if _, err := s.nodes.Node(rest[1]).Get(s.ctx, "/readyz"); err == nil {
+			return errors.New("a node without a majority is ready")
+		}
+		return nil
+	}))
+}

@@ -1,0 +1,70 @@
+//go:build integration
+
+package e2e
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/messages"
+)
+
+// TestOneWayFromKafka: Apache Kafka reports no last mirror epoch. A restart keeps the common
+// prefix, and needs --force only if clients wrote to the copy. An unrelated topic of the same
+// name is refused and left untouched.
+func TestOneWayFromKafka(t *testing.T) {
+	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"
+	w := newWorld(t, NodeOptions{})
+	const topic, foreign = "oneway", "oneway-foreign"
+	w.topic(topic, 2, 1)
+	w.topic(foreign, 1, 1)
+	w.load(topic, Records{Count: 60})
+	_, err := w.b.Admin.CreateTopic(w.ctx, 1, 1, nil, foreign)
+	require.NoError(t, err)
+	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), foreign, Records{Count: 7}))
+	w.create("m")
+	w.start("m", topic)
+	w.equal(topic)
+	w.run("--stop", "--mirror", "m", "--topics", topic, "--wait")
+	w.load(topic, Records{Count: 10, From: 500})
+	w.start("m", topic)
+	w.equal(topic)
+	shared, err := w.b.TopicEnds(w.ctx, topic)
+	require.NoError(t, err)
+	w.run("--stop", "--mirror", "m", "--topics", topic)
+	w.await("m", "STOPPED", topic)
+	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 20, From: 1000}))
+	w.load(topic, Records{Count: 30, From: 60})
+	had, err := w.b.TopicEnds(w.ctx, topic)
+	require.NoError(t, err)
+
+	refused, err := w.node.Mirrors(w.ctx, "--start", "--mirror", "m", "--topics", topic)
+	require.NoError(t, err)
+	require.Equal(t, 1, refused.Code)
+	require.Contains(t, refused.Stderr, "would remove 20 record(s)")
+	w.run("--start", "--mirror", "m", "--topics", topic, "--force", "--wait")
+	w.equal(topic)
+	ps, err := Partitions(w.ctx, w.adm, "m")
+	require.NoError(t, err)
+	require.Len(t, ps, 2)
+	for _, p := range ps {
+		from, to := shared[p.Partition].End, had[p.Partition].End
+		const drillMarker = 1
+		require.Equal(t, []int64{drillMarker + to - from, from, to}, []int64{p.CutRecords, p.CutFrom, p.CutTo}, "partition %d", p.Partition)
+	}
+	require.Equal(t, 1, strings.Count(w.node.Process().Log(), line), "once for the mirror")
+
+	detail, err := w.a.Topic(w.ctx, foreign)
+	require.NoError(t, err)
+	res, err := w.adm.StartMirrorTopics(w.ctx, "m", []string{foreign}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
+		foreign: {ID: messages.TopicID(detail.ID), Partitions: 1},
+	}})
+	require.NoError(t, err)
+	require.ErrorContains(t, res.Err(), foreign)
+	require.ErrorContains(t, res.Err(), "delete the topic here and start again")
+	require.Equal(t, int64(7), w.end(w.b, foreign, 0))
+	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), foreign, Records{Count: 1}), "it stays an ordinary topic")
+}

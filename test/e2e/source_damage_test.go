@@ -1,0 +1,178 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/kafka"
+)
+
+// converges waits until check passes.
+func (w *world) converges(check func() error) {
+	w.t.Helper()
+	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+	defer cancel()
+	require.NoError(w.t, kafka.Poll(ctx, check))
+}
+
+// awaitFailure waits until mirror m has a failed partition whose error contains text.
+func (w *world) awaitFailure(text string) {
+	w.t.Helper()
+	w.converges(func() error {
+		if out := w.run("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
+			return fmt.Errorf("no %q in %s", text, out)
+		}
+		return nil
+	})
+}
+
+// verified runs kagami verify on mirror m.
+func (w *world) verified() error {
+	res, err := Run(w.ctx, "kagami", "verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m", "--deep")
+	if err == nil && res.Code != 0 {
+		err = errors.New(res.Stdout + res.Stderr)
+	}
+	return err
+}
+
+// sourceRemoved reports whether the source's partition 0 has no record left below offset.
+func (w *world) sourceRemoved(topic string, offset int64) error {
+	detail, err := w.a.Topic(w.ctx, topic)
+	if err != nil {
+		return err
+	}
+	batches, err := w.a.Batches(w.ctx, detail, 0, 0, offset)
+	if slices.ContainsFunc(batches, func(b Batch) bool { return b.Base < offset && b.Count > 0 }) {
+		return fmt.Errorf("%s is not compacted yet: %v", topic, batches)
+	}
+	return err
+}
+
+func TestCopySurvivesLossOfSourceDirectory(t *testing.T) {
+	t.Parallel()
+	w := newWorldOf(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
+	w.topic("t", 1, 1)
+	w.load("t", Records{Count: 20})
+	w.create("m")
+	w.start("m", "t")
+	w.equal("t")
+
+	require.NoError(t, w.source.Stop(1))
+	require.NoError(t, os.RemoveAll(filepath.Join(w.source.LogDir(1), "t-0")))
+	require.NoError(t, w.source.Restart(w.ctx, 1))
+	w.awaitFailure("diverges from the copy at offset 0 ")
+	require.EqualValues(t, 20, w.end(w.b, "t", 0))
+
+	w.load("t", Records{Count: 30, From: 100})
+	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
+	w.equal("t")
+}
+
+// Before Kafka 2.7, a fetch response does not report a diverging epoch.
+func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
+	t.Parallel()
+	w := newWorldOf(t, kafka.Start(t, kafka.Options{Version: kafka.V26, Brokers: 2}), NodeOptions{})
+	w.topic("t", 1, 2, "unclean.leader.election.enable=true")
+	w.load("t", Records{Count: 20})
+	require.NoError(t, w.source.Stop(2))
+	w.load("t", Records{Count: 5, From: 20, PerFlush: 1})
+	w.create("m")
+	w.start("m", "t")
+	require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, "t"))
+	w.run("--pause", "--mirror", "m", "--topics", "t")
+	w.await("m", "PAUSED", "t")
+
+	require.NoError(t, w.source.Stop(1))
+	require.NoError(t, w.source.Restart(w.ctx, 2))
+	w.load("t", Records{Count: 7, From: 100, PerFlush: 1})
+	w.run("--resume", "--mirror", "m", "--topics", "t")
+	w.awaitFailure("diverges from the copy at offset 20 ")
+	require.EqualValues(t, 25, w.end(w.b, "t", 0))
+
+	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
+	w.converges(func() error { return Different(w.ctx, w.a, w.b, "t", false) })
+}
+
+func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
+	const topic = "missed-compaction"
+	w := newWorld(t, NodeOptions{})
+	w.topic(topic, 1, 1, "cleanup.policy=compact", "delete.retention.ms=100", "segment.ms=100", "min.cleanable.dirty.ratio=0")
+	plain, err := w.source.Client(kgo.DefaultProduceTopic(topic))
+	require.NoError(t, err)
+	defer plain.Close()
+	txn, err := w.source.Client(kgo.DefaultProduceTopic(topic), kgo.TransactionalID(topic))
+	require.NoError(t, err)
+	defer txn.Close()
+	require.NoError(t, plain.ProduceSync(w.ctx, kgo.KeyStringRecord("deleted", "v")).FirstErr())
+	require.NoError(t, txn.BeginTransaction())
+	require.NoError(t, txn.ProduceSync(w.ctx, kgo.KeyStringRecord("aborted", "v")).FirstErr())
+	w.create("m")
+	w.start("m", topic)
+	w.equal(topic)
+	w.run("--pause", "--mirror", "m", "--topics", topic)
+	w.await("m", "PAUSED", topic)
+
+	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
+	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
+	w.converges(func() error { // The cleaner needs new segments for each of its passes.
+		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.sourceRemoved(topic, 4))
+	})
+	require.NoError(t, w.node.Restart(w.ctx))
+	w.run("--resume", "--mirror", "m", "--topics", topic)
+	w.awaitFailure("delete.retention.ms")
+	require.EqualValues(t, 2, w.end(w.b, topic, 0))
+
+	w.run("--recover", "--force", "--mirror", "m", "--topics", topic)
+	w.converges(w.verified)
+}
+
+// A hold ends only by an operator's request, so a copy that catches up was never held.
+func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
+	w := newWorldOf(t, kafka.Start(t, kafka.Options{Brokers: 3}), NodeOptions{})
+	topics := []string{"busy", "idle", "expiring", "compacted"}
+	w.topic("busy", 3, 3)
+	w.topic("idle", 3, 3)
+	w.topic("expiring", 3, 3, "retention.ms=2000", "segment.ms=500", "message.timestamp.type=LogAppendTime")
+	w.topic("compacted", 1, 3, "cleanup.policy=compact", "segment.ms=10", "min.cleanable.dirty.ratio=0")
+	w.load("idle", Records{Count: 30})
+	w.create("m")
+	w.start("m", topics...)
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"busy", "expiring"}, Pause: 50 * time.Millisecond})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, load.Stop()) }()
+
+	for _, id := range w.source.IDs() {
+		w.load("compacted", Records{Count: 200, From: 200 * id, Keys: 7, NullValues: true})
+		require.NoError(t, w.source.Restart(w.ctx, id))
+		for _, topic := range topics {
+			require.NoError(t, w.source.ElectLeader(w.ctx, topic, 0, id))
+		}
+	}
+	require.NoError(t, load.Stop())
+
+	// The source compacts the last mirrored batch away before it can be compared.
+	w.run("--pause", "--mirror", "m", "--topics", "compacted")
+	w.await("m", "PAUSED", "compacted")
+	w.load("compacted", Records{Count: 200, From: 1000, Keys: 7})
+	w.converges(func() error { return w.sourceRemoved("compacted", 640) })
+	w.run("--resume", "--mirror", "m", "--topics", "compacted")
+
+	w.load("idle", Records{Count: 30, From: 30})
+	w.converges(w.verified)
+	w.await("m", "MIRRORING", topics...)
+	ends, err := w.b.TopicEnds(w.ctx, "expiring")
+	require.NoError(t, err)
+	require.Positive(t, ends[0].Start, "retention has run")
+}
