@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -32,7 +33,7 @@ type CleanableLog interface {
 type CleanerConfig struct {
 	Node messages.NodeID
 	// Each calls its argument with every replica to clean until that returns false.
-	Each   func(f func(CleanableLog, cluster.CompactionSettings) bool)
+	Each   func(f func(CleanableLog, replica.CompactionSettings) bool)
 	Static map[string]string // settings of the node's file
 	Clock  clock.Clock
 	Log    *zap.Logger
@@ -81,7 +82,7 @@ type cleanerLook struct {
 	round    uint64 // in which it was there
 	looked   bool
 	end      int64
-	settings cluster.CompactionSettings
+	settings replica.CompactionSettings
 	next     int64 // ms, when it is due though nothing is appended; 0 = never
 	failures int
 	ratio    float64 // of what was dirty when it was looked at, and isn't clean since
@@ -181,7 +182,7 @@ func (c *Cleaner) count(f func(n *CleanerCounts)) {
 
 func (c *Cleaner) due(round uint64) (due []dueLog) {
 	now, firsts := c.config.Clock.Now().UnixMilli(), 0
-	c.config.Each(func(l CleanableLog, s cluster.CompactionSettings) bool {
+	c.config.Each(func(l CleanableLog, s replica.CompactionSettings) bool {
 		look := c.looks[l.Key()]
 		if look == nil {
 			look = &cleanerLook{settings: s}

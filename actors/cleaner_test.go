@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -96,7 +96,7 @@ type cleanerWorld struct {
 	*Cleaner
 	mu       sync.Mutex
 	logs     []CleanableLog
-	settings cluster.CompactionSettings
+	settings replica.CompactionSettings
 }
 
 func newCleanerWorld(t *testing.T, static map[string]string, logs ...*cleanLog) *cleanerWorld {
@@ -110,7 +110,7 @@ func newCleanerWorld(t *testing.T, static map[string]string, logs ...*cleanLog) 
 	return w
 }
 
-func (w *cleanerWorld) each(f func(CleanableLog, cluster.CompactionSettings) bool) {
+func (w *cleanerWorld) each(f func(CleanableLog, replica.CompactionSettings) bool) {
 	w.mu.Lock()
 	logs, s := slices.Clone(w.logs), w.settings
 	w.mu.Unlock()

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -108,8 +108,8 @@ type bumpServer interface {
 }
 
 // ServeBumps answers on the bus until stop is called.
-func (c *Controller) ServeBumps(bus bumpServer, subject string) (stop func(), err error) {
-	stop, err = bus.Serve(subject, c.HandleBump)
+func (c *Controller) ServeBumps(requester bumpServer, subject string) (stop func(), err error) {
+	stop, err = requester.Serve(subject, c.HandleBump)
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", subject, err)
 	}
@@ -128,15 +128,15 @@ var errControllerMoved = errors.New("another node has become the controller")
 
 // bumpAnywhere is RequestBumps to the controller of the image. While nobody is it, or it
 // is succeeded, that is tried again until ctx ends.
-func bumpAnywhere(ctx context.Context, bus bumpRequester, image func() *metadata.Image, c clock.Clock, node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
+func bumpAnywhere(ctx context.Context, requester bumpRequester, image func() *metadata.Image, c clock.Clock, node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
 	for {
 		to := image().Controller()
 		errs, err := RequestBumps(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
 			return requestWhile(ctx, c, func() bool { return image().Controller() == to }, errControllerMoved, func(ctx context.Context) ([]byte, error) {
-				return bus.Request(ctx, bus.ControllerBump(to), payload)
+				return requester.Request(ctx, requester.ControllerBump(to), payload)
 			})
 		}, node, bumps)
-		again := errors.Is(err, cluster.ErrNoResponders) || errors.Is(err, errControllerMoved) || errors.Is(err, messages.ErrNotController)
+		again := errors.Is(err, bus.ErrNoResponders) || errors.Is(err, errControllerMoved) || errors.Is(err, messages.ErrNotController)
 		if !again || c.Sleep(ctx, requestLook) != nil {
 			return errs, err
 		}

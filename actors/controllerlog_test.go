@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
@@ -62,12 +62,12 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 		return err
 	}
 	n.close = append(n.close, func() { _ = manager.Close() }) // after a crash it can't but fail
-	checkpoints, err := cluster.OpenCheckpoints(fsys, dir, zap.NewNop())
+	checkpoints, err := replica.OpenCheckpoints(fsys, dir, zap.NewNop())
 	if err != nil {
 		return err
 	}
 	n.close = append(n.close, func() { _ = checkpoints.Close() })
-	replica, err := cluster.OpenMetadataReplica(ctx, 1, manager, checkpoints, zap.NewNop())
+	replica, err := replica.OpenMetadataReplica(ctx, 1, manager, checkpoints, zap.NewNop())
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/membership"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -145,7 +145,7 @@ func (a *controllerActor) duty(img *metadata.Image) {
 type ControllerView struct {
 	Node, Incumbent messages.NodeID // Incumbent by the image, NoNode if there was none
 	Founder         messages.NodeID // who founded the cluster
-	On              cluster.FoundedOn
+	On              membership.FoundedOn
 	HasLog          bool // this node's metadata log isn't empty
 	Isolated        bool // the order of the metadata log doesn't reach this node
 	// Silence is how long nothing of the incumbent, of the founder if there is none, came
@@ -181,11 +181,11 @@ func (v ControllerView) Turn() bool {
 // is the founder's turn first, and that of others when it is away for long.
 func (v ControllerView) begins() bool {
 	switch {
-	case v.On == cluster.FoundedOnData:
+	case v.On == membership.FoundedOnData:
 		return v.Node == v.Founder && v.HasLog
 	case v.Node == v.Founder:
 		return true
-	case v.On != cluster.FoundedOnNothing || slices.Contains(v.Live, v.Founder):
+	case v.On != membership.FoundedOnNothing || slices.Contains(v.Live, v.Founder):
 		return false
 	}
 	return v.Silence > 3*v.DeadAfter && v.first() || v.Silence > 6*v.DeadAfter

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -32,7 +32,7 @@ func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, end
 		}
 		for node, led := range shards {
 			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: end, Shards: led}
-			if _, err := cluster.NewActorRPC(n.config.Bus).Query(ctx, node, actor, &pb.Query{Query: &pb.Query_ClampOffsets{ClampOffsets: q}}); err != nil {
+			if _, err := bus.NewActorRPC(n.config.Bus).Query(ctx, node, actor, &pb.Query{Query: &pb.Query_ClampOffsets{ClampOffsets: q}}); err != nil {
 				return fmt.Errorf("clamp offsets in %s on node %d: %w", stateTopic, node, err)
 			}
 		}

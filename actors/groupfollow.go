@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 	"kagami/messages/groups"
 	pb "kagami/messages/proto"
@@ -34,7 +34,7 @@ func (gs *Groups) committed(ctx context.Context, q *pb.GroupOffsetsQuery) *pb.Qu
 		if !ok {
 			a = &groups.Looked{Err: messages.ErrInvalidRequest}
 		}
-		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, cluster.ErrorStatus(a.Err)
+		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, bus.ErrorStatus(a.Err)
 		for _, p := range a.Positions {
 			g.Offsets = append(g.Offsets, &pb.GroupOffset{Topic: p.Topic, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata})
 		}
@@ -58,7 +58,7 @@ func (gs *Groups) follow(ctx context.Context, q *pb.FollowGroups) *pb.QueryResul
 			}})
 		}
 		moved, err := followed(gs.Ask(ctx, nil, req))
-		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: moved, Status: cluster.ErrorStatus(err)}
+		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: moved, Status: bus.ErrorStatus(err)}
 	})
 	return &pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: out}}
 }

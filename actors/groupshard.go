@@ -8,7 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/fsm/group"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -202,7 +202,7 @@ func (s *groupShard) next(c actor.Context) {
 // appendGroupBatch is one batch of the records of one write.
 func appendGroupBatch(dst []byte, w group.Write, millis int64) []byte {
 	if w.Marker != nil {
-		return append(dst, cluster.MarkerBatch(*w.Marker, millis)...)
+		return append(dst, replica.MarkerBatch(*w.Marker, millis)...)
 	}
 	out := make([]batch.Record, 0, len(w.Records))
 	for _, r := range w.Records {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/fsm/group"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -43,7 +43,7 @@ type txnGuards interface{ EndTxnGuard(m txns.Marker) }
 func (s *groupShard) refusesTxn(req groups.Request) error {
 	switch r := req.(type) {
 	case groups.EndTxn:
-		if err := cluster.CheckMarker(s.replica.Log(), r.Marker); err != nil {
+		if err := replica.CheckMarker(s.replica.Log(), r.Marker); err != nil {
 			return err
 		}
 		if g, ok := s.replica.(txnGuards); ok {

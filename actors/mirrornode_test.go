@@ -19,7 +19,8 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -41,7 +42,7 @@ type mirrorNode struct {
 	static     map[string]string
 	system     *System
 	store      *metadata.Store
-	replicas   *cluster.Replicas
+	replicas   *replica.Replicas
 	controller *Controller
 	groups     *Groups
 	shares     *ShareGroups
@@ -74,10 +75,10 @@ func (n *mirrorNode) start(log *zap.Logger) {
 	manager, err := persistence.Open(ctx, n.dir, persistence.Options{ClusterID: "dest", NodeID: 1, Clock: wall, Logger: log})
 	require.NoError(t, err)
 	defers(manager.Close)
-	points, err := cluster.OpenCheckpoints(persistence.OSFS{}, n.dir, log)
+	points, err := replica.OpenCheckpoints(persistence.OSFS{}, n.dir, log)
 	require.NoError(t, err)
 	defers(points.Close)
-	meta, err := cluster.OpenMetadataReplica(ctx, 1, manager, points, log)
+	meta, err := replica.OpenMetadataReplica(ctx, 1, manager, points, log)
 	require.NoError(t, err)
 	defers(meta.Close)
 	n.store, err = metadata.Open(ctx, metadata.Options{
@@ -86,10 +87,10 @@ func (n *mirrorNode) start(log *zap.Logger) {
 	})
 	require.NoError(t, err)
 	defers(n.store.Close)
-	bus, err := cluster.OpenBus(ctx, cluster.BusOptions{ClusterID: "dest", Node: 1, Clock: wall, Logger: log})
+	nodeBus, err := bus.OpenBus(ctx, bus.BusOptions{ClusterID: "dest", Node: 1, Clock: wall, Logger: log})
 	require.NoError(t, err)
-	defers(bus.Close)
-	n.replicas = cluster.NewReplicas(ctx, cluster.ReplicasOptions{Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: wall, Logger: log})
+	defers(nodeBus.Close)
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: wall, Logger: log})
 	defers(n.replicas.Close)
 	cancel := n.store.Subscribe(n.replicas.Apply)
 	defers(func() error { cancel(); return nil })
@@ -101,44 +102,44 @@ func (n *mirrorNode) start(log *zap.Logger) {
 	})
 	require.NoError(t, err)
 	defers(n.controller.Close)
-	stop, err := n.controller.ServeBumps(bus, bus.ControllerBump(1))
+	stop, err := n.controller.ServeBumps(nodeBus, nodeBus.ControllerBump(1))
 	require.NoError(t, err)
 	defers(func() error { stop(); return nil })
 	require.NoError(t, n.controller.WaitClaimed(ctx))
 	n.Node = NewNode(ctx, NodeConfig{
 		ProgressFile: filepath.Join(n.dir, "mirror-progress"),
-		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: bus, Controller: n.controller, Static: n.static,
+		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: nodeBus, Controller: n.controller, Static: n.static,
 		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, RefreshPause: 200 * time.Millisecond, Clock: wall, Log: log,
 	})
 	defers(n.Node.Close)
-	n.startGroups(bus, log, defers)
+	n.startGroups(nodeBus, log, defers)
 	n.submit(messages.RegisterNode{Node: messages.Node{ID: 1, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Host: "127.0.0.1", Port: 9094}}}})
 }
 
 // startGroups starts the coordinators of groups, as cmd does.
-func (n *mirrorNode) startGroups(bus *cluster.Bus, log *zap.Logger, defers func(func() error)) {
+func (n *mirrorNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, defers func(func() error)) {
 	t, ctx, wall := n.t, n.t.Context(), clock.Wall{}
 	t.Helper()
-	replica := func(tp messages.TopicPartition) (StateReplica, error) {
+	local := func(tp messages.TopicPartition) (StateReplica, error) {
 		r, err := n.replicas.Get(tp)
 		if err != nil {
 			return nil, err
 		}
 		return r, nil
 	}
-	n.groups = NewGroups(ctx, GroupsConfig{System: n.system, Node: 1, Static: n.static, Clock: wall, Log: log, Replica: replica})
+	n.groups = NewGroups(ctx, GroupsConfig{System: n.system, Node: 1, Static: n.static, Clock: wall, Log: log, Replica: local})
 	defers(n.groups.Close)
 	n.groups.Settle(n.store.Image())
 	n.shares = NewShareGroups(ctx, ShareGroupsConfig{
-		System: n.system, Node: 1, Groups: n.groups, Bus: bus, Image: n.store.Image, Submit: n.controller.Submit, Replica: replica, Clock: wall, Log: log,
+		System: n.system, Node: 1, Groups: n.groups, Bus: nodeBus, Image: n.store.Image, Submit: n.controller.Submit, Replica: local, Clock: wall, Log: log,
 	})
 	defers(n.shares.Close)
-	applied := n.replicas.Subscribe(func(a cluster.AppliedImage) {
+	applied := n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.groups.Apply(a.Image, a.Topics)
 		n.shares.Apply(a.Image, a.Topics)
 	})
 	defers(func() error { applied(); return nil })
-	rpc := cluster.NewActorRPC(bus)
+	rpc := bus.NewActorRPC(nodeBus)
 	defers(func() error { rpc.Close(); return nil })
 	require.NoError(t, rpc.RegisterActorHandler(func(ctx context.Context, name string, msg []byte) ([]byte, error) {
 		switch name {
@@ -255,7 +256,7 @@ func (n *mirrorNode) equal(src *stub.Cluster, topic string) error {
 	return nil
 }
 
-func readAll(t *testing.T, r *cluster.Replica) []byte {
+func readAll(t *testing.T, r *replica.Replica) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	log := r.Log()

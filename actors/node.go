@@ -8,7 +8,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/clock"
@@ -23,8 +24,8 @@ type NodeConfig struct {
 	System     *System
 	Node       messages.NodeID
 	Store      *metadata.Store
-	Replicas   *cluster.Replicas
-	Bus        *cluster.Bus
+	Replicas   *replica.Replicas
+	Bus        *bus.Bus
 	Controller *Controller
 	Static     map[string]string // settings of the node's file
 	Secrets    *secrets.Ring     // opens secrets of the metadata; nil: no keys
@@ -81,7 +82,7 @@ func NewNode(ctx context.Context, cfg NodeConfig) *Node {
 	})
 	listener := &lateListener{}
 	n.Mirrors = NewMirrors(ctx, MirrorsConfig{
-		System: cfg.System, Node: cfg.Node, Outside: nodeOutside{n}, Peers: cluster.NewActorRPC(cfg.Bus), Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
+		System: cfg.System, Node: cfg.Node, Outside: nodeOutside{n}, Peers: bus.NewActorRPC(cfg.Bus), Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 	}, listener)
 	link := n.Mirrors.Link()
 	n.Partitions = NewPartitions(ctx, PartitionsConfig{
@@ -100,7 +101,7 @@ func NewNode(ctx context.Context, cfg NodeConfig) *Node {
 	n.planCall().serve()
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
-		cfg.Replicas.Subscribe(func(a cluster.AppliedImage) {
+		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {
 			n.Coordinators.Apply(a.Image, a.Topics)
 			n.Mirrors.Apply(a.Image, a.Topics)
 			n.Partitions.Apply(a.Image, a.Topics)

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 )
 
@@ -21,7 +21,7 @@ func TestOP25RecoverOnOtherNodes(t *testing.T) {
 	asked := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"}}
 
 	_, err := n.recoverCall().on(t.Context(), 2, asked)
-	require.ErrorIs(t, err, cluster.ErrNoResponders)
+	require.ErrorIs(t, err, bus.ErrNoResponders)
 	var got messages.RecoverMirrorTopics
 	reply := `{"Response":{"t":3}}`
 	stop, err := n.config.Bus.Serve(n.config.Bus.NodeRecover(2), func(_ context.Context, payload []byte) []byte {

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/clock"
@@ -103,9 +104,9 @@ type node struct {
 	fetchers     *fakeFetchers
 	system       *actor.ActorSystem
 	logs         *persistence.Manager
-	points       *cluster.Checkpoints
-	replicas     *cluster.Replicas
-	bus          *cluster.Bus
+	points       *replica.Checkpoints
+	replicas     *replica.Replicas
+	bus          *bus.Bus
 	coordinators *Coordinators
 	partitions   *Partitions
 	writes       atomic.Int64
@@ -134,10 +135,10 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	var err error
 	n.logs, err = persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, FS: fsys, Logger: zap.NewNop()})
 	require.NoError(t, err)
-	n.points, err = cluster.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+	n.points, err = replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
-	n.replicas = cluster.NewReplicas(ctx, cluster.ReplicasOptions{Node: 1, Logs: n.logs, Checkpoints: n.points, Logger: zap.NewNop()})
-	n.bus, err = cluster.OpenBus(ctx, cluster.BusOptions{ClusterID: "c", Node: 1, Logger: zap.NewNop()})
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: n.logs, Checkpoints: n.points, Logger: zap.NewNop()})
+	n.bus, err = bus.OpenBus(ctx, bus.BusOptions{ClusterID: "c", Node: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	n.coordinators = NewCoordinators(ctx, CoordinatorsConfig{
 		System: n.system, Node: 1, Server: n.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
@@ -168,7 +169,7 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 			return view.Convergence()
 		},
 	})
-	n.replicas.Subscribe(func(a cluster.AppliedImage) {
+	n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.coordinators.Apply(a.Image, a.Topics)
 		n.partitions.Apply(a.Image, a.Topics)
 	})
@@ -273,7 +274,7 @@ func (n *node) untilFetching() fetch.Assignment {
 	return a
 }
 
-func (n *node) replica() *cluster.Replica {
+func (n *node) replica() *replica.Replica {
 	n.t.Helper()
 	r, err := n.replicas.Get(tp0)
 	require.NoError(n.t, err)

@@ -11,7 +11,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/fsm"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -476,7 +476,7 @@ func (b busStates) ask(ctx context.Context, mirror string, subject func(shard, e
 	out, err := requestWhile(ctx, b.clock, still, fmt.Errorf("%w: another node has become it", messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
 		return b.bus.Request(ctx, subject(shard, epoch), body)
 	})
-	if errors.Is(err, cluster.ErrNoResponders) {
+	if errors.Is(err, bus.ErrNoResponders) {
 		err = fmt.Errorf("%w: %w", messages.ErrNotCoordinator, err)
 	}
 	if err != nil {

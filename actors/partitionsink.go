@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/config"
@@ -184,7 +184,7 @@ func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messa
 // sinkError: the log end moved, or the partition was opened meanwhile. Both mean
 // that the partition isn't what the worker believes, not that it is broken.
 func sinkError(err error) error {
-	if errors.Is(err, cluster.ErrNotLogEnd) || errors.Is(err, cluster.ErrWritable) {
+	if errors.Is(err, replica.ErrNotLogEnd) || errors.Is(err, replica.ErrWritable) {
 		return fmt.Errorf("%w: %w", messages.ErrNotLeader, err)
 	}
 	return err

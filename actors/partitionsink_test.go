@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence"
@@ -32,10 +32,10 @@ func TestSinkRestartThenAppend(t *testing.T) {
 			logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, Logger: zap.NewNop()})
 			require.NoError(t, err)
 			defer logs.Close()
-			points, err := cluster.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+			points, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
 			require.NoError(t, err)
 			defer points.Close()
-			replica, err := cluster.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // a replica like any other
+			replica, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // a replica like any other
 			require.NoError(t, err)
 			defer replica.Close()
 			require.NoError(t, replica.Claim(ctx, 3))

@@ -21,7 +21,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -126,7 +126,7 @@ func (n *Node) peerProgress(ctx context.Context, timeout time.Duration) progress
 			continue
 		}
 		request, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
-		encoded, err := cluster.NewActorRPC(n.config.Bus).AskActor(request, peer.ID, progressActor, nil)
+		encoded, err := bus.NewActorRPC(n.config.Bus).AskActor(request, peer.ID, progressActor, nil)
 		cancel()
 		if err == nil {
 			err = t.merge(encoded)

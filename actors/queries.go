@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/internal/config"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -92,7 +92,7 @@ func (n *Node) query(ctx context.Context, name string, q *pb.Query) (*pb.QueryRe
 			return &pb.QueryResult{Result: &pb.QueryResult_MirrorSummary{MirrorSummary: s}}, err
 		}
 	}
-	return nil, fmt.Errorf("%w: %q has no answer to that query", cluster.ErrUnknownActor, name)
+	return nil, fmt.Errorf("%w: %q has no answer to that query", bus.ErrUnknownActor, name)
 }
 
 // partitionState answers for "<topic id>/<partition>".
@@ -111,7 +111,7 @@ func (n *Node) partitionState(rest string) (*pb.PartitionState, error) {
 func (n *Node) PartitionState(id messages.TopicID, partition int32) (*pb.PartitionState, error) {
 	t := n.config.Store.Image().TopicByID(id)
 	if t == nil {
-		return nil, fmt.Errorf("%w: topic id %s", cluster.ErrUnknownActor, id)
+		return nil, fmt.Errorf("%w: topic id %s", bus.ErrUnknownActor, id)
 	}
 	h := n.Partitions.Get(messages.TopicPartition{Topic: t.Name, Partition: partition})
 	if h == nil {
@@ -163,7 +163,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirror string, health MirrorHe
 	image := n.config.Store.Image()
 	mi := image.Mirror(mirror)
 	if mi == nil {
-		return nil, fmt.Errorf("%w: mirror %s", cluster.ErrUnknownActor, mirror)
+		return nil, fmt.Errorf("%w: mirror %s", bus.ErrUnknownActor, mirror)
 	}
 	status, err := n.Mirrors.Status(ctx, mirror)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/test/kafka/stub"
@@ -84,14 +84,14 @@ func TestHandleQuery(t *testing.T) {
 		query       *pb.Query
 		want        error
 	}{
-		{"unknown mirror", MirrorActor("x"), askMirror, cluster.ErrUnknownActor},
-		{"unknown topic id", PartitionActor(messages.TopicID{9}, 0), askPartition, cluster.ErrUnknownActor},
+		{"unknown mirror", MirrorActor("x"), askMirror, bus.ErrUnknownActor},
+		{"unknown topic id", PartitionActor(messages.TopicID{9}, 0), askPartition, bus.ErrUnknownActor},
 		{"no such partition", PartitionActor(id, 2), askPartition, messages.ErrNotLeader},
 		{"not a partition", "partition/x", askPartition, messages.ErrInvalidRequest},
 		{"not a number", "partition/" + id.String() + "/x", askPartition, messages.ErrInvalidRequest},
-		{"wrong question", MirrorActor("m"), askPartition, cluster.ErrUnknownActor},
-		{"no question", NodeActor, &pb.Query{}, cluster.ErrUnknownActor},
-		{"no actor", "", askList, cluster.ErrUnknownActor},
+		{"wrong question", MirrorActor("m"), askPartition, bus.ErrUnknownActor},
+		{"no question", NodeActor, &pb.Query{}, bus.ErrUnknownActor},
+		{"no actor", "", askList, bus.ErrUnknownActor},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if _, err := ask(t, n, tc.actor, tc.query); err == nil {

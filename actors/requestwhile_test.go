@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -33,7 +33,7 @@ func (b *muteBus) Request(ctx context.Context, subject string, _ []byte) ([]byte
 	b.asked = append(b.asked, subject)
 	switch {
 	case b.none[subject]:
-		return nil, cluster.ErrNoResponders
+		return nil, bus.ErrNoResponders
 	case b.mute[subject]:
 		<-ctx.Done()
 		return nil, context.Cause(ctx)

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/fsm/sharestate"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -27,7 +27,7 @@ type ShareGroupsConfig struct {
 	System *actor.ActorSystem
 	Node   messages.NodeID
 	Groups *Groups
-	Bus    *cluster.Bus
+	Bus    *bus.Bus
 	Image  func() *metadata.Image
 	// Submit hands a command to the controller.
 	Submit func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
@@ -48,12 +48,12 @@ type ShareGroupsConfig struct {
 type ShareGroups struct {
 	config ShareGroupsConfig
 	states *shardSet
-	peers  *cluster.ActorRPC
+	peers  *bus.ActorRPC
 }
 
 // NewShareGroups starts with no shard; ctx carries values only, they live until Close.
 func NewShareGroups(ctx context.Context, config ShareGroupsConfig) *ShareGroups {
-	s := &ShareGroups{config: config, peers: cluster.NewActorRPC(config.Bus)}
+	s := &ShareGroups{config: config, peers: bus.NewActorRPC(config.Bus)}
 	s.states = newShardSet(ctx, shardSetConfig{
 		topic: messages.ShareGroupStateTopic, name: "shares", what: "share states", node: config.Node, replica: config.Replica,
 		spawn: s.shard, system: config.System, clock: config.Clock, log: config.Log,
@@ -248,7 +248,7 @@ func (s *ShareGroups) follow(ctx context.Context, q *pb.FollowGroups) *pb.Follow
 		if other {
 			err = nil
 		}
-		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: other, Status: cluster.ErrorStatus(err)}
+		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: other, Status: bus.ErrorStatus(err)}
 	})
 	return out
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap/zaptest/observer"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -208,7 +208,7 @@ func (n *mirrorNode) cleanUp() (start int64, compacted bool) {
 	n.replicas.RetainNow(n.t.Context())
 	r, err := n.replicas.Get(tpOf("t", 0))
 	require.NoError(n.t, err)
-	n.replicas.Compacted(func(c *cluster.Replica, _ cluster.CompactionSettings) bool {
+	n.replicas.Compacted(func(c *replica.Replica, _ replica.CompactionSettings) bool {
 		compacted = c == r
 		return !compacted
 	})

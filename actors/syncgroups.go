@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -209,7 +209,7 @@ func (s *syncer) groupsHere(ctx context.Context, names, topics []string, errs *g
 			list = res.GetGroupOffsets().GetGroups()
 			for _, g := range list {
 				if err == nil {
-					err = cluster.StatusError(g.GetStatus())
+					err = bus.StatusError(g.GetStatus())
 				}
 			}
 			return err
@@ -243,7 +243,7 @@ func (s *syncer) follow(ctx context.Context, follow []*pb.GroupOffsets, errs *gr
 		res, err := s.ask(ctx, node, GroupsActor, &pb.Query{Query: &pb.Query_FollowGroups{FollowGroups: q}})
 		errs.add(err)
 		for _, g := range res.GetFollowedGroups().GetGroups() {
-			if err := cluster.StatusError(g.GetStatus()); err != nil {
+			if err := bus.StatusError(g.GetStatus()); err != nil {
 				errs.add(fmt.Errorf("group %s: %w", g.GetGroup(), err))
 			}
 			if g.GetMoved() {
@@ -298,7 +298,7 @@ func internalTopic(ctx context.Context, name string, who messages.Requester, out
 	}
 	err = again(ctx, wall, func() error {
 		if outside.Image().Topic(name) == nil {
-			return fmt.Errorf("%s isn't here yet: %w", name, cluster.ErrNotReady)
+			return fmt.Errorf("%s isn't here yet: %w", name, bus.ErrNotReady)
 		}
 		return nil
 	})
@@ -314,7 +314,7 @@ const (
 func again(ctx context.Context, wall clock.Clock, f func() error) error {
 	for n := 0; ; n++ {
 		err := f()
-		soon := errors.Is(err, cluster.ErrNotReady) || errors.Is(err, messages.ErrNotLeader) || errors.Is(err, messages.ErrCoordinatorLoading)
+		soon := errors.Is(err, bus.ErrNotReady) || errors.Is(err, messages.ErrNotLeader) || errors.Is(err, messages.ErrCoordinatorLoading)
 		if !soon || n >= syncAgainTimes || wall.Sleep(ctx, syncAgainPause) != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -251,7 +251,7 @@ func (n *Node) FinalOffsetSync(ctx context.Context, mirror string) map[string]me
 			return messages.ErrCoordinatorNotAvailable
 		}
 		leader := t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
-		res, err = cluster.NewActorRPC(n.config.Bus).Query(ctx, leader, NodeActor, &pb.Query{Query: &pb.Query_SyncOffsets{SyncOffsets: &pb.SyncOffsets{Mirror: mirror}}})
+		res, err = bus.NewActorRPC(n.config.Bus).Query(ctx, leader, NodeActor, &pb.Query{Query: &pb.Query_SyncOffsets{SyncOffsets: &pb.SyncOffsets{Mirror: mirror}}})
 		return err
 	})
 	if err != nil {

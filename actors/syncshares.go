@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/fetch"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -100,7 +100,7 @@ func (s *syncer) followShares(ctx context.Context, node messages.NodeID, q *pb.F
 	}
 	var errs groupErrors
 	for _, g := range res.GetFollowedGroups().GetGroups() {
-		if err := cluster.StatusError(g.GetStatus()); err != nil {
+		if err := bus.StatusError(g.GetStatus()); err != nil {
 			errs.add(fmt.Errorf("share group %s: %w", g.GetGroup(), err))
 		}
 		if g.GetMoved() && s.told.first("share group "+g.GetGroup()) {

@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/internal/clock"
@@ -21,7 +22,7 @@ import (
 
 // heldReplica is a replica whose tenure a test changes.
 type heldReplica struct {
-	*cluster.Replica
+	*replica.Replica
 	more     atomic.Uint64
 	mu       sync.Mutex
 	watchers map[int]func()
@@ -225,7 +226,7 @@ func TestCoordinatorMeetsALateAppend(t *testing.T) {
 func TestStateClientAsksTheImagesCoordinator(t *testing.T) {
 	var image atomic.Pointer[metadata.Image]
 	image.Store(metadata.EmptyImage())
-	bus := &askedBus{err: cluster.ErrNoResponders}
+	bus := &askedBus{err: bus.ErrNoResponders}
 	states := NewStateClient(bus, image.Load, clock.Wall{})
 	_, err := states.ReadMirrorStates(t.Context(), "m", nil)
 	require.ErrorIs(t, err, messages.ErrCoordinatorNotAvailable)

@@ -1,13 +1,13 @@
 package broker
 
 import (
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/persistence/metadata"
 )
 
 // What cmd wires in fits the interfaces.
 var (
-	_ Partition = (*cluster.Replica)(nil)
+	_ Partition = (*replica.Replica)(nil)
 	_ Images    = (*metadata.Store)(nil)
 	_ History   = (*metadata.Store)(nil)
 )

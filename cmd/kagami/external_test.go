@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster"
+	"kagami/cluster/membership"
 	"kagami/internal/node"
 	"kagami/messages"
 )
@@ -90,7 +90,7 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 	require.NoError(t, err)
 	stopTestNode(t, alone)
 	err = c.try(4)
-	require.ErrorIs(t, err, cluster.ErrForeignCluster)
+	require.ErrorIs(t, err, membership.ErrForeignCluster)
 	require.ErrorContains(t, err, id)
 	require.ErrorContains(t, err, alone.ClusterID())
 	err = c.try(5, "nats.password=wrong-0815")

@@ -12,26 +12,28 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/journal/stream"
+	"kagami/cluster/membership"
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/persistence"
 )
 
 // foundOnly is a node that ends when it has founded the cluster: it has written nothing.
-func (c *testNodes) foundOnly(id messages.NodeID) cluster.Formation {
+func (c *testNodes) foundOnly(id messages.NodeID) membership.Formation {
 	c.t.Helper()
 	s, err := node.LoadConfig("", c.settings(id))
 	require.NoError(c.t, err)
 	require.NoError(c.t, os.MkdirAll(s.DataDir, 0o750))
 	meta, _, err := persistence.ReadMeta(persistence.OSFS{}, s.DataDir)
 	require.NoError(c.t, err)
-	srv, err := cluster.OpenServer(c.t.Context(), cluster.ServerOptions{Node: id, Cluster: s.ClusterOptions(), Logger: zap.NewNop()})
+	srv, err := bus.OpenServer(c.t.Context(), bus.ServerOptions{Node: id, Cluster: s.ClusterOptions(), Logger: zap.NewNop()})
 	require.NoError(c.t, err)
 	defer srv.Close()
-	streams, err := cluster.OpenStreams(c.t.Context(), srv, cluster.StreamsOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
+	streams, err := stream.OpenStreams(c.t.Context(), srv, stream.StreamsOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
 	require.NoError(c.t, err)
-	formed, err := cluster.Form(c.t.Context(), cluster.FormationOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
+	formed, err := membership.Form(c.t.Context(), membership.FormationOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
 	require.NoError(c.t, err)
 	require.NoError(c.t, streams.Close())
 	require.True(c.t, formed.Founded)

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/cluster"
+	"kagami/cluster/membership"
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -25,7 +25,7 @@ import (
 func (c *testNodes) purged(by messages.NodeID) {
 	c.t.Helper()
 	await(c.t, "trimmed metadata journal", func() error {
-		st, err := c.nodes[by].Streams.Lookup(c.t.Context(), cluster.MetadataJournal)
+		st, err := c.nodes[by].Streams.Lookup(c.t.Context(), membership.MetadataJournal)
 		if err != nil {
 			return err
 		}
@@ -135,7 +135,7 @@ func TestSeveralNodesForeignFolders(t *testing.T) {
 	foreign := alone.ClusterID()
 	stopTestNode(t, alone)
 	err = c.try(3)
-	require.ErrorIs(t, err, cluster.ErrForeignCluster)
+	require.ErrorIs(t, err, membership.ErrForeignCluster)
 	require.ErrorContains(t, err, id)
 	require.ErrorContains(t, err, foreign)
 	require.NoDirExists(t, filepath.Join(c.folder(3), node.JournalFolder, "jetstream"), "it didn't even open a journal")
@@ -150,7 +150,7 @@ func TestSeveralNodesForeignFolders(t *testing.T) {
 	require.NoError(t, os.RemoveAll(c.folder(3)))
 	require.NoError(t, os.Rename(own, c.folder(3)))
 	err = c.try(3)
-	require.ErrorIs(t, err, cluster.ErrForeignCluster)
+	require.ErrorIs(t, err, membership.ErrForeignCluster)
 	require.ErrorContains(t, err, id)
 	require.ErrorContains(t, err, strange)
 
@@ -170,7 +170,7 @@ func TestSeveralNodesAwayForLong(t *testing.T) {
 	c.create(adm, "t", 1)
 	c.stop(3)
 	has := c.nodes[1].Store.Image().Offset()
-	st, err := c.nodes[1].Streams.Lookup(t.Context(), cluster.MetadataJournal)
+	st, err := c.nodes[1].Streams.Lookup(t.Context(), membership.MetadataJournal)
 	require.NoError(t, err)
 	_, had, err := st.Bounds(t.Context())
 	require.NoError(t, err)
@@ -315,7 +315,7 @@ func TestSeveralNodesUnregister(t *testing.T) {
 		}
 		return err
 	})
-	for _, name := range []string{cluster.MetadataJournal, "0", "7", "15"} {
+	for _, name := range []string{membership.MetadataJournal, "0", "7", "15"} {
 		st, err := c.nodes[1].Streams.Lookup(t.Context(), name)
 		require.NoError(t, err)
 		await(t, "three copies of journal "+name, func() error {
@@ -331,9 +331,9 @@ func TestSeveralNodesUnregister(t *testing.T) {
 	// without partitions, too: its journal is of before.
 	err := c.try(4)
 	require.ErrorIs(t, err, node.ErrUnregistered)
-	require.ErrorIs(t, err, cluster.ErrTakenOut)
+	require.ErrorIs(t, err, membership.ErrTakenOut)
 	require.NoError(t, os.RemoveAll(filepath.Join(c.folder(4), "meta.properties")))
-	require.ErrorIs(t, c.try(4), cluster.ErrTakenOut)
+	require.ErrorIs(t, c.try(4), membership.ErrTakenOut)
 	require.NoError(t, os.RemoveAll(c.folder(4)))
 	c.start(4)
 	await(t, "node 4's server in the journal", func() error {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster"
+	"kagami/cluster/journal"
 	"kagami/internal/node"
 	"kagami/messages"
 )
@@ -104,9 +104,9 @@ func TestSeveralNodesJournalGrows(t *testing.T) {
 	c.peers[3] = testAddress(t)
 	c.start(1, 2, 3)
 	require.Equal(t, id, c.nodes[3].ClusterID())
-	for _, shard := range []int32{cluster.MetadataShard, 0, node.JournalShards - 1} {
+	for _, shard := range []int32{journal.MetadataShard, 0, node.JournalShards - 1} {
 		await(t, "three copies of the journal", func() error {
-			st, err := c.nodes[1].Streams.Lookup(t.Context(), cluster.ShardName(shard))
+			st, err := c.nodes[1].Streams.Lookup(t.Context(), journal.ShardName(shard))
 			if err != nil {
 				return err
 			}

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/messages"
 )
 
@@ -415,13 +415,13 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 func TestSuspendedReplicaIsNotCompacted(t *testing.T) {
 	s := newSite(t)
 	topic(t, s.cl, "t", 1, 1, map[string]*string{"cleanup.policy": new("compact")})
-	replica, err := s.node.Replicas.Get(messages.TopicPartition{Topic: "t"})
+	local, err := s.node.Replicas.Get(messages.TopicPartition{Topic: "t"})
 	require.NoError(t, err)
 	offered := func() (found bool) {
-		s.node.Replicas.Compacted(func(r *cluster.Replica, _ cluster.CompactionSettings) bool { found = r == replica; return !found })
+		s.node.Replicas.Compacted(func(r *replica.Replica, _ replica.CompactionSettings) bool { found = r == local; return !found })
 		return found
 	}
-	resume := replica.SuspendCleanup()
+	resume := local.SuspendCleanup()
 	require.False(t, offered())
 	resume()
 	require.True(t, offered())

@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/membership"
 	"kagami/messages"
 )
 
@@ -18,7 +18,7 @@ var ErrBootstrapDataMissing = errors.New("this node founded the cluster with the
 
 // founderEmpty is errFounderEmpty where that is so.
 func (n *Node) founderEmpty() error {
-	if n.formed.On != cluster.FoundedOnData || n.formed.Founder != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
+	if n.formed.On != membership.FoundedOnData || n.formed.Founder != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
 		n.store.Image().Controller() != messages.NoNode {
 		return nil
 	}
@@ -29,7 +29,7 @@ func (n *Node) founderEmpty() error {
 func (n *Node) missesController() string {
 	founder := n.formed.Founder
 	switch {
-	case n.formed.On == cluster.FoundedOnNothing || founder == n.cfg.NodeID:
+	case n.formed.On == membership.FoundedOnNothing || founder == n.cfg.NodeID:
 		return "no node has begun the cluster's metadata yet"
 	case slices.Contains(n.members.Live(), founder):
 		return fmt.Sprintf("node %d, which founded the cluster, hasn't begun its metadata yet", founder)
@@ -40,7 +40,7 @@ func (n *Node) missesController() string {
 // missesMetadata says what a node waits for that lacks a part of the metadata log.
 func (n *Node) missesMetadata() string {
 	founder := n.formed.Founder
-	if others := n.members.Live(); n.formed.On == cluster.FoundedOnData && founder != n.cfg.NodeID && !slices.Contains(others, founder) {
+	if others := n.members.Live(); n.formed.On == membership.FoundedOnData && founder != n.cfg.NodeID && !slices.Contains(others, founder) {
 		return fmt.Sprintf("it has to be copied from a node that has it, alive are %v: start the others, node %d founded the cluster with it", others, founder)
 	}
 	return fmt.Sprintf("it has to be read to its end, or copied from a node that has it; alive are %v", n.members.Live())

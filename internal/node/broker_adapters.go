@@ -8,14 +8,14 @@ import (
 
 	"kagami/actors"
 	"kagami/broker"
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
 // partitions finds the partitions that this node leads, for the broker.
-type partitions struct{ replicas *cluster.Replicas }
+type partitions struct{ replicas *replica.Replicas }
 
 func (p partitions) Partition(tp messages.TopicPartition, id messages.TopicID) (broker.Partition, error) {
 	r, err := p.replicas.Leading(tp, id)
@@ -29,7 +29,7 @@ func (p partitions) Partition(tp messages.TopicPartition, id messages.TopicID) (
 // client that created a topic can use it at once.
 type images struct {
 	*metadata.Store
-	replicas *cluster.Replicas
+	replicas *replica.Replicas
 }
 
 func (i images) WaitFor(ctx context.Context, offset int64) error {
@@ -42,7 +42,7 @@ func (i images) WaitFor(ctx context.Context, offset int64) error {
 // mirrors answers the broker's questions about mirrors.
 type mirrors struct {
 	*actors.Node
-	replicas *cluster.Replicas
+	replicas *replica.Replicas
 	states   actors.StateClient
 	clock    clock.Clock
 }

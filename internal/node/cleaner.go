@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"kagami/actors"
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/persistence/metadata"
 )
 
@@ -13,8 +13,8 @@ import (
 func (n *Node) startCleaner(ctx context.Context) error {
 	cleaner := actors.NewCleaner(ctx, actors.CleanerConfig{
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
-		Each: func(f func(actors.CleanableLog, cluster.CompactionSettings) bool) {
-			n.replicas.Compacted(func(r *cluster.Replica, s cluster.CompactionSettings) bool { return f(r, s) })
+		Each: func(f func(actors.CleanableLog, replica.CompactionSettings) bool) {
+			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
 		},
 	})
 	n.defers(func(context.Context) error { cleaner.Close(); return nil })

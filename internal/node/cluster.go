@@ -13,7 +13,11 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/journal"
+	"kagami/cluster/journal/stream"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -32,14 +36,14 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	if n.cfg.cluster == nil {
-		n.clusterID, err = cluster.ChooseClusterID(meta.ClusterID, n.cfg.clusterID)
+		n.clusterID, err = membership.ChooseClusterID(meta.ClusterID, n.cfg.clusterID)
 		return err
 	}
 	demanded, err := n.checkFolders(meta.ClusterID)
 	if err != nil {
 		return err
 	}
-	server := cluster.ServerOptions{
+	server := bus.ServerOptions{
 		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, OnNodeIDTaken: n.end, Clock: n.clock, Logger: n.log,
 	}
 	embedded := n.cfg.cluster.External == nil
@@ -48,18 +52,18 @@ func (n *Node) joinCluster(ctx context.Context) error {
 			return err
 		}
 	}
-	if n.natsServer, err = cluster.OpenServer(ctx, server); err != nil {
+	if n.natsServer, err = bus.OpenServer(ctx, server); err != nil {
 		return err
 	}
 	n.defers(func(context.Context) error { n.natsServer.Close(); return nil })
-	n.streams, err = cluster.OpenStreams(ctx, n.natsServer, cluster.StreamsOptions{
+	n.streams, err = stream.OpenStreams(ctx, n.natsServer, stream.StreamsOptions{
 		BytesMax: n.cfg.cluster.JournalBytesMax, DuplicateWindow: n.cfg.cluster.DuplicateWindow, Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.defers(func(context.Context) error { return n.streams.Close() })
-	formed, err := cluster.Form(ctx, cluster.FormationOptions{
+	formed, err := membership.Form(ctx, membership.FormationOptions{
 		Streams: n.streams, Stored: meta.ClusterID, Configured: demanded, Replicas: n.journalCopies(),
 		OnWait: func(why string) { n.log.Info("waiting for the cluster", zap.String("why", why)) }, Clock: n.clock, Logger: n.log,
 	})
@@ -67,7 +71,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	n.clusterID, n.formed = formed.ClusterID, formed
-	stop, err := n.streams.ServeIdent(n.clusterID, n.gone)
+	stop, err := membership.ServeIdent(n.streams, n.log, n.clusterID, n.gone)
 	if err != nil {
 		return err
 	}
@@ -75,18 +79,18 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if !embedded {
 		return nil
 	}
-	return cluster.MarkJournal(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
+	return membership.MarkJournal(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
 }
 
 // probe asks the others about this node before its journal meets theirs. One that was
 // taken out and comes with a folder of before is refused, whatever is in it: its server
 // would vote again.
-func (n *Node) probe(ctx context.Context, server cluster.ServerOptions, stored, demanded string) error {
-	err := cluster.Probe(ctx, server, demanded)
-	if !errors.Is(err, cluster.ErrTakenOut) {
+func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, demanded string) error {
+	err := membership.Probe(ctx, server, demanded)
+	if !errors.Is(err, membership.ErrTakenOut) {
 		return err
 	}
-	journal, readErr := cluster.JournalID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
+	journal, readErr := membership.JournalID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
 	if readErr != nil {
 		return readErr
 	}
@@ -109,9 +113,9 @@ func (n *Node) keepPeers(ctx context.Context) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		n.journal.KeepPeers(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() cluster.PeersView {
+		n.journal.KeepPeers(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() replica.PeersView {
 			img := n.store.Image()
-			v := cluster.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.staying(), Gone: img.Gone()}
+			v := replica.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.staying(), Gone: img.Gone()}
 			for _, node := range img.Nodes() {
 				v.Nodes = append(v.Nodes, node.ID)
 			}
@@ -129,7 +133,7 @@ func (n *Node) keepPeers(ctx context.Context) {
 // belong to, "" if they are empty. Two different ones wrap cluster.ErrForeignCluster.
 func (n *Node) checkFolders(data string) (string, error) {
 	dir := n.cfg.cluster.StoreDir
-	journal, err := cluster.JournalID(persistence.OSFS{}, dir)
+	journal, err := membership.JournalID(persistence.OSFS{}, dir)
 	if err != nil {
 		return "", err
 	}
@@ -138,7 +142,7 @@ func (n *Node) checkFolders(data string) (string, error) {
 		{data, "the data folder " + n.cfg.DataDir}, {journal, "the journal folder " + dir}, {n.cfg.clusterID, "the configuration"},
 	} {
 		if id != "" && has.id != "" && has.id != id {
-			return "", fmt.Errorf("%s is of cluster %s, %s of cluster %s: %w", of, id, has.of, has.id, cluster.ErrForeignCluster)
+			return "", fmt.Errorf("%s is of cluster %s, %s of cluster %s: %w", of, id, has.of, has.id, membership.ErrForeignCluster)
 		}
 		if has.id != "" && id == "" {
 			id, of = has.id, has.of
@@ -162,11 +166,11 @@ func (n *Node) journalCopies() int {
 // openMembership begins to beat and to hear the others.
 func (n *Node) openMembership(ctx context.Context) error {
 	if n.cfg.cluster == nil {
-		n.members = cluster.NewMembership(n.cfg.NodeID)
+		n.members = membership.NewMembership(n.cfg.NodeID)
 		return nil
 	}
 	var err error
-	n.members, err = cluster.OpenMembership(ctx, cluster.MembershipOptions{
+	n.members, err = membership.OpenMembership(ctx, membership.MembershipOptions{
 		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.BeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
 		OnNodeIDTaken: n.end,
 		OnAway: func(d time.Duration) {
@@ -187,9 +191,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	n.journal, err = cluster.NewJournal(ctx, cluster.JournalOptions{
+	n.journal, err = replica.NewJournal(ctx, replica.JournalOptions{
 		Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalCopies(),
-		Checkpoints: n.checkpoints, Copier: cluster.NewCopier(n.bus, n.holders, n.members.IsLive),
+		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.holders, n.members.IsLive),
 		CheckpointInterval: n.cfg.checkpointInterval, IsolatedAfter: n.cfg.cluster.DeadAfter,
 		BeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
 		Trim:         n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
@@ -201,7 +205,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 		n.journal.Close()
 		return n.journal.Finish()
 	})
-	n.members.SetSource(func() cluster.Beat { return cluster.Beat{Shards: n.journal.Shards(), Extension: n.journal.Behind()} })
+	n.members.SetSource(func() membership.Beat {
+		return membership.Beat{Shards: n.journal.Shards(), Extension: n.journal.Behind()}
+	})
 	stop, err := n.journal.ServeCopies(n.bus)
 	if err != nil {
 		return err
@@ -211,15 +217,15 @@ func (n *Node) openJournal(ctx context.Context) error {
 }
 
 // trimView is the cluster as trimming sees it: the controller trims.
-func (n *Node) trimView() cluster.TrimView {
+func (n *Node) trimView() replica.TrimView {
 	store := n.opened.Load()
 	if store == nil {
-		return cluster.TrimView{}
+		return replica.TrimView{}
 	}
 	img := store.Image()
-	v := cluster.TrimView{
+	v := replica.TrimView{
 		Turn: img.Controller() == n.cfg.NodeID, Sole: n.sole,
-		Beat: func(id messages.NodeID) (cluster.Beat, bool, bool) {
+		Beat: func(id messages.NodeID) (membership.Beat, bool, bool) {
 			b, _, ok := n.members.Beat(id)
 			return b, n.members.IsLive(id), ok
 		},
@@ -238,16 +244,16 @@ func (n *Node) trimView() cluster.TrimView {
 // sole reports whether a dead node has a replica in a shard of which no live node has
 // another one in order.
 func (n *Node) sole(dead messages.NodeID, shard int32) bool {
-	behind := map[messages.NodeID]cluster.BehindSet{}
+	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
 		if b, _, ok := n.members.Beat(id); ok {
-			behind[id] = cluster.NewBehindSet(b.Extension, journalShards)
+			behind[id] = replica.NewBehindSet(b.Extension, journalShards)
 		}
 	}
 	for _, t := range n.opened.Load().Image().Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
-			if cluster.ShardOf(key, journalShards) == shard && slices.Contains(p.Replicas, dead) &&
+			if journal.ShardOf(key, journalShards) == shard && slices.Contains(p.Replicas, dead) &&
 				!slices.ContainsFunc(p.Replicas, func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }) {
 				return true
 			}
@@ -259,7 +265,7 @@ func (n *Node) sole(dead messages.NodeID, shard int32) bool {
 // holders are the other nodes that have a replica of a partition, its leader first.
 func (n *Node) holders(key messages.PartitionKey) []messages.NodeID {
 	self := n.cfg.NodeID
-	if key.TopicID == cluster.MetadataTopicID {
+	if key.TopicID == replica.MetadataTopicID {
 		return slices.DeleteFunc(n.members.Live(), func(id messages.NodeID) bool { return id == self })
 	}
 	store := n.opened.Load()
@@ -292,7 +298,7 @@ func (n *Node) followMetadata(ctx context.Context) error {
 	}
 	n.journal.StartMetadata(n.metaReplica)
 	quiet := n.telling(ctx, n.missesMetadata)
-	err = n.journal.WaitCaughtUp(ctx, cluster.MetadataShard)
+	err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard)
 	quiet()
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
@@ -353,7 +359,7 @@ func (n *Node) others() *actors.ControllerOthers {
 		Remote: func(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
 			return actors.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
 				answer, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
-				if errors.Is(err, cluster.ErrNoResponders) {
+				if errors.Is(err, bus.ErrNoResponders) {
 					err = fmt.Errorf("%w: %w", messages.ErrNotController, err) // it has not even arrived
 				}
 				return answer, err
@@ -372,8 +378,8 @@ func (n *Node) candidate() bool {
 	}
 	return actors.ControllerView{
 		Node: n.cfg.NodeID, Founder: n.formed.Founder, On: n.formed.On, HasLog: n.metaReplica.Log().End() > 0,
-		Incumbent: incumbent, Isolated: n.journal.Isolated(cluster.MetadataShard),
-		Silence: n.journal.Silence(cluster.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Left: n.members.Leaving(incumbent), Live: n.staying(),
+		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
+		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Left: n.members.Leaving(incumbent), Live: n.staying(),
 	}.Turn()
 }
 
@@ -381,7 +387,7 @@ func (n *Node) candidate() bool {
 // seen may be one of long ago, in a log that is still being replayed: of a cluster of
 // one that has just grown, for one. Clients would find topics missing.
 func (n *Node) catchUp(ctx context.Context) error {
-	if err := n.journal.WaitCaughtUp(ctx, cluster.MetadataShard); err != nil {
+	if err := n.journal.WaitCaughtUp(ctx, journal.MetadataShard); err != nil {
 		return err
 	}
 	return n.store.WaitFor(ctx, n.metaReplica.State().End-1)
@@ -390,9 +396,9 @@ func (n *Node) catchUp(ctx context.Context) error {
 // waitController waits until some node is the controller and has founded the
 // cluster's metadata.
 func (n *Node) waitController(ctx context.Context) error {
-	n.members.SetSource(func() cluster.Beat { // from here on there are replicas
+	n.members.SetSource(func() membership.Beat { // from here on there are replicas
 		opened := n.replicas.Opened()
-		return cluster.Beat{Shards: n.journal.Shards(), Extension: cluster.AppendOpened(n.journal.Behind(), opened)}
+		return membership.Beat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
 	})
 	stop, err := n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)
 	if err != nil {

@@ -3,7 +3,10 @@ package node
 import (
 	"kagami/actors"
 	"kagami/admin"
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/journal/stream"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
 	"kagami/persistence/metadata"
 )
 
@@ -11,14 +14,14 @@ import (
 // inject faults. Streams and NATS are nil in a single-node cluster.
 type Components struct {
 	Store           *metadata.Store
-	MetadataReplica *cluster.Replica
-	Replicas        *cluster.Replicas
+	MetadataReplica *replica.Replica
+	Replicas        *replica.Replicas
 	Controller      *actors.Controller
 	Mirroring       *actors.Node
-	Members         *cluster.Membership
-	Bus             *cluster.Bus
-	Streams         *cluster.Streams
-	NATS            *cluster.Server
+	Members         *membership.Membership
+	Bus             *bus.Bus
+	Streams         *stream.Streams
+	NATS            *bus.Server
 	Admin           *admin.Server
 }
 

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kagami/broker"
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
@@ -44,9 +44,9 @@ type Config struct {
 	rack        string
 	unknown     []string // keys of the file that nobody here knows
 
-	cluster            *cluster.Options // nil: a cluster of one
-	clusterID          string           // that the configuration demands
-	natsReplicas       int              // of the journal's streams on an external NATS cluster
+	cluster            *bus.Options // nil: a cluster of one
+	clusterID          string       // that the configuration demands
+	natsReplicas       int          // of the journal's streams on an external NATS cluster
 	checkpointInterval time.Duration
 
 	retentionInterval time.Duration
@@ -156,7 +156,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 		return nil
 	}
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
-	o := cluster.Options{
+	o := bus.Options{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
 		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.DataDir, journalFolder), SyncInterval: ms(config.JournalSyncMs),
 		AllowClear: v.Bool(config.ClusterAllowClear),
@@ -169,7 +169,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 		if len(peers) > 0 {
 			fault(config.ClusterPeers, "set together with "+config.NATSURL+": nodes meet either one another's servers or the existing ones")
 		}
-		o.External = &cluster.External{
+		o.External = &bus.External{
 			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword), Token: v.String(config.NATSToken),
 			CredentialsFile: v.String(config.NATSCredentials),
 			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey), TLSCA: v.String(config.NATSTLSCA),

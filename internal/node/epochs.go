@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/messages"
 )
 
@@ -27,7 +27,7 @@ func (n *Node) renewEpochs(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, renewTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var bumps []messages.EpochBump
-	n.replicas.Range(func(r *cluster.Replica) bool {
+	n.replicas.Range(func(r *replica.Replica) bool {
 		tp, s := r.TopicPartition(), r.State()
 		if r.Leads() && s.Mode == messages.ModeWritable && !messages.IsInternalTopic(tp.Topic) && n.manager.Recovered(tp) {
 			bumps = append(bumps, messages.EpochBump{TopicID: r.Key().TopicID, Partition: tp.Partition, MinLeaderEpoch: messages.NoEpoch})

@@ -2,7 +2,7 @@ package node
 
 import (
 	"kagami/admin"
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/internal/security/secrets"
 )
 
@@ -20,7 +20,7 @@ var (
 
 type Row = row
 
-func (n *Node) Queries() admin.Queries             { return n.queries() }
-func (n *Node) Sample() admin.Sample               { return n.sample() }
-func (n *Node) Secrets() *secrets.Ring             { return n.cfg.secrets }
-func (s *Config) ClusterOptions() *cluster.Options { return s.cluster }
+func (n *Node) Queries() admin.Queries         { return n.queries() }
+func (n *Node) Sample() admin.Sample           { return n.sample() }
+func (n *Node) Secrets() *secrets.Ring         { return n.cfg.secrets }
+func (s *Config) ClusterOptions() *bus.Options { return s.cluster }

@@ -6,7 +6,7 @@ import (
 
 	"kagami/actors"
 	"kagami/admin"
-	"kagami/cluster"
+	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -44,7 +44,7 @@ func (n *Node) startGroups(ctx context.Context) error {
 		}
 	})
 	n.groups.Settle(n.store.Image())
-	applied := n.replicas.Subscribe(func(a cluster.AppliedImage) {
+	applied := n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.groups.Apply(a.Image, a.Topics)
 		n.shares.Apply(a.Image, a.Topics)
 	})

@@ -7,7 +7,8 @@ import (
 	"slices"
 
 	"kagami/actors"
-	"kagami/cluster"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -34,10 +35,10 @@ func partitionsOf(img *metadata.Image) iter.Seq[messages.PartitionKey] {
 // duty is what the controller has to do about leaders now.
 func (n *Node) duty(img *metadata.Image) messages.Command {
 	cmd := messages.PlaceLeaders{Live: n.staying(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.Alone(), Back: dutyBack, Max: dutyMax}
-	beats := map[messages.NodeID]cluster.Beat{}
+	beats := map[messages.NodeID]membership.Beat{}
 	for _, id := range cmd.Live {
 		if b, _, ok := n.members.Beat(id); ok {
-			beats[id], cmd.Behind[id] = b, cluster.ExpandBehind(cluster.DecodeBehind(b.Extension), journalShards, partitionsOf(img))
+			beats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), journalShards, partitionsOf(img))
 		}
 	}
 	cmd.Lagging = n.ends.lagging(n.clock.Now(), beats)
@@ -67,14 +68,14 @@ type replicaSets struct {
 }
 
 // unheard are the nodes whose beats are older than the newest replicas.
-func (s *replicaSets) unheard(img *metadata.Image, beats map[messages.NodeID]cluster.Beat) []messages.NodeID {
+func (s *replicaSets) unheard(img *metadata.Image, beats map[messages.NodeID]membership.Beat) []messages.NodeID {
 	if s.image == nil || img != s.image && replicasDiffer(s.image, img) {
 		s.at = img.Offset()
 	}
 	s.image = img
 	var out []messages.NodeID
 	for id, b := range beats {
-		if opened, ok := cluster.OpenedOf(b.Extension); ok && opened < s.at {
+		if opened, ok := replica.OpenedOf(b.Extension); ok && opened < s.at {
 			out = append(out, id)
 		}
 	}

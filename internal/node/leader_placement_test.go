@@ -7,7 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster"
+	"kagami/cluster/journal"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -15,13 +17,13 @@ import (
 
 func TestLaggingNodes(t *testing.T) {
 	at := time.Unix(1000, 0)
-	beat := func(a, b uint64) cluster.Beat {
-		return cluster.Beat{Shards: []cluster.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
+	beat := func(a, b uint64) membership.Beat {
+		return membership.Beat{Shards: []journal.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
 	}
 	var e shardEnds
 	for i, step := range []struct {
 		after    time.Duration
-		one, two cluster.Beat
+		one, two membership.Beat
 		want     []messages.NodeID
 	}{
 		{0, beat(10, 10), beat(10, 10), nil},
@@ -30,10 +32,10 @@ func TestLaggingNodes(t *testing.T) {
 		{1000 * time.Millisecond, beat(100, 100), beat(50, 50), nil},                   // the one of a second ago
 		{2100 * time.Millisecond, beat(200, 200), beat(50, 150), []messages.NodeID{2}}, // 100, 100 then
 		{2200 * time.Millisecond, beat(200, 200), beat(199, 199), nil},
-		{2300 * time.Millisecond, beat(200, 200), cluster.Beat{}, []messages.NodeID{2}}, // follows nothing yet
-		{2400 * time.Millisecond, beat(200, 200), cluster.Beat{Starting: true, Shards: beat(200, 200).Shards}, []messages.NodeID{2}},
+		{2300 * time.Millisecond, beat(200, 200), membership.Beat{}, []messages.NodeID{2}}, // follows nothing yet
+		{2400 * time.Millisecond, beat(200, 200), membership.Beat{Starting: true, Shards: beat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
-		if got := e.lagging(at.Add(step.after), map[messages.NodeID]cluster.Beat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
+		if got := e.lagging(at.Add(step.after), map[messages.NodeID]membership.Beat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
 			t.Errorf("step %d: %v, want %v", i, got, step.want)
 		}
 	}
@@ -59,18 +61,20 @@ func TestReplicasUnheardOf(t *testing.T) {
 		require.NoError(t, err)
 		return d.New
 	}
-	beat := func(opened int64) cluster.Beat { return cluster.Beat{Extension: cluster.AppendOpened(nil, opened)} }
+	beat := func(opened int64) membership.Beat {
+		return membership.Beat{Extension: replica.AppendOpened(nil, opened)}
+	}
 	var s replicaSets
 	first := image(part(1, 1))
 	at := first.Offset()
-	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]cluster.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "what was before isn't known")
+	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]membership.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "what was before isn't known")
 	moved := image(part(1, 1), part(2, 2, 1))
 	more := moved.Offset()
 	require.Greater(t, more, at)
-	require.Equal(t, []messages.NodeID{2}, s.unheard(moved, map[messages.NodeID]cluster.Beat{1: beat(more), 2: beat(more - 1)}))
-	require.Empty(t, s.unheard(moved, map[messages.NodeID]cluster.Beat{1: beat(more + 5), 2: beat(more)}))
+	require.Equal(t, []messages.NodeID{2}, s.unheard(moved, map[messages.NodeID]membership.Beat{1: beat(more), 2: beat(more - 1)}))
+	require.Empty(t, s.unheard(moved, map[messages.NodeID]membership.Beat{1: beat(more + 5), 2: beat(more)}))
 	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // a new partition
-	require.Len(t, s.unheard(led, map[messages.NodeID]cluster.Beat{1: beat(more), 2: beat(more)}), 2)
+	require.Len(t, s.unheard(led, map[messages.NodeID]membership.Beat{1: beat(more), 2: beat(more)}), 2)
 	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
 	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))
 }

@@ -16,7 +16,10 @@ import (
 	"kagami/actors"
 	"kagami/admin"
 	"kagami/broker"
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/journal/stream"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
@@ -37,19 +40,19 @@ type Node struct {
 	level     zap.AtomicLevel
 	clock     clock.Clock
 	clusterID string
-	formed    cluster.Formation // of a cluster of several
+	formed    membership.Formation // of a cluster of several
 
-	natsServer   *cluster.Server  // nil in a cluster of one
-	streams      *cluster.Streams // nil in a cluster of one
-	journal      *cluster.Journal // nil in a cluster of one
+	natsServer   *bus.Server      // nil in a cluster of one
+	streams      *stream.Streams  // nil in a cluster of one
+	journal      *replica.Journal // nil in a cluster of one
 	manager      *persistence.Manager
-	checkpoints  *cluster.Checkpoints
+	checkpoints  *replica.Checkpoints
 	quarantine   *quarantine.Store
-	metaReplica  *cluster.Replica
+	metaReplica  *replica.Replica
 	store        *metadata.Store
-	bus          *cluster.Bus
-	members      *cluster.Membership
-	replicas     *cluster.Replicas
+	bus          *bus.Bus
+	members      *membership.Membership
+	replicas     *replica.Replicas
 	system       *actors.System
 	controller   *actors.Controller
 	mirroring    *actors.Node
@@ -60,7 +63,7 @@ type Node struct {
 	markers      *actors.TxnMarkers
 	txns         *actors.Txns
 	cleaner      *actors.Cleaner
-	rpc          *cluster.ActorRPC
+	rpc          *bus.ActorRPC
 	broker       *broker.Server
 	admin        *admin.Server
 	adminExpires atomic.Pointer[func() time.Time] // of the certificate of admin
@@ -161,7 +164,7 @@ func (n *Node) openData(ctx context.Context) error {
 		return err
 	}
 	n.defers(func(context.Context) error { return n.manager.Close() })
-	n.checkpoints, err = cluster.OpenCheckpoints(persistence.OSFS{}, n.cfg.DataDir, n.log)
+	n.checkpoints, err = replica.OpenCheckpoints(persistence.OSFS{}, n.cfg.DataDir, n.log)
 	if err != nil {
 		return err
 	}
@@ -178,7 +181,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	if n.journal != nil {
 		err = n.followMetadata(ctx)
 	} else {
-		n.metaReplica, err = cluster.OpenMetadataReplica(ctx, n.cfg.NodeID, n.manager, n.checkpoints, n.log)
+		n.metaReplica, err = replica.OpenMetadataReplica(ctx, n.cfg.NodeID, n.manager, n.checkpoints, n.log)
 	}
 	if err != nil {
 		return err
@@ -203,7 +206,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 
 func (n *Node) openBus(ctx context.Context) error {
 	var err error
-	n.bus, err = cluster.OpenBus(ctx, cluster.BusOptions{ClusterID: n.clusterID, Node: n.cfg.NodeID, Server: n.natsServer, Clock: n.clock, Logger: n.log})
+	n.bus, err = bus.OpenBus(ctx, bus.BusOptions{ClusterID: n.clusterID, Node: n.cfg.NodeID, Server: n.natsServer, Clock: n.clock, Logger: n.log})
 	if err != nil {
 		return err
 	}
@@ -212,7 +215,7 @@ func (n *Node) openBus(ctx context.Context) error {
 }
 
 func (n *Node) startReplicas(ctx context.Context) error {
-	n.replicas = cluster.NewReplicas(ctx, cluster.ReplicasOptions{
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
 		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Journal: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
 		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Clock: n.clock, Logger: n.log,
 	})
@@ -261,7 +264,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.resources.bufferBytes()), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
 	})
 	n.defers(func(context.Context) error { return n.mirroring.Close() })
-	n.rpc = cluster.NewActorRPC(n.bus)
+	n.rpc = bus.NewActorRPC(n.bus)
 	n.defers(func(context.Context) error { n.rpc.Close(); return nil })
 	return n.rpc.RegisterActorHandler(n.handleQuery)
 }

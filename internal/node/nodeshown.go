@@ -1,7 +1,7 @@
 package node
 
 import (
-	"kagami/cluster"
+	"kagami/cluster/journal"
 	"kagami/messages"
 )
 
@@ -12,5 +12,5 @@ func (n *Node) shown(id messages.NodeID) bool {
 	if n.members.IsLive(id) || n.journal == nil {
 		return true
 	}
-	return n.journal.Isolated(cluster.MetadataShard) || 2*len(n.members.Live()) <= len(n.store.Image().Nodes())
+	return n.journal.Isolated(journal.MetadataShard) || 2*len(n.members.Live()) <= len(n.store.Image().Nodes())
 }

@@ -14,7 +14,8 @@ import (
 	"time"
 
 	"kagami/actors"
-	"kagami/cluster"
+	"kagami/cluster/journal"
+	"kagami/cluster/replica"
 	"kagami/internal/config"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -40,7 +41,7 @@ func (q queries) Ready(context.Context) error {
 	switch {
 	case q.n.members.Leaving(q.n.cfg.NodeID):
 		return errors.New("this node is shutting down")
-	case q.n.journal != nil && q.n.journal.Isolated(cluster.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
+	case q.n.journal != nil && q.n.journal.Isolated(journal.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
 		// Isolation alone also occurs on healthy nodes, while the journal elects a leader.
 		return errors.New("this node cannot reach a majority of its cluster")
 	}
@@ -367,10 +368,10 @@ func (q queries) nodes() any {
 		}
 		applied, lag := map[string]uint64{}, uint64(0)
 		for _, s := range b.Shards {
-			applied[cluster.ShardName(s.Shard)] = s.Applied
+			applied[journal.ShardName(s.Shard)] = s.Applied
 			lag += newest[s.Shard] - s.Applied
 		}
-		r["applied"], r["journalLag"], r["behind"], r["beatAge"] = applied, lag, len(cluster.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
+		r["applied"], r["journalLag"], r["behind"], r["beatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
 	}
 	return rows
 }

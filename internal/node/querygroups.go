@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"kagami/actors"
-	"kagami/cluster"
+	"kagami/cluster/bus"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 )
@@ -29,7 +29,7 @@ func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte
 	default:
 		return n.mirroring.HandleQuery(ctx, name, msg)
 	}
-	return nil, fmt.Errorf("%w: %q isn't started yet", cluster.ErrNotReady, name)
+	return nil, fmt.Errorf("%w: %q isn't started yet", bus.ErrNotReady, name)
 }
 
 // groups is all groups, of all nodes, or one.

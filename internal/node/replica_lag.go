@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kagami/cluster"
+	"kagami/cluster/membership"
 	"kagami/internal/config"
 	"kagami/messages"
 )
@@ -28,7 +28,7 @@ type lagMark struct {
 const lagMarks = 8
 
 // mark takes note of the ends of now, and has those of lag ago be due.
-func (l *replicaLag) mark(now time.Time, lag time.Duration, beats map[messages.NodeID]cluster.Beat) {
+func (l *replicaLag) mark(now time.Time, lag time.Duration, beats map[messages.NodeID]membership.Beat) {
 	if n := len(l.marks); n == 0 || now.Sub(l.marks[n-1].at) >= lag/lagMarks {
 		l.marks = append(l.marks, lagMark{now, shardEndsOf(beats)})
 	}
@@ -43,7 +43,7 @@ func (l *replicaLag) mark(now time.Time, lag time.Duration, beats map[messages.N
 }
 
 // reached reports whether a node has what is due of a shard.
-func (l *replicaLag) reached(beat cluster.Beat, shard int32) bool {
+func (l *replicaLag) reached(beat membership.Beat, shard int32) bool {
 	due := l.due.Load()
 	if due == nil || (*due)[shard] == 0 {
 		return true
@@ -64,7 +64,7 @@ func (n *Node) watchLag(ctx context.Context) {
 		defer close(ended)
 		for {
 			lag := time.Duration(config.BrokerValues(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static).Int64(config.ReplicaLagMax)) * time.Millisecond
-			beats := map[messages.NodeID]cluster.Beat{}
+			beats := map[messages.NodeID]membership.Beat{}
 			for _, id := range n.members.Live() {
 				if b, _, ok := n.members.Beat(id); ok {
 					beats[id] = b

@@ -6,7 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/cluster"
+	"kagami/cluster/journal"
+	"kagami/cluster/membership"
 	"kagami/messages"
 )
 
@@ -14,14 +15,14 @@ import (
 // again as soon as it has what was that long ago then.
 func TestReplicaLag(t *testing.T) {
 	const lag = 800 * time.Millisecond
-	beat := func(applied uint64) cluster.Beat {
-		return cluster.Beat{Shards: []cluster.ShardProgress{{Shard: 3, Applied: applied}}}
+	beat := func(applied uint64) membership.Beat {
+		return membership.Beat{Shards: []journal.ShardProgress{{Shard: 3, Applied: applied}}}
 	}
 	var l replicaLag
 	now := time.Unix(100, 0)
 	mark := func(after time.Duration, leader, follower uint64) {
 		now = now.Add(after)
-		l.mark(now, lag, map[messages.NodeID]cluster.Beat{1: beat(leader), 2: beat(follower)})
+		l.mark(now, lag, map[messages.NodeID]membership.Beat{1: beat(leader), 2: beat(follower)})
 	}
 	require.True(t, l.reached(beat(0), 3), "nothing is known yet")
 	mark(0, 10, 5)
@@ -31,7 +32,7 @@ func TestReplicaLag(t *testing.T) {
 	}
 	mark(lag/8, 20, 5)
 	require.False(t, l.reached(beat(5), 3))
-	require.False(t, l.reached(cluster.Beat{}, 3), "it says nothing of the shard")
+	require.False(t, l.reached(membership.Beat{}, 3), "it says nothing of the shard")
 	require.True(t, l.reached(beat(10), 3), "what was the end then")
 	require.True(t, l.reached(beat(20), 3))
 	require.True(t, l.reached(beat(5), 4), "a shard without messages")

@@ -2,8 +2,9 @@ package node
 
 import (
 	"kagami/actors"
-	"kagami/cluster"
 	"kagami/cluster/journal"
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
 	"kagami/messages"
 )
 
@@ -22,9 +23,9 @@ func (n *Node) report() func(messages.NodeID, messages.PartitionKey, int64) acto
 }
 
 // reportOf reads one beat.
-func reportOf(beat cluster.Beat, live bool, key messages.PartitionKey, position int64) actors.ReplicaReport {
-	r := actors.ReplicaReport{Live: live, Behind: cluster.NewBehindSet(beat.Extension, journalShards).Has(key)}
-	shard := cluster.ShardOf(key, journalShards)
+func reportOf(beat membership.Beat, live bool, key messages.PartitionKey, position int64) actors.ReplicaReport {
+	r := actors.ReplicaReport{Live: live, Behind: replica.NewBehindSet(beat.Extension, journalShards).Has(key)}
+	shard := journal.ShardOf(key, journalShards)
 	for _, s := range beat.Shards {
 		if s.Shard == shard {
 			r.There = s.Applied >= journal.SequenceOf(position)
@@ -40,14 +41,14 @@ func (n *Node) inSync() func() func(messages.NodeID, messages.PartitionKey) bool
 		return nil
 	}
 	return func() func(messages.NodeID, messages.PartitionKey) bool {
-		live, beats := map[messages.NodeID]cluster.BehindSet{}, map[messages.NodeID]cluster.Beat{}
+		live, beats := map[messages.NodeID]replica.BehindSet{}, map[messages.NodeID]membership.Beat{}
 		for _, id := range n.members.Live() {
 			beats[id], _, _ = n.members.Beat(id)
-			live[id] = cluster.NewBehindSet(beats[id].Extension, journalShards)
+			live[id] = replica.NewBehindSet(beats[id].Extension, journalShards)
 		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
 			behind, ok := live[id]
-			return ok && !behind.Has(key) && n.lag.reached(beats[id], cluster.ShardOf(key, journalShards))
+			return ok && !behind.Has(key) && n.lag.reached(beats[id], journal.ShardOf(key, journalShards))
 		}
 	}
 }

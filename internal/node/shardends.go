@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"kagami/cluster"
+	"kagami/cluster/membership"
 	"kagami/messages"
 )
 
@@ -22,7 +22,7 @@ type shardEnds struct {
 
 // lagging are the nodes that haven't reached what was the end inSyncWithin ago, or
 // that don't serve yet, in order.
-func (e *shardEnds) lagging(now time.Time, beats map[messages.NodeID]cluster.Beat) []messages.NodeID {
+func (e *shardEnds) lagging(now time.Time, beats map[messages.NodeID]membership.Beat) []messages.NodeID {
 	ends := shardEndsOf(beats)
 	switch {
 	case e.newer == nil:
@@ -46,7 +46,7 @@ func (e *shardEnds) lagging(now time.Time, beats map[messages.NodeID]cluster.Bea
 }
 
 // shardEndsOf is how far the shards are by what nodes tell.
-func shardEndsOf(beats map[messages.NodeID]cluster.Beat) map[int32]uint64 {
+func shardEndsOf(beats map[messages.NodeID]membership.Beat) map[int32]uint64 {
 	ends := map[int32]uint64{}
 	for _, b := range beats {
 		for _, s := range b.Shards {

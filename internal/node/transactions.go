@@ -11,7 +11,8 @@ import (
 
 	"kagami/actors"
 	"kagami/admin"
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/messages/txns"
 	"kagami/persistence"
@@ -51,9 +52,9 @@ func (n *Node) startTxns(ctx context.Context) error {
 		}
 	})
 	n.txns.Settle(n.store.Image())
-	applied := n.replicas.Subscribe(func(a cluster.AppliedImage) { n.txns.Apply(a.Image) })
+	applied := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
 	n.defers(func(context.Context) error { settings(); applied(); return nil })
-	for subject, handle := range map[string]cluster.Handler{
+	for subject, handle := range map[string]bus.Handler{
 		n.bus.NodeTxnJoin(n.cfg.NodeID):    n.answerJoin,
 		n.bus.NodeTxnMarkers(n.cfg.NodeID): n.answerMarkers,
 	} {

@@ -11,7 +11,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/journal/stream"
 	"kagami/internal/ports"
 	"kagami/messages"
 )
@@ -44,9 +45,9 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 	defer cancel()
 	perStream := int(o.Bytes) / o.Message / o.Streams
 	come := make([]chan struct{}, o.Streams)
-	var streams []*cluster.Stream
+	var streams []*stream.Stream
 	for at, srv := range servers {
-		all, err := cluster.OpenStreams(ctx, srv, cluster.StreamsOptions{Logger: zap.NewNop()})
+		all, err := stream.OpenStreams(ctx, srv, stream.StreamsOptions{Logger: zap.NewNop()})
 		if err != nil {
 			return 0, 0, err
 		}
@@ -90,7 +91,7 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 	return time.Since(begun), ownCPU() - before, nil
 }
 
-func rawServers(ctx context.Context, dir string) (servers []*cluster.Server, err error) {
+func rawServers(ctx context.Context, dir string) (servers []*bus.Server, err error) {
 	peers := map[messages.NodeID]string{}
 	for id := messages.NodeID(1); id <= 3; id++ {
 		if peers[id], err = ports.FreeAddr(); err != nil {
@@ -102,7 +103,7 @@ func rawServers(ctx context.Context, dir string) (servers []*cluster.Server, err
 		if err := os.MkdirAll(store, 0o755); err != nil {
 			return servers, fmt.Errorf("make folder: %w", err)
 		}
-		s, err := cluster.OpenServer(ctx, cluster.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &cluster.Options{Listen: peers[id], Peers: peers, StoreDir: store}})
+		s, err := bus.OpenServer(ctx, bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.Options{Listen: peers[id], Peers: peers, StoreDir: store}})
 		if err != nil {
 			return servers, err
 		}

@@ -1,0 +1,112 @@
+package bustest
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+	"go.uber.org/zap"
+
+	"kagami/cluster/bus"
+	"kagami/messages"
+)
+
+// Some servers of a test are processes of their own, that can be killed and
+// stopped: the test binary again, which finds its options in the environment.
+const childEnv = "KAGAMI_TEST_CHILD_SERVER"
+
+type childOptions struct {
+	Node    messages.NodeID
+	Cluster bus.Options
+}
+
+// runChild is a child's main; it ends with its parent.
+func runChild(text string, inChild ChildFunc) int {
+	var o childOptions
+	if err := json.Unmarshal([]byte(text), &o); err != nil {
+		return 2
+	}
+	s, err := bus.OpenServer(context.Background(), bus.ServerOptions{Node: o.Node, Cluster: &o.Cluster, Logger: zap.NewNop()})
+	if err != nil {
+		_, _ = os.Stdout.WriteString(err.Error() + "\n")
+		return 1
+	}
+	defer s.Close()
+	if inChild != nil {
+		stop, err := inChild(s, o.Cluster)
+		if err != nil {
+			return 1
+		}
+		defer stop()
+	}
+	_, _ = os.Stdout.WriteString("ready\n")
+	_, _ = io.Copy(io.Discard, os.Stdin)
+	return 0
+}
+
+type Child struct {
+	tb      testing.TB
+	command *exec.Cmd
+	Stdin   io.Closer
+	stdout  *bufio.Reader
+}
+
+// StartChild starts a node of the cluster as a process.
+func (c *Cluster) StartChild(id messages.NodeID) *Child {
+	c.tb.Helper()
+	text, err := json.Marshal(childOptions{id, *c.Options(id).Cluster})
+	require.NoError(c.tb, err)
+	p := &Child{tb: c.tb, command: exec.Command(os.Args[0])}
+	p.command.Env = append(os.Environ(), childEnv+"="+string(text))
+	stdin, err := p.command.StdinPipe()
+	require.NoError(c.tb, err)
+	p.Stdin = stdin
+	stdout, err := p.command.StdoutPipe()
+	require.NoError(c.tb, err)
+	require.NoError(c.tb, p.command.Start())
+	c.tb.Cleanup(p.Kill)
+	p.stdout = bufio.NewReader(stdout)
+	p.ExpectLine("ready")
+	return p
+}
+
+func (p *Child) ExpectLine(text string) {
+	p.tb.Helper()
+	line, err := p.stdout.ReadString('\n')
+	require.NoError(p.tb, err)
+	require.Equal(p.tb, text+"\n", line)
+}
+
+func (p *Child) Signal(s syscall.Signal) {
+	p.tb.Helper()
+	require.NoError(p.tb, p.command.Process.Signal(s))
+}
+
+// Kill ends it at once, and may be called twice.
+func (p *Child) Kill() {
+	if p.command.ProcessState != nil {
+		return
+	}
+	_ = p.command.Process.Kill()
+	_ = p.command.Wait()
+	_ = p.Stdin.Close()
+}
+
+// ChildFunc starts additional components in a child process, on top of its server.
+type ChildFunc func(*bus.Server, bus.Options) (stop func(), err error)
+
+// Main is the TestMain of packages that call StartChild. It also checks for leaked
+// goroutines. inChild may be nil.
+func Main(m *testing.M, inChild ChildFunc) {
+	if text := os.Getenv(childEnv); text != "" {
+		os.Exit(runChild(text, inChild))
+	}
+	goleak.VerifyTestMain(m)
+}

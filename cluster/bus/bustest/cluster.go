@@ -1,0 +1,170 @@
+package bustest
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/cluster/bus"
+	"kagami/internal/ports"
+	"kagami/messages"
+)
+
+// Cluster is servers on loopback with folders that outlive them.
+type Cluster struct {
+	tb      testing.TB
+	Dir     string
+	Peers   map[messages.NodeID]string
+	change  func(*bus.ServerOptions)
+	Servers map[messages.NodeID]*bus.Server
+}
+
+// WaitMax bounds every wait for something that must happen; the machine
+// of a CI run may be slow and elections take seconds.
+const WaitMax = 90 * time.Second
+
+func FreeAddress(tb testing.TB) string {
+	tb.Helper()
+	a, err := ports.FreeAddr()
+	require.NoError(tb, err)
+	return a
+}
+
+// NewCluster prepares n nodes from 1 on and starts none. Its test runs beside
+// others: what such tests wait for is timers of elections.
+func NewCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster {
+	tb.Helper()
+	if t, ok := tb.(*testing.T); ok {
+		t.Parallel()
+	}
+	c := &Cluster{tb: tb, Dir: tb.TempDir(), Peers: map[messages.NodeID]string{}, change: change, Servers: map[messages.NodeID]*bus.Server{}}
+	for i := range n {
+		c.Peers[messages.NodeID(i+1)] = FreeAddress(tb)
+	}
+	tb.Cleanup(func() {
+		var closing sync.WaitGroup
+		for _, s := range c.Servers {
+			closing.Go(s.Close)
+		}
+		closing.Wait()
+	})
+	return c
+}
+
+func StartCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster {
+	tb.Helper()
+	c := NewCluster(tb, n, change)
+	for id := range c.Peers {
+		c.Start(id)
+	}
+	return c
+}
+
+func (c *Cluster) Options(id messages.NodeID) bus.ServerOptions {
+	o := bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.Options{
+		Listen: c.Peers[id], Peers: c.Peers, StoreDir: c.StoreDir(id), SyncInterval: time.Minute,
+		BeatInterval: 50 * time.Millisecond, DeadAfter: 5 * time.Second, ElectionTimeout: ElectionTimeout(c.tb),
+	}}
+	if c.change != nil {
+		c.change(&o)
+	}
+	return o
+}
+
+func (c *Cluster) StoreDir(id messages.NodeID) string {
+	return filepath.Join(c.Dir, bus.ServerName(id))
+}
+
+func (c *Cluster) Start(id messages.NodeID) *bus.Server {
+	c.tb.Helper()
+	s, err := bus.OpenServer(c.tb.Context(), c.Options(id))
+	require.NoError(c.tb, err)
+	c.Servers[id] = s
+	return s
+}
+
+func (c *Cluster) Stop(id messages.NodeID) {
+	c.Servers[id].Close()
+	delete(c.Servers, id)
+}
+
+// Bus opens a bus of a node and closes it before the servers.
+func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
+	return Open(c.tb, func(o *bus.BusOptions) { o.Node, o.Server = id, c.Servers[id] })
+}
+
+// Eventually repeats f until it reports true. f may end the test.
+func Eventually(tb testing.TB, what string, f func() bool) {
+	tb.Helper()
+	for end := time.Now().Add(WaitMax); !f(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(end) {
+			tb.Fatalf("never came: %s", what)
+		}
+	}
+}
+
+// Context ends with the wait of the test, not with its cleanup.
+func Context(tb testing.TB) context.Context {
+	tb.Helper()
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(tb.Context()), WaitMax, messages.ErrTimedOut)
+	tb.Cleanup(cancel)
+	return ctx
+}
+
+const ClusterID = "lBq12jYZRp-9wF3M9MPopg"
+
+func Open(tb testing.TB, change func(*bus.BusOptions)) *bus.Bus {
+	tb.Helper()
+	o := bus.BusOptions{ClusterID: ClusterID, Node: 1, Logger: zap.NewNop()}
+	if change != nil {
+		change(&o)
+	}
+	b, err := bus.OpenBus(tb.Context(), o)
+	require.NoError(tb, err)
+	tb.Cleanup(func() { require.NoError(tb, b.Close()) })
+	return b
+}
+
+func Serve(tb testing.TB, b *bus.Bus, subject string, h bus.Handler) (stop func()) {
+	tb.Helper()
+	stop, err := b.Serve(subject, h)
+	require.NoError(tb, err)
+	return stop
+}
+
+// electionEnv gives all servers of a test process an election timeout: it is the
+// process's, so that tests with one run in a process of their own.
+const electionEnv = "KAGAMI_TEST_ELECTION_TIMEOUT"
+
+func ElectionTimeout(tb testing.TB) time.Duration {
+	tb.Helper()
+	text := os.Getenv(electionEnv)
+	if text == "" {
+		return 0
+	}
+	d, err := time.ParseDuration(text)
+	require.NoError(tb, err)
+	return d
+}
+
+// RunWithShortElections runs the named tests in a new process with a one-second election
+// timeout. The timeout is global to a process, so it cannot be changed in this one.
+func RunWithShortElections(t *testing.T, tests ...string) {
+	t.Helper()
+	t.Parallel()
+	cmd := exec.Command(os.Args[0], "-test.v", "-test.timeout=4m", "-test.run=^("+strings.Join(tests, "|")+")$") //nolint:gosec // runs the test binary itself
+	cmd.Env = append(os.Environ(), electionEnv+"=1s")
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	for _, name := range tests {
+		require.Contains(t, string(out), "--- PASS: "+name)
+	}
+}

@@ -1,0 +1,43 @@
+package bus_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
+)
+
+// TestElectionTimersAreTheServers: what is linked to are the variables that the
+// server reads. A server that has other ones gets no option.
+func TestElectionTimersAreTheServers(t *testing.T) {
+	want := bus.DefaultElectionTimers
+	if d := bustest.ElectionTimeout(t); d > 0 {
+		c := bustest.NewCluster(t, 2, nil)
+		c.Start(1)
+		want = []time.Duration{d, 2 * d, d / 4}
+	}
+	require.Equal(t, want, bus.ElectionTimers())
+}
+
+// TestElectionTimeoutOfProcess: a second value in a process is refused, for the first
+// is in use.
+func TestElectionTimeoutOfProcess(t *testing.T) {
+	o := bustest.NewCluster(t, 2, nil).Options(1)
+	require.NoError(t, bus.SetElectionTimeout(bustest.ElectionTimeout(t)))
+	o.Cluster.ElectionTimeout = 3 * time.Second
+	_, err := bus.OpenServer(t.Context(), o)
+	require.ErrorIs(t, err, cluster.ErrBadOption)
+	require.ErrorContains(t, err, "3s")
+	for _, bad := range []time.Duration{-time.Second, 100 * time.Millisecond, time.Minute} {
+		o.Cluster.ElectionTimeout = bad
+		require.ErrorIs(t, o.Cluster.Validate(1), cluster.ErrBadOption, bad)
+	}
+}
+
+func TestElectionTimeoutOptionTakesEffect(t *testing.T) {
+	bustest.RunWithShortElections(t, "TestElectionTimersAreTheServers", "TestElectionTimeoutOfProcess")
+}

@@ -1,0 +1,313 @@
+package bus
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
+	"go.uber.org/zap"
+
+	"kagami/cluster"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+const (
+	// natsReadyWait bounds the start of the embedded server, which takes a few
+	// milliseconds; with JetStream the recovery of its files is on top of that.
+	natsReadyWait = 10 * time.Second
+	natsReadyPoll = 5 * time.Millisecond
+	// natsNoPort can't be listened on. A clustered server has no option to do
+	// without a client listener: DontListen keeps its routes from starting. When
+	// it can't open the client port it logs that and starts its routes.
+	natsNoPort = 1 << 16
+	// natsPendingMin: whoever has more than that on its way to it is cut off; an
+	// answer to a follower that catches up must pass, whatever the largest message.
+	natsPendingMin = 64 << 20
+	// natsStoreMax: JetStream would reserve from three quarters of the free disk;
+	// our limit is that of the streams.
+	natsStoreMax = 1 << 50
+	// natsMemoryMax: nothing of ours is in memory streams.
+	natsMemoryMax = 64 << 20
+)
+
+// ServerName is the name of a node's server; JetStream knows peers by it.
+func ServerName(node messages.NodeID) string { return fmt.Sprintf("kagami-%d", node) }
+
+// NodeOfServer is the opposite of natsName.
+func NodeOfServer(name string) (messages.NodeID, bool) {
+	digits, ok := strings.CutPrefix(name, "kagami-")
+	id, err := strconv.ParseInt(digits, 10, 32)
+	return messages.NodeID(id), ok && err == nil
+}
+
+// ServerOptions of OpenServer. Node and Logger are required.
+type ServerOptions struct {
+	Node messages.NodeID
+	// Cluster is nil for a node that is alone.
+	Cluster *Options
+	// MessageBytesMax limits a message's payload. Default 20 MiB: records of 16
+	// MiB pass.
+	MessageBytesMax int
+	// OnNodeIDTaken is told, possibly often, that a server of this node's id tried
+	// to connect; the error wraps ErrNodeIDTaken. It must not block.
+	OnNodeIDTaken func(error)
+	Clock         clock.Clock // default clock.Wall
+	Logger        *zap.Logger
+}
+
+func (o ServerOptions) withDefaults() ServerOptions {
+	o.MessageBytesMax = cmp.Or(o.MessageBytesMax, batchBytesMax)
+	if o.Clock == nil {
+		o.Clock = clock.Wall{}
+	}
+	return o
+}
+
+// Server is the NATS server inside this process. Only connections from inside
+// reach it; with Options it also listens for the servers of other nodes
+// and runs JetStream. With Options.External it is the way to the servers of an
+// existing NATS cluster instead.
+type Server struct {
+	opts     ServerOptions
+	nats     *server.Server // nil with an external cluster
+	external []nats.Option  // nil without one
+	system   nkeys.KeyPair  // of the embedded server's system user; nil of one that is alone
+	gone     time.Time      // since when JetStream is, see ReviveJournal
+}
+
+// OpenServer starts the server. It doesn't wait for other nodes.
+func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
+	o = o.withDefaults()
+	if o.Cluster != nil && o.Cluster.External != nil {
+		return openExternal(ctx, o)
+	}
+	options, err := natsOptions(o)
+	if err != nil {
+		return nil, err
+	}
+	var key nkeys.KeyPair
+	if o.Cluster != nil {
+		if key, err = systemUsers(options); err != nil {
+			return nil, err
+		}
+		setPeerRemoved()
+	}
+	s, err := startServer(ctx, o, options)
+	if err != nil {
+		return nil, err
+	}
+	s.system = key
+	return s, nil
+}
+
+func startServer(ctx context.Context, o ServerOptions, options *server.Options) (*Server, error) {
+	if o.Cluster != nil {
+		if err := setElectionTimeout(o.Cluster.ElectionTimeout); err != nil {
+			return nil, fmt.Errorf("check options of cluster: %w", err)
+		}
+	}
+	srv, err := server.NewServer(options)
+	if err != nil {
+		return nil, fmt.Errorf("make embedded NATS server: %w", err)
+	}
+	logger := natsLogger{log: o.Logger.Named("nats"), taken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1)}
+	srv.SetLoggerV2(logger, false, false, false)
+	s := &Server{opts: o, nats: srv}
+	srv.Start()
+	if err := s.waitReady(ctx, logger.fatal); err != nil {
+		s.Close()
+		return nil, fmt.Errorf("start embedded NATS server: %w", err)
+	}
+	return s, nil
+}
+
+// A connection to another server on which so many pings got no answer is replaced. By
+// the server's own settings that takes a minute and a half, and packets that get lost for
+// a while silence a connection for about as long again after it: TCP repeats them ever
+// more seldom. Meanwhile the next loss of a node would leave the journal without a quorum,
+// though two nodes are there.
+const (
+	routePingMin  = time.Second
+	routePingsOut = 2
+)
+
+func natsOptions(o ServerOptions) (*server.Options, error) {
+	payload := o.MessageBytesMax + natsHeadroom
+	options := &server.Options{
+		ServerName: ServerName(o.Node),
+		DontListen: true,
+		NoSigs:     true,
+		NoLog:      true, // ours is set by the caller
+		MaxPayload: int32(payload),
+		MaxPending: max(int64(payload)*8, natsPendingMin),
+	}
+	if o.Cluster == nil {
+		return options, nil
+	}
+	c := o.Cluster.WithDefaults()
+	if err := c.Validate(o.Node); err != nil {
+		return nil, fmt.Errorf("check options of cluster: %w", err)
+	}
+	tlsConfig, err := c.tlsConfig(o.Logger)
+	if err != nil {
+		return nil, err
+	}
+	host, port, err := hostPort(c.Listen)
+	if err != nil {
+		return nil, err
+	}
+	user, password := c.credentials()
+	options.DontListen, options.Host, options.Port = false, "127.0.0.1", natsNoPort
+	options.Cluster = server.ClusterOpts{
+		Name: c.Name, Host: host, Port: port, Advertise: c.Advertise,
+		Username: user, Password: password, TLSConfig: tlsConfig, TLSTimeout: 5, AuthTimeout: 5,
+		PingInterval: max(c.DeadAfter, routePingMin), MaxPingsOut: routePingsOut,
+	}
+	if port == 0 {
+		options.Cluster.Port = server.RANDOM_PORT
+	}
+	options.Routes = c.routes(o.Node)
+	options.Tags = []string{ServerName(o.Node)}
+	options.JetStream, options.DisableJetStreamBanner = true, true
+	options.StoreDir = c.StoreDir
+	options.JetStreamMaxStore, options.JetStreamMaxMemory = natsStoreMax, natsMemoryMax
+	options.SyncInterval, options.SyncAlways = c.SyncInterval, c.SyncInterval == 0
+	return options, nil
+}
+
+func hostPort(address string) (host string, port int, err error) {
+	host, text, err := net.SplitHostPort(address)
+	if err == nil {
+		port, err = strconv.Atoi(text)
+	}
+	if err != nil {
+		return "", 0, fmt.Errorf("read address %q: %w", address, err)
+	}
+	return host, port, nil
+}
+
+func (s *Server) waitReady(ctx context.Context, fatal <-chan string) error {
+	if s.opts.Cluster == nil {
+		if !s.nats.ReadyForConnections(natsReadyWait) {
+			return errors.New("not ready in time")
+		}
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, natsReadyWait, messages.ErrTimedOut)
+	defer cancel()
+	for {
+		select {
+		case text := <-fatal:
+			return errors.New(text)
+		default:
+		}
+		if at := s.nats.ClusterAddr(); at != nil {
+			if o := s.opts.Cluster; !o.mayListen(at.IP) {
+				return fmt.Errorf("%w: %s is %s, which isn't a loopback address, and there is no TLS: set cluster.tls.*, or cluster.allow.clear=true", cluster.ErrBadOption, o.Listen, at)
+			}
+			return nil
+		}
+		if err := s.opts.Clock.Sleep(ctx, natsReadyPoll); err != nil {
+			return fmt.Errorf("wait for the listener of other nodes: %w", err)
+		}
+	}
+}
+
+// Node is the node of this server.
+func (s *Server) Node() messages.NodeID { return s.opts.Node }
+
+// Clustered reports whether the server has routes and JetStream.
+func (s *Server) Clustered() bool { return s.opts.Cluster != nil }
+
+// ListenAddress is where other nodes connect to, "" for a node that is alone.
+func (s *Server) ListenAddress() string {
+	if s.nats == nil {
+		return ""
+	}
+	if a := s.nats.ClusterAddr(); a != nil {
+		return a.String()
+	}
+	return ""
+}
+
+// Connected lists the other nodes that a route exists to, by id.
+func (s *Server) Connected() []messages.NodeID {
+	if s.nats == nil {
+		return nil
+	}
+	routes, err := s.nats.Routez(nil)
+	if err != nil {
+		return nil
+	}
+	var ids []messages.NodeID
+	for _, r := range routes.Routes {
+		if id, ok := NodeOfServer(r.RemoteName); ok {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// Embedded reports whether the journal's servers are those of the nodes.
+func (s *Server) Embedded() bool { return s.nats != nil }
+
+// Connect opens a connection: from inside the process, or to the external cluster.
+func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*nats.Conn, error) {
+	report := func(_ *nats.Conn, sub *nats.Subscription, err error) {
+		subject := ""
+		if sub != nil {
+			subject = sub.Subject
+		}
+		log.Warn("bus connection reports an error", zap.String("subject", subject), zap.Error(err))
+	}
+	options := append([]nats.Option{
+		nats.Name(name), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond), nats.ErrorHandler(report),
+	}, more...)
+	if s.nats == nil {
+		return s.opts.Cluster.External.dialExternal(append(append(options, stayConnected(log, report)...), s.external...))
+	}
+	conn, err := nats.Connect("", append(options, nats.InProcessServer(s.nats))...)
+	if err != nil {
+		return nil, fmt.Errorf("connect to embedded NATS server: %w", err)
+	}
+	return conn, nil
+}
+
+// Close stops the server and waits for it. Streams, bus and membership of this
+// server are closed before it: it steps down from every stream that it leads,
+// so that others go on within milliseconds. It may be called twice.
+func (s *Server) Close() {
+	if s.nats == nil {
+		return
+	}
+	s.nats.Shutdown()
+	s.nats.WaitForShutdown()
+}
+
+// OpenProbeServer starts a temporary server that connects to the peers without running
+// JetStream. A node uses it to check the peers' cluster ID before it joins their elections.
+func OpenProbeServer(ctx context.Context, o ServerOptions) (*Server, error) {
+	o = o.withDefaults()
+	options, err := natsOptions(o)
+	if err != nil {
+		return nil, err
+	}
+	options.ServerName = "kagami-probe-" + messages.NewTopicID().String()
+	options.JetStream, options.Tags = false, nil
+	options.Cluster.Host, options.Cluster.Port, options.Cluster.NoAdvertise, options.Cluster.Advertise = "127.0.0.1", server.RANDOM_PORT, true, ""
+	return startServer(ctx, o, options)
+}
+
+// Peers returns the sorted IDs of the other configured nodes of a clustered server.
+func (s *Server) Peers() []messages.NodeID { return s.opts.Cluster.others(s.opts.Node) }

@@ -1,0 +1,242 @@
+package bus_test
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"math/big"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
+	"kagami/messages"
+)
+
+func TestServerAlone(t *testing.T) {
+	s, err := bus.OpenServer(t.Context(), bus.ServerOptions{Node: 1, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	defer s.Close()
+	require.False(t, s.Clustered())
+	require.Empty(t, s.ListenAddress())
+	require.Empty(t, s.Connected())
+	require.Nil(t, s.NATS().Addr(), "no listener")
+	require.False(t, s.NATS().JetStreamEnabled())
+}
+
+// Requests of the largest size cross between nodes; clients can't connect.
+func TestServerClusterBusAcrossRoutes(t *testing.T) {
+	core, logs := observer.New(zap.WarnLevel)
+	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
+		o.Logger = zap.New(core)
+		o.Cluster.User, o.Cluster.Password = "between", "geheim-4711"
+	})
+	for id, s := range c.Servers {
+		require.Nil(t, s.NATS().Addr(), "node %d listens for clients", id)
+		require.True(t, s.NATS().JetStreamEnabled())
+		require.Equal(t, c.Peers[id], s.ListenAddress())
+		bustest.Eventually(t, "routes", func() bool { return len(s.Connected()) == 2 })
+	}
+	require.Equal(t, []messages.NodeID{1, 3}, c.Servers[2].Connected())
+	from, to := c.Bus(1), c.Bus(3)
+	bustest.Serve(t, to, "echo", func(_ context.Context, p []byte) []byte { return p })
+	want := bytes.Repeat([]byte("k"), 20<<20)
+	var got []byte
+	bustest.Eventually(t, "the other node's subscription", func() bool {
+		var err error
+		got, err = from.Request(bustest.Context(t), "echo", want)
+		return err == nil
+	})
+	require.True(t, bytes.Equal(want, got))
+	for _, e := range logs.All() {
+		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && strings.Contains(text, "connect to route") {
+			continue // the first of three is alone for a moment
+		}
+		t.Errorf("start logs %s: %v", e.Message, e.ContextMap())
+	}
+}
+
+func TestServerRefusesStrangers(t *testing.T) {
+	ca, other := newTestCA(t), newTestCA(t)
+	for _, tc := range []struct {
+		name          string
+		right, change func(o *bus.Options, id messages.NodeID)
+	}{
+		{"password", func(o *bus.Options, _ messages.NodeID) { o.User, o.Password = "u", "right" },
+			func(o *bus.Options, _ messages.NodeID) { o.Password = "wrong" }},
+		{"token", func(o *bus.Options, _ messages.NodeID) { o.Token = "right" },
+			func(o *bus.Options, _ messages.NodeID) { o.Token = "wrong" }},
+		{"cluster name", func(*bus.Options, messages.NodeID) {},
+			func(o *bus.Options, _ messages.NodeID) { o.Name = "other" }},
+		{"TLS CA", ca.issue, other.issue},
+		{"no TLS", ca.issue, func(o *bus.Options, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
+				tc.right(o.Cluster, o.Node)
+				if o.Node == 3 {
+					tc.change(o.Cluster, o.Node)
+				}
+			})
+			right, both, stranger := c.Bus(1), c.Bus(2), c.Bus(3)
+			for id, link := range map[string]*bus.Bus{"right": right, "stranger": stranger} {
+				bustest.Serve(t, link, id, func(context.Context, []byte) []byte { return nil })
+			}
+			bustest.Eventually(t, "the two of one mind", func() bool {
+				_, err := both.Request(bustest.Context(t), "right", nil)
+				return err == nil
+			})
+			// The stranger's own list may have those whose refusal is on its way.
+			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
+			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
+			_, err := stranger.Request(bustest.Context(t), "right", nil)
+			require.ErrorIs(t, err, bus.ErrNoResponders)
+			_, err = right.Request(bustest.Context(t), "stranger", nil)
+			require.ErrorIs(t, err, bus.ErrNoResponders)
+		})
+	}
+}
+
+// TestServerNodeIDTaken: a second process of a node's id on another machine. Its
+// server meets the first one by what third nodes tell, and one of them is told.
+func TestServerNodeIDTaken(t *testing.T) {
+	taken := make(chan error, 1)
+	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
+		o.OnNodeIDTaken = func(err error) {
+			select {
+			case taken <- err:
+			default:
+			}
+		}
+	})
+	bustest.Eventually(t, "routes", func() bool { return len(c.Servers[1].Connected()) == 2 })
+	o := c.Options(1)
+	o.Cluster.Listen, o.Cluster.StoreDir = bustest.FreeAddress(t), t.TempDir()
+	twin, err := bus.OpenServer(t.Context(), o)
+	require.NoError(t, err)
+	defer twin.Close()
+	select {
+	case err := <-taken:
+		require.ErrorIs(t, err, cluster.ErrNodeIDTaken)
+		require.ErrorContains(t, err, "node 1")
+	case <-time.After(bustest.WaitMax):
+		t.Fatal("nobody noticed")
+	}
+}
+
+func TestServerPortInUse(t *testing.T) {
+	c := bustest.NewCluster(t, 2, nil)
+	l, err := net.Listen("tcp", c.Peers[1])
+	require.NoError(t, err)
+	defer l.Close()
+	_, err = bus.OpenServer(t.Context(), c.Options(1))
+	require.ErrorContains(t, err, "address already in use")
+}
+
+func TestClusterOptionsValidate(t *testing.T) {
+	good := bus.Options{Listen: "127.0.0.1:1", StoreDir: "d", Peers: map[messages.NodeID]string{1: "127.0.0.1:1", 2: "127.0.0.1:2"}}
+	require.NoError(t, good.Validate(1))
+	for _, tc := range []struct {
+		name   string
+		change func(*bus.Options)
+		want   []string
+	}{
+		{"nothing set", func(o *bus.Options) { *o = bus.Options{} }, []string{"no folder", `listen address ""`, "no peers"}},
+		{"only itself", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{1: "127.0.0.1:1"} }, []string{"no peers"}},
+		{"bad port", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} }, []string{"node 2 \"127.0.0.1:0\": port"}},
+		{"same address", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
+		{"half TLS", func(o *bus.Options) { o.TLSCert = "c" }, []string{"1 of these 3"}},
+		{"user and token", func(o *bus.Options) { o.User, o.Password, o.Token = "u", "p", "t" }, []string{"token and a user"}},
+		{"user alone", func(o *bus.Options) { o.User = "u" }, []string{"together"}},
+		{"bcrypt", func(o *bus.Options) { o.Token = "$2a$11$x" }, []string{"bcrypt"}},
+		{"open to the world", func(o *bus.Options) { o.Listen = "0.0.0.0:7000" }, []string{"neither TLS nor credentials", "cluster.allow.clear=true"}},
+		{"a password in the clear", func(o *bus.Options) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
+		{"a peer elsewhere", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "node2:7000"}; o.AllowClear = true }, []string{"neither TLS nor credentials"}},
+		{"name", func(o *bus.Options) { o.Name = "a b" }, []string{"white space"}},
+		{"beats", func(o *bus.Options) { o.DeadAfter = 300 * time.Millisecond }, []string{"two beats"}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			o := good
+			tc.change(&o)
+			err := o.Validate(1)
+			require.ErrorIs(t, err, cluster.ErrBadOption)
+			require.Len(t, strings.Split(err.Error(), "\n"), len(tc.want), "%v", err)
+			for _, w := range tc.want {
+				require.ErrorContains(t, err, w)
+			}
+			require.NotContains(t, err.Error(), "$2a$11$x")
+		})
+	}
+}
+
+// A name that was taken for loopback, and isn't, is found out.
+func TestMayListen(t *testing.T) {
+	here, there := net.IPv6loopback, net.IPv4zero
+	require.True(t, bus.MayListen(bus.Options{}, here))
+	require.False(t, bus.MayListen(bus.Options{}, there))
+	require.True(t, bus.MayListen(bus.Options{AllowClear: true}, there))
+	require.True(t, bus.MayListen(bus.Options{TLSCert: "c"}, there))
+}
+
+type testCA struct {
+	tb   testing.TB
+	dir  string
+	cert *x509.Certificate
+	key  *ecdsa.PrivateKey
+}
+
+func newTestCA(tb testing.TB) *testCA {
+	tb.Helper()
+	ca := &testCA{tb: tb, dir: tb.TempDir()}
+	ca.cert, ca.key = ca.sign("ca", nil)
+	return ca
+}
+
+// sign makes <name>.pem and <name>.key, signed by the CA or by itself.
+func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
+	ca.tb.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(ca.tb, err)
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, BasicConstraintsValid: true, IsCA: parent == nil,
+		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
+	}
+	signer := ca.key
+	if parent == nil {
+		parent, signer = template, key
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
+	require.NoError(ca.tb, err)
+	secret, err := x509.MarshalPKCS8PrivateKey(key)
+	require.NoError(ca.tb, err)
+	for suffix, block := range map[string]*pem.Block{".pem": {Type: "CERTIFICATE", Bytes: der}, ".key": {Type: "PRIVATE KEY", Bytes: secret}} {
+		require.NoError(ca.tb, os.WriteFile(filepath.Join(ca.dir, name+suffix), pem.EncodeToMemory(block), 0o600))
+	}
+	cert, err := x509.ParseCertificate(der)
+	require.NoError(ca.tb, err)
+	return cert, key
+}
+
+func (ca *testCA) issue(o *bus.Options, id messages.NodeID) {
+	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // tests run beside one another
+	ca.sign(name, ca.cert)
+	o.TLSCert, o.TLSKey, o.TLSCA = filepath.Join(ca.dir, name+".pem"), filepath.Join(ca.dir, name+".key"), filepath.Join(ca.dir, "ca.pem")
+}

@@ -1,0 +1,101 @@
+package stream
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"kagami/cluster/bus"
+	"kagami/messages"
+)
+
+// Widen gives the stream so many bytes of room beyond its limit.
+func (st *Stream) Widen(ctx context.Context, bytes int64) error {
+	info, err := st.led(ctx)
+	if err == nil {
+		c := info.Config
+		c.MaxBytes = st.config(StreamOptions{}).MaxBytes + bytes
+		err = st.update(ctx, c)
+	}
+	if err != nil {
+		return fmt.Errorf("give journal %s room: %w", st.name, err)
+	}
+	return nil
+}
+
+// Leader is the node that leads the stream.
+func (st *Stream) Leader(ctx context.Context) (messages.NodeID, error) {
+	info, err := st.led(ctx)
+	if err != nil {
+		return 0, fmt.Errorf("find leader of journal %s: %w", st.name, err)
+	}
+	id, ok := bus.NodeOfServer(info.Cluster.Leader)
+	if !ok {
+		return 0, fmt.Errorf("find leader of journal %s: server %s is no node", st.name, info.Cluster.Leader)
+	}
+	return id, nil
+}
+
+// StepDown moves the lead to a node, or away from the leader if preferred is
+// negative. It does nothing if that node leads, and with an external cluster, whose
+// servers aren't nodes, it does nothing for a node.
+func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error {
+	request := struct {
+		Placement any `json:"placement,omitempty"`
+	}{}
+	if preferred >= 0 {
+		if !st.streams.server.Embedded() {
+			return nil
+		}
+		if leader, err := st.Leader(ctx); err != nil || leader == preferred {
+			return err
+		}
+		request.Placement = map[string]string{"preferred": bus.ServerName(preferred)}
+	}
+	if err := st.streams.api(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, request, nil); err != nil {
+		return fmt.Errorf("move lead of journal %s to node %s: %w", st.name, strconv.Itoa(int(preferred)), err)
+	}
+	return nil
+}
+
+// GiveUp has the embedded server of this node give up the lead of the stream, if it has
+// it. It asks once.
+func (st *Stream) GiveUp(ctx context.Context) error {
+	if !st.streams.server.Embedded() {
+		return nil
+	}
+	if err := st.streams.tryAPI(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, struct{}{}, nil); err != nil {
+		return fmt.Errorf("give up the lead of journal %s: %w", st.name, err)
+	}
+	return nil
+}
+
+// Scale sets the number of replicas. It returns when the change was accepted;
+// new replicas catch up afterwards.
+func (st *Stream) Scale(ctx context.Context, replicas int) error {
+	info, err := st.led(ctx)
+	if err != nil {
+		return fmt.Errorf("scale journal %s: %w", st.name, err)
+	}
+	if info.Config.Replicas == replicas {
+		return nil
+	}
+	c := info.Config
+	c.Replicas, c.Placement = replicas, nil
+	if err := st.update(ctx, c); err != nil {
+		return fmt.Errorf("scale journal %s to %d replicas: %w", st.name, replicas, err)
+	}
+	return nil
+}
+
+// Evacuate has another server take the copy of a node, which leaves when that one has
+// caught up. It returns when the move was accepted.
+func (st *Stream) Evacuate(ctx context.Context, node messages.NodeID) error {
+	request := struct {
+		Peer string `json:"peer"`
+	}{bus.ServerName(node)}
+	if err := st.streams.api(ctx, "STREAM.PEER.EVACUATE."+st.stream, request, nil); err != nil {
+		return fmt.Errorf("move the copy of journal %s away from node %d: %w", st.name, node, err)
+	}
+	return nil
+}

@@ -1,0 +1,175 @@
+package stream
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
+)
+
+// BenchmarkStreamOwn is from publish to the author's own follower, three servers
+// on this machine. With one in flight it is the latency (p50, p99 are reported),
+// with 2 MiB in flight the throughput.
+func BenchmarkStreamOwn(b *testing.B) {
+	for _, tc := range []struct{ bytes, inFlight int }{{1 << 10, 1}, {64 << 10, 1}, {64 << 10, 32}, {256 << 10, 8}} {
+		b.Run(fmt.Sprintf("payload=%dKiB/inflight=%d", tc.bytes>>10, tc.inFlight), func(b *testing.B) {
+			c := bustest.StartCluster(b, 3, nil)
+			s := openTestStreams(b, c.Servers[1], nil)
+			st, err := s.Open(bustest.Context(b), "0", 3)
+			require.NoError(b, err)
+			publishSafely(b, st, "first") // what takes messages isn't known here at once
+			payload := make([]byte, tc.bytes)
+			ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
+			credits := make(chan struct{}, 2*tc.inFlight)
+			for range tc.inFlight {
+				credits <- struct{}{}
+			}
+			var following, acknowledged sync.WaitGroup
+			following.Go(func() {
+				_ = st.Follow(ctx, 2, func(uint64, []byte) error { credits <- struct{}{}; return nil })
+			})
+			publish := func(i int) {
+				<-credits
+				acknowledged.Add(1)
+				st.Publish(fmt.Sprintf("id%d", i), payload, func(_ uint64, err error) {
+					defer acknowledged.Done()
+					if err != nil {
+						b.Error(err)
+						credits <- struct{}{} // it may never come
+					}
+				})
+			}
+			for i := range 50 {
+				publish(-1 - i)
+			}
+			var took []time.Duration
+			var n int
+			cpu := cpuTime()
+			b.SetBytes(int64(tc.bytes))
+			b.ReportAllocs()
+			for b.Loop() {
+				start := time.Now()
+				publish(n)
+				n++
+				took = append(took, time.Since(start))
+			}
+			for range tc.inFlight {
+				<-credits
+			}
+			acknowledged.Wait() // an own message may come before its acknowledgement
+			b.ReportMetric((cpuTime()-cpu).Seconds()/(float64(n*tc.bytes)/1e9), "cpu-s/GB")
+			slices.Sort(took)
+			if tc.inFlight == 1 { // each waits for the one before
+				b.ReportMetric(float64(took[len(took)/2].Microseconds()), "p50-us")
+				b.ReportMetric(float64(took[len(took)*99/100].Microseconds()), "p99-us")
+			}
+			cancel()
+			following.Wait()
+		})
+	}
+}
+
+// BenchmarkStreamsIdle is what 17 streams of three replicas cost three servers
+// and their 51 followers while nothing is written: CPU time per second and
+// memory, all three nodes together.
+func BenchmarkStreamsIdle(b *testing.B) {
+	c := bustest.StartCluster(b, 3, nil)
+	base := heap()
+	ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
+	var following sync.WaitGroup
+	for _, srv := range c.Servers {
+		s := openTestStreams(b, srv, func(o *StreamsOptions) { o.CheckInterval = 2 * time.Second })
+		for i := range 17 {
+			st, err := s.Open(bustest.Context(b), fmt.Sprint(i), 3)
+			require.NoError(b, err)
+			following.Go(func() { _ = st.Follow(ctx, 1, func(uint64, []byte) error { return nil }) })
+		}
+	}
+	time.Sleep(3 * time.Second)
+	start, cpu := time.Now(), cpuTime()
+	for b.Loop() {
+		time.Sleep(5 * time.Second)
+	}
+	b.ReportMetric(100*(cpuTime()-cpu).Seconds()/time.Since(start).Seconds(), "cpu-%")
+	b.ReportMetric(float64(heap()-base)/(1<<20), "heap-MiB")
+	b.ReportMetric(float64(runtime.NumGoroutine()), "goroutines")
+	cancel()
+	following.Wait()
+}
+
+func cpuTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+func heap() uint64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return m.HeapInuse + m.StackInuse
+}
+
+// BenchmarkStreamPieces is the time until 1 MiB has come back, sent as one message and
+// as pieces one behind the other, in turns: their ratio is what counts. Every write is
+// synced, as in a cluster by default.
+func BenchmarkStreamPieces(b *testing.B) {
+	c := bustest.StartCluster(b, 3, func(o *bus.ServerOptions) { o.Cluster.SyncInterval = 0 })
+	var of []*Stream
+	ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
+	come := make(chan struct{}, 64)
+	var following sync.WaitGroup
+	for id := range c.Peers {
+		st, err := openTestStreams(b, c.Servers[id], nil).Open(bustest.Context(b), "0", 3)
+		require.NoError(b, err)
+		tell := func(uint64, []byte) error { return nil }
+		if of = append(of, st); len(of) == 1 {
+			tell = func(uint64, []byte) error { come <- struct{}{}; return nil }
+		}
+		following.Go(func() { _ = st.Follow(ctx, 1, tell) })
+	}
+	number := 0
+	send := func(pieces int) time.Duration {
+		payload := make([]byte, 1<<20/pieces)
+		begun := time.Now()
+		for range pieces {
+			number++
+			of[0].Publish(fmt.Sprint(number), payload, func(_ uint64, err error) {
+				if err != nil {
+					b.Error(err)
+				}
+			})
+		}
+		for range pieces {
+			<-come
+		}
+		return time.Since(begun)
+	}
+	for range 5 {
+		send(1)
+	}
+	took, cpu := map[int][]time.Duration{}, map[int]time.Duration{}
+	for b.Loop() {
+		for _, pieces := range []int{1, 4, 16} {
+			before := cpuTime()
+			took[pieces] = append(took[pieces], send(pieces))
+			cpu[pieces] += cpuTime() - before
+		}
+	}
+	for pieces, all := range took {
+		slices.Sort(all)
+		b.ReportMetric(float64(all[len(all)/2].Microseconds()), fmt.Sprintf("p50-us/%d", pieces))
+		b.ReportMetric(cpu[pieces].Seconds()/(float64(len(all))*(1<<20)/1e9), fmt.Sprintf("cpu-s/GB/%d", pieces))
+	}
+	cancel()
+	following.Wait()
+}

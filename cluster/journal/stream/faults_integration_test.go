@@ -1,0 +1,376 @@
+package stream
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
+	"kagami/cluster/journal"
+	"kagami/messages"
+)
+
+// TestStreamSurvivesNodes: elections, restarts and reconnects cost a follower
+// nothing, and what was published with an unknown outcome is there once.
+func TestStreamSurvivesNodes(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[1], nil)
+	st, err := s.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	f := follow(t, st, 1, false)
+
+	var want []string
+	publish := func(n int) {
+		texts := numbered(len(want)+1, len(want)+n)
+		want = append(want, texts...)
+		publishSafely(t, st, texts...)
+	}
+	publish(10)
+	for _, leader := range []messages.NodeID{2, 1, 3} {
+		require.NoError(t, st.StepDown(bustest.Context(t), leader))
+		publish(10)
+	}
+	require.NoError(t, st.StepDown(bustest.Context(t), -1))
+	publish(10)
+	for _, id := range []messages.NodeID{2, 3} {
+		c.Stop(id)
+		publish(10)
+		c.Start(id)
+		publish(10)
+	}
+	require.NoError(t, s.read.ForceReconnect())
+	publish(10)
+	require.NoError(t, s.send.ForceReconnect())
+	publish(10)
+	require.Equal(t, want, f.wait(t, len(want)))
+
+	// The last nodes but one leave: no quorum, an outcome that nobody knows.
+	c.Stop(2)
+	c.Stop(3)
+	require.ErrorIs(t, publishAll(st, "lonely")[0].err, ErrOutcomeUnknown)
+	c.Start(2)
+	publishSafely(t, st, "lonely")
+	require.Equal(t, append(want, "lonely"), f.wait(t, len(want)+1))
+}
+
+// TestRequestOverReconnect: a request that waits as its connection goes is made again.
+func TestRequestOverReconnect(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[1], nil)
+	other := openTestStreams(t, c.Servers[1], nil)
+	asked := 0
+	sub, err := other.read.Subscribe("ask", func(m *nats.Msg) {
+		if asked++; asked == 1 {
+			assert.NoError(t, s.read.ForceReconnect())
+			return
+		}
+		assert.NoError(t, m.Respond([]byte(`{}`)))
+	})
+	require.NoError(t, err)
+	require.NoError(t, other.read.Flush())
+	require.NoError(t, s.retry(bustest.Context(t), func(ctx context.Context) error {
+		_, err := s.request(ctx, &nats.Msg{Subject: "ask"})
+		return err
+	}))
+	require.NoError(t, sub.Unsubscribe())
+	require.Equal(t, 2, asked)
+}
+
+// TestStreamWentBack: journal folders that were put back to an older copy.
+func TestStreamWentBack(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	ids := []messages.NodeID{1, 2, 3}
+	s := openTestStreams(t, c.Servers[1], nil)
+	st, err := s.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	publishSafely(t, st, numbered(1, 10)...)
+	stopAll := func() {
+		require.NoError(t, s.Close())
+		for _, id := range ids {
+			c.Stop(id)
+		}
+	}
+	startAll := func() {
+		for _, id := range ids {
+			c.Start(id)
+		}
+		s = openTestStreams(t, c.Servers[1], nil)
+		st, err = s.Open(bustest.Context(t), "0", 3)
+		require.NoError(t, err)
+	}
+	stopAll()
+	for _, id := range ids {
+		copyFolder(t, c.StoreDir(id), filepath.Join(c.Dir, "copies", bus.ServerName(id)))
+	}
+	startAll()
+	publishSafely(t, st, numbered(11, 20)...)
+	require.Equal(t, numbered(15, 20), follow(t, st, 15, false).wait(t, 6))
+	stopAll()
+	for _, id := range ids {
+		copyFolder(t, filepath.Join(c.Dir, "copies", bus.ServerName(id)), c.StoreDir(id))
+	}
+	startAll()
+	require.ErrorIs(t, follow(t, st, 21, false).result(t), journal.ErrJournalWentBack)
+	require.ErrorIs(t, follow(t, st, 12, false).result(t), journal.ErrJournalWentBack)
+	ahead := follow(t, st, 11, false)
+	publishSafely(t, st, "other")
+	require.Equal(t, []string{"other"}, ahead.wait(t, 1))
+}
+
+// TestStreamScale: a stream of one node becomes one of three, which outlives it.
+func TestStreamScale(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[1], nil)
+	third := messages.NodeID(3)
+	st, err := s.OpenStream(bustest.Context(t), StreamOptions{Name: "0", Replicas: 1, Leader: &third})
+	require.NoError(t, err)
+	leader, err := st.Leader(bustest.Context(t))
+	require.NoError(t, err)
+	require.Equal(t, third, leader)
+	require.NoError(t, st.StepDown(bustest.Context(t), third), "it leads already")
+	f := follow(t, st, 1, false)
+	publishSafely(t, st, numbered(1, 10)...)
+	require.NoError(t, st.Scale(bustest.Context(t), 3))
+	require.NoError(t, st.Scale(bustest.Context(t), 3), "again")
+	bustest.Eventually(t, "three replicas without a lag", func() bool {
+		state, err := st.State(bustest.Context(t))
+		return err == nil && state.Replicas == 3 && len(state.Current) == 3 && !state.Moving
+	})
+	c.Stop(3)
+	publishSafely(t, st, numbered(11, 20)...)
+	require.Equal(t, numbered(1, 20), f.wait(t, 20))
+}
+
+// TestStreamLosesOneInside: a message that even the leader doesn't have any more,
+// between others that are there.
+func TestStreamLosesOneInside(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[1], nil)
+	st := s.stream("0")
+	config := st.config(StreamOptions{Replicas: 3})
+	config.DenyDelete = false
+	require.NoError(t, s.api(bustest.Context(t), "STREAM.CREATE."+st.stream, config, nil))
+	publishSafely(t, st, numbered(1, 6)...)
+	for _, lost := range []int{3, 4} {
+		require.NoError(t, s.api(bustest.Context(t), "STREAM.MSG.DELETE."+st.stream, map[string]int{"seq": lost}, nil))
+	}
+	f := follow(t, st, 1, false)
+	require.Equal(t, &journal.HoleError{Journal: "0", Next: 3, First: 5}, f.result(t))
+	require.Equal(t, 2, f.count())
+	require.Equal(t, numbered(5, 6), follow(t, st, 5, false).wait(t, 2))
+}
+
+// TestStreamWithoutDirectGet: no replica answers, so the leader does.
+func TestStreamWithoutDirectGet(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[1], nil)
+	st, err := s.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	publishSafely(t, st, numbered(1, 5)...)
+	info, err := st.led(bustest.Context(t))
+	require.NoError(t, err)
+	info.Config.AllowDirect = false
+	require.NoError(t, st.update(bustest.Context(t), info.Config))
+	require.Equal(t, numbered(1, 5), follow(t, st, 1, false).wait(t, 5))
+}
+
+func TestStreamWhoseInfoCounts(t *testing.T) {
+	peer := func(name string, active time.Duration, offline bool) *jetstream.PeerInfo {
+		return &jetstream.PeerInfo{Name: name, Active: active, Offline: offline}
+	}
+	for _, tc := range []struct {
+		name            string
+		cluster         *jetstream.ClusterInfo
+		leader, trusted bool
+	}{
+		{"no cluster", nil, false, false},
+		{"nobody leads", &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
+		{"a follower answers", &jetstream.ClusterInfo{Leader: "b", Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
+		{"leader, all there", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Second, false), peer("c", 0, false)}}, true, true},
+		{"leader, one lost", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Hour, false), peer("c", 0, false)}}, true, true},
+		{"leader cut off", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", 4*time.Second, false), peer("c", 0, true)}}, true, false},
+		{"one replica", &jetstream.ClusterInfo{Leader: "a"}, true, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			info := &jetstream.StreamInfo{Cluster: tc.cluster}
+			require.Equal(t, tc.leader, fromLeader(info))
+			require.Equal(t, tc.trusted, fromLeader(info) && hearsQuorum(info))
+		})
+	}
+}
+
+// TestStreamClosedWhileInFlight: every publish has one outcome.
+func TestStreamClosedWhileInFlight(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	s := openTestStreams(t, c.Servers[2], nil)
+	st, err := s.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	outcomes := make(chan error, 1000)
+	for _, text := range numbered(1, 1000) {
+		st.Publish(text, []byte(text), func(_ uint64, err error) { outcomes <- err })
+	}
+	require.NoError(t, s.Close())
+	var closed int
+	for range 1000 {
+		if err := <-outcomes; err != nil {
+			require.ErrorIs(t, err, cluster.ErrClosed)
+			closed++
+		}
+	}
+	t.Logf("%d of 1000 were in flight", closed)
+	again := openTestStreams(t, c.Servers[3], nil)
+	st, err = again.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	_, last, err := st.Bounds(bustest.Context(t))
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, int(last), 1000-closed)
+	texts := follow(t, st, 1, false).wait(t, int(last))
+	require.Equal(t, numbered(1, int(last)), texts[:last])
+	require.True(t, slices.IsSortedFunc(texts, func(a, b string) int { return len(a) - len(b) }))
+}
+
+// copyFolder puts a copy of a folder in the place of another.
+func copyFolder(tb testing.TB, from, to string) {
+	tb.Helper()
+	require.NoError(tb, os.RemoveAll(to))
+	require.NoError(tb, os.CopyFS(to, os.DirFS(from)))
+}
+
+// TestStreamSurvivesKills: the stream's leader is killed, and another is stopped
+// for longer than an election and goes on believing that it leads.
+func TestStreamSurvivesKills(t *testing.T) {
+	c := bustest.NewCluster(t, 3, nil)
+	srv, second, third := c.Start(1), c.StartChild(2), c.StartChild(3)
+	s := openTestStreams(t, srv, func(o *StreamsOptions) { o.PublishTimeout = 3 * time.Second })
+	st, err := s.Open(bustest.Context(t), "0", 3)
+	require.NoError(t, err)
+	f := follow(t, st, 1, false)
+	var want []string
+	publish := func(n int) {
+		texts := numbered(len(want)+1, len(want)+n)
+		want = append(want, texts...)
+		publishSafely(t, st, texts...)
+	}
+	lead := func(id messages.NodeID) {
+		t.Helper()
+		bustest.Eventually(t, "the lead of a node", func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			if st.StepDown(ctx, id) != nil {
+				return false
+			}
+			got, err := st.Leader(ctx)
+			return err == nil && got == id
+		})
+	}
+	publish(10)
+	lead(2)
+	publish(10)
+	second.Kill()
+	publish(10)
+	second = c.StartChild(2)
+	publish(10)
+	lead(3)
+	publish(10)
+	third.Signal(syscall.SIGSTOP)
+	publish(10)
+	third.Signal(syscall.SIGCONT)
+	publish(50)
+	second.Kill()
+	third.Kill()
+	c.StartChild(3)
+	publish(10)
+	require.Equal(t, want, f.wait(t, len(want)))
+	require.Equal(t, want, follow(t, st, 1, false).wait(t, len(want)), "as it is stored")
+}
+
+// peersOf are the nodes whose servers have a copy of a stream.
+func peersOf(t *testing.T, st *Stream) (peers []messages.NodeID, leader messages.NodeID) {
+	t.Helper()
+	info := new(jetstream.StreamInfo)
+	if err := st.streams.tryAPI(bustest.Context(t), "STREAM.INFO."+st.stream, nil, info); err != nil || info.Cluster == nil {
+		return nil, messages.NoNode
+	}
+	leader, _ = bus.NodeOfServer(info.Cluster.Leader)
+	peers = append(peers, leader)
+	for _, p := range info.Cluster.Replicas {
+		id, _ := bus.NodeOfServer(p.Name)
+		peers = append(peers, id)
+	}
+	slices.Sort(peers)
+	return slices.Compact(peers), leader
+}
+
+// A dead server is taken out: its streams get other copies, two of the three that are
+// left are a majority again, and an empty one of its name is let in again.
+func TestServerRemoved(t *testing.T) {
+	c := bustest.StartCluster(t, 4, nil)
+	all := []messages.NodeID{1, 2, 3, 4}
+	s := openTestStreams(t, c.Servers[1], nil)
+	var streams []*Stream
+	for _, name := range []string{"0", "1", "2", "3", "4", "5"} {
+		st, err := s.Open(bustest.Context(t), name, 3)
+		require.NoError(t, err)
+		streams = append(streams, st)
+	}
+	var had []*Stream
+	for _, st := range streams {
+		bustest.Eventually(t, "peers of "+st.Name(), func() bool { peers, _ := peersOf(t, st); return len(peers) == 3 })
+		if peers, _ := peersOf(t, st); slices.Contains(peers, 4) {
+			had = append(had, st)
+		}
+	}
+	require.NotEmpty(t, had)
+	members, err := c.Servers[1].JournalServers(append(all, 9))
+	require.NoError(t, err)
+	require.Equal(t, all, members)
+
+	c.Stop(4)
+	bustest.Eventually(t, "node 4 is taken out", func() bool {
+		if err := c.Servers[1].RemoveServer(bustest.Context(t), 4); err != nil {
+			t.Log(err)
+			return false
+		}
+		members, err := c.Servers[2].JournalServers(all)
+		return err == nil && slices.Equal(members, []messages.NodeID{1, 2, 3})
+	})
+	require.NoError(t, c.Servers[1].RemoveServer(bustest.Context(t), 4), "again")
+	for _, st := range streams {
+		bustest.Eventually(t, "copies of "+st.Name(), func() bool {
+			peers, _ := peersOf(t, st)
+			state, err := st.State(bustest.Context(t))
+			return slices.Equal(peers, []messages.NodeID{1, 2, 3}) && err == nil && len(state.Current) == 3
+		})
+	}
+	c.Stop(3) // two of three make streams
+	_, err = s.Open(bustest.Context(t), "two", 1)
+	require.NoError(t, err)
+	c.Start(3)
+
+	c.Dir = t.TempDir() // node 4 comes with an empty folder
+	c.Start(4)
+	bustest.Eventually(t, "node 4 is one of them again", func() bool {
+		members, err := c.Servers[1].JournalServers(all)
+		return err == nil && slices.Equal(members, all)
+	})
+	other := openTestStreams(t, c.Servers[4], nil)
+	node := messages.NodeID(4)
+	st, err := other.OpenStream(bustest.Context(t), StreamOptions{Name: "on-4", Replicas: 1, Leader: &node})
+	require.NoError(t, err)
+	bustest.Eventually(t, "a stream on node 4", func() bool { _, leader := peersOf(t, st); return leader == 4 })
+}
+
+func TestStreamLosesNothingWithShortElections(t *testing.T) {
+	bustest.RunWithShortElections(t, "TestStreamSurvivesKills", "TestStreamScale")
+}

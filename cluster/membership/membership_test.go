@@ -1,0 +1,222 @@
+package membership
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
+	"kagami/cluster/journal"
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/persistence"
+)
+
+func TestChooseClusterID(t *testing.T) {
+	for _, tc := range []struct {
+		name, stored, configured, want string
+		wantErr                        error
+	}{
+		{"stored", "A", "", "A", nil},
+		{"both alike", "A", "A", "A", nil},
+		{"configured", "", "B", "B", nil},
+		{"foreign folder", "A", "B", "", persistence.ErrForeignFolder},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			got, err := ChooseClusterID(tc.stored, tc.configured)
+			require.ErrorIs(t, err, tc.wantErr)
+			require.Equal(t, tc.want, got)
+		})
+	}
+	form := regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_-]{21}$`)
+	seen := map[string]bool{}
+	for range 1000 {
+		id, err := ChooseClusterID("", "")
+		require.NoError(t, err)
+		require.Regexp(t, form, id)
+		require.False(t, seen[id])
+		seen[id] = true
+	}
+}
+
+func TestMembershipOfOne(t *testing.T) {
+	m := NewMembership(4)
+	require.Equal(t, messages.NodeID(4), m.Self())
+	require.Equal(t, []messages.NodeID{4}, m.Live())
+	require.True(t, m.IsLive(4))
+	require.False(t, m.IsLive(5))
+	m.Watch(func() {})()
+	m.SetSource(func() Beat { return Beat{Leads: 3} })
+	b, age, ok := m.Beat(4)
+	require.Equal(t, Beat{Node: 4, Leads: 3}, b)
+	require.True(t, ok)
+	require.Zero(t, age)
+	_, _, ok = m.Beat(5)
+	require.False(t, ok)
+	require.NoError(t, m.Close())
+	require.NoError(t, m.Close())
+}
+
+func openTestMembership(tb testing.TB, b *bus.Bus, change func(*MembershipOptions)) *Membership {
+	tb.Helper()
+	o := MembershipOptions{Bus: b, Interval: 20 * time.Millisecond, DeadAfter: 10 * time.Second, Logger: zap.NewNop()}
+	if change != nil {
+		change(&o)
+	}
+	m, err := OpenMembership(tb.Context(), o)
+	require.NoError(tb, err)
+	tb.Cleanup(func() { require.NoError(tb, m.Close()) })
+	return m
+}
+
+func TestMembershipOfThree(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	members := map[messages.NodeID]*Membership{}
+	for id := range c.Servers {
+		members[id] = openTestMembership(t, c.Bus(id), nil)
+	}
+	members[2].SetSource(func() Beat {
+		return Beat{Node: 77, Leads: 5, Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x")}
+	})
+	all := []messages.NodeID{1, 2, 3}
+	for id, m := range members {
+		require.Equal(t, id, m.Self())
+		bustest.Eventually(t, "all alive", func() bool { return slices.Equal(all, m.Live()) })
+	}
+	bustest.Eventually(t, "the load of a beat", func() bool { b, _, _ := members[1].Beat(2); return b.Leads == 5 })
+	b, _, ok := members[1].Beat(2)
+	require.True(t, ok)
+	require.Equal(t, Beat{
+		Node: 2, Incarnation: members[2].Incarnation(), Number: b.Number, Leads: 5,
+		Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x"),
+	}, b)
+	_, _, ok = members[1].Beat(4)
+	require.False(t, ok)
+	own, _, ok := members[2].Beat(2)
+	require.True(t, ok)
+	require.Equal(t, 5, own.Leads)
+
+	// A goodbye is seen at once: long before ten seconds of silence.
+	changed := make(chan struct{}, 10)
+	cancel := members[1].Watch(func() { changed <- struct{}{} })
+	defer cancel()
+	require.NoError(t, members[3].Close())
+	<-changed
+	require.Equal(t, []messages.NodeID{1, 2}, members[1].Live())
+	require.False(t, members[1].IsLive(3))
+	require.True(t, members[1].IsLive(2))
+	again := openTestMembership(t, c.Bus(3), nil)
+	<-changed
+	require.True(t, members[1].IsLive(3))
+	require.NotEqual(t, members[3].Incarnation(), again.Incarnation())
+}
+
+func TestMembershipDeath(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 300 * time.Millisecond })
+	dying := c.Bus(2)
+	openTestMembership(t, dying, nil)
+	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
+	require.NoError(t, dying.Close()) // without a goodbye
+	bustest.Eventually(t, "death", func() bool { return !m.IsLive(2) })
+	_, age, ok := m.Beat(2)
+	require.True(t, ok, "the last beat stays")
+	require.GreaterOrEqual(t, age, 300*time.Millisecond)
+}
+
+// TestMembershipNodeIDTaken: two processes of one id, as they are seen by one of
+// them and by another node.
+func TestMembershipNodeIDTaken(t *testing.T) {
+	c := bustest.StartCluster(t, 2, nil)
+	var errs [3]chan error
+	taken := func(i int) func(*MembershipOptions) {
+		errs[i] = make(chan error, 1)
+		return func(o *MembershipOptions) {
+			o.OnNodeIDTaken = func(err error) {
+				select {
+				case errs[i] <- err:
+				default:
+				}
+			}
+		}
+	}
+	openTestMembership(t, c.Bus(1), taken(0))
+	openTestMembership(t, c.Bus(1), taken(1))
+	openTestMembership(t, c.Bus(2), taken(2))
+	for _, ch := range errs {
+		err := <-ch
+		require.ErrorIs(t, err, cluster.ErrNodeIDTaken)
+		require.ErrorContains(t, err, "node 1")
+	}
+}
+
+// stoppedClock lets a test say how long a process was away.
+type stoppedClock struct {
+	clock.Wall
+	ahead atomic.Int64
+}
+
+func (c *stoppedClock) Now() time.Time { return c.Wall.Now().Add(time.Duration(c.ahead.Load())) }
+
+// TestMembershipAway: a process that didn't run tells its owner, and holds
+// nobody for dead because of it.
+func TestMembershipAway(t *testing.T) {
+	c := bustest.StartCluster(t, 2, nil)
+	jump := &stoppedClock{}
+	away := make(chan time.Duration, 1)
+	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) {
+		o.Clock, o.OnAway = jump, func(d time.Duration) { away <- d }
+	})
+	openTestMembership(t, c.Bus(2), nil)
+	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
+	var fewer atomic.Bool
+	defer m.Watch(func() { fewer.Store(true) })()
+	jump.ahead.Store(int64(time.Hour))
+	require.GreaterOrEqual(t, <-away, time.Hour)
+	require.Equal(t, []messages.NodeID{1, 2}, m.Live())
+	require.False(t, fewer.Load())
+}
+
+// TestMembershipOfStoppedProcess: it is dead for the others, and knows that it
+// was when it runs again. One that ends in order says goodbye.
+func TestMembershipOfStoppedProcess(t *testing.T) {
+	c := bustest.NewCluster(t, 2, func(o *bus.ServerOptions) { o.Cluster.DeadAfter = 3 * time.Second })
+	c.Start(1)
+	second := c.StartChild(2)
+	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 3 * time.Second })
+	bustest.Eventually(t, "the other one", func() bool { return m.IsLive(2) })
+	second.Signal(syscall.SIGSTOP)
+	bustest.Eventually(t, "its death", func() bool { return !m.IsLive(2) })
+	second.Signal(syscall.SIGCONT)
+	second.ExpectLine("away")
+	bustest.Eventually(t, "the other one again", func() bool { return m.IsLive(2) })
+	require.NoError(t, second.Stdin.Close())
+	bustest.Eventually(t, "its goodbye", func() bool { return !m.IsLive(2) })
+	b, _, _ := m.Beat(2)
+	require.True(t, b.bye)
+}
+
+func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }
+
+// joinFromChild makes a child process a member. It prints "away" after it was suspended.
+func joinFromChild(s *bus.Server, o bus.Options) (stop func(), err error) {
+	b, err := bus.OpenBus(context.Background(), bus.BusOptions{ClusterID: bustest.ClusterID, Node: s.Node(), Server: s, Logger: zap.NewNop()})
+	if err != nil {
+		return nil, err
+	}
+	m, err := OpenMembership(context.Background(), MembershipOptions{
+		Bus: b, Interval: 50 * time.Millisecond, DeadAfter: o.DeadAfter, Logger: zap.NewNop(),
+		OnAway: func(time.Duration) { _, _ = os.Stdout.WriteString("away\n") },
+	})
+	return func() { _, _ = m.Close(), b.Close() }, err
+}

@@ -1,0 +1,249 @@
+package replica
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
+	"kagami/persistence"
+	"kagami/persistence/faultfs"
+	"kagami/persistence/quarantine"
+)
+
+var (
+	testRemoval   = messages.Removal{Reason: messages.RemovalFailback, Principal: "User:ops", Detail: "test"}
+	sourceDeleted = messages.Removal{Reason: messages.RemovalSourceDeleted}
+)
+
+func unknownDisk() (total, free int64) { return -1, -1 }
+
+func openQuarantine(t *testing.T, fs persistence.FS, dir string) *quarantine.Store {
+	t.Helper()
+	q, err := quarantine.Open(quarantine.Options{FS: fs, DataDir: dir, Clock: clock.Wall{}, Logger: zap.NewNop(), Disk: unknownDisk})
+	require.NoError(t, err)
+	return q
+}
+
+// quarantined returns the batches of all entries.
+func quarantined(t *testing.T, q *quarantine.Store) (batches []byte) {
+	t.Helper()
+	for _, e := range q.List() {
+		for at := (quarantine.Cursor{Offset: e.StartOffset}); at.Offset < e.EndOffset; {
+			page, err := q.Read(e.Topic, e.ID, at, false)
+			require.NoError(t, err)
+			batches, at = append(batches, page.Batches...), page.Next
+		}
+	}
+	return batches
+}
+
+// batchRange returns one batch for each offset in [from, to).
+func batchRange(from, to int64) (batches []byte) {
+	for offset := from; offset < to; offset++ {
+		b := batch.Single(1000, []byte("key"), fmt.Append(nil, offset))
+		batch.SetOffsetAndEpoch(b, offset, 0)
+		batches = append(batches, b...)
+	}
+	return batches
+}
+
+func mirrorInto(t *testing.T, r *Replica, batches ...[]byte) {
+	t.Helper()
+	_, err := r.SetMode(t.Context(), messages.ModeMirroring)
+	require.NoError(t, err)
+	for rest := bytes.Join(batches, nil); len(rest) > 0; {
+		var b []byte
+		_, b, rest, err = batch.Next(rest)
+		require.NoError(t, err)
+		batch.SetOffsetAndEpoch(b, r.State().End, 0)
+		_, err = r.AppendMirror(t.Context(), r.State().End, b)
+		require.NoError(t, err)
+	}
+	require.NoError(t, r.Flush(t.Context()))
+}
+
+// quarantiningReplica opens the only replica of a partition with small segments.
+func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
+	t.Helper()
+	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: fs, FlushInterval: -1})
+	require.NoError(t, err)
+	checkpoints, err := OpenCheckpoints(fs, "/data", zap.NewNop())
+	require.NoError(t, err)
+	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // they fail after a crash
+	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}
+	log, err := openOrCreate(t.Context(), m, info, persistence.Config{SegmentBytes: 1000})
+	require.NoError(t, err)
+	r, err := OpenReplica(ReplicaOptions{
+		Key: info.Key, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: checkpoints, Logger: zap.NewNop(),
+		quarantine: &nodeQuarantine{Store: openQuarantine(t, fs, "/data"), clock: fixedTime{}, log: zap.NewNop()},
+	})
+	require.NoError(t, err)
+	require.NoError(t, r.Claim(t.Context(), 5))
+	return r
+}
+
+type fixedTime struct{ clock.Wall }
+
+func (fixedTime) Now() time.Time { return time.UnixMilli(2000) }
+
+// removalCase removes [from, to) of a log with the offsets 0 to 39.
+type removalCase struct {
+	from, to int64
+	run      func(*Replica) error
+}
+
+func removalCases(t *testing.T) map[string]removalCase {
+	t.Helper()
+	return map[string]removalCase{
+		"tail":      {17, 40, func(r *Replica) error { _, err := r.Truncate(t.Context(), 17, testRemoval); return err }},
+		"to zero":   {0, 40, func(r *Replica) error { _, err := r.Truncate(t.Context(), 0, testRemoval); return err }},
+		"restart":   {0, 40, func(r *Replica) error { _, _, err := r.RestartAt(t.Context(), 99, testRemoval); return err }},
+		"log start": {0, 17, func(r *Replica) error { return r.FollowLogStart(t.Context(), 17, sourceDeleted) }},
+	}
+}
+
+func TestRemovedRecordsSurviveACrashAtAnyPoint(t *testing.T) {
+	for name, c := range removalCases(t) {
+		for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
+			for step, crashed := 1, true; crashed; step++ {
+				fs := faultfs.New()
+				r := quarantiningReplica(t, fs)
+				mirrorInto(t, r, batchRange(0, 40))
+				fs.CrashAt = fs.Effects() + step
+				err := c.run(r)
+				crashed = fs.Crashed()
+				require.True(t, crashed || err == nil, err)
+
+				fs = fs.Restart(loss, rand.New(rand.NewPCG(1, uint64(step))))
+				r = quarantiningReplica(t, fs)
+				require.NoError(t, c.run(r))
+				mirrorInto(t, r, batchRange(100, 103))
+				q := openQuarantine(t, fs.Restart(faultfs.LoseUnsynced, nil), "/data")
+				require.Equal(t, batchRange(c.from, c.to), quarantined(t, q), "%s, %s, step %d", name, loss, step)
+			}
+		}
+	}
+}
+
+func TestFullDiskRefusesATruncationButFollowsTheLogStart(t *testing.T) {
+	fs := faultfs.New()
+	r := quarantiningReplica(t, fs)
+	mirrorInto(t, r, batchRange(0, 40))
+	fs.Fault = func(op faultfs.Op) error {
+		if op.Kind == "write" && strings.Contains(op.Name, "quarantine") {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	_, err := r.Truncate(t.Context(), 17, testRemoval)
+	require.ErrorIs(t, err, persistence.ErrStorage)
+	require.NoError(t, r.FollowLogStart(t.Context(), 5, sourceDeleted))
+	require.Equal(t, [2]int64{5, 40}, [2]int64{r.State().LogStart, r.State().End})
+	fs.Fault = nil
+	_, err = r.Truncate(t.Context(), 17, testRemoval)
+	require.NoError(t, err)
+	require.Equal(t, batchRange(17, 40), quarantined(t, r.quarantine.Store))
+}
+
+func TestStopMarkersAloneAreNotQuarantined(t *testing.T) {
+	for _, row := range []struct{ records, truncateTo, entries int64 }{{0, 0, 0}, {5, 5, 0}, {5, 0, 1}} {
+		r := quarantiningReplica(t, faultfs.New())
+		mirrorInto(t, r, batchRange(0, row.records), batch.MirrorPIDReset(0, 1000, "source"))
+		_, err := r.Truncate(t.Context(), row.truncateTo, messages.Removal{Reason: messages.RemovalStopMarkers})
+		require.NoError(t, err)
+		require.Len(t, r.quarantine.List(), int(row.entries), row)
+	}
+}
+
+func TestTruncationNeedsRecopyWhereTheCleanerReliedOnTheTail(t *testing.T) {
+	r := quarantiningReplica(t, faultfs.New())
+	transactional := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional}, batch.Record{Key: []byte("k")})
+	mirrorInto(t, r, batchRange(0, 9), transactional)
+	require.NoError(t, r.Roll(t.Context()))
+	mirrorInto(t, r, batchRange(10, 12), batch.AbortMarker(1, 0, 0, 1000), batchRange(13, 15))
+	require.False(t, r.TruncationNeedsRecopy(9))
+	_, err := r.Compact(t.Context(), persistence.CompactionPolicy{Force: true, NowMillis: 2000})
+	require.NoError(t, err)
+	for offset, want := range map[int64]bool{0: false, 5: true, 9: true, 10: true, 12: true, 13: false, 15: false} {
+		require.Equal(t, want, r.TruncationNeedsRecopy(offset), offset)
+	}
+}
+
+// mirroredOnThree returns a cluster whose mirror topic t has 40 old records and keeps them forever.
+func mirroredOnThree(t *testing.T) *several {
+	t.Helper()
+	s := newSeveral(t, 1, 2, 3)
+	s.topic("t", 7, 1, 2, 3)
+	s.nodes[1].change(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
+	mirrorInto(t, s.nodes[1].get("t"), batchRange(0, 40))
+	s.equal(1, "t")
+	return s
+}
+
+func TestEveryReplicaQuarantines(t *testing.T) {
+	for name, c := range removalCases(t) {
+		t.Run(name, func(t *testing.T) {
+			s := mirroredOnThree(t)
+			s.nodes[2].stop() // replays the journal
+			s.nodes[3].stop() // is repaired from a peer
+			r := s.nodes[1].get("t")
+			require.NoError(t, c.run(r))
+			mirrorInto(t, r, batchRange(0, 1))
+			s.nodes[2].start()
+			s.equal(1, "t")
+			for id := range int32(severalShards) {
+				_, last, _ := s.streams[id].Bounds(t.Context())
+				s.streams[id].purge(last)
+			}
+			s.nodes[3].start()
+			s.equal(1, "t")
+			want := batchRange(c.from, c.to)
+			require.Equal(t, want, quarantined(t, s.nodes[1].quarantine))
+			require.Equal(t, want, quarantined(t, s.nodes[2].quarantine))
+			require.True(t, bytes.Contains(quarantined(t, s.nodes[3].quarantine), want))
+			leader, follower := s.nodes[1].quarantine.List()[0], s.nodes[2].quarantine.List()[0]
+			follower.Time = leader.Time
+			require.Equal(t, leader, follower)
+
+			s.nodes[1].change(&wire.RemoveTopicRecord{TopicID: messages.TopicID{7}})
+			for _, n := range s.nodes {
+				require.Empty(t, n.quarantine.List())
+			}
+		})
+	}
+}
+
+func TestCopiedRetentionIsQuarantinedAfterAFailover(t *testing.T) {
+	s := mirroredOnThree(t)
+	s.nodes[1].change(topicConfig("t", config.RetentionMs, "1"))
+	s.nodes[1].change(topicConfig("t", messages.MirrorNameConfig, ""))
+	r := s.nodes[1].get("t")
+	_, err := r.SetMode(t.Context(), messages.ModeWritable)
+	require.NoError(t, err)
+	s.nodes[1].replicas.RetainNow(t.Context())
+	for _, n := range s.nodes {
+		require.Eventually(t, func() bool { return n.get("t").State().LogStart == 40 }, 20*time.Second, time.Millisecond)
+		require.Equal(t, batchRange(0, 40), quarantined(t, n.quarantine))
+	}
+	require.EqualValues(t, 40, s.nodes[1].replicas.EarlyRemovals())
+}
+
+func TestRecordsAreQuarantinedWhenTheSourceEnablesCompaction(t *testing.T) {
+	s := mirroredOnThree(t)
+	s.nodes[1].change(topicConfig("t", config.CleanupPolicy, "compact"))
+	c := s.nodes[2].compact("t", 1<<40)
+	require.Positive(t, c.Segments)
+	require.Equal(t, batchRange(0, c.CleanedTo), quarantined(t, s.nodes[2].quarantine))
+}

@@ -1,0 +1,100 @@
+package replica
+
+import (
+	"context"
+	"errors"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence"
+)
+
+// idleRounds: retention looks at a log that nothing was appended to once in
+// that many rounds, at another one each time. Looking at a log loads it (files,
+// indexes, about 1 KB), and a node's idle logs should not all be loaded within
+// minutes of a start. With the default interval an idle log's records go at
+// most an hour late.
+const idleRounds = 12
+
+// retain runs retention again and again.
+func (rs *Replicas) retain(ctx context.Context) {
+	for round := 0; rs.opts.Clock.Sleep(ctx, rs.opts.RetentionInterval) == nil; round++ {
+		rs.expireProducers(ctx)
+		rs.retainIf(ctx, func(r *Replica) bool {
+			return r.retained.Load() != r.end.Load() || (int(r.key.TopicID[0])+int(r.key.Partition))%idleRounds == round%idleRounds
+		})
+	}
+}
+
+// expireProducers has all logs forget their idle producers, those that keep their records
+// for ever, too.
+func (rs *Replicas) expireProducers(ctx context.Context) {
+	now := rs.opts.Clock.Now().UnixMilli()
+	for _, t := range rs.all() {
+		for _, r := range t.replicas {
+			if ctx.Err() != nil {
+				return
+			}
+			if r != nil && r.log.SizeBytes() > 0 {
+				r.log.ExpireProducers(now)
+			}
+		}
+	}
+}
+
+// RetainNow is one round of retention over all logs; it returns how many
+// segments went. A failing log is logged and passed over.
+func (rs *Replicas) RetainNow(ctx context.Context) (deleted int) {
+	return rs.retainIf(ctx, func(*Replica) bool { return true })
+}
+
+func (rs *Replicas) retainIf(ctx context.Context, due func(*Replica) bool) (deleted int) {
+	for _, t := range rs.all() {
+		if t.settings.pending && (t.topic.Desired == messages.DesiredStopped || t.topic.Desired == messages.DesiredNone) {
+			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: set them on the topic, then delete its config "+config.MirrorConfigsPending,
+				zap.String(messages.FieldTopic, t.topic.Name))
+		}
+		if !t.settings.retains() {
+			continue
+		}
+		for _, r := range t.replicas {
+			if ctx.Err() != nil {
+				return deleted
+			}
+			if r != nil && t.settings.mayExpire(r.log.SizeBytes()) && due(r) {
+				deleted += rs.retainOne(ctx, r, t)
+			}
+		}
+	}
+	return deleted
+}
+
+// retainOne applies a topic's limits to one log. On a mirror topic only the limits that
+// the operator excluded from config sync may remove what the source still has.
+func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas) int {
+	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
+	n, err := r.applyRetention(ctx, p, true)
+	rs.mu.RLock()
+	mirror := rs.latest.Mirror(t.topic.Mirror)
+	rs.mu.RUnlock()
+	if mirror != nil && err == nil {
+		if !config.CopyExcluded(mirror.Configs, config.RetentionMs) {
+			p.Millis = -1
+		}
+		if !config.CopyExcluded(mirror.Configs, config.RetentionBytes) {
+			p.Bytes = -1
+		}
+		if p.Millis >= 0 || p.Bytes >= 0 {
+			var more int
+			more, err = r.ApplyRetention(ctx, p)
+			n += more
+		}
+	}
+	if err != nil && !errors.Is(err, cluster.ErrClosed) && ctx.Err() == nil {
+		rs.log.Warn("apply retention", zap.Stringer("log", r.tp), zap.Error(err))
+	}
+	return n
+}
