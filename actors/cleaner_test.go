@@ -20,6 +20,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/compact"
+	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
 )
 
@@ -53,7 +54,7 @@ func (l *cleanLog) answers(c persistence.Compaction, err error) {
 
 func newCleanLog(tb testing.TB, id byte) *cleanLog {
 	tb.Helper()
-	l := &cleanLog{Log: persistence.NewMemoryLog(persistence.Info{}, persistence.Config{}), key: messages.PartitionKey{TopicID: messages.TopicID{id}}}
+	l := &cleanLog{Log: logtest.NewLog(tb), key: messages.PartitionKey{TopicID: messages.TopicID{id}}}
 	l.grow(tb)
 	return l
 }

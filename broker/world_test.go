@@ -20,6 +20,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"
+	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
 )
 
@@ -166,7 +167,7 @@ func (w *world) newPartition(topic string, n int32) *fakePartition {
 	tp := messages.TopicPartition{Topic: topic, Partition: n}
 	info := persistence.Info{TopicPartition: tp, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), Partition: n}}
 	if w.disk == nil {
-		return newFakePartition(persistence.NewMemoryLog(info, persistence.Config{}))
+		return newFakePartition(logtest.NewLog(w.t))
 	}
 	if w.parts[tp] != nil { // deleted and created again
 		require.NoError(w.t, w.disk.Delete(w.t.Context(), tp))

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/messages"
 	"kagami/messages/batch"
 )
 
@@ -369,4 +370,8 @@ func (l *segLog) writeIndexes(s *segment, atLeast int) error {
 		l.mu.Unlock()
 	}
 	return nil
+}
+
+func emptyAppend(end int64) AppendInfo {
+	return AppendInfo{FirstOffset: end, LastOffset: end - 1, End: end, MaxTimestamp: noTimestamp, MaxEpoch: messages.NoEpoch}
 }

@@ -52,7 +52,7 @@ func (h *compactHistory) end() int64 {
 // twin is the log as it would be without compaction, with the batches below end.
 func (h *compactHistory) twin(end, start int64) persistence.Log {
 	h.t.Helper()
-	twin := persistence.NewMemoryLog(persistence.Info{}, compactConfig)
+	twin := persistence.NewModelLog(compactConfig)
 	for _, b := range h.batches {
 		if hd, _ := batch.ParseHeader(b); hd.LastOffset() < end {
 			_, err := twin.Append(b, persistence.AppendOptions{})
@@ -175,7 +175,7 @@ func (h *compactHistory) finish() {
 // a new replica does, comes to the same producers.
 func (h *compactHistory) sameProducers() {
 	h.t.Helper()
-	fresh := persistence.NewMemoryLog(persistence.Info{}, compactConfig)
+	fresh := persistence.NewModelLog(compactConfig)
 	_, err := fresh.Append(logtest.Contents(h.t, h.log, 1<<20), persistence.AppendOptions{CheckCRC: true})
 	require.NoError(h.t, err)
 	known := map[int64]persistence.ProducerEntry{}

@@ -44,17 +44,14 @@ func forced(l persistence.Log) persistence.CompactionPolicy {
 	return persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: l.End()}
 }
 
-func onBoth(t *testing.T, cfg persistence.Config, f func(t *testing.T, l persistence.Log)) {
+func newDiskLog(t *testing.T, cfg persistence.Config) persistence.Log {
 	t.Helper()
-	t.Run("disk", func(t *testing.T) {
-		m, err := persistence.Open(t.Context(), t.TempDir(), options(nil))
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, m.Close()) })
-		l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, cfg)
-		require.NoError(t, err)
-		f(t, l)
-	})
-	t.Run("memory", func(t *testing.T) { f(t, persistence.NewMemoryLog(persistence.Info{}, cfg)) })
+	m, err := persistence.Open(t.Context(), t.TempDir(), options(nil))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, m.Close()) })
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, cfg)
+	require.NoError(t, err)
+	return l
 }
 
 func recordsIn(tb testing.TB, l persistence.Log) (n int) {
@@ -70,18 +67,16 @@ func recordsIn(tb testing.TB, l persistence.Log) (n int) {
 // TestCompactionKeepsEnd: when everything behind the cleaned part is cut, the log ends
 // where the cleaned part ended, also after it was opened again.
 func TestCompactionKeepsEnd(t *testing.T) {
-	onBoth(t, persistence.Config{SegmentBytes: 500}, func(t *testing.T, l persistence.Log) {
-		t.Helper()
-		fillKeyed(t, l, 40, 3, 10)
-		c, err := l.Compact(t.Context(), forced(l))
-		require.NoError(t, err)
-		require.Equal(t, 1, c.Passes)
-		cut, err := l.Truncate(c.CleanedTo)
-		require.NoError(t, err)
-		require.Equal(t, c.CleanedTo, cut.From)
-		require.Equal(t, c.CleanedTo, l.End())
-		require.Equal(t, 3, recordsIn(t, l))
-	})
+	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+	fillKeyed(t, l, 40, 3, 10)
+	c, err := l.Compact(t.Context(), forced(l))
+	require.NoError(t, err)
+	require.Equal(t, 1, c.Passes)
+	cut, err := l.Truncate(c.CleanedTo)
+	require.NoError(t, err)
+	require.Equal(t, c.CleanedTo, cut.From)
+	require.Equal(t, c.CleanedTo, l.End())
+	require.Equal(t, 3, recordsIn(t, l))
 }
 
 // TestCompactionDue: when a log is cleaned, by Kafka's configs.
@@ -101,24 +96,22 @@ func TestCompactionDue(t *testing.T) {
 		{"older than max.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: first + 501, MinDirtyRatio: 1, MaxLagMillis: 500}, true, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			onBoth(t, persistence.Config{SegmentBytes: 500}, func(t *testing.T, l persistence.Log) {
-				t.Helper()
-				fillKeyed(t, l, 40, 3, 10)
-				c.p.HighWatermark = l.End()
-				got, err := l.Compact(t.Context(), c.p)
-				require.NoError(t, err)
-				require.Equal(t, c.due, got.Passes > 0)
-				if c.next > 0 {
-					require.InDelta(t, c.next, got.NextDue, 6) // of one record of the segment
-				}
-				if !c.due {
-					require.Equal(t, 40, recordsIn(t, l))
-					return
-				}
-				again, err := l.Compact(t.Context(), persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: got.CleanedTo})
-				require.NoError(t, err)
-				require.Zero(t, again.Passes, "nothing has come since")
-			})
+			l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+			fillKeyed(t, l, 40, 3, 10)
+			c.p.HighWatermark = l.End()
+			got, err := l.Compact(t.Context(), c.p)
+			require.NoError(t, err)
+			require.Equal(t, c.due, got.Passes > 0)
+			if c.next > 0 {
+				require.InDelta(t, c.next, got.NextDue, 6) // of one record of the segment
+			}
+			if !c.due {
+				require.Equal(t, 40, recordsIn(t, l))
+				return
+			}
+			again, err := l.Compact(t.Context(), persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: got.CleanedTo})
+			require.NoError(t, err)
+			require.Zero(t, again.Passes, "nothing has come since")
 		})
 	}
 }
@@ -126,25 +119,23 @@ func TestCompactionDue(t *testing.T) {
 // TestCompactionBounds: the active segment, and what is at or above the high watermark
 // or an open transaction, stays byte for byte.
 func TestCompactionBounds(t *testing.T) {
-	onBoth(t, persistence.Config{SegmentBytes: 500}, func(t *testing.T, l persistence.Log) {
-		t.Helper()
-		fillKeyed(t, l, 40, 1, 10)
-		p := forced(l)
-		p.HighWatermark = 20
-		c, err := l.Compact(t.Context(), p)
-		require.NoError(t, err)
-		require.LessOrEqual(t, c.CleanedTo, int64(20))
-		require.Greater(t, c.CleanedTo, int64(10))
-		require.Equal(t, 40-int(c.CleanedTo)+1, recordsIn(t, l))
-		txn := logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Time: 2000, Producer: 5, Txn: true})
-		open := l.End()
-		_, err = l.Append(txn, persistence.AppendOptions{})
-		require.NoError(t, err)
-		fillKeyed(t, l, 40, 1, 10)
-		c, err = l.Compact(t.Context(), forced(l))
-		require.NoError(t, err)
-		require.LessOrEqual(t, c.CleanedTo, open)
-	})
+	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+	fillKeyed(t, l, 40, 1, 10)
+	p := forced(l)
+	p.HighWatermark = 20
+	c, err := l.Compact(t.Context(), p)
+	require.NoError(t, err)
+	require.LessOrEqual(t, c.CleanedTo, int64(20))
+	require.Greater(t, c.CleanedTo, int64(10))
+	require.Equal(t, 40-int(c.CleanedTo)+1, recordsIn(t, l))
+	txn := logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Time: 2000, Producer: 5, Txn: true})
+	open := l.End()
+	_, err = l.Append(txn, persistence.AppendOptions{})
+	require.NoError(t, err)
+	fillKeyed(t, l, 40, 1, 10)
+	c, err = l.Compact(t.Context(), forced(l))
+	require.NoError(t, err)
+	require.LessOrEqual(t, c.CleanedTo, open)
 }
 
 // TestCompactionInPasses: a log with more keys than the map takes is cleaned in several

@@ -39,7 +39,7 @@ func (l lineage) end() int64 {
 
 func (l lineage) twin(tb testing.TB, end, start int64) persistence.Log {
 	tb.Helper()
-	twin := persistence.NewMemoryLog(persistence.Info{}, crashConfig)
+	twin := persistence.NewModelLog(crashConfig)
 	_, err := twin.RestartAt(l.base)
 	require.NoError(tb, err)
 	for _, b := range l.batches {

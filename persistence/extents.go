@@ -2,7 +2,6 @@ package persistence
 
 import (
 	"errors"
-	"fmt"
 	"io"
 )
 
@@ -69,9 +68,4 @@ func (l *segLog) narrow(s *segment, e *Extent) error {
 	}
 	e.Pos, e.Size = start, end-start
 	return nil
-}
-
-// WithExtents fails: a log in memory has no files.
-func (l *memLog) WithExtents(int64, int64, func([]Extent) error) error {
-	return fmt.Errorf("list segment files of %s: %w", l.info.TopicPartition, errors.ErrUnsupported)
 }

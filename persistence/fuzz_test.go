@@ -160,7 +160,7 @@ func FuzzRecordBatch(f *testing.F) {
 		fsys := faultfs.New()
 		_, l, err := openCrash(t, fsys)
 		require.NoError(t, err)
-		twin := persistence.NewMemoryLog(persistence.Info{}, crashConfig)
+		twin := persistence.NewModelLog(crashConfig)
 		_, err = twin.Append(b, persistence.AppendOptions{CheckCRC: true})
 		_, got := l.Append(b, persistence.AppendOptions{CheckCRC: true})
 		require.Equal(t, err == nil, got == nil, "%v and %v", err, got)

@@ -14,7 +14,7 @@ func options(fsys persistence.FS) persistence.Options {
 	return persistence.Options{ClusterID: "c", NodeID: 1, FS: fsys, FlushInterval: -1}
 }
 
-func openStore(tb testing.TB, dir string, o persistence.Options) logtest.Store {
+func openStore(tb testing.TB, dir string, o persistence.Options) *persistence.Manager {
 	tb.Helper()
 	m, err := persistence.Open(tb.Context(), dir, o)
 	require.NoError(tb, err)
@@ -25,7 +25,7 @@ func onOS(o persistence.Options) func(t *testing.T) logtest.Harness {
 	return func(t *testing.T) logtest.Harness {
 		t.Helper()
 		dir := t.TempDir()
-		return logtest.Harness{Open: func(tb testing.TB) logtest.Store {
+		return logtest.Harness{NewModel: persistence.NewModelLog, Open: func(tb testing.TB) *persistence.Manager {
 			tb.Helper()
 			return openStore(tb, dir, o)
 		}}
@@ -44,21 +44,12 @@ func TestLogOnFaultFS(t *testing.T) {
 	logtest.Run(t, func(*testing.T) logtest.Harness {
 		fsys := faultfs.New()
 		return logtest.Harness{
-			Open: func(tb testing.TB) logtest.Store {
+			NewModel: persistence.NewModelLog,
+			Open: func(tb testing.TB) *persistence.Manager {
 				tb.Helper()
 				return openStore(tb, "/data", options(fsys))
 			},
-			Crash: func(testing.TB, logtest.Store) { fsys = fsys.Restart(faultfs.LoseNothing, nil) },
+			Crash: func(testing.TB, *persistence.Manager) { fsys = fsys.Restart(faultfs.LoseNothing, nil) },
 		}
-	})
-}
-
-func TestLogInMemory(t *testing.T) {
-	logtest.Run(t, func(*testing.T) logtest.Harness {
-		m := persistence.NewMemory()
-		return logtest.Harness{Open: func(testing.TB) logtest.Store {
-			m.Reopen()
-			return m
-		}}
 	})
 }

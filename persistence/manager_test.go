@@ -204,7 +204,7 @@ func sideLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
 	fsys := faultfs.New()
 	m, l, err := openCrash(t, fsys)
 	require.NoError(t, err)
-	twin := persistence.NewMemoryLog(persistence.Info{}, crashConfig)
+	twin := persistence.NewModelLog(crashConfig)
 	for i := range int64(60) {
 		x := logtest.Build(logtest.Spec{Base: 2 * i, Count: 2, Epoch: int32(i / 10), Time: 1000 + i*3, Producer: 1 + i%3, Seq: int32(i/3) * 2, Txn: true})
 		if i%7 == 6 {

@@ -564,3 +564,31 @@ func (l *segLog) raiseLocked(offset int64) (int, error) {
 	}
 	return n, nil
 }
+
+// PlanCut is [Log.PlanCut].
+func (l *segLog) PlanCut(offset int64) (Cut, error) {
+	l.wmu.Lock()
+	defer l.wmu.Unlock()
+	if err := l.ensureLocked(); err != nil {
+		return Cut{}, err
+	}
+	end := l.End()
+	if offset >= end {
+		return Cut{From: end, To: end}, nil
+	}
+	l.fmu.Lock()
+	defer l.fmu.Unlock()
+	var p cutPoint
+	var err error
+	from := offset
+	if offset < l.LogStart() {
+		p, err = l.countCut(cutPoint{keep: 1})
+	} else {
+		p, err = l.findCut(offset)
+		from = p.end
+	}
+	if err != nil {
+		return Cut{}, fmt.Errorf("plan cut of %s to %d: %w", l.info.TopicPartition, offset, err)
+	}
+	return Cut{From: from, To: end, Records: p.records, Bytes: p.bytes}, nil
+}

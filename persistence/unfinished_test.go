@@ -25,7 +25,7 @@ type cutRig struct {
 
 func newCutRig(t *testing.T, batches int) *cutRig {
 	t.Helper()
-	g := &cutRig{fsys: faultfs.New(), twin: persistence.NewMemoryLog(persistence.Info{}, crashConfig)}
+	g := &cutRig{fsys: faultfs.New(), twin: persistence.NewModelLog(crashConfig)}
 	var err error
 	g.m, g.log, err = openCrash(t, g.fsys)
 	require.NoError(t, err)

@@ -18,6 +18,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/wire"
 	"kagami/persistence"
+	"kagami/persistence/logtest"
 	"kagami/persistence/metadata"
 )
 
@@ -261,7 +262,7 @@ func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
 
 // TestFilledCutIsRepeatable: a crash between the cut and the filling changes nothing.
 func TestFilledCutIsRepeatable(t *testing.T) {
-	l := persistence.NewMemoryLog(persistence.Info{}, persistence.Config{})
+	l := logtest.NewLog(t)
 	for _, at := range []int64{0, 10} {
 		b := batch.Single(5, []byte("k"), []byte("v"))
 		batch.SetOffsetAndEpoch(b, at, 3)

@@ -11,10 +11,10 @@ import (
 	"kagami/messages"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/configuration.md")
+var update = flag.Bool("update", false, "rewrite docs/reference/configuration.md")
 
 func TestReferenceIsUpToDate(t *testing.T) {
-	const file = "../../docs/configuration.md"
+	const file = "../../docs/reference/configuration.md"
 	want := Reference()
 	if *update {
 		if err := os.WriteFile(file, []byte(want), 0o600); err != nil {

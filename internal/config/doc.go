@@ -4,7 +4,7 @@
 // Its two main types are [Def], one key with its type, default, check and
 // documentation, and [Set], all keys of one kind of resource. A Set validates
 // values and whole maps, reporting every fault, and works out the effective
-// value of a key and where it comes from. The reference docs/configuration.md is
+// value of a key and where it comes from. The reference docs/reference/configuration.md is
 // generated from the definitions.
 //
 // The package owns no state: what is set on which resource stands in the

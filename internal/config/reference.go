@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Reference is the text of docs/configuration.md.
+// Reference is the text of docs/reference/configuration.md.
 func Reference() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration reference

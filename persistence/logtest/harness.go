@@ -1,7 +1,6 @@
 package logtest
 
 import (
-	"context"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -10,30 +9,34 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/persistence/faultfs"
 )
 
-// Store makes and opens logs: [persistence.Manager] and [persistence.Memory].
-type Store interface {
-	Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error)
-	Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error)
-	Delete(ctx context.Context, tp messages.TopicPartition) error
-	Infos() []persistence.Info
-	Close() error
+// NewLog returns an empty log on an in-memory file system. It is closed when the test ends.
+func NewLog(tb testing.TB) persistence.Log {
+	tb.Helper()
+	m, err := persistence.Open(tb.Context(), "/data", persistence.Options{FS: faultfs.New(), FlushInterval: -1})
+	require.NoError(tb, err)
+	tb.Cleanup(func() { _ = m.Close() })
+	l, err := m.Create(tb.Context(), persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}}, persistence.Config{})
+	require.NoError(tb, err)
+	return l
 }
 
 // Harness gives a test its store. Open opens what the last store that it gave
 // has left after its Close. Crash, if set, ends the current store as a process
 // that dies, which loses nothing that was appended.
 type Harness struct {
-	Open  func(t testing.TB) Store
-	Crash func(t testing.TB, s Store)
+	NewModel func(persistence.Config) persistence.Log
+	Open     func(t testing.TB) *persistence.Manager
+	Crash    func(t testing.TB, s *persistence.Manager)
 }
 
 // bench is one log under test, reopened now and then.
 type bench struct {
 	t   testing.TB
 	h   Harness
-	s   Store
+	s   *persistence.Manager
 	cfg persistence.Config
 	log persistence.Log
 	tp  messages.TopicPartition

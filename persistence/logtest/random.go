@@ -130,7 +130,7 @@ func testRandom(t *testing.T, h Harness) {
 	t.Helper()
 	for seed := range uint64(3) {
 		b := newBench(t, h, persistence.Config{SegmentBytes: 1500, IndexIntervalBytes: 150, SegmentMillis: 2000})
-		twin := persistence.NewMemoryLog(persistence.Info{}, b.cfg)
+		twin := h.NewModel(b.cfg)
 		script := NewScript(rand.New(rand.NewPCG(seed, 1)))
 		var history []string
 		ok := false

@@ -233,7 +233,7 @@ func testC13(t *testing.T, h Harness) {
 func testC15(t *testing.T, h Harness) {
 	t.Helper()
 	b := newBench(t, h, small)
-	twin := persistence.NewMemoryLog(persistence.Info{}, small)
+	twin := h.NewModel(small)
 	put := func(from, to int64, value string, epoch int32) {
 		for off := from; off < to; off++ {
 			x := Build(Spec{Base: off, Count: 1, Epoch: epoch, Time: off * 7 % 50, Value: value, Producer: 9, Seq: int32(off)})
