@@ -2,24 +2,25 @@ package fsm
 
 import "kagami/messages"
 
-// Reason is why the wish is compared with the state.
+// Reason says what prompted a comparison of the desired state with the stored state.
 type Reason int8
 
-// The reasons (a) to (d) of states.md.
+// The occasions on which [Evaluate] is called.
 const (
-	ReasonLeader  Reason = iota + 1 // (a) became leader
-	ReasonDesired                   // (b) mirror.name changed
-	ReasonRead                      // (c) the state has just been read
-	ReasonDone                      // (d) a transition has just finished
+	ReasonLeader  Reason = iota + 1 // This node became the leader.
+	ReasonDesired                   // The topic's mirror.name changed.
+	ReasonRead                      // The state was just read from the coordinator.
+	ReasonDone                      // A transition just finished.
 )
 
-// Evaluate compares the wish with the stored state: which event to feed, if any
-// (states.md, "Desired state versus stored state"). fromStop: FAILED was entered
-// from STOPPING.
+// Evaluate returns the event that moves a partition from its stored state towards the desired
+// state, or false if no event is needed. fromStop says that the partition entered FAILED from
+// STOPPING.
 //
-// "Enter again" is fed on (a) and (c) only: on (b) and (d) what runs goes on.
-func Evaluate(desired messages.Desired, state messages.State, fromStop bool, why Reason) (Event, bool) {
-	enter := why == ReasonLeader || why == ReasonRead
+// EventReenter is returned only for ReasonLeader and ReasonRead, because in the other cases the
+// work of the current state is already running.
+func Evaluate(desired messages.Desired, state messages.State, fromStop bool, reason Reason) (Event, bool) {
+	enter := reason == ReasonLeader || reason == ReasonRead
 	switch desired {
 	case messages.DesiredStopped:
 		switch state {

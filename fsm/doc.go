@@ -1,18 +1,15 @@
-// Package fsm decides what happens to a mirror partition: pure cores without
-// clock, network, goroutine or logger (spec: states.md).
+// Package fsm implements the state machine of a mirror partition (KIP-1279).
 //
-// The truth is one table of data, [Rows]: sources, event, guard, target,
-// effects and a sentence that says why. A transition that isn't in the table
-// doesn't exist. Three cores stand on it:
+// Start with table.go, which lists every [Transition] with its guard and effects. [Machine] runs
+// that table on looplab/fsm. [Partition] drives one Machine on the partition's leader: it takes an
+// [Input] and returns the [Output] values that its owner must carry out. A new state is always
+// persisted at the mirror coordinator before the machine moves and the work of that state begins.
 //
-//   - [Machine] asks looplab/fsm where an event leads and moves only when told;
-//   - [Partition] is the life of one partition on its leader: inputs go in,
-//     writes to persist and effects come out, in that order (persist, act, answer);
-//   - [Shard] is what one coordinator shard knows: a fold over the records of its
-//     __mirror_state partition. A plan of writes becomes records; committing the
-//     plan applies these records, so live state and replay can't differ.
+// The package uses no clock, network, goroutine or logger. Time and randomness are arguments, so
+// the partition actor and the simulation in test/sim run the same code. The subpackages hold the
+// coordinators' state machines in the same style.
 //
-// The owner of a core (an actor, the simulation) calls it from one goroutine.
-// Time and chance are arguments. Nothing here blocks, and nothing here is stored:
-// the caller persists what it is told to and reports back.
+// Three terms recur. The last mirror epoch (LME in identifiers) is the leader epoch of the last
+// batch mirrored before a stop; a failback truncates to it. The gate is the check that admits or
+// rejects client writes. A hold is a FAILED state that is not retried on a timer.
 package fsm

@@ -2,38 +2,29 @@ package fsm
 
 import "fmt"
 
-// Event is what can happen to a partition, as the table knows it.
+// Event triggers a [Transition].
 type Event int8
 
-// The events. The first three are the operator's wish, found to differ from the
-// state ([Evaluate] says when); the others are reports.
+// The first three events come from [Evaluate] when the desired state differs from the stored
+// state. The others report progress, failures and operator requests.
 const (
-	EventActive        Event = iota + 1 // desired = active
-	EventPaused                         // desired = paused
-	EventStopped                        // desired = stopped
-	EventAligned                        // the log is cut and the replicas may have converged
-	EventEpochAhead                     // a fetched batch epoch is above DLE
-	EventEpochRaised                    // a higher DLE is visible in local metadata
-	EventFetcherGone                    // the fetcher is removed, no append runs or can start
-	EventStopDone                       // the last step of the stop sequence is done
-	EventError                          // an error inside the state
-	EventRetry                          // the retry timer, or at once after a reset write
-	EventRecover                        // RecoverMirrorTopics, re-arm (OP-21, OP-26)
-	EventSourceChanged                  // the source's cluster id isn't the remembered one
-	EventMirrorDeleted                  // the mirror is gone
-	EventReenter                        // same state again: restart, new leader, reconnect
+	EventActive        Event = iota + 1 // The operator wants the topic mirrored.
+	EventPaused                         // The operator wants mirroring paused.
+	EventStopped                        // The operator wants mirroring stopped.
+	EventAligned                        // The log was truncated to match the source.
+	EventEpochAhead                     // A fetched batch's epoch exceeds the local leader epoch.
+	EventEpochRaised                    // A higher leader epoch is visible in local metadata.
+	EventFetcherGone                    // The fetcher was removed and can no longer append.
+	EventStopDone                       // The stop sequence finished.
+	EventError                          // The work of the current state failed.
+	EventRetry                          // The retry timer fired, or the attempts were just reset.
+	EventRecover                        // An operator ran --recover, or the failure's cause is gone.
+	EventSourceChanged                  // The source cluster or topic is not the expected one.
+	EventMirrorDeleted                  // The mirror was deleted.
+	EventReenter                        // Work must restart after a leader change or reconnect.
 )
 
-// Events lists every event.
-func Events() []Event {
-	out := make([]Event, 0, EventReenter)
-	for e := EventActive; e <= EventReenter; e++ {
-		out = append(out, e)
-	}
-	return out
-}
-
-// String is the event's name in diagrams and logs.
+// String returns the event's name as used in logs and the audit trail.
 func (e Event) String() string {
 	switch e {
 	case EventActive:
@@ -69,28 +60,28 @@ func (e Event) String() string {
 	}
 }
 
-// Effect is something that the owner of a partition does because of a
-// transition. The table names effects; the partition core turns each into an
-// [Output] with its arguments.
+// Effect is an action that a transition requires. [Partition] turns each effect into an [Output]
+// with concrete arguments.
 type Effect int8
 
-// The effects.
+// The effects that the transition table can use.
 const (
-	CloseGate       Effect = iota + 1 // refuse client writes
-	OpenGate                          // writable mode, accept client writes
-	StartTruncation                   // seal, ask the source for the LME, cut, wait for replicas
-	CreateFetcher                     // mirroring mode, fetch from the log end
-	RemoveFetcher                     // and wait until no append runs or can start
-	RequestBump                       // refresh the source epoch, raise DLE, wait for it
-	RunStopSequence                   // the six steps, each skipped if done
-	CancelWork                        // give up truncation wait, bump wait or steps
-	ScheduleRetry                     // by the retry policy, or none if permanent or held
-	CancelRetry                       // stop the timer
-	RetryNow                          // after the reset write
-	DropState                         // the coordinator writes tombstones
+	CloseGate       Effect = iota + 1 // Reject client writes.
+	OpenGate                          // Make the log writable and accept client writes.
+	StartTruncation                   // Truncate to the last mirror epoch and wait for replicas.
+	CreateFetcher                     // Start fetching from the log end offset.
+	RemoveFetcher                     // Stop fetching and wait for appends in flight.
+	RequestBump                       // Raise the local leader epoch above the source's.
+	RunStopSequence                   // Run the stop steps that are not done yet.
+	CancelWork                        // Abandon a truncation, epoch bump or stop step.
+	ScheduleRetry                     // Set the retry timer, unless held or out of attempts.
+	CancelRetry                       // Stop the retry timer.
+	RetryNow                          // Fire EventRetry immediately.
+	GiveUp                            // Report the failure as permanent.
+	DropState                         // The coordinator writes tombstones.
 )
 
-// String is the effect's name in diagrams and logs.
+// String returns the effect's name as used in the generated documentation.
 func (e Effect) String() string {
 	switch e {
 	case CloseGate:
@@ -115,6 +106,8 @@ func (e Effect) String() string {
 		return "cancel retry"
 	case RetryNow:
 		return "retry now"
+	case GiveUp:
+		return "give up"
 	case DropState:
 		return "drop state"
 	default:
@@ -122,18 +115,18 @@ func (e Effect) String() string {
 	}
 }
 
-// Persist says what a transition writes at the coordinator before its effects.
+// Persist says what a transition stores at the coordinator before it takes effect.
 type Persist int8
 
-// The kinds of write.
+// The kinds of record that a transition can store.
 const (
-	PersistState     Persist = iota + 1 // a MirrorPartitionState record of the target
-	PersistNothing                      // same state: nothing new
-	PersistReset                        // FAILED again, attempt 0 (reset write)
-	PersistTombstone                    // by the coordinator, when the mirror is deleted
+	PersistState     Persist = iota + 1 // A MirrorPartitionState record of the target state.
+	PersistNothing                      // No record, because the state does not change.
+	PersistReset                        // A FAILED record with the retry attempt reset to 0.
+	PersistTombstone                    // Tombstones, which the coordinator writes itself.
 )
 
-// String is the kind in words.
+// String returns a short lowercase name.
 func (p Persist) String() string {
 	switch p {
 	case PersistState:

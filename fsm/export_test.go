@@ -4,4 +4,4 @@ package fsm
 func (p *Partition) CurrentWork() uint32 { return p.work }
 
 // LastWriteNumber returns the number of the most recent read or write.
-func (p *Partition) LastWriteNumber() int64 { return p.number }
+func (p *Partition) LastWriteNumber() int64 { return p.writeNumber }

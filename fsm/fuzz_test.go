@@ -8,11 +8,10 @@ import (
 	"kagami/messages"
 )
 
-// FuzzTable feeds a partition any inputs in any order, stale and impossible ones
-// too. Invariants: no panic; one write in flight at most; a state is left only by
-// a row; what changes the log or the network comes after the answer to a write,
-// or out of a state that was read; the coordinator never refuses a write of a
-// leader that is alone.
+// FuzzTable feeds a partition arbitrary inputs, including stale and impossible ones. It checks
+// that at most one write is in flight, that every state change is in the table, that no work
+// starts before its state is persisted, and that the coordinator never rejects a write from the
+// only leader.
 func FuzzTable(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10})
 	f.Add([]byte{0, 2, 3, 22, 8, 9, 21, 8, 4, 20, 8})
@@ -22,7 +21,7 @@ func FuzzTable(f *testing.F) {
 		env := fsm.Env{Policy: fsm.RetryPolicy{MaxAttempts: 3}, Random: 0.5}
 		var inFlight []fsm.Write
 		var timer uint32
-		epoch := int32(5) // never goes down
+		epoch := int32(5)
 		state := p.State()
 		take := func(outs []fsm.Output, answered bool) {
 			for _, o := range outs {
@@ -30,7 +29,7 @@ func FuzzTable(f *testing.F) {
 				case fsm.PersistWrite:
 					inFlight = append(inFlight, o.Write)
 				case fsm.Moved:
-					if o.From != state || !fsm.Leads(o.From, o.To) || !answered {
+					if o.From != state || !fsm.CanTransition(o.From, o.To) || !answered {
 						t.Fatalf("moved %s -> %s in %s", o.From, o.To, state)
 					}
 					state = o.To
@@ -71,8 +70,7 @@ func FuzzTable(f *testing.F) {
 	})
 }
 
-// fuzzInput makes an input of one byte; the work number is right but for bytes
-// above 128.
+// fuzzInput decodes one byte into an input. Bytes above 128 get a stale work number.
 func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 	work := p.CurrentWork()
 	if b > 128 {
@@ -120,11 +118,11 @@ func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 	case 19:
 		return fsm.Refreshed{OK: b > 128}
 	case 20:
-		return fsm.Wish{Desired: messages.DesiredActive}
+		return fsm.DesiredChanged{Desired: messages.DesiredActive}
 	case 21:
-		return fsm.Wish{Desired: messages.DesiredPaused}
+		return fsm.DesiredChanged{Desired: messages.DesiredPaused}
 	case 22:
-		return fsm.Wish{Desired: messages.DesiredStopped}
+		return fsm.DesiredChanged{Desired: messages.DesiredStopped}
 	case 23:
 		return fsm.Noted{Cut: fsm.Cut{From: 1, To: 2, Records: 1}, Gap: fsm.Gap{From: 2, To: 3}}
 	case 24:

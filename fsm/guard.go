@@ -7,37 +7,36 @@ import (
 	"kagami/messages"
 )
 
-// Facts are all that guards may look at.
+// Facts holds the values that guards evaluate.
 type Facts struct {
 	Desired  messages.Desired
-	Previous messages.State // recorded in the state record, StateUnknown if none
-	// Attempts is the failures in a row, Limit mirror.failed.retry.max.attempts
-	// (0 = unlimited).
+	Previous messages.State // The state before the failure, or StateUnknown.
+	// Attempts counts consecutive failures. Limit is mirror.failed.retry.max.attempts, where 0
+	// means unlimited.
 	Attempts int16
 	Limit    int32
 
-	LogEmpty    bool // log end offset 0: nothing was ever here (OP-44)
-	Converged   bool // Convergence.Done
-	EpochRaised bool // DLE is above the minimum that was asked for
-	ResetAcked  bool // MIRROR_PID_RESET is acknowledged by the ISR
-	StopFailed  bool // FAILED was entered from STOPPING
-	AllStopped  bool // every partition of the mirror is STOPPED
+	LogEmpty    bool // The log end offset is 0.
+	Converged   bool // Enough replicas have truncated; see [Convergence.Done].
+	EpochRaised bool // The local leader epoch exceeds the requested minimum.
+	ResetAcked  bool // The ISR has acknowledged MIRROR_PID_RESET.
+	StopFailed  bool // This leader saw STOPPING change to FAILED.
+	AllStopped  bool // Every partition of the mirror is STOPPED.
 }
 
-// attemptsLeft: when the counter has reached the limit the failure is permanent.
 func (f Facts) attemptsLeft() bool { return f.Limit == 0 || int32(f.Attempts) < f.Limit }
 
-// fromStop: the stop sequence itself failed. A STOPPING record with previous
-// state 0 keeps that 0 over a failure, so the leader's memory counts as well.
+// fromStop reports whether the stop sequence itself failed. Previous alone is not enough: a stop
+// that interrupted LOG_TRUNCATION keeps that previous state when it fails.
 func (f Facts) fromStop() bool { return f.StopFailed || f.Previous == messages.StateStopping }
 
-// Guard is a named condition of a row.
+// Guard is a named precondition of a transition.
 type Guard struct {
 	Name string
 	ok   func(Facts) bool
 }
 
-// Holds evaluates the guard.
+// Holds reports whether the facts satisfy the guard.
 func (g Guard) Holds(f Facts) bool { return g.ok(f) }
 
 var (
@@ -45,7 +44,7 @@ var (
 	emptyLog     = Guard{"log is empty", func(f Facts) bool { return f.LogEmpty }}
 	dataInLog    = Guard{"log is not empty", func(f Facts) bool { return !f.LogEmpty }}
 	converged    = Guard{"replicas converged", func(f Facts) bool { return f.Converged }}
-	epochRaised  = Guard{"DLE above the minimum", func(f Facts) bool { return f.EpochRaised }}
+	epochRaised  = Guard{"leader epoch above the minimum", func(f Facts) bool { return f.EpochRaised }}
 	resetAcked   = Guard{"MIRROR_PID_RESET acknowledged", func(f Facts) bool { return f.ResetAcked }}
 	notFromStop  = Guard{"stop itself did not fail", func(f Facts) bool { return !f.fromStop() }}
 	allStopped   = Guard{"all partitions of the mirror STOPPED", func(f Facts) bool { return f.AllStopped }}
@@ -56,7 +55,7 @@ var (
 	retryPaused = Guard{"attempts left, desired paused, previous not LOG_TRUNCATION", func(f Facts) bool {
 		return f.attemptsLeft() && f.Desired == messages.DesiredPaused && f.Previous != messages.StateLogTruncation
 	}}
-	// A partition that never aligned must align before it may pause.
+	// A partition must finish its truncation before it may pause.
 	retryAlign = Guard{"attempts left, desired active or paused, previous LOG_TRUNCATION", func(f Facts) bool {
 		return f.attemptsLeft() && f.Previous == messages.StateLogTruncation &&
 			(f.Desired == messages.DesiredActive || f.Desired == messages.DesiredPaused)

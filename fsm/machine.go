@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"slices"
 	"time"
 
 	"github.com/looplab/fsm"
@@ -12,100 +12,104 @@ import (
 	"kagami/messages"
 )
 
-// ErrRefused says that the table has no row for this state, event and facts.
+// ErrRefused means that no transition accepts an event in the current state.
 var ErrRefused = errors.New("transition refused")
 
-// Change is an answer of [Machine.Ask]: where an event leads. Nothing has
-// moved yet.
+// Change is a state change that a [Machine] has accepted.
 type Change struct {
 	From, To   messages.State
+	Event      Event
 	Transition *Transition
 }
 
-// Machine is the state of one partition and the way to change it: ask, persist,
-// act, and only then [Machine.Set]. Replay is Set alone.
+// Machine is the looplab/fsm state machine of one partition. It holds the state,
+// accepts or refuses events and determines their target. The caller changes the state
+// in three steps: it calls [Machine.Propose], persists the target, and calls
+// [Machine.Commit].
 //
-// The machine that decides is looplab/fsm's. One costs 7 KB, so partitions that
-// sit still share a few of them: a Machine is one byte, and borrows a runner for
-// the length of a question.
-type Machine struct{ state messages.State }
-
-// NewMachine is a machine in state s.
-func NewMachine(s messages.State) Machine { return Machine{state: s} }
-
-// State is the current state.
-func (m *Machine) State() messages.State { return m.state }
-
-// Set moves to s without asking: after the record of a transition is
-// acknowledged, and in replay.
-func (m *Machine) Set(s messages.State) { m.state = s }
-
-// Ask returns where event leads under the facts, or an error that wraps
-// [ErrRefused]. The machine doesn't move.
-func (m *Machine) Ask(on Event, f Facts) (Change, error) {
-	row := find(m.state, on, f)
-	if row == nil {
-		return Change{}, fmt.Errorf("%w: %q in %s (desired %s)", ErrRefused, on, m.state, f.Desired)
-	}
-	r, ok := runners.Get().(*runner)
-	if !ok {
-		r = newRunner()
-	}
-	defer runners.Put(r)
-	to, err := r.ask(m.state, row, on)
-	if err != nil {
-		return Change{}, err
-	}
-	return Change{From: m.state, To: to, Transition: row}, nil
+// A looplab machine takes several kilobytes, so an idle partition can free it with
+// [Machine.Release]. The next event rebuilds it in the same state.
+type Machine struct {
+	active     *fsm.FSM       // Nil while the machine is released.
+	releasedIn messages.State // Valid only while active is nil.
 }
 
-// runners are idle looplab machines; a pool, so that idle partitions cost none.
-var runners sync.Pool
+// NewMachine returns a machine in state s, which is usually the persisted state.
+func NewMachine(s messages.State) Machine { return Machine{releasedIn: s} }
 
-// runner is one looplab machine with every row of the table as an event of its
-// own, since looplab has no guards: "15a retry" and "15b retry" lead to two states.
-type runner struct {
-	machine *fsm.FSM
-	target  string
+// State returns the current state.
+func (m *Machine) State() messages.State {
+	if m.active == nil {
+		return m.releasedIn
+	}
+	return parseState(m.active.Current())
 }
 
-func newRunner() *runner {
-	r := &runner{}
-	var descs fsm.Events
+// Propose fires an event and returns the change that it causes, or an error that wraps
+// [ErrRefused]. The state does not change until [Machine.Commit].
+//
+// looplab allows one target per event and state, but an event such as EventRetry has
+// several, selected by guards. Each transition is therefore registered under its own
+// name, and Propose fires the event's transitions until the machine accepts one.
+func (m *Machine) Propose(on Event, f Facts) (Change, error) {
+	machine := m.acquire()
 	for i := range transitions {
-		for _, on := range transitions[i].On {
-			descs = append(descs, fsm.EventDesc{Name: eventName(&transitions[i], on), Src: stateNames(transitions[i].From), Dst: transitions[i].To.String()})
+		tr := &transitions[i]
+		if !slices.Contains(tr.On, on) {
+			continue
+		}
+		p := proposal{guard: tr.If, facts: f}
+		var canceled fsm.CanceledError
+		if err := machine.Event(uncancelled{}, tr.Name, &p); errors.As(err, &canceled) && canceled.Err == nil {
+			return Change{From: m.State(), To: p.target, Event: on, Transition: tr}, nil
 		}
 	}
-	r.machine = fsm.NewFSM(messages.StateUnknown.String(), descs, fsm.Callbacks{
-		// Notes the target and cancels: the record must be acknowledged before the
-		// state moves, and looplab moves before its enter callbacks can fail.
-		"before_event": func(_ context.Context, e *fsm.Event) {
-			r.target = e.Dst
-			e.Cancel()
-		},
-	})
-	return r
+	return Change{}, fmt.Errorf("%w: %q in %s (desired %s)", ErrRefused, on, m.State(), f.Desired)
 }
 
-func (r *runner) ask(from messages.State, row *Transition, on Event) (messages.State, error) {
-	r.machine.SetState(from.String())
-	r.target = ""
-	err := r.machine.Event(uncancelled{}, eventName(row, on))
-	var canceled fsm.CanceledError
-	var same fsm.NoTransitionError
-	if r.target == "" || err != nil && !errors.As(err, &canceled) && !errors.As(err, &same) {
-		return from, fmt.Errorf("%w: %q in %s: %w", ErrRefused, on, from, err)
+// Commit moves the machine to the target of a change that has been persisted.
+func (m *Machine) Commit(c Change) { m.acquire().SetState(c.To.String()) }
+
+// Release frees the looplab machine and remembers only its state.
+func (m *Machine) Release() { *m = NewMachine(m.State()) }
+
+// acquire returns the looplab machine, building it first if it was released.
+func (m *Machine) acquire() *fsm.FSM {
+	if m.active == nil {
+		m.active = fsm.NewFSM(m.releasedIn.String(), looplabEvents, fsm.Callbacks{"before_event": beforeEvent})
 	}
-	for _, s := range messages.States() {
-		if s.String() == r.target {
-			return s, nil
-		}
-	}
-	return from, fmt.Errorf("%w: unknown target %q", ErrRefused, r.target)
+	return m.active
 }
 
-func eventName(row *Transition, on Event) string { return row.Name + " " + on.String() }
+// proposal carries a guard into beforeEvent and the target state out of it.
+type proposal struct {
+	guard  Guard
+	facts  Facts
+	target messages.State
+}
+
+// beforeEvent runs when looplab has found the event valid in the current state. If the
+// guard fails, it cancels the event with an error. Otherwise it records the target and
+// cancels without an error, because the machine must not move until the target is
+// persisted.
+func beforeEvent(_ context.Context, e *fsm.Event) {
+	p, ok := e.Args[0].(*proposal)
+	if !ok || !p.guard.Holds(p.facts) {
+		e.Cancel(ErrRefused)
+		return
+	}
+	p.target = parseState(e.Dst)
+	e.Cancel()
+}
+
+// looplabEvents is the transition table in looplab's format.
+var looplabEvents = func() fsm.Events {
+	out := make(fsm.Events, len(transitions))
+	for i, tr := range transitions {
+		out[i] = fsm.EventDesc{Name: tr.Name, Src: stateNames(tr.From), Dst: tr.To.String()}
+	}
+	return out
+}()
 
 func stateNames(list []messages.State) []string {
 	out := make([]string, len(list))
@@ -115,8 +119,17 @@ func stateNames(list []messages.State) []string {
 	return out
 }
 
-// uncancelled is the context of a decision, which can't be cancelled: looplab's
-// Event jams the machine for good when its context ends halfway.
+func parseState(name string) messages.State {
+	for _, s := range messages.States() {
+		if s.String() == name {
+			return s
+		}
+	}
+	return messages.StateUnknown
+}
+
+// uncancelled is a context that never ends. If the context of an event is cancelled,
+// looplab stays in mid-transition and rejects every later event.
 type uncancelled struct{}
 
 func (uncancelled) Deadline() (time.Time, bool) { return time.Time{}, false }

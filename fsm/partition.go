@@ -7,23 +7,25 @@ import (
 	"kagami/messages"
 )
 
-// Env is what a step may know besides its input.
+// Env holds the configuration and randomness for one call of [Partition.Step].
 type Env struct {
 	Policy RetryPolicy
-	Random float64 // in [0, 1)
+	Random float64 // Retry jitter, in [0, 1).
 }
 
-// deferredMax bounds what waits for a write's answer; one of each type waits.
+// deferredMax limits the inputs queued behind a write. At most one input of each type is queued.
 const deferredMax = 16
 
-// Partition is the life of one mirror partition on its leader. One goroutine at
-// a time; [Partition.Step] is its only way to change.
+// Partition drives the state machine of one mirror partition on its leader. It changes only in
+// [Partition.Step] and is not safe for concurrent use.
 //
-//	input -> Ask the machine -> effects that may come before -> PersistWrite
-//	Written -> the machine moves -> effects -> compare with the wish again
+// A transition takes two steps, so that the state is persisted first:
 //
-// At most one write is in flight. What arrives meanwhile either waits for its
-// answer or is about a state that is being left.
+//	input   -> Machine.Propose -> Before effects -> PersistWrite
+//	Written -> Machine.Commit  -> Then effects   -> Evaluate
+//
+// At most one write is in flight. Inputs that arrive meanwhile are queued, or dropped if they are
+// results of the state that is being left.
 type Partition struct {
 	mirror  string
 	tp      messages.TopicPartition
@@ -31,57 +33,73 @@ type Partition struct {
 
 	machine Machine
 	desired messages.Desired
-	epoch   int32 // leader epoch, NoEpoch = not leading
-	loaded  bool  // stored is what the coordinator has
+	epoch   int32 // The leader epoch, or NoEpoch if this node is not the leader.
+	cache   cacheState
 	stored  messages.PartitionState
 
-	logEmpty bool
-	number   int64 // of the last write
-	ticket   int64 // of the last read
-	pending  *pendingWrite
-	deferred []Input
-	noteDue  bool // notes that no write has carried yet
-	counting bool // stored has what the coordinator had when it was read first
+	logEmpty    bool
+	writeNumber int64 // The sequence number of the last read or write.
+	ticket      int64 // The coordinator's ticket from the last read.
+	pending     *pendingWrite
+	deferred    []Input
+	unreported  bool // A truncation or gap has not been sent to the coordinator yet.
 
-	work     uint32
-	timer    uint32
-	timerSet bool
+	work  uint32
+	timer uint32
+	retry retryState
 
 	cause        Cause
-	permanent    bool
-	stopFailed   bool  // FAILED was entered from STOPPING in this incarnation
-	stopFailures int16 // in a row; a STOPPING record with previous state 0 can't count them
+	stopFailed   bool  // This leader saw STOPPING change to FAILED.
+	stopFailures int16 // Counted here because a stop from LOG_TRUNCATION resets the stored attempt.
 
-	cutDone    bool // LOG_TRUNCATION: only replicas are awaited
+	truncated  bool // In LOG_TRUNCATION, only the replicas remain to be truncated.
 	batchEpoch int32
-	stopLME    int32 // STOPPING: what the bump must be above
+	stopLME    int32 // In STOPPING, the epoch that the bump must exceed.
 
-	stale uint64
-	out   []Output
+	staleInputs uint64
+	out         []Output
 }
+
+// cacheState says how Partition.stored relates to the coordinator's copy.
+type cacheState int8
+
+const (
+	cacheEmpty cacheState = iota // The state has not been read during this leadership.
+	cacheValid                   // The state has been read and is current.
+	cacheStale                   // A write was rejected, and the state is being read again.
+)
+
+// retryState says what a FAILED partition is waiting for.
+type retryState int8
+
+const (
+	retryNone      retryState = iota // No timer is set, for example during a hold.
+	retryScheduled                   // The retry timer is running.
+	retryExhausted                   // No attempts are left.
+)
 
 type writeKind int8
 
 const (
-	writeState  writeKind = iota + 1 // a transition
-	writeReset                       // attempt 0, then retry
-	writeHealth                      // MIRRORING is healthy
-	writeLME                         // step 2 of the stop
-	writeNote                        // cut or gap
+	writeState       writeKind = iota + 1 // Stores the target state of a transition.
+	writeReset                            // Resets the retry attempts before a recovery.
+	writeHealth                           // Clears the failure history after a successful fetch.
+	writeLME                              // Stores the last mirror epoch during a stop.
+	writeDiagnostics                      // Records a truncation or gap.
 )
 
 type pendingWrite struct {
-	kind       writeKind
-	number     int64
-	epoch      int32
-	transition Change
-	cause      Cause
-	hold       messages.Hold
-	lme        int32
+	kind   writeKind
+	number int64
+	epoch  int32
+	change Change
+	cause  Cause
+	hold   messages.Hold
+	lme    int32
 }
 
-// NewPartition is a partition that this node doesn't lead yet. created is the
-// metadata offset of the topic's creation.
+// NewPartition returns a partition that this node does not lead yet. created is the metadata
+// offset at which the topic was created.
 func NewPartition(mirror string, tp messages.TopicPartition, created int64) *Partition {
 	return &Partition{
 		mirror: mirror, tp: tp, created: created, machine: NewMachine(messages.StateUnknown), desired: messages.DesiredNone,
@@ -89,38 +107,53 @@ func NewPartition(mirror string, tp messages.TopicPartition, created int64) *Par
 	}
 }
 
-// View is what queries are told.
+// View is a snapshot of a partition for queries and metrics.
 type View struct {
-	messages.PartitionState // State is the acknowledged one
-	Desired                 messages.Desired
-	LeaderEpoch             int32
-	Loaded                  bool
-	Writing                 bool // a write is in flight
-	Permanent               bool // FAILED without a retry
-	Cause                   Cause
-	Stale                   uint64 // answers dropped because they were too old
+	messages.PartitionState
+	Desired     messages.Desired
+	LeaderEpoch int32
+	Loaded      bool
+	Writing     bool // A write to the coordinator is in flight.
+	Permanent   bool // The partition is FAILED and no retry will be scheduled.
+	Cause       Cause
+	Stale       uint64 // The number of inputs dropped as outdated.
 }
 
-// View returns a copy.
+// View returns a snapshot of the partition.
 func (p *Partition) View() View {
 	v := View{
-		PartitionState: p.stored, Desired: p.desired, LeaderEpoch: p.epoch, Loaded: p.loaded,
-		Writing: p.pending != nil, Permanent: p.permanent || p.stored.Hold != "", Cause: p.cause, Stale: p.stale,
+		PartitionState: p.stored, Desired: p.desired, LeaderEpoch: p.epoch, Loaded: p.cache == cacheValid,
+		Writing: p.pending != nil, Permanent: p.retry == retryExhausted || p.stored.Hold != "", Cause: p.cause, Stale: p.staleInputs,
 	}
 	v.State = p.machine.State()
 	return v
 }
 
-// State is the acknowledged state, StateUnknown before it is loaded.
+// State returns the state that the coordinator has acknowledged, or StateUnknown until it has been
+// loaded.
 func (p *Partition) State() messages.State { return p.machine.State() }
 
-// Step takes one input and returns what to do, in order.
+// Step handles one input and returns the outputs to carry out, in order.
 func (p *Partition) Step(in Input, env Env) []Output {
 	p.out = nil
 	p.step(in, env)
+	if p.idle() {
+		p.machine.Release()
+	}
 	out := p.out
 	p.out = nil
 	return out
+}
+
+// idle reports whether the partition is in a state that it can stay in indefinitely,
+// with no transition in progress.
+func (p *Partition) idle() bool {
+	switch p.State() {
+	case sTruncation, sFencing, sPausing, sStopping:
+		return false
+	case sUnknown, sMirroring, sPaused, sStopped, sFailed:
+	}
+	return p.pending == nil
 }
 
 func (p *Partition) emit(o Output) { p.out = append(p.out, o) }
@@ -128,57 +161,57 @@ func (p *Partition) emit(o Output) { p.out = append(p.out, o) }
 func (p *Partition) step(in Input, env Env) {
 	switch in := in.(type) {
 	case Lead:
-		p.lead(in, env)
+		p.onLead(in, env)
 	case Resign:
 		p.resign()
 	case Loaded:
-		p.load(in, env)
-	case Wish:
-		p.wish(in.Desired, env)
+		p.onLoaded(in, env)
+	case DesiredChanged:
+		p.setDesired(in.Desired, env)
 	case Written:
-		p.written(in, env)
+		p.onWritten(in, env)
 	case WriteRefused:
-		p.refused(in)
+		p.onWriteRefused(in)
 	case Noted:
-		p.noted(in.Cut, in.Gap)
+		p.recordLoss(in.Cut, in.Gap)
 	default:
 		switch {
-		case !p.loaded:
-			p.stale++
+		case p.cache != cacheValid:
+			p.staleInputs++
 		case p.pending != nil:
 			p.postpone(in)
 		default:
 			if w, ok := workOf(in); ok {
 				if w != p.work {
-					p.lateFacts(in)
-					p.stale++
+					p.keepStaleTruncation(in)
+					p.staleInputs++
 					return
 				}
-				p.workDone(in, env)
+				p.onWorkResult(in, env)
 				return
 			}
-			p.told(in, env)
+			p.onNotification(in, env)
 		}
 	}
 }
 
-func (p *Partition) lead(in Lead, env Env) {
+func (p *Partition) onLead(in Lead, env Env) {
 	if p.epoch == messages.NoEpoch {
 		p.epoch, p.desired = in.Epoch, in.Desired
-		// Above every number of an earlier incarnation under the same leader epoch,
-		// whose last write may still be on its way.
-		p.number = max(p.number+1, in.NowMillis<<16)
-		// A gate that was open for a topic without a mirror: the image in between, with
-		// the start, may never have been seen here.
+		// Derive write numbers from the clock, so that they exceed those of an earlier process
+		// with the same leader epoch whose last write may still be in flight.
+		p.writeNumber = max(p.writeNumber+1, in.NowMillis<<16)
+		// The gate may still be open from before the topic was mirrored, because this node can
+		// skip the metadata image that started the mirror.
 		p.emit(ClosePartition{})
-		p.emit(ReadState{Epoch: p.epoch, Number: p.number})
+		p.emit(ReadState{Epoch: p.epoch, Number: p.writeNumber})
 		return
 	}
-	p.epoch = max(p.epoch, in.Epoch) // a bump: what runs goes on
-	p.wish(in.Desired, env)
+	p.epoch = max(p.epoch, in.Epoch) // An epoch bump does not interrupt running work.
+	p.setDesired(in.Desired, env)
 }
 
-func (p *Partition) wish(d messages.Desired, env Env) {
+func (p *Partition) setDesired(d messages.Desired, env Env) {
 	if d == p.desired {
 		return
 	}
@@ -186,14 +219,15 @@ func (p *Partition) wish(d messages.Desired, env Env) {
 	p.evaluate(ReasonDesired, env)
 }
 
-// resign forgets everything: a later leadership starts by reading.
+// resign stops all work and discards the state, which is read again if this node regains
+// leadership. The counters survive so that late results stay stale.
 func (p *Partition) resign() {
-	led := p.epoch != messages.NoEpoch
-	work, timer, stale, number := p.work+1, p.timer+1, p.stale, p.number
+	wasLeader := p.epoch != messages.NoEpoch
+	work, timer, stale, number := p.work+1, p.timer+1, p.staleInputs, p.writeNumber
 	desired, out := p.desired, p.out
 	*p = *NewPartition(p.mirror, p.tp, p.created)
-	p.work, p.timer, p.stale, p.number, p.desired, p.out = work, timer, stale, number, desired, out
-	if led {
+	p.work, p.timer, p.staleInputs, p.writeNumber, p.desired, p.out = work, timer, stale, number, desired, out
+	if wasLeader {
 		p.emit(Cancel{})
 		p.emit(StopTimer{})
 		p.emit(ClosePartition{})
@@ -201,16 +235,16 @@ func (p *Partition) resign() {
 	}
 }
 
-func (p *Partition) load(in Loaded, env Env) {
-	if p.epoch == messages.NoEpoch || p.loaded {
-		p.stale++
+func (p *Partition) onLoaded(in Loaded, env Env) {
+	if p.epoch == messages.NoEpoch || p.cache == cacheValid {
+		p.staleInputs++
 		return
 	}
-	p.loaded, p.stored, p.logEmpty = true, p.withNotes(in), in.LogEmpty
-	p.counting = true
-	p.machine.Set(in.State.State)
+	p.stored, p.logEmpty = p.mergeDiagnostics(in), in.LogEmpty
+	p.cache = cacheValid
+	p.machine = NewMachine(in.State.State)
 	p.ticket = in.Ticket
-	p.number = max(p.number, in.State.WriteNumber)
+	p.writeNumber = max(p.writeNumber, in.State.WriteNumber)
 	p.cause = 0
 	if in.State.Hold != "" {
 		p.cause = CauseHeld
@@ -218,49 +252,50 @@ func (p *Partition) load(in Loaded, env Env) {
 		p.cause = CauseUnknown
 	}
 	p.evaluate(ReasonRead, env)
-	if p.noteDue && p.pending == nil {
-		p.sendNote()
+	if p.unreported && p.pending == nil {
+		p.sendDiagnostics()
 	}
 }
 
-// reload starts over by reading: what we believed isn't what is stored.
+// reload stops all work and reads the state again, because the cached state no longer matches the
+// coordinator's.
 func (p *Partition) reload() {
-	p.pending, p.deferred, p.loaded = nil, nil, false
-	p.machine.Set(messages.StateUnknown)
-	p.timerSet, p.permanent, p.stopFailed = false, false, false
+	p.pending, p.deferred, p.cache = nil, nil, cacheStale
+	p.machine = NewMachine(messages.StateUnknown)
+	p.retry, p.stopFailed = retryNone, false
 	p.work++
 	p.timer++
 	p.emit(Cancel{})
 	p.emit(StopTimer{})
 	p.emit(ClosePartition{})
 	p.emit(Unfetch{Work: p.work})
-	p.number++
-	p.emit(ReadState{Again: true, Epoch: p.epoch, Number: p.number})
+	p.writeNumber++
+	p.emit(ReadState{Again: true, Epoch: p.epoch, Number: p.writeNumber})
 }
 
-func (p *Partition) refused(in WriteRefused) {
+func (p *Partition) onWriteRefused(in WriteRefused) {
 	if p.pending == nil || in.Number != p.pending.number {
-		p.stale++
+		p.staleInputs++
 		return
 	}
 	p.emit(Fenced{Text: in.Text})
 	if in.Fenced && p.pending.epoch >= p.epoch {
-		// Somebody newer leads. The metadata image will say so; until then nothing
-		// is done here.
+		// A newer leader exists. Stop now instead of waiting for the metadata update.
 		p.resign()
 		return
 	}
-	// Or we lead again by now, and somebody else did in between.
+	// This node is still the leader, but another leader or coordinator may have changed the state
+	// since it was read.
 	p.reload()
 }
 
-// evaluate compares the wish with the state and feeds what follows.
-func (p *Partition) evaluate(why Reason, env Env) {
-	if !p.loaded || p.pending != nil {
+// evaluate fires the event, if any, that moves the partition towards its desired state.
+func (p *Partition) evaluate(reason Reason, env Env) {
+	if p.cache != cacheValid || p.pending != nil {
 		return
 	}
-	if on, ok := Evaluate(p.desired, p.State(), p.facts(env).fromStop(), why); ok {
-		p.fire(on, env, decision{})
+	if on, ok := Evaluate(p.desired, p.State(), p.facts(env).fromStop(), reason); ok {
+		p.fire(on, env, eventDetails{})
 	}
 }
 
@@ -273,61 +308,57 @@ func (p *Partition) facts(env Env) Facts {
 
 func (p *Partition) attempts() int16 { return max(p.stored.RetryAttempt, p.stopFailures) }
 
-// decision is what comes with an event.
-type decision struct {
-	facts func(*Facts)
-	cause Cause
-	hold  messages.Hold
-	what  string // for the audit; the event's name if empty
-	text  string
-	by    messages.Requester
+// eventDetails holds the optional arguments of an event.
+type eventDetails struct {
+	facts     func(*Facts)
+	cause     Cause
+	hold      messages.Hold
+	auditName string // Replaces the event's name in the audit trail.
+	text      string
+	by        messages.Requester
 }
 
-// fire asks the machine and, if it has a row, does what may be done before the
-// record and sends the record, or acts at once where none is due.
-func (p *Partition) fire(on Event, env Env, d decision) {
+// fire proposes an event to the machine. If it is accepted, fire emits the Before effects and the
+// state write. A transition that stores nothing completes at once.
+func (p *Partition) fire(on Event, env Env, d eventDetails) {
 	f := p.facts(env)
 	if d.facts != nil {
 		d.facts(&f)
 	}
-	tr, err := p.machine.Ask(on, f)
+	change, err := p.machine.Propose(on, f)
 	if err != nil {
 		p.emit(Refused{Err: err})
 		return
 	}
-	p.do(tr.Transition.Before, env)
-	if tr.Transition.Persist == PersistNothing {
-		if tr.Transition.Name == "give-up" {
-			p.permanent = true
-			p.emit(Permanent{Attempt: f.Attempts})
-		}
-		p.do(tr.Transition.Then, env)
+	p.emitEffects(change.Transition.Before, env)
+	if change.Transition.Persist == PersistNothing {
+		p.emitEffects(change.Transition.Then, env)
 		return
 	}
 	if d.hold != "" {
-		d.cause, d.what = CauseHeld, "hold "+string(d.hold)
+		d.cause, d.auditName = CauseHeld, "hold "+string(d.hold)
 	}
-	pw := pendingWrite{kind: writeState, transition: tr, cause: d.cause, hold: d.hold}
+	pw := pendingWrite{kind: writeState, change: change, cause: d.cause, hold: d.hold}
 	w := NewWrite(p.mirror, p.tp)
-	w.State, w.Hold = tr.To, d.hold
-	if tr.Transition.Persist == PersistReset {
+	w.State, w.Hold = change.To, d.hold
+	if change.Transition.Persist == PersistReset {
 		pw.kind, w.State = writeReset, messages.StateUnknown
 	}
-	what := d.what
+	what := d.auditName
 	if what == "" {
 		what = on.String()
 	}
-	w.Cause = fmt.Sprintf("%s (%s)", what, tr.Transition.Name)
+	w.Cause = fmt.Sprintf("%s (%s)", what, change.Transition.Name)
 	w.Principal, w.RequestID = d.by.Principal, d.by.RequestID
 	w.Notes.Error = d.text
 	p.send(pw, w)
 }
 
-// send numbers a write and puts it in flight. Every write carries all notes.
+// send numbers a write and emits it. Every write carries the full diagnostics.
 func (p *Partition) send(pw pendingWrite, w Write) {
-	p.number++
-	pw.number, pw.epoch = p.number, p.epoch
-	w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.epoch, p.number, p.ticket, p.created
+	p.writeNumber++
+	pw.number, pw.epoch = p.writeNumber, p.epoch
+	w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.epoch, p.writeNumber, p.ticket, p.created
 	text := w.Notes.Error
 	w.Notes = Notes{
 		Error: text, CutRecords: p.stored.CutRecords, CutBytes: p.stored.CutBytes, CutFrom: p.stored.CutFrom, CutTo: p.stored.CutTo,
@@ -336,15 +367,15 @@ func (p *Partition) send(pw pendingWrite, w Write) {
 	if text != "" {
 		p.stored.Error = text
 	}
-	p.noteDue = false
+	p.unreported = false
 	p.pending = &pw
 	p.emit(PersistWrite{Write: w})
 }
 
-// written moves, acts, and looks at the wish again.
-func (p *Partition) written(in Written, env Env) {
+// onWritten completes the pending write and then rechecks the desired state.
+func (p *Partition) onWritten(in Written, env Env) {
 	if p.pending == nil || in.Number != p.pending.number {
-		p.stale++
+		p.staleInputs++
 		return
 	}
 	pw := *p.pending
@@ -353,34 +384,34 @@ func (p *Partition) written(in Written, env Env) {
 	p.stored.LeaderEpoch, p.stored.WriteNumber = p.epoch, in.Number
 	switch pw.kind {
 	case writeState:
-		p.moved(pw, env)
+		p.completeTransition(pw, env)
 	case writeReset:
-		p.stopFailures, p.permanent = 0, false
-		p.do(pw.transition.Transition.Then, env)
+		p.stopFailures, p.retry = 0, retryNone
+		p.emitEffects(pw.change.Transition.Then, env)
 	case writeHealth:
 		p.stored.Error = ""
 	case writeLME:
 		p.stored.LME = pw.lme
 		p.stopBump(pw.lme)
-	case writeNote:
+	case writeDiagnostics:
 	}
 	p.evaluate(ReasonDone, env)
-	p.catchUp(env)
+	p.drainDeferred(env)
 }
 
-func (p *Partition) moved(pw pendingWrite, env Env) {
-	tr := pw.transition
-	p.machine.Set(tr.To)
-	p.stored.State, p.stored.Hold = tr.To, pw.hold
-	p.emit(Moved(tr))
-	if tr.From == messages.StateFailed && tr.To != messages.StateFailed {
-		p.cause, p.permanent, p.timerSet = 0, false, false
+func (p *Partition) completeTransition(pw pendingWrite, env Env) {
+	change := pw.change
+	p.machine.Commit(change)
+	p.stored.State, p.stored.Hold = change.To, pw.hold
+	p.emit(Moved(change))
+	if change.From == messages.StateFailed && change.To != messages.StateFailed {
+		p.cause, p.retry = 0, retryNone
 		p.stopFailed = false
 	}
-	switch tr.To {
+	switch change.To {
 	case messages.StateFailed:
-		p.cause, p.permanent = pw.cause, false
-		if tr.From == messages.StateStopping {
+		p.cause, p.retry = pw.cause, retryNone
+		if change.From == messages.StateStopping {
 			p.stopFailed = true
 			p.stopFailures++
 		}
@@ -389,40 +420,40 @@ func (p *Partition) moved(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LME = messages.NoEpoch // an older stop's entry went with this record
+			p.stored.LME = messages.NoEpoch // The record removed the previous stop's epoch.
 		}
-		if tr.From != messages.StateFailed || tr.Transition.Name == "stop-after-failure" {
+		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0
 		}
 	case messages.StateStopped, messages.StatePaused:
 		p.stopFailures, p.stored.Error = 0, ""
 	case messages.StateUnknown, messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing:
 	}
-	p.do(tr.Transition.Then, env)
+	p.emitEffects(change.Transition.Then, env)
 }
 
-// catchUp feeds what waited for the write.
-func (p *Partition) catchUp(env Env) {
+// drainDeferred handles the inputs that were queued behind a write.
+func (p *Partition) drainDeferred(env Env) {
 	waiting := p.deferred
 	p.deferred = nil
 	for _, in := range waiting {
 		p.step(in, env)
 	}
-	if p.noteDue && p.pending == nil && p.loaded {
-		p.sendNote()
+	if p.unreported && p.pending == nil && p.cache == cacheValid {
+		p.sendDiagnostics()
 	}
 }
 
-// postpone keeps an input for after the write, unless it is about a state that
-// is being left: entering the next one starts everything anew.
+// postpone queues an input until the pending write completes. It drops results of the state that
+// is being left, because the next state starts new work.
 func (p *Partition) postpone(in Input) {
 	if _, ok := workOf(in); ok && (p.pending.kind == writeState || p.pending.kind == writeReset) {
-		p.lateFacts(in)
-		p.stale++
+		p.keepStaleTruncation(in)
+		p.staleInputs++
 		return
 	}
 	if _, ok := in.(RetryDue); ok {
-		p.stale++
+		p.staleInputs++
 		return
 	}
 	kind := reflect.TypeOf(in)
@@ -437,9 +468,10 @@ func (p *Partition) postpone(in Input) {
 	}
 }
 
-// lateFacts saves what a stale answer knows that must not be lost: a cut.
-func (p *Partition) lateFacts(in Input) {
+// keepStaleTruncation records a truncation even if its result is stale, because the records were
+// removed regardless.
+func (p *Partition) keepStaleTruncation(in Input) {
 	if t, ok := in.(Truncated); ok {
-		p.noted(t.Cut, Gap{})
+		p.recordLoss(t.Cut, Gap{})
 	}
 }

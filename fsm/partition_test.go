@@ -14,54 +14,54 @@ import (
 	"kagami/messages"
 )
 
-// rig is a partition core with a coordinator core behind it. Writes and reads
-// are answered at once unless held; effects are noted and answered by the test.
-type rig struct {
-	t      *testing.T
-	part   *fsm.Partition
-	shard  *mirrorstate.Shard
-	env    fsm.Env
-	epoch  int32
-	wish   messages.Desired
-	path   []string   // states as the partition moved
-	acts   []string   // effects since the last clear
-	last   fsm.Output // last effect with a work number
-	timer  fsm.SetTimer
-	hold   bool // keep writes unanswered
-	held   []fsm.PersistWrite
-	empty  bool
-	millis int64
+// fixture connects a Partition to a coordinator shard. Reads and writes complete immediately
+// unless deferWrites is set. Other outputs are recorded, and the test supplies their results.
+type fixture struct {
+	t           *testing.T
+	part        *fsm.Partition
+	shard       *mirrorstate.Shard
+	env         fsm.Env
+	epoch       int32
+	desired     messages.Desired
+	path        []string   // The states entered, in order.
+	outputs     []string   // The names of the outputs, in order.
+	last        fsm.Output // The last output that had a work number.
+	timer       fsm.SetTimer
+	deferWrites bool
+	deferred    []fsm.PersistWrite
+	empty       bool
+	millis      int64
 }
 
-func newRig(t *testing.T, wish messages.Desired) *rig {
+func newFixture(t *testing.T, desired messages.Desired) *fixture {
 	t.Helper()
-	r := &rig{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy(), Random: 0.5}, epoch: 50, wish: wish}
+	r := &fixture{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy(), Random: 0.5}, epoch: 50, desired: desired}
 	r.restart()
 	return r
 }
 
-// restart: a new core, as after a crash; the shard is what was stored.
-func (r *rig) restart() {
+// restart simulates a crash: the Partition is replaced and the shard is kept.
+func (r *fixture) restart() {
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
-	r.acts, r.held, r.timer = nil, nil, fsm.SetTimer{}
+	r.outputs, r.deferred, r.timer = nil, nil, fsm.SetTimer{}
 	r.millis++
-	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
 }
 
-func (r *rig) feed(in fsm.Input) {
+func (r *fixture) feed(in fsm.Input) {
 	r.t.Helper()
 	for _, o := range r.part.Step(in, r.env) {
-		r.take(o)
+		r.handle(o)
 	}
 }
 
-func (r *rig) take(o fsm.Output) {
+func (r *fixture) handle(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.ReadState:
 		r.feed(fsm.Loaded{State: r.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: r.empty, Ticket: r.shard.Ticket()})
 	case fsm.PersistWrite:
-		if r.hold {
-			r.held = append(r.held, o)
+		if r.deferWrites {
+			r.deferred = append(r.deferred, o)
 			return
 		}
 		r.store(o)
@@ -69,18 +69,18 @@ func (r *rig) take(o fsm.Output) {
 		r.path = append(r.path, o.To.String())
 	case fsm.SetTimer:
 		r.timer = o
-		r.acts = append(r.acts, "timer")
+		r.outputs = append(r.outputs, "timer")
 	case fsm.StopTimer:
 		r.timer = fsm.SetTimer{}
 	case fsm.Align, fsm.AwaitReplicas, fsm.Fetch, fsm.Unfetch, fsm.RaiseEpoch, fsm.RunStep, fsm.OpenPartition:
 		r.last = o
-		r.acts = append(r.acts, actName(o))
+		r.outputs = append(r.outputs, outputName(o))
 	case fsm.ClosePartition, fsm.Cancel, fsm.RefreshSource, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
-		r.acts = append(r.acts, actName(o))
+		r.outputs = append(r.outputs, outputName(o))
 	}
 }
 
-func actName(o fsm.Output) string {
+func outputName(o fsm.Output) string {
 	name := strings.TrimPrefix(fmt.Sprintf("%T", o), "fsm.")
 	if s, ok := o.(fsm.RunStep); ok {
 		name += " " + s.Step.String()
@@ -88,7 +88,7 @@ func actName(o fsm.Output) string {
 	return name
 }
 
-func (r *rig) store(o fsm.PersistWrite) {
+func (r *fixture) store(o fsm.PersistWrite) {
 	p := r.shard.Plan([]fsm.Write{o.Write})
 	a := p.Answers[0]
 	if a.Err != nil {
@@ -99,18 +99,21 @@ func (r *rig) store(o fsm.PersistWrite) {
 	r.feed(fsm.Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
 }
 
-func (r *rig) work() uint32 { return r.part.CurrentWork() }
+func (r *fixture) work() uint32 { return r.part.CurrentWork() }
 
-func (r *rig) want(desired messages.Desired) { r.wish = desired; r.feed(fsm.Wish{Desired: desired}) }
+func (r *fixture) setDesired(desired messages.Desired) {
+	r.desired = desired
+	r.feed(fsm.DesiredChanged{Desired: desired})
+}
 
-func (r *rig) align() {
+func (r *fixture) align() {
 	r.feed(fsm.Truncated{Work: r.work()})
 	r.feed(fsm.Converged{Work: r.work(), Convergence: fsm.Convergence{Assigned: 1}})
 }
 
-func (r *rig) fail(c fsm.Cause) { r.feed(fsm.Failed{Work: r.work(), Cause: c, Text: "injected"}) }
+func (r *fixture) fail(c fsm.Cause) { r.feed(fsm.Failed{Work: r.work(), Cause: c, Text: "injected"}) }
 
-func (r *rig) due() {
+func (r *fixture) fireRetryTimer() {
 	r.t.Helper()
 	require.NotZero(r.t, r.timer.Delay, "a timer is set")
 	due := r.timer
@@ -118,23 +121,23 @@ func (r *rig) due() {
 	r.feed(fsm.RetryDue{Timer: due.Timer})
 }
 
-// stopFrom finishes a stop whose step 1 has been asked for.
-func (r *rig) stop(lastEpoch int32) {
+// stop completes a stop sequence that is waiting for the result of StepDetach.
+func (r *fixture) stop(lastEpoch int32) {
 	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
 	r.epoch++
-	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
 }
 
-func (r *rig) stored() string {
+func (r *fixture) stored() string {
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
 	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LME)
 }
 
 // storeAsOtherLeader stores a state at the coordinator without the partition's knowledge.
-func (r *rig) storeAsOtherLeader(state messages.State, epoch int32) {
+func (r *fixture) storeAsOtherLeader(state messages.State, epoch int32) {
 	w := fsm.NewWrite("m", testPartition)
 	w.State, w.LeaderEpoch, w.Number = state, epoch, 1
 	plan := r.shard.Plan([]fsm.Write{w})
@@ -144,44 +147,43 @@ func (r *rig) storeAsOtherLeader(state messages.State, epoch int32) {
 
 var testPartition = messages.TopicPartition{Topic: "t"}
 
-func mirroring(t *testing.T) *rig {
+func newMirroringFixture(t *testing.T) *fixture {
 	t.Helper()
-	r := newRig(t, messages.DesiredActive)
+	r := newFixture(t, messages.DesiredActive)
 	r.align()
 	require.Equal(t, messages.StateMirroring, r.part.State())
-	r.path, r.acts = nil, nil
+	r.path, r.outputs = nil, nil
 	return r
 }
 
 func TestStartToMirroring(t *testing.T) {
-	r := newRig(t, messages.DesiredActive)
-	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align"}, r.acts, "closed before anything is read")
+	r := newFixture(t, messages.DesiredActive)
+	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align"}, r.outputs, "closed before anything is read")
 	r.feed(fsm.Converged{Work: r.work(), Convergence: fsm.Convergence{Assigned: 1}})
-	require.Equal(t, messages.StateLogTruncation, r.part.State(), "not before the cut")
+	require.Equal(t, messages.StateLogTruncation, r.part.State(), "convergence must not count before the truncation")
 	r.align()
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING"}, r.path)
-	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align", "AwaitReplicas", "Fetch"}, r.acts)
+	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align", "AwaitReplicas", "Fetch"}, r.outputs)
 }
 
 func TestPersistBeforeActing(t *testing.T) {
-	r := newRig(t, messages.DesiredActive)
-	r.hold = true
+	r := newFixture(t, messages.DesiredActive)
+	r.deferWrites = true
 	r.align()
-	require.NotContains(t, r.acts, "Fetch")
+	require.NotContains(t, r.outputs, "Fetch")
 	require.Equal(t, messages.StateLogTruncation, r.part.State())
-	r.store(r.held[0])
-	require.Contains(t, r.acts, "Fetch")
+	r.store(r.deferred[0])
+	require.Contains(t, r.outputs, "Fetch")
 }
 
-// TestD02RetryDelays: 2 s, 4 s, 8 s ... capped at 300 s; the 10th failure is permanent.
-func TestD02RetryDelays(t *testing.T) {
-	r := mirroring(t)
+func TestRetryBackoffDoublesUntilAttemptsAreExhausted(t *testing.T) {
+	r := newMirroringFixture(t)
 	var delays []time.Duration
 	for range 9 {
 		r.fail(fsm.CauseInternal)
 		require.Equal(t, messages.StateFailed, r.part.State())
 		delays = append(delays, r.timer.Delay)
-		r.due()
+		r.fireRetryTimer()
 		require.Equal(t, messages.StateMirroring, r.part.State(), "never through LOG_TRUNCATION")
 	}
 	s := time.Second
@@ -191,7 +193,7 @@ func TestD02RetryDelays(t *testing.T) {
 	require.True(t, r.part.View().Permanent)
 	require.Equal(t, "FAILED prev=2 attempt=10 lme=-1", r.stored())
 	r.restart()
-	require.Zero(t, r.timer.Delay, "permanent over restarts")
+	require.Zero(t, r.timer.Delay, "the failure stays permanent after a restart")
 
 	t.Run("a raised limit makes it eligible again", func(t *testing.T) {
 		r.env.Policy.MaxAttempts = 11
@@ -223,103 +225,99 @@ func TestRetryPolicy(t *testing.T) {
 	}
 	require.False(t, p.Permanent(9))
 	require.True(t, p.Permanent(10))
-	require.False(t, fsm.RetryPolicy{MaxAttempts: 0}.Permanent(math.MaxInt16), "0 = unlimited (OP-6)")
+	require.False(t, fsm.RetryPolicy{MaxAttempts: 0}.Permanent(math.MaxInt16), "0 means unlimited")
 }
 
-// TestD03NewLeaderCountsOn: the series goes on with the stored attempt.
-func TestD03NewLeaderCountsOn(t *testing.T) {
-	r := mirroring(t)
+func TestNewLeaderKeepsAttemptCount(t *testing.T) {
+	r := newMirroringFixture(t)
 	for range 3 {
 		r.fail(fsm.CauseInternal)
-		r.due()
+		r.fireRetryTimer()
 	}
 	r.fail(fsm.CauseInternal)
 	r.epoch++
 	r.restart()
 	require.Equal(t, 16*time.Second, r.timer.Delay, "the delay of attempt 4, from now")
-	r.due()
+	r.fireRetryTimer()
 	r.fail(fsm.CauseInternal)
 	require.Equal(t, "FAILED prev=2 attempt=5 lme=-1", r.stored())
 }
 
-// TestD04HealthClears: the first good fetch stores 16 and 0.
-func TestD04HealthClears(t *testing.T) {
-	r := mirroring(t)
+func TestSuccessfulFetchClearsFailureHistory(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.feed(fsm.Healthy{Work: r.work()})
 	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.stored(), "nothing to clear, nothing written")
 	r.fail(fsm.CauseInternal)
-	r.due()
+	r.fireRetryTimer()
 	require.Equal(t, "MIRRORING prev=2 attempt=1 lme=-1", r.stored())
 	r.feed(fsm.Healthy{Work: r.work()})
 	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.stored())
 	require.Equal(t, []string{"FAILED", "MIRRORING"}, r.path, "the health write is no transition")
 }
 
-// TestD05PermanentStopStart.
-func TestD05PermanentStopStart(t *testing.T) {
-	r := mirroring(t)
+func TestStopAndStartClearPermanentFailure(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.env.Policy.MaxAttempts = 1
 	r.fail(fsm.CauseInternal)
 	require.True(t, r.part.View().Permanent)
 	r.path = nil
-	r.want(messages.DesiredStopped)
+	r.setDesired(messages.DesiredStopped)
 	r.stop(3)
-	r.want(messages.DesiredActive)
+	r.setDesired(messages.DesiredActive)
 	r.align()
 	require.Equal(t, []string{"STOPPING", "STOPPED", "LOG_TRUNCATION", "MIRRORING"}, r.path)
 	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=3", r.stored())
 }
 
-// TestD06FailedThenStop.
-func TestD06FailedThenStop(t *testing.T) {
-	r := mirroring(t)
+func TestFailedPartitionStopsImmediately(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.fail(fsm.CauseInternal)
-	r.want(messages.DesiredStopped)
+	r.setDesired(messages.DesiredStopped)
 	require.Zero(t, r.timer.Delay, "the retry timer is cancelled")
 	r.stop(7)
 	require.Equal(t, []string{"FAILED", "STOPPING", "STOPPED"}, r.path)
 	require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.stored())
-	require.Equal(t, "OpenPartition", r.acts[len(r.acts)-1])
+	require.Equal(t, "OpenPartition", r.outputs[len(r.outputs)-1])
 }
 
-func TestD07D08PauseAndResume(t *testing.T) {
-	r := mirroring(t)
-	r.want(messages.DesiredPaused)
+func TestPauseAndResumeWithoutTruncation(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.setDesired(messages.DesiredPaused)
 	require.Equal(t, messages.StatePausing, r.part.State())
 	r.feed(fsm.FetcherGone{Work: r.work()})
 	require.Equal(t, messages.StatePaused, r.part.State())
-	r.acts = nil
-	r.want(messages.DesiredActive)
-	require.Equal(t, []string{"Fetch"}, r.acts, "no truncation")
+	r.outputs = nil
+	r.setDesired(messages.DesiredActive)
+	require.Equal(t, []string{"Fetch"}, r.outputs, "no truncation")
 }
 
-// TestD16StopKilledAfterEachStep: the sequence completes, and the LME is the
-// number from before the kill, whatever the log shows after the bump.
-func TestD16StopKilledAfterEachStep(t *testing.T) {
+// After a crash at any step the stop completes, and a last mirror epoch that was already stored is
+// not computed again.
+func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 	for killAfter := range 6 {
 		t.Run(fmt.Sprintf("after step %d", killAfter), func(t *testing.T) {
-			r := mirroring(t)
-			r.want(messages.DesiredStopped)
+			r := newMirroringFixture(t)
+			r.setDesired(messages.DesiredStopped)
 			log := fsm.Sealed{LastEpoch: 7, ResetEpoch: messages.NoEpoch}
 			steps := []func(){
 				func() {},
-				func() { r.hold = true; log.Work = r.work(); r.feed(log); r.hold = false }, // sealed, LME not stored
+				func() { r.deferWrites = true; log.Work = r.work(); r.feed(log); r.deferWrites = false }, // The epoch is not stored yet.
 				func() {
-					if len(r.held) > 0 {
-						r.store(r.held[0])
-						r.held = nil
+					if len(r.deferred) > 0 {
+						r.store(r.deferred[0])
+						r.deferred = nil
 					}
 				},
 				func() {
 					r.epoch++
-					r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+					r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
 					r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
 				},
 				func() { r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort}) },
 				func() {
-					r.hold = true
+					r.deferWrites = true
 					r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
-					r.hold = false
+					r.deferWrites = false
 					log.ResetEpoch = r.epoch
 				},
 			}
@@ -327,10 +325,10 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 				steps[i]()
 			}
 			r.restart()
-			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.acts, "resumed from step 1")
+			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.outputs, "the stop resumes at its first step")
 			log.Work = r.work()
 			if killAfter >= 2 {
-				log.LastEpoch = 99 // must not be looked at any more
+				log.LastEpoch = 99 // The stored epoch must take precedence.
 				if killAfter == 5 {
 					log.LastEpoch = 7
 				}
@@ -339,7 +337,7 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 			r.feed(log)
 			if log.ResetEpoch == messages.NoEpoch {
 				r.epoch++
-				r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+				r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
 				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
 				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
 				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
@@ -351,42 +349,40 @@ func TestD16StopKilledAfterEachStep(t *testing.T) {
 	}
 }
 
-// TestD18D19Fencing: a batch above DLE is refused and the epoch raised.
-func TestD18D19Fencing(t *testing.T) {
-	r := mirroring(t)
+func TestHigherBatchEpochTriggersBump(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 9})
 	require.Equal(t, messages.StateEpochFencing, r.part.State())
-	require.Equal(t, []string{"Unfetch", "RaiseEpoch"}, r.acts)
+	require.Equal(t, []string{"Unfetch", "RaiseEpoch"}, r.outputs)
 	require.Equal(t, int32(9), r.last.(fsm.RaiseEpoch).BatchEpoch)
 	r.feed(fsm.Raised{Work: r.work(), Epoch: 19, Min: 19})
 	require.Equal(t, messages.StateEpochFencing, r.part.State(), "must be above the minimum")
 	r.feed(fsm.Raised{Work: r.work(), Epoch: 20, Min: 19})
 	require.Equal(t, messages.StateMirroring, r.part.State())
-	require.Equal(t, "Fetch", r.acts[len(r.acts)-1])
+	require.Equal(t, "Fetch", r.outputs[len(r.outputs)-1])
 	target, err := fsm.BumpTarget(9)
 	require.NoError(t, err)
 	require.Equal(t, int32(19), target)
 	_, err = fsm.BumpTarget(math.MaxInt32 - 5)
 	require.Error(t, err)
 
-	t.Run("a failed bump comes back to EPOCH_FENCING (OP-7)", func(t *testing.T) {
+	t.Run("a failed bump is retried in EPOCH_FENCING", func(t *testing.T) {
 		r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 30})
 		r.fail(fsm.CauseInternal)
-		r.due()
+		r.fireRetryTimer()
 		require.Equal(t, messages.StateEpochFencing, r.part.State())
 	})
 }
 
-// TestD20D21Convergence: MIRRORING only after the right replicas are cut.
-func TestD20D21Convergence(t *testing.T) {
+func TestConvergenceRequiresTruncatedReplicas(t *testing.T) {
 	tests := map[string]struct {
 		c    fsm.Convergence
 		want bool
 	}{
 		"one replica":                  {fsm.Convergence{Assigned: 1, InSync: 1, MinInSync: 2}, true},
-		"follower not cut (D20)":       {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, false},
-		"all of the ISR cut":           {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, true},
-		"ISR below minimum (D21)":      {fsm.Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 2}, false},
+		"follower not truncated":       {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, false},
+		"entire ISR truncated":         {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, true},
+		"ISR below minimum":            {fsm.Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 2}, false},
 		"unclean, one replica missing": {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2, Unclean: true}, false},
 		"unclean, all":                 {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 3, AssignedCut: 3, MinInSync: 2, Unclean: true}, true},
 	}
@@ -395,77 +391,70 @@ func TestD20D21Convergence(t *testing.T) {
 	}
 }
 
-// TestD22Gate: the gate opens in STOPPED only, and closes before a start is stored.
-func TestD22Gate(t *testing.T) {
-	r := mirroring(t)
-	r.want(messages.DesiredStopped)
-	require.NotContains(t, r.acts, "OpenPartition")
+func TestClientWritesAreAdmittedOnlyWhenStopped(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.setDesired(messages.DesiredStopped)
+	require.NotContains(t, r.outputs, "OpenPartition")
 	r.stop(3)
-	require.Equal(t, "OpenPartition", r.acts[len(r.acts)-1])
-	r.acts, r.hold = nil, true
-	r.want(messages.DesiredActive)
-	require.Equal(t, []string{"ClosePartition", "Cancel"}, r.acts)
+	require.Equal(t, "OpenPartition", r.outputs[len(r.outputs)-1])
+	r.outputs, r.deferWrites = nil, true
+	r.setDesired(messages.DesiredActive)
+	require.Equal(t, []string{"ClosePartition", "Cancel"}, r.outputs)
 	require.Equal(t, messages.StateStopped, r.part.State())
 }
 
-// TestD42PauseOvertakesStart: never PAUSED without alignment.
-func TestD42PauseOvertakesStart(t *testing.T) {
-	r := newRig(t, messages.DesiredPaused)
+func TestPauseBeforeStartStillTruncates(t *testing.T) {
+	r := newFixture(t, messages.DesiredPaused)
 	r.align()
 	r.feed(fsm.FetcherGone{Work: r.work()})
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, r.path)
 }
 
-// TestD44StopRaisesEpochAlways: DLE above the LME is not enough.
-func TestD44StopRaisesEpochAlways(t *testing.T) {
-	r := mirroring(t)
-	r.want(messages.DesiredStopped)
+// A stop bumps the leader epoch even if it already exceeds the last mirror epoch.
+func TestStopAlwaysBumpsEpoch(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.setDesired(messages.DesiredStopped)
 	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 2, ResetEpoch: messages.NoEpoch})
 	step := r.last.(fsm.RunStep)
 	require.Equal(t, fsm.StepBump, step.Step)
 	require.Equal(t, int32(2), step.Min)
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: 2})
-	require.Equal(t, fsm.StepBump, r.last.(fsm.RunStep).Step, "not above the LME: again")
+	require.Equal(t, fsm.StepBump, r.last.(fsm.RunStep).Step, "the bump repeats until it exceeds the last mirror epoch")
 }
 
-// TestD46FailedAlignThenPause.
-func TestD46FailedAlignThenPause(t *testing.T) {
-	r := newRig(t, messages.DesiredActive)
+func TestFailedTruncationIsRetriedBeforePause(t *testing.T) {
+	r := newFixture(t, messages.DesiredActive)
 	r.fail(fsm.CauseConnection)
 	r.path = nil
-	r.want(messages.DesiredPaused)
-	require.Equal(t, messages.StateFailed, r.part.State(), "the timer leads on")
-	r.due()
+	r.setDesired(messages.DesiredPaused)
+	require.Equal(t, messages.StateFailed, r.part.State(), "the pause waits for the retry timer")
+	r.fireRetryTimer()
 	r.align()
 	r.feed(fsm.FetcherGone{Work: r.work()})
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, r.path)
 }
 
-// TestD47Recover: a permanent failure goes back with a fresh counter; the second
-// call finds nothing to do.
-func TestD47Recover(t *testing.T) {
-	r := mirroring(t)
+func TestRecoverResetsAttempts(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.env.Policy.MaxAttempts = 1
 	r.fail(fsm.CauseInternal)
-	r.acts = nil
+	r.outputs = nil
 	r.feed(fsm.Recover{By: messages.Requester{Principal: "User:op"}})
 	require.Equal(t, messages.StateMirroring, r.part.State())
-	require.Equal(t, []string{"Fetch"}, r.acts)
+	require.Equal(t, []string{"Fetch"}, r.outputs)
 	require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.stored())
-	r.acts = nil
+	r.outputs = nil
 	r.feed(fsm.Recover{})
-	require.Empty(t, r.acts)
+	require.Empty(t, r.outputs)
 }
 
-// TestD49SourceChanged: nothing is fetched from another cluster; partitions come
-// back without an operator.
-func TestD49SourceChanged(t *testing.T) {
-	r := mirroring(t)
-	r.hold = true
+func TestChangedSourceHoldsPartitionUntilRestored(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.deferWrites = true
 	r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
-	require.Equal(t, []string{"Cancel", "Unfetch"}, r.acts, "before the record is stored")
-	r.hold = false
-	r.store(r.held[0])
+	require.Equal(t, []string{"Cancel", "Unfetch"}, r.outputs, "before the record is stored")
+	r.deferWrites = false
+	r.store(r.deferred[0])
 	require.Equal(t, messages.StateFailed, r.part.State())
 	require.Zero(t, r.timer.Delay)
 	require.Equal(t, "want A, got B", r.shard.Get("m", testPartition, messages.NoOffset).Error)
@@ -476,15 +465,15 @@ func TestD49SourceChanged(t *testing.T) {
 	require.Equal(t, messages.StateMirroring, r.part.State())
 
 	t.Run("paused", func(t *testing.T) {
-		r.want(messages.DesiredPaused)
+		r.setDesired(messages.DesiredPaused)
 		r.feed(fsm.FetcherGone{Work: r.work()})
 		r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
 		r.feed(fsm.Refreshed{OK: true})
 		r.feed(fsm.FetcherGone{Work: r.work()})
 		require.Equal(t, messages.StatePaused, r.part.State())
 	})
-	t.Run("a failed one loses its timer", func(t *testing.T) {
-		r.want(messages.DesiredActive)
+	t.Run("cancels the retry timer of a failed partition", func(t *testing.T) {
+		r.setDesired(messages.DesiredActive)
 		r.fail(fsm.CauseInternal)
 		require.NotZero(t, r.timer.Delay)
 		r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
@@ -492,14 +481,13 @@ func TestD49SourceChanged(t *testing.T) {
 	})
 }
 
-// TestD45RearmAfterOutage (OP-21).
-func TestD45RearmAfterOutage(t *testing.T) {
-	permanent := func(t *testing.T, c fsm.Cause) *rig {
+func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
+	permanent := func(t *testing.T, c fsm.Cause) *fixture {
 		t.Helper()
-		r := mirroring(t)
+		r := newMirroringFixture(t)
 		r.env.Policy.MaxAttempts = 2
 		r.fail(c)
-		r.due()
+		r.fireRetryTimer()
 		r.fail(c)
 		require.True(t, r.part.View().Permanent)
 		r.path = nil
@@ -507,13 +495,13 @@ func TestD45RearmAfterOutage(t *testing.T) {
 	}
 	t.Run("connection", func(t *testing.T) {
 		r := permanent(t, fsm.CauseConnection)
-		require.Contains(t, r.acts, "RefreshSource")
+		require.Contains(t, r.outputs, "RefreshSource")
 		r.feed(fsm.Refreshed{OK: false})
 		require.Equal(t, messages.StateFailed, r.part.State())
 		r.feed(fsm.Refreshed{OK: true})
 		require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.stored())
 	})
-	t.Run("other causes stay", func(t *testing.T) {
+	t.Run("other causes stay failed", func(t *testing.T) {
 		r := permanent(t, fsm.CauseInternal)
 		r.feed(fsm.Refreshed{OK: false})
 		r.feed(fsm.Refreshed{OK: true})
@@ -536,37 +524,36 @@ func TestD45RearmAfterOutage(t *testing.T) {
 	})
 }
 
-// TestD56StopOutOfTruncation: no LME is computed, an older one is unchanged.
-func TestD56StopOutOfTruncation(t *testing.T) {
-	r := mirroring(t)
-	r.want(messages.DesiredStopped)
+func TestStopDuringTruncationKeepsLastMirrorEpoch(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.setDesired(messages.DesiredStopped)
 	r.stop(4)
-	r.want(messages.DesiredActive)
-	r.want(messages.DesiredStopped)
+	r.setDesired(messages.DesiredActive)
+	r.setDesired(messages.DesiredStopped)
 	require.Equal(t, messages.StateStopping, r.part.State())
 	r.restart()
 	r.stop(9)
 	require.Equal(t, "STOPPED prev=16 attempt=0 lme=4", r.stored())
 }
 
-// TestD57StopFailsForGood: retried after the delay, permanent after the limit,
-// recover resumes; also for a stop out of LOG_TRUNCATION, whose record keeps 0.
-func TestD57StopFailsForGood(t *testing.T) {
+// A failed stop is retried with backoff up to the attempt limit, and --recover resumes it. This
+// also holds for a stop from LOG_TRUNCATION, whose stored record does not count the attempts.
+func TestFailedStopIsRetriedUpToLimit(t *testing.T) {
 	for _, from := range []string{"MIRRORING", "LOG_TRUNCATION"} {
 		t.Run(from, func(t *testing.T) {
-			r := newRig(t, messages.DesiredActive)
+			r := newFixture(t, messages.DesiredActive)
 			if from == "MIRRORING" {
 				r.align()
 			}
-			r.want(messages.DesiredStopped)
+			r.setDesired(messages.DesiredStopped)
 			r.env.Policy.MaxAttempts = 3
 			for n := range 3 {
 				require.Equal(t, messages.StateStopping, r.part.State())
 				r.fail(fsm.CauseInternal)
-				require.Equal(t, messages.StateFailed, r.part.State(), "not at once")
+				require.Equal(t, messages.StateFailed, r.part.State(), "the retry waits for its timer")
 				if n < 2 {
 					require.Equal(t, time.Duration(2<<n)*time.Second, r.timer.Delay)
-					r.due()
+					r.fireRetryTimer()
 				}
 			}
 			require.True(t, r.part.View().Permanent)
@@ -578,24 +565,24 @@ func TestD57StopFailsForGood(t *testing.T) {
 	}
 }
 
-func TestOP44LostState(t *testing.T) {
+func TestStopWithoutStoredState(t *testing.T) {
 	t.Run("empty log", func(t *testing.T) {
-		r := &rig{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy()}, epoch: 50, wish: messages.DesiredStopped, empty: true}
+		r := &fixture{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy()}, epoch: 50, desired: messages.DesiredStopped, empty: true}
 		r.restart()
 		require.Equal(t, []string{"STOPPED"}, r.path)
 	})
 	t.Run("data in the log", func(t *testing.T) {
-		r := newRig(t, messages.DesiredStopped)
+		r := newFixture(t, messages.DesiredStopped)
 		r.stop(3)
 		require.Equal(t, []string{"STOPPING", "STOPPED"}, r.path)
-		// The log may be ours alone: its last epoch is nothing that both sides agree on.
+		// The log may have been written locally, so its last epoch is not a mirror epoch.
 		require.Equal(t, messages.NoEpoch, r.shard.Get("m", testPartition, messages.NoOffset).LME)
 	})
-	t.Run("an LME that is stored stays", func(t *testing.T) {
-		r := newRig(t, messages.DesiredActive)
+	t.Run("a stored last mirror epoch is kept", func(t *testing.T) {
+		r := newFixture(t, messages.DesiredActive)
 		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{testPartition: 2}}))
 		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordStatesTombstone, Mirror: "m"})) // The states are lost.
-		r.wish = messages.DesiredStopped
+		r.desired = messages.DesiredStopped
 		r.restart()
 		r.stop(3)
 		require.Equal(t, "STOPPED", r.path[len(r.path)-1])
@@ -603,42 +590,41 @@ func TestOP44LostState(t *testing.T) {
 	})
 }
 
-// TestCutsOutliveARefusedWrite: the write that carries a cut is refused, because
-// the coordinator is another one, and the partition reads again. What is read
-// lacks the cut (found by test/sim).
-func TestCutsOutliveARefusedWrite(t *testing.T) {
-	r := mirroring(t)
-	r.hold = true
+// A new coordinator rejects the write that reports a truncation. The state that the partition then
+// reads lacks the truncation, so it must be reported again.
+func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.deferWrites = true
 	r.feed(fsm.Noted{Cut: fsm.Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
 	r.feed(fsm.Noted{Gap: fsm.Gap{From: 9, To: 12, AtMillis: 1}})
-	require.Len(t, r.held, 1)
-	r.hold = false
-	lost := r.held[0].Write.Number
+	require.Len(t, r.deferred, 1)
+	r.deferWrites = false
+	lost := r.deferred[0].Write.Number
 	r.feed(fsm.WriteRefused{Number: lost, Text: "another coordinator"})
 	s := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, [3]int64{4, 5, 9}, [3]int64{s.CutRecords, s.CutFrom, s.CutTo})
 	require.Equal(t, [2]int64{9, 12}, [2]int64{s.GapFrom, s.GapTo})
 
-	// What the journal has counted and nobody has stored is a total, not one more.
+	// The journal's count is a total, so it replaces the stored count.
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.millis++
-	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis}, r.env)
-	r.feed(fsm.Noted{Cut: fsm.Cut{From: 2, To: 3, Records: 1}}) // before anything is read: on top
+	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis}, r.env)
+	r.feed(fsm.Noted{Cut: fsm.Cut{From: 2, To: 3, Records: 1}}) // Added to the total once it is read.
 	r.feed(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Cuts: fsm.Cut{From: 4, To: 5, Records: 6}})
 	s = r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(7), s.CutRecords)
 }
 
-// TestNotesKeepTheLME: a cut that is told after the LME of the stop was stored
-// (found by test/sim): another STOPPING record would say that it is to come.
-func TestNotesKeepTheLME(t *testing.T) {
-	r := mirroring(t)
-	r.want(messages.DesiredStopped)
+// A truncation reported during a stop must not write a second STOPPING record, which would remove
+// the last mirror epoch that was just stored.
+func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
+	r := newMirroringFixture(t)
+	r.setDesired(messages.DesiredStopped)
 	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 7, ResetEpoch: messages.NoEpoch})
 	r.feed(fsm.Noted{Cut: fsm.Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
 	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LME)
 
-	w := fsm.NewWrite("m", testPartition) // of a leader that doesn't know better
+	w := fsm.NewWrite("m", testPartition) // The coordinator enforces the same rule.
 	w.Notes.CutRecords, w.Notes.CutFrom, w.Notes.CutTo = 9, 0, 9
 	for _, state := range []messages.State{messages.StateUnknown, messages.StateStopping} {
 		w.State = state
@@ -647,7 +633,7 @@ func TestNotesKeepTheLME(t *testing.T) {
 	}
 
 	r.epoch++
-	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.wish, NowMillis: r.millis})
+	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
@@ -657,37 +643,37 @@ func TestNotesKeepTheLME(t *testing.T) {
 	require.Equal(t, int32(7), s.LME)
 }
 
-func TestStaleAnswersAreDropped(t *testing.T) {
-	r := mirroring(t)
+func TestStaleResultsAreDropped(t *testing.T) {
+	r := newMirroringFixture(t)
 	old := r.work()
-	r.want(messages.DesiredPaused)
+	r.setDesired(messages.DesiredPaused)
 	r.feed(fsm.FetcherGone{Work: r.work()})
-	r.want(messages.DesiredActive)
-	r.path, r.acts = nil, nil
+	r.setDesired(messages.DesiredActive)
+	r.path, r.outputs = nil, nil
 	r.feed(fsm.Failed{Work: old, Cause: fsm.CauseInternal})
 	r.feed(fsm.EpochAhead{Work: old, BatchEpoch: 99})
 	r.feed(fsm.FetcherGone{Work: old})
 	r.feed(fsm.RetryDue{Timer: 1})
 	r.feed(fsm.Written{Number: 1})
 	require.Empty(t, r.path)
-	require.Empty(t, r.acts)
+	require.Empty(t, r.outputs)
 	require.Equal(t, uint64(5), r.part.View().Stale)
 }
 
-func TestNotesAndInputsDuringWrites(t *testing.T) {
-	r := mirroring(t)
+func TestInputsWaitForPendingWrite(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.fail(fsm.CauseInternal)
-	r.due()
+	r.fireRetryTimer()
 	r.path = nil
-	r.hold = true
+	r.deferWrites = true
 	r.feed(fsm.Healthy{Work: r.work()})
 	r.feed(fsm.Noted{Cut: fsm.Cut{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
 	r.fail(fsm.CauseInternal)
-	r.want(messages.DesiredStopped)
-	require.Len(t, r.held, 1, "one write at a time")
-	r.hold = false
-	r.store(r.held[0])
-	// The wish came first; the error was about the state that was left.
+	r.setDesired(messages.DesiredStopped)
+	require.Len(t, r.deferred, 1, "one write at a time")
+	r.deferWrites = false
+	r.store(r.deferred[0])
+	// The stop takes precedence, and the error from MIRRORING is dropped as stale.
 	require.Equal(t, []string{"STOPPING"}, r.path)
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(2), st.CutRecords)
@@ -695,18 +681,17 @@ func TestNotesAndInputsDuringWrites(t *testing.T) {
 }
 
 func TestFencedLeaderStops(t *testing.T) {
-	r := mirroring(t)
+	r := newMirroringFixture(t)
 	r.storeAsOtherLeader(messages.StateFailed, 90)
-	r.hold = true
+	r.deferWrites = true
 	r.fail(fsm.CauseInternal)
-	r.feed(fsm.WriteRefused{Number: r.held[0].Write.Number, Fenced: true})
-	require.Equal(t, []string{"Cancel", "Fenced", "Cancel", "ClosePartition", "Unfetch"}, r.acts)
+	r.feed(fsm.WriteRefused{Number: r.deferred[0].Write.Number, Fenced: true})
+	require.Equal(t, []string{"Cancel", "Fenced", "Cancel", "ClosePartition", "Unfetch"}, r.outputs)
 	require.Equal(t, messages.StateUnknown, r.part.State())
 }
 
-func TestRefusedWriteReads(t *testing.T) {
-	r := mirroring(t)
-	// Somebody put the partition into PAUSED behind our back.
+func TestRejectedWriteReloadsState(t *testing.T) {
+	r := newMirroringFixture(t)
 	r.storeAsOtherLeader(messages.StatePausing, messages.NoEpoch)
 	r.storeAsOtherLeader(messages.StatePaused, messages.NoEpoch)
 	r.path = nil
@@ -715,15 +700,15 @@ func TestRefusedWriteReads(t *testing.T) {
 }
 
 func TestResignAndReconnect(t *testing.T) {
-	r := mirroring(t)
+	r := newMirroringFixture(t)
 	r.feed(fsm.Reconnect{})
-	require.Equal(t, []string{"ClosePartition", "Fetch"}, r.acts)
-	r.acts = nil
+	require.Equal(t, []string{"ClosePartition", "Fetch"}, r.outputs)
+	r.outputs = nil
 	r.feed(fsm.Resign{})
-	require.Equal(t, []string{"Cancel", "ClosePartition", "Unfetch"}, r.acts)
-	r.acts = nil
+	require.Equal(t, []string{"Cancel", "ClosePartition", "Unfetch"}, r.outputs)
+	r.outputs = nil
 	r.feed(fsm.Failed{Work: r.work()})
 	r.feed(fsm.Recover{})
 	r.feed(fsm.Resign{})
-	require.Empty(t, r.acts)
+	require.Empty(t, r.outputs)
 }

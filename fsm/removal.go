@@ -15,10 +15,10 @@ type RemovalFacts struct {
 	Compacted bool
 }
 
-// RemovalAction is what happens to the records that a removal names.
+// RemovalAction is the outcome of [DecideRemoval].
 type RemovalAction int8
 
-// The actions.
+// The possible outcomes of a request to remove records.
 const (
 	// KeepRecords leaves the log unchanged.
 	KeepRecords RemovalAction = iota + 1
@@ -28,9 +28,9 @@ const (
 	RemoveLog
 )
 
-// DecideRemoval is the policy for every truncation, log restart and log start advance
-// of a mirror partition (docs/safety.md). A non-empty hold means that the records are
-// kept and mirroring cannot continue until an operator decides.
+// DecideRemoval is the policy for every truncation, log restart and log start advance of a mirror
+// partition. A non-empty hold means that the records are kept and mirroring cannot continue until
+// an operator decides.
 func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction, messages.Hold) {
 	truncate := RemoveRecords
 	if f.Compacted {

@@ -58,7 +58,7 @@ func TestIsFailback(t *testing.T) {
 }
 
 func TestHoldSurvivesRestartAndOnlyAnOperatorEndsIt(t *testing.T) {
-	r := mirroring(t)
+	r := newMirroringFixture(t)
 	r.feed(fsm.Failed{Work: r.work(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
 	r.restart()
 	for _, in := range []fsm.Input{fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultOver{}, fsm.Refreshed{OK: true}, fsm.PolicyChanged{}} {
@@ -66,14 +66,14 @@ func TestHoldSurvivesRestartAndOnlyAnOperatorEndsIt(t *testing.T) {
 		require.Equal(t, messages.HoldSourceDiverged, r.part.View().Hold, "after %T", in)
 		require.Zero(t, r.timer.Delay)
 	}
-	r.want(messages.DesiredStopped)
+	r.setDesired(messages.DesiredStopped)
 	r.stop(3)
 	require.Equal(t, messages.StateStopped, r.part.State())
 	require.Empty(t, r.shard.Get("m", testPartition, messages.NoOffset).Hold)
 }
 
 func TestHoldOnAFailedPartitionIsStoredAndEndsWithItsCause(t *testing.T) {
-	r := mirroring(t)
+	r := newMirroringFixture(t)
 	r.fail(fsm.CauseConnection)
 	r.feed(fsm.Fault{Hold: messages.HoldTopicMissing, Text: "missing"})
 	r.restart()

@@ -6,22 +6,20 @@ import (
 	"time"
 )
 
-// RetryPolicy of FAILED partitions; the zero value means the defaults but for
-// MaxAttempts, whose 0 means unlimited (OP-6).
+// RetryPolicy controls how FAILED partitions are retried.
 type RetryPolicy struct {
-	Initial     time.Duration // mirror.failed.retry.initial.backoff.ms; 0 = 1 s
-	Max         time.Duration // mirror.failed.retry.max.backoff.ms; 0 = 300 s
-	MaxAttempts int32         // mirror.failed.retry.max.attempts; 0 = unlimited
+	Initial     time.Duration // mirror.failed.retry.initial.backoff.ms; 0 means 1 s.
+	Max         time.Duration // mirror.failed.retry.max.backoff.ms; 0 means 300 s.
+	MaxAttempts int32         // mirror.failed.retry.max.attempts; 0 means unlimited.
 }
 
-// DefaultRetryPolicy is 1 s, 300 s and 10 attempts.
+// DefaultRetryPolicy returns the policy that applies when nothing is configured.
 func DefaultRetryPolicy() RetryPolicy {
 	return RetryPolicy{Initial: time.Second, Max: 300 * time.Second, MaxAttempts: 10}
 }
 
-// Delay before retry number attempt (the counter of failures, 1 after the
-// first): min(max, initial * 2^attempt) times a factor in [0.8, 1.2]. random is
-// in [0, 1) and comes from the caller.
+// Delay returns the backoff after the given number of consecutive failures: min(Max, Initial *
+// 2^attempt) with 20% jitter. random must be in [0, 1).
 func (p RetryPolicy) Delay(attempt int16, random float64) time.Duration {
 	initial, limit := p.Initial, p.Max
 	if initial <= 0 {
@@ -37,40 +35,41 @@ func (p RetryPolicy) Delay(attempt int16, random float64) time.Duration {
 	return time.Duration(d * (0.8 + 0.4*random))
 }
 
-// Permanent reports whether the counter has used up the attempts.
+// Permanent reports whether that many consecutive failures exhaust the attempts.
 func (p RetryPolicy) Permanent(attempt int16) bool {
 	return p.MaxAttempts > 0 && int32(attempt) >= p.MaxAttempts
 }
 
-// Constants of the epoch bumps (workflows.md, "Bumping leader epochs").
+// The local leader epoch must never be below the epoch of a mirrored batch (KIP-1279). It is
+// bumped early and with headroom, so that an election on the source rarely interrupts fetching.
 const (
-	BumpThreshold int32 = 3  // a batch epoch this close below DLE asks for a bump
-	BumpIncrement int32 = 10 // a bump aims at the source epoch plus this
+	BumpThreshold int32 = 3  // Bump when a batch's epoch is this close to the local epoch.
+	BumpIncrement int32 = 10 // Bump this far beyond the source's epoch.
 )
 
-// BumpTarget is the minLeaderEpoch to ask for: the source epoch plus 10. An
-// overflow of int32 is an error, and the partition's failure.
+// BumpTarget returns the minLeaderEpoch to request for a source epoch. It fails if the new epoch
+// would overflow an int32.
 func BumpTarget(sourceEpoch int32) (int32, error) {
 	if sourceEpoch > math.MaxInt32-BumpIncrement-1 {
-		return 0, fmt.Errorf("source leader epoch %d is too high to stay above it", sourceEpoch)
+		return 0, fmt.Errorf("source leader epoch %d is too high: the local epoch would overflow", sourceEpoch)
 	}
 	return sourceEpoch + BumpIncrement, nil
 }
 
-// Convergence is what LOG_TRUNCATION waits for, in numbers of replicas. "Cut"
-// replicas have applied the truncation (OP-24).
+// Convergence counts the replicas that have applied a truncation. A partition stays in
+// LOG_TRUNCATION until [Convergence.Done] is true.
 type Convergence struct {
-	Assigned    int  // replicas assigned to the partition
-	InSync      int  // of them in the ISR
-	InSyncCut   int  // of the ISR, cut
-	AssignedCut int  // of the assigned, cut
-	MinInSync   int  // min.insync.replicas
-	Unclean     bool // mirror.support.unclean.leader.election of the topic
+	Assigned    int  // The number of assigned replicas.
+	InSync      int  // The size of the ISR.
+	InSyncCut   int  // The ISR members that have truncated.
+	AssignedCut int  // The assigned replicas that have truncated.
+	MinInSync   int  // The topic's min.insync.replicas.
+	Unclean     bool // The topic's mirror.support.unclean.leader.election.
 }
 
-// Done reports whether the partition may go to MIRRORING. One replica converges
-// at once; otherwise the ISR must have its minimum and be cut as a whole, and
-// with unclean elections supported every assigned replica must be.
+// Done reports whether the partition may enter MIRRORING. The ISR must have its minimum size and
+// all its members must have truncated. With unclean elections any replica can become the leader,
+// so all assigned replicas must have.
 func (c Convergence) Done() bool {
 	switch {
 	case c.Assigned <= 1:
@@ -82,18 +81,18 @@ func (c Convergence) Done() bool {
 	}
 }
 
-// Cause says what kind of failure led to FAILED. It is kept in memory only.
+// Cause classifies the failure that led to FAILED. It is not persisted.
 type Cause int8
 
-// The causes. CauseUnknown: FAILED was read from the store.
+// The failure causes. CauseUnknown means that FAILED was read from the coordinator.
 const (
 	CauseUnknown    Cause = iota + 1
-	CauseInternal         // retried by the policy
-	CauseConnection       // lost connection, or no known source leader: OP-21
-	CauseHeld             // not retried; PartitionState.Hold has the reason
+	CauseInternal         // Retried according to the RetryPolicy.
+	CauseConnection       // Also retried when the source becomes reachable again.
+	CauseHeld             // Not retried; PartitionState.Hold has the reason.
 )
 
-// String is the cause in words.
+// String returns a short lowercase name.
 func (c Cause) String() string {
 	switch c {
 	case CauseUnknown:

@@ -6,20 +6,21 @@ import (
 	"kagami/messages"
 )
 
-// Transition is one line of the transition table.
+// Transition is one entry of the state machine: in a From state, an On event leads to
+// the To state if the guard holds.
 type Transition struct {
-	Name    string // of states.md; a letter where the spec's row needs several
+	Name    string // Shown in logs and the audit trail.
 	From    []messages.State
 	On      []Event
 	If      Guard
 	To      messages.State
 	Persist Persist
-	Before  []Effect // safe to do before the record is acknowledged
-	Then    []Effect // only after it is
+	Before  []Effect // Run before the state is persisted.
+	Then    []Effect // Run after the state is persisted.
 	Why     string
 }
 
-// Short names keep a row on a few lines.
+// These aliases keep the table compact.
 const (
 	sTruncation = messages.StateLogTruncation
 	sFencing    = messages.StateEpochFencing
@@ -38,221 +39,207 @@ type (
 	effects = []Effect
 )
 
-// transitions is the table of states.md. The first row whose source, event and guard
-// match counts; Validate and the tests check that no two ever do.
+// transitions defines the state machine. At most one entry may match any state, event
+// and facts. After a change, run "go test ./fsm -update" to regenerate the documentation.
 var transitions = []Transition{
 	{
 		Name: "start", From: states{sUnknown}, On: events{EventActive, EventPaused}, If: always, To: sTruncation,
 		Persist: PersistState, Before: effects{CloseGate}, Then: effects{StartTruncation},
-		Why: "nothing is stored: align with the source before anything is fetched, also when a pause overtook the start",
+		Why: "A new mirror partition aligns its log with the source first, even if it is already paused.",
 	},
 	{
 		Name: "start-after-stop", From: states{sStopped}, On: events{EventActive, EventPaused}, If: always, To: sTruncation,
 		Persist: PersistState, Before: effects{CloseGate, CancelWork}, Then: effects{StartTruncation},
-		Why: "a start makes the topic read-only at once and cuts what the source doesn't have",
+		Why: "The topic becomes read-only immediately, and records that the source lacks are truncated.",
 	},
 	{
 		Name: "finish-truncation", From: states{sTruncation}, On: events{EventAligned}, If: converged, To: sMirroring,
 		Persist: PersistState, Then: effects{CreateFetcher},
-		Why: "every relevant replica has cut its log, so source data can't meet divergent records",
+		Why: "The replicas have truncated, so mirrored records cannot follow divergent ones.",
 	},
 	{
 		Name: "fail-truncation", From: states{sTruncation}, On: events{EventError}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{ScheduleRetry},
-		Why: "LME lookup or truncation failed; a source that lacks the API or the mirror is no error",
+		Why: "The last mirror epoch lookup or the truncation failed. A source without the API or the mirror is not an error.",
 	},
 	{
 		Name: "begin-epoch-bump", From: states{sMirroring}, On: events{EventEpochAhead}, If: always, To: sFencing,
 		Persist: PersistState, Then: effects{RemoveFetcher, RequestBump},
-		Why: "DLE must never be below a batch epoch, so the batch is refused until DLE is raised",
+		Why: "The local leader epoch must never be below a batch's epoch, so the batch waits for a bump.",
 	},
 	{
 		Name: "finish-epoch-bump", From: states{sFencing}, On: events{EventEpochRaised}, If: epochRaised, To: sMirroring,
 		Persist: PersistState, Then: effects{CreateFetcher},
-		Why: "the new DLE is visible, the refused batch may come again",
+		Why: "The new leader epoch is visible, so the rejected batch can be fetched again.",
 	},
 	{
 		Name: "fail-epoch-bump", From: states{sFencing}, On: events{EventError}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{ScheduleRetry},
-		Why: "the bump failed or timed out",
+		Why: "The epoch bump failed or timed out.",
 	},
 	{
 		Name: "pause", From: states{sMirroring}, On: events{EventPaused}, If: always, To: sPausing,
 		Persist: PersistState, Then: effects{RemoveFetcher},
-		Why: "the operator paused the topic",
+		Why: "The operator paused the topic.",
 	},
 	{
 		Name: "finish-pause", From: states{sPausing}, On: events{EventFetcherGone}, If: always, To: sPaused,
 		Persist: PersistState,
-		Why:     "no append runs or can start any more",
+		Why:     "No append is in flight, and none can start.",
 	},
 	{
 		Name: "resume", From: states{sPaused}, On: events{EventActive}, If: always, To: sMirroring,
 		Persist: PersistState, Then: effects{CreateFetcher},
-		Why: "a resume goes on at the log end, without truncation",
+		Why: "Fetching resumes at the log end offset, without truncation.",
 	},
 	{
 		Name: "stop", From: states{sTruncation, sFencing, sMirroring, sPausing, sPaused}, On: events{EventStopped}, If: always, To: sStopping,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{RunStopSequence},
-		Why: "a stop must work from every state and without the source (OP-2)",
+		Why: "A failover must work from every state and without the source.",
 	},
 	{
 		Name: "stop-after-failure", From: states{sFailed}, On: events{EventStopped}, If: notFromStop, To: sStopping,
 		Persist: PersistState, Before: effects{CancelRetry}, Then: effects{RunStopSequence},
-		Why: "a failed partition stops at once; a stop that failed itself waits for its retry timer",
+		Why: "A failed partition stops immediately. If the stop itself failed, it waits for its retry timer.",
 	},
 	{
 		Name: "finish-stop", From: states{sStopping}, On: events{EventStopDone}, If: resetAcked, To: sStopped,
 		Persist: PersistState, Then: effects{OpenGate},
-		Why: "LME stored, epoch raised, transactions closed, producers forgotten: clients may write",
+		Why: "The epoch is bumped, transactions are aborted and producer state is reset, so clients may write.",
 	},
 	{
 		Name: "fail-stop", From: states{sStopping}, On: events{EventError}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{ScheduleRetry},
-		Why: "a step failed and its own retries are used up",
+		Why: "A step of the stop sequence failed after exhausting its retries.",
 	},
 	{
 		Name: "fail", From: states{sMirroring, sPausing, sPaused}, On: events{EventError}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork}, Then: effects{RemoveFetcher, ScheduleRetry},
-		Why: "an error inside the state fails this partition and no other",
+		Why: "An error fails only the affected partition.",
 	},
 	{
 		Name: "fail-again", From: states{sFailed}, On: events{EventError}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelRetry}, Then: effects{ScheduleRetry},
-		Why: "FAILED over FAILED counts one more and keeps the previous state",
+		Why: "Another error increases the attempt count and keeps the previous state.",
 	},
 	{
 		Name: "retry-truncation", From: states{sFailed}, On: events{EventRetry}, If: retryAlign, To: sTruncation,
 		Persist: PersistState, Then: effects{StartTruncation},
-		Why: "it never aligned: align first, also when a pause is wanted",
+		Why: "The truncation must finish first, even if the operator has since paused the topic.",
 	},
 	{
 		Name: "retry-epoch-bump", From: states{sFailed}, On: events{EventRetry}, If: retryFencing, To: sFencing,
 		Persist: PersistState, Then: effects{RequestBump},
-		Why: "DLE is still too low (OP-7)",
+		Why: "The local leader epoch is still too low.",
 	},
 	{
 		Name: "retry-mirroring", From: states{sFailed}, On: events{EventRetry}, If: retryMirroring, To: sMirroring,
 		Persist: PersistState, Then: effects{CreateFetcher},
-		Why: "never through LOG_TRUNCATION, which could cut good data; the default when nothing is recorded",
+		Why: "Fetching resumes without LOG_TRUNCATION, which could remove correctly mirrored records.",
 	},
 	{
 		Name: "retry-unfinished-pause", From: states{sFailed}, On: events{EventRetry}, If: retryPausing, To: sPausing,
 		Persist: PersistState, Then: effects{RemoveFetcher},
-		Why: "finish the pause; the wish is looked at again then",
+		Why: "The interrupted pause finishes before the partition resumes.",
 	},
 	{
 		Name: "retry-unfinished-stop", From: states{sFailed}, On: events{EventRetry}, If: retryStopping, To: sStopping,
 		Persist: PersistState, Then: effects{RunStopSequence},
-		Why: "finish the stop; the wish is looked at again then",
+		Why: "The interrupted stop finishes before the partition starts again.",
 	},
 	{
 		Name: "retry-stop", From: states{sFailed}, On: events{EventRetry}, If: retryStopped, To: sStopping,
 		Persist: PersistState, Then: effects{RunStopSequence},
-		Why: "the stop sequence is resumed after the delay, not at once",
+		Why: "A failed stop resumes after the backoff.",
 	},
 	{
 		Name: "retry-pause", From: states{sFailed}, On: events{EventRetry}, If: retryPaused, To: sPausing,
 		Persist: PersistState, Then: effects{RemoveFetcher},
-		Why: "the operator wants a pause, so nothing is fetched for it",
+		Why: "The operator paused the topic, so fetching does not resume.",
 	},
 	{
 		Name: "give-up", From: states{sFailed}, On: events{EventRetry}, If: exhausted, To: sFailed,
-		Persist: PersistNothing, Then: effects{CancelRetry},
-		Why: "the failure is permanent: someone must act",
+		Persist: PersistNothing, Then: effects{GiveUp, CancelRetry},
+		Why: "No attempts are left, so the partition stays failed until it is recovered.",
 	},
 	{
 		Name: "reenter-truncation", From: states{sTruncation}, On: events{EventReenter}, If: always, To: sTruncation,
 		Persist: PersistNothing, Then: effects{CloseGate, StartTruncation},
-		Why: "a full re-run: lookup, cut (idempotent), wait",
+		Why: "The truncation is idempotent, so it runs again from the start.",
 	},
 	{
 		Name: "reenter-epoch-fencing", From: states{sFencing}, On: events{EventReenter}, If: always, To: sFencing,
 		Persist: PersistNothing, Then: effects{CloseGate, RequestBump},
-		Why: "finishes at once if DLE is high enough already",
+		Why: "The bump finishes immediately if the leader epoch is already high enough.",
 	},
 	{
 		Name: "reenter-mirroring", From: states{sMirroring}, On: events{EventReenter}, If: always, To: sMirroring,
 		Persist: PersistNothing, Then: effects{CloseGate, CreateFetcher},
-		Why: "idempotent, because a change of leaders may have removed the fetcher",
+		Why: "A new leader or new connection settings need a new fetcher.",
 	},
 	{
 		Name: "reenter-pausing", From: states{sPausing}, On: events{EventReenter}, If: always, To: sPausing,
 		Persist: PersistNothing, Then: effects{CloseGate, RemoveFetcher},
-		Why: "removing what isn't there is cheap",
+		Why: "Removing the fetcher is harmless if it is already gone.",
 	},
 	{
 		Name: "reenter-paused", From: states{sPaused}, On: events{EventReenter}, If: always, To: sPaused,
 		Persist: PersistNothing, Then: effects{CloseGate},
-		Why: "nothing to do but to stay read-only",
+		Why: "The partition stays read-only.",
 	},
 	{
 		Name: "reenter-stopping", From: states{sStopping}, On: events{EventReenter}, If: always, To: sStopping,
 		Persist: PersistNothing, Then: effects{CloseGate, RunStopSequence},
-		Why: "the stop sequence is resumable: done steps are skipped",
+		Why: "The stop sequence resumes and skips the steps that are done.",
 	},
 	{
 		Name: "reenter-stopped", From: states{sStopped}, On: events{EventReenter}, If: always, To: sStopped,
 		Persist: PersistNothing, Then: effects{OpenGate},
-		Why: "writable again after a restart",
+		Why: "The partition becomes writable on the new leader.",
 	},
 	{
 		Name: "reenter-failed", From: states{sFailed}, On: events{EventReenter}, If: always, To: sFailed,
 		Persist: PersistNothing, Then: effects{CloseGate, ScheduleRetry},
-		Why: "a new leader goes on with the stored attempt, its delay counted from now",
+		Why: "A new leader keeps the stored attempt count and restarts the backoff.",
 	},
 	{
 		Name: "delete-mirror", From: states{sStopped}, On: events{EventMirrorDeleted}, If: allStopped, To: sUnknown,
 		Persist: PersistTombstone, Then: effects{DropState},
-		Why: "the mirror is gone, the topic stays as an ordinary one",
+		Why: "The mirror is deleted, and the topic remains as a regular topic.",
 	},
 	{
 		Name: "stop-empty-log", From: states{sUnknown}, On: events{EventStopped}, If: emptyLog, To: sStopped,
 		Persist: PersistState, Then: effects{OpenGate},
-		Why: "nothing was ever mirrored by this cluster",
+		Why: "Nothing was mirrored, so the stop sequence is not needed.",
 	},
 	{
 		Name: "stop-without-state", From: states{sUnknown}, On: events{EventStopped}, If: dataInLog, To: sStopping,
 		Persist: PersistState, Before: effects{CloseGate}, Then: effects{RunStopSequence},
-		Why: "the state may have been lost: open it only after a whole stop sequence; no LME, the log may be ours alone",
+		Why: "The state may have been lost, so the stop sequence runs. It stores no last mirror epoch, because the records may be local.",
 	},
 	{
 		Name: "reset-attempts", From: states{sFailed}, On: events{EventRecover}, If: always, To: sFailed,
 		Persist: PersistReset, Before: effects{CancelRetry}, Then: effects{RetryNow},
-		Why: "a fresh counter first, then as rows 15 to 17, at once",
+		Why: "A recovery resets the attempt count and retries immediately.",
 	},
 	{
 		Name: "hold", From: states{sTruncation, sFencing, sMirroring, sPausing, sPaused}, On: events{EventSourceChanged}, If: always, To: sFailed,
 		Persist: PersistState, Before: effects{CancelWork, RemoveFetcher},
-		Why: "nothing may be fetched from another cluster; no timer, row 22 leads out (OP-26)",
+		Why: "Nothing may be fetched from the wrong cluster or topic, so no retry is scheduled.",
 	},
 	{
 		Name: "hold-after-failure", From: states{sFailed}, On: events{EventSourceChanged}, If: notFromStop, To: sFailed,
 		Persist: PersistNothing, Before: effects{CancelRetry},
-		Why: "a retry would fetch from another cluster; a stop needs no source and goes on",
+		Why: "A retry would fetch from the wrong source. A failed stop needs no source and keeps its timer.",
 	},
 }
 
-// Transitions is a copy of the transition table, in the order of states.md.
+// Transitions returns a copy of the transition table.
 func Transitions() []Transition { return slices.Clone(transitions) }
 
-func (r *Transition) matches(from messages.State, on Event, f Facts) bool {
-	return slices.Contains(r.From, from) && slices.Contains(r.On, on) && r.If.Holds(f)
-}
-
-// find returns the row for an event, nil if the table has none.
-func find(from messages.State, on Event, f Facts) *Transition {
-	for i := range transitions {
-		if transitions[i].matches(from, on, f) {
-			return &transitions[i]
-		}
-	}
-	return nil
-}
-
-// Leads reports whether some row with a stored target leads from one state to
-// another, whatever its guard. The coordinator refuses every other write.
-func Leads(from, to messages.State) bool {
+// CanTransition reports whether any persisted transition leads from one state to the other,
+// ignoring guards. The coordinator rejects all other state changes.
+func CanTransition(from, to messages.State) bool {
 	for i := range transitions {
 		if transitions[i].Persist == PersistState && transitions[i].To == to && slices.Contains(transitions[i].From, from) {
 			return true

@@ -1,10 +1,10 @@
 package fsm
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -16,9 +16,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-func golden(t *testing.T, name, got string) {
+func golden(t *testing.T, path, got string) {
 	t.Helper()
-	path := "testdata/" + name
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
 	}
@@ -29,8 +28,8 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-func TestValidate(t *testing.T) {
-	require.NoError(t, Validate())
+func TestTransitionTableIsValid(t *testing.T) {
+	require.NoError(t, validate(transitions))
 }
 
 func TestValidateFindsFaults(t *testing.T) {
@@ -39,29 +38,29 @@ func TestValidateFindsFaults(t *testing.T) {
 		change func(*Transition)
 		want   string
 	}{
-		"no reason":        {func(r *Transition) { r.Why = "" }, "doesn't say why"},
-		"no guard":         {func(r *Transition) { r.If = Guard{} }, "no guard"},
-		"unknown state":    {func(r *Transition) { r.To = 9 }, "unknown state"},
-		"unknown event":    {func(r *Transition) { r.On = events{99} }, "unknown event"},
-		"unknown effect":   {func(r *Transition) { r.Then = effects{99} }, "unknown effect"},
-		"act too early":    {func(r *Transition) { r.Before = effects{StartTruncation} }, "before the record"},
-		"not stored":       {func(r *Transition) { r.Persist = PersistNothing }, "stores nothing"},
-		"paused to cut":    {func(r *Transition) { r.From = states{sPaused} }, "PAUSED never"},
-		"stopped to fetch": {func(r *Transition) { r.From, r.To = states{sStopped}, sMirroring }, "STOPPED never"},
-		"unknown to stop":  {func(r *Transition) { r.To = sStopping }, "UNKNOWN never"},
-		"row twice":        {func(r *Transition) { r.From = states{sUnknown, sUnknown} }, "repeats row"},
+		"no reason":            {func(r *Transition) { r.Why = "" }, "doesn't say why"},
+		"no guard":             {func(r *Transition) { r.If = Guard{} }, "no guard"},
+		"unknown state":        {func(r *Transition) { r.To = 9 }, "unknown state"},
+		"unknown event":        {func(r *Transition) { r.On = events{99} }, "unknown event"},
+		"unknown effect":       {func(r *Transition) { r.Then = effects{99} }, "unknown effect"},
+		"act too early":        {func(r *Transition) { r.Before = effects{StartTruncation} }, "before the record"},
+		"not stored":           {func(r *Transition) { r.Persist = PersistNothing }, "stores nothing"},
+		"paused to truncation": {func(r *Transition) { r.From = states{sPaused} }, "PAUSED never"},
+		"stopped to fetch":     {func(r *Transition) { r.From, r.To = states{sStopped}, sMirroring }, "STOPPED never"},
+		"unknown to stop":      {func(r *Transition) { r.To = sStopping }, "UNKNOWN never"},
+		"duplicate transition": {func(r *Transition) { r.From = states{sUnknown, sUnknown} }, "duplicates"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			row := good
-			tt.change(&row)
-			err := validate([]Transition{row})
+			transition := good
+			tt.change(&transition)
+			err := validate([]Transition{transition})
 			require.ErrorContains(t, err, tt.want)
 		})
 	}
 }
 
-// allFacts is every combination of facts that a guard can tell apart.
+// allFacts returns every combination of facts that guards can distinguish.
 func allFacts() []Facts {
 	var out []Facts
 	for _, d := range []messages.Desired{messages.DesiredNone, messages.DesiredActive, messages.DesiredPaused, messages.DesiredStopped} {
@@ -80,14 +79,13 @@ func allFacts() []Facts {
 	return out
 }
 
-// TestD01EveryStateEveryEvent: for every pair under all facts there is at most
-// one row, the machine agrees with it, and everything else is refused and moves
-// nothing. Which rows a pair can take is the golden file.
-func TestD01EveryStateEveryEvent(t *testing.T) {
+// At most one transition may match any state, event and facts. The golden file lists the
+// transitions that each pair of state and event can take.
+func TestTransitionsAreUnambiguous(t *testing.T) {
 	facts := allFacts()
 	var got strings.Builder
 	for _, from := range messages.States() {
-		for _, on := range Events() {
+		for on := EventActive; on <= EventReenter; on++ {
 			taken := map[string]messages.State{}
 			for _, f := range facts {
 				var matching []string
@@ -96,9 +94,9 @@ func TestD01EveryStateEveryEvent(t *testing.T) {
 						matching = append(matching, transitions[i].Name)
 					}
 				}
-				require.LessOrEqual(t, len(matching), 1, "%s %s %+v: rows %v", from, on, f, matching)
-				if row := find(from, on, f); row != nil {
-					taken[row.Name] = row.To
+				require.LessOrEqual(t, len(matching), 1, "%s %s %+v: transitions %v", from, on, f, matching)
+				if transition := expectedTransition(from, on, f); transition != nil {
+					taken[transition.Name] = transition.To
 				}
 			}
 			fmt.Fprintf(&got, "%-14s | %-15s |", from, on)
@@ -114,39 +112,39 @@ func TestD01EveryStateEveryEvent(t *testing.T) {
 			got.WriteString("\n")
 		}
 	}
-	golden(t, "pairs.txt", got.String())
+	golden(t, "testdata/pairs.txt", got.String())
 }
 
-func TestD01MachineAsksAndStays(t *testing.T) {
+func TestMachineMovesOnlyOnCommit(t *testing.T) {
+	facts := allFacts()[:256]
 	for _, from := range messages.States() {
-		for _, on := range Events() {
-			for _, f := range allFacts()[:256] {
+		for on := EventActive; on <= EventReenter; on++ {
+			for _, f := range facts {
 				m := NewMachine(from)
-				tr, err := m.Ask(on, f)
-				require.Equal(t, from, m.State(), "a question moves nothing")
-				row := find(from, on, f)
-				if row == nil {
+				tr, err := m.Propose(on, f)
+				require.Equal(t, from, m.State(), "Propose must not change the state")
+				transition := expectedTransition(from, on, f)
+				if transition == nil {
 					require.ErrorIs(t, err, ErrRefused)
 					continue
 				}
 				require.NoError(t, err)
-				require.Equal(t, row.To, tr.To)
-				m.Set(tr.To)
-				require.Equal(t, row.To, m.State())
+				require.Equal(t, transition.To, tr.To)
+				m.Commit(tr)
+				require.Equal(t, transition.To, m.State())
 			}
 		}
 	}
 }
 
-// TestD01Rows are the pairs of states.md in its own words.
-func TestD01Rows(t *testing.T) {
+func TestEventsSelectExpectedTransitions(t *testing.T) {
 	active, paused, stopped := messages.DesiredActive, messages.DesiredPaused, messages.DesiredStopped
 	tests := []struct {
-		from  messages.State
-		on    Event
-		facts Facts
-		to    messages.State // StateUnknown: refused
-		row   string
+		from       messages.State
+		on         Event
+		facts      Facts
+		to         messages.State
+		transition string
 	}{
 		{sUnknown, EventActive, Facts{}, sTruncation, "start"},
 		{sUnknown, EventPaused, Facts{}, sTruncation, "start"},
@@ -197,36 +195,62 @@ func TestD01Rows(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(fmt.Sprintf("%s in %s", tt.on, tt.from), func(t *testing.T) {
 			m := NewMachine(tt.from)
-			tr, err := m.Ask(tt.on, tt.facts)
-			if tt.row == "" {
+			tr, err := m.Propose(tt.on, tt.facts)
+			if tt.transition == "" {
 				require.ErrorIs(t, err, ErrRefused)
 				return
 			}
 			require.NoError(t, err)
 			require.Equal(t, tt.to, tr.To)
-			require.Equal(t, tt.row, tr.Transition.Name)
+			require.Equal(t, tt.transition, tr.Transition.Name)
 		})
 	}
 }
 
-func TestLooplabRefusesUnlisted(t *testing.T) {
-	r := newRunner()
-	_, err := r.ask(sPaused, &transitions[1], EventActive)
-	require.ErrorIs(t, err, ErrRefused)
-	// The runner isn't jammed by it.
-	to, err := r.ask(sStopped, &transitions[1], EventActive)
+func TestMachineAcceptsEventsAfterARefusal(t *testing.T) {
+	m := NewMachine(sStopped)
+	for _, on := range []Event{EventAligned, EventMirrorDeleted} {
+		_, err := m.Propose(on, Facts{})
+		require.ErrorIs(t, err, ErrRefused)
+	}
+	change, err := m.Propose(EventActive, Facts{})
 	require.NoError(t, err)
-	require.Equal(t, sTruncation, to)
-	require.False(t, errors.Is(err, ErrRefused))
+	require.Equal(t, sTruncation, change.To)
 }
 
-func TestDiagram(t *testing.T) {
-	golden(t, "states.mmd", Mermaid())
-	golden(t, "table.md", Markdown())
+func TestPartitionKeepsItsMachineUntilIdle(t *testing.T) {
+	p := NewPartition("m", messages.TopicPartition{Topic: "t"}, messages.NoOffset)
+	p.Step(Lead{Epoch: 1, Desired: messages.DesiredActive}, Env{})
+	p.Step(Loaded{State: messages.UnknownPartitionState()}, Env{})
+	machine := p.machine.active
+	require.Equal(t, "UNKNOWN", machine.Current(), "the new state is not persisted yet")
+
+	p.Step(Written{Number: p.writeNumber}, Env{})
+	require.Equal(t, "LOG_TRUNCATION", machine.Current())
+
+	p.Step(Truncated{Work: p.work}, Env{})
+	p.Step(Converged{Work: p.work}, Env{})
+	p.Step(Written{Number: p.writeNumber}, Env{})
+	require.Equal(t, "MIRRORING", machine.Current())
+	require.Nil(t, p.machine.active)
+	require.Equal(t, sMirroring, p.State())
 }
 
-// TestDesiredVersusStored is every wish x state x reason; the golden file is the
-// table of states.md with one column per reason.
+func (tr *Transition) matches(from messages.State, on Event, f Facts) bool {
+	return slices.Contains(tr.From, from) && slices.Contains(tr.On, on) && tr.If.Holds(f)
+}
+
+// expectedTransition searches the table directly, as an independent check of Machine.
+func expectedTransition(from messages.State, on Event, f Facts) *Transition {
+	for i := range transitions {
+		if transitions[i].matches(from, on, f) {
+			return &transitions[i]
+		}
+	}
+	return nil
+}
+
+// The golden file has one line per desired and stored state, and one column per Reason.
 func TestDesiredVersusStored(t *testing.T) {
 	var got strings.Builder
 	for _, d := range []messages.Desired{messages.DesiredStopped, messages.DesiredPaused, messages.DesiredActive, messages.DesiredNone} {
@@ -240,13 +264,13 @@ func TestDesiredVersusStored(t *testing.T) {
 					name += " from stop"
 				}
 				fmt.Fprintf(&got, "%-8s | %-18s |", d, name)
-				for _, why := range []Reason{ReasonLeader, ReasonDesired, ReasonRead, ReasonDone} {
+				for _, reason := range []Reason{ReasonLeader, ReasonDesired, ReasonRead, ReasonDone} {
 					what := "-"
-					if e, ok := Evaluate(d, s, fromStop, why); ok {
+					if e, ok := Evaluate(d, s, fromStop, reason); ok {
 						what = e.String()
-						// Whatever the wish asks for has a row.
+						// Evaluate must only return events that the table accepts.
 						f := Facts{Desired: d, Previous: sMirroring, StopFailed: fromStop}
-						require.NotNil(t, find(s, e, f), "%s in %s", e, s)
+						require.NotNil(t, expectedTransition(s, e, f), "%s in %s", e, s)
 					}
 					fmt.Fprintf(&got, " %-15s |", what)
 				}
@@ -254,14 +278,14 @@ func TestDesiredVersusStored(t *testing.T) {
 			}
 		}
 	}
-	golden(t, "desired.txt", got.String())
+	golden(t, "testdata/desired.txt", got.String())
 }
 
-func BenchmarkAsk(b *testing.B) {
+func BenchmarkPropose(b *testing.B) {
 	m := NewMachine(sMirroring)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := m.Ask(EventPaused, Facts{}); err != nil {
+		if _, err := m.Propose(EventPaused, Facts{}); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -2,44 +2,43 @@ package fsm
 
 import "kagami/messages"
 
-// Write is one partition's part of a WriteMirrorStates request. Start from
-// [NewWrite]; zero is not every field's "nothing".
+// Write is one partition's entry in a WriteMirrorStates request. Create it with [NewWrite],
+// because several fields use a non-zero value for "not set".
 type Write struct {
 	Mirror    string
 	Partition messages.TopicPartition
-	// State to store; StateUnknown keeps the stored one: with an LME "LME only",
-	// without one the reset write over FAILED, else a note (below).
+	// State is the state to store. StateUnknown keeps the current state; on a FAILED partition it
+	// also resets the retry attempts, unless LME is set.
 	State messages.State
-	LME   int32 // last mirror epoch to store, NoEpoch = none
+	LME   int32 // The last mirror epoch to store, or NoEpoch.
 	// Hold is stored with StateFailed and ignored with any other state.
 	Hold messages.Hold
 
-	// LeaderEpoch of the sender and number of the write (OP-42). NoEpoch = unknown
-	// sender, nothing is compared. Number 0 = never a repeat.
+	// LeaderEpoch and Number let the coordinator detect outdated and duplicate writes. NoEpoch
+	// disables both checks, and Number 0 disables the duplicate check.
 	LeaderEpoch int32
 	Number      int64
-	// Ticket of the read that the write builds on, 0 = none: a coordinator that
-	// gave another one refuses it, because what the writer knows may be history.
+	// Ticket comes from the writer's last read, or is 0. A different coordinator instance rejects
+	// the write, because the writer's view may be outdated.
 	Ticket int64
 
-	// Notes (OP-37): absolute values, kept by the coordinator where they say
-	// nothing ("" , 0, NoOffset). A write that keeps the state and brings new notes
-	// makes a record of its own.
+	// Diagnostics holds totals, not increments. Unset fields keep their stored values. A change
+	// produces a record even if the state stays the same.
 	Notes Notes
 
-	// Progress is stored with any record that the write causes; it never causes one.
+	// Progress is included if the write produces a record, but never triggers one.
 	Progress messages.Progress
 
-	// For the audit headers.
+	// These fields are stored as record headers for the audit trail.
 	Cause, Principal, RequestID string
 
-	// Created is the metadata offset at which the topic was created, as the
-	// coordinator's image has it; NoOffset if it doesn't know the topic. A state of
-	// an earlier life of the topic counts as none.
+	// Created is the metadata offset at which the topic was created, or NoOffset if unknown. It
+	// distinguishes the topic from a deleted one of the same name.
 	Created int64
 }
 
-// Notes are the private facts that a leader reports with its writes.
+// Diagnostics holds the last error, the truncations and the last gap of a partition. They are a
+// Kagami extension to KIP-1279's state record.
 type Notes struct {
 	Error                string
 	CutRecords, CutBytes int64
@@ -48,15 +47,14 @@ type Notes struct {
 	GapAtMillis          int64
 }
 
-// NoNotes says nothing.
-func NoNotes() Notes {
+func emptyDiagnostics() Notes {
 	return Notes{CutFrom: messages.NoOffset, CutTo: messages.NoOffset, GapFrom: messages.NoOffset, GapTo: messages.NoOffset}
 }
 
-// NewWrite keeps the state, stores no LME and says nothing.
+// NewWrite returns a write with every optional field unset.
 func NewWrite(mirror string, tp messages.TopicPartition) Write {
 	return Write{
 		Mirror: mirror, Partition: tp, State: messages.StateUnknown, LME: messages.NoEpoch,
-		LeaderEpoch: messages.NoEpoch, Notes: NoNotes(), Created: messages.NoOffset,
+		LeaderEpoch: messages.NoEpoch, Notes: emptyDiagnostics(), Created: messages.NoOffset,
 	}
 }

@@ -9,27 +9,27 @@ import (
 	"kagami/messages"
 )
 
-// planner overlays the shard with what a plan would make of it.
+// planner overlays a shard with the uncommitted changes of one plan.
 type planner struct {
 	base   *Shard
 	plan   Plan
-	states map[planKey]entry
-	epochs map[string]map[messages.TopicPartition]int32 // private copies
-	dirty  map[string]fsm.Write                         // mirrors whose LME record is due, and who asked last
+	states map[partitionKey]entry
+	epochs map[string]map[messages.TopicPartition]int32 // Copies that are safe to modify.
+	dirty  map[string]fsm.Write                         // The last write that changed each mirror's epochs.
 	order  []string
 }
 
-type planKey struct {
+type partitionKey struct {
 	mirror string
 	tp     messages.TopicPartition
 }
 
-// Plan turns a group of writes into records and answers. States come first, in
-// order; then one LME record per mirror with all its LMEs, so that a stop of
-// many partitions costs one. Nothing changes until [Shard.Commit].
+// Plan turns a batch of writes into records and results without changing the shard. State records
+// come first, followed by at most one LastMirrorEpochs record per mirror, however many of its
+// partitions are stopping.
 func (s *Shard) Plan(writes []fsm.Write) Plan {
 	p := &planner{
-		base: s, states: map[planKey]entry{},
+		base: s, states: map[partitionKey]entry{},
 		epochs: map[string]map[messages.TopicPartition]int32{}, dirty: map[string]fsm.Write{},
 	}
 	for _, w := range writes {
@@ -45,14 +45,14 @@ func (s *Shard) Plan(writes []fsm.Write) Plan {
 	return p.plan
 }
 
-func (p *planner) entry(k planKey, created int64) entry {
+func (p *planner) entry(k partitionKey, created int64) entry {
 	e, ok := p.states[k]
 	if !ok {
 		if m := p.base.mirrors[k.mirror]; m != nil {
 			e, ok = m.states[k.tp]
 		}
 	}
-	if !ok || otherLife(e.created, created) {
+	if !ok || recreated(e.created, created) {
 		u := messages.UnknownPartitionState()
 		return entry{state: u, created: created}
 	}
@@ -60,11 +60,11 @@ func (p *planner) entry(k planKey, created int64) entry {
 }
 
 func (p *planner) write(w fsm.Write) Answer {
-	k := planKey{w.Mirror, w.Partition}
+	k := partitionKey{w.Mirror, w.Partition}
 	cur := p.entry(k, w.Created)
 	next, changed, drop, err := nextState(cur.state, w)
-	if err == nil && !repeat(cur.state, w) {
-		err = p.base.fenced(k, w)
+	if err == nil && !isDuplicate(cur.state, w) {
+		err = p.base.checkFence(k, w)
 	}
 	if err != nil {
 		return Answer{Err: fmt.Errorf("write state of %s: %w", w.Partition, err), Previous: cur.state.Previous, Attempt: cur.state.RetryAttempt}
@@ -81,17 +81,18 @@ func (p *planner) write(w fsm.Write) Answer {
 			Cause: w.Cause, Principal: w.Principal, RequestID: w.RequestID,
 		})
 		if drop {
-			p.drop(w.Mirror, w.Partition)
+			p.dropLME(w.Mirror, w.Partition)
 		}
 	}
-	if w.LME != messages.NoEpoch && !repeat(cur.state, w) {
+	if w.LME != messages.NoEpoch && !isDuplicate(cur.state, w) {
 		p.setLME(w)
 	}
 	return Answer{Previous: next.Previous, Attempt: next.RetryAttempt}
 }
 
-// drop follows the STOPPING record, whose replay drops the entry too.
-func (p *planner) drop(mirror string, tp messages.TopicPartition) {
+// dropLME removes a last mirror epoch from the overlay. No record is needed, because applying the
+// STOPPING record removes it too.
+func (p *planner) dropLME(mirror string, tp messages.TopicPartition) {
 	if epochs, ok := p.epochs[mirror]; ok {
 		delete(epochs, tp)
 		return
@@ -124,8 +125,8 @@ func (p *planner) setLME(w fsm.Write) {
 	p.dirty[w.Mirror] = w
 }
 
-// PlanDeleteMirror is the two tombstones of a deleted mirror; empty if nothing
-// is stored of it. The caller repeats it until the records are stored.
+// PlanDeleteMirror returns the two tombstones for a deleted mirror, or an empty plan if the mirror
+// has no stored data.
 func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 	if s.mirrors[mirror] == nil {
 		return Plan{}
@@ -136,32 +137,29 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 	}}
 }
 
-// Lives tells the life of a topic in the image: the metadata offset of its
-// creation; ok is false if there is no such topic any more.
+// TopicLookup returns the metadata offset at which a topic was created, or false if the topic does
+// not exist.
 type Lives func(topic string) (created int64, ok bool)
 
-// PlanForget drops what is stored of topics that are gone or were created anew:
-// states at once, from memory (a record of another life counts as none, also
-// after a replay, so nothing needs to be stored for them), LMEs by one record per
-// mirror. Returns the plan to store and commit; states are gone already.
-//
-// A partition of a topic that lives again keeps nothing of its earlier life.
-func (s *Shard) PlanForget(lives Lives, cause string) Plan {
-	maps.DeleteFunc(s.fences, func(k planKey, f fence) bool {
-		created, ok := lives(k.tp.Topic)
-		return !ok || otherLife(f.created, created)
+// PlanForget discards the data of deleted and recreated topics. States are removed from memory
+// immediately and need no record, because they carry the topic's creation offset and are ignored
+// after a replay. The returned plan removes the last mirror epochs.
+func (s *Shard) PlanForget(lookup Lives, cause string) Plan {
+	maps.DeleteFunc(s.fences, func(k partitionKey, f fence) bool {
+		created, ok := lookup(k.tp.Topic)
+		return !ok || recreated(f.created, created)
 	})
 	var plan Plan
 	for _, mirror := range s.Mirrors() {
 		m := s.mirrors[mirror]
 		gone := map[messages.TopicPartition]struct{}{}
 		for tp, e := range m.states {
-			if created, ok := lives(tp.Topic); !ok || otherLife(e.created, created) {
+			if created, ok := lookup(tp.Topic); !ok || recreated(e.created, created) {
 				gone[tp] = struct{}{}
 			}
 		}
 		for tp := range m.epochs {
-			if _, ok := lives(tp.Topic); !ok {
+			if _, ok := lookup(tp.Topic); !ok {
 				gone[tp] = struct{}{}
 			}
 		}
@@ -180,8 +178,7 @@ func (s *Shard) PlanForget(lives Lives, cause string) Plan {
 	return plan
 }
 
-// Stale lists mirrors of which something is stored and that exists says are
-// gone: their tombstones are due (workflows.md, "Delete mirror" step 5).
+// Stale returns the mirrors that no longer exist but still need tombstones.
 func (s *Shard) Stale(exists func(mirror string) bool) []string {
 	return slices.DeleteFunc(s.Mirrors(), exists)
 }

@@ -7,8 +7,8 @@ import (
 	"kagami/messages"
 )
 
-// note lays n over s.
-func applyNotes(s messages.PartitionState, n fsm.Notes) messages.PartitionState {
+// applyDiagnostics returns s updated with the fields that are set in n.
+func applyDiagnostics(s messages.PartitionState, n fsm.Notes) messages.PartitionState {
 	if n.Error != "" {
 		s.Error = n.Error
 	}
@@ -22,44 +22,42 @@ func applyNotes(s messages.PartitionState, n fsm.Notes) messages.PartitionState 
 	return s
 }
 
-// nextState is what a write makes of the stored state: the rules of "Writing a state"
-// in states.md. changed is false where no record is to be written. dropLME: the
-// record takes the partition's LME entry out of the map (OP-5). A refusal wraps
-// [messages.ErrFencedLeaderEpoch] or [messages.ErrInvalidMirrorStates].
-//
-// The leader uses it too, to know what its own write will have stored.
+// nextState returns the state that results from a write. changed says whether a record
+// must be stored, and dropLME whether that record removes the last mirror epoch. An
+// error wraps [messages.ErrFencedLeaderEpoch] or [messages.ErrInvalidMirrorStates].
 func nextState(cur messages.PartitionState, w fsm.Write) (next messages.PartitionState, changed, dropLME bool, err error) {
-	if err := fenced(cur, w); err != nil {
+	if err := checkOrder(cur, w); err != nil {
 		return cur, false, false, err
 	}
-	if repeat(cur, w) {
+	if isDuplicate(cur, w) {
 		return cur, false, false, nil
 	}
-	next = applyNotes(cur, w.Notes)
-	// Notes alone make no record over STOPPING: it would drop the LME that this stop
-	// has stored, or, stored just before the LME that came with it, make a repeat of
-	// the write look done. They are totals, a later write brings them again.
-	noted := next != cur && cur.State != messages.StateStopping
+	next = applyDiagnostics(cur, w.Notes)
+	// In STOPPING, diagnostics alone produce no record. Such a record would remove the last mirror
+	// epoch, or make the retry of a partly stored write look like a duplicate. The next write
+	// carries the same totals.
+	newDiagnostics := next != cur && cur.State != messages.StateStopping
 	switch {
 	case w.State == messages.StateUnknown && w.LME == messages.NoEpoch && cur.State == messages.StateFailed:
 		next.RetryAttempt = 0
 		changed = true
 	case w.State == messages.StateUnknown:
-		changed = noted && cur.State != messages.StateUnknown
+		changed = newDiagnostics && cur.State != messages.StateUnknown
 	case !w.State.Storable():
-		return cur, false, false, fmt.Errorf("%w: %s can't be stored", messages.ErrInvalidMirrorStates, w.State)
+		return cur, false, false, fmt.Errorf("%w: %s cannot be stored", messages.ErrInvalidMirrorStates, w.State)
 	case w.State == cur.State && w.State != messages.StateFailed:
-		// Same state: no record, but for the health write and for notes.
-		changed = noted
+		// An unchanged state needs a record only for new diagnostics, or to clear the failure
+		// history after a successful fetch.
+		changed = newDiagnostics
 		if w.State == messages.StateMirroring && cur.RetryAttempt != 0 {
 			next.Previous, next.RetryAttempt, next.Error = messages.StateUnknown, 0, ""
 			changed = true
 		}
 	default:
-		if err := allowed(cur, w.State); err != nil {
+		if err := checkTransition(cur, w.State); err != nil {
 			return cur, false, false, err
 		}
-		next, dropLME = entering(next, cur, w.State)
+		next, dropLME = enterState(next, cur, w.State)
 		if w.State == messages.StateFailed {
 			next.Hold = w.Hold
 		}
@@ -77,27 +75,28 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 	return next, true, dropLME, nil
 }
 
-// fenced refuses writes of an older leader, and late copies of older writes.
-func fenced(cur messages.PartitionState, w fsm.Write) error {
+// checkOrder rejects writes from an older leader and delayed copies of older writes.
+func checkOrder(cur messages.PartitionState, w fsm.Write) error {
 	switch {
 	case w.LeaderEpoch == messages.NoEpoch:
 		return nil
 	case w.LeaderEpoch < cur.LeaderEpoch:
-		return fmt.Errorf("%w: write under epoch %d, the last one was under %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, cur.LeaderEpoch)
+		return fmt.Errorf("%w: write has leader epoch %d, but the stored state has epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, cur.LeaderEpoch)
 	case w.LeaderEpoch == cur.LeaderEpoch && w.Number != 0 && w.Number < cur.WriteNumber:
-		return fmt.Errorf("%w: write %d came after write %d, read again", messages.ErrInvalidMirrorStates, w.Number, cur.WriteNumber)
+		return fmt.Errorf("%w: write %d was superseded by write %d", messages.ErrInvalidMirrorStates, w.Number, cur.WriteNumber)
 	}
 	return nil
 }
 
-// repeat: this very write was accepted before; it gets the same answer again.
-func repeat(cur messages.PartitionState, w fsm.Write) bool {
+// isDuplicate reports whether w is a retry of the last accepted write.
+func isDuplicate(cur messages.PartitionState, w fsm.Write) bool {
 	return w.LeaderEpoch != messages.NoEpoch && w.Number != 0 && w.LeaderEpoch == cur.LeaderEpoch && w.Number == cur.WriteNumber
 }
 
-// allowed checks the table, and for FAILED the recorded previous state.
-func allowed(cur messages.PartitionState, to messages.State) error {
-	ok := fsm.Leads(cur.State, to)
+// checkTransition rejects a state change that the transition table does not allow. A change from
+// FAILED must also match the state in which the partition failed.
+func checkTransition(cur messages.PartitionState, to messages.State) error {
+	ok := fsm.CanTransition(cur.State, to)
 	if ok && cur.State == messages.StateFailed {
 		switch to {
 		case messages.StateLogTruncation:
@@ -114,20 +113,21 @@ func allowed(cur messages.PartitionState, to messages.State) error {
 		}
 	}
 	if !ok {
-		return fmt.Errorf("%w: %s never goes to %s (previous state %s)", messages.ErrInvalidMirrorStates, cur.State, to, cur.Previous)
+		return fmt.Errorf("%w: no transition from %s to %s (previous state %s)", messages.ErrInvalidMirrorStates, cur.State, to, cur.Previous)
 	}
 	return nil
 }
 
-// entering computes previous state and attempt of a new state (OP-12, OP-5).
-func entering(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
+// enterState sets the previous state and retry attempt for a new state. It also reports whether
+// the last mirror epoch must be removed.
+func enterState(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
 	next.State, next.Hold = to, ""
 	switch to {
 	case messages.StateFailed:
 		switch {
 		case cur.State == messages.StateFailed:
 		case cur.State == messages.StateStopping && cur.Previous == messages.StateLogTruncation:
-			// keeps the 0: the next STOPPING must not compute an LME either
+			// Keep LOG_TRUNCATION, so that the retried stop stores no last mirror epoch.
 		default:
 			next.Previous = cur.State
 		}
@@ -137,21 +137,22 @@ func entering(next, cur messages.PartitionState, to messages.State) (messages.Pa
 	case messages.StateStopped, messages.StatePaused:
 		next.Previous, next.RetryAttempt, next.Error = messages.StateUnknown, 0, ""
 	case messages.StateStopping:
-		return enteringStopping(next, cur)
+		return enterStopping(next, cur)
 	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StateUnknown:
-		// Recovering: a retry that fails again counts on. A start after a stop
-		// finds both fields cleared.
+		// Keep the failure history, so that a retry that fails again increases the count.
 	}
 	return next, false
 }
 
-// enteringStopping: the record says what the partition's LME entry is worth.
-func enteringStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
+// enterStopping uses the previous state to record how the stop treats the last mirror epoch:
+// LOG_TRUNCATION keeps the old one, STOPPING resumes a failed stop, and UNKNOWN removes the old
+// one so that it is computed again.
+func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
 	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
-		// Not aligned in this cycle, or not as far as anybody knows (OP-44): the last
-		// epoch in the log may be one of our own, and an LME made of it would have the
-		// peer keep records of the same epoch number that aren't ours.
+		// The log is not known to match the source, so its last epoch may be local. Storing it as
+		// the last mirror epoch would make the other cluster keep different records with the same
+		// epoch number at failback.
 		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
 		return next, false
 	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:

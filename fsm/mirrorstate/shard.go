@@ -1,3 +1,9 @@
+// Package mirrorstate is the state machine of the mirror coordinator, which stores
+// partition states and last mirror epochs (LME in identifiers) in __mirror_state.
+//
+// Start with [Shard]. Its owner turns writes into a [Plan], appends the plan's records
+// to the log and then commits the plan. Commit and replay apply the same records, so
+// they produce the same state. The package does no I/O.
 package mirrorstate
 
 import (
@@ -10,18 +16,18 @@ import (
 	"kagami/messages"
 )
 
-// RecordKind is the kind of a record of __mirror_state.
+// RecordKind identifies the type of a __mirror_state record.
 type RecordKind int8
 
-// The kinds.
+// The record types of KIP-1279 and their tombstones.
 const (
-	RecordState           RecordKind = iota + 1 // MirrorPartitionState
-	RecordEpochs                                // LastMirrorEpochs, all of the mirror
-	RecordStatesTombstone                       // forget all states of the mirror
-	RecordEpochsTombstone                       // forget all LMEs of the mirror
+	RecordState           RecordKind = iota + 1 // The MirrorPartitionState of one partition.
+	RecordEpochs                                // The LastMirrorEpochs of an entire mirror.
+	RecordStatesTombstone                       // Deletes a mirror's partition states.
+	RecordEpochsTombstone                       // Deletes a mirror's last mirror epochs.
 )
 
-// String is the kind in words.
+// String returns a short lowercase name.
 func (k RecordKind) String() string {
 	switch k {
 	case RecordState:
@@ -37,104 +43,103 @@ func (k RecordKind) String() string {
 	}
 }
 
-// Record is one record of __mirror_state, before encoding and after decoding.
-// Key and value are those of records.md; what they have no room for (notes,
-// writer, audit) travels in record headers.
+// Record is a decoded __mirror_state record. Fields that KIP-1279's schemas lack, such as
+// diagnostics and audit data, are encoded as record headers.
 type Record struct {
 	Kind   RecordKind
 	Mirror string
 
-	Partition messages.TopicPartition // RecordState
-	State     messages.PartitionState // RecordState; its LME is not part of the record
-	Created   int64                   // RecordState: life of the topic, NoOffset if unknown
+	Partition messages.TopicPartition // Set for RecordState.
+	State     messages.PartitionState // Set for RecordState, without the last mirror epoch.
+	Created   int64                   // The topic's creation offset, or NoOffset.
 
-	Epochs map[messages.TopicPartition]int32 // RecordEpochs; never changed once made
+	Epochs map[messages.TopicPartition]int32 // Set for RecordEpochs. Must not be modified.
 
 	Cause, Principal, RequestID string
 }
 
-// Answer is the coordinator's answer to one [Write].
+// Result is the coordinator's response to one [fsm.Write]. Previous and Attempt are the values
+// stored after the write.
 type Answer struct {
 	Err      error
-	Previous messages.State // as stored now
+	Previous messages.State
 	Attempt  int16
 }
 
-// Plan is what a group of writes comes to: the records to append, in order, and
-// the answers to give once they are stored. Committing it makes it so.
+// Plan holds the records to append for a batch of writes, and the results to return once those
+// records are stored.
 type Plan struct {
 	Records []Record
-	Answers []Answer // one per write, in order
+	Answers []Answer // One per write, in the same order.
 }
 
-// entry is what is known of one partition.
+// entry is the stored state of one partition.
 type entry struct {
-	state   messages.PartitionState // LME not set: it lives in mirrorStates.epochs
+	state   messages.PartitionState // The last mirror epoch is in mirrorStates.epochs.
 	created int64
 }
 
 type mirrorStates struct {
 	states map[messages.TopicPartition]entry
-	epochs map[messages.TopicPartition]int32 // never changed in place, only replaced
+	epochs map[messages.TopicPartition]int32 // Copied on write, because records share it.
 }
 
-// Shard is what one coordinator shard knows: the fold of [Shard.Apply] over the
-// records of its partition of __mirror_state. One goroutine at a time.
+// Shard is the in-memory state of one __mirror_state partition, built by applying its records in
+// order. It is not safe for concurrent use.
 //
-// Besides, in memory only, it knows which leader has read what. A read by a
-// leader is a fence: from then on writes under an older epoch, or with a lower
-// number under the same one, are refused, so the late write of an old leader
-// can't land behind the back of the new one. A new coordinator doesn't know the
-// fences, so it gives new tickets: whoever writes with an old one reads again.
+// A read by a partition leader sets a fence. The shard then rejects writes with an older leader
+// epoch or write number, so a delayed write cannot change what the new leader has read. Fences are
+// not persisted. Instead, each coordinator instance has a different ticket, and a leader that
+// holds an old ticket must read again.
 type Shard struct {
 	mirrors map[string]*mirrorStates
 	ticket  int64
-	fences  map[planKey]fence
+	fences  map[partitionKey]fence
 }
 
-// fence is the last read of a leader: reader is the number it came with, number
-// what its writes are above.
+// fence records a leader's latest read. readNumber identifies the read, and later writes must be
+// numbered above number.
 type fence struct {
-	epoch          int32
-	reader, number int64
-	created        int64 // of the topic: leader epochs restart when it is recreated
+	epoch              int32
+	readNumber, number int64
+	created            int64 // Leader epochs restart when a topic is recreated.
 }
 
-// NewShard knows nothing. ticket is another one for each life of a coordinator,
-// never 0; 0 means that tickets aren't used.
+// NewShard returns an empty shard. ticket must differ for each coordinator instance. A ticket of 0
+// disables the ticket check.
 func NewShard(ticket int64) *Shard {
-	return &Shard{mirrors: map[string]*mirrorStates{}, ticket: ticket, fences: map[planKey]fence{}}
+	return &Shard{mirrors: map[string]*mirrorStates{}, ticket: ticket, fences: map[partitionKey]fence{}}
 }
 
-// Ticket goes with the answer to a read.
+// Ticket returns the ticket to include in read responses.
 func (s *Shard) Ticket() int64 { return s.ticket }
 
-// fenceJump is how far above known write numbers a reader starts whose own
-// number is below them: more than an earlier incarnation may have on its way.
+// fenceJump is how far a reader with an outdated number skips ahead. It exceeds the number of
+// writes that an earlier leader can have in flight.
 const fenceJump = 1 << 12
 
-// Read is [Shard.Get] for a leader: a fence under its epoch and number, see
-// [Shard]. The answer's WriteNumber is where the reader's writes start. A reader
-// whose number is below what is known (its clock went back, or another leader's
-// is ahead) starts well above it; the same read again gets the same answer. Call
-// it when no planned group is on its way to the log: such a group was planned
-// before the fence.
+// Read is like [Shard.Get] but also sets a fence. The leader must number its writes above the
+// returned WriteNumber, which skips ahead if the leader's clock is behind. Repeating a read
+// returns the same result.
+//
+// Read must not be called while a plan is being stored, because that plan was not checked against
+// the new fence.
 func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, epoch int32, number int64) messages.PartitionState {
 	out := s.Get(mirror, tp, created)
-	k := planKey{mirror, tp}
+	k := partitionKey{mirror, tp}
 	f, ok := s.fences[k]
-	ok = ok && !otherLife(f.created, created)
+	ok = ok && !recreated(f.created, created)
 	switch {
 	case epoch == messages.NoEpoch || ok && epoch < f.epoch || epoch < out.LeaderEpoch:
-		return out // a mere reader, or an old leader
-	case ok && epoch == f.epoch && number == f.reader:
-		// the same read again
+		return out // Only the current leader sets a fence.
+	case ok && epoch == f.epoch && number == f.readNumber:
+		// A retried read keeps its fence.
 	default:
-		known := out.WriteNumber // under any epoch: numbers only grow
+		known := out.WriteNumber // Write numbers also grow across epochs.
 		if ok {
 			known = max(known, f.number)
 		}
-		f = fence{epoch: epoch, reader: number, number: number, created: created}
+		f = fence{epoch: epoch, readNumber: number, number: number, created: created}
 		if number <= known {
 			f.number = known + fenceJump
 		}
@@ -144,19 +149,19 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	return out
 }
 
-// fenced refuses writes that a reader has ruled out.
-func (s *Shard) fenced(k planKey, w fsm.Write) error {
+// checkFence rejects a write that is based on an outdated read.
+func (s *Shard) checkFence(k partitionKey, w fsm.Write) error {
 	if w.Ticket != 0 && s.ticket != 0 && w.Ticket != s.ticket {
-		return fmt.Errorf("%w: written after a read from an earlier coordinator, read again", messages.ErrInvalidMirrorStates)
+		return fmt.Errorf("%w: the coordinator changed since the state was read", messages.ErrInvalidMirrorStates)
 	}
 	f, ok := s.fences[k]
 	switch {
-	case !ok || otherLife(f.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
+	case !ok || recreated(f.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
 		return nil
 	case w.LeaderEpoch < f.epoch:
-		return fmt.Errorf("%w: write under epoch %d, but the leader of epoch %d has read", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, f.epoch)
+		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, f.epoch)
 	case w.Number <= f.number:
-		return fmt.Errorf("%w: write %d comes after a read with number %d, read again", messages.ErrInvalidMirrorStates, w.Number, f.number)
+		return fmt.Errorf("%w: write %d was superseded by read %d", messages.ErrInvalidMirrorStates, w.Number, f.number)
 	}
 	return nil
 }
@@ -170,8 +175,8 @@ func (s *Shard) mirror(name string) *mirrorStates {
 	return m
 }
 
-// Apply folds one record in: replay, and commit of a plan. An error means that
-// the record is corrupt; what it names counts as unknown then, the rest stands.
+// Apply updates the shard with one record. An error means that the record is corrupt. Its
+// partition then has no state, and the rest of the shard stays valid.
 func (s *Shard) Apply(r Record) error {
 	switch r.Kind {
 	case RecordState:
@@ -207,7 +212,7 @@ func (s *Shard) applyState(r Record) error {
 	if !st.State.Storable() || st.Previous != messages.StateUnknown && !st.Previous.Storable() {
 		delete(m.states, r.Partition)
 		s.forgetEmpty(r.Mirror)
-		return fmt.Errorf("state record of %s in mirror %s: unknown codes state %d, previous %d", r.Partition, r.Mirror, int8(st.State), int8(st.Previous))
+		return fmt.Errorf("state record of %s in mirror %s has an invalid state code: state %d, previous %d", r.Partition, r.Mirror, int8(st.State), int8(st.Previous))
 	}
 	st.RetryAttempt = max(st.RetryAttempt, 0)
 	st.LME = messages.NoEpoch
@@ -227,9 +232,8 @@ func without(epochs map[messages.TopicPartition]int32, tp messages.TopicPartitio
 	return out
 }
 
-// Get is the answer to a read: what is stored of a partition. created is the
-// life of the topic by the reader's image, NoOffset if it doesn't know it; a
-// state of another life counts as none.
+// Get returns the stored state of a partition. created is the metadata offset of the topic's
+// creation, or NoOffset if unknown. State from a deleted topic of the same name is ignored.
 func (s *Shard) Get(mirror string, tp messages.TopicPartition, created int64) messages.PartitionState {
 	out := messages.UnknownPartitionState()
 	m := s.mirrors[mirror]
@@ -237,7 +241,7 @@ func (s *Shard) Get(mirror string, tp messages.TopicPartition, created int64) me
 		return out
 	}
 	e, ok := m.states[tp]
-	if ok && otherLife(e.created, created) {
+	if ok && recreated(e.created, created) {
 		return out
 	}
 	if ok {
@@ -250,14 +254,14 @@ func (s *Shard) Get(mirror string, tp messages.TopicPartition, created int64) me
 	return out
 }
 
-func otherLife(a, b int64) bool {
+func recreated(a, b int64) bool {
 	return a != messages.NoOffset && b != messages.NoOffset && a != b
 }
 
-// Mirrors lists the mirrors of which anything is stored, by name.
+// Mirrors returns the sorted names of the mirrors that have stored data.
 func (s *Shard) Mirrors() []string { return slices.Sorted(maps.Keys(s.mirrors)) }
 
-// Partitions lists the partitions of which a state or an LME is stored.
+// Partitions returns the sorted partitions that have a state or a last mirror epoch.
 func (s *Shard) Partitions(mirror string) []messages.TopicPartition {
 	m := s.mirrors[mirror]
 	if m == nil {
@@ -280,11 +284,10 @@ func compareTP(a, b messages.TopicPartition) int {
 	return int(a.Partition) - int(b.Partition)
 }
 
-// Commit makes a stored plan the live state. The plan must be the last one made,
-// and its records must be stored.
+// Commit applies a plan whose records have been stored. It must be the latest plan.
 func (s *Shard) Commit(p Plan) {
 	for _, r := range p.Records {
-		// A planned record has codes that the table knows, so this can't fail.
+		// Planned records were already validated, so Apply cannot fail.
 		_ = s.Apply(r)
 	}
 }

@@ -39,8 +39,7 @@ func lme(n, epoch int32) fsm.Write {
 	return w
 }
 
-// do plans and commits one group, and returns the plan.
-func do(t *testing.T, s *Shard, writes ...fsm.Write) Plan {
+func commitWrites(t *testing.T, s *Shard, writes ...fsm.Write) Plan {
 	t.Helper()
 	p := s.Plan(writes)
 	require.Len(t, p.Answers, len(writes))
@@ -53,18 +52,17 @@ func stored(s *Shard, n int32) string {
 	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LME)
 }
 
-// TestWritingAState are the coordinator's rules, one sequence per row.
 func TestWritingAState(t *testing.T) {
 	tests := []struct {
 		name   string
 		writes []fsm.Write
 		want   string
-		record int // records written by the last write
+		record int // The number of records that the last write produces.
 	}{
 		{"first", []fsm.Write{write(0, stateTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 1},
 		{"same state again", []fsm.Write{write(0, stateTruncation), write(0, stateTruncation)}, "LOG_TRUNCATION prev=16 attempt=0 lme=-1", 0},
-		{"first failure (OP-12)", []fsm.Write{write(0, stateTruncation), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
-		{"failed over failed", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed)}, "FAILED prev=0 attempt=2 lme=-1", 1},
+		{"first failure", []fsm.Write{write(0, stateTruncation), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
+		{"second failure", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed)}, "FAILED prev=0 attempt=2 lme=-1", 1},
 		{
 			"retry keeps the counter", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring)},
 			"MIRRORING prev=0 attempt=1 lme=-1", 1,
@@ -74,7 +72,7 @@ func TestWritingAState(t *testing.T) {
 			"FAILED prev=2 attempt=2 lme=-1", 1,
 		},
 		{
-			"D4 health write", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateMirroring)},
+			"a successful fetch clears the counter", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateTruncation), write(0, stateMirroring), write(0, stateMirroring)},
 			"MIRRORING prev=16 attempt=0 lme=-1", 1,
 		},
 		{"reset write", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateFailed), write(0, stateUnknown)}, "FAILED prev=0 attempt=0 lme=-1", 1},
@@ -84,23 +82,23 @@ func TestWritingAState(t *testing.T) {
 			"PAUSED prev=16 attempt=0 lme=-1", 1,
 		},
 		{"stop from mirroring", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)}, "STOPPING prev=16 attempt=0 lme=-1", 1},
-		{"stop from truncation (OP-5)", []fsm.Write{write(0, stateTruncation), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
+		{"stop from truncation", []fsm.Write{write(0, stateTruncation), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
 		{"stop from failed truncation", []fsm.Write{write(0, stateTruncation), write(0, stateFailed), write(0, stateStopping)}, "STOPPING prev=0 attempt=0 lme=-1", 1},
-		{"failure over stopping with 0 keeps it", []fsm.Write{write(0, stateTruncation), write(0, stateStopping), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
+		{"a failed stop from truncation keeps the previous state", []fsm.Write{write(0, stateTruncation), write(0, stateStopping), write(0, stateFailed)}, "FAILED prev=0 attempt=1 lme=-1", 1},
 		{
 			"failed stop", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), write(0, stateFailed)},
 			"FAILED prev=5 attempt=1 lme=-1", 1,
 		},
 		{
-			"stop resumed counts on", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateFailed), write(0, stateStopping), write(0, stateFailed)},
+			"a resumed stop keeps counting attempts", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateFailed), write(0, stateStopping), write(0, stateFailed)},
 			"FAILED prev=5 attempt=2 lme=7", 1,
 		},
 		{
-			"a new stop drops the old LME", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
+			"a new stop drops the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
 			"STOPPING prev=16 attempt=0 lme=-1", 1,
 		},
 		{
-			"a stop out of truncation keeps it", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
+			"a stop from truncation keeps the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
 			"STOPPED prev=16 attempt=0 lme=7", 1,
 		},
 		{"stopped directly", []fsm.Write{write(0, stateStopped)}, "STOPPED prev=16 attempt=0 lme=-1", 1},
@@ -112,7 +110,7 @@ func TestWritingAState(t *testing.T) {
 			s := NewShard(1)
 			var last Plan
 			for _, w := range tt.writes {
-				last = do(t, s, w)
+				last = commitWrites(t, s, w)
 				require.NoError(t, last.Answers[0].Err)
 			}
 			require.Equal(t, tt.want, stored(s, 0))
@@ -156,29 +154,28 @@ func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
 	return f
 }
 
-// TestFencedWrites is OP-42.
 func TestFencedWrites(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number int64) fsm.Write {
 		w.LeaderEpoch, w.Number = epoch, number
 		return w
 	}
 	s := NewShard(1)
-	do(t, s, by(write(0, stateTruncation), 5, 1), by(write(0, stateMirroring), 5, 2))
-	first := do(t, s, by(write(0, stateFailed), 5, 3))
+	commitWrites(t, s, by(write(0, stateTruncation), 5, 1), by(write(0, stateMirroring), 5, 2))
+	first := commitWrites(t, s, by(write(0, stateFailed), 5, 3))
 
-	t.Run("a repeat gets the same answer", func(t *testing.T) {
-		again := do(t, s, by(write(0, stateFailed), 5, 3))
+	t.Run("a duplicate gets the same result", func(t *testing.T) {
+		again := commitWrites(t, s, by(write(0, stateFailed), 5, 3))
 		require.Empty(t, again.Records)
 		require.Equal(t, first.Answers, again.Answers)
 	})
 	t.Run("a late copy of an older write", func(t *testing.T) {
-		require.ErrorIs(t, do(t, s, by(write(0, stateMirroring), 5, 2)).Answers[0].Err, messages.ErrInvalidMirrorStates)
+		require.ErrorIs(t, commitWrites(t, s, by(write(0, stateMirroring), 5, 2)).Answers[0].Err, messages.ErrInvalidMirrorStates)
 	})
 	t.Run("a new leader", func(t *testing.T) {
-		require.NoError(t, do(t, s, by(write(0, stateStopping), 6, 1)).Answers[0].Err)
+		require.NoError(t, commitWrites(t, s, by(write(0, stateStopping), 6, 1)).Answers[0].Err)
 	})
 	t.Run("the old leader wakes up", func(t *testing.T) {
-		p := do(t, s, by(write(0, stateFailed), 5, 4), by(lme(0, 9), 5, 5))
+		p := commitWrites(t, s, by(write(0, stateFailed), 5, 4), by(lme(0, 9), 5, 5))
 		require.ErrorIs(t, p.Answers[0].Err, messages.ErrFencedLeaderEpoch)
 		require.ErrorIs(t, p.Answers[1].Err, messages.ErrFencedLeaderEpoch)
 		require.Empty(t, p.Records)
@@ -186,64 +183,63 @@ func TestFencedWrites(t *testing.T) {
 	})
 }
 
-// TestFencesAndTickets: a leader's read rules out what older ones still write.
 func TestFencesAndTickets(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number, ticket int64) fsm.Write {
 		w.LeaderEpoch, w.Number, w.Ticket = epoch, number, ticket
 		return w
 	}
 	s := NewShard(7)
-	stored := do(t, s, by(write(0, stateStopped), 5, 1, 7))
+	stored := commitWrites(t, s, by(write(0, stateStopped), 5, 1, 7))
 	require.Equal(t, int64(100), s.Read("m", tp(0), messages.NoOffset, 6, 100).WriteNumber)
 	err := func(w fsm.Write) error { return s.Plan([]fsm.Write{w}).Answers[0].Err }
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 5, 2, 7)), messages.ErrFencedLeaderEpoch, "the old leader's late write")
-	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates, "an earlier incarnation's")
+	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates, "a write from before the leader restarted")
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 8)), messages.ErrInvalidMirrorStates, "read from another coordinator")
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)))
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 0)), "without a ticket nothing is compared")
-	require.Equal(t, stored.Answers, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Answers, "a repeat gets its answer")
+	require.Equal(t, stored.Answers, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Answers, "a duplicate gets its original result")
 	s.Read("m", tp(0), messages.NoOffset, 5, 200)
-	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older reader moves nothing")
+	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older leader's read does not move the fence")
 	behind := s.Read("m", tp(0), messages.NoOffset, 6, 3)
 	require.Equal(t, int64(100+fenceJump), behind.WriteNumber, "a clock that is behind")
 	require.Equal(t, behind, s.Read("m", tp(0), messages.NoOffset, 6, 3), "the same read again")
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 7)), messages.ErrInvalidMirrorStates)
 }
 
-// TestD55LMEsOfOneStop: one record per mirror holds all; an LME record that
-// another partition's stop writes carries no stale entry.
-func TestD55LMEsOfOneStop(t *testing.T) {
+// One record holds all last mirror epochs of a mirror. It must not carry over an outdated epoch of
+// another partition that is also stopping.
+func TestLastMirrorEpochsShareOneRecord(t *testing.T) {
 	s := NewShard(1)
-	do(t, s, write(0, stateTruncation), write(1, stateTruncation))
-	do(t, s, write(0, stateMirroring), write(1, stateMirroring))
-	do(t, s, write(0, stateStopping), write(1, stateStopping))
-	p := do(t, s, lme(0, 3), lme(1, 4))
-	require.Len(t, p.Records, 1, "one LME record for both")
+	commitWrites(t, s, write(0, stateTruncation), write(1, stateTruncation))
+	commitWrites(t, s, write(0, stateMirroring), write(1, stateMirroring))
+	commitWrites(t, s, write(0, stateStopping), write(1, stateStopping))
+	p := commitWrites(t, s, lme(0, 3), lme(1, 4))
+	require.Len(t, p.Records, 1, "both epochs share one record")
 	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 3, tp(1): 4}, p.Records[0].Epochs)
-	do(t, s, write(0, stateStopped), write(1, stateStopped))
-	do(t, s, write(0, stateTruncation), write(1, stateTruncation))
-	do(t, s, write(0, stateMirroring), write(1, stateMirroring))
+	commitWrites(t, s, write(0, stateStopped), write(1, stateStopped))
+	commitWrites(t, s, write(0, stateTruncation), write(1, stateTruncation))
+	commitWrites(t, s, write(0, stateMirroring), write(1, stateMirroring))
 
-	do(t, s, write(0, stateStopping), write(1, stateStopping))
-	p = do(t, s, lme(0, 8))
-	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs, "not the old 4 of partition 1")
+	commitWrites(t, s, write(0, stateStopping), write(1, stateStopping))
+	p = commitWrites(t, s, lme(0, 8))
+	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs, "the outdated epoch of partition 1 must be gone")
 	require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", stored(s, 1))
 }
 
-func TestNotesMakeARecord(t *testing.T) {
+func TestNewDiagnosticsProduceRecord(t *testing.T) {
 	s := NewShard(1)
-	do(t, s, write(0, stateTruncation), write(0, stateMirroring))
+	commitWrites(t, s, write(0, stateTruncation), write(0, stateMirroring))
 	w := fsm.NewWrite("m", tp(0))
 	w.Notes.CutRecords, w.Notes.CutFrom, w.Notes.CutTo = 2, 8, 10
-	require.Len(t, do(t, s, w).Records, 1)
-	require.Empty(t, do(t, s, w).Records, "nothing new")
+	require.Len(t, commitWrites(t, s, w).Records, 1)
+	require.Empty(t, commitWrites(t, s, w).Records, "nothing new")
 	st := s.Get("m", tp(0), messages.NoOffset)
 	require.Equal(t, messages.StateMirroring, st.State)
 	require.Equal(t, int64(8), st.CutFrom)
 	require.Equal(t, int64(2), st.CutRecords)
 }
 
-func TestReplayOddRecords(t *testing.T) {
+func TestReplayRejectsCorruptRecords(t *testing.T) {
 	s := NewShard(1)
 	rec := func(state, previous messages.State) Record {
 		st := messages.UnknownPartitionState()
@@ -253,7 +249,7 @@ func TestReplayOddRecords(t *testing.T) {
 	require.NoError(t, s.Apply(rec(stateMirroring, stateUnknown)))
 	require.Error(t, s.Apply(rec(9, stateUnknown)), "code 9 is corrupt")
 	require.Equal(t, "UNKNOWN prev=16 attempt=0 lme=-1", stored(s, 0))
-	require.Error(t, s.Apply(rec(stateUnknown, stateUnknown)), "16 is never stored")
+	require.Error(t, s.Apply(rec(stateUnknown, stateUnknown)), "UNKNOWN is never stored")
 	require.Error(t, s.Apply(rec(stateFailed, 9)))
 	require.NoError(t, s.Apply(rec(stateFailed, stateMirroring)))
 	require.Equal(t, "FAILED prev=2 attempt=0 lme=-1", stored(s, 0))
@@ -267,12 +263,12 @@ func TestDeleteAndForget(t *testing.T) {
 	a.Created = 10
 	b := write(1, stateStopped)
 	b.Partition.Topic, b.Created = "u", 11
-	do(t, s, a, b)
+	commitWrites(t, s, a, b)
 	la, lb := lme(0, 3), lme(1, 4)
 	lb.Partition.Topic = "u"
-	do(t, s, la, lb)
+	commitWrites(t, s, la, lb)
 
-	t.Run("a topic that was made anew has no state", func(t *testing.T) {
+	t.Run("a recreated topic has no state", func(t *testing.T) {
 		require.Equal(t, messages.StateUnknown, s.Get("m", tp(0), 99).State)
 		require.Equal(t, messages.StateStopped, s.Get("m", tp(0), 10).State)
 		w := write(0, stateTruncation)
@@ -295,8 +291,8 @@ func TestDeleteAndForget(t *testing.T) {
 	})
 }
 
-// TestReplayEqualsLive: whatever is written in whatever groups, a replay of the
-// records gives the live state, and an abandoned plan leaves no trace.
+// Replaying the records of random batches must reproduce the live state, and an uncommitted plan
+// must have no effect.
 func TestReplayEqualsLive(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -309,7 +305,7 @@ func TestReplayEqualsLive(t *testing.T) {
 			}
 			p := live.Plan(group)
 			if rng.IntN(10) == 0 {
-				continue // the append failed
+				continue // Simulate a failed append.
 			}
 			if rng.IntN(40) == 0 {
 				p = live.PlanDeleteMirror("m", "x")
@@ -333,7 +329,7 @@ func randomWrite(rng *rand.Rand, s *Shard) fsm.Write {
 	all := messages.States()
 	w.State = all[rng.IntN(len(all))]
 	for range 20 {
-		if fsm.Leads(cur, w.State) || rng.IntN(10) == 0 {
+		if fsm.CanTransition(cur, w.State) || rng.IntN(10) == 0 {
 			break
 		}
 		w.State = all[rng.IntN(len(all))]
@@ -361,9 +357,9 @@ func dump(s *Shard) map[string]string {
 	return maps.Clone(out)
 }
 
-// TestLMEOfAHalfStoredGroup: the coordinator dies between the records of one
-// write. What is sent again isn't taken for done (found by test/sim).
-func TestLMEOfAHalfStoredGroup(t *testing.T) {
+// If the coordinator crashes between the records of one write, the retried write must not be
+// mistaken for a duplicate.
+func TestPartlyStoredWriteIsRetried(t *testing.T) {
 	s := NewShard(1)
 	state := messages.UnknownPartitionState()
 	state.State, state.LeaderEpoch, state.WriteNumber = messages.StateStopping, 5, 1

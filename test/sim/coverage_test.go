@@ -76,7 +76,7 @@ func (v *coverage) require(t *testing.T, seeds int) {
 	}
 	for _, from := range messages.States() {
 		for _, to := range messages.States() {
-			if from != to && fsm.Leads(from, to) && v.seeds[from.String()+" -> "+to.String()] == 0 {
+			if from != to && fsm.CanTransition(from, to) && v.seeds[from.String()+" -> "+to.String()] == 0 {
 				t.Errorf("no seed went %s -> %s", from, to)
 			}
 		}

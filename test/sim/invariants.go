@@ -193,7 +193,7 @@ func (c *cluster) recorded(p int, r mirrorstate.Record, before, after messages.P
 	if before.State != to {
 		c.w.event("%s %s: %s -> %s", c.name, topics[p], before.State, to)
 	}
-	if before.State != to && !fsm.Leads(before.State, to) {
+	if before.State != to && !fsm.CanTransition(before.State, to) {
 		c.w.fail(invTable, "%s %s: %s over %s", c.name, topics[p], to, before.State)
 	}
 	if r.State.LeaderEpoch < before.LeaderEpoch {

@@ -2,21 +2,18 @@ package fsm
 
 import "kagami/messages"
 
-// The stop sequence (workflows.md "Stop", states.md "Re-entry into STOPPING"):
+// The stop sequence makes a mirror partition writable without contacting the source. A new leader
+// runs it from the start and skips the steps that are done.
 //
-//	1 detach   remove the fetcher, seal               always repeated
-//	2 LME      epoch of the last batch below the seal   skipped: entry there, stop out of
-//	                                                  LOG_TRUNCATION or of no state,
-//	                                                  nothing mirrored
-//	3 bump     DLE above LME and above itself         skipped: MIRROR_PID_RESET is there
-//	4 abort    one marker per open transaction        nothing to do: none open
-//	5 reset    MIRROR_PID_RESET                       skipped: it ends the log
-//	6 STOPPED  the write of row 12
-//
-// The source is needed for none of them.
+//	1. Remove the fetcher and seal the log.
+//	2. Store the epoch of the last mirrored batch as the last mirror epoch.
+//	3. Bump the leader epoch above the last mirror epoch.
+//	4. Append an ABORT marker for each open transaction.
+//	5. Append MIRROR_PID_RESET, which expires the source's producer IDs.
+//	6. Store STOPPED.
 
-// sealed is the answer to step 1: it shows how far an earlier run came.
-func (p *Partition) sealed(in Sealed, env Env) {
+// onSealed continues the stop sequence at the first step that an earlier attempt did not finish.
+func (p *Partition) onSealed(in Sealed, env Env) {
 	if p.State() != messages.StateStopping {
 		return
 	}
@@ -27,7 +24,7 @@ func (p *Partition) sealed(in Sealed, env Env) {
 	}
 	switch {
 	case p.stored.Previous == messages.StateLogTruncation:
-		// The log was not aligned in this cycle: an older LME stays.
+		// The log was never aligned with the source, so keep the previous stop's epoch.
 		p.stopBump(lme)
 	case lme != messages.NoEpoch:
 		if in.LastEpoch != messages.NoEpoch && in.LastEpoch != lme {
@@ -48,14 +45,14 @@ func (p *Partition) stopBump(lme int32) {
 	p.emit(RunStep{Work: p.nextWork(), Step: StepBump, Min: lme})
 }
 
-func (p *Partition) stepDone(in StepDone, env Env) {
+func (p *Partition) onStepDone(in StepDone, env Env) {
 	if p.State() != messages.StateStopping {
 		return
 	}
 	switch in.Step {
 	case StepBump:
 		if in.Epoch <= p.stopLME {
-			p.stopBump(p.stopLME) // not what was asked for
+			p.stopBump(p.stopLME) // The epoch is still too low.
 			return
 		}
 		p.emit(RunStep{Work: p.nextWork(), Step: StepAbort, Min: messages.NoEpoch})
@@ -64,10 +61,10 @@ func (p *Partition) stepDone(in StepDone, env Env) {
 	case StepReset:
 		p.stopDone(env)
 	case StepDetach:
-		// answered by Sealed
+		// This step reports Sealed instead.
 	}
 }
 
 func (p *Partition) stopDone(env Env) {
-	p.fire(EventStopDone, env, decision{facts: func(f *Facts) { f.ResetAcked = true }})
+	p.fire(EventStopDone, env, eventDetails{facts: func(f *Facts) { f.ResetAcked = true }})
 }

@@ -8,17 +8,14 @@ import (
 	"kagami/messages"
 )
 
-// Validate checks the table and reports every fault in it. looplab/fsm accepts
-// a misspelt name, a doubled row and an unknown first state without a word, so a
-// node calls this at start, and a test does.
-func Validate() error { return validate(transitions) }
-
+// validate reports every mistake in a transition table. looplab/fsm silently accepts
+// duplicate transitions and unknown states.
 func validate(table []Transition) error {
 	var faults []error
 	fault := func(r Transition, format string, args ...any) {
-		faults = append(faults, fmt.Errorf("row %s: "+format, append([]any{r.Name}, args...)...))
+		faults = append(faults, fmt.Errorf("transition %s: "+format, append([]any{r.Name}, args...)...))
 	}
-	numbers := map[string]bool{}
+	names := map[string]bool{}
 	reached := map[messages.State]bool{messages.StateUnknown: true}
 	type cell struct {
 		from messages.State
@@ -27,10 +24,10 @@ func validate(table []Transition) error {
 	}
 	cells := map[cell]string{}
 	for _, r := range table {
-		if r.Name == "" || numbers[r.Name] {
-			fault(r, "number is empty or used twice")
+		if r.Name == "" || names[r.Name] {
+			fault(r, "name is empty or used twice")
 		}
-		numbers[r.Name] = true
+		names[r.Name] = true
 		if r.Why == "" {
 			fault(r, "doesn't say why")
 		}
@@ -40,13 +37,13 @@ func validate(table []Transition) error {
 		validateCodes(r, fault)
 		reached[r.To] = true
 		for _, from := range r.From {
-			if why := forbidden(r, from); why != "" {
-				fault(r, "%s", why)
+			if reason := forbidden(r, from); reason != "" {
+				fault(r, "%s", reason)
 			}
 			for _, on := range r.On {
 				c := cell{from, on, r.If.Name}
 				if other, twice := cells[c]; twice {
-					fault(r, "%s on %q repeats row %s", from, on, other)
+					fault(r, "%s on %q duplicates %s", from, on, other)
 				}
 				cells[c] = r.Name
 			}
@@ -79,7 +76,7 @@ func validateCodes(r Transition, fault func(Transition, string, ...any)) {
 			fault(r, "unknown effect %s", e)
 		}
 	}
-	// What changes the log or the network needs a record first.
+	// Only effects that stop activity are safe before the state is persisted.
 	for _, e := range r.Before {
 		if e != CloseGate && e != CancelWork && e != CancelRetry && e != RemoveFetcher {
 			fault(r, "effect %q can't come before the record", e)
@@ -95,7 +92,7 @@ func validateCodes(r Transition, fault func(Transition, string, ...any)) {
 	}
 }
 
-// forbidden names what states.md rules out in words below its table.
+// forbidden explains why a transition would be unsafe, or returns "" if it is allowed.
 func forbidden(r Transition, from messages.State) string {
 	switch {
 	case from == messages.StatePaused && r.To == messages.StateLogTruncation:
@@ -103,7 +100,7 @@ func forbidden(r Transition, from messages.State) string {
 	case from == messages.StateStopped && r.To == messages.StateMirroring:
 		return "STOPPED never goes to MIRRORING directly"
 	case from == messages.StateUnknown && r.To == messages.StateStopping && r.If.Name != dataInLog.Name:
-		return "UNKNOWN never goes to STOPPING, but for data whose state was lost (OP-44)"
+		return "UNKNOWN never goes to STOPPING unless the log has records"
 	}
 	return ""
 }

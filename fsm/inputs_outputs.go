@@ -1,0 +1,275 @@
+package fsm
+
+import (
+	"fmt"
+	"time"
+
+	"kagami/messages"
+)
+
+// Input is a message to a [Partition]. An input with a Work field is the result of the [Output]
+// with the same number, and is dropped if newer work has started.
+type Input interface{ input() }
+
+type (
+	// Lead reports that this node leads the partition in Epoch. It is sent again when the epoch is
+	// bumped or the desired state changes. NowMillis seeds the write numbers.
+	//
+	// If another node has claimed the partition since the last Lead, the owner must send Resign
+	// first, even if it never saw that leader in metadata. Otherwise running work would continue
+	// on a log that the other leader has changed.
+	Lead struct {
+		Epoch     int32
+		Desired   messages.Desired
+		NowMillis int64
+	}
+	// Resign reports that this node no longer leads the partition.
+	Resign struct{}
+	// Loaded is the result of ReadState.
+	Loaded struct {
+		State    messages.PartitionState
+		LogEmpty bool  // The log end offset is 0.
+		Ticket   int64 // Identifies the coordinator instance; later writes carry it.
+		// Truncations holds the journal's totals. They exceed the stored totals if a leader
+		// crashed before reporting a truncation. The zero value adds nothing.
+		Cuts Cut
+	}
+	// DesiredChanged reports that the topic's mirror.name changed.
+	DesiredChanged struct{ Desired messages.Desired }
+	// Written reports that the coordinator has stored a write.
+	Written struct {
+		Number   int64
+		Previous messages.State
+		Attempt  int16
+	}
+	// WriteRefused reports that the coordinator rejected a write permanently. The owner retries
+	// retriable errors, such as NOT_COORDINATOR or a timeout, itself.
+	WriteRefused struct {
+		Number int64
+		Fenced bool // A newer leader exists.
+		Text   string
+	}
+
+	// Truncated reports that the log was truncated to the last mirror epoch.
+	Truncated struct {
+		Work uint32
+		Cut  Cut
+	}
+	// Converged reports how many replicas have applied the truncation. It is sent again whenever
+	// the counts change.
+	Converged struct {
+		Work uint32
+		Convergence
+	}
+	// Failed reports that the current work failed.
+	Failed struct {
+		Work  uint32
+		Cause Cause
+		Hold  messages.Hold // If set, the partition is not retried on a timer.
+		Text  string
+	}
+	// Healthy reports the fetcher's first successful fetch.
+	Healthy struct{ Work uint32 }
+	// EpochAhead reports that the fetcher stopped at a batch whose epoch exceeds the local leader
+	// epoch.
+	EpochAhead struct {
+		Work       uint32
+		BatchEpoch int32
+	}
+	// Raised reports the new local leader epoch and the minimum that was requested.
+	Raised struct {
+		Work       uint32
+		Epoch, Min int32
+	}
+	// FetcherGone reports that the fetcher has no append in flight and cannot start one.
+	FetcherGone struct{ Work uint32 }
+	// LossObserved reports a truncation or gap that occurred while fetching. It has no work number
+	// because it must be recorded however late it arrives.
+	Noted struct {
+		Cut Cut
+		Gap Gap
+	}
+	// Sealed is the result of StepDetach: the log accepts no more mirrored batches.
+	Sealed struct {
+		Work       uint32
+		LastEpoch  int32 // The epoch of the last batch before the seal, or NoEpoch.
+		ResetEpoch int32 // The epoch of a final MIRROR_PID_RESET after the seal, or NoEpoch.
+	}
+	// StepDone is the result of every stop step except StepDetach.
+	StepDone struct {
+		Work  uint32
+		Step  StopStep
+		Epoch int32 // For StepBump, the new local leader epoch.
+	}
+
+	// RetryDue reports that the timer from SetTimer fired.
+	RetryDue struct{ Timer uint32 }
+	// Recover carries an operator's RecoverMirrorTopics request.
+	Recover struct {
+		By    messages.Requester
+		Force bool // Used here only for the audit trail.
+	}
+	// PolicyChanged reports that the retry policy changed.
+	PolicyChanged struct{}
+	// Reconnect reports that the mirror's connection settings changed.
+	Reconnect struct{}
+	// Refreshed reports whether a refresh of the source metadata succeeded.
+	Refreshed struct{ OK bool }
+	// Fault reports that a metadata refresh found a reason to hold the partition.
+	Fault struct {
+		Hold messages.Hold
+		Text string
+	}
+	// FaultCleared reports that a metadata refresh found nothing wrong with the topic.
+	FaultOver struct{}
+)
+
+func (Lead) input()           {}
+func (Resign) input()         {}
+func (Loaded) input()         {}
+func (DesiredChanged) input() {}
+func (Written) input()        {}
+func (WriteRefused) input()   {}
+func (Truncated) input()      {}
+func (Converged) input()      {}
+func (Failed) input()         {}
+func (Healthy) input()        {}
+func (EpochAhead) input()     {}
+func (Raised) input()         {}
+func (FetcherGone) input()    {}
+func (Noted) input()          {}
+func (Sealed) input()         {}
+func (StepDone) input()       {}
+func (RetryDue) input()       {}
+func (Recover) input()        {}
+func (PolicyChanged) input()  {}
+func (Reconnect) input()      {}
+func (Refreshed) input()      {}
+func (Fault) input()          {}
+func (FaultOver) input()      {}
+
+// Truncation describes the records removed from the offset range [From, To).
+type Cut struct{ From, To, Records, Bytes int64 }
+
+// Gap is an offset range [From, To) that the source deleted before it was mirrored. AtMillis is
+// the Unix time at which it was detected.
+type Gap struct{ From, To, AtMillis int64 }
+
+// StopStep is a step of the stop sequence that the partition's owner carries out. See stop.go for
+// the full sequence.
+type StopStep int8
+
+// The stop steps, in execution order.
+const (
+	StepDetach StopStep = iota + 1 // Remove the fetcher and seal the log.
+	StepBump                       // Raise the leader epoch above the last mirror epoch.
+	StepAbort                      // Append an ABORT marker for each open transaction.
+	StepReset                      // Append MIRROR_PID_RESET and wait for the ISR.
+)
+
+// String returns a short lowercase name.
+func (s StopStep) String() string {
+	switch s {
+	case StepDetach:
+		return "detach"
+	case StepBump:
+		return "bump"
+	case StepAbort:
+		return "abort"
+	case StepReset:
+		return "reset"
+	default:
+		return fmt.Sprintf("StopStep(%d)", int8(s))
+	}
+}
+
+// Output is an instruction to the owner of a [Partition]. The owner carries out outputs one at a
+// time, in order, and copies an output's Work number into the [Input] that reports its result.
+type Output interface{ output() }
+
+type (
+	// ReadState reads the partition's state from the coordinator. The result is Loaded. Epoch and
+	// Number let the coordinator fence older leaders. Again is set after a rejected write, and the
+	// owner then backs off to avoid a busy loop.
+	ReadState struct {
+		Again  bool
+		Epoch  int32
+		Number int64
+	}
+	// PersistWrite sends a write to the coordinator and retries until the response is final. The
+	// result is Written or WriteRefused.
+	PersistWrite struct{ Write Write }
+
+	// Align seals the log, checks for a mirror loop, looks up the last mirror epoch on the source
+	// and truncates to it. The result is Truncated or Failed.
+	Align struct{ Work uint32 }
+	// AwaitReplicas requests a Converged input now and after every change, until the work is
+	// cancelled.
+	AwaitReplicas struct{ Work uint32 }
+	// Fetch puts the log in mirroring mode and starts or replaces the fetcher at the log end
+	// offset. Healthy, EpochAhead or Failed may follow at any time.
+	Fetch struct{ Work uint32 }
+	// Unfetch removes the fetcher. It cannot be cancelled. The result is FetcherGone.
+	Unfetch struct{ Work uint32 }
+	// RaiseEpoch raises the local leader epoch above both the source's current epoch and
+	// BatchEpoch (see [BumpTarget]), unless it is already high enough. BatchEpoch is NoEpoch if
+	// unknown. The result is Raised or Failed.
+	RaiseEpoch struct {
+		Work       uint32
+		BatchEpoch int32
+	}
+	// RunStep runs one stop step. The result is Sealed, StepDone or Failed.
+	RunStep struct {
+		Work uint32
+		Step StopStep
+		Min  int32 // For StepBump, the epoch to exceed.
+	}
+	// OpenPartition makes the log writable and then admits client writes. The owner retries until
+	// it succeeds or is cancelled.
+	OpenPartition struct{ Work uint32 }
+	// ClosePartition rejects client writes from now on.
+	ClosePartition struct{}
+	// Cancel abandons all running work except Unfetch.
+	Cancel struct{}
+	// SetTimer sets or replaces the partition's retry timer. The result is RetryDue.
+	SetTimer struct {
+		Timer uint32
+		Delay time.Duration
+	}
+	// StopTimer cancels the retry timer.
+	StopTimer struct{}
+	// RefreshSource refreshes the mirror's source metadata immediately.
+	RefreshSource struct{}
+
+	// Moved reports a completed transition. Like the outputs below, it is only used for logs and
+	// metrics.
+	Moved Change
+	// Refused reports an event that the state machine did not accept.
+	Refused struct{ Err error }
+	// Permanent reports that the retry attempts are exhausted.
+	Permanent struct{ Attempt int16 }
+	// Fenced reports that the coordinator rejected a write.
+	Fenced struct{ Text string }
+	// Mismatch reports that the stored last mirror epoch differs from the log's.
+	Mismatch struct{ Stored, Computed int32 }
+)
+
+func (ReadState) output()      {}
+func (PersistWrite) output()   {}
+func (Align) output()          {}
+func (AwaitReplicas) output()  {}
+func (Fetch) output()          {}
+func (Unfetch) output()        {}
+func (RaiseEpoch) output()     {}
+func (RunStep) output()        {}
+func (OpenPartition) output()  {}
+func (ClosePartition) output() {}
+func (Cancel) output()         {}
+func (SetTimer) output()       {}
+func (StopTimer) output()      {}
+func (RefreshSource) output()  {}
+func (Moved) output()          {}
+func (Refused) output()        {}
+func (Permanent) output()      {}
+func (Fenced) output()         {}
+func (Mismatch) output()       {}
