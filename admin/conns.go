@@ -12,39 +12,39 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Bounds of the server. A client that is slow costs its own connection, and not for long.
+// These limits keep slow clients from tying up the server.
 const (
 	readTimeout  = 30 * time.Second
-	writeTimeout = 5 * time.Minute // a profile takes as long as it was asked for
+	writeTimeout = 5 * time.Minute // long enough for a CPU profile
 	idleTimeout  = 2 * time.Minute
 	headerBytes  = 64 << 10
-	// connectionsMax of all, silentMax of those that haven't asked anything yet. When there
-	// are more the oldest silent one is closed, else the oldest idle one: a probe that comes
-	// is answered even while somebody opens connections and says nothing.
+	// connectionsMax limits all connections, and silentMax those that have not sent a request yet.
+	// Above a limit, the oldest silent connection is closed, or else the oldest idle one. Health
+	// probes therefore still get through during a connection flood.
 	connectionsMax = 1024
 	silentMax      = 256
 )
 
-// connections knows which connections may be closed to make room for others.
+// connections tracks which connections can be evicted to make room for new ones.
 type connections struct {
 	silentMax, max int
 
 	mu     sync.Mutex
 	all    map[net.Conn]*list.Element
-	silent *list.List // of net.Conn, the oldest first
-	idle   *list.List // those between two requests, likewise
+	silent *list.List // connections without a request so far, oldest first
+	idle   *list.List // connections between requests, oldest first
 }
 
 func newConnections() *connections {
 	return &connections{silentMax: silentMax, max: connectionsMax, all: map[net.Conn]*list.Element{}, silent: list.New(), idle: list.New()}
 }
 
-// track is for http.Server.ConnState.
+// track is the http.Server.ConnState callback.
 func (c *connections) track(nc net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.all[nc]; e != nil {
-		c.silent.Remove(e) // of the list that it is in: the other one leaves it alone
+		c.silent.Remove(e) // Remove ignores an element of another list
 		c.idle.Remove(e)
 	}
 	switch state {
@@ -66,20 +66,20 @@ func (c *connections) track(nc net.Conn, state http.ConnState) {
 	}
 }
 
-// closeLocked closes the oldest of a list; the server hears of it and says StateClosed.
+// closeLocked closes the oldest connection in a list.
 func (c *connections) closeLocked(of *list.List) {
 	e := of.Front()
 	of.Remove(e)
 	nc := e.Value.(net.Conn)
 	delete(c.all, nc)
-	// Not through TLS, which waits to say goodbye.
+	// Close the TCP connection directly, because sending the TLS close_notify alert can block.
 	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		nc = t.NetConn()
 	}
 	_ = nc.Close()
 }
 
-// closeSilent closes those that haven't asked anything: a shutdown would wait for them.
+// closeSilent closes the connections that have not sent a request, which would delay Shutdown.
 func (c *connections) closeSilent() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -88,11 +88,10 @@ func (c *connections) closeSilent() {
 	}
 }
 
-// errorLog takes what net/http says of connections: handshakes that failed, most of all.
-// It is sampled: whoever can connect can make any number of them.
+// errorLog forwards the connection errors of net/http, mostly failed TLS handshakes, to zap. It is
+// sampled, because any client can cause an unlimited number of them.
 type errorLog struct{ log *zap.Logger }
 
-// Lines of a kind in a minute.
 const logLines = 20
 
 func newErrorLog(log *zap.Logger) errorLog {
@@ -101,11 +100,11 @@ func newErrorLog(log *zap.Logger) errorLog {
 	}))}
 }
 
-// Write takes one line.
+// Write logs one line.
 func (l errorLog) Write(line []byte) (int, error) {
 	text := zap.ByteString("text", bytes.TrimSpace(line))
-	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // somebody looks whether the port is open
-		l.log.Debug("admin connection ended", text)
+	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // a TCP health check or port scan
+		l.log.Debug("admin connection closed by the client", text)
 		return len(line), nil
 	}
 	l.log.Warn("admin connection failed", text)

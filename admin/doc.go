@@ -1,7 +1,7 @@
-// Package admin is the HTTP side of a node: liveness, readiness, metrics, a
-// status page for people and the same facts as JSON for `kagami query`.
+// Package admin is a node's HTTP server. It serves health probes, Prometheus metrics, a status
+// page and the JSON API behind `kagami query`.
 //
-// Its main types are [Server] and [Queries], the interface through which it
-// asks. It owns a listener and nothing else: every answer is asked for anew, no
-// state is kept, nothing is ever changed, and no secret is ever shown.
+// [Server] keeps no cluster state: it calls [Queries] for each request and takes a fresh [Sample]
+// for each scrape. It never reveals secrets and can change nothing but the log level. The routes
+// are in server.go, and the table of metrics starts in metrics.go.
 package admin

@@ -6,8 +6,8 @@ import (
 	"net/http"
 )
 
-// guard asks who a client is, if the node is to know. Whether it lives and is ready anyone
-// may ask: probes have no password.
+// authenticate enforces the client certificate and password that cfg requires. /healthz and
+// /readyz are exempt, because health probes have no credentials.
 func guard(cfg Config, next http.Handler) http.Handler {
 	if cfg.User == "" && !cfg.ClientCertificate {
 		return next

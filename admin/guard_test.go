@@ -14,8 +14,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// TestGuardNoWayAround: whatever a path, a method or the head of a request looks like, only
-// the two probes are answered without a password.
+// No path, method or header trick gets past authentication.
 func TestGuardNoWayAround(t *testing.T) {
 	metrics := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "THE METRICS") })
 	s, err := Start(Config{Listen: "127.0.0.1:0", User: "u", Password: "p", Metrics: metrics, Pprof: true}, fakeQueries{}, zap.NewNop())
@@ -40,7 +39,7 @@ func TestGuardNoWayAround(t *testing.T) {
 		require.GreaterOrEqual(t, resp.StatusCode, 300, head)
 		_ = nc.Close()
 	}
-	// requests behind a probe's, by lengths that contradict each other
+	// Try to smuggle a second request behind a health probe.
 	for _, smuggled := range []string{
 		"GET /healthz HTTP/1.1\r\nHost: x\r\nContent-Length: 40\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /metrics HTTP/1.1\r\nHost: x\r\n\r\n",
 		"GET /healthz HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\nContent-Length: 5\r\n\r\nGET /metrics HTTP/1.1\r\nHost: x\r\n\r\n",

@@ -6,13 +6,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// LoginCount is a number since the start, and per second of the last half minute.
+// AuthCount is a total since startup and a rate per second over the last 30 seconds.
 type LoginCount struct {
 	Total int64
 	Rate  float64
 }
 
-// LoginSample is how clients of one listener said who they are.
+// AuthSample holds the authentication counts of one listener.
 type LoginSample struct {
 	Listener string
 
@@ -22,7 +22,7 @@ type LoginSample struct {
 	HandshakeFailures              int64
 }
 
-// CertificateSample is the certificate that a listener shows.
+// CertificateSample holds the expiry time of a listener's certificate.
 type CertificateSample struct {
 	Listener string
 	Expires  time.Time
@@ -30,7 +30,8 @@ type CertificateSample struct {
 
 const socketServer = "kafka_server_socket_server_metrics_"
 
-// loginMetrics are Kafka's of its socket server, by listener.
+// authMetrics returns the per-listener authentication metrics, named after those of Kafka's
+// SocketServer.
 func loginMetrics() []metric {
 	labels := []string{"listener"}
 	total := func(name, help string, value func(l LoginSample) int64) metric {
@@ -44,7 +45,7 @@ func loginMetrics() []metric {
 		return []metric{
 			total(socketServer+name+"_total", what+".", func(l LoginSample) int64 { return value(l).Total }),
 			{
-				name: socketServer + name + "_rate", help: what + ", per second over half a minute.", kind: prometheus.GaugeValue, labels: labels,
+				name: socketServer + name + "_rate", help: what + " per second, over the last 30 s.", kind: prometheus.GaugeValue, labels: labels,
 				values: func(s *Sample, add func(float64, ...string)) {
 					for _, l := range s.Logins {
 						add(value(l).Rate, l.Listener)
@@ -54,15 +55,15 @@ func loginMetrics() []metric {
 		}
 	}
 	var out []metric
-	out = append(out, both("successful_authentication", "Connections that authenticated, by SASL or, without it, by a TLS handshake", func(l LoginSample) LoginCount { return l.Successful })...)
-	out = append(out, both("failed_authentication", "Connections that were refused, by SASL or by TLS", func(l LoginSample) LoginCount { return l.Failed })...)
-	out = append(out, both("successful_reauthentication", "Connections that authenticated again", func(l LoginSample) LoginCount { return l.Reauthenticated })...)
-	out = append(out, both("failed_reauthentication", "Connections that were refused when they authenticated again", func(l LoginSample) LoginCount { return l.FailedReauths })...)
+	out = append(out, both("successful_authentication", "Successful SASL or TLS authentications", func(l LoginSample) LoginCount { return l.Successful })...)
+	out = append(out, both("failed_authentication", "Failed SASL or TLS authentications", func(l LoginSample) LoginCount { return l.Failed })...)
+	out = append(out, both("successful_reauthentication", "Successful SASL reauthentications", func(l LoginSample) LoginCount { return l.Reauthenticated })...)
+	out = append(out, both("failed_reauthentication", "Failed SASL reauthentications", func(l LoginSample) LoginCount { return l.FailedReauths })...)
 	return append(out,
-		total(socketServer+"expired_connections_killed_count", "Connections that were closed as they didn't authenticate again in time.", func(l LoginSample) int64 { return l.ExpiredKilled }),
-		total("kagami_tls_handshake_failures_total", "TLS handshakes that came to nothing: refused by either side, broken off, or too slow.", func(l LoginSample) int64 { return l.HandshakeFailures }),
+		total(socketServer+"expired_connections_killed_count", "Connections closed because they did not reauthenticate in time.", func(l LoginSample) int64 { return l.ExpiredKilled }),
+		total("kagami_tls_handshake_failures_total", "TLS handshakes that were rejected by either side, aborted or timed out.", func(l LoginSample) int64 { return l.HandshakeFailures }),
 		metric{
-			name: "kagami_tls_certificate_not_after_seconds", help: "When the certificate ends that a listener, or the admin server (admin), shows; seconds since 1970.", kind: prometheus.GaugeValue, labels: labels,
+			name: "kagami_tls_certificate_not_after_seconds", help: "Expiry of a listener's certificate as a Unix timestamp. The admin server appears as listener `admin`.", kind: prometheus.GaugeValue, labels: labels,
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, c := range s.Certificates {
 					add(float64(c.Expires.Unix()), c.Listener)

@@ -13,32 +13,32 @@ import (
 	"kagami/messages"
 )
 
-// Sample is what the metrics of a node are made of, at one moment. Only
-// partitions that the node leads count, so that the sum over nodes is right.
+// Sample is a snapshot of a node's metric values. Counters start at zero when the node starts.
+// Only partitions that the node leads are included, so values can be summed across nodes.
 type Sample struct {
-	OffsetSyncAges map[string]time.Duration // by mirror, on its coordinator
+	OffsetSyncAges map[string]time.Duration // for the mirrors that this node coordinates
 
 	States        map[messages.State]int // partitions by state
-	RefreshErrors int64                  // refreshes of source metadata that failed, since the start
-	ConfigErrors  int64                  // syncs of topic configs that failed, likewise
-	GroupErrors   int64                  // and of offsets of consumer groups
-	ShareErrors   int64                  // and of share groups
-	ACLErrors     int64                  // syncs of ACLs that failed, likewise
-	Partitions    []PartitionSample      // those that are being copied
-	Fetchers      int                    // workers
+	RefreshErrors int64                  // failed refreshes of source metadata
+	ConfigErrors  int64                  // failed syncs of topic configs
+	GroupErrors   int64                  // failed syncs of consumer group offsets
+	ShareErrors   int64                  // failed syncs of share group offsets
+	ACLErrors     int64                  // failed syncs of ACLs
+	Partitions    []PartitionSample      // partitions in state MIRRORING
+	Fetchers      int
 	Health        []HealthSample
 	Workers       []WorkerSample
-	DeadFetchers  int64 // workers that couldn't be made
+	DeadFetchers  int64 // fetchers that could not be started
 	Traffic       TrafficSample
-	Logins        []LoginSample       // of each listener
-	Certificates  []CertificateSample // that listeners show
-	Version       string              // of the program
-	Groups        []GroupSample       // that this node coordinates, by type and state
+	Logins        []LoginSample
+	Certificates  []CertificateSample
+	Version       string
+	Groups        []GroupSample // groups that this node coordinates
 	Txns          TxnSample
 	Cleaner       CleanerSample
 	Secrets       []SecretSample
 	Quarantine    QuarantineSample
-	SinceCleaner  time.Duration // since it had looked at all logs; 0: it hasn't yet
+	SinceCleaner  time.Duration // time since the cleaner's last full pass; 0 before the first
 }
 
 // GroupSample counts the groups of one type in one state.
@@ -47,37 +47,37 @@ type GroupSample struct {
 	Groups, Members, Offsets int
 }
 
-// PartitionSample is a partition that is being copied.
+// PartitionSample describes a partition in state MIRRORING.
 type PartitionSample struct {
 	Mirror    string
 	Topic     string
 	Partition string
-	Lag       int64 // records, -1 if not known
-	Bytes     int64 // copied since the start
+	Lag       int64 // in records; -1 if unknown
+	Bytes     int64 // mirrored since startup
 }
 
-// WorkerSample is one live worker.
+// WorkerSample describes one running fetcher.
 type WorkerSample struct {
 	ClientID, Mirror, Host, Port string
 
-	Requests, Bytes int64   // since it began
-	Rate            float64 // requests a second
+	Requests, Bytes int64   // since the fetcher started
+	Rate            float64 // requests per second
 }
 
-// TrafficSample is what clients and mirrors moved since the start.
+// TrafficSample counts client and mirror traffic since startup.
 type TrafficSample struct {
 	BytesIn, MessagesIn, BytesOut, MirroredBytesIn int64
 	Produce, Fetch, FailedProduce, FailedFetch     int64
 }
 
-// metric is one row of the table of metrics: Kafka's names of the specification
-// in Prometheus form, with its help text.
+// metric defines one Prometheus metric. Where Kafka or KIP-1279 has an equivalent JMX metric, the
+// name is derived from it.
 type metric struct {
 	name   string
 	help   string
 	kind   prometheus.ValueType
 	labels []string
-	// values calls add for each value of a sample.
+	// values calls add once for each time series.
 	values func(s *Sample, add func(value float64, labels ...string))
 }
 
@@ -114,15 +114,15 @@ func mirrorMetrics() []metric {
 		stateMetric("stopped_partition_state", messages.StateStopped),
 		stateMetric("failed_partition_state", messages.StateFailed),
 		{
-			name: manager + "topic_metadata_refresh_error_total", help: "Refreshes of source topic metadata that failed.", kind: prometheus.CounterValue,
+			name: manager + "topic_metadata_refresh_error_total", help: "Failed refreshes of source topic metadata.", kind: prometheus.CounterValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.RefreshErrors)) },
 		},
 		{
-			name: manager + "topic_config_sync_error_total", help: "Syncs of topic configs that failed.", kind: prometheus.CounterValue,
+			name: manager + "topic_config_sync_error_total", help: "Failed syncs of topic configs.", kind: prometheus.CounterValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ConfigErrors)) },
 		},
 		{
-			name: manager + "consumer_group_offset_sync_error_total", help: "Syncs of consumer group offsets that failed, as a whole or for some groups.", kind: prometheus.CounterValue,
+			name: manager + "consumer_group_offset_sync_error_total", help: "Syncs of consumer group offsets that failed for at least one group.", kind: prometheus.CounterValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.GroupErrors)) },
 		},
 		{
@@ -135,27 +135,27 @@ func mirrorMetrics() []metric {
 			},
 		},
 		{
-			name: manager + "share_group_offset_sync_error_total", help: "Syncs of share group offsets that failed, as a whole or for some groups.", kind: prometheus.CounterValue,
+			name: manager + "share_group_offset_sync_error_total", help: "Syncs of share group offsets that failed for at least one group.", kind: prometheus.CounterValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ShareErrors)) },
 		},
 		{
-			name: manager + "acl_sync_error_total", help: "Syncs of ACLs that failed.", kind: prometheus.CounterValue,
+			name: manager + "acl_sync_error_total", help: "Failed syncs of ACLs.", kind: prometheus.CounterValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ACLErrors)) },
 		},
 		{
-			name: fetcher + "max_lag", help: "Largest lag, records, of all partitions that are being copied. NaN instead of 0 if the lag of any is unknown.", kind: prometheus.GaugeValue,
+			name: fetcher + "max_lag", help: "Largest lag of any MIRRORING partition, in records. NaN instead of 0 if the lag of any partition is unknown.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(maxLag(s.Partitions)) },
 		},
 		{
-			name: fetcher + "failed_partitions_count", help: "Partitions that a worker gave up on (FAILED).", kind: prometheus.GaugeValue,
+			name: fetcher + "failed_partitions_count", help: "Mirror partitions in state FAILED.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.States[messages.StateFailed])) },
 		},
 		{
-			name: fetcher + "fetchers", help: "Workers: one per mirror, source broker and fetcher number.", kind: prometheus.GaugeValue,
+			name: fetcher + "fetchers", help: "Running fetchers. There is one per mirror, source broker and fetcher ID.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.Fetchers)) },
 		},
 		{
-			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag, records, of one partition that is being copied. Absent while it is unknown or stale.", kind: prometheus.GaugeValue,
+			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag of a MIRRORING partition, in records. Absent while it is unknown or stale.", kind: prometheus.GaugeValue,
 			labels: []string{"mirror", "topic", "partition"},
 			values: func(s *Sample, add func(float64, ...string)) {
 				for _, p := range s.Partitions {
@@ -214,15 +214,15 @@ func groupMetrics() []metric {
 	}
 }
 
-// MetricsHandler serves the metrics of a node, and those of its process, in
-// Prometheus' format. sample is asked for each request.
+// MetricsHandler serves node, Go runtime and process metrics in Prometheus format. It calls sample
+// once per scrape.
 func MetricsHandler(sample func() Sample) http.Handler {
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(newCollector(sample), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(reg, promhttp.HandlerOpts{})
 }
 
-// collector makes metrics of a sample.
+// collector converts a Sample into Prometheus metrics.
 type collector struct {
 	sample func() Sample
 	rows   []metric
@@ -237,14 +237,14 @@ func newCollector(sample func() Sample) *collector {
 	return c
 }
 
-// Describe lists the table.
+// Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range c.descs {
 		out <- d
 	}
 }
 
-// Collect takes one sample.
+// Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	s := c.sample()
 	for i, m := range c.rows {

@@ -18,7 +18,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// The names, help texts and values are what dashboards and alerts build on.
+// Dashboards and alerts depend on this output, so a change must be deliberate.
 func TestMetricsGolden(t *testing.T) {
 	h := MetricsHandler(func() Sample {
 		return Sample{

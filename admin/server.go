@@ -20,52 +20,53 @@ import (
 	"kagami/messages"
 )
 
-// ErrNotLoopback tells that an address isn't for this machine only, as it should be.
-var ErrNotLoopback = errors.New("not a loopback address, as it was taken for")
+// ErrNotLoopback is returned by Start if Config.LoopbackOnly is set and Config.Listen resolves to
+// a non-loopback address.
+var ErrNotLoopback = errors.New("not a loopback address")
 
-// Queries is what the server asks of the node. Answers are marshalled to JSON.
+// Queries supplies the node state that the server exposes.
 type Queries interface {
-	// Live returns nil when the node's parts run.
+	// Live returns nil while the node is running.
 	Live(ctx context.Context) error
 	// Ready returns nil when the node can serve clients, whatever the state of its mirrors.
 	Ready(ctx context.Context) error
 	// MirrorHealth returns nil when every mirror in the cluster is close to its source.
 	MirrorHealth(ctx context.Context) error
-	// Query answers one of "partitions", "mirrors" and "actors" for the whole
-	// cluster. args are the URL's parameters ("mirror", "topic", "node"). An
-	// unknown name wraps messages.ErrInvalidRequest.
+	// Query runs the query "partitions", "mirrors", "actors", "nodes", "journal" or "groups",
+	// filtered by the URL parameters in args. The result is encoded as JSON. An unknown name
+	// returns an error that wraps messages.ErrInvalidRequest.
 	Query(ctx context.Context, what string, args url.Values) (any, error)
 }
 
-// Config of a Server.
+// Config configures a Server.
 type Config struct {
-	// Listen is host:port; port 0 takes a free one.
+	// Listen is the host:port to bind. Port 0 picks a free port.
 	Listen string
-	// LoopbackOnly refuses to listen when Listen turns out to be another address: a name may
-	// stand for any.
+	// LoopbackOnly makes Start fail unless the bound address is a loopback address. Even
+	// "localhost" can resolve to another one.
 	LoopbackOnly bool
-	// QueryTimeout bounds one query. Default 10 s; zero means the default.
+	// QueryTimeout bounds one query. Zero means 10 s.
 	QueryTimeout time.Duration
-	// HeaderTimeout bounds the TLS handshake, and then the head of a request. Default 10 s;
-	// zero means the default.
+	// HeaderTimeout bounds the TLS handshake and, separately, reading the request headers. Zero
+	// means 10 s.
 	HeaderTimeout time.Duration
-	// Pprof serves /debug/pprof. Default off.
+	// Pprof enables /debug/pprof.
 	Pprof bool
-	// TLS makes it https; nil: http.
+	// TLS enables HTTPS if it is not nil.
 	TLS *tls.Config
-	// ClientCertificate asks for one that TLS has verified, but by /healthz and /readyz: the
-	// handshake must not demand it.
+	// ClientCertificate requires a verified client certificate for all paths except /healthz and
+	// /readyz. TLS must therefore request a certificate without requiring it.
 	ClientCertificate bool
-	// User and Password are asked for (basic authentication), but by /healthz and /readyz;
-	// User "" asks for nobody.
+	// User and Password enable basic authentication for all paths except /healthz and /readyz. An
+	// empty User disables it.
 	User, Password string
-	// Metrics serves /metrics; nil leaves the page out.
+	// Metrics, if not nil, serves /metrics.
 	Metrics http.Handler
-	// Level is shown and changed by /loglevel; nil leaves the page out.
+	// Level, if not nil, can be read and changed at /loglevel.
 	Level *zap.AtomicLevel
 }
 
-// Server answers HTTP requests.
+// Server is a running admin HTTP server.
 type Server struct {
 	http  *http.Server
 	conns *connections
@@ -74,7 +75,7 @@ type Server struct {
 	log   *zap.Logger
 }
 
-// Start listens and serves until Close. The caller owns the Server.
+// Start binds the listener and serves in the background. The caller must call Close.
 func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	if cfg.QueryTimeout == 0 {
 		cfg.QueryTimeout = 10 * time.Second
@@ -87,7 +88,7 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 		return nil, fmt.Errorf("listen for admin requests on %s: %w", cfg.Listen, err)
 	}
 	if at, ok := ln.Addr().(*net.TCPAddr); cfg.LoopbackOnly && (!ok || !at.IP.IsLoopback()) {
-		return nil, errors.Join(fmt.Errorf("listen for admin requests on %s: %w: it is %s", cfg.Listen, ErrNotLoopback, ln.Addr()), ln.Close())
+		return nil, errors.Join(fmt.Errorf("listen for admin requests on %s: %w: it resolves to %s", cfg.Listen, ErrNotLoopback, ln.Addr()), ln.Close())
 	}
 	s := &Server{ln: ln, conns: newConnections(), done: make(chan struct{}), log: log}
 	s.http = &http.Server{
@@ -106,7 +107,7 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	go func() {
 		defer close(s.done)
 		if err := s.http.Serve(ln); err != nil && !errors.Is(err, http.ErrServerClosed) {
-			log.Error("admin server ended", zap.Error(err))
+			log.Error("admin server stopped unexpectedly", zap.Error(err))
 		}
 	}()
 	return s, nil
@@ -115,8 +116,8 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 // Addr is the address that the server listens on.
 func (s *Server) Addr() string { return s.ln.Addr().String() }
 
-// Close stops serving and waits for requests under way until ctx ends. It may be
-// called twice.
+// Close stops the server and waits for requests in flight until ctx is done. It may be called
+// twice.
 func (s *Server) Close(ctx context.Context) error {
 	s.http.SetKeepAlivesEnabled(false)
 	s.conns.closeSilent()
@@ -195,11 +196,10 @@ func statusOf(err error) int {
 
 func (s *Server) write(w http.ResponseWriter, b []byte) {
 	if _, err := w.Write(b); err != nil && s.log.Core().Enabled(zapcore.DebugLevel) {
-		s.log.Debug("admin answer not delivered", zap.Error(err))
+		s.log.Debug("could not write admin response", zap.Error(err))
 	}
 }
 
-// statusRows is one table of the status page.
 type statusRows struct {
 	Title string
 	Text  string
@@ -231,6 +231,6 @@ func (s *Server) statusPage(ctx context.Context, w http.ResponseWriter, q Querie
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	if err := statusTemplate.Execute(w, rows); err != nil {
-		s.log.Debug("status page not delivered", zap.Error(err))
+		s.log.Debug("could not write status page", zap.Error(err))
 	}
 }

@@ -50,7 +50,7 @@ func TestAnswers(t *testing.T) {
 		{name: "unknown mirror", path: "/api/partitions", status: 404, want: "unknown cluster mirror"},
 		{name: "unknown query", path: "/api/x", status: 400, want: `no query "x"`},
 		{name: "status page escapes", path: "/", status: 200, want: "&lt;script&gt;"},
-		{name: "no pprof unless asked", path: "/debug/pprof/", status: 404, want: ""},
+		{name: "pprof is off by default", path: "/debug/pprof/", status: 404, want: ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			resp, err := client.Get("http://" + s.Addr() + tc.path)

@@ -19,7 +19,7 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// startTLS is a server with a certificate, and a client that trusts it.
+// startTLS starts an HTTPS server and returns it with a client that trusts its certificate.
 func startTLS(t *testing.T, cfg Config, log *zap.Logger) (*Server, *http.Client) {
 	t.Helper()
 	ca := pki.NewAuthority(t)
@@ -52,21 +52,20 @@ func open(t *testing.T, s *Server, bytes string) net.Conn {
 	return nc
 }
 
-// closed waits until the server has closed a connection.
+// awaitClosed waits until the server has closed a connection.
 func closed(t *testing.T, nc net.Conn) {
 	t.Helper()
 	require.NoError(t, nc.SetReadDeadline(time.Now().Add(30*time.Second)))
 	_, err := io.ReadAll(nc)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatal("the server holds the connection")
+		t.Fatal("the server did not close the connection")
 	}
 }
 
-// TestSlowHandshakes: who doesn't get on with the handshake, or with its request, is closed
-// after a while; garbage at once.
+// The server closes connections that send garbage or stall in the handshake or the request.
 func TestSlowHandshakes(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
-	// Long enough for the handshakes of a busy machine.
+	// The timeout leaves time for a valid handshake on a busy machine.
 	s, c := startTLS(t, Config{HeaderTimeout: 2 * time.Second}, zap.New(core))
 	var slow []net.Conn
 	for _, bytes := range []string{"", "\x16", "\x16\x03\x01\x02\x00\x01", "s3cret garbage that is no TLS at all", "GET / HTTP/1.1\r\nHost: x\r\n\r\n"} {
@@ -87,8 +86,8 @@ func TestSlowHandshakes(t *testing.T) {
 	}
 }
 
-// TestManySilentConnections: more half-open ones than there may be close the oldest of
-// them; probes are answered, and the log isn't filled.
+// A flood of half-open connections evicts the oldest ones. It neither blocks health probes nor
+// floods the log.
 func TestManySilentConnections(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	s, c := startTLS(t, Config{}, zap.New(core))
@@ -104,11 +103,10 @@ func TestManySilentConnections(t *testing.T) {
 		nc := open(t, s, "garbage garbage")
 		closed(t, nc)
 	}
-	require.LessOrEqual(t, logs.Len(), 2*logLines) // the minute may end meanwhile
+	require.LessOrEqual(t, logs.Len(), 2*logLines) // the test may span two sampling periods
 	live(t, s, c)
 }
 
-// TestLoopbackOnly: a name that turns out to be more than this machine isn't listened on.
 func TestLoopbackOnly(t *testing.T) {
 	_, err := Start(Config{Listen: "0.0.0.0:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())
 	require.ErrorIs(t, err, ErrNotLoopback)

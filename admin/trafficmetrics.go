@@ -8,7 +8,8 @@ import (
 
 const brokerTopics = "kafka_server_broker_topic_metrics_"
 
-// workerMetrics are those of each worker, by Kafka's client id and the broker's address.
+// fetcherMetrics returns the metrics of mirror fetchers, labeled by client ID and source broker as
+// in Kafka.
 func workerMetrics() []metric {
 	labels := []string{"mirror", "client_id", "broker_host", "broker_port"}
 	each := func(name, help string, value func(w WorkerSample) float64) metric {
@@ -19,10 +20,10 @@ func workerMetrics() []metric {
 		}}
 	}
 	return []metric{
-		each("requests_total", "Fetch requests that the source broker answered.", func(w WorkerSample) float64 { return float64(w.Requests) }),
-		each("bytes_total", "Bytes of batches that the source broker sent.", func(w WorkerSample) float64 { return float64(w.Bytes) }),
+		each("requests_total", "Completed fetch requests to the source broker.", func(w WorkerSample) float64 { return float64(w.Requests) }),
+		each("bytes_total", "Bytes of record batches fetched from the source broker.", func(w WorkerSample) float64 { return float64(w.Bytes) }),
 		{
-			name: fetcher + "min_fetch_rate", help: "Lowest rate of fetch requests, per second over ten seconds, of all workers; 0 without one.", kind: prometheus.GaugeValue,
+			name: fetcher + "min_fetch_rate", help: "Lowest request rate of any fetcher, per second over the last 10 s. 0 if there are no fetchers.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) {
 				least := math.Inf(1)
 				for _, w := range s.Workers {
@@ -35,13 +36,13 @@ func workerMetrics() []metric {
 			},
 		},
 		{
-			name: fetcher + "dead_thread_count", help: "Workers that ended by an error: their connection's settings can't be used.", kind: prometheus.GaugeValue,
+			name: fetcher + "dead_thread_count", help: "Fetchers that stopped because their connection settings are unusable.", kind: prometheus.GaugeValue,
 			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.DeadFetchers)) },
 		},
 	}
 }
 
-// trafficMetrics are Kafka's of a broker, and the program's version.
+// trafficMetrics returns the equivalents of Kafka's BrokerTopicMetrics, and the build information.
 func trafficMetrics() []metric {
 	count := func(name, help string, value func(t TrafficSample) int64) metric {
 		return metric{name: brokerTopics + name, help: help, kind: prometheus.CounterValue, values: func(s *Sample, add func(float64, ...string)) {
@@ -49,16 +50,16 @@ func trafficMetrics() []metric {
 		}}
 	}
 	return []metric{
-		count("bytes_in_total", "Bytes of batches that clients wrote; mirrored ones aren't in it.", func(t TrafficSample) int64 { return t.BytesIn }),
-		count("messages_in_total", "Records that clients wrote; mirrored ones aren't in it.", func(t TrafficSample) int64 { return t.MessagesIn }),
-		count("bytes_out_total", "Bytes of batches that clients read.", func(t TrafficSample) int64 { return t.BytesOut }),
-		count("replication_bytes_in_total", "Bytes of batches that came from the sources of mirrors.", func(t TrafficSample) int64 { return t.MirroredBytesIn }),
+		count("bytes_in_total", "Bytes produced by clients, excluding mirrored data.", func(t TrafficSample) int64 { return t.BytesIn }),
+		count("messages_in_total", "Records produced by clients, excluding mirrored records.", func(t TrafficSample) int64 { return t.MessagesIn }),
+		count("bytes_out_total", "Bytes fetched by clients.", func(t TrafficSample) int64 { return t.BytesOut }),
+		count("replication_bytes_in_total", "Bytes mirrored from source clusters.", func(t TrafficSample) int64 { return t.MirroredBytesIn }),
 		count("total_produce_requests_total", "Produce requests.", func(t TrafficSample) int64 { return t.Produce }),
-		count("total_fetch_requests_total", "Fetch requests of clients.", func(t TrafficSample) int64 { return t.Fetch }),
-		count("failed_produce_requests_total", "Partitions of Produce requests that were refused, also because their topic is read-only.", func(t TrafficSample) int64 { return t.FailedProduce }),
-		count("failed_fetch_requests_total", "Partitions of Fetch requests that were answered with an error.", func(t TrafficSample) int64 { return t.FailedFetch }),
+		count("total_fetch_requests_total", "Fetch requests from clients.", func(t TrafficSample) int64 { return t.Fetch }),
+		count("failed_produce_requests_total", "Partition-level errors in Produce responses, including writes to read-only mirror topics.", func(t TrafficSample) int64 { return t.FailedProduce }),
+		count("failed_fetch_requests_total", "Partition-level errors in Fetch responses.", func(t TrafficSample) int64 { return t.FailedFetch }),
 		{
-			name: "kagami_build_info", help: "1; the version of the program.", kind: prometheus.GaugeValue, labels: []string{"version"},
+			name: "kagami_build_info", help: "Always 1. The label holds the Kagami version.", kind: prometheus.GaugeValue, labels: []string{"version"},
 			values: func(s *Sample, add func(float64, ...string)) { add(1, s.Version) },
 		},
 	}

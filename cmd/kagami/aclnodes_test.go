@@ -18,8 +18,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// sourceACLCount is how many ACLs the source of TestACLsOverNodes has: a cycle needs more
-// than one command. KAGAMI_SYNC_ACLS=50000 for more.
+// sourceACLCount returns how many ACLs the source gets: enough that one sync needs several
+// controller commands. KAGAMI_SYNC_ACLS overrides it.
 func sourceACLCount(t *testing.T) int {
 	t.Helper()
 	text := os.Getenv("KAGAMI_SYNC_ACLS")
@@ -65,7 +65,7 @@ func creations(acls []messages.ACL) []kmsg.CreateACLsRequestCreation {
 	return out
 }
 
-// aclGuard looks at every image of every node: entries that must stay never go.
+// aclGuard checks that certain ACLs are present in every metadata image of every node.
 type aclGuard struct {
 	mu   sync.Mutex
 	kept map[messages.ACL]keptACL
@@ -73,8 +73,8 @@ type aclGuard struct {
 }
 
 type keptACL struct {
-	of   []string // whose it is; nil: anybody's
-	from int64    // offset from which on images have it
+	of   []string // expected owning mirrors; nil accepts any
+	from int64    // first metadata offset that must contain the ACL
 }
 
 func (g *aclGuard) watch(n *testNode) {
@@ -90,7 +90,7 @@ func (g *aclGuard) watch(n *testNode) {
 	})
 }
 
-// keep has the entries of an image stay from then on.
+// keep requires the ACLs to be present in the given image and all later ones.
 func (g *aclGuard) keep(acls []messages.ACL, of []string, in *metadata.Image) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -99,10 +99,9 @@ func (g *aclGuard) keep(acls []messages.ACL, of []string, in *metadata.Image) {
 	}
 }
 
-// TestACLsOverNodes: on three nodes two mirrors with overlapping rules copy thousands of
-// ACLs, whose changes go from the nodes of their coordinators to the controller. The
-// controller, and a coordinator's node, end in the middle of a cycle. What the operator made,
-// and what the source has all the time, is there in every image of every node.
+// Two mirrors with overlapping rules copy thousands of ACLs to a three-node cluster. First the
+// controller and then a mirror coordinator stops in the middle of a sync. The operator's ACLs, and
+// those that never change on the source, must not disappear at any point.
 func TestACLsOverNodes(t *testing.T) {
 	count := sourceACLCount(t)
 	src := startTestNode(t, t.TempDir(), adminACLs, "super.users=User:ANONYMOUS")
@@ -117,7 +116,7 @@ func TestACLsOverNodes(t *testing.T) {
 	own := []messages.ACL{numberedACL(0), first[1], {Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "here", Principal: "User:op", Host: "*", Operation: messages.ACLWrite, Permission: messages.ACLDeny}}
 	give(t, dstCl, creations(own)...)
 	guard := &aclGuard{kept: map[messages.ACL]keptACL{}}
-	await(t, "the operator's own on node 1", func() error {
+	await(t, "the operator's ACLs on node 1", func() error {
 		if n := len(c.nodes[1].Store.Image().ACLs()); n < len(own) {
 			return fmt.Errorf("%d entries", n)
 		}
@@ -168,9 +167,10 @@ func TestACLsOverNodes(t *testing.T) {
 		require.NoError(t, res.Err())
 	}
 	mirror("some", "t", "TOPIC")
-	// The other one's coordinator isn't with the controller.
+	// Pick a name for the second mirror that puts its coordinator on a node other than the
+	// controller.
 	all := ""
-	await(t, "a mirror whose coordinator isn't with the controller", func() error {
+	await(t, "a mirror whose coordinator is not the controller", func() error {
 		image := c.nodes[1].Store.Image()
 		for i := range 100 {
 			all = fmt.Sprint("all-", i)
@@ -184,7 +184,7 @@ func TestACLsOverNodes(t *testing.T) {
 	converge("copied", want(stay, first))
 	guard.keep(stay[1:], nil, c.nodes[1].Store.Image())
 
-	// Half of them change, and a node ends when the first of that has been seen.
+	// Replace half of the ACLs, and stop a node as soon as the first change arrives.
 	begun := func(set []messages.ACL) func() error {
 		return func() error {
 			for id := range c.nodes {
@@ -199,7 +199,7 @@ func TestACLsOverNodes(t *testing.T) {
 	change := func(what string, ends func() messages.NodeID, from, to []messages.ACL) {
 		t.Helper()
 		giveAll(to[:len(to)/2])
-		await(t, "the cycle has begun", begun(to))
+		await(t, "the sync has begun", begun(to))
 		id := ends()
 		var ending sync.WaitGroup
 		ending.Go(func() { c.stop(id) })
@@ -209,9 +209,9 @@ func TestACLsOverNodes(t *testing.T) {
 		converge(what, want(stay, to))
 		c.start(id)
 		guard.watch(c.nodes[id])
-		converge(what+", on all", want(stay, to))
+		converge(what+" and restarted", want(stay, to))
 	}
-	change("the controller ended", func() messages.NodeID { return c.nodes[1].Store.Image().Controller() }, first, second)
+	change("the controller stopped", func() messages.NodeID { return c.nodes[1].Store.Image().Controller() }, first, second)
 	some := func() messages.NodeID {
 		for id := range c.nodes {
 			at, _ := node.CoordinatorOf(c.nodes[id].Store.Image(), all)
@@ -219,9 +219,9 @@ func TestACLsOverNodes(t *testing.T) {
 		}
 		return messages.NoNode
 	}
-	change("the coordinator's node ended", some, second, first)
+	change("the coordinator's node stopped", some, second, first)
 
-	// Whose they are: of both where the rules of both name them.
+	// An ACL that matches the rules of both mirrors is owned by both.
 	for id := range c.nodes {
 		await(t, "owners", func() error {
 			for _, s := range c.nodes[id].Store.Image().ACLs() {
@@ -234,7 +234,7 @@ func TestACLsOverNodes(t *testing.T) {
 				}
 				got := slices.Sorted(slices.Values(s.Mirrors))
 				if !slices.Equal(got, want) {
-					return fmt.Errorf("%s is of %v, want %v", s.ACL, got, want)
+					return fmt.Errorf("%s is owned by %v, want %v", s.ACL, got, want)
 				}
 			}
 			return nil

@@ -16,9 +16,9 @@ import (
 	"kagami/messages"
 )
 
-// TestACLsOfSecuredKagami: a mirror whose user may not see the source's ACLs copies the data,
-// counts the error and takes nothing away; with the right it copies them, but for those of
-// the source's own mirrors. After the mirror is deleted they are the operator's.
+// Without permission to describe the source's ACLs, a mirror copies data, counts a sync error and
+// removes no ACLs. With it, the mirror copies all ACLs except those on the source's own mirrors.
+// Deleting the mirror leaves the copies to the operator.
 func TestACLsOfSecuredKagami(t *testing.T) {
 	src := rightsNode(t, t.TempDir())
 	dst := startTestNode(t, t.TempDir(), adminACLs, "super.users=User:ANONYMOUS")
@@ -45,7 +45,7 @@ func TestACLsOfSecuredKagami(t *testing.T) {
 		return out
 	}
 	own := here()
-	await(t, "the error is told", func() error {
+	await(t, "the sync error is counted", func() error {
 		resp, err := http.Get("http://" + dst.Admin.Addr() + "/metrics")
 		if err != nil {
 			return err
@@ -78,10 +78,10 @@ func TestACLsOfSecuredKagami(t *testing.T) {
 	res2, err := adm.StopMirrorTopics(t.Context(), "m", []string{"t"})
 	require.NoError(t, errors.Join(err, res2.Err()))
 	await(t, "deleted", func() error { return adm.DeleteClusterMirror(t.Context(), "m") })
-	await(t, "the operator's", func() error {
+	await(t, "no ACL is owned by a mirror", func() error {
 		for _, s := range dst.Store.Image().ACLs() {
 			if len(s.Mirrors) > 0 {
-				return fmt.Errorf("%s is of %v", s.ACL, s.Mirrors)
+				return fmt.Errorf("%s is owned by %v", s.ACL, s.Mirrors)
 			}
 		}
 		return nil

@@ -14,7 +14,7 @@ import (
 	"kagami/messages"
 )
 
-// TestACLTool is cli.md, "kafka-acls.sh".
+// kafka-acls adds, lists and removes ACLs with the same output as kafka-acls.sh.
 func TestACLTool(t *testing.T) {
 	n := rightsNode(t, t.TempDir())
 	login := writeFile(t, filepath.Join(t.TempDir(), "admin.properties"), `security.protocol=SASL_PLAINTEXT
@@ -67,7 +67,6 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 	}
 }
 
-// TestAuditNeedsRead: who may not read the states of mirrors is told which right that takes.
 func TestAuditNeedsRead(t *testing.T) {
 	n := rightsNode(t, t.TempDir())
 	admin := n.as(t, "admin")
@@ -79,7 +78,7 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 `)
 	says := func(code int, text string) {
 		t.Helper()
-		await(t, "the audit says "+text, func() error {
+		await(t, "audit prints "+text, func() error {
 			got, _, errs := runs(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", login)
 			if got != code || !strings.Contains(errs, text) {
 				return fmt.Errorf("exit code %d: %s", got, errs)

@@ -17,30 +17,30 @@ import (
 	"kagami/internal/security/keystore"
 )
 
-// adminOptions say how to reach the admin port of a node. Secrets come from files: on a
-// command line others could see them.
+// adminOptions are the flags for connecting to a node's admin server. Secrets are read from files,
+// because other users can see a command line.
 type adminOptions struct {
-	address     string // host:port, or with http:// or https:// in front
+	address     string // [http://|https://]host:port
 	credentials string // file with user:password
 	ca          string // PEM file
-	certificate string // PEM file, of this client
-	key         string // PEM file; "": it is in certificate
-	keyPassword string // file
+	certificate string // PEM file with the client certificate
+	key         string // PEM file; empty if the certificate file includes the key
+	keyPassword string // file with the key's password
 }
 
 func (o *adminOptions) flags(fs *pflag.FlagSet, address, meaning string) {
-	fs.StringVar(&o.address, "admin", address, meaning+"; https://host:port with TLS")
-	fs.StringVar(&o.credentials, "credentials", "", "file with user:password, where the admin port asks for them")
-	fs.StringVar(&o.ca, "ca", "", "PEM file with the CA of the admin port's certificate; without one the system's count. Makes it https")
-	fs.StringVar(&o.certificate, "certificate", "", "PEM file with the certificate that is shown to the admin port, and its key unless --key has it. Makes it https")
-	fs.StringVar(&o.key, "key", "", "PEM file with the key of that certificate")
-	fs.StringVar(&o.keyPassword, "key-password", "", "file with the password of that key, if it is encrypted")
+	fs.StringVar(&o.address, "admin", address, meaning+"; use https://host:port for TLS")
+	fs.StringVar(&o.credentials, "credentials", "", "file containing user:password for the admin server")
+	fs.StringVar(&o.ca, "ca", "", "PEM file with the admin server's CA (default: system CAs); implies https")
+	fs.StringVar(&o.certificate, "certificate", "", "PEM file with the client certificate and, unless --key is set, its key; implies https")
+	fs.StringVar(&o.key, "key", "", "PEM file with the client certificate's private key")
+	fs.StringVar(&o.keyPassword, "key-password", "", "file containing the password of an encrypted private key")
 }
 
-// adminClient asks one node.
+// adminClient is an HTTP client for one node's admin server.
 type adminClient struct {
 	address  string
-	base     string // URL
+	base     string
 	login    *url.Userinfo
 	http     *http.Client
 	withTLS  bool
@@ -48,7 +48,7 @@ type adminClient struct {
 	withCert bool
 }
 
-var errAdminOptions = errors.New("options of the admin port")
+var errAdminOptions = errors.New("invalid admin options")
 
 func newAdminClient(o adminOptions) (*adminClient, error) {
 	c := &adminClient{address: o.address, withCA: o.ca != "", withCert: o.certificate != ""}
@@ -62,10 +62,10 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 	case scheme != "http":
 		return nil, fmt.Errorf("%w: --admin %s is neither host:port nor http:// nor https://", errAdminOptions, o.address)
 	case c.withCA || c.withCert:
-		return nil, fmt.Errorf("%w: --ca and --certificate go with https://, not with %s", errAdminOptions, o.address)
+		return nil, fmt.Errorf("%w: --ca and --certificate require https://, not %s", errAdminOptions, o.address)
 	}
 	if o.certificate == "" && (o.key != "" || o.keyPassword != "") {
-		return nil, fmt.Errorf("%w: --key and --key-password go with --certificate", errAdminOptions)
+		return nil, fmt.Errorf("%w: --key and --key-password require --certificate", errAdminOptions)
 	}
 	host = strings.TrimSuffix(host, "/")
 	c.base = "http://" + host
@@ -81,7 +81,7 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 			return nil, err
 		}
 	}
-	// A redirect would take the credentials elsewhere; the admin port makes none.
+	// The admin server never redirects, and following a redirect could leak the credentials.
 	c.http = &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	return c, nil
 }
@@ -106,7 +106,8 @@ func (o adminOptions) tls() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read --certificate: %w", err)
 	}
-	// Shown also where the server names other CAs: it says then what is wrong.
+	// Present the certificate even if the server lists other CAs, so that its TLS alert names the
+	// real problem.
 	out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return out, nil
 }
@@ -135,7 +136,7 @@ func (o adminOptions) keyStore() (keystore.Store, error) {
 	return store, nil
 }
 
-// readLogin reads user:password from a file: on a command line others could see it.
+// readCredentials reads user:password from a file. It returns nil if file is empty.
 func readLogin(file string) (*url.Userinfo, error) {
 	if file == "" {
 		return nil, nil //nolint:nilnil // nobody asks
@@ -146,16 +147,16 @@ func readLogin(file string) (*url.Userinfo, error) {
 	}
 	user, password, ok := strings.Cut(strings.TrimSpace(string(b)), ":")
 	if !ok || user == "" {
-		return nil, fmt.Errorf("read credentials: %s doesn't hold user:password", file)
+		return nil, fmt.Errorf("read credentials: %s does not contain user:password", file)
 	}
 	return url.UserPassword(user, password), nil
 }
 
-// get asks for a page and returns its body.
+// get returns the body of a GET request. Its errors suggest the flag that is likely missing.
 func (c *adminClient) get(ctx context.Context, path string) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.base+path, nil)
 	if err != nil {
-		return nil, fmt.Errorf("ask %s: %w", c.address, err)
+		return nil, fmt.Errorf("query %s: %w", c.address, err)
 	}
 	if c.login != nil {
 		password, _ := c.login.Password()
@@ -163,30 +164,30 @@ func (c *adminClient) get(ctx context.Context, path string) ([]byte, error) {
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("ask %s (%s): %w", c.address, c.advice(err), err)
+		return nil, fmt.Errorf("query %s (%s): %w", c.address, c.advice(err), err)
 	}
 	body, err := io.ReadAll(resp.Body)
 	if err := errors.Join(err, resp.Body.Close()); err != nil {
-		return nil, fmt.Errorf("read answer of %s: %w", c.address, err)
+		return nil, fmt.Errorf("read response from %s: %w", c.address, err)
 	}
 	text := strings.TrimSpace(string(body))
 	switch {
 	case resp.StatusCode == http.StatusOK:
 		return body, nil
 	case resp.StatusCode == http.StatusBadRequest && !c.withTLS && strings.Contains(text, "HTTP request to an HTTPS server"):
-		return nil, fmt.Errorf("%s speaks https: say --admin https://... and, unless a public CA signed its certificate, --ca FILE", c.address)
+		return nil, fmt.Errorf("%s requires https: use --admin https://... and, unless a public CA signed its certificate, --ca FILE", c.address)
 	case resp.StatusCode == http.StatusUnauthorized && c.login != nil:
-		return nil, fmt.Errorf("%s answers %s: it has another user or password than the file of --credentials", c.address, resp.Status)
+		return nil, fmt.Errorf("%s returned %s: the user or password in --credentials is wrong", c.address, resp.Status)
 	case resp.StatusCode == http.StatusUnauthorized:
-		return nil, fmt.Errorf("%s answers %s: %s: say --credentials FILE", c.address, resp.Status, text)
+		return nil, fmt.Errorf("%s returned %s: %s: use --credentials FILE", c.address, resp.Status, text)
 	case resp.StatusCode == http.StatusForbidden:
-		return nil, fmt.Errorf("%s answers %s: %s: say --certificate FILE", c.address, resp.Status, text)
+		return nil, fmt.Errorf("%s returned %s: %s: use --certificate FILE", c.address, resp.Status, text)
 	default:
-		return nil, fmt.Errorf("%s answers %s: %s", c.address, resp.Status, text)
+		return nil, fmt.Errorf("%s returned %s: %s", c.address, resp.Status, text)
 	}
 }
 
-// advice is what may help when no answer came.
+// advice returns a troubleshooting hint for a connection error.
 func (c *adminClient) advice(err error) string {
 	var unknown x509.UnknownAuthorityError
 	var record tls.RecordHeaderError
@@ -194,15 +195,15 @@ func (c *adminClient) advice(err error) string {
 	var invalid x509.CertificateInvalidError
 	switch {
 	case errors.As(err, &unknown) && !c.withCA:
-		return "say --ca FILE with the CA of its certificate"
+		return "use --ca FILE to trust the server's CA"
 	case errors.As(err, &unknown):
-		return "its certificate is of another CA than those in the file of --ca"
+		return "the server's certificate is not signed by a CA in --ca"
 	case errors.As(err, &host):
-		return "its certificate doesn't name this host: say one that it names after --admin"
+		return "the server's certificate does not match the host in --admin"
 	case errors.As(err, &invalid):
-		return "its certificate isn't valid: renew it there"
+		return "the server's certificate is not valid and must be renewed"
 	case errors.As(err, &record), strings.Contains(err.Error(), "HTTP response to HTTPS client"):
-		return "it speaks http, not https"
+		return "the server uses http, not https"
 	default:
 		return "is the node running, and is this its kagami.admin.listen?"
 	}

@@ -21,7 +21,7 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// adminFiles are the certificates of a test of the admin port.
+// adminFiles holds the CAs and PEM files for testing the admin server's TLS.
 type adminFiles struct {
 	ca, strangers               pki.Authority
 	dir, node, caFile, ops, not string
@@ -43,7 +43,7 @@ func newAdminFiles(t *testing.T) adminFiles {
 	return f
 }
 
-// runs is one call of the command.
+// runKagami runs the kagami command in this process.
 func runs(t *testing.T, args ...string) (code int, out, errs string) {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
@@ -53,8 +53,8 @@ func runs(t *testing.T, args ...string) (code int, out, errs string) {
 	return code, stdout.String(), stderr.String()
 }
 
-// TestAdminOverTLS: kagami query speaks https with a CA file, a client's certificate and
-// credentials; whoever lacks one of them is told what to say. Probes need none of them.
+// kagami query connects with a CA file, a client certificate and credentials. If one is missing,
+// the error names the flag. Health probes need no certificate or credentials.
 func TestAdminOverTLS(t *testing.T) {
 	f := newAdminFiles(t)
 	n := startTestNode(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=/not/this/one", "kagami.admin.ssl.keystore.location="+f.node,
@@ -67,19 +67,19 @@ func TestAdminOverTLS(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		args []string
-		want string // of the error; "": it works
+		want string // substring of the error; empty for success
 	}{
-		{"all that is needed", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", login}, ""},
-		{"a CA file says https", []string{"--admin", at, "--ca", f.caFile, "--certificate", f.ops, "--key", f.ops, "--credentials", login}, ""},
-		{"no TLS", []string{"--admin", at, "--credentials", login}, "speaks https: say --admin https://"},
+		{"all options", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", login}, ""},
+		{"a CA file implies https", []string{"--admin", at, "--ca", f.caFile, "--certificate", f.ops, "--key", f.ops, "--credentials", login}, ""},
+		{"no TLS", []string{"--admin", at, "--credentials", login}, "requires https: use --admin https://"},
 		{"no CA", []string{"--admin", "https://" + at, "--certificate", f.ops, "--credentials", login}, "say --ca FILE"},
-		{"another CA", []string{"--admin", "https://" + at, "--ca", f.not, "--certificate", f.ops, "--credentials", login}, "of another CA than those in the file of --ca"},
+		{"another CA", []string{"--admin", "https://" + at, "--ca", f.not, "--certificate", f.ops, "--credentials", login}, "not signed by a CA in --ca"},
 		{"no certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--credentials", login}, "say --certificate FILE"},
 		{"a stranger's certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.not, "--credentials", login}, "tls:"},
-		{"no login", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops}, "say --credentials FILE"},
-		{"wrong login", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", wrong}, "401 Unauthorized: it has another user or password than the file of --credentials"},
-		{"options that contradict", []string{"--admin", "http://" + at, "--ca", f.caFile}, "go with https://"},
-		{"a key alone", []string{"--admin", "https://" + at, "--ca", f.caFile, "--key", f.ops}, "go with --certificate"},
+		{"no credentials", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops}, "say --credentials FILE"},
+		{"wrong credentials", []string{"--admin", "https://" + at, "--ca", f.caFile, "--certificate", f.ops, "--credentials", wrong}, "401 Unauthorized: the user or password in --credentials is wrong"},
+		{"CA file with http", []string{"--admin", "http://" + at, "--ca", f.caFile}, "require https://"},
+		{"key without certificate", []string{"--admin", "https://" + at, "--ca", f.caFile, "--key", f.ops}, "require --certificate"},
 		{"no such scheme", []string{"--admin", "ftp://" + at}, "neither host:port"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -110,9 +110,8 @@ func pool(a pki.Authority) *x509.CertPool {
 	return p
 }
 
-// TestAdminCertificateReplaced: files that change are used at once; half a file and a key
-// without its certificate leave the old ones; a trust store that is replaced lets the new
-// clients in and the old ones no more.
+// The admin server reloads a changed key store or trust store without a restart. It keeps the
+// previous certificate while the file is incomplete or missing.
 func TestAdminCertificateReplaced(t *testing.T) {
 	f := newAdminFiles(t)
 	store := filepath.Join(f.dir, "node.p12")
@@ -165,8 +164,8 @@ func TestAdminCertificateReplaced(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestEncryptedKeys: keys with a password, as text and as files, of listeners, of the admin
-// port, of kagami query, and of a mirror.
+// Password-protected private keys, inline or in files, work for listeners, the admin server,
+// kagami query and mirrors.
 func TestEncryptedKeys(t *testing.T) {
 	f := newAdminFiles(t)
 	key, chain := f.ca.Issue(t, "node", time.Now().Add(time.Hour)).EncryptedPEM(t, "key-4711")
@@ -212,7 +211,6 @@ func TestEncryptedKeys(t *testing.T) {
 	require.NotContains(t, err.Error(), "-0815")
 }
 
-// TestAdminGarbage: what isn't TLS costs its own connection.
 func TestAdminGarbage(t *testing.T) {
 	f := newAdminFiles(t)
 	n := startTestNode(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location="+f.node)
@@ -228,5 +226,5 @@ func TestAdminGarbage(t *testing.T) {
 	plain := startTestNode(t, t.TempDir())
 	code, _, errs = runs(t, "query", "nodes", "--admin", "https://"+plain.Admin.Addr(), "--ca", f.caFile)
 	require.Equal(t, exitFailed, code)
-	require.Contains(t, errs, "it speaks http, not https")
+	require.Contains(t, errs, "uses http, not https")
 }

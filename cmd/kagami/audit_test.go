@@ -21,8 +21,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// auditRow is what audit --at --json, DescribeClusterMirrors and ReadMirrorStates
-// all know of a partition.
+// auditRow holds the partition fields that audit --at --json, DescribeClusterMirrors and
+// ReadMirrorStates have in common.
 type auditRow struct {
 	Topic           string `json:"topic"`
 	Partition       int32  `json:"partition"`
@@ -40,7 +40,7 @@ func auditRows(t *testing.T, p *pair, more ...string) ([]auditRow, error) {
 	at := fmt.Sprint(time.Now().UnixMilli())
 	code, out, errs := p.kagami(append([]string{"audit", "--mirror", "m", "--at", at, "--json"}, more...)...)
 	if code != exitOK {
-		return nil, fmt.Errorf("exit code %d: %s", code, errs) // such as: no record yet
+		return nil, fmt.Errorf("exit code %d: %s", code, errs) // for example, no state has been written yet
 	}
 	var rows []auditRow
 	for dec := json.NewDecoder(strings.NewReader(out)); dec.More(); {
@@ -69,7 +69,8 @@ func describedRows(t *testing.T, adm *client.Client) []auditRow {
 	return rows
 }
 
-// readRows asks the coordinator itself. One that has just begun may not serve yet.
+// coordinatorRows reads the states directly from the coordinator. It fails while the coordinator
+// is loading.
 func readRows(t *testing.T, n *testNode, like []auditRow) ([]auditRow, error) {
 	t.Helper()
 	req := wire.NewPtrReadMirrorStatesRequest()
@@ -109,8 +110,8 @@ func readRows(t *testing.T, n *testNode, like []auditRow) ([]auditRow, error) {
 	return rows, nil
 }
 
-// requireAuditEqual compares audit, from the protocol and from the files, with
-// the live state. Partitions that are being retried move, hence the repetition.
+// requireAuditEqual requires that audit reports the live state, both over the protocol and from
+// files. It polls, because retries keep changing the state of failed partitions.
 func requireAuditEqual(t *testing.T, p *pair, adm *client.Client, wantStates ...string) {
 	t.Helper()
 	await(t, "audit equals the live state", func() error {
@@ -138,12 +139,12 @@ func requireAuditEqual(t *testing.T, p *pair, adm *client.Client, wantStates ...
 	})
 }
 
-// requireSameOutput compares what audit prints from files and over the protocol:
-// the history as text and JSON, and the state now.
+// requireSameOutput requires that audit prints the same history and state from files as over the
+// protocol.
 func requireSameOutput(t *testing.T, p *pair) {
 	t.Helper()
 	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
-		await(t, fmt.Sprintf("the same output %v", more), func() error { // the node goes on between the two
+		await(t, fmt.Sprintf("the same output %v", more), func() error { // the state may change between the two runs
 			args := append([]string{"audit", "--mirror", "m"}, more...)
 			code1, files, notes1 := p.kagami(append(args, "--data", p.dst.Config.DataDir)...)
 			code2, protocol, notes2 := p.kagami(append(args, "--bootstrap-server", p.dst.kafka())...)
@@ -171,8 +172,7 @@ func ask(t *testing.T, f func(context.Context, string, []string) (client.TopicRe
 	require.NoError(t, errors.Join(err, res.Err()))
 }
 
-// TestAuditIsTheLiveState: a replay of what is stored is what the node says, in
-// every state and after a restart.
+// Replaying the stored records yields the node's live state, in every state and after a restart.
 func TestAuditIsTheLiveState(t *testing.T) {
 	p := startPair(t)
 	adm := p.adm
@@ -180,14 +180,14 @@ func TestAuditIsTheLiveState(t *testing.T) {
 	ask(t, adm.PauseMirrorTopics, "t")
 	requireAuditEqual(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 	paused := time.Now().UnixMilli()
-	for time.Now().UnixMilli() == paused { // what comes next isn't of the same millisecond
+	for time.Now().UnixMilli() == paused { // the resume must get a later timestamp
 		runtime.Gosched()
 	}
 	ask(t, adm.ResumeMirrorTopics, "t")
 	requireAuditEqual(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 	addr := p.src.kafka()
 	stopTestNode(t, p.src)
-	other := startTestNode(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // a cluster that isn't the source (row 23)
+	other := startTestNode(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // a different cluster ID fails the partitions
 	requireAuditEqual(t, p, adm, "FAILED", "FAILED", "FAILED")
 	stopTestNode(t, other)
 	stop := func(ctx context.Context, m string, topics []string) (client.TopicResults, error) {
@@ -201,7 +201,7 @@ func TestAuditIsTheLiveState(t *testing.T) {
 	stopTestNode(t, p.dst)
 	code, out, errs := p.kagami("audit", "--mirror", "m", "--data", dir)
 	require.Equal(t, exitOK, code, errs)
-	require.Empty(t, errs, "the whole history is there")
+	require.Empty(t, errs, "the history is complete")
 	for _, want := range []string{
 		"mirror m                  created                           bootstrap.servers=127.0.0.1:",
 		"start requested", "pause requested", "resume requested", "stop requested", "topic created, id ", "partitions: 2",
@@ -232,15 +232,15 @@ func TestAuditRefuses(t *testing.T) {
 		{"no mirror", nil, "--mirror must be specified"},
 		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.dst.kafka()}, "nothing is recorded of x (there are: m)"},
 		{"unknown mirror in files", []string{"--mirror", "x", "--data", dir}, "nothing is recorded of x (there are: m)"},
-		{"both places", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.dst.kafka()}, "exactly one of"},
-		{"no data folder", []string{"--mirror", "m", "--data", t.TempDir()}, "is not the data folder of a node"},
-		{"nobody there", []string{"--mirror", "m", "--bootstrap-server", "127.0.0.1:1"}, "127.0.0.1:1"},
-		{"no time", []string{"--mirror", "m", "--data", dir, "--at", "yesterday"}, "want RFC 3339"},
+		{"both --data and --bootstrap-server", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.dst.kafka()}, "exactly one of"},
+		{"not a data directory", []string{"--mirror", "m", "--data", t.TempDir()}, "is not the data folder of a node"},
+		{"unreachable cluster", []string{"--mirror", "m", "--bootstrap-server", "127.0.0.1:1"}, "127.0.0.1:1"},
+		{"invalid time", []string{"--mirror", "m", "--data", dir, "--at", "yesterday"}, "want RFC 3339"},
 		{"too early", []string{"--mirror", "m", "--data", dir, "--at", "1000"}, "the history of mirror m begins at"},
 		{"too early by protocol", []string{"--mirror", "m", "--bootstrap-server", p.dst.kafka(), "--at", "1970-01-01T00:00:00Z"}, "begins at"},
 		{"future", []string{"--mirror", "m", "--data", dir, "--at", future}, "is in the future"},
 		{"at and follow", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--follow"}, "exclude each other"},
-		{"option of the other place", []string{"--mirror", "m", "--data", dir, "--command-config", "x"}, "only valid with"},
+		{"--command-config with --data", []string{"--mirror", "m", "--data", dir, "--command-config", "x"}, "only valid with"},
 		{"unknown option", []string{"--x"}, "unknown flag"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -252,7 +252,6 @@ func TestAuditRefuses(t *testing.T) {
 	}
 }
 
-// TestAuditShowsNoSecrets, neither as text nor as JSON.
 func TestAuditShowsNoSecrets(t *testing.T) {
 	n := startTestNode(t, t.TempDir())
 	adm, _, _ := connectTo(t, n.kafka())
@@ -267,7 +266,7 @@ func TestAuditShowsNoSecrets(t *testing.T) {
 	}
 }
 
-// lineWriter hands lines over to the test.
+// lineWriter sends each write to a channel.
 type lineWriter chan string
 
 func (w lineWriter) Write(b []byte) (int, error) {
@@ -275,7 +274,7 @@ func (w lineWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// wait skips lines until one has text.
+// wait discards lines until one contains text.
 func (w lineWriter) wait(t *testing.T, text string) {
 	t.Helper()
 	for end := time.After(patience); ; {
@@ -306,19 +305,18 @@ func TestAuditFollows(t *testing.T) {
 			ask(t, p.adm.ResumeMirrorTopics, "c")
 			lines.wait(t, "PAUSED -> MIRRORING")
 			interrupt()
-			require.Equal(t, exitOK, <-ended, "an interrupt is how it ends")
+			require.Equal(t, exitOK, <-ended, "an interrupt is a normal exit")
 		})
 	}
 }
 
-// TestAuditShowsCuts: what a failback removed is in the history and in the state.
 func TestAuditShowsCuts(t *testing.T) {
 	p := startPair(t)
 	ask(t, func(ctx context.Context, m string, topics []string) (client.TopicResults, error) {
 		return p.adm.StopMirrorTopics(ctx, m, topics)
 	}, "t")
 	requireAuditEqual(t, p, p.adm, "MIRRORING", "STOPPED", "STOPPED")
-	produce(t, p.srcCl, "t", 7) // never reached the other side
+	produce(t, p.srcCl, "t", 7) // never mirrored
 
 	back, _, _ := connectTo(t, p.src.kafka())
 	q := &pair{t: t, src: p.dst, dst: p.src}
@@ -327,19 +325,18 @@ func TestAuditShowsCuts(t *testing.T) {
 	res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
 	require.NoError(t, errors.Join(err, res.Err()))
 	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
-	await(t, "the cut is stored", func() error { // found by the first fetch: same epoch, other records
+	await(t, "the truncation is recorded", func() error { // the epochs are equal, so only the first fetch detects it
 		rows, err := auditRows(t, q, "--data", p.src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil
 		}
-		return errors.Join(err, errors.New("no cut of 7 records"))
+		return errors.Join(err, errors.New("no truncation of 7 records"))
 	})
 	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
 	_, out, _ := q.kagami("audit", "--mirror", "m", "--bootstrap-server", p.src.kafka())
 	require.Contains(t, out, `cut="7 records, `)
 }
 
-// TestAuditFollowsOverARestart: a node that is away for a while is waited for.
 func TestAuditFollowsOverARestart(t *testing.T) {
 	p := startPair(t)
 	addr, dir := p.dst.kafka(), p.dst.Config.DataDir

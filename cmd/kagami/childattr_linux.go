@@ -2,5 +2,6 @@ package main
 
 import "syscall"
 
-// childAttr makes a child die with this process, even when it is killed.
+// ChildAttr returns attributes that make a child process exit with its parent, even if the parent
+// is killed.
 func childAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

@@ -4,5 +4,5 @@ package main
 
 import "syscall"
 
-// childAttr has nothing to add where a child can't be tied to its parent.
+// ChildAttr returns nil, because only Linux can tie a child process's lifetime to its parent.
 func childAttr() *syscall.SysProcAttr { return nil }

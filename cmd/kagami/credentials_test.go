@@ -28,7 +28,7 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// c44Env is how many seconds the clients and mirrors of C44 run.
+// reauthSecondsEnv overrides how many seconds TestReauthenticationIsTransparent produces.
 const c44Env = "KAGAMI_C44_SECONDS"
 
 func c44Time(t *testing.T) time.Duration {
@@ -40,7 +40,7 @@ func c44Time(t *testing.T) time.Duration {
 	return time.Duration(n) * time.Second
 }
 
-// relay passes connections on to a node, counts them, and can cut them.
+// relay is a TCP proxy that counts connections and can close them all.
 type relay struct {
 	net.Listener
 	mu    sync.Mutex
@@ -110,14 +110,14 @@ func (r *relay) connections() int {
 	return r.count
 }
 
-// credentialsWorld is a mirror of a secured node behind a relay.
+// relayedPair is a pair whose mirror reaches the source through a relay.
 type credentialsWorld struct {
 	*pair
 	relay *relay
-	logs  *observer.ObservedLogs // of the mirror's node
+	logs  *observer.ObservedLogs
 }
 
-// newCredentialsWorld starts both nodes. The source's listener MIRROR is that of the mirror.
+// newRelayedPair starts both nodes. The source advertises the relay for its listener MIRROR.
 func newCredentialsWorld(t *testing.T, source ...string) *credentialsWorld {
 	t.Helper()
 	w := &credentialsWorld{relay: newRelay(t)}
@@ -176,9 +176,9 @@ func scramConfigs(user, password string) map[string]string {
 	}
 }
 
-// TestC44ShortSessions: sessions end every two seconds under a producer, a consumer group and a mirror:
-// nobody sees an error, each record comes once, and the mirror makes at most one new connection for
-// each session and broker. (C44 a, b)
+// SASL sessions expire every two seconds while a producer, a consumer group and a mirror run. No
+// client sees an error, every record arrives once, and the mirror reopens each connection at most
+// once per session.
 func TestC44ShortSessions(t *testing.T) {
 	const session = 2 * time.Second
 	w := newCredentialsWorld(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT",
@@ -189,7 +189,7 @@ func TestC44ShortSessions(t *testing.T) {
 	before, began := w.relay.connections(), time.Now()
 	app := func(opts ...kgo.Opt) *kgo.Client {
 		return dialAs(t, w.src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
-			kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) { // past the relay
+			kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) { // bypass the relay
 				var d net.Dialer
 				return d.DialContext(ctx, network, w.src.Addr("MIRROR"))
 			}))...)
@@ -199,7 +199,7 @@ func TestC44ShortSessions(t *testing.T) {
 	await(t, "the source's coordinator", func() error { return kadm.NewClient(w.srcCl).CommitAllOffsets(t.Context(), "g", start) })
 	producer := app(kgo.DefaultProduceTopic("t"))
 	consumer := app(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	const first = 10 // were there before
+	const first = 10 // records that newRelayedPair produced
 	sent, seen := 0, map[int64]int{}
 	for until := began.Add(c44Time(t)); time.Now().Before(until); sent++ {
 		require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Value: []byte(strconv.Itoa(sent))}).FirstErr())
@@ -225,20 +225,20 @@ func TestC44ShortSessions(t *testing.T) {
 		require.Equal(t, 1, n, "offset %d", offset)
 	}
 	w.awaitEnd("t")
-	// A mirror has a few connections to a broker: one that fetches, and some that ask.
+	// A mirror keeps one fetch connection and a few admin connections per broker.
 	const each = 4
 	sessions := int(time.Since(began)/session) + 1
 	require.LessOrEqual(t, w.relay.connections()-before, each*sessions, "new connections over %d sessions", sessions)
 	t.Logf("%d records, %d new connections of the mirror over %d sessions", sent, w.relay.connections()-before, sessions)
 }
 
-// TestC44RotatedCertificates: authority, certificate of the source and our own are replaced on disk, the
-// old ones end, and connections are cut: the mirror goes on with the new ones, without a restart. (C44 c)
+// The certificates of both sides expire and are then replaced on disk, along with their CA. The
+// mirror recovers without a restart.
 func TestC44RotatedCertificates(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, name) }
 	put := func(a pki.Authority, until time.Time) {
-		// The trust first: who reads in between trusts the new one and shows the old.
+		// Replace the trust store first, as an operator would.
 		pki.Put(t, file("trust.pem"), a.CA())
 		pki.Put(t, file("source.pem"), a.Issue(t, "source", until).PEM(t))
 		pki.Put(t, file("mirror.pem"), a.Issue(t, "mirror", until).PEM(t))
@@ -256,12 +256,12 @@ func TestC44RotatedCertificates(t *testing.T) {
 	put(old, ends)
 	w.relay.cut()
 	require.Eventually(t, func() bool { return time.Now().After(ends) }, patience, 50*time.Millisecond)
-	w.relay.cut() // from now on neither lets the other in
+	w.relay.cut() // new handshakes fail from here on
 	produce(t, w.srcCl, "t", 5)
 	before := w.relay.connections()
-	require.Eventually(t, func() bool { return w.relay.connections() > before }, patience, 10*time.Millisecond, "it tries again")
+	require.Eventually(t, func() bool { return w.relay.connections() > before }, patience, 10*time.Millisecond, "the mirror reconnects")
 	require.EqualValues(t, 10, end(t, kadm.NewClient(w.dstCl), "t"))
-	for range 2 { // the second time open connections have the old ones still
+	for range 2 { // the second rotation happens while connections are open
 		put(pki.NewAuthority(t), time.Now().Add(time.Hour))
 		w.awaitEnd("t")
 		w.relay.cut()
@@ -271,8 +271,8 @@ func TestC44RotatedCertificates(t *testing.T) {
 	require.Equal(t, messages.StateMirroring.String(), w.partition().State)
 }
 
-// TestC44RotatedPassword: the password on the source is another one. The mirror says so, as often as it
-// is asked, goes on when its config says the new one, and tells neither. (C44 d)
+// After its password changes on the source, the mirror logs the authentication failure. It resumes
+// once its config is updated, and never reveals either password.
 func TestC44RotatedPassword(t *testing.T) {
 	w := newCredentialsWorld(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT", "sasl.enabled.mechanisms=SCRAM-SHA-256", "connections.max.reauth.ms=1000")
 	setScram(t, w.srcCl, "mirror", "mirror-4711")
@@ -293,7 +293,7 @@ func TestC44RotatedPassword(t *testing.T) {
 		return false
 	}, patience, 50*time.Millisecond)
 	t.Log(reason, w.partition().State, w.partition().ErrorText)
-	require.EqualValues(t, 10, end(t, kadm.NewClient(w.dstCl), "t"), "nothing comes without a login")
+	require.EqualValues(t, 10, end(t, kadm.NewClient(w.dstCl), "t"), "nothing is mirrored while authentication fails")
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), "m"

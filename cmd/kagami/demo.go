@@ -19,7 +19,7 @@ import (
 
 const demoMirror = "demo"
 
-// demo is one run: two clusters, a mirror from A to B, a failover, a failback.
+// demo holds the state of one run. A is the source cluster and B the destination.
 type demo struct {
 	out     io.Writer
 	dir     string
@@ -27,24 +27,22 @@ type demo struct {
 	seconds time.Duration
 	rate    int
 
-	// sourceBootstrap is set when the source isn't a node of ours (real Kafka).
 	sourceBootstrap string
-	nodes           int // of B
+	nodes           int
 	a               *demoNode
 	b               []*demoNode
 	ca, cb          *demoCluster
 }
 
-// runDemo shows the main job on this machine and returns nil only if both
-// clusters hold the same batches at the end.
+// runDemo demonstrates mirroring, failover and failback on this machine.
 func runDemo(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := pflag.NewFlagSet("demo", pflag.ContinueOnError)
 	const line = "demo [options]"
-	source := fs.String("source-bootstrap", "", "use this Kafka cluster as the source (first half only) instead of a node of our own")
-	seconds := fs.Duration("phase", 6*time.Second, "how long each load phase takes")
-	rate := fs.Int("rate", 8000, "records of 1 KiB per second")
-	nodes := fs.Int("nodes", 1, "nodes of the destination: 3 form a cluster, one of which is killed on the way")
-	keep := fs.Bool("keep", false, "keep the demo's folder")
+	source := fs.String("source-bootstrap", "", "use this Kafka cluster as the source instead of a Kagami node; skips the failback")
+	seconds := fs.Duration("phase", 6*time.Second, "duration of each load phase")
+	rate := fs.Int("rate", 8000, "1 KiB records to produce per second")
+	nodes := fs.Int("nodes", 1, "number of destination nodes; with 3 or more, one is killed while mirroring")
+	keep := fs.Bool("keep", false, "keep the demo's data and logs")
 	if err := parse(fs, line, 0, args, stdout, stderr); err != nil {
 		return err
 	}
@@ -52,11 +50,11 @@ func runDemo(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return usageFault(fs, line, stderr, "--rate and --phase must be above 0")
 	}
 	if *nodes != 1 && *nodes < 3 {
-		return usageFault(fs, line, stderr, "--nodes must be 1, or 3 and more: two don't outlive the loss of one")
+		return usageFault(fs, line, stderr, "--nodes must be 1 or at least 3: two nodes cannot survive the loss of one")
 	}
 	dir, err := os.MkdirTemp("", "kagami-demo-")
 	if err != nil {
-		return fmt.Errorf("make the demo's folder: %w", err)
+		return fmt.Errorf("create the demo directory: %w", err)
 	}
 	d := &demo{out: stdout, dir: dir, topics: []string{"orders", "payments"}, seconds: *seconds, rate: *rate, sourceBootstrap: *source, nodes: *nodes}
 	defer func() {
@@ -142,7 +140,7 @@ func (d *demo) mirror(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("2. Load on A: %d records of %d bytes a second. B mirrors %s.", d.rate, demoRecordBytes, strings.Join(d.topics, ", "))
+	d.say("2. Producing %d records/s of %d bytes to A. B mirrors %s.", d.rate, demoRecordBytes, strings.Join(d.topics, ", "))
 	if err := createAndStart(ctx, d.cb, d.ca, d.sourceAddr(), d.topics); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}
@@ -154,24 +152,23 @@ func (d *demo) mirror(ctx context.Context) error {
 	}
 	if d.a != nil {
 		d.a.kill()
-		d.say("3. A is killed (kill -9) in the middle of the load: %d records were acknowledged by A.", load.acked.Load())
+		d.say("3. Killed A (kill -9) under load, after it had acknowledged %d records.", load.acked.Load())
 		return load.finish(ctx, false)
 	}
-	d.say("3. The load stops: %d records were acknowledged by A.", load.acked.Load())
+	d.say("3. Stopped producing. A has acknowledged %d records.", load.acked.Load())
 	return load.finish(ctx, true)
 }
 
-// refuseWrites shows that B is read-only.
 func (d *demo) refuseWrites(ctx context.Context) error {
 	_, err := produceOne(ctx, d.destination(), d.topics[0], "too early")
 	if err == nil {
-		return fmt.Errorf("destination B took a write into %s while it is a mirror", d.topics[0])
+		return fmt.Errorf("destination B accepted a write to mirror topic %s", d.topics[0])
 	}
 	d.say("   A write to B is refused: %v", err)
 	return nil
 }
 
-// progress prints one line every half second.
+// progress prints offsets, lag and throughput twice a second for the given duration.
 func (d *demo) progress(ctx context.Context, long time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, long)
 	defer cancel()
@@ -200,7 +197,7 @@ func (d *demo) progress(ctx context.Context, long time.Duration) error {
 		}
 		now := time.Now()
 		if last < 0 {
-			last = dst // nothing to compare with
+			last = dst // the first sample has no throughput
 		}
 		d.say("   source %8d  destination %8d  lag %6d  %6.1f MB/s  %s", src, dst, lag,
 			float64((dst-last)*demoRecordBytes)/1e6/now.Sub(lastAt).Seconds(), stateCounts(states))
@@ -208,7 +205,7 @@ func (d *demo) progress(ctx context.Context, long time.Duration) error {
 	}
 }
 
-// stateCounts is "4 MIRRORING", the states in order of name.
+// stateCounts formats partition counts by state, such as "1 FAILED, 3 MIRRORING".
 func stateCounts(states map[string]int) string {
 	var out []string
 	for _, s := range slices.Sorted(maps.Keys(states)) {
@@ -217,7 +214,7 @@ func stateCounts(states map[string]int) string {
 	return strings.Join(out, ", ")
 }
 
-// failover stops the mirror on B and writes there.
+// failover stops the mirror on B and then produces to B.
 func (d *demo) failover(ctx context.Context) error {
 	began := time.Now()
 	if err := stopAndWait(ctx, d.cb, d.topics); err != nil {
@@ -227,7 +224,7 @@ func (d *demo) failover(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("first write on B: %w", err)
 	}
-	d.say("4. Failover on B: stopped and the first write stored at offset %d after %d ms.", offset, time.Since(began).Milliseconds())
+	d.say("4. Failed over to B. It accepted its first write at offset %d after %d ms.", offset, time.Since(began).Milliseconds())
 	load, err := startLoad(ctx, d.destination(), d.topics, d.rate)
 	if err != nil {
 		return err
@@ -239,7 +236,7 @@ func (d *demo) failover(ctx context.Context) error {
 	if err := load.finish(ctx, true); err != nil {
 		return fmt.Errorf("finish the load on B: %w", err)
 	}
-	d.say("   B took %d more records.", load.acked.Load())
+	d.say("   B accepted %d more records.", load.acked.Load())
 	if n := load.failed.Load(); n > 0 {
 		return fmt.Errorf("%d writes on B failed, the last with: %w", n, *load.lastErr.Load())
 	}
@@ -253,13 +250,13 @@ func (d *demo) failback(ctx context.Context) error {
 	}
 	before, err := d.ca.ends(ctx, d.topics)
 	if err != nil {
-		return fmt.Errorf("ends on A: %w", err)
+		return fmt.Errorf("list end offsets on A: %w", err)
 	}
 	target, err := d.cb.ends(ctx, d.topics)
 	if err != nil {
-		return fmt.Errorf("ends on B: %w", err)
+		return fmt.Errorf("list end offsets on B: %w", err)
 	}
-	d.say("5. A is back with %d offsets, B has %d. A mirrors B under the same name.", before, target)
+	d.say("5. Restarted A with %d records; B has %d. Failing back: A now mirrors B.", before, target)
 	began := time.Now()
 	if err := createAndStart(ctx, d.ca, d.cb, d.destination(), d.topics); err != nil {
 		return err
@@ -278,11 +275,11 @@ func (d *demo) failback(ctx context.Context) error {
 	for _, p := range desc.Mirrors[demoMirror].Partitions {
 		cut += p.CutRecords
 	}
-	d.say("   Caught up after %d ms: %d records that never reached B were cut on A, the difference was copied.", time.Since(began).Milliseconds(), cut)
+	d.say("   A caught up after %d ms. It truncated %d records that never reached B and copied only the difference.", time.Since(began).Milliseconds(), cut)
 	return nil
 }
 
-// compareBack is the end of the whole demo: A is a copy of B again.
+// compareFailback verifies that A is an exact copy of B.
 func (d *demo) compareBack(ctx context.Context) error {
 	if err := d.compare(ctx, d.a.kafka); err != nil {
 		return err
@@ -291,7 +288,7 @@ func (d *demo) compareBack(ctx context.Context) error {
 	return nil
 }
 
-// compareMirror waits until B has all, and compares it with a source that lives.
+// compareMirror waits until B has caught up and verifies that it is an exact copy of A.
 func (d *demo) compareMirror(ctx context.Context) error {
 	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
 		src, err := d.ca.ends(ctx, d.topics)
@@ -310,7 +307,6 @@ func (d *demo) compareMirror(ctx context.Context) error {
 	return nil
 }
 
-// compare verifies the mirror of the cluster at bootstrap and prints the table.
 func (d *demo) compare(ctx context.Context, bootstrap string) error {
 	rows, err := verify(ctx, verifyOptions{mirror: demoMirror, bootstrap: bootstrap, topics: ".*", deep: true})
 	if len(rows) > 0 {
@@ -329,14 +325,14 @@ func (d *demo) compare(ctx context.Context, bootstrap string) error {
 	return nil
 }
 
-// createAndStart makes the mirror on dst and starts the topics with the ids and
-// counts that src has.
+// createAndStart creates the mirror on dst and starts the topics, using their IDs and partition
+// counts on src.
 func createAndStart(ctx context.Context, dst, src *demoCluster, bootstrap string, topics []string) error {
 	if err := dst.mirrors.CreateClusterMirror(ctx, demoMirror, map[string]*string{"bootstrap.servers": &bootstrap}); err != nil {
 		return fmt.Errorf("create mirror: %w", err)
 	}
 	meta := map[string]client.TopicMetadata{}
-	// A broker shows a topic a moment after the controller has made it.
+	// A new topic takes a moment to appear in a broker's metadata.
 	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
 		details, err := src.admin.ListTopics(ctx, topics...)
 		if err != nil {
@@ -383,8 +379,8 @@ func stopAndWait(ctx context.Context, c *demoCluster, topics []string) error {
 	})
 }
 
-// waitFor asks every 20 ms until done, and says at the end of its patience what
-// it last saw.
+// waitFor polls check until it reports done. On timeout, the error includes the last status that
+// check returned.
 func waitFor(ctx context.Context, patience time.Duration, ask func() (done bool, seen string, err error)) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -406,7 +402,7 @@ func waitFor(ctx context.Context, patience time.Duration, ask func() (done bool,
 	}
 }
 
-// produceOne writes one record without retries and returns its offset.
+// produceOne writes one record and returns its offset.
 func produceOne(ctx context.Context, bootstrap, topic, value string) (int64, error) {
 	l, err := startLoad(ctx, bootstrap, []string{topic}, 0)
 	if err != nil {

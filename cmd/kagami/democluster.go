@@ -19,7 +19,7 @@ import (
 	"kagami/messages/batch"
 )
 
-// destination names the addresses of all nodes of B.
+// destination returns the bootstrap servers of B.
 func (d *demo) destination() string {
 	var all []string
 	for _, n := range d.b {
@@ -28,7 +28,7 @@ func (d *demo) destination() string {
 	return strings.Join(all, ",")
 }
 
-// startB starts the nodes of B side by side: several wait for one another.
+// startB starts the nodes of B concurrently, because each one waits for a quorum.
 func (d *demo) startB(ctx context.Context) error {
 	var peers []string
 	for i := range d.nodes {
@@ -57,7 +57,8 @@ func (d *demo) startB(ctx context.Context) error {
 	return g.Wait()
 }
 
-// watch shows the progress; of a cluster, one node is killed on the way.
+// watch prints the mirror's progress. If B has several nodes, it kills a leader halfway through
+// and restarts it at the end.
 func (d *demo) watch(ctx context.Context) error {
 	if d.nodes == 1 {
 		return d.progress(ctx, d.seconds)
@@ -75,29 +76,29 @@ func (d *demo) watch(ctx context.Context) error {
 	}
 	began := time.Now()
 	d.b[leader-1].kill()
-	d.say("   B%d, the leader of %s-0, is killed (kill -9).", leader, d.topics[0])
+	d.say("   Killed B%d (kill -9), the leader of %s-0.", leader, d.topics[0])
 	if err := waitFor(ctx, time.Minute, d.allMoved(ctx)); err != nil {
-		return fmt.Errorf("go on without B%d: %w", leader, err)
+		return fmt.Errorf("wait for mirroring to resume without B%d: %w", leader, err)
 	}
-	d.say("   Every partition is led by another node and fetches again, %d ms after the kill.", time.Since(began).Milliseconds())
+	d.say("   All partitions are mirroring again on the remaining nodes, %d ms after the kill.", time.Since(began).Milliseconds())
 	if err := d.progress(ctx, d.seconds/2); err != nil {
 		return err
 	}
 	if err := d.b[leader-1].start(ctx); err != nil {
 		return err
 	}
-	d.say("   B%d is back and takes what it missed.", leader)
+	d.say("   B%d has restarted and is catching up.", leader)
 	return nil
 }
 
-// allMoved asks until each partition of the mirror has got more from the source
-// since the first time it was seen mirroring.
+// allAdvanced returns a waitFor check that succeeds once every partition has advanced since the
+// check first saw it MIRRORING.
 func (d *demo) allMoved(ctx context.Context) func() (bool, string, error) {
 	first := map[messages.TopicPartition]int64{}
 	return func() (bool, string, error) {
 		desc, err := d.cb.mirrors.DescribeClusterMirrors(ctx, []string{demoMirror}, client.DescribeOptions{})
 		if err != nil || desc.Mirrors[demoMirror] == nil {
-			return false, fmt.Sprint("no answer: ", err), nil // nodes are just finding out that one is gone
+			return false, fmt.Sprint("no response: ", err), nil // the cluster has not detected the failure yet
 		}
 		moved := len(desc.Mirrors[demoMirror].Partitions) > 0
 		for _, p := range desc.Mirrors[demoMirror].Partitions {
@@ -108,12 +109,12 @@ func (d *demo) allMoved(ctx context.Context) func() (bool, string, error) {
 			}
 			moved = moved && seen && p.DestinationOffset > began
 		}
-		return moved, fmt.Sprintf("%d partitions go on", len(first)), nil
+		return moved, fmt.Sprintf("%d partitions are mirroring", len(first)), nil
 	}
 }
 
-// compareReplicas compares the files of the nodes of B: every replica has the same
-// batches from the highest log start on.
+// compareReplicas verifies that the segment files of all replicas on B hold the same batches,
+// starting at the highest log start offset.
 func (d *demo) compareReplicas(ctx context.Context) error {
 	if d.nodes == 1 {
 		return nil
@@ -168,14 +169,13 @@ func (d *demo) replicasDiffer(ctx context.Context) (count int, err error) {
 	return count, nil
 }
 
-// demoBatch is one batch in a file.
 type demoBatch struct {
 	base int64
 	sum  [sha256.Size]byte
 }
 
-// readBatches reads a partition's segments; a last batch that is being written is
-// left out.
+// readBatches returns a digest of each batch in a partition's segments. It skips a partly written
+// last batch.
 func readBatches(dir string) ([]demoBatch, error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	if err != nil {

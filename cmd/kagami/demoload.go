@@ -15,7 +15,7 @@ import (
 	"kagami/client"
 )
 
-// demoLoad writes records to the demo's topics at a steady rate.
+// loadGenerator produces records at a steady rate.
 type demoLoad struct {
 	client  *kgo.Client
 	acked   atomic.Int64
@@ -42,8 +42,8 @@ func startLoad(ctx context.Context, bootstrap string, topics []string, perSecond
 	return l, nil
 }
 
-// run produces under ctx until running ends: what is on the way then is still
-// delivered.
+// run produces until running is canceled. Records use ctx, so those in flight at that point are
+// still delivered.
 func (l *demoLoad) run(ctx, running context.Context, topics []string, perSecond int) {
 	tick := time.NewTicker(demoBurst)
 	defer tick.Stop()
@@ -75,10 +75,9 @@ func (l *demoLoad) run(ctx, running context.Context, topics []string, perSecond 
 	}
 }
 
-// finish stops the load. With flush, what is on the way is delivered first.
+// finish stops the load. If flush is set, it waits for the records in flight.
 func (l *demoLoad) finish(ctx context.Context, flush bool) error {
 	if flush {
-		// The writer goes on meanwhile; stop it first, keep its client.
 		defer l.client.Close()
 		l.stop()
 		l.done.Wait()
@@ -90,7 +89,7 @@ func (l *demoLoad) finish(ctx context.Context, flush bool) error {
 	return nil
 }
 
-// demoCluster is a connection to one side of the demo.
+// clusterClient holds the admin clients of one cluster.
 type demoCluster struct {
 	mirrors *client.Client
 	admin   *kadm.Client
@@ -106,7 +105,7 @@ func connect(bootstrap string) (*demoCluster, error) {
 
 func (c *demoCluster) close() { c.mirrors.Close() }
 
-// ends sums the log ends of the topics.
+// sumEndOffsets returns the sum of the end offsets of all partitions of the topics.
 func (c *demoCluster) ends(ctx context.Context, topics []string) (int64, error) {
 	ends, err := c.admin.ListEndOffsets(ctx, topics...)
 	if err != nil {

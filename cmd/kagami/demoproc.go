@@ -13,15 +13,15 @@ import (
 	"kagami/internal/ports"
 )
 
-var errNodeEnded = errors.New("the process is gone")
+var errNodeEnded = errors.New("the process exited")
 
-// demoNode is a node of the demo: this very program as a child process.
+// nodeProcess is a node that runs as a child process of the current executable.
 type demoNode struct {
 	name  string
 	dir   string
 	kafka string // host:port
 	admin string
-	more  []string // settings, key=value
+	more  []string // key=value
 	cmd   *exec.Cmd
 	ended chan error
 }
@@ -50,7 +50,7 @@ func (n *demoNode) start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("open log of node %s: %w", n.name, err)
 	}
-	defer func() { _ = out.Close() }() // the child has its own
+	defer func() { _ = out.Close() }() // the child inherits the descriptor
 	args := []string{"server"}
 	for _, setting := range append([]string{
 		"log.dirs=" + n.data(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",
@@ -84,7 +84,7 @@ func (n *demoNode) waitUp(ctx context.Context) error {
 		select {
 		case err := <-n.ended:
 			n.ended <- err
-			return fmt.Errorf("node %s ended, see %s: %w", n.name, filepath.Join(n.dir, "node.log"), errors.Join(errNodeEnded, err))
+			return fmt.Errorf("start node %s, see %s: %w", n.name, filepath.Join(n.dir, "node.log"), errors.Join(errNodeEnded, err))
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-tick.C:
@@ -92,11 +92,11 @@ func (n *demoNode) waitUp(ctx context.Context) error {
 	}
 }
 
-// kill is kill -9: no goodbye, no flush.
+// kill sends SIGKILL and waits for the process to exit.
 func (n *demoNode) kill() {
 	if n.cmd == nil || n.cmd.Process == nil {
 		return
 	}
-	_ = n.cmd.Process.Signal(syscall.SIGKILL) // already gone is fine
+	_ = n.cmd.Process.Signal(syscall.SIGKILL) // the process may already have exited
 	n.ended <- <-n.ended
 }

@@ -19,8 +19,8 @@ import (
 	"kagami/messages"
 )
 
-// plannedRow is a row of --start --dry-run, and what describe --json says of the
-// cuts after the start.
+// truncation describes the records that a start removes from a partition, as predicted by
+// --dry-run or reported by --describe.
 type plannedRow struct{ cutTo, records, bytes int64 }
 
 // mirrorTool runs kafka-cluster-mirrors against a node.
@@ -74,7 +74,7 @@ func cutRows(t *testing.T, n *testNode) (map[string]plannedRow, error) {
 	return rows, nil
 }
 
-// contents of topic t, by partition.
+// endOffsets returns the end offsets of topic t by partition.
 func contents(t *testing.T, cl *kgo.Client) map[string]string {
 	t.Helper()
 	out := map[string]string{}
@@ -84,7 +84,7 @@ func contents(t *testing.T, cl *kgo.Client) map[string]string {
 	return out
 }
 
-// stopT fails topic t over and waits until it is writable.
+// failOver stops mirroring topic t and waits until it is writable.
 func stopT(t *testing.T, adm *client.Client) {
 	t.Helper()
 	ask(t, func(ctx context.Context, m string, topics []string) (client.TopicResults, error) {
@@ -102,10 +102,9 @@ func stopT(t *testing.T, adm *client.Client) {
 	})
 }
 
-// TestDryRunIsWhatStartCuts: after the start the cuts are what the dry run said,
-// and the dry run changed nothing. U1 and C03: the old source has records that
-// never reached the copy, in the last common epoch, or under an epoch whose number
-// the new source uses for another history.
+// A dry run changes nothing and predicts exactly what the start truncates. The old source has
+// unmirrored records, either in the last common epoch or in an epoch whose number the new source
+// has used for different records.
 func TestDryRunIsWhatStartCuts(t *testing.T) {
 	for _, sameNumber := range []bool{false, true} {
 		t.Run(fmt.Sprintf("U1_C03_number_of_two_histories=%t", sameNumber), func(t *testing.T) {
@@ -159,7 +158,7 @@ func TestDryRunIsWhatStartCuts(t *testing.T) {
 			})
 			for tp, plan := range planned {
 				if plan.records == 0 {
-					plan = plannedRow{} // no cut is described
+					plan = plannedRow{} // --describe reports no truncation
 				}
 				require.Equal(t, plan, got[tp], tp)
 			}
@@ -167,7 +166,7 @@ func TestDryRunIsWhatStartCuts(t *testing.T) {
 	}
 }
 
-// raise brings the leader epochs of t to those of another cluster.
+// matchLeaderEpochs bumps the leader epochs of topic t to those of another cluster.
 func raise(t *testing.T, n *testNode, like []client.DescribedPartition) {
 	t.Helper()
 	topic := n.Store.Image().Topic("t")
@@ -189,8 +188,8 @@ func raise(t *testing.T, n *testNode, like []client.DescribedPartition) {
 	}
 }
 
-// TestDryRunWithoutASource: what isn't known is said, with the reason; the stop
-// says how old its figures are.
+// While the source is down, a dry run of --start reports why the outcome is unknown, and a dry run
+// of --stop reports the age of its lag figures.
 func TestDryRunWithoutASource(t *testing.T) {
 	p := startPair(t)
 	stopT(t, p.adm)

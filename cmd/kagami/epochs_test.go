@@ -10,9 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// TestUncleanStopRenewsEpochs: after a crash a writable partition gets a new leader
-// epoch before anybody writes to it, for offsets that power loss took may have been
-// copied. A clean stop changes nothing.
+// After a crash, a writable partition gets a new leader epoch before the first write, because a
+// mirror may have copied records that the crash lost. A clean shutdown keeps the epoch.
 func TestUncleanStopRenewsEpochs(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	epoch := func(c *child) (out int32) {

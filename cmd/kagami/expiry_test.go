@@ -13,9 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TestIdleProducersExpire: what is kept of idempotent producers goes after
-// producer.id.expiration.ms, whatever the topic keeps, and the producer goes on all the
-// same; one with an open transaction stays.
+// Producer state expires after producer.id.expiration.ms regardless of the topic's retention, and
+// the producer can still write afterwards. A producer with an open transaction does not expire.
 func TestIdleProducersExpire(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), noDelay, "producer.id.expiration.ms=1000", "log.retention.check.interval.ms=100")
 	_, cl, adm := connectTo(t, n.kafka())
@@ -45,7 +44,7 @@ func TestIdleProducersExpire(t *testing.T) {
 		require.NoError(t, open.ProduceSync(ctx, &kgo.Record{Topic: name, Key: []byte("k")}).FirstErr())
 	}
 	for _, name := range topics {
-		await(t, "the end of idle producers of "+name, func() error {
+		await(t, "expiry of idle producers in "+name, func() error {
 			if left := producers(name); left != 1 {
 				return fmt.Errorf("%d are left", left)
 			}
@@ -58,9 +57,9 @@ func TestIdleProducersExpire(t *testing.T) {
 	require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
 }
 
-// TestIdleTransactionalIDsExpire: an id that nobody uses goes after
-// transactional.id.expiration.ms, one with an open transaction stays; its producer is told
-// that the id is unknown, and a new one may take it.
+// A transactional ID expires after transactional.id.expiration.ms unless it has an open
+// transaction. Its producer then gets INVALID_PRODUCER_ID_MAPPING, and a new producer can reuse
+// the ID.
 func TestIdleTransactionalIDsExpire(t *testing.T) {
 	dir := t.TempDir()
 	settings := []string{noDelay, "transactional.id.expiration.ms=1000", "transaction.remove.expired.transaction.cleanup.interval.ms=100"}
@@ -79,15 +78,15 @@ func TestIdleTransactionalIDsExpire(t *testing.T) {
 			return err
 		}
 		if err := described["idle"].Err; !errors.Is(err, kerr.TransactionalIDNotFound) {
-			return errors.Join(errors.New("it is there"), err)
+			return errors.Join(errors.New("the ID still exists"), err)
 		}
 		return nil
 	}
-	await(t, "the end of the id", gone)
+	await(t, "the ID expires", gone)
 	require.ErrorIs(t, writeTxn(ctx, idle, "t", 1, "c", true), kerr.InvalidProducerIDMapping)
 	require.NoError(t, writeTxn(ctx, txnClient(t, "idle", time.Minute, n.kafka()), "t", 1, "d", true))
 	require.NoError(t, open.EndTransaction(ctx, kgo.TryCommit))
-	await(t, "the end of the id once more", gone)
+	await(t, "the ID expires again", gone)
 	await(t, "all records", func() error {
 		if got := fmt.Sprint(committed(t, "t", 1, n.kafka())[0]); got != "[a b d]" && got != "[a d b]" {
 			return errors.New(got)

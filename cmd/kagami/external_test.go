@@ -18,8 +18,8 @@ import (
 	"kagami/messages"
 )
 
-// natsServers are three servers of somebody else's NATS cluster: with TLS, a user for
-// us and one for whoever else there is.
+// startNATSCluster starts three NATS servers with TLS, an account for Kagami and an unrelated
+// account.
 func natsServers(t *testing.T, cert, key string) (urls []string, servers []*server.Server) {
 	t.Helper()
 	dir := t.TempDir()
@@ -52,8 +52,8 @@ system_account: SYS
 	return urls, servers
 }
 
-// Three nodes without servers of their own form on an existing NATS cluster, replicate,
-// and go on when one of its servers and one of theirs is gone.
+// Three nodes form a cluster on external NATS, replicate, and survive the loss of one NATS server
+// and one node.
 func TestSeveralNodesOnExternalNATS(t *testing.T) {
 	files := testCertificates(t, 9)(9)
 	path := func(i int) string { _, p, _ := strings.Cut(files[i], "="); return p }
@@ -72,7 +72,7 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 
 	servers[0].Shutdown()
 	c.stop(2)
-	await(t, "appends with one server and one node less", func() error {
+	await(t, "leaders move off node 2", func() error {
 		for p := range int32(6) {
 			if part := c.nodes[1].Store.Image().Topic("t").Partitions[p]; part.Leader == 2 {
 				return fmt.Errorf("partition %d is led by node 2", p)
@@ -85,7 +85,7 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 	require.Equal(t, id, c.nodes[2].ClusterID())
 	c.equal("t", 6, 1, 2)
 
-	// A folder of another cluster, wrong credentials and an unknown CA are refused.
+	// Another cluster's data directory, wrong credentials and an unknown CA are rejected.
 	alone, err := tryNode(t, c.folder(4), "node.id=4")
 	require.NoError(t, err)
 	stopTestNode(t, alone)
@@ -94,7 +94,7 @@ func TestSeveralNodesOnExternalNATS(t *testing.T) {
 	require.ErrorContains(t, err, id)
 	require.ErrorContains(t, err, alone.ClusterID())
 	err = c.try(5, "nats.password=wrong-0815")
-	for i, url := range urls { // each server is named with what it says, whichever was asked last
+	for i, url := range urls { // the error lists every server with its own failure
 		want := "Authorization Violation (check nats.user"
 		if i == 0 {
 			want = "connection refused"

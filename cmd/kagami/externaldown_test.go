@@ -7,9 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestStopWithoutExternalNATS: nodes end soon, and without an error, though the NATS
-// cluster that they are on is down: they have nobody to say good-bye to. (Each subject
-// that they served took ten seconds.)
+// Nodes shut down cleanly while external NATS is down, without waiting for every subscription to
+// drain.
 func TestStopWithoutExternalNATS(t *testing.T) {
 	s := startNATS(t, t.TempDir(), "127.0.0.1:-1", "")
 	c := newTestNodes(t, nil, "nats.url=nats://"+s.Addr().String(), "nats.journal.replicas=1", "default.replication.factor=1",
@@ -27,8 +26,8 @@ func TestStopWithoutExternalNATS(t *testing.T) {
 	}()
 	select {
 	case <-ended:
-	case <-time.After(60 * time.Second): // 100 s each before
-		require.Fail(t, "the nodes don't end")
+	case <-time.After(60 * time.Second): // draining would take about 100 s per node
+		require.Fail(t, "the nodes did not shut down")
 		<-ended
 	}
 }

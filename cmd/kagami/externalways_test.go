@@ -17,7 +17,6 @@ import (
 	"kagami/messages"
 )
 
-// oneNATS is a server of somebody else's, alone.
 func oneNATS(t *testing.T, config string) (url string) {
 	t.Helper()
 	return "nats://" + startNATS(t, t.TempDir(), "127.0.0.1:-1", config).Addr().String()
@@ -38,8 +37,8 @@ func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 	return s
 }
 
-// A running node outlives that its credentials are refused for a while: it says so, and
-// serves again when they are accepted.
+// A running node logs that NATS rejects its credentials, and recovers once they are accepted
+// again.
 func TestExternalNATSRefusesForAWhile(t *testing.T) {
 	dir, right := t.TempDir(), `authorization { token: "right-4711" }`
 	s := startNATS(t, dir, "127.0.0.1:-1", right)
@@ -52,7 +51,7 @@ func TestExternalNATSRefusesForAWhile(t *testing.T) {
 	s.Shutdown()
 	s.WaitForShutdown()
 	s = startNATS(t, dir, address, `authorization { token: "another" }`)
-	await(t, "refusals in the log", func() error {
+	await(t, "the rejection is logged", func() error {
 		for _, e := range c.logs.FilterMessage("connection to NATS is lost, tried again").All() {
 			if text := fmt.Sprint(e.ContextMap()); strings.Contains(text, "authorization violation") {
 				require.NotContains(t, text, "-4711")
@@ -65,11 +64,11 @@ func TestExternalNATSRefusesForAWhile(t *testing.T) {
 	s.WaitForShutdown()
 	startNATS(t, dir, address, right)
 	produce(t, cl, "t", 10)
-	c.stop(1) // while there is a server
+	c.stop(1) // before the cleanup stops NATS
 }
 
-// natsJWT is a server's configuration with an operator, and credentials files of an
-// account of it and of an account that it doesn't know.
+// natsJWT returns a server config in operator mode, and credentials files for a known and an
+// unknown account.
 func natsJWT(t *testing.T) (config, right, wrong string) {
 	t.Helper()
 	key := func(kp nkeys.KeyPair, err error) (nkeys.KeyPair, string) {
@@ -111,8 +110,8 @@ func natsJWT(t *testing.T) (config, right, wrong string) {
 	return config, credentials("right.creds", account, accountID), credentials("wrong.creds", strange, strangeID)
 }
 
-// Each way into an external NATS: a node founds, serves and starts again; what is wrong
-// is refused with the server's address, its reason, and what to check.
+// With each authentication method, a node can bootstrap, serve and restart. Wrong credentials
+// yield an error with the server's address and the reason.
 func TestExternalNATSWaysIn(t *testing.T) {
 	certificates, strangers := testCertificates(t, 1, 2), testCertificates(t, 3)
 	file := func(of func(messages.NodeID) []string, id messages.NodeID, n int) string {

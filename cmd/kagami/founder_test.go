@@ -20,7 +20,8 @@ import (
 	"kagami/persistence"
 )
 
-// foundOnly is a node that ends when it has founded the cluster: it has written nothing.
+// bootstrapAndCrash simulates a node that crashes after bootstrapping the cluster but before
+// writing any metadata.
 func (c *testNodes) foundOnly(id messages.NodeID) membership.Formation {
 	c.t.Helper()
 	s, err := node.LoadConfig("", c.settings(id))
@@ -40,7 +41,6 @@ func (c *testNodes) foundOnly(id messages.NodeID) membership.Formation {
 	return formed
 }
 
-// starting starts nodes that can't serve yet; the channel gets what became of it.
 func (c *testNodes) starting(ids ...messages.NodeID) <-chan error {
 	out := make(chan error, 1)
 	go func() {
@@ -55,8 +55,8 @@ func (c *testNodes) starting(ids ...messages.NodeID) <-chan error {
 	return out
 }
 
-// The founder of empty nodes is lost before it has written anything: another one begins
-// the metadata, and the founder joins when it is back.
+// The node that bootstrapped an empty cluster crashes before writing metadata. Another node
+// initializes the metadata, and the first one joins later.
 func TestSeveralNodesFounderLost(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "kagami.cluster.node.timeout.ms=1000")
 	started := c.starting(2, 3)
@@ -73,9 +73,9 @@ func TestSeveralNodesFounderLost(t *testing.T) {
 	require.NotNil(t, c.nodes[1].Store.Image().Topic("t"))
 }
 
-// A cluster of one grows and its node is lost before it has put its data there: the
-// others wait and say for what; the node with an empty folder is refused, with its own
-// it goes on where it was.
+// A single node is expanded to a cluster and crashes before its data is replicated. The new nodes
+// wait and log why. The node is rejected with an empty directory and resumes with its original
+// one.
 func TestSeveralNodesFounderWithDataLost(t *testing.T) {
 	c := newTestNodes(t, nil, "kagami.cluster.node.timeout.ms=1000")
 	c.start(1)
@@ -87,9 +87,9 @@ func TestSeveralNodesFounderWithDataLost(t *testing.T) {
 	}
 	started := c.starting(2, 3)
 	formed := c.foundOnly(1)
-	await(t, "what the others say", func() error {
-		for _, e := range c.logs.FilterMessage("this node waits for the cluster's metadata").All() {
-			if strings.Contains(fmt.Sprint(e.ContextMap()["why"]), "start it with its folder") {
+	await(t, "the other nodes log why they wait", func() error {
+		for _, e := range c.logs.FilterMessage("waiting for the cluster metadata").All() {
+			if strings.Contains(fmt.Sprint(e.ContextMap()["why"]), "start it with its data directory") {
 				return nil
 			}
 		}

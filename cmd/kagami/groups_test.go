@@ -18,7 +18,7 @@ import (
 	"kagami/messages"
 )
 
-// groupClient is a consumer of a group that commits by hand.
+// groupClient returns a group consumer with auto-commit disabled.
 func groupClient(t *testing.T, addr, group, topic string, more ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{
@@ -30,8 +30,8 @@ func groupClient(t *testing.T, addr, group, topic string, more ...kgo.Opt) *kgo.
 	return cl
 }
 
-// take polls until n records have come. That the client couldn't reach its
-// coordinator for a moment isn't an end: it tries again by itself.
+// consume polls until at least n records have arrived. It ignores group session errors, because
+// the client rejoins automatically.
 func take(t *testing.T, cl *kgo.Client, n int) []*kgo.Record {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -49,8 +49,6 @@ func take(t *testing.T, cl *kgo.Client, n int) []*kgo.Record {
 
 const noDelay = "group.initial.rebalance.delay.ms=0"
 
-// TestGroupGoesOnAfterRestart: join, sync, commit, leave; the node starts again and
-// the group goes on where it had committed.
 func TestGroupGoesOnAfterRestart(t *testing.T) {
 	dir := t.TempDir()
 	n := startTestNode(t, dir, noDelay)
@@ -68,8 +66,7 @@ func TestGroupGoesOnAfterRestart(t *testing.T) {
 	require.Equal(t, int64(7), again[0].Offset)
 }
 
-// TestGroupOverNodes: on three nodes a member goes on when the node that coordinates
-// its group ends, and another node has what it had committed.
+// A group keeps its members and committed offsets when its coordinator's node stops.
 func TestGroupOverNodes(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, noDelay)
 	c.start(1, 2, 3)
@@ -102,19 +99,20 @@ func TestGroupOverNodes(t *testing.T) {
 	}
 	await(t, "another coordinator", func() error {
 		if now := coordinator(); now == messages.NoNode || now == before {
-			return fmt.Errorf("it is %d", now)
+			return fmt.Errorf("the coordinator is %d", now)
 		}
 		return nil
 	})
-	await(t, "a commit there", func() error { return member.CommitRecords(t.Context(), first[7]) })
+	await(t, "a commit on the new coordinator", func() error { return member.CommitRecords(t.Context(), first[7]) })
 	produce(t, cl, "t", 5)
-	require.Equal(t, int64(10), take(t, member, 5)[0].Offset, "the member goes on")
+	require.Equal(t, int64(10), take(t, member, 5)[0].Offset, "the member keeps its position")
 	member.CloseAllowingRebalance()
 	again := take(t, groupClient(t, seeds[0], "g", "t", kgo.SeedBrokers(seeds...)), 7)
-	require.Equal(t, int64(8), again[0].Offset, "what was committed on both nodes counts")
+	require.Equal(t, int64(8), again[0].Offset, "a new member starts at the last commit")
 }
 
-// spread polls every client until each has a partition and nobody has one twice.
+// awaitBalanced polls the clients until group g is stable, all partitions are assigned and every
+// member has at least one.
 func spread(t *testing.T, partitions int, clients ...*kgo.Client) {
 	t.Helper()
 	polling, stop := context.WithCancel(t.Context())
@@ -146,7 +144,7 @@ func spread(t *testing.T, partitions int, clients ...*kgo.Client) {
 		for _, m := range g.Members {
 			c, ok := m.Assigned.AsConsumer()
 			if !ok || len(c.Topics) == 0 || len(c.Topics[0].Partitions) == 0 {
-				return fmt.Errorf("member %s has nothing", m.MemberID)
+				return fmt.Errorf("member %s has no partitions", m.MemberID)
 			}
 			n += len(c.Topics[0].Partitions)
 		}
@@ -157,8 +155,7 @@ func spread(t *testing.T, partitions int, clients ...*kgo.Client) {
 	})
 }
 
-// TestGroupRebalances: a second member comes, a third is cut off without a word,
-// all with cooperative rebalancing; then the members leave.
+// A cooperative group rebalances when members join, lose their connection or leave.
 func TestGroupRebalances(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), noDelay, "group.min.session.timeout.ms=1000")
 	_, cl, adm := connectTo(t, n.kafka())
@@ -181,12 +178,12 @@ func TestGroupRebalances(t *testing.T) {
 		}
 		return nil
 	})
-	dead.cut(false) // its client says goodbye, and would try to for half a minute
+	dead.cut(false) // otherwise Close retries LeaveGroup for 30 s
 }
 
 var errNotYet = errors.New("not yet")
 
-// cut is a network that can be taken from one client.
+// faultyDialer can disconnect one client from the network.
 type cut struct {
 	mu    sync.Mutex
 	gone  bool
@@ -222,8 +219,7 @@ func (c *cut) cut(gone bool) {
 	}
 }
 
-// TestGroupStaticMember: a static member that comes back within its session keeps
-// what it had, in the same generation.
+// A static member that returns within its session timeout keeps its assignment and generation.
 func TestGroupStaticMember(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), noDelay)
 	_, cl, adm := connectTo(t, n.kafka())
@@ -241,8 +237,8 @@ func TestGroupStaticMember(t *testing.T) {
 	require.NoError(t, left.Error())
 }
 
-// TestGroupAdmin: offsets from outside, deletions, and an offset of a topic that is
-// deleted.
+// An admin client can commit and delete offsets and delete groups. Deleting a topic deletes its
+// offsets.
 func TestGroupAdmin(t *testing.T) {
 	dir := t.TempDir()
 	n := startTestNode(t, dir, noDelay)
@@ -284,15 +280,15 @@ func TestGroupAdmin(t *testing.T) {
 	require.ErrorIs(t, err, kerr.GroupIDNotFound)
 }
 
-// TestGroupOfMirrorTopic: a group reads and commits in a mirror topic, and goes on
-// there after the stop, in the same generation, with what is written here (C33).
+// A group consumes and commits on a mirror topic. After the failover it reads local writes without
+// a rebalance.
 func TestGroupOfMirrorTopic(t *testing.T) {
 	for name, protocol := range map[string][]kgo.Opt{
 		"classic":  nil,
 		"consumer": {kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // they wait for beats
+			t.Parallel()
 			p := startPair(t)
 			member := groupClient(t, p.dst.kafka(), "g", "t", protocol...)
 			mirrored := take(t, member, 30)

@@ -20,13 +20,13 @@ const (
 	soonGone = "group.consumer.session.timeout.ms=1500"
 )
 
-// serverSide is a member of the consumer protocol.
+// consumerProtocolMember returns a member of group g that uses the KIP-848 protocol.
 func serverSide(t *testing.T, addr, topic string, more ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	return groupClient(t, addr, "g", topic, append([]kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}, more...)...)
 }
 
-// polled polls clients until the test's end, or stop is called.
+// pollInBackground polls the clients until stop is called or the test ends.
 func polled(t *testing.T, clients ...*kgo.Client) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -41,12 +41,12 @@ func polled(t *testing.T, clients ...*kgo.Client) (stop func()) {
 	return func() { cancel(); polls.Wait() }
 }
 
-// shared waits until a consumer group is stable, with so many members that have all
-// partitions, none without.
+// awaitStableGroup waits until group g is stable with the given number of members, all partitions
+// are assigned and every member has at least one.
 func shared(t *testing.T, adm *kadm.Client, members, partitions int) kadm.DescribedConsumerGroup {
 	t.Helper()
 	var g kadm.DescribedConsumerGroup
-	await(t, "partitions shared", func() error {
+	await(t, "a stable assignment", func() error {
 		groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
 		if err != nil {
 			return err
@@ -59,7 +59,7 @@ func shared(t *testing.T, adm *kadm.Client, members, partitions int) kadm.Descri
 				has += len(ps)
 			}
 			if n += has; has == 0 {
-				return fmt.Errorf("member %s has nothing", m.MemberID)
+				return fmt.Errorf("member %s has no partitions", m.MemberID)
 			}
 		}
 		if g.Err != nil || g.State != "Stable" || len(g.Members) != members || n != partitions {
@@ -70,8 +70,8 @@ func shared(t *testing.T, adm *kadm.Client, members, partitions int) kadm.Descri
 	return g
 }
 
-// TestConsumerGroup: the consumer protocol with franz-go: members come, one is cut off
-// without a word, the node starts again, and members leave.
+// Members of a KIP-848 group join, lose their connection and leave. The group survives a node
+// restart.
 func TestConsumerGroup(t *testing.T) {
 	dir := t.TempDir()
 	n := startTestNode(t, dir, noDelay, soonBeat, soonGone)
@@ -126,14 +126,13 @@ func TestConsumerGroup(t *testing.T) {
 	_, _, adm = connectTo(t, n.kafka())
 	listed, err := adm.ListGroupsByType(t.Context(), []string{"consumer"})
 	require.NoError(t, err)
-	require.Equal(t, "Empty", listed["g"].State, "it is in the log")
+	require.Equal(t, "Empty", listed["g"].State, "the group was persisted")
 	committed, err := adm.FetchOffsets(t.Context(), "g")
 	require.NoError(t, err)
 	require.NotEmpty(t, committed["t"])
 }
 
-// TestConsumerGroupOverNodes: on three nodes members go on when the node that
-// coordinates their group ends, with the epochs that they had.
+// Members of a KIP-848 group keep their epochs when the coordinator's node stops.
 func TestConsumerGroupOverNodes(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, noDelay, soonBeat, "group.consumer.session.timeout.ms=15000")
 	c.start(1, 2, 3)
@@ -156,16 +155,16 @@ func TestConsumerGroupOverNodes(t *testing.T) {
 	}
 	after := shared(t, adm, 2, 4)
 	require.NotEqual(t, before.Coordinator.NodeID, after.Coordinator.NodeID)
-	require.Equal(t, before.Epoch, after.Epoch, "nobody noticed")
+	require.Equal(t, before.Epoch, after.Epoch, "the group did not rebalance")
 	for i := range before.Members {
 		require.Equal(t, before.Members[i].MemberEpoch, after.Members[i].MemberEpoch)
 	}
 	third := serverSide(t, seeds[0], "t", kgo.SeedBrokers(seeds...), kgo.ClientID("third"))
 	stopThird := polled(t, third)
 	defer stopThird()
-	await(t, "the third one's share", func() error {
-		// franz-go asks for a dead coordinator's successor by chance only: a or b may be
-		// out, or be given up when their session ends.
+	await(t, "an assignment for the third member", func() error {
+		// Only the new member is checked. franz-go does not reliably rediscover the coordinator,
+		// so the sessions of a and b may expire.
 		groups, err := adm.DescribeConsumerGroups(t.Context(), "g")
 		if err != nil {
 			return err

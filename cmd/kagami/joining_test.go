@@ -20,8 +20,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// purged waits until the journal of the metadata has lost its first messages and
-// the metadata log its beginning.
+// awaitMetadataTrimmed waits until both the metadata journal and the metadata log have been
+// trimmed.
 func (c *testNodes) purged(by messages.NodeID) {
 	c.t.Helper()
 	await(c.t, "trimmed metadata journal", func() error {
@@ -37,9 +37,8 @@ func (c *testNodes) purged(by messages.NodeID) {
 	})
 }
 
-// A fourth node comes when the journal's beginning is gone: it copies the metadata
-// log and its snapshot, is a member, gets partitions of new topics and leads some.
-// It goes and comes again.
+// A fourth node joins after the journal was trimmed. It copies the metadata snapshot and log,
+// leads partitions of new topics, and catches up after a restart.
 func TestSeveralNodesFourthJoins(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "metadata.log.max.record.bytes.between.snapshots=3000")
 	c.start(1, 2, 3)
@@ -54,7 +53,7 @@ func TestSeveralNodesFourthJoins(t *testing.T) {
 	c.start(4)
 	require.NotZero(t, c.nodes[4].MetadataReplica.Log().LogStart())
 	require.NotNil(t, c.nodes[4].Store.Image().Topic("old-7"))
-	await(t, "node 4 in everybody's metadata", func() error {
+	await(t, "all nodes know node 4", func() error {
 		for id, n := range c.nodes {
 			if n.Store.Image().Node(4) == nil || !slices.Contains(n.Members.Live(), 4) {
 				return fmt.Errorf("node %d doesn't know it", id)
@@ -62,10 +61,10 @@ func TestSeveralNodesFourthJoins(t *testing.T) {
 		}
 		return nil
 	})
-	c.create(adm, "new", 64) // ids are random: with 16 it leads none in one run of a hundred
+	c.create(adm, "new", 64) // placement is random; with 16 partitions, node 4 leads none in 1% of runs
 	await(t, "the new topic on node 4", func() error {
 		if c.nodes[4].Store.Image().Topic("new") == nil {
-			return errors.New("it isn't known there")
+			return errors.New("unknown topic")
 		}
 		return nil
 	})
@@ -87,7 +86,7 @@ func TestSeveralNodesFourthJoins(t *testing.T) {
 	require.NotNil(t, c.nodes[4].Store.Image().Topic("while-away"))
 }
 
-// A node comes back with an empty disk: it copies everything and leads again.
+// A node that restarts with an empty disk copies all its replicas and becomes a leader again.
 func TestSeveralNodesWipedDisk(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "metadata.log.max.record.bytes.between.snapshots=3000")
 	c.start(1, 2, 3)
@@ -108,7 +107,7 @@ func TestSeveralNodesWipedDisk(t *testing.T) {
 		c.equal(fmt.Sprint("t-", i), 2, 1, 2)
 	}
 	require.EqualValues(t, 100, end(t, adm, "t-0"))
-	await(t, "it leads its share again", func() error {
+	await(t, "node 2 leads a partition", func() error {
 		for i := range 20 {
 			for p := range c.nodes[1].Store.Image().Topic(fmt.Sprint("t-", i)).Partitions {
 				if _, err := c.nodes[2].Replicas.Leading(messages.TopicPartition{Topic: fmt.Sprint("t-", i), Partition: int32(p)}, messages.TopicID{}); err == nil {
@@ -120,8 +119,8 @@ func TestSeveralNodesWipedDisk(t *testing.T) {
 	})
 }
 
-// A folder of another cluster is refused before it reaches the journal of the
-// others, and so is a journal folder of another cluster; both ids are named.
+// A data or journal directory of another cluster is rejected before the node contacts the journal.
+// The error names both cluster IDs.
 func TestSeveralNodesForeignFolders(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3})
 	c.start(1, 2, 3)
@@ -138,9 +137,9 @@ func TestSeveralNodesForeignFolders(t *testing.T) {
 	require.ErrorIs(t, err, membership.ErrForeignCluster)
 	require.ErrorContains(t, err, id)
 	require.ErrorContains(t, err, foreign)
-	require.NoDirExists(t, filepath.Join(c.folder(3), node.JournalFolder, "jetstream"), "it didn't even open a journal")
+	require.NoDirExists(t, filepath.Join(c.folder(3), node.JournalFolder, "jetstream"), "the journal must not be opened")
 
-	// The right data with a journal of elsewhere.
+	// Combine the right data directory with another cluster's journal.
 	other := newTestNodes(t, []messages.NodeID{1, 2, 3})
 	other.start(1, 2, 3)
 	strange := other.nodes[1].ClusterID()
@@ -154,15 +153,15 @@ func TestSeveralNodesForeignFolders(t *testing.T) {
 	require.ErrorContains(t, err, id)
 	require.ErrorContains(t, err, strange)
 
-	// With its own folders it is taken.
+	// The node starts with its original directories.
 	require.NoError(t, os.RemoveAll(filepath.Join(c.folder(3), node.JournalFolder)))
 	require.NoError(t, os.Rename(filepath.Join(c.dir, "kept"), filepath.Join(c.folder(3), node.JournalFolder)))
 	c.start(3)
 	require.Equal(t, id, c.nodes[3].ClusterID())
 }
 
-// A node that was away until the journal went on without it, and the metadata log
-// with it, takes a snapshot and copies what it missed.
+// A node is down until the journal and the metadata log are trimmed past its position. It recovers
+// from a peer's snapshot.
 func TestSeveralNodesAwayForLong(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "metadata.log.max.record.bytes.between.snapshots=20000", "kagami.journal.max.bytes=1048576")
 	c.start(1, 2, 3)
@@ -176,12 +175,12 @@ func TestSeveralNodesAwayForLong(t *testing.T) {
 	require.NoError(t, err)
 	produce(t, cl, "t", 10)
 	big := *c.nodes[1].Store.Image().Node(1)
-	for i := range 30 { // more than the half of what the journal may hold
+	for i := range 30 { // exceed half of the journal's size limit, which forces a trim
 		big.Rack = strings.Repeat(fmt.Sprint(i%10), 30000)
 		out := c.nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
 		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
 	}
-	await(t, "journal and metadata log that begin above what node 3 has", func() error {
+	await(t, "the journal and the metadata log are trimmed past node 3", func() error {
 		first, _, err := st.Bounds(t.Context())
 		if start := c.nodes[1].MetadataReplica.Log().LogStart(); err == nil && (start <= has || first <= had+1) {
 			err = fmt.Errorf("they begin at %d and %d, node 3 has %d and %d", first, start, had, has)
@@ -194,8 +193,8 @@ func TestSeveralNodesAwayForLong(t *testing.T) {
 	c.equal("t", 1, 1, 3)
 }
 
-// A running node whose metadata goes on without it takes a snapshot of another node and
-// goes on from there, topics that came and went in between included.
+// A running node whose image falls behind the start of the metadata log recovers from a peer's
+// snapshot. That includes topics created, deleted or recreated in the meantime.
 func TestSeveralNodesMissMetadata(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "metadata.log.max.record.bytes.between.snapshots=20000")
 	c.start(1, 2, 3)
@@ -234,8 +233,9 @@ func TestSeveralNodesMissMetadata(t *testing.T) {
 	big := *c.nodes[1].Store.Image().Node(1)
 	var start int64
 	change := 0
-	await(t, "a metadata log of others that begins above the image", func() error {
-		// A snapshot is begun by a change, and not while another one is written.
+	await(t, "the metadata log is trimmed past the slow node's image", func() error {
+		// Keep changing the metadata: only a change triggers a snapshot, and only if none is in
+		// progress.
 		big.Rack = strings.Repeat(fmt.Sprint(change%10), 15000)
 		change++
 		out := c.nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
@@ -245,15 +245,15 @@ func TestSeveralNodesMissMetadata(t *testing.T) {
 		}
 		return nil
 	})
-	await(t, "what the others have", func() error {
+	await(t, "the slow node's metadata log catches up", func() error {
 		if end := n.MetadataReplica.Log().End(); end <= start {
 			return fmt.Errorf("it ends at %d", end)
 		}
 		return nil
 	})
-	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start)) // as a copy of theirs would begin
+	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start)) // as if the log had been copied from a peer
 	release()
-	await(t, "the image of the others", func() error {
+	await(t, "the slow node's image catches up", func() error {
 		if img := n.Store.Image(); img.Offset() < c.nodes[1].Store.Image().Offset() {
 			return fmt.Errorf("it is at %d", img.Offset())
 		}
@@ -271,8 +271,8 @@ func TestSeveralNodesMissMetadata(t *testing.T) {
 	require.Len(t, c.logs.FilterMessage("metadata goes on from a snapshot of another node").All(), 1)
 }
 
-// A node that is gone for good is taken out by Kafka's own request: its replicas go to
-// the others, which have them whole, and it is refused with its old folder.
+// UnregisterBroker removes a dead node and moves its replicas to the others. The node can rejoin
+// only with an empty directory.
 func TestSeveralNodesUnregister(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3, 4})
 	c.start(1, 2, 3, 4)
@@ -293,7 +293,7 @@ func TestSeveralNodesUnregister(t *testing.T) {
 	}
 	require.ErrorContains(t, unregister(), "node 4 is alive")
 	c.stop(4)
-	await(t, "node 4 is dead for the controller", func() error { return unregister() })
+	await(t, "the controller unregisters node 4", func() error { return unregister() })
 	require.ErrorIs(t, unregister(), kerr.BrokerIDNotRegistered)
 	await(t, "three replicas on the others", func() error {
 		for p, part := range c.nodes[1].Store.Image().Topic("t").Partitions {
@@ -327,8 +327,8 @@ func TestSeveralNodesUnregister(t *testing.T) {
 		})
 	}
 
-	// With its old folder it is refused before its journal meets the others'; with one
-	// without partitions, too: its journal is of before.
+	// The old directory is rejected before the node contacts the journal. That holds even without
+	// meta.properties, because the journal directory is stale too.
 	err := c.try(4)
 	require.ErrorIs(t, err, node.ErrUnregistered)
 	require.ErrorIs(t, err, membership.ErrTakenOut)
@@ -339,7 +339,7 @@ func TestSeveralNodesUnregister(t *testing.T) {
 	await(t, "node 4's server in the journal", func() error {
 		has, err := c.nodes[2].NATS.JournalServers([]messages.NodeID{4})
 		if err == nil && len(has) == 0 {
-			err = errors.New("it isn't")
+			err = errors.New("not a member yet")
 		}
 		return err
 	})

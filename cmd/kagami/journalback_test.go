@@ -16,16 +16,15 @@ import (
 	"kagami/messages"
 )
 
-// put puts a copy of one folder in the place of another.
+// replaceDir replaces the directory to with a copy of from.
 func put(t *testing.T, from, to string) {
 	t.Helper()
 	require.NoError(t, os.RemoveAll(to))
 	require.NoError(t, os.CopyFS(to, os.DirFS(from)))
 }
 
-// One journal folder that is put back costs nothing: the others have what it lacks. All
-// of them put back is noticed and told, nothing is led, and the newer ones put in their
-// places again are the way out.
+// Restoring an old journal directory on one node is harmless. If all nodes restore one, they log
+// the problem and do not start until the newer directories are back.
 func TestSeveralNodesJournalPutBack(t *testing.T) {
 	ids := []messages.NodeID{1, 2, 3}
 	c := newTestNodes(t, ids)
@@ -59,11 +58,11 @@ func TestSeveralNodesJournalPutBack(t *testing.T) {
 	for _, id := range ids {
 		starting.Go(func() {
 			if err := c.tryFor(ctx, id); err == nil {
-				t.Errorf("node %d serves", id)
+				t.Errorf("node %d started", id)
 			}
 		})
 	}
-	awaitFor(t, severalPatience, "all nodes tell", func() error {
+	awaitFor(t, severalPatience, "all nodes log the journal mismatch", func() error {
 		told := map[any]bool{}
 		for _, e := range c.logs.All() {
 			if strings.Contains(e.Message, "isn't the one that this node followed") && strings.Contains(e.Message, "Put the newer journal folder back") {
@@ -71,7 +70,7 @@ func TestSeveralNodesJournalPutBack(t *testing.T) {
 			}
 		}
 		if len(told) < len(ids) {
-			return fmt.Errorf("told have %v", told)
+			return fmt.Errorf("logged by %v", told)
 		}
 		return nil
 	})
@@ -89,7 +88,7 @@ func TestSeveralNodesJournalPutBack(t *testing.T) {
 	c.equal("t", 3, 1, 3)
 }
 
-// A cluster of two that becomes one of three has its journal on all three.
+// When a cluster grows from two nodes to three, the journal gets a third replica.
 func TestSeveralNodesJournalGrows(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2})
 	c.start(1, 2)
@@ -117,12 +116,12 @@ func TestSeveralNodesJournalGrows(t *testing.T) {
 			return err
 		})
 	}
-	c.stop(2) // no longer one of two
+	c.stop(2) // the other two nodes now form a majority
 	_, cl, _ = c.connect(1)
 	produce(t, cl, "t", 10)
 }
 
-// A node that was alone becomes one of three, with its id and its data.
+// A single node keeps its cluster ID and data when it is expanded to three nodes.
 func TestSeveralNodesGrowFromOne(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3})
 	alone, err := tryNode(t, c.folder(1), "node.id=1")
@@ -136,7 +135,7 @@ func TestSeveralNodesGrowFromOne(t *testing.T) {
 	c.start(1, 2, 3)
 	require.Equal(t, id, c.nodes[2].ClusterID())
 	_, cl, adm := c.connect(2)
-	await(t, "the grown partition is led", func() error {
+	await(t, "the existing partition has a leader", func() error {
 		offsets, err := adm.ListEndOffsets(t.Context(), "t")
 		if o, ok := offsets.Lookup("t", 0); err != nil || !ok || o.Err != nil || o.Offset != 30 {
 			return fmt.Errorf("end offset of t-0: %+v, there: %t: %w", o, ok, err)

@@ -1,6 +1,7 @@
-// Command kagami is a Kafka-protocol cluster that mirrors topics from other
-// Kafka clusters (KIP-1279), and the tools that go with it: server, demo, query,
-// audit, verify, quarantine.
+// Command kagami runs a node of a Kafka-compatible cluster that mirrors topics from other clusters
+// (KIP-1279). It also provides the operator tools listed in commands.
+//
+// This package parses flags and formats output. The server is assembled in internal/node.
 package main
 
 import (
@@ -17,27 +18,25 @@ import (
 	"kagami/internal/node"
 )
 
-// errUsage: the command line is wrong; the text has been printed.
+// errUsage means that the command line is invalid and the usage has been printed.
 var errUsage = errors.New("usage")
 
-// errHelp: help was asked for and has been printed.
+// errHelp means that the requested help has been printed.
 var errHelp = errors.New("help")
 
-// errDifferent: a comparison found a difference; the table has been printed.
+// errDifferent means that a comparison found a difference and has printed it.
 var errDifferent = errors.New("different")
 
-// Exit codes. Scripts tell a difference that verify found from a comparison that
-// couldn't be made.
+// Exit codes. As with diff(1), verify distinguishes a difference from a failure to compare.
 const (
 	exitOK        = 0
 	exitFailed    = 1
 	exitDifferent = 1
-	exitNoVerdict = 2 // of verify
+	exitNoVerdict = 2
 )
 
-// parse reads the options of a subcommand that takes at most words arguments
-// beside them: errHelp or errUsage when there is nothing left to do. line is the
-// usage behind "kagami".
+// parse parses the flags of a subcommand that takes at most maxArgs positional arguments. line is
+// its usage text after "kagami". The error is errHelp or errUsage.
 func parse(fs *pflag.FlagSet, line string, words int, args []string, stdout, stderr io.Writer) error {
 	fs.SetOutput(io.Discard)
 	fs.Usage = func() {}
@@ -55,13 +54,12 @@ func parse(fs *pflag.FlagSet, line string, words int, args []string, stdout, std
 	return nil
 }
 
-// usageFault says what is wrong with the command line, then how it looks.
+// usageError prints the reason and the subcommand's usage, and returns errUsage.
 func usageFault(fs *pflag.FlagSet, line string, stderr io.Writer, why string) error {
 	sayf(stderr, "kagami %s: %s\nusage: kagami %s\n%s", fs.Name(), why, line, fs.FlagUsages())
 	return errUsage
 }
 
-// command is one subcommand.
 type command struct {
 	name  string
 	short string
@@ -71,12 +69,12 @@ type command struct {
 func commands() []command {
 	return []command{
 		{"server", "run a node: kagami server [--config FILE] [--set key=value]", runServer},
-		{"demo", "mirror, lag, failover and failback on this machine", runDemo},
-		{"query", "ask a running node: kagami query partitions|mirrors|actors|nodes|journal|groups", runQuery},
-		{"audit", "what happened to a mirror, and who asked for it", runAudit},
+		{"demo", "demonstrate mirroring, failover and failback on this machine", runDemo},
+		{"query", "inspect a running cluster: kagami query partitions|mirrors|actors|nodes|journal|groups", runQuery},
+		{"audit", "show the history of a mirror and who requested each change", runAudit},
 		{"verify", "compare a mirror's topics with their source", runVerify},
 		{"quarantine", "recover records that mirroring removed: kagami quarantine list|export|restore|drop", runQuarantine},
-		{"secrets", "make a key that secrets of the metadata are encrypted with: kagami secrets new-key", runSecrets},
+		{"secrets", "generate a key for encrypting stored credentials: kagami secrets new-key", runSecrets},
 		{"version", "print the version", runVersion},
 	}
 }
@@ -96,7 +94,7 @@ func usage(w io.Writer) {
 	}
 }
 
-// say writes to the terminal; that it is gone is no fault of the command.
+// printf writes to the terminal and ignores errors, such as a closed pipe.
 func say(w io.Writer, text string) { _, _ = io.WriteString(w, text) }
 
 func sayf(w io.Writer, format string, args ...any) { say(w, fmt.Sprintf(format, args...)) }
@@ -107,7 +105,7 @@ func exitCode(command string, err error, stderr io.Writer) int {
 		return exitOK
 	case errors.Is(err, errDifferent):
 		return exitDifferent
-	case errors.Is(err, errUsage): // it has been said
+	case errors.Is(err, errUsage): // already printed
 	default:
 		sayf(stderr, "kagami %s: %v\n", command, err)
 	}
@@ -119,7 +117,7 @@ func exitCode(command string, err error, stderr io.Writer) int {
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // a second signal terminates the process immediately
 	code := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
@@ -140,7 +138,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		return exitCode(c.name, c.run(ctx, args[1:], stdout, stderr), stderr)
 	}
-	sayf(stderr, "kagami: no command %q\n", args[0])
+	sayf(stderr, "kagami: unknown command %q\n", args[0])
 	usage(stderr)
 	return exitFailed
 }

@@ -10,7 +10,7 @@ import (
 	"kagami/internal/security/secrets"
 )
 
-// runSecrets makes a key.
+// runSecrets prints a new key for encrypting secrets in the metadata.
 func runSecrets(_ context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := pflag.NewFlagSet("secrets", pflag.ContinueOnError)
 	const line = "secrets new-key > FILE"
@@ -18,7 +18,7 @@ func runSecrets(_ context.Context, args []string, stdout, stderr io.Writer) erro
 		return err
 	}
 	if fs.Arg(0) != "new-key" {
-		return usageFault(fs, line, stderr, "say new-key")
+		return usageFault(fs, line, stderr, "specify new-key")
 	}
 	key, err := secrets.NewKey()
 	if err != nil {

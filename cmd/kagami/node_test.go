@@ -27,7 +27,7 @@ import (
 	"kagami/persistence"
 )
 
-// childEnv makes the test program the command itself.
+// childEnv makes the test binary run main instead of the tests.
 const childEnv = "KAGAMI_TEST_COMMAND"
 
 func TestMain(m *testing.M) {
@@ -72,7 +72,8 @@ func stopTestNode(t *testing.T, n *testNode) {
 
 func (n *testNode) kafka() string { return n.Addr("PLAINTEXT") }
 
-// connectTo is an admin client with the KIP's requests.
+// Connect returns a mirror admin client, a producer with manual partitioning and a Kafka admin
+// client. They share one connection pool, which is closed when the test ends.
 func connectTo(t *testing.T, addr string) (*client.Client, *kgo.Client, *kadm.Client) {
 	t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), client.MaxVersions(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(50*time.Millisecond))
@@ -81,7 +82,7 @@ func connectTo(t *testing.T, addr string) (*client.Client, *kgo.Client, *kadm.Cl
 	return client.Wrap(cl), cl, kadm.NewClient(cl)
 }
 
-// topic makes a topic and fills its partition 0.
+// CreateTopic creates a topic with one replica and produces records to its partition 0.
 func topic(t *testing.T, cl *kgo.Client, name string, partitions int32, records int, configs map[string]*string) {
 	t.Helper()
 	resp, err := kadm.NewClient(cl).CreateTopic(t.Context(), partitions, 1, configs, name)
@@ -98,17 +99,17 @@ func produce(t *testing.T, cl *kgo.Client, topic string, records int) {
 	}
 }
 
-// end is where a partition ends; a leadership may be on its way.
+// EndOffset returns the end offset of a topic's partition 0. It retries during leader changes.
 func end(t *testing.T, adm *kadm.Client, topic string) (offset int64) {
 	t.Helper()
-	await(t, "the end of "+topic, func() error {
+	await(t, "the end offset of "+topic, func() error {
 		offsets, err := adm.ListEndOffsets(t.Context(), topic)
 		if err != nil {
 			return err
 		}
 		o, ok := offsets.Lookup(topic, 0)
 		if !ok {
-			return errors.New("it isn't in the answer")
+			return errors.New("the partition is missing from the response")
 		}
 		offset = o.Offset
 		return o.Err
@@ -162,7 +163,7 @@ func TestFolderInUseIsRefused(t *testing.T) {
 	require.Equal(t, exitFailed, run(t.Context(), args, &out, &errs))
 	require.Contains(t, errs.String(), "in use by another process")
 	_, cl, _ := connectTo(t, n.kafka())
-	topic(t, cl, "t", 1, 1, nil) // the first one isn't harmed
+	topic(t, cl, "t", 1, 1, nil) // the first node still works
 }
 
 func TestFolderOfAnotherNodeIsRefused(t *testing.T) {
@@ -180,15 +181,15 @@ func TestPortInUseIsRefused(t *testing.T) {
 	require.ErrorContains(t, err, n.kafka())
 	_, err = tryNode(t, dir, "kagami.admin.listen="+n.Admin.Addr())
 	require.ErrorContains(t, err, n.Admin.Addr())
-	startTestNode(t, dir) // what was started has been stopped
+	startTestNode(t, dir) // the failed starts released the directory
 }
 
-// child is a node in a process of its own.
+// child is a node that runs in a separate process.
 type child struct {
 	cmd          *exec.Cmd
 	kafka, admin string
 	ended        chan error
-	errs         *bytes.Buffer // stderr; whole when it has ended
+	errs         *bytes.Buffer // stderr; complete once the process has exited
 }
 
 func startChild(t *testing.T, dir string, more ...string) *child {
@@ -222,7 +223,7 @@ func startChild(t *testing.T, dir string, more ...string) *child {
 	return c
 }
 
-// kill -9, again and again: what was acknowledged is there, and the folder opens.
+// Acknowledged records survive repeated kill -9.
 func TestKilledNodeComesBack(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	want := int64(0)
@@ -243,7 +244,7 @@ func TestKilledNodeComesBack(t *testing.T) {
 	require.NoError(t, c.cmd.Process.Signal(syscall.SIGTERM))
 	err := <-c.ended
 	c.ended <- err
-	require.NoError(t, err, "SIGTERM ends a node with exit code 0")
+	require.NoError(t, err, "SIGTERM must lead to exit code 0")
 }
 
 // pair is a source and a destination in this process, with topics t and c (compacted)
@@ -311,18 +312,18 @@ func TestQuery(t *testing.T) {
 		name string
 		args []string
 		code int
-		want []string // in the output
+		want []string // substrings of the output
 		not  []string
 	}{
 		{name: "partitions", args: []string{"partitions", "--admin", admin}, want: []string{"MIRROR", "SOURCE-OFFSET", "MIRRORING", "t", "c"}},
-		{name: "of a topic", args: []string{"partitions", "--admin", admin, "--topic", "c"}, want: []string{"c"}, not: []string{"t      "}},
+		{name: "partitions of a topic", args: []string{"partitions", "--admin", admin, "--topic", "c"}, want: []string{"c"}, not: []string{"t      "}},
 		{name: "mirrors", args: []string{"mirrors", "--admin", admin}, want: []string{p.src.ClusterID(), p.src.kafka()}},
 		{name: "actors", args: []string{"actors", "--admin", admin}, want: []string{"controller", "mirror/m", "fetcher/m/", "partition/"}},
 		{name: "actors by name", args: []string{"actors", "--admin", admin, "--prefix", "mirror/"}, want: []string{"mirror/m"}, not: []string{"controller", "fetcher"}},
 		{name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"}, want: []string{"mirror/m", "partition/"}, not: []string{"controller"}},
 		{name: "unknown mirror", args: []string{"partitions", "--admin", admin, "--mirror", "x"}, code: exitFailed, want: []string{"unknown cluster mirror: x"}},
 		{name: "no such query", args: []string{"nothing", "--admin", admin}, code: exitFailed, want: []string{"usage"}},
-		{name: "nobody there", args: []string{"mirrors", "--admin", "127.0.0.1:1"}, code: exitFailed, want: []string{"is the node running"}},
+		{name: "unreachable node", args: []string{"mirrors", "--admin", "127.0.0.1:1"}, code: exitFailed, want: []string{"is the node running"}},
 		{name: "help", args: []string{"--help"}, want: []string{"usage", "--admin"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -374,7 +375,7 @@ func TestVerify(t *testing.T) {
 		{"no such mirror", []string{"--mirror", "x"}, `unknown cluster mirror: "x"`},
 		{"no topic matches", []string{"--topics", "nothing"}, "has no topics that this user may describe and that match nothing"},
 		{"bad pattern", []string{"--topics", "("}, "("},
-		{"nobody there", []string{"--bootstrap-server", "127.0.0.1:1", "--timeout", "2s"}, "destination 127.0.0.1:1"},
+		{"unreachable cluster", []string{"--bootstrap-server", "127.0.0.1:1", "--timeout", "2s"}, "destination 127.0.0.1:1"},
 		{"no source settings", []string{"--source-config", "/nowhere"}, "/nowhere"},
 		{"unknown option", []string{"--x"}, "unknown flag: --x"},
 		{"argument", []string{"m"}, `unexpected argument "m"`},
@@ -388,7 +389,7 @@ func TestVerify(t *testing.T) {
 	res, err := p.adm.StopMirrorTopics(t.Context(), "m", []string{"t"})
 	require.NoError(t, errors.Join(err, res.Err()))
 	await(t, "t is writable", func() error {
-		r := &kgo.Record{Topic: "t", Value: []byte("of the destination")}
+		r := &kgo.Record{Topic: "t", Value: []byte("local write")}
 		return p.dstCl.ProduceSync(t.Context(), r).FirstErr()
 	})
 	produce(t, p.srcCl, "t", 4)

@@ -16,8 +16,8 @@ import (
 	"kagami/messages"
 )
 
-// TestRollingRestart: each node hands over what it leads before it ends; a producer
-// loses nothing and writes nothing twice. The longest gap is told, not judged.
+// During a rolling restart each node hands over its leaderships, and a producer neither loses nor
+// duplicates records. The longest produce latency is only logged.
 func TestRollingRestart(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3})
 	c.start(1, 2, 3)
@@ -27,7 +27,7 @@ func TestRollingRestart(t *testing.T) {
 	await(t, "every node knows the topic", func() error {
 		for id, n := range c.nodes {
 			if n.Store.Image().Topic("t") == nil {
-				return fmt.Errorf("node %d doesn't", id)
+				return fmt.Errorf("node %d does not know it", id)
 			}
 		}
 		return nil
@@ -44,20 +44,20 @@ func TestRollingRestart(t *testing.T) {
 		for _, n := range c.nodes {
 			other = n
 		}
-		await(t, "the others' image shows it", func() error {
+		await(t, "leadership has moved", func() error {
 			for _, topic := range other.Store.Image().Topics() {
 				for i, part := range topic.Partitions {
 					if part.Leader == id {
-						return fmt.Errorf("%s-%d is still led by node %d, which has ended", topic.Name, i, id)
+						return fmt.Errorf("%s-%d is still led by stopped node %d", topic.Name, i, id)
 					}
 				}
 			}
 			return nil
 		})
 		t.Logf("node %d led %d partitions; longest gap so far %s", id, led, p.longest())
-		require.NotEmpty(t, c.logs.FilterMessage("other nodes lead what this one led").All())
+		require.NotEmpty(t, c.logs.FilterMessage("handed over leadership to other nodes").All())
 		c.start(id)
-		await(t, "the node is whole again", func() error {
+		await(t, "preferred leaders are restored", func() error {
 			img := other.Store.Image()
 			for i, part := range img.Topic("t").Partitions {
 				if part.Leader != part.Replicas[0] {
@@ -85,7 +85,7 @@ func TestRollingRestart(t *testing.T) {
 	}
 }
 
-// steadyProducer writes a record after the other to each partition.
+// steadyProducer continuously produces to every partition, one record at a time.
 type steadyProducer struct {
 	cl     *kgo.Client
 	cancel context.CancelFunc

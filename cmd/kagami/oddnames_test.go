@@ -13,8 +13,7 @@ import (
 	"kagami/messages"
 )
 
-// TestOddNames: users whose names have what names of users have, and what they shouldn't have: each has
-// its own rights and quota, and nobody else's.
+// Users with special characters in their names get exactly their own ACLs and quotas.
 func TestOddNames(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256", adminACLs, "super.users=User:ANONYMOUS")
 	admin := dialAs(t, n.kafka())

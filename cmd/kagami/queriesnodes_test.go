@@ -13,7 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// mirrored starts three nodes and a source, and a mirror m of its topic t.
+// startMirroringCluster starts a source and a three-node destination whose mirror m copies topic
+// t.
 func mirrored(t *testing.T, partitions int32, options ...string) (*testNodes, *testNode) {
 	t.Helper()
 	src := startTestNode(t, t.TempDir())
@@ -79,9 +80,9 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 		}
 		require.Len(t, seen, 3)
 	}
-	// A dead node costs its rows, at once.
+	// Queries still succeed with a dead node, and mark its rows unreachable.
 	c.stop(3)
-	await(t, "node 3 is marked", func() error {
+	await(t, "node 3 is reported dead", func() error {
 		nodes := one(1, "nodes")
 		if nodes[2]["node"] != messages.NodeID(3) || nodes[2]["live"] != false {
 			return fmt.Errorf("%v", nodes[2])
@@ -91,9 +92,9 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 				return nil
 			}
 		}
-		return fmt.Errorf("no row says that node 3 doesn't answer")
+		return fmt.Errorf("no row marks node 3 unreachable")
 	})
-	await(t, "its partitions go on elsewhere", func() error {
+	await(t, "its partitions resume on other nodes", func() error {
 		for _, r := range one(2, "partitions") {
 			if r["state"] != "MIRRORING" || r["node"] == messages.NodeID(3) {
 				return fmt.Errorf("%v", r)

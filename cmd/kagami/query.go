@@ -15,8 +15,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// queryColumns are the columns of the tables, by query, in order. JSON has all
-// fields.
+// queryColumns lists the table columns of each query. The JSON output has additional fields.
 var queryColumns = map[string][]string{
 	"partitions": {"mirror", "topic", "partition", "node", "state", "desired", "leaderEpoch", "logStart", "end", "sourceOffset", "lag", "lme", "attempt", "error"},
 	"mirrors":    {"mirror", "coordinator", "node", "sourceClusterId", "bootstrap", "topics", "partitions", "failed", "stalled", "lag", "rpoMs", "lastRefresh", "error", "problem"},
@@ -26,17 +25,17 @@ var queryColumns = map[string][]string{
 	"journal":    {"shard", "streamLeader", "current", "copies", "first", "last", "bytes", "node", "applied", "behind", "isolated", "error"},
 }
 
-// runQuery asks a node's admin port and prints a table or JSON.
+// runQuery queries a node's admin server and prints a table or JSON.
 func runQuery(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := pflag.NewFlagSet("query", pflag.ContinueOnError)
 	const line = "query partitions|mirrors|actors|nodes|journal|groups [options]"
 	var at adminOptions
-	at.flags(fs, "localhost:9644", "admin address of any node of the cluster (journal: as that node sees it)")
-	mirror := fs.String("mirror", "", "only this mirror")
-	topic := fs.String("topic", "", "only this topic")
-	group := fs.String("group", "", "only this group")
-	prefix := fs.String("prefix", "", "only actors whose name begins so, e.g. partition/")
-	asJSON := fs.Bool("json", false, "print the answer as JSON")
+	at.flags(fs, "localhost:9644", "admin address of any node (the journal query shows that node's view)")
+	mirror := fs.String("mirror", "", "show only this mirror")
+	topic := fs.String("topic", "", "show only this topic")
+	group := fs.String("group", "", "show only this group")
+	prefix := fs.String("prefix", "", "show only actors with this name prefix, e.g. partition/")
+	asJSON := fs.Bool("json", false, "print JSON")
 	timeout := fs.Duration("timeout", 15*time.Second, "give up after this long")
 	if err := parse(fs, line, 1, args, stdout, stderr); err != nil {
 		return err
@@ -80,7 +79,7 @@ func printRows(w io.Writer, columns []string, body []byte) error {
 	dec := json.NewDecoder(strings.NewReader(string(body)))
 	dec.UseNumber()
 	if err := dec.Decode(&rows); err != nil {
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("decode response: %w", err)
 	}
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
 	sayf(tw, "%s\n", title(strings.Join(columns, "\t")))
@@ -97,7 +96,7 @@ func printRows(w io.Writer, columns []string, body []byte) error {
 	return unreachable(w, rows)
 }
 
-// unreachable names the nodes that didn't answer: their rows have state "-".
+// warnUnreachable prints a warning that lists the nodes that did not respond.
 func unreachable(w io.Writer, rows []map[string]any) error {
 	var nodes []string
 	for _, row := range rows {
@@ -110,7 +109,7 @@ func unreachable(w io.Writer, rows []map[string]any) error {
 	if len(nodes) == 0 {
 		return nil
 	}
-	_, err := fmt.Fprintf(w, "warning: no answer from node %s\n", strings.Join(nodes, ", "))
+	_, err := fmt.Fprintf(w, "warning: no response from node %s\n", strings.Join(nodes, ", "))
 	return err
 }
 

@@ -1,9 +1,9 @@
 package main
 
-// TestRandomOperations drives two clusters that mirror each other through random commands
-// (randomcommands_test.go) and checks the safety invariants after each one
-// (randomoracle_test.go). The seed fixes the random choices but not the scheduling of the
-// servers, so a failure that depends on a race may need several runs.
+// TestRandomOperations drives two clusters that mirror each other through random commands (see
+// randomCommands) and checks the safety invariants after each one (see randomRun.check). The seed
+// fixes the random choices but not the scheduling of the servers, so a failure that depends on a
+// race may need several runs.
 
 import (
 	"fmt"
@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	randomSeeds      = 8 // without KAGAMI_RANDOM_SEEDS
+	randomSeeds      = 8 // default for KAGAMI_RANDOM_SEEDS
 	randomSteps      = 120
 	randomPartitions = 2
 	compactedTopic   = "state"
@@ -51,7 +51,7 @@ type randomRun struct {
 	rand        *rand.Rand
 	step        int
 	trace       []string
-	topics      []*siteTopic       // of both sites
+	topics      []*siteTopic       // the topics of both sites
 	serial      int                // numbers record values, transactions and stops
 	compactable map[string]bool    // values of records that compaction may remove without leaving a successor
 	produced    map[int64][]string // values of transactional records, by producer id

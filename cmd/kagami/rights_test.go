@@ -19,7 +19,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// rightsNode is a node with users alice and bob, and admin, who may do everything.
+// StartWithUsers starts a node with ACLs enabled and a SASL_PLAINTEXT listener for PlainUsers.
+// admin is a super user.
 func rightsNode(t *testing.T, dir string) *testNode {
 	t.Helper()
 	return startTestNode(t, dir, "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=PLAIN",
@@ -49,7 +50,7 @@ func give(t *testing.T, admin *kgo.Client, rights ...kmsg.CreateACLsRequestCreat
 	}
 }
 
-// mirrorCodes is the top and first inner error code of an answer about mirrors.
+// mirrorCodes returns the top-level error code of a response and that of its first item.
 func mirrorCodes(t *testing.T, resp kmsg.Response) (top, inner int16) {
 	t.Helper()
 	switch r := resp.(type) {
@@ -87,12 +88,12 @@ func mirrorCodes(t *testing.T, resp kmsg.Response) (top, inner int16) {
 	case *kmsg.AlterConfigsResponse:
 		return 0, r.Resources[0].ErrorCode
 	default:
-		t.Fatalf("no code of %T", resp)
+		t.Fatalf("unexpected response type %T", resp)
 		return 0, 0
 	}
 }
 
-// TestD35MirrorRights: every request about mirrors needs what the table says, and no less.
+// Each mirror request is denied until the user has all the ACLs that it requires.
 func TestD35MirrorRights(t *testing.T) {
 	n := rightsNode(t, t.TempDir())
 	admin := n.as(t, "admin")
@@ -163,7 +164,7 @@ func TestD35MirrorRights(t *testing.T) {
 			}
 			for j := range tc.needs {
 				top, inner := ask()
-				require.Contains(t, []int16{tc.refused, int16(29)}, top+inner, "without all rights")
+				require.Contains(t, []int16{tc.refused, int16(29)}, top+inner, "a required ACL is missing")
 				tc.needs[j].Principal = "User:" + who
 				give(t, admin, tc.needs[j])
 			}
@@ -174,7 +175,7 @@ func TestD35MirrorRights(t *testing.T) {
 	}
 }
 
-// clearRights takes all entries away.
+// DeleteAllACLs deletes every ACL in the cluster.
 func clearRights(t *testing.T, admin *kgo.Client) {
 	t.Helper()
 	req := kmsg.NewPtrDeleteACLsRequest()
@@ -186,7 +187,7 @@ func clearRights(t *testing.T, admin *kgo.Client) {
 	}
 }
 
-// TestRightsLast: entries are durable, and lists show what one may see.
+// ACLs survive a restart, and listings include only the resources that the user may describe.
 func TestRightsLast(t *testing.T) {
 	dir := t.TempDir()
 	n := rightsNode(t, dir)
@@ -209,7 +210,7 @@ func TestRightsLast(t *testing.T) {
 	resp, err := alice.SeedBrokers()[0].Request(t.Context(), &wire.ListClusterMirrorsRequest{})
 	require.NoError(t, err)
 	require.Len(t, resp.(*wire.ListClusterMirrorsResponse).Mirrors, 1)
-	require.NoError(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "seen", Value: []byte("v")}).FirstErr(), "who may write to a topic gets a producer id")
+	require.NoError(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "seen", Value: []byte("v")}).FirstErr(), "WRITE on a topic permits InitProducerId")
 	require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "hidden", Value: []byte("v")}).FirstErr(), kerr.TopicAuthorizationFailed)
 	require.ErrorIs(t, alice.ProduceSync(t.Context(), &kgo.Record{Topic: "nothing", Value: []byte("v")}).FirstErr(), kerr.TopicAuthorizationFailed)
 	req := kmsg.NewPtrMetadataRequest()
@@ -219,7 +220,6 @@ func TestRightsLast(t *testing.T) {
 	require.EqualValues(t, 1<<messages.ACLWrite|1<<messages.ACLDescribe, meta.Topics[0].AuthorizedOperations)
 }
 
-// TestAdminLogin: the admin server asks for user and password, but for whether it lives.
 func TestAdminLogin(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), "kagami.admin.user=ops", "kagami.admin.password=ops-4711")
 	base := "http://" + n.Admin.Addr()
@@ -244,7 +244,7 @@ func TestAdminLogin(t *testing.T) {
 	}
 }
 
-// TestRightsOnSeveralNodes: what is made through one node counts on all.
+// ACLs and SCRAM users created through one node apply on all nodes.
 func TestRightsOnSeveralNodes(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT",
 		"listeners=PLAINTEXT://127.0.0.1:0,CLIENTS://127.0.0.1:0", "listener.name.clients.plain.sasl.jaas.config="+plainUsersConfig, adminACLs, "super.users=User:admin")
@@ -265,7 +265,7 @@ func TestRightsOnSeveralNodes(t *testing.T) {
 			return err == nil && len(topics.Names()) == 1
 		}, patience, 50*time.Millisecond, "node %d", id)
 		var brokers kadm.BrokerDetails
-		await(t, fmt.Sprintf("node %d knows all", id), func() (err error) { // a beat may be late
+		await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // a heartbeat may be late
 			if brokers, err = kadm.NewClient(at(id, asPlain("admin", "admin-4711"))).ListBrokers(t.Context()); err == nil && len(brokers) != 3 {
 				err = fmt.Errorf("brokers %v", brokers)
 			}

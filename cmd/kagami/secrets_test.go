@@ -31,7 +31,6 @@ const (
 	userPassword   = "user-pass-word-1234"
 )
 
-// keyFile is a file of keys.
 func keyFile(t *testing.T, lines ...string) string {
 	t.Helper()
 	return writeFile(t, filepath.Join(t.TempDir(), "keys"), strings.Join(lines, "\n")+"\n")
@@ -51,7 +50,7 @@ func secretsID(t *testing.T, key string) string {
 	return r.Primary()
 }
 
-// securedClear is a node with a listener for SCRAM users beside the open one.
+// withSCRAMListener returns the settings for an additional listener named SCRAM, followed by more.
 func securedClear(more ...string) []string {
 	return append([]string{
 		"listeners=PLAINTEXT://127.0.0.1:0,SCRAM://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SCRAM:SASL_PLAINTEXT",
@@ -59,7 +58,7 @@ func securedClear(more ...string) []string {
 	}, more...)
 }
 
-// writeSecrets makes a mirror with passwords and a SCRAM user.
+// writeSecrets creates a SCRAM user and a mirror whose config contains passwords.
 func writeSecrets(t *testing.T, addr, mirror string) {
 	t.Helper()
 	adm, cl, _ := connectTo(t, addr)
@@ -72,7 +71,8 @@ func writeSecrets(t *testing.T, addr, mirror string) {
 	require.NoError(t, errors.Join(err, res.Error()))
 }
 
-// opened is what the metadata's secrets are, by the node's keys.
+// decryptSecrets returns the mirror's configs and the SCRAM credential, decrypted with the node's
+// keys.
 func (n *testNode) openSecrets(t *testing.T, mirror string) (map[string]string, messages.ScramCredential) {
 	t.Helper()
 	img := n.Store.Image()
@@ -86,13 +86,13 @@ func (n *testNode) openSecrets(t *testing.T, mirror string) (map[string]string, 
 	return values, c
 }
 
-// hunter looks for all that must not be read.
+// secretScanner returns a scanner for all secrets that writeSecrets stores, plus those in more.
 func secretsHunter(t *testing.T, n *testNode, more map[string]string) *leak.Hunter {
 	t.Helper()
 	values, c := n.openSecrets(t, "m")
 	all := map[string]string{
 		"password of the mirror": mirrorPassword, "password of the store": storePassword, "password of the user": userPassword,
-		"login entry": values["sasl.jaas.config"], "stored key": string(c.StoredKey), "server key": string(c.ServerKey),
+		"JAAS entry": values["sasl.jaas.config"], "stored key": string(c.StoredKey), "server key": string(c.ServerKey),
 	}
 	maps.Copy(all, more)
 	return leak.New(t, all)
@@ -111,9 +111,8 @@ func requireLogin(t *testing.T, addr string, works bool) {
 	}
 }
 
-// requirePrivate checks that nobody but the owner may read what is below dir, by its own
-// mode or that of a folder on the way, whatever the mode of dir itself, which may be there
-// before the node is.
+// requirePrivate requires that only the owner can read the files under dir, because of their own
+// mode or a subdirectory's. It ignores the mode of dir, which the operator may have created.
 func requirePrivate(t *testing.T, dir string) {
 	t.Helper()
 	require.NoError(t, filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -138,22 +137,21 @@ func requirePrivate(t *testing.T, dir string) {
 	}))
 }
 
-// TestSecretsAtRest: with a key nothing in the data folder is a secret, from the first
-// record on; what was written before it goes when it comes, and when it changes; without it
-// the node doesn't start.
+// With an encryption key, no file contains a plaintext secret. Adding or rotating a key rewrites
+// the existing secrets, and the node does not start without the key.
 func TestSecretsAtRest(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	n := startTestNode(t, dir, securedClear()...)
 	writeSecrets(t, n.kafka(), "m")
 	hunter := secretsHunter(t, n, nil)
-	require.NotEmpty(t, hunter.Folder(t, dir), "it looks for nothing")
+	require.NotEmpty(t, hunter.Folder(t, dir), "the scanner must find unencrypted secrets")
 	requireLogin(t, n.Addr("SCRAM"), true)
 	stopTestNode(t, n)
 
 	first, second := newSecretsKey(t), newSecretsKey(t)
 	awaitClean := func(n *testNode, hunter *leak.Hunter) {
 		t.Helper()
-		await(t, "the secrets to go", func() error {
+		await(t, "the secrets disappear from disk", func() error {
 			if found := hunter.Folder(t, dir); len(found) > 0 {
 				return errors.New(leak.Describe(found))
 			}
@@ -184,7 +182,7 @@ func TestSecretsAtRest(t *testing.T) {
 	_, err = tryNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, second))...)
 	require.ErrorIs(t, err, node.ErrSecretsKey)
 
-	// the second key encrypts, the first one opens what there is
+	// Rotate: the second key encrypts, and the first only decrypts existing secrets.
 	old := leak.New(t, map[string]string{"id of the first key": secretsID(t, first)})
 	require.NotEmpty(t, old.Folder(t, dir))
 	n = startTestNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
@@ -197,7 +195,7 @@ func TestSecretsAtRest(t *testing.T) {
 	require.Equal(t, "another word 99", values["ssl.truststore.password"])
 	stopTestNode(t, n)
 
-	// and back to clear text
+	// Turn encryption off again.
 	n = startTestNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, "clear", second))...)
 	require.Equal(t, map[string]int{"": 6}, n.Store.Image().SecretCounts())
 	requireLogin(t, n.Addr("SCRAM"), true)
@@ -226,8 +224,8 @@ func alterMirror(t *testing.T, cl *kgo.Client, mirror string, values map[string]
 	return resp.Resources[0]
 }
 
-// TestSecretsKeyLost: a node that is told to start without the key serves all but what
-// needs it, writes no clear text, and takes the secrets anew with a new key.
+// A node that is allowed to start without its key serves everything that needs no secret and never
+// writes plaintext secrets. With a new key, the secrets can be set again.
 func TestSecretsKeyLost(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	n := startTestNode(t, dir, securedClear("kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)

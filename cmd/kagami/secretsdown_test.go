@@ -13,9 +13,8 @@ import (
 	"kagami/test/kafka/leak"
 )
 
-// TestSecretsNodeDown: a node is down while keys come, change and older secrets are forgotten
-// by the others. It comes back with the new key, over records that are gone elsewhere: it
-// knows what the others know, and its own files forget, too.
+// A node is down while the others enable encryption, rotate the key and purge the old records. It
+// restarts with the new key, catches up and purges its own plaintext secrets.
 func TestSecretsNodeDown(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, securedClear("authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users=User:ANONYMOUS;User:u")...)
 	c.start(1, 2, 3)
@@ -49,7 +48,7 @@ func TestSecretsNodeDown(t *testing.T) {
 	}
 	forgotten := func(id messages.NodeID) {
 		t.Helper()
-		awaitFor(t, 2*severalPatience, fmt.Sprint("node ", id, " to forget"), func() error {
+		awaitFor(t, 2*severalPatience, fmt.Sprint("node ", id, " purges old secrets"), func() error {
 			img := c.nodes[id].Store.Image()
 			if counts := img.SecretCounts(); !maps.Equal(counts, map[string]int{secretsID(t, second): 4}) {
 				return fmt.Errorf("secrets under %v", counts)

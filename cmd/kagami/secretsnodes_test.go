@@ -19,13 +19,12 @@ import (
 	"kagami/test/kafka/leak"
 )
 
-// secretsLong in the environment has the key change, too, and waits until JetStream has given up
-// what was purged: its Raft logs take 20 to 190 s for that, however much is written.
+// secretsLongEnv extends the test below: it also rotates the key and scans the journal.
+// JetStream's Raft logs take 20 to 190 s to drop purged data, regardless of the write rate.
 const secretsLong = "KAGAMI_SECRETS_LONG"
 
-// TestSecretsOfSeveralNodes: keys come to a running cluster node by node, as the runbook
-// has it, and nothing is a secret in any folder then, with secretsLong the journal's
-// included; a node without the key stays outside; the key changes in the same way.
+// Rolling restarts enable encryption in a running cluster. Afterwards no data directory contains a
+// plaintext secret, and a node without the key cannot start.
 func TestSecretsOfSeveralNodes(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, securedClear()...)
 	core, told := observer.New(zapcore.DebugLevel)
@@ -36,7 +35,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "fill", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
 	first, second := newSecretsKey(t), newSecretsKey(t)
 	hunter := secretsHunter(t, c.nodes[1], map[string]string{"first key": first, "second key": second})
-	require.NotEmpty(t, hunter.Folder(t, c.dir), "it looks for nothing")
+	require.NotEmpty(t, hunter.Folder(t, c.dir), "the scanner must find unencrypted secrets")
 
 	roll := func(lines ...string) {
 		file := keyFile(t, lines...)
@@ -44,7 +43,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 		for _, id := range []messages.NodeID{1, 2, 3} {
 			c.stop(id)
 			c.start(id)
-			for other := range c.nodes { // nobody is in the dark at any time
+			for other := range c.nodes { // authentication works on all nodes throughout
 				requireLogin(t, c.nodes[other].Addr("SCRAM"), true)
 			}
 		}
@@ -65,12 +64,12 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 		t.Helper()
 		_, cl, _ := connectTo(t, c.nodes[1].kafka())
 		awaitFor(t, 4*severalPatience, what, func() error {
-			// JetStream gives up the space of what was purged when 2 MiB have been written.
-			// The nodes' beats alone come to that, but not soon.
+			// JetStream reclaims purged data only after another 2 MiB of writes, which would take
+			// long with heartbeats alone.
 			for range filling {
 				fills++
 				alter := alterMirror(t, cl, "fill", map[string]*string{"ssl.truststore.location": new(fmt.Sprint("/", strings.Repeat("x", 30<<10), fills))})
-				if alter.ErrorCode != 0 { // no controller for a moment
+				if alter.ErrorCode != 0 { // the controller may be changing
 					return fmt.Errorf("alter the mirror: error %d", alter.ErrorCode)
 				}
 			}
@@ -86,14 +85,14 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 			return nil
 		})
 	}
-	roll("clear", first) // all can open it before anybody writes with it
+	roll("clear", first) // all nodes must have the key before any node encrypts with it
 	require.Contains(t, c.nodes[1].Store.Image().SecretCounts(), "")
 	roll(first)
-	clean("clear text to go", hunter, first)
+	clean("plaintext secrets disappear", hunter, first)
 	writeSecrets(t, c.nodes[2].kafka(), "m2")
 	require.Empty(t, lie(hunter))
 
-	for _, e := range told.All() { // requests go from node to node with their passwords
+	for _, e := range told.All() { // forwarded requests contain passwords, which must not be logged
 		require.Empty(t, hunter.Find(fmt.Append(nil, e.Message, e.ContextMap())))
 	}
 	require.NotEmpty(t, told.FilterLevelExact(zapcore.DebugLevel).All())
@@ -111,7 +110,7 @@ func TestSecretsOfSeveralNodes(t *testing.T) {
 	}
 	roll(first, second)
 	roll(second, first)
-	clean("the first key to go", hunter, second)
+	clean("the first key is no longer used", hunter, second)
 	roll(second)
 	for id := range c.nodes {
 		values, _ := c.nodes[id].openSecrets(t, "m2")

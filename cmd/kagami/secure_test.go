@@ -62,8 +62,8 @@ func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID
 	}
 }
 
-// Three nodes form over TLS with a password; one with another password and one
-// without TLS stay outside, and no secret is in what any of them says.
+// Three nodes form a cluster over TLS with a password. A node with the wrong password or without
+// TLS cannot join, and no password is logged.
 func TestSeveralNodesSecured(t *testing.T) {
 	certificates := testCertificates(t, 1, 2, 3, 4)
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "cluster.user=between", "cluster.password=right-4711")
@@ -97,10 +97,9 @@ func TestSeveralNodesSecured(t *testing.T) {
 		refused = refused || e.Message == "connection between nodes refused: cluster.user and cluster.password, or TLS itself, aren't the same on both"
 	}
 	require.True(t, refused)
-	c.start(4) // as it should be
+	c.start(4) // with the correct settings
 }
 
-// Nothing listens in the clear for other machines.
 func TestSeveralNodesNeedSecurityOnANetwork(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3})
 	err := c.try(1, "cluster.listen=0.0.0.0:0")

@@ -15,8 +15,8 @@ import (
 	"kagami/messages"
 )
 
-// TestMirrorOfSecuredKagami: a mirror whose user has the rights that protocol.md names, and
-// no more, over TLS with SCRAM; its authentication ends every second (C44).
+// A mirror works over TLS and SCRAM with only the minimum ACLs, while its SASL session expires
+// every second.
 func TestMirrorOfSecuredKagami(t *testing.T) {
 	a := newAuthority(t)
 	src := startTestNode(t, t.TempDir(), append(allListeners(t, a), "connections.max.reauth.ms=1000")...)
@@ -45,7 +45,7 @@ func TestMirrorOfSecuredKagami(t *testing.T) {
 	require.NoError(t, errors.Join(err, res.Err()))
 	p := &pair{t: t, src: src, dst: dst, srcCl: admin, dstCl: dstCl, adm: adm}
 	p.awaitEnd("t")
-	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // over three sessions
+	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // spans three sessions
 		produce(t, admin, "t", 1)
 		p.awaitEnd("t")
 	}
@@ -55,7 +55,8 @@ func TestMirrorOfSecuredKagami(t *testing.T) {
 	require.Equal(t, messages.StateMirroring.String(), told.Mirrors["m"].Partitions[0].State)
 	require.Zero(t, told.Mirrors["m"].Partitions[0].RetryAttempt)
 
-	// verify logs in on both sides: --source-config is for the source, --command-config for the destination.
+	// verify authenticates to the source with --source-config and to the destination with
+	// --command-config.
 	ca := writeFile(t, filepath.Join(t.TempDir(), "ca.pem"), a.pem())
 	secret := func(module, mechanism, user string) string {
 		return writeFile(t, filepath.Join(t.TempDir(), user), fmt.Sprintf("security.protocol=SASL_SSL\nsasl.mechanism=%s\nssl.truststore.type=PEM\nssl.truststore.location=%s\n"+

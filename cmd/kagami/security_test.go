@@ -101,8 +101,8 @@ const (
 	adminACLs        = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 )
 
-// allListeners are settings of a node with every protocol and mechanism. admin is the super
-// user, whom it makes at its first start.
+// AllListeners returns settings for a listener of every security protocol, with PLAIN and SCRAM
+// enabled and certificates from a. admin and root are super users.
 func allListeners(t *testing.T, a *authority) []string {
 	t.Helper()
 	dir := t.TempDir()
@@ -134,8 +134,8 @@ func asPlain(user, password string) kgo.Opt {
 	return kgo.SASL(plain.Auth{User: user, Pass: password}.AsMechanism())
 }
 
-// TestEveryListener: every protocol at once; who a client is shows in what it may do, and
-// where it is sent to is the listener that it asked.
+// One node serves all security protocols at once. Each listener derives the right principal and
+// advertises its own address.
 func TestEveryListener(t *testing.T) {
 	a := newAuthority(t)
 	n := startTestNode(t, t.TempDir(), allListeners(t, a)...)
@@ -147,10 +147,10 @@ func TestEveryListener(t *testing.T) {
 		opts           []kgo.Opt
 		may            bool
 	}{
-		{"nobody, in the clear", "PLAINTEXT", nil, false},
-		{"nobody, over TLS", "TLS", []kgo.Opt{kgo.DialTLSConfig(a.client(""))}, false},
-		{"a certificate, mapped", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(root))}, true},
-		{"a certificate as it is", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(a.issue(pkix.Name{CommonName: "root"})))}, false},
+		{"anonymous over plaintext", "PLAINTEXT", nil, false},
+		{"anonymous over TLS", "TLS", []kgo.Opt{kgo.DialTLSConfig(a.client(""))}, false},
+		{"certificate with a mapping rule", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(root))}, true},
+		{"certificate without a mapping rule", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(a.issue(pkix.Name{CommonName: "root"})))}, false},
 		{"PLAIN", "CLEAR", []kgo.Opt{asPlain("admin", "admin-4711")}, true},
 		{"PLAIN, no super user", "CLEAR", []kgo.Opt{asPlain("alice", "alice-4711")}, false},
 		{"PLAIN over TLS", "BOTH", []kgo.Opt{asPlain("admin", "admin-4711"), kgo.DialTLSConfig(a.client(""))}, true},
@@ -187,26 +187,25 @@ func TestEveryListener(t *testing.T) {
 		{"an unknown user", "CLEAR", []kgo.Opt{asPlain("nobody", "admin-4711")}},
 		{"SCRAM, a wrong password", "CLEAR", []kgo.Opt{kgo.SASL(scram.Auth{User: "admin", Pass: "wrong-0815"}.AsSha512Mechanism())}},
 		{"SCRAM, an unknown user", "CLEAR", []kgo.Opt{kgo.SASL(scram.Auth{User: "nobody", Pass: "wrong-0815"}.AsSha512Mechanism())}},
-		{"SCRAM, no credentials of that kind", "CLEAR", []kgo.Opt{kgo.SASL(admin.AsSha256Mechanism())}},
+		{"SCRAM, no credential for the mechanism", "CLEAR", []kgo.Opt{kgo.SASL(admin.AsSha256Mechanism())}},
 		{"SCRAM, a delegation token", "CLEAR", []kgo.Opt{kgo.SASL(scram.Auth{User: "admin", Pass: "admin-4711", IsToken: true}.AsSha512Mechanism())}},
 		{"a mechanism that isn't offered", "CLEAR", []kgo.Opt{kgo.SASL(oauth.Auth{Token: "t"}.AsMechanism())}},
-		{"nothing where something is needed", "CLEAR", nil},
-		{"no TLS where it is needed", "BOTH", []kgo.Opt{asPlain("admin", "admin-4711")}},
-		{"no certificate where one is needed", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(""))}},
+		{"missing SASL", "CLEAR", nil},
+		{"missing TLS", "BOTH", []kgo.Opt{asPlain("admin", "admin-4711")}},
+		{"missing client certificate", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(""))}},
 		{"a certificate of another authority", "MUTUAL", []kgo.Opt{kgo.DialTLSConfig(a.client(newAuthority(t).issue(pkix.Name{CommonName: "root"})))}},
 	} {
-		t.Run("not with "+tc.name, func(t *testing.T) {
+		t.Run("rejects "+tc.name, func(t *testing.T) {
 			cl := dialAs(t, n.Addr(tc.listener), tc.opts...)
 			asked, cancel := context.WithTimeout(ctx, 20*time.Second)
 			defer cancel()
 			require.Error(t, cl.Ping(asked))
-			require.NoError(t, asked.Err(), "the node has ended it, not the test")
+			require.NoError(t, asked.Err(), "the node must reject the client before the timeout")
 		})
 	}
 }
 
-// TestCertificatesChange: files that change are taken without a restart, those that can't
-// be used are not (C44).
+// Listeners reload changed certificate files without a restart and ignore invalid ones.
 func TestCertificatesChange(t *testing.T) {
 	a, b := newAuthority(t), newAuthority(t)
 	dir := t.TempDir()
@@ -222,16 +221,16 @@ func TestCertificatesChange(t *testing.T) {
 	}
 	require.NoError(t, ping(a.client(user)))
 	writeFile(t, pair, "half of a key")
-	require.NoError(t, ping(a.client(user)), "what can't be used leaves the old in force")
+	require.NoError(t, ping(a.client(user)), "an invalid file keeps the old certificate")
 	writeFile(t, pair, b.issue(pkix.Name{CommonName: "node"}))
-	require.Error(t, ping(a.client(user)), "the old authority isn't that of the new certificate")
+	require.Error(t, ping(a.client(user)), "the new certificate has a different CA")
 	require.NoError(t, ping(b.client(user)))
 	writeFile(t, trust, b.pem()+"\n")
-	require.Error(t, ping(b.client(user)), "clients of the old authority are out")
+	require.Error(t, ping(b.client(user)), "client certificates from the old CA are rejected")
 	require.NoError(t, ping(b.client(b.issue(pkix.Name{CommonName: "user"}))))
 }
 
-// TestOAuthBearer: tokens by the keys of a file.
+// OAUTHBEARER tokens are validated against a JWKS file.
 func TestOAuthBearer(t *testing.T) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -267,7 +266,7 @@ func TestOAuthBearer(t *testing.T) {
 		"another key":    {sign(other, "k1", good), false},
 		"unknown id":     {sign(key, "k2", good), false},
 		"over":           {sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = jwt.NewNumericDate(now.Add(-time.Hour)) })), false},
-		"without end":    {sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = nil })), false},
+		"no expiry":      {sign(key, "k1", with(func(c *jwt.Claims) { c.Expiry = nil })), false},
 		"no user":        {sign(key, "k1", with(func(c *jwt.Claims) { c.Subject = "" })), false},
 		"other issuer":   {sign(key, "k1", with(func(c *jwt.Claims) { c.Issuer = "https://else" })), false},
 		"other audience": {sign(key, "k1", with(func(c *jwt.Claims) { c.Audience = jwt.Audience{"else"} })), false},
@@ -286,7 +285,8 @@ func TestOAuthBearer(t *testing.T) {
 	}
 }
 
-// TestScramUsers: credentials are made, told of and taken away; the first user is made once.
+// SCRAM credentials can be created, described and deleted. The bootstrap user is created only
+// once.
 func TestScramUsers(t *testing.T) {
 	dir := t.TempDir()
 	set := []string{"listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512", "kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=first-4711]"}
@@ -311,5 +311,5 @@ func TestScramUsers(t *testing.T) {
 	stopTestNode(t, n)
 	n = startTestNode(t, dir, set...)
 	require.NoError(t, as("bob", "bob-4711", sha512).Ping(t.Context()), "credentials are durable")
-	require.Error(t, as("admin", "first-4711", sha256).Ping(t.Context()), "there are credentials: the first user isn't made again")
+	require.Error(t, as("admin", "first-4711", sha256).Ping(t.Context()), "the bootstrap user is not recreated while other users exist")
 }

@@ -17,11 +17,11 @@ import (
 	"kagami/persistence"
 )
 
-// runServer runs a node until ctx ends.
+// runServer runs a node until ctx is canceled or the node fails.
 func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := pflag.NewFlagSet("server", pflag.ContinueOnError)
-	file := fs.String("config", "", "property file; without one the defaults hold (docs/configuration.md lists the keys)")
-	overrides := fs.StringArray("set", nil, "key=value, wins over the file; may be repeated")
+	file := fs.String("config", "", "property file with the node's settings (optional)")
+	overrides := fs.StringArray("set", nil, "key=value that overrides the file; may be repeated")
 	if err := parse(fs, "server [options]", 0, args, stdout, stderr); err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	case errors.Is(err, syscall.EADDRINUSE):
 		return fmt.Errorf("%w: is another node running? Otherwise choose free ports with listeners and kagami.admin.listen", err)
 	case errors.Is(err, persistence.ErrLocked):
-		return fmt.Errorf("%w: is another node running? Otherwise choose another folder with log.dirs", err)
+		return fmt.Errorf("%w: is another node running? Otherwise choose another directory with log.dirs", err)
 	case err != nil:
 		return err
 	}

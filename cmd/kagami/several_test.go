@@ -26,14 +26,13 @@ import (
 	"kagami/messages"
 )
 
-// testNodes are nodes of one cluster in this process, each with a folder that
-// outlives it.
+// Cluster is a multi-node cluster in this process. Data directories survive node restarts.
 type testNodes struct {
 	t       *testing.T
 	dir     string
 	peers   map[messages.NodeID]string
-	options []string                          // of every node
-	own     func(id messages.NodeID) []string // of one; nil: none
+	options []string                          // settings for all nodes
+	own     func(id messages.NodeID) []string // optional settings for a single node
 	logs    *observer.ObservedLogs
 	log     *zap.Logger
 
@@ -79,7 +78,7 @@ func (c *testNodes) folder(id messages.NodeID) string {
 	return filepath.Join(c.dir, fmt.Sprint("n", id))
 }
 
-// settings of a node; more win.
+// Settings returns a node's configuration. Entries in more take precedence.
 func (c *testNodes) settings(id messages.NodeID, more ...string) []string {
 	peers := make([]string, 0, len(c.peers))
 	for _, p := range slices.Sorted(maps.Keys(c.peers)) {
@@ -97,7 +96,7 @@ func (c *testNodes) settings(id messages.NodeID, more ...string) []string {
 	return append(out, more...)
 }
 
-// try starts a node and waits until it serves.
+// TryStart starts a node and waits until it serves clients or fails.
 func (c *testNodes) try(id messages.NodeID, more ...string) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), severalPatience)
 	defer cancel()
@@ -119,7 +118,7 @@ func (c *testNodes) tryFor(ctx context.Context, id messages.NodeID, more ...stri
 	return nil
 }
 
-// start starts nodes at the same time.
+// Start starts nodes concurrently and requires all of them to succeed.
 func (c *testNodes) start(ids ...messages.NodeID) {
 	c.t.Helper()
 	errs := make([]error, len(ids))
@@ -151,7 +150,7 @@ func (c *testNodes) connect(id messages.NodeID) (*client.Client, *kgo.Client, *k
 	return connectTo(c.t, c.nodes[id].kafka())
 }
 
-// create makes a topic with three replicas.
+// CreateTopic creates a topic with three replicas.
 func (c *testNodes) create(adm *kadm.Client, name string, partitions int32) {
 	c.t.Helper()
 	resp, err := adm.CreateTopic(c.t.Context(), partitions, 3, nil, name)
@@ -159,8 +158,7 @@ func (c *testNodes) create(adm *kadm.Client, name string, partitions int32) {
 	require.NoError(c.t, resp.Err)
 }
 
-// equal waits until a node's replicas of a topic hold the same bytes as those of
-// another one.
+// AwaitEqualReplicas waits until nodes a and b hold the same bytes for every partition of a topic.
 func (c *testNodes) equal(topic string, partitions int32, a, b messages.NodeID) {
 	c.t.Helper()
 	read := func(id messages.NodeID, p int32) (string, error) {

@@ -19,7 +19,7 @@ import (
 	"kagami/messages"
 )
 
-// revoke removes rights that give gave.
+// DeleteACLs deletes ACLs and requires that each of them existed.
 func revoke(t *testing.T, admin *kgo.Client, rights ...kmsg.CreateACLsRequestCreation) {
 	t.Helper()
 	req := kmsg.NewPtrDeleteACLsRequest()
@@ -37,11 +37,11 @@ func revoke(t *testing.T, admin *kgo.Client, rights ...kmsg.CreateACLsRequestCre
 	}
 }
 
-// limited is a mirror of a source whose user has certain rights only.
+// restrictedMirror is a pair whose mirror has limited permissions on the source.
 type limited struct {
 	*pair
-	source *kadm.Client // as admin
-	value  int64        // of the last thing that was changed on the source
+	source *kadm.Client // authenticated as admin
+	value  int64        // incremented to make each change on the source distinct
 }
 
 func asUser(t *testing.T, src *testNode, user, password string) map[string]*string {
@@ -61,7 +61,8 @@ func (l *limited) start(mirror, topic string) {
 	require.NoError(l.t, errors.Join(err, res.Err()))
 }
 
-// config changes a config of the topic there; the result says whether it has come.
+// changeConfig changes a topic config on the source. The returned check succeeds once the change
+// is mirrored.
 func (l *limited) config() func() error {
 	l.t.Helper()
 	l.value++
@@ -77,7 +78,8 @@ func (l *limited) config() func() error {
 	}
 }
 
-// group commits an offset there.
+// commitOffset commits a group offset on the source. The returned check succeeds once it is
+// mirrored.
 func (l *limited) group() func() error {
 	l.t.Helper()
 	l.value++
@@ -98,7 +100,7 @@ func (l *limited) group() func() error {
 	}
 }
 
-// data writes a record there.
+// produceRecord produces to the source. The returned check succeeds once the record is mirrored.
 func (l *limited) data() func() error {
 	l.t.Helper()
 	produce(l.t, l.srcCl, "t", 1)
@@ -142,9 +144,8 @@ func (l *limited) failures(of string) (n int64, err error) {
 	return strconv.ParseInt(first, 10, 64)
 }
 
-// TestSourceRights: what a mirror's user needs on the source, as docs/security.md has it.
-// Each right that is taken away while the mirror runs stops its own part, which is told;
-// given back, what was missed comes.
+// Revoking one of the mirror user's ACLs on the source stops only the part of mirroring that needs
+// it. When the ACL is restored, the mirror catches up.
 func TestSourceRights(t *testing.T) {
 	src := rightsNode(t, t.TempDir())
 	dst := startTestNode(t, t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100")
@@ -178,7 +179,7 @@ func TestSourceRights(t *testing.T) {
 		t.Helper()
 		await(t, want, func() error {
 			if got := l.errorOf(mirror, topic); !strings.Contains(got, want) {
-				return fmt.Errorf("told: %q", got)
+				return fmt.Errorf("the error is %q", got)
 			}
 			return nil
 		})
@@ -219,10 +220,10 @@ func TestSourceRights(t *testing.T) {
 	revoke(t, admin, mirror)
 	all("")
 	l.start("m", "later")
-	l.awaitEnd("later") // a new topic has nothing to lose
+	l.awaitEnd("later") // a new topic starts without that ACL, since it has no records to truncate
 	give(t, admin, mirror)
 
-	// The topic can't be seen any more: it isn't taken for deleted, and nothing is cut.
+	// A topic that the user can no longer describe must not be treated as deleted or be truncated.
 	had := end(t, kadm.NewClient(l.dstCl), "t")
 	revoke(t, admin, read, describe, configs)
 	come = l.data()
@@ -233,8 +234,8 @@ func TestSourceRights(t *testing.T) {
 	all("")
 }
 
-// TestD32MirrorsOfSeveralUsers: two mirrors of one source log in as two users; what happens
-// to the one's credentials, here or there, is nothing to the other.
+// Two mirrors of one source authenticate as different users. Breaking the credentials of one does
+// not affect the other.
 func TestD32MirrorsOfSeveralUsers(t *testing.T) {
 	src := rightsNode(t, t.TempDir())
 	dst := startTestNode(t, t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100")
@@ -263,12 +264,13 @@ func TestD32MirrorsOfSeveralUsers(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, kerr.ErrorForCode(resp.Resources[0].ErrorCode))
 	}
-	// alice's mirror as bob: he may log in, and sees neither its topic nor the mirror.
+	// Give alice's mirror a wrong password, and then the credentials of bob, who may not read her
+	// topic.
 	for _, row := range []struct{ user, password, want string }{{"alice", "wrong-0815", "SASL_AUTHENTICATION_FAILED"}, {"bob", "bob-4711", "AUTHORIZATION_FAILED"}} {
 		alter("by-alice", asUser(t, src, row.user, row.password))
 		await(t, row.want, func() error {
 			if got := l.errorOf("by-alice", "of-alice"); !strings.Contains(got, row.want) || strings.Contains(got, "0815") || strings.Contains(got, "4711") {
-				return fmt.Errorf("told: %q", got)
+				return fmt.Errorf("the error is %q", got)
 			}
 			return nil
 		})

@@ -15,7 +15,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// spreadOver fails unless each of the nodes leads about its share of a topic.
+// checkLeaderBalance returns an error unless each node leads 50% to 150% of an even share of a
+// topic's partitions.
 func (c *testNodes) spreadOver(img *metadata.Image, topic string, nodes ...messages.NodeID) error {
 	t := img.Topic(topic)
 	led := map[messages.NodeID]int{}
@@ -30,9 +31,8 @@ func (c *testNodes) spreadOver(img *metadata.Image, topic string, nodes ...messa
 	return nil
 }
 
-// One node, full of what clients made there, becomes three: its topics get the
-// configured replicas, and when they are in order leaderships and coordinators are
-// spread, while clients produce. Nothing is lost or twice.
+// A single node with data is expanded to three while a client produces. Topics gain replicas,
+// leaders and coordinators are rebalanced, and no record is lost or duplicated.
 func TestSeveralNodesGrowAndSpread(t *testing.T) {
 	c := newTestNodes(t, nil, "offsets.topic.replication.factor=3", "offsets.topic.num.partitions=9")
 	c.start(1)
@@ -43,7 +43,7 @@ func TestSeveralNodesGrowAndSpread(t *testing.T) {
 	produce(t, cl, "t", 10)
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.CoordinatorKeys = []string{"g"}
-	_, err = find.RequestWith(t.Context(), cl) // makes the topic of the coordinators
+	_, err = find.RequestWith(t.Context(), cl) // creates __consumer_offsets
 	require.NoError(t, err)
 	c.stop(1)
 
@@ -99,9 +99,9 @@ func TestSeveralNodesGrowAndSpread(t *testing.T) {
 	ends.Each(func(o kadm.ListedOffset) { total += o.Offset })
 	require.EqualValues(t, 10+n, total, "each record once")
 
-	// One is away and comes back: it leads its share again, without being asked.
+	// A restarted node automatically gets its leaderships back.
 	c.stop(3)
-	await(t, "two lead", func() error { return c.spreadOver(c.nodes[1].Store.Image(), "t", 1, 2) })
+	await(t, "leaders move to the remaining nodes", func() error { return c.spreadOver(c.nodes[1].Store.Image(), "t", 1, 2) })
 	c.start(3)
 	await(t, "every partition is led by its preferred leader", func() error {
 		for i, p := range c.nodes[1].Store.Image().Topic("t").Partitions {

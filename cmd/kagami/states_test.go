@@ -9,9 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// TestRestartedNodeTakesWritesAtOnce: a topic that is STOPPED takes writes from the
-// first moment that a restarted node answers. A refusal as read-only would be final
-// for a producer that only waited for the node.
+// A STOPPED topic accepts writes as soon as a restarted node serves requests. A read-only error
+// would be fatal for a producer that was waiting for the node.
 func TestRestartedNodeTakesWritesAtOnce(t *testing.T) {
 	p := startPair(t)
 	_, err := p.adm.StopMirrorTopics(t.Context(), "m", []string{"t"})
@@ -29,7 +28,7 @@ func TestRestartedNodeTakesWritesAtOnce(t *testing.T) {
 		}
 		r, err := p.dst.Replicas.Get(messages.TopicPartition{Topic: "c"})
 		require.NoError(t, err)
-		require.True(t, r.State().ReadOnly, "the other one still mirrors")
+		require.True(t, r.State().ReadOnly, "topic c is still mirrored")
 		cl.Close()
 	}
 }

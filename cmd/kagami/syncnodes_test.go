@@ -13,7 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// commitGroups has groups, and a share group, commit in topic t of a cluster.
+// commitGroups commits an offset in every partition of topic t, for the named groups and one share
+// group.
 func commitGroups(ctx context.Context, adm *kadm.Client, names []string, partitions int32, offset int64) error {
 	for _, name := range names {
 		var all kadm.Offsets
@@ -32,7 +33,8 @@ func commitGroups(ctx context.Context, adm *kadm.Client, names []string, partiti
 	return errors.Join(err, res.Error())
 }
 
-// within is the offset in a partition of t: all of its records are in partition 0.
+// clampedOffset returns the offset expected on the destination. Only partition 0 has records, so
+// the others are clamped to 0.
 func within(partition int32, offset int64) int64 {
 	if partition == 0 {
 		return offset
@@ -40,7 +42,7 @@ func within(partition int32, offset int64) int64 {
 	return 0
 }
 
-// groupsAt is nil when all groups are at the offset in all partitions.
+// checkGroupOffsets returns nil if all groups have the expected offset in every partition.
 func groupsAt(ctx context.Context, adm *kadm.Client, names []string, partitions int32, offset int64) error {
 	for _, name := range names {
 		got, err := adm.FetchOffsets(ctx, name)
@@ -65,9 +67,8 @@ func groupsAt(ctx context.Context, adm *kadm.Client, names []string, partitions 
 	return nil
 }
 
-// TestSyncOverNodes: on three nodes logs, group coordinators, states of share groups and
-// the mirror's coordinator are on different ones; offsets follow, also after the node of
-// the mirror's coordinator has ended.
+// Group offsets are synced when partition leaders and the group, share and mirror coordinators are
+// on different nodes, and after the mirror coordinator's node stops.
 func TestSyncOverNodes(t *testing.T) {
 	const partitions = 6
 	c, src := mirrored(t, partitions, "mirror.metadata.refresh.interval.ms=1000", "offsets.topic.num.partitions=6", "share.coordinator.state.topic.num.partitions=6")
@@ -76,9 +77,9 @@ func TestSyncOverNodes(t *testing.T) {
 	for i := range 12 {
 		names = append(names, fmt.Sprint("g", i))
 	}
-	await(t, "groups of the source", func() error { return commitGroups(t.Context(), source, names, partitions, 7) })
+	await(t, "commits on the source", func() error { return commitGroups(t.Context(), source, names, partitions, 7) })
 	_, _, adm := c.connect(1)
-	await(t, "offsets over three nodes", func() error { return groupsAt(t.Context(), adm, names, partitions, 7) })
+	await(t, "offsets are synced", func() error { return groupsAt(t.Context(), adm, names, partitions, 7) })
 	leaders := map[messages.NodeID]bool{}
 	for _, topic := range []string{"t", messages.ConsumerOffsetsTopic, messages.ShareGroupStateTopic} {
 		for _, p := range c.nodes[1].Store.Image().Topic(topic).Partitions {
@@ -94,5 +95,5 @@ func TestSyncOverNodes(t *testing.T) {
 		break
 	}
 	require.NoError(t, commitGroups(t.Context(), source, names, partitions, 9))
-	await(t, "offsets by another coordinator", func() error { return groupsAt(t.Context(), adm, names, partitions, 9) })
+	await(t, "the new coordinator syncs offsets", func() error { return groupsAt(t.Context(), adm, names, partitions, 9) })
 }

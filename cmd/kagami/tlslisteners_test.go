@@ -15,8 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestTLSSettingsOfListeners: client certificates that are asked for or demanded, versions
-// and suites of TLS, each of one listener only.
+// Client authentication, TLS versions and cipher suites can be configured per listener.
 func TestTLSSettingsOfListeners(t *testing.T) {
 	a := newAuthority(t)
 	dir := t.TempDir()
@@ -27,7 +26,7 @@ func TestTLSSettingsOfListeners(t *testing.T) {
 		"listeners=PLAINTEXT://127.0.0.1:0,WANTED://[::1]:0,SUITE://127.0.0.1:0,NEWEST://127.0.0.1:0,OLDER://127.0.0.1:0,USERS://127.0.0.1:0,BOTH://127.0.0.1:0",
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,WANTED:SSL,SUITE:SSL,NEWEST:SSL,OLDER:SSL,USERS:SASL_SSL,BOTH:SASL_SSL",
 		"ssl.keystore.type=PEM", "ssl.keystore.location="+pair, "ssl.truststore.type=PEM", "ssl.truststore.location="+trust,
-		"ssl.client.auth=required", // of SASL_SSL only with the prefix
+		"ssl.client.auth=required", // SASL_SSL listeners ignore this unprefixed key
 		"listener.name.wanted.ssl.client.auth=requested", "listener.name.wanted.ssl.principal.mapping.rules=RULE:^CN=([^,]+).*$/$1/",
 		"listener.name.suite.ssl.cipher.suites="+suite, "listener.name.newest.ssl.enabled.protocols=TLSv1.3", "listener.name.older.ssl.protocol=TLSv1.2",
 		"listener.name.both.ssl.client.auth=required",
@@ -55,22 +54,22 @@ func TestTLSSettingsOfListeners(t *testing.T) {
 		opts           []kgo.Opt
 		want           int
 	}{
-		{"asked for, and none", "WANTED", []kgo.Opt{client("", nil)}, anonymous},
-		{"asked for, and shown", "WANTED", []kgo.Opt{client(known, nil)}, admin},
-		{"asked for, and a stranger's", "WANTED", []kgo.Opt{client(stranger, nil)}, refused},
-		{"demanded, and none", "NEWEST", []kgo.Opt{client("", nil)}, refused},
-		{"demanded, and a stranger's", "NEWEST", []kgo.Opt{client(stranger, nil)}, refused},
-		{"TLS 1.3", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS13))}, anonymous}, // its user is CN=admin
+		{"requested, no certificate", "WANTED", []kgo.Opt{client("", nil)}, anonymous},
+		{"requested, trusted certificate", "WANTED", []kgo.Opt{client(known, nil)}, admin},
+		{"requested, untrusted certificate", "WANTED", []kgo.Opt{client(stranger, nil)}, refused},
+		{"required, no certificate", "NEWEST", []kgo.Opt{client("", nil)}, refused},
+		{"required, untrusted certificate", "NEWEST", []kgo.Opt{client(stranger, nil)}, refused},
+		{"TLS 1.3", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS13))}, anonymous}, // the unmapped principal CN=admin is no super user
 		{"TLS 1.3 only", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS12))}, refused},
 		{"TLS 1.2 at most", "OLDER", []kgo.Opt{client(known, only(tls.VersionTLS13))}, refused},
 		{"TLS 1.2", "OLDER", []kgo.Opt{client(known, only(tls.VersionTLS12))}, anonymous},
-		{"the suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384))}, anonymous},
-		{"another suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256))}, refused},
-		{"a version that no suite is of", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS13))}, refused},
+		{"enabled cipher suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384))}, anonymous},
+		{"disabled cipher suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS12, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256))}, refused},
+		{"TLS version without an enabled suite", "SUITE", []kgo.Opt{client(known, only(tls.VersionTLS13))}, refused},
 		{"SASL, no certificate", "USERS", []kgo.Opt{client("", nil), asPlain("admin", "admin-4711")}, admin},
-		{"SASL and a certificate", "BOTH", []kgo.Opt{client(stranger, nil), asPlain("admin", "admin-4711")}, refused},
+		{"SASL and an untrusted certificate", "BOTH", []kgo.Opt{client(stranger, nil), asPlain("admin", "admin-4711")}, refused},
 		{"SASL and no certificate", "BOTH", []kgo.Opt{client("", nil), asPlain("admin", "admin-4711")}, refused},
-		{"the user is that of SASL", "BOTH", []kgo.Opt{client(known, nil), asPlain("alice", "alice-4711")}, anonymous},
+		{"the principal comes from SASL", "BOTH", []kgo.Opt{client(known, nil), asPlain("alice", "alice-4711")}, anonymous},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			cl := dialAs(t, n.Addr(tc.listener), tc.opts...)
@@ -79,7 +78,7 @@ func TestTLSSettingsOfListeners(t *testing.T) {
 			err := cl.Ping(ctx)
 			if tc.want == refused {
 				require.Error(t, err)
-				require.NoError(t, ctx.Err(), "the node has ended it, not the test")
+				require.NoError(t, ctx.Err(), "the node must reject the client before the timeout")
 				return
 			}
 			require.NoError(t, err)
@@ -93,7 +92,6 @@ func TestTLSSettingsOfListeners(t *testing.T) {
 	}
 }
 
-// TestDelegationTokensRefused: each request about them says why.
 func TestDelegationTokensRefused(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,USERS://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,USERS:SASL_PLAINTEXT",
 		"sasl.enabled.mechanisms=PLAIN", "listener.name.users.plain.sasl.jaas.config="+plainUsersConfig)

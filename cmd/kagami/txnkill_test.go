@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// txnKills is how often TestTxnExactlyOnceUnderKill kills the node.
+// txnKills returns how many times TestTxnExactlyOnceUnderKill kills the node.
 func txnKills() int {
 	if n, err := strconv.Atoi(os.Getenv("KAGAMI_TXN_KILLS")); err == nil {
 		return n
@@ -24,8 +24,8 @@ func txnKills() int {
 	return 3
 }
 
-// transformer copies "in" to "out" in transactions of a group until ctx ends. What
-// fails is begun anew, as an application does.
+// transformer copies topic "in" to "out" in transactions until ctx is canceled. After an error it
+// starts a new session, as an application would.
 func transformer(ctx context.Context, addr, id string, errs *atomic.Int64) {
 	for ctx.Err() == nil {
 		s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(addr), kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
@@ -56,9 +56,8 @@ func transformer(ctx context.Context, addr, id string, errs *atomic.Int64) {
 	}
 }
 
-// TestTxnExactlyOnceUnderKill: two transactional producers of one group consume,
-// transform and produce while the node is killed again and again: what committed
-// readers see is each input once.
+// Two transactional consume-transform-produce loops run while the node is repeatedly killed. A
+// read_committed consumer sees each input exactly once.
 func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
@@ -105,7 +104,7 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		at := len(seen)
 		await(t, "work", func() error {
 			if read(); len(seen) == at {
-				return fmt.Errorf("%d records came out", at)
+				return fmt.Errorf("still %d output records", at)
 			}
 			return nil
 		})
@@ -114,9 +113,9 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		node = start()
 	}
 	feed(20)
-	await(t, "all of it", func() error {
+	await(t, "all output records", func() error {
 		if read(); len(seen) < count {
-			return fmt.Errorf("%d of %d came out, %d ends failed", len(seen), count, errs.Load())
+			return fmt.Errorf("%d of %d records; %d transactions failed", len(seen), count, errs.Load())
 		}
 		return nil
 	})

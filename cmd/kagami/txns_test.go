@@ -20,7 +20,7 @@ import (
 	"kagami/messages"
 )
 
-// txnClient is a transactional producer; seeds may be several nodes.
+// txnClient returns a transactional producer.
 func txnClient(t *testing.T, id string, timeout time.Duration, seeds ...string) *kgo.Client {
 	t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.TransactionalID(id), kgo.TransactionTimeout(timeout), kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -50,8 +50,8 @@ func writeTxn(ctx context.Context, cl *kgo.Client, topic string, partitions int3
 	return err
 }
 
-// committed reads what committed readers see of a topic, by partition, up to the last
-// stable offsets that there are now.
+// readCommitted returns the values that a read_committed consumer sees in each partition, up to
+// the current last stable offset.
 func committed(t *testing.T, topic string, partitions int32, seeds ...string) [][]string {
 	t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
@@ -89,8 +89,8 @@ func mapValues(m map[int32]bool) []bool {
 	return out
 }
 
-// TestTxnExactlyOnce: what is consumed, changed and produced in transactions of a group
-// comes out once, across restarts of the node.
+// A transactional consume-transform-produce loop outputs each record exactly once across node
+// restarts.
 func TestTxnExactlyOnce(t *testing.T) {
 	dir := t.TempDir()
 	n := startTestNode(t, dir, noDelay)
@@ -130,11 +130,11 @@ func TestTxnExactlyOnce(t *testing.T) {
 		n = startTestNode(t, dir, noDelay)
 	}
 	for i, v := range want {
-		require.Equal(t, fmt.Sprint(i), v, "each once and in order, aborted ones again")
+		require.Equal(t, fmt.Sprint(i), v, "each input is committed once and in order")
 	}
 	require.Equal(t, [][]string{want}, committed(t, "out", 1, n.kafka()))
 	_, _, adm := connectTo(t, n.kafka())
-	await(t, "the marker of the offsets", func() error {
+	await(t, "the offset commit completes", func() error {
 		offsets, err := adm.FetchOffsets(t.Context(), "g")
 		if err != nil {
 			return err
@@ -146,8 +146,8 @@ func TestTxnExactlyOnce(t *testing.T) {
 	})
 }
 
-// TestTxnPendingOffsets: the offsets of an open transaction aren't there, and who asks
-// for stable ones is told to wait (KIP-447).
+// Offsets committed in an open transaction are invisible, and a fetch with RequireStable gets
+// UNSTABLE_OFFSET_COMMIT (KIP-447).
 func TestTxnPendingOffsets(t *testing.T) {
 	dir := t.TempDir()
 	n := startTestNode(t, dir, noDelay)
@@ -176,7 +176,7 @@ func TestTxnPendingOffsets(t *testing.T) {
 		require.Equal(t, int64(4), got)
 		_, err = at(true)
 		require.ErrorIs(t, err, kerr.UnstableOffsetCommit)
-		if commit { // the same after a replay
+		if commit { // pending offsets must survive a restart
 			stopTestNode(t, n)
 			n = startTestNode(t, dir, noDelay)
 			_, cl, _ = connectTo(t, n.kafka())
@@ -192,7 +192,7 @@ func TestTxnPendingOffsets(t *testing.T) {
 	require.Equal(t, int64(11), got)
 }
 
-// rawTxn speaks the newest requests of one transactional producer.
+// rawTxn sends a transactional producer's requests directly, in their latest versions.
 type rawTxn struct {
 	t     *testing.T
 	cl    *kgo.Client
@@ -253,7 +253,7 @@ func (p *rawTxn) end(commit bool) {
 	})
 }
 
-// TestTxnTimeout: what a producer leaves open is aborted for it, and it is fenced.
+// The coordinator aborts a transaction that times out and fences its producer.
 func TestTxnTimeout(t *testing.T) {
 	n := startTestNode(t, t.TempDir())
 	_, cl, adm := connectTo(t, n.kafka())
@@ -280,9 +280,9 @@ func TestTxnTimeout(t *testing.T) {
 	require.Equal(t, "CompleteAbort", described["slow"].State)
 }
 
-// TestTxnOfMirrors: transactions that were mirrored look as they did; a mirror topic
-// takes none before it is stopped, and then it does; a transaction that is open when
-// its topic is mirrored again ends without it (C04, C33, U6).
+// Mirrored transactions keep their outcome. A mirror topic accepts transactional writes only after
+// it is stopped. If mirroring restarts during a transaction, the transaction still commits on its
+// other topics.
 func TestTxnOfMirrors(t *testing.T) {
 	p := startPair(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
@@ -347,7 +347,7 @@ func TestTxnOfMirrors(t *testing.T) {
 			return err
 		}
 		if state := described["here"].State; state != "CompleteCommit" {
-			return fmt.Errorf("it is %s", state)
+			return fmt.Errorf("state is %s", state)
 		}
 		return nil
 	})
@@ -355,8 +355,7 @@ func TestTxnOfMirrors(t *testing.T) {
 	p.awaitEnd("t")
 }
 
-// TestTxnOverNodes: on three nodes transactions go on, each whole or not at all, while
-// the node of their coordinator ends, and one that leads partitions of theirs.
+// Transactions stay atomic when their coordinator's node stops.
 func TestTxnOverNodes(t *testing.T) {
 	c := newTestNodes(t, []messages.NodeID{1, 2, 3}, "transaction.state.log.num.partitions=3")
 	c.start(1, 2, 3)
@@ -380,7 +379,7 @@ func TestTxnOverNodes(t *testing.T) {
 	for i := range 4 {
 		write(fmt.Sprintf("a%d", i), i%2 == 0)
 	}
-	// A transaction is open while a node ends.
+	// Stop the coordinator while a transaction is open.
 	require.NoError(t, p.BeginTransaction())
 	for part := range int32(6) {
 		require.NoError(t, p.ProduceSync(ctx, &kgo.Record{Topic: "t", Partition: part, Value: []byte("open")}).FirstErr())

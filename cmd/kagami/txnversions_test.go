@@ -15,9 +15,8 @@ import (
 	"kagami/messages"
 )
 
-// TestTxnVersions: transactions of a group, committed and aborted, of a client that has an
-// epoch for each (transaction.version 2), of one that is told of version 1, and of one
-// that knows neither the feature nor the requests (Kafka 3.3): their epochs stay.
+// With transaction.version 2, every transaction bumps the producer epoch. With a lower version, or
+// with a Kafka 3.3 client, the epoch stays the same.
 func TestTxnVersions(t *testing.T) {
 	n := startTestNode(t, t.TempDir(), noDelay)
 	_, cl, adm := connectTo(t, n.kafka())
@@ -31,7 +30,7 @@ func TestTxnVersions(t *testing.T) {
 		{"newer", 2, nil, 4},
 		{"downgraded", 1, nil, 0},
 		{"older", 2, []kgo.Opt{kgo.MaxVersions(kversion.V3_3_0())}, 0},
-		{"downgraded to nothing", 0, nil, 0},
+		{"feature disabled", 0, nil, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -57,12 +56,12 @@ func TestTxnVersions(t *testing.T) {
 				require.Equal(t, txn != 1, ended)
 			}
 			for i, value := range committed(t, out, 1, n.kafka())[0] {
-				require.Equal(t, fmt.Sprint(i), value, "each once, in order: the aborted ones came again")
+				require.Equal(t, fmt.Sprint(i), value, "each input is committed once and in order")
 			}
 			await(t, "the end of the last transaction", func() error {
 				described, err := adm.DescribeTransactions(ctx, out)
 				if err == nil && described[out].State != "CompleteCommit" {
-					err = fmt.Errorf("it is %s", described[out].State)
+					err = fmt.Errorf("state is %s", described[out].State)
 				}
 				require.Equal(t, row.epoch, described[out].ProducerEpoch)
 				return err
@@ -75,7 +74,7 @@ func TestTxnVersions(t *testing.T) {
 	}
 }
 
-// setFeature changes a feature and waits until it is told.
+// setFeature sets a feature level and waits until it is in the node's metadata.
 func setFeature(ctx context.Context, t *testing.T, n *testNode, cl *kgo.Client, name string, level int16) {
 	t.Helper()
 	f, ok := messages.FeatureByName(name)

@@ -24,11 +24,10 @@ import (
 	"kagami/messages"
 )
 
-// verifyOptions of one comparison.
 type verifyOptions struct {
 	mirror       string
 	bootstrap    string
-	command      string // property file of the destination's client, "" for none
+	command      string // optional property file for the destination client
 	sourceConfig string
 	topics       string
 	deep         bool
@@ -41,10 +40,10 @@ func runVerify(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	const line = "verify --mirror MIRROR [options]"
 	var o verifyOptions
 	fs.StringVar(&o.bootstrap, "bootstrap-server", "localhost:9094", "destination cluster")
-	fs.StringVar(&o.command, "command-config", "", "property file with settings of the client of the destination cluster")
+	fs.StringVar(&o.command, "command-config", "", "property file with client settings for the destination")
 	fs.StringVar(&o.mirror, "mirror", "", "mirror to verify (required)")
-	fs.StringVar(&o.sourceConfig, "source-config", "", "property file with source settings that the cluster doesn't show (passwords) or that differ from here")
-	fs.StringVar(&o.topics, "topics", ".*", "comma list of names or patterns of the mirror's topics")
+	fs.StringVar(&o.sourceConfig, "source-config", "", "property file that overrides the mirror's source settings, e.g. to supply passwords")
+	fs.StringVar(&o.topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.deep, "deep", false, "compare every byte, not only headers and checksums")
 	timeout := fs.Duration("timeout", time.Hour, "give up after this long")
 	if err := parse(fs, line, 0, args, stdout, stderr); err != nil {
@@ -72,7 +71,6 @@ func runVerify(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	return nil
 }
 
-// verify connects to both clusters and compares.
 func verify(ctx context.Context, o verifyOptions) ([]compare.Row, error) {
 	dst, err := kafkacli.Connect(o.bootstrap, o.command)
 	if err != nil {
@@ -96,7 +94,7 @@ func verify(ctx context.Context, o verifyOptions) ([]compare.Row, error) {
 	}
 	cfg, err := fetch.ParseConfig(configs)
 	if err != nil && o.sourceConfig == "" {
-		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster gives out no passwords: those are for the file of --source-config)", o.mirror, err)
+		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: supply them with --source-config)", o.mirror, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("settings of mirror %s: %w", o.mirror, err)
@@ -115,7 +113,7 @@ func verify(ctx context.Context, o verifyOptions) ([]compare.Row, error) {
 		topics, compare.Options{Deep: o.deep, Compacted: func(t string) bool { return compacted[t] }})
 }
 
-// mirrorTopics lists the mirror's topics that match, and which are compacted.
+// mirrorTopics returns the mirror's topics that match patterns, and the set of compacted topics.
 func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) ([]compare.Topic, map[string]bool, error) {
 	want, err := messages.CompilePatterns(messages.ParseList(patterns))
 	if err != nil {
@@ -160,8 +158,8 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) 
 	return topics, compacted, nil
 }
 
-// compactedThere adds topics that the source compacts: our copy of its config may
-// be older. A source that doesn't show its configs is no fault of the data.
+// addCompactedOnSource marks the topics that the source compacts, since the mirrored configs may
+// be out of date. Topics whose configs cannot be described are skipped.
 func compactedThere(ctx context.Context, cl *kgo.Client, topics []compare.Topic, compacted map[string]bool) error {
 	names := make([]string, len(topics))
 	for i, t := range topics {
@@ -185,8 +183,7 @@ const cleanupPolicy = "cleanup.policy"
 
 var errNoTopics = errors.New("no topics that this user may describe and that match")
 
-// mirrorConfigs reads the mirror's settings; passwords come back as null and are
-// left out.
+// mirrorConfigs returns the mirror's settings, except passwords, which the cluster redacts.
 func mirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[string]string, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()

@@ -41,14 +41,15 @@ func (n *Node) AdminURL() string {
 	return "http://" + n.admin.Addr()
 }
 
-// adminSecurity is the TLS side of the admin server.
+// adminSecurity holds the TLS settings of the admin server.
 type adminSecurity struct {
-	config            *tls.Config // nil: http
-	clientCertificate bool        // one is asked for
+	config            *tls.Config // nil for plain HTTP
+	clientCertificate bool        // clients must present a certificate
 	expires           func() time.Time
 }
 
-// adminTLS reads kagami.admin.ssl.* over ssl.*, as a listener's settings are read.
+// adminTLS reads the kagami.admin.ssl.* settings, which override ssl.* in the same way as a
+// listener's prefixed settings do.
 func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) {
 	own := config.AdminValues(static)
 	v := own.Of("")
@@ -66,10 +67,10 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 	}
 	out := adminSecurity{clientCertificate: s.ClientAuth == "required"}
 	if s.ClientAuth != "none" && s.Trust.Empty() {
-		return adminSecurity{}, errors.New("kagami.admin." + config.SSLClientAuth + ": needs kagami.admin." + config.SSLTruststoreLocation + ", or everybody with a certificate that some public CA has signed would be let in")
+		return adminSecurity{}, errors.New("kagami.admin." + config.SSLClientAuth + ": needs kagami.admin." + config.SSLTruststoreLocation + ", otherwise any certificate signed by a public CA would be accepted")
 	}
 	if out.clientCertificate {
-		s.ClientAuth = "requested" // probes have none: the server asks the others
+		s.ClientAuth = "requested" // health probes have no certificate, so the HTTP handler enforces it
 	}
 	server, err := certs.NewServer(s, log.Named("tls").With(zap.String("listener", "admin")))
 	if err != nil {
@@ -79,19 +80,19 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 	return out, nil
 }
 
-// adminAsksWho reports whether the admin server knows who its clients are.
+// adminAuthenticates reports whether the admin server requires a password or a client certificate.
 func (s *Config) adminAsksWho() bool { return s.adminUser != "" || s.adminSecure.clientCertificate }
 
-// checkAdminAddress refuses an admin server that others can reach, and read or use without
-// saying who they are, unless the settings say that this is meant.
+// checkAdminAddress rejects an admin server that is reachable from the network without TLS or
+// without authentication, unless the operator has explicitly allowed that.
 func (s *Config) checkAdminAddress(v config.Values, fault func(key, why string)) {
 	if checkHostPort(s.adminAddr) != nil || loopback(s.adminAddr) {
 		return
 	}
 	if s.adminSecure.config == nil && v.String(config.AdminProtocol) != "SSL" && !v.Bool(config.AdminAllowClear) {
-		fault(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true if nobody can listen in")
+		fault(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true on a trusted network")
 	}
 	if !s.adminAsksWho() && !v.Bool(config.AdminAllowAnonymous) {
-		fault(config.AdminListen, "isn't a loopback address, and the admin server asks nobody who they are: set "+config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+config.AdminAllowAnonymous+"=true")
+		fault(config.AdminListen, "isn't a loopback address, and the admin server requires no authentication: set "+config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+config.AdminAllowAnonymous+"=true")
 	}
 }

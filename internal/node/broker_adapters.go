@@ -14,7 +14,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// partitions finds the partitions that this node leads, for the broker.
+// brokerPartitions gives the broker access to the partitions that this node leads.
 type partitions struct{ replicas *replica.Replicas }
 
 func (p partitions) Partition(tp messages.TopicPartition, id messages.TopicID) (broker.Partition, error) {
@@ -25,8 +25,8 @@ func (p partitions) Partition(tp messages.TopicPartition, id messages.TopicID) (
 	return r, nil
 }
 
-// images waits for the image and for the replicas that follow it, so that a
-// client that created a topic can use it at once.
+// brokerImages provides the metadata image to the broker. Its WaitFor also waits until the
+// replicas have applied the image, so that a client can use a topic right after creating it.
 type images struct {
 	*metadata.Store
 	replicas *replica.Replicas
@@ -39,7 +39,7 @@ func (i images) WaitFor(ctx context.Context, offset int64) error {
 	return i.replicas.WaitApplied(ctx, offset)
 }
 
-// mirrors answers the broker's questions about mirrors.
+// brokerMirrors gives the broker access to the mirroring actors.
 type mirrors struct {
 	*actors.Node
 	replicas *replica.Replicas
@@ -75,8 +75,8 @@ func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPart
 			st := r.State()
 			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
 			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
-				// Stored, not opened yet. Who sees STOPPED writes at once, and the refusal
-				// isn't one that clients try again (C33).
+				// STOPPED is persisted, but the replica is not writable yet. A client that sees
+				// STOPPED produces immediately, and would get an error that is not retriable.
 				row.State.State = messages.StateStopping
 			}
 		}
@@ -86,7 +86,7 @@ func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPart
 	return out, nil
 }
 
-// State is for texts shown to people.
+// State returns a partition's mirror state for use in error messages.
 func (m mirrors) State(tp messages.TopicPartition) messages.State {
 	if h := m.Partitions.Get(tp); h != nil {
 		return h.Status().State

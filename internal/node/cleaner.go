@@ -8,8 +8,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// startCleaner starts the compaction of this node's logs. It ends before the replicas
-// are closed.
+// startCleaner starts log compaction. The cleaner stops before the replicas are closed.
 func (n *Node) startCleaner(ctx context.Context) error {
 	cleaner := actors.NewCleaner(ctx, actors.CleanerConfig{
 		Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,

@@ -22,11 +22,12 @@ import (
 	"kagami/persistence"
 )
 
-// journalShards is how many streams the data of a cluster goes through. It can't be
-// changed once there is data.
+// journalShards is the number of streams that carry a cluster's partition data. It cannot change
+// once a cluster has data.
 const journalShards = 16
 
-// joinCluster learns the cluster id: of the data folder, or of the other nodes.
+// joinCluster determines the cluster ID. In a multi-node cluster it connects to NATS and then
+// bootstraps or joins the cluster.
 func (n *Node) joinCluster(ctx context.Context) error {
 	if err := os.MkdirAll(n.cfg.DataDir, 0o700); err != nil {
 		return err
@@ -65,7 +66,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	n.defers(func(context.Context) error { return n.streams.Close() })
 	formed, err := membership.Form(ctx, membership.FormationOptions{
 		Streams: n.streams, Stored: meta.ClusterID, Configured: demanded, Replicas: n.journalCopies(),
-		OnWait: func(why string) { n.log.Info("waiting for the cluster", zap.String("why", why)) }, Clock: n.clock, Logger: n.log,
+		OnWait: func(why string) { n.log.Info("waiting for the cluster to form", zap.String("why", why)) }, Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
@@ -82,9 +83,9 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	return membership.MarkJournal(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
 }
 
-// probe asks the others about this node before its journal meets theirs. One that was
-// taken out and comes with a folder of before is refused, whatever is in it: its server
-// would vote again.
+// probe checks with the peers that this node may join, before its JetStream server contacts
+// theirs. An unregistered node that returns with its old directory is rejected, because its server
+// would vote in Raft elections again.
 func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, demanded string) error {
 	err := membership.Probe(ctx, server, demanded)
 	if !errors.Is(err, membership.ErrTakenOut) {
@@ -95,19 +96,19 @@ func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, dema
 		return readErr
 	}
 	if stored == "" && journal == "" {
-		return nil // only the configuration names the cluster
+		return nil // the directories are empty, so the node joins as a new one
 	}
 	return fmt.Errorf("%w (%s): %w", ErrUnregistered, n.cfg.DataDir, err)
 }
 
-// gone reports whether a node was taken out of the cluster.
+// isUnregistered reports whether a node was removed from the cluster with UnregisterBroker.
 func (n *Node) gone(id messages.NodeID) bool {
 	store := n.opened.Load()
 	return store != nil && slices.Contains(store.Image().Gone(), id)
 }
 
-// keepPeers keeps the journal's copies on the servers that are there, as long as this
-// node is the controller.
+// reconcileJournalPeers starts a loop that keeps the journal's replicas on current cluster
+// members. The loop acts only while this node is the controller.
 func (n *Node) keepPeers(ctx context.Context) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})
@@ -129,8 +130,8 @@ func (n *Node) keepPeers(ctx context.Context) {
 	})
 }
 
-// checkFolders finds out which cluster this node's configuration and folders
-// belong to, "" if they are empty. Two different ones wrap cluster.ErrForeignCluster.
+// expectedClusterID returns the cluster ID found in the data directory, the journal directory or
+// the configuration, or "" if none has one. If they disagree, it returns ErrForeignCluster.
 func (n *Node) checkFolders(data string) (string, error) {
 	dir := n.cfg.cluster.StoreDir
 	journal, err := membership.JournalID(persistence.OSFS{}, dir)
@@ -139,10 +140,10 @@ func (n *Node) checkFolders(data string) (string, error) {
 	}
 	var id, of string
 	for _, has := range []struct{ id, of string }{
-		{data, "the data folder " + n.cfg.DataDir}, {journal, "the journal folder " + dir}, {n.cfg.clusterID, "the configuration"},
+		{data, "the data directory " + n.cfg.DataDir}, {journal, "the journal directory " + dir}, {n.cfg.clusterID, "the configuration"},
 	} {
 		if id != "" && has.id != "" && has.id != id {
-			return "", fmt.Errorf("%s is of cluster %s, %s of cluster %s: %w", of, id, has.of, has.id, membership.ErrForeignCluster)
+			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", of, id, has.of, has.id, membership.ErrForeignCluster)
 		}
 		if has.id != "" && id == "" {
 			id, of = has.id, has.of
@@ -151,7 +152,7 @@ func (n *Node) checkFolders(data string) (string, error) {
 	return id, nil
 }
 
-// journalCopies is how many servers hold each journal stream.
+// journalReplicas returns the replication factor of the journal's streams.
 func (n *Node) journalCopies() int {
 	if n.cfg.cluster.External != nil {
 		return n.cfg.natsReplicas
@@ -163,7 +164,7 @@ func (n *Node) journalCopies() int {
 	return min(3, nodes)
 }
 
-// openMembership begins to beat and to hear the others.
+// openMembership starts exchanging heartbeats with the other nodes.
 func (n *Node) openMembership(ctx context.Context) error {
 	if n.cfg.cluster == nil {
 		n.members = membership.NewMembership(n.cfg.NodeID)
@@ -174,7 +175,7 @@ func (n *Node) openMembership(ctx context.Context) error {
 		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.BeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
 		OnNodeIDTaken: n.end,
 		OnAway: func(d time.Duration) {
-			n.log.Warn("this process didn't run for a while: it leads again when the journal reaches it", zap.Duration("away", d))
+			n.log.Warn("process was paused; leadership resumes once the node has caught up with the journal", zap.Duration("away", d))
 		},
 		Clock: n.clock, Logger: n.log,
 	})
@@ -185,7 +186,7 @@ func (n *Node) openMembership(ctx context.Context) error {
 	return nil
 }
 
-// openJournal opens the streams of a node of several.
+// openJournal opens the replicated journal. A single-node cluster has none.
 func (n *Node) openJournal(ctx context.Context) error {
 	if n.cfg.cluster == nil {
 		return nil
@@ -216,7 +217,8 @@ func (n *Node) openJournal(ctx context.Context) error {
 	return nil
 }
 
-// trimView is the cluster as trimming sees it: the controller trims.
+// trimView returns the cluster state that decides how far the journal can be trimmed. Only the
+// controller trims.
 func (n *Node) trimView() replica.TrimView {
 	store := n.opened.Load()
 	if store == nil {
@@ -233,7 +235,7 @@ func (n *Node) trimView() replica.TrimView {
 	for _, node := range img.Nodes() {
 		v.Nodes = append(v.Nodes, node.ID)
 	}
-	for id := range n.cfg.cluster.Peers { // one that has never come yet
+	for id := range n.cfg.cluster.Peers { // include configured peers that have not registered yet
 		if !slices.Contains(v.Nodes, id) {
 			v.Nodes = append(v.Nodes, id)
 		}
@@ -241,8 +243,8 @@ func (n *Node) trimView() replica.TrimView {
 	return v
 }
 
-// sole reports whether a dead node has a replica in a shard of which no live node has
-// another one in order.
+// holdsOnlyCopy reports whether a dead node hosts a partition of the shard for which no live node
+// has a complete replica.
 func (n *Node) sole(dead messages.NodeID, shard int32) bool {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
@@ -262,7 +264,7 @@ func (n *Node) sole(dead messages.NodeID, shard int32) bool {
 	return false
 }
 
-// holders are the other nodes that have a replica of a partition, its leader first.
+// replicaPeers returns the other nodes that host a partition, leader first.
 func (n *Node) holders(key messages.PartitionKey) []messages.NodeID {
 	self := n.cfg.NodeID
 	if key.TopicID == replica.MetadataTopicID {
@@ -289,8 +291,8 @@ func (n *Node) holders(key messages.PartitionKey) []messages.NodeID {
 	return out
 }
 
-// followMetadata opens the metadata log of a node of several and waits until it
-// has what was in the journal when it began.
+// followMetadata opens the replicated metadata log and waits until it has caught up with the
+// journal.
 func (n *Node) followMetadata(ctx context.Context) error {
 	var err error
 	if n.metaReplica, err = n.journal.OpenMetadataReplica(ctx, n.manager); err != nil {
@@ -315,8 +317,8 @@ func (n *Node) followMetadata(ctx context.Context) error {
 	return nil
 }
 
-// missed has a folder get a snapshot of another node, if the metadata log begins above
-// those that it has; nil in a cluster of one.
+// snapshotFetcher returns a function that downloads a peer's metadata snapshot into dir if the
+// metadata log starts after the newest local snapshot. It returns nil in a single-node cluster.
 func (n *Node) missed(dir string) func(ctx context.Context) error {
 	if n.journal == nil {
 		return nil
@@ -329,11 +331,11 @@ func (n *Node) missed(dir string) func(ctx context.Context) error {
 }
 
 // ErrUnregistered: a node that was taken out of the cluster comes with its old folder.
-var ErrUnregistered = errors.New("this node was taken out of the cluster, and its folder is of before: empty it to have the node join as a new one")
+var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: empty the directory to rejoin as a new node")
 
-// refuseLeftovers keeps a node outside that was unregistered: what its folder has of
-// partitions isn't followed since then. One that isn't registered yet may have some: the
-// controller gives replicas to nodes that it hears.
+// rejectStaleData keeps an unregistered node from rejoining with partition data, which is out of
+// date. A node that has never registered may have partitions, because the controller assigns
+// replicas to any node that sends heartbeats.
 func (n *Node) refuseLeftovers() error {
 	if n.journal == nil || !n.gone(n.cfg.NodeID) {
 		return nil
@@ -346,10 +348,11 @@ func (n *Node) refuseLeftovers() error {
 	return nil
 }
 
-// dutyInterval is how often the controller looks what is due.
+// reconcileInterval is how often the controller calls reconcileLeaders.
 const dutyInterval = 250 * time.Millisecond
 
-// others is what the controller needs among several nodes; nil in a cluster of one.
+// controllerPeers connects the controller to the rest of the cluster. It returns nil in a
+// single-node cluster.
 func (n *Node) others() *actors.ControllerOthers {
 	if n.journal == nil {
 		return nil
@@ -360,7 +363,7 @@ func (n *Node) others() *actors.ControllerOthers {
 			return actors.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
 				answer, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
 				if errors.Is(err, bus.ErrNoResponders) {
-					err = fmt.Errorf("%w: %w", messages.ErrNotController, err) // it has not even arrived
+					err = fmt.Errorf("%w: %w", messages.ErrNotController, err) // the command was not delivered, so a retry is safe
 				}
 				return answer, err
 			}, f)
@@ -369,7 +372,7 @@ func (n *Node) others() *actors.ControllerOthers {
 	}
 }
 
-// candidate reports whether this node may be the controller.
+// mayBeController reports whether this node should claim or keep the controller role.
 func (n *Node) candidate() bool {
 	incumbent := n.store.Image().Controller()
 	awaited := incumbent
@@ -383,9 +386,9 @@ func (n *Node) candidate() bool {
 	}.Turn()
 }
 
-// catchUp has the image show what the metadata log has now. The controller that was
-// seen may be one of long ago, in a log that is still being replayed: of a cluster of
-// one that has just grown, for one. Clients would find topics missing.
+// catchUp waits until the image reflects the whole metadata log. Seeing a controller is not
+// enough: that record may be an old one in a log that is still being replayed, and clients would
+// find topics missing.
 func (n *Node) catchUp(ctx context.Context) error {
 	if err := n.journal.WaitCaughtUp(ctx, journal.MetadataShard); err != nil {
 		return err
@@ -393,10 +396,10 @@ func (n *Node) catchUp(ctx context.Context) error {
 	return n.store.WaitFor(ctx, n.metaReplica.State().End-1)
 }
 
-// waitController waits until some node is the controller and has founded the
-// cluster's metadata.
+// waitController waits until a controller has been elected and has initialized the cluster
+// metadata.
 func (n *Node) waitController(ctx context.Context) error {
-	n.members.SetSource(func() membership.Beat { // from here on there are replicas
+	n.members.SetSource(func() membership.Beat { // heartbeats can now report on replicas too
 		opened := n.replicas.Opened()
 		return membership.Beat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
 	})
@@ -415,7 +418,7 @@ func (n *Node) waitController(ctx context.Context) error {
 		img := n.store.Image()
 		if img.Controller() != messages.NoNode && img.ClusterID() != "" {
 			if img.ClusterID() != n.clusterID {
-				return fmt.Errorf("the metadata is that of cluster %s, this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignFolder)
+				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignFolder)
 			}
 			return n.catchUp(ctx)
 		}

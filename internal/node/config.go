@@ -23,7 +23,8 @@ import (
 	"kagami/messages"
 )
 
-// Faults of the node's configuration.
+// Errors from LoadConfig wrap ErrConfigFile if the file is unreadable, and ErrConfigValue if a
+// setting is invalid.
 var (
 	ErrConfigFile  = errors.New("config file")
 	ErrConfigValue = errors.New("config value")
@@ -33,32 +34,32 @@ var (
 type Config struct {
 	NodeID      messages.NodeID
 	DataDir     string
-	listeners   []broker.Listener   // without their security, which secureListeners adds
-	Advertised  []messages.Endpoint // host and port as clients are told; port 0 = the bound one
+	listeners   []broker.Listener   // secureListeners adds TLS and SASL at startup
+	Advertised  []messages.Endpoint // port 0 stands for the bound port
 	adminAddr   string
-	adminUser   string        // that the admin server asks for; "": nobody
-	adminSecure adminSecurity // as far as the settings tell it
+	adminUser   string // empty disables basic authentication
+	adminSecure adminSecurity
 	LogLevel    zapcore.Level
 	LogJSON     bool
 	pprof       bool
 	rack        string
-	unknown     []string // keys of the file that nobody here knows
+	unknown     []string // unrecognized keys, logged at startup
 
-	cluster            *bus.Options // nil: a cluster of one
-	clusterID          string       // that the configuration demands
-	natsReplicas       int          // of the journal's streams on an external NATS cluster
+	cluster            *bus.Options // nil in a single-node cluster
+	clusterID          string       // empty unless the operator set one
+	natsReplicas       int          // replication factor of the journal on an external NATS cluster
 	checkpointInterval time.Duration
 
 	retentionInterval time.Duration
-	snapshotBytes     int64         // of the metadata log between two snapshots
-	flushInterval     time.Duration // of data that isn't synced in its append
+	snapshotBytes     int64         // metadata log bytes between snapshots
+	flushInterval     time.Duration // applies to appends that are not synced immediately
 
 	resources resources
 
-	secrets *secrets.Ring // nil: secrets of the metadata are written in clear
+	secrets *secrets.Ring // nil stores secrets in the metadata unencrypted
 
-	// static is everything as text, by Kafka's names, for DescribeConfigs and for
-	// the parts that read keys of their own.
+	// static holds the raw properties, for DescribeConfigs and for components that parse their own
+	// keys.
 	static map[string]string
 }
 
@@ -104,13 +105,13 @@ func parseSettings(static map[string]string) (Config, error) {
 	refused := fmt.Sprint(err)
 	fault := func(key, why string) {
 		if strings.Contains(refused, ": "+key+": ") {
-			return // it has been said
+			return // ValidateFile has already reported this key
 		}
 		errs = append(errs, fmt.Errorf("%w: %s=%s: %s", ErrConfigValue, key, v.String(key), why))
 	}
 	dirs := v.String("log.dirs")
 	if dirs == "" || strings.Contains(dirs, ",") {
-		fault("log.dirs", "want exactly one folder")
+		fault("log.dirs", "want exactly one directory")
 	} else if s.DataDir, err = filepath.Abs(dirs); err != nil {
 		fault("log.dirs", err.Error())
 	}
@@ -121,8 +122,8 @@ func parseSettings(static map[string]string) (Config, error) {
 		fault("kagami.log.level", "want debug, info, warn or error")
 	}
 	s.parseListeners(v, fault)
-	// Looked at here so that all faults are told together; the node does it again with
-	// what it has then.
+	// Validate listener security now, so that all errors are reported together. Start builds it
+	// again once the metadata is available.
 	if _, err := (secured{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).secure(s.listeners); err != nil {
 		errs = append(errs, err)
 	}
@@ -131,7 +132,7 @@ func parseSettings(static map[string]string) (Config, error) {
 	}
 	s.checkAdminAddress(v, fault)
 	if (s.adminUser == "") != (v.String(config.AdminPassword) == "") {
-		fault(config.AdminUser, "goes with "+config.AdminPassword+": set both or none")
+		fault(config.AdminUser, "must be used together with "+config.AdminPassword+": set both or neither")
 	}
 	if text := v.String(config.BootstrapScram); text != "" {
 		if _, err := parseScramUser(text); err != nil {
@@ -147,7 +148,7 @@ func parseSettings(static map[string]string) (Config, error) {
 	return s, errors.Join(errs...)
 }
 
-// parseCluster reads what a node of several needs.
+// parseCluster reads the settings of a multi-node cluster, if there are any.
 func (s *Config) parseCluster(v config.Values, fault func(key, why string)) error {
 	s.clusterID = v.String(config.ClusterID)
 	s.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
@@ -167,7 +168,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 	}
 	if len(external) > 0 {
 		if len(peers) > 0 {
-			fault(config.ClusterPeers, "set together with "+config.NATSURL+": nodes meet either one another's servers or the existing ones")
+			fault(config.ClusterPeers, "cannot be set together with "+config.NATSURL+": nodes use either embedded NATS servers or an external NATS cluster")
 		}
 		o.External = &bus.External{
 			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword), Token: v.String(config.NATSToken),
@@ -185,7 +186,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 			continue
 		}
 		if _, twice := o.Peers[messages.NodeID(id)]; twice {
-			fault(config.ClusterPeers, fmt.Sprintf("node %d stands there twice", id))
+			fault(config.ClusterPeers, fmt.Sprintf("node %d is listed twice", id))
 		}
 		o.Peers[messages.NodeID(id)] = address
 	}
@@ -199,7 +200,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 	return o.Validate(s.NodeID)
 }
 
-// journalFolder is where JetStream keeps the journal, in the data folder.
+// journalDir is the subdirectory of the data directory in which JetStream stores the journal.
 const journalFolder = "kagami-journal"
 
 func checkHostPort(addr string) error {
@@ -208,7 +209,7 @@ func checkHostPort(addr string) error {
 		return fmt.Errorf("want host:port: %w", err)
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return fmt.Errorf("port %s is not from 0 to 65535", port)
+		return fmt.Errorf("port %s is not between 0 and 65535", port)
 	}
 	return nil
 }

@@ -17,16 +17,16 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// hosts are ways to write where to listen, and whether others can reach that.
+// hosts maps listen hosts to whether they are reachable from the network.
 var hosts = map[string]bool{
 	"": true, "0.0.0.0": true, "::": true, "0:0:0:0:0:0:0:0": true, "10.0.0.1": true, "192.168.1.2": true, "fe80::1": true, "2001:db8::1": true, "::ffff:10.0.0.1": true,
 	"node1": true, "node1.example.com": true, "localhost.example.com": true,
 	"localhost": false, "127.0.0.1": false, "127.4.5.6": false, "::1": false, "::ffff:127.0.0.1": false,
 }
 
-// TestNothingInTheClear: every listener of a node, on every kind of address. What others
-// could reach in the clear, or without saying who they are, is refused, and the error names
-// the setting that allows it. A Kafka listener is allowed by being written down.
+// An admin or inter-node listener that is reachable from the network must have TLS and
+// authentication. The error names the setting that waives this. Kafka listeners are exempt,
+// because the operator chooses their protocol explicitly.
 func TestNothingInTheClear(t *testing.T) {
 	keyStore, trustStore := pemStores(t)
 	adminTLS := []string{"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.type=PEM", "kagami.admin.ssl.keystore.location=" + keyStore}
@@ -35,22 +35,22 @@ func TestNothingInTheClear(t *testing.T) {
 	clusterTLS := []string{"cluster.tls.certificate.file=c", "cluster.tls.key.file=k", "cluster.tls.ca.file=ca"}
 	clusterLogin := []string{"cluster.user=u", "cluster.password=p"}
 	for _, tc := range []struct {
-		name, listener string // setting, host:port to come
+		name, listener string // listener is the setting without its host:port
 		set            [][]string
-		allowed        []string // named by the error when others can reach it; nil: it starts
+		allowed        []string // expected in the error for a reachable host; nil if valid
 	}{
 		{"admin", "kagami.admin.listen=", nil, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
-		{"admin and profiles", "kagami.admin.listen=", [][]string{{"kagami.pprof.enable=true"}}, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
-		{"admin with a login", "kagami.admin.listen=", [][]string{adminLogin}, []string{"kagami.admin.allow.clear=true"}},
+		{"admin with pprof", "kagami.admin.listen=", [][]string{{"kagami.pprof.enable=true"}}, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
+		{"admin with a password", "kagami.admin.listen=", [][]string{adminLogin}, []string{"kagami.admin.allow.clear=true"}},
 		{"admin with TLS", "kagami.admin.listen=", [][]string{adminTLS}, []string{"kagami.admin.allow.anonymous=true"}},
-		{"admin with TLS and a login", "kagami.admin.listen=", [][]string{adminTLS, adminLogin}, nil},
+		{"admin with TLS and a password", "kagami.admin.listen=", [][]string{adminTLS, adminLogin}, nil},
 		{"admin with TLS and certificates", "kagami.admin.listen=", [][]string{adminTLS, adminCert}, nil},
-		{"admin, as it is meant", "kagami.admin.listen=", [][]string{{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}}, nil},
+		{"admin with both waivers", "kagami.admin.listen=", [][]string{{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}}, nil},
 		{"nodes", "cluster.listen=", nil, []string{"cluster.allow.clear=true", "neither TLS nor credentials"}},
 		{"nodes with a password", "cluster.listen=", [][]string{clusterLogin}, []string{"cluster.allow.clear=true"}},
-		{"nodes that only may", "cluster.listen=", [][]string{{"cluster.allow.clear=true"}}, []string{"neither TLS nor credentials"}},
+		{"nodes with the TLS waiver only", "cluster.listen=", [][]string{{"cluster.allow.clear=true"}}, []string{"neither TLS nor credentials"}},
 		{"nodes with TLS", "cluster.listen=", [][]string{clusterTLS}, nil},
-		{"nodes with a password, as it is meant", "cluster.listen=", [][]string{clusterLogin, {"cluster.allow.clear=true"}}, nil},
+		{"nodes with a password and the TLS waiver", "cluster.listen=", [][]string{clusterLogin, {"cluster.allow.clear=true"}}, nil},
 		{"clients", "listeners=PLAINTEXT://", [][]string{{"advertised.listeners=PLAINTEXT://node1:9094"}}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -58,7 +58,7 @@ func TestNothingInTheClear(t *testing.T) {
 				set := []string{"log.dirs=/data", tc.listener + net.JoinHostPort(host, "7001")}
 				if tc.listener == "cluster.listen=" {
 					if host == "" {
-						continue // isn't an address there
+						continue // cluster.listen requires a host
 					}
 					set = append(set, "node.id=1", "cluster.peers=2@127.0.0.1:7002,3@127.0.0.1:7003")
 				}
@@ -79,7 +79,6 @@ func TestNothingInTheClear(t *testing.T) {
 	}
 }
 
-// TestClearIsTold: what is in the clear by the operator's wish is told at start.
 func TestClearIsTold(t *testing.T) {
 	for host, reachable := range hosts {
 		core, logs := observer.New(zap.WarnLevel)
@@ -98,19 +97,18 @@ func TestClearIsTold(t *testing.T) {
 	}
 }
 
-// TestAdminTLSSettings: what can't be honoured stops the node, and says so.
 func TestAdminTLSSettings(t *testing.T) {
 	keyStore, _ := pemStores(t)
 	for name, tc := range map[string]struct {
 		set  []string
 		want string
 	}{
-		"keys without TLS":        {[]string{"kagami.admin.ssl.keystore.location=" + keyStore}, "set kagami.admin.security.protocol=SSL"},
-		"no key":                  {[]string{"kagami.admin.security.protocol=SSL"}, "ssl.keystore.location"},
-		"wrong password":          {[]string{"kagami.admin.security.protocol=SSL", "ssl.keystore.location=" + keyStore, "kagami.admin.ssl.keystore.type=JKS"}, "set the type of the store to PEM"},
-		"certificates of anybody": {[]string{"kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=" + keyStore, "kagami.admin.ssl.client.auth=required"}, "needs kagami.admin.ssl.truststore.location"},
-		"no such protocol":        {[]string{"kagami.admin.security.protocol=SASL_SSL"}, "kagami.admin.security.protocol"},
-		"bad value":               {[]string{"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.client.auth=maybe"}, "kagami.admin.ssl.client.auth"},
+		"keys without TLS":     {[]string{"kagami.admin.ssl.keystore.location=" + keyStore}, "set kagami.admin.security.protocol=SSL"},
+		"no key":               {[]string{"kagami.admin.security.protocol=SSL"}, "ssl.keystore.location"},
+		"wrong key store type": {[]string{"kagami.admin.security.protocol=SSL", "ssl.keystore.location=" + keyStore, "kagami.admin.ssl.keystore.type=JKS"}, "set the type of the store to PEM"},
+		"client certificates without a trust store": {[]string{"kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=" + keyStore, "kagami.admin.ssl.client.auth=required"}, "needs kagami.admin.ssl.truststore.location"},
+		"no such protocol":                          {[]string{"kagami.admin.security.protocol=SASL_SSL"}, "kagami.admin.security.protocol"},
+		"bad value":                                 {[]string{"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.client.auth=maybe"}, "kagami.admin.ssl.client.auth"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := LoadConfig("", append([]string{"log.dirs=/data"}, tc.set...))
@@ -123,7 +121,6 @@ func TestAdminTLSSettings(t *testing.T) {
 	require.Equal(t, []string{"kagami.admin.ssl.principal.mapping.rules"}, s.unknown)
 }
 
-// TestSecretsKeyFile: where keys may come from, and what is wrong with them.
 func TestSecretsKeyFile(t *testing.T) {
 	key, err := secrets.NewKey()
 	require.NoError(t, err)

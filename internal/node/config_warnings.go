@@ -9,12 +9,11 @@ import (
 	"kagami/internal/config"
 )
 
-// warnUnfit tells what a node may start with and clients then stumble over, or which lets in more
-// than its operator may think.
+// warnRiskyConfig logs settings that are valid but likely to break clients or weaken security.
 func (n *Node) warnUnfit(listeners []broker.Listener) {
 	v := config.BrokerValues(nil, n.cfg.static)
 	if v.String(config.SuperUsers) != "" && v.String(config.AuthorizerClass) == "" {
-		n.log.Warn("super.users has no effect without authorizer.class.name: everybody may do everything")
+		n.log.Warn("super.users has no effect without authorizer.class.name: all operations are allowed")
 	}
 	offered := map[string]bool{}
 	for i, l := range listeners {
@@ -32,8 +31,8 @@ func (n *Node) warnUnfit(listeners []broker.Listener) {
 	}
 }
 
-// warnCertificate tells of a listener's certificate that clients will refuse, and of clients'
-// certificates that are taken from any public CA.
+// warnCertificate warns if clients will reject a listener's certificate, or if the listener
+// accepts client certificates from any public CA.
 func (n *Node) warnCertificate(l broker.Listener, host string) {
 	c, err := l.TLS.GetConfigForClient(nil)
 	if err != nil || len(c.Certificates) == 0 || c.Certificates[0].Leaf == nil {
@@ -41,14 +40,14 @@ func (n *Node) warnCertificate(l broker.Listener, host string) {
 	}
 	leaf, now := c.Certificates[0].Leaf, n.clock.Now()
 	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
-		n.log.Warn("the certificate of this listener isn't valid now: clients refuse it",
+		n.log.Warn("listener certificate is expired or not yet valid; clients will reject it",
 			zap.String("listener", l.Name), zap.Time("validFrom", leaf.NotBefore), zap.Time("validUntil", leaf.NotAfter))
 	}
 	if err := leaf.VerifyHostname(host); err != nil {
-		n.log.Warn("the certificate of this listener doesn't name the host of advertised.listeners: clients that check it refuse this node",
+		n.log.Warn("listener certificate does not match the advertised host; clients that verify host names will reject it",
 			zap.String("listener", l.Name), zap.String("host", host), zap.Error(err))
 	}
 	if c.ClientAuth != tls.NoClientCert && c.ClientCAs == nil {
-		n.log.Warn("certificates of clients are taken from every CA that the system trusts: set ssl.truststore.*", zap.String("listener", l.Name))
+		n.log.Warn("listener accepts client certificates from every CA that the system trusts; set ssl.truststore.*", zap.String("listener", l.Name))
 	}
 }

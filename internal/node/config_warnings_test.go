@@ -11,7 +11,7 @@ import (
 	"kagami/internal/clock"
 )
 
-// laterClock says another time than it is.
+// shiftedClock is the wall clock plus a fixed offset.
 type laterClock struct {
 	clock.Wall
 	by time.Duration
@@ -19,7 +19,6 @@ type laterClock struct {
 
 func (c laterClock) Now() time.Time { return c.Wall.Now().Add(c.by) }
 
-// TestUnfitIsTold: what clients will stumble over, and what lets in more than it seems to, is told at start.
 func TestUnfitIsTold(t *testing.T) {
 	pair, trust := pemStores(t)
 	base := []string{"log.dirs=/data", "listeners=SSL://127.0.0.1:7001", "ssl.keystore.type=PEM", "ssl.keystore.location=" + pair}
@@ -28,15 +27,15 @@ func TestUnfitIsTold(t *testing.T) {
 		by   time.Duration
 		want []string
 	}{
-		"nothing":             {nil, 0, nil},
-		"certificate ended":   {nil, 100 * 365 * 24 * time.Hour, []string{"isn't valid now"}},
-		"not valid yet":       {nil, -100 * 365 * 24 * time.Hour, []string{"isn't valid now"}},
-		"another host":        {[]string{"advertised.listeners=SSL://node9.example.com:7001"}, 0, []string{"doesn't name the host"}},
-		"any CA":              {[]string{"ssl.client.auth=required"}, 0, []string{"every CA that the system trusts"}},
-		"one CA":              {[]string{"ssl.client.auth=required", "ssl.truststore.type=PEM", "ssl.truststore.location=" + trust}, 0, nil},
-		"no authorizer":       {[]string{"super.users=User:admin"}, 0, []string{"super.users has no effect"}},
-		"authorizer":          {[]string{"super.users=User:admin", "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"}, 0, nil},
-		"mechanism not there": {[]string{"kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=4711]"}, 0, []string{"no listener offers the mechanism"}},
+		"nothing":               {nil, 0, nil},
+		"expired certificate":   {nil, 100 * 365 * 24 * time.Hour, []string{"expired or not yet valid"}},
+		"not valid yet":         {nil, -100 * 365 * 24 * time.Hour, []string{"expired or not yet valid"}},
+		"another host":          {[]string{"advertised.listeners=SSL://node9.example.com:7001"}, 0, []string{"does not match the advertised host"}},
+		"any CA":                {[]string{"ssl.client.auth=required"}, 0, []string{"every CA that the system trusts"}},
+		"one CA":                {[]string{"ssl.client.auth=required", "ssl.truststore.type=PEM", "ssl.truststore.location=" + trust}, 0, nil},
+		"no authorizer":         {[]string{"super.users=User:admin"}, 0, []string{"super.users has no effect"}},
+		"authorizer":            {[]string{"super.users=User:admin", "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"}, 0, nil},
+		"mechanism not enabled": {[]string{"kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=4711]"}, 0, []string{"no listener offers the mechanism"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)

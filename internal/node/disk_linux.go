@@ -2,7 +2,8 @@ package node
 
 import "syscall"
 
-// diskBytes is the size of a folder's disk, and what of it can be used; -1 if unknown.
+// diskBytes returns the total and usable bytes of the file system that holds dir, or -1 if
+// unknown.
 func diskBytes(dir string) (total, usable int64) {
 	var s syscall.Statfs_t
 	if err := syscall.Statfs(dir, &s); err != nil {

@@ -2,5 +2,5 @@
 
 package node
 
-// diskBytes is known on Linux only.
+// diskBytes returns -1 (unknown) on platforms other than Linux.
 func diskBytes(string) (total, usable int64) { return -1, -1 }

@@ -10,19 +10,19 @@ import (
 	"kagami/messages"
 )
 
-// Bumps of renewEpochs: how many partitions one request names, and how long all of
-// them may take.
+// renewEpochs bumps at most renewBatch partitions per request and gives up after renewTimeout.
 const (
 	renewBatch   = 5000
 	renewTimeout = 2 * time.Minute
 )
 
-// renewEpochs gives each writable partition whose log wasn't closed cleanly a new
-// leader epoch, before any client writes to it. Power loss may have taken records
-// that a destination has copied; under the old epoch the same offsets would be given
-// to other records of the same epoch, and nobody could ever tell the two apart.
-// (Kafka gives a new epoch at every start of a leader.) What is mirrored needs none:
-// it is copied again.
+// renewEpochs bumps the leader epoch of every writable partition whose log was not closed cleanly.
+// It must run before clients can produce.
+//
+// A power failure may have lost records that a destination cluster has already copied. Without a
+// new epoch, different records would get the same offsets and epoch, and the destination could not
+// detect the divergence. (Kafka bumps the epoch whenever a leader starts.) Mirror partitions need
+// no bump, because they fetch the lost records again.
 func (n *Node) renewEpochs(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, renewTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -44,8 +44,8 @@ func (n *Node) renewEpochs(ctx context.Context) error {
 			return out.Err
 		}
 		for _, item := range out.Items {
-			if item.Err != nil { // deleted meanwhile, or no epoch is left
-				n.log.Warn("no new leader epoch after an unclean stop", zap.String(messages.FieldTopic, item.Name),
+			if item.Err != nil { // the topic was deleted, or the epoch is at its maximum
+				n.log.Warn("could not bump the leader epoch after an unclean shutdown", zap.String(messages.FieldTopic, item.Name),
 					zap.Int32(messages.FieldPartition, item.Partition), zap.Error(item.Err))
 			}
 		}
@@ -53,6 +53,6 @@ func (n *Node) renewEpochs(ctx context.Context) error {
 	if err := n.replicas.WaitApplied(ctx, n.store.Image().Offset()); err != nil {
 		return err
 	}
-	n.log.Info("new leader epochs after an unclean stop", zap.Int("partitions", len(bumps)), zap.Duration("took", n.clock.Now().Sub(begun)))
+	n.log.Info("bumped leader epochs after an unclean shutdown", zap.Int("partitions", len(bumps)), zap.Duration("took", n.clock.Now().Sub(begun)))
 	return nil
 }

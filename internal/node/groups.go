@@ -11,8 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// startGroups starts the coordinators of consumer groups, which follow the
-// replicas.
+// startGroups starts the consumer group and share group coordinators.
 func (n *Node) startGroups(ctx context.Context) error {
 	n.groups = actors.NewGroups(ctx, actors.GroupsConfig{
 		System: n.system, Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
@@ -52,10 +51,10 @@ func (n *Node) startGroups(ctx context.Context) error {
 	return nil
 }
 
-// groupSampleLimit is how long metrics wait for the coordinators.
+// sampleTimeout bounds how long a metrics scrape waits for the coordinators.
 const groupSampleLimit = time.Second
 
-// groupSample counts groups by type and state; nothing while a coordinator loads.
+// groupSample counts groups by type and state. It returns nil while a coordinator is loading.
 func (n *Node) groupSample() []admin.GroupSample {
 	ctx, cancel := context.WithTimeoutCause(context.Background(), groupSampleLimit, messages.ErrTimedOut)
 	defer cancel()

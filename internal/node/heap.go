@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// heapRoom is how much may be allocated between two collections while the node
-	// is busy. Mirroring allocates what it fetches and keeps little: with Go's
-	// default a node of a few partitions collects every few responses.
+	// heapHeadroom is how many bytes a busy node may allocate between garbage collections.
+	// Mirroring allocates every fetch response but retains little, so with Go's default a node
+	// with few partitions would collect every few responses.
 	heapRoom = 96 << 20
-	// heapTick is how often the collector is looked at, heapCalm after how long
-	// without a collection the node counts as idle again.
+	// The tuner samples the collector every heapTick. The node counts as idle after heapIdleAfter
+	// without a collection.
 	heapTick = 250 * time.Millisecond
 	heapCalm = 5 * time.Second
 
@@ -27,8 +27,8 @@ const (
 	percentMax     = 2000
 )
 
-// heapPercent is the GOGC value that lets live bytes of heap grow by heapRoom,
-// never below Go's default.
+// heapPercent returns the GOGC value that lets a live heap of the given size grow by heapHeadroom.
+// It is never below Go's default.
 func heapPercent(live uint64) int {
 	if live == 0 {
 		return percentMax
@@ -36,19 +36,19 @@ func heapPercent(live uint64) int {
 	return int(min(percentMax, max(percentDefault, math.Ceil(heapRoom*100/float64(live)))))
 }
 
-// heapKeeper gives the collector room while the node is busy, and takes it back,
-// with the memory, when it is idle.
+// gcTuner raises GOGC while the node is busy. When the node becomes idle, it restores the default
+// and forces a collection to release memory.
 type heapKeeper struct {
 	read   func() (cycles, live uint64)
 	set    func(percent int)
 	settle func()
 
 	cycles uint64
-	last   time.Time // of the last collection seen
+	last   time.Time // when a collection was last observed
 	roomy  bool
 }
 
-// keepHeap runs a heapKeeper until stop, unless the user has set GOGC.
+// startGCTuner runs a gcTuner until stop is called. It does nothing if the user has set GOGC.
 func keepHeap(ctx context.Context, c clock.Clock) (stop func()) {
 	if os.Getenv("GOGC") != "" {
 		return func() {}

@@ -13,10 +13,10 @@ func TestHeapPercent(t *testing.T) {
 		live uint64
 		want int
 	}{
-		{"nothing known", 0, percentMax},
+		{"unknown heap size", 0, percentMax},
 		{"a few partitions", 12 << 20, 800},
 		{"tiny", 1, percentMax},
-		{"as much as the room", heapRoom, percentDefault},
+		{"heap equals the headroom", heapRoom, percentDefault},
 		{"many partitions", 1 << 30, percentDefault},
 	} {
 		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, heapPercent(row.live)) })
@@ -33,7 +33,7 @@ func TestHeapKeeper(t *testing.T) {
 		set:  func(p int) { percents = append(percents, p) }, settle: func() { settled++; cycles++ },
 	}
 	k.tick(now)
-	cycles++ // one collection is no load
+	cycles++ // a single collection does not count as busy
 	k.tick(now)
 	require.Empty(t, percents)
 	cycles += 3
@@ -47,6 +47,6 @@ func TestHeapKeeper(t *testing.T) {
 	require.Equal(t, []int{800, percentDefault}, percents)
 	require.Equal(t, 1, settled)
 	now = now.Add(time.Hour)
-	k.tick(now) // its own collection doesn't count
+	k.tick(now) // the tuner ignores the collection that it forced
 	require.Len(t, percents, 2)
 }

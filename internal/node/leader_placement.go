@@ -13,13 +13,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Duties of the controller.
+// Limits of one round of leader placement.
 const (
-	dutyMax  = 5000 // partitions changed at a time
-	dutyBack = 50   // leaderships that move at a time though their node is there
+	dutyMax  = 5000 // partitions changed
+	dutyBack = 50   // leaderships moved away from live nodes
 )
 
-// partitionsOf are all partitions of topics.
 func partitionsOf(img *metadata.Image) iter.Seq[messages.PartitionKey] {
 	return func(yield func(messages.PartitionKey) bool) {
 		for _, t := range img.Topics() {
@@ -32,7 +31,8 @@ func partitionsOf(img *metadata.Image) iter.Seq[messages.PartitionKey] {
 	}
 }
 
-// duty is what the controller has to do about leaders now.
+// reconcileLeaders returns the command that the controller should run to elect or rebalance
+// leaders, or nil if nothing needs to change.
 func (n *Node) duty(img *metadata.Image) messages.Command {
 	cmd := messages.PlaceLeaders{Live: n.staying(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.Alone(), Back: dutyBack, Max: dutyMax}
 	beats := map[messages.NodeID]membership.Beat{}
@@ -59,15 +59,15 @@ func (n *Node) duty(img *metadata.Image) messages.Command {
 	return cmd
 }
 
-// replicaSets remembers when it was last decided which nodes have replicas. A node
-// whose beat doesn't know that yet can't have said whether a replica that it got has
-// what a leader needs.
+// assignmentTracker remembers the metadata offset at which replica assignments last changed. A
+// heartbeat from before that offset does not show whether the node's new replicas are complete
+// enough to lead.
 type replicaSets struct {
 	image *metadata.Image
 	at    int64
 }
 
-// unheard are the nodes whose beats are older than the newest replicas.
+// staleNodes returns the nodes whose last heartbeat predates the latest assignment change.
 func (s *replicaSets) unheard(img *metadata.Image, beats map[messages.NodeID]membership.Beat) []messages.NodeID {
 	if s.image == nil || img != s.image && replicasDiffer(s.image, img) {
 		s.at = img.Offset()
@@ -82,8 +82,7 @@ func (s *replicaSets) unheard(img *metadata.Image, beats map[messages.NodeID]mem
 	return out
 }
 
-// replicasDiffer reports whether a partition has other replicas than before, in any
-// order, or is new.
+// replicasDiffer reports whether any partition is new or has a different set of replicas.
 func replicasDiffer(before, now *metadata.Image) bool {
 	for _, t := range now.Topics() {
 		old := before.TopicByID(t.ID)

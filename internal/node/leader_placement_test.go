@@ -28,11 +28,11 @@ func TestLaggingNodes(t *testing.T) {
 	}{
 		{0, beat(10, 10), beat(10, 10), nil},
 		{0, beat(10, 10), beat(10, 4), []messages.NodeID{2}},
-		{900 * time.Millisecond, beat(90, 90), beat(10, 10), nil},                      // the end of a moment ago
-		{1000 * time.Millisecond, beat(100, 100), beat(50, 50), nil},                   // the one of a second ago
-		{2100 * time.Millisecond, beat(200, 200), beat(50, 150), []messages.NodeID{2}}, // 100, 100 then
+		{900 * time.Millisecond, beat(90, 90), beat(10, 10), nil},                      // compared with the first sample
+		{1000 * time.Millisecond, beat(100, 100), beat(50, 50), nil},                   // still compared with the first sample
+		{2100 * time.Millisecond, beat(200, 200), beat(50, 150), []messages.NodeID{2}}, // compared with 100, 100
 		{2200 * time.Millisecond, beat(200, 200), beat(199, 199), nil},
-		{2300 * time.Millisecond, beat(200, 200), membership.Beat{}, []messages.NodeID{2}}, // follows nothing yet
+		{2300 * time.Millisecond, beat(200, 200), membership.Beat{}, []messages.NodeID{2}}, // reports no shards yet
 		{2400 * time.Millisecond, beat(200, 200), membership.Beat{Starting: true, Shards: beat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
 		if got := e.lagging(at.Add(step.after), map[messages.NodeID]membership.Beat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
@@ -41,8 +41,8 @@ func TestLaggingNodes(t *testing.T) {
 	}
 }
 
-// A node that was given replicas is not trusted with leaderships before its beats are
-// as new as that.
+// A node gets no leaderships until its heartbeat shows that it has opened its newly assigned
+// replicas.
 func TestReplicasUnheardOf(t *testing.T) {
 	part := func(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
 		return metadata.Partition{Leader: leader, Replicas: replicas, ISR: replicas}
@@ -67,7 +67,7 @@ func TestReplicasUnheardOf(t *testing.T) {
 	var s replicaSets
 	first := image(part(1, 1))
 	at := first.Offset()
-	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]membership.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "what was before isn't known")
+	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]membership.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "the first image counts as a change")
 	moved := image(part(1, 1), part(2, 2, 1))
 	more := moved.Offset()
 	require.Greater(t, more, at)

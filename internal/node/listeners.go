@@ -33,10 +33,10 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 			continue
 		}
 		if everyAddress(host) {
-			fault("advertised.listeners", fmt.Sprintf("%s has no host that clients can connect to: say how clients reach this node", item))
+			fault("advertised.listeners", fmt.Sprintf("%s has no host that clients can connect to", item))
 		}
 		if _, twice := advertised[name]; twice {
-			fault("advertised.listeners", fmt.Sprintf("%s stands there twice", name))
+			fault("advertised.listeners", fmt.Sprintf("%s is listed twice", name))
 		}
 		advertised[name] = messages.Endpoint{Listener: name, Host: host, Port: port}
 	}
@@ -48,7 +48,7 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 			continue
 		}
 		if seen[name] {
-			fault("listeners", fmt.Sprintf("%s stands there twice", name))
+			fault("listeners", fmt.Sprintf("%s is listed twice", name))
 		}
 		seen[name] = true
 		protocol := name
@@ -62,7 +62,7 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 		if !ok {
 			ep = messages.Endpoint{Listener: name, Host: host, Port: port}
 			if everyAddress(host) {
-				fault("advertised.listeners", fmt.Sprintf("listener %s takes every address: say in advertised.listeners how clients reach this node", name))
+				fault("advertised.listeners", fmt.Sprintf("listener %s binds to all interfaces: set advertised.listeners to an address that clients can reach", name))
 			}
 		}
 		ep.Protocol = protocol
@@ -83,13 +83,13 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 	}
 }
 
-// everyAddress reports whether a host stands for all of the machine's, however it is written.
+// isWildcardHost reports whether host binds to all interfaces, like "", 0.0.0.0 or ::.
 func everyAddress(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// parseListener reads NAME://host:port; an IPv6 host stands in brackets.
+// parseListener parses NAME://host:port. An IPv6 host must be in brackets.
 func parseListener(item string) (name, host string, port int32, err error) {
 	name, addr, ok := strings.Cut(item, "://")
 	if !ok || name == "" {
@@ -101,23 +101,23 @@ func parseListener(item string) (name, host string, port int32, err error) {
 	}
 	n, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil {
-		return "", "", 0, fmt.Errorf("%q: port %s is not from 0 to 65535", item, portText)
+		return "", "", 0, fmt.Errorf("%q: port %s is not between 0 and 65535", item, portText)
 	}
 	return strings.ToUpper(name), host, int32(n), nil
 }
 
-// secured is what listeners' security needs of the node.
+// listenerSecurity builds the TLS and SASL configuration of Kafka listeners.
 type secured struct {
 	static map[string]string
 	image  func() *metadata.Image
 	now    func() time.Time
-	// secrets opens the credentials of SCRAM users; nil opens what isn't encrypted.
+	// secrets decrypts SCRAM credentials. If it is nil, only unencrypted credentials can be read.
 	secrets *secrets.Ring
 	log     *zap.Logger
 }
 
-// secure adds TLS and SASL to the listeners, by their settings. Every fault is told, with
-// the listener's name.
+// secure returns a copy of listeners with TLS and SASL configured. The error names every
+// misconfigured listener.
 func (x secured) secure(listeners []broker.Listener) ([]broker.Listener, error) {
 	var errs []error
 	out := slices.Clone(listeners)
@@ -152,7 +152,7 @@ func (x secured) tls(l *broker.Listener, v config.Values) error {
 	}
 	s := tlsSettings(v)
 	if l.Protocol == broker.ProtocolSASLSSL && !config.ListenerValues(l.Name, x.static).Has("", config.SSLClientAuth) {
-		s.ClientAuth = "none" // as in Kafka: who a client is, SASL says
+		s.ClientAuth = "none" // as in Kafka, SASL_SSL ignores the unprefixed ssl.client.auth
 	}
 	server, err := certs.NewServer(s, x.log.Named("tls").With(zap.String("listener", l.Name)))
 	if err != nil {
@@ -162,7 +162,7 @@ func (x secured) tls(l *broker.Listener, v config.Values) error {
 	return nil
 }
 
-// tlsSettings are the ssl.* settings of a listener or of the admin server.
+// tlsSettings collects the ssl.* settings of a listener or of the admin server.
 func tlsSettings(v config.Values) certs.Settings {
 	return certs.Settings{
 		Protocol: v.String(config.SSLProtocol), Protocols: v.List(config.SSLProtocols), Ciphers: v.List(config.SSLCiphers), ClientAuth: v.String(config.SSLClientAuth),
@@ -181,7 +181,7 @@ func (x secured) sasl(l *broker.Listener, own config.Listener) error {
 	v := own.Of("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
-		return fmt.Errorf("%s isn't set: name one of %s at least", config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
+		return fmt.Errorf("%s isn't set: specify at least one of %s", config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
 	}
 	l.SASL = &broker.SASL{ReceiveBytesMax: v.Int(config.SASLMaxReceive), FailureDelay: time.Duration(v.Int64(config.SASLFailureDelay)) * time.Millisecond}
 	var errs []error
@@ -212,11 +212,11 @@ func (x secured) mechanism(name string, v config.Values) (sasl.Mechanism, error)
 	case sasl.OAuthBearer:
 		return x.oauth(v)
 	default:
-		return nil, fmt.Errorf("not supported: %s are", strings.Join(config.Mechanisms(), ", "))
+		return nil, fmt.Errorf("unsupported mechanism: use one of %s", strings.Join(config.Mechanisms(), ", "))
 	}
 }
 
-// scramUsers are the users of the metadata image.
+// scramUsers looks up the SCRAM credentials of one mechanism in the metadata image.
 type scramUsers struct {
 	image     func() *metadata.Image
 	mechanism messages.ScramMechanism
@@ -224,11 +224,11 @@ type scramUsers struct {
 	log       *zap.Logger
 
 	mu  sync.Mutex
-	of  *metadata.Image // that all is of
+	of  *metadata.Image // the image that the cached credentials were read from
 	all []messages.ScramCredential
 }
 
-// Credential is a user's.
+// Credential returns a user's decrypted credential, or false if it is missing or unreadable.
 func (u *scramUsers) Credential(user string) (messages.ScramCredential, bool) {
 	who := metadata.ScramUser{Name: user, Mechanism: u.mechanism}
 	c, ok := u.image().ScramCredential(who)
@@ -237,12 +237,12 @@ func (u *scramUsers) Credential(user string) (messages.ScramCredential, bool) {
 	}
 	c, err := metadata.OpenScram(u.secrets, who, c)
 	if err != nil {
-		u.log.Error("a user can't log in: its keys can't be read", zap.Error(err))
+		u.log.Error("cannot decrypt a SCRAM credential; the user cannot authenticate", zap.Error(err))
 	}
 	return c, err == nil
 }
 
-// Credentials are all, by the users' names.
+// Credentials returns all readable credentials, ordered by user name.
 func (u *scramUsers) Credentials() []messages.ScramCredential {
 	img := u.image()
 	u.mu.Lock()
@@ -254,7 +254,7 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 			if !ok || user.Mechanism != u.mechanism {
 				continue
 			}
-			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil { // else its login tells
+			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil { // Credential logs the error
 				u.all = append(u.all, c)
 			}
 		}
@@ -264,7 +264,7 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 
 func (x secured) oauth(v config.Values) (sasl.Mechanism, error) {
 	if v.String(config.OAuthJWKS) == "" {
-		return nil, fmt.Errorf("%s isn't set: say where the keys are that tokens are signed with", config.OAuthJWKS)
+		return nil, fmt.Errorf("%s isn't set: it must point to the token signing keys", config.OAuthJWKS)
 	}
 	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, x.now, x.log.Named("oauth"))
 	if err != nil {
@@ -281,7 +281,7 @@ func (x secured) oauth(v config.Values) (sasl.Mechanism, error) {
 
 var errNoUsers = errors.New(`must be: org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>="<password>" ... ;`)
 
-// plainUsers reads users and passwords as Kafka has them: options user_<name>.
+// plainUsers returns the passwords, by user, from the user_<name> options of a JAAS entry.
 func plainUsers(text string) (map[string]string, error) {
 	if text == "" {
 		return nil, fmt.Errorf("isn't set, %w", errNoUsers)

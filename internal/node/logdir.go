@@ -2,7 +2,7 @@ package node
 
 import "kagami/broker"
 
-// logDir is the data folder as DescribeLogDirs tells it.
+// logDir describes the data directory for DescribeLogDirs.
 func (n *Node) logDir() broker.LogDir {
 	d := broker.LogDir{Path: n.cfg.DataDir}
 	d.Total, d.Usable = diskBytes(n.cfg.DataDir)

@@ -40,11 +40,11 @@ type Node struct {
 	level     zap.AtomicLevel
 	clock     clock.Clock
 	clusterID string
-	formed    membership.Formation // of a cluster of several
+	formed    membership.Formation // zero in a single-node cluster
 
-	natsServer   *bus.Server      // nil in a cluster of one
-	streams      *stream.Streams  // nil in a cluster of one
-	journal      *replica.Journal // nil in a cluster of one
+	natsServer   *bus.Server      // nil in a single-node cluster
+	streams      *stream.Streams  // nil in a single-node cluster
+	journal      *replica.Journal // nil in a single-node cluster
 	manager      *persistence.Manager
 	checkpoints  *replica.Checkpoints
 	quarantine   *quarantine.Store
@@ -57,7 +57,7 @@ type Node struct {
 	controller   *actors.Controller
 	mirroring    *actors.Node
 	groups       *actors.Groups
-	groupsNow    atomic.Pointer[actors.Groups] // groups, for queries, which come from the start
+	groupsNow    atomic.Pointer[actors.Groups] // for queries that arrive during startup
 	shares       *actors.ShareGroups
 	sharesNow    atomic.Pointer[actors.ShareGroups]
 	markers      *actors.TxnMarkers
@@ -66,20 +66,20 @@ type Node struct {
 	rpc          *bus.ActorRPC
 	broker       *broker.Server
 	admin        *admin.Server
-	adminExpires atomic.Pointer[func() time.Time] // of the certificate of admin
+	adminExpires atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
 
-	// opened is store, for those who may ask before it is open.
+	// startedStore publishes store to goroutines that start before it is open.
 	opened atomic.Pointer[metadata.Store]
-	// placed is what leaders were found to be in order for; of the controller's duty.
+	// lastPlacement identifies the last input for which no leader had to move. Only
+	// reconcileLeaders uses it.
 	placed string
-	// ends is how far the journal was; of the controller's duty.
+	// progress is used only by reconcileLeaders.
 	ends shardEnds
-	// lag is who is in sync.
-	lag replicaLag
+	lag  replicaLag
 
-	// ended gets the error of a part that ended by itself.
+	// failed receives the first fatal error of a component.
 	ended chan error
-	// undo stops what has been started, last first.
+	// closers stop the started components. Close runs them in reverse order.
 	undo []func(ctx context.Context) error
 }
 
@@ -99,7 +99,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel
 		run  func(context.Context) error
 	}{
 		{"join cluster", n.joinCluster},
-		{"open data folder", n.openData},
+		{"open data directory", n.openData},
 		{"open bus", n.openBus},
 		{"open journal", n.openJournal},
 		{"open metadata", n.openMetadata},
@@ -113,7 +113,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel
 		{"watch secrets", n.watchSecrets},
 		{"serve clients", n.serve},
 		{"serve admin requests", n.serveAdmin},
-		{"be ready to lead", n.beReady},
+		{"announce readiness", n.beReady},
 	} {
 		if err := step.run(ctx); err != nil {
 			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), CloseTimeout)
@@ -133,11 +133,11 @@ func (n *Node) Addr(listener string) string { return n.broker.Addr(listener).Str
 // Failed delivers the first fatal error of a component. The receiver must then call Close.
 func (n *Node) Failed() <-chan error { return n.ended }
 
-// end ends the node because of a part that can't go on. It doesn't block.
+// fail reports a fatal error of a component through Failed. It never blocks.
 func (n *Node) end(err error) {
 	select {
 	case n.ended <- err:
-	default: // it ends already
+	default: // an earlier error is already pending
 	}
 }
 
@@ -193,7 +193,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 		Now: func() int64 { return n.clock.Now().UnixMilli() }, Logger: n.log.Named("metadata"), SnapshotBytes: n.cfg.snapshotBytes,
 		SecretsKey: n.cfg.secrets.Primary(),
 		Failed: func(err error) {
-			n.end(fmt.Errorf("this node can't follow the metadata: %w", err))
+			n.end(fmt.Errorf("apply the metadata log: %w", err))
 		},
 	})
 	if err != nil {
@@ -221,7 +221,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 	})
 	n.defers(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
-		n.defers(func(context.Context) error { n.journal.Close(); return nil }) // before the replicas
+		n.defers(func(context.Context) error { n.journal.Close(); return nil }) // must close before the replicas
 	}
 	cancel := n.store.Subscribe(n.replicas.Apply)
 	n.defers(func(context.Context) error { cancel(); return nil })
@@ -269,7 +269,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	return n.rpc.RegisterActorHandler(n.handleQuery)
 }
 
-// bind opens the listeners, so that ports are known, and registers this node.
+// bind opens the Kafka listeners and registers the node with the ports that they got.
 func (n *Node) bind(ctx context.Context) error {
 	v := config.BrokerValues(nil, n.cfg.static)
 	perIP := v.Int("max.connections.per.ip")
@@ -317,7 +317,7 @@ func (n *Node) bind(ctx context.Context) error {
 	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
 		return err
 	}
-	return n.checkSecrets() // the image is as new as the registration now
+	return n.checkSecrets() // registering has brought the image up to date
 }
 
 const (
@@ -325,9 +325,8 @@ const (
 	registerTimeout = 2 * time.Minute
 )
 
-// register tells the controller that this node is there. Among several nodes the
-// controller may lose its place just then: registering twice does no harm, so that
-// is tried again.
+// register registers this node with the controller. A multi-node cluster may change controllers
+// during the request. Registration is idempotent, so it is retried.
 func (n *Node) register(ctx context.Context, self messages.Node) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -340,19 +339,19 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 		case n.journal == nil, !errors.Is(err, messages.ErrTimedOut) && !errors.Is(err, messages.ErrNotController) && !errors.Is(err, messages.ErrStorage):
 			return fmt.Errorf("register node: %w", err)
 		}
-		n.log.Warn("register this node, tried again", zap.Error(err))
+		n.log.Warn("node registration failed, retrying", zap.Error(err))
 		if n.clock.Sleep(ctx, registerRetry) != nil {
 			return fmt.Errorf("register node: %w", err)
 		}
 	}
 }
 
-// statesTimeout is how long clients are kept waiting for mirror states: for the
-// coordinators' replay. Without them topics are read-only, which is safe.
+// statesTimeout bounds how long startup waits for the mirror coordinators to load. Serving without
+// them is safe, because a partition whose state is unknown is read-only.
 const statesTimeout = 15 * time.Second
 
-// serve begins to answer Kafka clients once the replicas follow the image and
-// the mirror partitions know their states.
+// serve starts serving Kafka clients once the replicas have applied the metadata image and the
+// mirror partitions have loaded their states.
 func (n *Node) serve(ctx context.Context) error {
 	if err := n.replicas.WaitApplied(ctx, n.store.Image().Offset()); err != nil {
 		return err
@@ -363,17 +362,17 @@ func (n *Node) serve(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		n.log.Warn("clients are served before every mirror state is known; those topics are read-only until then", zap.Error(err))
+		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then", zap.Error(err))
 	}
 	if err := n.renewEpochs(ctx); err != nil {
-		return fmt.Errorf("new leader epochs after a crash: %w", err)
+		return fmt.Errorf("bump leader epochs after a crash: %w", err)
 	}
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	served := make(chan error, 1)
 	go func() {
 		err := n.broker.Serve(serving)
 		if errors.Is(err, broker.ErrServerClosed) {
-			err = nil // closed before it began
+			err = nil // Close was called before Serve started
 		}
 		if err != nil && serving.Err() == nil {
 			n.ended <- fmt.Errorf("serve clients: %w", err)
@@ -388,7 +387,7 @@ func (n *Node) serve(ctx context.Context) error {
 	return nil
 }
 
-// sample is the node's mirroring at this moment, for metrics.
+// sample collects the current values of the node's metrics.
 func (n *Node) sample() admin.Sample {
 	s := admin.Sample{
 		States: map[messages.State]int{}, RefreshErrors: n.mirroring.Mirrors.RefreshErrors(), Groups: n.groupSample(),
@@ -426,7 +425,6 @@ func (n *Node) sample() admin.Sample {
 	return s
 }
 
-// sampleTraffic adds what clients and fetchers moved.
 func (n *Node) sampleTraffic(s *admin.Sample) {
 	fetches, clients := n.mirroring.Fetches(), n.broker.Traffic()
 	s.Version, s.DeadFetchers = Version(), fetches.Dead()
@@ -439,7 +437,7 @@ func (n *Node) sampleTraffic(s *admin.Sample) {
 	}
 }
 
-// sampleLogins adds how clients logged in, and when certificates end.
+// sampleAuthentication adds authentication counts and certificate expiry times.
 func (n *Node) sampleLogins(s *admin.Sample) {
 	count := func(c broker.LoginCount) admin.LoginCount { return admin.LoginCount(c) }
 	for _, l := range n.broker.Logins() {
@@ -456,7 +454,7 @@ func (n *Node) sampleLogins(s *admin.Sample) {
 	}
 }
 
-// self is this node as a requester.
+// requester identifies this node as the sender of a controller command.
 func (n *Node) self(request string) messages.Requester {
 	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", n.cfg.NodeID), ClientID: "kagami", RequestID: request}
 }

@@ -5,9 +5,9 @@ import (
 	"kagami/messages"
 )
 
-// shown reports whether clients may be sent to a node. To a node that is cut off all
-// others look dead: it shows every node, for a client that hears only of this one
-// would never find the others again.
+// isAdvertised reports whether Metadata responses include a node. An isolated node considers all
+// its peers dead but still lists them. Otherwise its clients could never find the rest of the
+// cluster again.
 func (n *Node) shown(id messages.NodeID) bool {
 	if n.members.IsLive(id) || n.journal == nil {
 		return true

@@ -22,17 +22,16 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// queries answers the admin server by asking actors over the bus, the local ones
-// included.
+// queries implements admin.Queries by querying the actors of all nodes over the bus.
 type queries struct{ n *Node }
 
 func (n *Node) queries() queries { return queries{n} }
 
-// row is one object of an answer; columns are named in query.go.
+// row is one JSON object of a query result. `kagami query` prints a subset of its keys as columns.
 type row map[string]any
 
-// Live: the controller answers is more than a process that runs, but a node of a
-// bigger cluster lives without it; the replicas are what this node is for.
+// Live always succeeds. It does not check the controller, because a node can serve its replicas
+// without one.
 func (q queries) Live(context.Context) error { return nil }
 
 // Ready ignores mirrors: an orchestrator must not remove the node when the source fails.
@@ -59,7 +58,7 @@ func (q queries) MirrorHealth(ctx context.Context) error {
 	return err
 }
 
-// Query answers for the whole cluster.
+// Query runs the named query across the whole cluster.
 func (q queries) Query(ctx context.Context, what string, args url.Values) (any, error) {
 	switch what {
 	case "partitions":
@@ -75,7 +74,7 @@ func (q queries) Query(ctx context.Context, what string, args url.Values) (any, 
 	case "groups":
 		return q.groups(ctx, args)
 	}
-	return nil, fmt.Errorf("%w: there is no query %q: partitions, mirrors, actors, nodes, journal or groups", messages.ErrInvalidRequest, what)
+	return nil, fmt.Errorf("%w: unknown query %q: use partitions, mirrors, actors, nodes, journal or groups", messages.ErrInvalidRequest, what)
 }
 
 func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
@@ -118,7 +117,7 @@ func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
 			}
 		})
 		if err == nil {
-			err = fmt.Errorf("node %d doesn't lead it now: %w", node, messages.ErrNotLeader)
+			err = fmt.Errorf("node %d does not currently lead the partition: %w", node, messages.ErrNotLeader)
 		}
 		for _, r := range of {
 			r.fill(nil, err)
@@ -127,14 +126,13 @@ func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
 	return rows, nil
 }
 
-// nodeAnswerLimit is how long one node is waited for: less than a query may take.
+// nodeQueryTimeout bounds the wait for one node. It is shorter than the admin server's query
+// timeout, so that partial results can be returned.
 const nodeAnswerLimit = 3 * time.Second
 
-// errNodeDead: it isn't asked at all.
 var errNodeDead = errors.New("the node is dead")
 
-// onNodes asks nodes at the same time; f may be called by several goroutines, once
-// for each.
+// onNodes calls f concurrently for each node and waits for all calls.
 func (q queries) onNodes(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, nodeAnswerLimit, messages.ErrTimedOut)
 	defer cancel()
@@ -145,7 +143,7 @@ func (q queries) onNodes(ctx context.Context, nodes []messages.NodeID, f func(ct
 	asking.Wait()
 }
 
-// ask asks the node actor of a node; a dead one fails at once.
+// queryNode sends a query to a node's root actor. It fails immediately if the node is dead.
 func (q queries) ask(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
 	return q.askActor(ctx, node, actors.NodeActor, query)
 }
@@ -157,13 +155,14 @@ func (q queries) askActor(ctx context.Context, node messages.NodeID, actor strin
 	return q.n.rpc.Query(ctx, node, actor, query)
 }
 
-// pages reads what a node leads, a page for each request. With a limit one is enough:
-// what comes first of all comes first on its node.
+// listPartitions calls f for each partition that a node leads, fetching them page by page. With a
+// limit, one page is enough: the first N partitions of the cluster are among the first N of their
+// nodes.
 func (q queries) pages(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
 	for {
 		var list *pb.PartitionList
 		if node == q.n.cfg.NodeID {
-			list = q.n.mirroring.PartitionList(query) // no need to encode megabytes for oneself
+			list = q.n.mirroring.PartitionList(query) // avoids encoding megabytes for a local call
 		} else {
 			res, err := q.ask(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
 			if err != nil {
@@ -182,7 +181,7 @@ func (q queries) pages(ctx context.Context, node messages.NodeID, query *pb.Part
 	}
 }
 
-// fill fills in one row; a node that doesn't answer costs its rows only.
+// fill copies a partition's state into the row, or marks the row unreachable if err is set.
 func (r row) fill(s *pb.PartitionState, err error) {
 	if err != nil {
 		r["error"], r["unreachable"] = err.Error(), true
@@ -238,8 +237,8 @@ func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
 	return rows, nil
 }
 
-// mirrorRow adds up what the nodes say of a mirror; its coordinator's node tells of
-// the source.
+// mirrorRow merges the nodes' summaries of a mirror. The status of the source comes from the
+// coordinator's node.
 func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, silent map[messages.NodeID]error) row {
 	coordinator, shard := coordinatorOf(image, m.Name)
 	states := map[string]int32{}
@@ -311,7 +310,7 @@ func (r row) fillHealth(topics []*metadata.Topic, parts map[messages.NodeID]*pb.
 	r["lag"], r["rpoMs"], r["stalled"], r["problem"] = lag, rpoMillis, stalled, problem
 }
 
-// coordinatorOf is the node and the shard of a mirror's coordinator.
+// coordinatorOf returns the node and the __mirror_state partition that coordinate a mirror.
 func coordinatorOf(image *metadata.Image, mirror string) (messages.NodeID, int32) {
 	t := image.Topic(messages.MirrorStateTopic)
 	if t == nil || len(t.Partitions) == 0 {
@@ -321,7 +320,7 @@ func coordinatorOf(image *metadata.Image, mirror string) (messages.NodeID, int32
 	return t.Partitions[shard].Leader, shard
 }
 
-// nodeIDs are the registered nodes, and this one.
+// nodeIDs returns the sorted IDs of all registered nodes and of this node.
 func (q queries) nodeIDs() []messages.NodeID {
 	out := []messages.NodeID{q.n.cfg.NodeID}
 	for _, n := range q.n.store.Image().Nodes() {
@@ -333,7 +332,7 @@ func (q queries) nodeIDs() []messages.NodeID {
 	return out
 }
 
-// nodes lists the nodes by what this one knows; none is asked.
+// nodes describes all nodes from local metadata and heartbeats, without contacting them.
 func (q queries) nodes() any {
 	image, rows := q.n.store.Image(), []row{}
 	leaders, coordinators := map[messages.NodeID]int{}, map[messages.NodeID]int{}
@@ -376,7 +375,6 @@ func (q queries) nodes() any {
 	return rows
 }
 
-// ofMirror reports whether an actor works for a mirror.
 func ofMirror(image *metadata.Image, actor, mirror string) bool {
 	kind, rest, _ := strings.Cut(actor, "/")
 	switch kind {
@@ -405,7 +403,7 @@ func (q queries) actors(ctx context.Context, args url.Values) (any, error) {
 			return
 		}
 		if res.GetActorList().GetTruncated() {
-			rows = append(rows, row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is cut off: ask with a prefix"})
+			rows = append(rows, row{"node": node, "actor": "(more)", "kind": "-", "detail": "the list is truncated: narrow it with --prefix"})
 		}
 		for _, a := range res.GetActorList().GetActors() {
 			rows = append(rows, row{"node": node, "actor": a.GetName(), "kind": a.GetKind(), "detail": a.GetLastError()})

@@ -15,7 +15,7 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// handleQuery answers other nodes' queries to this node's actors.
+// handleQuery routes a query from the bus to the named local actor.
 func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
 	switch name {
 	case actors.GroupsActor:
@@ -32,7 +32,7 @@ func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte
 	return nil, fmt.Errorf("%w: %q isn't started yet", bus.ErrNotReady, name)
 }
 
-// groups is all groups, of all nodes, or one.
+// groups lists the groups of all nodes, or only the one named in args.
 func (q queries) groups(ctx context.Context, args url.Values) (any, error) {
 	rows := []row{}
 	var mu sync.Mutex

@@ -6,8 +6,7 @@ import (
 	"kagami/messages"
 )
 
-// journal is one row per shard as this node sees it; none on a cluster of one,
-// whose journal is direct.
+// journal returns this node's view of each journal shard. A single-node cluster has no shards.
 func (q queries) journal(ctx context.Context) []row {
 	rows := []row{}
 	if q.n.journal == nil {

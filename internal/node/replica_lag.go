@@ -11,23 +11,24 @@ import (
 	"kagami/messages"
 )
 
-// replicaLag tells which nodes have reached what was the end of a journal shard
-// replica.lag.time.max.ms ago: only those count as in sync.
+// replicaLag implements replica.lag.time.max.ms. A node is in sync for a journal shard if it has
+// applied everything that the shard contained that long ago.
 type replicaLag struct {
-	marks []lagMark // oldest first; of the goroutine that marks
+	marks []lagMark // oldest first; used only by the watchLag goroutine
 	due   atomic.Pointer[map[int32]uint64]
 }
 
-// lagMark is how far the shards were at a time, by what nodes told.
+// lagSample records the end of each shard at one time, as reported by heartbeats.
 type lagMark struct {
 	at   time.Time
 	ends map[int32]uint64
 }
 
-// lagMarks are kept for the time that a replica may lag.
+// lagSamples is the number of samples taken per replica.lag.time.max.ms.
 const lagMarks = 8
 
-// mark takes note of the ends of now, and has those of lag ago be due.
+// record samples the current shard ends. The newest sample that is at least lag old becomes the
+// position required to be in sync.
 func (l *replicaLag) mark(now time.Time, lag time.Duration, beats map[messages.NodeID]membership.Beat) {
 	if n := len(l.marks); n == 0 || now.Sub(l.marks[n-1].at) >= lag/lagMarks {
 		l.marks = append(l.marks, lagMark{now, shardEndsOf(beats)})
@@ -42,7 +43,7 @@ func (l *replicaLag) mark(now time.Time, lag time.Duration, beats map[messages.N
 	l.due.Store(&due)
 }
 
-// reached reports whether a node has what is due of a shard.
+// reached reports whether a heartbeat shows that its node is in sync for a shard.
 func (l *replicaLag) reached(beat membership.Beat, shard int32) bool {
 	due := l.due.Load()
 	if due == nil || (*due)[shard] == 0 {
@@ -56,7 +57,7 @@ func (l *replicaLag) reached(beat membership.Beat, shard int32) bool {
 	return false
 }
 
-// watchLag marks until the node ends.
+// watchLag samples the shard ends in the background until the node is closed.
 func (n *Node) watchLag(ctx context.Context) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})

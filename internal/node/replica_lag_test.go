@@ -11,8 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// A node is in sync while it has what was the end replica.lag.time.max.ms ago, and
-// again as soon as it has what was that long ago then.
+// A node is in sync whenever it has reached the position that was the shard's end
+// replica.lag.time.max.ms ago.
 func TestReplicaLag(t *testing.T) {
 	const lag = 800 * time.Millisecond
 	beat := func(applied uint64) membership.Beat {
@@ -28,16 +28,16 @@ func TestReplicaLag(t *testing.T) {
 	mark(0, 10, 5)
 	for range 7 {
 		mark(lag/8, 20, 5)
-		require.True(t, l.reached(beat(5), 3), "not that long yet")
+		require.True(t, l.reached(beat(5), 3), "still within the allowed lag")
 	}
 	mark(lag/8, 20, 5)
 	require.False(t, l.reached(beat(5), 3))
-	require.False(t, l.reached(membership.Beat{}, 3), "it says nothing of the shard")
-	require.True(t, l.reached(beat(10), 3), "what was the end then")
+	require.False(t, l.reached(membership.Beat{}, 3), "the heartbeat does not report the shard")
+	require.True(t, l.reached(beat(10), 3), "reached the end of one lag period ago")
 	require.True(t, l.reached(beat(20), 3))
 	require.True(t, l.reached(beat(5), 4), "a shard without messages")
 	mark(lag/8, 30, 5)
-	require.False(t, l.reached(beat(10), 3), "the end moves on")
+	require.False(t, l.reached(beat(10), 3), "the required position advances")
 	require.True(t, l.reached(beat(20), 3))
 	mark(10*lag, 30, 30)
 	require.True(t, l.reached(beat(30), 3))

@@ -8,7 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// report is what beats tell of replicas; nil in a cluster of one.
+// replicaReporter returns a function that derives a replica's status from its node's last
+// heartbeat. It returns nil in a single-node cluster.
 func (n *Node) report() func(messages.NodeID, messages.PartitionKey, int64) actors.ReplicaReport {
 	if n.journal == nil {
 		return nil
@@ -22,7 +23,6 @@ func (n *Node) report() func(messages.NodeID, messages.PartitionKey, int64) acto
 	}
 }
 
-// reportOf reads one beat.
 func reportOf(beat membership.Beat, live bool, key messages.PartitionKey, position int64) actors.ReplicaReport {
 	r := actors.ReplicaReport{Live: live, Behind: replica.NewBehindSet(beat.Extension, journalShards).Has(key)}
 	shard := journal.ShardOf(key, journalShards)
@@ -34,8 +34,9 @@ func reportOf(beat membership.Beat, live bool, key messages.PartitionKey, positi
 	return r
 }
 
-// inSync looks who is alive and which of their replicas have a hole, or lag for longer
-// than replica.lag.time.max.ms; nil in a cluster of one.
+// inSync returns a function that takes a snapshot of the in-sync replicas, or nil in a single-node
+// cluster. A replica is in sync if its node is alive, its log has no gap, and it lags by no more
+// than replica.lag.time.max.ms.
 func (n *Node) inSync() func() func(messages.NodeID, messages.PartitionKey) bool {
 	if n.journal == nil {
 		return nil

@@ -30,12 +30,12 @@ func TestReportOfABeat(t *testing.T) {
 		live bool
 		want actors.ReplicaReport
 	}{
-		"there":                 {membership.Beat{Shards: at(50)}, true, actors.ReplicaReport{Live: true, There: true}},
-		"further":               {membership.Beat{Shards: at(51)}, true, actors.ReplicaReport{Live: true, There: true}},
-		"not yet":               {membership.Beat{Shards: at(49)}, true, actors.ReplicaReport{Live: true}},
-		"says nothing of it":    {membership.Beat{}, true, actors.ReplicaReport{Live: true}},
-		"another one is behind": {membership.Beat{Shards: at(50), Extension: named(other)}, true, actors.ReplicaReport{Live: true, There: true}},
-		"it is behind":          {membership.Beat{Shards: at(50), Extension: named(other, key)}, true, actors.ReplicaReport{Live: true, Behind: true, There: true}},
+		"there":                     {membership.Beat{Shards: at(50)}, true, actors.ReplicaReport{Live: true, There: true}},
+		"further":                   {membership.Beat{Shards: at(51)}, true, actors.ReplicaReport{Live: true, There: true}},
+		"before the position":       {membership.Beat{Shards: at(49)}, true, actors.ReplicaReport{Live: true}},
+		"shard is not reported":     {membership.Beat{}, true, actors.ReplicaReport{Live: true}},
+		"another replica is behind": {membership.Beat{Shards: at(50), Extension: named(other)}, true, actors.ReplicaReport{Live: true, There: true}},
+		"replica is behind":         {membership.Beat{Shards: at(50), Extension: named(other, key)}, true, actors.ReplicaReport{Live: true, Behind: true, There: true}},
 		"its shard is behind": {membership.Beat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard})}, true,
 			actors.ReplicaReport{Live: true, Behind: true, There: true}},
 		"dead": {membership.Beat{Shards: at(50)}, false, actors.ReplicaReport{There: true}},

@@ -21,10 +21,9 @@ const (
 )
 
 // resources are the limits of this process, from which caches and buffers are sized.
-// docs/limits.md lists the shares.
 type resources struct {
 	files       int
-	memoryBytes int64 // that the Go runtime may use
+	memoryBytes int64 // memory limit of the Go runtime
 }
 
 func readResources() resources {

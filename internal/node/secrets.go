@@ -17,13 +17,16 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// secretsKeyEnv has the keys' text where no file does.
+// secretsKeyEnv names the environment variable that can hold the encryption keys instead of a
+// file.
 const secretsKeyEnv = "KAGAMI_SECRETS_KEY" //nolint:gosec // the name of a variable
 
-// secretsKeyBytesMax bounds the file of keys: a hundred of them and comments.
+// secretsKeyBytesMax limits the size of the key file. It is ample for a hundred keys with
+// comments.
 const secretsKeyBytesMax = 64 << 10
 
-// loadSecrets reads this node's keys, nil if there are none.
+// loadSecrets reads the encryption keys from file or the environment. It returns nil if neither is
+// set.
 func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, error) {
 	text, set := env(secretsKeyEnv)
 	switch {
@@ -49,13 +52,13 @@ func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, e
 	return r, nil
 }
 
-// readPrivate reads a file that nobody but its owner may.
+// readPrivate reads a file, and fails if anyone other than its owner has access to it.
 func readPrivate(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Close() }() // read only
+	defer func() { _ = f.Close() }()
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
@@ -71,12 +74,13 @@ func readPrivate(file string) ([]byte, error) {
 }
 
 // ErrSecretsKey: there are secrets that this node can't read.
-var ErrSecretsKey = errors.New("secrets of the metadata can't be read by this node")
+var ErrSecretsKey = errors.New("this node cannot decrypt secrets in the metadata")
 
-// unopenedShown is how many secrets an error names.
+// unreadableListedMax limits how many undecryptable secrets an error lists.
 const unopenedShown = 5
 
-// checkSecrets refuses to go on when the image has secrets that none of the keys opens.
+// checkSecrets fails if the metadata holds secrets that none of this node's keys can decrypt,
+// unless the operator has allowed that.
 func (n *Node) checkSecrets() error {
 	faults := n.store.Image().Unopened(n.cfg.secrets)
 	if len(faults) == 0 || config.BrokerValues(nil, n.cfg.static).Bool(config.SecretsUnreadable) {
@@ -90,12 +94,12 @@ func (n *Node) checkSecrets() error {
 	for i, f := range faults {
 		texts[i] = strings.ReplaceAll(f.Error(), "\n", "; ")
 	}
-	return fmt.Errorf("%w: %s%s. Set %s (or %s in the environment) to the keys of the other nodes; if a key is lost, %s=true starts the node without, to set those secrets again",
+	return fmt.Errorf("%w: %s%s. Set %s (or %s in the environment) to the keys of the other nodes; if a key is lost, start with %s=true and set those secrets again",
 		ErrSecretsKey, strings.Join(texts, "; "), more, config.SecretsKeyFile, secretsKeyEnv, config.SecretsUnreadable)
 }
 
-// watchSecrets tells in the log what can't be read, now and when it changes, and under
-// which keys secrets stand.
+// watchSecrets logs which secrets cannot be decrypted and which keys are in use, at startup and
+// after every change.
 func (n *Node) watchSecrets(context.Context) error {
 	told, counted := "", ""
 	cancel := n.store.Subscribe(func(d metadata.Delta) {
@@ -105,13 +109,13 @@ func (n *Node) watchSecrets(context.Context) error {
 		faults := d.New.Unopened(n.cfg.secrets)
 		text := fmt.Sprint(errors.Join(faults...))
 		if len(faults) > 0 && text != told {
-			n.log.Error("secrets can't be read by this node: the mirrors and users don't work here", zap.Errors("secrets", faults),
+			n.log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("secrets", faults),
 				zap.String("setting", config.SecretsKeyFile), zap.Strings("keys", n.cfg.secrets.IDs()))
 		}
 		told = text
 		counts := d.New.SecretCounts()
 		if now := fmt.Sprint(counts); now != counted && n.cfg.secrets != nil {
-			n.log.Info("keys of the secrets in the metadata", zap.Any("secrets", counts), zap.Strings("unused", unusedKeys(n.cfg.secrets, counts)))
+			n.log.Info("encryption keys in use for metadata secrets", zap.Any("secrets", counts), zap.Strings("unused", unusedKeys(n.cfg.secrets, counts)))
 			counted = now
 		}
 	})
@@ -119,12 +123,12 @@ func (n *Node) watchSecrets(context.Context) error {
 	return nil
 }
 
-// unusedKeys are the keys that could be taken out of the file: not the first.
+// unusedKeys returns the IDs of the keys that can be removed: those that encrypt no secret and are
+// not the primary key.
 func unusedKeys(ring *secrets.Ring, counts map[string]int) []string {
 	return slices.DeleteFunc(ring.IDs(), func(id string) bool { return id == ring.Primary() || counts[id] > 0 })
 }
 
-// sampleSecrets counts secrets by key.
 func (n *Node) sampleSecrets(s *admin.Sample) {
 	for id, count := range n.store.Image().SecretCounts() {
 		k := admin.SecretSample{Key: id, Readable: n.cfg.secrets.Has(id), Count: count}

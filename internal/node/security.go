@@ -18,7 +18,7 @@ import (
 	"kagami/messages"
 )
 
-// authorizer is who decides what clients may do, nil for nobody.
+// authorizer returns the ACL authorizer, or nil if authorization is disabled.
 func (n *Node) authorizer() broker.Authorizer {
 	v := config.BrokerValues(nil, n.cfg.static)
 	if v.String(config.AuthorizerClass) == "" {
@@ -29,7 +29,8 @@ func (n *Node) authorizer() broker.Authorizer {
 	})
 }
 
-// secureListeners adds TLS and SASL to the listeners of the settings.
+// secureListeners returns the listeners with TLS and SASL configured, and logs warnings about
+// risky settings.
 func (n *Node) secureListeners() ([]broker.Listener, error) {
 	n.warnClear()
 	out, err := secured{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.secure(n.cfg.listeners)
@@ -39,33 +40,34 @@ func (n *Node) secureListeners() ([]broker.Listener, error) {
 	return out, err
 }
 
-// warnClear tells what others can read or use, as the settings allow it.
+// warnUnprotected logs each endpoint that is reachable from the network without encryption or
+// authentication.
 func (n *Node) warnClear() {
 	for _, l := range n.cfg.listeners {
 		if l.Protocol != broker.ProtocolSSL && l.Protocol != broker.ProtocolSASLSSL && !loopback(l.Address) {
-			n.log.Warn("clients of this listener are served without encryption", zap.String("listener", l.Name), zap.String("address", l.Address))
+			n.log.Warn("listener is reachable from the network without TLS", zap.String("listener", l.Name), zap.String("address", l.Address))
 		}
 	}
 	if loopback(n.cfg.adminAddr) {
 		return
 	}
 	if n.cfg.adminSecure.config == nil {
-		n.log.Warn("the admin server is in the clear", zap.String("address", n.cfg.adminAddr))
+		n.log.Warn("admin server is reachable from the network without TLS", zap.String("address", n.cfg.adminAddr))
 	}
 	if !n.cfg.adminAsksWho() {
-		n.log.Warn("the admin server asks nobody who they are", zap.String("address", n.cfg.adminAddr))
+		n.log.Warn("admin server is reachable from the network without authentication", zap.String("address", n.cfg.adminAddr))
 	}
 }
 
-// loopback reports whether an address can be reached from this machine only, by what is
-// written: of names only localhost counts.
+// isLoopback reports whether the host of address is a loopback IP or "localhost". It does not
+// resolve names.
 func loopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	ip := net.ParseIP(host)
 	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
 }
 
-// scramUser is a user that kagami.bootstrap.scram names.
+// scramUser is the parsed value of kagami.bootstrap.scram.
 type scramUser struct {
 	mechanism  messages.ScramMechanism
 	name       string
@@ -75,7 +77,8 @@ type scramUser struct {
 
 var errScramUser = errors.New("must be SCRAM-SHA-256=[name=<user>,password=<password>] or SCRAM-SHA-512=[...]; iterations=<number> may be added")
 
-// parseScramUser reads it as kafka-storage does. Its errors don't show the password.
+// parseScramUser parses the syntax of kafka-storage --add-scram. Its errors never include the
+// password.
 func parseScramUser(text string) (scramUser, error) {
 	out := scramUser{iterations: messages.ScramIterationsMin}
 	name, rest, ok := strings.Cut(strings.TrimSpace(text), "=")
@@ -118,7 +121,7 @@ func parseScramUser(text string) (scramUser, error) {
 
 const bootstrapTimeout = time.Minute
 
-// bootstrapUser makes the first SCRAM user, while there is none.
+// bootstrapUser creates the user in kagami.bootstrap.scram if the cluster has no SCRAM users yet.
 func (n *Node) bootstrapUser(ctx context.Context) error {
 	text := config.BrokerValues(nil, n.cfg.static).String(config.BootstrapScram)
 	if text == "" || len(n.store.Image().ScramUsers()) > 0 {
@@ -136,7 +139,7 @@ func (n *Node) bootstrapUser(ctx context.Context) error {
 	defer cancel()
 	out := n.controller.Submit(ctx, n.self("bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
 	if err := errors.Join(out.Err, itemErrors(out.Items)); err != nil {
-		return fmt.Errorf("make the first SCRAM user: %w", err)
+		return fmt.Errorf("create the first SCRAM user: %w", err)
 	}
 	return nil
 }

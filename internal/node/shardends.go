@@ -9,19 +9,20 @@ import (
 	"kagami/messages"
 )
 
-// inSyncWithin is how long ago the end of a journal shard may have been that a node
-// has reached to count as in sync for leaderships. Beats come four times a second.
+// leaderLagMax is how far a node may trail the journal and still be given leaderships. It spans
+// four heartbeats at the default interval.
 const inSyncWithin = time.Second
 
-// shardEnds remembers how far the journal shards were, by what nodes told.
+// journalProgress keeps the last two samples of the journal shards' ends, as reported by
+// heartbeats.
 type shardEnds struct {
-	looked        time.Time // when newer was made
+	looked        time.Time // time of the latest sample
 	before, newer map[int32]uint64
 	sets          replicaSets
 }
 
-// lagging are the nodes that haven't reached what was the end inSyncWithin ago, or
-// that don't serve yet, in order.
+// lagging returns the sorted IDs of the nodes that are still starting or trail the journal by more
+// than leaderLagMax.
 func (e *shardEnds) lagging(now time.Time, beats map[messages.NodeID]membership.Beat) []messages.NodeID {
 	ends := shardEndsOf(beats)
 	switch {
@@ -45,7 +46,7 @@ func (e *shardEnds) lagging(now time.Time, beats map[messages.NodeID]membership.
 	return out
 }
 
-// shardEndsOf is how far the shards are by what nodes tell.
+// shardEndsOf returns, for each shard, the highest sequence number that any node has applied.
 func shardEndsOf(beats map[messages.NodeID]membership.Beat) map[int32]uint64 {
 	ends := map[int32]uint64{}
 	for _, b := range beats {

@@ -11,29 +11,29 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// leaveTimeout bounds how long a node that ends waits until others lead what it
-// led; after it they take over as from a dead one.
+// leaveTimeout bounds the leadership handover at shutdown. After it, the peers take over as they
+// would after a crash.
 const leaveTimeout = 4 * time.Second
 
-// leaveLook is the longest wait between two looks at what it still leads.
+// leavePollInterval is the longest pause between two checks of the handover's progress.
 const leaveLook = 100 * time.Millisecond
 
-// staying are the live nodes that aren't about to end.
+// activeNodes returns the live nodes that are not shutting down.
 func (n *Node) staying() []messages.NodeID {
 	return slices.DeleteFunc(n.members.Live(), n.members.Leaving)
 }
 
-// beReady says that this node serves, and what is the first thing at its end.
+// announceReady makes this node eligible for leadership. It is the last startup step, so that
+// leave is the first step of Close.
 func (n *Node) beReady(context.Context) error {
 	n.members.Serve()
 	n.defers(n.leave)
 	return nil
 }
 
-// leave has the other nodes take over: it tells by its beats that it is about to end,
-// the controller, which passes on if this was it, moves the leaderships, and clients
-// are told while this node still answers. Without it they would wait for the end of
-// this node to be noticed.
+// leave performs a controlled shutdown. The node announces it in its heartbeats and keeps serving
+// until the controller role and its leaderships have moved. Clients are thus redirected without
+// waiting for a heartbeat timeout.
 func (n *Node) leave(ctx context.Context) error {
 	if n.journal == nil || len(n.staying()) < 2 {
 		return nil
@@ -46,23 +46,24 @@ func (n *Node) leave(ctx context.Context) error {
 		img := n.store.Image()
 		left := leadable(img, n.cfg.NodeID, n.staying(), n.inSync()())
 		if len(n.staying()) == 0 {
-			return nil // all end together
+			return nil // the whole cluster is shutting down
 		}
 		if left == 0 && img.Controller() != n.cfg.NodeID {
-			n.log.Info("other nodes lead what this one led", zap.Duration("after", n.clock.Now().Sub(began)))
+			n.log.Info("handed over leadership to other nodes", zap.Duration("after", n.clock.Now().Sub(began)))
 			return nil
 		}
 		waiting, stop := context.WithTimeout(ctx, leaveLook)
-		_ = n.store.WaitFor(waiting, img.Offset()+1) // a later look finds what the error was about
+		_ = n.store.WaitFor(waiting, img.Offset()+1) // a timeout only leads to the next check
 		stop()
 		if ctx.Err() != nil {
-			n.log.Warn("this node ends before all that it leads is led by others", zap.Int("partitions", left), zap.Duration("after", n.clock.Now().Sub(began)))
+			n.log.Warn("leadership handover timed out, shutting down anyway", zap.Int("partitions", left), zap.Duration("after", n.clock.Now().Sub(began)))
 			return nil
 		}
 	}
 }
 
-// leadable is how many partitions that a node leads one of the others could.
+// transferableLeaders counts the partitions led by node that have an in-sync replica on one of
+// others.
 func leadable(img *metadata.Image, node messages.NodeID, others []messages.NodeID, whole func(messages.NodeID, messages.PartitionKey) bool) int {
 	count := 0
 	for _, t := range img.Topics() {

@@ -20,8 +20,8 @@ func TestLeadable(t *testing.T) {
 	}
 	d, err := metadata.EmptyImage().Apply(7, records)
 	require.NoError(t, err)
-	// t0 can go to 2; t1 has no other replica; t2's is behind; t3's isn't there; t4
-	// isn't led by node 1.
+	// Only t0 can move. t1 has no follower, t2's follower is out of sync, t3's follower is down,
+	// and node 1 does not lead t4.
 	whole := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
 	require.Equal(t, 1, leadable(d.New, 1, []messages.NodeID{1, 2, 3}, whole))
 	require.Equal(t, 0, leadable(d.New, 1, []messages.NodeID{1}, whole))

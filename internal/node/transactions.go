@@ -19,8 +19,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// startTxns starts the coordinators of transactions, which follow the replicas, and
-// what nodes ask of one another for them.
+// startTxns starts the transaction coordinators and serves the transaction requests of other
+// nodes.
 func (n *Node) startTxns(ctx context.Context) error {
 	ids := &txnProducerIDs{node: n}
 	n.markers = &actors.TxnMarkers{
@@ -67,7 +67,8 @@ func (n *Node) startTxns(ctx context.Context) error {
 	return nil
 }
 
-// sampleTxns counts transactional ids by state; no state while a coordinator loads.
+// sampleTxns counts transactional IDs by state. The states are omitted while a coordinator is
+// loading.
 func (n *Node) sampleTxns(s *admin.Sample) {
 	ctx, cancel := context.WithTimeoutCause(context.Background(), groupSampleLimit, messages.ErrTimedOut)
 	defer cancel()
@@ -82,8 +83,9 @@ func (n *Node) sampleTxns(s *admin.Sample) {
 	}
 }
 
-// txnProducerIDs hands out this node's block of producer ids for transactional ids.
-// The mutex is held while a new block is fetched: everybody waits for the same one.
+// txnProducerIDs hands out producer IDs to transaction coordinators from a block allocated by the
+// controller. The mutex is held during an allocation, so that concurrent callers share the new
+// block.
 type txnProducerIDs struct {
 	node      *Node
 	mu        sync.Mutex
@@ -92,7 +94,7 @@ type txnProducerIDs struct {
 
 const (
 	txnIDBlock = 1000
-	txnIDsEach = 5 // to a coordinator at a time
+	txnIDsEach = 5 // IDs given to a coordinator per call
 )
 
 func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
@@ -104,7 +106,7 @@ func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
 			return nil, fmt.Errorf("allocate producer ids: %w", err)
 		}
 		if len(out.Items) != 1 || out.Items[0].Count <= 0 {
-			return nil, fmt.Errorf("allocate producer ids: controller answered %d items", len(out.Items))
+			return nil, fmt.Errorf("allocate producer ids: controller returned %d items", len(out.Items))
 		}
 		p.next = out.Items[0].FirstProducerID
 		p.end = p.next + int64(out.Items[0].Count)
@@ -116,18 +118,19 @@ func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
 	return ids, nil
 }
 
-// transactions are the coordinators, for the broker.
+// brokerTxns gives the broker access to the transaction coordinators.
 type transactions struct {
 	*actors.Txns
 	node *Node
 }
 
-// WriteMarkers writes into partitions of this node.
+// WriteMarkers appends transaction markers to partitions that this node leads.
 func (t transactions) WriteMarkers(ctx context.Context, markers []txns.Marker) []error {
 	return t.node.markers.Write(ctx, markers)
 }
 
-// Join asks the coordinator wherever it is.
+// Join adds partitions to a transaction, forwarding the request if another node is its
+// coordinator.
 func (t transactions) Join(ctx context.Context, req txns.Add) *txns.Added {
 	n := t.node
 	img := n.store.Image()
@@ -144,7 +147,7 @@ func (t transactions) Join(ctx context.Context, req txns.Add) *txns.Added {
 	}
 	reply, err := n.bus.Request(ctx, n.bus.NodeTxnJoin(leader), encodeJoin(req))
 	if err != nil {
-		return &txns.Added{Err: fmt.Errorf("%w: ask node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err)}
+		return &txns.Added{Err: fmt.Errorf("%w: forward to node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err)}
 	}
 	return decodeJoined(reply)
 }
@@ -154,11 +157,11 @@ func (t transactions) joined(ctx context.Context, req txns.Add) *txns.Added {
 	if out, ok := a.(*txns.Added); ok {
 		return out
 	}
-	return &txns.Added{Err: fmt.Errorf("%w: answered %T", messages.ErrInvalidRequest, a)}
+	return &txns.Added{Err: fmt.Errorf("%w: unexpected response %T", messages.ErrInvalidRequest, a)}
 }
 
-// Between nodes go the bodies of AddPartitionsToTxn 5, with one transaction, and of
-// WriteTxnMarkers 2.
+// Nodes exchange the bodies of Kafka's AddPartitionsToTxn (with a single transaction) and
+// WriteTxnMarkers requests in these versions.
 const (
 	joinVersion    = 5
 	markersVersion = 2
@@ -178,7 +181,7 @@ func encodeJoin(req txns.Add) []byte {
 	return r.AppendTo(nil)
 }
 
-// answerJoin takes partitions for a producer from another node.
+// handleAddPartitions handles an AddPartitionsToTxn request that another node forwarded.
 func (n *Node) answerJoin(ctx context.Context, body []byte) []byte {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.Version = joinVersion
@@ -214,7 +217,7 @@ func decodeJoined(body []byte) *txns.Added {
 	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
 	resp.Version = joinVersion
 	if err := resp.ReadFrom(body); err != nil {
-		return &txns.Added{Err: fmt.Errorf("%w: read answer: %w", messages.ErrCoordinatorNotAvailable, err)}
+		return &txns.Added{Err: fmt.Errorf("%w: decode response: %w", messages.ErrCoordinatorNotAvailable, err)}
 	}
 	if resp.ErrorCode != 0 {
 		return &txns.Added{Err: txnError(resp.ErrorCode)}
@@ -230,19 +233,20 @@ func decodeJoined(body []byte) *txns.Added {
 	return out
 }
 
-// writeMarkers has a node write markers.
+// writeMarkers sends transaction markers to the node that leads their partitions. It returns one
+// result per partition.
 func (n *Node) writeMarkers(ctx context.Context, to messages.NodeID, markers []txns.Marker) ([]error, error) {
 	if to == n.cfg.NodeID {
 		return n.markers.Write(ctx, markers), nil
 	}
 	reply, err := n.bus.Request(ctx, n.bus.NodeTxnMarkers(to), encodeMarkers(markers))
 	if err != nil {
-		return nil, fmt.Errorf("markers to node %d: %w", to, err)
+		return nil, fmt.Errorf("send markers to node %d: %w", to, err)
 	}
 	resp := kmsg.NewPtrWriteTxnMarkersResponse()
 	resp.Version = markersVersion
 	if err := resp.ReadFrom(reply); err != nil {
-		return nil, fmt.Errorf("markers to node %d: read answer: %w", to, err)
+		return nil, fmt.Errorf("send markers to node %d: decode response: %w", to, err)
 	}
 	var errs []error
 	for _, m := range resp.Markers {
@@ -271,14 +275,14 @@ func encodeMarkers(markers []txns.Marker) []byte {
 	return req.AppendTo(nil)
 }
 
-// answerMarkers writes what a coordinator on another node sends.
+// handleWriteMarkers writes the markers sent by a coordinator on another node.
 func (n *Node) answerMarkers(ctx context.Context, body []byte) []byte {
 	req := kmsg.NewPtrWriteTxnMarkersRequest()
 	req.Version = markersVersion
 	resp := kmsg.NewPtrWriteTxnMarkersResponse()
 	resp.Version = markersVersion
 	if err := req.ReadFrom(body); err != nil {
-		return resp.AppendTo(nil) // no answer per partition: the coordinator tries again
+		return resp.AppendTo(nil) // an empty response makes the coordinator retry
 	}
 	var markers []txns.Marker
 	for _, rm := range req.Markers {
@@ -299,8 +303,8 @@ func (n *Node) answerMarkers(ctx context.Context, body []byte) []byte {
 	return resp.AppendTo(nil)
 }
 
-// txnErrors are the refusals that keep their meaning between nodes; any other is one
-// that passes.
+// txnErrors lists the errors that keep their identity between nodes. Any other error becomes a
+// retriable timeout.
 var txnErrors = []struct {
 	is   error
 	code int16
@@ -340,8 +344,8 @@ func txnError(code int16) error {
 	}
 	for _, e := range txnErrors {
 		if e.code == code {
-			return fmt.Errorf("another node: %w", e.is)
+			return fmt.Errorf("remote node: %w", e.is)
 		}
 	}
-	return fmt.Errorf("another node: code %d: %w", code, messages.ErrTimedOut)
+	return fmt.Errorf("remote node: error code %d: %w", code, messages.ErrTimedOut)
 }
