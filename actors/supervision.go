@@ -60,9 +60,9 @@ func restartDelay(failures int) time.Duration {
 	return d
 }
 
-// askFailed is sent to who asked for what an actor panicked on: it would wait
+// RequestFailed is sent to who asked for what an actor panicked on: it would wait
 // for ever.
-type askFailed struct{ err error }
+type RequestFailed struct{ Err error }
 
 // errPanicked: the actor panicked on the message and is restarted.
 var errPanicked = errors.New("actor panicked")
@@ -80,7 +80,7 @@ func recovering(log *zap.Logger) actor.ReceiverMiddleware {
 						zap.Any("reason", reason),
 						zap.ByteString("stack", debug.Stack()))
 					if env.Sender != nil {
-						c.ActorSystem().Root.Send(env.Sender, askFailed{err: fmt.Errorf("%w on %T", errPanicked, env.Message)})
+						c.ActorSystem().Root.Send(env.Sender, RequestFailed{Err: fmt.Errorf("%w on %T", errPanicked, env.Message)})
 					}
 					panic(reason)
 				}
@@ -110,7 +110,7 @@ func ending() actor.ReceiverMiddleware {
 			default:
 				if over {
 					if env.Sender != nil {
-						c.ActorSystem().Root.Send(env.Sender, askFailed{err: errEnding})
+						c.ActorSystem().Root.Send(env.Sender, RequestFailed{Err: errEnding})
 					}
 					return
 				}
@@ -120,11 +120,17 @@ func ending() actor.ReceiverMiddleware {
 	}
 }
 
-// props are the properties that every actor of a node has: an unbounded mailbox
+// Props are the properties that every actor of a node has: an unbounded mailbox
 // (flow control is by credits), a log of panics, and restarts with a backoff. Each
 // actor needs props of its own.
-func props(c clock.Clock, log *zap.Logger, make actor.Producer) *actor.Props {
+func Props(c clock.Clock, log *zap.Logger, make actor.Producer) *actor.Props {
 	return actor.PropsFromProducer(make,
 		actor.WithReceiverMiddleware(recovering(log), ending()),
 		actor.WithSupervisor(backoffStrategy{clock: c}))
+}
+
+// SendAfter sends message to the calling actor after d, unless stop is called first.
+func SendAfter(c actor.Context, clk clock.Clock, d time.Duration, message any) (stop func() bool) {
+	root, self := c.ActorSystem().Root, c.Self()
+	return clk.AfterFunc(d, func() { root.Send(self, message) })
 }

@@ -48,8 +48,8 @@ func TestPanicIsLoggedAndRestarted(t *testing.T) {
 				c.Respond(starts)
 			}
 		}
-		child := props(clock.Wall{}, zap.New(core), func() actor.Actor { return actor.ReceiveFunc(receive) })
-		parent := props(clock.Wall{}, zap.NewNop(), func() actor.Actor {
+		child := Props(clock.Wall{}, zap.New(core), func() actor.Actor { return actor.ReceiveFunc(receive) })
+		parent := Props(clock.Wall{}, zap.NewNop(), func() actor.Actor {
 			var pid *actor.PID
 			return actor.ReceiveFunc(func(c actor.Context) {
 				switch c.Message().(type) {
@@ -96,10 +96,10 @@ func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 			})
 		}
 		spawned := 0
-		pid := system.Root.Spawn(props(clock.Wall{}, zap.NewNop(), func() actor.Actor {
+		pid := system.Root.Spawn(Props(clock.Wall{}, zap.NewNop(), func() actor.Actor {
 			return actor.ReceiveFunc(func(c actor.Context) {
 				if _, ok := c.Message().(string); ok {
-					c.Spawn(props(clock.Wall{}, zap.NewNop(), child))
+					c.Spawn(Props(clock.Wall{}, zap.NewNop(), child))
 					spawned++
 				}
 			})
@@ -119,7 +119,7 @@ func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 		}
 		if a, err := asked.Result(); err != nil {
 			t.Fatal(err)
-		} else if _, ok := a.(askFailed); !ok {
+		} else if _, ok := a.(RequestFailed); !ok {
 			t.Errorf("answer %v, want askFailed", a)
 		}
 		system.Shutdown()

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"net"
 
-	"kagami/actors"
+	"kagami/actors/coordinator"
+	"kagami/actors/mirroring"
+	"kagami/actors/partition"
 	"kagami/broker"
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
@@ -41,9 +43,9 @@ func (i images) WaitFor(ctx context.Context, offset int64) error {
 
 // brokerMirrors gives the broker access to the mirroring actors.
 type mirrors struct {
-	*actors.Node
+	*mirroring.Node
 	replicas *replica.Replicas
-	states   actors.StateClient
+	states   coordinator.Client
 	clock    clock.Clock
 }
 
@@ -58,7 +60,7 @@ func (m mirrors) WriteMirrorStates(ctx context.Context, mirror string, body []by
 // Describe lists the partitions of a mirror that this node leads.
 func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPartition, error) {
 	var out []broker.MirrorPartition
-	m.Partitions.Range(func(h *actors.PartitionHandle) bool {
+	m.Partitions.Range(func(h *partition.Handle) bool {
 		if h.Mirror != mirror {
 			return true
 		}
@@ -98,7 +100,7 @@ func (n *Node) brokerDeps() broker.Deps {
 	m := mirrors{Node: n.mirroring, replicas: n.replicas, states: n.mirroring.States(), clock: n.clock}
 	return broker.Deps{
 		Partitions: partitions{n.replicas}, Images: images{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: m,
-		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: transactions{Txns: n.txns, node: n},
+		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: transactions{Coordinator: n.txns, node: n},
 		Authorizer: n.authorizer(), Quarantine: n.quarantine,
 	}
 }

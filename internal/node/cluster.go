@@ -12,7 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/actors"
+	"kagami/actors/controller"
 	"kagami/cluster/bus"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/stream"
@@ -353,14 +353,14 @@ const dutyInterval = 250 * time.Millisecond
 
 // controllerPeers connects the controller to the rest of the cluster. It returns nil in a
 // single-node cluster.
-func (n *Node) others() *actors.ControllerOthers {
+func (n *Node) others() *controller.Peers {
 	if n.journal == nil {
 		return nil
 	}
-	return &actors.ControllerOthers{
+	return &controller.Peers{
 		Candidate: n.candidate, WaitFor: n.store.WaitFor, Interval: dutyInterval,
 		Remote: func(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
-			return actors.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
+			return controller.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
 				answer, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
 				if errors.Is(err, bus.ErrNoResponders) {
 					err = fmt.Errorf("%w: %w", messages.ErrNotController, err) // the command was not delivered, so a retry is safe
@@ -379,7 +379,7 @@ func (n *Node) candidate() bool {
 	if incumbent == messages.NoNode {
 		awaited = n.formed.Founder
 	}
-	return actors.ControllerView{
+	return controller.Candidacy{
 		Node: n.cfg.NodeID, Founder: n.formed.Founder, On: n.formed.On, HasLog: n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
 		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Left: n.members.Leaving(incumbent), Live: n.staying(),

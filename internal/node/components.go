@@ -1,7 +1,8 @@
 package node
 
 import (
-	"kagami/actors"
+	"kagami/actors/controller"
+	"kagami/actors/mirroring"
 	"kagami/admin"
 	"kagami/cluster/bus"
 	"kagami/cluster/journal/stream"
@@ -16,8 +17,8 @@ type Components struct {
 	Store           *metadata.Store
 	MetadataReplica *replica.Replica
 	Replicas        *replica.Replicas
-	Controller      *actors.Controller
-	Mirroring       *actors.Node
+	Controller      *controller.Controller
+	Mirroring       *mirroring.Node
 	Members         *membership.Membership
 	Bus             *bus.Bus
 	Streams         *stream.Streams

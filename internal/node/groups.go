@@ -4,7 +4,9 @@ import (
 	"context"
 	"time"
 
-	"kagami/actors"
+	"kagami/actors/group"
+	"kagami/actors/shard"
+	"kagami/actors/share"
 	"kagami/admin"
 	"kagami/cluster/replica"
 	"kagami/messages"
@@ -13,9 +15,9 @@ import (
 
 // startGroups starts the consumer group and share group coordinators.
 func (n *Node) startGroups(ctx context.Context) error {
-	n.groups = actors.NewGroups(ctx, actors.GroupsConfig{
+	n.groups = group.New(ctx, group.Config{
 		System: n.system, Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
-		Replica: func(tp messages.TopicPartition) (actors.StateReplica, error) {
+		Replica: func(tp messages.TopicPartition) (shard.Replica, error) {
 			r, err := n.replicas.Get(tp)
 			if err != nil {
 				return nil, err
@@ -25,9 +27,9 @@ func (n *Node) startGroups(ctx context.Context) error {
 	})
 	n.groupsNow.Store(n.groups)
 	n.defers(func(context.Context) error { return n.groups.Close() })
-	n.shares = actors.NewShareGroups(ctx, actors.ShareGroupsConfig{
+	n.shares = share.New(ctx, share.Config{
 		System: n.system, Node: n.cfg.NodeID, Groups: n.groups, Bus: n.bus, Image: n.store.Image, Submit: n.controller.Submit, Clock: n.clock, Log: n.log,
-		Replica: func(tp messages.TopicPartition) (actors.StateReplica, error) {
+		Replica: func(tp messages.TopicPartition) (shard.Replica, error) {
 			r, err := n.replicas.Get(tp)
 			if err != nil {
 				return nil, err

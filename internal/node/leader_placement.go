@@ -6,7 +6,7 @@ import (
 	"iter"
 	"slices"
 
-	"kagami/actors"
+	"kagami/actors/controller"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
 	"kagami/messages"
@@ -52,7 +52,7 @@ func (n *Node) duty(img *metadata.Image) messages.Command {
 	if n.placed == seen {
 		return nil
 	}
-	if !actors.PlacementDue(img, cmd, n.cfg.NodeID, n.cfg.static) {
+	if !controller.PlacementDue(img, cmd, n.cfg.NodeID, n.cfg.static) {
 		n.placed = seen
 		return nil
 	}

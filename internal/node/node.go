@@ -14,6 +14,14 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors"
+	"kagami/actors/cleaner"
+	"kagami/actors/controller"
+	"kagami/actors/group"
+	"kagami/actors/mirror"
+	"kagami/actors/mirroring"
+	"kagami/actors/partition"
+	"kagami/actors/share"
+	"kagami/actors/txn"
 	"kagami/admin"
 	"kagami/broker"
 	"kagami/cluster/bus"
@@ -54,15 +62,15 @@ type Node struct {
 	members      *membership.Membership
 	replicas     *replica.Replicas
 	system       *actors.System
-	controller   *actors.Controller
-	mirroring    *actors.Node
-	groups       *actors.Groups
-	groupsNow    atomic.Pointer[actors.Groups] // for queries that arrive during startup
-	shares       *actors.ShareGroups
-	sharesNow    atomic.Pointer[actors.ShareGroups]
-	markers      *actors.TxnMarkers
-	txns         *actors.Txns
-	cleaner      *actors.Cleaner
+	controller   *controller.Controller
+	mirroring    *mirroring.Node
+	groups       *group.Coordinator
+	groupsNow    atomic.Pointer[group.Coordinator] // for queries that arrive during startup
+	shares       *share.Coordinator
+	sharesNow    atomic.Pointer[share.Coordinator]
+	markers      *txn.MarkerWriter
+	txns         *txn.Coordinator
+	cleaner      *cleaner.Cleaner
 	rpc          *bus.ActorRPC
 	broker       *broker.Server
 	admin        *admin.Server
@@ -232,7 +240,7 @@ func (n *Node) startController(ctx context.Context) error {
 	n.system = actors.NewSystem(n.log)
 	n.defers(func(context.Context) error { n.system.Shutdown(); return nil })
 	var err error
-	n.controller, err = actors.NewController(ctx, n.system, actors.ControllerOptions{
+	n.controller, err = controller.New(ctx, n.system, controller.Options{
 		Node: n.cfg.NodeID, ClusterID: n.clusterID, Store: n.store, Claim: n.metaReplica.Claim,
 		Live: n.staying, Static: n.cfg.static, Secrets: n.cfg.secrets, Others: n.others(), Clock: n.clock, Logger: n.log,
 	})
@@ -258,7 +266,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	if n.streams != nil {
 		appendBytesMax = n.streams.AppendBytesMax()
 	}
-	n.mirroring = actors.NewNode(ctx, actors.NodeConfig{
+	n.mirroring = mirroring.NewNode(ctx, mirroring.Config{
 		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.resources.diskParallel(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.resources.bufferBytes()), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
@@ -391,8 +399,8 @@ func (n *Node) serve(ctx context.Context) error {
 func (n *Node) sample() admin.Sample {
 	s := admin.Sample{
 		States: map[messages.State]int{}, RefreshErrors: n.mirroring.Mirrors.RefreshErrors(), Groups: n.groupSample(),
-		ConfigErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncTopicConfigs), GroupErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncGroups),
-		ShareErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncShareGroups), ACLErrors: n.mirroring.Mirrors.SyncErrors(actors.SyncACLs),
+		ConfigErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncTopicConfigs), GroupErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncGroups),
+		ShareErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncShareGroups), ACLErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncACLs),
 	}
 	s.OffsetSyncAges = n.mirroring.Mirrors.OffsetSyncAges()
 	n.sampleTraffic(&s)
@@ -411,7 +419,7 @@ func (n *Node) sample() admin.Sample {
 	for mirror, h := range n.mirroring.MirrorHealth() {
 		s.Health = append(s.Health, admin.HealthSample{Mirror: mirror, Active: h.Current+h.Unknown > 0, SourceUp: h.SourceUp, RPO: h.RPO, Stalled: h.Stalled})
 	}
-	n.mirroring.Partitions.Range(func(h *actors.PartitionHandle) bool {
+	n.mirroring.Partitions.Range(func(h *partition.Handle) bool {
 		state := h.Status().State
 		s.States[state]++
 		if state == messages.StateMirroring {

@@ -1,7 +1,7 @@
 package node
 
 import (
-	"kagami/actors"
+	"kagami/actors/partition"
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
@@ -10,21 +10,21 @@ import (
 
 // replicaReporter returns a function that derives a replica's status from its node's last
 // heartbeat. It returns nil in a single-node cluster.
-func (n *Node) report() func(messages.NodeID, messages.PartitionKey, int64) actors.ReplicaReport {
+func (n *Node) report() func(messages.NodeID, messages.PartitionKey, int64) partition.ReplicaReport {
 	if n.journal == nil {
 		return nil
 	}
-	return func(id messages.NodeID, key messages.PartitionKey, position int64) actors.ReplicaReport {
+	return func(id messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport {
 		beat, _, ok := n.members.Beat(id)
 		if !ok {
-			return actors.ReplicaReport{}
+			return partition.ReplicaReport{}
 		}
 		return reportOf(beat, n.members.IsLive(id), key, position)
 	}
 }
 
-func reportOf(beat membership.Beat, live bool, key messages.PartitionKey, position int64) actors.ReplicaReport {
-	r := actors.ReplicaReport{Live: live, Behind: replica.NewBehindSet(beat.Extension, journalShards).Has(key)}
+func reportOf(beat membership.Beat, live bool, key messages.PartitionKey, position int64) partition.ReplicaReport {
+	r := partition.ReplicaReport{Live: live, Behind: replica.NewBehindSet(beat.Extension, journalShards).Has(key)}
 	shard := journal.ShardOf(key, journalShards)
 	for _, s := range beat.Shards {
 		if s.Shard == shard {

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"testing"
 
-	"kagami/actors"
+	"kagami/actors/partition"
 	"kagami/cluster/journal"
 	"kagami/cluster/membership"
 	"kagami/messages"
@@ -28,17 +28,17 @@ func TestReportOfABeat(t *testing.T) {
 	for name, row := range map[string]struct {
 		beat membership.Beat
 		live bool
-		want actors.ReplicaReport
+		want partition.ReplicaReport
 	}{
-		"there":                     {membership.Beat{Shards: at(50)}, true, actors.ReplicaReport{Live: true, There: true}},
-		"further":                   {membership.Beat{Shards: at(51)}, true, actors.ReplicaReport{Live: true, There: true}},
-		"before the position":       {membership.Beat{Shards: at(49)}, true, actors.ReplicaReport{Live: true}},
-		"shard is not reported":     {membership.Beat{}, true, actors.ReplicaReport{Live: true}},
-		"another replica is behind": {membership.Beat{Shards: at(50), Extension: named(other)}, true, actors.ReplicaReport{Live: true, There: true}},
-		"replica is behind":         {membership.Beat{Shards: at(50), Extension: named(other, key)}, true, actors.ReplicaReport{Live: true, Behind: true, There: true}},
+		"there":                     {membership.Beat{Shards: at(50)}, true, partition.ReplicaReport{Live: true, There: true}},
+		"further":                   {membership.Beat{Shards: at(51)}, true, partition.ReplicaReport{Live: true, There: true}},
+		"before the position":       {membership.Beat{Shards: at(49)}, true, partition.ReplicaReport{Live: true}},
+		"shard is not reported":     {membership.Beat{}, true, partition.ReplicaReport{Live: true}},
+		"another replica is behind": {membership.Beat{Shards: at(50), Extension: named(other)}, true, partition.ReplicaReport{Live: true, There: true}},
+		"replica is behind":         {membership.Beat{Shards: at(50), Extension: named(other, key)}, true, partition.ReplicaReport{Live: true, Behind: true, There: true}},
 		"its shard is behind": {membership.Beat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard})}, true,
-			actors.ReplicaReport{Live: true, Behind: true, There: true}},
-		"dead": {membership.Beat{Shards: at(50)}, false, actors.ReplicaReport{There: true}},
+			partition.ReplicaReport{Live: true, Behind: true, There: true}},
+		"dead": {membership.Beat{Shards: at(50)}, false, partition.ReplicaReport{There: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := reportOf(row.beat, row.live, key, journal.At(50, 3)); got != row.want {

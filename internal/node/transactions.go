@@ -9,7 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/actors"
+	"kagami/actors/shard"
+	"kagami/actors/txn"
 	"kagami/admin"
 	"kagami/cluster/bus"
 	"kagami/cluster/replica"
@@ -23,9 +24,9 @@ import (
 // nodes.
 func (n *Node) startTxns(ctx context.Context) error {
 	ids := &txnProducerIDs{node: n}
-	n.markers = &actors.TxnMarkers{
+	n.markers = &txn.MarkerWriter{
 		Clock: n.clock,
-		Replica: func(tp messages.TopicPartition) (actors.MarkedReplica, error) {
+		Replica: func(tp messages.TopicPartition) (txn.MarkerReplica, error) {
 			r, err := n.replicas.Leading(tp, messages.TopicID{})
 			if err != nil {
 				return nil, err
@@ -34,10 +35,10 @@ func (n *Node) startTxns(ctx context.Context) error {
 		},
 		Offsets: n.groups.EndTxn,
 	}
-	n.txns = actors.NewTxns(ctx, actors.TxnsConfig{
+	n.txns = txn.New(ctx, txn.Config{
 		System: n.system, Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
 		ProducerIDs: ids.take, WriteMarkers: n.writeMarkers,
-		Replica: func(tp messages.TopicPartition) (actors.StateReplica, error) {
+		Replica: func(tp messages.TopicPartition) (shard.Replica, error) {
 			r, err := n.replicas.Get(tp)
 			if err != nil {
 				return nil, err
@@ -120,7 +121,7 @@ func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
 
 // brokerTxns gives the broker access to the transaction coordinators.
 type transactions struct {
-	*actors.Txns
+	*txn.Coordinator
 	node *Node
 }
 
@@ -198,7 +199,7 @@ func (n *Node) answerJoin(ctx context.Context, body []byte) []byte {
 			add.Partitions = append(add.Partitions, messages.TopicPartition{Topic: rt.Topic, Partition: p})
 		}
 	}
-	out := transactions{Txns: n.txns, node: n}.joined(ctx, add)
+	out := transactions{Coordinator: n.txns, node: n}.joined(ctx, add)
 	if out.Err != nil {
 		resp.ErrorCode = txnErrorCode(out.Err)
 		return resp.AppendTo(nil)

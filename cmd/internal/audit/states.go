@@ -3,7 +3,7 @@ package audit
 import (
 	"fmt"
 
-	"kagami/actors"
+	"kagami/actors/coordinator"
 	"kagami/fsm/mirrorstate"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -43,7 +43,7 @@ func (s *states) take(b []byte) ([]Event, error) {
 		if err != nil {
 			return out, err
 		}
-		r, err := actors.DecodeStateRecord(rec)
+		r, err := coordinator.DecodeStateRecord(rec)
 		if err != nil {
 			out = append(out, s.damaged(rec, r.Mirror, err)...)
 			continue

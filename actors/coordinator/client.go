@@ -1,0 +1,228 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"kagami/actors"
+	"kagami/cluster/bus"
+	"kagami/fsm"
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+// Client asks the coordinator of a mirror, wherever it is, with bodies of
+// the KIP's requests. [NewStateClient] makes one over the bus.
+type Client interface {
+	ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
+	WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
+}
+
+// busRequester is what a StateClient needs of the bus. *cluster.Bus is one.
+type busRequester interface {
+	MirrorRead(shard, epoch int32) string
+	MirrorWrite(shard, epoch int32) string
+	Request(ctx context.Context, subject string, payload []byte) ([]byte, error)
+}
+
+// busStates finds a mirror's shard by the image's __mirror_state.
+type busStates struct {
+	bus   busRequester
+	image func() *metadata.Image
+	clock clock.Clock
+}
+
+// NewClient asks coordinators over the bus, those that image names: one that
+// was succeeded is never asked, and not waited for. While there is no __mirror_state
+// errors wrap messages.ErrCoordinatorNotAvailable, while nobody serves a shard under the
+// image's epoch, or another image comes, messages.ErrNotCoordinator.
+func NewClient(bus busRequester, image func() *metadata.Image, c clock.Clock) Client {
+	return busStates{bus: bus, image: image, clock: c}
+}
+
+// ReadMirrorStates is described at [StateClient].
+func (b busStates) ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
+	return b.ask(ctx, mirror, b.bus.MirrorRead, body)
+}
+
+// WriteMirrorStates is described at [StateClient].
+func (b busStates) WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
+	return b.ask(ctx, mirror, b.bus.MirrorWrite, body)
+}
+
+func (b busStates) ask(ctx context.Context, mirror string, subject func(shard, epoch int32) string, body []byte) ([]byte, error) {
+	t := b.image().Topic(messages.MirrorStateTopic)
+	if t == nil || len(t.Partitions) == 0 {
+		return nil, fmt.Errorf("%s doesn't exist yet: %w", messages.MirrorStateTopic, messages.ErrCoordinatorNotAvailable)
+	}
+	shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
+	epoch := t.Partitions[shard].LeaderEpoch
+	still := func() bool {
+		now := b.image().Topic(messages.MirrorStateTopic)
+		return now != nil && int(shard) < len(now.Partitions) && now.Partitions[shard].LeaderEpoch == epoch
+	}
+	out, err := actors.RequestWhile(ctx, b.clock, still, fmt.Errorf("%w: another node has become it", messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
+		return b.bus.Request(ctx, subject(shard, epoch), body)
+	})
+	if errors.Is(err, bus.ErrNoResponders) {
+		err = fmt.Errorf("%w: %w", messages.ErrNotCoordinator, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("ask coordinator of mirror %s: %w", mirror, err)
+	}
+	return out, nil
+}
+
+// Read requests the stored state of one partition.
+type Read struct {
+	Partition messages.TopicPartition
+	Created   int64 // metadata offset at which the topic was created; 0 skips the check
+	// Epoch and Number are the leader epoch and write number of the partition's leader, which fence
+	// older writes. Other readers set Epoch to [messages.NoEpoch].
+	Epoch  int32
+	Number int64
+}
+
+// ReadResult is the stored state of one partition.
+type ReadResult struct {
+	State  messages.PartitionState
+	Ticket int64 // identifies the coordinator's current load of its log; later writes carry it
+}
+
+// ReadStates sends one ReadMirrorStates request. It returns the partitions that could be read
+// and, if any could not, one of their errors.
+func ReadStates(ctx context.Context, client Client, mirror string, reads []Read) (map[messages.TopicPartition]ReadResult, error) {
+	resp := wire.NewPtrReadMirrorStatesResponse()
+	body, err := client.ReadMirrorStates(ctx, mirror, readRequest(mirror, reads))
+	if err == nil {
+		err = resp.ReadFrom(body)
+	}
+	if err == nil && resp.ErrorCode != kafkaNone {
+		err = answerError(resp.ErrorCode, "")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read states of mirror %s: %w", mirror, err)
+	}
+	results := make(map[messages.TopicPartition]ReadResult, len(reads))
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			tp := messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}
+			if p.ErrorCode == kafkaNone {
+				results[tp] = ReadResult{State: stateOf(p), Ticket: p.Ticket}
+			} else if err == nil {
+				err = fmt.Errorf("read state of %s in mirror %s: %w", tp, mirror, answerError(p.ErrorCode, ""))
+			}
+		}
+	}
+	return results, err
+}
+
+// WriteStates sends one WriteMirrorStates request and returns one outcome per write, even on
+// error. A nil outcome means that the write must be retried, and the error says why.
+func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm.Write) ([]fsm.Input, error) {
+	outcomes, resp := make([]fsm.Input, len(writes)), wire.NewPtrWriteMirrorStatesResponse()
+	body, err := client.WriteMirrorStates(ctx, mirror, writeRequest(mirror, writes))
+	if err == nil {
+		err = resp.ReadFrom(body)
+	}
+	if err != nil {
+		return outcomes, err
+	}
+	results := map[messages.TopicPartition]wire.WriteMirrorStatesResponsePartitionResult{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			results[messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}] = p
+		}
+	}
+	for i, w := range writes {
+		r, ok := results[w.Partition]
+		if outcomes[i] = writeOutcome(w.Number, r, ok); outcomes[i] == nil && err == nil {
+			err = answerError(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
+		}
+	}
+	return outcomes, err
+}
+
+func answerError(code int16, text string) error {
+	switch code {
+	case kafkaNotCoordinator:
+		return messages.ErrNotCoordinator
+	case kafkaCoordinatorLoading:
+		return messages.ErrCoordinatorLoading
+	case kafkaCoordinatorMissing:
+		return messages.ErrCoordinatorNotAvailable
+	case kafkaRequestTimedOut:
+		return messages.ErrTimedOut
+	default:
+		return wire.ErrorForCode(code, text)
+	}
+}
+
+func readRequest(mirror string, reads []Read) []byte {
+	req := wire.NewReadMirrorStatesRequest()
+	req.MirrorName = mirror
+	topics := map[string]int{}
+	for _, r := range reads {
+		i, ok := topics[r.Partition.Topic]
+		if !ok {
+			i = len(req.Topics)
+			topics[r.Partition.Topic] = i
+			t := wire.NewReadMirrorStatesRequestTopicStates()
+			t.Name, t.CreatedAt = r.Partition.Topic, r.Created
+			req.Topics = append(req.Topics, t)
+		}
+		p := wire.NewReadMirrorStatesRequestPartitionRef()
+		p.PartitionIndex, p.LeaderEpoch, p.WriteNumber = r.Partition.Partition, r.Epoch, r.Number
+		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
+	}
+	return req.AppendTo(nil)
+}
+
+// writeRequest keeps the order of sent within a topic; a partition has one write
+// on its way at a time, so the order of topics says nothing.
+func writeRequest(mirror string, writes []fsm.Write) []byte {
+	req := wire.NewWriteMirrorStatesRequest()
+	req.MirrorName = mirror
+	topics := map[string]int{}
+	for _, w := range writes {
+		i, ok := topics[w.Partition.Topic]
+		if !ok {
+			i = len(req.Topics)
+			topics[w.Partition.Topic] = i
+			t := wire.NewWriteMirrorStatesRequestTopicStates()
+			t.Name, t.CreatedAt = w.Partition.Topic, w.Created
+			req.Topics = append(req.Topics, t)
+		}
+		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
+		p.PartitionIndex, p.State, p.LastMirrorEpoch = w.Partition.Partition, int8(w.State), w.LME
+		p.LeaderEpoch, p.WriteNumber, p.Ticket = w.LeaderEpoch, w.Number, w.Ticket
+		p.Progress = formatProgress(w.Progress)
+		p.Cause, p.Principal, p.RequestID = w.Cause, w.Principal, w.RequestID
+		p.Hold = string(w.Hold)
+		n := w.Notes
+		p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = n.Error, n.CutRecords, n.CutBytes, n.CutFrom, n.CutTo
+		p.GapFrom, p.GapTo, p.GapAtMs = n.GapFrom, n.GapTo, n.GapAtMillis
+		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
+	}
+	return req.AppendTo(nil)
+}
+
+// writeOutcome is the answer to give, nil if the write is to be repeated.
+func writeOutcome(number int64, a wire.WriteMirrorStatesResponsePartitionResult, ok bool) fsm.Input {
+	if !ok {
+		return nil
+	}
+	switch a.ErrorCode {
+	case kafkaNone:
+		return fsm.Written{Number: number, Previous: messages.State(a.PreviousState), Attempt: a.RetryAttempt}
+	case kafkaFencedLeaderEpoch:
+		return fsm.WriteRefused{Number: number, Fenced: true, Text: a.ErrorMessage}
+	case wire.CodeInvalidClusterMirrorStates, kafkaInvalidRequest:
+		return fsm.WriteRefused{Number: number, Text: a.ErrorMessage}
+	default: // not coordinator, loading, timeout, a failing disk: it may be better later
+		return nil
+	}
+}

@@ -1,0 +1,233 @@
+package coordinator
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kagami/fsm/mirrorstate"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
+)
+
+// Headers of __mirror_state records beside those of package wire: what a replay
+// needs and keys and values, which stay as specified, have no room for.
+const (
+	headerWriter   = "writer"        // "epoch=N number=N", of the last accepted write (OP-42)
+	headerHold     = "hold"          // a messages.Hold
+	headerCreated  = "topic-created" // metadata offset of the topic's creation
+	headerProgress = "progress"      // see formatProgress
+)
+
+// encodeStateRecord is one uncompressed single-record batch (records.md).
+func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
+	headers := auditHeaders(r)
+	switch r.Kind {
+	case mirrorstate.RecordState:
+		key := wire.NewMirrorPartitionStateKey()
+		key.MirrorName = r.Mirror
+		v := wire.NewMirrorPartitionStateValue()
+		v.TopicName, v.Partition = r.Partition.Topic, r.Partition.Partition
+		v.State, v.PreviousState, v.RetryAttempt = int8(r.State.State), int8(r.State.Previous), r.State.RetryAttempt
+		return batch.Single(millis, key.AppendTo(nil), v.AppendTo(nil), append(headers, stateHeaders(r)...)...), nil
+	case mirrorstate.RecordEpochs:
+		key := wire.NewLastMirrorEpochsKey()
+		key.MirrorName = r.Mirror
+		return batch.Single(millis, key.AppendTo(nil), epochsValue(r.Epochs), headers...), nil
+	case mirrorstate.RecordStatesTombstone:
+		key := wire.NewMirrorPartitionStateKey()
+		key.MirrorName = r.Mirror
+		return batch.Single(millis, key.AppendTo(nil), nil, headers...), nil
+	case mirrorstate.RecordEpochsTombstone:
+		key := wire.NewLastMirrorEpochsKey()
+		key.MirrorName = r.Mirror
+		return batch.Single(millis, key.AppendTo(nil), nil, headers...), nil
+	default:
+		return nil, fmt.Errorf("encode %s record of mirror %s: %w", r.Kind, r.Mirror, messages.ErrInvalidRequest)
+	}
+}
+
+func epochsValue(epochs map[messages.TopicPartition]int32) []byte {
+	byTopic := map[string][]wire.LastMirrorEpochsValuePartitionEpoch{}
+	for tp, epoch := range epochs {
+		p := wire.NewLastMirrorEpochsValuePartitionEpoch()
+		p.PartitionIndex, p.LastMirrorEpoch = tp.Partition, epoch
+		byTopic[tp.Topic] = append(byTopic[tp.Topic], p)
+	}
+	v := wire.NewLastMirrorEpochsValue()
+	for _, name := range slices.Sorted(maps.Keys(byTopic)) {
+		t := wire.NewLastMirrorEpochsValueTopicEpochs()
+		t.Name, t.Partitions = name, byTopic[name]
+		slices.SortFunc(t.Partitions, func(a, b wire.LastMirrorEpochsValuePartitionEpoch) int {
+			return int(a.PartitionIndex) - int(b.PartitionIndex)
+		})
+		v.Topics = append(v.Topics, t)
+	}
+	return v.AppendTo(nil)
+}
+
+func auditHeaders(r mirrorstate.Record) []batch.RecordHeader {
+	var out []batch.RecordHeader
+	add := func(key, value string) {
+		if value != "" {
+			out = append(out, batch.RecordHeader{Key: key, Value: []byte(value)})
+		}
+	}
+	add(wire.HeaderCause, r.Cause)
+	add(wire.HeaderPrincipal, r.Principal)
+	add(wire.HeaderRequestID, r.RequestID)
+	return out
+}
+
+// stateHeaders hold all private facts each time: the record before this one may
+// be compacted away.
+func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
+	var out []batch.RecordHeader
+	add := func(key, value string) { out = append(out, batch.RecordHeader{Key: key, Value: []byte(value)}) }
+	s := r.State
+	if s.Hold != "" {
+		add(headerHold, string(s.Hold))
+	}
+	if s.Error != "" {
+		add(wire.HeaderError, s.Error)
+	}
+	if s.CutRecords != 0 || s.CutBytes != 0 || s.CutFrom != messages.NoOffset {
+		add(wire.HeaderCut, fmt.Sprintf("records=%d bytes=%d from=%d to=%d", s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo))
+	}
+	if s.GapFrom != messages.NoOffset {
+		add(wire.HeaderGap, fmt.Sprintf("from=%d to=%d at=%d", s.GapFrom, s.GapTo, s.GapAtMillis))
+	}
+	if s.LeaderEpoch != messages.NoEpoch {
+		add(headerWriter, fmt.Sprintf("epoch=%d number=%d", s.LeaderEpoch, s.WriteNumber))
+	}
+	if text := formatProgress(s.Progress); text != "" {
+		add(headerProgress, text)
+	}
+	if r.Created != messages.NoOffset {
+		add(headerCreated, strconv.FormatInt(r.Created, 10))
+	}
+	return out
+}
+
+// errOtherRecord: a record of a type or version that this build doesn't know.
+var errOtherRecord = errors.New("record of an unknown type")
+
+// DecodeStateRecord reads one record of __mirror_state.
+func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
+	kind, err := wire.MirrorStateType(rec.Key)
+	if err != nil {
+		return mirrorstate.Record{}, err
+	}
+	out := mirrorstate.Record{Created: messages.NoOffset}
+	switch kind {
+	case wire.RecordTypePartitionState:
+		err = decodeState(rec, &out)
+	case wire.RecordTypeLastMirrorEpochs:
+		err = decodeEpochs(rec, &out)
+	default:
+		return out, fmt.Errorf("%w: %d", errOtherRecord, kind)
+	}
+	out.Cause, out.Principal, out.RequestID = header(rec, wire.HeaderCause), header(rec, wire.HeaderPrincipal), header(rec, wire.HeaderRequestID)
+	return out, err
+}
+
+func decodeState(rec batch.Record, out *mirrorstate.Record) error {
+	key := wire.NewMirrorPartitionStateKey()
+	if err := key.ReadFrom(rec.Key); err != nil {
+		return err
+	}
+	out.Mirror, out.Kind = key.MirrorName, mirrorstate.RecordStatesTombstone
+	if rec.Value == nil {
+		return nil
+	}
+	v := wire.NewMirrorPartitionStateValue()
+	if err := v.ReadFrom(rec.Value); err != nil {
+		return err
+	}
+	out.Kind = mirrorstate.RecordState
+	out.Partition = messages.TopicPartition{Topic: v.TopicName, Partition: v.Partition}
+	s := messages.UnknownPartitionState()
+	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
+	s.Error, s.Hold = header(rec, wire.HeaderError), messages.Hold(header(rec, headerHold))
+	if n := numbers(header(rec, wire.HeaderCut)); n != nil {
+		s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo = n["records"], n["bytes"], n["from"], n["to"]
+	}
+	if n := numbers(header(rec, wire.HeaderGap)); n != nil {
+		s.GapFrom, s.GapTo, s.GapAtMillis = n["from"], n["to"], n["at"]
+	}
+	if n := numbers(header(rec, headerWriter)); n != nil {
+		s.LeaderEpoch, s.WriteNumber = int32(n["epoch"]), n["number"]
+	}
+	if created, err := strconv.ParseInt(header(rec, headerCreated), 10, 64); err == nil {
+		out.Created = created
+	}
+	s.Progress = parseProgress(header(rec, headerProgress))
+	out.State = s
+	return nil
+}
+
+func decodeEpochs(rec batch.Record, out *mirrorstate.Record) error {
+	key := wire.NewLastMirrorEpochsKey()
+	if err := key.ReadFrom(rec.Key); err != nil {
+		return err
+	}
+	out.Mirror, out.Kind = key.MirrorName, mirrorstate.RecordEpochsTombstone
+	if rec.Value == nil {
+		return nil
+	}
+	v := wire.NewLastMirrorEpochsValue()
+	if err := v.ReadFrom(rec.Value); err != nil {
+		return err
+	}
+	out.Kind, out.Epochs = mirrorstate.RecordEpochs, map[messages.TopicPartition]int32{}
+	for _, t := range v.Topics {
+		for _, p := range t.Partitions {
+			out.Epochs[messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}] = p.LastMirrorEpoch
+		}
+	}
+	return nil
+}
+
+func header(rec batch.Record, key string) string {
+	v, _ := rec.Header(key)
+	return string(v)
+}
+
+// numbers reads "a=1 b=2"; nil if there is nothing or it isn't that.
+func numbers(text string) map[string]int64 {
+	if text == "" {
+		return nil
+	}
+	out := map[string]int64{}
+	for field := range strings.FieldsSeq(text) {
+		name, value, ok := strings.Cut(field, "=")
+		n, err := strconv.ParseInt(value, 10, 64)
+		if !ok || err != nil {
+			return nil
+		}
+		out[name] = n
+	}
+	return out
+}
+
+// formatProgress is the text in record headers and in requests to the coordinator.
+func formatProgress(p messages.Progress) string {
+	if p.Version == 0 {
+		return ""
+	}
+	return fmt.Sprintf("version=%d source=%d seen=%d end=%d complete=%d stopped=%d local=%d copying=%d risk=%d",
+		p.Version, p.SourceOffset, p.SeenAt, p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom, p.CopyStartedAt, p.CompactionRiskAt)
+}
+
+func parseProgress(text string) messages.Progress {
+	n := numbers(text)
+	return messages.Progress{
+		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
+		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"],
+		CopyStartedAt: n["copying"], CompactionRiskAt: n["risk"],
+	}
+}

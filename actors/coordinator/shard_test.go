@@ -1,0 +1,281 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/actortest"
+	"kagami/actors/shard"
+	"kagami/cluster/bus"
+	"kagami/fsm"
+	"kagami/fsm/mirrorstate"
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+// oneShard is a coordinator over a log, asked directly.
+type oneShard struct {
+	*Coordinator
+	t     *testing.T
+	bus   *actortest.LocalBus
+	epoch int32 // leader epoch to which requests are addressed
+}
+
+func newOneShard(t *testing.T, log *actortest.StateLog) *oneShard {
+	t.Helper()
+	s, system := &oneShard{t: t, bus: &actortest.LocalBus{}, epoch: 5}, actors.NewSystem(zap.NewNop())
+	s.Coordinator = New(t.Context(), Config{
+		System: system, Node: 1, Server: s.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
+		Replica: func(messages.TopicPartition) (shard.Replica, error) { return log, nil },
+	})
+	t.Cleanup(func() {
+		require.NoError(t, s.Close())
+		system.Shutdown()
+	})
+	s.Apply(actortest.MirrorImage(t, "m", messages.DesiredActive, s.epoch, 2), nil)
+	return s
+}
+
+// ask repeats until somebody serves.
+func (s *oneShard) ask(subject string, body []byte) []byte {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Second)
+	defer cancel()
+	for {
+		out, err := s.bus.Request(ctx, subject, body)
+		if err == nil && out != nil {
+			return out
+		}
+		require.NoError(s.t, ctx.Err())
+		require.NoError(s.t, clock.Wall{}.Sleep(ctx, time.Millisecond))
+	}
+}
+
+func (s *oneShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
+	s.t.Helper()
+	req := wire.NewWriteMirrorStatesRequest()
+	req.MirrorName = "m"
+	topic := wire.NewWriteMirrorStatesRequestTopicStates()
+	topic.Name = "t"
+	for n, st := range states {
+		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
+		p.PartitionIndex, p.State, p.Cause, p.ErrorText = int32(n), st, "test", "why"
+		topic.Partitions = append(topic.Partitions, p)
+	}
+	req.Topics = append(req.Topics, topic)
+	for {
+		resp := wire.NewPtrWriteMirrorStatesResponse()
+		require.NoError(s.t, resp.ReadFrom(s.ask(s.bus.MirrorWrite(0, s.epoch), req.AppendTo(nil))))
+		if resp.Topics[0].Partitions[0].ErrorCode != kafkaCoordinatorLoading {
+			return resp
+		}
+	}
+}
+
+func (s *oneShard) read(n int32) messages.PartitionState {
+	s.t.Helper()
+	req := wire.NewReadMirrorStatesRequest()
+	req.MirrorName = "m"
+	topic := wire.NewReadMirrorStatesRequestTopicStates()
+	topic.Name = "t"
+	p := wire.NewReadMirrorStatesRequestPartitionRef()
+	p.PartitionIndex = n
+	topic.Partitions = append(topic.Partitions, p)
+	req.Topics = append(req.Topics, topic)
+	for {
+		resp := wire.NewPtrReadMirrorStatesResponse()
+		require.NoError(s.t, resp.ReadFrom(s.ask(s.bus.MirrorRead(0, s.epoch), req.AppendTo(nil))))
+		if got := resp.Topics[0].Partitions[0]; got.ErrorCode != kafkaCoordinatorLoading {
+			require.Zero(s.t, got.ErrorCode)
+			return stateOf(got)
+		}
+	}
+}
+
+// TestD17CoordinatorReplays: what one life of a coordinator stored, the next one
+// knows.
+func TestD17CoordinatorReplays(t *testing.T) {
+	log := &actortest.StateLog{}
+	first := newOneShard(t, log)
+	first.write(0, 0)
+	resp := first.write(7, 2)
+	require.Equal(t, int16(1), resp.Topics[0].Partitions[0].RetryAttempt)
+	require.Equal(t, int8(0), resp.Topics[0].Partitions[0].PreviousState)
+	live := []messages.PartitionState{first.read(0), first.read(1)}
+	require.Equal(t, "why", live[0].Error)
+
+	second := newOneShard(t, log)
+	if d := cmp.Diff(live, []messages.PartitionState{second.read(0), second.read(1)}); d != "" {
+		t.Error(d)
+	}
+	require.Equal(t, messages.StateMirroring, second.read(1).State)
+	refused := second.write(6)
+	require.Equal(t, wire.CodeInvalidClusterMirrorStates, refused.Topics[0].Partitions[0].ErrorCode, "FAILED never goes to STOPPED")
+	require.NotEmpty(t, refused.Topics[0].Partitions[0].ErrorMessage)
+}
+
+// TestGroupCommit: what arrives while an append is on its way becomes one append.
+func TestGroupCommit(t *testing.T) {
+	log := &actortest.StateLog{Gate: make(chan struct{}, 100)}
+	s := newOneShard(t, log)
+	var done sync.WaitGroup
+	ask := func() { done.Go(func() { s.write(0) }) }
+	s.read(0) // it is loaded
+	for range 20 {
+		ask()
+	}
+	go func() {
+		for range 100 {
+			log.Gate <- struct{}{}
+		}
+	}()
+	done.Wait()
+	require.LessOrEqual(t, log.Appends(), 2, "the same state again makes no record")
+}
+
+func TestFailedAppendReadsAgain(t *testing.T) {
+	log := &actortest.StateLog{}
+	s := newOneShard(t, log)
+	s.write(0)
+	log.FailNext(fmt.Errorf("disk: %w", messages.ErrStorage))
+	require.Equal(t, kafkaStorage, s.write(2).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, messages.StateLogTruncation, s.read(0).State, "not what wasn't stored")
+	require.Zero(t, s.write(2).Topics[0].Partitions[0].ErrorCode)
+}
+
+func TestNotCoordinator(t *testing.T) {
+	log := &actortest.StateLog{}
+	s := newOneShard(t, log)
+	s.write(0)
+	log.Follower.Store(true)
+	require.Equal(t, kafkaNotCoordinator, s.write(2).Topics[0].Partitions[0].ErrorCode)
+}
+
+// TestD13TombstonesOfADeletedMirror: also when the deletion was missed.
+func TestD13TombstonesOfADeletedMirror(t *testing.T) {
+	log := &actortest.StateLog{}
+	first := newOneShard(t, log)
+	first.write(0, 0)
+	first.Apply(actortest.MirrorImage(t, "other", messages.DesiredNone, first.epoch, 2), nil)
+	for first.read(0).State != messages.StateUnknown {
+		require.NoError(t, t.Context().Err())
+	}
+	require.Equal(t, messages.StateUnknown, newOneShard(t, log).read(0).State)
+}
+
+func TestStateRecordCodec(t *testing.T) {
+	full := messages.PartitionState{
+		State: messages.StateFailed, Previous: messages.StateMirroring, RetryAttempt: 3, LME: messages.NoEpoch, Error: "a = b",
+		CutRecords: 4, CutBytes: 500, CutFrom: 8, CutTo: 12, GapFrom: 1, GapTo: 2, GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
+	}
+	tp := messages.TopicPartition{Topic: "my-topic", Partition: 0}
+	tests := map[string]mirrorstate.Record{
+		"state": {
+			Kind: mirrorstate.RecordState, Mirror: "my-mirror", Partition: tp, State: full, Created: 17,
+			Cause: "error (fail)", Principal: "User:node-1", RequestID: "r",
+		},
+		"bare state": {Kind: mirrorstate.RecordState, Mirror: "m", Partition: tp, State: func() messages.PartitionState {
+			s := messages.UnknownPartitionState()
+			s.State = messages.StateMirroring
+			return s
+		}(), Created: messages.NoOffset},
+		"epochs":           {Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{tp: 5}, Created: messages.NoOffset},
+		"no epochs":        {Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{}, Created: messages.NoOffset},
+		"states tombstone": {Kind: mirrorstate.RecordStatesTombstone, Mirror: "m", Created: messages.NoOffset, Cause: "mirror deleted"},
+		"epochs tombstone": {Kind: mirrorstate.RecordEpochsTombstone, Mirror: "m", Created: messages.NoOffset},
+	}
+	for name, want := range tests {
+		t.Run(name, func(t *testing.T) {
+			b, err := encodeStateRecord(want, 1)
+			require.NoError(t, err)
+			for rec, err := range batch.Records(b) {
+				require.NoError(t, err)
+				got, err := DecodeStateRecord(rec)
+				require.NoError(t, err)
+				if d := cmp.Diff(want, got); d != "" {
+					t.Error(d)
+				}
+			}
+		})
+	}
+}
+
+func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
+	s := newOneShard(t, &actortest.StateLog{})
+	s.read(0) // waits for the replay
+	created := s.shards.Image().Topic("t").CreatedAt
+	write := func(created int64, epoch int32) int16 {
+		w := fsm.NewWrite("m", messages.TopicPartition{Topic: "t"})
+		w.State, w.Created, w.LeaderEpoch, w.Number = messages.StateLogTruncation, created, epoch, 1
+		resp := wire.NewWriteMirrorStatesResponse()
+		require.NoError(t, resp.ReadFrom(s.ask(s.bus.MirrorWrite(0, s.epoch), writeRequest("m", []fsm.Write{w}))))
+		return resp.Topics[0].Partitions[0].ErrorCode
+	}
+	require.Equal(t, kafkaCoordinatorLoading, write(created-1, 20))
+	require.Equal(t, kafkaNone, write(created, 0))
+}
+
+// TestD17CoordinatorTenure: a coordinator drops what it has loaded when it leads no
+// more, is asked under the epoch of its leadership only, and loads again what another
+// one stored meanwhile.
+func TestD17CoordinatorTenure(t *testing.T) {
+	log := &actortest.StateLog{}
+	log.ToggleLeadership(1) // this node has not claimed the partition yet
+	s := newOneShard(t, log)
+	image := s.shards.Image()
+	unserved := func() bool {
+		_, err := s.bus.Request(t.Context(), s.bus.MirrorRead(0, 5), nil)
+		return errors.Is(err, bus.ErrNoResponders)
+	}
+	require.Never(t, func() bool { return !unserved() }, 20*time.Millisecond, time.Millisecond)
+	log.ToggleLeadership(1)
+	require.Zero(t, s.write(int8(messages.StateLogTruncation)).Topics[0].Partitions[0].ErrorCode)
+
+	// Another node leads in between and stores MIRRORING.
+	log.ToggleLeadership(1)
+	require.Eventually(t, unserved, time.Minute, time.Millisecond)
+	other := new(actortest.StateLog).CopyFrom(log)
+	second := newOneShard(t, other)
+	require.Zero(t, second.write(int8(messages.StateMirroring)).Topics[0].Partitions[0].ErrorCode)
+	log.CopyFrom(other)
+	log.ToggleLeadership(1)
+	require.Equal(t, messages.StateMirroring, s.read(0).State)
+
+	// A new epoch: the old subject is served no more.
+	r := wire.NewPtrPartitionChangeRecord()
+	r.TopicID, r.PartitionID, r.MinLeaderEpoch = image.Topic(messages.MirrorStateTopic).ID, 0, 8
+	d, err := image.Apply(image.Offset()+1, []metadata.Record{r})
+	require.NoError(t, err)
+	s.Apply(d.New, d.Topics)
+	s.epoch = 9
+	require.Equal(t, messages.StateMirroring, s.read(0).State)
+	require.Eventually(t, unserved, time.Minute, time.Millisecond)
+}
+
+// TestCoordinatorMeetsALateAppend: an append that was given up lands after all; the
+// log is read again before anything is stored on top of it.
+func TestCoordinatorMeetsALateAppend(t *testing.T) {
+	log := &actortest.StateLog{}
+	s := newOneShard(t, log)
+	require.Zero(t, s.write(int8(messages.StateLogTruncation)).Topics[0].Partitions[0].ErrorCode)
+	late := new(actortest.StateLog).CopyFrom(log)
+	second := newOneShard(t, late)
+	require.Zero(t, second.write(int8(messages.StateMirroring)).Topics[0].Partitions[0].ErrorCode)
+	log.CopyFrom(late)
+	require.Zero(t, s.write(int8(messages.StatePausing)).Topics[0].Partitions[0].ErrorCode)
+	again := newOneShard(t, log)
+	require.Equal(t, messages.StatePausing, again.read(0).State)
+	require.Equal(t, messages.StatePausing, s.read(0).State)
+}

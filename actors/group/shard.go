@@ -1,0 +1,146 @@
+package group
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/asynkron/protoactor-go/actor"
+
+	"kagami/actors"
+	"kagami/actors/shard"
+	"kagami/cluster/replica"
+	"kagami/fsm/group"
+	"kagami/internal/invariant"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/groups"
+	"kagami/messages/wire"
+)
+
+// groupShard is the actor that coordinates the groups of one __consumer_offsets partition. A reload
+// restores the members that are in the log; members that were still joining have to join again.
+type groupShard struct {
+	*shard.Server[group.Core, groups.Request, groups.Answer, group.Write]
+	owner *Coordinator
+}
+
+func (gs *Coordinator) newShard(env shard.Env) actor.Actor {
+	s := &groupShard{owner: gs}
+	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Answer, group.Write]{
+		Replay: s.replay, Reject: groups.Refusal, Encode: encodeGroupWrites, ExpireInterval: gs.retentionCheck,
+	})
+	return s
+}
+
+// Receive implements [actor.Actor].
+func (s *groupShard) Receive(c actor.Context) {
+	event := s.Next(c)
+	if event == nil || s.Core == nil {
+		return
+	}
+	s.Core.SetConfig(s.owner.settings())
+	s.Core.SetTopics(s.owner.topics.Load())
+	switch m := event.(type) {
+	case shard.Loaded:
+		s.Core.Loaded(s.NowMillis())
+		s.prune()
+	case shard.Request[groups.Request]:
+		if err := s.refusesTxn(m.Body); err != nil {
+			s.Reply(m.Ticket, groups.Refusal(m.Body, err))
+			return
+		}
+		s.perform(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), freshID(), m.Body))
+	case shard.Stored[group.Write]:
+		for _, w := range m {
+			s.perform(s.Core.Stored(s.NowMillis(), w.ID))
+		}
+	case shard.Tick:
+		s.perform(s.Core.Tick(s.NowMillis()))
+	case shard.Expire:
+		s.perform(s.Core.Expire(s.NowMillis()))
+	case shard.Prune:
+		s.prune()
+	}
+	s.Flush(c)
+	if millis, ok := s.Core.Wake(); ok {
+		s.WakeAt(c, millis)
+	}
+}
+
+func (s *groupShard) perform(e group.Effects) {
+	for _, r := range e.Replies {
+		s.Reply(int64(r.Ticket), r.Answer)
+	}
+	s.Enqueue(e.Writes)
+}
+
+// prune removes the committed offsets of deleted topics.
+func (s *groupShard) prune() {
+	if image := s.owner.topics.Load().image; s.Replica.Leads() {
+		s.perform(s.Core.TopicsGone(func(topic string) bool { return image.Topic(topic) != nil }))
+	}
+}
+
+func (s *groupShard) replay(ctx context.Context, end int64) (*group.Core, error) {
+	defer actors.FaultPoint("groups", "load", "after")
+	core := group.New(s.owner.settings())
+	return core, s.ReplayBatches(ctx, end, func(h batch.Header, raw []byte) error {
+		if h.IsControl() {
+			replayGroupMarker(core, h, raw)
+			return nil
+		}
+		return s.ApplyRecords(raw, func(rec batch.Record) error {
+			r, err := wire.DecodeGroupRecord(rec.Key, rec.Value)
+			switch {
+			case err != nil:
+				return err
+			case h.IsTransactional():
+				core.ApplyTxn(h.ProducerID, r)
+			default:
+				core.ApplyLoaded(r)
+			}
+			return nil
+		})
+	})
+}
+
+func encodeGroupWrites(queue []group.Write, millis int64) (n int, batches []byte, effect string) {
+	for ; n < len(queue) && len(batches) < shard.AppendBytesTarget; n++ {
+		batches = appendGroupBatch(batches, queue[n], millis)
+	}
+	return n, batches, storeOfGroup(queue[0])
+}
+
+// freshID is a random UUID.
+func freshID() string {
+	b := messages.NewTopicID()
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+}
+
+// appendGroupBatch is one batch of the records of one write.
+func appendGroupBatch(dst []byte, w group.Write, millis int64) []byte {
+	if w.Marker != nil {
+		return append(dst, replica.MarkerBatch(*w.Marker, millis)...)
+	}
+	out := make([]batch.Record, 0, len(w.Records))
+	for _, r := range w.Records {
+		key, value := wire.EncodeGroupRecord(r)
+		out = append(out, batch.Record{Timestamp: millis, Key: key, Value: value})
+	}
+	return batch.Append(dst, groupBatchProps(w), out...)
+}
+
+func storeOfGroup(w group.Write) string {
+	switch {
+	case !invariant.FaultPoints:
+		return ""
+	case w.Marker != nil:
+		return "store(" + actors.MarkerName(*w.Marker) + ")"
+	case len(w.Records) == 0:
+		return "store(nothing)"
+	case w.Txn != nil:
+		return "store(pending " + w.Records[0].Kind.String() + ")"
+	default:
+		return "store(" + w.Records[0].Kind.String() + ")"
+	}
+}

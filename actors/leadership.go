@@ -1,0 +1,36 @@
+package actors
+
+import (
+	"sync/atomic"
+
+	"github.com/asynkron/protoactor-go/actor"
+)
+
+// Leadership is the part of a replica that reports whether this node really leads it. The
+// metadata image only says which node should lead: that node's claim may be slow or fail, another
+// node may have claimed the partition in between, or the node may be isolated from the journal.
+type Leadership interface {
+	// Tenure is incremented whenever this node gains or loses leadership. It is odd while it leads.
+	Tenure() uint64
+	// Watch calls f after every change of the replica's state, until cancel is called.
+	Watch(f func()) (cancel func())
+}
+
+// Leading returns the replica's leadership counter and whether this node is its leader.
+func Leading(r Leadership) (term uint64, leads bool) {
+	term = r.Tenure()
+	return term, term&1 == 1
+}
+
+// WatchLeadership sends message to the calling actor whenever this node gains or loses
+// leadership of a replica. Spurious notifications are possible.
+func WatchLeadership(c actor.Context, r Leadership, message any) (cancel func()) {
+	root, self := c.ActorSystem().Root, c.Self()
+	var notified atomic.Uint64
+	notified.Store(r.Tenure())
+	return r.Watch(func() {
+		if term := r.Tenure(); notified.Swap(term) != term {
+			root.Send(self, message)
+		}
+	})
+}

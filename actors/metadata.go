@@ -1,0 +1,74 @@
+package actors
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"kagami/cluster/bus"
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+func ConnectionConfigs(all map[string]string) map[string]string {
+	out := map[string]string{}
+	for k, v := range all {
+		if config.ReconnectNeeded(k) {
+			out[k] = v
+		}
+	}
+	return out
+}
+
+// Throttled reads mirror.replication.throttled.replicas: "*", or items
+// partition:node.
+func Throttled(value string, partition int32, node messages.NodeID) bool {
+	value = strings.Trim(value, "[] ")
+	if value == "*" {
+		return true
+	}
+	want := fmt.Sprintf("%d:%d", partition, node)
+	for item := range strings.SplitSeq(value, ",") {
+		if strings.TrimSpace(item) == want {
+			return true
+		}
+	}
+	return false
+}
+
+func OutcomeError(out messages.Outcome) error {
+	errs := []error{out.Err}
+	for _, i := range out.Items {
+		errs = append(errs, i.Err)
+	}
+	return errors.Join(errs...)
+}
+
+// InternalTopics creates the cluster's internal topics on first use.
+type InternalTopics struct {
+	Image  func() *metadata.Image
+	Submit func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+	Clock  clock.Clock
+}
+
+// Ensure is one of the cluster's own topics, which is made if it isn't there; the
+// controller knows its settings.
+func (it InternalTopics) Ensure(ctx context.Context, who messages.Requester, name string) (*metadata.Topic, error) {
+	if t := it.Image().Topic(name); t != nil {
+		return t, nil
+	}
+	err := OutcomeError(it.Submit(ctx, who, messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: -1, ReplicationFactor: -1}}}))
+	if err != nil && !errors.Is(err, messages.ErrTopicExists) {
+		return nil, fmt.Errorf("create %s: %w", name, err)
+	}
+	err = RetryUntilReady(ctx, it.Clock, func() error {
+		if it.Image().Topic(name) == nil {
+			return fmt.Errorf("%s isn't here yet: %w", name, bus.ErrNotReady)
+		}
+		return nil
+	})
+	return it.Image().Topic(name), err
+}

@@ -1,0 +1,124 @@
+package mirroring
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/partition"
+	"kagami/cluster/bus"
+	"kagami/messages"
+	pb "kagami/messages/proto"
+)
+
+// clampTimeout is long enough for a coordinator election.
+const clampTimeout = 10 * time.Second
+
+// clampOffsets durably lowers every offset above end that any group of this cluster has
+// on a partition. Such a group would otherwise skip the records that replace a truncated tail.
+func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, end int64) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
+	defer cancel()
+	clamp := func(stateTopic, actor string) error {
+		t := n.config.Store.Image().Topic(stateTopic)
+		if t == nil {
+			return nil
+		}
+		shards := map[messages.NodeID][]int32{}
+		for i, p := range t.Partitions {
+			shards[p.Leader] = append(shards[p.Leader], int32(i))
+		}
+		for node, led := range shards {
+			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: end, Shards: led}
+			if _, err := bus.NewActorRPC(n.config.Bus).Query(ctx, node, actor, &pb.Query{Query: &pb.Query_ClampOffsets{ClampOffsets: q}}); err != nil {
+				return fmt.Errorf("clamp offsets in %s on node %d: %w", stateTopic, node, err)
+			}
+		}
+		return nil
+	}
+	for { // a coordinator may be moving or loading
+		err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.GroupsActor), clamp(messages.ShareGroupStateTopic, actors.SharesActor))
+		if err == nil || n.config.Clock.Sleep(ctx, actors.NotReadyDelay) != nil {
+			return err
+		}
+	}
+}
+
+// partitionRanges is how far the logs of a mirror's partitions reach that this node
+// leads. Only what is aligned with the source counts: what is going to be cut first
+// would make offsets that lie beyond the end then.
+func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
+	out := &pb.PartitionRanges{}
+	image := n.config.Store.Image()
+	for _, name := range q.GetTopics() {
+		t := image.Topic(name)
+		if t == nil || t.Mirror != q.GetMirror() {
+			continue
+		}
+		for i := range t.Partitions {
+			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
+			h := n.Partitions.Get(tp)
+			if h == nil || !aligned(h.Status()) {
+				continue
+			}
+			r, err := n.config.Replicas.Get(tp)
+			if err != nil {
+				continue
+			}
+			log := r.Log()
+			start, end := log.LogStart(), log.End()
+			out.Ranges = append(out.Ranges, &pb.PartitionRange{
+				Topic: name, Partition: int32(i), LogStart: start, LogEnd: end,
+				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(end),
+			})
+		}
+	}
+	return out
+}
+
+// aligned reports whether a partition follows its source and has been cut to what both
+// have.
+func aligned(s partition.Status) bool {
+	state := s.State
+	if state == messages.StateFailed && s.Hold == "" {
+		state = s.Previous
+	}
+	return state == messages.StateMirroring || state == messages.StateEpochFencing
+}
+
+// FinalOffsetSync makes one last attempt, limited to two seconds, to copy a mirror's group
+// offsets. Call it before submitting a stop: no partition can be writable yet, and group
+// coordinators still accept copied offsets. Topics whose age is unknown are absent from the result.
+func (n *Node) FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync {
+	ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout, messages.ErrTimedOut)
+	defer cancel()
+	var res *pb.QueryResult
+	err := actors.RetryUntilReady(ctx, n.config.Clock, func() (err error) {
+		t := n.config.Store.Image().Topic(messages.MirrorStateTopic)
+		if t == nil {
+			return messages.ErrCoordinatorNotAvailable
+		}
+		leader := t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
+		res, err = bus.NewActorRPC(n.config.Bus).Query(ctx, leader, actors.NodeActor, &pb.Query{Query: &pb.Query_SyncOffsets{SyncOffsets: &pb.SyncOffsets{Mirror: mirror}}})
+		return err
+	})
+	if err != nil {
+		n.config.Log.Warn("final sync of group offsets failed, the stop continues", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+	}
+	out := map[string]messages.OffsetSync{}
+	for _, t := range res.GetSyncedOffsets().GetTopics() {
+		out[t.GetTopic()] = messages.OffsetSync{Final: t.GetFinal(), Age: time.Duration(t.GetAgeMillis()) * time.Millisecond}
+	}
+	return out
+}
+
+const (
+	// finalSyncTimeout is the longest that a stop waits for group offsets. The coordinator
+	// gives up finalSyncMargin earlier, so that it can still report their age.
+	finalSyncTimeout = 2 * time.Second
+	finalSyncMargin  = 200 * time.Millisecond
+)

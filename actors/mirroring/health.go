@@ -1,0 +1,80 @@
+package mirroring
+
+import (
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors/partition"
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// MirrorHealth sums up the partitions of one mirror that this node leads.
+type MirrorHealth struct {
+	// Current counts the partitions with a current lag, and Lag is their sum. Unknown
+	// counts those that should be mirroring and have none.
+	Current, Unknown int32
+	Lag              int64
+	// SourceUp means that the source has recently responded about some partition.
+	SourceUp bool
+	RPO      time.Duration // the largest
+	Stalled  int32
+	// Problem describes one unhealthy partition, a stalled one if there is any. It is
+	// empty if all are healthy.
+	Problem string
+}
+
+// MirrorHealth returns the health of every mirror of which this node leads a partition.
+func (n *Node) MirrorHealth() map[string]MirrorHealth {
+	now, v := n.config.Clock.Now(), n.settings()
+	lagMax, rpoMillisMax := v.Int64(config.ReadyMaxLagRecords), v.Int64(config.ReadyMaxLagMs)
+	out := map[string]MirrorHealth{}
+	n.Partitions.Range(func(p *partition.Handle) bool {
+		m, h, st := out[p.Mirror], p.Health(now), p.Status()
+		active := st.Desired == messages.DesiredActive
+		m.RPO = max(m.RPO, h.RPO)
+		m.SourceUp = m.SourceUp || h.SeenAge >= 0 && h.SeenAge <= fetch.StaleAfter
+		if h.Lag >= 0 {
+			m.Current, m.Lag = m.Current+1, m.Lag+h.Lag
+		} else if active {
+			m.Unknown++
+		}
+		switch {
+		case h.Stalled:
+			if m.Stalled++; m.Stalled == 1 {
+				m.Problem = fmt.Sprintf("%s is stalled: %s", p.TopicPartition, h.Cause)
+			}
+		case m.Problem != "":
+		case st.State == messages.StateFailed:
+			m.Problem = fmt.Sprintf("%s is FAILED: %s", p.TopicPartition, h.Cause)
+		case h.Stale:
+			m.Problem = fmt.Sprintf("the lag of %s is unknown: %s", p.TopicPartition, h.Cause)
+		case h.Lag > lagMax:
+			m.Problem = fmt.Sprintf("%s lags by %d records", p.TopicPartition, h.Lag)
+		case active && h.RPO.Milliseconds() > rpoMillisMax:
+			m.Problem = fmt.Sprintf("%s has not been complete for %s", p.TopicPartition, h.RPO.Round(time.Second))
+		}
+		out[p.Mirror] = m
+		return true
+	})
+	return out
+}
+
+// logStalls logs when a mirror begins or ceases to have stalled partitions. It takes its
+// own previous result.
+func (n *Node) logStalls(before map[string]bool) map[string]bool {
+	stalled := map[string]bool{}
+	for mirror, h := range n.MirrorHealth() {
+		stalled[mirror] = h.Stalled > 0
+		switch {
+		case stalled[mirror] && !before[mirror]:
+			n.config.Log.Warn("mirror has stalled partitions", zap.String(messages.FieldMirror, mirror), zap.Int32("partitions", h.Stalled), zap.String("example", h.Problem))
+		case !stalled[mirror] && before[mirror]:
+			n.config.Log.Info("mirror no longer has stalled partitions", zap.String(messages.FieldMirror, mirror))
+		}
+	}
+	return stalled
+}

@@ -1,0 +1,271 @@
+package mirroring
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"kagami/actors"
+	"kagami/actors/controller"
+	"kagami/actors/mirror"
+	"kagami/actors/partition"
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Limits of checking a start.
+const (
+	loopCheckTimeout = 5 * time.Second
+	planTimeout      = 20 * time.Second // for comparing all of a node's partitions with the source
+	planParallelism  = 64               // partitions that a node compares at a time
+)
+
+// CheckStart decides, per topic and in order, whether a start may proceed, while the
+// topics are still writable. The leaders compare their logs with the source's.
+// LOG_TRUNCATION repeats the comparison on the sealed log, so a write that races with
+// this check holds the partition instead of being removed.
+func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
+	image := n.config.Store.Image()
+	request, checks := n.prepareStart(ctx, image, cmd)
+	responses, failures := n.planCall().onLeaders(ctx, image, slices.Collect(maps.Keys(request.Topics)), request)
+	rows := map[string][]messages.PlannedStart{}
+	for _, row := range slices.Concat(responses...) {
+		rows[row.Topic] = append(rows[row.Topic], row)
+	}
+	for i, t := range cmd.Topics {
+		if _, planned := request.Topics[t.Name]; !planned {
+			continue
+		}
+		if checks[i].Err = failures[t.Name]; checks[i].Err == nil {
+			checks[i].RemovedRecords, checks[i].Err = judgeTopic(rows[t.Name], len(image.Topic(t.Name).Partitions), cmd.Force)
+		}
+	}
+	return checks
+}
+
+// judgeTopic combines the plans of a topic's partitions. records is -1 if a forced
+// start proceeds without a complete plan.
+func judgeTopic(rows []messages.PlannedStart, partitions int, force bool) (records int64, err error) {
+	var refused []messages.PlannedStart
+	unknown := ""
+	if len(rows) != partitions {
+		unknown = "a partition is changing its leader"
+	}
+	for _, row := range rows {
+		records += row.DataRecords
+		if row.Refused {
+			refused = append(refused, row)
+		}
+		if row.Unknown {
+			unknown = row.Reason
+		}
+	}
+	switch {
+	case len(refused) > 0:
+		return 0, fmt.Errorf("%w: starting would remove %d record(s) from %d partition(s) (partition %d: %s). The topic stays writable. "+
+			"Add --dry-run to list the partitions, or --force to quarantine the records and start",
+			messages.ErrInvalidRequest, records, len(refused), refused[0].Partition, refused[0].Reason)
+	case unknown != "" && force:
+		return -1, nil
+	case unknown != "":
+		return 0, fmt.Errorf("%w: cannot tell whether starting is safe: %s. The topic stays writable. "+
+			"Fix the cause and retry, or add --force to quarantine any records that the source lacks", messages.ErrInvalidRequest, unknown)
+	}
+	return records, nil
+}
+
+// planRequest asks a node to plan the start of the partitions that it leads.
+type planRequest struct {
+	Mirror         string
+	MetadataOffset int64 // the node must have applied this much metadata
+	Topics         map[string]partition.StartFacts
+}
+
+// prepareStart runs the checks that need no log. The request lists the topics that
+// passed them and exist locally.
+func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) (planRequest, []messages.StartCheck) {
+	lookup, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
+	defer cancel()
+	mirrors, sourceErr := n.Mirrors.Client().SourceMirrors(lookup, cmd.Mirror)
+	request := planRequest{Mirror: cmd.Mirror, MetadataOffset: image.Offset(), Topics: map[string]partition.StartFacts{}}
+	checks := make([]messages.StartCheck, len(cmd.Topics))
+	for i, source := range cmd.Topics {
+		t, check, loop := image.Topic(source.Name), &checks[i], sourceErr
+		if loop == nil {
+			loop = mirrors.CheckLoop(source.Name)
+		}
+		if check.Err = controller.CheckAdoptable(t, source); check.Err != nil {
+			continue
+		}
+		if errors.Is(loop, fetch.ErrMirrorLoop) || errors.Is(loop, mirror.ErrWrongCluster) {
+			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
+			continue
+		}
+		if t == nil { // what the source stopped mirroring was an earlier topic of this name
+			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
+			continue
+		}
+		if check.LastEpochs, check.Err = n.stoppedEpochs(ctx, t); check.Err == nil {
+			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
+			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
+			request.Topics[t.Name] = facts
+		}
+	}
+	return request, checks
+}
+
+// stoppedEpochs returns this cluster's last mirror epochs of a topic, including those of
+// earlier mirrors. It fails unless every partition is STOPPED or has no state.
+//
+// A stop before the copy has caught up leaves an old last mirror epoch or none, and the
+// source's earlier stop would then look like the later one. So the result covers every
+// epoch below the one in which the partition became writable.
+func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
+	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
+	if t.Mirror == "" {
+		return earlier, nil
+	}
+	tps := make([]messages.TopicPartition, len(t.Partitions))
+	for i := range t.Partitions {
+		tps[i] = messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
+	}
+	states, err := n.Partitions.ReadStates(ctx, t.Mirror, tps)
+	if err != nil {
+		return nil, err
+	}
+	epochs := make(messages.Epochs, len(tps))
+	for i, tp := range tps {
+		s, ok := states[tp]
+		if ok && s.State != messages.StateStopped && s.State != messages.StateUnknown {
+			return nil, fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s.State)
+		}
+		if epochs[i] = earlier.At(tp.Partition); ok {
+			epochs[i] = max(epochs[i], s.LME, s.LeaderEpoch-1)
+		}
+	}
+	return epochs, nil
+}
+
+// CheckDelete fails unless every partition of the mirror's stopped topics is STOPPED. It
+// returns their last mirror epochs by topic, which must outlive the mirror.
+func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]messages.Epochs, error) {
+	epochs := map[string]messages.Epochs{}
+	for _, t := range n.config.Store.Image().TopicsOfMirror(mirrorName) {
+		var err error
+		if epochs[t.Name], err = n.stoppedEpochs(ctx, t); err != nil {
+			return nil, err
+		}
+	}
+	return epochs, nil
+}
+
+func (n *Node) planCall() nodeCall[planRequest, []messages.PlannedStart] {
+	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planHere}
+}
+
+// planHere plans the partitions that this node leads.
+func (n *Node) planHere(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, fmt.Errorf("%w within %s", actors.ErrSourceTimeout, planTimeout))
+	defer cancel()
+	if err := n.config.Replicas.WaitApplied(ctx, r.MetadataOffset); err != nil {
+		return nil, err
+	}
+	var rows []messages.PlannedStart
+	for _, name := range slices.Sorted(maps.Keys(r.Topics)) {
+		if t := n.config.Store.Image().Topic(name); t != nil {
+			for i, p := range t.Partitions {
+				if p.Leader == n.config.Node {
+					rows = append(rows, unplanned(name, int32(i)))
+				}
+			}
+		}
+	}
+	var group errgroup.Group
+	group.SetLimit(planParallelism)
+	for i := range rows {
+		group.Go(func() error {
+			if err := n.Partitions.PlanStart(ctx, r.Mirror, r.Topics[rows[i].Topic], &rows[i]); err != nil {
+				rows[i].Unknown, rows[i].Reason = true, err.Error()
+			}
+			return nil
+		})
+	}
+	return rows, group.Wait()
+}
+
+func unplanned(topic string, index int32) messages.PlannedStart {
+	return messages.PlannedStart{Topic: topic, Partition: index, LogEnd: messages.NoOffset, CutTo: messages.NoOffset, Records: -1, Bytes: -1, LME: messages.NoEpoch}
+}
+
+// PlanStart is the dry run of a start with the patterns of cmd. It covers the partitions
+// that this node leads and those that need no log to be judged. It changes nothing.
+func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
+	image := n.config.Store.Image()
+	var err error
+	if cmd.Topics, err = n.selectTopics(ctx, image, cmd); err != nil {
+		return nil, err
+	}
+	request, checks := n.prepareStart(ctx, image, cmd)
+	rows, err := n.planHere(ctx, request)
+	for i, source := range cmd.Topics {
+		first := int32(0)
+		if _, planned := request.Topics[source.Name]; planned {
+			first = int32(len(image.Topic(source.Name).Partitions))
+		}
+		for p := first; p < source.NumPartitions; p++ {
+			row := unplanned(source.Name, p)
+			if row.Refused = checks[i].Err != nil; row.Refused {
+				row.Reason = checks[i].Err.Error()
+			} else {
+				row.CutTo, row.Records, row.Bytes, row.Reason = 0, 0, 0, "new partition"
+			}
+			rows = append(rows, row)
+		}
+	}
+	return rows, err
+}
+
+// selectTopics lists the source topics that a start selects. If the source does not
+// respond, it lists the mirror's stopped topics instead.
+func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) ([]messages.MirrorTopic, error) {
+	m := image.Mirror(cmd.Mirror)
+	if m == nil {
+		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, cmd.Mirror)
+	}
+	selector, err := messages.EffectiveTopicPatterns(m.Configs).StartSelector(cmd.Include, cmd.Exclude)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
+	defer cancel()
+	var listed fetch.Cluster
+	source, err := n.Mirrors.Client().Source(ctx, cmd.Mirror)
+	if err == nil {
+		listed, err = source.Topics(ctx, nil)
+	}
+	var topics []messages.MirrorTopic
+	for name, t := range listed.Topics {
+		if t.Err == nil && selector.Discovers(name) {
+			topics = append(topics, messages.MirrorTopic{Name: name, ID: t.ID, NumPartitions: int32(len(t.Partitions))})
+		}
+	}
+	if err == nil {
+		return topics, nil
+	}
+	for _, t := range image.TopicsOfMirror(cmd.Mirror) {
+		if t.Desired == messages.DesiredStopped && selector.Discovers(t.Name) {
+			topics = append(topics, messages.MirrorTopic{Name: t.Name, NumPartitions: int32(len(t.Partitions))})
+		}
+	}
+	if len(topics) == 0 {
+		return nil, fmt.Errorf("%w: list the topics of the source of mirror %s: %w", messages.ErrTimedOut, cmd.Mirror, err)
+	}
+	return topics, nil
+}

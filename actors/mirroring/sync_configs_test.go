@@ -1,0 +1,283 @@
+package mirroring
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap/zaptest/observer"
+
+	"kagami/actors/actortest"
+	"kagami/actors/mirror"
+	"kagami/cluster/replica"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/test/kafka/stub"
+)
+
+// C37: configs of a topic follow the source, and those of the copy alone stay.
+func TestC37D31D52TopicConfigs(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	dir := t.TempDir()
+	n := startMirrorNode(t, dir)
+	const throttled = "follower.replication.throttled.replicas"
+	src.Update(func(s *stub.State) {
+		s.Topics["t"].Configs = map[string]string{
+			"segment.ms": "3600000", "cleanup.policy": "compact", "min.insync.replicas": "3",
+			"message.timestamp.type": "LogAppendTime", throttled: "*", "future.key": "1",
+		}
+	})
+	n.create(src)
+	n.begin(src, "t")
+	n.alter(messages.ResourceTopic, "t", throttled, "0:1")
+	n.alter(messages.ResourceTopic, "t", "segment.bytes", "1048576")
+	is := func(want map[string]string) func() error {
+		return func() error {
+			got := maps.Clone(n.store.Image().Topic("t").Configs)
+			delete(got, config.MirrorName)
+			if !maps.Equal(got, want) {
+				return fmt.Errorf("%v, want %v", got, want)
+			}
+			return nil
+		}
+	}
+	first := map[string]string{
+		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", config.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
+	}
+	n.await("copied", is(first))
+	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // overwritten by the next cycle
+	n.await("copied again", is(first))
+
+	// Which keys were copied is known over a restart.
+	require.NoError(t, n.stop())
+	src.Update(func(s *stub.State) { delete(s.Topics["t"].Configs, "segment.ms") })
+	n = startMirrorNode(t, dir)
+	second := maps.Clone(first)
+	delete(second, "segment.ms")
+	second[config.MirrorCopiedConfigs] = "cleanup.policy"
+	n.await("removed here too", is(second))
+	n.refreshTwice()
+	require.Len(t, n.logs.FilterMessage("topic config isn't copied").All(), 1, "said once")
+
+	// Paused, then stopped: nothing is copied any more.
+	for _, halt := range []messages.Command{
+		messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
+		messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
+	} {
+		n.submit(halt)
+		src.Update(func(s *stub.State) { s.Topics["t"].Configs["segment.ms"] = "1" })
+		n.refreshTwice()
+		require.NoError(t, is(second)())
+	}
+}
+
+// A topic whose configs can't be read doesn't keep the others from theirs, and is counted.
+func TestSyncFailsForOneTopicOnly(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) {
+		s.NewTopic("u", messages.TopicID{8}, 1)
+		s.Topics["t"].Configs = map[string]string{"retention.ms": "1"}
+		s.Topics["u"].Configs = map[string]string{"retention.ms": "2"}
+	})
+	n := startMirrorNode(t, t.TempDir())
+	n.create(src)
+	n.begin(src, "t", "u")
+	src.Edit(32, func(_ *stub.Request, resp kmsg.Response) {
+		for i := range resp.(*kmsg.DescribeConfigsResponse).Resources {
+			if r := &resp.(*kmsg.DescribeConfigsResponse).Resources[i]; r.ResourceName == "t" {
+				r.ErrorCode, r.Configs = 29, nil
+			}
+		}
+	})
+	n.alter(messages.ResourceTopic, "u", "retention.ms", "3")
+	n.await("u is copied", func() error {
+		if v := n.store.Image().Topic("u").Configs["retention.ms"]; v != "2" {
+			return fmt.Errorf("retention.ms is %q", v)
+		}
+		return nil
+	})
+	n.await("counted", func() error {
+		if n.Mirrors.SyncErrors(mirror.SyncTopicConfigs) == 0 {
+			return fmt.Errorf("no error is counted")
+		}
+		return nil
+	})
+	require.True(t, slices.ContainsFunc(n.logs.FilterMessage("metadata sync failed, the next cycle tries again").All(), func(e observer.LoggedEntry) bool {
+		return strings.Contains(fmt.Sprint(e.ContextMap()["error"]), "of t")
+	}))
+}
+
+func (n *mirrorNode) awaitConfig(key, want string) {
+	n.t.Helper()
+	n.await(key, func() error {
+		if got := n.store.Image().Topic("t").Configs[key]; got != want {
+			return fmt.Errorf("%q, want %q", got, want)
+		}
+		return nil
+	})
+}
+
+// cleanUp runs retention. It returns the log start of t-0 and whether the cleaner would visit it.
+func (n *mirrorNode) cleanUp() (start int64, compacted bool) {
+	n.t.Helper()
+	require.NoError(n.t, n.replicas.WaitApplied(n.t.Context(), n.store.Image().Offset()))
+	n.replicas.RetainNow(n.t.Context())
+	r, err := n.replicas.Get(actortest.TP("t", 0))
+	require.NoError(n.t, err)
+	n.replicas.Compacted(func(c *replica.Replica, _ replica.CompactionSettings) bool {
+		compacted = c == r
+		return !compacted
+	})
+	return r.State().LogStart, compacted
+}
+
+// The source's 20 records date from 1970, so every finite retention time has passed.
+func TestLocalCleanupOfMirrorTopics(t *testing.T) {
+	type m = map[string]string
+	const exclude = config.MirrorTopicPropertiesExclude + "="
+	for _, row := range []struct {
+		name               string
+		defaults           m // of the source's brokers; nil: its configs are unreadable
+		mirror             []string
+		mirroring, stopped int64 // log start
+		compacted          bool
+	}{
+		{name: "unlimited retention on the source's brokers", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}},
+		{name: "compacted on the source", defaults: m{"cleanup.policy": "compact"}, compacted: true},
+		{name: "settings unknown"},
+		{name: "expired but still on the source", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, stopped: 20},
+		{name: "another limit excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "1000"}, mirror: []string{exclude + "retention.bytes"}, stopped: 20},
+		{name: "retention excluded", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}, mirror: []string{exclude + "retention.ms"}, mirroring: 20, stopped: 20},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			src := stubSource(t, 1, 1)
+			src.Update(func(s *stub.State) { s.TopicDefaults = row.defaults })
+			if row.defaults == nil {
+				src.Edit(32, func(_ *stub.Request, resp kmsg.Response) {
+					resp.(*kmsg.DescribeConfigsResponse).Resources[0].ErrorCode = 29
+				})
+			}
+			n := startMirrorNode(t, t.TempDir(), "log.cleanup.policy=compact,delete")
+			n.create(src, row.mirror...)
+			n.begin(src, "t")
+			if row.defaults != nil {
+				n.awaitConfig(config.MirrorConfigsPending, "")
+			}
+			start, compacted := n.cleanUp()
+			require.Equal(t, row.mirroring, start)
+			require.Equal(t, row.compacted, compacted)
+			r, err := n.replicas.Get(actortest.TP("t", 0))
+			require.NoError(t, err)
+			require.NoError(t, r.Roll(t.Context()))
+			n.halt("t")
+			require.Eventually(t, func() bool { return !r.State().ReadOnly }, patience, time.Millisecond)
+			start, _ = n.cleanUp()
+			require.Equal(t, row.stopped, start, "after the failover")
+		})
+	}
+}
+
+func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
+	n := startMirrorNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
+	n.create(src, config.MirrorLogStartFollow+"=false")
+	n.begin(src, "t")
+	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
+	n.await("expired records go up to the source's log start", func() error {
+		if start, _ := n.cleanUp(); start != 10 {
+			return fmt.Errorf("log start %d", start)
+		}
+		return nil
+	})
+}
+
+func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
+	src, dir, at := stubSource(t, 1, 1), t.TempDir(), actortest.TP("t", 0)
+	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
+	commitOnSource(src, "synced", at, 18)
+	shareOnSource(src, "share", map[messages.TopicPartition]int64{at: 18})
+	n := startMirrorNode(t, dir)
+	n.create(src, config.MirrorTopicPropertiesExclude+"=retention.ms")
+	n.begin(src, "t")
+	n.awaitConfig(config.MirrorConfigsPending, "")
+	n.awaitPosition("synced", at, 18)
+	n.await("share", func() error { return n.startsAt("share", at, 18) })
+	n.commitHere("ahead", at, 20)
+	n.commitHere("behind", at, 4)
+
+	src.Update(func(s *stub.State) {
+		p := s.Topics["t"].Partitions[0]
+		p.Truncate(12)
+		p.Epoch++
+		p.Fill(30)
+		delete(s.Groups, "share")
+	})
+	n.awaitIn(messages.StateFailed, at)
+	require.NoError(t, n.stop())
+	commitOnSource(src, "synced", at, 2)
+	src.Update(func(s *stub.State) { s.TopicDefaults["cleanup.policy"] = "delete" })
+	n = startMirrorNode(t, dir)
+	n.awaitIn(messages.StateFailed, at)
+	n.refreshTwice()
+	start, compacted := n.cleanUp()
+	require.Zero(t, start)
+	require.False(t, compacted)
+	n.awaitConfig("cleanup.policy", "compact,delete")
+	n.awaitPosition("synced", at, 18)
+
+	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}, Force: true})[0].Err)
+	n.await("recovered", func() error { return n.equal(src, "t") })
+	require.EqualValues(t, 12, n.position("ahead", at).Offset)
+	require.EqualValues(t, 4, n.position("behind", at).Offset)
+	require.NoError(t, n.startsAt("share", at, 12))
+	n.awaitPosition("synced", at, 2)
+	n.awaitConfig("cleanup.policy", "delete")
+}
+
+func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
+	n := startMirrorNode(t, t.TempDir())
+	n.create(src)
+	for _, topic := range []string{"t", "u"} { // the second start closely follows a sync
+		n.begin(src, topic)
+		require.NotContains(t, n.store.Image().Topic(topic).Configs, config.MirrorConfigsPending, topic)
+	}
+}
+
+// A source that never answers about configs keeps neither refreshes of its own mirror
+// nor the syncs of another one waiting, nor its own group offsets.
+func TestSyncOfAHangingSource(t *testing.T) {
+	src := stubSource(t, 1, 1)
+	other := anotherSource(t, stub.Options{Brokers: 1, ClusterID: "other"}, 1)
+	other.Update(func(s *stub.State) {
+		s.Topics["u"] = s.Topics["t"]
+		s.Topics["u"].Name, s.Topics["u"].ID = "u", messages.TopicID{8}
+		delete(s.Topics, "t")
+		s.Topics["u"].Configs = map[string]string{"retention.ms": "5"}
+	})
+	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=600000")
+	src.Intercept(32, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
+	commitOnSource(src, "g", actortest.TP("t", 0), 5)
+	n.create(src)
+	n.begin(src, "t")
+	address := other.Address()
+	n.submit(messages.CreateMirror{Name: "m2", Configs: []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}})
+	n.submit(messages.StartMirrorTopics{Mirror: "m2", Topics: []messages.MirrorTopic{{Name: "u", ID: messages.TopicID{8}, NumPartitions: 1}}})
+	n.await("u has its configs", func() error {
+		if v := n.store.Image().Topic("u").Configs["retention.ms"]; v != "5" {
+			return fmt.Errorf("retention.ms is %q", v)
+		}
+		return nil
+	})
+	require.NoError(t, n.refresh(), "a refresh doesn't wait for the sync")
+	n.awaitPosition("g", actortest.TP("t", 0), 5)
+	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncTopicConfigs), "the request is still in flight")
+	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
+}

@@ -1,0 +1,76 @@
+package partition
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/fetch"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+func TestPartitionHealth(t *testing.T) {
+	const s = time.Second
+	now := time.Unix(1_000_000, 0)
+	for _, tc := range []struct {
+		name                  string
+		state                 messages.State
+		desired               messages.Desired
+		seen, advanced, since time.Duration // ages
+		source                int64         // the local log ends at 10
+		err                   error
+
+		wantLag                int64
+		wantStale, wantStalled bool
+		wantCause              string
+	}{
+		{"idle", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 10, nil, 0, false, false, ""},
+		{"still fresh", messages.StateMirroring, messages.DesiredActive, 15 * s, 15 * s, time.Hour, 12, nil, 2, false, false, ""},
+		{"hung source", messages.StateMirroring, messages.DesiredActive, 16 * s, 16 * s, time.Hour, 10, nil, -1, true, false, "the source has not responded"},
+		{"killed source", messages.StateMirroring, messages.DesiredActive, 100 * s, 100 * s, time.Hour, 10, errors.New("refused"), -1, true, true, "refused"},
+		{"no progress", messages.StateMirroring, messages.DesiredActive, s, 60 * s, time.Hour, 15, nil, 5, false, true, "the source responds but sends no records"},
+		{"just resumed", messages.StateMirroring, messages.DesiredActive, s, time.Hour, s, 15, nil, 5, false, false, ""},
+		{"stuck start", messages.StateLogTruncation, messages.DesiredActive, time.Hour, time.Hour, 60 * s, 10, nil, -1, false, true, "the partition is still LOG_TRUNCATION"},
+		{"paused", messages.StatePaused, messages.DesiredPaused, time.Hour, time.Hour, time.Hour, 15, nil, -1, false, false, ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			st := Status{DesiredSince: now.Add(-tc.since)}
+			st.State, st.Desired = tc.state, tc.desired
+			lag := fetch.LagSnapshot{AdvancedAt: now.Add(-tc.advanced), Progress: messages.Progress{
+				SourceOffset: tc.source, SeenAt: now.Add(-tc.seen).UnixMilli(), End: 10, CompleteAt: now.Add(-tc.advanced).UnixMilli(),
+			}}
+			if tc.err != nil {
+				lag.LastError = &fetch.LagError{Err: tc.err}
+			}
+			h := assess(st, lag, 10, now)
+			require.Equal(t, []any{tc.wantLag, tc.wantStale, tc.wantStalled, tc.wantCause}, []any{h.Lag, h.Stale, h.Stalled, h.Cause})
+			require.Equal(t, []any{tc.source - 10, tc.seen, tc.advanced}, []any{h.SeenLag, h.SeenAge, h.RPO})
+		})
+	}
+}
+
+func TestRestoredProgressIsCheckedAgainstTheLog(t *testing.T) {
+	replica := logReplica{log: planLog(t, diskLog(t), 0, [3]int64{0, 19, 0})}
+	newest, _, err := replica.Log().MaxTimestamp()
+	require.NoError(t, err)
+	later := newest.Timestamp + 1000
+	for name, tc := range map[string]struct {
+		stored messages.Progress
+		want   int64
+	}{
+		"log grew":      {messages.Progress{End: 15}, later},
+		"tail was lost": {messages.Progress{End: 25}, newest.Timestamp},
+		"drill":         {messages.Progress{End: 20, StoppedAt: later, LocalWritesFrom: 21}, later},
+		"failback":      {messages.Progress{End: 10, StoppedAt: later, LocalWritesFrom: 11}, 0},
+	} {
+		w := partitionWorker{shared: &Manager{config: Config{Clock: clock.Wall{}}}, replica: replica, lag: fetch.NewLag()}
+		tc.stored.Version, tc.stored.CompleteAt = 1, later
+		w.lag.Restore(tc.stored)
+		require.Zero(t, w.progressFor(messages.StateMirroring).StoppedAt, name)
+		w.reconcileProgress(20)
+		require.Equal(t, tc.want, w.lag.Snapshot().Progress.CompleteAt, name)
+	}
+}

@@ -1,0 +1,169 @@
+package partition
+
+// How messages.Progress is stored.
+//
+// Every record in __mirror_state carries the partition's progress. Between state
+// changes, progress changes too often for that topic, which keeps its history for the
+// audit. So each node also keeps a table with the newest progress of every mirror
+// partition in the cluster, merges its peers' tables into it, and writes it to a file.
+// A new leader starts from the newer of the two values.
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// progressFormat starts an encoded table. Big-endian progressRows follow.
+	progressFormat = "kagami-progress-1\n"
+	// The table is saved every second, or less often to stay below 1,000 rows a second.
+	progressIntervalMin    = time.Second
+	progressIntervalPerRow = time.Millisecond
+)
+
+// ProgressTable is never changed once it is published.
+type ProgressTable map[messages.PartitionKey]messages.Progress
+
+type progressRow struct {
+	Key      messages.PartitionKey
+	Progress messages.Progress
+}
+
+func (t ProgressTable) put(key messages.PartitionKey, p messages.Progress) {
+	if p.Version > t[key].Version {
+		t[key] = p
+	}
+}
+
+func (t ProgressTable) Encode() ([]byte, error) {
+	rows := make([]progressRow, 0, len(t))
+	for key, p := range t {
+		rows = append(rows, progressRow{key, p})
+	}
+	return binary.Append([]byte(progressFormat), binary.BigEndian, rows)
+}
+
+func (t ProgressTable) Merge(encoded []byte) error {
+	body, ok := bytes.CutPrefix(encoded, []byte(progressFormat))
+	size := binary.Size(progressRow{})
+	if !ok || len(body)%size != 0 {
+		return errors.New("the progress table is damaged or has an unknown format")
+	}
+	rows := make([]progressRow, len(body)/size)
+	if _, err := binary.Decode(body, binary.BigEndian, rows); err != nil {
+		return err
+	}
+	for _, r := range rows {
+		t.put(r.Key, r.Progress)
+	}
+	return nil
+}
+
+// CurrentProgress returns a copy of the table with the live values of the partitions led here.
+func (ps *Manager) CurrentProgress() ProgressTable {
+	t := maps.Clone(*ps.progress.Load())
+	ps.Range(func(h *Handle) bool {
+		t.put(h.Key, h.lag.Snapshot().Progress)
+		return true
+	})
+	return t
+}
+
+// SaveProgress adds this node's values to t, drops deleted topics, and publishes and saves t.
+func (ps *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTable) error {
+	for key, p := range ps.CurrentProgress() {
+		t.put(key, p)
+	}
+	maps.DeleteFunc(t, func(key messages.PartitionKey, _ messages.Progress) bool {
+		topic := image.TopicByID(key.TopicID)
+		return key.CreatedAt <= image.Offset() && (topic == nil || topic.CreatedAt != key.CreatedAt)
+	})
+	if old := ps.progress.Swap(&t); maps.Equal(*old, t) {
+		return nil
+	}
+	encoded, err := t.Encode()
+	if err != nil {
+		return err
+	}
+	return persistence.ReplaceFile(persistence.OSFS{}, file, encoded)
+}
+
+// restoreProgress seeds the lag when the partition's state has been read.
+func (w partitionWorker) restoreProgress(stored messages.PartitionState) {
+	w.lag.Restore(stored.Progress)
+	if stored.State != messages.StateStopped { // the record of a stop is final
+		w.lag.Restore((*w.shared.progress.Load())[w.key])
+	}
+}
+
+// progressFor returns the progress to store with a change to the given state.
+func (w partitionWorker) progressFor(state messages.State) messages.Progress {
+	now, end := w.shared.config.Clock.Now(), w.replica.State().End
+	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
+	case state == messages.StateStopped && !stopped:
+		w.lag.Update(now, func(p *messages.Progress) { p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), end })
+	case state == messages.StateMirroring && stopped:
+		w.lag.Update(now, func(p *messages.Progress) {
+			if end >= p.LocalWritesFrom {
+				// A failback: this log has been the original since the stop.
+				*p = messages.Progress{Version: p.Version, End: end, CompactionRiskAt: p.CompactionRiskAt}
+			}
+			p.StoppedAt, p.LocalWritesFrom = 0, 0
+		})
+	}
+	return w.lag.Snapshot().Progress
+}
+
+// reconcileProgress adjusts the progress to mirrored records that end at end. If a power
+// failure or a truncation has shortened the log, the copy is complete only up to the
+// time of its newest record.
+func (w partitionWorker) reconcileProgress(end int64) {
+	s := w.lag.Snapshot()
+	known := s.Progress
+	switch {
+	case s.Lag >= 0: // a running fetcher keeps it exact
+		return
+	case known.StoppedAt != 0 && end >= known.LocalWritesFrom: // nothing was mirrored since the last stop
+		return
+	case known.StoppedAt == 0 && end == known.End:
+		return
+	case end < known.End:
+		newest, _, err := w.replica.Log().MaxTimestamp()
+		if err != nil {
+			newest.Timestamp = 0 // completeness is unknown, which must not block a stop
+		}
+		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
+	}
+	w.lag.Update(w.shared.config.Clock.Now(), func(p *messages.Progress) {
+		p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom = end, known.CompleteAt, 0, 0
+	})
+}
+
+// LoadProgress reads the table that SaveProgress wrote. It logs and ignores a damaged file.
+func (ps *Manager) LoadProgress(file string) {
+	loaded := ProgressTable{}
+	encoded, err := os.ReadFile(file)
+	if err == nil {
+		err = loaded.Merge(encoded)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		ps.config.Log.Warn("cannot read mirror progress, using that of the last state changes", zap.String("file", file), zap.Error(err))
+	}
+	ps.progress.Store(&loaded)
+}
+
+// ProgressInterval returns how long to wait between two calls of SaveProgress.
+func (ps *Manager) ProgressInterval() time.Duration {
+	return max(progressIntervalMin, time.Duration(len(*ps.progress.Load()))*progressIntervalPerRow)
+}

@@ -1,0 +1,199 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"kagami/cluster/replica"
+	"kagami/fetch"
+	"kagami/fsm"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence"
+)
+
+// replicaSink is the local end of a mirrored partition, as a fetch worker sees it. Every
+// removal of records from a mirror partition passes through it and [fsm.DecideRemoval].
+type replicaSink struct {
+	partitionWorker
+	grant *removalGrant // nil if no operator request is being executed
+	// generation that the worker's decision stands on: taken with its State, shown
+	// with its append, so that a cut, claim or seal in between refuses the append.
+	// A restart of its own is part of the decision and moves it on.
+	generation atomic.Int64
+}
+
+var _ fetch.Sink = (*replicaSink)(nil)
+
+// removalGrant is the operator request on whose behalf records are removed.
+type removalGrant struct {
+	principal string
+	force     bool
+	expired   atomic.Bool
+}
+
+func (w partitionWorker) sink(grant *removalGrant) *replicaSink {
+	return &replicaSink{partitionWorker: w, grant: grant}
+}
+
+// decide applies the removal policy and attributes the removal to its principal.
+// The error is a *messages.HoldError.
+func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
+	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.shared.image.Load()
+	if s.grant != nil && !s.grant.expired.Load() {
+		why.Principal, facts.Force = s.grant.principal, s.grant.force
+	}
+	if t := image.Topic(s.tp.Topic); t != nil {
+		facts.FollowUnclean = config.TopicValues(t.Configs, nil).Bool(config.MirrorSupportUncleanElection)
+	}
+	if m := image.Mirror(s.mirror); m != nil {
+		facts.FollowLogStart = config.MirrorValues(m.Configs).Bool(config.MirrorLogStartFollow)
+	}
+	action, hold := fsm.DecideRemoval(why.Reason, facts)
+	if hold != "" {
+		return action, &messages.HoldError{Hold: hold, Detail: why.Detail}
+	}
+	return action, nil
+}
+
+// admitTruncation returns the truncation that the policy makes of a requested one.
+func (s *replicaSink) admitTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
+	state := s.replica.State()
+	action, err := s.decide(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
+	if action == fsm.RemoveLog {
+		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into a compacted range", offset, why.Reason)
+		offset, why.Reason = 0, messages.RemovalRecopy
+	}
+	return offset, why, err
+}
+
+// State is described at [fetch.LocalLog].
+func (s *replicaSink) State() fetch.LocalState {
+	st := s.replica.State()
+	s.generation.Store(st.Generation)
+	return fetch.LocalState{
+		LogStart: st.LogStart, HighWatermark: st.HighWatermark, End: st.End,
+		LeaderEpoch: st.LeaderEpoch, LatestEpoch: s.replica.Log().LatestEpoch(),
+	}
+}
+
+// EpochEndOffset is described at [fetch.LocalLog].
+func (s *replicaSink) EpochEndOffset(epoch int32) (int32, int64, bool) {
+	return s.replica.Log().EpochEndOffset(epoch)
+}
+
+// EpochForOffset is described at [fetch.LocalLog].
+func (s *replicaSink) EpochForOffset(offset int64) int32 {
+	return s.replica.Log().EpochForOffset(offset)
+}
+
+// ReadBatches is described at [fetch.LocalLog].
+func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
+	return readBatches(s.replica.Log(), offset, maxBytes)
+}
+
+// AppendMirror is described at [fetch.SinkWriter].
+func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte) (fetch.Appended, error) {
+	info, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), at, batches)
+	if err != nil {
+		return fetch.Appended{}, sinkError(err)
+	}
+	return fetch.Appended{End: info.End}, nil
+}
+
+// Truncate is described at [fetch.SinkWriter].
+func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	defer s.replica.SuspendCleanup()()
+	offset, why, err := s.admitTruncation(offset, why)
+	if err != nil {
+		return fetch.Cut{}, err
+	}
+	end := offset
+	if plan, err := s.replica.Log().PlanCut(offset); err == nil {
+		end = min(end, plan.From) // only whole batches are removed
+	}
+	return s.clampAndRemove(ctx, end, func() (persistence.Cut, error) { return s.replica.Truncate(ctx, offset, why) })
+}
+
+// clampAndRemove runs a removal that moves the log end to end. Group offsets are clamped
+// first, so that a crash in between makes consumers repeat records rather than skip them,
+// and again afterwards for commits that arrived in between.
+func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Cut, error)) (fetch.Cut, error) {
+	state := s.replica.State()
+	shortens := s.shared.config.ClampOffsets != nil && end < state.End && state.Mode != messages.ModeWritable
+	if shortens {
+		if err := s.clamp(ctx, end); err != nil {
+			return fetch.Cut{}, err
+		}
+	}
+	cut, err := remove()
+	if shortens && err == nil {
+		if err := s.clamp(ctx, end); err != nil {
+			s.shared.warn(s.tp, "clamp group offsets after a truncation", err)
+		}
+	}
+	return sinkCut(cut), sinkError(err)
+}
+
+// clampStopGrace is how long clamping group offsets may delay a failover.
+const clampStopGrace = time.Second
+
+// clamp lowers group offsets to end. It gives up if the topic is being stopped, so that an
+// unavailable group coordinator cannot block a failover.
+func (s *replicaSink) clamp(ctx context.Context, end int64) error {
+	ctx, cancel := context.WithCancel(ctx)
+	watched := make(chan struct{})
+	defer func() { cancel(); <-watched }()
+	go func() {
+		defer close(watched)
+		for s.shared.config.Clock.Sleep(ctx, clampStopGrace) == nil {
+			if t := s.shared.image.Load().Topic(s.tp.Topic); t == nil || t.Desired == messages.DesiredStopped {
+				cancel()
+			}
+		}
+	}()
+	return s.shared.config.ClampOffsets(ctx, s.tp, end)
+}
+
+// RestartAt is described at [fetch.SinkWriter].
+func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
+		return fetch.Cut{}, err
+	}
+	return s.clampAndRemove(ctx, offset, func() (persistence.Cut, error) {
+		cut, generation, err := s.replica.RestartAt(ctx, offset, why)
+		if err == nil {
+			s.generation.Store(generation)
+		}
+		return cut, err
+	})
+}
+
+// RaiseLogStart is described at [fetch.SinkWriter].
+func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error {
+	s.replica.SetSourceLogStart(offset)
+	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
+		return err
+	}
+	return sinkError(s.replica.FollowLogStart(ctx, offset, why))
+}
+
+// sinkError: the log end moved, or the partition was opened meanwhile. Both mean
+// that the partition isn't what the worker believes, not that it is broken.
+func sinkError(err error) error {
+	if errors.Is(err, replica.ErrNotLogEnd) || errors.Is(err, replica.ErrWritable) {
+		return fmt.Errorf("%w: %w", messages.ErrNotLeader, err)
+	}
+	return err
+}
+
+func sinkCut(c persistence.Cut) fetch.Cut {
+	return fetch.Cut{From: c.From, To: c.To, Records: c.Records, Bytes: c.Bytes}
+}
+
+func cutOf(c fetch.Cut) fsm.Cut {
+	return fsm.Cut{From: c.From, To: c.To, Records: c.Records, Bytes: c.Bytes}
+}

@@ -1,0 +1,98 @@
+package partition
+
+import (
+	"context"
+	"errors"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/fsm"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// align is the work of LOG_TRUNCATION: it seals the log and truncates it to the prefix
+// that it shares with the source. grant is that of a forced recover; without one, the
+// start request stored with the topic applies.
+func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
+	if err := w.disk(ctx, func() error { return w.sealAnew(ctx) }); err != nil {
+		return failed(work, "seal", err)
+	}
+	source, image := w.shared.config.Source, w.shared.image.Load()
+	t := image.Topic(w.tp.Topic)
+	if t == nil {
+		return nil // the topic was deleted and the actor is ending
+	}
+	if grant == nil {
+		grant = &removalGrant{principal: t.Configs[config.MirrorStartPrincipal], force: t.Configs[config.MirrorStartForced] != ""}
+	}
+	mirrors, err := source.SourceMirrors(ctx, w.mirror)
+	if err == nil {
+		err = mirrors.CheckLoop(t.Name)
+	}
+	if errors.Is(err, fetch.ErrMirrorLoop) {
+		source.Suspect(w.mirror, t.Name, true) // the mirror watches for the end of the loop
+	}
+	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
+		return failed(work, "describe the source's mirrors", err)
+	}
+	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force)}
+	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
+	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
+	plan, err := w.planTruncation(ctx, facts)
+	if err == nil && plan.dataRecords > 0 {
+		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // fails if the source has another topic of this name
+	}
+	if err != nil {
+		return failed(work, "compare the log with the source", err)
+	}
+	if w.replica.State().End <= plan.offset {
+		return fsm.Truncated{Work: work}
+	}
+	var cut fetch.Cut
+	err = w.disk(ctx, func() error {
+		cut, err = w.sink(grant).Truncate(ctx, plan.offset, plan.why)
+		return err
+	})
+	if err != nil {
+		return failed(work, "truncate", err)
+	}
+	return fsm.Truncated{Work: work, Cut: cutOf(cut)}
+}
+
+// sealAnew moves the seal to the log end. A repeated seal keeps its offset, and
+// a start that follows a stop before the partition was opened finds the stop's:
+// the next stop would take that one's MIRROR_PID_RESET for its own (found by
+// test/sim, seed 10).
+func (w partitionWorker) sealAnew(ctx context.Context) error {
+	if w.replica.State().Mode == messages.ModeSealed {
+		if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {
+			return err
+		}
+	}
+	_, err := w.replica.SetMode(ctx, messages.ModeSealed)
+	return err
+}
+
+// await returns when the replicas have converged.
+func (w partitionWorker) await(ctx context.Context, work uint32) fsm.Input {
+	began, told := w.shared.config.Clock.Now(), fsm.Convergence{}
+	for {
+		state, waited := fsm.Convergence{Assigned: w.replicas}, w.shared.config.Clock.Now().Sub(began)
+		if w.shared.config.Convergence != nil {
+			state = w.shared.config.Convergence(w.tp, waited)
+		}
+		if state.Done() {
+			return fsm.Converged{Work: work, Convergence: state}
+		}
+		if state != told && waited >= convergeTold {
+			w.shared.config.Log.Info("replicas haven't all applied the cut", zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
+				zap.Int("assigned", state.Assigned), zap.Int("inSync", state.InSync), zap.Int("cut", state.AssignedCut), zap.Int("minInSync", state.MinInSync), zap.Bool("all", state.Unclean))
+			told = state
+		}
+		if w.shared.config.Clock.Sleep(ctx, convergeDelay) != nil {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,204 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"kagami/fetch"
+	"kagami/fsm"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+)
+
+// scanChunkBytes is how much of a log one step of a header scan covers.
+const scanChunkBytes = 64 << 20
+
+// StartFacts is what judging the start of a partition needs to know about its topic.
+type StartFacts struct {
+	fsm.Lineage
+	Force bool
+	// Unknown says why the loop check was inconclusive. If it is set, only an empty log may start.
+	Unknown string
+}
+
+// LoopCheckFailure returns startFacts.Unknown for a loop check that found no loop. A forced
+// start overrides a source that withholds the information, but not a temporary failure.
+func LoopCheckFailure(err error, force bool) string {
+	if err == nil || force && errors.Is(err, fetch.ErrLoopUnknown) {
+		return ""
+	}
+	return err.Error()
+}
+
+// truncationPlan is what a start has to remove from a partition.
+type truncationPlan struct {
+	logTail
+	offset int64
+	why    messages.Removal
+}
+
+// planTruncation compares the log with the source's and classifies the records that the
+// source lacks. The dry run, the check of a start and LOG_TRUNCATION all use it.
+func (w partitionWorker) planTruncation(ctx context.Context, facts StartFacts) (truncationPlan, error) {
+	log, limit := w.replica.Log(), w.replica.State().End
+	if limit == 0 {
+		return truncationPlan{why: messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "the log is empty"}}, nil
+	}
+	if facts.Unknown != "" {
+		return truncationPlan{}, errors.New(facts.Unknown)
+	}
+	failback, lme := facts.IsFailback(w.tp.Partition), facts.Source.At(w.tp.Partition)
+	if failback && lme != messages.NoEpoch {
+		limit = epochEnd(log, lme)
+	}
+	prefix, err := w.shared.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.sink(nil), limit)
+	if err != nil {
+		return truncationPlan{}, err
+	}
+	plan, own := truncationPlan{offset: prefix.End}, facts.Own.At(w.tp.Partition)
+	if !prefix.Proven {
+		// Unrelated logs can have the same epochs. Trust only those that were mirrored.
+		plan.offset = min(plan.offset, epochEnd(log, max(lme, own)))
+	}
+	if plan.offset <= log.LogStart() {
+		// No record stays, and the source may have other records at the offsets that expired here.
+		plan.offset = min(plan.offset, prefix.SourceStart)
+	}
+	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
+		return plan, err
+	}
+	lacks := fmt.Sprintf("the source lacks %d record(s) from offset %d", plan.dataRecords, max(plan.offset, log.LogStart()))
+	plan.why = messages.Removal{Reason: messages.RemovalLocalRecords}
+	switch {
+	case plan.onlyStopMarkers:
+		plan.why = messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "no data record is removed"}
+	case failback:
+		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lme, lacks)}
+	case own == messages.NoEpoch:
+		plan.why.Detail = lacks + ", which were not mirrored from it"
+	case plan.offset < epochEnd(log, own):
+		plan.why.Detail = lacks + ", including records that were mirrored earlier"
+	default:
+		plan.why.Detail = lacks + ", which clients wrote here after the failover"
+	}
+	return plan, nil
+}
+
+// epochEnd is the end offset of the largest local epoch up to epoch, or 0 if there is none.
+func epochEnd(log persistence.Log, epoch int32) int64 {
+	if _, end, found := log.EpochEndOffset(epoch); found && epoch != messages.NoEpoch {
+		return end
+	}
+	return 0
+}
+
+// logTail summarizes the batches from an offset to the log end.
+type logTail struct {
+	records, bytes  int64 // including control batches
+	dataRecords     int64
+	onlyStopMarkers bool // no data record and no COMMIT marker
+}
+
+func scanTail(replica Replica, offset int64) (logTail, error) {
+	var tail logTail
+	var markers []int64
+	log := replica.Log()
+	for at, end := max(offset, log.LogStart()), log.End(); at < end; {
+		next, err := visitHeaders(log, at, func(h batch.Header) {
+			tail.records += int64(h.Records)
+			tail.bytes += int64(h.Size())
+			if !h.IsControl() {
+				tail.dataRecords += int64(h.Records)
+			} else if tail.dataRecords == 0 && h.Records > 0 {
+				markers = append(markers, h.BaseOffset)
+			}
+		})
+		if err != nil {
+			return tail, fmt.Errorf("scan the log at offset %d: %w", at, err)
+		}
+		if next <= at {
+			break
+		}
+		at = next
+	}
+	for _, at := range markers {
+		b, err := readBatches(log, at, 1)
+		if err != nil {
+			return tail, err
+		}
+		if control, err := batch.ParseControl(b); err != nil || control.Type == batch.ControlCommit {
+			return tail, err
+		}
+	}
+	tail.onlyStopMarkers = tail.dataRecords == 0
+	return tail, nil
+}
+
+// readBatches reads whole batches from offset: at least one, and otherwise at most maxBytes.
+func readBatches(log persistence.Log, offset int64, maxBytes int) ([]byte, error) {
+	chunk, err := log.Read(offset, maxBytes, log.End(), true)
+	if err != nil {
+		return nil, err
+	}
+	defer chunk.Release()
+	return chunk.ReadAll()
+}
+
+// visitHeaders visits the batch headers of one chunk of the log and returns the offset after it.
+func visitHeaders(log persistence.Log, offset int64, visit func(batch.Header)) (next int64, err error) {
+	chunk, err := log.Read(offset, scanChunkBytes, log.End(), true)
+	if err != nil {
+		return offset, err
+	}
+	defer chunk.Release()
+	if chunk.Len == 0 {
+		return offset, nil
+	}
+	head := make([]byte, batch.HeaderSize)
+	for pos := int64(0); pos < int64(chunk.Len); {
+		switch {
+		case chunk.File != nil:
+			_, err = chunk.File.ReadAt(head, chunk.Pos+pos)
+		case int(pos)+batch.HeaderSize > len(chunk.Bytes):
+			err = errors.New("batch is incomplete")
+		default:
+			copy(head, chunk.Bytes[pos:])
+		}
+		if err != nil {
+			return chunk.NextOffset, fmt.Errorf("read batch header: %w", err)
+		}
+		h, err := batch.ParseHeader(head)
+		if err != nil {
+			return chunk.NextOffset, err
+		}
+		visit(h)
+		pos += int64(h.Size())
+	}
+	return chunk.NextOffset, nil
+}
+
+// PlanStart fills in what a start would remove from the partition that row names. It changes nothing.
+func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts, row *messages.PlannedStart) error {
+	tp := messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}
+	replica, err := ps.config.Replica(tp)
+	if err != nil {
+		return err
+	}
+	row.LogEnd, row.LME = replica.State().End, facts.Source.At(tp.Partition)
+	w := partitionWorker{shared: ps, replica: replica, tp: tp, mirror: mirror}
+	plan, err := w.planTruncation(ctx, facts)
+	if err != nil {
+		return err
+	}
+	offset, why, refusal := w.sink(&removalGrant{force: facts.Force}).admitTruncation(plan.offset, plan.why)
+	if offset != plan.offset {
+		if plan.logTail, err = scanTail(replica, offset); err != nil {
+			return err
+		}
+	}
+	row.CutTo, row.Records, row.Bytes, row.DataRecords = offset, plan.records, plan.bytes, plan.dataRecords
+	row.Reason, row.Refused = why.Detail, refusal != nil
+	return nil
+}

@@ -1,0 +1,88 @@
+package partition
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/fetch"
+	"kagami/fsm"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+)
+
+var planInfo = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}}}
+
+// diskLog has several small segments.
+func diskLog(t *testing.T) persistence.Log {
+	t.Helper()
+	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, m.Close()) })
+	log, err := m.Create(t.Context(), planInfo, persistence.Config{SegmentBytes: 300})
+	require.NoError(t, err)
+	return log
+}
+
+// planLog fills a log with batches; each is base offset, last offset, epoch.
+func planLog(t *testing.T, log persistence.Log, start int64, batches ...[3]int64) persistence.Log {
+	t.Helper()
+	for _, b := range batches {
+		records := make([]batch.Record, b[1]-b[0]+1)
+		for i := range records {
+			records[i] = batch.Record{Timestamp: 1000 + int64(i), Value: []byte("value")}
+		}
+		raw := batch.Append(nil, batch.Plain(), records...)
+		batch.SetOffsetAndEpoch(raw, b[0], int32(b[2]))
+		_, err := log.Append(raw, persistence.AppendOptions{})
+		require.NoError(t, err)
+	}
+	require.NoError(t, log.RaiseLogStart(start))
+	return log
+}
+
+// logReplica is the read-only part of a replica.
+type logReplica struct {
+	Replica
+	log persistence.Log
+}
+
+func (r logReplica) Log() persistence.Log { return r.log }
+
+func (r logReplica) State() persistence.ReplicaState {
+	return persistence.ReplicaState{LogStart: r.log.LogStart(), End: r.log.End()}
+}
+
+func TestPlanTruncationClassifiesTheTail(t *testing.T) {
+	// Data up to offset 15, a COMMIT marker, and the two markers of a stop.
+	log := planLog(t, diskLog(t), 0, [3]int64{0, 9, 3}, [3]int64{10, 14, 5})
+	for i, b := range [][]byte{batch.CommitMarker(1, 0, 0, 0), batch.AbortMarker(2, 0, 0, 0), batch.MirrorPIDReset(7, 0, "c")} {
+		batch.SetOffsetAndEpoch(b, int64(15+i), []int32{5, 7, 7}[i])
+		_, err := log.Append(b, persistence.AppendOptions{})
+		require.NoError(t, err)
+	}
+	for _, tc := range []struct {
+		name                    string
+		source, own             int32
+		prefix                  fetch.Prefix
+		want                    messages.RemovalReason
+		wantOffset, wantRecords int64
+	}{
+		{"drill", -1, 5, fetch.Prefix{End: 16, Proven: true}, messages.RemovalStopMarkers, 16, 0},
+		{"drill without a comparable batch", -1, 5, fetch.Prefix{End: 18}, messages.RemovalStopMarkers, 16, 0},
+		{"source lost a commit", -1, 5, fetch.Prefix{End: 15, Proven: true}, messages.RemovalLocalRecords, 15, 0},
+		{"source lost records", -1, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
+		{"unrelated log with equal epochs", -1, -1, fetch.Prefix{End: 18}, messages.RemovalLocalRecords, 0, 15},
+		{"failback above the last mirror epoch", 3, -1, fetch.Prefix{End: 18}, messages.RemovalFailback, 10, 5},
+		{"failback inside the last mirror epoch", 5, 3, fetch.Prefix{End: 10, Proven: true}, messages.RemovalFailback, 10, 5},
+		{"wrong direction", 3, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			w := partitionWorker{shared: &Manager{config: Config{Source: &fakeSource{prefix: &tc.prefix}}}, replica: logReplica{log: log}}
+			plan, err := w.planTruncation(t.Context(), StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{tc.source}, Own: messages.Epochs{tc.own}}})
+			require.NoError(t, err)
+			require.Equal(t, []any{tc.want, tc.wantOffset, tc.wantRecords}, []any{plan.why.Reason, plan.offset, plan.dataRecords})
+		})
+	}
+}

@@ -1,0 +1,89 @@
+package shard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/asynkron/protoactor-go/actor"
+
+	"kagami/actors"
+	"kagami/messages"
+)
+
+// Ref addresses a running shard.
+type Ref struct {
+	root    *actor.RootContext
+	pid     *actor.PID
+	term    term
+	stopped <-chan struct{}
+	cancel  context.CancelFunc
+}
+
+// Call sends a request to a shard that uses [Server] and waits for the response. The error wraps
+// [messages.ErrNotCoordinator] if the shard stops first, and [messages.ErrTimedOut] if ctx ends
+// or the optional channel abandoned is closed. The request may still take effect after an error.
+func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan struct{}) (resp Resp, err error) {
+	reply := make(chan Resp, 1)
+	to.root.Send(to.pid, call[Req, Resp]{req: req, reply: reply})
+	select {
+	case resp = <-reply:
+		return resp, nil
+	case <-to.stopped:
+		return resp, messages.ErrNotCoordinator
+	case <-abandoned:
+	case <-ctx.Done():
+	}
+	return resp, fmt.Errorf("wait for the coordinator: %w", messages.ErrTimedOut)
+}
+
+// inspect is a message that runs inside a shard's actor. err is set if the shard is unavailable.
+type inspect[Core any] func(core *Core, err error)
+
+// List calls list inside the actor of every shard on this node and concatenates the results in
+// no particular order. It fails if a shard is still loading.
+func List[Core, T any](ctx context.Context, s *Set, list func(*Core) []T) ([]T, error) {
+	type result struct {
+		items []T
+		err   error
+	}
+	running := s.Running()
+	results := make(chan result, len(running))
+	for _, ref := range running {
+		ref.root.Send(ref.pid, inspect[Core](func(core *Core, err error) {
+			if err != nil {
+				results <- result{err: err}
+				return
+			}
+			results <- result{items: list(core)}
+		}))
+	}
+	var out []T
+	for _, ref := range running {
+		select {
+		case r := <-results:
+			if errors.Is(r.err, messages.ErrCoordinatorLoading) {
+				return nil, r.err
+			}
+			out = append(out, r.items...)
+		case <-ref.stopped:
+			return nil, fmt.Errorf("list %s: %w", s.config.Kind, messages.ErrCoordinatorNotAvailable)
+		case <-ctx.Done():
+			return nil, fmt.Errorf("list %s: %w", s.config.Kind, messages.ErrTimedOut)
+		}
+	}
+	return out, nil
+}
+
+const (
+	fanOutParallelism = 64
+	fanOutTimeout     = 15 * time.Second
+)
+
+// FanOut runs n calls to shards concurrently, under one common timeout, and waits for them.
+func FanOut(ctx context.Context, n int, f func(ctx context.Context, i int)) {
+	ctx, cancel := context.WithTimeoutCause(ctx, fanOutTimeout, messages.ErrTimedOut)
+	defer cancel()
+	actors.Parallel(n, fanOutParallelism, func(i int) { f(ctx, i) })
+}

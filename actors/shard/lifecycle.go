@@ -1,0 +1,247 @@
+package shard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence/metadata"
+)
+
+const (
+	appendTimeout = 5 * time.Second
+	reloadDelay   = time.Second
+)
+
+var (
+	// ErrStopped is passed to [Hooks].Unloaded when the shard's actor stops.
+	ErrStopped = fmt.Errorf("the shard has stopped: %w", messages.ErrNotCoordinator)
+	// errLogAhead means that an append that had timed out reached the log after all.
+	errLogAhead = fmt.Errorf("the log has records that the coordinator has not loaded: %w", messages.ErrCoordinatorLoading)
+)
+
+// Events that [Lifecycle.Next] returns.
+type (
+	// Loaded reports that the log has been replayed into Core.
+	Loaded struct{ Millis int64 }
+	// Appended reports that the append in flight is durable.
+	Appended struct{}
+	// Prune requests the removal of state that belongs to deleted topics or mirrors.
+	Prune struct{}
+)
+
+type (
+	replayed[Core any] struct {
+		core *Core
+		end  int64
+		err  error
+	}
+	appended struct {
+		end int64
+		err error
+	}
+	reload struct{}
+	// stamped wraps a message from a worker or timer, so that it can be dropped after a reload.
+	stamped struct {
+		attempt *loadAttempt
+		message any
+	}
+)
+
+// loadAttempt is compared by address, which is unique even across actor restarts.
+type loadAttempt struct{ startMillis int64 }
+
+type state int8
+
+const (
+	stateLoading state = iota + 1 // replaying the log, or waiting to retry the replay
+	stateIdle
+	stateAppending
+)
+
+// Hooks adapt a [Lifecycle] to one kind of coordinator.
+type Hooks[Core any] struct {
+	// Replay rebuilds the core from the log below end. It runs in a worker goroutine.
+	Replay func(ctx context.Context, end int64) (*Core, error)
+	// Unloaded is called after the core has been discarded because of err. It must fail all
+	// pending requests.
+	Unloaded func(err error)
+	// AppendBytesMax splits larger appends at batch boundaries. Zero means no limit.
+	AppendBytesMax int
+}
+
+// Lifecycle keeps a coordinator's in-memory state, the core, equal to a replay of its log. A shard
+// actor embeds it and uses it only from Receive.
+type Lifecycle[Core any] struct {
+	Env
+	Core *Core // nil while loading
+
+	hooks   Hooks[Core]
+	cancel  context.CancelFunc
+	state   state
+	attempt *loadAttempt
+	end     int64 // offset up to which Core reflects the log
+}
+
+// NewLifecycle returns a lifecycle that begins to load when its actor starts.
+func NewLifecycle[Core any](env Env, hooks Hooks[Core]) *Lifecycle[Core] {
+	l := &Lifecycle[Core]{Env: env, hooks: hooks, state: stateLoading}
+	l.ctx, l.cancel = context.WithCancel(env.ctx)
+	return l
+}
+
+// Next processes the actor's current message. It returns the event or message that the actor must
+// handle itself, or nil if there is none.
+func (l *Lifecycle[Core]) Next(c actor.Context) any {
+	message := c.Message()
+	if m, ok := message.(stamped); ok {
+		if m.attempt != l.attempt || l.ctx.Err() != nil {
+			return nil
+		}
+		message = m.message
+	}
+	switch m := message.(type) {
+	case *actor.Started, reload:
+		l.load(c)
+	case *actor.Stopping, *actor.Restarting:
+		l.cancel()
+		l.unload(ErrStopped)
+	case replayed[Core]:
+		if m.err != nil {
+			l.Log.Error("cannot load coordinator state, retrying", zap.Error(m.err))
+			l.After(c, reloadDelay, reload{})
+			return nil
+		}
+		l.Core, l.end, l.state = m.core, m.end, stateIdle
+		l.Log.Debug("coordinator state loaded", zap.Int64("log_end", m.end))
+		return Loaded{Millis: l.NowMillis() - l.attempt.startMillis}
+	case appended:
+		if m.err != nil {
+			l.reloadAfter(c, m.err)
+			return nil
+		}
+		l.end, l.state = m.end, stateIdle
+		return Appended{}
+	case inspect[Core]:
+		m(l.Core, l.CheckAvailable())
+	case Prune:
+		if l.CheckAvailable() != nil {
+			return nil // shards also prune after every load
+		}
+	}
+	return message
+}
+
+func (l *Lifecycle[Core]) load(c actor.Context) {
+	l.attempt = &loadAttempt{startMillis: l.NowMillis()}
+	l.Go(c, func(ctx context.Context) any {
+		end := l.Replica.Log().End()
+		core, err := l.hooks.Replay(ctx, end)
+		return replayed[Core]{core: core, end: end, err: err}
+	})
+}
+
+func (l *Lifecycle[Core]) unload(err error) {
+	l.Core, l.state, l.attempt = nil, stateLoading, &loadAttempt{}
+	l.hooks.Unloaded(err)
+}
+
+// reloadAfter discards the core and replays the log, because any part of a failed append may have
+// been written.
+func (l *Lifecycle[Core]) reloadAfter(c actor.Context, err error) {
+	l.Log.Error("coordinator state may differ from its log, reloading", zap.Error(err))
+	l.unload(err)
+	if errors.Is(err, errLogAhead) {
+		l.load(c)
+		return
+	}
+	l.After(c, reloadDelay, reload{})
+}
+
+// ReloadIfStale starts a reload if the log has records that the core lacks. Call it before
+// deciding anything from the core.
+func (l *Lifecycle[Core]) ReloadIfStale(c actor.Context) {
+	if l.Idle() && l.Replica.Log().End() != l.end {
+		l.reloadAfter(c, errLogAhead)
+	}
+}
+
+// CheckAvailable returns an error wrapping [messages.ErrNotCoordinator] or
+// [messages.ErrCoordinatorLoading] if the shard cannot serve requests.
+func (l *Lifecycle[Core]) CheckAvailable() error {
+	switch {
+	case !l.Replica.Leads() || l.ctx.Err() != nil:
+		return l.set.shardError(l.Number, messages.ErrNotCoordinator)
+	case l.state == stateLoading:
+		return l.set.shardError(l.Number, messages.ErrCoordinatorLoading)
+	}
+	return nil
+}
+
+// Idle reports whether the core is loaded and no append is in flight.
+func (l *Lifecycle[Core]) Idle() bool { return l.state == stateIdle }
+
+// NowMillis returns the current Unix time in milliseconds.
+func (l *Lifecycle[Core]) NowMillis() int64 { return l.set.config.Clock.Now().UnixMilli() }
+
+// Image returns the latest metadata image.
+func (l *Lifecycle[Core]) Image() *metadata.Image { return l.set.Image() }
+
+// Go runs work in a goroutine whose context ends with the actor. Next later returns its result,
+// unless the shard has been unloaded in the meantime.
+func (l *Lifecycle[Core]) Go(c actor.Context, work func(context.Context) any) {
+	root, self, attempt := c.ActorSystem().Root, c.Self(), l.attempt
+	l.set.workers.Go(func() {
+		if result := work(l.ctx); l.ctx.Err() == nil {
+			root.Send(self, stamped{attempt: attempt, message: result})
+		}
+	})
+}
+
+// After makes Next return message after d, unless the shard has been unloaded in the meantime.
+func (l *Lifecycle[Core]) After(c actor.Context, d time.Duration, message any) (stop func() bool) {
+	return actors.SendAfter(c, l.set.config.Clock, d, stamped{attempt: l.attempt, message: message})
+}
+
+// Append starts to write batches to the log; the shard must be idle. Success leads to [Appended]
+// and failure to a reload. effect names the append in fault points.
+func (l *Lifecycle[Core]) Append(c actor.Context, batches []byte, effect string) {
+	l.state = stateAppending
+	end := l.end
+	l.Go(c, func(ctx context.Context) any {
+		actors.FaultPoint(l.set.config.Kind, effect, "before")
+		defer actors.FaultPoint(l.set.config.Kind, effect, "after")
+		return l.appendAt(ctx, end, batches)
+	})
+}
+
+// appendAt fails unless the batches are written at end, the offset for which they were planned.
+func (l *Lifecycle[Core]) appendAt(ctx context.Context, end int64, batches []byte) appended {
+	ctx, cancel := context.WithTimeoutCause(ctx, appendTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for len(batches) > 0 {
+		if l.Replica.Log().End() != end {
+			return appended{err: errLogAhead}
+		}
+		head, rest := batches, []byte(nil)
+		if l.hooks.AppendBytesMax > 0 {
+			head, rest = batch.Split(batches, l.hooks.AppendBytesMax)
+		}
+		info, err := l.Replica.AppendInternal(ctx, head)
+		if err != nil {
+			return appended{err: err}
+		}
+		if info.FirstOffset != end {
+			return appended{err: errLogAhead}
+		}
+		end, batches = info.LastOffset+1, rest
+	}
+	return appended{end: end}
+}

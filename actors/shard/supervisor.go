@@ -1,0 +1,140 @@
+package shard
+
+import (
+	"context"
+	"fmt"
+	"maps"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+type (
+	imageApplied struct {
+		image *metadata.Image
+		prune bool
+	}
+	leadershipChanged struct{ number int32 }
+)
+
+// term identifies one uninterrupted leadership of a shard.
+type term struct {
+	key        messages.PartitionKey
+	epoch      int32
+	leadership uint64
+}
+
+// assignment is a partition whose leader is this node according to the metadata image.
+type assignment struct {
+	key     messages.PartitionKey
+	epoch   int32
+	replica Replica
+	unwatch func()
+}
+
+// supervisor starts and stops shard actors as this node gains and loses leadership.
+type supervisor struct {
+	set      *Set
+	ctx      context.Context //nolint:containedctx // parent of the shards' contexts, canceled by Close
+	assigned map[int32]assignment
+}
+
+// Receive implements [actor.Actor].
+func (p *supervisor) Receive(c actor.Context) {
+	switch m := c.Message().(type) {
+	case imageApplied:
+		p.apply(c, m.image)
+		if m.prune {
+			for _, ref := range p.set.Running() {
+				c.Send(ref.pid, Prune{})
+			}
+		}
+	case leadershipChanged:
+		p.reconcile(c, m.number)
+	case *actor.Stopping, *actor.Restarting:
+		for _, a := range p.assigned {
+			a.unwatch()
+		}
+		clear(p.assigned)
+		for _, ref := range *p.set.running.Swap(&map[int32]*Ref{}) {
+			ref.cancel() // protoactor stops the actor together with its parent
+		}
+	}
+}
+
+func (p *supervisor) apply(c actor.Context, image *metadata.Image) {
+	keep := map[int32]bool{}
+	if t := image.Topic(p.set.config.Topic); t != nil {
+		for n := range int32(len(t.Partitions)) {
+			keep[n] = t.Partitions[n].Leader == p.set.config.Node && p.assign(c, t, n)
+		}
+	}
+	for n, a := range p.assigned {
+		if !keep[n] {
+			a.unwatch()
+			delete(p.assigned, n)
+		}
+		p.reconcile(c, n)
+	}
+}
+
+// assign records that this node should lead partition n. It returns false if the replica is not
+// open, in which case the next image retries.
+func (p *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
+	local, err := p.set.config.Replica(messages.TopicPartition{Topic: t.Name, Partition: n})
+	if err != nil {
+		p.set.config.Log.Error("cannot start coordinator shard: its replica is unavailable", zap.String(messages.FieldTopic, t.Name), zap.Int32("shard", n), zap.Error(err))
+		return false
+	}
+	a, known := p.assigned[n]
+	if a.replica != local {
+		if known {
+			a.unwatch()
+		}
+		a.replica, a.unwatch = local, actors.WatchLeadership(c, local, leadershipChanged{number: n})
+	}
+	a.key, a.epoch = t.Key(n), t.Partitions[n].LeaderEpoch
+	p.assigned[n] = a
+	return true
+}
+
+// reconcile starts or stops the actor of shard n. Every term gets a new actor, because another
+// node may have written to the log between two terms.
+func (p *supervisor) reconcile(c actor.Context, n int32) {
+	a, leads := p.assigned[n]
+	current := term{key: a.key, epoch: a.epoch}
+	if leads {
+		current.leadership, leads = actors.Leading(a.replica)
+	}
+	if ref := p.set.Running()[n]; ref != nil {
+		if leads && ref.term == current {
+			return
+		}
+		p.publish(n, nil)
+		ref.cancel()
+		c.Stop(ref.pid)
+	}
+	if !leads {
+		return
+	}
+	cfg := p.set.config
+	ctx, cancel := context.WithCancel(p.ctx)
+	log := cfg.Log.Named(cfg.Name).With(zap.Int32("shard", n), zap.Int32(messages.FieldEpoch, a.epoch))
+	pid := c.SpawnPrefix(actors.Props(cfg.Clock, cfg.Log, func() actor.Actor {
+		return cfg.NewActor(Env{Number: n, Epoch: a.epoch, Replica: a.replica, Log: log, set: p.set, ctx: ctx})
+	}), fmt.Sprintf("%s-%d", cfg.Name, n))
+	p.publish(n, &Ref{root: cfg.System.Root, pid: pid, term: current, stopped: ctx.Done(), cancel: cancel})
+}
+
+func (p *supervisor) publish(n int32, ref *Ref) {
+	next := maps.Clone(p.set.Running())
+	delete(next, n)
+	if ref != nil {
+		next[n] = ref
+	}
+	p.set.running.Store(&next)
+}

@@ -1,0 +1,75 @@
+package share
+
+import (
+	"context"
+
+	"github.com/asynkron/protoactor-go/actor"
+
+	"kagami/actors/shard"
+	"kagami/fsm/sharestate"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/groups"
+	"kagami/messages/wire"
+)
+
+// shareStateShard is the actor that coordinates one __share_group_state partition.
+type shareStateShard struct {
+	*shard.Server[sharestate.Core, groups.ShareStates, *groups.ShareStated, sharestate.Write]
+}
+
+func newShareShard(env shard.Env) actor.Actor {
+	s := &shareStateShard{}
+	s.Server = shard.NewServer(env, shard.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStated, sharestate.Write]{
+		Replay: s.replay, Encode: encodeShareWrites,
+		Reject: func(_ groups.ShareStates, err error) *groups.ShareStated { return &groups.ShareStated{Err: err} },
+	})
+	return s
+}
+
+// Receive implements [actor.Actor].
+func (s *shareStateShard) Receive(c actor.Context) {
+	switch m := s.Next(c).(type) {
+	case shard.Loaded, shard.Prune:
+		if image := s.Image(); s.Replica.Leads() {
+			s.perform(s.Core.TopicsGone(func(id messages.TopicID) bool { return image.TopicByID(id) != nil }))
+		}
+	case shard.Request[groups.ShareStates]:
+		s.perform(s.Core.Handle(s.NowMillis(), sharestate.Ticket(m.Ticket), m.Body))
+	case shard.Stored[sharestate.Write]:
+		for _, w := range m {
+			s.perform(s.Core.Stored(w.ID))
+		}
+	}
+	s.Flush(c)
+}
+
+func (s *shareStateShard) perform(e sharestate.Effects) {
+	for _, r := range e.Replies {
+		s.Reply(int64(r.Ticket), r.Answer)
+	}
+	s.Enqueue(e.Writes)
+}
+
+func (s *shareStateShard) replay(ctx context.Context, end int64) (*sharestate.Core, error) {
+	core := sharestate.New(s.Epoch)
+	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
+		r, err := wire.DecodeShareRecord(rec.Key, rec.Value)
+		if err == nil {
+			core.Apply(r)
+		}
+		return err
+	})
+}
+
+func encodeShareWrites(queue []sharestate.Write, millis int64) (n int, batches []byte, effect string) {
+	for ; n < len(queue) && len(batches) < shard.AppendBytesTarget; n++ {
+		records := make([]batch.Record, 0, len(queue[n].Records))
+		for _, r := range queue[n].Records {
+			key, value := wire.EncodeShareRecord(r)
+			records = append(records, batch.Record{Timestamp: millis, Key: key, Value: value})
+		}
+		batches = batch.Append(batches, batch.Plain(), records...)
+	}
+	return n, batches, "append"
+}

@@ -1,0 +1,172 @@
+package share
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"kagami/actors"
+	"kagami/actors/shard"
+	"kagami/messages"
+	"kagami/messages/groups"
+	pb "kagami/messages/proto"
+)
+
+// shareAskTimeout bounds one request to the coordinators of states.
+const shareAskTimeout = 10 * time.Second
+
+// askStates asks the coordinators of states, wherever they are.
+func (s *Coordinator) askStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
+	out := map[groups.ShareKey]groups.ShareState{}
+	if len(r.Set)+len(r.Forget)+len(r.Get) == 0 {
+		return out, nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, shareAskTimeout, messages.ErrTimedOut)
+	defer cancel()
+	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", s.config.Node), ClientID: "shares"}
+	t, err := actors.InternalTopics{Image: s.config.Image, Submit: s.config.Submit, Clock: s.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
+	if err != nil {
+		return nil, err
+	}
+	leader := func(k groups.ShareKey) messages.NodeID {
+		return t.Partitions[messages.CoordinatorShard(k.String(), int32(len(t.Partitions)))].Leader
+	}
+	byNode := map[messages.NodeID]*groups.ShareStates{}
+	of := func(k groups.ShareKey) *groups.ShareStates {
+		n := leader(k)
+		if byNode[n] == nil {
+			byNode[n] = &groups.ShareStates{}
+		}
+		return byNode[n]
+	}
+	for _, x := range r.Set {
+		of(x.Key).Set = append(of(x.Key).Set, x)
+	}
+	for _, k := range r.Forget {
+		of(k).Forget = append(of(k).Forget, k)
+	}
+	for _, k := range r.Get {
+		of(k).Get = append(of(k).Get, k)
+	}
+	for node, part := range byNode {
+		if node == messages.NoNode {
+			return nil, fmt.Errorf("share states: %w", messages.ErrCoordinatorNotAvailable)
+		}
+		q := &pb.Query{Query: &pb.Query_ShareStates{ShareStates: encodeShareStates(*part)}}
+		err := actors.RetryUntilReady(ctx, s.config.Clock, func() error {
+			res, err := s.peers.Query(ctx, node, actors.SharesActor, q)
+			for i, st := range res.GetShareStates().GetStates() {
+				out[part.Get[i]] = groups.ShareState{Start: st.GetStart(), StateEpoch: st.GetStateEpoch(), LeaderEpoch: st.GetLeaderEpoch()}
+			}
+			return err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("share states on node %d: %w", node, err)
+		}
+	}
+	return out, nil
+}
+
+// shareStates has the shards of this node carry a request out.
+func (s *Coordinator) shareStates(ctx context.Context, q *pb.ShareStates) (*pb.ShareStatesResult, error) {
+	r, err := decodeShareStates(q)
+	if err != nil {
+		return nil, err
+	}
+	type part struct {
+		req groups.ShareStates
+		get []int // places in the answer
+	}
+	parts := map[*shard.Ref]*part{}
+	of := func(k groups.ShareKey) (*part, error) {
+		child, err := s.states.ForKey(k.String())
+		if err != nil {
+			return nil, err
+		}
+		if parts[child] == nil {
+			parts[child] = &part{}
+		}
+		return parts[child], nil
+	}
+	for _, x := range r.Set {
+		p, err := of(x.Key)
+		if err != nil {
+			return nil, err
+		}
+		p.req.Set = append(p.req.Set, x)
+	}
+	for _, k := range r.Forget {
+		p, err := of(k)
+		if err != nil {
+			return nil, err
+		}
+		p.req.Forget = append(p.req.Forget, k)
+	}
+	for i, k := range r.Get {
+		p, err := of(k)
+		if err != nil {
+			return nil, err
+		}
+		p.req.Get, p.get = append(p.req.Get, k), append(p.get, i)
+	}
+	out := &pb.ShareStatesResult{States: make([]*pb.ShareState, len(r.Get))}
+	for child, p := range parts {
+		a := s.askShard(ctx, child, p.req)
+		if a.Err != nil {
+			return nil, a.Err
+		}
+		for n, i := range p.get {
+			st := a.States[n]
+			out.States[i] = &pb.ShareState{Start: st.Start, StateEpoch: st.StateEpoch, LeaderEpoch: st.LeaderEpoch}
+		}
+	}
+	return out, nil
+}
+
+func (s *Coordinator) askShard(ctx context.Context, child *shard.Ref, r groups.ShareStates) *groups.ShareStated {
+	resp, err := shard.Call[*groups.ShareStated](ctx, child, r, nil)
+	if err != nil {
+		return &groups.ShareStated{Err: err}
+	}
+	return resp
+}
+
+func encodeShareStates(r groups.ShareStates) *pb.ShareStates {
+	out := &pb.ShareStates{}
+	for _, x := range r.Set {
+		out.Set = append(out.Set, &pb.ShareStateSet{Key: encodeShareKey(x.Key), Start: x.Start})
+	}
+	for _, k := range r.Forget {
+		out.Forget = append(out.Forget, encodeShareKey(k))
+	}
+	for _, k := range r.Get {
+		out.Get = append(out.Get, encodeShareKey(k))
+	}
+	return out
+}
+
+func encodeShareKey(k groups.ShareKey) *pb.ShareStateKey {
+	return &pb.ShareStateKey{Group: k.Group, TopicId: k.Topic[:], Partition: k.Partition}
+}
+
+func decodeShareStates(q *pb.ShareStates) (groups.ShareStates, error) {
+	var out groups.ShareStates
+	var bad error
+	key := func(k *pb.ShareStateKey) groups.ShareKey {
+		out := groups.ShareKey{Group: k.GetGroup(), Partition: k.GetPartition()}
+		if copy(out.Topic[:], k.GetTopicId()) != len(out.Topic) {
+			bad = fmt.Errorf("%w: a topic id of %d bytes", messages.ErrInvalidRequest, len(k.GetTopicId()))
+		}
+		return out
+	}
+	for _, x := range q.GetSet() {
+		out.Set = append(out.Set, groups.ShareSet{Key: key(x.GetKey()), Start: x.GetStart()})
+	}
+	for _, k := range q.GetForget() {
+		out.Forget = append(out.Forget, key(k))
+	}
+	for _, k := range q.GetGet() {
+		out.Get = append(out.Get, key(k))
+	}
+	return out, bad
+}

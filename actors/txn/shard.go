@@ -1,0 +1,160 @@
+package txn
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/actors/shard"
+	"kagami/fsm/txn"
+	"kagami/internal/invariant"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/txns"
+)
+
+// txnIDTimeout bounds getting producer ids.
+const txnIDTimeout = 10 * time.Second
+
+// txnIDs is the result of allocating producer ids.
+type txnIDs struct {
+	ids []int64
+	err error
+}
+
+// txnShard is the actor that coordinates the transactions of one __transaction_state partition.
+type txnShard struct {
+	*shard.Server[txn.Core, txns.Request, txns.Answer, txn.Write]
+	owner      *Coordinator
+	allocating bool // a request for producer ids is in flight
+	markers    txnSender
+}
+
+func (ts *Coordinator) newShard(env shard.Env) actor.Actor {
+	s := &txnShard{owner: ts}
+	s.Server = shard.NewServer(env, shard.ServerHooks[txn.Core, txns.Request, txns.Answer, txn.Write]{
+		Replay: s.replay, Reject: txns.Refusal, Encode: encodeTxnWrites,
+		ExpireInterval: func() time.Duration { return ts.settings().check },
+		Unloaded: func() {
+			ts.counts.pending.Add(-int64(s.markers.pending))
+			s.allocating, s.markers = false, txnSender{}
+		},
+	})
+	return s
+}
+
+// Receive implements [actor.Actor].
+func (s *txnShard) Receive(c actor.Context) {
+	event := s.Next(c)
+	if event == nil || s.Core == nil {
+		return
+	}
+	s.Core.SetConfig(s.owner.settings().Config)
+	switch m := event.(type) {
+	case shard.Loaded:
+		s.owner.counts.loaded(m.Millis)
+		s.perform(c, s.Core.Loaded(s.NowMillis()))
+	case shard.Request[txns.Request]:
+		s.perform(c, s.Core.Handle(s.NowMillis(), txn.Ticket(m.Ticket), m.Body))
+	case shard.Stored[txn.Write]:
+		s.onStored(c, m)
+	case shard.Tick:
+		s.perform(c, s.Core.Tick(s.NowMillis()))
+	case shard.Expire:
+		s.perform(c, s.Core.Expire(s.NowMillis()))
+	case txnIDs:
+		s.onProducerIDs(c, m)
+	case txnMarked:
+		s.marked(c, m)
+	case txnMarkAgain:
+		s.markAgain(c)
+	}
+	s.Flush(c)
+	if millis, ok := s.Core.Wake(); ok {
+		s.WakeAt(c, millis)
+	}
+}
+
+func (s *txnShard) perform(c actor.Context, e txn.Effects) {
+	s.owner.counts.timedOut.Add(int64(e.TimedOut))
+	s.Enqueue(e.Writes)
+	if e.NeedID && !s.allocating {
+		s.allocating = true
+		s.Go(c, s.allocateProducerIDs)
+	}
+	// Count the markers before responding, so that a client never sees them missing from Counts.
+	marks := s.track(e.Markers)
+	for _, r := range e.Replies {
+		s.Reply(int64(r.Ticket), r.Answer)
+	}
+	if len(marks) > 0 {
+		s.route(c, marks)
+	}
+}
+
+// onStored merges the effects of all writes, so that their markers share requests.
+func (s *txnShard) onStored(c actor.Context, writes []txn.Write) {
+	var all txn.Effects
+	for _, w := range writes {
+		e := s.Core.Stored(s.NowMillis(), w.ID)
+		all.Replies, all.Writes, all.Markers = append(all.Replies, e.Replies...), append(all.Writes, e.Writes...), append(all.Markers, e.Markers...)
+		all.NeedID, all.TimedOut = all.NeedID || e.NeedID, all.TimedOut+e.TimedOut
+	}
+	s.perform(c, all)
+}
+
+func (s *txnShard) allocateProducerIDs(ctx context.Context) any {
+	ctx, cancel := context.WithTimeoutCause(ctx, txnIDTimeout, messages.ErrTimedOut)
+	defer cancel()
+	ids, err := s.owner.config.ProducerIDs(ctx)
+	return txnIDs{ids: ids, err: err}
+}
+
+func (s *txnShard) onProducerIDs(c actor.Context, m txnIDs) {
+	s.allocating = false
+	if m.err != nil || len(m.ids) == 0 {
+		s.Log.Warn("cannot allocate producer ids", zap.Error(m.err))
+		s.perform(c, s.Core.NoIDs(s.NowMillis(), fmt.Errorf("%w: cannot allocate a producer id", messages.ErrCoordinatorNotAvailable)))
+		return
+	}
+	s.perform(c, s.Core.Supply(s.NowMillis(), m.ids...))
+}
+
+func (s *txnShard) replay(ctx context.Context, end int64) (*txn.Core, error) {
+	defer actors.FaultPoint("transactions", "load", "after")
+	core := txn.New(s.owner.settings().Config, s.Epoch)
+	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
+		r, err := txns.Decode(rec.Key, rec.Value)
+		if err == nil {
+			core.Apply(r)
+		}
+		return err
+	})
+}
+
+func encodeTxnWrites(queue []txn.Write, millis int64) (n int, batches []byte, effect string) {
+	var records []batch.Record
+	for size := 0; n < len(queue) && size < shard.AppendBytesTarget; n++ {
+		key, value := txns.Encode(queue[n].Record)
+		records = append(records, batch.Record{Timestamp: millis, Key: key, Value: value})
+		size += len(key) + len(value)
+	}
+	return n, batch.Append(nil, batch.Plain(), records...), storeOfTxn(queue[0])
+}
+
+// storeOfTxn and storeOfGroup name an append of a coordinator by its first write, like
+// "transactions.store(PrepareCommit).before": in the middle between the log and what
+// follows from it.
+func storeOfTxn(w txn.Write) string {
+	if !invariant.FaultPoints {
+		return ""
+	}
+	if w.Record.State == nil {
+		return "store(tombstone)"
+	}
+	return "store(" + w.Record.State.Status.String() + ")"
+}
