@@ -17,82 +17,81 @@ import (
 	"kagami/messages/wire"
 )
 
-// Timing of requests.
 const (
-	// responseTimeout is how long a node may take over an admin request.
+	// responseTimeout limits how long a node may take to handle an admin request.
 	responseTimeout = 30 * time.Second
-	// A coordinator that moves or loads is asked again: attempts in all, and the
-	// pause between two of them.
+	// These limit the retries while a coordinator or the controller is unavailable.
 	attemptsMax  = 20
-	attemptPause = 250 * time.Millisecond
+	retryBackoff = 250 * time.Millisecond
 )
 
-// Client issues the KIP's admin requests.
+// Client manages the cluster mirrors of one destination cluster. It is safe for concurrent use.
+// Create it with [New] or [Wrap].
 type Client struct {
 	kgo   *kgo.Client
 	owned bool
 	clock clock.Clock
 }
 
-// MaxVersions is the option that lets a kgo.Client send the KIP's requests,
-// which it refuses otherwise.
+// MaxVersions returns the kgo option that enables the KIP-1279 API keys. Without it, a kgo.Client
+// refuses to send them. [New] applies it automatically.
 func MaxVersions() kgo.Opt {
 	v := kversion.Stable()
 	wire.RaiseMaxVersions(v)
 	return kgo.MaxVersions(v)
 }
 
-// New connects lazily to a destination cluster, with kgo's own options:
-// kgo.SeedBrokers at least. The caller must Close it.
+// New returns a client for a destination cluster. opts should include kgo.SeedBrokers and any TLS
+// or SASL options. The client connects on its first request. Call [Client.Close] when done.
 func New(opts ...kgo.Opt) (*Client, error) {
 	all := append([]kgo.Opt{MaxVersions(), kgo.RequestTimeoutOverhead(responseTimeout), kgo.ClientID("kagami-admin")}, opts...)
 	cl, err := kgo.NewClient(all...)
 	if err != nil {
-		return nil, fmt.Errorf("make client: %w", err)
+		return nil, fmt.Errorf("create client: %w", err)
 	}
 	return &Client{kgo: cl, owned: true, clock: clock.Wall{}}, nil
 }
 
-// Wrap uses an existing client, which must have been made with [MaxVersions]
-// and stays the caller's to close.
+// Wrap returns a Client that uses cl, which must have been created with [MaxVersions]. The caller
+// remains responsible for closing cl.
 func Wrap(cl *kgo.Client) *Client { return &Client{kgo: cl, clock: clock.Wall{}} }
 
-// Kgo is the client underneath.
+// Kgo returns the underlying kgo.Client, for sending standard Kafka requests.
 func (c *Client) Kgo() *kgo.Client { return c.kgo }
 
-// Close closes a client made by New. It may be called twice.
+// Close closes the connections of a client created by [New]. It does nothing for a client created
+// by [Wrap], and is safe to call more than once.
 func (c *Client) Close() {
 	if c.owned {
 		c.kgo.Close()
 	}
 }
 
-// request sends req to any node, again while the answer's top-level code says
-// that the coordinator or controller is moving or loading.
+// request sends req to any node, with retries. code extracts the top-level error.
 func (c *Client) request(ctx context.Context, req kmsg.Request, code func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
-	return c.repeat(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, code)
+	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, code)
 }
 
-// repeat is request with the way to send it.
-func (c *Client) repeat(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), code func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+// retry calls send until the top-level error code is not retriable or the attempts are exhausted.
+func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), code func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
 		if err != nil {
 			return nil, fmt.Errorf("send %s: %w", wire.KeyName(req.Key()), err)
 		}
 		n, text := code(resp)
-		if !moving(n) || attempt == attemptsMax {
+		if !retriable(n) || attempt == attemptsMax {
 			return resp, topError(n, text)
 		}
-		if err := c.clock.Sleep(ctx, attemptPause); err != nil {
+		if err := c.clock.Sleep(ctx, retryBackoff); err != nil {
 			return resp, errors.Join(topError(n, text), err)
 		}
 	}
 }
 
-// moving reports a code after which the same request works soon: 14 and 15 a
-// coordinator loads or is being made, 16 and 41 it or the controller moved.
-func moving(code int16) bool { return code == 14 || code == 15 || code == 16 || code == 41 }
+// retriable reports whether code is COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE,
+// NOT_COORDINATOR or NOT_CONTROLLER.
+func retriable(code int16) bool { return code == 14 || code == 15 || code == 16 || code == 41 }
 
 func topError(code int16, text *string) error {
 	if text == nil {
@@ -101,7 +100,9 @@ func topError(code int16, text *string) error {
 	return wire.ErrorForCode(code, *text)
 }
 
-// CreateClusterMirror creates a mirror. A nil value means the key's default.
+// CreateClusterMirror creates a mirror, which is a named connection to a source cluster. configs
+// holds its settings, such as the source's bootstrap.servers; a nil value selects the default. Use
+// [Client.StartMirrorTopics] to add topics.
 func (c *Client) CreateClusterMirror(ctx context.Context, name string, configs map[string]*string) error {
 	req := wire.NewPtrCreateClusterMirrorRequest()
 	req.MirrorName = name
@@ -118,7 +119,9 @@ func (c *Client) CreateClusterMirror(ctx context.Context, name string, configs m
 	return err
 }
 
-// DeleteClusterMirror deletes a mirror all of whose partitions are STOPPED.
+// DeleteClusterMirror deletes a mirror and keeps its topics as regular topics. All its partitions
+// must be STOPPED. The error matches [messages.ErrMirrorNotEmpty] if the mirror still has active
+// or paused topics.
 func (c *Client) DeleteClusterMirror(ctx context.Context, name string) error {
 	req := wire.NewPtrDeleteClusterMirrorRequest()
 	req.MirrorName = name
@@ -129,15 +132,16 @@ func (c *Client) DeleteClusterMirror(ctx context.Context, name string) error {
 	return err
 }
 
-// ListedMirror is a mirror as [Client.ListClusterMirrors] shows it.
+// ListedMirror is one entry in the result of [Client.ListClusterMirrors].
 type ListedMirror struct {
 	Name            string
-	SourceBootstrap string // bootstrap.servers of the mirror
-	SourceClusterID string // "" = not learned yet
-	TopicCount      int32  // paused and stopped topics included
+	SourceBootstrap string // The source cluster's bootstrap.servers.
+	SourceClusterID string // Empty until the source has been reached.
+	TopicCount      int32  // Includes paused and stopped topics.
 }
 
-// ListClusterMirrors lists the mirrors that the caller may describe, by name.
+// ListClusterMirrors returns the mirrors that the caller is authorized to describe, sorted by
+// name.
 func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error) {
 	raw, err := c.request(ctx, wire.NewPtrListClusterMirrorsRequest(), func(r kmsg.Response) (int16, *string) {
 		resp := r.(*wire.ListClusterMirrorsResponse)
@@ -154,23 +158,25 @@ func (c *Client) ListClusterMirrors(ctx context.Context) ([]ListedMirror, error)
 	return out, nil
 }
 
-// TopicResult is the outcome for one topic; Err nil means accepted: the wish is
-// stored, not that it has happened.
+// TopicResult is the outcome of a request for one topic. A nil Err means that the request was
+// accepted. The partitions then change state asynchronously, which [Client.DescribeClusterMirrors]
+// shows.
 type TopicResult struct {
 	Topic string
 	Err   error
-	// Offsets is the freshness of the group offsets of a topic that this request stopped;
-	// nil otherwise, or if the server does not report it.
+	// Offsets says how recently the topic's group offsets were synced. It is nil unless this
+	// request stopped the topic and the server reports it.
 	Offsets *messages.OffsetSync
-	// RemovedRecords is how many local data records an accepted start moves to quarantine,
-	// counted when it was checked; -1 if a forced start could not compare the logs.
+	// RemovedRecords is the number of local records that an accepted start moves to quarantine, as
+	// counted when the request was validated. It is -1 if a forced start could not compare the
+	// logs.
 	RemovedRecords int64
 }
 
-// TopicResults are in the order of the response.
+// TopicResults holds one result per topic, in the order of the server's response.
 type TopicResults []TopicResult
 
-// Accepted lists the topics without error.
+// Accepted returns the names of the topics that have no error.
 func (rs TopicResults) Accepted() []string {
 	var out []string
 	for _, r := range rs {
@@ -181,7 +187,7 @@ func (rs TopicResults) Accepted() []string {
 	return out
 }
 
-// Failed lists the results with an error.
+// Failed returns the results that have an error.
 func (rs TopicResults) Failed() TopicResults {
 	var out TopicResults
 	for _, r := range rs {
@@ -192,7 +198,8 @@ func (rs TopicResults) Failed() TopicResults {
 	return out
 }
 
-// Err joins the errors of all topics, each with its name; nil if there is none.
+// Err joins the per-topic errors, each prefixed with its topic. It returns nil if all topics were
+// accepted.
 func (rs TopicResults) Err() error {
 	var all []error
 	for _, r := range rs.Failed() {
@@ -201,9 +208,9 @@ func (rs TopicResults) Err() error {
 	return errors.Join(all...)
 }
 
-// reason finds a topic's own text: it stands as one line `topic: text` in the
-// top-level message of an answer whose top-level code is 0 (protocol.md).
-func reason(message *string, topic string) string {
+// topicMessage extracts a topic's error message. The responses have no per-topic message field, so
+// the server puts "topic: text" lines in the top-level message.
+func topicMessage(message *string, topic string) string {
 	if message == nil {
 		return ""
 	}

@@ -79,25 +79,25 @@ func TestTopicResultsTakeTextFromTheMessage(t *testing.T) {
 	require.Equal(t, []string{"x"}, req.ExcludePatterns)
 }
 
-// noWait is a clock that counts pauses and doesn't make them.
-type noWait struct{ pauses int }
+// instantClock counts calls to Sleep and returns from them immediately.
+type instantClock struct{ pauses int }
 
-func (*noWait) Now() time.Time                               { return time.Unix(0, 0) }
-func (*noWait) AfterFunc(time.Duration, func()) func() bool  { return func() bool { return true } }
-func (n *noWait) Sleep(context.Context, time.Duration) error { n.pauses++; return nil }
+func (*instantClock) Now() time.Time                               { return time.Unix(0, 0) }
+func (*instantClock) AfterFunc(time.Duration, func()) func() bool  { return func() bool { return true } }
+func (n *instantClock) Sleep(context.Context, time.Duration) error { n.pauses++; return nil }
 
-func TestMovingCoordinatorIsAskedAgain(t *testing.T) {
+func TestUnavailableCoordinatorIsRetried(t *testing.T) {
 	for name, tc := range map[string]struct {
-		bad    int // answers with 15 before the good one
+		bad    int // The number of COORDINATOR_NOT_AVAILABLE responses.
 		pauses int
 		err    bool
 	}{
-		"twice":    {2, 2, false},
-		"for ever": {1000, attemptsMax - 1, true},
+		"twice":  {2, 2, false},
+		"always": {1000, attemptsMax - 1, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster, cl := newTest(t, 1)
-			clk := &noWait{}
+			clk := &instantClock{}
 			cl.clock = clk
 			n := 0
 			cluster.Handle(wire.KeyDeleteClusterMirror, func(int32, kmsg.Request) kmsg.Response {
@@ -150,8 +150,7 @@ func TestDescribeMergesNodes(t *testing.T) {
 	require.True(t, req.IncludeAuthorizedOperations)
 }
 
-// OP-38: a node that doesn't answer costs its partitions' states, not the call.
-func TestDescribeNamesNodesThatDontAnswer(t *testing.T) {
+func TestDescribeListsUnreachableNodes(t *testing.T) {
 	cluster, cl := newTest(t, 2)
 	cluster.SetTopic("t", wiretest.Topic{Leaders: []int32{0, 1, -1}})
 	oneMirrorTopic(cluster)
@@ -167,8 +166,7 @@ func TestDescribeNamesNodesThatDontAnswer(t *testing.T) {
 	require.Equal(t, []int32{0, 1, -1}, []int32{ps[0].Node, ps[1].Node, ps[2].Node})
 }
 
-// TestDescribeShowsPartitionsThatMove: while a leadership goes from one node to
-// another, neither of them reports the partition. It is shown all the same.
+// During a leader change neither node reports the partition, but it must still be listed.
 func TestDescribeShowsPartitionsThatMove(t *testing.T) {
 	cluster, cl := newTest(t, 2)
 	cluster.SetTopic("t", wiretest.Topic{Leaders: []int32{0, 1}})
@@ -181,8 +179,8 @@ func TestDescribeShowsPartitionsThatMove(t *testing.T) {
 	require.Equal(t, []string{"MIRRORING", "-"}, []string{ps[0].State, ps[1].State})
 }
 
-// oneMirrorTopic: of the topics t and other, t is in mirror m, and only its partition
-// 0 is reported.
+// oneMirrorTopic puts topic t in mirror m and reports only its partition 0. It also adds a topic
+// that is not mirrored.
 func oneMirrorTopic(cluster *wiretest.Cluster) {
 	cluster.SetTopic("other", wiretest.Topic{Leaders: []int32{1}})
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
@@ -208,7 +206,7 @@ func TestDescribeWithoutAnyNode(t *testing.T) {
 	cluster, cl := newTest(t, 1)
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response { return nil })
 	_, err := cl.DescribeClusterMirrors(t.Context(), nil, DescribeOptions{})
-	require.ErrorContains(t, err, "no node answered")
+	require.ErrorContains(t, err, "no node responded")
 }
 
 func TestDescribeTopLevelError(t *testing.T) {
@@ -233,7 +231,7 @@ func TestMirrorTopics(t *testing.T) {
 	for _, name := range []string{"a", "b", "c", "d", "__mirror_state"} {
 		cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
 	}
-	values := map[string]string{"a": "m", "b": "m.stopped", "c": "n.paused", "__mirror_state": "never asked"}
+	values := map[string]string{"a": "m", "b": "m.stopped", "c": "n.paused", "__mirror_state": "never requested"}
 	cluster.Handle(32, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := kmsg.NewPtrDescribeConfigsResponse()
 		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -14,85 +15,90 @@ import (
 	"kagami/messages/wire"
 )
 
-// nodeTimeout is how long one node may take to describe its partitions.
+// nodeTimeout limits how long one node may take to describe its partitions.
 const nodeTimeout = 10 * time.Second
 
-// StateNotAnswered is the state of a partition whose node didn't answer (OP-38).
+// StateUnavailable is the [DescribedPartition] state of a partition that no node reported, because
+// its leader is unreachable or changing.
 const StateNotAnswered = "-"
 
-// DescribeOptions of [Client.DescribeClusterMirrors].
+// DescribeOptions configures [Client.DescribeClusterMirrors].
 type DescribeOptions struct {
 	IncludeAuthorizedOperations bool
 }
 
-// Description is what all nodes together say of mirrors.
+// Description is the result of [Client.DescribeClusterMirrors], merged from all nodes. Mirrors is
+// keyed by mirror name.
 type Description struct {
 	Mirrors    map[string]*DescribedMirror
-	Unanswered []NodeError // nodes that were asked and didn't answer, by id
+	Unanswered []NodeError // The nodes that did not respond, sorted by ID.
 }
 
-// NodeError names a node that didn't answer, and why.
+// NodeError describes a failed request to one node.
 type NodeError struct {
 	Node int32
-	Addr string // host:port, "" if the cluster doesn't know it
+	Addr string // The node's host:port, or empty if unknown.
 	Err  error
 }
 
-// DescribedMirror is one mirror.
+// DescribedMirror describes one mirror. Partitions is sorted by topic and partition.
 type DescribedMirror struct {
 	Name                 string
-	Err                  error // unknown mirror, or no right to describe it
-	AuthorizedOperations int32 // bit field of ACL operations; -2147483648 = not asked for
+	Err                  error // Set if the mirror is unknown or the caller is not authorized.
+	AuthorizedOperations int32 // A bit field of ACL operations, or math.MinInt32 if not requested.
 	Partitions           []DescribedPartition
 	// Conflicts are source topics that match the mirror's patterns but are not mirrored,
 	// because a local topic has the same name.
 	Conflicts []string
 
-	index map[messages.TopicPartition]int // of Partitions, until they are sorted
+	index map[messages.TopicPartition]int // Positions in Partitions; used only while merging.
 }
 
-// DescribedPartition is one partition, as its leader sees it.
+// DescribedPartition is the status of one mirror partition, as reported by its leader.
 type DescribedPartition struct {
 	Topic     string
 	Partition int32
-	Node      int32 // leader, -1 if there is none
+	Node      int32 // The leader's node ID, or -1.
 
-	SourceOffset      int64  // high watermark on the source, -1 if unknown
-	DestinationOffset int64  // log end here, -1 if unknown
-	Lag               int64  // -1 if unknown
-	State             string // state name, or StateNotAnswered
-	LastMirrorEpoch   int32  // -1 if none
-	LeaderEpoch       int32  // -1 if unknown
+	SourceOffset      int64  // The source's high watermark, or -1 if unknown.
+	DestinationOffset int64  // The destination's log end offset, or -1 if unknown.
+	Lag               int64  // How many offsets the destination is behind, or -1 if unknown.
+	State             string // A state such as "MIRRORING", or StateUnavailable.
+	LastMirrorEpoch   int32  // The epoch of the last batch mirrored before a stop, or -1.
+	LeaderEpoch       int32  // The destination's leader epoch, or -1 if unknown.
 
-	RetryAttempt     int16         // failures in a row while FAILED
-	Hold             messages.Hold // why a FAILED partition is not retried, "" if it is not held
-	ErrorText        string        // last error, "" if none
-	CutRecords       int64         // removed by truncation in this mirror's life
+	RetryAttempt     int16         // The number of consecutive failures.
+	Hold             messages.Hold // Why a FAILED partition is not retried; empty if not held.
+	ErrorText        string        // The most recent error, if any.
+	CutRecords       int64         // The total number of records that this mirror truncated.
 	CutBytes         int64
-	CutFrom, CutTo   int64     // offsets of the last cut, -1 if none
-	GapFrom, GapTo   int64     // offsets never copied, -1 if none
-	GapAt            time.Time // when the gap was met; zero if there is none
-	OpenTransactions int32     // -1 if unknown
+	CutFrom, CutTo   int64     // The offset range [from, to) of the last truncation, or -1.
+	GapFrom, GapTo   int64     // The last range that the source deleted before it was mirrored, or -1.
+	GapAt            time.Time // When that gap was detected, or the zero time.
+	OpenTransactions int32     // The number of open transactions, or -1 if unknown.
 
-	LogEnd int64 // log end here in every state, -1 if unknown
-	// SeenSourceOffset is the source's high watermark when it last answered, in every
-	// state, SeenSourceAge how long ago that was; -1 if it never did.
+	LogEnd int64 // Like DestinationOffset, but reported in every state.
+	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
+	// its age. Both are reported in every state, and are -1 if the source has never responded.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
-	SeenLag          int64 // last known lag, -1 if there is none
+	SeenLag          int64 // The last known lag, or -1.
 
-	// Stale means that SourceOffset and Lag are -1 because they are over 15 s old. Stalled
-	// means no progress for 60 s while not known to be caught up. ErrorText has the cause.
+	// Stale means that SourceOffset and Lag are reported as -1 because they are more than 15 s
+	// old. Stalled means that the partition has made no progress for 60 s and is not known to be
+	// caught up. ErrorText has the cause.
 	Stale, Stalled bool
-	CompactionRisk bool                 // messages.CompactionRiskWarning applies
-	Stop           *messages.StopRecord // nil unless the partition is STOPPED
+	CompactionRisk bool                 // See [messages.CompactionRiskWarning].
+	Stop           *messages.StopRecord // Details of the failover; nil unless the partition is STOPPED.
 }
 
-// DescribeClusterMirrors asks every node for the partitions it leads and merges
-// the answers. No names means all mirrors. A node that doesn't answer is no
-// error: it stands in Unanswered, and the partitions that nobody answered for
-// have state [StateNotAnswered]. The error is for a cluster that can't be
-// reached at all, and for a top-level code.
+// DescribeClusterMirrors returns the state and lag of every partition of the named mirrors, or of
+// all mirrors if names is empty. It queries every node, because each reports only the partitions
+// that it leads.
+//
+// A node that does not respond is listed in Description.Unreachable, and its partitions have the
+// state [StateUnavailable]. The call fails if no node responds, a node rejects the entire request,
+// or the topics cannot be looked up.
 func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opts DescribeOptions) (*Description, error) {
 	meta, err := kadm.NewClient(c.kgo).Metadata(ctx)
 	if err != nil {
@@ -100,11 +106,11 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	}
 	req := wire.NewPtrDescribeClusterMirrorsRequest()
 	req.MirrorNames, req.IncludeAuthorizedOperations = names, opts.IncludeAuthorizedOperations
-	answers := c.askAll(ctx, meta.Brokers, req)
+	responses := c.describeNodes(ctx, meta.Brokers, req)
 
 	d := &Description{Mirrors: map[string]*DescribedMirror{}}
 	var topErr error
-	for _, a := range answers {
+	for _, a := range responses {
 		switch {
 		case a.err != nil:
 			d.Unanswered = append(d.Unanswered, NodeError{a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err})
@@ -117,8 +123,8 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	if topErr != nil {
 		return nil, topErr
 	}
-	if len(d.Unanswered) == len(answers) {
-		return nil, fmt.Errorf("describe mirrors: no node answered: %w", d.Unanswered[0].Err)
+	if len(d.Unanswered) == len(responses) {
+		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unanswered[0].Err)
 	}
 	if len(meta.Brokers) > 1 || len(d.Unanswered) > 0 || leaderless(meta) {
 		if err := d.addMissing(ctx, c, meta, names); err != nil {
@@ -129,36 +135,31 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	return d, nil
 }
 
-type nodeAnswer struct {
+type nodeResponse struct {
 	broker kadm.BrokerDetail
 	resp   *wire.DescribeClusterMirrorsResponse
 	err    error
 }
 
-func (c *Client) askAll(ctx context.Context, brokers kadm.BrokerDetails, req *wire.DescribeClusterMirrorsRequest) []nodeAnswer {
-	answers := make([]nodeAnswer, len(brokers))
+func (c *Client) describeNodes(ctx context.Context, brokers kadm.BrokerDetails, req *wire.DescribeClusterMirrorsRequest) []nodeResponse {
+	responses := make([]nodeResponse, len(brokers))
 	var wg sync.WaitGroup
 	for i, b := range brokers {
 		wg.Go(func() {
-			one := *req // kgo sets the version in it
-			answers[i] = nodeAnswer{broker: b}
-			answers[i].resp, answers[i].err = c.askNode(ctx, b.NodeID, &one)
+			one := *req // Copy the request, because kgo sets its version.
+			responses[i] = nodeResponse{broker: b}
+			responses[i].resp, responses[i].err = c.describeNode(ctx, b.NodeID, &one)
 		})
 	}
 	wg.Wait()
-	slices.SortFunc(answers, func(a, b nodeAnswer) int { return cmp.Compare(a.broker.NodeID, b.broker.NodeID) })
-	return answers
+	slices.SortFunc(responses, func(a, b nodeResponse) int { return cmp.Compare(a.broker.NodeID, b.broker.NodeID) })
+	return responses
 }
 
-// askNode asks twice: an idle connection may have been closed by the node, which
-// the first request only finds out.
-func (c *Client) askNode(ctx context.Context, node int32, req *wire.DescribeClusterMirrorsRequest) (*wire.DescribeClusterMirrorsResponse, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, fmt.Errorf("no answer in %s", nodeTimeout))
+func (c *Client) describeNode(ctx context.Context, node int32, req *wire.DescribeClusterMirrorsRequest) (*wire.DescribeClusterMirrorsResponse, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, fmt.Errorf("no response within %s", nodeTimeout))
 	defer cancel()
-	resp, err := req.RequestWith(ctx, c.kgo.Broker(int(node)))
-	if err != nil && ctx.Err() == nil {
-		resp, err = req.RequestWith(ctx, c.kgo.Broker(int(node)))
-	}
+	resp, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -168,26 +169,26 @@ func (c *Client) askNode(ctx context.Context, node int32, req *wire.DescribeClus
 func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsResponse) {
 	for i := range resp.Mirrors {
 		m := &resp.Mirrors[i]
-		have := d.Mirrors[m.MirrorName]
+		existing := d.Mirrors[m.MirrorName]
 		err := wire.ErrorForCode(m.ErrorCode, "")
-		if have == nil {
-			have = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations}
-			d.Mirrors[m.MirrorName] = have
+		if existing == nil {
+			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations}
+			d.Mirrors[m.MirrorName] = existing
 		}
-		if err == nil { // one node that knows the mirror is enough: images may lag
-			have.Err, have.AuthorizedOperations = nil, m.AuthorizedOperations
+		if err == nil { // Prefer a success, because another node's metadata may lag.
+			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
-		have.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(have.Conflicts, m.Conflicts...))))
+		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
-				have.add(described(node, t.TopicName, &t.Partitions[j]))
+				existing.add(toDescribedPartition(node, t.TopicName, &t.Partitions[j]))
 			}
 		}
 	}
 }
 
-// add keeps the newer answer where two nodes claim a partition, which happens
-// while its leader moves.
+// add records a partition. During a leader change two nodes may report it, and the higher leader
+// epoch wins.
 func (m *DescribedMirror) add(p DescribedPartition) {
 	tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 	i, known := m.index[tp]
@@ -202,7 +203,7 @@ func (m *DescribedMirror) add(p DescribedPartition) {
 	}
 }
 
-func described(node int32, topic string, p *wire.DescribeClusterMirrorsResponsePartitionDetail) DescribedPartition {
+func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirrorsResponsePartitionDetail) DescribedPartition {
 	out := DescribedPartition{
 		Topic: topic, Partition: p.PartitionIndex, Node: node,
 		SourceOffset: p.SourceOffset, DestinationOffset: p.DestinationOffset, Lag: p.Lag,
@@ -240,8 +241,7 @@ func leaderless(meta kadm.Metadata) bool {
 	return false
 }
 
-// addMissing adds the partitions of mirror topics that nobody answered for: their
-// node is away, or their leadership is on its way from one to another.
+// addMissing adds placeholders for the mirror partitions that no node reported.
 func (d *Description) addMissing(ctx context.Context, c *Client, meta kadm.Metadata, names []string) error {
 	members, err := c.members(ctx, d.unreported(meta.Topics))
 	if err != nil {
@@ -263,8 +263,8 @@ func (d *Description) addMissing(ctx context.Context, c *Client, meta kadm.Metad
 	return nil
 }
 
-// unreported are the topics of which not every partition was reported, so that the
-// configs of the others needn't be asked for.
+// unreported returns the topics that have unreported partitions. Only their configs need to be
+// fetched.
 func (d *Description) unreported(topics kadm.TopicDetails) kadm.TopicDetails {
 	reported := map[string]int{}
 	for _, m := range d.Mirrors {
@@ -281,7 +281,8 @@ func (d *Description) unreported(topics kadm.TopicDetails) kadm.TopicDetails {
 	return out
 }
 
-// addIfMissing relies on add: an answer has at least the epoch -1 of this entry.
+// addIfMissing adds a placeholder. Its leader epoch is -1, so it never replaces a reported
+// partition.
 func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 	m.add(DescribedPartition{
 		Topic: topic, Partition: partition, Node: leader, State: StateNotAnswered,
@@ -300,12 +301,5 @@ func (d *Description) sort() {
 	}
 }
 
-// Names lists the mirrors in order.
-func (d *Description) Names() []string {
-	var out []string
-	for name := range d.Mirrors {
-		out = append(out, name)
-	}
-	slices.Sort(out)
-	return out
-}
+// Names returns the mirror names, sorted.
+func (d *Description) Names() []string { return slices.Sorted(maps.Keys(d.Mirrors)) }

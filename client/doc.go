@@ -1,10 +1,18 @@
-// Package client is the admin client of KIP-1279: create, start, stop, pause,
-// resume, recover, delete, list and describe cluster mirrors, over a kgo.Client.
+// Package client is the Go admin client for Kafka Cluster Mirroring (KIP-1279), built on franz-go.
+// It connects only to the destination cluster, never to the source.
 //
-// Its main types are [Client] and [Description]. A Client owns its kgo.Client
-// when it was made by [New]; it holds no state of its own and may be used from
-// several goroutines. Requests go to the destination cluster: no method ever
-// talks to the source. Errors of a response are [*wire.Error] values that
-// errors.Is matches with the sentinels of package messages, for example
-// messages.ErrUnknownMirror. Nothing here logs, and nothing prints a config value.
+// Create a [Client] with [New]. [Client.CreateClusterMirror] registers a source cluster,
+// [Client.StartMirrorTopics] starts mirroring topics, [Client.DescribeClusterMirrors] reports
+// their state and lag, and [Client.StopMirrorTopics] fails them over. To fail back, start the same
+// topics on the original cluster with a mirror in the opposite direction.
+//
+// Local records that mirroring truncates are kept in a quarantine. See [Client.ListQuarantine] to
+// inspect and restore them.
+//
+// # Errors
+//
+// Errors from the server are [*wire.Error] values. Use errors.Is to compare them with the
+// sentinels in package messages, such as [messages.ErrUnknownMirror]. Methods that return
+// [TopicResults] can fail for individual topics, so check both the returned error and
+// [TopicResults.Err].
 package client

@@ -14,7 +14,7 @@ import (
 	"kagami/messages/wire/wiretest"
 )
 
-// destination is a scripted cluster that stands for Kagami in the examples.
+// destination returns a fake Kagami cluster with canned responses.
 func destination() *wiretest.Cluster {
 	c, err := wiretest.NewCluster(1)
 	if err != nil {
@@ -60,7 +60,8 @@ func destination() *wiretest.Cluster {
 	return c
 }
 
-// Create a mirror, and start one topic and all later ones that match a pattern.
+// This example creates a mirror and starts one topic. Source topics that match the include pattern
+// later are mirrored automatically.
 func Example() {
 	cluster := destination()
 	defer cluster.Close()
@@ -103,7 +104,8 @@ func ExampleClient_ListClusterMirrors() {
 	// Output: my-mirror localhost:9091 2 <nil>
 }
 
-// Fail over: stop the topics, then wait until describe says STOPPED.
+// This example begins a failover. Before redirecting producers, poll DescribeClusterMirrors until
+// every partition is STOPPED.
 func ExampleClient_StopMirrorTopics() {
 	cluster := destination()
 	defer cluster.Close()

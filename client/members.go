@@ -11,16 +11,16 @@ import (
 	"kagami/messages"
 )
 
-// Membership of a topic: the mirror it belongs to and what the operator wants
-// of it. This is the wish, not the state of its partitions.
+// Membership names a topic's mirror and the state that the operator last requested. The topic's
+// partitions may not have reached that state yet.
 type Membership struct {
 	Mirror  string
 	Desired messages.Desired
 }
 
-// MirrorTopics lists the topics that belong to mirrors, by name, from their
-// configs: it works while no mirror does. Topics whose configs the caller may
-// not describe are left out.
+// MirrorTopics returns the membership of every mirror topic, keyed by topic name. It reads only
+// topic configs, so it works even when mirroring has failed. It omits topics whose configs the
+// caller is not authorized to describe.
 func (c *Client) MirrorTopics(ctx context.Context) (map[string]Membership, error) {
 	meta, err := kadm.NewClient(c.kgo).Metadata(ctx)
 	if err != nil {

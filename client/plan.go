@@ -14,46 +14,48 @@ import (
 	"kagami/messages/wire"
 )
 
-// planNodeTimeout is how long one node may take to plan: it asks the source.
+// planNodeTimeout is longer than nodeTimeout because the node must query the source.
 const planNodeTimeout = 40 * time.Second
 
-// Plan is what a start would do.
+// Plan is the result of [Client.PlanMirrorStart].
 type Plan struct {
-	// Partitions by topic and number; those of Unanswered nodes are missing.
+	// Partitions is sorted by topic and partition. It omits partitions that are led by an
+	// unreachable node.
 	Partitions []messages.PlannedStart
 	Unanswered []NodeError
 }
 
-// PlanMirrorStart asks every node what a start of the topics that match would
-// cut, of the partitions it leads, and merges the answers. Nothing is changed.
-// The cluster asks the source itself, with the mirror's own credentials.
+// PlanMirrorStart is a dry run of [Client.StartMirrorTopics]. For the topics that match the
+// patterns in opts, it reports which local records a start would truncate. The destination queries
+// the source with the mirror's credentials. Nodes that do not respond are listed in
+// Plan.Unreachable; the call fails if none responds.
 func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartOptions) (*Plan, error) {
 	meta, err := kadm.NewClient(c.kgo).BrokerMetadata(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
 	}
-	type planAnswer struct {
+	type planResponse struct {
 		resp *wire.PlanMirrorStartResponse
 		err  error
 	}
-	answers := make([]planAnswer, len(meta.Brokers))
+	responses := make([]planResponse, len(meta.Brokers))
 	var wg sync.WaitGroup
 	for i, b := range meta.Brokers {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout, fmt.Errorf("no answer in %s", planNodeTimeout))
+			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout, fmt.Errorf("no response within %s", planNodeTimeout))
 			defer cancel()
 			req := wire.NewPtrPlanMirrorStartRequest()
 			req.MirrorName, req.IncludePatterns, req.ExcludePatterns, req.Force = mirror, opts.IncludePatterns, opts.ExcludePatterns, opts.Force
-			answers[i].resp, answers[i].err = req.RequestWith(ctx, c.kgo.Broker(int(b.NodeID)))
-			if answers[i].err != nil && ctx.Err() != nil {
-				answers[i].err = context.Cause(ctx)
+			responses[i].resp, responses[i].err = req.RequestWith(ctx, c.kgo.Broker(int(b.NodeID)))
+			if responses[i].err != nil && ctx.Err() != nil {
+				responses[i].err = context.Cause(ctx)
 			}
 		})
 	}
 	wg.Wait()
 	plan, rows := &Plan{}, map[messages.TopicPartition]messages.PlannedStart{}
-	var refused error // one node that knows something is enough
-	for i, a := range answers {
+	var refused error // Returned only if no node reports a partition.
+	for i, a := range responses {
 		b := meta.Brokers[i]
 		if a.err != nil {
 			plan.Unanswered = append(plan.Unanswered, NodeError{b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err})
@@ -68,8 +70,8 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	if refused != nil && len(rows) == 0 {
 		return nil, refused
 	}
-	if len(plan.Unanswered) == len(answers) && len(answers) > 0 {
-		return nil, fmt.Errorf("plan a start: no node answered: %w", plan.Unanswered[0].Err)
+	if len(plan.Unanswered) == len(responses) && len(responses) > 0 {
+		return nil, fmt.Errorf("plan mirror start: no node responded: %w", plan.Unanswered[0].Err)
 	}
 	for _, row := range rows {
 		plan.Partitions = append(plan.Partitions, row)
@@ -80,13 +82,13 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	return plan, nil
 }
 
-// mergePlan adds a node's rows. Every node tells of partitions that don't exist
-// yet; the row of one that has a log is worth more.
+// mergePlan adds one node's response. Every node reports partitions that it does not know locally,
+// so the entry with the highest log end offset wins.
 func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wire.PlanMirrorStartResponse) {
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.TopicName, Partition: p.PartitionIndex}
-			if have, ok := rows[tp]; ok && have.LogEnd >= p.LogEnd {
+			if existing, ok := rows[tp]; ok && existing.LogEnd >= p.LogEnd {
 				continue
 			}
 			rows[tp] = messages.PlannedStart{

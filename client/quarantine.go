@@ -25,25 +25,26 @@ const (
 	decompressedBytesMax = 1 << 30
 )
 
-// QuarantineEntry is a quarantine entry and the nodes that have a copy of it.
+// QuarantineEntry describes a range of records that was removed from a partition and kept for
+// recovery, and the nodes that have a copy of it.
 type QuarantineEntry struct {
 	messages.QuarantineEntry
 	// Nodes has the most complete copy first. The copy of a node that was down may be partial.
 	Nodes []int32 `json:"nodes"`
 
-	copies []messages.QuarantineEntry // parallel to Nodes
+	copies []messages.QuarantineEntry // In the same order as Nodes.
 }
 
-// Quarantine is the merged quarantine of a cluster.
+// Quarantine is the result of [Client.ListQuarantine], merged from all nodes.
 type Quarantine struct {
 	// Entries is sorted by topic, partition and time.
 	Entries []QuarantineEntry
-	// Unanswered nodes may have further entries and copies.
+	// Unreachable lists the nodes that did not respond. They may hold more entries.
 	Unanswered []NodeError
 }
 
-// ListQuarantine lists the quarantine entries of a topic, or with "" of all topics that the
-// caller may describe.
+// ListQuarantine returns the quarantine entries of a topic. If topic is empty, it covers all
+// topics that the caller is authorized to describe.
 func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine, error) {
 	list := func(ctx context.Context, to kmsg.Requestor) (*wire.ListQuarantineResponse, error) {
 		resp, err := (&wire.ListQuarantineRequest{Topic: topic}).RequestWith(ctx, to)
@@ -108,14 +109,14 @@ func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) Quar
 	e.QuarantineEntry = e.copies[0]
 	for _, c := range e.copies {
 		e.StartOffset, e.EndOffset = min(e.StartOffset, c.StartOffset), max(e.EndOffset, c.EndOffset)
-		if c.Time.Before(e.Time) { // a node that was down applied the removal late
+		if c.Time.Before(e.Time) { // A node that was down applied the removal late.
 			e.Time = c.Time
 		}
 	}
 	return e
 }
 
-// Isolation selects the records of transactions that ExportQuarantine returns.
+// Isolation selects which transactional records [Client.ExportQuarantine] returns.
 type Isolation int8
 
 // The isolation levels. Neither returns transaction markers.
@@ -181,14 +182,14 @@ func (e QuarantineEntry) copyWith(offset int64, failed []error) int {
 
 func eachRecord(batches []byte, visit func(*kgo.Record) error) error {
 	for len(batches) > 0 {
-		h, whole, rest, err := batch.Next(batches)
+		h, data, rest, err := batch.Next(batches)
 		if err != nil {
 			return err
 		}
 		if batches = rest; h.IsControl() || h.Records == 0 {
 			continue
 		}
-		for r, err := range batch.DecompressRecords(whole, decompressedBytesMax) {
+		for r, err := range batch.DecompressRecords(data, decompressedBytesMax) {
 			if err != nil {
 				return err
 			}

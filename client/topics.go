@@ -10,26 +10,28 @@ import (
 	"kagami/messages/wire"
 )
 
-// TopicMetadata is what the source knows of a topic.
+// TopicMetadata describes a source topic, so that the destination can create it.
 type TopicMetadata struct {
-	ID         messages.TopicID // zero: the source has no ids
-	Partitions int32            // 0: don't create the topic
+	ID         messages.TopicID // Zero if the source does not support topic IDs.
+	Partitions int32            // If 0, the topic is not created.
 }
 
-// StartOptions of [Client.StartMirrorTopics].
+// StartOptions configures [Client.StartMirrorTopics] and [Client.PlanMirrorStart].
 type StartOptions struct {
-	IncludePatterns []string // added to mirror.topics.include
-	ExcludePatterns []string // added to mirror.topics.exclude
-	// TopicMetadata of the topics on the source; a topic that isn't in it is sent
-	// with the zero id and no partition count, so it must exist on the destination.
+	IncludePatterns []string // Regular expressions to add to mirror.topics.include.
+	ExcludePatterns []string // Regular expressions to add to mirror.topics.exclude.
+	// TopicMetadata describes the source topics, keyed by name. A topic without an entry must
+	// already exist on the destination.
 	TopicMetadata map[string]TopicMetadata
 	// Force starts topics even if local records that the source lacks must be
 	// quarantined. It needs DELETE on the topics. A failback does not need it.
 	Force bool
 }
 
-// StartMirrorTopics adds topics to a mirror and stores patterns for those to
-// come. topics may be empty when patterns are given.
+// StartMirrorTopics starts mirroring topics, which makes them read-only on the destination. The
+// patterns in opts are stored with the mirror and also apply to source topics created later.
+// topics may be empty if patterns are given. A topic that is already mirrored fails with
+// [messages.ErrTopicInMirror].
 func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []string, opts StartOptions) (TopicResults, error) {
 	req := wire.NewPtrStartMirrorTopicsRequest()
 	req.MirrorName, req.Force = mirror, opts.Force
@@ -39,11 +41,13 @@ func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []
 		d.TopicName, d.TopicID, d.NumPartitions = topic, opts.TopicMetadata[topic].ID, opts.TopicMetadata[topic].Partitions
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, wish{mirror, messages.DesiredActive, messages.ErrTopicInMirror}, req)
+	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrTopicInMirror}, req)
 }
 
-// StopMirrorTopics fails topics over: they become writable once every partition
-// is STOPPED. patterns leave mirror.topics.include and go to mirror.topics.exclude.
+// StopMirrorTopics fails topics over to the destination, even if the source is unreachable. Each
+// partition becomes writable when it reaches STOPPED, which may be after the call returns. Records
+// that were not mirrored by then are not copied. The patterns are moved from mirror.topics.include
+// to mirror.topics.exclude.
 func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []string, patterns ...string) (TopicResults, error) {
 	req := wire.NewPtrStopMirrorTopicsRequest()
 	req.MirrorName, req.Patterns = mirror, patterns
@@ -52,10 +56,11 @@ func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []s
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, wish{mirror, messages.DesiredStopped, nil}, req)
+	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredStopped, nil}, req)
 }
 
-// PauseMirrorTopics pauses active topics: they stay read-only and keep their offsets.
+// PauseMirrorTopics suspends fetching for topics, which stay read-only. A topic that is already
+// paused fails with [messages.ErrAlreadyPaused].
 func (c *Client) PauseMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
 	req := wire.NewPtrPauseMirrorTopicsRequest()
 	req.MirrorName = mirror
@@ -64,10 +69,11 @@ func (c *Client) PauseMirrorTopics(ctx context.Context, mirror string, topics []
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, wish{mirror, messages.DesiredPaused, messages.ErrAlreadyPaused}, req)
+	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredPaused, messages.ErrAlreadyPaused}, req)
 }
 
-// ResumeMirrorTopics undoes a pause.
+// ResumeMirrorTopics resumes fetching for paused topics where it left off. An active topic fails
+// with [messages.ErrNotPaused].
 func (c *Client) ResumeMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
 	req := wire.NewPtrResumeMirrorTopicsRequest()
 	req.MirrorName = mirror
@@ -76,11 +82,11 @@ func (c *Client) ResumeMirrorTopics(ctx context.Context, mirror string, topics [
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, wish{mirror, messages.DesiredActive, messages.ErrNotPaused}, req)
+	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrNotPaused}, req)
 }
 
-// RecoverMirrorTopics puts FAILED partitions back to their previous state with
-// a fresh retry counter (OP-25).
+// RecoverMirrorTopics resets the retry attempts of the topics' FAILED partitions and retries them
+// immediately. Other partitions are not affected.
 func (c *Client) RecoverMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
 	return c.recover(ctx, mirror, topics, false)
 }
@@ -99,11 +105,11 @@ func (c *Client) recover(ctx context.Context, mirror string, topics []string, fo
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, wish{mirror: mirror}, req)
+	return c.topicRequest(ctx, topicGoal{mirror: mirror}, req)
 }
 
-// topicAnswer is the one shape of the five responses.
-type topicAnswer struct {
+// topicResponse holds the fields that the start, stop, pause, resume and recover responses share.
+type topicResponse struct {
 	code    int16
 	message *string
 	topics  []topicCode
@@ -116,8 +122,8 @@ type topicCode struct {
 	removed int64
 }
 
-func answerOf(r kmsg.Response) topicAnswer {
-	var a topicAnswer
+func toTopicResponse(r kmsg.Response) topicResponse {
+	var a topicResponse
 	add := func(name string, code int16) { a.topics = append(a.topics, topicCode{name: name, code: code}) }
 	switch r := r.(type) {
 	case *wire.StartMirrorTopicsResponse:

@@ -1,66 +1,67 @@
-// Package sharestate decides for the states of share groups (KIP-932): the pure core of
-// the coordinator of one partition of __share_group_state, without clock, network,
-// goroutine or logger.
+// Package sharestate is the state machine of the share coordinator (KIP-932). It uses no clock,
+// network, goroutine or logger.
 //
-// Its two main types are [Core], what the coordinator knows, and [Effects], what it
-// wants done. What a record says becomes true by [Core.Apply] alone, after it is stored,
-// so that live state and replay can't differ. The owner (an actor) calls it from one
-// goroutine; when a write fails it drops the core and replays the log. The package never
-// looks at logs: whoever sets a state has chosen an offset in them.
+// Start with [Core.Handle]. A [Core] holds the state of one __share_group_state partition and
+// returns [Effects]. State changes only in [Core.Apply], after the record is stored. If a write
+// fails, the owner must discard the Core and replay the log. Callers are responsible for checking
+// that offsets are within the topic's log.
 package sharestate
 
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"kagami/messages"
 	"kagami/messages/groups"
 )
 
-// Ticket names a request that waits for its answer.
+// Ticket correlates a request with its [Reply].
 type Ticket int64
 
-// Reply is the answer to a request.
+// Reply is the response to the request with the same ticket.
 type Reply struct {
 	Ticket Ticket
 	Answer *groups.ShareStated
 }
 
-// Write is records to store together; Stored tells the core that they are.
+// Write holds records to append atomically. The owner then calls [Core.Stored].
 type Write struct {
 	ID      int64
 	Records []groups.ShareRecord
 }
 
-// Effects are what one call wants done: replies may go at once.
+// Effects lists what the owner must do after a call. Replies can be sent immediately.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write
 }
 
-type open struct {
+type pendingWrite struct {
 	records []groups.ShareRecord
 	ticket  Ticket
 	get     []groups.ShareKey
 }
 
-// Core is the states of one partition of __share_group_state.
+// Core holds the share-partition states of one __share_group_state partition. It is not safe for
+// concurrent use.
 type Core struct {
-	epoch  int32 // leader epoch of the coordinator
-	states map[groups.ShareKey]groups.ShareState
-	writes int64
-	open   map[int64]open
+	epoch       int32
+	states      map[groups.ShareKey]groups.ShareState
+	lastWriteID int64
+	inFlight    map[int64]pendingWrite
 }
 
-// New is a core that knows no state; epoch is written into states.
+// New returns an empty Core. epoch is the coordinator's leader epoch, which is recorded in every
+// state.
 func New(epoch int32) *Core {
-	return &Core{epoch: epoch, states: map[groups.ShareKey]groups.ShareState{}, open: map[int64]open{}}
+	return &Core{epoch: epoch, states: map[groups.ShareKey]groups.ShareState{}, inFlight: map[int64]pendingWrite{}}
 }
 
-// Len is the number of states.
+// Len returns the number of share-partition states.
 func (c *Core) Len() int { return len(c.states) }
 
-// Apply makes true what a stored record says.
+// Apply updates the state with a stored record.
 func (c *Core) Apply(r groups.ShareRecord) {
 	if r.State == nil {
 		delete(c.states, r.Key)
@@ -69,17 +70,17 @@ func (c *Core) Apply(r groups.ShareRecord) {
 	c.states[r.Key] = *r.State
 }
 
-// Handle takes a request; what it reads is read after what it sets is stored.
+// Handle processes a request. Its reads are served after its writes are stored.
 func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 	var records []groups.ShareRecord
 	for _, s := range slices.Concat(r.Set, c.clamped(r.Clamp)) {
-		was, ok := c.states[s.Key]
-		if ok && was.Start == s.Start {
+		previous, ok := c.states[s.Key]
+		if ok && previous.Start == s.Start {
 			continue
 		}
 		state := groups.ShareState{LeaderEpoch: c.epoch, Start: s.Start, Complete: 0, CreatedMillis: now, WrittenMillis: now}
 		if ok {
-			state.SnapshotEpoch, state.StateEpoch, state.CreatedMillis = was.SnapshotEpoch+1, was.StateEpoch+1, was.CreatedMillis
+			state.SnapshotEpoch, state.StateEpoch, state.CreatedMillis = previous.SnapshotEpoch+1, previous.StateEpoch+1, previous.CreatedMillis
 		}
 		records = append(records, groups.ShareRecord{Key: s.Key, State: &state})
 	}
@@ -91,7 +92,7 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 	if len(records) == 0 {
 		return Effects{Replies: []Reply{{Ticket: t, Answer: c.read(r.Get)}}}
 	}
-	return c.store(open{records: records, ticket: t, get: r.Get})
+	return c.store(pendingWrite{records: records, ticket: t, get: r.Get})
 }
 
 // clamped returns the changes that lower all states on a partition to a limit.
@@ -108,19 +109,19 @@ func (c *Core) clamped(limit *groups.ShareSet) (out []groups.ShareSet) {
 	return out
 }
 
-func (c *Core) store(o open) Effects {
-	c.writes++
-	c.open[c.writes] = o
-	return Effects{Writes: []Write{{ID: c.writes, Records: o.records}}}
+func (c *Core) store(o pendingWrite) Effects {
+	c.lastWriteID++
+	c.inFlight[c.lastWriteID] = o
+	return Effects{Writes: []Write{{ID: c.lastWriteID, Records: o.records}}}
 }
 
-// Stored says that a write is durable.
+// Stored reports that the write with the given ID is durable.
 func (c *Core) Stored(id int64) Effects {
-	o, ok := c.open[id]
+	o, ok := c.inFlight[id]
 	if !ok {
 		return Effects{}
 	}
-	delete(c.open, id)
+	delete(c.inFlight, id)
 	for _, r := range o.records {
 		c.Apply(r)
 	}
@@ -142,7 +143,7 @@ func (c *Core) read(keys []groups.ShareKey) *groups.ShareStated {
 	return out
 }
 
-// TopicsGone forgets the states of topics that don't exist any more.
+// TopicsGone emits tombstones for the states of deleted topics.
 func (c *Core) TopicsGone(exists func(messages.TopicID) bool) Effects {
 	var records []groups.ShareRecord
 	for k := range c.states {
@@ -154,18 +155,10 @@ func (c *Core) TopicsGone(exists func(messages.TopicID) bool) Effects {
 		return Effects{}
 	}
 	slices.SortFunc(records, func(a, b groups.ShareRecord) int { return compareKeys(a.Key, b.Key) })
-	return c.store(open{records: records})
+	return c.store(pendingWrite{records: records})
 }
 
-func compareKeys(a, b groups.ShareKey) int {
-	switch x, y := a.String(), b.String(); {
-	case x < y:
-		return -1
-	case x > y:
-		return 1
-	}
-	return 0
-}
+func compareKeys(a, b groups.ShareKey) int { return strings.Compare(a.String(), b.String()) }
 
-// States is all states, as they are stored.
+// States returns a copy of all stored states.
 func (c *Core) States() map[groups.ShareKey]groups.ShareState { return maps.Clone(c.states) }

@@ -13,14 +13,14 @@ func keyOf(topic byte, partition int32) groups.ShareKey {
 	return groups.ShareKey{Group: "g", Topic: messages.TopicID{topic}, Partition: partition}
 }
 
-func TestStates(t *testing.T) {
+func TestStatesAreStoredReplayedAndDeleted(t *testing.T) {
 	c := New(3)
 	var log []groups.ShareRecord
 	do := func(now int64, r groups.ShareStates) *groups.ShareStated {
 		t.Helper()
 		e := c.Handle(now, 1, r)
 		for _, w := range e.Writes {
-			require.Empty(t, e.Replies, "an answer means that it is stored")
+			require.Empty(t, e.Replies, "the response must wait for the write")
 			log = append(log, w.Records...)
 			e = c.Stored(w.ID)
 		}
@@ -30,9 +30,9 @@ func TestStates(t *testing.T) {
 	none := do(1, groups.ShareStates{Get: []groups.ShareKey{keyOf(1, 0)}})
 	require.Equal(t, messages.NoOffset, none.States[0].Start)
 	set := do(10, groups.ShareStates{Set: []groups.ShareSet{{Key: keyOf(1, 0), Start: 0}, {Key: keyOf(2, 5), Start: 9}}, Get: []groups.ShareKey{keyOf(1, 0), keyOf(2, 5)}})
-	require.Equal(t, groups.ShareState{LeaderEpoch: 3, CreatedMillis: 10, WrittenMillis: 10}, set.States[0], "offset 0 isn't no state")
+	require.Equal(t, groups.ShareState{LeaderEpoch: 3, CreatedMillis: 10, WrittenMillis: 10}, set.States[0], "offset 0 is a valid state")
 	do(20, groups.ShareStates{Set: []groups.ShareSet{{Key: keyOf(1, 0), Start: 0}}})
-	require.Len(t, log, 2, "what doesn't change isn't stored again")
+	require.Len(t, log, 2, "an unchanged state is not stored again")
 	again := do(30, groups.ShareStates{Set: []groups.ShareSet{{Key: keyOf(2, 5), Start: 4}}, Get: []groups.ShareKey{keyOf(2, 5)}})
 	require.Equal(t, groups.ShareState{SnapshotEpoch: 1, StateEpoch: 1, LeaderEpoch: 3, Start: 4, CreatedMillis: 10, WrittenMillis: 30}, again.States[0])
 	do(40, groups.ShareStates{Forget: []groups.ShareKey{keyOf(1, 0), keyOf(7, 7)}})

@@ -8,7 +8,7 @@ import (
 	"kagami/messages/txns"
 )
 
-// add is AddPartitionsToTxn: it begins a transaction, or makes it larger.
+// add handles AddPartitionsToTxn, which begins or extends a transaction.
 func (c *Core) add(now int64, ticket Ticket, r txns.Add) {
 	t := c.ids[r.TransactionalID()]
 	out := &txns.Added{}
@@ -16,31 +16,31 @@ func (c *Core) add(now int64, ticket Ticket, r txns.Add) {
 	case r.TransactionalID() == "":
 		out.Err = fmt.Errorf("%w: no transactional id", messages.ErrInvalidRequest)
 	case t == nil:
-		out.Err = unmapped(r.TransactionalID(), r.Producer)
+		out.Err = idMappingError(r.TransactionalID(), r.Producer)
 	case !r.VerifyOnly && t.busy():
-		// First of all: the producer may already be the one that is being stored.
-		out.Err = concurrent(t)
+		// Check this before the ID and epoch, which the pending write may change.
+		out.Err = concurrentError(t)
 	case t.ID != r.Producer.ID:
-		out.Err = unmapped(t.id, r.Producer)
+		out.Err = idMappingError(t.id, r.Producer)
 	case t.Epoch != r.Epoch:
-		out.Err = fenced(t, r.Producer)
+		out.Err = fencedError(t, r.Producer)
 	case t.Status.Preparing():
-		out.Err = concurrent(t)
+		out.Err = concurrentError(t)
 	case r.VerifyOnly:
 		out.Partitions = t.verify(r.Partitions)
 	default:
-		c.enlarge(now, ticket, t, r)
+		c.addPartitions(now, ticket, t, r)
 		return
 	}
 	c.reply(ticket, out)
 }
 
-// verify says of each partition whether it is part of the transaction (KIP-890).
+// verify returns an error for each partition that is not in the transaction (KIP-890).
 func (t *txn) verify(partitions []messages.TopicPartition) []error {
 	out := make([]error, len(partitions))
 	for i, p := range partitions {
 		if t.Status != txns.Ongoing || !t.has(p) {
-			out[i] = fmt.Errorf("%w: %s isn't part of the transaction of %q", messages.ErrTransactionAbortable, p, t.id)
+			out[i] = fmt.Errorf("%w: %s is not part of the transaction of %q", messages.ErrTransactionAbortable, p, t.id)
 		}
 	}
 	return out
@@ -51,7 +51,7 @@ func (t *txn) has(p messages.TopicPartition) bool {
 	return ok
 }
 
-func (c *Core) enlarge(now int64, ticket Ticket, t *txn, r txns.Add) {
+func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 	next := t.State
 	if t.Status == txns.Ongoing {
 		next.Partitions = slices.Clone(t.Partitions)
@@ -69,11 +69,11 @@ func (c *Core) enlarge(now int64, ticket Ticket, t *txn, r txns.Add) {
 	}
 	next.Status, next.UpdatedMillis, next.Version = txns.Ongoing, now, r.Version
 	c.store(t, &next, func(int64) {
-		c.by(t.deadline())
+		c.wakeBy(t.deadline())
 		c.reply(ticket, &txns.Added{})
 	})
 }
 
-func unmapped(id string, p txns.Producer) error {
-	return fmt.Errorf("%w: producer %d isn't that of %q", messages.ErrInvalidProducerIDMapping, p.ID, id)
+func idMappingError(id string, p txns.Producer) error {
+	return fmt.Errorf("%w: producer %d is not assigned to transactional id %q", messages.ErrInvalidProducerIDMapping, p.ID, id)
 }

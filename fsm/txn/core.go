@@ -1,17 +1,13 @@
-// Package txn decides for transactional producers: the pure core of a transaction
-// coordinator, without clock, network, goroutine or logger.
+// Package txn is the state machine of the transaction coordinator (KIP-98, KIP-360, KIP-890). It
+// uses no clock, network, goroutine or logger.
 //
-// Its two main types are [Core], what the coordinator of one partition of
-// __transaction_state knows, and [Effects], what it wants done. Requests, the end
-// of appends, markers that are written and the passing of time go in; answers,
-// records to store and markers to write come out. What a record says becomes true
-// by [Core.Apply] alone, after it is stored, so that live state and replay can't
-// differ. The rules are Kafka's (KIP-98, KIP-360, KIP-890).
+// Start with [Core.Handle]. A [Core] holds the state of one __transaction_state partition and
+// returns [Effects]: responses to send, records to store and markers to write. Persistent state
+// changes only in [Core.Apply], after the record is stored, so a replay reproduces the live state.
 //
-// The owner (an actor) calls it from one goroutine. Time and producer ids are
-// arguments. When a write fails, or nobody knows whether it did, the owner drops the
-// core, refuses what wasn't answered, and replays the log into a new one: an outcome
-// that was decided is carried out then.
+// If a write fails or its outcome is unknown, the owner must discard the Core, fail the pending
+// requests and replay the log into a new one. The new Core completes any commit or abort that was
+// already decided.
 package txn
 
 import (
@@ -23,74 +19,74 @@ import (
 	"kagami/messages/txns"
 )
 
-// Config is what decides beside the requests; times are ms.
+// Config holds the coordinator's settings, in milliseconds.
 type Config struct {
-	TimeoutMax int32 // of a transaction
-	Expiration int64 // of ids that nobody uses
+	TimeoutMax int32 // transaction.max.timeout.ms
+	Expiration int64 // transactional.id.expiration.ms
 }
 
-// Ticket names a request that waits for its answer; zero is none.
+// Ticket correlates a request with its [Reply]. Ticket 0 gets no reply.
 type Ticket int64
 
-// Reply is the answer to a request.
+// Reply is the response to the request with the same ticket.
 type Reply struct {
 	Ticket Ticket
 	Answer txns.Answer
 }
 
-// Write is a record to store; Stored tells the core that it is. They are stored in
-// the order in which they came out.
+// Write is a record to append. The owner appends writes in order and then calls [Core.Stored] for
+// each.
 type Write struct {
 	ID     int64
 	Record txns.Record
 }
 
-// Marking is a marker to write into the partitions it names. Marked tells the core
-// of each that has it, by id and number. The owner tries until all have.
+// Marking is a transaction marker to write to its partitions. The owner retries until all have it
+// and reports progress through [Core.Marked].
 type Marking struct {
 	Txn    string
 	Number int64
 	Marker txns.Marker
 }
 
-// Effects are what one call wants done: replies may go at once. NeedID asks for
-// Supply, or NoIDs.
+// Effects lists what the owner must do after a call. Replies can be sent immediately. If NeedID is
+// set, the owner must call [Core.Supply] or [Core.NoIDs].
 type Effects struct {
 	Replies []Reply
 	Writes  []Write
 	Markers []Marking
 	NeedID  bool
-	// TimedOut is how many transactions were ended because they lasted too long.
+	// TimedOut counts the transactions that this call aborted for exceeding their timeout.
 	TimedOut int
 }
 
-// Core is the transactional ids of one partition of __transaction_state.
+// Core holds the transactional IDs of one __transaction_state partition. It is not safe for
+// concurrent use.
 type Core struct {
-	config Config
-	epoch  int32 // of the coordinator: its partition's leader epoch
-	ids    map[string]*txn
-	out    Effects
-	writes int64 // ids given
-	marks  int64 // numbers given to markings
-	open   map[int64]write
-	spare  []int64 // producer ids to give out
-	wants  []want  // requests that wait for one
-	wake   int64   // earliest deadline that may have come, ms; noWake without one
+	config      Config
+	epoch       int32 // The coordinator epoch, which is the partition's leader epoch.
+	ids         map[string]*txn
+	out         Effects
+	lastWriteID int64
+	lastMarking int64
+	inFlight    map[int64]write
+	spareIDs    []int64 // Producer IDs that are allocated but not yet assigned.
+	idWaiters   []idWaiter
+	wake        int64 // The next deadline in Unix milliseconds, or noWake.
 }
 
-// txn is one transactional id. State is what the log says.
+// txn is one transactional ID. The embedded State is its last stored record.
 type txn struct {
 	id     string
 	stored bool
 	txns.State
-	lastEpoch int16                                // that a retry may name (KIP-360); it isn't stored
-	pending   bool                                 // a record is on its way to the log
-	left      map[messages.TopicPartition]struct{} // without their marker
-	marking   int64                                // number of the marking that is being carried out
+	lastEpoch int16                                // The epoch that a retried request may use (KIP-360). Not persisted.
+	pending   bool                                 // A write is in flight.
+	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
+	marking   int64                                // The Number of the current Marking.
 }
 
-// busy: a change is on its way to the log, or the markers of an outcome are to their
-// partitions. Nothing else may begin.
+// busy reports whether a write or markers are in flight, which blocks other changes.
 func (t *txn) busy() bool { return t.pending || t.Status.Preparing() }
 
 type write struct {
@@ -98,31 +94,31 @@ type write struct {
 	then   func(now int64)
 }
 
-// want is a call that waits for a producer id.
-type want struct {
+// idWaiter is an operation that is waiting for a new producer ID.
+type idWaiter struct {
 	ticket Ticket
-	req    txns.Request // nil: the time-out of txn
+	req    txns.Request // Nil if the operation is the timeout of txn.
 	txn    string
 }
 
 const noWake = int64(math.MaxInt64)
 
-// New is a core that knows no id; epoch is that of the coordinator. Apply replays
-// what is stored, Loaded ends the replay.
+// New returns an empty Core for a coordinator epoch. Replay the log with [Core.Apply] and then
+// call [Core.Loaded].
 func New(config Config, epoch int32) *Core {
-	return &Core{config: config, epoch: epoch, ids: map[string]*txn{}, open: map[int64]write{}, wake: noWake}
+	return &Core{config: config, epoch: epoch, ids: map[string]*txn{}, inFlight: map[int64]write{}, wake: noWake}
 }
 
-// SetConfig changes the settings from the next call on.
+// SetConfig replaces the settings for subsequent calls.
 func (c *Core) SetConfig(config Config) { c.config = config }
 
-// Size is the number of ids.
+// Size returns the number of transactional IDs.
 func (c *Core) Size() int { return len(c.ids) }
 
-// Wake is when Tick is due, ok is false if never.
+// Wake returns when [Core.Tick] must be called next, or false if there is no deadline.
 func (c *Core) Wake() (millis int64, ok bool) { return c.wake, c.wake != noWake }
 
-// Apply makes true what a stored record says.
+// Apply updates the state with a stored record.
 func (c *Core) Apply(r txns.Record) {
 	if r.State == nil {
 		delete(c.ids, r.ID)
@@ -133,33 +129,34 @@ func (c *Core) Apply(r txns.Record) {
 		t = &txn{id: r.ID, lastEpoch: txns.NoEpoch}
 		c.ids[r.ID] = t
 	}
-	t.stored, t.State, t.left = true, *r.State, nil
+	t.stored, t.State, t.unmarked = true, *r.State, nil
 	if t.Status.Preparing() {
-		t.left = make(map[messages.TopicPartition]struct{}, len(t.Partitions))
+		t.unmarked = make(map[messages.TopicPartition]struct{}, len(t.Partitions))
 		for _, p := range t.Partitions {
-			t.left[p] = struct{}{}
+			t.unmarked[p] = struct{}{}
 		}
 	}
 }
 
-// Loaded begins to carry out what was decided, and to watch over what is open.
+// Loaded ends the replay. It resumes prepared commits and aborts, and schedules the timeouts of
+// ongoing transactions.
 func (c *Core) Loaded(now int64) Effects {
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {
 		t := c.ids[id]
 		switch {
 		case t.Status.Preparing():
-			c.mark(now, t)
+			c.emitMarkers(now, t)
 		case t.Status == txns.Ongoing:
-			c.by(t.deadline())
+			c.wakeBy(t.deadline())
 		}
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// Handle takes a request.
+// Handle processes a request. The reply may come in the effects of a later call.
 func (c *Core) Handle(now int64, ticket Ticket, req txns.Request) Effects {
 	c.handle(now, ticket, req)
-	return c.take()
+	return c.takeEffects()
 }
 
 func (c *Core) handle(now int64, ticket Ticket, req txns.Request) {
@@ -177,13 +174,13 @@ func (c *Core) handle(now int64, ticket Ticket, req txns.Request) {
 	}
 }
 
-// Stored says that a write is durable.
+// Stored reports that the write with the given ID is durable.
 func (c *Core) Stored(now, id int64) Effects {
-	w, ok := c.open[id]
+	w, ok := c.inFlight[id]
 	if !ok {
 		return Effects{}
 	}
-	delete(c.open, id)
+	delete(c.inFlight, id)
 	c.Apply(w.record)
 	if t := c.ids[w.record.ID]; t != nil {
 		t.pending = false
@@ -191,60 +188,61 @@ func (c *Core) Stored(now, id int64) Effects {
 	if w.then != nil {
 		w.then(now)
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// store has a record written; then runs when it is.
+// store emits a write and runs then once it is durable. A nil state is a tombstone.
 func (c *Core) store(t *txn, s *txns.State, then func(now int64)) {
 	t.pending = true
-	c.writes++
+	c.lastWriteID++
 	w := write{record: txns.Record{ID: t.id, State: s}, then: then}
-	c.open[c.writes] = w
-	c.out.Writes = append(c.out.Writes, Write{ID: c.writes, Record: w.record})
+	c.inFlight[c.lastWriteID] = w
+	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWriteID, Record: w.record})
 }
 
-// producerID gives out an id; without one the request waits and runs again.
-func (c *Core) producerID(w want) (int64, bool) {
-	if len(c.spare) == 0 {
-		c.wants = append(c.wants, w)
+// producerID takes a spare producer ID. If there is none, it queues w for a retry.
+func (c *Core) producerID(w idWaiter) (int64, bool) {
+	if len(c.spareIDs) == 0 {
+		c.idWaiters = append(c.idWaiters, w)
 		c.out.NeedID = true
 		return 0, false
 	}
-	id := c.spare[0]
-	c.spare = c.spare[1:]
+	id := c.spareIDs[0]
+	c.spareIDs = c.spareIDs[1:]
 	return id, true
 }
 
-// Supply brings producer ids that nobody else has; what waits for one goes on.
+// Supply adds newly allocated producer IDs and retries the operations waiting for one.
 func (c *Core) Supply(now int64, ids ...int64) Effects {
-	c.spare = append(c.spare, ids...)
-	wants := c.wants
-	c.wants = nil
-	for _, w := range wants {
+	c.spareIDs = append(c.spareIDs, ids...)
+	waiters := c.idWaiters
+	c.idWaiters = nil
+	for _, w := range waiters {
 		if w.req != nil {
 			c.handle(now, w.ticket, w.req)
 		} else if t := c.ids[w.txn]; t != nil {
 			c.timeout(now, t)
 		}
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// NoIDs refuses what waits for a producer id.
+// NoIDs reports that allocating producer IDs failed. Waiting requests fail with err, and waiting
+// timeouts are retried later.
 func (c *Core) NoIDs(now int64, err error) Effects {
-	wants := c.wants
-	c.wants = nil
-	for _, w := range wants {
+	waiters := c.idWaiters
+	c.idWaiters = nil
+	for _, w := range waiters {
 		if w.req != nil {
 			c.reply(w.ticket, txns.Refusal(w.req, err))
 		} else {
-			c.by(now + timeoutRetry)
+			c.wakeBy(now + timeoutRetry)
 		}
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-func (c *Core) take() Effects {
+func (c *Core) takeEffects() Effects {
 	out := c.out
 	c.out = Effects{}
 	return out
@@ -256,5 +254,5 @@ func (c *Core) reply(t Ticket, a txns.Answer) {
 	}
 }
 
-// by has Tick called at a moment at the latest.
-func (c *Core) by(millis int64) { c.wake = min(c.wake, millis) }
+// wakeBy schedules a Tick no later than the given time.
+func (c *Core) wakeBy(millis int64) { c.wake = min(c.wake, millis) }

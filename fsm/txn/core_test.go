@@ -10,8 +10,9 @@ import (
 	"kagami/messages/txns"
 )
 
-// desk is a core whose writes are stored at once, and markers written where asked.
-type desk struct {
+// fixture wraps a Core. It stores writes immediately and holds markers until writeMarkers is
+// called.
+type fixture struct {
 	t     *testing.T
 	c     *Core
 	now   int64
@@ -20,45 +21,45 @@ type desk struct {
 	last  txns.Answer
 }
 
-func newDesk(t *testing.T, states ...txns.Record) *desk {
+func newFixture(t *testing.T, states ...txns.Record) *fixture {
 	t.Helper()
-	d := &desk{t: t, c: New(Config{TimeoutMax: 1000, Expiration: 5000}, 7), now: 100, ids: 50}
+	d := &fixture{t: t, c: New(Config{TimeoutMax: 1000, Expiration: 5000}, 7), now: 100, ids: 50}
 	for _, r := range states {
 		d.c.Apply(r)
 	}
-	d.do(d.c.Loaded(d.now))
+	d.perform(d.c.Loaded(d.now))
 	return d
 }
 
-func (d *desk) do(e Effects) {
+func (d *fixture) perform(e Effects) {
 	for _, r := range e.Replies {
 		d.last = r.Answer
 	}
 	d.marks = append(d.marks, e.Markers...)
 	for _, w := range e.Writes {
-		d.do(d.c.Stored(d.now, w.ID))
+		d.perform(d.c.Stored(d.now, w.ID))
 	}
 	if e.NeedID {
 		d.ids++
-		d.do(d.c.Supply(d.now, d.ids))
+		d.perform(d.c.Supply(d.now, d.ids))
 	}
 }
 
-func (d *desk) mark() {
+func (d *fixture) writeMarkers() {
 	for _, m := range d.marks {
-		d.do(d.c.Marked(d.now, m.Txn, m.Number, m.Marker.Partitions...))
+		d.perform(d.c.Marked(d.now, m.Txn, m.Number, m.Marker.Partitions...))
 	}
 	d.marks = nil
 }
 
-func (d *desk) ask(req txns.Request) txns.Answer {
+func (d *fixture) request(req txns.Request) txns.Answer {
 	d.last = nil
-	d.do(d.c.Handle(d.now, 1, req))
+	d.perform(d.c.Handle(d.now, 1, req))
 	return d.last
 }
 
-func (d *desk) init(p txns.Producer) *txns.Inited {
-	return d.ask(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Inited)
+func (d *fixture) init(p txns.Producer) *txns.Inited {
+	return d.request(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Inited)
 }
 
 func stored(status txns.Status, v txns.Version, epoch int16) txns.Record {
@@ -69,17 +70,16 @@ func stored(status txns.Status, v txns.Version, epoch int16) txns.Record {
 	return txns.Record{ID: "x", State: s}
 }
 
-// TestInit: which epoch a producer gets in every status, and after what it says it is.
-func TestInit(t *testing.T) {
-	const last = math.MaxInt16 - 1 // the last epoch that a producer gets
+func TestInitProducerIDInEveryState(t *testing.T) {
+	const last = math.MaxInt16 - 1 // The highest epoch given to a producer.
 	none := txns.None()
 	for _, row := range []struct {
-		name   string
-		status txns.Status
-		epoch  int16
-		says   txns.Producer
-		want   txns.Producer
-		err    error
+		name    string
+		status  txns.Status
+		epoch   int16
+		current txns.Producer
+		want    txns.Producer
+		err     error
 	}{
 		{"empty", txns.Empty, 3, none, txns.Producer{ID: 5, Epoch: 4}, nil},
 		{"committed", txns.CompleteCommit, 3, none, txns.Producer{ID: 5, Epoch: 4}, nil},
@@ -87,31 +87,30 @@ func TestInit(t *testing.T) {
 		{"open", txns.Ongoing, 3, none, none, messages.ErrConcurrentTransactions},
 		{"being committed", txns.PrepareCommit, 3, none, none, messages.ErrConcurrentTransactions},
 		{"being aborted", txns.PrepareAbort, 3, none, none, messages.ErrConcurrentTransactions},
-		{"goes on", txns.Empty, 3, txns.Producer{ID: 5, Epoch: 3}, txns.Producer{ID: 5, Epoch: 4}, nil},
+		{"current producer", txns.Empty, 3, txns.Producer{ID: 5, Epoch: 3}, txns.Producer{ID: 5, Epoch: 4}, nil},
 		{"older epoch", txns.Empty, 3, txns.Producer{ID: 5, Epoch: 2}, none, messages.ErrProducerFenced},
 		{"another id", txns.Empty, 3, txns.Producer{ID: 6, Epoch: 3}, none, messages.ErrProducerFenced},
 		{"exhausted", txns.Empty, last, none, txns.Producer{ID: 51, Epoch: 0}, nil},
-		{"exhausted, goes on", txns.Empty, last, txns.Producer{ID: 5, Epoch: last}, txns.Producer{ID: 51, Epoch: 0}, nil},
+		{"exhausted, current producer", txns.Empty, last, txns.Producer{ID: 5, Epoch: last}, txns.Producer{ID: 51, Epoch: 0}, nil},
 		{"nearly exhausted", txns.Empty, last - 1, none, txns.Producer{ID: 5, Epoch: last}, nil},
 		{"fenced at the last epoch", txns.CompleteAbort, math.MaxInt16, none, txns.Producer{ID: 51, Epoch: 0}, nil},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			d := newDesk(t, stored(row.status, txns.V2, row.epoch))
-			got := d.init(row.says)
+			d := newFixture(t, stored(row.status, txns.V2, row.epoch))
+			got := d.init(row.current)
 			require.ErrorIs(t, got.Err, row.err)
 			require.Equal(t, row.want, got.Producer)
 		})
 	}
 	for _, timeout := range []int32{-1, 0, 1001} {
-		got := newDesk(t).ask(txns.Init{Txn: "x", TimeoutMillis: timeout, Producer: none}).(*txns.Inited)
+		got := newFixture(t).request(txns.Init{Txn: "x", TimeoutMillis: timeout, Producer: none}).(*txns.Inited)
 		require.ErrorIs(t, got.Err, messages.ErrInvalidTxnTimeout, timeout)
 	}
 }
 
-// TestInitRepeated: the same request again gets the same epoch (KIP-360), and the id
-// that took over from an exhausted one.
+// A retried InitProducerId gets the same epoch as the original request (KIP-360).
 func TestInitRepeated(t *testing.T) {
-	d := newDesk(t, stored(txns.Empty, txns.V2, 3))
+	d := newFixture(t, stored(txns.Empty, txns.V2, 3))
 	was := txns.Producer{ID: 5, Epoch: 3}
 	require.Equal(t, txns.Producer{ID: 5, Epoch: 4}, d.init(was).Producer)
 	require.Equal(t, txns.Producer{ID: 5, Epoch: 4}, d.init(was).Producer)
@@ -119,18 +118,17 @@ func TestInitRepeated(t *testing.T) {
 	require.ErrorIs(t, d.init(was).Err, messages.ErrProducerFenced)
 }
 
-// TestEnd: what ends in every status, for clients of both kinds.
-func TestEnd(t *testing.T) {
+func TestEndTxnInEveryState(t *testing.T) {
 	type outcome struct {
 		err   error
-		epoch int16 // of the answer
+		epoch int16
 	}
 	fenced, concurrent, wrong := outcome{messages.ErrProducerFenced, -1}, outcome{messages.ErrConcurrentTransactions, -1}, outcome{messages.ErrInvalidTxnState, -1}
 	for _, row := range []struct {
 		name   string
 		status txns.Status
 		v      txns.Version
-		epoch  int16 // of the request; the state's is 3
+		epoch  int16 // The request's epoch. The stored epoch is 3.
 		commit outcome
 		abort  outcome
 	}{
@@ -154,98 +152,91 @@ func TestEnd(t *testing.T) {
 			if commit {
 				want = row.commit
 			}
-			d := newDesk(t, stored(row.status, row.v, 3))
-			got := d.ask(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: row.epoch}, Version: row.v, Commit: commit}).(*txns.Ended)
+			d := newFixture(t, stored(row.status, row.v, 3))
+			got := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: row.epoch}, Version: row.v, Commit: commit}).(*txns.Ended)
 			require.ErrorIs(t, got.Err, want.err, "%s, commit %v", row.name, commit)
 			require.Equal(t, want.epoch, got.Epoch, "%s, commit %v", row.name, commit)
 		}
 	}
-	d := newDesk(t, stored(txns.Ongoing, txns.V2, 3))
-	other := d.ask(txns.End{Txn: "x", Producer: txns.Producer{ID: 6, Epoch: 3}, Version: txns.V2}).(*txns.Ended)
+	d := newFixture(t, stored(txns.Ongoing, txns.V2, 3))
+	other := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 6, Epoch: 3}, Version: txns.V2}).(*txns.Ended)
 	require.ErrorIs(t, other.Err, messages.ErrInvalidProducerIDMapping)
 }
 
-// TestEndExhausted: the last epoch of an id ends with another id; who asks again is
-// told the same.
-func TestEndExhausted(t *testing.T) {
+func TestEndTxnRotatesExhaustedProducerID(t *testing.T) {
 	const last = math.MaxInt16 - 1
-	d := newDesk(t, stored(txns.Ongoing, txns.V2, last))
+	d := newFixture(t, stored(txns.Ongoing, txns.V2, last))
 	end := txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: last}, Version: txns.V2, Commit: true}
-	require.Equal(t, txns.Producer{ID: 51}, d.ask(end).(*txns.Ended).Producer)
+	require.Equal(t, txns.Producer{ID: 51}, d.request(end).(*txns.Ended).Producer)
 	require.Equal(t, int16(math.MaxInt16), d.marks[0].Marker.Epoch)
-	d.mark()
-	require.Equal(t, txns.Producer{ID: 51}, d.ask(end).(*txns.Ended).Producer)
-	got := d.ask(txns.Add{Txn: "x", Producer: txns.Producer{ID: 51}, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added)
+	d.writeMarkers()
+	require.Equal(t, txns.Producer{ID: 51}, d.request(end).(*txns.Ended).Producer)
+	got := d.request(txns.Add{Txn: "x", Producer: txns.Producer{ID: 51}, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added)
 	require.NoError(t, got.Err)
 }
 
-// TestAbortOfTime: a transaction that lasts too long is aborted under the next epoch,
-// and an id that nobody uses goes.
-func TestAbortOfTime(t *testing.T) {
+func TestTransactionTimesOutAndIdleIDExpires(t *testing.T) {
 	for _, v := range []txns.Version{txns.V0, txns.V2} {
-		d := newDesk(t, stored(txns.Ongoing, v, 3))
+		d := newFixture(t, stored(txns.Ongoing, v, 3))
 		at, ok := d.c.Wake()
 		require.True(t, ok)
 		require.Equal(t, int64(1100), at)
 		d.now = 1099
-		d.do(d.c.Tick(d.now))
+		d.perform(d.c.Tick(d.now))
 		require.Empty(t, d.marks)
 		d.now = at
-		d.do(d.c.Tick(d.now))
+		d.perform(d.c.Tick(d.now))
 		require.Len(t, d.marks, 1)
 		require.Equal(t, txns.Marker{Producer: txns.Producer{ID: 5, Epoch: 4}, CoordinatorEpoch: 7, Version: v, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}}}, d.marks[0].Marker)
-		d.mark()
-		described := d.ask(txns.Describe{Txn: "x"}).(*txns.Described)
+		d.writeMarkers()
+		described := d.request(txns.Describe{Txn: "x"}).(*txns.Described)
 		require.Equal(t, txns.CompleteAbort, described.Status)
-		late := d.ask(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: 3}, Version: v, Commit: true}).(*txns.Ended)
+		late := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: 3}, Version: v, Commit: true}).(*txns.Ended)
 		require.Error(t, late.Err)
 		d.now += 4999
-		d.do(d.c.Expire(d.now))
+		d.perform(d.c.Expire(d.now))
 		require.Equal(t, 1, d.c.Size())
 		d.now++
-		d.do(d.c.Expire(d.now))
+		d.perform(d.c.Expire(d.now))
 		require.Zero(t, d.c.Size())
-		require.ErrorIs(t, d.ask(txns.Describe{Txn: "x"}).(*txns.Described).Err, messages.ErrTransactionalIDNotFound)
+		require.ErrorIs(t, d.request(txns.Describe{Txn: "x"}).(*txns.Described).Err, messages.ErrTransactionalIDNotFound)
 	}
 }
 
-// TestVerify: only partitions of the open transaction are in it.
-func TestVerify(t *testing.T) {
-	verify := func(d *desk, p txns.Producer) *txns.Added {
-		return d.ask(txns.Add{Txn: "x", Producer: p, VerifyOnly: true, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}, {Topic: "t", Partition: 2}}}).(*txns.Added)
+func TestVerifyAcceptsOnlyAddedPartitions(t *testing.T) {
+	verify := func(d *fixture, p txns.Producer) *txns.Added {
+		return d.request(txns.Add{Txn: "x", Producer: p, VerifyOnly: true, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}, {Topic: "t", Partition: 2}}}).(*txns.Added)
 	}
 	me := txns.Producer{ID: 5, Epoch: 3}
-	got := verify(newDesk(t, stored(txns.Ongoing, txns.V0, 3)), me)
+	got := verify(newFixture(t, stored(txns.Ongoing, txns.V0, 3)), me)
 	require.NoError(t, got.Err)
 	require.NoError(t, got.Partitions[0])
 	require.ErrorIs(t, got.Partitions[1], messages.ErrTransactionAbortable)
-	require.ErrorIs(t, verify(newDesk(t, stored(txns.CompleteCommit, txns.V0, 3)), me).Partitions[0], messages.ErrTransactionAbortable)
-	require.ErrorIs(t, verify(newDesk(t, stored(txns.PrepareCommit, txns.V0, 3)), me).Err, messages.ErrConcurrentTransactions)
-	require.ErrorIs(t, verify(newDesk(t, stored(txns.Ongoing, txns.V0, 4)), me).Err, messages.ErrProducerFenced)
-	require.ErrorIs(t, verify(newDesk(t), me).Err, messages.ErrInvalidProducerIDMapping)
+	require.ErrorIs(t, verify(newFixture(t, stored(txns.CompleteCommit, txns.V0, 3)), me).Partitions[0], messages.ErrTransactionAbortable)
+	require.ErrorIs(t, verify(newFixture(t, stored(txns.PrepareCommit, txns.V0, 3)), me).Err, messages.ErrConcurrentTransactions)
+	require.ErrorIs(t, verify(newFixture(t, stored(txns.Ongoing, txns.V0, 4)), me).Err, messages.ErrProducerFenced)
+	require.ErrorIs(t, verify(newFixture(t), me).Err, messages.ErrInvalidProducerIDMapping)
 }
 
-// TestLoadedGoesOn: what was decided before a crash is carried out.
-func TestLoadedGoesOn(t *testing.T) {
-	d := newDesk(t, stored(txns.PrepareCommit, txns.V2, 3))
+func TestPreparedCommitCompletesAfterReplay(t *testing.T) {
+	d := newFixture(t, stored(txns.PrepareCommit, txns.V2, 3))
 	require.Len(t, d.marks, 1)
 	require.True(t, d.marks[0].Marker.Commit)
-	d.mark()
-	require.Equal(t, txns.CompleteCommit, d.ask(txns.Describe{Txn: "x"}).(*txns.Described).Status)
+	d.writeMarkers()
+	require.Equal(t, txns.CompleteCommit, d.request(txns.Describe{Txn: "x"}).(*txns.Described).Status)
 }
 
-// TestFencedProducerGoesOn: who was too late, or asks for a new epoch while its own
-// transaction is open, gets the epoch that the abort has fenced it with (KIP-588), until
-// somebody else has asked for one.
-func TestFencedProducerGoesOn(t *testing.T) {
+// A producer whose transaction the coordinator aborted can continue with the bumped epoch, unless
+// another instance has initialized in the meantime (KIP-588).
+func TestProducerRecoversFromCoordinatorAbort(t *testing.T) {
 	for _, v := range []txns.Version{txns.V0, txns.V2} {
 		me := txns.Producer{ID: 5, Epoch: 3}
 		fenced := txns.Producer{ID: 5, Epoch: 4}
-		late := func() *desk {
-			d := newDesk(t, stored(txns.Ongoing, v, 3))
+		late := func() *fixture {
+			d := newFixture(t, stored(txns.Ongoing, v, 3))
 			d.now = 2000
-			d.do(d.c.Tick(d.now))
-			d.mark()
+			d.perform(d.c.Tick(d.now))
+			d.writeMarkers()
 			return d
 		}
 		require.Equal(t, fenced, late().init(me).Producer, "after the time-out")
@@ -254,9 +245,9 @@ func TestFencedProducerGoesOn(t *testing.T) {
 		require.Equal(t, int16(5), d.init(txns.None()).Producer.Epoch)
 		require.ErrorIs(t, d.init(me).Err, messages.ErrProducerFenced)
 
-		d = newDesk(t, stored(txns.Ongoing, v, 3))
+		d = newFixture(t, stored(txns.Ongoing, v, 3))
 		require.ErrorIs(t, d.init(me).Err, messages.ErrConcurrentTransactions)
-		d.mark()
-		require.Equal(t, fenced, d.init(me).Producer, "over its own transaction")
+		d.writeMarkers()
+		require.Equal(t, fenced, d.init(me).Producer, "after aborting its open transaction")
 	}
 }

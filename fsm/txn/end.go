@@ -9,21 +9,20 @@ import (
 	"kagami/messages/txns"
 )
 
-// end is EndTxn: the outcome is decided, and answered, when it is stored; markers
-// follow.
+// end handles EndTxn. It responds once the outcome is stored, before the markers are written.
 func (c *Core) end(now int64, ticket Ticket, r txns.End) {
 	t := c.ids[r.TransactionalID()]
 	var err error
-	done := false // a repeated request
+	done := false
 	switch {
 	case r.TransactionalID() == "":
 		err = fmt.Errorf("%w: no transactional id", messages.ErrInvalidRequest)
 	case t == nil:
-		err = unmapped(r.TransactionalID(), r.Producer)
+		err = idMappingError(r.TransactionalID(), r.Producer)
 	case r.Version.Bumps():
-		done, err = t.mayEnd(r)
+		done, err = t.validateEnd(r)
 	default:
-		done, err = t.mayEndOld(r)
+		done, err = t.validateLegacyEnd(r)
 	}
 	switch {
 	case err != nil:
@@ -31,7 +30,7 @@ func (c *Core) end(now int64, ticket Ticket, r txns.End) {
 	case done:
 		c.reply(ticket, &txns.Ended{Producer: t.Producer})
 	default:
-		c.decide(now, t, r.Commit, r.Version, want{ticket: ticket, req: r}, func(next txns.State) {
+		c.prepare(now, t, r.Commit, r.Version, idWaiter{ticket: ticket, req: r}, func(next txns.State) {
 			p := next.Producer
 			if next.NextID != txns.NoProducer {
 				p = txns.Producer{ID: next.NextID}
@@ -41,75 +40,74 @@ func (c *Core) end(now int64, ticket Ticket, r txns.End) {
 	}
 }
 
-// mayEnd has the rules of transaction.version 2, where a request with the present
-// epoch is about the present transaction, and one with the epoch before it is a
-// repetition (KIP-890). done: nothing is left to do.
-func (t *txn) mayEnd(r txns.End) (done bool, err error) {
-	overflown := t.PreviousID == r.Producer.ID && r.Epoch == 1<<15-2 && t.Epoch == 0
-	// Kafka doesn't look at the version of what ended: there a fenced producer is told
-	// success after an older client has ended a transaction under the next epoch.
-	again := (overflown || t.Epoch == r.Epoch+1) && t.Version.Bumps() && (t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
+// validateEnd checks an EndTxn under transaction.version 2, where every transaction bumps the
+// epoch and the previous epoch identifies a retry (KIP-890). done means that the request is a
+// retry of a completed transaction.
+func (t *txn) validateEnd(r txns.End) (done bool, err error) {
+	idRotated := t.PreviousID == r.Producer.ID && r.Epoch == 1<<15-2 && t.Epoch == 0
+	// Unlike Kafka, also check the version of the completed transaction. Otherwise a fenced
+	// producer would get a success after an older client ended a transaction in the next epoch.
+	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() && (t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
 	switch {
 	case t.busy():
-		return false, concurrent(t)
-	case t.ID != r.Producer.ID && !overflown:
-		return false, unmapped(t.id, r.Producer)
-	case r.Epoch != t.Epoch && !again:
-		return false, fenced(t, r.Producer)
-	case again && r.Commit == (t.Status == txns.CompleteCommit):
+		return false, concurrentError(t)
+	case t.ID != r.Producer.ID && !idRotated:
+		return false, idMappingError(t.id, r.Producer)
+	case r.Epoch != t.Epoch && !isRetry:
+		return false, fencedError(t, r.Producer)
+	case isRetry && r.Commit == (t.Status == txns.CompleteCommit):
 		return true, nil
-	case again || r.Commit && t.Status != txns.Ongoing:
-		return false, t.wrong(r)
+	case isRetry || r.Commit && t.Status != txns.Ongoing:
+		return false, t.invalidStateError(r)
 	default:
-		return false, nil // also the abort of a transaction without partitions
+		return false, nil // This includes aborting an empty transaction.
 	}
 }
 
-// mayEndOld has the rules of clients whose epoch stays.
-func (t *txn) mayEndOld(r txns.End) (done bool, err error) {
+// validateLegacyEnd checks an EndTxn from a client that predates transaction.version 2.
+func (t *txn) validateLegacyEnd(r txns.End) (done bool, err error) {
 	switch {
 	case t.ID != r.Producer.ID:
-		return false, unmapped(t.id, r.Producer)
+		return false, idMappingError(t.id, r.Producer)
 	case t.Epoch != r.Epoch:
-		return false, fenced(t, r.Producer)
+		return false, fencedError(t, r.Producer)
 	case t.busy():
-		return false, concurrent(t)
+		return false, concurrentError(t)
 	case t.Status == txns.Ongoing:
 		return false, nil
 	case t.Status == txns.CompleteCommit && r.Commit, t.Status == txns.CompleteAbort && !r.Commit:
 		return true, nil
 	default:
-		return false, t.wrong(r)
+		return false, t.invalidStateError(r)
 	}
 }
 
-func (t *txn) wrong(r txns.End) error {
+func (t *txn) invalidStateError(r txns.End) error {
 	what := "abort"
 	if r.Commit {
 		what = "commit"
 	}
-	return fmt.Errorf("%w: %s of %q, which is %s", messages.ErrInvalidTxnState, what, t.id, t.Status)
+	return fmt.Errorf("%w: cannot %s the transaction of %q in state %s", messages.ErrInvalidTxnState, what, t.id, t.Status)
 }
 
-// abort ends an open transaction against its producer, who is fenced by the next
-// epoch, and may go on with it by InitProducerId while nobody else has asked for one
-// (KIP-588). False: it waits for a producer id.
-func (c *Core) abort(now int64, t *txn, w want) bool {
+// abort aborts an open transaction and fences its producer by bumping the epoch. It returns false
+// if it must first wait for a new producer ID.
+func (c *Core) abort(now int64, t *txn, w idWaiter) bool {
 	fence := t.State
 	if !t.Version.Bumps() && fence.Epoch < 1<<15-1 {
-		fence.Epoch++ // else the decision raises it
+		fence.Epoch++ // Under version 2, prepareFrom bumps the epoch.
 	}
-	return c.decideFrom(now, t, fence, false, t.Version, w, nil)
+	return c.prepareFrom(now, t, fence, false, t.Version, w, nil)
 }
 
-func (c *Core) decide(now int64, t *txn, commit bool, v txns.Version, w want, then func(next txns.State)) {
-	c.decideFrom(now, t, t.State, commit, v, w, then)
+func (c *Core) prepare(now int64, t *txn, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) {
+	c.prepareFrom(now, t, t.State, commit, v, w, then)
 }
 
-// decideFrom stores an outcome and has markers written then. False: it waits for a
-// producer id.
-func (c *Core) decideFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w want, then func(next txns.State)) bool {
-	if next.Status != txns.Ongoing { // a transaction without partitions is aborted
+// prepareFrom stores PrepareCommit or PrepareAbort and then emits the markers. It returns false if
+// it must first wait for a new producer ID.
+func (c *Core) prepareFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) bool {
+	if next.Status != txns.Ongoing { // This is the abort of an empty transaction.
 		next.StartedMillis, next.Partitions = now, nil
 	}
 	if v.Bumps() && exhausted(t.Epoch) {
@@ -124,7 +122,7 @@ func (c *Core) decideFrom(now int64, t *txn, next txns.State, commit bool, v txn
 	case v.Bumps() && next.Epoch < 1<<15-1:
 		next.Epoch, last = next.Epoch+1, next.Epoch
 	case next.Epoch != t.Epoch:
-		last = t.Epoch // fenced
+		last = t.Epoch // abort already bumped the epoch.
 	}
 	next.Status = txns.PrepareAbort
 	if commit {
@@ -136,42 +134,43 @@ func (c *Core) decideFrom(now int64, t *txn, next txns.State, commit bool, v txn
 		if then != nil {
 			then(next)
 		}
-		c.mark(now, t)
+		c.emitMarkers(now, t)
 	})
 	return true
 }
 
-// mark has the markers written that are left.
-func (c *Core) mark(now int64, t *txn) {
-	if len(t.left) == 0 {
+// emitMarkers requests the markers that are still missing, or completes the transaction if there
+// are none.
+func (c *Core) emitMarkers(now int64, t *txn) {
+	if len(t.unmarked) == 0 {
 		c.complete(now, t)
 		return
 	}
-	c.marks++
-	t.marking = c.marks
+	c.lastMarking++
+	t.marking = c.lastMarking
 	c.out.Markers = append(c.out.Markers, Marking{Txn: t.id, Number: t.marking, Marker: txns.Marker{
 		Producer: t.Producer, Commit: t.Status == txns.PrepareCommit, CoordinatorEpoch: c.epoch, Version: t.Version,
-		Partitions: slices.SortedFunc(maps.Keys(t.left), txns.Compare),
+		Partitions: slices.SortedFunc(maps.Keys(t.unmarked), txns.Compare),
 	}})
 }
 
-// Marked says that partitions have the marker of a [Marking], or need none any more.
-// Repeated and late news do no harm.
+// Marked reports that partitions have the marker of a [Marking] or no longer need it. Duplicate
+// and late reports are ignored.
 func (c *Core) Marked(now int64, id string, number int64, partitions ...messages.TopicPartition) Effects {
 	t := c.ids[id]
-	if t == nil || t.marking != number || !t.Status.Preparing() || t.pending || len(t.left) == 0 {
+	if t == nil || t.marking != number || !t.Status.Preparing() || t.pending || len(t.unmarked) == 0 {
 		return Effects{}
 	}
 	for _, p := range partitions {
-		delete(t.left, p)
+		delete(t.unmarked, p)
 	}
-	if len(t.left) == 0 {
+	if len(t.unmarked) == 0 {
 		c.complete(now, t)
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// complete ends a transaction whose markers are written.
+// complete stores CompleteCommit or CompleteAbort after all markers are written.
 func (c *Core) complete(now int64, t *txn) {
 	next := t.State
 	next.Status = txns.CompleteAbort

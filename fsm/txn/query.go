@@ -17,12 +17,12 @@ func (c *Core) describe(r txns.Describe) *txns.Described {
 	out := &txns.Described{State: t.State}
 	out.Partitions = slices.Clone(t.Partitions)
 	if t.Status.Preparing() {
-		out.Partitions = slices.SortedFunc(maps.Keys(t.left), txns.Compare)
+		out.Partitions = slices.SortedFunc(maps.Keys(t.unmarked), txns.Compare)
 	}
 	return out
 }
 
-// List is the ids in order.
+// List returns the stored transactional IDs, sorted.
 func (c *Core) List() []txns.Listed {
 	out := make([]txns.Listed, 0, len(c.ids))
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {

@@ -10,52 +10,51 @@ import (
 	"kagami/messages/txns"
 )
 
-var simSeeds = flag.Int("txn-seeds", 400, "seeds of the simulation of transactions")
+var simSeeds = flag.Int("txn-seeds", 400, "number of seeds for the transaction simulation")
 
-// producer is one instance of a transactional producer; there may be several of an id,
-// all but the newest of which are zombies.
+// producer is one instance of a transactional producer. Of the instances that share a
+// transactional ID, all but the newest are zombies.
 type producer struct {
-	w      *world
+	w      *simCluster
 	id     string
 	v      txns.Version
 	p      txns.Producer
 	ready  bool
-	busy   bool // waits for an answer, which may never come
-	txn    int  // number of the open transaction; 0 without
-	fenced bool // a newer instance was told its producer id
+	busy   bool // A request is in flight.
+	txn    int  // The number of the open transaction, or 0.
+	fenced bool // A newer instance has initialized.
 	ending bool
 	commit bool
 }
 
-// sim is many producers of few ids, with what they were told.
+// sim runs many producer instances that compete for a few transactional IDs.
 type sim struct {
-	*world
-	instances []*producer
-	txns      int
-	told      map[int]bool // outcome that a client was told: true is a commit
-	parts2    map[int]map[*part]bool
+	*simCluster
+	instances    []*producer
+	txns         int
+	acknowledged map[int]bool // The outcome returned for each transaction; true is a commit.
 }
 
-// TestSimulation: random clients, crashes between any two writes, markers and answers
-// lost and repeated. A transaction is all or nothing, what a client was told is true,
-// who is fenced commits nothing, and a replay gives what was live.
+// TestSimulation runs random producers with coordinator crashes and lost or duplicated messages.
+// Transactions must be atomic, acknowledged outcomes must hold, fenced producers must not commit,
+// and a replay must reproduce the live state.
 func TestSimulation(t *testing.T) {
 	for seed := range uint64(*simSeeds) {
-		s := &sim{world: newWorld(t, seed), told: map[int]bool{}, parts2: map[int]map[*part]bool{}}
+		s := &sim{simCluster: newSimCluster(t, seed), acknowledged: map[int]bool{}}
 		for range 400 {
 			s.step()
 		}
 		s.settle()
-		for _, p := range s.instances { // who was fenced or never came back: time aborts it
+		for _, p := range s.instances { // Abandoned transactions time out below.
 			p.busy = false
 		}
 		s.now += 2 * int64(simConfig.TimeoutMax)
 		s.perform(s.core.Tick(s.now))
 		s.settle()
-		s.same()
+		s.requireReplayMatches()
 		s.check(seed)
 		if t.Failed() {
-			t.Fatalf("again with: go test ./fsm/txn -run TestSimulation, seed %d", seed)
+			t.Fatalf("seed %d failed; reproduce with: go test ./fsm/txn -run TestSimulation", seed)
 		}
 	}
 }
@@ -68,7 +67,7 @@ func (s *sim) step() {
 	case n < 60:
 		s.deliver()
 	case n < 65:
-		s.arrive()
+		s.deliverLate()
 	case n < 67:
 		s.crash()
 	case n < 70:
@@ -86,19 +85,19 @@ func (s *sim) step() {
 		if s.r.IntN(3) == 0 {
 			v = txns.V0
 		}
-		s.instances = append(s.instances, &producer{w: s.world, id: id, v: v, p: txns.None()})
+		s.instances = append(s.instances, &producer{w: s.simCluster, id: id, v: v, p: txns.None()})
 	default:
 		s.act(s.instances[s.r.IntN(len(s.instances))])
 	}
-	s.same()
+	s.requireReplayMatches()
 }
 
-// act has a producer do its next thing.
+// act performs a producer's next operation.
 func (s *sim) act(p *producer) {
 	switch {
 	case p.busy:
 		if s.r.IntN(5) == 0 {
-			p.busy = false // it has waited long enough, and tries again
+			p.busy = false // The request times out.
 		}
 	case !p.ready:
 		s.init(p)
@@ -114,14 +113,14 @@ func (s *sim) act(p *producer) {
 
 func (s *sim) init(p *producer) {
 	p.busy = true
-	s.ask(txns.Init{Txn: txns.Txn(p.id), TimeoutMillis: 50_000, Producer: txns.None()}, func(a txns.Answer) {
+	s.request(txns.Init{Txn: txns.Txn(p.id), TimeoutMillis: 50_000, Producer: txns.None()}, func(a txns.Answer) {
 		p.busy = false
 		in := a.(*txns.Inited)
 		if in.Err != nil {
 			return
 		}
 		p.p, p.ready = in.Producer, true
-		s.say("%s is %v", p.id, in.Producer)
+		s.tracef("%s is %v", p.id, in.Producer)
 		for _, o := range s.instances {
 			if o != p && o.id == p.id && o.ready {
 				o.fenced = true
@@ -130,7 +129,7 @@ func (s *sim) init(p *producer) {
 	})
 }
 
-// write adds a partition and writes into it, in one message for newer clients.
+// write adds a random partition to the transaction and produces to it.
 func (s *sim) write(p *producer) {
 	if p.txn == 0 {
 		s.txns++
@@ -141,31 +140,27 @@ func (s *sim) write(p *producer) {
 	if s.r.IntN(2) == 0 || p.v.Bumps() {
 		to.guards[me.ID] = me.Epoch
 	}
-	s.ask(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}}, func(a txns.Answer) {
+	s.request(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}}, func(a txns.Answer) {
 		p.busy = false
 		if err := a.(*txns.Added).Err; err != nil {
 			s.failed(p, err)
 			return
 		}
 		if !p.v.Bumps() {
-			to.guards[me.ID] = me.Epoch // it is verified, at once
+			to.guards[me.ID] = me.Epoch // Verification succeeds immediately.
 		}
 		if p.txn == txn && p.p == me && to.write(txn, me) {
-			s.say("%s %v writes %d to %d", p.id, me, txn, to.tp.Partition)
-			if s.parts2[txn] == nil {
-				s.parts2[txn] = map[*part]bool{}
-			}
-			s.parts2[txn][to] = true
+			s.tracef("%s %v writes %d to %d", p.id, me, txn, to.tp.Partition)
 		}
 	})
 }
 
-// failed: some refusals are final for an instance.
+// failed restarts a producer after a fatal error.
 func (s *sim) failed(p *producer, err error) {
 	if !errors.Is(err, messages.ErrConcurrentTransactions) && !errors.Is(err, messages.ErrCoordinatorNotAvailable) {
 		p.ready, p.txn, p.ending = false, 0, false
 		p.p = txns.None()
-		if p.fenced { // it is restarted: a new instance, which fences others
+		if p.fenced { // The restarted producer is a new instance.
 			p.fenced = false
 		}
 	}
@@ -174,7 +169,7 @@ func (s *sim) failed(p *producer, err error) {
 func (s *sim) end(p *producer) {
 	txn, commit := p.txn, p.commit
 	p.busy = true
-	s.ask(txns.End{Txn: txns.Txn(p.id), Producer: p.p, Version: p.v, Commit: commit}, func(a txns.Answer) {
+	s.request(txns.End{Txn: txns.Txn(p.id), Producer: p.p, Version: p.v, Commit: commit}, func(a txns.Answer) {
 		p.busy = false
 		out := a.(*txns.Ended)
 		if out.Err != nil {
@@ -184,9 +179,9 @@ func (s *sim) end(p *producer) {
 		if p.fenced && commit {
 			s.fatal("%s commits transaction %d although it is fenced", p.id, txn)
 		}
-		s.say("%s %v ends %d, commit %v", p.id, p.p, txn, commit)
+		s.tracef("%s %v ends %d, commit %v", p.id, p.p, txn, commit)
 		if txn != 0 {
-			s.told[txn] = commit
+			s.acknowledged[txn] = commit
 		}
 		p.txn, p.ending = 0, false
 		if p.v.Bumps() {
@@ -195,7 +190,7 @@ func (s *sim) end(p *producer) {
 	})
 }
 
-// check looks at all partitions after everything has ended.
+// check verifies the outcome of every transaction on every partition.
 func (s *sim) check(seed uint64) {
 	outcome := map[int]byte{}
 	for _, p := range s.parts {
@@ -203,20 +198,20 @@ func (s *sim) check(seed uint64) {
 			was, seen := outcome[d.txn]
 			switch {
 			case d.state == 'o':
-				s.fatal("seed %d: transaction %d is open for ever in partition %d", seed, d.txn, p.tp.Partition)
+				s.fatal("seed %d: transaction %d is still open in partition %d", seed, d.txn, p.tp.Partition)
 			case seen && was != d.state:
 				s.fatal("seed %d: transaction %d is %c and %c", seed, d.txn, was, d.state)
 			}
 			outcome[d.txn] = d.state
 		}
 	}
-	for txn, commit := range s.told {
+	for txn, commit := range s.acknowledged {
 		want := byte('a')
 		if commit {
 			want = 'c'
 		}
 		if got, ok := outcome[txn]; ok && got != want {
-			s.fatal("seed %d: a client was told %c of transaction %d, which is %c", seed, want, txn, got)
+			s.fatal("seed %d: outcome %c was acknowledged for transaction %d, but the log has %c", seed, want, txn, got)
 		}
 	}
 }

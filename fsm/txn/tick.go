@@ -7,14 +7,13 @@ import (
 	"kagami/messages/txns"
 )
 
-// timeoutRetry is when an abort that wasn't possible is tried again, ms.
+// timeoutRetry is the delay in milliseconds before a blocked timeout abort is retried.
 const timeoutRetry = 1000
 
-// deadline is when a transaction is aborted for its producer.
+// deadline returns the time at which the transaction times out.
 func (t *txn) deadline() int64 { return t.StartedMillis + int64(t.TimeoutMillis) }
 
-// Tick aborts transactions that have lasted too long. It is called at [Core.Wake],
-// or later.
+// Tick aborts the transactions that have timed out. Call it at or after [Core.Wake].
 func (c *Core) Tick(now int64) Effects {
 	c.wake = noWake
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {
@@ -23,24 +22,24 @@ func (c *Core) Tick(now int64) Effects {
 			c.timeout(now, t)
 		}
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
 func (c *Core) timeout(now int64, t *txn) {
 	switch {
 	case t.Status != txns.Ongoing:
 	case t.deadline() > now:
-		c.by(t.deadline())
+		c.wakeBy(t.deadline())
 	case t.pending:
-		c.by(now + timeoutRetry)
+		c.wakeBy(now + timeoutRetry)
 	default:
-		if c.abort(now, t, want{txn: t.id}) {
+		if c.abort(now, t, idWaiter{txn: t.id}) {
 			c.out.TimedOut++
 		}
 	}
 }
 
-// Expire removes ids that nobody has used for long.
+// Expire removes the transactional IDs that have been idle for Config.Expiration.
 func (c *Core) Expire(now int64) Effects {
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {
 		t := c.ids[id]
@@ -49,5 +48,5 @@ func (c *Core) Expire(now int64) Effects {
 			c.store(t, nil, nil)
 		}
 	}
-	return c.take()
+	return c.takeEffects()
 }

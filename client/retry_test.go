@@ -13,10 +13,9 @@ import (
 	"kagami/messages/wire/wiretest"
 )
 
-// TestRepeatedRequestMeetsItself: the first answer is lost with its connection,
-// and the second one says that it is so already. That is a success, unless
-// somebody else has done it.
-func TestRepeatedRequestMeetsItself(t *testing.T) {
+// The first response is lost, and the retry gets an error such as "already paused". That counts as
+// success only if the topic is in the requested mirror and state.
+func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 	start := func(ctx context.Context, c *Client) (TopicResults, error) {
 		return c.StartMirrorTopics(ctx, "m", []string{"a", "b", "c"}, StartOptions{})
 	}
@@ -30,21 +29,21 @@ func TestRepeatedRequestMeetsItself(t *testing.T) {
 		name string
 		key  int16
 		code int16
-		now  map[string]string // mirror.name
-		lost int               // answers
+		now  map[string]string // The mirror.name of each topic.
+		lost int               // The number of responses to drop.
 		do   func(context.Context, *Client) (TopicResults, error)
-		want []string // accepted
+		want []string // The accepted topics.
 	}{
 		{"start", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "n", "c": "m.paused"}, 1, start, []string{"a"}},
-		{"start, three answers lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "m", "c": "m"}, 3, start, []string{"a", "b", "c"}},
+		{"start, three responses lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "m", "c": "m"}, 3, start, []string{"a", "b", "c"}},
 		{"pause", wire.KeyPauseMirrorTopics, wire.CodeMirrorTopicAlreadyPaused, map[string]string{"a": "m.paused", "b": "m", "c": ""}, 1, pause, []string{"a"}},
 		{"resume", wire.KeyResumeMirrorTopics, wire.CodeMirrorTopicNotPaused, map[string]string{"a": "m", "b": "m.stopped", "c": ""}, 1, resume, []string{"a"}},
 		{"nothing was lost", wire.KeyStartMirrorTopics, wire.CodeTopicAlreadyInClusterMirror, map[string]string{"a": "m", "b": "m", "c": "m"}, 0, start, nil},
-		{"another refusal", wire.KeyStartMirrorTopics, 42, map[string]string{"a": "m", "b": "m", "c": "m"}, 1, start, nil},
+		{"unrelated error", wire.KeyStartMirrorTopics, 42, map[string]string{"a": "m", "b": "m", "c": "m"}, 1, start, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			cluster, cl := newTest(t, 1)
-			cl.clock = &noWait{}
+			cl.clock = &instantClock{}
 			for _, name := range []string{"a", "b", "c"} {
 				cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
 			}
@@ -94,13 +93,12 @@ func TestRepeatedRequestMeetsItself(t *testing.T) {
 	}
 }
 
-// TestRequestGoesToTheNextNode: a node that nobody listens at isn't the end.
-func TestRequestGoesToTheNextNode(t *testing.T) {
+func TestRequestSkipsUnreachableNode(t *testing.T) {
 	cluster, _ := newTest(t, 1)
 	cl, err := New(kgo.SeedBrokers("127.0.0.1:1", cluster.Addr(0)))
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
-	cl.clock = &noWait{}
+	cl.clock = &instantClock{}
 	cluster.Handle(wire.KeyStopMirrorTopics, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStopMirrorTopicsResponse()
 		resp.Topics = []wire.StopMirrorTopicsResponseTopicResult{{Name: "a"}}
@@ -112,9 +110,9 @@ func TestRequestGoesToTheNextNode(t *testing.T) {
 	none, err := New(kgo.SeedBrokers("127.0.0.1:1"))
 	require.NoError(t, err)
 	t.Cleanup(none.Close)
-	none.clock = &noWait{}
+	none.clock = &instantClock{}
 	_, err = none.StopMirrorTopics(t.Context(), "m", []string{"a"})
 	require.ErrorContains(t, err, "127.0.0.1:1")
-	require.False(t, reached(err))
-	require.True(t, reached(messages.ErrTimedOut))
+	require.False(t, mayHaveArrived(err))
+	require.True(t, mayHaveArrived(messages.ErrTimedOut))
 }

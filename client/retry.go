@@ -1,0 +1,96 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+)
+
+// sendTriesMin is the minimum number of attempts before send gives up.
+const sendTriesMin = 4
+
+// send tries the known nodes in turn until one responds. resent reports that an earlier attempt
+// may have been executed although its response was lost.
+func (c *Client) send(ctx context.Context, req kmsg.Request) (resp kmsg.Response, resent bool, err error) {
+	for try := 0; ; try++ {
+		nodes := append(c.kgo.SeedBrokers(), c.kgo.DiscoveredBrokers()...)
+		resp, err = nodes[try%len(nodes)].Request(ctx, req)
+		last := try+1 >= max(sendTriesMin, len(nodes)+1)
+		if err == nil || ctx.Err() != nil || last || errors.Is(err, kgo.ErrClientClosed) {
+			return resp, resent, err
+		}
+		resent = resent || mayHaveArrived(err)
+		if perr := c.clock.Sleep(ctx, retryBackoff); perr != nil {
+			return nil, resent, errors.Join(err, perr)
+		}
+	}
+}
+
+// mayHaveArrived reports whether a failed request could have reached a node.
+func mayHaveArrived(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return !ok || op.Op != "dial"
+}
+
+// topicGoal is the state that a request wants its topics to reach.
+type topicGoal struct {
+	mirror     string
+	desired    messages.Desired
+	alreadyErr error // The error for a topic that is already in that state, if any.
+}
+
+// resolveDuplicates clears errors such as "already paused" after a request was resent, if the
+// topic is in the requested mirror and state. The first attempt presumably succeeded.
+func (c *Client) resolveDuplicates(ctx context.Context, goal topicGoal, results TopicResults) (TopicResults, error) {
+	var ambiguous []string
+	for _, r := range results {
+		if goal.alreadyErr != nil && errors.Is(r.Err, goal.alreadyErr) {
+			ambiguous = append(ambiguous, r.Topic)
+		}
+	}
+	if len(ambiguous) == 0 {
+		return results, nil
+	}
+	current, err := c.MirrorTopics(ctx)
+	if err != nil {
+		return results, fmt.Errorf("check whether the first attempt succeeded: %w", err)
+	}
+	for i, r := range results {
+		m, member := current[r.Topic]
+		if errors.Is(r.Err, goal.alreadyErr) && member && m.Mirror == goal.mirror && m.Desired == goal.desired {
+			results[i].Err = nil
+		}
+	}
+	return results, nil
+}
+
+func (c *Client) topicRequest(ctx context.Context, goal topicGoal, req kmsg.Request) (TopicResults, error) {
+	resent := false
+	raw, err := c.retry(ctx, req, func() (kmsg.Response, error) {
+		resp, repeated, err := c.send(ctx, req)
+		resent = resent || repeated
+		return resp, err
+	}, func(r kmsg.Response) (int16, *string) {
+		a := toTopicResponse(r)
+		return a.code, a.message
+	})
+	if err != nil {
+		return nil, err
+	}
+	a := toTopicResponse(raw)
+	var out TopicResults
+	for _, t := range a.topics {
+		out = append(out, TopicResult{Topic: t.name, Err: wire.ErrorForCode(t.code, topicMessage(a.message, t.name)), Offsets: t.offsets, RemovedRecords: t.removed})
+	}
+	if resent {
+		return c.resolveDuplicates(ctx, goal, out)
+	}
+	return out, nil
+}
