@@ -77,7 +77,7 @@ func (a *ActorRPC) AskActor(ctx context.Context, node messages.NodeID, actor str
 	if err := proto.Unmarshal(reply, &response); err != nil {
 		return nil, fmt.Errorf("ask actor %s of node %d: read answer: %w", actor, node, err)
 	}
-	if err := statusError(response.GetStatus()); err != nil {
+	if err := StatusError(response.GetStatus()); err != nil {
 		return nil, fmt.Errorf("ask actor %s of node %d: %w", actor, node, err)
 	}
 	return response.GetPayload(), nil
@@ -107,7 +107,7 @@ func answerActor(ctx context.Context, h ActorHandler, payload []byte) []byte {
 		response.Status = &pb.Status{Code: pb.Code_CODE_BAD_REQUEST, Message: err.Error()}
 	} else {
 		out, err := h(ctx, request.GetActor(), request.GetPayload())
-		response.Status = errorStatus(err)
+		response.Status = ErrorStatus(err)
 		if err == nil {
 			response.Payload = out
 		}
@@ -134,18 +134,8 @@ var actorErrors = []struct {
 	{pb.Code_CODE_TIMED_OUT, context.DeadlineExceeded},
 }
 
-// ErrorStatus is an error as it crosses nodes, and StatusError what it is there.
-func ErrorStatus(err error) *pb.Status { return errorStatus(err) }
-
-// StatusError is the error of a status, nil if there is none.
-func StatusError(s *pb.Status) error {
-	if s == nil {
-		return nil
-	}
-	return statusError(s)
-}
-
-func errorStatus(err error) *pb.Status {
+// ErrorStatus encodes an error, or nil, for transmission to another node.
+func ErrorStatus(err error) *pb.Status {
 	if err == nil {
 		return &pb.Status{Code: pb.Code_CODE_OK}
 	}
@@ -157,8 +147,9 @@ func errorStatus(err error) *pb.Status {
 	return &pb.Status{Code: pb.Code_CODE_INTERNAL, Message: err.Error()}
 }
 
-func statusError(s *pb.Status) error {
-	if s.GetCode() == pb.Code_CODE_OK {
+// StatusError decodes the result of ErrorStatus. A nil status means success.
+func StatusError(s *pb.Status) error {
+	if s == nil || s.GetCode() == pb.Code_CODE_OK {
 		return nil
 	}
 	for _, e := range actorErrors {

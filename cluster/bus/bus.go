@@ -1,6 +1,7 @@
 package bus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,18 +41,10 @@ type BusOptions struct {
 }
 
 func (o BusOptions) withDefaults() BusOptions {
-	if o.MessageBytesMax == 0 {
-		o.MessageBytesMax = batchBytesMax + busHeadroom
-	}
-	if o.RequestTimeout == 0 {
-		o.RequestTimeout = 5 * time.Second
-	}
-	if o.DrainTimeout == 0 {
-		o.DrainTimeout = 5 * time.Second
-	}
-	if o.HandlersMax == 0 {
-		o.HandlersMax = 64
-	}
+	o.MessageBytesMax = cmp.Or(o.MessageBytesMax, batchBytesMax+busHeadroom)
+	o.RequestTimeout = cmp.Or(o.RequestTimeout, 5*time.Second)
+	o.DrainTimeout = cmp.Or(o.DrainTimeout, 5*time.Second)
+	o.HandlersMax = cmp.Or(o.HandlersMax, 64)
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}

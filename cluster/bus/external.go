@@ -70,7 +70,7 @@ func (e External) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (e External) connectOptions() ([]nats.Option, error) {
+func (e External) connectOptions(log *zap.Logger) ([]nats.Option, error) {
 	var out []nats.Option
 	switch {
 	case e.User != "":
@@ -95,7 +95,7 @@ func (e External) connectOptions() ([]nats.Option, error) {
 		}
 	}
 	if e.TLSCert != "" {
-		own := &ownCertificate{certFile: e.TLSCert, keyFile: e.TLSKey}
+		own := &ownCertificate{certFile: e.TLSCert, keyFile: e.TLSKey, log: log}
 		if _, err := own.get(); err != nil {
 			return nil, fmt.Errorf("load certificate %s for NATS: %w", e.TLSCert, err)
 		}
@@ -113,7 +113,7 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	if err := e.Validate(); err != nil {
 		return nil, fmt.Errorf("check options of NATS: %w", err)
 	}
-	options, err := e.connectOptions()
+	options, err := e.connectOptions(o.Logger)
 	if err != nil {
 		return nil, err
 	}

@@ -74,11 +74,8 @@ var setPeerRemoved = sync.OnceFunc(func() { natsPeerRemoved = peerRemoved })
 // removeTry bounds one try to take a server out.
 const removeTry = 3 * time.Second
 
-// Codes of JetStream's API for servers.
-const (
-	codeMemberChange jetstream.ErrorCode = 10202 // another one is under way
-	codeNotMember    jetstream.ErrorCode = 10044
-)
+// codeNotMember is JetStream's error code for a server that is not in the meta group.
+const codeNotMember jetstream.ErrorCode = 10044
 
 // peerID is JetStream's name of a server in its groups.
 func peerID(name string) string {

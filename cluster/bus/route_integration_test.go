@@ -1,3 +1,5 @@
+//go:build integration
+
 package bus_test
 
 import (

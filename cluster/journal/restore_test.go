@@ -8,42 +8,6 @@ import (
 	"kagami/messages"
 )
 
-func TestTrim(t *testing.T) {
-	live := func(node messages.NodeID, at uint64) Progress {
-		return Progress{Node: node, Needs: at, Live: true}
-	}
-	dead := func(node messages.NodeID, at uint64) Progress { return Progress{Node: node, Needs: at} }
-	for _, tc := range []struct {
-		name    string
-		first   uint64
-		size    int64
-		nodes   []Progress
-		keep    uint64
-		givenUp []messages.NodeID
-	}{
-		{"the message at the least record stays", 1, 10, []Progress{live(1, 50), live(2, 40), live(3, 60)}, 40, nil},
-		{"who hasn't reported holds all", 1, 10, []Progress{live(1, 50), live(2, 0)}, 1, nil},
-		{"who hasn't reported holds what is left", 30, 10, []Progress{live(1, 50), live(2, 0)}, 30, nil},
-		{"never backwards", 30, 10, []Progress{live(1, 30), live(2, 40)}, 30, nil},
-		{"a hole holds all with the only replica", 30, 10, []Progress{live(1, 50), {Node: 2, Needs: 20, Live: true, Sole: true}}, 30, nil},
-		{"a hole holds nothing", 30, 10, []Progress{live(1, 20), live(2, 40)}, 40, nil},
-		{"the dead hold up to the limit", 1, 100, []Progress{live(1, 50), dead(2, 20)}, 20, nil},
-		{"beyond the limit they are given up", 1, 101, []Progress{live(1, 50), dead(2, 20)}, 50, []messages.NodeID{2}},
-		{"not with the only replica", 1, 101, []Progress{live(1, 50), {Node: 2, Needs: 20, Sole: true}}, 20, nil},
-		{"one at a time", 1, 101, []Progress{live(1, 50), dead(2, 20), dead(3, 10)}, 20, []messages.NodeID{3}},
-		{"the dead in front are in nobody's way", 1, 101, []Progress{live(1, 50), dead(2, 60)}, 50, nil},
-		{"the living are never given up", 1, 1000, []Progress{live(1, 50), live(2, 20)}, 20, nil},
-		{"nothing is purged for nobody", 1, 1000, []Progress{dead(1, 50)}, 1, nil},
-		{"no nodes", 7, 1000, nil, 7, nil},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			keep, givenUp := Trim(tc.first, tc.size, 100, tc.nodes)
-			require.Equal(t, tc.keep, keep)
-			require.Equal(t, tc.givenUp, givenUp)
-		})
-	}
-}
-
 func TestCompare(t *testing.T) {
 	message := func(number uint64) []byte {
 		m := Message{Author: testAuthor(1), Number: number}

@@ -17,7 +17,6 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/cluster/journal"
-	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -160,19 +159,11 @@ func TestMembershipNodeIDTaken(t *testing.T) {
 	}
 }
 
-// stoppedClock lets a test say how long a process was away.
-type stoppedClock struct {
-	clock.Wall
-	ahead atomic.Int64
-}
-
-func (c *stoppedClock) Now() time.Time { return c.Wall.Now().Add(time.Duration(c.ahead.Load())) }
-
 // TestMembershipAway: a process that didn't run tells its owner, and holds
 // nobody for dead because of it.
 func TestMembershipAway(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
-	jump := &stoppedClock{}
+	jump := &bustest.SkewedClock{}
 	away := make(chan time.Duration, 1)
 	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) {
 		o.Clock, o.OnAway = jump, func(d time.Duration) { away <- d }
@@ -181,7 +172,7 @@ func TestMembershipAway(t *testing.T) {
 	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
 	var fewer atomic.Bool
 	defer m.Watch(func() { fewer.Store(true) })()
-	jump.ahead.Store(int64(time.Hour))
+	jump.SetAhead(time.Hour)
 	require.GreaterOrEqual(t, <-away, time.Hour)
 	require.Equal(t, []messages.NodeID{1, 2}, m.Live())
 	require.False(t, fewer.Load())

@@ -128,7 +128,7 @@ func (r *Replica) SuspendCleanup() (resume func()) {
 func (s *streamed) settled() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !s.behind && !s.baseline && !s.ended && s.d.failed == nil
+	return s.status == inSync && s.origin != originSingleNode && !s.ended && s.d.failed == nil
 }
 
 // settleTo makes a checkpoint at or above offset durable: after a crash the log is cut
@@ -139,7 +139,7 @@ func (s *streamed) settleTo(offset int64) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.behind || s.baseline || s.ended || s.d.failed != nil || s.d.state.LogEnd < offset {
+	if s.status != inSync || s.origin == originSingleNode || s.ended || s.d.failed != nil || s.d.state.LogEnd < offset {
 		return fmt.Errorf("compact %s: %w", s.d.key, errBehind)
 	}
 	if err := s.d.log.Flush(); err != nil {

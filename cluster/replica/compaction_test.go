@@ -300,10 +300,7 @@ func TestSeveralCopyOfACompactedLog(t *testing.T) {
 	require.NotContains(t, want, "key 3")
 	require.Less(t, records, 50)
 	require.Equal(t, int64(41), s.nodes[1].get("t").Log().PurgedTo())
-	for id := range int32(severalShards) {
-		_, last, _ := s.streams[id].Bounds(t.Context())
-		s.streams[id].purge(last)
-	}
+	s.purgeDataShards()
 	s.nodes[2].start()
 	s.nodes[1].put("t", "end", "x")
 	s.awaitEnds(1, "t")

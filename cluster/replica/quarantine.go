@@ -176,7 +176,7 @@ func (r *Replica) whileUnchanged(f func(*direct) error) error {
 		s := r.order.(*streamed)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		d, ok = &s.d, !s.behind && !s.baseline
+		d, ok = &s.d, s.status == inSync && s.origin != originSingleNode
 	}
 	if !ok || d.failed != nil || r.closed.Load() {
 		return errBehind

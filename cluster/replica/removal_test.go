@@ -203,10 +203,7 @@ func TestEveryReplicaQuarantines(t *testing.T) {
 			mirrorInto(t, r, batchRange(0, 1))
 			s.nodes[2].start()
 			s.equal(1, "t")
-			for id := range int32(severalShards) {
-				_, last, _ := s.streams[id].Bounds(t.Context())
-				s.streams[id].purge(last)
-			}
+			s.purgeDataShards()
 			s.nodes[3].start()
 			s.equal(1, "t")
 			want := batchRange(c.from, c.to)

@@ -179,7 +179,7 @@ func (s *streamed) repair(ctx context.Context, from copier) error {
 // blankLocked: nothing was ever known here of the partition. Its log may have bytes, of
 // an earlier life of the topic or of one whose checkpoint is lost: no copy begins with them.
 func (s *streamed) blankLocked() bool {
-	return s.behind && !s.whole && s.cause == nil && s.d.state == journal.NewState()
+	return s.status == missingOperations && s.cause == nil && s.d.state == journal.NewState()
 }
 
 // beginBlank begins at nothing, because nobody has anything: the nodes stopped
@@ -188,7 +188,7 @@ func (s *streamed) blankLocked() bool {
 // everybody missed: it begins only if it has the one replica (sole), whose log is gone
 // then. Else it stays behind, for an operator to see.
 func (s *streamed) beginBlank(sole bool) bool {
-	newborn := journal.Newborn(s.d.key, s.shard.covered.Load(), false)
+	newborn := journal.Newborn(s.d.key, s.shard.Covered(), false)
 	s.mu.Lock()
 	ok := s.blankLocked() && (newborn || sole && s.d.log.End() == 0)
 	if ok && s.d.log.End() > 0 {
@@ -198,7 +198,7 @@ func (s *streamed) beginBlank(sole bool) bool {
 	if ok {
 		s.replayLocked()
 		s.markLocked()
-		ok = !s.behind
+		ok = s.status == inSync
 	}
 	s.mu.Unlock()
 	if ok {
@@ -228,7 +228,7 @@ func (s *streamed) takePiece(p piece, at int64) (done bool, next int64, err erro
 	switch {
 	case s.ended:
 		return false, 0, cluster.ErrClosed
-	case !s.behind:
+	case s.status == inSync:
 		return true, 0, nil
 	case !journal.Extends(s.d.state, log.End(), theirs) || s.d.failed != nil || s.copy.lacks(log, p):
 		if at != p.state.LogStart && p.state.LogStart < p.state.LogEnd {
@@ -258,10 +258,10 @@ func (s *streamed) takePiece(p piece, at int64) (done bool, next int64, err erro
 	}
 	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
 	s.d.state, s.d.cuts, s.cause = state, p.cuts, nil
-	s.baseline, s.whole, s.held = false, true, false
+	s.origin, s.status, s.pin = originJournal, buffering, unpinned
 	s.markLocked()
 	s.replayLocked()
-	return !s.behind, log.End(), s.cause
+	return s.status == inSync, log.End(), s.cause
 }
 
 // beginCopyLocked empties a log that isn't the beginning of the other one. It begins
@@ -290,7 +290,7 @@ func (s *streamed) beginCopyLocked(p piece) error {
 		return fmt.Errorf("empty the log of %s: %w", s.d.key, err)
 	}
 	s.d.state, s.d.failed, s.d.again = begun, nil, nil
-	s.whole, s.held, s.cause = false, false, nil
+	s.status, s.pin, s.cause = missingOperations, unpinned, nil
 	return s.d.checkpoints.Put(false, s.checkpointLocked())
 }
 
@@ -314,7 +314,7 @@ func (s *streamed) appendPieceLocked(p piece) error {
 
 // offer is this replica's side of Copy.
 func (s *streamed) offer(ctx context.Context, offset int64, sequence uint64) (piece, error) {
-	if err := s.shard.waitApplied(ctx, sequence); err != nil {
+	if err := s.shard.WaitApplied(ctx, sequence); err != nil {
 		return piece{}, err
 	}
 	p, err := s.snapshot()
@@ -350,11 +350,11 @@ func (s *streamed) snapshot() (piece, error) {
 	if err := s.usableLocked(); err != nil {
 		return piece{}, err
 	}
-	if s.baseline {
+	if s.origin == originSingleNode {
 		return piece{}, fmt.Errorf("%s isn't in the journal yet: %w", s.d.key, messages.ErrNotLeader)
 	}
 	state := s.d.state
 	state.LogStart = max(state.LogStart, s.d.log.LogStart())
-	at := journal.At(s.shard.applied.Load()+1, 0) - 1
+	at := journal.At(s.shard.Applied()+1, 0) - 1
 	return piece{from: s.shard.j.opts.Node, position: max(at, state.Sequence), state: state, cuts: s.d.cuts, purged: s.d.log.PurgedTo()}, nil
 }

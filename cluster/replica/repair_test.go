@@ -3,12 +3,17 @@ package replica
 import (
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
 	"kagami/cluster/journal"
+	"kagami/cluster/journal/shard"
+	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 )
 
 // TestBlankReplica: when nobody has anything of a partition, a replica begins at
@@ -32,10 +37,9 @@ func TestBlankReplica(t *testing.T) {
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = cps.Close() })
 			s := &streamed{
-				shard: &shard{dirty: map[*streamed]struct{}{}}, applied: func() {}, behind: true,
+				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, dirty: map[*streamed]struct{}{}}, applied: func() {}, status: missingOperations,
 				d: direct{key: testKey, log: &fakeLog{}, checkpoints: cps, state: journal.NewState(), replicated: true},
 			}
-			s.shard.covered.Store(row.covered)
 			if row.bytes {
 				_, err = s.d.log.Append(records(0, 3, 0), persistence.AppendOptions{})
 				require.NoError(t, err)
@@ -45,4 +49,97 @@ func TestBlankReplica(t *testing.T) {
 			require.Equal(t, row.bytes && !row.want, s.d.log.End() > 0)
 		})
 	}
+}
+
+type coveredShard struct {
+	journalShard
+	from int64
+}
+
+func (s coveredShard) Covered() int64 { return s.from }
+
+// TestCopierNobody: that there is no other replica may only be said when it is known; a
+// replica without a checkpoint begins at nothing then.
+func TestCopierNobody(t *testing.T) {
+	copier := func(nodes []messages.NodeID) *BusCopier {
+		return NewCopier(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
+	}
+	_, err := copier([]messages.NodeID{}).Copy(t.Context(), testKey, 0, 0)
+	require.ErrorIs(t, err, errSole)
+	for _, nodes := range [][]messages.NodeID{nil, {2}} {
+		_, err = copier(nodes).Copy(t.Context(), testKey, 0, 0)
+		require.ErrorIs(t, err, ErrNoReplica)
+		require.NotErrorIs(t, err, errAllBlank)
+	}
+	_, err = copier([]messages.NodeID{}).Copy(t.Context(), messages.PartitionKey{TopicID: MetadataTopicID}, 0, 0)
+	require.ErrorIs(t, err, ErrNoReplica)
+}
+
+// trimAll has a node trim all streams as if the others were dead for good.
+func (n *severalNode) trimAll() {
+	n.s.t.Helper()
+	require.NoError(n.s.t, n.journal.Checkpoint())
+	shards := n.journal.Shards()
+	v := shard.TrimView{
+		Turn: true, Nodes: []messages.NodeID{1, 2, 3},
+		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
+			if id == n.id {
+				return shards, true, true
+			}
+			return nil, false, false
+		},
+		Sole: func(messages.NodeID, int32) bool { return false },
+	}
+	for id := journal.MetadataShard; id < severalShards; id++ {
+		require.NoError(n.s.t, n.journal.Trim(n.s.t.Context(), v, id))
+	}
+}
+
+// create writes a topic of one partition through node n; its replicas may be down.
+func (n *severalNode) create(name string, id byte, replicas ...messages.NodeID) {
+	n.s.t.Helper()
+	r := wire.NewPtrTopicRecord()
+	r.Name, r.TopicID = name, messages.TopicID{id}
+	n.change(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+}
+
+// TestSeveralBlankBehindATrim: the streams were trimmed past nodes that are down, then a
+// topic was created on just these. They find a hole and nobody who has anything, but
+// nothing of the topic can be in that hole.
+func TestSeveralBlankBehindATrim(t *testing.T) {
+	s := newSeveral(t, 1, 2, 3)
+	s.wait = true
+	s.topic("t", 7, 1, 2, 3)
+	for range 20 {
+		s.nodes[1].append("t", "a")
+	}
+	s.equal(1, "t")
+	s.nodes[2].stop()
+	s.nodes[3].stop()
+	for range 20 {
+		s.nodes[1].append("t", "b")
+	}
+	require.Eventually(t, func() bool { // every shard has something to trim
+		for id, st := range s.streams {
+			if _, last, _ := st.Bounds(t.Context()); id != journal.MetadataShard && s.nodes[1].journal.shards[id].Applied() < 30 || last < 30 {
+				return false
+			}
+		}
+		return true
+	}, 20*time.Second, time.Millisecond)
+	s.nodes[1].trimAll()
+	for i, name := range []string{"u", "v", "w", "x"} {
+		s.nodes[1].create(name, byte(20+i), 2, 3)
+	}
+	s.nodes[2].start()
+	s.nodes[3].start()
+	for _, name := range []string{"u", "v", "w", "x"} {
+		s.nodes[2].leads(name)
+		s.nodes[2].append(name, "first")
+		require.Eventually(t, func() bool {
+			r, err := s.nodes[3].replicas.Get(messages.TopicPartition{Topic: name})
+			return err == nil && r.order.inOrder() && r.order.State().LogEnd == 1
+		}, 20*time.Second, time.Millisecond, name)
+	}
+	require.Positive(t, s.nodes[2].journal.Shard(0).Stats().Gaps, "the streams were trimmed past it")
 }

@@ -98,9 +98,9 @@ type ReplicaOptions struct {
 
 	quarantine *nodeQuarantine
 
-	shard   *shard // nil: the journal is direct
-	newborn bool   // its topic was created just now: there was no operation yet
-	late    bool   // the shard is followed already: operations may have been missed
+	shard   *shardReplicas // nil: the journal is direct
+	newborn bool           // its topic was created just now: there was no operation yet
+	late    bool           // the shard is followed already: operations may have been missed
 }
 
 // OpenReplica makes a replica out of a log and its checkpoint; a cut that a
@@ -197,15 +197,6 @@ func (r *Replica) publish() {
 	}
 }
 
-// Leads reports whether this node has claimed the partition and still holds it, as
-// far as it can know: not while nothing has come back from the journal for long.
-func (r *Replica) Leads() bool { return r.tenure.Load()&1 == 1 && r.order.reaches() }
-
-// Tenure is odd while this node leads and grows with each change of that: who sees
-// the number that he began under knows that nobody else led in between. Watchers are
-// told of changes. It takes no lock.
-func (r *Replica) Tenure() uint64 { return r.tenure.Load() }
-
 // propose runs one operation under the lock and publishes what came of it. The
 // caller calls notify after unlocking.
 func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Applied, error) {
@@ -245,53 +236,6 @@ func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, er
 	return done, err
 }
 
-// Claim takes the partition for this node under a leader epoch; what is still
-// proposed under an older generation fails from here on. An epoch below the
-// claimed one wraps messages.ErrFencedLeaderEpoch. Claiming the epoch that is
-// claimed already starts a new generation and costs no write.
-//
-// One that the node has resigned from since it was called wraps messages.ErrNotLeader.
-func (r *Replica) Claim(ctx context.Context, epoch int32) error {
-	before := r.resigned.Load()
-	r.mu.Lock()
-	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: epoch, Node: r.node})
-	if err == nil && !r.takeOver(before) {
-		err = fmt.Errorf("claim %s: another node leads by now: %w", r.tp, messages.ErrNotLeader)
-	}
-	r.mu.Unlock()
-	r.notify()
-	return err
-}
-
-// takeOver is the end of a claim that began after so many resignations; false if there
-// was another one since.
-func (r *Replica) takeOver(resigned uint64) bool {
-	r.pubMu.Lock()
-	ok := r.resigned.Load() == resigned
-	if ok {
-		r.claimed.Store(true)
-	}
-	r.pubMu.Unlock()
-	if ok {
-		r.publish()
-	}
-	return ok
-}
-
-// resign ends the leadership: another node leads now, or none. It doesn't wait: a claim
-// that is on its way, and may be for long, came before it and doesn't count.
-func (r *Replica) resign() {
-	r.pubMu.Lock()
-	r.resigned.Add(1)
-	r.claimed.Store(false)
-	if r.tenure.Load()&1 == 1 {
-		r.tenure.Add(1)
-	}
-	r.pubMu.Unlock()
-	r.order.abort(fmt.Errorf("%s is led by another node: %w", r.tp, messages.ErrNotLeader))
-	r.notify()
-}
-
 // SetMode is durable before it returns. Its result is the offset of the seal
 // for ModeSealed (the log end when the partition was sealed: a repeated seal
 // gives the first one's offset, also after a restart, so that LME is the same
@@ -305,59 +249,6 @@ func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64
 		return done.State.ModeOffset, nil
 	}
 	return done.State.LogEnd, nil
-}
-
-// Truncate cuts the log to offset, whole batches only, so the new end may be
-// lower; why travels to every replica. The cut is durable before it returns,
-// and once begun it is finished, after a crash when the replica is opened
-// again. A writable partition wraps ErrWritable: seal it first.
-func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error) {
-	r.mu.Lock()
-	done, err := r.cutLocked(ctx, journal.OpTruncate, r.wholeBatches(offset), why)
-	r.mu.Unlock()
-	r.notify()
-	return done.Cut, err
-}
-
-// RestartAt removes everything and goes on empty at offset, because retention
-// on the source overtook this copy. Otherwise like Truncate. It returns the
-// generation that begins with it, for an append that belongs to the restart.
-func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error) {
-	r.mu.Lock()
-	done, err := r.cutLocked(ctx, journal.OpRestartAt, offset, why)
-	r.mu.Unlock()
-	r.notify()
-	return done.Cut, done.State.Generation, err
-}
-
-func (r *Replica) cutLocked(ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal) (Applied, error) {
-	s := r.order.State()
-	if s.Mode == messages.ModeWritable {
-		return Applied{}, fmt.Errorf("%s of %s to %d: %w", kind, r.tp, offset, ErrWritable)
-	}
-	if stored := r.cutsStored.Swap(nil); stored != nil {
-		r.order.countCutsFrom(*stored)
-	}
-	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
-	r.hasCuts.Store(r.order.cutCount().To > 0)
-	r.cutSince.Store(true)
-	if c := done.Cut; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
-		r.zl.Info("cut the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
-			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
-			zap.Int64("from", c.From), zap.Int64("to", c.To), zap.Int64("records", c.Records), zap.Int64("bytes", c.Bytes))
-	}
-	return done, err
-}
-
-// wholeBatches moves a cut down to the end that it leaves, so that the operation
-// names that end and every replica comes to the same. A damaged or closed log
-// keeps the offset: the log cuts whole batches itself.
-func (r *Replica) wholeBatches(offset int64) int64 {
-	plan, err := r.log.PlanCut(offset)
-	if err != nil || plan.From == plan.To {
-		return offset
-	}
-	return plan.From
 }
 
 // RaiseLogStart moves the log start up to offset, never down and at most to the
@@ -398,53 +289,6 @@ func (r *Replica) raiseHere(offset int64) error {
 		return fmt.Errorf("raise log start of %s: %w", r.tp, err)
 	}
 	return nil
-}
-
-// SetSourceLogStart records that the source of a mirror partition has no records below
-// offset, which allows local retention to remove them.
-func (r *Replica) SetSourceLogStart(offset int64) {
-	if r.sourceStart.Swap(offset) != offset {
-		r.retained.Store(messages.NoOffset) // due in the next retention round
-	}
-}
-
-// ApplyRetention deletes old segments by p and returns how many went. The
-// high watermark is filled in here. A sealed replica keeps everything.
-func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
-	return r.applyRetention(ctx, p, false)
-}
-
-// applyRetention with keepSource spares the records that a mirror's source may still have.
-func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, keepSource bool) (int, error) {
-	r.mu.Lock()
-	if r.closed.Load() {
-		r.mu.Unlock()
-		return 0, fmt.Errorf("retention of %s: %w", r.tp, cluster.ErrClosed)
-	}
-	if r.sealed() || r.replicated() && !r.Leads() { // a follower takes the leader's log start
-		r.mu.Unlock()
-		return 0, nil
-	}
-	p.HighWatermark = r.order.State().LogEnd
-	if keepSource && r.State().ReadOnly {
-		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
-	}
-	n, err := r.expireLocked(ctx, p)
-	if r.order.settle(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
-		s := r.order.State()
-		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})
-		err = errors.Join(err, raised)
-	}
-	r.publish()
-	r.retained.Store(r.end.Load())
-	r.mu.Unlock()
-	if n > 0 {
-		r.notify()
-	}
-	if err != nil {
-		return n, fmt.Errorf("retention of %s: %w", r.tp, err)
-	}
-	return n, nil
 }
 
 // Flush makes everything appended so far durable against power loss. What came back

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,18 +65,10 @@ type ReplicasOptions struct {
 }
 
 func (o ReplicasOptions) withDefaults() ReplicasOptions {
-	if o.RetentionInterval == 0 {
-		o.RetentionInterval = 5 * time.Minute
-	}
-	if o.Parallel == 0 {
-		o.Parallel = 32
-	}
-	if o.ClaimTimeout == 0 {
-		o.ClaimTimeout = 10 * time.Second
-	}
-	if o.ClaimRetry == 0 {
-		o.ClaimRetry = time.Second
-	}
+	o.RetentionInterval = cmp.Or(o.RetentionInterval, 5*time.Minute)
+	o.Parallel = cmp.Or(o.Parallel, 32)
+	o.ClaimTimeout = cmp.Or(o.ClaimTimeout, 10*time.Second)
+	o.ClaimRetry = cmp.Or(o.ClaimRetry, time.Second)
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}
@@ -139,7 +132,6 @@ type topicReplicas struct {
 type replicaSub struct {
 	f       func(AppliedImage)
 	greeted bool
-	gone    bool
 }
 
 // AppliedImage is an image whose changes the replicas have carried out.
@@ -398,7 +390,6 @@ func (rs *Replicas) Subscribe(f func(AppliedImage)) (cancel func()) {
 	return func() {
 		rs.work.Lock()
 		defer rs.work.Unlock()
-		s.gone = true
 		for i, o := range rs.subs {
 			if o == s {
 				rs.subs = append(rs.subs[:i:i], rs.subs[i+1:]...)
@@ -474,4 +465,14 @@ func inParallel(goroutines, n int, f func(i int)) {
 	}
 	close(next)
 	workers.Wait()
+}
+
+// latestOffset is the metadata offset of the newest image seen.
+func (rs *Replicas) latestOffset() int64 {
+	rs.mu.RLock()
+	defer rs.mu.RUnlock()
+	if rs.latest == nil {
+		return messages.NoOffset
+	}
+	return rs.latest.Offset()
 }

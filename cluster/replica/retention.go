@@ -3,10 +3,12 @@ package replica
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/journal"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
@@ -97,4 +99,51 @@ func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas)
 		rs.log.Warn("apply retention", zap.Stringer("log", r.tp), zap.Error(err))
 	}
 	return n
+}
+
+// SetSourceLogStart records that the source of a mirror partition has no records below
+// offset, which allows local retention to remove them.
+func (r *Replica) SetSourceLogStart(offset int64) {
+	if r.sourceStart.Swap(offset) != offset {
+		r.retained.Store(messages.NoOffset) // due in the next retention round
+	}
+}
+
+// ApplyRetention deletes old segments by p and returns how many went. The
+// high watermark is filled in here. A sealed replica keeps everything.
+func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
+	return r.applyRetention(ctx, p, false)
+}
+
+// applyRetention with keepSource spares the records that a mirror's source may still have.
+func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, keepSource bool) (int, error) {
+	r.mu.Lock()
+	if r.closed.Load() {
+		r.mu.Unlock()
+		return 0, fmt.Errorf("retention of %s: %w", r.tp, cluster.ErrClosed)
+	}
+	if r.sealed() || r.replicated() && !r.Leads() { // a follower takes the leader's log start
+		r.mu.Unlock()
+		return 0, nil
+	}
+	p.HighWatermark = r.order.State().LogEnd
+	if keepSource && r.State().ReadOnly {
+		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
+	}
+	n, err := r.expireLocked(ctx, p)
+	if r.order.settle(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
+		s := r.order.State()
+		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})
+		err = errors.Join(err, raised)
+	}
+	r.publish()
+	r.retained.Store(r.end.Load())
+	r.mu.Unlock()
+	if n > 0 {
+		r.notify()
+	}
+	if err != nil {
+		return n, fmt.Errorf("retention of %s: %w", r.tp, err)
+	}
+	return n, nil
 }

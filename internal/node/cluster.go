@@ -15,6 +15,7 @@ import (
 	"kagami/actors/controller"
 	"kagami/cluster/bus"
 	"kagami/cluster/journal"
+	"kagami/cluster/journal/shard"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/replica"
@@ -114,9 +115,9 @@ func (n *Node) keepPeers(ctx context.Context) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		n.journal.KeepPeers(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() replica.PeersView {
+		n.journal.KeepPeers(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() shard.PeersView {
 			img := n.store.Image()
-			v := replica.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.staying(), Gone: img.Gone()}
+			v := shard.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.staying(), Gone: img.Gone()}
 			for _, node := range img.Nodes() {
 				v.Nodes = append(v.Nodes, node.ID)
 			}
@@ -193,11 +194,14 @@ func (n *Node) openJournal(ctx context.Context) error {
 	}
 	var err error
 	n.journal, err = replica.NewJournal(ctx, replica.JournalOptions{
-		Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalCopies(),
 		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.holders, n.members.IsLive),
-		CheckpointInterval: n.cfg.checkpointInterval, IsolatedAfter: n.cfg.cluster.DeadAfter,
-		BeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
-		Trim:         n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
+		CheckpointInterval: n.cfg.checkpointInterval,
+		Options: shard.Options{
+			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalCopies(),
+			IsolatedAfter: n.cfg.cluster.DeadAfter,
+			BeatInterval:  max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
+			Trim:          n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
+		},
 	})
 	if err != nil {
 		return err
@@ -219,17 +223,17 @@ func (n *Node) openJournal(ctx context.Context) error {
 
 // trimView returns the cluster state that decides how far the journal can be trimmed. Only the
 // controller trims.
-func (n *Node) trimView() replica.TrimView {
+func (n *Node) trimView() shard.TrimView {
 	store := n.opened.Load()
 	if store == nil {
-		return replica.TrimView{}
+		return shard.TrimView{}
 	}
 	img := store.Image()
-	v := replica.TrimView{
+	v := shard.TrimView{
 		Turn: img.Controller() == n.cfg.NodeID, Sole: n.sole,
-		Beat: func(id messages.NodeID) (membership.Beat, bool, bool) {
+		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			b, _, ok := n.members.Beat(id)
-			return b, n.members.IsLive(id), ok
+			return b.Shards, n.members.IsLive(id), ok
 		},
 	}
 	for _, node := range img.Nodes() {

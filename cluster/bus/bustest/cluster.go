@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus"
+	"kagami/internal/clock"
 	"kagami/internal/ports"
 	"kagami/messages"
 )
@@ -168,3 +170,15 @@ func RunWithShortElections(t *testing.T, tests ...string) {
 		require.Contains(t, string(out), "--- PASS: "+name)
 	}
 }
+
+// SkewedClock is a wall clock that can jump, to simulate a suspended process.
+type SkewedClock struct {
+	clock.Wall
+	ahead atomic.Int64
+}
+
+// SetAhead sets how far Now is ahead of the real time.
+func (c *SkewedClock) SetAhead(d time.Duration) { c.ahead.Store(int64(d)) }
+
+// Now returns the skewed time.
+func (c *SkewedClock) Now() time.Time { return c.Wall.Now().Add(time.Duration(c.ahead.Load())) }

@@ -28,10 +28,8 @@ const (
 	codeMessageSize    jetstream.ErrorCode = 10054 // above the stream's max_msg_size
 	codeStreamExists   jetstream.ErrorCode = 10058 // with a different configuration
 	codeStreamNotFound jetstream.ErrorCode = 10059
-	codeWrongLast      jetstream.ErrorCode = 10071
 	codeStoreFailed    jetstream.ErrorCode = 10077 // among others: maximum bytes exceeded
 	codeStreamOffline  jetstream.ErrorCode = 10118
-	codeWrongLastToo   jetstream.ErrorCode = 10164
 	codeTooMany        jetstream.ErrorCode = 10167
 )
 

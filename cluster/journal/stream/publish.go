@@ -43,10 +43,7 @@ const statusNoResponders = "503"
 //   - ErrTooLarge: not stored, and it never will be.
 //   - ErrClosed: Close was called; outcome unknown.
 func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, err error)) {
-	st.streams.publish(st, id, "", payload, done)
-}
-
-func (s *Streams) publish(st *Stream, id, expectLast string, payload []byte, done func(uint64, error)) {
+	s := st.streams
 	done = named(st, done)
 	s.sendMu.Lock()
 	defer s.sendMu.Unlock()
@@ -58,9 +55,6 @@ func (s *Streams) publish(st *Stream, id, expectLast string, payload []byte, don
 	m := &nats.Msg{Subject: st.subject, Reply: s.acks + strconv.FormatUint(number, 10), Data: payload, Header: nats.Header{}}
 	if id != "" {
 		m.Header[jetstream.MsgIDHeader] = []string{id}
-	}
-	if expectLast != "" {
-		m.Header[jetstream.ExpectedLastSeqHeader] = []string{expectLast}
 	}
 	err := nats.ErrMaxPayload
 	if len(payload) <= s.messageBytesMax() {
@@ -158,8 +152,6 @@ func outcome(m *nats.Msg) (uint64, error) {
 		return ack.Sequence, nil
 	case e == nil:
 		return 0, fmt.Errorf("%w: answer without a sequence", ErrOutcomeUnknown)
-	case e.ErrorCode == codeWrongLast, e.ErrorCode == codeWrongLastToo:
-		return 0, errWrongLast
 	case e.ErrorCode == codeMessageSize:
 		return 0, fmt.Errorf("%w: remove max_msg_size from the JetStream stream: %w", messages.ErrTooLarge, e)
 	case e.ErrorCode == codeTooMany, e.ErrorCode == codeStoreFailed && e.Description == "maximum bytes exceeded":
@@ -168,9 +160,6 @@ func outcome(m *nats.Msg) (uint64, error) {
 		return 0, fmt.Errorf("%w: %w", ErrOutcomeUnknown, e)
 	}
 }
-
-// errWrongLast: somebody else has published; two codes, one meaning.
-var errWrongLast = errors.New("the journal's last sequence is another one")
 
 func (s *Streams) disconnected(err error) {
 	s.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool { return true })

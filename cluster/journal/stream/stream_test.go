@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
@@ -356,3 +357,28 @@ func TestStreamWiden(t *testing.T) {
 }
 
 func TestMain(m *testing.M) { bustest.Main(m, nil) }
+
+func TestStreamWhoseInfoCounts(t *testing.T) {
+	peer := func(name string, active time.Duration, offline bool) *jetstream.PeerInfo {
+		return &jetstream.PeerInfo{Name: name, Active: active, Offline: offline}
+	}
+	for _, tc := range []struct {
+		name            string
+		cluster         *jetstream.ClusterInfo
+		leader, trusted bool
+	}{
+		{"no cluster", nil, false, false},
+		{"nobody leads", &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
+		{"a follower answers", &jetstream.ClusterInfo{Leader: "b", Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
+		{"leader, all there", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Second, false), peer("c", 0, false)}}, true, true},
+		{"leader, one lost", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Hour, false), peer("c", 0, false)}}, true, true},
+		{"leader cut off", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", 4*time.Second, false), peer("c", 0, true)}}, true, false},
+		{"one replica", &jetstream.ClusterInfo{Leader: "a"}, true, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			info := &jetstream.StreamInfo{Cluster: tc.cluster}
+			require.Equal(t, tc.leader, fromLeader(info))
+			require.Equal(t, tc.trusted, fromLeader(info) && hearsQuorum(info))
+		})
+	}
+}

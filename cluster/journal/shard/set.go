@@ -1,0 +1,211 @@
+package shard
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster"
+	"kagami/cluster/journal"
+	"kagami/cluster/journal/stream"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+// Applier consumes the entries of one shard. A single goroutine calls it, in stream order.
+type Applier interface {
+	// Apply delivers the entry at a position (see journal.At). Its batches are valid only
+	// during the call. After an error or a restart, entries can be delivered again.
+	//
+	// If this process is waiting for the entry, own is its proposal and the Applier must
+	// resolve it. Returning an error stalls the whole shard, so a refusal or a failure of one
+	// partition belongs in the proposal instead.
+	Apply(ctx context.Context, position int64, e journal.Entry, own *Proposal) error
+
+	// Skip reports that the messages up to record.Sequence were trimmed before this node read
+	// them. It must durably mark the shard's replicas as behind and then store the record.
+	// The shard calls repair after it has moved past the gap.
+	Skip(record journal.ShardRecord) (repair func(), err error)
+}
+
+// Host gives a Set access to the state of its node. It must be safe for concurrent use.
+type Host interface {
+	// LoadRecord returns a shard's checkpointed position, or the zero record. Open calls it
+	// once per shard.
+	LoadRecord(shard int32) journal.ShardRecord
+	// MetadataEnd returns the end offset of the metadata log, if that is open.
+	MetadataEnd() (offset int64, ok bool)
+	// ImageOffset returns the offset of the newest metadata image, if the data shards have started.
+	ImageOffset() (offset int64, ok bool)
+	// IsolationChanged reports the shards whose Isolated result may have changed. recovered
+	// is true if at least one of them is not isolated now. The call may be slow.
+	IsolationChanged(shards map[int32]bool, recovered bool)
+}
+
+// Options configures a Set. Node, Shards, Logger and either Streams or OpenStream are required.
+type Options struct {
+	Node        messages.NodeID
+	Incarnation messages.TopicID // random ID of this process
+	Shards      int32            // number of data shards; equal on all nodes and never changed
+	// Streams is the JetStream client, and Replicas is the replication factor of its streams.
+	Streams  *stream.Streams
+	Replicas int
+	// OpenStream replaces JetStream with another stream implementation.
+	OpenStream func(ctx context.Context, shard int32) (journal.OrderedStream, error)
+	// BeatInterval is the time between heartbeats through each shard. Default 1 s.
+	BeatInterval time.Duration
+	// IsolatedAfter is how long a heartbeat may take to return. Default 3 s.
+	IsolatedAfter time.Duration
+	// FollowRetry is the wait after reading a stream has failed. Default 1 s.
+	FollowRetry time.Duration
+	// Trim returns the cluster state that trimming needs. If it is nil, nothing is trimmed.
+	Trim func() TrimView
+	// TrimInterval is the time between trims. Default 10 s.
+	TrimInterval time.Duration
+	// TrimBytes is the stream size above which trimming stops waiting for dead nodes. Default 1 GiB.
+	TrimBytes int64
+	Clock     clock.Clock // default clock.Wall
+	Logger    *zap.Logger
+}
+
+// The backoff before a lost message is resent stays short, so that writes resume soon after an election.
+const (
+	resendBackoffMin = 20 * time.Millisecond
+	resendBackoffMax = 250 * time.Millisecond
+)
+
+// WithDefaults returns a copy in which unset fields have their defaults.
+func (o Options) WithDefaults() Options {
+	o.BeatInterval = cmp.Or(o.BeatInterval, time.Second)
+	o.IsolatedAfter = cmp.Or(o.IsolatedAfter, 3*time.Second)
+	o.FollowRetry = cmp.Or(o.FollowRetry, time.Second)
+	o.TrimInterval = cmp.Or(o.TrimInterval, 10*time.Second)
+	o.TrimBytes = cmp.Or(o.TrimBytes, 1<<30)
+	if o.Clock == nil {
+		o.Clock = clock.Wall{}
+	}
+	if o.OpenStream == nil {
+		o.OpenStream = func(ctx context.Context, shard int32) (journal.OrderedStream, error) {
+			return o.Streams.Open(ctx, journal.ShardName(shard), o.Replicas)
+		}
+	}
+	return o
+}
+
+// Set owns the shards of a node. It is safe for concurrent use.
+type Set struct {
+	opts    Options
+	host    Host
+	log     *zap.Logger
+	clock   clock.Clock
+	author  journal.Author
+	shards  map[int32]*Shard
+	window  *journal.Window
+	stop    context.CancelCauseFunc
+	running sync.WaitGroup
+
+	mu      sync.Mutex // guards started and closed
+	started map[int32]bool
+	closed  bool
+
+	beatReturned chan struct{} // signals that a heartbeat of an isolated shard has returned
+	tellWake     chan struct{} // signals that a call of Host.IsolationChanged is due
+	forsakeWake  chan struct{} // signals that a shard has become isolated
+	lookMu       sync.Mutex    // serializes checkIsolation
+}
+
+// Open opens or creates the streams. A shard stays idle until Start. Cancelling ctx aborts
+// Open but does not stop the Set afterwards.
+func Open(ctx context.Context, host Host, o Options) (*Set, error) {
+	o = o.WithDefaults()
+	run, stop := context.WithCancelCause(context.WithoutCancel(ctx))
+	j := &Set{
+		opts: o, host: host, log: o.Logger.Named("journal"), clock: o.Clock, stop: stop,
+		author: journal.Author{Node: o.Node, Incarnation: o.Incarnation},
+		shards: make(map[int32]*Shard), window: journal.NewWindow(0), started: make(map[int32]bool),
+		beatReturned: make(chan struct{}, 1), tellWake: make(chan struct{}, 1), forsakeWake: make(chan struct{}, 1),
+	}
+	for id := journal.MetadataShard; id < o.Shards; id++ {
+		st, err := o.OpenStream(ctx, id)
+		if err != nil {
+			stop(cluster.ErrClosed)
+			return nil, fmt.Errorf("open journal shard %d: %w", id, err)
+		}
+		j.shards[id] = j.newShard(id, st, host.LoadRecord(id))
+	}
+	for _, s := range j.shards {
+		j.running.Go(func() { s.run(run, s.pump) })
+		j.running.Go(func() { s.run(run, s.follow) })
+	}
+	j.running.Go(func() { j.beats(run) })
+	j.running.Go(func() { j.tells(run) })
+	j.running.Go(func() { j.returns(run) })
+	if o.Trim != nil {
+		j.running.Go(func() { j.trims(run) })
+		j.running.Go(func() { j.forsakes(run) })
+	}
+	return j, nil
+}
+
+func (j *Set) newShard(id int32, st journal.OrderedStream, record journal.ShardRecord) *Shard {
+	s := &Shard{
+		j: j, id: id, stream: st, log: j.log.With(zap.Int32("shard", id)),
+		proposer: journal.NewProposer(j.author, journal.ProposerOptions{Window: j.window}),
+		waiting:  make(map[journal.Ticket]*Proposal), heard: make(map[messages.NodeID]int64),
+		ready: make(chan struct{}), pumpWake: make(chan struct{}, 1),
+		stable: record, last: record, hole: record.Sequence,
+	}
+	s.applied.Store(record.Sequence)
+	s.covered.Store(record.Covered)
+	return s
+}
+
+// Shard returns the shard with the given ID, from journal.MetadataShard to Options.Shards-1.
+func (j *Set) Shard(id int32) *Shard { return j.shards[id] }
+
+// Start begins to deliver a shard's entries to applier. Later calls for the shard do nothing.
+func (j *Set) Start(id int32, applier Applier) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.closed || j.started[id] {
+		return
+	}
+	j.started[id] = true
+	s := j.shards[id]
+	s.applier = applier
+	now := j.clock.Now().UnixNano()
+	s.beatAt.Store(now)
+	s.began.Store(now)
+	close(s.ready)
+}
+
+// Close fails the pending proposals and stops all goroutines. It is idempotent.
+func (j *Set) Close() {
+	j.mu.Lock()
+	first := !j.closed
+	j.closed = true
+	j.mu.Unlock()
+	if !first {
+		return
+	}
+	for _, s := range j.shards {
+		s.mu.Lock()
+		s.closed = true
+		s.failAllLocked(fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader))
+		s.mu.Unlock()
+	}
+	j.stop(cluster.ErrClosed)
+	j.running.Wait()
+}
+
+// wake signals a channel of capacity 1 without blocking.
+func wake(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,240 @@
+package shard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+)
+
+// shard carries the operations of its partitions through one stream: a pump
+// publishes what is proposed, a follower applies what comes back. Both goroutines
+// belong to the [Journal].
+type Shard struct {
+	j       *Set
+	id      int32
+	stream  journal.OrderedStream
+	log     *zap.Logger
+	applier Applier       // set before ready is closed
+	ready   chan struct{} // closed when the shard is to be followed
+
+	mu       sync.Mutex
+	proposer *journal.Proposer
+	waiting  map[journal.Ticket]*Proposal
+	closed   bool
+	pumpWake chan struct{}             // capacity 1
+	backoff  time.Duration             // of the pump after a message that got lost
+	heard    map[messages.NodeID]int64 // when a message of a node came last, ns
+	beats    []beatOut                 // of ours, oldest first
+	moves    bool                      // something has come since the last of them
+	starved  atomic.Bool               // the pump waits for room in the node's window
+	sending  uint64                    // number of the message that the pump has but may not have published yet; 0 for none
+
+	applied atomic.Uint64 // sequence of the last message applied
+	moved   atomic.Pointer[chan struct{}]
+	began   atomic.Int64 // when this node began to follow, ns
+	beatAt  atomic.Int64 // when the last own beat that came back was sent, ns
+	link    atomic.Int32 // linkUp, linkIsolated or linkSteppedDown
+	// lapsed: alone was true without isolated, so that replicas may have published that
+	// they don't lead. They publish again at the next look.
+	lapsed atomic.Bool
+	tell   atomic.Bool // the replicas are to publish again
+	// covered: topics created at that metadata offset or above had no operation
+	// before this node began to follow.
+	covered atomic.Int64
+	holes   atomic.Int64 // that this process has met
+
+	recordMu sync.Mutex
+	hole     uint64              // end of the last hole, or a sequence behind it; 0 for none
+	last     journal.ShardRecord // of the last message applied
+	stable   journal.ShardRecord // durable
+}
+
+// run waits until the shard is to be followed, then runs f.
+func (s *Shard) run(ctx context.Context, f func(context.Context)) {
+	select {
+	case <-s.ready:
+		f(ctx)
+	case <-ctx.Done():
+	}
+}
+
+// follow applies the stream until ctx ends. It begins with the message that the
+// record names: a stream that has another one there isn't the one that this node
+// followed.
+func (s *Shard) follow(ctx context.Context) {
+	if s.covered.Load() == math.MaxInt64 {
+		s.j.cover(ctx, s)
+	}
+	for ctx.Err() == nil {
+		s.recordMu.Lock()
+		last := s.last
+		s.recordMu.Unlock()
+		known := last.Print != 0
+		err := s.stream.Follow(ctx, last.Needs(), func(sequence uint64, payload []byte) error {
+			if known && sequence == last.Sequence {
+				if last.Compare(sequence, sequence, payload) == journal.StartRewound {
+					return fmt.Errorf("%w: another message is at %d", journal.ErrJournalWentBack, sequence)
+				}
+				return nil
+			}
+			return s.apply(ctx, sequence, payload)
+		})
+		if ctx.Err() != nil {
+			return
+		}
+		if hole := (*journal.HoleError)(nil); errors.As(err, &hole) {
+			s.log.Warn("journal messages are gone: replicas are copied", zap.Uint64("next", hole.Next), zap.Uint64("first", hole.First))
+			if err = s.skip(ctx, hole.First-1); err == nil {
+				continue
+			}
+		}
+		if errors.Is(err, journal.ErrJournalWentBack) {
+			s.log.Error("journal shard isn't the one that this node followed: it leads nothing there. Put the newer journal folder back, or empty this node's data folder to copy from the others", zap.Error(err))
+		} else {
+			s.log.Error("follow journal shard, tried again", zap.Error(err))
+		}
+		_ = s.j.clock.Sleep(ctx, s.j.opts.FollowRetry)
+	}
+}
+
+// apply carries out one message.
+func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) error {
+	m, err := journal.Parse(payload)
+	if err != nil {
+		return fmt.Errorf("journal message %d: %w", sequence, err)
+	}
+	now := s.j.clock.Now().UnixNano()
+	s.mu.Lock()
+	s.heard[m.Author.Node], s.moves = now, true
+	s.mu.Unlock()
+	var own []*Proposal
+	if mark, ok := journal.MarkOf(m); ok {
+		s.marked(mark)
+		m.Entries = nil
+	} else if m.Author == s.j.author {
+		if len(m.Entries) == 0 {
+			s.beatBack(m.Number)
+		}
+		own = s.returned(m)
+	}
+	for i, e := range m.Entries {
+		var waiting *Proposal
+		if own != nil {
+			waiting = own[i]
+		}
+		if err := s.applier.Apply(ctx, journal.At(sequence, i), e, waiting); err != nil {
+			return err // the message is delivered again
+		}
+	}
+	s.advance(journal.ShardRecord{Sequence: sequence, Print: journal.Fingerprint(payload)})
+	if own != nil {
+		s.fed()
+	}
+	return nil
+}
+
+// advance says that everything up to the record's message is applied.
+func (s *Shard) advance(at journal.ShardRecord) {
+	s.recordMu.Lock()
+	s.last = at
+	s.recordMu.Unlock()
+	s.applied.Store(at.Sequence)
+	if ch := s.moved.Swap(nil); ch != nil {
+		close(*ch)
+	}
+}
+
+// WaitApplied waits until everything up to sequence is applied here.
+func (s *Shard) WaitApplied(ctx context.Context, sequence uint64) error {
+	for s.applied.Load() < sequence {
+		ch := s.moved.Load()
+		if ch == nil {
+			fresh := make(chan struct{})
+			if !s.moved.CompareAndSwap(nil, &fresh) {
+				continue
+			}
+			ch = &fresh
+		}
+		if s.applied.Load() >= sequence {
+			return nil
+		}
+		select {
+		case <-*ch:
+		case <-ctx.Done():
+			return fmt.Errorf("wait for journal shard %d at %d: %w", s.id, sequence, context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
+// Applied returns the sequence of the last message that this node has applied.
+func (s *Shard) Applied() uint64 { return s.applied.Load() }
+
+// Covered returns the metadata offset from which on this node has seen every operation of
+// newly created topics. See journal.StartsEmpty.
+func (s *Shard) Covered() int64 { return s.covered.Load() }
+
+// Records returns the position of the last applied message and the last checkpointed one.
+func (s *Shard) Records() (applied, checkpointed journal.ShardRecord) {
+	s.recordMu.Lock()
+	defer s.recordMu.Unlock()
+	return s.last, s.stable
+}
+
+// Checkpointed reports that everything up to the record is durable on this node, which
+// allows the stream to be trimmed up to it. An older record is ignored.
+func (s *Shard) Checkpointed(record journal.ShardRecord) {
+	s.recordMu.Lock()
+	defer s.recordMu.Unlock()
+	if record.Sequence > s.stable.Sequence {
+		s.stable = record
+	}
+}
+
+// errReplayDone stops Follow at the last message of a replay.
+var errReplayDone = errors.New("replay is complete")
+
+// Replay calls f for every entry of the messages from..to, inclusive, independently of normal
+// delivery. It returns a *journal.GapError if the stream no longer has them.
+func (s *Shard) Replay(ctx context.Context, from, to uint64, f func(position int64, e journal.Entry) error) error {
+	if from > to {
+		return nil
+	}
+	err := s.stream.Follow(ctx, from, func(sequence uint64, payload []byte) error {
+		m, err := journal.Parse(payload)
+		if err != nil {
+			return fmt.Errorf("journal message %d: %w", sequence, err)
+		}
+		for i, e := range m.Entries {
+			if err := f(journal.At(sequence, i), e); err != nil {
+				return err
+			}
+		}
+		if sequence >= to {
+			return errReplayDone
+		}
+		return nil
+	})
+	if errors.Is(err, errReplayDone) {
+		return nil
+	}
+	return err
+}
+
+// CatchUp waits until this node has applied every message that the stream held when it was called.
+func (s *Shard) CatchUp(ctx context.Context) error {
+	_, last, err := s.stream.Bounds(ctx)
+	if err != nil {
+		return fmt.Errorf("catch up with journal shard %d: %w", s.id, err)
+	}
+	return s.WaitApplied(ctx, last)
+}

@@ -1,0 +1,90 @@
+package shard
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster/journal"
+	"kagami/cluster/journal/journaltest"
+	"kagami/messages"
+)
+
+// fullStream takes nothing, until it has room.
+type fullStream struct {
+	*journaltest.Stream
+	room   atomic.Int64
+	purged atomic.Uint64
+}
+
+func (f *fullStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	if f.room.Load() == 0 {
+		go done(0, fmt.Errorf("publish: %w", journal.ErrJournalFull))
+		return
+	}
+	f.Stream.Publish(id, payload, done)
+}
+
+func (f *fullStream) State(ctx context.Context) (journal.StreamState, error) {
+	s, err := f.Stream.State(ctx)
+	s.Bytes = 1 << 20
+	return s, err
+}
+
+func (f *fullStream) Purge(ctx context.Context, upTo uint64) error {
+	f.purged.Store(upTo)
+	return f.Stream.Purge(ctx, upTo)
+}
+
+func (f *fullStream) Widen(_ context.Context, bytes int64) error {
+	f.room.Store(bytes)
+	return nil
+}
+
+// TestTrimFull: streams that are full, and take no beats either, are trimmed as soon as a
+// dead node may be given up: the metadata's, and one of data, which has to take a mark
+// first. Metadata that is really old lets nobody be given up.
+func TestTrimFull(t *testing.T) {
+	streams := map[int32]*fullStream{}
+	j, _ := muteJournal(t, new(atomic.Bool), func(id int32, m *muteStream) journal.OrderedStream {
+		f := &fullStream{Stream: m.Stream}
+		f.room.Store(1)
+		for n := range 10 {
+			stored := make(chan error)
+			m := journal.Message{Author: journal.Author{Node: 3}, Number: uint64(n)}
+			f.Publish(fmt.Sprint(n), m.AppendTo(nil), func(_ uint64, err error) { stored <- err })
+			require.NoError(t, <-stored)
+		}
+		f.room.Store(0)
+		streams[id] = f
+		return f
+	})
+	require.Eventually(t, func() bool {
+		return j.Isolated(journal.MetadataShard) && j.shards[journal.MetadataShard].applied.Load() == 10 && j.shards[0].applied.Load() == 10
+	}, 20*time.Second, time.Millisecond)
+	j.shards[0].covered.Store(0)
+	v := TrimView{
+		Nodes: []messages.NodeID{1, 2},
+		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
+			needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
+			return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
+		},
+		Sole: func(messages.NodeID, int32) bool { return false },
+	}
+	j.shards[journal.MetadataShard].applied.Store(8)
+	require.NoError(t, j.Trim(t.Context(), v, journal.MetadataShard))
+	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "this node may not know the newest")
+	j.shards[journal.MetadataShard].applied.Store(10)
+	for id, f := range streams {
+		require.NoError(t, j.Trim(t.Context(), v, id))
+		require.EqualValues(t, 8, f.purged.Load(), "shard %d", id)
+		require.Zero(t, f.room.Load(), "shard %d", id)
+	}
+	_, last, err := streams[0].Bounds(t.Context())
+	require.NoError(t, err)
+	require.EqualValues(t, 11, last, "the mark")
+}

@@ -1,0 +1,174 @@
+package replica
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+	"kagami/messages/wire"
+)
+
+// TestTenure: a node that leads again after another one has claimed in between sees
+// another tenure, also when no image that named the other came by; a bump of its own
+// epoch doesn't change it, an isolation does.
+func TestTenure(t *testing.T) {
+	s := newSeveral(t, 1, 2)
+	s.topic("t", 7, 1, 2)
+	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
+	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return !two.order.(*streamed).isBehind() }, 20*time.Second, time.Millisecond)
+	require.Equal(t, uint64(1), one.Tenure())
+	require.Equal(t, uint64(0), two.Tenure())
+	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // a bump
+	require.Equal(t, uint64(1), one.Tenure())
+
+	told := make(chan uint64, 100)
+	defer one.Watch(func() { told <- one.Tenure() })()
+	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // node 1 sees no image of it
+	require.Eventually(t, func() bool { return !one.Leads() }, 20*time.Second, time.Millisecond)
+	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
+	require.True(t, one.Leads())
+	require.Equal(t, uint64(3), one.Tenure())
+	require.Eventually(t, func() bool { return !two.Leads() }, 20*time.Second, time.Millisecond)
+	for seen := uint64(0); seen != 3; seen = <-told {
+		require.LessOrEqual(t, seen, uint64(3))
+	}
+	for _, st := range s.streams {
+		st.Stall(true)
+	}
+	require.Eventually(t, func() bool { return !one.Leads() && one.Tenure() == 4 }, 20*time.Second, time.Millisecond)
+	for _, st := range s.streams {
+		st.Stall(false)
+	}
+	require.Eventually(t, func() bool { return one.Leads() && one.Tenure() == 5 }, 20*time.Second, time.Millisecond)
+}
+
+// TestTenureAfterLateBeat: a beat that is late only for a moment, between two looks of
+// the journal, ends the tenure of a replica that is looked at then. It leads again
+// afterwards, although nothing happens to it.
+func TestTenureAfterLateBeat(t *testing.T) {
+	s := (&several{t: t, quiet: true}).begin(1, 2)
+	s.topic("t", 7, 1, 2)
+	one := s.nodes[1].get("t")
+	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
+	s.nodes[1].clock.SetAhead(2 * time.Hour)
+	one.publish()
+	s.nodes[1].clock.SetAhead(0)
+	require.Equal(t, uint64(2), one.Tenure())
+	s.nodes[1].journal.Heartbeat()
+	require.Eventually(t, func() bool { return one.Leads() && one.Tenure()%2 == 1 }, 20*time.Second, time.Millisecond)
+}
+
+// slowOrder takes its time with claims: what is meanwhile is called before the verdict.
+type slowOrder struct {
+	orderer
+	meanwhile func()
+}
+
+func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
+	if op.Kind == journal.OpClaim && o.meanwhile != nil {
+		o.meanwhile()
+	}
+	return o.orderer.Propose(ctx, op)
+}
+
+// TestResignDuringClaim: a claim that was on its way when a newer image named another
+// leader doesn't make this node one, and whoever resigns doesn't wait for it. (It did,
+// for as long as a claim may take, and nothing was opened or applied meanwhile.) A claim
+// that comes after the resignation counts.
+func TestResignDuringClaim(t *testing.T) {
+	g := newRig(t)
+	ctx := t.Context()
+	require.NoError(t, g.r.Claim(ctx, 11))
+	require.True(t, g.r.Leads())
+	resigned := make(chan struct{})
+	slow := &slowOrder{orderer: g.r.order, meanwhile: func() {
+		go func() { g.r.resign(); close(resigned) }()
+		select {
+		case <-resigned:
+		case <-time.After(20 * time.Second):
+			t.Error("a resignation waits for a claim")
+		}
+	}}
+	g.r.order = slow
+	require.ErrorIs(t, g.r.Claim(ctx, 12), messages.ErrNotLeader)
+	<-resigned
+	require.False(t, g.r.Leads())
+	_, err := g.r.AppendClient(ctx, records(0, 1, 0), anyEpoch)
+	require.ErrorIs(t, err, messages.ErrNotLeader)
+	slow.meanwhile = nil
+	require.NoError(t, g.r.Claim(ctx, 13))
+	require.True(t, g.r.Leads())
+	_, err = g.r.AppendClient(ctx, records(0, 1, 0), anyEpoch)
+	require.NoError(t, err)
+}
+
+// TestResignBeforeAClaimEnds: a claim that waits for its turn when the node resigns came
+// before that.
+func TestResignBeforeAClaimEnds(t *testing.T) {
+	g := newRig(t)
+	require.NoError(t, g.r.Claim(t.Context(), 11))
+	before := g.r.resigned.Load()
+	g.r.resign()
+	require.False(t, g.r.takeOver(before))
+	require.False(t, g.r.Leads())
+	require.True(t, g.r.takeOver(g.r.resigned.Load()))
+	require.True(t, g.r.Leads())
+}
+
+// TestLeadsAtTheReturnOfABeat: a node that couldn't claim a partition, as the journal
+// didn't reach it, claims it when its first beat comes back: neither the next beat nor
+// the next try of the claim is waited for.
+func TestLeadsAtTheReturnOfABeat(t *testing.T) {
+	s := (&several{t: t, quiet: true}).begin(1, 2)
+	s.topic("t", 7, 1, 2)
+	two := s.nodes[2].get("t")
+	sh := s.nodes[2].journal.shardOf(two.Key())
+	st := s.streams[sh.id]
+	st.Stall(true)
+	s.nodes[2].clock.SetAhead(2 * time.Hour)
+	s.nodes[2].journal.Heartbeat()
+	require.True(t, sh.Isolated())
+
+	r := wire.NewPtrPartitionChangeRecord()
+	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{7}, 0, 2
+	s.nodes[1].change(r) // and node 2 has tried to claim
+	require.False(t, two.Leads())
+
+	s.nodes[2].journal.Heartbeat()
+	require.False(t, two.Leads())
+	st.Stall(false)
+	require.Eventually(t, two.Leads, 20*time.Second, time.Millisecond)
+	s.nodes[2].append("t", "a")
+	s.equal(2, "t")
+}
+
+// TestLeadsWhenItHasCaughtUp: a node that couldn't claim a partition, as its replica had
+// missed operations, claims it when the copy is there, and not at the next try.
+func TestLeadsWhenItHasCaughtUp(t *testing.T) {
+	s := (&several{t: t, quiet: true}).begin(1, 2)
+	s.topic("t", 7, 1, 2)
+	s.nodes[1].leads("t")
+	s.nodes[2].stop()
+	s.nodes[1].append("t", "missed")
+	st := s.streams[s.nodes[1].journal.shardOf(s.nodes[1].get("t").Key()).id]
+	_, last, err := st.Bounds(t.Context())
+	require.NoError(t, err)
+	st.Drop(last)
+	s.alone.Store(true)
+	s.nodes[2].start()
+	require.NoError(t, s.nodes[2].replicas.WaitApplied(t.Context(), s.nodes[1].store.Image().Offset()))
+	two := s.nodes[2].get("t")
+	require.Eventually(t, two.order.(*streamed).isBehind, 20*time.Second, time.Millisecond)
+
+	s.lead(1, 7, 2) // and node 2 has tried to claim
+	require.False(t, two.Leads())
+	s.alone.Store(false)
+	require.Eventually(t, two.Leads, 90*time.Second, time.Millisecond)
+	s.nodes[2].append("t", "a")
+	s.equal(2, "t")
+}
