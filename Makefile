@@ -71,7 +71,7 @@ sim:
 ##         on (both), or the first 50
 random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
-	  $(GO) test -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
+	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
 
 e2e:
 	$(GO) test -count=1 -timeout 40m -v ./test/e2e/...

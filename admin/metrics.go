@@ -30,7 +30,7 @@ type Sample struct {
 	Workers       []WorkerSample
 	DeadFetchers  int64 // fetchers that could not be started
 	Traffic       TrafficSample
-	Logins        []LoginSample
+	Auth          []AuthSample
 	Certificates  []CertificateSample
 	Version       string
 	Groups        []GroupSample // groups that this node coordinates
@@ -100,7 +100,7 @@ func stateMetric(name string, state messages.State) metric {
 }
 
 func metrics() []metric {
-	return slices.Concat(mirrorMetrics(), healthMetrics(), workerMetrics(), trafficMetrics(), loginMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
+	return slices.Concat(mirrorMetrics(), healthMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
 }
 
 func mirrorMetrics() []metric {
@@ -113,18 +113,12 @@ func mirrorMetrics() []metric {
 		stateMetric("stopping_partition_state", messages.StateStopping),
 		stateMetric("stopped_partition_state", messages.StateStopped),
 		stateMetric("failed_partition_state", messages.StateFailed),
-		{
-			name: manager + "topic_metadata_refresh_error_total", help: "Failed refreshes of source topic metadata.", kind: prometheus.CounterValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.RefreshErrors)) },
-		},
-		{
-			name: manager + "topic_config_sync_error_total", help: "Failed syncs of topic configs.", kind: prometheus.CounterValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ConfigErrors)) },
-		},
-		{
-			name: manager + "consumer_group_offset_sync_error_total", help: "Syncs of consumer group offsets that failed for at least one group.", kind: prometheus.CounterValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.GroupErrors)) },
-		},
+		scalar(manager+"topic_metadata_refresh_error_total", "Failed refreshes of source topic metadata.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.RefreshErrors) }),
+		scalar(manager+"topic_config_sync_error_total", "Failed syncs of topic configs.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.ConfigErrors) }),
+		scalar(manager+"consumer_group_offset_sync_error_total", "Syncs of consumer group offsets that failed for at least one group.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.GroupErrors) }),
 		{
 			name: "kagami_mirror_group_offset_sync_age_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
 			help: "Time since group offsets were last copied without errors, or else since this node began to coordinate the mirror. Only the coordinator reports it.",
@@ -134,26 +128,16 @@ func mirrorMetrics() []metric {
 				}
 			},
 		},
-		{
-			name: manager + "share_group_offset_sync_error_total", help: "Syncs of share group offsets that failed for at least one group.", kind: prometheus.CounterValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ShareErrors)) },
-		},
-		{
-			name: manager + "acl_sync_error_total", help: "Failed syncs of ACLs.", kind: prometheus.CounterValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.ACLErrors)) },
-		},
-		{
-			name: fetcher + "max_lag", help: "Largest lag of any MIRRORING partition, in records. NaN instead of 0 if the lag of any partition is unknown.", kind: prometheus.GaugeValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(maxLag(s.Partitions)) },
-		},
-		{
-			name: fetcher + "failed_partitions_count", help: "Mirror partitions in state FAILED.", kind: prometheus.GaugeValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.States[messages.StateFailed])) },
-		},
-		{
-			name: fetcher + "fetchers", help: "Running fetchers. There is one per mirror, source broker and fetcher ID.", kind: prometheus.GaugeValue,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(s.Fetchers)) },
-		},
+		scalar(manager+"share_group_offset_sync_error_total", "Syncs of share group offsets that failed for at least one group.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.ShareErrors) }),
+		scalar(manager+"acl_sync_error_total", "Failed syncs of ACLs.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.ACLErrors) }),
+		scalar(fetcher+"max_lag", "Largest lag of any MIRRORING partition, in records. NaN instead of 0 if the lag of any partition is unknown.", prometheus.GaugeValue,
+			func(s *Sample) float64 { return maxLag(s.Partitions) }),
+		scalar(fetcher+"failed_partitions_count", "Mirror partitions in state FAILED.", prometheus.GaugeValue,
+			func(s *Sample) float64 { return float64(s.States[messages.StateFailed]) }),
+		scalar(fetcher+"fetchers", "Running fetchers. There is one per mirror, source broker and fetcher ID.", prometheus.GaugeValue,
+			func(s *Sample) float64 { return float64(s.Fetchers) }),
 		{
 			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag of a MIRRORING partition, in records. Absent while it is unknown or stale.", kind: prometheus.GaugeValue,
 			labels: []string{"mirror", "topic", "partition"},
@@ -252,4 +236,9 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 			out <- prometheus.MustNewConstMetric(c.descs[i], m.kind, value, labels...)
 		})
 	}
+}
+
+// scalar defines a metric without labels.
+func scalar(name, help string, kind prometheus.ValueType, value func(s *Sample) float64) metric {
+	return metric{name: name, help: help, kind: kind, values: func(s *Sample, add func(float64, ...string)) { add(value(s)) }}
 }

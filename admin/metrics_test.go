@@ -30,8 +30,8 @@ func TestMetricsGolden(t *testing.T) {
 				{ClientID: "broker-1-fetcher-0-mirror-m", Mirror: "m", Host: "b.example", Port: "9092", Requests: 3, Rate: 0.5},
 			},
 			Traffic: TrafficSample{BytesIn: 1, MessagesIn: 2, BytesOut: 3, MirroredBytesIn: 4, Produce: 5, Fetch: 6, FailedProduce: 7, FailedFetch: 8},
-			Logins: []LoginSample{{
-				Listener: "CLIENTS", Successful: LoginCount{10, 0.5}, Failed: LoginCount{9, 0.25}, Reauthenticated: LoginCount{8, 0.125}, FailedReauths: LoginCount{7, 1},
+			Auth: []AuthSample{{
+				Listener: "CLIENTS", Successful: AuthCount{10, 0.5}, Failed: AuthCount{9, 0.25}, Reauthenticated: AuthCount{8, 0.125}, FailedReauths: AuthCount{7, 1},
 				ExpiredKilled: 6, HandshakeFailures: 5,
 			}},
 			Health: []HealthSample{

@@ -92,7 +92,7 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	}
 	s := &Server{ln: ln, conns: newConnections(), done: make(chan struct{}), log: log}
 	s.http = &http.Server{
-		Handler:           guard(cfg, s.routes(cfg, q)),
+		Handler:           authenticate(cfg, s.routes(cfg, q)),
 		ReadHeaderTimeout: cfg.HeaderTimeout,
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,
@@ -148,12 +148,12 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	mux.HandleFunc("GET /api/{what}", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), cfg.QueryTimeout)
 		defer cancel()
-		answer, err := q.Query(ctx, r.PathValue("what"), r.URL.Query())
+		result, err := q.Query(ctx, r.PathValue("what"), r.URL.Query())
 		if err != nil {
 			http.Error(w, err.Error(), statusOf(err))
 			return
 		}
-		b, err := json.Marshal(answer)
+		b, err := json.Marshal(result)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
@@ -200,7 +200,7 @@ func (s *Server) write(w http.ResponseWriter, b []byte) {
 	}
 }
 
-type statusRows struct {
+type statusSection struct {
 	Title string
 	Text  string
 }
@@ -215,13 +215,13 @@ var statusTemplate = template.Must(template.New("status").Parse(`<!doctype html>
 `))
 
 func (s *Server) statusPage(ctx context.Context, w http.ResponseWriter, q Queries) {
-	var rows []statusRows
+	var rows []statusSection
 	for _, what := range []string{"mirrors", "partitions"} {
-		row := statusRows{Title: what}
-		answer, err := q.Query(ctx, what, url.Values{"limit": {"200"}})
+		row := statusSection{Title: what}
+		result, err := q.Query(ctx, what, url.Values{"limit": {"200"}})
 		if err == nil {
 			var b []byte
-			b, err = json.MarshalIndent(answer, "", "  ")
+			b, err = json.MarshalIndent(result, "", "  ")
 			row.Text = string(b)
 		}
 		if err != nil {

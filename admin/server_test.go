@@ -32,7 +32,7 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 	}
 }
 
-func TestAnswers(t *testing.T) {
+func TestRoutes(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
 	if err != nil {

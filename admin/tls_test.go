@@ -34,7 +34,7 @@ func startTLS(t *testing.T, cfg Config, log *zap.Logger) (*Server, *http.Client)
 	return s, &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: pool}}}
 }
 
-func live(t *testing.T, s *Server, c *http.Client) {
+func requireLive(t *testing.T, s *Server, c *http.Client) {
 	t.Helper()
 	resp, err := c.Get("https://" + s.Addr() + "/healthz")
 	require.NoError(t, err)
@@ -42,7 +42,7 @@ func live(t *testing.T, s *Server, c *http.Client) {
 	require.Equal(t, http.StatusOK, resp.StatusCode)
 }
 
-func open(t *testing.T, s *Server, bytes string) net.Conn {
+func dialAndSend(t *testing.T, s *Server, bytes string) net.Conn {
 	t.Helper()
 	nc, err := net.Dial("tcp", s.Addr())
 	require.NoError(t, err)
@@ -53,7 +53,7 @@ func open(t *testing.T, s *Server, bytes string) net.Conn {
 }
 
 // awaitClosed waits until the server has closed a connection.
-func closed(t *testing.T, nc net.Conn) {
+func awaitClosed(t *testing.T, nc net.Conn) {
 	t.Helper()
 	require.NoError(t, nc.SetReadDeadline(time.Now().Add(30*time.Second)))
 	_, err := io.ReadAll(nc)
@@ -69,17 +69,17 @@ func TestSlowHandshakes(t *testing.T) {
 	s, c := startTLS(t, Config{HeaderTimeout: 2 * time.Second}, zap.New(core))
 	var slow []net.Conn
 	for _, bytes := range []string{"", "\x16", "\x16\x03\x01\x02\x00\x01", "s3cret garbage that is no TLS at all", "GET / HTTP/1.1\r\nHost: x\r\n\r\n"} {
-		slow = append(slow, open(t, s, bytes))
+		slow = append(slow, dialAndSend(t, s, bytes))
 	}
 	for _, nc := range slow {
-		closed(t, nc)
+		awaitClosed(t, nc)
 	}
 	nc, err := tls.Dial("tcp", s.Addr(), c.Transport.(*http.Transport).TLSClientConfig)
 	require.NoError(t, err)
 	_, err = io.WriteString(nc, "GET / HT")
 	require.NoError(t, err)
-	closed(t, nc)
-	live(t, s, c)
+	awaitClosed(t, nc)
+	requireLive(t, s, c)
 	require.NotEmpty(t, logs.FilterMessage("admin connection failed").All())
 	for _, e := range logs.All() {
 		require.NotContains(t, e.ContextMap()["text"], "s3cret")
@@ -88,23 +88,23 @@ func TestSlowHandshakes(t *testing.T) {
 
 // A flood of half-open connections evicts the oldest ones. It neither blocks health probes nor
 // floods the log.
-func TestManySilentConnections(t *testing.T) {
+func TestConnectionFlood(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	s, c := startTLS(t, Config{}, zap.New(core))
 	var held []net.Conn
 	for range silentMax + 20 {
-		held = append(held, open(t, s, "\x16"))
+		held = append(held, dialAndSend(t, s, "\x16"))
 	}
-	live(t, s, c)
+	requireLive(t, s, c)
 	for _, nc := range held[:20] {
-		closed(t, nc)
+		awaitClosed(t, nc)
 	}
-	for range 3 * logLines {
-		nc := open(t, s, "garbage garbage")
-		closed(t, nc)
+	for range 3 * logLinesPerMinute {
+		nc := dialAndSend(t, s, "garbage garbage")
+		awaitClosed(t, nc)
 	}
-	require.LessOrEqual(t, logs.Len(), 2*logLines) // the test may span two sampling periods
-	live(t, s, c)
+	require.LessOrEqual(t, logs.Len(), 2*logLinesPerMinute) // the test may span two sampling periods
+	requireLive(t, s, c)
 }
 
 func TestLoopbackOnly(t *testing.T) {

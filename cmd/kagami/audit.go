@@ -13,7 +13,7 @@ import (
 
 // runAudit prints the history of a mirror.
 func runAudit(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	const line = "audit --mirror M [--at TIME] [--follow] [--json] [--bootstrap-server HOST:PORT | --data FOLDER]"
+	const line = "audit --mirror M [--at TIME] [--follow] [--json] [--bootstrap-server HOST:PORT | --data DIR]"
 	fs := pflag.NewFlagSet("audit", pflag.ContinueOnError)
 	o := audit.Options{Out: stdout, Err: stderr, Clock: clock.Wall{}}
 	fs.StringVar(&o.Mirror, "mirror", "", "mirror to audit (required)")
@@ -31,7 +31,7 @@ func runAudit(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	}
 	err := audit.Run(ctx, o)
 	if usage, ok := errors.AsType[audit.UsageError](err); ok {
-		return usageFault(fs, line, stderr, usage.Error())
+		return usageError(fs, line, stderr, usage.Error())
 	}
 	return err
 }

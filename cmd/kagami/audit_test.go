@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/test/nodetest"
 )
 
 // auditRow holds the partition fields that audit --at --json, DescribeClusterMirrors and
@@ -35,10 +37,10 @@ type auditRow struct {
 	GapFrom         *int64 `json:"gapFrom"`
 }
 
-func auditRows(t *testing.T, p *pair, more ...string) ([]auditRow, error) {
+func auditRows(t *testing.T, more ...string) ([]auditRow, error) {
 	t.Helper()
 	at := fmt.Sprint(time.Now().UnixMilli())
-	code, out, errs := p.kagami(append([]string{"audit", "--mirror", "m", "--at", at, "--json"}, more...)...)
+	code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--at", at, "--json"}, more...)...)
 	if code != exitOK {
 		return nil, fmt.Errorf("exit code %d: %s", code, errs) // for example, no state has been written yet
 	}
@@ -71,7 +73,7 @@ func describedRows(t *testing.T, adm *client.Client) []auditRow {
 
 // coordinatorRows reads the states directly from the coordinator. It fails while the coordinator
 // is loading.
-func readRows(t *testing.T, n *testNode, like []auditRow) ([]auditRow, error) {
+func coordinatorRows(t *testing.T, n *nodetest.Node, like []auditRow) ([]auditRow, error) {
 	t.Helper()
 	req := wire.NewPtrReadMirrorStatesRequest()
 	req.MirrorName = "m"
@@ -112,16 +114,16 @@ func readRows(t *testing.T, n *testNode, like []auditRow) ([]auditRow, error) {
 
 // requireAuditEqual requires that audit reports the live state, both over the protocol and from
 // files. It polls, because retries keep changing the state of failed partitions.
-func requireAuditEqual(t *testing.T, p *pair, adm *client.Client, wantStates ...string) {
+func requireAuditEqual(t *testing.T, p *nodetest.Pair, adm *client.Client, wantStates ...string) {
 	t.Helper()
-	await(t, "audit equals the live state", func() error {
+	nodetest.Await(t, "audit equals the live state", func() error {
 		live := describedRows(t, adm)
-		stored, err := readRows(t, p.dst, live)
+		stored, err := coordinatorRows(t, p.Dst, live)
 		if err != nil {
 			return err
 		}
-		byProtocol, err1 := auditRows(t, p, "--bootstrap-server", p.dst.kafka())
-		byFiles, err2 := auditRows(t, p, "--data", p.dst.Config.DataDir)
+		byProtocol, err1 := auditRows(t, "--bootstrap-server", p.Dst.Kafka())
+		byFiles, err2 := auditRows(t, "--data", p.Dst.Config.DataDir)
 		if err := errors.Join(err1, err2); err != nil {
 			return err
 		}
@@ -133,21 +135,21 @@ func requireAuditEqual(t *testing.T, p *pair, adm *client.Client, wantStates ...
 			return fmt.Errorf("states are %v, want %v", states, wantStates)
 		}
 		return errors.Join(
-			differ("describe", live, "protocol", byProtocol), differ("read", stored, "protocol", byProtocol),
-			differ("describe", live, "files", byFiles),
+			diffRows("describe", live, "protocol", byProtocol), diffRows("read", stored, "protocol", byProtocol),
+			diffRows("describe", live, "files", byFiles),
 		)
 	})
 }
 
 // requireSameOutput requires that audit prints the same history and state from files as over the
 // protocol.
-func requireSameOutput(t *testing.T, p *pair) {
+func requireSameOutput(t *testing.T, p *nodetest.Pair) {
 	t.Helper()
 	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
-		await(t, fmt.Sprintf("the same output %v", more), func() error { // the state may change between the two runs
+		nodetest.Await(t, fmt.Sprintf("the same output %v", more), func() error { // the state may change between the two runs
 			args := append([]string{"audit", "--mirror", "m"}, more...)
-			code1, files, notes1 := p.kagami(append(args, "--data", p.dst.Config.DataDir)...)
-			code2, protocol, notes2 := p.kagami(append(args, "--bootstrap-server", p.dst.kafka())...)
+			code1, files, notes1 := runKagami(t, append(args, "--data", p.Dst.Config.DataDir)...)
+			code2, protocol, notes2 := runKagami(t, append(args, "--bootstrap-server", p.Dst.Kafka())...)
 			if code1 != exitOK || code2 != exitOK {
 				return fmt.Errorf("exit codes %d and %d: %s%s", code1, code2, notes1, notes2)
 			}
@@ -159,47 +161,45 @@ func requireSameOutput(t *testing.T, p *pair) {
 	}
 }
 
-func differ(what string, a []auditRow, with string, b []auditRow) error {
+func diffRows(what string, a []auditRow, with string, b []auditRow) error {
 	if d := cmp.Diff(a, b); d != "" {
 		return fmt.Errorf("%s against %s: %s", what, with, d)
 	}
 	return nil
 }
 
-func ask(t *testing.T, f func(context.Context, string, []string) (client.TopicResults, error), topics ...string) {
+func changeTopics(t *testing.T, f func(context.Context, string, []string) (client.TopicResults, error), topics ...string) {
 	t.Helper()
 	res, err := f(t.Context(), "m", topics)
 	require.NoError(t, errors.Join(err, res.Err()))
 }
 
 // Replaying the stored records yields the node's live state, in every state and after a restart.
-func TestAuditIsTheLiveState(t *testing.T) {
-	p := startPair(t)
-	adm := p.adm
+func TestAuditMatchesLiveState(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	adm := p.Mirrors
 	requireAuditEqual(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
-	ask(t, adm.PauseMirrorTopics, "t")
+	changeTopics(t, adm.PauseMirrorTopics, "t")
 	requireAuditEqual(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 	paused := time.Now().UnixMilli()
 	for time.Now().UnixMilli() == paused { // the resume must get a later timestamp
 		runtime.Gosched()
 	}
-	ask(t, adm.ResumeMirrorTopics, "t")
+	changeTopics(t, adm.ResumeMirrorTopics, "t")
 	requireAuditEqual(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
-	addr := p.src.kafka()
-	stopTestNode(t, p.src)
-	other := startTestNode(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // a different cluster ID fails the partitions
+	addr := p.Src.Kafka()
+	nodetest.Stop(t, p.Src)
+	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // a different cluster ID fails the partitions
 	requireAuditEqual(t, p, adm, "FAILED", "FAILED", "FAILED")
-	stopTestNode(t, other)
-	stop := func(ctx context.Context, m string, topics []string) (client.TopicResults, error) {
-		return adm.StopMirrorTopics(ctx, m, topics)
-	}
-	ask(t, stop, "t")
+	nodetest.Stop(t, other)
+	nodetest.StopTopics(t, adm, "t")
 	requireAuditEqual(t, p, adm, "FAILED", "STOPPED", "STOPPED")
 	requireSameOutput(t, p)
 
-	dir := p.dst.Config.DataDir
-	stopTestNode(t, p.dst)
-	code, out, errs := p.kagami("audit", "--mirror", "m", "--data", dir)
+	dir := p.Dst.Config.DataDir
+	nodetest.Stop(t, p.Dst)
+	code, out, errs := runKagami(t, "audit", "--mirror", "m", "--data", dir)
 	require.Equal(t, exitOK, code, errs)
 	require.Empty(t, errs, "the history is complete")
 	for _, want := range []string{
@@ -211,40 +211,41 @@ func TestAuditIsTheLiveState(t *testing.T) {
 	} {
 		require.Contains(t, out, want)
 	}
-	code, out, errs = p.kagami("audit", "--mirror", "m", "--data", dir, "--at", fmt.Sprint(paused))
+	code, out, errs = runKagami(t, "audit", "--mirror", "m", "--data", dir, "--at", fmt.Sprint(paused))
 	require.Equal(t, exitOK, code, errs)
 	require.Equal(t, 2, strings.Count(out, "PAUSED"), out)
 	require.Equal(t, 1, strings.Count(out, "MIRRORING"), out)
 
-	p.dst = startTestNode(t, dir)
-	adm, _, _ = connectTo(t, p.dst.kafka())
+	p.Dst = nodetest.Start(t, dir)
+	adm, _, _ = nodetest.Connect(t, p.Dst.Kafka())
 	requireAuditEqual(t, p, adm, "FAILED", "STOPPED", "STOPPED")
 }
 
-func TestAuditRefuses(t *testing.T) {
-	p := startPair(t)
-	dir, future := p.dst.Config.DataDir, fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
+func TestAuditRejectsInvalidArguments(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	dir, future := p.Dst.Config.DataDir, fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
 	for _, tc := range []struct {
 		name string
 		args []string
 		want string
 	}{
 		{"no mirror", nil, "--mirror must be specified"},
-		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.dst.kafka()}, "nothing is recorded of x (there are: m)"},
+		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.Dst.Kafka()}, "nothing is recorded of x (there are: m)"},
 		{"unknown mirror in files", []string{"--mirror", "x", "--data", dir}, "nothing is recorded of x (there are: m)"},
-		{"both --data and --bootstrap-server", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.dst.kafka()}, "exactly one of"},
+		{"both --data and --bootstrap-server", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.Dst.Kafka()}, "exactly one of"},
 		{"not a data directory", []string{"--mirror", "m", "--data", t.TempDir()}, "is not the data folder of a node"},
 		{"unreachable cluster", []string{"--mirror", "m", "--bootstrap-server", "127.0.0.1:1"}, "127.0.0.1:1"},
 		{"invalid time", []string{"--mirror", "m", "--data", dir, "--at", "yesterday"}, "want RFC 3339"},
 		{"too early", []string{"--mirror", "m", "--data", dir, "--at", "1000"}, "the history of mirror m begins at"},
-		{"too early by protocol", []string{"--mirror", "m", "--bootstrap-server", p.dst.kafka(), "--at", "1970-01-01T00:00:00Z"}, "begins at"},
+		{"too early by protocol", []string{"--mirror", "m", "--bootstrap-server", p.Dst.Kafka(), "--at", "1970-01-01T00:00:00Z"}, "begins at"},
 		{"future", []string{"--mirror", "m", "--data", dir, "--at", future}, "is in the future"},
 		{"at and follow", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--follow"}, "exclude each other"},
 		{"--command-config with --data", []string{"--mirror", "m", "--data", dir, "--command-config", "x"}, "only valid with"},
 		{"unknown option", []string{"--x"}, "unknown flag"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			code, out, errs := p.kagami(append([]string{"audit"}, tc.args...)...)
+			code, out, errs := runKagami(t, append([]string{"audit"}, tc.args...)...)
 			require.Equal(t, exitFailed, code)
 			require.Empty(t, out)
 			require.Contains(t, errs, tc.want)
@@ -253,8 +254,9 @@ func TestAuditRefuses(t *testing.T) {
 }
 
 func TestAuditShowsNoSecrets(t *testing.T) {
-	n := startTestNode(t, t.TempDir())
-	adm, _, _ := connectTo(t, n.kafka())
+	t.Parallel()
+	n := nodetest.Start(t, t.TempDir())
+	adm, _, _ := nodetest.Connect(t, n.Kafka())
 	bootstrap, jaas := "127.0.0.1:1", `org.apache.kafka.common.security.plain.PlainLoginModule required username="u" password="s3cret";`
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap, "sasl.jaas.config": &jaas}))
 	for _, more := range [][]string{nil, {"--json"}} {
@@ -277,7 +279,7 @@ func (w lineWriter) Write(b []byte) (int, error) {
 // wait discards lines until one contains text.
 func (w lineWriter) wait(t *testing.T, text string) {
 	t.Helper()
-	for end := time.After(patience); ; {
+	for end := time.After(nodetest.Timeout); ; {
 		select {
 		case line := <-w:
 			if strings.Contains(line, text) {
@@ -290,8 +292,9 @@ func (w lineWriter) wait(t *testing.T, text string) {
 }
 
 func TestAuditFollows(t *testing.T) {
-	p := startPair(t)
-	for _, place := range [][]string{{"--bootstrap-server", p.dst.kafka()}, {"--data", p.dst.Config.DataDir}} {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	for _, place := range [][]string{{"--bootstrap-server", p.Dst.Kafka()}, {"--data", p.Dst.Config.DataDir}} {
 		t.Run(place[0], func(t *testing.T) {
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer interrupt()
@@ -300,9 +303,9 @@ func TestAuditFollows(t *testing.T) {
 				ended <- run(ctx, append([]string{"audit", "--mirror", "m", "--follow"}, place...), lines, &bytes.Buffer{})
 			}()
 			lines.wait(t, "LOG_TRUNCATION -> MIRRORING")
-			ask(t, p.adm.PauseMirrorTopics, "c")
+			changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
 			lines.wait(t, "PAUSING -> PAUSED")
-			ask(t, p.adm.ResumeMirrorTopics, "c")
+			changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")
 			lines.wait(t, "PAUSED -> MIRRORING")
 			interrupt()
 			require.Equal(t, exitOK, <-ended, "an interrupt is a normal exit")
@@ -310,36 +313,36 @@ func TestAuditFollows(t *testing.T) {
 	}
 }
 
-func TestAuditShowsCuts(t *testing.T) {
-	p := startPair(t)
-	ask(t, func(ctx context.Context, m string, topics []string) (client.TopicResults, error) {
-		return p.adm.StopMirrorTopics(ctx, m, topics)
-	}, "t")
-	requireAuditEqual(t, p, p.adm, "MIRRORING", "STOPPED", "STOPPED")
-	produce(t, p.srcCl, "t", 7) // never mirrored
+func TestAuditShowsTruncations(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	nodetest.StopTopics(t, p.Mirrors, "t")
+	requireAuditEqual(t, p, p.Mirrors, "MIRRORING", "STOPPED", "STOPPED")
+	nodetest.Produce(t, p.SrcClient, "t", 7) // never mirrored
 
-	back, _, _ := connectTo(t, p.src.kafka())
-	q := &pair{t: t, src: p.dst, dst: p.src}
-	bootstrap := p.dst.kafka()
+	back, _, _ := nodetest.Connect(t, p.Src.Kafka())
+	q := &nodetest.Pair{T: t, Src: p.Dst, Dst: p.Src}
+	bootstrap := p.Dst.Kafka()
 	require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 	res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
 	require.NoError(t, errors.Join(err, res.Err()))
 	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
-	await(t, "the truncation is recorded", func() error { // the epochs are equal, so only the first fetch detects it
-		rows, err := auditRows(t, q, "--data", p.src.Config.DataDir)
+	nodetest.Await(t, "the truncation is recorded", func() error { // the epochs are equal, so only the first fetch detects it
+		rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil
 		}
 		return errors.Join(err, errors.New("no truncation of 7 records"))
 	})
 	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
-	_, out, _ := q.kagami("audit", "--mirror", "m", "--bootstrap-server", p.src.kafka())
+	_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
 	require.Contains(t, out, `cut="7 records, `)
 }
 
-func TestAuditFollowsOverARestart(t *testing.T) {
-	p := startPair(t)
-	addr, dir := p.dst.kafka(), p.dst.Config.DataDir
+func TestAuditFollowsAcrossRestart(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	addr, dir := p.Dst.Kafka(), p.Dst.Config.DataDir
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	lines, notes, ended := make(lineWriter, 1000), make(lineWriter, 1000), make(chan int, 1)
@@ -347,28 +350,56 @@ func TestAuditFollowsOverARestart(t *testing.T) {
 		ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
 	}()
 	lines.wait(t, "LOG_TRUNCATION -> MIRRORING")
-	stopTestNode(t, p.dst)
+	nodetest.Stop(t, p.Dst)
 	notes.wait(t, "waiting for the cluster")
-	p.dst = startTestNode(t, dir, "listeners=PLAINTEXT://"+addr)
-	adm, _, _ := connectTo(t, addr)
-	ask(t, adm.PauseMirrorTopics, "c")
+	p.Dst = nodetest.Start(t, dir, "listeners=PLAINTEXT://"+addr)
+	adm, _, _ := nodetest.Connect(t, addr)
+	changeTopics(t, adm.PauseMirrorTopics, "c")
 	lines.wait(t, "PAUSING -> PAUSED")
 	interrupt()
 	require.Equal(t, exitOK, <-ended)
 }
 
 func TestAuditShowsWhatAStopRecorded(t *testing.T) {
-	p := startPair(t)
-	stopT(t, p.adm)
-	end := contents(t, p.dstCl)["t-0"]
-	produce(t, p.dstCl, "t", 3)
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	failOver(t, p.Mirrors)
+	end := endOffsets(t, p.DstClient)["t-0"]
+	nodetest.Produce(t, p.DstClient, "t", 3)
 	for want, args := range map[string][]string{
 		`t-0 +STOPPING -> STOPPED .*last known lag 0 .*local writes begin at offset ` + end + `"`: nil,
 		`"to":"STOPPED".*"stop":{"lag":0,"lagAgeMs":\d+,"localWritesFrom":` + end + `}`:           {"--json"},
 		`"state":"STOPPED".*"localWritesFrom":` + end + `}`:                                       {"--json", "--at", fmt.Sprint(time.Now().UnixMilli())},
 	} {
-		code, out, errs := p.kagami(append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.dst.kafka()}, args...)...)
+		code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--bootstrap-server", p.Dst.Kafka()}, args...)...)
 		require.Equal(t, exitOK, code, errs)
 		require.Regexp(t, want, out)
 	}
+}
+
+func TestAuditNamesMissingPermission(t *testing.T) {
+	t.Parallel()
+	n := nodetest.StartWithUsers(t, t.TempDir())
+	admin := n.DialAs(t, "admin")
+	adm := client.Wrap(admin)
+	require.NoError(t, adm.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
+	credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "app.properties"), `security.protocol=SASL_PLAINTEXT
+sasl.mechanism=PLAIN
+sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="bob" password="bob-4711";
+`)
+	requireOutput := func(code int, text string) {
+		t.Helper()
+		nodetest.Await(t, "audit prints "+text, func() error {
+			got, _, errs := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", n.Addr("SASL_PLAINTEXT"), "--command-config", credentials)
+			if got != code || !strings.Contains(errs, text) {
+				return fmt.Errorf("exit code %d: %s", got, errs)
+			}
+			return nil
+		})
+	}
+	requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
+	nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLDescribe))
+	requireOutput(exitFailed, "READ on the topic __mirror_state is needed")
+	nodetest.CreateACLs(t, admin, nodetest.Allow("bob", messages.ACLTopic, messages.MirrorStateTopic, messages.ACLRead), nodetest.Allow("bob", messages.ACLClusterMirror, "m", messages.ACLDescribe))
+	requireOutput(exitOK, "")
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"kagami/cmd/internal/verify"
 	"kagami/internal/node"
 )
 
@@ -24,39 +25,36 @@ var errUsage = errors.New("usage")
 // errHelp means that the requested help has been printed.
 var errHelp = errors.New("help")
 
-// errDifferent means that a comparison found a difference and has printed it.
-var errDifferent = errors.New("different")
-
 // Exit codes. As with diff(1), verify distinguishes a difference from a failure to compare.
 const (
-	exitOK        = 0
-	exitFailed    = 1
-	exitDifferent = 1
-	exitNoVerdict = 2
+	exitOK           = 0
+	exitFailed       = 1
+	exitDifferent    = 1
+	exitInconclusive = 2
 )
 
 // parse parses the flags of a subcommand that takes at most maxArgs positional arguments. line is
 // its usage text after "kagami". The error is errHelp or errUsage.
-func parse(fs *pflag.FlagSet, line string, words int, args []string, stdout, stderr io.Writer) error {
+func parse(fs *pflag.FlagSet, line string, maxArgs int, args []string, stdout, stderr io.Writer) error {
 	fs.SetOutput(io.Discard)
 	fs.Usage = func() {}
 	err := fs.Parse(args)
 	if errors.Is(err, pflag.ErrHelp) {
-		sayf(stdout, "usage: kagami %s\n%s", line, fs.FlagUsages())
+		printf(stdout, "usage: kagami %s\n%s", line, fs.FlagUsages())
 		return errHelp
 	}
-	if err == nil && fs.NArg() > words {
-		err = fmt.Errorf("unexpected argument %q", fs.Arg(words))
+	if err == nil && fs.NArg() > maxArgs {
+		err = fmt.Errorf("unexpected argument %q", fs.Arg(maxArgs))
 	}
 	if err != nil {
-		return usageFault(fs, line, stderr, err.Error())
+		return usageError(fs, line, stderr, err.Error())
 	}
 	return nil
 }
 
 // usageError prints the reason and the subcommand's usage, and returns errUsage.
-func usageFault(fs *pflag.FlagSet, line string, stderr io.Writer, why string) error {
-	sayf(stderr, "kagami %s: %s\nusage: kagami %s\n%s", fs.Name(), why, line, fs.FlagUsages())
+func usageError(fs *pflag.FlagSet, line string, stderr io.Writer, reason string) error {
+	printf(stderr, "kagami %s: %s\nusage: kagami %s\n%s", fs.Name(), reason, line, fs.FlagUsages())
 	return errUsage
 }
 
@@ -88,29 +86,27 @@ func runVersion(_ context.Context, args []string, stdout, stderr io.Writer) erro
 }
 
 func usage(w io.Writer) {
-	say(w, "usage: kagami COMMAND [options]\n")
+	printf(w, "usage: kagami COMMAND [options]\n")
 	for _, c := range commands() {
-		sayf(w, "  %-10s %s\n", c.name, c.short)
+		printf(w, "  %-10s %s\n", c.name, c.short)
 	}
 }
 
-// printf writes to the terminal and ignores errors, such as a closed pipe.
-func say(w io.Writer, text string) { _, _ = io.WriteString(w, text) }
-
-func sayf(w io.Writer, format string, args ...any) { say(w, fmt.Sprintf(format, args...)) }
+// printf ignores write errors, such as a closed pipe.
+func printf(w io.Writer, format string, args ...any) { _, _ = fmt.Fprintf(w, format, args...) }
 
 func exitCode(command string, err error, stderr io.Writer) int {
 	switch {
 	case err == nil, errors.Is(err, errHelp):
 		return exitOK
-	case errors.Is(err, errDifferent):
+	case errors.Is(err, verify.ErrDifferent):
 		return exitDifferent
 	case errors.Is(err, errUsage): // already printed
 	default:
-		sayf(stderr, "kagami %s: %v\n", command, err)
+		printf(stderr, "kagami %s: %v\n", command, err)
 	}
 	if command == "verify" {
-		return exitNoVerdict
+		return exitInconclusive
 	}
 	return exitFailed
 }
@@ -138,7 +134,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		return exitCode(c.name, c.run(ctx, args[1:], stdout, stderr), stderr)
 	}
-	sayf(stderr, "kagami: unknown command %q\n", args[0])
+	printf(stderr, "kagami: unknown command %q\n", args[0])
 	usage(stderr)
 	return exitFailed
 }

@@ -43,22 +43,22 @@ func parseQuarantine(args []string, stdout, stderr io.Writer) (o quarantineOptio
 	if err := parse(fs, line, 1, args, stdout, stderr); err != nil {
 		return o, err
 	}
-	var fault string
+	var problem string
 	switch o.action = fs.Arg(0); {
 	case !slices.Contains([]string{"list", "export", "restore", "drop"}, o.action):
-		fault = "specify list, export, restore or drop"
+		problem = "specify list, export, restore or drop"
 	case fs.Changed("id") && len(o.ids) == 0:
-		fault = "--id is empty"
+		problem = "--id is empty"
 	case o.action != "list" && o.topic == "" && len(o.ids) == 0:
-		fault = o.action + " needs --topic or --id"
+		problem = o.action + " needs --topic or --id"
 	case (o.action == "restore") != (o.toTopic != ""):
-		fault = "--to-topic is required for restore, and only valid there"
+		problem = "--to-topic is required for restore, and only valid there"
 	case o.uncommitted && o.action != "export":
-		fault = "--uncommitted is only valid for export"
+		problem = "--uncommitted is only valid for export"
 	default:
 		return o, nil
 	}
-	return o, usageFault(fs, line, stderr, fault)
+	return o, usageError(fs, line, stderr, problem)
 }
 
 func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -77,7 +77,7 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 		return err
 	}
 	for _, n := range q.Unanswered {
-		sayf(stderr, "Warning: node %d did not respond and may have further entries: %v\n", n.Node, n.Err)
+		printf(stderr, "Warning: node %d did not respond and may have further entries: %v\n", n.Node, n.Err)
 	}
 	entries, err := o.selectEntries(q.Entries, stderr)
 	if err != nil {
@@ -91,7 +91,7 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 	case "restore":
 		n, err := c.RestoreQuarantine(ctx, o.toTopic, entries...)
 		if err == nil || n > 0 {
-			sayf(stdout, "Restored %d record(s) to topic %s\n", n, o.toTopic)
+			printf(stdout, "Restored %d record(s) to topic %s\n", n, o.toTopic)
 		}
 		return err
 	}
@@ -99,7 +99,7 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 		if err := c.DropQuarantine(ctx, e); err != nil {
 			return err
 		}
-		sayf(stdout, "Dropped %s (%s-%d)\n", e.ID, e.Topic, e.Partition)
+		printf(stdout, "Dropped %s (%s-%d)\n", e.ID, e.Topic, e.Partition)
 	}
 	if len(q.Unanswered) > 0 {
 		return errors.New("nodes that did not respond keep their copies; repeat the command when they are back")
@@ -118,7 +118,7 @@ func (o quarantineOptions) selectEntries(all []client.QuarantineEntry, stderr io
 	for _, e := range all {
 		switch {
 		case len(o.ids) == 0 && reads && e.Reason == messages.RemovalReplicaRepair:
-			sayf(stderr, "Skipping %s (%s), which normally repeats records of the log or of other entries; select it with --id\n", e.ID, e.Reason)
+			printf(stderr, "Skipping %s (%s), which normally repeats records of the log or of other entries; select it with --id\n", e.ID, e.Reason)
 		case len(o.ids) == 0 || slices.Contains(o.ids, e.ID):
 			selected = append(selected, e)
 		}
@@ -134,10 +134,10 @@ func (o quarantineOptions) list(entries []client.QuarantineEntry, stdout io.Writ
 		return json.NewEncoder(stdout).Encode(entries)
 	}
 	w := tabwriter.NewWriter(stdout, 0, 4, 2, ' ', 0)
-	say(w, "ID\tTOPIC\tPARTITION\tOFFSETS\tBYTES\tTIME\tREASON\tPRINCIPAL\tNODES\n")
+	printf(w, "ID\tTOPIC\tPARTITION\tOFFSETS\tBYTES\tTIME\tREASON\tPRINCIPAL\tNODES\n")
 	for _, e := range entries {
 		nodes := strings.ReplaceAll(strings.Trim(fmt.Sprint(e.Nodes), "[]"), " ", ",")
-		sayf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
+		printf(w, "%s\t%s\t%d\t%d-%d\t%d\t%s\t%s\t%s\t%s\n", e.ID, e.Topic, e.Partition, e.StartOffset, e.EndOffset-1, e.Bytes,
 			e.Time.Format(time.RFC3339), e.Reason, cmp.Or(e.Principal, "-"), nodes)
 	}
 	return w.Flush()

@@ -41,7 +41,7 @@ func runQuery(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 		return err
 	}
 	if queryColumns[fs.Arg(0)] == nil {
-		return usageFault(fs, line, stderr, fmt.Sprintf("want partitions, mirrors, actors, nodes, journal or groups, not %q", fs.Arg(0)))
+		return usageError(fs, line, stderr, fmt.Sprintf("want partitions, mirrors, actors, nodes, journal or groups, not %q", fs.Arg(0)))
 	}
 	what := fs.Arg(0)
 	params := url.Values{}
@@ -82,22 +82,22 @@ func printRows(w io.Writer, columns []string, body []byte) error {
 		return fmt.Errorf("decode response: %w", err)
 	}
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	sayf(tw, "%s\n", title(strings.Join(columns, "\t")))
+	printf(tw, "%s\n", title(strings.Join(columns, "\t")))
 	for _, row := range rows {
 		cells := make([]string, len(columns))
 		for i, c := range columns {
 			cells[i] = cell(row[c])
 		}
-		sayf(tw, "%s\n", strings.Join(cells, "\t"))
+		printf(tw, "%s\n", strings.Join(cells, "\t"))
 	}
 	if err := tw.Flush(); err != nil {
 		return err
 	}
-	return unreachable(w, rows)
+	return warnUnreachable(w, rows)
 }
 
 // warnUnreachable prints a warning that lists the nodes that did not respond.
-func unreachable(w io.Writer, rows []map[string]any) error {
+func warnUnreachable(w io.Writer, rows []map[string]any) error {
 	var nodes []string
 	for _, row := range rows {
 		if row["unreachable"] == true {

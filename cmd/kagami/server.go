@@ -44,9 +44,9 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return err
 	}
 	for _, ep := range s.Advertised {
-		sayf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
+		printf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
 	}
-	sayf(stdout, "kagami node %d: admin at %s, data in %s\n", s.NodeID, n.AdminURL(), s.DataDir)
+	printf(stdout, "kagami node %d: admin at %s, data in %s\n", s.NodeID, n.AdminURL(), s.DataDir)
 	var ended error
 	select {
 	case <-ctx.Done():

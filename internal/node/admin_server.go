@@ -15,25 +15,25 @@ import (
 	"kagami/internal/config"
 )
 
-func (n *Node) serveAdmin(context.Context) error {
+func (n *Node) serveAdmin(ctx context.Context) error {
 	secure, err := adminTLS(n.cfg.static, n.log)
 	if err != nil {
 		return err
 	}
 	n.admin, err = admin.Start(admin.Config{
-		Listen: n.cfg.adminAddr, LoopbackOnly: loopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
+		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
-		Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(n.sample),
+		Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sample(context.WithoutCancel(ctx)) }),
 	}, n.queries(), n.log.Named("admin"))
 	if err != nil {
 		return err
 	}
-	n.defers(n.admin.Close)
+	n.onClose(n.admin.Close)
 	n.adminExpires.Store(&secure.expires)
 	return nil
 }
 
-// AdminURL is where the admin server is.
+// AdminURL returns the base URL of the admin server.
 func (n *Node) AdminURL() string {
 	if n.cfg.adminSecure.config != nil {
 		return "https://" + n.admin.Addr()
@@ -51,8 +51,8 @@ type adminSecurity struct {
 // adminTLS reads the kagami.admin.ssl.* settings, which override ssl.* in the same way as a
 // listener's prefixed settings do.
 func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) {
-	own := config.AdminValues(static)
-	v := own.Of("")
+	scoped := config.AdminValues(static)
+	v := scoped.Of("")
 	if v.String(config.AdminProtocol) != "SSL" {
 		for key := range static {
 			if strings.HasPrefix(key, "kagami.admin.ssl.") {
@@ -62,7 +62,7 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 		return adminSecurity{}, nil
 	}
 	s := tlsSettings(v)
-	if !own.Has("", config.SSLClientAuth) {
+	if !scoped.Has("", config.SSLClientAuth) {
 		s.ClientAuth = "none"
 	}
 	out := adminSecurity{clientCertificate: s.ClientAuth == "required"}
@@ -81,18 +81,20 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 }
 
 // adminAuthenticates reports whether the admin server requires a password or a client certificate.
-func (s *Config) adminAsksWho() bool { return s.adminUser != "" || s.adminSecure.clientCertificate }
+func (s *Config) adminAuthenticates() bool {
+	return s.adminUser != "" || s.adminSecure.clientCertificate
+}
 
 // checkAdminAddress rejects an admin server that is reachable from the network without TLS or
 // without authentication, unless the operator has explicitly allowed that.
-func (s *Config) checkAdminAddress(v config.Values, fault func(key, why string)) {
-	if checkHostPort(s.adminAddr) != nil || loopback(s.adminAddr) {
+func (s *Config) checkAdminAddress(v config.Values, invalid func(key, reason string)) {
+	if checkHostPort(s.adminAddr) != nil || isLoopback(s.adminAddr) {
 		return
 	}
 	if s.adminSecure.config == nil && v.String(config.AdminProtocol) != "SSL" && !v.Bool(config.AdminAllowClear) {
-		fault(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true on a trusted network")
+		invalid(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true on a trusted network")
 	}
-	if !s.adminAsksWho() && !v.Bool(config.AdminAllowAnonymous) {
-		fault(config.AdminListen, "isn't a loopback address, and the admin server requires no authentication: set "+config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+config.AdminAllowAnonymous+"=true")
+	if !s.adminAuthenticates() && !v.Bool(config.AdminAllowAnonymous) {
+		invalid(config.AdminListen, "isn't a loopback address, and the admin server requires no authentication: set "+config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+config.AdminAllowAnonymous+"=true")
 	}
 }

@@ -13,10 +13,11 @@ import (
 	"kagami/messages"
 )
 
-// ErrBootstrapDataMissing: the data that a cluster was founded on isn't there any more.
+// ErrBootstrapDataMissing is returned by Start if this node bootstrapped the cluster from existing
+// data and lost that data before it was replicated.
 var ErrBootstrapDataMissing = errors.New("this node bootstrapped the cluster from existing data, but its data directory is now empty: restore it, because no other node has a copy yet. If it is lost, empty the data directories of all nodes and start a new cluster")
 
-func (n *Node) founderEmpty() error {
+func (n *Node) checkBootstrapData() error {
 	if n.formed.On != membership.FoundedOnData || n.formed.Founder != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
 		n.store.Image().Controller() != messages.NoNode {
 		return nil
@@ -25,7 +26,7 @@ func (n *Node) founderEmpty() error {
 }
 
 // controllerWaitReason explains to the operator why there is no controller yet.
-func (n *Node) missesController() string {
+func (n *Node) controllerWaitReason() string {
 	founder := n.formed.Founder
 	switch {
 	case n.formed.On == membership.FoundedOnNothing || founder == n.cfg.NodeID:
@@ -37,7 +38,7 @@ func (n *Node) missesController() string {
 }
 
 // metadataWaitReason explains to the operator why the local metadata log is still incomplete.
-func (n *Node) missesMetadata() string {
+func (n *Node) metadataWaitReason() string {
 	founder := n.formed.Founder
 	if others := n.members.Live(); n.formed.On == membership.FoundedOnData && founder != n.cfg.NodeID && !slices.Contains(others, founder) {
 		return fmt.Sprintf("the metadata log must be copied from another node, but only nodes %v are alive: start the others, in particular node %d, which bootstrapped the cluster", others, founder)
@@ -48,18 +49,18 @@ func (n *Node) missesMetadata() string {
 // A node whose startup is blocked first logs the reason after waitLogDelay, then every
 // waitLogInterval.
 const (
-	waitTell  = 5 * time.Second
-	waitAgain = time.Minute
+	waitLogDelay    = 5 * time.Second
+	waitLogInterval = time.Minute
 )
 
 // logWhileWaiting periodically logs why startup is blocked, until stop is called.
-func (n *Node) telling(ctx context.Context, why func() string) (stop func()) {
+func (n *Node) logWhileWaiting(ctx context.Context, reason func() string) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		for wait := waitTell; n.clock.Sleep(ctx, wait) == nil; wait = waitAgain {
-			n.log.Warn("waiting for the cluster metadata", zap.String("why", why()))
+		for wait := waitLogDelay; n.clock.Sleep(ctx, wait) == nil; wait = waitLogInterval {
+			n.log.Warn("waiting for the cluster metadata", zap.String("reason", reason()))
 		}
 	}()
 	return func() {

@@ -10,6 +10,7 @@ import (
 	"kagami/actors/mirroring"
 	"kagami/actors/partition"
 	"kagami/broker"
+	"kagami/cluster/journal"
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -17,9 +18,9 @@ import (
 )
 
 // brokerPartitions gives the broker access to the partitions that this node leads.
-type partitions struct{ replicas *replica.Replicas }
+type brokerPartitions struct{ replicas *replica.Replicas }
 
-func (p partitions) Partition(tp messages.TopicPartition, id messages.TopicID) (broker.Partition, error) {
+func (p brokerPartitions) Partition(tp messages.TopicPartition, id messages.TopicID) (broker.Partition, error) {
 	r, err := p.replicas.Leading(tp, id)
 	if err != nil {
 		return nil, err
@@ -29,12 +30,12 @@ func (p partitions) Partition(tp messages.TopicPartition, id messages.TopicID) (
 
 // brokerImages provides the metadata image to the broker. Its WaitFor also waits until the
 // replicas have applied the image, so that a client can use a topic right after creating it.
-type images struct {
+type brokerImages struct {
 	*metadata.Store
 	replicas *replica.Replicas
 }
 
-func (i images) WaitFor(ctx context.Context, offset int64) error {
+func (i brokerImages) WaitFor(ctx context.Context, offset int64) error {
 	if err := i.Store.WaitFor(ctx, offset); err != nil {
 		return err
 	}
@@ -42,23 +43,23 @@ func (i images) WaitFor(ctx context.Context, offset int64) error {
 }
 
 // brokerMirrors gives the broker access to the mirroring actors.
-type mirrors struct {
+type brokerMirrors struct {
 	*mirroring.Node
 	replicas *replica.Replicas
 	states   coordinator.Client
 	clock    clock.Clock
 }
 
-func (m mirrors) ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
+func (m brokerMirrors) ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
 	return m.states.ReadMirrorStates(ctx, mirror, body)
 }
 
-func (m mirrors) WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
+func (m brokerMirrors) WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
 	return m.states.WriteMirrorStates(ctx, mirror, body)
 }
 
 // Describe lists the partitions of a mirror that this node leads.
-func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPartition, error) {
+func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPartition, error) {
 	var out []broker.MirrorPartition
 	m.Partitions.Range(func(h *partition.Handle) bool {
 		if h.Mirror != mirror {
@@ -89,7 +90,7 @@ func (m mirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPart
 }
 
 // State returns a partition's mirror state for use in error messages.
-func (m mirrors) State(tp messages.TopicPartition) messages.State {
+func (m brokerMirrors) State(tp messages.TopicPartition) messages.State {
 	if h := m.Partitions.Get(tp); h != nil {
 		return h.Status().State
 	}
@@ -97,10 +98,10 @@ func (m mirrors) State(tp messages.TopicPartition) messages.State {
 }
 
 func (n *Node) brokerDeps() broker.Deps {
-	m := mirrors{Node: n.mirroring, replicas: n.replicas, states: n.mirroring.States(), clock: n.clock}
+	m := brokerMirrors{Node: n.mirroring, replicas: n.replicas, states: n.mirroring.States(), clock: n.clock}
 	return broker.Deps{
-		Partitions: partitions{n.replicas}, Images: images{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: m,
-		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: transactions{Coordinator: n.txns, node: n},
+		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: m,
+		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
 		Authorizer: n.authorizer(), Quarantine: n.quarantine,
 	}
 }
@@ -111,4 +112,26 @@ func portOf(a net.Addr) (int32, error) {
 		return 0, fmt.Errorf("listener has no port: %v", a)
 	}
 	return int32(tcp.Port), nil
+}
+
+// logDir describes the data directory for DescribeLogDirs.
+func (n *Node) logDir() broker.LogDir {
+	d := broker.LogDir{Path: n.cfg.DataDir}
+	d.Total, d.Usable = diskBytes(n.cfg.DataDir)
+	for _, i := range n.manager.Infos() {
+		if r, err := n.replicas.Get(i.TopicPartition); err == nil {
+			d.Logs = append(d.Logs, broker.LogSize{TopicPartition: i.TopicPartition, Bytes: r.Log().SizeBytes()})
+		}
+	}
+	return d
+}
+
+// isAdvertised reports whether Metadata responses include a node. An isolated node considers all
+// its peers dead but still lists them. Otherwise its clients could never find the rest of the
+// cluster again.
+func (n *Node) isAdvertised(id messages.NodeID) bool {
+	if n.members.IsLive(id) || n.journal == nil {
+		return true
+	}
+	return n.journal.Isolated(journal.MetadataShard) || 2*len(n.members.Live()) <= len(n.store.Image().Nodes())
 }

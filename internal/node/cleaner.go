@@ -16,14 +16,14 @@ func (n *Node) startCleaner(ctx context.Context) error {
 			n.replicas.Compacted(func(r *replica.Replica, s replica.CompactionSettings) bool { return f(r, s) })
 		},
 	})
-	n.defers(func(context.Context) error { cleaner.Close(); return nil })
+	n.onStop(cleaner.Close)
 	n.cleaner = cleaner
 	cancel := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers {
 			cleaner.Settle(d.New)
 		}
 	})
-	n.defers(func(context.Context) error { cancel(); return nil })
+	n.onStop(cancel)
 	cleaner.Settle(n.store.Image())
 	return nil
 }

@@ -41,43 +41,43 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		n.clusterID, err = membership.ChooseClusterID(meta.ClusterID, n.cfg.clusterID)
 		return err
 	}
-	demanded, err := n.checkFolders(meta.ClusterID)
+	expectedID, err := n.expectedClusterID(meta.ClusterID)
 	if err != nil {
 		return err
 	}
 	server := bus.ServerOptions{
-		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, OnNodeIDTaken: n.end, Clock: n.clock, Logger: n.log,
+		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
 	}
 	embedded := n.cfg.cluster.External == nil
-	if demanded != "" && embedded {
-		if err := n.probe(ctx, server, meta.ClusterID, demanded); err != nil {
+	if expectedID != "" && embedded {
+		if err := n.probe(ctx, server, meta.ClusterID, expectedID); err != nil {
 			return err
 		}
 	}
 	if n.natsServer, err = bus.OpenServer(ctx, server); err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { n.natsServer.Close(); return nil })
+	n.onStop(n.natsServer.Close)
 	n.streams, err = stream.OpenStreams(ctx, n.natsServer, stream.StreamsOptions{
 		BytesMax: n.cfg.cluster.JournalBytesMax, DuplicateWindow: n.cfg.cluster.DuplicateWindow, Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.streams.Close() })
+	n.onClose(func(context.Context) error { return n.streams.Close() })
 	formed, err := membership.Form(ctx, membership.FormationOptions{
-		Streams: n.streams, Stored: meta.ClusterID, Configured: demanded, Replicas: n.journalCopies(),
-		OnWait: func(why string) { n.log.Info("waiting for the cluster to form", zap.String("why", why)) }, Clock: n.clock, Logger: n.log,
+		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
+		OnWait: func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.clusterID, n.formed = formed.ClusterID, formed
-	stop, err := membership.ServeIdent(n.streams, n.log, n.clusterID, n.gone)
+	stop, err := membership.ServeIdent(n.streams, n.log, n.clusterID, n.isUnregistered)
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { stop(); return nil })
+	n.onStop(stop)
 	if !embedded {
 		return nil
 	}
@@ -87,8 +87,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 // probe checks with the peers that this node may join, before its JetStream server contacts
 // theirs. An unregistered node that returns with its old directory is rejected, because its server
 // would vote in Raft elections again.
-func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, demanded string) error {
-	err := membership.Probe(ctx, server, demanded)
+func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, expectedID string) error {
+	err := membership.Probe(ctx, server, expectedID)
 	if !errors.Is(err, membership.ErrTakenOut) {
 		return err
 	}
@@ -103,58 +103,50 @@ func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, dema
 }
 
 // isUnregistered reports whether a node was removed from the cluster with UnregisterBroker.
-func (n *Node) gone(id messages.NodeID) bool {
-	store := n.opened.Load()
+func (n *Node) isUnregistered(id messages.NodeID) bool {
+	store := n.startedStore.Load()
 	return store != nil && slices.Contains(store.Image().Gone(), id)
 }
 
 // reconcileJournalPeers starts a loop that keeps the journal's replicas on current cluster
 // members. The loop acts only while this node is the controller.
-func (n *Node) keepPeers(ctx context.Context) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
+func (n *Node) reconcileJournalPeers(ctx context.Context) {
+	n.background(ctx, func(ctx context.Context) {
 		n.journal.KeepPeers(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() shard.PeersView {
 			img := n.store.Image()
-			v := shard.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.staying(), Gone: img.Gone()}
+			v := shard.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.activeNodes(), Gone: img.Gone()}
 			for _, node := range img.Nodes() {
 				v.Nodes = append(v.Nodes, node.ID)
 			}
 			return v
 		})
-	}()
-	n.defers(func(context.Context) error {
-		cancel()
-		<-ended
-		return nil
 	})
 }
 
 // expectedClusterID returns the cluster ID found in the data directory, the journal directory or
 // the configuration, or "" if none has one. If they disagree, it returns ErrForeignCluster.
-func (n *Node) checkFolders(data string) (string, error) {
+func (n *Node) expectedClusterID(data string) (string, error) {
 	dir := n.cfg.cluster.StoreDir
 	journal, err := membership.JournalID(persistence.OSFS{}, dir)
 	if err != nil {
 		return "", err
 	}
-	var id, of string
-	for _, has := range []struct{ id, of string }{
+	var id, origin string
+	for _, found := range []struct{ id, origin string }{
 		{data, "the data directory " + n.cfg.DataDir}, {journal, "the journal directory " + dir}, {n.cfg.clusterID, "the configuration"},
 	} {
-		if id != "" && has.id != "" && has.id != id {
-			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", of, id, has.of, has.id, membership.ErrForeignCluster)
+		if id != "" && found.id != "" && found.id != id {
+			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", origin, id, found.origin, found.id, membership.ErrForeignCluster)
 		}
-		if has.id != "" && id == "" {
-			id, of = has.id, has.of
+		if found.id != "" && id == "" {
+			id, origin = found.id, found.origin
 		}
 	}
 	return id, nil
 }
 
 // journalReplicas returns the replication factor of the journal's streams.
-func (n *Node) journalCopies() int {
+func (n *Node) journalReplicas() int {
 	if n.cfg.cluster.External != nil {
 		return n.cfg.natsReplicas
 	}
@@ -174,16 +166,16 @@ func (n *Node) openMembership(ctx context.Context) error {
 	var err error
 	n.members, err = membership.OpenMembership(ctx, membership.MembershipOptions{
 		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.BeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
-		OnNodeIDTaken: n.end,
+		OnNodeIDTaken: n.fail,
 		OnAway: func(d time.Duration) {
-			n.log.Warn("process was paused; leadership resumes once the node has caught up with the journal", zap.Duration("away", d))
+			n.log.Warn("process was paused; leadership resumes once the node has caught up with the journal", zap.Duration("duration", d))
 		},
 		Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.members.Close() })
+	n.onClose(func(context.Context) error { return n.members.Close() })
 	return nil
 }
 
@@ -194,10 +186,10 @@ func (n *Node) openJournal(ctx context.Context) error {
 	}
 	var err error
 	n.journal, err = replica.NewJournal(ctx, replica.JournalOptions{
-		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.holders, n.members.IsLive),
+		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.replicaPeers, n.members.IsLive),
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
-			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalCopies(),
+			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalReplicas(),
 			IsolatedAfter: n.cfg.cluster.DeadAfter,
 			BeatInterval:  max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
 			Trim:          n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
@@ -206,7 +198,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error {
+	n.onClose(func(context.Context) error {
 		n.journal.Close()
 		return n.journal.Finish()
 	})
@@ -217,20 +209,20 @@ func (n *Node) openJournal(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { stop(); return nil })
+	n.onStop(stop)
 	return nil
 }
 
 // trimView returns the cluster state that decides how far the journal can be trimmed. Only the
 // controller trims.
 func (n *Node) trimView() shard.TrimView {
-	store := n.opened.Load()
+	store := n.startedStore.Load()
 	if store == nil {
 		return shard.TrimView{}
 	}
 	img := store.Image()
 	v := shard.TrimView{
-		Turn: img.Controller() == n.cfg.NodeID, Sole: n.sole,
+		Turn: img.Controller() == n.cfg.NodeID, Sole: n.holdsOnlyCopy,
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			b, _, ok := n.members.Beat(id)
 			return b.Shards, n.members.IsLive(id), ok
@@ -249,14 +241,14 @@ func (n *Node) trimView() shard.TrimView {
 
 // holdsOnlyCopy reports whether a dead node hosts a partition of the shard for which no live node
 // has a complete replica.
-func (n *Node) sole(dead messages.NodeID, shard int32) bool {
+func (n *Node) holdsOnlyCopy(dead messages.NodeID, shard int32) bool {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
 		if b, _, ok := n.members.Beat(id); ok {
 			behind[id] = replica.NewBehindSet(b.Extension, journalShards)
 		}
 	}
-	for _, t := range n.opened.Load().Image().Topics() {
+	for _, t := range n.startedStore.Load().Image().Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
 			if journal.ShardOf(key, journalShards) == shard && slices.Contains(p.Replicas, dead) &&
@@ -269,12 +261,12 @@ func (n *Node) sole(dead messages.NodeID, shard int32) bool {
 }
 
 // replicaPeers returns the other nodes that host a partition, leader first.
-func (n *Node) holders(key messages.PartitionKey) []messages.NodeID {
+func (n *Node) replicaPeers(key messages.PartitionKey) []messages.NodeID {
 	self := n.cfg.NodeID
 	if key.TopicID == replica.MetadataTopicID {
 		return slices.DeleteFunc(n.members.Live(), func(id messages.NodeID) bool { return id == self })
 	}
-	store := n.opened.Load()
+	store := n.startedStore.Load()
 	if store == nil {
 		return nil
 	}
@@ -303,12 +295,12 @@ func (n *Node) followMetadata(ctx context.Context) error {
 		return err
 	}
 	n.journal.StartMetadata(n.metaReplica)
-	quiet := n.telling(ctx, n.missesMetadata)
+	stopLogging := n.logWhileWaiting(ctx, n.metadataWaitReason)
 	err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard)
-	quiet()
+	stopLogging()
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
-		err = n.missed(dir)(ctx)
+		err = n.snapshotFetcher(dir)(ctx)
 	}
 	if err != nil {
 		return errors.Join(err, n.metaReplica.Close())
@@ -317,13 +309,13 @@ func (n *Node) followMetadata(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, n.metaReplica.Close())
 	}
-	n.defers(func(context.Context) error { stop(); return nil })
+	n.onStop(stop)
 	return nil
 }
 
 // snapshotFetcher returns a function that downloads a peer's metadata snapshot into dir if the
 // metadata log starts after the newest local snapshot. It returns nil in a single-node cluster.
-func (n *Node) missed(dir string) func(ctx context.Context) error {
+func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
 	if n.journal == nil {
 		return nil
 	}
@@ -334,14 +326,15 @@ func (n *Node) missed(dir string) func(ctx context.Context) error {
 	}
 }
 
-// ErrUnregistered: a node that was taken out of the cluster comes with its old folder.
+// ErrUnregistered is returned by Start if the node was removed from the cluster and still has its
+// old data.
 var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: empty the directory to rejoin as a new node")
 
 // rejectStaleData keeps an unregistered node from rejoining with partition data, which is out of
 // date. A node that has never registered may have partitions, because the controller assigns
 // replicas to any node that sends heartbeats.
-func (n *Node) refuseLeftovers() error {
-	if n.journal == nil || !n.gone(n.cfg.NodeID) {
+func (n *Node) rejectStaleData() error {
+	if n.journal == nil || !n.isUnregistered(n.cfg.NodeID) {
 		return nil
 	}
 	for _, info := range n.manager.Infos() {
@@ -353,31 +346,31 @@ func (n *Node) refuseLeftovers() error {
 }
 
 // reconcileInterval is how often the controller calls reconcileLeaders.
-const dutyInterval = 250 * time.Millisecond
+const reconcileInterval = 250 * time.Millisecond
 
 // controllerPeers connects the controller to the rest of the cluster. It returns nil in a
 // single-node cluster.
-func (n *Node) others() *controller.Peers {
+func (n *Node) controllerPeers() *controller.Peers {
 	if n.journal == nil {
 		return nil
 	}
 	return &controller.Peers{
-		Candidate: n.candidate, WaitFor: n.store.WaitFor, Interval: dutyInterval,
+		Candidate: n.mayBeController, WaitFor: n.store.WaitFor, Interval: reconcileInterval,
 		Remote: func(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
 			return controller.RequestCommand(ctx, func(ctx context.Context, payload []byte) ([]byte, error) {
-				answer, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
+				response, err := n.bus.Request(ctx, n.bus.ControllerCommand(to), payload)
 				if errors.Is(err, bus.ErrNoResponders) {
 					err = fmt.Errorf("%w: %w", messages.ErrNotController, err) // the command was not delivered, so a retry is safe
 				}
-				return answer, err
+				return response, err
 			}, f)
 		},
-		Duty: n.duty,
+		Duty: n.reconcileLeaders,
 	}
 }
 
 // mayBeController reports whether this node should claim or keep the controller role.
-func (n *Node) candidate() bool {
+func (n *Node) mayBeController() bool {
 	incumbent := n.store.Image().Controller()
 	awaited := incumbent
 	if incumbent == messages.NoNode {
@@ -386,7 +379,7 @@ func (n *Node) candidate() bool {
 	return controller.Candidacy{
 		Node: n.cfg.NodeID, Founder: n.formed.Founder, On: n.formed.On, HasLog: n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
-		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Left: n.members.Leaving(incumbent), Live: n.staying(),
+		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Left: n.members.Leaving(incumbent), Live: n.activeNodes(),
 	}.Turn()
 }
 
@@ -411,12 +404,12 @@ func (n *Node) waitController(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { stop(); return nil })
-	n.keepPeers(ctx)
+	n.onStop(stop)
+	n.reconcileJournalPeers(ctx)
 	n.watchLag(ctx)
-	defer n.telling(ctx, n.missesController)()
+	defer n.logWhileWaiting(ctx, n.controllerWaitReason)()
 	for {
-		if err := n.founderEmpty(); err != nil {
+		if err := n.checkBootstrapData(); err != nil {
 			return err
 		}
 		img := n.store.Image()

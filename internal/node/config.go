@@ -30,7 +30,7 @@ var (
 	ErrConfigValue = errors.New("config value")
 )
 
-// Config is a node's configuration, read once at start.
+// Config is a node's static configuration. Create it with LoadConfig.
 type Config struct {
 	NodeID      messages.NodeID
 	DataDir     string
@@ -63,7 +63,8 @@ type Config struct {
 	static map[string]string
 }
 
-// LoadConfig reads the file (none if empty) and the overrides, key=value each.
+// LoadConfig reads an optional properties file and applies overrides of the form key=value. The
+// error reports all invalid settings.
 func LoadConfig(file string, overrides []string) (Config, error) {
 	values := map[string]string{}
 	if file != "" {
@@ -80,10 +81,10 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 		}
 		values[strings.TrimSpace(k)] = strings.TrimSpace(v)
 	}
-	return parseSettings(values)
+	return parseConfig(values)
 }
 
-func parseSettings(static map[string]string) (Config, error) {
+func parseConfig(static map[string]string) (Config, error) {
 	var errs []error
 	unknown, err := config.ValidateFile(static)
 	if err != nil {
@@ -102,37 +103,37 @@ func parseSettings(static map[string]string) (Config, error) {
 		snapshotBytes:     v.Int64(config.MetadataSnapshotBytes),
 		retentionInterval: time.Duration(v.Int64("log.retention.check.interval.ms")) * time.Millisecond,
 	}
-	refused := fmt.Sprint(err)
-	fault := func(key, why string) {
-		if strings.Contains(refused, ": "+key+": ") {
+	reported := fmt.Sprint(err)
+	invalid := func(key, reason string) {
+		if strings.Contains(reported, ": "+key+": ") {
 			return // ValidateFile has already reported this key
 		}
-		errs = append(errs, fmt.Errorf("%w: %s=%s: %s", ErrConfigValue, key, v.String(key), why))
+		errs = append(errs, fmt.Errorf("%w: %s=%s: %s", ErrConfigValue, key, v.String(key), reason))
 	}
 	dirs := v.String("log.dirs")
 	if dirs == "" || strings.Contains(dirs, ",") {
-		fault("log.dirs", "want exactly one directory")
+		invalid("log.dirs", "want exactly one directory")
 	} else if s.DataDir, err = filepath.Abs(dirs); err != nil {
-		fault("log.dirs", err.Error())
+		invalid("log.dirs", err.Error())
 	}
 	if err := checkHostPort(s.adminAddr); err != nil {
-		fault(config.AdminListen, err.Error())
+		invalid(config.AdminListen, err.Error())
 	}
 	if err := s.LogLevel.UnmarshalText([]byte(v.String("kagami.log.level"))); err != nil {
-		fault("kagami.log.level", "want debug, info, warn or error")
+		invalid("kagami.log.level", "want debug, info, warn or error")
 	}
-	s.parseListeners(v, fault)
+	s.parseListeners(v, invalid)
 	// Validate listener security now, so that all errors are reported together. Start builds it
 	// again once the metadata is available.
-	if _, err := (secured{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).secure(s.listeners); err != nil {
+	if _, err := (listenerSecurity{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).secure(s.listeners); err != nil {
 		errs = append(errs, err)
 	}
 	if s.adminSecure, err = adminTLS(static, zap.NewNop()); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
-	s.checkAdminAddress(v, fault)
+	s.checkAdminAddress(v, invalid)
 	if (s.adminUser == "") != (v.String(config.AdminPassword) == "") {
-		fault(config.AdminUser, "must be used together with "+config.AdminPassword+": set both or neither")
+		invalid(config.AdminUser, "must be used together with "+config.AdminPassword+": set both or neither")
 	}
 	if text := v.String(config.BootstrapScram); text != "" {
 		if _, err := parseScramUser(text); err != nil {
@@ -142,14 +143,14 @@ func parseSettings(static map[string]string) (Config, error) {
 	if s.secrets, err = loadSecrets(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
-	if err := s.parseCluster(v, fault); err != nil {
+	if err := s.parseCluster(v, invalid); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
 	return s, errors.Join(errs...)
 }
 
 // parseCluster reads the settings of a multi-node cluster, if there are any.
-func (s *Config) parseCluster(v config.Values, fault func(key, why string)) error {
+func (s *Config) parseCluster(v config.Values, invalid func(key, reason string)) error {
 	s.clusterID = v.String(config.ClusterID)
 	s.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
 	peers, external := messages.ParseList(v.String(config.ClusterPeers)), messages.ParseList(v.String(config.NATSURL))
@@ -159,7 +160,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	o := bus.Options{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
-		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.DataDir, journalFolder), SyncInterval: ms(config.JournalSyncMs),
+		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
 		AllowClear: v.Bool(config.ClusterAllowClear),
 		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
 		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
@@ -168,7 +169,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 	}
 	if len(external) > 0 {
 		if len(peers) > 0 {
-			fault(config.ClusterPeers, "cannot be set together with "+config.NATSURL+": nodes use either embedded NATS servers or an external NATS cluster")
+			invalid(config.ClusterPeers, "cannot be set together with "+config.NATSURL+": nodes use either embedded NATS servers or an external NATS cluster")
 		}
 		o.External = &bus.External{
 			URLs: external, User: v.String(config.NATSUser), Password: v.String(config.NATSPassword), Token: v.String(config.NATSToken),
@@ -182,17 +183,17 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 		idText, address, ok := strings.Cut(peer, "@")
 		id, err := strconv.ParseInt(idText, 10, 32)
 		if !ok || err != nil || id < 0 {
-			fault(config.ClusterPeers, fmt.Sprintf("%q is not id@host:port", peer))
+			invalid(config.ClusterPeers, fmt.Sprintf("%q is not id@host:port", peer))
 			continue
 		}
-		if _, twice := o.Peers[messages.NodeID(id)]; twice {
-			fault(config.ClusterPeers, fmt.Sprintf("node %d is listed twice", id))
+		if _, duplicate := o.Peers[messages.NodeID(id)]; duplicate {
+			invalid(config.ClusterPeers, fmt.Sprintf("node %d is listed twice", id))
 		}
 		o.Peers[messages.NodeID(id)] = address
 	}
 	if o.Listen == "" {
 		if o.Listen = o.Peers[s.NodeID]; o.Listen == "" {
-			fault(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", s.NodeID, config.ClusterPeers))
+			invalid(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", s.NodeID, config.ClusterPeers))
 			return nil
 		}
 	}
@@ -201,7 +202,7 @@ func (s *Config) parseCluster(v config.Values, fault func(key, why string)) erro
 }
 
 // journalDir is the subdirectory of the data directory in which JetStream stores the journal.
-const journalFolder = "kagami-journal"
+const journalDir = "kagami-journal"
 
 func checkHostPort(addr string) error {
 	_, port, err := net.SplitHostPort(addr)

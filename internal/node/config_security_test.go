@@ -27,13 +27,13 @@ var hosts = map[string]bool{
 // An admin or inter-node listener that is reachable from the network must have TLS and
 // authentication. The error names the setting that waives this. Kafka listeners are exempt,
 // because the operator chooses their protocol explicitly.
-func TestNothingInTheClear(t *testing.T) {
+func TestUnprotectedListenersAreRejected(t *testing.T) {
 	keyStore, trustStore := pemStores(t)
 	adminTLS := []string{"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.type=PEM", "kagami.admin.ssl.keystore.location=" + keyStore}
-	adminLogin := []string{"kagami.admin.user=ops", "kagami.admin.password=ops-4711"}
+	adminPassword := []string{"kagami.admin.user=ops", "kagami.admin.password=ops-4711"}
 	adminCert := []string{"kagami.admin.ssl.client.auth=required", "kagami.admin.ssl.truststore.type=PEM", "kagami.admin.ssl.truststore.location=" + trustStore}
 	clusterTLS := []string{"cluster.tls.certificate.file=c", "cluster.tls.key.file=k", "cluster.tls.ca.file=ca"}
-	clusterLogin := []string{"cluster.user=u", "cluster.password=p"}
+	clusterPassword := []string{"cluster.user=u", "cluster.password=p"}
 	for _, tc := range []struct {
 		name, listener string // listener is the setting without its host:port
 		set            [][]string
@@ -41,16 +41,16 @@ func TestNothingInTheClear(t *testing.T) {
 	}{
 		{"admin", "kagami.admin.listen=", nil, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
 		{"admin with pprof", "kagami.admin.listen=", [][]string{{"kagami.pprof.enable=true"}}, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
-		{"admin with a password", "kagami.admin.listen=", [][]string{adminLogin}, []string{"kagami.admin.allow.clear=true"}},
+		{"admin with a password", "kagami.admin.listen=", [][]string{adminPassword}, []string{"kagami.admin.allow.clear=true"}},
 		{"admin with TLS", "kagami.admin.listen=", [][]string{adminTLS}, []string{"kagami.admin.allow.anonymous=true"}},
-		{"admin with TLS and a password", "kagami.admin.listen=", [][]string{adminTLS, adminLogin}, nil},
+		{"admin with TLS and a password", "kagami.admin.listen=", [][]string{adminTLS, adminPassword}, nil},
 		{"admin with TLS and certificates", "kagami.admin.listen=", [][]string{adminTLS, adminCert}, nil},
 		{"admin with both waivers", "kagami.admin.listen=", [][]string{{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}}, nil},
 		{"nodes", "cluster.listen=", nil, []string{"cluster.allow.clear=true", "neither TLS nor credentials"}},
-		{"nodes with a password", "cluster.listen=", [][]string{clusterLogin}, []string{"cluster.allow.clear=true"}},
+		{"nodes with a password", "cluster.listen=", [][]string{clusterPassword}, []string{"cluster.allow.clear=true"}},
 		{"nodes with the TLS waiver only", "cluster.listen=", [][]string{{"cluster.allow.clear=true"}}, []string{"neither TLS nor credentials"}},
 		{"nodes with TLS", "cluster.listen=", [][]string{clusterTLS}, nil},
-		{"nodes with a password and the TLS waiver", "cluster.listen=", [][]string{clusterLogin, {"cluster.allow.clear=true"}}, nil},
+		{"nodes with a password and the TLS waiver", "cluster.listen=", [][]string{clusterPassword, {"cluster.allow.clear=true"}}, nil},
 		{"clients", "listeners=PLAINTEXT://", [][]string{{"advertised.listeners=PLAINTEXT://node1:9094"}}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestNothingInTheClear(t *testing.T) {
 	}
 }
 
-func TestClearIsTold(t *testing.T) {
+func TestUnprotectedListenersAreLogged(t *testing.T) {
 	for host, reachable := range hosts {
 		core, logs := observer.New(zap.WarnLevel)
 		s, err := LoadConfig("", []string{
@@ -88,7 +88,7 @@ func TestClearIsTold(t *testing.T) {
 		})
 		require.NoError(t, err)
 		n := &Node{cfg: s, log: zap.New(core), clock: clock.Wall{}}
-		n.warnClear()
+		n.warnUnprotected()
 		want := 0
 		if reachable {
 			want = 3

@@ -14,7 +14,7 @@ import (
 	"kagami/messages"
 )
 
-func TestSettings(t *testing.T) {
+func TestLoadConfig(t *testing.T) {
 	for _, tc := range []struct {
 		name       string
 		set        []string
@@ -98,7 +98,7 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-func TestSettingsFile(t *testing.T) {
+func TestLoadConfigFromFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "node.properties")
 	require.NoError(t, os.WriteFile(file, []byte(strings.Join([]string{
 		"# comment", "node.id=7", "log.dirs = /data", "broker.rack=r\\u00e9", "kagami.log.format=json", "something.else=1", "kagami.log.level=debug", "password=${HOME}", "",

@@ -10,7 +10,7 @@ import (
 )
 
 // warnRiskyConfig logs settings that are valid but likely to break clients or weaken security.
-func (n *Node) warnUnfit(listeners []broker.Listener) {
+func (n *Node) warnRiskyConfig(listeners []broker.Listener) {
 	v := config.BrokerValues(nil, n.cfg.static)
 	if v.String(config.SuperUsers) != "" && v.String(config.AuthorizerClass) == "" {
 		n.log.Warn("super.users has no effect without authorizer.class.name: all operations are allowed")
@@ -41,7 +41,7 @@ func (n *Node) warnCertificate(l broker.Listener, host string) {
 	leaf, now := c.Certificates[0].Leaf, n.clock.Now()
 	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		n.log.Warn("listener certificate is expired or not yet valid; clients will reject it",
-			zap.String("listener", l.Name), zap.Time("validFrom", leaf.NotBefore), zap.Time("validUntil", leaf.NotAfter))
+			zap.String("listener", l.Name), zap.Time("valid_from", leaf.NotBefore), zap.Time("valid_until", leaf.NotAfter))
 	}
 	if err := leaf.VerifyHostname(host); err != nil {
 		n.log.Warn("listener certificate does not match the advertised host; clients that verify host names will reject it",
@@ -49,5 +49,24 @@ func (n *Node) warnCertificate(l broker.Listener, host string) {
 	}
 	if c.ClientAuth != tls.NoClientCert && c.ClientCAs == nil {
 		n.log.Warn("listener accepts client certificates from every CA that the system trusts; set ssl.truststore.*", zap.String("listener", l.Name))
+	}
+}
+
+// warnUnprotected logs each endpoint that is reachable from the network without encryption or
+// authentication.
+func (n *Node) warnUnprotected() {
+	for _, l := range n.cfg.listeners {
+		if l.Protocol != broker.ProtocolSSL && l.Protocol != broker.ProtocolSASLSSL && !isLoopback(l.Address) {
+			n.log.Warn("listener is reachable from the network without TLS", zap.String("listener", l.Name), zap.String("address", l.Address))
+		}
+	}
+	if isLoopback(n.cfg.adminAddr) {
+		return
+	}
+	if n.cfg.adminSecure.config == nil {
+		n.log.Warn("admin server is reachable from the network without TLS", zap.String("address", n.cfg.adminAddr))
+	}
+	if !n.cfg.adminAuthenticates() {
+		n.log.Warn("admin server is reachable from the network without authentication", zap.String("address", n.cfg.adminAddr))
 	}
 }

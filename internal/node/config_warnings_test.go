@@ -12,14 +12,14 @@ import (
 )
 
 // shiftedClock is the wall clock plus a fixed offset.
-type laterClock struct {
+type shiftedClock struct {
 	clock.Wall
 	by time.Duration
 }
 
-func (c laterClock) Now() time.Time { return c.Wall.Now().Add(c.by) }
+func (c shiftedClock) Now() time.Time { return c.Wall.Now().Add(c.by) }
 
-func TestUnfitIsTold(t *testing.T) {
+func TestRiskyConfigIsLogged(t *testing.T) {
 	pair, trust := pemStores(t)
 	base := []string{"log.dirs=/data", "listeners=SSL://127.0.0.1:7001", "ssl.keystore.type=PEM", "ssl.keystore.location=" + pair}
 	for name, tc := range map[string]struct {
@@ -41,10 +41,10 @@ func TestUnfitIsTold(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			s, err := LoadConfig("", append(base, tc.set...))
 			require.NoError(t, err)
-			n := &Node{cfg: s, log: zap.New(core), clock: laterClock{by: tc.by}}
-			listeners, err := secured{static: s.static, now: n.clock.Now, log: zap.NewNop()}.secure(s.listeners)
+			n := &Node{cfg: s, log: zap.New(core), clock: shiftedClock{by: tc.by}}
+			listeners, err := listenerSecurity{static: s.static, now: n.clock.Now, log: zap.NewNop()}.secure(s.listeners)
 			require.NoError(t, err)
-			n.warnUnfit(listeners)
+			n.warnRiskyConfig(listeners)
 			require.Equal(t, len(tc.want), logs.Len(), "%v", logs.All())
 			for i, want := range tc.want {
 				require.Contains(t, logs.All()[i].Message, want)

@@ -37,9 +37,9 @@ func (n *Node) renewEpochs(ctx context.Context) error {
 	if len(bumps) == 0 {
 		return nil
 	}
-	begun := n.clock.Now()
+	started := n.clock.Now()
 	for at := 0; at < len(bumps); at += renewBatch {
-		out := n.controller.Submit(ctx, n.self("crash"), messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+renewBatch, len(bumps))]})
+		out := n.controller.Submit(ctx, n.requester("crash"), messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+renewBatch, len(bumps))]})
 		if out.Err != nil {
 			return out.Err
 		}
@@ -53,6 +53,6 @@ func (n *Node) renewEpochs(ctx context.Context) error {
 	if err := n.replicas.WaitApplied(ctx, n.store.Image().Offset()); err != nil {
 		return err
 	}
-	n.log.Info("bumped leader epochs after an unclean shutdown", zap.Int("partitions", len(bumps)), zap.Duration("took", n.clock.Now().Sub(begun)))
+	n.log.Info("bumped leader epochs after an unclean shutdown", zap.Int("partitions", len(bumps)), zap.Duration("duration", n.clock.Now().Sub(started)))
 	return nil
 }

@@ -17,11 +17,11 @@ const (
 	// heapHeadroom is how many bytes a busy node may allocate between garbage collections.
 	// Mirroring allocates every fetch response but retains little, so with Go's default a node
 	// with few partitions would collect every few responses.
-	heapRoom = 96 << 20
+	heapHeadroom = 96 << 20
 	// The tuner samples the collector every heapTick. The node counts as idle after heapIdleAfter
 	// without a collection.
-	heapTick = 250 * time.Millisecond
-	heapCalm = 5 * time.Second
+	heapTick      = 250 * time.Millisecond
+	heapIdleAfter = 5 * time.Second
 
 	percentDefault = 100
 	percentMax     = 2000
@@ -33,27 +33,27 @@ func heapPercent(live uint64) int {
 	if live == 0 {
 		return percentMax
 	}
-	return int(min(percentMax, max(percentDefault, math.Ceil(heapRoom*100/float64(live)))))
+	return int(min(percentMax, max(percentDefault, math.Ceil(heapHeadroom*100/float64(live)))))
 }
 
 // gcTuner raises GOGC while the node is busy. When the node becomes idle, it restores the default
 // and forces a collection to release memory.
-type heapKeeper struct {
-	read   func() (cycles, live uint64)
-	set    func(percent int)
-	settle func()
+type gcTuner struct {
+	read    func() (cycles, live uint64)
+	set     func(percent int)
+	collect func()
 
 	cycles uint64
 	last   time.Time // when a collection was last observed
-	roomy  bool
+	busy   bool
 }
 
 // startGCTuner runs a gcTuner until stop is called. It does nothing if the user has set GOGC.
-func keepHeap(ctx context.Context, c clock.Clock) (stop func()) {
+func startGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 	if os.Getenv("GOGC") != "" {
 		return func() {}
 	}
-	k := &heapKeeper{read: readHeap, set: func(p int) { debug.SetGCPercent(p) }, settle: runtime.GC}
+	k := &gcTuner{read: readHeap, set: func(p int) { debug.SetGCPercent(p) }, collect: runtime.GC}
 	ctx, cancel := context.WithCancel(ctx)
 	var done sync.WaitGroup
 	done.Go(func() {
@@ -67,18 +67,18 @@ func keepHeap(ctx context.Context, c clock.Clock) (stop func()) {
 	}
 }
 
-func (k *heapKeeper) tick(now time.Time) {
+func (k *gcTuner) tick(now time.Time) {
 	cycles, live := k.read()
 	seen := cycles - k.cycles
 	k.cycles = cycles
 	switch {
-	case seen > 1 || (k.roomy && seen > 0):
-		k.last, k.roomy = now, true
+	case seen > 1 || (k.busy && seen > 0):
+		k.last, k.busy = now, true
 		k.set(heapPercent(live))
-	case k.roomy && now.Sub(k.last) >= heapCalm:
-		k.roomy = false
+	case k.busy && now.Sub(k.last) >= heapIdleAfter:
+		k.busy = false
 		k.set(percentDefault)
-		k.settle()
+		k.collect()
 		k.cycles, _ = k.read()
 	}
 }

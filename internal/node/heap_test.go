@@ -16,21 +16,21 @@ func TestHeapPercent(t *testing.T) {
 		{"unknown heap size", 0, percentMax},
 		{"a few partitions", 12 << 20, 800},
 		{"tiny", 1, percentMax},
-		{"heap equals the headroom", heapRoom, percentDefault},
+		{"heap equals the headroom", heapHeadroom, percentDefault},
 		{"many partitions", 1 << 30, percentDefault},
 	} {
 		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, heapPercent(row.live)) })
 	}
 }
 
-func TestHeapKeeper(t *testing.T) {
+func TestGCTuner(t *testing.T) {
 	now := time.Unix(1000, 0)
 	var cycles uint64
 	var percents []int
 	settled := 0
-	k := &heapKeeper{
+	k := &gcTuner{
 		read: func() (uint64, uint64) { return cycles, 12 << 20 },
-		set:  func(p int) { percents = append(percents, p) }, settle: func() { settled++; cycles++ },
+		set:  func(p int) { percents = append(percents, p) }, collect: func() { settled++; cycles++ },
 	}
 	k.tick(now)
 	cycles++ // a single collection does not count as busy
@@ -39,7 +39,7 @@ func TestHeapKeeper(t *testing.T) {
 	cycles += 3
 	k.tick(now)
 	require.Equal(t, []int{800}, percents)
-	now = now.Add(heapCalm - 1)
+	now = now.Add(heapIdleAfter - 1)
 	k.tick(now)
 	require.Equal(t, []int{800}, percents)
 	now = now.Add(1)

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
+	"time"
 
 	"kagami/actors/controller"
 	"kagami/cluster/membership"
@@ -15,11 +17,11 @@ import (
 
 // Limits of one round of leader placement.
 const (
-	dutyMax  = 5000 // partitions changed
-	dutyBack = 50   // leaderships moved away from live nodes
+	placementChangesMax = 5000 // partitions changed
+	rebalanceMovesMax   = 50   // leaderships moved away from live nodes
 )
 
-func partitionsOf(img *metadata.Image) iter.Seq[messages.PartitionKey] {
+func allPartitions(img *metadata.Image) iter.Seq[messages.PartitionKey] {
 	return func(yield func(messages.PartitionKey) bool) {
 		for _, t := range img.Topics() {
 			for i := range t.Partitions {
@@ -33,27 +35,27 @@ func partitionsOf(img *metadata.Image) iter.Seq[messages.PartitionKey] {
 
 // reconcileLeaders returns the command that the controller should run to elect or rebalance
 // leaders, or nil if nothing needs to change.
-func (n *Node) duty(img *metadata.Image) messages.Command {
-	cmd := messages.PlaceLeaders{Live: n.staying(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.Alone(), Back: dutyBack, Max: dutyMax}
-	beats := map[messages.NodeID]membership.Beat{}
+func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
+	cmd := messages.PlaceLeaders{Live: n.activeNodes(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.Alone(), Back: rebalanceMovesMax, Max: placementChangesMax}
+	heartbeats := map[messages.NodeID]membership.Beat{}
 	for _, id := range cmd.Live {
 		if b, _, ok := n.members.Beat(id); ok {
-			beats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), journalShards, partitionsOf(img))
+			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), journalShards, allPartitions(img))
 		}
 	}
-	cmd.Lagging = n.ends.lagging(n.clock.Now(), beats)
-	for _, id := range n.ends.sets.unheard(img, beats) {
+	cmd.Lagging = n.progress.lagging(n.clock.Now(), heartbeats)
+	for _, id := range n.progress.assignments.staleNodes(img, heartbeats) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)
 		}
 	}
 	slices.Sort(cmd.Lagging)
 	seen := fmt.Sprint(img.Offset(), cmd.Live, cmd.Behind, cmd.Lagging)
-	if n.placed == seen {
+	if n.lastPlacement == seen {
 		return nil
 	}
 	if !controller.PlacementDue(img, cmd, n.cfg.NodeID, n.cfg.static) {
-		n.placed = seen
+		n.lastPlacement = seen
 		return nil
 	}
 	return cmd
@@ -62,20 +64,20 @@ func (n *Node) duty(img *metadata.Image) messages.Command {
 // assignmentTracker remembers the metadata offset at which replica assignments last changed. A
 // heartbeat from before that offset does not show whether the node's new replicas are complete
 // enough to lead.
-type replicaSets struct {
-	image *metadata.Image
-	at    int64
+type assignmentTracker struct {
+	image     *metadata.Image
+	changedAt int64
 }
 
 // staleNodes returns the nodes whose last heartbeat predates the latest assignment change.
-func (s *replicaSets) unheard(img *metadata.Image, beats map[messages.NodeID]membership.Beat) []messages.NodeID {
+func (s *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Beat) []messages.NodeID {
 	if s.image == nil || img != s.image && replicasDiffer(s.image, img) {
-		s.at = img.Offset()
+		s.changedAt = img.Offset()
 	}
 	s.image = img
 	var out []messages.NodeID
-	for id, b := range beats {
-		if opened, ok := replica.OpenedOf(b.Extension); ok && opened < s.at {
+	for id, b := range heartbeats {
+		if opened, ok := replica.OpenedOf(b.Extension); ok && opened < s.changedAt {
 			out = append(out, id)
 		}
 	}
@@ -100,4 +102,52 @@ func replicasDiffer(before, now *metadata.Image) bool {
 		}
 	}
 	return false
+}
+
+// leaderLagMax is how far a node may trail the journal and still be given leaderships. It spans
+// four heartbeats at the default interval.
+const leaderLagMax = time.Second
+
+// journalProgress keeps the last two samples of the journal shards' ends, as reported by
+// heartbeats.
+type journalProgress struct {
+	sampledAt        time.Time // time of the latest sample
+	previous, latest map[int32]uint64
+	assignments      assignmentTracker
+}
+
+// lagging returns the sorted IDs of the nodes that are still starting or trail the journal by more
+// than leaderLagMax.
+func (e *journalProgress) lagging(now time.Time, heartbeats map[messages.NodeID]membership.Beat) []messages.NodeID {
+	ends := shardEndsOf(heartbeats)
+	switch {
+	case e.latest == nil:
+		e.previous, e.latest, e.sampledAt = ends, ends, now
+	case now.Sub(e.sampledAt) >= leaderLagMax:
+		e.previous, e.latest, e.sampledAt = e.latest, ends, now
+	}
+	var out []messages.NodeID
+	for _, id := range slices.Sorted(maps.Keys(heartbeats)) {
+		b, reached := heartbeats[id], 0
+		for _, s := range b.Shards {
+			if s.Applied >= e.previous[s.Shard] {
+				reached++
+			}
+		}
+		if b.Starting || reached < len(ends) {
+			out = append(out, id)
+		}
+	}
+	return out
+}
+
+// shardEndsOf returns, for each shard, the highest sequence number that any node has applied.
+func shardEndsOf(heartbeats map[messages.NodeID]membership.Beat) map[int32]uint64 {
+	ends := map[int32]uint64{}
+	for _, b := range heartbeats {
+		for _, s := range b.Shards {
+			ends[s.Shard] = max(ends[s.Shard], s.Applied)
+		}
+	}
+	return ends
 }

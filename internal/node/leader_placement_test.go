@@ -17,23 +17,23 @@ import (
 
 func TestLaggingNodes(t *testing.T) {
 	at := time.Unix(1000, 0)
-	beat := func(a, b uint64) membership.Beat {
+	heartbeat := func(a, b uint64) membership.Beat {
 		return membership.Beat{Shards: []journal.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
 	}
-	var e shardEnds
+	var e journalProgress
 	for i, step := range []struct {
 		after    time.Duration
 		one, two membership.Beat
 		want     []messages.NodeID
 	}{
-		{0, beat(10, 10), beat(10, 10), nil},
-		{0, beat(10, 10), beat(10, 4), []messages.NodeID{2}},
-		{900 * time.Millisecond, beat(90, 90), beat(10, 10), nil},                      // compared with the first sample
-		{1000 * time.Millisecond, beat(100, 100), beat(50, 50), nil},                   // still compared with the first sample
-		{2100 * time.Millisecond, beat(200, 200), beat(50, 150), []messages.NodeID{2}}, // compared with 100, 100
-		{2200 * time.Millisecond, beat(200, 200), beat(199, 199), nil},
-		{2300 * time.Millisecond, beat(200, 200), membership.Beat{}, []messages.NodeID{2}}, // reports no shards yet
-		{2400 * time.Millisecond, beat(200, 200), membership.Beat{Starting: true, Shards: beat(200, 200).Shards}, []messages.NodeID{2}},
+		{0, heartbeat(10, 10), heartbeat(10, 10), nil},
+		{0, heartbeat(10, 10), heartbeat(10, 4), []messages.NodeID{2}},
+		{900 * time.Millisecond, heartbeat(90, 90), heartbeat(10, 10), nil},                      // compared with the first sample
+		{1000 * time.Millisecond, heartbeat(100, 100), heartbeat(50, 50), nil},                   // still compared with the first sample
+		{2100 * time.Millisecond, heartbeat(200, 200), heartbeat(50, 150), []messages.NodeID{2}}, // compared with 100, 100
+		{2200 * time.Millisecond, heartbeat(200, 200), heartbeat(199, 199), nil},
+		{2300 * time.Millisecond, heartbeat(200, 200), membership.Beat{}, []messages.NodeID{2}}, // reports no shards yet
+		{2400 * time.Millisecond, heartbeat(200, 200), membership.Beat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
 		if got := e.lagging(at.Add(step.after), map[messages.NodeID]membership.Beat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
 			t.Errorf("step %d: %v, want %v", i, got, step.want)
@@ -43,7 +43,7 @@ func TestLaggingNodes(t *testing.T) {
 
 // A node gets no leaderships until its heartbeat shows that it has opened its newly assigned
 // replicas.
-func TestReplicasUnheardOf(t *testing.T) {
+func TestHeartbeatOlderThanAssignmentIsStale(t *testing.T) {
 	part := func(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
 		return metadata.Partition{Leader: leader, Replicas: replicas, ISR: replicas}
 	}
@@ -61,20 +61,20 @@ func TestReplicasUnheardOf(t *testing.T) {
 		require.NoError(t, err)
 		return d.New
 	}
-	beat := func(opened int64) membership.Beat {
+	heartbeat := func(opened int64) membership.Beat {
 		return membership.Beat{Extension: replica.AppendOpened(nil, opened)}
 	}
-	var s replicaSets
+	var s assignmentTracker
 	first := image(part(1, 1))
 	at := first.Offset()
-	require.Equal(t, []messages.NodeID{2}, s.unheard(first, map[messages.NodeID]membership.Beat{1: beat(at), 2: beat(at - 1), 3: {}}), "the first image counts as a change")
+	require.Equal(t, []messages.NodeID{2}, s.staleNodes(first, map[messages.NodeID]membership.Beat{1: heartbeat(at), 2: heartbeat(at - 1), 3: {}}), "the first image counts as a change")
 	moved := image(part(1, 1), part(2, 2, 1))
 	more := moved.Offset()
 	require.Greater(t, more, at)
-	require.Equal(t, []messages.NodeID{2}, s.unheard(moved, map[messages.NodeID]membership.Beat{1: beat(more), 2: beat(more - 1)}))
-	require.Empty(t, s.unheard(moved, map[messages.NodeID]membership.Beat{1: beat(more + 5), 2: beat(more)}))
+	require.Equal(t, []messages.NodeID{2}, s.staleNodes(moved, map[messages.NodeID]membership.Beat{1: heartbeat(more), 2: heartbeat(more - 1)}))
+	require.Empty(t, s.staleNodes(moved, map[messages.NodeID]membership.Beat{1: heartbeat(more + 5), 2: heartbeat(more)}))
 	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // a new partition
-	require.Len(t, s.unheard(led, map[messages.NodeID]membership.Beat{1: beat(more), 2: beat(more)}), 2)
+	require.Len(t, s.staleNodes(led, map[messages.NodeID]membership.Beat{1: heartbeat(more), 2: heartbeat(more)}), 2)
 	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
 	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))
 }

@@ -24,19 +24,19 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
+func (s *Config) parseListeners(v config.Values, invalid func(key, reason string)) {
 	advertised := map[string]messages.Endpoint{}
 	for _, item := range messages.ParseList(v.String("advertised.listeners")) {
 		name, host, port, err := parseListener(item)
 		if err != nil {
-			fault("advertised.listeners", err.Error())
+			invalid("advertised.listeners", err.Error())
 			continue
 		}
-		if everyAddress(host) {
-			fault("advertised.listeners", fmt.Sprintf("%s has no host that clients can connect to", item))
+		if isWildcardHost(host) {
+			invalid("advertised.listeners", fmt.Sprintf("%s has no host that clients can connect to", item))
 		}
-		if _, twice := advertised[name]; twice {
-			fault("advertised.listeners", fmt.Sprintf("%s is listed twice", name))
+		if _, duplicate := advertised[name]; duplicate {
+			invalid("advertised.listeners", fmt.Sprintf("%s is listed twice", name))
 		}
 		advertised[name] = messages.Endpoint{Listener: name, Host: host, Port: port}
 	}
@@ -44,11 +44,11 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 	for _, item := range messages.ParseList(v.String("listeners")) {
 		name, host, port, err := parseListener(item)
 		if err != nil {
-			fault("listeners", err.Error())
+			invalid("listeners", err.Error())
 			continue
 		}
 		if seen[name] {
-			fault("listeners", fmt.Sprintf("%s is listed twice", name))
+			invalid("listeners", fmt.Sprintf("%s is listed twice", name))
 		}
 		seen[name] = true
 		protocol := name
@@ -61,8 +61,8 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 		ep, ok := advertised[name]
 		if !ok {
 			ep = messages.Endpoint{Listener: name, Host: host, Port: port}
-			if everyAddress(host) {
-				fault("advertised.listeners", fmt.Sprintf("listener %s binds to all interfaces: set advertised.listeners to an address that clients can reach", name))
+			if isWildcardHost(host) {
+				invalid("advertised.listeners", fmt.Sprintf("listener %s binds to all interfaces: set advertised.listeners to an address that clients can reach", name))
 			}
 		}
 		ep.Protocol = protocol
@@ -70,21 +70,21 @@ func (s *Config) parseListeners(v config.Values, fault func(key, why string)) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(advertised)) {
 		if !seen[name] {
-			fault("advertised.listeners", fmt.Sprintf("there is no listener %s", name))
+			invalid("advertised.listeners", fmt.Sprintf("there is no listener %s", name))
 		}
 	}
 	if len(s.listeners) == 0 {
-		fault("listeners", "want at least one, e.g. PLAINTEXT://localhost:9094")
+		invalid("listeners", "want at least one, e.g. PLAINTEXT://localhost:9094")
 	}
 	for _, key := range []string{config.InterBrokerListenerName, "mirror.admin.listener.name"} {
 		if name := v.String(key); name != "" && !seen[strings.ToUpper(name)] {
-			fault(key, "there is no listener of that name")
+			invalid(key, "there is no listener of that name")
 		}
 	}
 }
 
 // isWildcardHost reports whether host binds to all interfaces, like "", 0.0.0.0 or ::.
-func everyAddress(host string) bool {
+func isWildcardHost(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
@@ -107,7 +107,7 @@ func parseListener(item string) (name, host string, port int32, err error) {
 }
 
 // listenerSecurity builds the TLS and SASL configuration of Kafka listeners.
-type secured struct {
+type listenerSecurity struct {
 	static map[string]string
 	image  func() *metadata.Image
 	now    func() time.Time
@@ -118,34 +118,34 @@ type secured struct {
 
 // secure returns a copy of listeners with TLS and SASL configured. The error names every
 // misconfigured listener.
-func (x secured) secure(listeners []broker.Listener) ([]broker.Listener, error) {
+func (x listenerSecurity) secure(listeners []broker.Listener) ([]broker.Listener, error) {
 	var errs []error
 	out := slices.Clone(listeners)
 	for i := range out {
-		if err := x.one(&out[i]); err != nil {
+		if err := x.configure(&out[i]); err != nil {
 			errs = append(errs, fmt.Errorf("%w: listener %s (%s): %w", ErrConfigValue, out[i].Name, out[i].Protocol, err))
 		}
 	}
 	return out, errors.Join(errs...)
 }
 
-func (x secured) one(l *broker.Listener) error {
-	own := config.ListenerValues(l.Name, x.static)
+func (x listenerSecurity) configure(l *broker.Listener) error {
+	scoped := config.ListenerValues(l.Name, x.static)
 	switch l.Protocol {
 	case broker.ProtocolPlaintext:
 		return nil
 	case broker.ProtocolSSL:
-		return x.tls(l, own.Of(""))
+		return x.tls(l, scoped.Of(""))
 	case broker.ProtocolSASLPlaintext:
-		return x.sasl(l, own)
+		return x.sasl(l, scoped)
 	case broker.ProtocolSASLSSL:
-		return errors.Join(x.tls(l, own.Of("")), x.sasl(l, own))
+		return errors.Join(x.tls(l, scoped.Of("")), x.sasl(l, scoped))
 	default:
 		return fmt.Errorf("the security protocol is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL: set it in listener.security.protocol.map")
 	}
 }
 
-func (x secured) tls(l *broker.Listener, v config.Values) error {
+func (x listenerSecurity) tls(l *broker.Listener, v config.Values) error {
 	rules, err := certs.ParseRules(v.String(config.SSLPrincipalRules))
 	if err != nil {
 		return err
@@ -177,8 +177,8 @@ func tlsSettings(v config.Values) certs.Settings {
 	}
 }
 
-func (x secured) sasl(l *broker.Listener, own config.Listener) error {
-	v := own.Of("")
+func (x listenerSecurity) sasl(l *broker.Listener, scoped config.Listener) error {
+	v := scoped.Of("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
 		return fmt.Errorf("%s isn't set: specify at least one of %s", config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
@@ -186,18 +186,18 @@ func (x secured) sasl(l *broker.Listener, own config.Listener) error {
 	l.SASL = &broker.SASL{ReceiveBytesMax: v.Int(config.SASLMaxReceive), FailureDelay: time.Duration(v.Int64(config.SASLFailureDelay)) * time.Millisecond}
 	var errs []error
 	for _, name := range names {
-		of := own.Of(name)
-		m, err := x.mechanism(name, of)
+		values := scoped.Of(name)
+		m, err := x.mechanism(name, values)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 			continue
 		}
-		l.SASL.Mechanisms = append(l.SASL.Mechanisms, broker.Mechanism{Mechanism: m, MaxReauth: time.Duration(of.Int64(config.SASLMaxReauth)) * time.Millisecond})
+		l.SASL.Mechanisms = append(l.SASL.Mechanisms, broker.Mechanism{Mechanism: m, MaxReauth: time.Duration(values.Int64(config.SASLMaxReauth)) * time.Millisecond})
 	}
 	return errors.Join(errs...)
 }
 
-func (x secured) mechanism(name string, v config.Values) (sasl.Mechanism, error) {
+func (x listenerSecurity) mechanism(name string, v config.Values) (sasl.Mechanism, error) {
 	switch name {
 	case sasl.Plain:
 		users, err := plainUsers(v.String(config.SASLJAAS))
@@ -223,9 +223,9 @@ type scramUsers struct {
 	secrets   *secrets.Ring
 	log       *zap.Logger
 
-	mu  sync.Mutex
-	of  *metadata.Image // the image that the cached credentials were read from
-	all []messages.ScramCredential
+	mu          sync.Mutex
+	cachedImage *metadata.Image // the image that the cached credentials were read from
+	cached      []messages.ScramCredential
 }
 
 // Credential returns a user's decrypted credential, or false if it is missing or unreadable.
@@ -247,22 +247,22 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 	img := u.image()
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.of != img {
-		u.of, u.all = img, nil
+	if u.cachedImage != img {
+		u.cachedImage, u.cached = img, nil
 		for _, user := range img.ScramUsers() {
 			c, ok := img.ScramCredential(user)
 			if !ok || user.Mechanism != u.mechanism {
 				continue
 			}
 			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil { // Credential logs the error
-				u.all = append(u.all, c)
+				u.cached = append(u.cached, c)
 			}
 		}
 	}
-	return u.all
+	return u.cached
 }
 
-func (x secured) oauth(v config.Values) (sasl.Mechanism, error) {
+func (x listenerSecurity) oauth(v config.Values) (sasl.Mechanism, error) {
 	if v.String(config.OAuthJWKS) == "" {
 		return nil, fmt.Errorf("%s isn't set: it must point to the token signing keys", config.OAuthJWKS)
 	}

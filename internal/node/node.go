@@ -7,7 +7,7 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"runtime/debug"
-	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -17,9 +17,7 @@ import (
 	"kagami/actors/cleaner"
 	"kagami/actors/controller"
 	"kagami/actors/group"
-	"kagami/actors/mirror"
 	"kagami/actors/mirroring"
-	"kagami/actors/partition"
 	"kagami/actors/share"
 	"kagami/actors/txn"
 	"kagami/admin"
@@ -37,11 +35,10 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// CloseTimeout is how long a node lets clients and appends finish when it stops.
+// CloseTimeout is how long a stopping node should be given to finish requests and appends.
 const CloseTimeout = 8 * time.Second
 
-// Node is all the parts of a running node. They are started in the order of the
-// fields and stopped the other way round.
+// Node is a running Kagami node. It owns all its components.
 type Node struct {
 	cfg       Config
 	log       *zap.Logger
@@ -50,55 +47,56 @@ type Node struct {
 	clusterID string
 	formed    membership.Formation // zero in a single-node cluster
 
-	natsServer   *bus.Server      // nil in a single-node cluster
-	streams      *stream.Streams  // nil in a single-node cluster
-	journal      *replica.Journal // nil in a single-node cluster
-	manager      *persistence.Manager
-	checkpoints  *replica.Checkpoints
-	quarantine   *quarantine.Store
-	metaReplica  *replica.Replica
-	store        *metadata.Store
-	bus          *bus.Bus
-	members      *membership.Membership
-	replicas     *replica.Replicas
-	system       *actors.System
-	controller   *controller.Controller
-	mirroring    *mirroring.Node
-	groups       *group.Coordinator
-	groupsNow    atomic.Pointer[group.Coordinator] // for queries that arrive during startup
-	shares       *share.Coordinator
-	sharesNow    atomic.Pointer[share.Coordinator]
-	markers      *txn.MarkerWriter
-	txns         *txn.Coordinator
-	cleaner      *cleaner.Cleaner
-	rpc          *bus.ActorRPC
-	broker       *broker.Server
-	admin        *admin.Server
-	adminExpires atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
+	natsServer    *bus.Server      // nil in a single-node cluster
+	streams       *stream.Streams  // nil in a single-node cluster
+	journal       *replica.Journal // nil in a single-node cluster
+	manager       *persistence.Manager
+	checkpoints   *replica.Checkpoints
+	quarantine    *quarantine.Store
+	metaReplica   *replica.Replica
+	store         *metadata.Store
+	bus           *bus.Bus
+	members       *membership.Membership
+	replicas      *replica.Replicas
+	system        *actors.System
+	controller    *controller.Controller
+	mirroring     *mirroring.Node
+	groups        *group.Coordinator
+	startedGroups atomic.Pointer[group.Coordinator] // for queries that arrive during startup
+	shares        *share.Coordinator
+	startedShares atomic.Pointer[share.Coordinator]
+	markers       *txn.MarkerWriter
+	txns          *txn.Coordinator
+	cleaner       *cleaner.Cleaner
+	rpc           *bus.ActorRPC
+	broker        *broker.Server
+	admin         *admin.Server
+	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
 
 	// startedStore publishes store to goroutines that start before it is open.
-	opened atomic.Pointer[metadata.Store]
+	startedStore atomic.Pointer[metadata.Store]
 	// lastPlacement identifies the last input for which no leader had to move. Only
 	// reconcileLeaders uses it.
-	placed string
+	lastPlacement string
 	// progress is used only by reconcileLeaders.
-	ends shardEnds
-	lag  replicaLag
+	progress journalProgress
+	lag      replicaLag
 
 	// failed receives the first fatal error of a component.
-	ended chan error
+	failed chan error
 	// closers stop the started components. Close runs them in reverse order.
-	undo []func(ctx context.Context) error
+	closers []func(ctx context.Context) error
 }
 
-// Start starts everything; on an error what was started is stopped again.
+// Start starts a node and returns once it serves clients. In a multi-node cluster that requires a
+// quorum. Operators can change level at run time. On error, Start stops whatever it has started.
 func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel) (*Node, error) {
-	n := &Node{cfg: s, log: log, level: level, clock: clock.Wall{}, ended: make(chan error, 1)}
+	n := &Node{cfg: s, log: log, level: level, clock: clock.Wall{}, failed: make(chan error, 1)}
 	for _, key := range s.unknown {
 		log.Warn("config key is not known and has no effect", zap.String("key", key))
 	}
-	stopHeap := keepHeap(ctx, n.clock)
-	n.defers(func(context.Context) error {
+	stopHeap := startGCTuner(ctx, n.clock)
+	n.onClose(func(context.Context) error {
 		stopHeap()
 		return nil
 	})
@@ -121,7 +119,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel
 		{"watch secrets", n.watchSecrets},
 		{"serve clients", n.serve},
 		{"serve admin requests", n.serveAdmin},
-		{"announce readiness", n.beReady},
+		{"announce readiness", n.announceReady},
 	} {
 		if err := step.run(ctx); err != nil {
 			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), CloseTimeout)
@@ -139,24 +137,36 @@ func (n *Node) ClusterID() string { return n.clusterID }
 func (n *Node) Addr(listener string) string { return n.broker.Addr(listener).String() }
 
 // Failed delivers the first fatal error of a component. The receiver must then call Close.
-func (n *Node) Failed() <-chan error { return n.ended }
+func (n *Node) Failed() <-chan error { return n.failed }
 
 // fail reports a fatal error of a component through Failed. It never blocks.
-func (n *Node) end(err error) {
+func (n *Node) fail(err error) {
 	select {
-	case n.ended <- err:
+	case n.failed <- err:
 	default: // an earlier error is already pending
 	}
 }
 
-func (n *Node) defers(f func(ctx context.Context) error) { n.undo = append(n.undo, f) }
+// background runs f in a goroutine. Close cancels its context and waits for it.
+func (n *Node) background(ctx context.Context, f func(context.Context)) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var wg sync.WaitGroup
+	wg.Go(func() { f(ctx) })
+	n.onStop(func() { cancel(); wg.Wait() })
+}
 
-// Close stops every part and reports all faults. It may be called twice.
+// onStop is onClose for a function that cannot fail.
+func (n *Node) onStop(f func()) { n.onClose(func(context.Context) error { f(); return nil }) }
+
+func (n *Node) onClose(f func(ctx context.Context) error) { n.closers = append(n.closers, f) }
+
+// Close stops the components in reverse order and returns all their errors. It may be called
+// twice, but not concurrently.
 func (n *Node) Close(ctx context.Context) error {
 	var errs []error
-	for len(n.undo) > 0 {
-		last := n.undo[len(n.undo)-1]
-		n.undo = n.undo[:len(n.undo)-1]
+	for len(n.closers) > 0 {
+		last := n.closers[len(n.closers)-1]
+		n.closers = n.closers[:len(n.closers)-1]
 		errs = append(errs, last(ctx))
 	}
 	return errors.Join(errs...)
@@ -171,12 +181,12 @@ func (n *Node) openData(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.manager.Close() })
+	n.onClose(func(context.Context) error { return n.manager.Close() })
 	n.checkpoints, err = replica.OpenCheckpoints(persistence.OSFS{}, n.cfg.DataDir, n.log)
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.checkpoints.Close() })
+	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
 	n.quarantine, err = quarantine.Open(quarantine.Options{
 		FS: persistence.OSFS{}, DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
 		Disk: func() (int64, int64) { return diskBytes(n.cfg.DataDir) },
@@ -194,21 +204,21 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.metaReplica.Close() })
+	n.onClose(func(context.Context) error { return n.metaReplica.Close() })
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	n.store, err = metadata.Open(ctx, metadata.Options{
-		Journal: n.metaReplica, Source: n.metaReplica, Dir: dir, Missed: n.missed(dir),
+		Journal: n.metaReplica, Source: n.metaReplica, Dir: dir, Missed: n.snapshotFetcher(dir),
 		Now: func() int64 { return n.clock.Now().UnixMilli() }, Logger: n.log.Named("metadata"), SnapshotBytes: n.cfg.snapshotBytes,
 		SecretsKey: n.cfg.secrets.Primary(),
 		Failed: func(err error) {
-			n.end(fmt.Errorf("apply the metadata log: %w", err))
+			n.fail(fmt.Errorf("apply the metadata log: %w", err))
 		},
 	})
 	if err != nil {
 		return err
 	}
-	n.opened.Store(n.store)
-	n.defers(func(context.Context) error { return n.store.Close() })
+	n.startedStore.Store(n.store)
+	n.onClose(func(context.Context) error { return n.store.Close() })
 	return n.checkSecrets()
 }
 
@@ -218,7 +228,7 @@ func (n *Node) openBus(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.bus.Close() })
+	n.onClose(func(context.Context) error { return n.bus.Close() })
 	return n.openMembership(ctx)
 }
 
@@ -227,32 +237,32 @@ func (n *Node) startReplicas(ctx context.Context) error {
 		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Journal: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
 		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Clock: n.clock, Logger: n.log,
 	})
-	n.defers(func(context.Context) error { return n.replicas.Close() })
+	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
-		n.defers(func(context.Context) error { n.journal.Close(); return nil }) // must close before the replicas
+		n.onStop(n.journal.Close) // must close before the replicas
 	}
 	cancel := n.store.Subscribe(n.replicas.Apply)
-	n.defers(func(context.Context) error { cancel(); return nil })
+	n.onStop(cancel)
 	return nil
 }
 
 func (n *Node) startController(ctx context.Context) error {
 	n.system = actors.NewSystem(n.log)
-	n.defers(func(context.Context) error { n.system.Shutdown(); return nil })
+	n.onStop(n.system.Shutdown)
 	var err error
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
 		Node: n.cfg.NodeID, ClusterID: n.clusterID, Store: n.store, Claim: n.metaReplica.Claim,
-		Live: n.staying, Static: n.cfg.static, Secrets: n.cfg.secrets, Others: n.others(), Clock: n.clock, Logger: n.log,
+		Live: n.activeNodes, Static: n.cfg.static, Secrets: n.cfg.secrets, Others: n.controllerPeers(), Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { return n.controller.Close() })
+	n.onClose(func(context.Context) error { return n.controller.Close() })
 	stop, err := n.controller.ServeBumps(n.bus, n.bus.ControllerBump(n.cfg.NodeID))
 	if err != nil {
 		return err
 	}
-	n.defers(func(context.Context) error { stop(); return nil })
+	n.onStop(stop)
 	if n.journal != nil {
 		return n.waitController(ctx)
 	}
@@ -269,11 +279,11 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	n.mirroring = mirroring.NewNode(ctx, mirroring.Config{
 		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.resources.diskParallel(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.resources.bufferBytes()), Random: rand.Float64, Report: n.report(), Clock: n.clock, Log: n.log,
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.resources.bufferBytes()), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	})
-	n.defers(func(context.Context) error { return n.mirroring.Close() })
+	n.onClose(func(context.Context) error { return n.mirroring.Close() })
 	n.rpc = bus.NewActorRPC(n.bus)
-	n.defers(func(context.Context) error { n.rpc.Close(); return nil })
+	n.onStop(n.rpc.Close)
 	return n.rpc.RegisterActorHandler(n.handleQuery)
 }
 
@@ -293,7 +303,7 @@ func (n *Node) bind(ctx context.Context) error {
 		RequestBytesQueued: v.Int(config.QueuedRequestBytes), AnswerBytesQueued: v.Int(config.QueuedAnswerBytes),
 		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
-		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.shown, InSync: n.inSync(),
+		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSync(),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
 		LogLevel:    &n.level, LogDir: n.logDir,
 	}, n.brokerDeps(), n.clock, n.log)
@@ -303,7 +313,7 @@ func (n *Node) bind(ctx context.Context) error {
 	if err := n.broker.Listen(ctx); err != nil {
 		return err
 	}
-	n.defers(n.broker.Close)
+	n.onClose(n.broker.Close)
 	endpoints := make([]messages.Endpoint, 0, len(n.cfg.Advertised))
 	for _, ep := range n.cfg.Advertised {
 		if ep.Port == 0 {
@@ -313,7 +323,7 @@ func (n *Node) bind(ctx context.Context) error {
 		}
 		endpoints = append(endpoints, ep)
 	}
-	if err := n.refuseLeftovers(); err != nil {
+	if err := n.rejectStaleData(); err != nil {
 		return err
 	}
 	if err := n.checkSecrets(); err != nil {
@@ -339,7 +349,7 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for {
-		out := n.controller.Submit(ctx, n.self("register"), messages.RegisterNode{Node: self})
+		out := n.controller.Submit(ctx, n.requester("register"), messages.RegisterNode{Node: self})
 		err := errors.Join(out.Err, itemErrors(out.Items))
 		switch {
 		case err == nil:
@@ -383,11 +393,11 @@ func (n *Node) serve(ctx context.Context) error {
 			err = nil // Close was called before Serve started
 		}
 		if err != nil && serving.Err() == nil {
-			n.ended <- fmt.Errorf("serve clients: %w", err)
+			n.failed <- fmt.Errorf("serve clients: %w", err)
 		}
 		served <- err
 	}()
-	n.defers(func(ctx context.Context) error {
+	n.onClose(func(ctx context.Context) error {
 		err := n.broker.Close(ctx)
 		stop()
 		return errors.Join(err, <-served)
@@ -395,75 +405,8 @@ func (n *Node) serve(ctx context.Context) error {
 	return nil
 }
 
-// sample collects the current values of the node's metrics.
-func (n *Node) sample() admin.Sample {
-	s := admin.Sample{
-		States: map[messages.State]int{}, RefreshErrors: n.mirroring.Mirrors.RefreshErrors(), Groups: n.groupSample(),
-		ConfigErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncTopicConfigs), GroupErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncGroups),
-		ShareErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncShareGroups), ACLErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncACLs),
-	}
-	s.OffsetSyncAges = n.mirroring.Mirrors.OffsetSyncAges()
-	n.sampleTraffic(&s)
-	n.sampleTxns(&s)
-	n.sampleLogins(&s)
-	n.sampleSecrets(&s)
-	s.Quarantine = admin.QuarantineSample{ByReason: n.quarantine.Stats(), EarlyRemovals: n.replicas.EarlyRemovals()}
-	c := n.cleaner.Counts()
-	s.Cleaner = admin.CleanerSample(c)
-	if c.LastMillis > 0 {
-		s.SinceCleaner = n.clock.Now().Sub(time.UnixMilli(c.LastMillis))
-	}
-	for _, m := range n.store.Image().Mirrors() {
-		s.Fetchers += len(n.mirroring.Mirrors.Fetchers(m.Name))
-	}
-	for mirror, h := range n.mirroring.MirrorHealth() {
-		s.Health = append(s.Health, admin.HealthSample{Mirror: mirror, Active: h.Current+h.Unknown > 0, SourceUp: h.SourceUp, RPO: h.RPO, Stalled: h.Stalled})
-	}
-	n.mirroring.Partitions.Range(func(h *partition.Handle) bool {
-		state := h.Status().State
-		s.States[state]++
-		if state == messages.StateMirroring {
-			s.Partitions = append(s.Partitions, admin.PartitionSample{
-				Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: strconv.Itoa(int(h.TopicPartition.Partition)),
-				Lag: h.Health(n.clock.Now()).Lag, Bytes: h.Lag().Snapshot().Bytes,
-			})
-		}
-		return true
-	})
-	return s
-}
-
-func (n *Node) sampleTraffic(s *admin.Sample) {
-	fetches, clients := n.mirroring.Fetches(), n.broker.Traffic()
-	s.Version, s.DeadFetchers = Version(), fetches.Dead()
-	for _, w := range fetches.Workers() {
-		s.Workers = append(s.Workers, admin.WorkerSample(w))
-	}
-	s.Traffic = admin.TrafficSample{
-		BytesIn: clients.BytesIn, MessagesIn: clients.MessagesIn, BytesOut: clients.BytesOut, MirroredBytesIn: fetches.Bytes(),
-		Produce: clients.Produce, Fetch: clients.Fetch, FailedProduce: clients.FailedProduce, FailedFetch: clients.FailedFetch,
-	}
-}
-
-// sampleAuthentication adds authentication counts and certificate expiry times.
-func (n *Node) sampleLogins(s *admin.Sample) {
-	count := func(c broker.LoginCount) admin.LoginCount { return admin.LoginCount(c) }
-	for _, l := range n.broker.Logins() {
-		s.Logins = append(s.Logins, admin.LoginSample{
-			Listener: l.Listener, Successful: count(l.Successful), Failed: count(l.Failed), Reauthenticated: count(l.Reauthenticated), FailedReauths: count(l.FailedReauths),
-			ExpiredKilled: l.ExpiredKilled, HandshakeFailures: l.HandshakeFailures,
-		})
-		if !l.Expires.IsZero() {
-			s.Certificates = append(s.Certificates, admin.CertificateSample{Listener: l.Listener, Expires: l.Expires})
-		}
-	}
-	if expires := n.adminExpires.Load(); expires != nil && *expires != nil {
-		s.Certificates = append(s.Certificates, admin.CertificateSample{Listener: "admin", Expires: (*expires)()})
-	}
-}
-
 // requester identifies this node as the sender of a controller command.
-func (n *Node) self(request string) messages.Requester {
+func (n *Node) requester(request string) messages.Requester {
 	return messages.Requester{Principal: fmt.Sprintf("User:node-%d", n.cfg.NodeID), ClientID: "kagami", RequestID: request}
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kagami/actors"
+	"kagami/cluster/bus"
 	"kagami/cluster/journal"
 	"kagami/cluster/replica"
 	"kagami/internal/config"
@@ -108,18 +109,18 @@ func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
 		}
 	}
 	q.onNodes(ctx, slices.Collect(maps.Keys(byLeader)), func(ctx context.Context, node messages.NodeID) {
-		of := byLeader[node]
-		err := q.pages(ctx, node, &pb.PartitionListQuery{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Limit: int32(limit)}, func(s *pb.PartitionState) {
+		pending := byLeader[node]
+		err := q.listPartitions(ctx, node, &pb.PartitionListQuery{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Limit: int32(limit)}, func(s *pb.PartitionState) {
 			tp := messages.TopicPartition{Topic: s.GetTopic(), Partition: s.GetPartition()}
-			if r := of[tp]; r != nil {
+			if r := pending[tp]; r != nil {
 				r.fill(s, nil)
-				delete(of, tp)
+				delete(pending, tp)
 			}
 		})
 		if err == nil {
 			err = fmt.Errorf("node %d does not currently lead the partition: %w", node, messages.ErrNotLeader)
 		}
-		for _, r := range of {
+		for _, r := range pending {
 			r.fill(nil, err)
 		}
 	})
@@ -128,27 +129,27 @@ func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
 
 // nodeQueryTimeout bounds the wait for one node. It is shorter than the admin server's query
 // timeout, so that partial results can be returned.
-const nodeAnswerLimit = 3 * time.Second
+const nodeQueryTimeout = 3 * time.Second
 
 var errNodeDead = errors.New("the node is dead")
 
 // onNodes calls f concurrently for each node and waits for all calls.
 func (q queries) onNodes(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
-	ctx, cancel := context.WithTimeoutCause(ctx, nodeAnswerLimit, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, nodeQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, node := range nodes {
-		asking.Go(func() { f(ctx, node) })
+		wg.Go(func() { f(ctx, node) })
 	}
-	asking.Wait()
+	wg.Wait()
 }
 
 // queryNode sends a query to a node's root actor. It fails immediately if the node is dead.
-func (q queries) ask(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
-	return q.askActor(ctx, node, actors.NodeActor, query)
+func (q queries) queryNode(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
+	return q.queryActor(ctx, node, actors.NodeActor, query)
 }
 
-func (q queries) askActor(ctx context.Context, node messages.NodeID, actor string, query *pb.Query) (*pb.QueryResult, error) {
+func (q queries) queryActor(ctx context.Context, node messages.NodeID, actor string, query *pb.Query) (*pb.QueryResult, error) {
 	if node != q.n.cfg.NodeID && !q.n.members.IsLive(node) {
 		return nil, fmt.Errorf("node %d: %w", node, errNodeDead)
 	}
@@ -158,13 +159,13 @@ func (q queries) askActor(ctx context.Context, node messages.NodeID, actor strin
 // listPartitions calls f for each partition that a node leads, fetching them page by page. With a
 // limit, one page is enough: the first N partitions of the cluster are among the first N of their
 // nodes.
-func (q queries) pages(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
+func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
 	for {
 		var list *pb.PartitionList
 		if node == q.n.cfg.NodeID {
 			list = q.n.mirroring.PartitionList(query) // avoids encoding megabytes for a local call
 		} else {
-			res, err := q.ask(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
+			res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
 			if err != nil {
 				return err
 			}
@@ -214,13 +215,13 @@ func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
 	}
 	var mu sync.Mutex
 	parts := map[string]map[messages.NodeID]*pb.MirrorSummary{}
-	silent := map[messages.NodeID]error{}
+	unreachable := map[messages.NodeID]error{}
 	q.onNodes(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
-		res, err := q.ask(ctx, node, &pb.Query{Query: &pb.Query_MirrorList{MirrorList: &pb.MirrorListQuery{Mirror: want}}})
+		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_MirrorList{MirrorList: &pb.MirrorListQuery{Mirror: want}}})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
-			silent[node] = err
+			unreachable[node] = err
 		}
 		for _, s := range res.GetMirrorList().GetMirrors() {
 			if parts[s.GetMirror()] == nil {
@@ -231,7 +232,7 @@ func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
 	})
 	for _, m := range image.Mirrors() {
 		if want == "" || want == m.Name {
-			rows = append(rows, mirrorRow(image, m, parts[m.Name], silent))
+			rows = append(rows, mirrorRow(image, m, parts[m.Name], unreachable))
 		}
 	}
 	return rows, nil
@@ -239,7 +240,7 @@ func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
 
 // mirrorRow merges the nodes' summaries of a mirror. The status of the source comes from the
 // coordinator's node.
-func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, silent map[messages.NodeID]error) row {
+func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.NodeID]*pb.MirrorSummary, unreachable map[messages.NodeID]error) row {
 	coordinator, shard := coordinatorOf(image, m.Name)
 	states := map[string]int32{}
 	r := row{
@@ -251,7 +252,7 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 		topics++
 		for _, p := range t.Partitions {
 			partitions++
-			if silent[p.Leader] != nil {
+			if unreachable[p.Leader] != nil {
 				states["-"]++
 			}
 		}
@@ -270,11 +271,11 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 	}
 	r["topics"], r["partitions"], r["failed"] = topics, partitions, states[messages.StateFailed.String()]
 	r.fillHealth(image.TopicsOfMirror(m.Name), parts)
-	if err := silent[coordinator]; err != nil {
+	if err := unreachable[coordinator]; err != nil {
 		r["error"] = err.Error()
 	}
-	if len(silent) > 0 {
-		r["silent"] = slices.Sorted(maps.Keys(silent))
+	if len(unreachable) > 0 {
+		r["silent"] = slices.Sorted(maps.Keys(unreachable))
 	}
 	return r
 }
@@ -375,7 +376,7 @@ func (q queries) nodes() any {
 	return rows
 }
 
-func ofMirror(image *metadata.Image, actor, mirror string) bool {
+func actorBelongsToMirror(image *metadata.Image, actor, mirror string) bool {
 	kind, rest, _ := strings.Cut(actor, "/")
 	switch kind {
 	case "mirror":
@@ -395,7 +396,7 @@ func (q queries) actors(ctx context.Context, args url.Values) (any, error) {
 	rows := []row{}
 	var mu sync.Mutex
 	q.onNodes(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
-		res, err := q.ask(ctx, node, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: args.Get("prefix")}}})
+		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: args.Get("prefix")}}})
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
@@ -414,7 +415,68 @@ func (q queries) actors(ctx context.Context, args url.Values) (any, error) {
 	})
 	if m := args.Get("mirror"); m != "" {
 		image := q.n.store.Image()
-		rows = slices.DeleteFunc(rows, func(r row) bool { return r["kind"] != "-" && !ofMirror(image, fmt.Sprint(r["actor"]), m) })
+		rows = slices.DeleteFunc(rows, func(r row) bool { return r["kind"] != "-" && !actorBelongsToMirror(image, fmt.Sprint(r["actor"]), m) })
 	}
 	return rows, nil
+}
+
+// handleQuery routes a query from the bus to the named local actor.
+func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
+	switch name {
+	case actors.GroupsActor:
+		if groups := n.startedGroups.Load(); groups != nil {
+			return groups.HandleQuery(ctx, msg)
+		}
+	case actors.SharesActor:
+		if shares := n.startedShares.Load(); shares != nil {
+			return shares.HandleQuery(ctx, msg)
+		}
+	default:
+		return n.mirroring.HandleQuery(ctx, name, msg)
+	}
+	return nil, fmt.Errorf("%w: %q isn't started yet", bus.ErrNotReady, name)
+}
+
+// groups lists the groups of all nodes, or only the one named in args.
+func (q queries) groups(ctx context.Context, args url.Values) (any, error) {
+	rows := []row{}
+	var mu sync.Mutex
+	q.onNodes(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+		res, err := q.queryActor(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupList{GroupList: &pb.GroupListQuery{Group: args.Get("group")}}})
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			rows = append(rows, row{"group": "-", "node": node, "state": "-", "error": err.Error(), "unreachable": true})
+		}
+		for _, g := range res.GetGroupList().GetGroups() {
+			rows = append(rows, row{
+				"group": g.GetGroup(), "node": node, "type": g.GetType(), "state": g.GetState(), "protocolType": g.GetProtocolType(),
+				"members": g.GetMembers(), "offsets": g.GetOffsets(), "epoch": g.GetEpoch(), "shard": g.GetShard(),
+			})
+		}
+	})
+	slices.SortFunc(rows, func(a, b row) int {
+		return cmp.Or(strings.Compare(fmt.Sprint(a["group"]), fmt.Sprint(b["group"])), strings.Compare(fmt.Sprint(a["node"]), fmt.Sprint(b["node"])))
+	})
+	return rows, nil
+}
+
+// journal returns this node's view of each journal shard. A single-node cluster has no shards.
+func (q queries) journal(ctx context.Context) []row {
+	rows := []row{}
+	if q.n.journal == nil {
+		return rows
+	}
+	for _, s := range q.n.journal.States(ctx) {
+		r := row{"shard": s.Name, "node": q.n.cfg.NodeID, "applied": s.Applied, "needs": s.Stable, "isolated": s.Isolated}
+		rows = append(rows, r)
+		if s.Err != nil {
+			r["streamLeader"], r["error"] = messages.NoNode, s.Err.Error()
+			continue
+		}
+		r["streamLeader"], r["first"], r["last"], r["bytes"] = s.Leader, s.First, s.Last, s.Bytes
+		r["behind"] = max(s.Last, s.Applied) - s.Applied
+		r["current"], r["copies"] = s.Current, s.Replicas
+	}
+	return rows
 }

@@ -10,23 +10,23 @@ import (
 
 // replicaReporter returns a function that derives a replica's status from its node's last
 // heartbeat. It returns nil in a single-node cluster.
-func (n *Node) report() func(messages.NodeID, messages.PartitionKey, int64) partition.ReplicaReport {
+func (n *Node) replicaReporter() func(messages.NodeID, messages.PartitionKey, int64) partition.ReplicaReport {
 	if n.journal == nil {
 		return nil
 	}
 	return func(id messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport {
-		beat, _, ok := n.members.Beat(id)
+		heartbeat, _, ok := n.members.Beat(id)
 		if !ok {
 			return partition.ReplicaReport{}
 		}
-		return reportOf(beat, n.members.IsLive(id), key, position)
+		return reportFromHeartbeat(heartbeat, n.members.IsLive(id), key, position)
 	}
 }
 
-func reportOf(beat membership.Beat, live bool, key messages.PartitionKey, position int64) partition.ReplicaReport {
-	r := partition.ReplicaReport{Live: live, Behind: replica.NewBehindSet(beat.Extension, journalShards).Has(key)}
+func reportFromHeartbeat(heartbeat membership.Beat, live bool, key messages.PartitionKey, position int64) partition.ReplicaReport {
+	r := partition.ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension, journalShards).Has(key)}
 	shard := journal.ShardOf(key, journalShards)
-	for _, s := range beat.Shards {
+	for _, s := range heartbeat.Shards {
 		if s.Shard == shard {
 			r.There = s.Applied >= journal.SequenceOf(position)
 		}
@@ -42,14 +42,14 @@ func (n *Node) inSync() func() func(messages.NodeID, messages.PartitionKey) bool
 		return nil
 	}
 	return func() func(messages.NodeID, messages.PartitionKey) bool {
-		live, beats := map[messages.NodeID]replica.BehindSet{}, map[messages.NodeID]membership.Beat{}
+		live, heartbeats := map[messages.NodeID]replica.BehindSet{}, map[messages.NodeID]membership.Beat{}
 		for _, id := range n.members.Live() {
-			beats[id], _, _ = n.members.Beat(id)
-			live[id] = replica.NewBehindSet(beats[id].Extension, journalShards)
+			heartbeats[id], _, _ = n.members.Beat(id)
+			live[id] = replica.NewBehindSet(heartbeats[id].Extension, journalShards)
 		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
 			behind, ok := live[id]
-			return ok && !behind.Has(key) && n.lag.reached(beats[id], journal.ShardOf(key, journalShards))
+			return ok && !behind.Has(key) && n.lag.reached(heartbeats[id], journal.ShardOf(key, journalShards))
 		}
 	}
 }

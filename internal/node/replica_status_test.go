@@ -10,7 +10,7 @@ import (
 	"kagami/messages"
 )
 
-func TestReportOfABeat(t *testing.T) {
+func TestReportFromHeartbeat(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 2}
 	other := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 1}
 	shard := journal.ShardOf(key, journalShards)
@@ -41,7 +41,7 @@ func TestReportOfABeat(t *testing.T) {
 		"dead": {membership.Beat{Shards: at(50)}, false, partition.ReplicaReport{There: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := reportOf(row.beat, row.live, key, journal.At(50, 3)); got != row.want {
+			if got := reportFromHeartbeat(row.beat, row.live, key, journal.At(50, 3)); got != row.want {
 				t.Fatalf("%+v", got)
 			}
 		})

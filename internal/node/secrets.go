@@ -11,7 +11,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"kagami/admin"
 	"kagami/internal/config"
 	"kagami/internal/security/secrets"
 	"kagami/persistence/metadata"
@@ -19,7 +18,7 @@ import (
 
 // secretsKeyEnv names the environment variable that can hold the encryption keys instead of a
 // file.
-const secretsKeyEnv = "KAGAMI_SECRETS_KEY" //nolint:gosec // the name of a variable
+const secretsKeyEnv = "KAGAMI_SECRETS_KEY" //nolint:gosec // a variable name, not a credential
 
 // secretsKeyBytesMax limits the size of the key file. It is ample for a hundred keys with
 // comments.
@@ -73,25 +72,26 @@ func readPrivate(file string) ([]byte, error) {
 	return b, err
 }
 
-// ErrSecretsKey: there are secrets that this node can't read.
+// ErrSecretsKey is returned by Start if the metadata holds secrets that the node's keys cannot
+// decrypt.
 var ErrSecretsKey = errors.New("this node cannot decrypt secrets in the metadata")
 
 // unreadableListedMax limits how many undecryptable secrets an error lists.
-const unopenedShown = 5
+const unreadableListedMax = 5
 
 // checkSecrets fails if the metadata holds secrets that none of this node's keys can decrypt,
 // unless the operator has allowed that.
 func (n *Node) checkSecrets() error {
-	faults := n.store.Image().Unopened(n.cfg.secrets)
-	if len(faults) == 0 || config.BrokerValues(nil, n.cfg.static).Bool(config.SecretsUnreadable) {
+	problems := n.store.Image().Unopened(n.cfg.secrets)
+	if len(problems) == 0 || config.BrokerValues(nil, n.cfg.static).Bool(config.SecretsUnreadable) {
 		return nil
 	}
 	more := ""
-	if len(faults) > unopenedShown {
-		more, faults = fmt.Sprintf(", and %d more", len(faults)-unopenedShown), faults[:unopenedShown]
+	if len(problems) > unreadableListedMax {
+		more, problems = fmt.Sprintf(", and %d more", len(problems)-unreadableListedMax), problems[:unreadableListedMax]
 	}
-	texts := make([]string, len(faults))
-	for i, f := range faults {
+	texts := make([]string, len(problems))
+	for i, f := range problems {
 		texts[i] = strings.ReplaceAll(f.Error(), "\n", "; ")
 	}
 	return fmt.Errorf("%w: %s%s. Set %s (or %s in the environment) to the keys of the other nodes; if a key is lost, start with %s=true and set those secrets again",
@@ -101,25 +101,25 @@ func (n *Node) checkSecrets() error {
 // watchSecrets logs which secrets cannot be decrypted and which keys are in use, at startup and
 // after every change.
 func (n *Node) watchSecrets(context.Context) error {
-	told, counted := "", ""
+	loggedErrors, loggedCounts := "", ""
 	cancel := n.store.Subscribe(func(d metadata.Delta) {
-		if !d.Secrets && told+counted != "" {
+		if !d.Secrets && loggedErrors+loggedCounts != "" {
 			return
 		}
-		faults := d.New.Unopened(n.cfg.secrets)
-		text := fmt.Sprint(errors.Join(faults...))
-		if len(faults) > 0 && text != told {
-			n.log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("secrets", faults),
+		problems := d.New.Unopened(n.cfg.secrets)
+		text := fmt.Sprint(errors.Join(problems...))
+		if len(problems) > 0 && text != loggedErrors {
+			n.log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("secrets", problems),
 				zap.String("setting", config.SecretsKeyFile), zap.Strings("keys", n.cfg.secrets.IDs()))
 		}
-		told = text
+		loggedErrors = text
 		counts := d.New.SecretCounts()
-		if now := fmt.Sprint(counts); now != counted && n.cfg.secrets != nil {
+		if now := fmt.Sprint(counts); now != loggedCounts && n.cfg.secrets != nil {
 			n.log.Info("encryption keys in use for metadata secrets", zap.Any("secrets", counts), zap.Strings("unused", unusedKeys(n.cfg.secrets, counts)))
-			counted = now
+			loggedCounts = now
 		}
 	})
-	n.defers(func(context.Context) error { cancel(); return nil })
+	n.onStop(cancel)
 	return nil
 }
 
@@ -127,14 +127,4 @@ func (n *Node) watchSecrets(context.Context) error {
 // not the primary key.
 func unusedKeys(ring *secrets.Ring, counts map[string]int) []string {
 	return slices.DeleteFunc(ring.IDs(), func(id string) bool { return id == ring.Primary() || counts[id] > 0 })
-}
-
-func (n *Node) sampleSecrets(s *admin.Sample) {
-	for id, count := range n.store.Image().SecretCounts() {
-		k := admin.SecretSample{Key: id, Readable: n.cfg.secrets.Has(id), Count: count}
-		if id == "" {
-			k.Key = "clear"
-		}
-		s.Secrets = append(s.Secrets, k)
-	}
 }

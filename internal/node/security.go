@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"go.uber.org/zap"
-
 	"kagami/broker"
 	"kagami/broker/acl"
 	"kagami/broker/sasl"
@@ -32,36 +30,17 @@ func (n *Node) authorizer() broker.Authorizer {
 // secureListeners returns the listeners with TLS and SASL configured, and logs warnings about
 // risky settings.
 func (n *Node) secureListeners() ([]broker.Listener, error) {
-	n.warnClear()
-	out, err := secured{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.secure(n.cfg.listeners)
+	n.warnUnprotected()
+	out, err := listenerSecurity{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.secure(n.cfg.listeners)
 	if err == nil {
-		n.warnUnfit(out)
+		n.warnRiskyConfig(out)
 	}
 	return out, err
 }
 
-// warnUnprotected logs each endpoint that is reachable from the network without encryption or
-// authentication.
-func (n *Node) warnClear() {
-	for _, l := range n.cfg.listeners {
-		if l.Protocol != broker.ProtocolSSL && l.Protocol != broker.ProtocolSASLSSL && !loopback(l.Address) {
-			n.log.Warn("listener is reachable from the network without TLS", zap.String("listener", l.Name), zap.String("address", l.Address))
-		}
-	}
-	if loopback(n.cfg.adminAddr) {
-		return
-	}
-	if n.cfg.adminSecure.config == nil {
-		n.log.Warn("admin server is reachable from the network without TLS", zap.String("address", n.cfg.adminAddr))
-	}
-	if !n.cfg.adminAsksWho() {
-		n.log.Warn("admin server is reachable from the network without authentication", zap.String("address", n.cfg.adminAddr))
-	}
-}
-
 // isLoopback reports whether the host of address is a loopback IP or "localhost". It does not
 // resolve names.
-func loopback(address string) bool {
+func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	ip := net.ParseIP(host)
 	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
@@ -137,7 +116,7 @@ func (n *Node) bootstrapUser(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, bootstrapTimeout, messages.ErrTimedOut)
 	defer cancel()
-	out := n.controller.Submit(ctx, n.self("bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
+	out := n.controller.Submit(ctx, n.requester("bootstrap"), messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{{User: u.name, Mechanism: u.mechanism, Set: c}}})
 	if err := errors.Join(out.Err, itemErrors(out.Items)); err != nil {
 		return fmt.Errorf("create the first SCRAM user: %w", err)
 	}

@@ -11,7 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestLeadable(t *testing.T) {
+func TestTransferableLeaders(t *testing.T) {
 	var records []metadata.Record
 	for i, replicas := range [][]messages.NodeID{{1, 2, 3}, {1}, {1, 3}, {1, 4}, {2, 1}} {
 		r := wire.NewPtrTopicRecord()
@@ -22,7 +22,7 @@ func TestLeadable(t *testing.T) {
 	require.NoError(t, err)
 	// Only t0 can move. t1 has no follower, t2's follower is out of sync, t3's follower is down,
 	// and node 1 does not lead t4.
-	whole := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
-	require.Equal(t, 1, leadable(d.New, 1, []messages.NodeID{1, 2, 3}, whole))
-	require.Equal(t, 0, leadable(d.New, 1, []messages.NodeID{1}, whole))
+	inSync := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
+	require.Equal(t, 1, transferableLeaders(d.New, 1, []messages.NodeID{1, 2, 3}, inSync))
+	require.Equal(t, 0, transferableLeaders(d.New, 1, []messages.NodeID{1}, inSync))
 }

@@ -9,9 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/actors/shard"
 	"kagami/actors/txn"
-	"kagami/admin"
 	"kagami/cluster/bus"
 	"kagami/cluster/replica"
 	"kagami/messages"
@@ -38,15 +36,9 @@ func (n *Node) startTxns(ctx context.Context) error {
 	n.txns = txn.New(ctx, txn.Config{
 		System: n.system, Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
 		ProducerIDs: ids.take, WriteMarkers: n.writeMarkers,
-		Replica: func(tp messages.TopicPartition) (shard.Replica, error) {
-			r, err := n.replicas.Get(tp)
-			if err != nil {
-				return nil, err
-			}
-			return r, nil
-		},
+		Replica: n.stateReplica,
 	})
-	n.defers(func(context.Context) error { return n.txns.Close() })
+	n.onClose(func(context.Context) error { return n.txns.Close() })
 	settings := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers {
 			n.txns.Settle(d.New)
@@ -54,34 +46,18 @@ func (n *Node) startTxns(ctx context.Context) error {
 	})
 	n.txns.Settle(n.store.Image())
 	applied := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
-	n.defers(func(context.Context) error { settings(); applied(); return nil })
+	n.onClose(func(context.Context) error { settings(); applied(); return nil })
 	for subject, handle := range map[string]bus.Handler{
-		n.bus.NodeTxnJoin(n.cfg.NodeID):    n.answerJoin,
-		n.bus.NodeTxnMarkers(n.cfg.NodeID): n.answerMarkers,
+		n.bus.NodeTxnJoin(n.cfg.NodeID):    n.handleAddPartitions,
+		n.bus.NodeTxnMarkers(n.cfg.NodeID): n.handleWriteMarkers,
 	} {
 		stop, err := n.bus.Serve(subject, handle)
 		if err != nil {
 			return err
 		}
-		n.defers(func(context.Context) error { stop(); return nil })
+		n.onStop(stop)
 	}
 	return nil
-}
-
-// sampleTxns counts transactional IDs by state. The states are omitted while a coordinator is
-// loading.
-func (n *Node) sampleTxns(s *admin.Sample) {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), groupSampleLimit, messages.ErrTimedOut)
-	defer cancel()
-	s.Txns = admin.TxnSample{Counts: admin.TxnCounts(n.txns.Counts())}
-	listed, err := n.txns.List(ctx)
-	if err != nil {
-		return
-	}
-	s.Txns.States = map[string]int{}
-	for _, l := range listed {
-		s.Txns.States[l.Status.String()]++
-	}
 }
 
 // txnProducerIDs hands out producer IDs to transaction coordinators from a block allocated by the
@@ -94,15 +70,15 @@ type txnProducerIDs struct {
 }
 
 const (
-	txnIDBlock = 1000
-	txnIDsEach = 5 // IDs given to a coordinator per call
+	txnIDBlock    = 1000
+	txnIDsPerCall = 5 // IDs given to a coordinator per call
 )
 
 func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.next == p.end {
-		out := p.node.controller.Submit(ctx, p.node.self("producer-ids"), messages.AllocateProducerIDs{Count: txnIDBlock})
+		out := p.node.controller.Submit(ctx, p.node.requester("producer-ids"), messages.AllocateProducerIDs{Count: txnIDBlock})
 		if err := errors.Join(out.Err, itemErrors(out.Items)); err != nil {
 			return nil, fmt.Errorf("allocate producer ids: %w", err)
 		}
@@ -113,26 +89,26 @@ func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
 		p.end = p.next + int64(out.Items[0].Count)
 	}
 	var ids []int64
-	for ; p.next < p.end && len(ids) < txnIDsEach; p.next++ {
+	for ; p.next < p.end && len(ids) < txnIDsPerCall; p.next++ {
 		ids = append(ids, p.next)
 	}
 	return ids, nil
 }
 
 // brokerTxns gives the broker access to the transaction coordinators.
-type transactions struct {
+type brokerTxns struct {
 	*txn.Coordinator
 	node *Node
 }
 
 // WriteMarkers appends transaction markers to partitions that this node leads.
-func (t transactions) WriteMarkers(ctx context.Context, markers []txns.Marker) []error {
+func (t brokerTxns) WriteMarkers(ctx context.Context, markers []txns.Marker) []error {
 	return t.node.markers.Write(ctx, markers)
 }
 
 // Join adds partitions to a transaction, forwarding the request if another node is its
 // coordinator.
-func (t transactions) Join(ctx context.Context, req txns.Add) *txns.Added {
+func (t brokerTxns) Join(ctx context.Context, req txns.Add) *txns.Added {
 	n := t.node
 	img := n.store.Image()
 	topic := img.Topic(messages.TransactionStateTopic)
@@ -142,18 +118,18 @@ func (t transactions) Join(ctx context.Context, req txns.Add) *txns.Added {
 	leader := topic.Partitions[messages.CoordinatorShard(req.TransactionalID(), int32(len(topic.Partitions)))].Leader
 	switch leader {
 	case n.cfg.NodeID:
-		return t.joined(ctx, req)
+		return t.addLocally(ctx, req)
 	case messages.NoNode:
 		return &txns.Added{Err: messages.ErrCoordinatorNotAvailable}
 	}
-	reply, err := n.bus.Request(ctx, n.bus.NodeTxnJoin(leader), encodeJoin(req))
+	reply, err := n.bus.Request(ctx, n.bus.NodeTxnJoin(leader), encodeAddPartitions(req))
 	if err != nil {
 		return &txns.Added{Err: fmt.Errorf("%w: forward to node %d: %w", messages.ErrCoordinatorNotAvailable, leader, err)}
 	}
-	return decodeJoined(reply)
+	return decodeAddPartitionsResponse(reply)
 }
 
-func (t transactions) joined(ctx context.Context, req txns.Add) *txns.Added {
+func (t brokerTxns) addLocally(ctx context.Context, req txns.Add) *txns.Added {
 	a := t.Ask(ctx, req)
 	if out, ok := a.(*txns.Added); ok {
 		return out
@@ -164,13 +140,13 @@ func (t transactions) joined(ctx context.Context, req txns.Add) *txns.Added {
 // Nodes exchange the bodies of Kafka's AddPartitionsToTxn (with a single transaction) and
 // WriteTxnMarkers requests in these versions.
 const (
-	joinVersion    = 5
-	markersVersion = 2
+	addPartitionsVersion = 5
+	markersVersion       = 2
 )
 
-func encodeJoin(req txns.Add) []byte {
+func encodeAddPartitions(req txns.Add) []byte {
 	r := kmsg.NewPtrAddPartitionsToTxnRequest()
-	r.Version = joinVersion
+	r.Version = addPartitionsVersion
 	t := kmsg.NewAddPartitionsToTxnRequestTransaction()
 	t.TransactionalID, t.ProducerID, t.ProducerEpoch, t.VerifyOnly = req.TransactionalID(), req.Producer.ID, req.Epoch, req.VerifyOnly
 	for _, p := range req.Partitions {
@@ -183,11 +159,11 @@ func encodeJoin(req txns.Add) []byte {
 }
 
 // handleAddPartitions handles an AddPartitionsToTxn request that another node forwarded.
-func (n *Node) answerJoin(ctx context.Context, body []byte) []byte {
+func (n *Node) handleAddPartitions(ctx context.Context, body []byte) []byte {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.Version = joinVersion
+	req.Version = addPartitionsVersion
 	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
-	resp.Version = joinVersion
+	resp.Version = addPartitionsVersion
 	if err := req.ReadFrom(body); err != nil || len(req.Transactions) != 1 {
 		resp.ErrorCode = kerr.InvalidRequest.Code
 		return resp.AppendTo(nil)
@@ -199,7 +175,7 @@ func (n *Node) answerJoin(ctx context.Context, body []byte) []byte {
 			add.Partitions = append(add.Partitions, messages.TopicPartition{Topic: rt.Topic, Partition: p})
 		}
 	}
-	out := transactions{Coordinator: n.txns, node: n}.joined(ctx, add)
+	out := brokerTxns{Coordinator: n.txns, node: n}.addLocally(ctx, add)
 	if out.Err != nil {
 		resp.ErrorCode = txnErrorCode(out.Err)
 		return resp.AppendTo(nil)
@@ -214,9 +190,9 @@ func (n *Node) answerJoin(ctx context.Context, body []byte) []byte {
 	return resp.AppendTo(nil)
 }
 
-func decodeJoined(body []byte) *txns.Added {
+func decodeAddPartitionsResponse(body []byte) *txns.Added {
 	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
-	resp.Version = joinVersion
+	resp.Version = addPartitionsVersion
 	if err := resp.ReadFrom(body); err != nil {
 		return &txns.Added{Err: fmt.Errorf("%w: decode response: %w", messages.ErrCoordinatorNotAvailable, err)}
 	}
@@ -277,7 +253,7 @@ func encodeMarkers(markers []txns.Marker) []byte {
 }
 
 // handleWriteMarkers writes the markers sent by a coordinator on another node.
-func (n *Node) answerMarkers(ctx context.Context, body []byte) []byte {
+func (n *Node) handleWriteMarkers(ctx context.Context, body []byte) []byte {
 	req := kmsg.NewPtrWriteTxnMarkersRequest()
 	req.Version = markersVersion
 	resp := kmsg.NewPtrWriteTxnMarkersResponse()

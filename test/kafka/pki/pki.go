@@ -86,10 +86,16 @@ func (a Authority) CA() []byte {
 // Issue is a pair for a name that ends then; servers and clients may show it.
 func (a Authority) Issue(tb testing.TB, name string, until time.Time) Pair {
 	tb.Helper()
+	return a.IssueSubject(tb, pkix.Name{CommonName: name}, until)
+}
+
+// IssueSubject is like Issue, but takes a full distinguished name.
+func (a Authority) IssueSubject(tb testing.TB, subject pkix.Name, until time.Time) Pair {
+	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(tb, err)
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-23 * time.Hour), NotAfter: until,
+		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: subject, NotBefore: time.Now().Add(-23 * time.Hour), NotAfter: until,
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, DNSNames: []string{"localhost"}, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	}, a.Cert, key.Public(), a.Key)

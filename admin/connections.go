@@ -1,0 +1,112 @@
+package admin
+
+import (
+	"bytes"
+	"container/list"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// These limits keep slow clients from tying up the server.
+const (
+	readTimeout  = 30 * time.Second
+	writeTimeout = 5 * time.Minute // long enough for a CPU profile
+	idleTimeout  = 2 * time.Minute
+	headerBytes  = 64 << 10
+	// connectionsMax limits all connections, and silentMax those that have not sent a request yet.
+	// Above a limit, the oldest silent connection is closed, or else the oldest idle one. Health
+	// probes therefore still get through during a connection flood.
+	connectionsMax = 1024
+	silentMax      = 256
+)
+
+// connections tracks which connections can be evicted to make room for new ones.
+type connections struct {
+	silentMax, max int
+
+	mu     sync.Mutex
+	all    map[net.Conn]*list.Element
+	silent *list.List // connections without a request so far, oldest first
+	idle   *list.List // connections between requests, oldest first
+}
+
+func newConnections() *connections {
+	return &connections{silentMax: silentMax, max: connectionsMax, all: map[net.Conn]*list.Element{}, silent: list.New(), idle: list.New()}
+}
+
+// track is the http.Server.ConnState callback.
+func (c *connections) track(nc net.Conn, state http.ConnState) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.all[nc]; e != nil {
+		c.silent.Remove(e) // Remove ignores an element of another list
+		c.idle.Remove(e)
+	}
+	switch state {
+	case http.StateNew:
+		c.all[nc] = c.silent.PushBack(nc)
+	case http.StateIdle:
+		c.all[nc] = c.idle.PushBack(nc)
+	case http.StateActive:
+		c.all[nc] = nil
+	case http.StateClosed, http.StateHijacked:
+		delete(c.all, nc)
+		return
+	}
+	for c.silent.Len() > c.silentMax || len(c.all) > c.max && c.silent.Len() > 1 {
+		c.closeLocked(c.silent)
+	}
+	if len(c.all) > c.max && c.idle.Len() > 0 {
+		c.closeLocked(c.idle)
+	}
+}
+
+// closeLocked closes the oldest connection in a list.
+func (c *connections) closeLocked(queue *list.List) {
+	e := queue.Front()
+	queue.Remove(e)
+	nc := e.Value.(net.Conn)
+	delete(c.all, nc)
+	// Close the TCP connection directly, because sending the TLS close_notify alert can block.
+	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		nc = t.NetConn()
+	}
+	_ = nc.Close()
+}
+
+// closeSilent closes the connections that have not sent a request, which would delay Shutdown.
+func (c *connections) closeSilent() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.silent.Len() > 0 {
+		c.closeLocked(c.silent)
+	}
+}
+
+// errorLog forwards the connection errors of net/http, mostly failed TLS handshakes, to zap. It is
+// sampled, because any client can cause an unlimited number of them.
+type errorLog struct{ log *zap.Logger }
+
+const logLinesPerMinute = 20
+
+func newErrorLog(log *zap.Logger) errorLog {
+	return errorLog{log.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core {
+		return zapcore.NewSamplerWithOptions(core, time.Minute, logLinesPerMinute, 0)
+	}))}
+}
+
+// Write logs one line.
+func (l errorLog) Write(line []byte) (int, error) {
+	text := zap.ByteString("text", bytes.TrimSpace(line))
+	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // a TCP health check or port scan
+		l.log.Debug("admin connection closed by the client", text)
+		return len(line), nil
+	}
+	l.log.Warn("admin connection failed", text)
+	return len(line), nil
+}

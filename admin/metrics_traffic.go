@@ -1,0 +1,64 @@
+package admin
+
+import (
+	"math"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+const brokerTopics = "kafka_server_broker_topic_metrics_"
+
+// fetcherMetrics returns the metrics of mirror fetchers, labeled by client ID and source broker as
+// in Kafka.
+func fetcherMetrics() []metric {
+	labels := []string{"mirror", "client_id", "broker_host", "broker_port"}
+	each := func(name, help string, value func(w WorkerSample) float64) metric {
+		return metric{name: "kafka_server_fetcher_stats_" + name, help: help, kind: prometheus.CounterValue, labels: labels, values: func(s *Sample, add func(float64, ...string)) {
+			for _, w := range s.Workers {
+				add(value(w), w.Mirror, w.ClientID, w.Host, w.Port)
+			}
+		}}
+	}
+	return []metric{
+		each("requests_total", "Completed fetch requests to the source broker.", func(w WorkerSample) float64 { return float64(w.Requests) }),
+		each("bytes_total", "Bytes of record batches fetched from the source broker.", func(w WorkerSample) float64 { return float64(w.Bytes) }),
+		{
+			name: fetcher + "min_fetch_rate", help: "Lowest request rate of any fetcher, per second over the last 10 s. 0 if there are no fetchers.", kind: prometheus.GaugeValue,
+			values: func(s *Sample, add func(float64, ...string)) {
+				least := math.Inf(1)
+				for _, w := range s.Workers {
+					least = min(least, w.Rate)
+				}
+				if len(s.Workers) == 0 {
+					least = 0
+				}
+				add(least)
+			},
+		},
+		scalar(fetcher+"dead_thread_count", "Fetchers that stopped because their connection settings are unusable.", prometheus.GaugeValue,
+			func(s *Sample) float64 { return float64(s.DeadFetchers) }),
+	}
+}
+
+// trafficMetrics returns the equivalents of Kafka's BrokerTopicMetrics, and the build information.
+func trafficMetrics() []metric {
+	count := func(name, help string, value func(t TrafficSample) int64) metric {
+		return metric{name: brokerTopics + name, help: help, kind: prometheus.CounterValue, values: func(s *Sample, add func(float64, ...string)) {
+			add(float64(value(s.Traffic)))
+		}}
+	}
+	return []metric{
+		count("bytes_in_total", "Bytes produced by clients, excluding mirrored data.", func(t TrafficSample) int64 { return t.BytesIn }),
+		count("messages_in_total", "Records produced by clients, excluding mirrored records.", func(t TrafficSample) int64 { return t.MessagesIn }),
+		count("bytes_out_total", "Bytes fetched by clients.", func(t TrafficSample) int64 { return t.BytesOut }),
+		count("replication_bytes_in_total", "Bytes mirrored from source clusters.", func(t TrafficSample) int64 { return t.MirroredBytesIn }),
+		count("total_produce_requests_total", "Produce requests.", func(t TrafficSample) int64 { return t.Produce }),
+		count("total_fetch_requests_total", "Fetch requests from clients.", func(t TrafficSample) int64 { return t.Fetch }),
+		count("failed_produce_requests_total", "Partition-level errors in Produce responses, including writes to read-only mirror topics.", func(t TrafficSample) int64 { return t.FailedProduce }),
+		count("failed_fetch_requests_total", "Partition-level errors in Fetch responses.", func(t TrafficSample) int64 { return t.FailedFetch }),
+		{
+			name: "kagami_build_info", help: "Always 1. The label holds the Kagami version.", kind: prometheus.GaugeValue, labels: []string{"version"},
+			values: func(s *Sample, add func(float64, ...string)) { add(1, s.Version) },
+		},
+	}
+}

@@ -1,0 +1,40 @@
+package admin
+
+import "github.com/prometheus/client_golang/prometheus"
+
+// TxnSample describes the transaction coordinators on this node.
+type TxnSample struct {
+	States map[string]int // transactional IDs by state; nil while a coordinator is loading
+	Counts TxnCounts
+}
+
+// TxnCounts holds totals since startup, except for Pending, which is a current value.
+type TxnCounts struct {
+	TimedOut                         int64 // transactions aborted by their timeout
+	Pending                          int64 // markers not yet written, one per partition
+	Loads, LoadMillis, LoadMillisMax int64 // loads of __transaction_state partitions
+}
+
+func txnMetrics() []metric {
+	return []metric{
+		{
+			name: txnCoordinator + "transactional_id_count", help: "Transactional ids that this node coordinates, by the state of their last transaction.",
+			kind: prometheus.GaugeValue, labels: []string{"state"},
+			values: func(s *Sample, add func(float64, ...string)) {
+				for state, n := range s.Txns.States {
+					add(float64(n), state)
+				}
+			},
+		},
+		scalar(txnCoordinator+"timed_out_total", "Transactions aborted because they exceeded the producer's transaction timeout.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.Txns.Counts.TimedOut) }),
+		scalar("kafka_coordinator_transaction_transaction_marker_channel_manager_pending_markers", "Commit and abort markers waiting to be written, one per partition.", prometheus.GaugeValue,
+			func(s *Sample) float64 { return float64(s.Txns.Counts.Pending) }),
+		scalar(txnCoordinator+"partition_loads_total", "Partitions of __transaction_state that were loaded.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.Txns.Counts.Loads) }),
+		scalar(txnCoordinator+"partition_load_time_ms_total", "Total time spent loading __transaction_state partitions, in milliseconds.", prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(s.Txns.Counts.LoadMillis) }),
+		scalar(txnCoordinator+"partition_load_time_max", "Longest time spent loading one __transaction_state partition, in milliseconds.", prometheus.GaugeValue,
+			func(s *Sample) float64 { return float64(s.Txns.Counts.LoadMillisMax) }),
+	}
+}

@@ -1,0 +1,400 @@
+// Package demo implements `kagami demo`. [Run] starts two clusters as child processes, mirrors
+// under load, kills the source, fails over, fails back and compares the results.
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/cmd/internal/verify"
+	"kagami/messages"
+)
+
+const mirrorName = "demo"
+
+// demo holds the state of one run. A is the source cluster and B the destination.
+type demo struct {
+	Options
+	out    io.Writer
+	dir    string
+	topics []string
+
+	a                *nodeProcess
+	b                []*nodeProcess
+	clientA, clientB *clusterClient
+}
+
+// Options configures Run.
+type Options struct {
+	SourceBootstrap string        // existing source cluster; if empty, the demo starts one
+	Phase           time.Duration // duration of each load phase
+	Rate            int           // records per second
+	Nodes           int           // size of the destination cluster: 1, or at least 3
+	Keep            bool          // keep the data and logs
+}
+
+// Run runs the demo. It returns nil only if the copy equals its source byte for byte.
+func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
+	dir, err := os.MkdirTemp("", "kagami-demo-")
+	if err != nil {
+		return fmt.Errorf("create the demo directory: %w", err)
+	}
+	d := &demo{out: stdout, dir: dir, topics: []string{"orders", "payments"}, Options: o}
+	defer func() {
+		d.shutdown()
+		if o.Keep {
+			_, _ = fmt.Fprintf(stdout, "kept %s\n", dir)
+			return
+		}
+		if err := os.RemoveAll(dir); err != nil {
+			_, _ = fmt.Fprintf(stderr, "remove %s: %v\n", dir, err)
+		}
+	}()
+	steps := []func(context.Context) error{d.startClusters, d.mirror, d.failover, d.compareReplicas, d.failback, d.compareFailback}
+	if d.SourceBootstrap != "" {
+		steps = []func(context.Context) error{d.startClusters, d.mirror, d.compareMirror, d.failover, d.compareReplicas}
+	}
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *demo) logf(format string, args ...any) { _, _ = fmt.Fprintf(d.out, format+"\n", args...) }
+
+func (d *demo) shutdown() {
+	for _, c := range []*clusterClient{d.clientA, d.clientB} {
+		if c != nil {
+			c.close()
+		}
+	}
+	for _, n := range append([]*nodeProcess{d.a}, d.b...) {
+		if n != nil {
+			n.kill()
+		}
+	}
+}
+
+func (d *demo) startClusters(ctx context.Context) error {
+	var err error
+	if d.SourceBootstrap == "" {
+		if d.a, err = newNodeProcess("A", d.dir); err != nil {
+			return err
+		}
+		if err = d.a.start(ctx); err != nil {
+			return err
+		}
+	}
+	if err = d.startB(ctx); err != nil {
+		return err
+	}
+	if d.clientA, err = connect(d.sourceAddr()); err != nil {
+		return err
+	}
+	if d.clientB, err = connect(d.destination()); err != nil {
+		return err
+	}
+	d.logf("1. Source A at %s, destination B at %s.", d.sourceAddr(), d.destination())
+	for topic, partitions := range map[string]int32{"orders": 3, "payments": 1} {
+		resp, err := d.clientA.admin.CreateTopics(ctx, partitions, 1, nil, topic)
+		if err == nil {
+			err = resp[topic].Err
+		}
+		if err != nil {
+			return fmt.Errorf("create topic %s on A: %w", topic, err)
+		}
+	}
+	return nil
+}
+
+func (d *demo) sourceAddr() string {
+	if d.SourceBootstrap != "" {
+		return d.SourceBootstrap
+	}
+	return d.a.kafka
+}
+
+// mirror starts the load on A and the mirror on B, and shows progress.
+func (d *demo) mirror(ctx context.Context) error {
+	load, err := startLoad(ctx, d.sourceAddr(), d.topics, d.Rate)
+	if err != nil {
+		return err
+	}
+	d.logf("2. Producing %d records/s of %d bytes to A. B mirrors %s.", d.Rate, recordBytes, strings.Join(d.topics, ", "))
+	if err := createAndStart(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
+		return errors.Join(err, load.finish(ctx, false))
+	}
+	if err := d.watch(ctx); err != nil {
+		return errors.Join(err, load.finish(ctx, false))
+	}
+	if err := d.checkReadOnly(ctx); err != nil {
+		return errors.Join(err, load.finish(ctx, false))
+	}
+	if d.a != nil {
+		d.a.kill()
+		d.logf("3. Killed A (kill -9) under load, after it had acknowledged %d records.", load.acked.Load())
+		return load.finish(ctx, false)
+	}
+	d.logf("3. Stopped producing. A has acknowledged %d records.", load.acked.Load())
+	return load.finish(ctx, true)
+}
+
+func (d *demo) checkReadOnly(ctx context.Context) error {
+	_, err := produceOne(ctx, d.destination(), d.topics[0], "too early")
+	if err == nil {
+		return fmt.Errorf("destination B accepted a write to mirror topic %s", d.topics[0])
+	}
+	d.logf("   A write to B is refused: %v", err)
+	return nil
+}
+
+// progress prints offsets, lag and throughput twice a second for the given duration.
+func (d *demo) progress(ctx context.Context, duration time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, duration)
+	defer cancel()
+	tick := time.NewTicker(500 * time.Millisecond)
+	defer tick.Stop()
+	last := int64(-1)
+	lastAt := time.Now()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		desc, err := d.clientB.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
+		if err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
+			return fmt.Errorf("describe the mirror on B: %w", err)
+		}
+		var src, dst, lag int64
+		states := map[string]int{}
+		for _, p := range desc.Mirrors[mirrorName].Partitions {
+			src, dst, lag = src+max(0, p.SourceOffset), dst+max(0, p.DestinationOffset), lag+max(0, p.Lag)
+			states[p.State]++
+		}
+		now := time.Now()
+		if last < 0 {
+			last = dst // the first sample has no throughput
+		}
+		d.logf("   source %8d  destination %8d  lag %6d  %6.1f MB/s  %s", src, dst, lag,
+			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), stateCounts(states))
+		last, lastAt = dst, now
+	}
+}
+
+// stateCounts formats partition counts by state, such as "1 FAILED, 3 MIRRORING".
+func stateCounts(states map[string]int) string {
+	var out []string
+	for _, s := range slices.Sorted(maps.Keys(states)) {
+		out = append(out, fmt.Sprintf("%d %s", states[s], s))
+	}
+	return strings.Join(out, ", ")
+}
+
+// failover stops the mirror on B and then produces to B.
+func (d *demo) failover(ctx context.Context) error {
+	began := time.Now()
+	if err := stopAndWait(ctx, d.clientB, d.topics); err != nil {
+		return err
+	}
+	offset, err := produceOne(ctx, d.destination(), d.topics[0], "first write after the failover")
+	if err != nil {
+		return fmt.Errorf("first write on B: %w", err)
+	}
+	d.logf("4. Failed over to B. It accepted its first write at offset %d after %d ms.", offset, time.Since(began).Milliseconds())
+	load, err := startLoad(ctx, d.destination(), d.topics, d.Rate)
+	if err != nil {
+		return err
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(d.Phase / 2):
+	}
+	if err := load.finish(ctx, true); err != nil {
+		return fmt.Errorf("finish the load on B: %w", err)
+	}
+	d.logf("   B accepted %d more records.", load.acked.Load())
+	if n := load.failed.Load(); n > 0 {
+		return fmt.Errorf("%d writes on B failed, the last with: %w", n, *load.lastErr.Load())
+	}
+	return nil
+}
+
+// failback brings A back as a mirror of B.
+func (d *demo) failback(ctx context.Context) error {
+	if err := d.a.start(ctx); err != nil {
+		return err
+	}
+	before, err := d.clientA.sumEndOffsets(ctx, d.topics)
+	if err != nil {
+		return fmt.Errorf("list end offsets on A: %w", err)
+	}
+	target, err := d.clientB.sumEndOffsets(ctx, d.topics)
+	if err != nil {
+		return fmt.Errorf("list end offsets on B: %w", err)
+	}
+	d.logf("5. Restarted A with %d records; B has %d. Failing back: A now mirrors B.", before, target)
+	began := time.Now()
+	if err := createAndStart(ctx, d.clientA, d.clientB, d.destination(), d.topics); err != nil {
+		return err
+	}
+	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+		now, err := d.clientA.sumEndOffsets(ctx, d.topics)
+		return now == target, fmt.Sprintf("A is at %d of %d", now, target), err
+	}); err != nil {
+		return fmt.Errorf("failback: %w", err)
+	}
+	desc, err := d.clientA.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
+	if err != nil {
+		return fmt.Errorf("describe the mirror on A: %w", err)
+	}
+	var truncated int64
+	for _, p := range desc.Mirrors[mirrorName].Partitions {
+		truncated += p.CutRecords
+	}
+	d.logf("   A caught up after %d ms. It truncated %d records that never reached B and copied only the difference.", time.Since(began).Milliseconds(), truncated)
+	return nil
+}
+
+// compareFailback verifies that A is an exact copy of B.
+func (d *demo) compareFailback(ctx context.Context) error {
+	if err := d.compare(ctx, d.a.kafka); err != nil {
+		return err
+	}
+	d.logf("6. Every batch on A equals the one on B, byte for byte.")
+	return nil
+}
+
+// compareMirror waits until B has caught up and verifies that it is an exact copy of A.
+func (d *demo) compareMirror(ctx context.Context) error {
+	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+		src, err := d.clientA.sumEndOffsets(ctx, d.topics)
+		if err != nil {
+			return false, "", err
+		}
+		dst, err := d.clientB.sumEndOffsets(ctx, d.topics)
+		return src == dst, fmt.Sprintf("B is at %d of %d", dst, src), err
+	}); err != nil {
+		return fmt.Errorf("catch up: %w", err)
+	}
+	if err := d.compare(ctx, d.destination()); err != nil {
+		return err
+	}
+	d.logf("   Every batch on B equals the one on A, byte for byte.")
+	return nil
+}
+
+func (d *demo) compare(ctx context.Context, bootstrap string) error {
+	if err := verify.Run(ctx, verify.Options{Mirror: mirrorName, Bootstrap: bootstrap, Topics: ".*", Deep: true}, d.out); err != nil {
+		return fmt.Errorf("compare source and destination: %w", err)
+	}
+	return nil
+}
+
+// createAndStart creates the mirror on dst and starts the topics, using their IDs and partition
+// counts on src.
+func createAndStart(ctx context.Context, dst, src *clusterClient, bootstrap string, topics []string) error {
+	if err := dst.mirrors.CreateClusterMirror(ctx, mirrorName, map[string]*string{"bootstrap.servers": &bootstrap}); err != nil {
+		return fmt.Errorf("create mirror: %w", err)
+	}
+	meta := map[string]client.TopicMetadata{}
+	// A new topic takes a moment to appear in a broker's metadata.
+	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+		details, err := src.admin.ListTopics(ctx, topics...)
+		if err != nil {
+			return false, "", fmt.Errorf("list topics of the source: %w", err)
+		}
+		clear(meta)
+		for _, t := range details {
+			if t.Err == nil && len(t.Partitions) > 0 {
+				meta[t.Topic] = client.TopicMetadata{ID: messages.TopicID(t.ID), Partitions: int32(len(t.Partitions))}
+			}
+		}
+		return len(meta) == len(topics), fmt.Sprintf("the source shows %d of %d topics", len(meta), len(topics)), nil
+	}); err != nil {
+		return err
+	}
+	results, err := dst.mirrors.StartMirrorTopics(ctx, mirrorName, topics, client.StartOptions{TopicMetadata: meta})
+	if err == nil {
+		err = results.Err()
+	}
+	if err != nil {
+		return fmt.Errorf("start mirror topics: %w", err)
+	}
+	return nil
+}
+
+func stopAndWait(ctx context.Context, c *clusterClient, topics []string) error {
+	results, err := c.mirrors.StopMirrorTopics(ctx, mirrorName, topics)
+	if err == nil {
+		err = results.Err()
+	}
+	if err != nil {
+		return fmt.Errorf("stop mirror topics: %w", err)
+	}
+	return waitFor(ctx, time.Minute, func() (bool, string, error) {
+		desc, err := c.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
+		if err != nil {
+			return false, "", err
+		}
+		states := map[string]int{}
+		for _, p := range desc.Mirrors[mirrorName].Partitions {
+			states[p.State]++
+		}
+		return len(states) == 1 && states[messages.StateStopped.String()] > 0, "states " + stateCounts(states), nil
+	})
+}
+
+// waitFor polls check until it reports done. On timeout, the error includes the last status that
+// check returned.
+func waitFor(ctx context.Context, timeout time.Duration, check func() (done bool, seen string, err error)) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for {
+		done, seen, err := check()
+		if err != nil {
+			return err
+		}
+		if done {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("not done after %s: %s", timeout, seen)
+		case <-tick.C:
+		}
+	}
+}
+
+// produceOne writes one record and returns its offset.
+func produceOne(ctx context.Context, bootstrap, topic, value string) (int64, error) {
+	l, err := startLoad(ctx, bootstrap, []string{topic}, 0)
+	if err != nil {
+		return 0, err
+	}
+	l.stop()
+	l.done.Wait()
+	defer l.client.Close()
+	rec, err := l.client.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).First()
+	if err != nil {
+		return 0, err
+	}
+	return rec.Offset, nil
+}

@@ -1,0 +1,103 @@
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"kagami/internal/ports"
+)
+
+var errNodeExited = errors.New("the process exited")
+
+// nodeProcess is a node that runs as a child process of the current executable.
+type nodeProcess struct {
+	name     string
+	dir      string
+	kafka    string // host:port
+	admin    string
+	settings []string // key=value
+	cmd      *exec.Cmd
+	exited   chan error
+}
+
+func newNodeProcess(name, base string) (*nodeProcess, error) {
+	n := &nodeProcess{name: name, dir: filepath.Join(base, name)}
+	var err error
+	if n.kafka, err = ports.FreeAddr(); err != nil {
+		return nil, err
+	}
+	if n.admin, err = ports.FreeAddr(); err != nil {
+		return nil, err
+	}
+	return n, os.MkdirAll(n.dir, 0o755)
+}
+
+func (n *nodeProcess) data() string { return filepath.Join(n.dir, "data") }
+
+// start runs the node and waits until it is ready.
+func (n *nodeProcess) start(ctx context.Context) error {
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("find this program: %w", err)
+	}
+	out, err := os.OpenFile(filepath.Join(n.dir, "node.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return fmt.Errorf("open log of node %s: %w", n.name, err)
+	}
+	defer func() { _ = out.Close() }() // the child inherits the descriptor
+	args := []string{"server"}
+	for _, setting := range append([]string{
+		"log.dirs=" + n.data(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",
+	}, n.settings...) {
+		args = append(args, "--set", setting)
+	}
+	n.cmd = exec.Command(self, args...)
+	n.cmd.Stdout, n.cmd.Stderr = out, out
+	n.cmd.SysProcAttr = ChildAttr()
+	if err := n.cmd.Start(); err != nil {
+		return fmt.Errorf("start node %s: %w", n.name, err)
+	}
+	n.exited = make(chan error, 1)
+	go func() { n.exited <- n.cmd.Wait() }()
+	return n.waitUp(ctx)
+}
+
+func (n *nodeProcess) waitUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, 30*time.Second, fmt.Errorf("node %s isn't up after 30 s, see %s", n.name, filepath.Join(n.dir, "node.log")))
+	defer cancel()
+	tick := time.NewTicker(50 * time.Millisecond)
+	defer tick.Stop()
+	probe, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.admin+"/healthz", nil)
+	if err != nil {
+		return err
+	}
+	for {
+		if resp, err := http.DefaultClient.Do(probe); err == nil && resp.Body.Close() == nil && resp.StatusCode == http.StatusOK {
+			return nil
+		}
+		select {
+		case err := <-n.exited:
+			n.exited <- err
+			return fmt.Errorf("start node %s, see %s: %w", n.name, filepath.Join(n.dir, "node.log"), errors.Join(errNodeExited, err))
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-tick.C:
+		}
+	}
+}
+
+// kill sends SIGKILL and waits for the process to exit.
+func (n *nodeProcess) kill() {
+	if n.cmd == nil || n.cmd.Process == nil {
+		return
+	}
+	_ = n.cmd.Process.Signal(syscall.SIGKILL) // the process may already have exited
+	n.exited <- <-n.exited
+}

@@ -1,0 +1,207 @@
+// Package verify implements `kagami verify`. [Run] looks up a mirror's source and topics on
+// the destination cluster and passes them to package compare. It changes neither cluster.
+package verify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/magiconair/properties"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+
+	"kagami/cmd/internal/compare"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/fetch"
+	"kagami/messages"
+)
+
+// ErrDifferent is returned by Run if any partition differs from its source.
+var ErrDifferent = errors.New("source and destination differ")
+
+// Options selects what Run compares.
+type Options struct {
+	Mirror        string
+	Bootstrap     string // destination cluster
+	CommandConfig string // optional property file for the destination client
+	SourceConfig  string // optional property file that overrides the mirror's settings
+	Topics        string // comma-separated names or patterns
+	Deep          bool   // compare every byte instead of headers and checksums
+}
+
+// Run compares a mirror's topics with their source and prints a row per partition.
+func Run(ctx context.Context, o Options, out io.Writer) error {
+	rows, err := verify(ctx, o)
+	if len(rows) > 0 {
+		err = errors.Join(err, printTable(out, rows))
+	}
+	if err == nil && slices.ContainsFunc(rows, func(r compare.Row) bool { return !r.Equal() }) {
+		return ErrDifferent
+	}
+	return err
+}
+
+func verify(ctx context.Context, o Options) ([]compare.Row, error) {
+	dst, err := kafkacli.Connect(o.Bootstrap, o.CommandConfig)
+	if err != nil {
+		return nil, err
+	}
+	defer dst.Close()
+	configs, err := mirrorConfigs(ctx, dst, o.Mirror)
+	if err != nil {
+		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, err)
+	}
+	topics, compacted, err := mirrorTopics(ctx, dst, o.Mirror, o.Topics)
+	if err != nil {
+		return nil, err
+	}
+	if o.SourceConfig != "" {
+		p, err := (&properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}).LoadFile(o.SourceConfig)
+		if err != nil {
+			return nil, fmt.Errorf("read %s: %w", o.SourceConfig, err)
+		}
+		maps.Copy(configs, p.Map())
+	}
+	cfg, err := fetch.ParseConfig(configs)
+	if err != nil && o.SourceConfig == "" {
+		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: supply them with --source-config)", o.Mirror, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("settings of mirror %s: %w", o.Mirror, err)
+	}
+	src, err := fetch.NewClient(cfg, "kagami-verify", zap.NewNop())
+	if err != nil {
+		return nil, fmt.Errorf("connect to the source: %w", err)
+	}
+	defer src.Close()
+	if err := addCompactedOnSource(ctx, src, topics, compacted); err != nil {
+		return nil, fmt.Errorf("source %s: %w", configs["bootstrap.servers"], err)
+	}
+	return compare.Run(ctx,
+		&compare.Side{Name: "source", Client: src},
+		&compare.Side{Name: "destination", Client: dst},
+		topics, compare.Options{Deep: o.Deep, Compacted: func(t string) bool { return compacted[t] }})
+}
+
+// mirrorTopics returns the mirror's topics that match patterns, and the set of compacted topics.
+func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) ([]compare.Topic, map[string]bool, error) {
+	want, err := messages.CompilePatterns(messages.ParseList(patterns))
+	if err != nil {
+		return nil, nil, err
+	}
+	adm := kadm.NewClient(cl)
+	details, err := adm.ListTopics(ctx)
+	if err != nil {
+		return nil, nil, fmt.Errorf("list topics: %w", err)
+	}
+	names := details.Names()
+	if len(names) == 0 {
+		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
+	}
+	all, err := adm.DescribeTopicConfigs(ctx, names...)
+	if err != nil {
+		return nil, nil, fmt.Errorf("read topic configs: %w", err)
+	}
+	var topics []compare.Topic
+	compacted := map[string]bool{}
+	for _, rc := range all {
+		if rc.Err != nil {
+			return nil, nil, fmt.Errorf("read configs of topic %s: %w", rc.Name, rc.Err)
+		}
+		member := false
+		for _, c := range rc.Configs {
+			switch c.Key {
+			case messages.MirrorNameConfig:
+				m, _ := messages.ParseMirrorName(c.MaybeValue())
+				member = m == mirror
+			case cleanupPolicy:
+				compacted[rc.Name] = strings.Contains(c.MaybeValue(), "compact")
+			}
+		}
+		if member && want.Match(rc.Name) {
+			topics = append(topics, compare.Topic{Name: rc.Name, Partitions: int32(len(details[rc.Name].Partitions))})
+		}
+	}
+	if len(topics) == 0 {
+		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
+	}
+	return topics, compacted, nil
+}
+
+// addCompactedOnSource marks the topics that the source compacts, since the mirrored configs may
+// be out of date. Topics whose configs cannot be described are skipped.
+func addCompactedOnSource(ctx context.Context, cl *kgo.Client, topics []compare.Topic, compacted map[string]bool) error {
+	names := make([]string, len(topics))
+	for i, t := range topics {
+		names[i] = t.Name
+	}
+	all, err := kadm.NewClient(cl).DescribeTopicConfigs(ctx, names...)
+	if err != nil {
+		return fmt.Errorf("read topic configs: %w", err)
+	}
+	for _, rc := range all {
+		for _, c := range rc.Configs {
+			if c.Key == cleanupPolicy && strings.Contains(c.MaybeValue(), "compact") {
+				compacted[rc.Name] = true
+			}
+		}
+	}
+	return nil
+}
+
+const cleanupPolicy = "cleanup.policy"
+
+var errNoTopics = errors.New("no topics that this user may describe and that match")
+
+// mirrorConfigs returns the mirror's settings, except passwords, which the cluster redacts.
+func mirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[string]string, error) {
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	res := kmsg.NewDescribeConfigsRequestResource()
+	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), mirror
+	req.Resources = append(req.Resources, res)
+	resp, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, err)
+	}
+	configs := map[string]string{}
+	for _, r := range resp.Resources {
+		if r.ErrorCode != 0 {
+			if r.ErrorMessage != nil && *r.ErrorMessage != "" {
+				return nil, fmt.Errorf("read settings of mirror %s: %s", mirror, *r.ErrorMessage)
+			}
+			return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, kerr.ErrorForCode(r.ErrorCode))
+		}
+		for _, c := range r.Configs {
+			if c.Value != nil && *c.Value != "" {
+				configs[c.Name] = *c.Value
+			}
+		}
+	}
+	return configs, nil
+}
+
+func printTable(w io.Writer, rows []compare.Row) error {
+	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
+	_, _ = fmt.Fprintf(tw, "TOPIC\tPARTITION\tSOURCE\tDESTINATION\tCOMPARED\tCOMPACTED\tRESULT\n")
+	for _, r := range rows {
+		result := "equal"
+		if !r.Equal() {
+			result = "DIFFERENT: " + r.Difference
+		}
+		part := "-"
+		if r.Partition >= 0 {
+			part = fmt.Sprint(r.Partition)
+		}
+		_, _ = fmt.Fprintf(tw, "%s\t%s\t%d-%d\t%d-%d\t%d\t%d\t%s\n", r.Topic, part, r.SourceStart, r.SourceEnd, r.DestStart, r.DestEnd, r.Batches, r.Compacted, result)
+	}
+	return tw.Flush()
+}

@@ -1,7 +1,0 @@
-package main
-
-import "syscall"
-
-// ChildAttr returns attributes that make a child process exit with its parent, even if the parent
-// is killed.
-func childAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

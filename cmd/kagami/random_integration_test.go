@@ -1,0 +1,153 @@
+//go:build integration
+
+package main
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/test/nodetest"
+)
+
+const (
+	randomSeeds      = 8 // default for KAGAMI_RANDOM_SEEDS
+	randomSteps      = 120
+	randomPartitions = 2
+	compactedTopic   = "state"
+)
+
+func TestRandomOperations(t *testing.T) {
+	t.Parallel()
+	number := func(name string, fallback uint64) uint64 {
+		if os.Getenv(name) == "" {
+			return fallback
+		}
+		n, err := strconv.ParseUint(os.Getenv(name), 10, 64)
+		require.NoError(t, err, name)
+		return n
+	}
+	first := number("KAGAMI_RANDOM_SEED", 1)
+	for i := range number("KAGAMI_RANDOM_SEEDS", randomSeeds) {
+		t.Run(fmt.Sprint("seed=", first+i), func(t *testing.T) {
+			t.Parallel()
+			(&randomRun{t: t, seed: first + i, compactable: map[string]bool{}, produced: map[int64][]string{}}).run()
+		})
+	}
+}
+
+// randomRun is the state of one seed.
+type randomRun struct {
+	t           *testing.T
+	seed        uint64
+	rand        *rand.Rand
+	step        int
+	trace       []string
+	topics      []*siteTopic       // the topics of both sites
+	serial      int                // numbers record values, transactions and stops
+	compactable map[string]bool    // values of records that compaction may remove without leaving a successor
+	produced    map[int64][]string // values of transactional records, by producer id
+}
+
+// randomSite is a site and what the commands have done to it.
+type randomSite struct {
+	*site
+	name         string
+	peer         *randomSite
+	topics       []*siteTopic
+	sourceConfig string // --mirror-config file for mirroring from this site
+
+	hasMirror bool
+	disabled  bool // mirror.version=0
+	denies    bool // an ACL denies something to the peer's mirror
+}
+
+// newRandomSite starts a site. Its peer's mirror connects as alice, so that ACLs can
+// restrict the mirror without restricting the operator.
+func newRandomSite(t *testing.T, name string) *randomSite {
+	t.Helper()
+	s := &randomSite{name: name, site: &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}}
+	sasl := nodetest.FreeAddr(t)
+	s.options = []string{
+		"listeners=PLAINTEXT://" + s.address + ",SASL_PLAINTEXT://" + sasl, "super.users=User:ANONYMOUS",
+		"sasl.enabled.mechanisms=PLAIN", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + nodetest.PlainUsers,
+		"mirror.failed.retry.initial.backoff.ms=20", "mirror.failed.retry.max.backoff.ms=200", "mirror.failed.retry.max.attempts=0",
+		"mirror.fetch.backoff.ms=50", "replica.fetch.wait.max.ms=100", "transaction.state.log.num.partitions=1",
+		"log.cleaner.backoff.ms=100", "log.retention.check.interval.ms=86400000", // the test runs retention after every command
+	}
+	s.sourceConfig = nodetest.WriteFile(t, filepath.Join(t.TempDir(), name), "bootstrap.servers="+sasl+`
+security.protocol=SASL_PLAINTEXT
+sasl.mechanism=PLAIN
+sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="alice" password="alice-4711";
+mirror.acl.include=
+`)
+	s.start()
+	return s
+}
+
+// unimpaired reports whether neither ACLs nor mirror.version hinder this site's mirror.
+func (s *randomSite) unimpaired() bool { return !s.disabled && !s.peer.disabled && !s.peer.denies }
+
+func (r *randomRun) run() {
+	defer func() {
+		r.t.Logf("commands:\n%s\nrepeat with: make random SEED=%d", strings.Join(r.trace, "\n"), r.seed)
+	}()
+	a, b := newRandomSite(r.t, "A"), newRandomSite(r.t, "B")
+	a.peer, b.peer = b, a
+	for _, name := range []string{"t1", "t2", compactedTopic} {
+		x, y := &siteTopic{randomRun: r, site: a, name: name}, &siteTopic{randomRun: r, site: b, name: name}
+		x.peer, y.peer = y, x
+		a.topics, b.topics, r.topics = append(a.topics, x), append(b.topics, y), append(r.topics, x, y)
+	}
+	for r.step = range randomSteps {
+		// One stream per step keeps a race in one step from shifting all later choices.
+		r.rand = rand.New(rand.NewPCG(r.seed, uint64(r.step)))
+		r.runCommand()
+		a.node.Replicas.RetainNow(r.t.Context())
+		b.node.Replicas.RetainNow(r.t.Context())
+		r.check()
+		if r.chance(60) { // otherwise the next command meets partitions in transition
+			r.settle()
+		}
+	}
+	// Whatever has happened, both sites can fail over, and their quarantines are intact.
+	for _, s := range []*randomSite{a, b} {
+		s.topics[0].repair()
+		s.topics[0].stopMatching(".*")
+	}
+	r.check()
+	for _, x := range r.topics {
+		x.checkQuarantine()
+	}
+}
+
+// runCommand picks a command by weight, and then one of the topics that it applies to.
+func (r *randomRun) runCommand() {
+	var weighted []randomCommand
+	for _, c := range randomCommands() {
+		weighted = append(weighted, slices.Repeat([]randomCommand{c}, c.weight)...)
+	}
+	for {
+		c := pickOne(r, weighted...)
+		if topics := slices.DeleteFunc(slices.Clone(r.topics), func(x *siteTopic) bool { return !c.applies(x) }); len(topics) > 0 {
+			c.run(pickOne(r, topics...))
+			return
+		}
+	}
+}
+
+func (r *randomRun) chance(percent int) bool { return r.rand.IntN(100) < percent }
+
+func pickOne[T any](r *randomRun, choices ...T) T { return choices[r.rand.IntN(len(choices))] }
+
+func (r *randomRun) next() int {
+	r.serial++
+	return r.serial
+}

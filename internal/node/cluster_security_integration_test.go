@@ -1,0 +1,109 @@
+//go:build integration
+
+package node_test
+
+import (
+	"context"
+	"crypto/x509/pkix"
+	"fmt"
+	"net"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"kagami/messages"
+	"kagami/test/nodetest"
+)
+
+// testCertificates issues certificates from a new CA. The result returns the settings for
+// a node's CA, certificate and key files, in that order.
+func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID) []string {
+	t.Helper()
+	ca, settings := nodetest.NewAuthority(t), map[messages.NodeID][]string{}
+	write := func(text string) string { return nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.pem"), text) }
+	for _, id := range ids {
+		pair := ca.Issue(pkix.Name{CommonName: fmt.Sprint("node-", id)})
+		settings[id] = []string{"cluster.tls.ca.file=" + write(ca.PEM()), "cluster.tls.certificate.file=" + write(pair), "cluster.tls.key.file=" + write(pair)}
+	}
+	return func(id messages.NodeID) []string { return settings[id] }
+}
+
+// Three nodes form a cluster over TLS with a password. A node with the wrong password or without
+// TLS cannot join, and no password is logged.
+func TestInterNodeTLSAndPassword(t *testing.T) {
+	t.Parallel()
+	certificates := testCertificates(t, 1, 2, 3, 4)
+	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "cluster.user=between", "cluster.password=right-4711")
+	c.PerNode = certificates
+	c.Start(1, 2, 3)
+	_, cl, adm := c.Connect(1)
+	c.CreateTopic(adm, "t", 3)
+	nodetest.Produce(t, cl, "t", 10)
+	c.AwaitEqualReplicas("t", 3, 1, 2)
+	c.AwaitEqualReplicas("t", 3, 1, 3)
+
+	c.Peers[4] = nodetest.FreeAddr(t)
+	for name, foreign := range map[string][]string{
+		"password": {"cluster.password=wrong-0815"},
+		"no TLS":   {"cluster.tls.ca.file=", "cluster.tls.certificate.file=", "cluster.tls.key.file="},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			defer cancel()
+			err := c.TryStartContext(ctx, 4, foreign...)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.ErrorContains(t, err, "form cluster")
+		})
+	}
+	require.Len(t, c.Nodes[1].Members.Live(), 3)
+	refused := false
+	for _, e := range c.Logs.All() {
+		line := fmt.Sprint(e.Message, e.ContextMap())
+		require.NotContains(t, line, "right-4711")
+		require.NotContains(t, line, "wrong-0815")
+		refused = refused || e.Message == "connection between nodes refused: cluster.user and cluster.password, or TLS itself, aren't the same on both"
+	}
+	require.True(t, refused)
+	c.Start(4) // with the correct settings
+}
+
+// ACLs and SCRAM users created through one node apply on all nodes.
+func TestACLsApplyOnAllNodes(t *testing.T) {
+	t.Parallel()
+	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT",
+		"listeners=PLAINTEXT://127.0.0.1:0,CLIENTS://127.0.0.1:0", "listener.name.clients.plain.sasl.jaas.config="+nodetest.PlainUsers, nodetest.EnableACLs, "super.users=User:admin")
+	c.Start(1, 2, 3)
+	at := func(id messages.NodeID, opts ...kgo.Opt) *kgo.Client {
+		return nodetest.Dial(t, c.Nodes[id].Addr("CLIENTS"), opts...)
+	}
+	admin := at(2, nodetest.Plain("admin", "admin-4711"))
+	_, err := kadm.NewClient(admin).CreateTopic(t.Context(), 3, 1, nil, "t")
+	require.NoError(t, err)
+	_, err = kadm.NewClient(admin).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "carol", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "carol-4711"}})
+	require.NoError(t, err)
+	nodetest.CreateACLs(t, admin, nodetest.Allow("carol", messages.ACLTopic, "t", messages.ACLDescribe))
+	for _, id := range []messages.NodeID{1, 2, 3} {
+		require.Eventually(t, func() bool {
+			carol := at(id, kgo.SASL(scram.Auth{User: "carol", Pass: "carol-4711"}.AsSha256Mechanism()))
+			topics, err := kadm.NewClient(carol).ListTopics(t.Context())
+			return err == nil && len(topics.Names()) == 1
+		}, nodetest.Timeout, 50*time.Millisecond, "node %d", id)
+		var brokers kadm.BrokerDetails
+		nodetest.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // a heartbeat may be late
+			if brokers, err = kadm.NewClient(at(id, nodetest.Plain("admin", "admin-4711"))).ListBrokers(t.Context()); err == nil && len(brokers) != 3 {
+				err = fmt.Errorf("brokers %v", brokers)
+			}
+			return err
+		})
+		for _, b := range brokers {
+			_, port, err := net.SplitHostPort(c.Nodes[messages.NodeID(b.NodeID)].Addr("CLIENTS"))
+			require.NoError(t, err)
+			require.Equal(t, port, fmt.Sprint(b.Port), "clients stay on their listener")
+		}
+	}
+}

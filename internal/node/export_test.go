@@ -1,0 +1,28 @@
+package node
+
+import (
+	"context"
+
+	"kagami/admin"
+	"kagami/cluster/bus"
+	"kagami/internal/security/secrets"
+)
+
+// Internals that the tests in package node_test use.
+const (
+	JournalDir    = journalDir
+	JournalShards = journalShards
+)
+
+var (
+	ItemErrors          = itemErrors
+	CoordinatorOf       = coordinatorOf
+	TransferableLeaders = transferableLeaders
+)
+
+type Row = row
+
+func (n *Node) Queries() admin.Queries         { return n.queries() }
+func (n *Node) Sample() admin.Sample           { return n.sample(context.Background()) }
+func (n *Node) Secrets() *secrets.Ring         { return n.cfg.secrets }
+func (s *Config) ClusterOptions() *bus.Options { return s.cluster }

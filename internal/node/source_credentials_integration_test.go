@@ -1,0 +1,310 @@
+//go:build integration
+
+package node_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"kagami/client"
+	"kagami/messages"
+	"kagami/test/kafka/pki"
+	"kagami/test/nodetest"
+)
+
+// reauthSecondsEnv overrides how many seconds TestReauthenticationIsTransparent produces.
+const reauthSecondsEnv = "KAGAMI_REAUTH_SECONDS"
+
+func reauthDuration(t *testing.T) time.Duration {
+	t.Helper()
+	n, err := strconv.Atoi(os.Getenv(reauthSecondsEnv))
+	if err != nil {
+		n = 6
+	}
+	return time.Duration(n) * time.Second
+}
+
+// relay is a TCP proxy that counts connections and can close them all.
+type relay struct {
+	net.Listener
+	mu    sync.Mutex
+	to    string
+	open  map[net.Conn]bool
+	count int
+}
+
+func newRelay(t *testing.T) *relay {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	r := &relay{Listener: l, open: map[net.Conn]bool{}}
+	var wg sync.WaitGroup
+	t.Cleanup(func() {
+		_ = l.Close()
+		r.closeAll()
+		wg.Wait()
+	})
+	wg.Go(func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			wg.Go(func() { r.forward(c) })
+		}
+	})
+	return r
+}
+
+func (r *relay) forward(c net.Conn) {
+	defer c.Close()
+	r.mu.Lock()
+	to := r.to
+	r.count++
+	r.mu.Unlock()
+	upstream, err := net.Dial("tcp", to)
+	if err != nil {
+		return
+	}
+	defer upstream.Close()
+	r.mu.Lock()
+	r.open[c] = true
+	r.mu.Unlock()
+	go func() {
+		_, _ = io.Copy(upstream, c)
+		_ = upstream.Close()
+	}()
+	_, _ = io.Copy(c, upstream)
+	r.mu.Lock()
+	delete(r.open, c)
+	r.mu.Unlock()
+}
+
+func (r *relay) closeAll() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for c := range r.open {
+		_ = c.Close()
+	}
+}
+
+func (r *relay) connections() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.count
+}
+
+// relayedPair is a pair whose mirror reaches the source through a relay.
+type relayedPair struct {
+	*nodetest.Pair
+	relay *relay
+	logs  *observer.ObservedLogs
+}
+
+// newRelayedPair starts both nodes. The source advertises the relay for its listener MIRROR.
+func newRelayedPair(t *testing.T, source ...string) *relayedPair {
+	t.Helper()
+	w := &relayedPair{relay: newRelay(t)}
+	src := nodetest.Start(t, t.TempDir(), append(source, "listeners=PLAINTEXT://127.0.0.1:0,MIRROR://127.0.0.1:0", "advertised.listeners=MIRROR://"+w.relay.Addr().String())...)
+	w.relay.mu.Lock()
+	w.relay.to = src.Addr("MIRROR")
+	w.relay.mu.Unlock()
+	core, logs := observer.New(zap.DebugLevel)
+	dst := nodetest.StartWithLogger(t, zap.New(core), t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100")
+	w.logs = logs
+	admin := nodetest.Dial(t, src.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	adm, dstCl, _ := nodetest.Connect(t, dst.Kafka())
+	w.Pair = &nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin, DstClient: dstCl, Mirrors: adm}
+	nodetest.CreateTopic(t, admin, "t", 1, 10, nil)
+	return w
+}
+
+func (w *relayedPair) mirror(configs map[string]string) {
+	w.T.Helper()
+	set := map[string]*string{"bootstrap.servers": new(w.relay.Addr().String())}
+	for k, v := range configs {
+		set[k] = &v
+	}
+	require.NoError(w.T, w.Mirrors.CreateClusterMirror(w.T.Context(), "m", set))
+	nodetest.StartTopics(w.T, w.Mirrors, w.Src, "m", "t")
+	w.AwaitCaughtUp("t")
+}
+
+func (w *relayedPair) partition() client.DescribedPartition {
+	w.T.Helper()
+	output, err := w.Mirrors.DescribeClusterMirrors(w.T.Context(), []string{"m"}, client.DescribeOptions{})
+	require.NoError(w.T, err)
+	require.Len(w.T, output.Mirrors["m"].Partitions, 1)
+	return output.Mirrors["m"].Partitions[0]
+}
+
+func scramConfigs(user, password string) map[string]string {
+	return map[string]string{
+		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-256",
+		"sasl.jaas.config": `org.apache.kafka.common.security.scram.ScramLoginModule required username="` + user + `" password="` + password + `";`,
+	}
+}
+
+// SASL sessions expire every two seconds while a producer, a consumer group and a mirror run. No
+// client sees an error, every record arrives once, and the mirror reopens each connection at most
+// once per session.
+func TestReauthenticationIsTransparent(t *testing.T) {
+	t.Parallel()
+	const session = 2 * time.Second
+	w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT",
+		"sasl.enabled.mechanisms=SCRAM-SHA-256", fmt.Sprintf("connections.max.reauth.ms=%d", session.Milliseconds()))
+	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
+	nodetest.SetSCRAM(t, w.SrcClient, "app", "app-4711")
+	w.mirror(scramConfigs("mirror", "mirror-4711"))
+	before, began := w.relay.connections(), time.Now()
+	app := func(opts ...kgo.Opt) *kgo.Client {
+		return nodetest.Dial(t, w.Src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
+			kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) { // bypass the relay
+				var d net.Dialer
+				return d.DialContext(ctx, network, w.Src.Addr("MIRROR"))
+			}))...)
+	}
+	var start kadm.Offsets
+	start.AddOffset("t", 0, 0, -1)
+	nodetest.Await(t, "the source's coordinator", func() error { return kadm.NewClient(w.SrcClient).CommitAllOffsets(t.Context(), "g", start) })
+	producer := app(kgo.DefaultProduceTopic("t"))
+	consumer := app(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+	const first = 10 // records that newRelayedPair produced
+	sent, seen := 0, map[int64]int{}
+	for until := began.Add(reauthDuration(t)); time.Now().Before(until); sent++ {
+		require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Value: []byte(strconv.Itoa(sent))}).FirstErr())
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+		polled := consumer.PollFetches(ctx)
+		cancel()
+		for _, e := range polled.Errors() {
+			require.ErrorIs(t, e.Err, context.DeadlineExceeded)
+		}
+		polled.EachRecord(func(r *kgo.Record) { seen[r.Offset]++ })
+		p := w.partition()
+		require.Equal(t, messages.StateMirroring.String(), p.State)
+		require.Zero(t, p.RetryAttempt)
+	}
+	for len(seen) < first+sent {
+		ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+		polled := consumer.PollFetches(ctx)
+		cancel()
+		require.NoError(t, polled.Err())
+		polled.EachRecord(func(r *kgo.Record) { seen[r.Offset]++ })
+	}
+	for offset, n := range seen {
+		require.Equal(t, 1, n, "offset %d", offset)
+	}
+	w.AwaitCaughtUp("t")
+	// A mirror keeps one fetch connection and a few admin connections per broker.
+	const each = 4
+	sessions := int(time.Since(began)/session) + 1
+	require.LessOrEqual(t, w.relay.connections()-before, each*sessions, "new connections over %d sessions", sessions)
+	t.Logf("%d records, %d new connections of the mirror over %d sessions", sent, w.relay.connections()-before, sessions)
+}
+
+// The certificates of both sides expire and are then replaced on disk, along with their CA. The
+// mirror recovers without a restart.
+func TestMirrorReloadsRotatedCertificates(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	file := func(name string) string { return filepath.Join(dir, name) }
+	put := func(a pki.Authority, until time.Time) {
+		// Replace the trust store first, as an operator would.
+		pki.Put(t, file("trust.pem"), a.CA())
+		pki.Put(t, file("source.pem"), a.Issue(t, "source", until).PEM(t))
+		pki.Put(t, file("mirror.pem"), a.Issue(t, "mirror", until).PEM(t))
+	}
+	old := pki.NewAuthority(t)
+	put(old, time.Now().Add(time.Hour))
+	w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SSL", "listener.name.mirror.ssl.client.auth=required",
+		"listener.name.mirror.ssl.keystore.type=PEM", "listener.name.mirror.ssl.keystore.location="+file("source.pem"),
+		"listener.name.mirror.ssl.truststore.type=PEM", "listener.name.mirror.ssl.truststore.location="+file("trust.pem"))
+	w.mirror(map[string]string{
+		"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file("trust.pem"),
+		"ssl.keystore.type": "PEM", "ssl.keystore.location": file("mirror.pem"),
+	})
+	ends := time.Now().Add(2 * time.Second)
+	put(old, ends)
+	w.relay.closeAll()
+	require.Eventually(t, func() bool { return time.Now().After(ends) }, nodetest.Timeout, 50*time.Millisecond)
+	w.relay.closeAll() // new handshakes fail from here on
+	nodetest.Produce(t, w.SrcClient, "t", 5)
+	before := w.relay.connections()
+	require.Eventually(t, func() bool { return w.relay.connections() > before }, nodetest.Timeout, 10*time.Millisecond, "the mirror reconnects")
+	require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"))
+	for range 2 { // the second rotation happens while connections are open
+		put(pki.NewAuthority(t), time.Now().Add(time.Hour))
+		w.AwaitCaughtUp("t")
+		w.relay.closeAll()
+		nodetest.Produce(t, w.SrcClient, "t", 5)
+		w.AwaitCaughtUp("t")
+	}
+	require.Equal(t, messages.StateMirroring.String(), w.partition().State)
+}
+
+// After its password changes on the source, the mirror logs the authentication failure. It resumes
+// once its config is updated, and never reveals either password.
+func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
+	t.Parallel()
+	w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT", "sasl.enabled.mechanisms=SCRAM-SHA-256", "connections.max.reauth.ms=1000")
+	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
+	w.mirror(scramConfigs("mirror", "mirror-4711"))
+	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "other-0815")
+	w.relay.closeAll()
+	nodetest.Produce(t, w.SrcClient, "t", 5)
+	reason := ""
+	require.Eventually(t, func() bool {
+		for _, e := range w.logs.All() {
+			for _, f := range e.Context {
+				if f.Key == "error" && strings.Contains(strings.ToUpper(fmt.Sprint(f.Interface)), "SASL") {
+					reason = e.Message + ": " + fmt.Sprint(f.Interface)
+					return true
+				}
+			}
+		}
+		return false
+	}, nodetest.Timeout, 50*time.Millisecond)
+	t.Log(reason, w.partition().State, w.partition().ErrorText)
+	require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"), "nothing is mirrored while authentication fails")
+	altered := nodetest.AlterMirror(t, w.DstClient, "m", map[string]*string{"sasl.jaas.config": new(scramConfigs("mirror", "other-0815")["sasl.jaas.config"])})
+	require.Zero(t, altered.ErrorCode, "%v", altered.ErrorMessage)
+	w.AwaitCaughtUp("t")
+	require.Equal(t, messages.StateMirroring.String(), w.partition().State)
+
+	describe := kmsg.NewPtrDescribeConfigsRequest()
+	describe.IncludeSynonyms = true
+	describe.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: "m"}}
+	described, err := describe.RequestWith(t.Context(), w.DstClient)
+	require.NoError(t, err)
+	output := fmt.Sprintf("%+v %+v", described.Resources[0].Configs, w.partition())
+	for _, c := range described.Resources[0].Configs {
+		if c.Name == "sasl.jaas.config" {
+			require.True(t, c.IsSensitive)
+			require.Nil(t, c.Value)
+		}
+	}
+	for _, e := range w.logs.All() {
+		output += fmt.Sprint(e.Message, e.ContextMap())
+	}
+	for _, secret := range []string{"4711", "0815"} {
+		require.NotContains(t, output, "mirror-"+secret)
+		require.NotContains(t, output, "other-"+secret)
+	}
+}

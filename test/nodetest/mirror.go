@@ -1,0 +1,105 @@
+package nodetest
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/client"
+	"kagami/messages"
+)
+
+// Pair is a source and a destination node. Mirrors is a client of the destination.
+type Pair struct {
+	T         *testing.T
+	Src, Dst  *Node
+	SrcClient *kgo.Client
+	DstClient *kgo.Client
+	Mirrors   *client.Client
+}
+
+// StartPair starts two nodes and waits until mirror m has copied 30 records each of topic t
+// (two partitions) and of the compacted topic c. The settings apply to the destination.
+func StartPair(t *testing.T, settings ...string) *Pair {
+	t.Helper()
+	p := &Pair{T: t, Src: Start(t, t.TempDir()), Dst: Start(t, t.TempDir(), settings...)}
+	_, p.SrcClient, _ = Connect(t, p.Src.Kafka())
+	p.Mirrors, p.DstClient, _ = Connect(t, p.Dst.Kafka())
+	CreateTopic(t, p.SrcClient, "t", 2, 30, nil)
+	CreateTopic(t, p.SrcClient, "c", 1, 30, map[string]*string{"cleanup.policy": new("compact")})
+	require.NoError(t, p.Mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(p.Src.Kafka())}))
+	StartTopics(t, p.Mirrors, p.Src, "m", "t", "c")
+	p.AwaitCaughtUp("t")
+	p.AwaitCaughtUp("c")
+	return p
+}
+
+// AwaitCaughtUp waits until partition 0 of a topic has the same end offset on both nodes.
+func (p *Pair) AwaitCaughtUp(topic string) {
+	p.T.Helper()
+	want := EndOffset(p.T, kadm.NewClient(p.SrcClient), topic)
+	Await(p.T, topic+" is copied", func() error {
+		if got := EndOffset(p.T, kadm.NewClient(p.DstClient), topic); got != want {
+			return fmt.Errorf("%d of %d", got, want)
+		}
+		return nil
+	})
+}
+
+// RestartDestination restarts the destination with default settings and reconnects its clients.
+func (p *Pair) RestartDestination() {
+	p.T.Helper()
+	Stop(p.T, p.Dst)
+	p.Dst = Start(p.T, p.Dst.Config.DataDir)
+	p.Mirrors, p.DstClient, _ = Connect(p.T, p.Dst.Kafka())
+}
+
+// WriteDestination tries to produce one record to the destination.
+func (p *Pair) WriteDestination(topic string) error {
+	return p.DstClient.ProduceSync(p.T.Context(), &kgo.Record{Topic: topic, Key: []byte("k")}).FirstErr()
+}
+
+// StartTopics starts mirroring topics, with the IDs and partition counts that they have on src.
+func StartTopics(t *testing.T, dst *client.Client, src *Node, mirror string, topics ...string) {
+	t.Helper()
+	meta := map[string]client.TopicMetadata{}
+	for _, name := range topics {
+		topic := src.Store.Image().Topic(name)
+		meta[name] = client.TopicMetadata{ID: topic.ID, Partitions: int32(len(topic.Partitions))}
+	}
+	res, err := dst.StartMirrorTopics(t.Context(), mirror, topics, client.StartOptions{TopicMetadata: meta})
+	require.NoError(t, errors.Join(err, res.Err()))
+}
+
+// StopTopics requests a stop of topics in mirror m. It does not wait until they are writable.
+func StopTopics(t *testing.T, dst *client.Client, topics ...string) {
+	t.Helper()
+	res, err := dst.StopMirrorTopics(t.Context(), "m", topics)
+	require.NoError(t, errors.Join(err, res.Err()))
+}
+
+// AlterMirror changes a mirror's configs and returns the result. A nil value deletes the key.
+func AlterMirror(t *testing.T, cl *kgo.Client, mirror string, values map[string]*string) kmsg.IncrementalAlterConfigsResponseResource {
+	t.Helper()
+	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	res := kmsg.NewIncrementalAlterConfigsRequestResource()
+	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), mirror
+	for k, v := range values {
+		c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
+		c.Name, c.Value = k, v
+		if v == nil {
+			c.Op = kmsg.IncrementalAlterConfigOpDelete
+		}
+		res.Configs = append(res.Configs, c)
+	}
+	req.Resources = append(req.Resources, res)
+	resp, err := req.RequestWith(t.Context(), cl)
+	require.NoError(t, err)
+	require.Len(t, resp.Resources, 1)
+	return resp.Resources[0]
+}

@@ -1,0 +1,137 @@
+// Package nodetest runs real Kagami nodes inside the test process, where tests can inspect
+// their components. [Start] starts one [Node], [StartPair] a source and a destination with a
+// mirror between them, and [StartCluster] a three-node [Cluster]. Settings are key=value strings.
+//
+// Tests that need separate processes or Apache Kafka belong in test/e2e.
+package nodetest
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/internal/node"
+	"kagami/internal/ports"
+)
+
+// Timeout bounds every wait for a condition. It is generous so that tests pass on a busy machine.
+const Timeout = 30 * time.Second
+
+// NoRebalanceDelay is the setting that lets a new group form immediately.
+const NoRebalanceDelay = "group.initial.rebalance.delay.ms=0"
+
+// Kafka returns the address of the PLAINTEXT listener.
+func (n *Node) Kafka() string { return n.Addr("PLAINTEXT") }
+
+// Node is a running node with access to its components.
+type Node struct {
+	*node.Node
+	node.Components
+	Config node.Config
+}
+
+// Settings returns the configuration of a small node on free ports, followed by more.
+func Settings(dir string, more ...string) []string {
+	return append([]string{
+		"log.dirs=" + dir, "listeners=PLAINTEXT://127.0.0.1:0", "kagami.admin.listen=127.0.0.1:0",
+		"mirror.state.topic.num.partitions=3", "mirror.metadata.refresh.interval.ms=1000", "offsets.topic.num.partitions=3",
+	}, more...)
+}
+
+// Start starts a single-node cluster in dir. It is stopped when the test ends.
+func Start(t *testing.T, dir string, more ...string) *Node {
+	t.Helper()
+	return StartWithLogger(t, zap.NewNop(), dir, more...)
+}
+
+// StartWithLogger is like Start, for tests that inspect the log.
+func StartWithLogger(t *testing.T, log *zap.Logger, dir string, more ...string) *Node {
+	t.Helper()
+	n, err := launch(t.Context(), Settings(dir, more...), log)
+	require.NoError(t, err)
+	t.Cleanup(func() { Stop(t, n) })
+	return n
+}
+
+// TryStart returns the startup error instead of failing the test. The caller stops the node.
+func TryStart(t *testing.T, dir string, more ...string) (*Node, error) {
+	t.Helper()
+	return launch(t.Context(), Settings(dir, more...), zap.NewNop())
+}
+
+func launch(ctx context.Context, settings []string, log *zap.Logger) (*Node, error) {
+	cfg, err := node.LoadConfig("", settings)
+	if err != nil {
+		return nil, err
+	}
+	n, err := node.Start(ctx, cfg, log, zap.NewAtomicLevel())
+	if err != nil {
+		return nil, err
+	}
+	return &Node{n, n.Components(), cfg}, nil
+}
+
+// Stop shuts a node down cleanly. It does nothing if the node is already stopped.
+func Stop(t *testing.T, n *Node) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	defer cancel()
+	require.NoError(t, n.Close(ctx))
+}
+
+// FreeAddr returns an unused loopback address.
+func FreeAddr(t *testing.T) string {
+	t.Helper()
+	a, err := ports.FreeAddr()
+	require.NoError(t, err)
+	return a
+}
+
+// WriteFile writes text to path and returns path.
+func WriteFile(t *testing.T, path, text string) string {
+	t.Helper()
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+// SyncErrors scrapes the node's counter of failed syncs of one kind, such as "acl".
+func (n *Node) SyncErrors(t *testing.T, kind string) (count int) {
+	t.Helper()
+	resp, err := http.Get(n.AdminURL() + "/metrics")
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	require.NoError(t, err)
+	_, value, _ := strings.Cut(string(text), "\nkafka_server_mirror_metadata_manager_"+kind+"_sync_error_total ")
+	_, err = fmt.Sscan(value, &count)
+	require.NoError(t, err)
+	return count
+}
+
+// Await polls f until it returns nil. After Timeout it fails the test with f's last error.
+func Await(t *testing.T, what string, f func() error) {
+	t.Helper()
+	AwaitFor(t, Timeout, what, f)
+}
+
+// AwaitFor is Await with a custom timeout. Longer timeouts poll less often.
+func AwaitFor(t *testing.T, timeout time.Duration, what string, f func() error) {
+	t.Helper()
+	for until := time.Now().Add(timeout); ; time.Sleep(timeout / 3000) {
+		err := f()
+		if err == nil {
+			return
+		}
+		if time.Now().After(until) {
+			t.Fatalf("timed out waiting for %q: %v", what, err)
+		}
+	}
+}
