@@ -1,12 +1,12 @@
-// Package diff sends the same requests to real Apache Kafka and to a Kagami node and
-// compares the answers field by field: over plain connections, in every version that
-// both serve, bad requests included. Names, addresses, ids and times are left out of
-// the comparison, texts count as there or not there.
+// Package diff is a differential test against Apache Kafka. It sends the same valid and invalid
+// requests to a Kafka broker and a Kagami node, in every API version that both support, and
+// compares the responses field by field. Addresses, IDs and timestamps are normalized, and error
+// messages are compared only for presence.
 //
-// A script (scripts*.go) is a list of steps, one request each. What differs stands in
-// one table (known.go) with its reason; docs/compatibility.md is made of it. A
-// difference that isn't there fails the test, and so does one that isn't seen any more.
+// Start with script.go, which lists the requests (type step). A side is the connection to one of
+// the two clusters. Intended differences are listed with their reasons in known*.go, from which
+// the compatibility reference page is generated. The test fails on an unlisted difference, and on
+// a listed one that no longer occurs.
 //
-// Its main types are step and side. A side owns its connection; the brokers belong to
-// the test. It never changes what it is sent.
+// The comparisons need Java and the integration build tag.
 package diff

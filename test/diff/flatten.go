@@ -17,24 +17,25 @@ import (
 	"kagami/messages/wire"
 )
 
-// flat is an answer as values by path: Topics[x].Partitions[0].ErrorCode.
-type flat map[string]string
+// flatResponse maps the field paths of a response, such as Topics[x].Partitions[0].ErrorCode, to
+// normalized values.
+type flatResponse map[string]string
 
-// identity are the fields that name an element of a list, so that the order of lists
-// in which neither side promises one doesn't count.
-var identity = []string{
+// identityFields identify an element of a list. Elements are compared by identity because neither
+// cluster guarantees their order.
+var identityFields = []string{
 	"ApiKey", "Topic", "TopicName", "TopicID", "Partition", "ResourceType", "ResourceName", "Name", "Key", "NodeID", "BrokerID", "GroupID", "Group", "Dir",
 	"TransactionalID", "ProducerID", "User", "MemberID", "EntityType", "Type",
 }
 
-// flatten lists what is compared of an answer. s turns ids into names.
-func flatten(s *side, o outcome) flat {
-	out := flat{}
+// flatten converts an outcome to its comparable form, using s to resolve IDs to names.
+func flatten(s *side, o outcome) flatResponse {
+	out := flatResponse{}
 	if o.end != "" {
-		out["answer"] = o.end
+		out["response"] = o.end
 		return out
 	}
-	out["answer"] = "an answer"
+	out["response"] = "received"
 	s.walk(out, "", reflect.ValueOf(o.resp).Elem())
 	return out
 }
@@ -46,7 +47,7 @@ func join(path, name string) string {
 	return path + "." + name
 }
 
-func (s *side) walk(out flat, path string, v reflect.Value) {
+func (s *side) walk(out flatResponse, path string, v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Struct:
 		t := v.Type()
@@ -62,8 +63,8 @@ func (s *side) walk(out flat, path string, v reflect.Value) {
 	}
 }
 
-func (s *side) field(out flat, path, name string, v reflect.Value) {
-	if text, ok := s.special(path, name, v); ok {
+func (s *side) field(out flatResponse, path, name string, v reflect.Value) {
+	if text, ok := s.normalize(path, name, v); ok {
 		out[path] = text
 		return
 	}
@@ -83,7 +84,7 @@ func (s *side) field(out flat, path, name string, v reflect.Value) {
 	}
 }
 
-func (s *side) list(out flat, path string, v reflect.Value) {
+func (s *side) list(out flatResponse, path string, v reflect.Value) {
 	if v.Len() == 0 {
 		out[path] = "no elements"
 		return
@@ -95,7 +96,7 @@ func (s *side) list(out flat, path string, v reflect.Value) {
 			items[i] = fmt.Sprint(reflect.Indirect(v.Index(i)).Interface())
 		}
 		if strings.Contains(path, "__consumer_offsets") {
-			slices.Sort(items) // a set
+			slices.Sort(items) // the order is unspecified
 		}
 		out[path] = "[" + strings.Join(items, " ") + "]"
 		return
@@ -110,20 +111,20 @@ func (s *side) list(out flat, path string, v reflect.Value) {
 			label = fmt.Sprintf("%s#%d", label, seen[label])
 		}
 		at := fmt.Sprintf("%s[%s]", path, label)
-		out[at] = "there"
+		out[at] = "present"
 		s.walk(out, at, v.Index(i))
 	}
 }
 
-// label is the element's identity, "" for none.
+// label returns the identity of a list element, or "" if it has none.
 func (s *side) label(v reflect.Value) string {
 	var parts []string
-	for _, name := range identity {
+	for _, name := range identityFields {
 		f := v.FieldByName(name)
 		if !f.IsValid() {
 			continue
 		}
-		if text, ok := s.special("", name, f); ok {
+		if text, ok := s.normalize("", name, f); ok {
 			if text != "none" && text != "some id" {
 				parts = append(parts, text)
 			}
@@ -149,16 +150,16 @@ func (s *side) label(v reflect.Value) string {
 	return strings.Join(parts, " ")
 }
 
-// special is what isn't compared as it is: ids by the names they stand for, times and
-// texts by whether they are there, codes with their names, bytes by their length.
-func (s *side) special(path, name string, v reflect.Value) (string, bool) {
+// normalize formats values that legitimately differ between clusters, such as IDs, timestamps and
+// error messages. It returns false for values that are compared as they are.
+func (s *side) normalize(path, name string, v reflect.Value) (string, bool) {
 	switch x := v.Interface().(type) {
 	case [16]byte:
 		switch known, ok := s.names[x]; {
 		case x == [16]byte{}:
 			return "none", true
 		case ok:
-			return "id of " + s.plain(known), true
+			return "id of " + s.baseName(known), true
 		default:
 			return "some id", true
 		}
@@ -191,7 +192,7 @@ func (s *side) special(path, name string, v reflect.Value) (string, bool) {
 	case int64:
 		if slices.Contains([]string{"ProducerID", "FinalizedFeaturesEpoch", "TotalBytes", "UsableBytes", "LogAppendTime", "Timestamp", "LastTimestamp", "StartTimestamp"}, name) && !strings.HasPrefix(path, "exact") {
 			if strings.HasSuffix(name, "Timestamp") || name == "LogAppendTime" {
-				return when(x), true
+				return normalizeTime(x), true
 			}
 			if name == "ProducerID" && x >= 0 {
 				if txn, ok := s.producers[x]; ok {
@@ -211,10 +212,10 @@ func (s *side) text(name, x string) string {
 		if x == "" {
 			return "empty"
 		}
-		return "a text"
+		return "a message"
 	case "MemberID":
 		if len(x) == len("m1") {
-			return fmt.Sprintf("%q", x) // one of the script's own
+			return fmt.Sprintf("%q", x) // chosen by the script, so equal on both sides
 		}
 	}
 	switch name {
@@ -224,13 +225,13 @@ func (s *side) text(name, x string) string {
 		}
 		return "some"
 	}
-	return fmt.Sprintf("%q", s.plain(x))
+	return fmt.Sprintf("%q", s.baseName(x))
 }
 
 var versionSuffix = regexp.MustCompile(`-v\d+\b`)
 
-// plain is a name without what is the run's and the version's.
-func (s *side) plain(name string) string {
+// baseName strips the run prefix and the version suffix from a name.
+func (s *side) baseName(name string) string {
 	return versionSuffix.ReplaceAllString(strings.ReplaceAll(name, s.prefix, ""), "")
 }
 
@@ -245,8 +246,9 @@ func sign(x int64) string {
 	}
 }
 
-// when tells times of the past day from those that a script has made up.
-func when(x int64) string {
+// normalizeTime maps timestamps of the past day to "now" and leaves the script's fixed timestamps
+// unchanged.
+func normalizeTime(x int64) string {
 	if age := time.Since(time.UnixMilli(x)); age > -time.Hour && age < 24*time.Hour {
 		return "now"
 	}
@@ -266,7 +268,7 @@ func code(x int16) string {
 	return fmt.Sprint(x)
 }
 
-// records is a fetched record set: each batch without its leader epoch.
+// records summarizes each batch of a fetched record set, ignoring its leader epoch.
 func records(b []byte) string {
 	if b == nil {
 		return "null"
@@ -285,9 +287,9 @@ func records(b []byte) string {
 		attributes, crc := binary.BigEndian.Uint16(b[21:]), fmt.Sprintf("%08x", binary.BigEndian.Uint32(b[17:]))
 		switch {
 		case attributes&batch.AttrLogAppendTime != 0:
-			crc = "of its time"
+			crc = "ignored (log append time)"
 		case int64(binary.BigEndian.Uint64(b[43:])) >= 0:
-			crc = fmt.Sprintf("of its producer, epoch %d, sequence %d", int16(binary.BigEndian.Uint16(b[51:])), int32(binary.BigEndian.Uint32(b[53:])))
+			crc = fmt.Sprintf("ignored (producer ID), epoch %d, sequence %d", int16(binary.BigEndian.Uint16(b[51:])), int32(binary.BigEndian.Uint32(b[53:])))
 		}
 		out = append(out, fmt.Sprintf("batch at %d, %d bytes, attributes %d, crc %s", binary.BigEndian.Uint64(b), size, attributes, crc))
 		b = b[size:]
@@ -295,7 +297,7 @@ func records(b []byte) string {
 	return "[" + strings.Join(out, "; ") + "]"
 }
 
-// difference is one path at which the answers differ.
+// difference is a field whose value differs between the two responses.
 type difference struct {
 	key           int16
 	step          string
@@ -306,9 +308,9 @@ type difference struct {
 
 const absent = "absent"
 
-// compare lists the paths that differ. An element that only one side has is one
+// compare returns the fields that differ. A list element present on only one side counts as one
 // difference, not one per field.
-func compare(kafka, kagami flat) []difference {
+func compare(kafka, kagami flatResponse) []difference {
 	var out []difference
 	all := maps.Clone(kafka)
 	maps.Copy(all, kagami)
@@ -329,7 +331,7 @@ func compare(kafka, kagami flat) []difference {
 			gone = append(gone, path)
 		}
 		if inA != inB && (a == "no elements" || b == "no elements") {
-			continue // told by the elements of the other side
+			continue // the other side's elements are reported instead
 		}
 		out = append(out, difference{path: path, kafka: a, kagami: b})
 	}

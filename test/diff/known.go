@@ -6,23 +6,24 @@ import (
 	"strings"
 )
 
-// known is a difference with its reason. Patterns: * stands for anything.
-type known struct {
+// knownDifference describes an intended difference. In its patterns, * matches any text and an
+// empty pattern matches everything.
+type knownDifference struct {
 	key  int16
-	step string // pattern of the step's name
-	path string // pattern of the path
-	// kafka and kagami are what each side answers, "" for anything.
+	step string // pattern for the step name
+	path string // pattern for the field path
+	// kafka and kagami are patterns for the value that each cluster returns.
 	kafka, kagami string
-	// seldom: it may be missing, since it depends on time.
-	seldom bool
-	why    string
+	// optional marks a difference that does not occur in every run.
+	optional bool
+	reason   string
 }
 
-func (k known) explains(d difference) bool {
+func (k knownDifference) explains(d difference) bool {
 	return (k.key == d.key || k.key == anyKey) && match(k.step, d.step) && match(k.path, d.path) && match(k.kafka, d.kafka) && match(k.kagami, d.kagami)
 }
 
-// anyKey in known stands for every request.
+// anyKey makes a knownDifference apply to every API.
 const anyKey = -1
 
 var patterns = map[string]*regexp.Regexp{}
@@ -39,7 +40,6 @@ func match(pattern, text string) bool {
 	return re.MatchString(text)
 }
 
-// knownDifferences is all that differs, and why.
-func knownDifferences() []known {
-	return slices.Concat(everywhere(), versionDifferences(), topicDifferences(), configDifferences(), produceDifferences(), fetchDifferences(), groupDifferences())
+func knownDifferences() []knownDifference {
+	return slices.Concat(generalDifferences(), versionDifferences(), topicDifferences(), configDifferences(), produceDifferences(), fetchDifferences(), groupDifferences())
 }

@@ -2,24 +2,24 @@ package diff
 
 import "strconv"
 
-func versionDifferences() []known {
-	out := []known{
-		{key: 18, path: "ApiKeys[2*]", kafka: absent, why: "Requests of cluster mirroring (KIP-1279) and of Kagami's own tools; see concepts.md."},
-		{key: 18, path: "ApiKeys[10].MaxVersion", kafka: "6", kagami: "7", why: "Version 7 finds coordinators of mirrors (KIP-1279)."},
-		{key: 18, path: "SupportedFeatures[*]*", why: "Features are those that this build has."},
-		{key: 18, path: "FinalizedFeatures[*]*", why: "Features are those that this build has."},
+func versionDifferences() []knownDifference {
+	out := []knownDifference{
+		{key: 18, path: "ApiKeys[2*]", kafka: absent, reason: "Kagami adds the cluster mirroring APIs (KIP-1279) and APIs for its own tools."},
+		{key: 18, path: "ApiKeys[10].MaxVersion", kafka: "6", kagami: "7", reason: "FindCoordinator v7 locates mirror coordinators (KIP-1279)."},
+		{key: 18, path: "SupportedFeatures[*]*", reason: "Kagami lists only the features that it implements."},
+		{key: 18, path: "FinalizedFeatures[*]*", reason: "Kagami lists only the features that it implements."},
 	}
 	for _, group := range []struct {
 		why  string
 		keys []int
 	}{
-		{"KRaft's own quorum; here the metadata log is a journal of its own.", []int{55, 80, 81, 94}},
-		{"Client metrics (KIP-714).", []int{71, 72}},
-		{"Consuming by share groups (KIP-932), and their coordinators' own requests.", []int{76, 78, 79, 83, 84, 85, 86, 87}},
-		{"Streams groups (KIP-1071).", []int{88, 89, 93}},
+		{"KRaft quorum APIs. Kagami does not use KRaft.", []int{55, 80, 81, 94}},
+		{"client telemetry (KIP-714).", []int{71, 72}},
+		{"share consumer and share coordinator APIs (KIP-932).", []int{76, 78, 79, 83, 84, 85, 86, 87}},
+		{"streams groups (KIP-1071).", []int{88, 89, 93}},
 	} {
 		for _, key := range group.keys {
-			out = append(out, known{key: 18, path: "ApiKeys[" + strconv.Itoa(key) + "]*", seldom: true, kagami: absent, why: "Not served: " + group.why})
+			out = append(out, knownDifference{key: 18, path: "ApiKeys[" + strconv.Itoa(key) + "]*", optional: true, kagami: absent, reason: "Not supported: " + group.why})
 		}
 	}
 	return out

@@ -5,28 +5,31 @@ import (
 	"strings"
 )
 
-// head of docs/compatibility.md.
-const head = `# Where Kagami answers otherwise than Apache Kafka 4.4
+const compatibilityHeader = `# Protocol compatibility with Apache Kafka 4.4
 
-<!-- Made from test/diff by its test (-update). Change the table in known*.go there. -->
+<!-- Generated from test/diff/known*.go by: go test ./test/diff -run TestCompatibilityPage -update -->
 
-The same requests, good and bad, go to a real broker of Apache Kafka 4.4 and to a Kagami node, over plain connections, in
-every version that both serve, and the answers are compared field by field (` + "`go test ./test/diff`" + `, part of the
-ordinary tests). Names, addresses, ids and times are not compared; an error's text counts as there or not there. This is
-all that differs. What isn't listed here and differs is a fault.
+This page lists the intended differences between the responses of Kagami and Apache Kafka 4.4. Treat any other
+difference as a bug. [Permissions](permissions.md) covers requests that fail authorization.
 
-| Request | When | What | Kafka | Kagami | Why |
+An integration test (test/diff) keeps the list current. It sends the same valid and invalid requests to a Kafka broker
+and a Kagami node, in every API version that both support, and compares the responses field by field. Addresses, IDs and
+timestamps are normalized, and error messages are compared only for presence.
+
+"Case" is the name of the test step. The Kafka and Kagami columns are empty where the value varies.
+
+| API | Case | Response field | Kafka | Kagami | Reason |
 | --- | --- | --- | --- | --- | --- |
 `
 
-// render makes docs/compatibility.md. Neighbours with one reason are one line.
-func render(table []known) string {
+// render generates the compatibility page. Adjacent entries with the same reason share a row.
+func render(table []knownDifference) string {
 	var out strings.Builder
-	out.WriteString(head)
+	out.WriteString(compatibilityHeader)
 	for i := 0; i < len(table); i++ {
 		k := table[i]
 		steps, paths := []string{k.step}, []string{k.path}
-		for ; i+1 < len(table) && same(k, table[i+1]); i++ {
+		for ; i+1 < len(table) && sameRow(k, table[i+1]); i++ {
 			next := table[i+1]
 			if next.step != steps[len(steps)-1] {
 				steps = append(steps, next.step)
@@ -39,13 +42,13 @@ func render(table []known) string {
 		if k.key != anyKey {
 			name = apiName(k.key)
 		}
-		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s | %s |\n", name, cell(steps, "any"), cell(paths, "all"), k.kafka, k.kagami, k.why)
+		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s | %s |\n", name, cell(steps, "any"), cell(paths, "all"), k.kafka, k.kagami, k.reason)
 	}
 	return out.String()
 }
 
-func same(a, b known) bool {
-	return a.key == b.key && a.why == b.why && a.kafka == b.kafka && a.kagami == b.kagami
+func sameRow(a, b knownDifference) bool {
+	return a.key == b.key && a.reason == b.reason && a.kafka == b.kafka && a.kagami == b.kagami
 }
 
 func cell(items []string, empty string) string {

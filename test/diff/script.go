@@ -2,7 +2,7 @@ package diff
 
 import "slices"
 
-// script is everything that is asked, in order.
+// script returns all steps in execution order. Later steps use resources that earlier ones create.
 func script() []step {
 	return slices.Concat(
 		versionSteps(),

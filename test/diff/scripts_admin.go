@@ -4,8 +4,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// askConfigs is a DescribeConfigs request for one resource; no names: all.
-func askConfigs(typ kmsg.ConfigResourceType, name string, names ...string) *kmsg.DescribeConfigsRequest {
+// describeConfigsRequest builds a request for one resource. Without names it describes all
+// configs.
+func describeConfigsRequest(typ kmsg.ConfigResourceType, name string, names ...string) *kmsg.DescribeConfigsRequest {
 	r := kmsg.NewPtrDescribeConfigsRequest()
 	r.IncludeSynonyms, r.IncludeDocumentation = true, true
 	res := kmsg.NewDescribeConfigsRequestResource()
@@ -15,11 +16,11 @@ func askConfigs(typ kmsg.ConfigResourceType, name string, names ...string) *kmsg
 }
 
 func describeConfigsSteps() []step {
-	of := func(what string, typ kmsg.ConfigResourceType, name func(s *side) string, names ...string) step {
-		return step{name: what, req: func(s *side, _ int16) kmsg.Request { return askConfigs(typ, name(s), names...) }}
+	of := func(label string, typ kmsg.ConfigResourceType, name func(s *side) string, names ...string) step {
+		return step{name: label, req: func(s *side, _ int16) kmsg.Request { return describeConfigsRequest(typ, name(s), names...) }}
 	}
 	plain := func(n string) func(*side) string { return func(*side) string { return n } }
-	topic := func(n string) func(*side) string { return func(s *side) string { return s.n(n) } }
+	topic := func(n string) func(*side) string { return func(s *side) string { return s.scoped(n) } }
 	return []step{
 		of("a topic", 2, topic("t")),
 		of("a topic with configs", 2, topic("compacted"), "cleanup.policy", "retention.ms"),
@@ -28,45 +29,44 @@ func describeConfigsSteps() []step {
 		of("bad topic name", 2, plain("a b")),
 		of("empty topic name", 2, plain("")),
 		of("a broker", 4, plain("1")),
-		of("some of a broker's", 4, plain("1"), "message.max.bytes", "log.retention.hours", "num.partitions", "node.id", "log.segment.bytes", "compression.type"),
-		of("the default of all brokers", 4, plain("")),
+		of("selected broker configs", 4, plain("1"), "message.max.bytes", "log.retention.hours", "num.partitions", "node.id", "log.segment.bytes", "compression.type"),
+		of("cluster-wide broker defaults", 4, plain("")),
 		of("another broker", 4, plain("5")),
-		of("no broker", 4, plain("x")),
+		of("invalid broker ID", 4, plain("x")),
 		of("loggers", 8, plain("1")),
-		of("loggers of no broker", 8, plain("x")),
+		of("loggers of invalid broker ID", 8, plain("x")),
 		of("a group", 32, plain("g")),
 		of("group without name", 32, plain("")),
 		of("client metrics", 16, plain("m")),
 		of("client metrics without name", 16, plain("")),
 		of("unknown type", 99, plain("x")),
 		of("type 0", 0, plain("x")),
-		{name: "no resources", req: one(func() kmsg.Request { return kmsg.NewPtrDescribeConfigsRequest() })},
+		{name: "no resources", req: fixed(func() kmsg.Request { return kmsg.NewPtrDescribeConfigsRequest() })},
 		{name: "empty list of names", req: func(s *side, _ int16) kmsg.Request {
-			r := askConfigs(2, s.n("t"))
+			r := describeConfigsRequest(2, s.scoped("t"))
 			r.Resources[0].ConfigNames = []string{}
 			return r
 		}},
 		{name: "without synonyms", req: func(s *side, _ int16) kmsg.Request {
-			r := askConfigs(2, s.n("t"), "retention.ms")
+			r := describeConfigsRequest(2, s.scoped("t"), "retention.ms")
 			r.IncludeSynonyms, r.IncludeDocumentation = false, false
 			return r
 		}},
 		{name: "a resource twice", req: func(s *side, _ int16) kmsg.Request {
-			r := askConfigs(2, s.n("t"), "retention.ms")
+			r := describeConfigsRequest(2, s.scoped("t"), "retention.ms")
 			r.Resources = append(r.Resources, r.Resources[0])
 			return r
 		}},
 	}
 }
 
-// change is one operation of IncrementalAlterConfigs.
-type change struct {
+type configChange struct {
 	name  string
 	op    kmsg.IncrementalAlterConfigOp
 	value *string
 }
 
-func alter(typ kmsg.ConfigResourceType, name string, changes ...change) *kmsg.IncrementalAlterConfigsRequest {
+func alterConfigsRequest(typ kmsg.ConfigResourceType, name string, changes ...configChange) *kmsg.IncrementalAlterConfigsRequest {
 	r := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
 	res.ResourceType, res.ResourceName = typ, name
@@ -86,21 +86,21 @@ func alterConfigsSteps() []step {
 		app
 		sub
 	)
-	of := func(what string, typ kmsg.ConfigResourceType, name string, changes ...change) step {
-		return step{name: what, req: func(s *side, _ int16) kmsg.Request {
+	of := func(label string, typ kmsg.ConfigResourceType, name string, changes ...configChange) step {
+		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			if typ == 2 && name != "" {
-				return alter(typ, s.n(name), changes...)
+				return alterConfigsRequest(typ, s.scoped(name), changes...)
 			}
-			return alter(typ, name, changes...)
+			return alterConfigsRequest(typ, name, changes...)
 		}}
 	}
-	old := func(what string, typ kmsg.ConfigResourceType, name string, pairs ...string) step {
-		return step{name: what, req: func(s *side, _ int16) kmsg.Request {
+	old := func(label string, typ kmsg.ConfigResourceType, name string, pairs ...string) step {
+		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrAlterConfigsRequest()
 			res := kmsg.NewAlterConfigsRequestResource()
 			res.ResourceType, res.ResourceName = typ, name
 			if typ == 2 && name != "" {
-				res.ResourceName = s.n(name)
+				res.ResourceName = s.scoped(name)
 			}
 			for i := 0; i < len(pairs); i += 2 {
 				c := kmsg.NewAlterConfigsRequestResourceConfig()
@@ -111,87 +111,83 @@ func alterConfigsSteps() []step {
 			return r
 		}}
 	}
-	seen := func(what string, typ kmsg.ConfigResourceType, name string, names ...string) step {
-		return step{name: "after: " + what, once: true, req: func(s *side, _ int16) kmsg.Request {
+	seen := func(label string, typ kmsg.ConfigResourceType, name string, names ...string) step {
+		return step{name: "after: " + label, once: true, req: func(s *side, _ int16) kmsg.Request {
 			n := name
 			if typ == 2 {
-				n = s.n(n)
+				n = s.scoped(n)
 			}
-			return askConfigs(typ, n, names...)
-		}, until: func(resp kmsg.Response) bool {
-			// Kafka's brokers hear of a change some time after it was made.
-			configs := resp.(*kmsg.DescribeConfigsResponse).Resources[0].Configs
-			return typ != 4 && what != "all brokers, on a topic" || len(configs) > 0 && configs[0].Source != kmsg.ConfigSourceDefaultConfig
+			return describeConfigsRequest(typ, n, names...)
 		}}
 	}
 	return []step{
-		of("set", 2, "t", change{"retention.ms", set, new("60000000")}),
+		of("set", 2, "t", configChange{"retention.ms", set, new("60000000")}),
 		seen("set", 2, "t", "retention.ms"),
-		of("set what is set", 2, "t", change{"retention.ms", set, new("60000000")}),
-		of("delete", 2, "t", change{"retention.ms", del, nil}),
-		of("delete what isn't set", 2, "t", change{"retention.ms", del, nil}),
-		of("delete an unknown config", 2, "t", change{"no.such.config", del, nil}),
-		of("append to a list", 2, "t", change{"cleanup.policy", app, new("compact")}),
+		of("set what is set", 2, "t", configChange{"retention.ms", set, new("60000000")}),
+		of("delete", 2, "t", configChange{"retention.ms", del, nil}),
+		of("delete what isn't set", 2, "t", configChange{"retention.ms", del, nil}),
+		of("delete an unknown config", 2, "t", configChange{"no.such.config", del, nil}),
+		of("append to a list", 2, "t", configChange{"cleanup.policy", app, new("compact")}),
 		seen("append", 2, "t", "cleanup.policy"),
-		of("append what is there", 2, "t", change{"cleanup.policy", app, new("compact")}),
-		of("subtract from a list", 2, "t", change{"cleanup.policy", sub, new("compact")}),
-		of("subtract what isn't there", 2, "t", change{"cleanup.policy", sub, new("compact")}),
-		of("delete the list", 2, "t", change{"cleanup.policy", del, nil}),
-		of("append to no list", 2, "t", change{"retention.ms", app, new("5")}),
-		of("subtract from no list", 2, "t", change{"retention.ms", sub, new("5")}),
-		of("set null", 2, "t", change{"retention.ms", set, nil}),
-		of("append null", 2, "t", change{"cleanup.policy", app, nil}),
-		of("set a bad value", 2, "t", change{"retention.ms", set, new("soon")}),
-		of("out of range", 2, "t", change{"retention.ms", set, new("-5")}),
-		of("unknown config", 2, "t", change{"no.such.config", set, new("1")}),
-		of("empty config name", 2, "t", change{"", set, new("1")}),
-		of("config twice", 2, "t", change{"retention.ms", set, new("1")}, change{"retention.ms", set, new("2")}),
-		of("unknown operation", 2, "t", change{"retention.ms", 9, new("1")}),
-		of("unknown topic", 2, "nowhere", change{"retention.ms", set, new("1")}),
-		of("empty topic name", 2, "", change{"retention.ms", set, new("1")}),
+		of("append what is there", 2, "t", configChange{"cleanup.policy", app, new("compact")}),
+		of("subtract from a list", 2, "t", configChange{"cleanup.policy", sub, new("compact")}),
+		of("subtract what isn't there", 2, "t", configChange{"cleanup.policy", sub, new("compact")}),
+		of("delete the list", 2, "t", configChange{"cleanup.policy", del, nil}),
+		of("append to a scalar", 2, "t", configChange{"retention.ms", app, new("5")}),
+		of("subtract from a scalar", 2, "t", configChange{"retention.ms", sub, new("5")}),
+		of("set null", 2, "t", configChange{"retention.ms", set, nil}),
+		of("append null", 2, "t", configChange{"cleanup.policy", app, nil}),
+		of("set a bad value", 2, "t", configChange{"retention.ms", set, new("soon")}),
+		of("out of range", 2, "t", configChange{"retention.ms", set, new("-5")}),
+		of("unknown config", 2, "t", configChange{"no.such.config", set, new("1")}),
+		of("empty config name", 2, "t", configChange{"", set, new("1")}),
+		of("config twice", 2, "t", configChange{"retention.ms", set, new("1")}, configChange{"retention.ms", set, new("2")}),
+		of("unknown operation", 2, "t", configChange{"retention.ms", 9, new("1")}),
+		of("unknown topic", 2, "nowhere", configChange{"retention.ms", set, new("1")}),
+		of("empty topic name", 2, "", configChange{"retention.ms", set, new("1")}),
 		of("no changes", 2, "t"),
-		of("one good, one bad", 2, "t", change{"retention.ms", set, new("70000000")}, change{"no.such.config", set, new("1")}),
+		of("one good, one bad", 2, "t", configChange{"retention.ms", set, new("70000000")}, configChange{"no.such.config", set, new("1")}),
 		seen("one good, one bad", 2, "t", "retention.ms"),
 		{name: "validate only", req: func(s *side, _ int16) kmsg.Request {
-			r := alter(2, s.n("t"), change{"retention.ms", set, new("80000000")})
+			r := alterConfigsRequest(2, s.scoped("t"), configChange{"retention.ms", set, new("80000000")})
 			r.ValidateOnly = true
 			return r
 		}},
 		{name: "resource twice", req: func(s *side, _ int16) kmsg.Request {
-			r := alter(2, s.n("t"), change{"retention.ms", set, new("80000000")})
+			r := alterConfigsRequest(2, s.scoped("t"), configChange{"retention.ms", set, new("80000000")})
 			r.Resources = append(r.Resources, r.Resources[0])
 			return r
 		}},
-		{name: "no resources", req: one(func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() })},
-		of("a broker", 4, "1", change{"message.max.bytes", set, new("1000012")}),
+		{name: "no resources", req: fixed(func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() })},
+		of("a broker", 4, "1", configChange{"message.max.bytes", set, new("1000012")}),
 		seen("a broker", 4, "1", "message.max.bytes"),
-		of("a broker, back", 4, "1", change{"message.max.bytes", del, nil}),
-		of("all brokers", 4, "", change{"log.retention.ms", set, new("604800001")}),
+		of("a broker, reset", 4, "1", configChange{"message.max.bytes", del, nil}),
+		of("all brokers", 4, "", configChange{"log.retention.ms", set, new("604800001")}),
 		seen("all brokers", 4, "", "log.retention.ms"),
 		seen("all brokers, on a topic", 2, "t2", "retention.ms"),
-		of("all brokers, back", 4, "", change{"log.retention.ms", del, nil}),
-		of("read-only broker config", 4, "1", change{"node.id", set, new("5")}),
-		of("unknown broker config", 4, "1", change{"no.such.config", set, new("5")}),
-		of("bad broker value", 4, "1", change{"message.max.bytes", set, new("x")}),
-		of("per-broker config for all", 4, "", change{"listeners", set, new("PLAINTEXT://:1")}),
-		of("another broker", 4, "77", change{"message.max.bytes", set, new("1000012")}),
-		of("no broker", 4, "x", change{"message.max.bytes", set, new("1000012")}),
-		of("a group", 32, "g", change{"consumer.session.timeout.ms", set, new("46000")}),
+		of("all brokers, reset", 4, "", configChange{"log.retention.ms", del, nil}),
+		of("read-only broker config", 4, "1", configChange{"node.id", set, new("5")}),
+		of("unknown broker config", 4, "1", configChange{"no.such.config", set, new("5")}),
+		of("bad broker value", 4, "1", configChange{"message.max.bytes", set, new("x")}),
+		of("per-broker config as a cluster default", 4, "", configChange{"listeners", set, new("PLAINTEXT://:1")}),
+		of("another broker", 4, "77", configChange{"message.max.bytes", set, new("1000012")}),
+		of("invalid broker ID", 4, "x", configChange{"message.max.bytes", set, new("1000012")}),
+		of("a group", 32, "g", configChange{"consumer.session.timeout.ms", set, new("46000")}),
 		seen("a group", 32, "g"),
-		of("a group, unknown config", 32, "g", change{"no.such.config", set, new("1")}),
-		of("a group, bad value", 32, "g", change{"consumer.session.timeout.ms", set, new("x")}),
-		of("a group, out of range", 32, "g", change{"consumer.session.timeout.ms", set, new("1")}),
-		of("a group without name", 32, "", change{"consumer.session.timeout.ms", set, new("46000")}),
-		of("a group, back", 32, "g", change{"consumer.session.timeout.ms", del, nil}),
-		of("client metrics", 16, "m", change{"interval.ms", set, new("10000")}),
+		of("a group, unknown config", 32, "g", configChange{"no.such.config", set, new("1")}),
+		of("a group, bad value", 32, "g", configChange{"consumer.session.timeout.ms", set, new("x")}),
+		of("a group, out of range", 32, "g", configChange{"consumer.session.timeout.ms", set, new("1")}),
+		of("a group without name", 32, "", configChange{"consumer.session.timeout.ms", set, new("46000")}),
+		of("a group, reset", 32, "g", configChange{"consumer.session.timeout.ms", del, nil}),
+		of("client metrics", 16, "m", configChange{"interval.ms", set, new("10000")}),
 		seen("client metrics", 16, "m"),
-		of("client metrics, unknown config", 16, "m", change{"no.such.config", set, new("1")}),
-		of("client metrics, bad match", 16, "m", change{"match", set, new("nonsense")}),
-		of("client metrics, bad interval", 16, "m", change{"interval.ms", set, new("1")}),
-		of("client metrics without name", 16, "", change{"interval.ms", set, new("10000")}),
-		of("client metrics, back", 16, "m", change{"interval.ms", del, nil}),
-		of("loggers", 8, "1", change{"no.such.logger", set, new("DEBUG")}),
-		of("unknown type", 99, "x", change{"a", set, new("1")}),
+		of("client metrics, unknown config", 16, "m", configChange{"no.such.config", set, new("1")}),
+		of("client metrics, bad match", 16, "m", configChange{"match", set, new("nonsense")}),
+		of("client metrics, bad interval", 16, "m", configChange{"interval.ms", set, new("1")}),
+		of("client metrics without name", 16, "", configChange{"interval.ms", set, new("10000")}),
+		of("client metrics, reset", 16, "m", configChange{"interval.ms", del, nil}),
+		of("loggers", 8, "1", configChange{"no.such.logger", set, new("DEBUG")}),
+		of("unknown type", 99, "x", configChange{"a", set, new("1")}),
 
 		old("replace", 2, "t2", "retention.ms", "50000000"),
 		old("replace by another", 2, "t2", "segment.ms", "50000000"),
@@ -203,15 +199,15 @@ func alterConfigsSteps() []step {
 		old("unknown topic", 2, "nowhere", "retention.ms", "1"),
 		old("another broker", 4, "77", "message.max.bytes", "1000012"),
 		old("a group", 32, "g2", "consumer.session.timeout.ms", "46000"),
-		old("a group, back", 32, "g2"),
+		old("a group, reset", 32, "g2"),
 		old("unknown type", 99, "x", "a", "1"),
-		{name: "no resources", req: one(func() kmsg.Request { return kmsg.NewPtrAlterConfigsRequest() })},
+		{name: "no resources", req: fixed(func() kmsg.Request { return kmsg.NewPtrAlterConfigsRequest() })},
 	}
 }
 
 func partitionSteps() []step {
-	grow := func(what string, topic func(s *side, v int16) string, count int32, assignment ...[]int32) step {
-		return step{name: what, req: func(s *side, v int16) kmsg.Request {
+	grow := func(label string, topic func(s *side, v int16) string, count int32, assignment ...[]int32) step {
+		return step{name: label, req: func(s *side, v int16) kmsg.Request {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewCreatePartitionsRequestTopic()
@@ -225,8 +221,10 @@ func partitionSteps() []step {
 			return r
 		}}
 	}
-	name := func(n string) func(s *side, v int16) string { return func(s *side, _ int16) string { return s.n(n) } }
-	fresh := func(s *side, v int16) string { return s.v("default", v+2) }
+	name := func(n string) func(s *side, v int16) string {
+		return func(s *side, _ int16) string { return s.scoped(n) }
+	}
+	fresh := func(s *side, v int16) string { return s.versioned("default", v+2) }
 	return []step{
 		grow("more", fresh, 3),
 		grow("the same count", name("t"), 2),
@@ -237,15 +235,15 @@ func partitionSteps() []step {
 		grow("empty name", func(*side, int16) string { return "" }, 5),
 		grow("assigned", fresh, 4, []int32{1}),
 		grow("assigned to an unknown broker", name("t"), 3, []int32{77}),
-		grow("assigned to nobody", name("t"), 3, []int32{}),
+		grow("assigned to no brokers", name("t"), 3, []int32{}),
 		grow("assigned too few", name("t"), 4, []int32{1}),
 		grow("assigned too many", name("t"), 3, []int32{1}, []int32{1}),
 		grow("assigned with another factor", name("t"), 3, []int32{1, 2}),
-		{name: "a topic twice", req: func(s *side, _ int16) kmsg.Request {
+		{name: "duplicate topic", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			for _, n := range []int32{3, 4} {
 				t := kmsg.NewCreatePartitionsRequestTopic()
-				t.Topic, t.Count = s.n("t"), n
+				t.Topic, t.Count = s.scoped("t"), n
 				r.Topics = append(r.Topics, t)
 			}
 			return r
@@ -253,25 +251,25 @@ func partitionSteps() []step {
 		{name: "validate only", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			t := kmsg.NewCreatePartitionsRequestTopic()
-			t.Topic, t.Count = s.n("t"), 9
+			t.Topic, t.Count = s.scoped("t"), 9
 			r.Topics, r.ValidateOnly = append(r.Topics, t), true
 			return r
 		}},
-		{name: "no topics", req: one(func() kmsg.Request { return kmsg.NewPtrCreatePartitionsRequest() })},
+		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrCreatePartitionsRequest() })},
 	}
 }
 
 func clusterSteps() []step {
-	cluster := func(what string, from int16, change func(r *kmsg.DescribeClusterRequest)) step {
-		return step{name: what, from: from, req: one(func() kmsg.Request {
+	cluster := func(label string, from int16, change func(r *kmsg.DescribeClusterRequest)) step {
+		return step{name: label, from: from, req: fixed(func() kmsg.Request {
 			r := kmsg.NewPtrDescribeClusterRequest()
 			r.EndpointType = 1
 			change(r)
 			return r
 		})}
 	}
-	unregister := func(what string, id int32) step {
-		return step{name: what, req: one(func() kmsg.Request {
+	unregister := func(label string, id int32) step {
+		return step{name: label, req: fixed(func() kmsg.Request {
 			r := kmsg.NewPtrUnregisterBrokerRequest()
 			r.BrokerID = id
 			return r
@@ -290,12 +288,12 @@ func clusterSteps() []step {
 }
 
 func deleteRecordsSteps() []step {
-	del := func(what, topic string, partition int32, offset int64) step {
-		return step{name: what, req: func(s *side, _ int16) kmsg.Request {
+	del := func(label, topic string, partition int32, offset int64) step {
+		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrDeleteRecordsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewDeleteRecordsRequestTopic()
-			t.Topic = s.n(topic)
+			t.Topic = s.scoped(topic)
 			p := kmsg.NewDeleteRecordsRequestTopicPartition()
 			p.Partition, p.Offset = partition, offset
 			t.Partitions = append(t.Partitions, p)
@@ -305,7 +303,7 @@ func deleteRecordsSteps() []step {
 	}
 	return []step{
 		del("some", "data", 0, 3),
-		del("what is gone", "data", 0, 1),
+		del("already deleted", "data", 0, 1),
 		del("in the middle of a batch", "data", 0, 5),
 		del("beyond the end", "data", 0, 1000),
 		del("negative", "data", 0, -5),
@@ -313,28 +311,28 @@ func deleteRecordsSteps() []step {
 		del("unknown partition", "data", 9, 1),
 		del("empty partition", "data", 1, 0),
 		del("up to the high watermark", "data", 0, -1),
-		{name: "a partition twice", req: func(s *side, _ int16) kmsg.Request {
+		{name: "duplicate partition", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrDeleteRecordsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewDeleteRecordsRequestTopic()
-			t.Topic = s.n("data")
+			t.Topic = s.scoped("data")
 			for range 2 {
 				t.Partitions = append(t.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Partition: 0, Offset: -1})
 			}
 			r.Topics = append(r.Topics, t)
 			return r
 		}},
-		{name: "no topics", req: one(func() kmsg.Request { return kmsg.NewPtrDeleteRecordsRequest() })},
+		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrDeleteRecordsRequest() })},
 	}
 }
 
 func epochSteps() []step {
-	end := func(what, topic string, partition, current, epoch int32) step {
-		return step{name: what, req: func(s *side, _ int16) kmsg.Request {
+	end := func(label, topic string, partition, current, epoch int32) step {
+		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrOffsetForLeaderEpochRequest()
 			r.ReplicaID = -1
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-			t.Topic = s.n(topic)
+			t.Topic = s.scoped(topic)
 			p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 			p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = partition, current, epoch
 			t.Partitions = append(t.Partitions, p)
@@ -343,41 +341,41 @@ func epochSteps() []step {
 		}}
 	}
 	return []step{
-		end("the epoch there is", "data", 0, -1, 0),
-		end("an epoch to come", "data", 0, -1, 7),
+		end("current epoch", "data", 0, -1, 0),
+		end("future epoch", "data", 0, -1, 7),
 		end("negative epoch", "data", 0, -1, -1),
 		end("an empty partition", "data", 1, -1, 0),
-		end("leader epoch to come", "data", 0, 99, 0),
+		end("future leader epoch", "data", 0, 99, 0),
 		end("right leader epoch", "data", 0, 0, 0),
 		end("unknown topic", "nowhere", 0, -1, 0),
 		end("unknown partition", "data", 9, -1, 0),
-		{name: "a partition twice", req: func(s *side, _ int16) kmsg.Request {
+		{name: "duplicate partition", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrOffsetForLeaderEpochRequest()
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-			t.Topic = s.n("data")
+			t.Topic = s.scoped("data")
 			for range 2 {
 				t.Partitions = append(t.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{CurrentLeaderEpoch: -1})
 			}
 			r.Topics = append(r.Topics, t)
 			return r
 		}},
-		{name: "no topics", req: one(func() kmsg.Request { return kmsg.NewPtrOffsetForLeaderEpochRequest() })},
+		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrOffsetForLeaderEpochRequest() })},
 	}
 }
 
 func describeTopicSteps() []step {
-	ask := func(what string, limit int32, cursor *kmsg.DescribeTopicPartitionsRequestCursor, topics ...string) step {
-		return step{name: what, req: func(s *side, _ int16) kmsg.Request {
+	describe := func(label string, limit int32, cursor *kmsg.DescribeTopicPartitionsRequestCursor, topics ...string) step {
+		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrDescribeTopicPartitionsRequest()
 			r.ResponsePartitionLimit = limit
 			for _, n := range topics {
 				t := kmsg.NewDescribeTopicPartitionsRequestTopic()
-				t.Topic = s.n(n)
+				t.Topic = s.scoped(n)
 				r.Topics = append(r.Topics, t)
 			}
 			if cursor != nil {
 				c := *cursor
-				c.Topic = s.n(c.Topic)
+				c.Topic = s.scoped(c.Topic)
 				r.Cursor = &c
 			}
 			return r
@@ -389,28 +387,28 @@ func describeTopicSteps() []step {
 		return &c
 	}
 	return []step{
-		ask("a topic", 2000, nil, "t"),
-		ask("topics out of order", 2000, nil, "t", "data"),
-		ask("limit 1", 1, nil, "t"),
-		ask("limit 3 of 4", 3, nil, "t", "data"),
-		ask("limit 0", 0, nil, "t"),
-		ask("limit -1", -1, nil, "t"),
-		ask("unknown topic", 2000, nil, "nowhere"),
-		ask("known and unknown", 2000, nil, "nowhere", "t"),
-		ask("bad name", 2000, nil, "a b"),
-		ask("a topic twice", 2000, nil, "t", "t"),
-		ask("from a cursor", 2000, at("t", 1), "t", "data"),
-		ask("cursor on another topic", 2000, at("s", 0), "t", "data"),
-		ask("cursor beyond", 2000, at("t", 99), "t"),
-		ask("negative cursor", 2000, at("t", -1), "t"),
+		describe("a topic", 2000, nil, "t"),
+		describe("topics out of order", 2000, nil, "t", "data"),
+		describe("limit 1", 1, nil, "t"),
+		describe("limit 3 of 4", 3, nil, "t", "data"),
+		describe("limit 0", 0, nil, "t"),
+		describe("limit -1", -1, nil, "t"),
+		describe("unknown topic", 2000, nil, "nowhere"),
+		describe("known and unknown", 2000, nil, "nowhere", "t"),
+		describe("bad name", 2000, nil, "a b"),
+		describe("duplicate topic", 2000, nil, "t", "t"),
+		describe("from a cursor", 2000, at("t", 1), "t", "data"),
+		describe("cursor on another topic", 2000, at("s", 0), "t", "data"),
+		describe("cursor beyond", 2000, at("t", 99), "t"),
+		describe("negative cursor", 2000, at("t", -1), "t"),
 	}
 }
 
 func withUntil(st step, until func(resp kmsg.Response) bool) step { st.until = until; return st }
 
 func producerIDSteps() []step {
-	init := func(what string, from int16, change func(r *kmsg.InitProducerIDRequest)) step {
-		return step{name: what, from: from, req: one(func() kmsg.Request {
+	init := func(label string, from int16, change func(r *kmsg.InitProducerIDRequest)) step {
+		return step{name: label, from: from, req: fixed(func() kmsg.Request {
 			r := kmsg.NewPtrInitProducerIDRequest()
 			r.TransactionTimeoutMillis, r.ProducerID, r.ProducerEpoch = -1, -1, -1
 			change(r)
@@ -429,8 +427,8 @@ func producerIDSteps() []step {
 }
 
 func deleteTopicsSteps() []step {
-	byName := func(what string, names ...func(s *side, v int16) string) step {
-		return step{name: what, req: func(s *side, v int16) kmsg.Request {
+	byName := func(label string, names ...func(s *side, v int16) string) step {
+		return step{name: label, req: func(s *side, v int16) kmsg.Request {
 			r := kmsg.NewPtrDeleteTopicsRequest()
 			r.TimeoutMillis = 15000
 			for _, n := range names {
@@ -443,8 +441,8 @@ func deleteTopicsSteps() []step {
 			return r
 		}}
 	}
-	byID := func(what string, id func(s *side) [16]byte, name *string) step {
-		return step{name: what, from: 6, req: func(s *side, v int16) kmsg.Request {
+	byID := func(label string, id func(s *side) [16]byte, name *string) step {
+		return step{name: label, from: 6, req: func(s *side, v int16) kmsg.Request {
 			r := kmsg.NewPtrDeleteTopicsRequest()
 			t := kmsg.NewDeleteTopicsRequestTopic()
 			t.TopicID, t.Topic = id(s), name
@@ -452,17 +450,17 @@ func deleteTopicsSteps() []step {
 			return r
 		}}
 	}
-	made := func(s *side, v int16) string { return s.v("made", max(v, 2)) } // gone already in version 2
-	plain := func(n string) func(*side, int16) string { return func(s *side, _ int16) string { return s.n(n) } }
+	made := func(s *side, v int16) string { return s.versioned("made", max(v, 2)) } // CreateTopics starts at v2, so v1 deletes the v2 topic
+	plain := func(n string) func(*side, int16) string { return func(s *side, _ int16) string { return s.scoped(n) } }
 	return []step{
 		byName("a topic", made),
 		byName("unknown topic", plain("nowhere")),
 		byName("empty name", func(*side, int16) string { return "" }),
-		byName("a topic twice", plain("gone"), plain("gone")),
+		byName("duplicate topic", plain("gone"), plain("gone")),
 		byName("no topics"),
 		byID("unknown id", func(*side) [16]byte { return [16]byte{1, 2, 3} }, nil),
 		byID("neither name nor id", func(*side) [16]byte { return [16]byte{} }, nil),
-		byID("name and id", func(s *side) [16]byte { return s.id(s.n("gone")) }, new("x")),
-		byID("an id", func(s *side) [16]byte { return s.id(s.n("gone")) }, nil),
+		byID("name and id", func(s *side) [16]byte { return s.id(s.scoped("gone")) }, new("x")),
+		byID("an id", func(s *side) [16]byte { return s.id(s.scoped("gone")) }, nil),
 	}
 }

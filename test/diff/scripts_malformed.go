@@ -5,32 +5,32 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// malformedKeys are the requests that are sent with bodies that aren't theirs.
+// malformedKeys are the APIs that are tested with malformed bodies.
 var malformedKeys = []int16{
 	0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 32, 33, 34, 35, 37, 42, 43, 44, 45, 46, 47,
 	48, 49, 57, 60, 61, 64, 65, 66, 68, 69, 74, 75,
 }
 
-// malformedSteps are bodies that can't be read: each costs its connection.
+// malformedSteps sends bodies that cannot be decoded, which should close the connection.
 func malformedSteps() []step {
 	var out []step
 	for _, key := range malformedKeys {
 		add := func(name string, body func(version int16) []byte) {
 			out = append(out, step{
-				name: "malformed: " + name, once: true, req: one(func() kmsg.Request { return kmsg.RequestForKey(key) }),
+				name: "malformed: " + name, once: true, req: fixed(func() kmsg.Request { return kmsg.RequestForKey(key) }),
 				body: func(_ *side, version int16) []byte { return body(version) },
 			})
 		}
 		add("nothing", func(int16) []byte { return []byte{} })
 		add("one byte", func(int16) []byte { return []byte{0xff} })
-		add("many elements", func(int16) []byte { // lengths that the body doesn't have, in old and new encodings
+		add("oversized array length", func(int16) []byte { // array lengths beyond the body, as int32 and as varint
 			b := kbin.AppendInt32(nil, 1<<30)
 			for range 8 {
 				b = append(b, 0xff, 0xff, 0xff, 0xff, 0x07)
 			}
 			return b
 		})
-		add("a part of itself", func(version int16) []byte {
+		add("truncated body", func(version int16) []byte {
 			r := kmsg.RequestForKey(key)
 			r.SetVersion(version)
 			b := r.AppendTo(nil)
@@ -39,7 +39,7 @@ func malformedSteps() []step {
 	}
 	behind := func(name string, key int16) step {
 		return step{
-			name: "malformed: bytes behind " + name, once: true, req: one(func() kmsg.Request { return kmsg.RequestForKey(key) }),
+			name: "malformed: trailing bytes in " + name, once: true, req: fixed(func() kmsg.Request { return kmsg.RequestForKey(key) }),
 			body: func(_ *side, version int16) []byte {
 				r := kmsg.RequestForKey(key)
 				r.SetVersion(version)

@@ -5,10 +5,10 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 func shareAlter(group string, offset int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAlterShareGroupOffsetsRequest()
-		r.GroupID = named(s, group)
+		r.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
 			t := kmsg.NewAlterShareGroupOffsetsRequestTopic()
-			t.Topic = s.n(name)
+			t.Topic = s.scoped(name)
 			for _, p := range []int32{0, 1} {
 				rp := kmsg.NewAlterShareGroupOffsetsRequestTopicPartition()
 				rp.Partition, rp.StartOffset = p, offset
@@ -20,14 +20,14 @@ func shareAlter(group string, offset int64, topics ...string) func(*side, int16)
 	}
 }
 
-// shareOffsets asks for offsets; no topics is all.
+// shareOffsets requests a share group's offsets. Without topics it requests all of them.
 func shareOffsets(group string, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		g := kmsg.NewDescribeShareGroupOffsetsRequestGroup()
-		g.GroupID = named(s, group)
+		g.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
-			g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: s.n(name), Partitions: []int32{0, 1}})
+			g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: s.scoped(name), Partitions: []int32{0, 1}})
 		}
 		r.Groups = append(r.Groups, g)
 		return r
@@ -37,9 +37,9 @@ func shareOffsets(group string, topics ...string) func(*side, int16) kmsg.Reques
 func shareDelete(group string, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
-		r.GroupID = named(s, group)
+		r.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
-			r.Topics = append(r.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: s.n(name)})
+			r.Topics = append(r.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: s.scoped(name)})
 		}
 		return r
 	}
@@ -49,15 +49,15 @@ func shareDescribe(groups ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrShareGroupDescribeRequest()
 		for _, g := range groups {
-			r.GroupIDs = append(r.GroupIDs, named(s, g))
+			r.GroupIDs = append(r.GroupIDs, scopedOrEmpty(s, g))
 		}
 		return r
 	}
 }
 
-// shareRights are requests about share groups as they are answered to who has no rights. (With rights
-// Kafka's coordinator of share states makes each wait for seconds.)
-func shareRights() []step {
+// unauthorizedShareSteps covers the share group APIs. They run only without permissions, because
+// Kafka's share coordinator takes seconds for each authorized request.
+func unauthorizedShareSteps() []step {
 	return []step{
 		{name: "a share group", req: shareDescribe("sg")},
 		{name: "offsets of a share group", req: shareOffsets("sg", "data", "not-there")},

@@ -9,28 +9,28 @@ import (
 	"kagami/messages/batch"
 )
 
-// txnTopic has two partitions and serves the transactions of the script.
+// txnTopic is the two-partition topic that the script's transactions write to.
 const txnTopic = "ledger"
 
-// txnClient is what a client of transactions sends: the versions of its requests.
+// txnClient holds the API versions that one generation of transactional clients uses.
 type txnClient struct {
-	name                                        string
-	init, add, produce, offsets, ending, adding int16
-	joins                                       bool // a partition joins the transaction with its first batch
+	name                                            string
+	init, add, produce, offsets, endTxn, addOffsets int16
+	implicitAdd                                     bool // Produce adds partitions to the transaction implicitly (KIP-890)
 }
 
-// One is a Java client of Kafka 3.x (transaction.version 0 and 1), the other one of 4.x.
+// txnClients imitates the Java clients of Kafka 3.x (transaction.version 0 and 1) and 4.x.
 func txnClients() []txnClient {
 	return []txnClient{
-		{name: "older client", init: 4, add: 3, produce: 11, offsets: 3, ending: 4, adding: 3},
-		{name: "newer client", init: 5, add: 3, produce: 12, offsets: 5, ending: 5, adding: 4, joins: true},
+		{name: "older client", init: 4, add: 3, produce: 11, offsets: 3, endTxn: 4, addOffsets: 3},
+		{name: "newer client", init: 5, add: 3, produce: 12, offsets: 5, endTxn: 5, addOffsets: 4, implicitAdd: true},
 	}
 }
 
 func txnSteps() []step {
 	all := slices.Concat(txnFixtures(), txnVersions())
 	for _, c := range txnClients() {
-		all = slices.Concat(all, c.inits(), c.adds(), c.batches(), c.ends(), c.groupOffsets(), c.timesOut())
+		all = slices.Concat(all, c.initSteps(), c.addSteps(), c.produceSteps(), c.endSteps(), c.groupOffsets(), c.timeoutSteps())
 	}
 	return slices.Concat(all, txnMarkers())
 }
@@ -39,7 +39,7 @@ func txnFixtures() []step {
 	metadata := func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = new(s.n(txnTopic))
+		t.Topic = new(s.scoped(txnTopic))
 		r.Topics = []kmsg.MetadataRequestTopic{t}
 		return r
 	}
@@ -48,7 +48,7 @@ func txnFixtures() []step {
 			r := kmsg.NewPtrFindCoordinatorRequest()
 			r.CoordinatorType = 1
 			for _, k := range keys {
-				r.CoordinatorKeys = append(r.CoordinatorKeys, named(s, k))
+				r.CoordinatorKeys = append(r.CoordinatorKeys, scopedOrEmpty(s, k))
 			}
 			if version < 4 {
 				r.CoordinatorKey = r.CoordinatorKeys[0]
@@ -61,43 +61,44 @@ func txnFixtures() []step {
 		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators, func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
 	}
 	return []step{
-		{name: "for transactions", once: true, req: func(s *side, _ int16) kmsg.Request { return create(newTopic(s.n(txnTopic), 2, 1)) }},
+		{name: "for transactions", once: true, req: func(s *side, _ int16) kmsg.Request { return create(newTopic(s.scoped(txnTopic), 2, 1)) }},
 		{
 			name: "of transactions", once: true, req: metadata,
 			until: func(resp kmsg.Response) bool { return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2 },
-			keep: func(s *side, resp kmsg.Response) {
+			save: func(s *side, resp kmsg.Response) {
 				t := resp.(*kmsg.MetadataResponse).Topics[0]
 				s.learn(*t.Topic, t.TopicID)
 			},
 		},
-		{name: "of a transactional id, for the first time", req: find("t"), once: true, until: found},
-		{name: "of a transactional id", req: find("t"), from: 1, until: found},
-		{name: "of an empty transactional id", req: find(""), from: 1},
-		{name: "until the coordinator of transactions has loaded", once: true, req: initTxn("loading", nil), until: calm},
+		{name: "coordinator lookup: first transactional id", req: find("t"), once: true, until: found},
+		{name: "coordinator lookup: transactional id", req: find("t"), from: 1, until: found},
+		{name: "coordinator lookup: empty transactional id", req: find(""), from: 1},
+		{name: "until the coordinator of transactions has loaded", once: true, req: initTxn("loading", nil), until: coordinatorReady},
 	}
 }
 
-// txnProducer is what a side has been given for a transactional id.
+// txnProducer is the producer ID and epoch that a cluster assigned to a transactional ID.
 type txnProducer struct {
 	id    int64
 	epoch int16
 }
 
 func (s *side) producer(txn string) txnProducer {
-	p, ok := s.kept["producer "+txn].(txnProducer)
+	p, ok := s.saved["producer "+txn].(txnProducer)
 	if !ok {
 		return txnProducer{-1, -1}
 	}
 	return p
 }
 
-func (s *side) keepProducer(txn string, id int64, epoch int16) {
-	s.kept["producer "+txn] = txnProducer{id, epoch}
+func (s *side) saveProducer(txn string, id int64, epoch int16) {
+	s.saved["producer "+txn] = txnProducer{id, epoch}
 	s.producers[id] = txn
 }
 
-// calm: the coordinator isn't busy with the transaction before.
-func calm(resp kmsg.Response) bool {
+// coordinatorReady reports whether the coordinator has loaded and has completed the previous
+// transaction.
+func coordinatorReady(resp kmsg.Response) bool {
 	code := int16(0)
 	switch r := resp.(type) {
 	case *kmsg.InitProducerIDResponse:
@@ -128,11 +129,10 @@ func calm(resp kmsg.Response) bool {
 	return code != kerr.ConcurrentTransactions.Code && code != kerr.CoordinatorLoadInProgress.Code && code != kerr.CoordinatorNotAvailable.Code && code != kerr.NotCoordinator.Code
 }
 
-// initTxn is InitProducerId.
 func initTxn(txn string, change func(s *side, r *kmsg.InitProducerIDRequest)) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrInitProducerIDRequest()
-		r.TransactionalID, r.TransactionTimeoutMillis, r.ProducerID, r.ProducerEpoch = new(named(s, txn)), 60000, -1, -1
+		r.TransactionalID, r.TransactionTimeoutMillis, r.ProducerID, r.ProducerEpoch = new(scopedOrEmpty(s, txn)), 60000, -1, -1
 		if change != nil {
 			change(s, r)
 		}
@@ -140,61 +140,62 @@ func initTxn(txn string, change func(s *side, r *kmsg.InitProducerIDRequest)) fu
 	}
 }
 
-func keepInit(txn string) func(*side, kmsg.Response) {
+func saveInit(txn string) func(*side, kmsg.Response) {
 	return func(s *side, resp kmsg.Response) {
 		if r := resp.(*kmsg.InitProducerIDResponse); r.ErrorCode == 0 {
-			s.keepProducer(txn, r.ProducerID, r.ProducerEpoch)
+			s.saveProducer(txn, r.ProducerID, r.ProducerEpoch)
 		}
 	}
 }
 
-// txn is the client's own transactional id of a name.
+// txn returns a transactional ID that is unique to this client.
 func (c txnClient) txn(name string) string { return name + "-" + c.name[:1] }
 
 func (c txnClient) step(name string, version int16, req func(*side, int16) kmsg.Request) step {
-	return step{name: c.name + ": " + name, exact: &version, req: req, until: calm}
+	return step{name: c.name + ": " + name, exact: &version, req: req, until: coordinatorReady}
 }
 
 func (c txnClient) begin(name string) step {
 	st := c.step("init "+name, c.init, initTxn(c.txn(name), nil))
-	st.keep = keepInit(c.txn(name))
+	st.save = saveInit(c.txn(name))
 	return st
 }
 
-// as is the identity of a producer, changed by so much.
-func as(s *side, txn string, epochs int16, ids int64) (int64, int16) {
+// shiftedProducer returns a transaction's producer ID and epoch plus the given deltas, to simulate
+// stale or foreign producers.
+func shiftedProducer(s *side, txn string, epochs int16, ids int64) (int64, int16) {
 	p := s.producer(txn)
 	return p.id + ids, p.epoch + epochs
 }
 
 func txnVersions() []step {
 	return []step{
-		{name: "without a time-out", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 0 }), until: calm},
-		{name: "with a negative time-out", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = -1 }), until: calm},
-		{name: "with a long time-out", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 1 << 30 }), until: calm},
-		{name: "with an empty transactional id", req: initTxn("", nil), until: calm},
-		{name: "of a transaction", req: initTxn("v", nil), until: calm},
-		{name: "of a transaction, half an identity", from: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }), until: calm},
-		{name: "of a transaction, the other half", from: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }), until: calm},
-		{name: "of an unknown id", req: endTxn("nobody", true, 0, 0), until: calm},
-		{name: "of an empty id", req: endTxn("", true, 0, 0), until: calm},
-		{name: "of an unknown id", req: addOffsets("nobody", "g", 0, 0), until: calm},
-		{name: "of an empty group", req: addOffsets("nobody", "", 0, 0), until: calm},
-		{name: "of an unknown id", to: 3, req: addTo("nobody", 0, 0, txnTopic), until: calm},
-		{name: "of an empty id", to: 3, req: addTo("", 0, 0, txnTopic), until: calm},
-		{name: "verified, of an unknown id", from: 4, req: verify("nobody", 0, 0, txnTopic)},
+		{name: "without a timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 0 }), until: coordinatorReady},
+		{name: "with a negative timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = -1 }), until: coordinatorReady},
+		{name: "with a long timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 1 << 30 }), until: coordinatorReady},
+		{name: "with an empty transactional id", req: initTxn("", nil), until: coordinatorReady},
+		{name: "of a transaction", req: initTxn("v", nil), until: coordinatorReady},
+		{name: "of a transaction, producer ID without epoch", from: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }), until: coordinatorReady},
+		{name: "of a transaction, epoch without producer ID", from: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }), until: coordinatorReady},
+		{name: "of an unknown id", req: endTxn("nobody", true, 0, 0), until: coordinatorReady},
+		{name: "of an empty id", req: endTxn("", true, 0, 0), until: coordinatorReady},
+		{name: "of an unknown id", req: addOffsets("nobody", "g", 0, 0), until: coordinatorReady},
+		{name: "of an empty group", req: addOffsets("nobody", "", 0, 0), until: coordinatorReady},
+		{name: "of an unknown id", to: 3, req: addPartitions("nobody", 0, 0, txnTopic), until: coordinatorReady},
+		{name: "of an empty id", to: 3, req: addPartitions("", 0, 0, txnTopic), until: coordinatorReady},
+		{name: "verified, of an unknown id", from: 4, req: verifyPartitions("nobody", 0, 0, txnTopic)},
 		{name: "transactions of unknown ids", req: describeTxns("nobody", ""), until: nil},
-		{name: "transactions in an unknown state", req: one(func() kmsg.Request {
+		{name: "transactions in an unknown state", req: fixed(func() kmsg.Request {
 			r := kmsg.NewPtrListTransactionsRequest()
 			r.StateFilters = []string{"None", "Ongoing"}
 			return r
 		})},
-		{name: "transactions of an unknown producer", req: one(func() kmsg.Request {
+		{name: "transactions of an unknown producer", req: fixed(func() kmsg.Request {
 			r := kmsg.NewPtrListTransactionsRequest()
 			r.ProducerIDFilters = []int64{1 << 50}
 			return r
 		})},
-		{name: "transactions by a bad pattern", from: 2, req: one(func() kmsg.Request {
+		{name: "transactions by a bad pattern", from: 2, req: fixed(func() kmsg.Request {
 			r := kmsg.NewPtrListTransactionsRequest()
 			r.TransactionalIDPattern = new("(")
 			return r
@@ -202,11 +203,13 @@ func txnVersions() []step {
 	}
 }
 
-func (c txnClient) inits() []step {
+func (c txnClient) initSteps() []step {
 	id := c.txn("a")
-	keep := func(st step) step { st.keep = keepInit(id); return st }
+	keep := func(st step) step { st.save = saveInit(id); return st }
 	known := func(name string, epochs int16, ids int64) step {
-		return c.step(name, c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) { r.ProducerID, r.ProducerEpoch = as(s, id, epochs, ids) }))
+		return c.step(name, c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) {
+			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, id, epochs, ids)
+		}))
 	}
 	return []step{
 		c.begin("a"),
@@ -218,40 +221,44 @@ func (c txnClient) inits() []step {
 		known("init with the epoch before", -1, 0),
 		known("init with a fenced epoch", -2, 0),
 		c.begin("f"),
-		c.step("add to what is fenced", c.add, addTo(c.txn("f"), 0, 0, txnTopic)),
+		c.step("add before being fenced", c.add, addPartitions(c.txn("f"), 0, 0, txnTopic)),
 		c.step("init over an open transaction", c.init, initTxn(c.txn("f"), nil)),
-		c.step("init of who was fenced", c.init, initTxn(c.txn("f"), func(s *side, r *kmsg.InitProducerIDRequest) { r.ProducerID, r.ProducerEpoch = as(s, c.txn("f"), 0, 0) })),
+		c.step("init by the fenced producer", c.init, initTxn(c.txn("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
+			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txn("f"), 0, 0)
+		})),
 		c.begin("f"),
-		c.step("add to what goes on", c.add, addTo(c.txn("f"), 0, 0, txnTopic)),
-		c.step("init of an open transaction with its identity", c.init, initTxn(c.txn("f"), func(s *side, r *kmsg.InitProducerIDRequest) { r.ProducerID, r.ProducerEpoch = as(s, c.txn("f"), 0, 0) })),
+		c.step("add after a new init", c.add, addPartitions(c.txn("f"), 0, 0, txnTopic)),
+		c.step("init of an open transaction with its identity", c.init, initTxn(c.txn("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
+			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txn("f"), 0, 0)
+		})),
 	}
 }
 
-// addTo is AddPartitionsToTxn of a client.
-func addTo(txn string, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
+// addPartitions builds the client form of AddPartitionsToTxn.
+func addPartitions(txn string, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAddPartitionsToTxnRequest()
-		r.TransactionalID = named(s, txn)
-		r.ProducerID, r.ProducerEpoch = as(s, txn, epochs, ids)
+		r.TransactionalID = scopedOrEmpty(s, txn)
+		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			t := kmsg.NewAddPartitionsToTxnRequestTopic()
-			t.Topic, t.Partitions = s.n(topic), []int32{0}
+			t.Topic, t.Partitions = s.scoped(topic), []int32{0}
 			r.Topics = append(r.Topics, t)
 		}
 		return r
 	}
 }
 
-// verify is AddPartitionsToTxn of a broker, which only asks.
-func verify(txn string, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
+// verifyPartitions builds the broker form of AddPartitionsToTxn, with VerifyOnly set.
+func verifyPartitions(txn string, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAddPartitionsToTxnRequest()
 		t := kmsg.NewAddPartitionsToTxnRequestTransaction()
-		t.TransactionalID, t.VerifyOnly = named(s, txn), true
-		t.ProducerID, t.ProducerEpoch = as(s, txn, epochs, ids)
+		t.TransactionalID, t.VerifyOnly = scopedOrEmpty(s, txn), true
+		t.ProducerID, t.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			rt := kmsg.NewAddPartitionsToTxnRequestTransactionTopic()
-			rt.Topic, rt.Partitions = s.n(topic), []int32{0, 1}
+			rt.Topic, rt.Partitions = s.scoped(topic), []int32{0, 1}
 			t.Topics = append(t.Topics, rt)
 		}
 		r.Transactions = append(r.Transactions, t)
@@ -262,8 +269,8 @@ func verify(txn string, epochs int16, ids int64, topics ...string) func(*side, i
 func endTxn(txn string, commit bool, epochs int16, ids int64) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrEndTxnRequest()
-		r.TransactionalID, r.Commit = named(s, txn), commit
-		r.ProducerID, r.ProducerEpoch = as(s, txn, epochs, ids)
+		r.TransactionalID, r.Commit = scopedOrEmpty(s, txn), commit
+		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		return r
 	}
 }
@@ -271,8 +278,8 @@ func endTxn(txn string, commit bool, epochs int16, ids int64) func(*side, int16)
 func addOffsets(txn, group string, epochs int16, ids int64) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAddOffsetsToTxnRequest()
-		r.TransactionalID, r.Group = named(s, txn), named(s, group)
-		r.ProducerID, r.ProducerEpoch = as(s, txn, epochs, ids)
+		r.TransactionalID, r.Group = scopedOrEmpty(s, txn), scopedOrEmpty(s, group)
+		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		return r
 	}
 }
@@ -281,17 +288,18 @@ func describeTxns(ids ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDescribeTransactionsRequest()
 		for _, id := range ids {
-			r.TransactionalIDs = append(r.TransactionalIDs, named(s, id))
+			r.TransactionalIDs = append(r.TransactionalIDs, scopedOrEmpty(s, id))
 		}
 		return r
 	}
 }
 
-// adds is who may make a transaction larger, and what is told of it.
-func (c txnClient) adds() []step {
+// addSteps tests which producers may add partitions, and how the transaction is described
+// afterwards.
+func (c txnClient) addSteps() []step {
 	id := c.txn("a")
 	add := func(name string, epochs int16, ids int64, topics ...string) step {
-		return c.step(name, c.add, addTo(id, epochs, ids, topics...))
+		return c.step(name, c.add, addPartitions(id, epochs, ids, topics...))
 	}
 	describe := func(name string) step {
 		return step{name: c.name + ": transaction " + name, req: describeTxns(id)}
@@ -308,9 +316,9 @@ func (c txnClient) adds() []step {
 		add("add a partition", 0, 0, txnTopic),
 		add("add it again", 0, 0, txnTopic),
 		describe("that is open"),
-		{name: c.name + ": verified", from: 4, req: verify(id, 0, 0, txnTopic)},
-		{name: c.name + ": verified with an older epoch", from: 4, req: verify(id, -1, 0, txnTopic)},
-		{name: c.name + ": verified with another producer's id", from: 4, req: verify(id, 0, 7, txnTopic)},
+		{name: c.name + ": verified", from: 4, req: verifyPartitions(id, 0, 0, txnTopic)},
+		{name: c.name + ": verified with an older epoch", from: 4, req: verifyPartitions(id, -1, 0, txnTopic)},
+		{name: c.name + ": verified with another producer's id", from: 4, req: verifyPartitions(id, 0, 7, txnTopic)},
 		c.listed("that is open", id, "Ongoing"),
 		c.listed("in another state", id, "PrepareCommit"),
 	}
@@ -324,27 +332,27 @@ func (c txnClient) listed(name, txn string, states ...string) step {
 	}}
 }
 
-// txnBatch is a batch of a transaction.
 func txnBatch(s *side, txn string, epochs int16, ids int64, sequence int32) []byte {
-	id, epoch := as(s, txn, epochs, ids)
+	id, epoch := shiftedProducer(s, txn, epochs, ids)
 	return batch.Append(nil, batch.Props{ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Attributes: batch.AttrTransactional}, values(2, 5)...)
 }
 
-func (c txnClient) put(name, txn string, partition int32, epochs int16, ids int64, sequence int32) step {
+func (c txnClient) produceStep(name, txn string, partition int32, epochs int16, ids int64, sequence int32) step {
 	return c.step(name, c.produce, func(s *side, v int16) kmsg.Request {
-		r := put(s, v, txnTopic, partition, txnBatch(s, txn, epochs, ids, sequence))
-		r.TransactionID = new(named(s, txn))
+		r := produceRequest(s, v, txnTopic, partition, txnBatch(s, txn, epochs, ids, sequence))
+		r.TransactionID = new(scopedOrEmpty(s, txn))
 		return r
 	})
 }
 
-// stable is where committed readers may read up to.
-func (c txnClient) stable(name string, partition int32, settled bool) []step {
-	ends := step{name: c.name + ": stable end " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
+// readCommittedSteps reads the last stable offset, the committed records and the producer state.
+// If settled is true, it first waits until no transaction is open.
+func (c txnClient) readCommittedSteps(name string, partition int32, settled bool) []step {
+	ends := step{name: c.name + ": last stable offset " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrListOffsetsRequest()
 		r.ReplicaID, r.IsolationLevel = -1, 1
 		t := kmsg.NewListOffsetsRequestTopic()
-		t.Topic = s.n(txnTopic)
+		t.Topic = s.scoped(txnTopic)
 		p := kmsg.NewListOffsetsRequestTopicPartition()
 		p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, -1, -1
 		t.Partitions = append(t.Partitions, p)
@@ -352,14 +360,14 @@ func (c txnClient) stable(name string, partition int32, settled bool) []step {
 		return r
 	}}
 	fetch := step{name: c.name + ": committed records " + name, once: true, req: func(s *side, v int16) kmsg.Request {
-		r := take(s, v, txnTopic, partition, 0)
+		r := fetchRequest(s, v, txnTopic, partition, 0)
 		r.IsolationLevel = 1
 		return r
 	}}
 	producers := step{name: c.name + ": producers " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDescribeProducersRequest()
 		t := kmsg.NewDescribeProducersRequestTopic()
-		t.Topic, t.Partitions = s.n(txnTopic), []int32{partition, 9}
+		t.Topic, t.Partitions = s.scoped(txnTopic), []int32{partition, 9}
 		r.Topics = append(r.Topics, t)
 		return r
 	}}
@@ -380,54 +388,54 @@ func (c txnClient) stable(name string, partition int32, settled bool) []step {
 	return []step{ends, fetch, producers}
 }
 
-// batches are those of the transaction that adds has opened.
-func (c txnClient) batches() []step {
+// produceSteps writes to the transaction that addSteps opened.
+func (c txnClient) produceSteps() []step {
 	id := c.txn("a")
 	bare := c.step("a transactional batch without transactional id", c.produce, func(s *side, v int16) kmsg.Request {
-		return put(s, v, txnTopic, 0, txnBatch(s, id, 0, 0, 0))
+		return produceRequest(s, v, txnTopic, 0, txnBatch(s, id, 0, 0, 0))
 	})
 	other := c.step("a batch of another transactional id", c.produce, func(s *side, v int16) kmsg.Request {
-		r := put(s, v, txnTopic, 0, txnBatch(s, id, 0, 0, 0))
-		r.TransactionID = new(named(s, "nobody"))
+		r := produceRequest(s, v, txnTopic, 0, txnBatch(s, id, 0, 0, 0))
+		r.TransactionID = new(scopedOrEmpty(s, "nobody"))
 		return r
 	})
 	mixed := c.step("a batch that isn't transactional", c.produce, func(s *side, v int16) kmsg.Request {
 		p := s.producer(id)
-		r := put(s, v, txnTopic, 0, batch.Append(nil, batch.Props{ProducerID: p.id, ProducerEpoch: p.epoch, BaseSequence: 4}, values(1, 5)...))
-		r.TransactionID = new(named(s, id))
+		r := produceRequest(s, v, txnTopic, 0, batch.Append(nil, batch.Props{ProducerID: p.id, ProducerEpoch: p.epoch, BaseSequence: 4}, values(1, 5)...))
+		r.TransactionID = new(scopedOrEmpty(s, id))
 		return r
 	})
 	return slices.Concat([]step{
 		bare, other,
-		c.put("a batch with a sequence above 0", id, 0, 0, 0, 5),
-		c.put("a batch", id, 0, 0, 0, 0),
-		c.put("a batch again", id, 0, 0, 0, 0),
-		c.put("a batch with a gap in its sequence", id, 0, 0, 0, 9),
-		c.put("a batch of an older epoch", id, 0, -1, 0, 0),
-		c.put("a batch of a newer epoch", id, 0, 1, 0, 0),
-		c.put("a batch of another producer", id, 0, 0, 7, 0),
+		c.produceStep("a batch with a sequence above 0", id, 0, 0, 0, 5),
+		c.produceStep("a batch", id, 0, 0, 0, 0),
+		c.produceStep("a batch again", id, 0, 0, 0, 0),
+		c.produceStep("a batch with a gap in its sequence", id, 0, 0, 0, 9),
+		c.produceStep("a batch of an older epoch", id, 0, -1, 0, 0),
+		c.produceStep("a batch of a newer epoch", id, 0, 1, 0, 0),
+		c.produceStep("a batch of another producer", id, 0, 0, 7, 0),
 		mixed,
-		c.put("a batch for a partition that wasn't added", id, 1, 0, 0, 0),
-	}, c.stable("of an open transaction", 0, false))
+		c.produceStep("a batch for a partition that wasn't added", id, 1, 0, 0, 0),
+	}, c.readCommittedSteps("of an open transaction", 0, false))
 }
 
 func (c txnClient) end(name, txn string, commit bool, epochs int16, ids int64) step {
-	return c.step(name, c.ending, endTxn(txn, commit, epochs, ids))
+	return c.step(name, c.endTxn, endTxn(txn, commit, epochs, ids))
 }
 
-// ends is who may end a transaction, and how often.
-func (c txnClient) ends() []step {
+// endSteps tests EndTxn with wrong producers and with retries.
+func (c txnClient) endSteps() []step {
 	id := c.txn("a")
 	done := func(st step) step {
-		st.keep = func(s *side, resp kmsg.Response) {
-			if r := resp.(*kmsg.EndTxnResponse); r.ErrorCode == 0 && r.ProducerID >= 0 && c.joins {
-				s.keepProducer(id, r.ProducerID, r.ProducerEpoch)
+		st.save = func(s *side, resp kmsg.Response) {
+			if r := resp.(*kmsg.EndTxnResponse); r.ErrorCode == 0 && r.ProducerID >= 0 && c.implicitAdd {
+				s.saveProducer(id, r.ProducerID, r.ProducerEpoch)
 			}
 		}
 		return st
 	}
-	before := int16(0) // of a newer client, the epoch of the transaction that has ended
-	if c.joins {
+	before := int16(0) // delta to the ended transaction's epoch; EndTxn v5 bumps the epoch
+	if c.implicitAdd {
 		before = -1
 	}
 	again := func(name string, commit bool) step { return c.end(name, id, commit, before, 0) }
@@ -444,35 +452,35 @@ func (c txnClient) ends() []step {
 		describe("that is committed", "CompleteCommit"),
 		again("commit again", true),
 		again("abort after the commit", false),
-	}, c.stable("of a committed transaction", 0, true), []step{
+	}, c.readCommittedSteps("of a committed transaction", 0, true), []step{
 		c.end("commit of nothing", id, true, 0, 0),
 		done(c.end("abort of nothing", id, false, 0, 0)),
-		c.step("add after that", c.add, addTo(id, 0, 0, txnTopic)),
-		c.put("a batch of the next transaction", id, 0, 0, 0, c.next(2)),
+		c.step("add after that", c.add, addPartitions(id, 0, 0, txnTopic)),
+		c.produceStep("a batch of the next transaction", id, 0, 0, 0, c.nextSequence(2)),
 		done(c.end("abort", id, false, 0, 0)),
 		describe("that is aborted", "CompleteAbort"),
 		again("abort again", false),
 		again("commit after the abort", true),
-	}, c.stable("of an aborted transaction", 0, true))
+	}, c.readCommittedSteps("of an aborted transaction", 0, true))
 }
 
-// next is the next sequence of a producer: a newer client begins anew with its epoch.
-func (c txnClient) next(sequence int32) int32 {
-	if c.joins {
+// nextSequence returns the first sequence of the next transaction. With KIP-890 the epoch changes,
+// so the sequence restarts at 0.
+func (c txnClient) nextSequence(sequence int32) int32 {
+	if c.implicitAdd {
 		return 0
 	}
 	return sequence
 }
 
-// txnCommit is TxnOffsetCommit.
 func txnCommit(txn, group, member string, generation int32, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrTxnOffsetCommitRequest()
-		r.TransactionalID, r.Group, r.MemberID, r.Generation = named(s, txn), named(s, group), memberOf(s, member), generation
-		r.ProducerID, r.ProducerEpoch = as(s, txn, epochs, ids)
+		r.TransactionalID, r.Group, r.MemberID, r.Generation = scopedOrEmpty(s, txn), scopedOrEmpty(s, group), memberOf(s, member), generation
+		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			t := kmsg.NewTxnOffsetCommitRequestTopic()
-			t.Topic = s.n(topic)
+			t.Topic = s.scoped(topic)
 			p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 			p.Offset, p.LeaderEpoch, p.Metadata = 3, -1, new("m")
 			t.Partitions = append(t.Partitions, p)
@@ -482,7 +490,7 @@ func txnCommit(txn, group, member string, generation int32, epochs int16, ids in
 	}
 }
 
-// groupOffsets are those of a transaction, of groups of all kinds.
+// groupOffsets commits transactional offsets for classic, consumer and memberless groups.
 func (c txnClient) groupOffsets() []step {
 	id := c.txn("o")
 	classic, consumer, none := c.txn("tc"), c.txn("tk"), c.txn("tn")
@@ -494,7 +502,7 @@ func (c txnClient) groupOffsets() []step {
 	}
 	offsets := func(name, group string, stable bool, want int64) step {
 		st := step{name: c.name + ": " + name, once: true, req: func(s *side, v int16) kmsg.Request {
-			r := committed(group, "", -1, txnTopic)(s, v).(*kmsg.OffsetFetchRequest)
+			r := offsetFetch(group, "", -1, txnTopic)(s, v).(*kmsg.OffsetFetchRequest)
 			r.RequireStable = stable
 			return r
 		}}
@@ -508,29 +516,29 @@ func (c txnClient) groupOffsets() []step {
 	return []step{
 		c.begin("o"),
 		commit("offsets without a transaction", none, "", -1, 0, 0),
-		c.step("add the offsets of a group, with an older epoch", c.adding, addOffsets(id, none, -1, 0)),
-		c.step("add the offsets of a group, with another producer's id", c.adding, addOffsets(id, none, 0, 7)),
-		c.step("add the offsets of a group", c.adding, addOffsets(id, none, 0, 0)),
-		c.step("add the offsets of a classic group", c.adding, addOffsets(id, classic, 0, 0)),
-		c.step("add the offsets of a consumer group", c.adding, addOffsets(id, consumer, 0, 0)),
-		commit("offsets of nobody's group", none, "", -1, 0, 0),
-		commit("offsets of a generation of nobody's group", none, "", 1, 0, 0),
-		commit("offsets of a member of nobody's group", none, "x", 1, 0, 0),
+		c.step("add the offsets of a group, with an older epoch", c.addOffsets, addOffsets(id, none, -1, 0)),
+		c.step("add the offsets of a group, with another producer's id", c.addOffsets, addOffsets(id, none, 0, 7)),
+		c.step("add the offsets of a group", c.addOffsets, addOffsets(id, none, 0, 0)),
+		c.step("add the offsets of a classic group", c.addOffsets, addOffsets(id, classic, 0, 0)),
+		c.step("add the offsets of a consumer group", c.addOffsets, addOffsets(id, consumer, 0, 0)),
+		commit("offsets of a memberless group", none, "", -1, 0, 0),
+		commit("offsets of a generation of a memberless group", none, "", 1, 0, 0),
+		commit("offsets of a member of a memberless group", none, "x", 1, 0, 0),
 		commit("offsets of an unknown topic", none, "", -1, 0, 0, "nowhere", txnTopic),
 		commit("offsets with an older epoch", none, "", -1, -1, 0),
 		commit("offsets with another producer's id", none, "", -1, 0, 7),
 		commit("offsets without a group", "", "", -1, 0, 0),
-		{name: c.name + ": is told its id", once: true, req: joining(classic, "", nil), keep: keepMember(classic)},
-		{name: c.name + ": leads", once: true, req: joining(classic, classic, nil), keep: keepMember(classic)},
-		{name: c.name + ": syncs", once: true, req: syncing(classic, 1, classic, 0)},
+		{name: c.name + ": receives its member ID", once: true, req: joinGroup(classic, "", nil), save: saveMember(classic)},
+		{name: c.name + ": leads", once: true, req: joinGroup(classic, classic, nil), save: saveMember(classic)},
+		{name: c.name + ": syncs", once: true, req: syncGroup(classic, 1, classic, 0)},
 		commit("offsets of a classic member", classic, classic, 1, 0, 0),
 		commit("offsets of a classic member, another generation", classic, classic, 2, 0, 0),
 		commit("offsets of an unknown classic member", classic, "x", 1, 0, 0),
 		commit("offsets of a classic group from outside", classic, "", -1, 0, 0),
-		{name: c.name + ": joins the consumer group", once: true, req: consumerBeat("m1", 0, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) {
-			r.Group, r.SubscribedTopicNames = s.n(consumer), []string{s.n(txnTopic)}
-		}), keep: func(s *side, resp kmsg.Response) {
-			s.kept["epoch "+consumer] = resp.(*kmsg.ConsumerGroupHeartbeatResponse).MemberEpoch
+		{name: c.name + ": joins the consumer group", once: true, req: consumerHeartbeat("m1", 0, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) {
+			r.Group, r.SubscribedTopicNames = s.scoped(consumer), []string{s.scoped(txnTopic)}
+		}), save: func(s *side, resp kmsg.Response) {
+			s.saved["epoch "+consumer] = resp.(*kmsg.ConsumerGroupHeartbeatResponse).MemberEpoch
 		}},
 		c.ofConsumer("offsets of a consumer member", id, consumer, "m1", 0),
 		c.ofConsumer("offsets of a consumer member, an older epoch", id, consumer, "m1", -1),
@@ -539,60 +547,62 @@ func (c txnClient) groupOffsets() []step {
 		commit("offsets of a consumer group from outside", consumer, "", -1, 0, 0),
 		offsets("pending offsets", none, false, -2),
 		offsets("pending offsets, stable ones wanted", none, true, -2),
-		{name: c.name + ": with offsets of an open transaction", once: true, req: deletingOffsets(none, txnTopic, 0)},
-		{name: c.name + ": with offsets of an open transaction", once: true, req: deletingGroups(none)},
+		{name: c.name + ": with offsets of an open transaction", once: true, req: deleteOffsets(none, txnTopic, 0)},
+		{name: c.name + ": with offsets of an open transaction", once: true, req: deleteGroups(none)},
 		{name: c.name + ": transaction with offsets", once: true, req: describeTxns(id)},
 		c.end("commit of offsets", id, true, 0, 0),
 		offsets("offsets that are committed", none, true, 3),
 		offsets("offsets of the classic group", classic, true, 3),
 		offsets("offsets of the consumer group", consumer, true, 3),
-		{name: c.name + ": the classic member", once: true, req: leaving(classic, [2]string{classic, ""})},
-		{name: c.name + ": leaves the consumer group", once: true, req: consumerBeat("m1", -1, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) { r.Group = s.n(consumer) })},
-		{name: c.name + ": groups of transactions", once: true, req: deletingGroups(none, classic, consumer)},
+		{name: c.name + ": the classic member", once: true, req: leaveGroup(classic, [2]string{classic, ""})},
+		{name: c.name + ": leaves the consumer group", once: true, req: consumerHeartbeat("m1", -1, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) { r.Group = s.scoped(consumer) })},
+		{name: c.name + ": groups of transactions", once: true, req: deleteGroups(none, classic, consumer)},
 	}
 }
 
 func (c txnClient) ofConsumer(name, txn, group, member string, epochs int32) step {
 	return c.step(name, c.offsets, func(s *side, v int16) kmsg.Request {
-		epoch, _ := s.kept["epoch "+group].(int32)
+		epoch, _ := s.saved["epoch "+group].(int32)
 		return txnCommit(txn, group, member, epoch+epochs, 0, 0, txnTopic)(s, v)
 	})
 }
 
-// timesOut is what a producer is told whose transaction was aborted for it.
-func (c txnClient) timesOut() []step {
+// timeoutSteps tests the errors that a producer gets after its transaction has timed out.
+func (c txnClient) timeoutSteps() []step {
 	id := c.txn("late")
-	short := c.step("init with a short time-out", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 500 }))
-	short.keep = keepInit(id)
-	open := c.step("add to what will be late", c.add, addTo(id, 0, 0, txnTopic))
-	if c.joins {
-		open = c.put("the first batch that will be late", id, 1, 0, 0, 0)
+	short := c.step("init with a short timeout", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 500 }))
+	short.save = saveInit(id)
+	open := c.step("add before the timeout", c.add, addPartitions(id, 0, 0, txnTopic))
+	if c.implicitAdd {
+		open = c.produceStep("the first batch before the timeout", id, 1, 0, 0, 0)
 	}
 	return []step{
 		short,
 		open,
-		c.put("a batch that will be late", id, 0, 0, 0, 0),
-		{name: c.name + ": transaction that was late", once: true, req: describeTxns(id), until: func(resp kmsg.Response) bool {
+		c.produceStep("a batch before the timeout", id, 0, 0, 0, 0),
+		{name: c.name + ": transaction that timed out", once: true, req: describeTxns(id), until: func(resp kmsg.Response) bool {
 			return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].State == "CompleteAbort"
 		}},
-		c.put("a batch after the time-out", id, 0, 0, 0, 2),
-		c.step("add after the time-out", c.add, addTo(id, 0, 0, txnTopic)),
-		c.step("add offsets after the time-out", c.adding, addOffsets(id, "g", 0, 0)),
-		c.end("commit after the time-out", id, true, 0, 0),
-		c.end("abort after the time-out", id, false, 0, 0),
-		c.step("init after the time-out, with the old identity", c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) { r.ProducerID, r.ProducerEpoch = as(s, id, 0, 0) })),
+		c.produceStep("a batch after the timeout", id, 0, 0, 0, 2),
+		c.step("add after the timeout", c.add, addPartitions(id, 0, 0, txnTopic)),
+		c.step("add offsets after the timeout", c.addOffsets, addOffsets(id, "g", 0, 0)),
+		c.end("commit after the timeout", id, true, 0, 0),
+		c.end("abort after the timeout", id, false, 0, 0),
+		c.step("init after the timeout, with the old identity", c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) {
+			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, id, 0, 0)
+		})),
 		c.begin("late"),
 	}
 }
 
-// txnMarkers are WriteTxnMarkers, as a coordinator or an administrator sends them.
+// txnMarkers sends invalid WriteTxnMarkers requests.
 func txnMarkers() []step {
 	marker := func(name string, change func(s *side, m *kmsg.WriteTxnMarkersRequestMarker)) step {
 		return step{name: name, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrWriteTxnMarkersRequest()
 			m := kmsg.NewWriteTxnMarkersRequestMarker()
 			t := kmsg.NewWriteTxnMarkersRequestMarkerTopic()
-			t.Topic, t.Partitions = s.n(txnTopic), []int32{0}
+			t.Topic, t.Partitions = s.scoped(txnTopic), []int32{0}
 			m.Topics = append(m.Topics, t)
 			p := s.producer("late-o")
 			m.ProducerID, m.ProducerEpoch, m.CoordinatorEpoch = p.id, p.epoch, 1<<20
@@ -602,7 +612,7 @@ func txnMarkers() []step {
 		}}
 	}
 	return []step{
-		marker("of an unknown topic", func(s *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Topic = s.n("nowhere") }),
+		marker("of an unknown topic", func(s *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Topic = s.scoped("nowhere") }),
 		marker("of an unknown partition", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Partitions = []int32{9} }),
 		marker("of an older epoch", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.ProducerEpoch = 0 }),
 		marker("of an older coordinator", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.CoordinatorEpoch = -1 }),

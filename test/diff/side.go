@@ -15,24 +15,27 @@ import (
 	"kagami/messages/wire"
 )
 
-// answerTimeout: what isn't answered by then counts as no answer.
-const answerTimeout = 15 * time.Second
+// responseTimeout is how long to wait before recording that a cluster did not respond.
+const responseTimeout = 15 * time.Second
 
-// side is one of the two clusters, as a plain connection.
+// side is a raw protocol connection to one of the two clusters, with the IDs that this cluster has
+// assigned.
 type side struct {
 	name, addr string
-	login      string // token of SASL PLAIN, "" on a listener without
-	prefix     string // of all names, the same on both sides and new in every run
+	saslToken  string           // SASL PLAIN token; empty on a listener without SASL
+	prefix     string           // prepended to resource names; equal on both sides
+	barrier    *metadataBarrier // nil for Kagami
+	timeout    time.Duration
 	nc         net.Conn
 	seq        int32
-	ids        map[string][16]byte // topic ids by name
+	ids        map[string][16]byte // topic IDs by name
 	names      map[[16]byte]string
-	kept       map[string]any   // what a step keeps for later ones
-	producers  map[int64]string // transactional ids by producer id
+	saved      map[string]any   // values that steps save for later steps
+	producers  map[int64]string // transactional IDs by producer ID
 }
 
 func newSide(name, addr, prefix string) *side {
-	return &side{name: name, addr: addr, prefix: prefix, ids: map[string][16]byte{}, names: map[[16]byte]string{}, kept: map[string]any{}, producers: map[int64]string{}}
+	return &side{name: name, addr: addr, prefix: prefix, timeout: responseTimeout, ids: map[string][16]byte{}, names: map[[16]byte]string{}, saved: map[string]any{}, producers: map[int64]string{}}
 }
 
 func (s *side) close() {
@@ -42,16 +45,15 @@ func (s *side) close() {
 	}
 }
 
-// n is a name of this run.
-func (s *side) n(name string) string { return s.prefix + name }
+// scoped returns a resource name that is unique to this run.
+func (s *side) scoped(name string) string { return s.prefix + name }
 
-// v is a name of this run and version: a step that changes something does so anew in
-// every version.
-func (s *side) v(name string, version int16) string {
+// versioned returns a resource name that is unique to this run and API version, so that a step can
+// create it once per version.
+func (s *side) versioned(name string, version int16) string {
 	return fmt.Sprintf("%s%s-v%d", s.prefix, name, version)
 }
 
-// id is the id of a topic, by its name.
 func (s *side) id(topic string) [16]byte { return s.ids[topic] }
 
 func (s *side) learn(topic string, id [16]byte) {
@@ -60,18 +62,18 @@ func (s *side) learn(topic string, id [16]byte) {
 	}
 }
 
-// outcome is what came back: an answer, or the end of the connection or of patience.
+// outcome is the result of a request: a response, or the reason that there is none.
 type outcome struct {
 	resp kmsg.Response
 	body []byte
 	end  string
 }
 
-// Ends of a request without an answer.
+// Values of outcome.end.
 const (
 	endClosed    = "the connection is closed"
-	endSilent    = "no answer"
-	endUndecoded = "an answer that can't be decoded"
+	endSilent    = "no response"
+	endUndecoded = "an undecodable response"
 )
 
 func header(key, version int16, seq int32, flexible bool) []byte {
@@ -86,10 +88,11 @@ func header(key, version int16, seq int32, flexible bool) []byte {
 	return b
 }
 
-// send writes a request. body nil: as req has it.
+// send writes a request, connecting first if necessary. A non-nil body replaces the encoded body
+// of req.
 func (s *side) send(req kmsg.Request, body []byte) error {
 	if s.nc == nil {
-		nc, err := net.DialTimeout("tcp", s.addr, answerTimeout)
+		nc, err := net.DialTimeout("tcp", s.addr, responseTimeout)
 		if err != nil {
 			return fmt.Errorf("dial %s: %w", s.name, err)
 		}
@@ -110,27 +113,27 @@ func (s *side) send(req kmsg.Request, body []byte) error {
 	return err
 }
 
-// authenticate says who this side is.
 func (s *side) authenticate() error {
-	if s.login == "" {
+	if s.saslToken == "" {
 		return nil
 	}
 	hello, token := kmsg.NewPtrSASLHandshakeRequest(), kmsg.NewPtrSASLAuthenticateRequest()
 	hello.Version, hello.Mechanism = 1, "PLAIN"
-	token.Version, token.SASLAuthBytes = 1, []byte(s.login)
+	token.Version, token.SASLAuthBytes = 1, []byte(s.saslToken)
 	for _, req := range []kmsg.Request{hello, token} {
 		o, err := s.call(req, nil)
 		if err != nil {
 			return err
 		}
 		if a, ok := o.resp.(*kmsg.SASLAuthenticateResponse); o.end != "" || ok && a.ErrorCode != 0 {
-			return fmt.Errorf("%s refuses the login: %s", s.name, o.end)
+			return fmt.Errorf("authenticate to %s: %s", s.name, o.end)
 		}
 	}
 	return nil
 }
 
-// call sends and waits. The error is of the machine, never of the broker.
+// call sends a request and waits for its outcome. A closed connection or a timeout is an outcome
+// to compare, not an error.
 func (s *side) call(req kmsg.Request, body []byte) (outcome, error) {
 	if s.send(req, body) == nil {
 		return s.receive(req)
@@ -139,9 +142,8 @@ func (s *side) call(req kmsg.Request, body []byte) (outcome, error) {
 	return outcome{end: endClosed}, nil
 }
 
-// receive reads the answer to the last request.
 func (s *side) receive(req kmsg.Request) (outcome, error) {
-	_ = s.nc.SetReadDeadline(time.Now().Add(answerTimeout))
+	_ = s.nc.SetReadDeadline(time.Now().Add(s.timeout))
 	var size [4]byte
 	switch _, err := io.ReadFull(s.nc, size[:]); {
 	case errors.Is(err, os.ErrDeadlineExceeded):
@@ -149,16 +151,16 @@ func (s *side) receive(req kmsg.Request) (outcome, error) {
 		return outcome{end: endSilent}, nil
 	case err != nil:
 		s.close()
-		return outcome{end: endClosed}, nil //nolint:nilerr // the end is what is compared
+		return outcome{end: endClosed}, nil //nolint:nilerr // a closed connection is an outcome to compare
 	}
 	b := make([]byte, binary.BigEndian.Uint32(size[:]))
 	if _, err := io.ReadFull(s.nc, b); err != nil {
 		s.close()
-		return outcome{}, fmt.Errorf("read answer of %s: %w", s.name, err)
+		return outcome{}, fmt.Errorf("read response from %s: %w", s.name, err)
 	}
 	if got := int32(binary.BigEndian.Uint32(b)); got != s.seq {
 		s.close()
-		return outcome{}, fmt.Errorf("%s answers request %d, asked was %d", s.name, got, s.seq)
+		return outcome{}, fmt.Errorf("%s returned correlation ID %d, want %d", s.name, got, s.seq)
 	}
 	resp := responseOf(req)
 	body := b[4:]
@@ -177,7 +179,8 @@ func (s *side) receive(req kmsg.Request) (outcome, error) {
 	return outcome{resp: resp, body: body}, nil
 }
 
-// olderAPIVersions: a version that is too new is answered in the layout of version 0.
+// olderAPIVersions decodes body as ApiVersions v0, the format in which brokers reject an
+// unsupported version. It returns nil if that does not apply.
 func olderAPIVersions(req kmsg.Request, body []byte) kmsg.Response {
 	if req.Key() != int16(kmsg.ApiVersions) {
 		return nil
@@ -196,7 +199,7 @@ func skipHeaderTags(b []byte) ([]byte, error) {
 		r.Span(int(r.Uvarint()))
 	}
 	if !r.Ok() {
-		return nil, errors.New("response header is cut off")
+		return nil, errors.New("truncated response header")
 	}
 	return r.Src, nil
 }

@@ -1,30 +1,61 @@
 package diff
 
 import (
+	"time"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages/wire"
 )
 
-// step is one request of the script, sent in every version that both sides serve.
+// step is one request of the script. By default it is sent in every version that both clusters
+// support.
 type step struct {
 	name string
-	// req makes the request for one side, which may know ids by name. The version is
-	// set afterwards.
+	// req builds the request for one cluster. The caller sets the version.
 	req func(s *side, version int16) kmsg.Request
-	// from and to narrow the versions; to 0: no upper bound.
+	// from and to restrict the API versions. A zero to means no upper bound.
 	from, to int16
-	// body replaces the encoded body, header excluded; nil: as req encodes it.
+	// body, if set, replaces the encoded request body.
 	body func(s *side, version int16) []byte
-	// keep reads from the answer what later steps need.
-	keep func(s *side, resp kmsg.Response)
-	// until repeats the request until it is true, or patience ends: for what a cluster
-	// does some time after it has answered.
+	// save stores values from the response for later steps.
+	save func(s *side, resp kmsg.Response)
+	// until, if set, repeats the request until it returns true or untilTimeout expires. Use it for
+	// asynchronous work such as transaction markers. metadataBarrier already covers metadata
+	// changes.
 	until func(resp kmsg.Response) bool
-	// once: in the newest common version only.
+	// once sends only the newest common version.
 	once bool
-	// exact is a version to send whether the sides serve it or not.
+	// exact, if set, is the only version sent, even if it is unsupported.
 	exact *int16
+	// kafkaSilent marks a request that Kafka never responds to, which shortens the wait.
+	kafkaSilent bool
+}
+
+// runStep sends one version of a step to this cluster.
+func (s *side) runStep(st step, version int16) (outcome, error) {
+	if err := s.barrier.before(key(st)); err != nil {
+		return outcome{}, err
+	}
+	if st.kafkaSilent && s.name == "Kafka" {
+		s.timeout = time.Second
+		defer func() { s.timeout = responseTimeout }()
+	}
+	for deadline := time.Now().Add(untilTimeout); ; time.Sleep(pollInterval) {
+		req := st.req(s, version)
+		req.SetVersion(version)
+		var body []byte
+		if st.body != nil {
+			body = st.body(s, version)
+		}
+		o, err := s.call(req, body)
+		if err != nil || st.until == nil || o.resp != nil && st.until(o.resp) || time.Now().After(deadline) {
+			if st.save != nil && o.resp != nil {
+				st.save(s, o.resp)
+			}
+			return o, err
+		}
+	}
 }
 
 func key(s step) int16 { return s.req(newSide("", "", ""), 0).Key() }
@@ -36,7 +67,7 @@ func apiName(key int16) string {
 	return kmsg.NameForKey(key)
 }
 
-// one wraps a request that is the same on both sides.
-func one(f func() kmsg.Request) func(*side, int16) kmsg.Request {
+// fixed adapts a request that depends on neither the cluster nor the version.
+func fixed(f func() kmsg.Request) func(*side, int16) kmsg.Request {
 	return func(*side, int16) kmsg.Request { return f() }
 }

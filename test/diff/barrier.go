@@ -1,0 +1,112 @@
+package diff
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const (
+	barrierTopic  = "metadata-barrier"
+	barrierConfig = "retention.ms"
+
+	untilTimeout = 20 * time.Second
+	pollInterval = 5 * time.Millisecond
+)
+
+// metadataWrites are the APIs that can append to Kafka's metadata log. FindCoordinator
+// does so when it creates an internal topic.
+var metadataWrites = []kmsg.Key{
+	kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.AlterConfigs, kmsg.IncrementalAlterConfigs,
+	kmsg.AlterClientQuotas, kmsg.CreateACLs, kmsg.DeleteACLs, kmsg.AlterUserSCRAMCredentials, kmsg.UpdateFeatures,
+	kmsg.ElectLeaders, kmsg.AlterPartitionAssignments, kmsg.UnregisterBroker, kmsg.FindCoordinator,
+}
+
+// metadataBarrier gives the script read-your-writes consistency on Kafka, whose controller
+// acknowledges a change before the broker has applied it. Kagami needs no barrier: a node
+// applies a change before it responds, and the comparison checks that.
+type metadataBarrier struct {
+	admin  *side // a separate connection, as a super user
+	dirty  bool  // the broker may not have applied the latest change
+	marker int64 // last value written to barrierConfig
+}
+
+func newKafkaSide(addr, prefix string) *side {
+	s := newSide("Kafka", addr, prefix)
+	s.barrier = &metadataBarrier{admin: newSide("Kafka", addr, ""), marker: time.Now().UnixMilli()}
+	return s
+}
+
+// before is called ahead of every step. Consecutive writes need no barrier, because the
+// controller handles them in order.
+func (b *metadataBarrier) before(key int16) error {
+	switch {
+	case b == nil:
+	case slices.Contains(metadataWrites, kmsg.Key(key)):
+		b.dirty = true
+	case b.dirty:
+		return b.wait()
+	}
+	return nil
+}
+
+// wait returns once the broker has applied all earlier metadata changes and loaded its
+// coordinators. It writes a marker config and polls until the broker shows it.
+//
+// One marker is not enough. The broker updates its metadata cache before it passes the
+// same records to its replicas, coordinators and authorizer. The second marker arrives in
+// a later update, so seeing it proves that the previous update is complete.
+func (b *metadataBarrier) wait() error {
+	if b == nil {
+		return nil
+	}
+	defer b.admin.close() // a test may restart the broker
+	steps := []step{{name: "create the topic", exact: new(int16(7)), req: fixed(func() kmsg.Request { return create(newTopic(barrierTopic, 1, 1)) })}}
+	for range 2 {
+		b.marker++
+		value := strconv.FormatInt(b.marker, 10)
+		steps = append(steps, step{
+			name: "write the marker", exact: new(int16(1)),
+			req: fixed(func() kmsg.Request {
+				return alterConfigsRequest(kmsg.ConfigResourceTypeTopic, barrierTopic, configChange{barrierConfig, kmsg.IncrementalAlterConfigOpSet, &value})
+			}),
+		}, step{
+			name: "read the marker", exact: new(int16(4)),
+			req: fixed(func() kmsg.Request {
+				return describeConfigsRequest(kmsg.ConfigResourceTypeTopic, barrierTopic, barrierConfig)
+			}),
+			until: func(resp kmsg.Response) bool {
+				configs := resp.(*kmsg.DescribeConfigsResponse).Resources[0].Configs
+				return len(configs) == 1 && *configs[0].Value == value
+			},
+		})
+	}
+	for _, st := range append(steps, coordinatorsLoaded()...) {
+		o, err := b.admin.runStep(st, *st.exact)
+		if err != nil {
+			return err
+		}
+		if o.resp == nil || st.until != nil && !st.until(o.resp) {
+			return fmt.Errorf("metadata barrier: %s: got %v", st.name, flatten(b.admin, o))
+		}
+	}
+	b.dirty = false
+	return nil
+}
+
+// coordinatorsLoaded polls the two APIs that fail while any coordinator shard is loading.
+func coordinatorsLoaded() []step {
+	loading := kerr.CoordinatorLoadInProgress.Code
+	return []step{{
+		name: "load group coordinators", exact: new(int16(0)), req: listGroups(nil, nil),
+		until: func(resp kmsg.Response) bool { return resp.(*kmsg.ListGroupsResponse).ErrorCode != loading },
+	}, {
+		name: "load transaction coordinators", exact: new(int16(0)),
+		req:   fixed(func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() }),
+		until: func(resp kmsg.Response) bool { return resp.(*kmsg.ListTransactionsResponse).ErrorCode != loading },
+	}}
+}
