@@ -1,22 +1,18 @@
 package broker
 
-// Produce: served versions 3-13; v0-2 are advertised and answered with an error per
-// partition, because librdkafka switches compression off for a server whose
-// lowest version isn't 0 (KAFKA-18659).
+// Produce: served versions 3-13. Versions 0-2 are advertised but return an error for each
+// partition, because librdkafka disables compression if the minimum version is not 0
+// (KAFKA-18659).
 //
-// v3 batches v2; v5 log start; v7 zstd; v8 error texts; v10 leader hints
-// (KIP-951); v11 TRANSACTION_ABORTABLE; v12 adds its partitions to the producer's
-// transaction (KIP-890); v13 topic ids (KIP-516).
+// v5 adds the log start offset, v7 zstd, v8 error messages, v10 leader hints (KIP-951), v11
+// TRANSACTION_ABORTABLE, v12 implicit AddPartitionsToTxn (KIP-890), v13 topic IDs (KIP-516).
 //
-// - acks 0, 1 and all mean the same wait: the append is in the journal. acks=0
-//   gets no answer, and any error closes the connection instead.
-// - Each partition carries exactly one batch. It is opened and its records are
-//   walked, as Kafka does. It is stored as it came, unless the topic's
-//   compression.type names another codec: then it is recompressed.
-// - Refused: control batches, null keys on compacted topics, timestamps outside the
-//   topic's limits, transactional batches outside a transaction.
-// - A mirror topic that isn't STOPPED: POLICY_VIOLATION with a text that starts
-//   with READ_ONLY_TOPIC (OP-23).
+// Every acks setting waits until the append is committed to the journal. With acks=0 there is no
+// response, so an error closes the connection.
+//
+// Each partition must carry exactly one batch, which produce_validation.go checks. A mirror
+// partition that is not STOPPED returns POLICY_VIOLATION with a message that starts with
+// READ_ONLY_TOPIC.
 
 import (
 	"context"
@@ -35,7 +31,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Versions from which Produce has a feature.
+// First Produce versions that support each feature.
 const (
 	produceBatchV2     = 3
 	produceZstd        = 7
@@ -44,7 +40,7 @@ const (
 	produceTopicIDs    = 13
 )
 
-// produceItemsMax bounds topics and partitions of one request.
+// produceItemsMax limits the total number of topics and partitions in a request.
 const produceItemsMax = 200_000
 
 const (
@@ -108,7 +104,7 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// produceOne checks and stores the batch of one partition.
+// produceOne validates and appends the batch for one partition.
 func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, p *kmsg.ProduceRequestTopicPartition, guard *persistence.TxnGuard, rp *kmsg.ProduceResponseTopicPartition) error {
 	if err := s.mayProduce(r, req, t); err != nil {
 		return err
@@ -143,7 +139,7 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 	case errors.As(err, &dup):
 		info.FirstOffset = dup.FirstOffset
 	case errors.Is(err, messages.ErrReadOnlyTopic) && s.moving(t, p.Partition):
-		return fmt.Errorf("%s partition %d moves: %w", t.Name, p.Partition, messages.ErrNotLeader)
+		return fmt.Errorf("leadership of %s partition %d is moving: %w", t.Name, p.Partition, messages.ErrNotLeader)
 	case errors.Is(err, messages.ErrReadOnlyTopic):
 		return s.readOnly(t, p.Partition)
 	case errors.Is(err, persistence.ErrOutOfOrderSequence), errors.Is(err, persistence.ErrInvalidProducerEpoch), errors.Is(err, persistence.ErrInvalidTxnState):
@@ -157,7 +153,7 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 		rp.LogAppendTime = rules.now
 	}
 	if dup != nil {
-		rp.LogAppendTime = dup.Timestamp // whatever the topic's kind of time, as in Kafka
+		rp.LogAppendTime = dup.Timestamp // Kafka does this regardless of message.timestamp.type
 	}
 	return nil
 }
@@ -169,7 +165,7 @@ func (s *Server) mayProduce(r *request, req *kmsg.ProduceRequest, t *metadata.To
 	case req.Acks < acksAll || req.Acks > acksLeader:
 		return refuse(kerr.InvalidRequiredAcks, "")
 	case req.Version < produceBatchV2:
-		return refuse(kerr.UnsupportedForMessageFormat, "record batches of magic 2 and Produce version 3 are needed")
+		return refuse(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
 	case messages.IsInternalTopic(t.Name):
 		return refuse(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
 	default:
@@ -177,11 +173,11 @@ func (s *Server) mayProduce(r *request, req *kmsg.ProduceRequest, t *metadata.To
 	}
 }
 
-// writable returns nil for a partition that takes writes of clients. A stopped mirror
-// topic's partition that came to this node a moment ago is read-only until its state
-// has been read (UNKNOWN), and one that is about to go is so already: then the producer
-// waits, as it does after the start of a node. A refusal would be final for it. Its own
-// time-out ends that, to be tried again.
+// awaitWritable returns nil once the partition accepts client writes.
+//
+// During a leadership change, even a stopped mirror partition is briefly read-only. Producers
+// treat the read-only error as fatal, so in that case the request waits instead. If it times out,
+// the producer retries.
 func (s *Server) writable(ctx context.Context, t *metadata.Topic, partition int32, part Partition) error {
 	if !part.State().ReadOnly {
 		return nil
@@ -199,19 +195,19 @@ func (s *Server) writable(ctx context.Context, t *metadata.Topic, partition int3
 			return s.readOnly(t, partition)
 		}
 		if _, err := s.checkPartition(t, partition, messages.NoEpoch); err != nil {
-			return err // it has gone again
+			return err // this node lost leadership while waiting
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("the state of %s partition %d in mirror %s isn't known here yet: %w", t.Name, partition, t.Mirror, context.Cause(ctx))
+			return fmt.Errorf("the state of %s partition %d in mirror %s has not been loaded yet: %w", t.Name, partition, t.Mirror, context.Cause(ctx))
 		}
 	}
 	return nil
 }
 
-// moving: a partition that is read-only here although it is to take writes, for its
-// leadership comes, or goes to another node which hasn't claimed it yet.
+// leadershipMoving reports whether a partition is read-only merely because this node is gaining or
+// losing its leadership.
 func (s *Server) moving(t *metadata.Topic, partition int32) bool {
 	if t.Desired != messages.DesiredStopped {
 		return t.Desired == messages.DesiredNone
@@ -220,7 +216,7 @@ func (s *Server) moving(t *metadata.Topic, partition int32) bool {
 	return state == messages.StateUnknown || state == messages.StateStopped
 }
 
-// readOnly is the refusal of a client's change to a mirror partition (OP-23).
+// readOnlyError returns the error for a client's attempt to modify a mirror partition.
 func (s *Server) readOnly(t *metadata.Topic, partition int32) error {
 	state := s.deps.Mirrors.State(messages.TopicPartition{Topic: t.Name, Partition: partition})
 	return fmt.Errorf("%w: topic %s partition %d belongs to mirror %s and is %s; it can be written when the mirror topic is stopped and its state is %s",
@@ -249,16 +245,16 @@ func (s *Server) addHintNodes(r *request, resp *kmsg.ProduceResponse, hints map[
 	}
 }
 
-// produceRules are a topic's rules for batches of clients.
+// produceRules holds the topic configs that a produced batch is validated against.
 type produceRules struct {
 	version       int16
 	maxBytes      int
 	now           int64
 	logAppendTime bool
 	compacted     bool
-	maxOpened     int          // of a record, decompressed
-	before, after int64        // allowed distance of timestamps to now, ms
-	compress      *compression // nil: as the producer has it
+	maxOpened     int          // limit for one decompressed record, in bytes
+	before, after int64        // how far a timestamp may be from now, in milliseconds
+	compress      *compression // nil keeps the producer's codec
 }
 
 func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
@@ -284,8 +280,8 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 	}
 }
 
-// check accepts exactly one sound batch and returns it as it is to be stored;
-// open bounds how many are opened at a time.
+// check validates that b is exactly one well-formed batch and returns it, recompressed if
+// compression.type requires that. slots limits concurrent decompression.
 func (p produceRules) check(b []byte, open chan struct{}) ([]byte, error) {
 	h, err := p.checkBatch(b)
 	if err != nil {
@@ -300,16 +296,16 @@ func (p produceRules) check(b []byte, open chan struct{}) ([]byte, error) {
 		return b, err
 	}
 	out, err := recompress(b, h, *p.compress)
-	if err == nil && len(out) > p.maxBytes { // Kafka looks at both sizes, too
+	if err == nil && len(out) > p.maxBytes { // like Kafka, check the size again after recompression
 		return nil, refuse(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d", len(out), p.compress.codec, p.maxBytes))
 	}
 	return out, err
 }
 
-// checkBatch checks all of a batch but its records.
+// checkBatch validates a batch's framing, CRC and header, but not its records.
 func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
 	if len(b) < batch.HeaderSize {
-		return batch.Header{}, refuse(kerr.InvalidRecord, fmt.Sprintf("%d bytes are no record batch", len(b)))
+		return batch.Header{}, refuse(kerr.InvalidRecord, fmt.Sprintf("%d bytes are too few for a record batch", len(b)))
 	}
 	switch magic := b[16]; {
 	case magic < 2:
@@ -322,7 +318,7 @@ func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
 	case err != nil:
 		return h, refuse(kerr.CorruptMessage, err.Error())
 	case h.Size() > len(b):
-		return h, refuse(kerr.InvalidRecord, fmt.Sprintf("record batch of %d bytes cut off at %d", h.Size(), len(b)))
+		return h, refuse(kerr.InvalidRecord, fmt.Sprintf("record batch of %d bytes is truncated at %d", h.Size(), len(b)))
 	case h.Size() < len(b):
 		return h, refuse(kerr.InvalidRecord, "more than one record batch for a partition")
 	case h.Size() > p.maxBytes:
@@ -337,19 +333,19 @@ func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
 	return h, nil
 }
 
-// recordError is a fault of what is in a batch: its answer carries the log start, and
-// which record it was.
+// recordError reports invalid batch contents. As in Kafka, the response then includes the log
+// start offset and the index of the invalid record.
 type recordError struct {
 	err   error
-	index int32 // of the record in the batch, or wholeBatch
+	index int32 // position of the record in the batch, or wholeBatch
 }
 
 const wholeBatch = -1
 
-// Error is that of the fault.
+// Error implements error.
 func (e *recordError) Error() string { return e.err.Error() }
 
-// Unwrap is the fault.
+// Unwrap returns the underlying validation error.
 func (e *recordError) Unwrap() error { return e.err }
 
 func (p produceRules) checkHeader(h batch.Header) error {
@@ -358,15 +354,15 @@ func (p produceRules) checkHeader(h batch.Header) error {
 	}
 	switch {
 	case h.BaseOffset != 0:
-		return invalid("base offset %d, a producer's is 0", h.BaseOffset)
+		return invalid("base offset is %d, must be 0", h.BaseOffset)
 	case h.IsControl():
 		return invalid("clients may not write control batches")
 	case h.IsTransactional() && h.ProducerID < 0:
-		return invalid("a transactional batch without a producer")
+		return invalid("transactional batch has no producer ID")
 	case h.Records == 0 || int64(h.Records) != int64(h.LastOffsetDelta)+1:
-		return invalid("%d records, but offsets for %d", h.Records, int64(h.LastOffsetDelta)+1)
+		return invalid("batch has %d records but spans %d offsets", h.Records, int64(h.LastOffsetDelta)+1)
 	case h.ProducerID >= 0 && (h.BaseSequence < 0 || h.ProducerEpoch < 0):
-		return invalid("producer %d with sequence %d and epoch %d", h.ProducerID, h.BaseSequence, h.ProducerEpoch)
+		return invalid("producer %d has invalid sequence %d or epoch %d", h.ProducerID, h.BaseSequence, h.ProducerEpoch)
 	case h.Codec() > batch.CodecZstd:
 		return refuse(kerr.UnsupportedCompressionType, fmt.Sprintf("unknown codec %d", h.Codec()))
 	case h.Codec() == batch.CodecZstd && p.version < produceZstd:
@@ -378,7 +374,7 @@ func (p produceRules) checkHeader(h batch.Header) error {
 	}
 }
 
-// decompressedBytesMax bounds one opened batch.
+// decompressedBytesMax limits the decompressed size of one batch.
 const decompressedBytesMax = 128 << 20
 
 func (p produceRules) checkRecords(b []byte, h batch.Header) error {
@@ -393,7 +389,7 @@ func (p produceRules) checkRecords(b []byte, h batch.Header) error {
 		case rec.Offset != next:
 			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", next-h.BaseOffset, rec.Offset-h.BaseOffset))
 		case h.Codec() != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.maxOpened:
-			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d has more than max.decompressed.message.bytes, which is %d", next-h.BaseOffset, p.maxOpened))
+			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", next-h.BaseOffset, p.maxOpened))
 		case p.compacted && rec.Key == nil:
 			return bad(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
 		case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
@@ -404,8 +400,8 @@ func (p produceRules) checkRecords(b []byte, h batch.Header) error {
 	return nil
 }
 
-// guardProduce walks a Produce body without taking memory for it: the decoder
-// proper allocates by the counts that the client claims.
+// guardProduce checks the array lengths in a Produce body before it is decoded, because kmsg
+// allocates whatever length the client claims.
 func guardProduce(body []byte, version int16) error {
 	r := kbin.Reader{Src: body}
 	flex := version >= produceFlexible

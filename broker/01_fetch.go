@@ -2,24 +2,20 @@ package broker
 
 // Fetch: served versions 4-18.
 //
-// v4 batches v2, isolation level; v5 log start; v7 sessions (KIP-227); v9
-// CurrentLeaderEpoch (KIP-320); v10 zstd; v11 rack; v12 LastFetchedEpoch and
-// diverging epochs (KIP-595); v13 topic ids (KIP-516); v15 ReplicaState; v16
-// leader hints (KIP-951).
+// v5 adds the log start offset, v7 sessions (KIP-227), v9 CurrentLeaderEpoch (KIP-320), v10 zstd
+// (KIP-110), v12 diverging epochs (KIP-595), v13 topic IDs (KIP-516), v15 ReplicaState, v16 leader
+// hints (KIP-951).
 //
-// - Long poll by watches, not by polling: the request waits until MinBytes are
-//   there, a partition has an error or diverges, or MaxWait is over.
-// - The first batch of the first partition with data is always whole, whatever
-//   the limits (KIP-74); after that MaxBytes and PartitionMaxBytes hold.
-// - Consumers read up to the high watermark, committed readers up to the last
-//   stable offset and with the aborted transactions of what they get. Control
-//   batches (markers, MIRROR_PID_RESET) are sent as they are: clients skip them.
-// - LastFetchedEpoch is checked for every client, because another cluster
-//   mirrors from us as a consumer (spec: fetcher.md).
-// - zstd data of a topic with compression.type=zstd needs v10 (KIP-110); with
-//   any other setting bytes are sent as they are.
-// - Left out: v19 and MirrorLeaderEpoch (OP-24), fetching by followers (refused
-//   with NOT_LEADER_OR_FOLLOWER), preferred read replicas.
+// A request waits until MinBytes are available, a partition fails or diverges, or MaxWait expires.
+// The first batch of the response is returned in full even if it exceeds the size limits (KIP-74).
+// Batches are sent unmodified, including control batches such as MIRROR_PID_RESET, which clients
+// skip.
+//
+// LastFetchedEpoch is checked for every client, because a cluster that mirrors this one fetches as
+// a consumer.
+//
+// Not supported: preferred read replicas, follower fetches and v19 (MirrorLeaderEpoch). Kagami
+// replicates through its journal, not through Fetch.
 
 import (
 	"context"
@@ -33,7 +29,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Versions from which Fetch has a feature.
+// First Fetch versions that support each feature.
 const (
 	fetchSessions     = 7
 	fetchZstd         = 10
@@ -45,30 +41,30 @@ const (
 
 const isolationCommitted = 1
 
-// fetchTarget is one partition of a Fetch request and what is answered for it.
-// Only the handler's goroutine touches it.
+// fetchTarget holds the request parameters and the result for one partition. Only the handler's
+// goroutine accesses it.
 type fetchTarget struct {
-	key          sessionKey // names the topic as the client did
+	key          sessionKey
 	offset       int64
 	maxBytes     int32
 	currentEpoch int32
 	lastEpoch    int32
 
-	part  Partition // nil where there is none to read or to watch
+	part  Partition // nil if the partition lookup failed
 	state persistence.ReplicaState
 
 	code      int16
 	hw        int64
 	lso       int64
 	logStart  int64
-	diverging *persistence.EpochEntry // epoch and its end offset
-	leader    *metadata.Partition     // hint of a refusal
-	committed bool                    // aborted is an answer, not null
+	diverging *persistence.EpochEntry // StartOffset holds the epoch's end offset
+	leader    *metadata.Partition     // leader hint to send with an error
+	committed bool                    // read_committed: encode aborted as a list, not as null
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
 }
 
-// targetsOf lists the partitions asked for. Of one that is named twice the last counts.
+// targetsOf returns the requested partitions. For duplicates, the last entry wins.
 func targetsOf(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 	var out []*fetchTarget
 	at := map[sessionKey]int{}
@@ -91,7 +87,7 @@ func targetsOf(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 	return out
 }
 
-// fetching is one Fetch request at work.
+// pendingFetch is a Fetch request in progress.
 type fetching struct {
 	s         *Server
 	r         *request
@@ -116,7 +112,7 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 	}
 	out := &fetchReply{version: req.Version, sessionID: p.sessionID, all: p.targets}
 	defer func() {
-		if out != nil { // a panic below: nobody else lets go of the files
+		if out != nil { // release the segment files if the handler panics
 			out.release()
 		}
 	}()
@@ -131,7 +127,7 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 	return rep
 }
 
-// run reads until there is enough to answer or the client's patience is over.
+// run reads the partitions until the response is ready or MaxWait expires.
 func (f *fetching) run(ctx context.Context) {
 	wait := min(millis(f.req.MaxWaitMillis), f.s.cfg.FetchWaitMax)
 	if f.pass() || wait <= 0 || len(f.targets) == 0 {
@@ -153,7 +149,7 @@ func (f *fetching) run(ctx context.Context) {
 	stop := f.s.clock.AfterFunc(wait, func() { close(over) })
 	defer stop()
 	for {
-		// What came between the read and the watch is noticed here.
+		// Check before sleeping, to catch appends between the first read and Watch.
 		if f.changed() && f.pass() {
 			return
 		}
@@ -163,7 +159,7 @@ func (f *fetching) run(ctx context.Context) {
 	}
 }
 
-// sleep waits for a change; false: the waiting is over.
+// sleep waits for a partition to change. It returns false if the long poll must end.
 func (f *fetching) sleep(ctx context.Context, wake <-chan struct{}, over <-chan struct{}) bool {
 	since := f.s.clock.Now()
 	defer func() { f.r.waited += f.s.clock.Now().Sub(since) }()
@@ -187,7 +183,7 @@ func (f *fetching) changed() bool {
 	return false
 }
 
-// pass reads all targets afresh and reports whether the answer is due.
+// readAll rereads every partition and reports whether the response is ready to send.
 func (f *fetching) pass() (due bool) {
 	img := f.s.image()
 	total := 0
@@ -203,8 +199,8 @@ func (f *fetching) pass() (due bool) {
 	return due || total >= min(int(f.req.MinBytes), f.maxBytes)
 }
 
-// replica: the request says that a follower asks. Replicas don't fetch here (OP-24), and
-// what a stranger reads above the high watermark might be lost.
+// fromFollower reports whether the client claims to be a follower. Such requests are rejected:
+// Kagami's replicas do not use Fetch, and records above the high watermark may still be lost.
 func (f *fetching) replica() bool {
 	if f.req.Version >= fetchReplicaState {
 		return f.req.ReplicaState.ID >= 0
@@ -225,7 +221,7 @@ func (t *fetchTarget) refuse(r *request, err error) {
 	t.part, t.code = part, r.code(err)
 }
 
-// topicOf finds the topic that the client named, by id or by name.
+// topicOf looks up a topic by ID or by name.
 func topicOf(img *metadata.Image, k sessionKey, useIDs bool) (*metadata.Topic, error) {
 	if useIDs {
 		if t := img.TopicByID(k.id); t != nil {
@@ -239,8 +235,8 @@ func topicOf(img *metadata.Image, k sessionKey, useIDs bool) (*metadata.Topic, e
 	return nil, messages.ErrUnknownTopicOrPartition
 }
 
-// read fills in what one partition answers, at most limit bytes, but one whole
-// batch if first.
+// read fills in the result for one partition with at most limit bytes. If first is true, it
+// returns at least one full batch regardless of limit.
 func (f *fetching) read(img *metadata.Image, t *fetchTarget, limit int, first bool) error {
 	topic, err := topicOf(img, t.key, f.req.Version >= fetchTopicIDs)
 	if err != nil {
@@ -253,10 +249,10 @@ func (f *fetching) read(img *metadata.Image, t *fetchTarget, limit int, first bo
 		return err
 	}
 	if f.replica() {
-		return fmt.Errorf("node %d is no replica that fetches: %w", f.req.ReplicaID, messages.ErrNotLeader)
+		return fmt.Errorf("follower fetch by node %d is not supported: %w", f.req.ReplicaID, messages.ErrNotLeader)
 	}
-	// State first, open transactions second: the last stable offset may come out
-	// low by a transaction that ends meanwhile, never high.
+	// Read the high watermark before the open transactions. In this order, a concurrent append can
+	// only make the last stable offset too low, which is safe.
 	t.state = t.part.State()
 	log := t.part.Log()
 	t.hw, t.logStart, t.lso = t.state.HighWatermark, t.state.LogStart, t.state.HighWatermark
@@ -290,11 +286,12 @@ func (f *fetching) read(img *metadata.Image, t *fetchTarget, limit int, first bo
 	return err
 }
 
-// divergence compares the epoch of the client's last record with our history
-// (KIP-595): if our log ends that epoch before the client's offset, or doesn't
-// have it, the client must cut. Kafka refuses an epoch above its newest with
-// OFFSET_OUT_OF_RANGE; we answer our newest, because a mirror topic's leader
-// epoch is above all epochs of its log until it is stopped.
+// divergence returns the epoch and offset to which the client must truncate, or nil if its log
+// matches this one (KIP-595).
+//
+// Kafka rejects an epoch newer than the log's latest with OFFSET_OUT_OF_RANGE. Kagami returns the
+// latest epoch instead, because a mirror topic's leader epoch is higher than all epochs in its log
+// until it is stopped.
 func divergence(log persistence.Log, lastEpoch int32, offset int64) *persistence.EpochEntry {
 	if lastEpoch < 0 {
 		return nil
@@ -303,7 +300,7 @@ func divergence(log persistence.Log, lastEpoch int32, offset int64) *persistence
 	if !found {
 		entries := log.Epochs()
 		if len(entries) == 0 {
-			return nil // nothing to compare with; the range check decides
+			return nil // no epoch history, so only the offset range check applies
 		}
 		epoch, end = lastEpoch, entries[0].StartOffset
 	}
@@ -313,7 +310,7 @@ func divergence(log persistence.Log, lastEpoch int32, offset int64) *persistence
 	return nil
 }
 
-// hint notes who leads, where that is what the client needs to know (KIP-951).
+// addLeaderHint attaches the current leader to a leadership error (KIP-951).
 func (f *fetching) hint(img *metadata.Image, t *fetchTarget) {
 	if f.req.Version < fetchLeaderHints || t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code {
 		return
@@ -325,7 +322,7 @@ func (f *fetching) hint(img *metadata.Image, t *fetchTarget) {
 	}
 }
 
-// hintNodes lists the addresses of the leaders that targets hint at.
+// hintNodes returns the addresses of the hinted leaders.
 func (s *Server) hintNodes(listener string, targets []*fetchTarget) []hintNode {
 	var out []hintNode
 	seen := map[messages.NodeID]bool{}

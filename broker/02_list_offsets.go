@@ -2,16 +2,12 @@ package broker
 
 // ListOffsets: served versions 1-11.
 //
-// v2 isolation level; v4 leader epochs (KIP-320); v7 -3; v8 -4 (KIP-405); v9 -5
-// (KIP-1005); v10 timeout; v11 -6 (KIP-1023).
+// v2 adds the isolation level and v4 leader epochs (KIP-320). checkSpecialTimestamp has the first
+// version for each negative timestamp.
 //
-// Special timestamps: -1 latest (high watermark, or last stable offset for
-// committed readers), -2 earliest, -3 the record with the largest timestamp, -4
-// earliest on local disk (= -2: nothing is tiered), -5 latest tiered and -6
-// earliest pending upload (both "none": offset -1). Any other timestamp finds
-// the first record at or after it; none is offset -1 and timestamp -1, no error.
-//
-// Left out: v0 (several offsets per answer).
+// Kagami has no tiered storage, so "earliest local" equals "earliest", and "latest tiered" and
+// "earliest pending upload" return offset -1. A timestamp after the last record also returns
+// offset -1, without an error.
 
 import (
 	"context"
@@ -31,7 +27,7 @@ const (
 	offsetLatestTiered  = -5
 	offsetPendingUpload = -6
 
-	replicaDebug = -2 // sees up to the log end, as Kafka's debugging tools want
+	replicaDebug = -2 // replica ID of Kafka's debugging tools, which may see the log end offset
 )
 
 func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
@@ -54,7 +50,7 @@ func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
 			rp.Partition = p.Partition
 			tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 			if times[tp] == 0 {
-				continue // named twice, refused once
+				continue // report a duplicate only once
 			}
 			var found persistence.TimestampOffset
 			err := fmt.Errorf("%w: %s is named %d times", messages.ErrInvalidRequest, tp, times[tp])
@@ -122,7 +118,7 @@ func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic stri
 	return found, nil
 }
 
-// specialOffset refuses negative timestamps that the version doesn't know.
+// checkSpecialTimestamp rejects negative timestamps that the request version does not define.
 func specialOffset(ts int64, version int16) error {
 	var since int16
 	switch {
@@ -137,7 +133,7 @@ func specialOffset(ts int64, version int16) error {
 	case ts == offsetPendingUpload:
 		since = 11
 	default:
-		return fmt.Errorf("%w: timestamp %d has no meaning", messages.ErrUnsupportedVersion, ts)
+		return fmt.Errorf("%w: unknown special timestamp %d", messages.ErrUnsupportedVersion, ts)
 	}
 	if version < since {
 		return fmt.Errorf("%w: timestamp %d needs version %d", messages.ErrUnsupportedVersion, ts, since)

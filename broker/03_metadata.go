@@ -2,17 +2,16 @@ package broker
 
 // Metadata: served versions 0-13.
 //
-// v1 null = all topics (v0: empty = all); v4 AllowAutoTopicCreation; v5 offline
-// replicas; v7 leader epochs; v8 authorized operations (v8-10 of the cluster);
-// v10 topic ids; v12 look-up by id; v13 top-level error code.
+// A null topic list (in v0, an empty one) requests all topics. v4 adds AllowAutoTopicCreation, v5
+// offline replicas, v7 leader epochs, v8 authorized operations, v10 topic IDs, v12 lookup by ID,
+// v13 a top-level error.
 //
-// - Addresses are those of the listener that was asked; a node without that
-//   listener isn't shown, and what it leads has no leader.
-// - A named topic that doesn't exist is created when the client allows it and
-//   auto.create.topics.enable is true (default false here).
-// - The leader epoch is that of the metadata log: it never goes back, and for a
-//   mirror topic it is at or above every epoch of its batches (C16).
-// - Left out: offline replicas (a replica that isn't in sync may be alive).
+// Addresses are those of the listener that received the request. Nodes that are down or lack that
+// listener are omitted, and their partitions appear leaderless.
+//
+// The leader epoch comes from the metadata log. For a mirror topic it is at least as high as every
+// source epoch in the log, because consumers ignore metadata older than the records they have
+// read.
 
 import (
 	"context"
@@ -26,11 +25,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-const metadataByID = 12 // version
+const metadataByID = 12 // first version that can look up topics by ID
 
 const configAutoCreate = "auto.create.topics.enable"
 
-// noOperations is the "not asked for" of authorized operations.
+// noOperations is the value of an AuthorizedOperations field that was not requested.
 const noOperations = -2147483648
 
 func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
@@ -78,8 +77,7 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// namedTopic is a topic as a request names it: by name, or by id where that is null, or
-// empty with an id, as the Java client has it.
+// namedTopic returns a map key for a topic that a request identifies by name or by ID.
 func namedTopic(name *string, id messages.TopicID) sessionKey {
 	if name != nil && (*name != "" || id == messages.TopicID{}) {
 		return sessionKey{topic: *name}
@@ -87,8 +85,8 @@ func namedTopic(name *string, id messages.TopicID) sessionKey {
 	return sessionKey{id: id}
 }
 
-// malformedMetadata: ids have a place in the request from version 10 on, and a meaning
-// from version 12 on.
+// malformedMetadata reports whether the request uses topic IDs too early. The field exists from
+// v10 but is valid only from v12.
 func malformedMetadata(req *kmsg.MetadataRequest) bool {
 	return req.Version < metadataByID && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool {
 		return t.Topic == nil || messages.TopicID(t.TopicID) != messages.TopicID{}
@@ -110,8 +108,8 @@ func refuseMetadata(r *request, req *kmsg.MetadataRequest) reply {
 	return answer(resp)
 }
 
-// shownController is a node that clients may send admin requests to: any will
-// do, since nodes pass them on; the controller if it has the listener.
+// advertisedController returns the node that clients should send admin requests to. Every node
+// forwards them, so this node stands in if the controller is unreachable on the listener.
 func (s *Server) shownController(img *metadata.Image, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(img.Controller()), listener); ok {
 		return img.Controller()
@@ -119,7 +117,7 @@ func (s *Server) shownController(img *metadata.Image, listener string) messages.
 	return s.cfg.NodeID
 }
 
-// metadataNamed answers for one topic of the request, named by name or by id.
+// metadataNamed returns the metadata for one explicitly requested topic.
 func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.MetadataRequest, ask *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic, out.TopicID = ask.Topic, ask.TopicID
@@ -129,7 +127,7 @@ func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.Metada
 	if askedByID(ask) {
 		out.Topic = nil
 		if t = img.TopicByID(ask.TopicID); t == nil || !s.allowed(r, OpDescribe, KindTopic, t.Name) {
-			err = messages.ErrUnknownTopicID // whether it exists is nobody's business
+			err = messages.ErrUnknownTopicID // do not reveal whether the topic exists
 		}
 	} else {
 		out.TopicID = messages.TopicID{}
@@ -147,8 +145,8 @@ func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.Metada
 	return s.metadataTopic(r, img, t, req.IncludeTopicAuthorizedOperations)
 }
 
-// askedByID reports whether a topic is named by its id. The Java client leaves the name
-// empty then, not null.
+// requestedByID reports whether a topic is identified by its ID. The Java client then sends an
+// empty name instead of null.
 func askedByID(t *kmsg.MetadataRequestTopic) bool {
 	return t.Topic == nil || *t.Topic == "" && t.TopicID != messages.TopicID{}
 }
@@ -176,8 +174,7 @@ func (s *Server) metadataTopic(r *request, img *metadata.Image, t *metadata.Topi
 	return out
 }
 
-// shownLeader is the leader of p if it is alive and clients of the listener can
-// reach it.
+// advertisedLeader returns the leader of p, or NoNode if it is down or lacks the listener.
 func (s *Server) shownLeader(img *metadata.Image, p *metadata.Partition, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(p.Leader), listener); ok {
 		return p.Leader
@@ -185,7 +182,8 @@ func (s *Server) shownLeader(img *metadata.Image, p *metadata.Partition, listene
 	return messages.NoNode
 }
 
-// offline are the nodes among ids that are dead; empty, not null, without any.
+// offline returns the nodes among ids that are down. The result is never nil, which would be
+// encoded as null.
 func (s *Server) offline(ids []messages.NodeID) []int32 {
 	out := []int32{}
 	for _, id := range ids {
@@ -196,9 +194,9 @@ func (s *Server) offline(ids []messages.NodeID) []int32 {
 	return out
 }
 
-// inSync makes a function that gives the ISR of partitions: the replicas on live
-// nodes that have no hole. Nobody writes it into the metadata log, for it decides
-// nothing there: the journal's quorum does.
+// inSync returns a function that computes a partition's ISR: the live replicas that have no gaps.
+// The ISR is informational and is not updated in the metadata log, because the journal's quorum
+// decides what is committed.
 func (s *Server) inSync() func(*metadata.Partition, messages.PartitionKey) []int32 {
 	if s.cfg.InSync == nil {
 		return func(p *metadata.Partition, _ messages.PartitionKey) []int32 { return nodeIDs(p.ISR) }
@@ -223,8 +221,8 @@ func nodeIDs(ids []messages.NodeID) []int32 {
 	return out
 }
 
-// autoCreate creates the named topics that are missing and may be created. What
-// fails shows as an unknown topic.
+// autoCreate creates missing topics if auto.create.topics.enable and the ACLs allow it. The client
+// sees a failed creation as an unknown topic.
 func (s *Server) autoCreate(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
 	if s.brokerConfig(configAutoCreate) != "true" {
 		return false
@@ -253,7 +251,8 @@ func (s *Server) autoCreate(ctx context.Context, r *request, img *metadata.Image
 	return out.Err == nil
 }
 
-// clusterOperations is what the client may do with the cluster, for who may describe it.
+// clusterOperations returns the client's authorized operations on the cluster, or 0 if it lacks
+// DESCRIBE.
 func (s *Server) clusterOperations(r *request) int32 {
 	if !s.allowedCluster(r, OpDescribe) {
 		return 0
@@ -261,7 +260,7 @@ func (s *Server) clusterOperations(r *request) int32 {
 	return s.operations(r, KindCluster, ClusterResourceName)
 }
 
-// operations is the bit field of what the client may do with a resource.
+// operations returns the client's authorized operations on a resource as a bit field.
 func (s *Server) operations(r *request, kind ResourceKind, name string) int32 {
 	var bits int32
 	for _, op := range messages.ACLOperations(kind) {

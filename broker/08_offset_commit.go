@@ -2,13 +2,12 @@ package broker
 
 // OffsetCommit: served versions 2-10.
 //
-// v2-4 a retention time for these offsets; v6 leader epochs; v7 static members
-// (KIP-345); v10 topics by id (KIP-848). Generation -1 without a member commits
-// for a group that has none. An answer means that the offsets are stored.
+// v2-4 carry a retention time. v6 adds leader epochs, v7 static members (KIP-345), v9 members of
+// the consumer protocol (KIP-848), v10 topic IDs.
 //
-// Offsets aren't compared with the log, as in Kafka. A member's commit to a group that
-// doesn't exist is GROUP_ID_NOT_FOUND from v9 on, before that ILLEGAL_GENERATION.
-// Members of the consumer protocol commit from v9 on.
+// The response is sent once the offsets are stored. As in Kafka, they are not validated against
+// the log. A member's commit to an unknown group returns GROUP_ID_NOT_FOUND from v9, and
+// ILLEGAL_GENERATION before that.
 
 import (
 	"context"
@@ -24,7 +23,7 @@ const (
 	groupTopicIDSince      = 10
 	commitNotFoundSince    = 9
 	commitMemberEpochSince = 9
-	commitRetentionVersion = 4 // the last one with a retention time
+	commitRetentionVersion = 4 // last version with a retention time
 )
 
 func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
@@ -39,7 +38,7 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 		commit.RetentionMillis = req.RetentionTimeMillis
 	}
 	img := s.image()
-	errs := map[[2]int]error{} // by place in the request, of what isn't asked
+	errs := map[[2]int]error{} // locally rejected partitions, by topic and partition index
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		topic := s.groupTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= groupTopicIDSince)

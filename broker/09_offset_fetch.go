@@ -2,13 +2,11 @@ package broker
 
 // OffsetFetch: served versions 1-10.
 //
-// v2 null topics = everything that is committed; v5 leader epochs; v7
-// RequireStable; v8 several groups (KIP-709); v9 member and epoch, which only the
-// new protocol's groups check; v10 topics by id (KIP-848).
+// From v2, a null topic list requests all offsets. v5 adds leader epochs, v7 RequireStable, v8
+// multiple groups (KIP-709), v9 the member ID and epoch (KIP-848), v10 topic IDs.
 //
-// A group that doesn't exist has no offsets, that's no error. Without an offset the
-// answer is -1, and with RequireStable UNSTABLE_OFFSET_COMMIT where an open
-// transaction commits an offset.
+// An unknown group or a partition without a commit returns offset -1 and no error. With
+// RequireStable, a pending transactional commit returns UNSTABLE_OFFSET_COMMIT.
 
 import (
 	"context"
@@ -68,8 +66,8 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// boundTopics leaves out partitions that are named once too often: each is answered with the text that
-// was committed with its offset.
+// limitPartitionRepeats drops partitions that are listed more than repeatsMax times. Each entry
+// would repeat the commit's metadata in the response.
 func boundTopics(g *kmsg.OffsetFetchRequestGroup) {
 	seen := repeats[partitionKey]{}
 	for i := range g.Topics {
@@ -80,7 +78,7 @@ func boundTopics(g *kmsg.OffsetFetchRequestGroup) {
 	}
 }
 
-// fetchOffsets answers for one group; null topics are all.
+// fetchOffsets builds the response for one group.
 func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFetchRequestGroup, req *kmsg.OffsetFetchRequest) kmsg.OffsetFetchResponseGroup {
 	all, byID := g.Topics == nil, req.Version >= groupTopicIDSince
 	out := kmsg.NewOffsetFetchResponseGroup()
@@ -92,7 +90,7 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 	for i, t := range g.Topics {
 		topics[i] = s.groupTopic(r, img, OpDescribe, t.Topic, t.TopicID, byID)
 		if errors.Is(topics[i].err, messages.ErrUnknownTopicOrPartition) {
-			topics[i].err = nil // no error to those who ask for offsets: there are none
+			topics[i].err = nil // an unknown topic simply has no offsets
 		}
 		if topics[i].err == nil {
 			fetch.Topics = append(fetch.Topics, groups.Partitions{Topic: topics[i].name, Partitions: t.Partitions})
@@ -127,8 +125,8 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 	return out
 }
 
-// allOffsets is every offset of a group on topics that the client may see; with
-// ids, on topics that exist.
+// allOffsets groups positions by topic, omitting topics that the client may not describe. With
+// byID it also omits deleted topics, which have no ID.
 func (s *Server) allOffsets(r *request, img *metadata.Image, positions []groups.Position, byID bool) []kmsg.OffsetFetchResponseGroupTopic {
 	out := []kmsg.OffsetFetchResponseGroupTopic{}
 	for _, p := range positions {

@@ -2,16 +2,11 @@ package broker
 
 // FindCoordinator: served versions 0-7.
 //
-// v1 key types; v4 several keys (KIP-699); v7 key type 3, CLUSTER_MIRROR
-// (KIP-1279), with the layout of v6.
+// v1 adds key types, v4 multiple keys (KIP-699), v7 the key type CLUSTER_MIRROR (KIP-1279).
 //
-// Key type 3: the key is a mirror name, the coordinator is the leader of its
-// partition of __mirror_state. Below v7 it is INVALID_REQUEST. As long as the
-// topic doesn't exist it is created and COORDINATOR_NOT_AVAILABLE answered.
-// Key type 0: the key is a group, its coordinator the leader of its partition of
-// __consumer_offsets, which is created in the same way.
-// Key type 1: the key is a transactional id, and the same goes for
-// __transaction_state.
+// The coordinator is the leader of the key's partition in an internal topic: __consumer_offsets
+// for groups, __transaction_state for transactional IDs and __mirror_state for mirrors. If that
+// topic does not exist, the request creates it and returns COORDINATOR_NOT_AVAILABLE.
 
 import (
 	"context"
@@ -50,10 +45,10 @@ func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 		} else {
 			e, _ := s.endpointOf(node, r.listener)
 			c.NodeID, c.Host, c.Port = int32(node.ID), e.Host, e.Port
-			c.ErrorMessage = new("") // as Kafka has it
+			c.ErrorMessage = new("") // Kafka sends an empty message on success
 		}
 		resp.Coordinators = append(resp.Coordinators, c)
-		// One key per request below v4: the same fields, at the top.
+		// Before v4 there is a single key, and its result is in the top-level fields.
 		resp.ErrorCode, resp.ErrorMessage, resp.NodeID, resp.Host, resp.Port = c.ErrorCode, c.ErrorMessage, c.NodeID, c.Host, c.Port
 	}
 	return answer(resp)
@@ -84,8 +79,8 @@ func (s *Server) coordinator(ctx context.Context, r *request, req *kmsg.FindCoor
 	return s.leaderOf(ctx, r, messages.MirrorStateTopic, config.MirrorStateTopicPartitions, key)
 }
 
-// leaderOf is the leader of a key's partition of an internal topic, which is
-// created if it isn't there.
+// leaderOf returns the leader of the key's partition in an internal topic, creating the topic if
+// necessary.
 func (s *Server) leaderOf(ctx context.Context, r *request, topic, partitions, key string) (*messages.Node, error) {
 	img := s.image()
 	t := img.Topic(topic)
@@ -101,8 +96,8 @@ func (s *Server) leaderOf(ctx context.Context, r *request, topic, partitions, ke
 	return n, nil
 }
 
-// createInternal asks the controller for an internal topic, whose own settings it
-// knows; that it exists meanwhile is no fault.
+// createInternal creates an internal topic. partitions names the broker config that holds its
+// partition count. Losing a race to create it is not an error.
 func (s *Server) createInternal(ctx context.Context, r *request, topic, partitions string) {
 	shards := int32(-1)
 	if n, err := strconv.ParseInt(s.brokerConfig(partitions), 10, 32); err == nil {

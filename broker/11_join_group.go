@@ -2,12 +2,10 @@ package broker
 
 // JoinGroup: served versions 0-9.
 //
-// v1 rebalance timeout (before: the session timeout); v4 new members are told
-// their id first (KIP-394); v5 static members (KIP-345); v7 protocol type; v8
-// reason, for logs; v9 SkipAssignment (KIP-814).
+// v1 adds the rebalance timeout, v4 MEMBER_ID_REQUIRED (KIP-394), v5 static members (KIP-345), v7
+// the protocol type, v9 SkipAssignment (KIP-814).
 //
-// The answer comes when the generation begins: the connection waits as long as a
-// rebalance takes. Left out: groups of other kinds than the classic protocol's.
+// The request blocks its connection until the new generation starts.
 
 import (
 	"context"

@@ -2,7 +2,7 @@ package broker
 
 // Heartbeat: served versions 0-4.
 //
-// v3 static members (KIP-345). REBALANCE_IN_PROGRESS asks the member to join again.
+// v3 adds static members (KIP-345).
 
 import (
 	"context"

@@ -2,8 +2,8 @@ package broker
 
 // LeaveGroup: served versions 0-5.
 //
-// v0-2 one member, whose error is the answer's; v3 several members, static ones by
-// their instance id alone, as administrators remove them (KIP-345); v5 reason.
+// v0-2 remove one member and report its error at the top level. v3 adds multiple members and lets
+// administrators remove static members by instance ID (KIP-345).
 
 import (
 	"context"

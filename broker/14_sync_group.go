@@ -2,8 +2,8 @@ package broker
 
 // SyncGroup: served versions 0-5.
 //
-// v3 static members (KIP-345); v5 protocol type and name, which must be the
-// group's. The answer comes when the leader's assignment is stored.
+// v3 adds static members (KIP-345), and v5 the protocol type and name, which must match the
+// group's. The response is sent once the leader's assignment is stored.
 
 import (
 	"context"

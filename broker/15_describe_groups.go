@@ -2,9 +2,9 @@ package broker
 
 // DescribeGroups: served versions 0-6.
 //
-// v3 authorized operations; v4 static members; v6 GROUP_ID_NOT_FOUND with a text
-// for a group that doesn't exist (KIP-1043), before that it is Dead. Protocol,
-// metadata and assignments are shown of a stable group only.
+// v3 adds authorized operations and v4 static members. An unknown group returns GROUP_ID_NOT_FOUND
+// from v6 (KIP-1043), and the state Dead before that. The protocol, member metadata and
+// assignments are returned only for stable groups.
 
 import (
 	"context"

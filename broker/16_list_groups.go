@@ -2,9 +2,8 @@ package broker
 
 // ListGroups: served versions 0-5.
 //
-// v4 states, as a filter and shown (KIP-518); v5 types in the same way (KIP-848).
-// Upper and lower case don't matter in filters. The groups are those that this node
-// coordinates: clients ask every node.
+// v4 adds the state filter (KIP-518) and v5 the type filter (KIP-848). Each node lists only the
+// groups that it coordinates.
 
 import (
 	"context"
@@ -39,8 +38,8 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// filter is what a list is narrowed to; nil takes everything. A request may name a million things, and
-// each is looked at once.
+// nameFilter is a case-insensitive set of names, where nil matches everything. A set keeps
+// matching cheap even if a request lists millions of names.
 type filter map[string]bool
 
 func filterOf(names []string) filter {

@@ -2,12 +2,12 @@ package broker
 
 // SaslHandshake: served versions 0-1.
 //
-// After version 0 the tokens follow without a request around each, after version 1 in
-// SaslAuthenticate (KIP-152). A mechanism that isn't offered is refused with the list of
-// those that are, and the connection ends. On a connection that is authenticated it begins
-// another authentication (KIP-368), where those don't last for ever; everywhere else it is
-// ILLEGAL_SASL_STATE. Kafka wants a second between two of them: franz-go, which is early by
-// some seconds, fails there when sessions are short.
+// After v0 the client sends raw tokens. After v1 it wraps them in SaslAuthenticate (KIP-152). An
+// unsupported mechanism closes the connection.
+//
+// On an authenticated connection whose session expires, a handshake starts re-authentication
+// (KIP-368). Unlike Kafka, Kagami does not require one second between re-authentications: franz-go
+// re-authenticates several seconds early and would fail with short sessions.
 
 import (
 	"context"
@@ -30,7 +30,7 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 	resp.SupportedMechanisms = ses.cfg.names()
 	if !slices.Contains(resp.SupportedMechanisms, req.Mechanism) {
 		resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
-		err := fmt.Errorf("%w: mechanism %.32q isn't offered", errAuthentication, req.Mechanism)
+		err := fmt.Errorf("%w: mechanism %.32q is not enabled", errAuthentication, req.Mechanism)
 		r.conn.failed(ctx, err)
 		return reply{resp: resp, last: err}
 	}

@@ -2,15 +2,11 @@ package broker
 
 // ApiVersions: served versions 0-5.
 //
-// v3 client software name and features (KIP-511, KIP-584); v4 features whose
-// lowest level is 0 (KAFKA-17011).
+// v3 adds the client software name (KIP-511) and features (KIP-584). v4 allows features with
+// minimum level 0 (KAFKA-17011). v5 adds the cluster and node that the client expects (KIP-1242).
 //
-// A newer version than ours is answered in the layout of v0 with error 35 and
-// the range of this key, on a connection that stays open (KIP-511, C43). The
-// response header has no tags in any version.
-//
-// v5 the cluster and the node that a client believes to have met (KIP-1242): another
-// one answers REBOOTSTRAP_REQUIRED.
+// An unsupported version gets UNSUPPORTED_VERSION in the v0 format, and the connection stays open.
+// The response header never has tagged fields.
 
 import (
 	"context"
@@ -51,7 +47,7 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	img := s.image()
 	lowest := int16(0)
 	if req.Version < apiVersionsZero {
-		lowest = 1 // clients below v4 choke on 0
+		lowest = 1 // older clients fail on level 0
 	}
 	resp.FinalizedFeaturesEpoch = img.Offset()
 	for _, f := range messages.Features() {
@@ -63,7 +59,8 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// checkMet refuses a client that wanted another node.
+// checkExpectedNode returns REBOOTSTRAP_REQUIRED if the client meant to reach another node or
+// cluster.
 func (s *Server) checkMet(req *kmsg.ApiVersionsRequest) error {
 	switch {
 	case req.Version < apiVersionsNode || req.ClusterID == nil && req.NodeID < 0:
@@ -80,7 +77,7 @@ func apiKey(a api) kmsg.ApiVersionsResponseApiKey {
 	return kmsg.ApiVersionsResponseApiKey{ApiKey: a.key, MinVersion: a.min, MaxVersion: a.max}
 }
 
-// tooNewAPIVersions is the answer to a version that nobody here knows.
+// tooNewAPIVersions builds the response to an unsupported ApiVersions version.
 func tooNewAPIVersions() kmsg.Response {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.Version = 0

@@ -2,10 +2,11 @@ package broker
 
 // CreateTopics: served versions 2-7.
 //
-// v4 defaults for partitions and replication (KIP-464); v5 the answer holds the
-// topic's shape (KIP-525); v7 topic ids.
+// v4 adds default partition and replica counts (KIP-464), v5 returns the topic's configs
+// (KIP-525), v7 returns its ID.
 //
-// mirror.name can't be set here (OP-11). Left out: v8 and MirrorInfo (OP-24).
+// Only the mirror APIs may set mirror.name. KIP-1279's v8 (MirrorInfo) is not supported, because
+// nodes create mirror topics directly through the controller.
 
 import (
 	"context"
@@ -25,7 +26,7 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	cmd := messages.CreateTopics{ValidateOnly: req.ValidateOnly}
 	items := make([]messages.Item, len(req.Topics))
-	var sent []int // index into items of each topic of cmd
+	var sent []int // for each topic in cmd, its index in items
 	seen := map[string]int{}
 	for _, t := range req.Topics {
 		seen[t.Topic]++
@@ -48,7 +49,7 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	}
 	for i := range req.Topics {
 		if seen[req.Topics[i].Topic] == 0 {
-			continue // named twice, refused once
+			continue // report a duplicate only once
 		}
 		seen[req.Topics[i].Topic] = 0
 		rt := kmsg.NewCreateTopicsResponseTopic()
@@ -64,11 +65,10 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// createTopicsThrottled is the version from which clients know
-// THROTTLING_QUOTA_EXCEEDED (KIP-599).
+// createTopicsThrottled is the first version that supports THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const createTopicsThrottled = 6
 
-// partitionsOf is how many partitions a new topic gets.
+// partitionsOf returns the number of partitions that a new topic will have.
 func (s *Server) partitionsOf(t messages.NewTopic) int {
 	switch {
 	case len(t.Assignment) > 0:
@@ -76,7 +76,7 @@ func (s *Server) partitionsOf(t messages.NewTopic) int {
 	case t.Partitions > 0:
 		return int(t.Partitions)
 	}
-	n, _ := strconv.Atoi(s.brokerConfig(config.NumPartitions)) // was checked when set
+	n, _ := strconv.Atoi(s.brokerConfig(config.NumPartitions)) // validated when the config was set
 	return n
 }
 
@@ -88,7 +88,7 @@ func (s *Server) newTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times in
 	case !s.allowedCluster(r, OpCreate) && !s.allowed(r, OpCreate, KindTopic, t.Topic):
 		return nt, messages.ErrTopicNotAuthorized
 	case t.Topic == messages.ClusterMetadataTopic:
-		return nt, fmt.Errorf("%w: %s isn't made by requests", messages.ErrInvalidRequest, t.Topic)
+		return nt, fmt.Errorf("%w: %s cannot be created by clients", messages.ErrInvalidRequest, t.Topic)
 	case messages.IsInternalTopic(t.Topic):
 		return nt, fmt.Errorf("%w: %s is internal", messages.ErrInvalidTopic, t.Topic)
 	}
@@ -102,7 +102,7 @@ func (s *Server) newTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times in
 		if _, twice := nt.Assignment[a.Partition]; twice {
 			return nt, fmt.Errorf("%w: partition %d is assigned twice", messages.ErrInvalidAssignment, a.Partition)
 		}
-		nt.Assignment[a.Partition] = make([]messages.NodeID, 0, len(a.Replicas)) // an empty one is to be refused, not left out
+		nt.Assignment[a.Partition] = make([]messages.NodeID, 0, len(a.Replicas)) // keep empty assignments so that the controller rejects them
 		for _, n := range a.Replicas {
 			nt.Assignment[a.Partition] = append(nt.Assignment[a.Partition], messages.NodeID(n))
 		}
@@ -119,8 +119,8 @@ func (s *Server) newTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times in
 	return nt, nil
 }
 
-// createdConfigs tells the configs of a new topic to those who may see them: the others
-// don't learn its shape either.
+// createdConfigs adds the new topic's configs to the response. Without DESCRIBE_CONFIGS, the
+// partition and replica counts are hidden as well.
 func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt *kmsg.CreateTopicsResponseTopic) {
 	if !s.allowed(r, OpDescribeConfigs, KindTopic, t.Topic) {
 		rt.ConfigErrorCode, rt.NumPartitions, rt.ReplicationFactor = kerr.TopicAuthorizationFailed.Code, -1, -1
@@ -140,11 +140,11 @@ func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt
 }
 
 func mirrorNameRefused() error {
-	return fmt.Errorf("%w: %s is set by the mirror requests only", messages.ErrInvalidConfig, messages.MirrorNameConfig)
+	return fmt.Errorf("%w: %s can only be set through the mirror APIs", messages.ErrInvalidConfig, messages.MirrorNameConfig)
 }
 
-// spread puts the items of an outcome where they belong: sent[i] is the place of
-// item i. A refusal of the whole command becomes the error of each.
+// mergeResults copies the controller's result i to items[sent[i]]. If the whole command failed,
+// every submitted item gets that error.
 func spread(items []messages.Item, sent []int, out messages.Outcome) {
 	for i, at := range sent {
 		switch {

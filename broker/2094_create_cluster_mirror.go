@@ -2,9 +2,8 @@ package broker
 
 // CreateClusterMirror: served version 0 (KIP-1279).
 //
-// The name is checked here and again by the controller, which checks the
-// configs and creates __mirror_state with the first mirror. A null value means
-// the key's default. No source is contacted.
+// The controller validates the configs and creates __mirror_state with the first mirror. A null
+// config value selects the default. The source cluster is not contacted.
 
 import (
 	"context"
@@ -43,7 +42,7 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 	return firstError(out)
 }
 
-// firstError is the refusal of a command about one thing.
+// firstError returns the command's error, or else the first error among its items.
 func firstError(out messages.Outcome) error {
 	if out.Err != nil {
 		return out.Err

@@ -2,10 +2,10 @@ package broker
 
 // StartMirrorTopics: served version 0 (KIP-1279).
 //
-// The node checks each topic for its partition states, for a mirror loop and for local
-// records that the start would remove (docs/safety.md). A refused topic gets its own
-// error code. The others go to the controller together with the patterns. Force and
-// RemovedRecords are private tagged fields.
+// This node checks each topic's partition states, looks for mirror loops, and checks whether
+// starting would remove local records. Topics that fail get their own error code. The rest go to
+// the controller together with the patterns. Force and RemovedRecords are Kagami-specific tagged
+// fields.
 
 import (
 	"context"
@@ -70,7 +70,7 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {
 		return items, nil
 	}
-	if len(cmd.Exclude) > 0 { // active topics that match are stopped
+	if len(cmd.Exclude) > 0 { // an exclude pattern stops the active topics that it matches
 		s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
 	}
 	out := s.submit(ctx, r, 0, cmd)

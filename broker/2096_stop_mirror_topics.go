@@ -2,9 +2,9 @@ package broker
 
 // StopMirrorTopics: served version 0 (KIP-1279).
 //
-// Every partition state is acceptable (OP-2), so the controller decides alone. The
-// answer holds the named topics, not those that only a pattern stopped. Group offsets
-// are copied one last time before the stop is submitted; tagged fields report their age.
+// This is the failover request, so it is accepted in every partition state. Group offsets are
+// synced one last time before the stop, and tagged fields report their age. The response lists the
+// named topics but not those matched only by a pattern.
 
 import (
 	"context"

@@ -2,8 +2,8 @@ package broker
 
 // ListClusterMirrors: served version 0 (KIP-1279).
 //
-// From the metadata image alone. Mirrors that the client may not describe are
-// left out. TopicCount counts active, paused and stopped topics (OP-18).
+// Mirrors that the client may not describe are omitted. TopicCount includes paused and stopped
+// topics.
 
 import (
 	"context"

@@ -1,11 +1,11 @@
 package broker
 
-// DescribeClusterMirrors: served version 0 (KIP-1279), with private tagged fields
-// (OP-37): error text, retry attempt, cut, gap.
+// DescribeClusterMirrors: served version 0 (KIP-1279). Kagami adds tagged fields for errors,
+// retries, truncation and gaps.
 //
-// Each node answers for the partitions that it leads, STOPPED ones included: the
-// peer of a failback asks for their LME. A client merges the nodes' answers. No
-// name = all mirrors that the client may describe.
+// Each node reports the partitions that it leads, and the client merges the responses. STOPPED
+// partitions are included because the other cluster needs their last mirror epoch for failback. An
+// empty name list selects all mirrors that the client may describe.
 
 import (
 	"cmp"

@@ -2,8 +2,8 @@ package broker
 
 // DeleteTopics: served versions 1-6.
 //
-// v6 topic ids. A mirror topic may be deleted in every state (spec: fetcher.md,
-// Read-only enforcement); internal topics may not. delete.topic.enable is true.
+// v6 adds topic IDs. A mirror topic can be deleted in any state. Internal topics cannot be
+// deleted.
 
 import (
 	"context"
@@ -54,7 +54,7 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 			continue
 		}
 		seen[t.Name] = true
-		// By name, so that the order of the answer is ours.
+		// Submit every topic by name, so that the results keep the request order.
 		cmd.Names = append(cmd.Names, t.Name)
 		sent = append(sent, i)
 	}
@@ -64,7 +64,7 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 	for i := range req.Topics {
 		ask := &req.Topics[i]
 		if k := namedTopic(ask.Topic, ask.TopicID); times[k] == 0 {
-			continue // named twice, refused once
+			continue // report a duplicate only once
 		} else {
 			times[k] = 0
 		}
@@ -101,7 +101,7 @@ func (s *Server) deletable(r *request, img *metadata.Image, ask *kmsg.DeleteTopi
 	} else {
 		name = *ask.Topic
 	}
-	all := s.allowedCluster(r, OpDelete) // who may do everything with the cluster, as in Kafka
+	all := s.allowedCluster(r, OpDelete) // as in Kafka, DELETE on the cluster covers all topics
 	switch {
 	case !all && !s.allowed(r, OpDescribe, KindTopic, name):
 		return nil, messages.ErrTopicNotAuthorized

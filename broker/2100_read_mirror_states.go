@@ -1,9 +1,9 @@
 package broker
 
-// ReadMirrorStates: served version 0 (KIP-1279), internal.
+// ReadMirrorStates: served version 0 (KIP-1279), an inter-broker API.
 //
-// Passed to the mirror's coordinator as it is; what can't be passed on is
-// answered per partition, with PartitionIndex set.
+// The request is forwarded unchanged to the mirror's coordinator. A forwarding error is reported
+// for every partition.
 
 import (
 	"context"
@@ -43,7 +43,7 @@ func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// mayUseCoordinator is the check of the internal requests.
+// checkInternalAPI requires that mirroring is enabled and that the client has CLUSTER_ACTION.
 func (s *Server) mayUseCoordinator(r *request) error {
 	if err := s.mirroringOn(); err != nil {
 		return err

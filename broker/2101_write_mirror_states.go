@@ -1,8 +1,10 @@
 package broker
 
-// WriteMirrorStates: served version 0 (KIP-1279), internal, with private tagged fields
-// (OP-42). Passed to the mirror's coordinator as it is; what can't be passed on is
-// answered per partition.
+// WriteMirrorStates: served version 0 (KIP-1279), an inter-broker API with Kagami-specific tagged
+// fields.
+//
+// The request is forwarded unchanged to the mirror's coordinator. A forwarding error is reported
+// for every partition.
 
 import (
 	"context"

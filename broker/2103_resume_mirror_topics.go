@@ -2,7 +2,7 @@ package broker
 
 // ResumeMirrorTopics: served version 0 (KIP-1279).
 //
-// The controller checks the desired state only (OP-17).
+// The controller validates the topic's desired state, not the current state of its partitions.
 
 import (
 	"context"

@@ -1,10 +1,9 @@
 package broker
 
-// DeleteClusterMirror: served version 0 (KIP-1279).
+// DeleteClusterMirror: served version 0 (KIP-1279). Requires ALTER on the mirror.
 //
-// Right: Alter on the mirror (OP-13). An active or paused topic is
-// CLUSTER_MIRROR_NOT_EMPTY without asking anybody; then every partition must be
-// STOPPED, which the node finds out before the controller checks again.
+// A mirror with an active or paused topic returns CLUSTER_MIRROR_NOT_EMPTY. This node also
+// verifies that every partition has reached STOPPED before it submits the deletion.
 
 import (
 	"context"

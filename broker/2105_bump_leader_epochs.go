@@ -1,10 +1,9 @@
 package broker
 
-// BumpLeaderEpochs: served version 0 (KIP-1279), internal.
+// BumpLeaderEpochs: served version 0 (KIP-1279), an inter-broker API.
 //
-// Each partition named gets max(MinLeaderEpoch, current) + 1. The request names
-// topics by id, the answer by name, in the order of the request; an unknown id
-// has the empty name.
+// Each partition's leader epoch becomes max(MinLeaderEpoch, current) + 1. The request identifies
+// topics by ID and the response by name, in the same order. An unknown ID gets an empty name.
 
 import (
 	"context"

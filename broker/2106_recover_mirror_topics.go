@@ -1,9 +1,9 @@
 package broker
 
-// RecoverMirrorTopics: served version 0 (OP-25).
+// RecoverMirrorTopics: served version 0.
 //
-// The node checks rights and membership and passes the topics on to the leaders
-// of their partitions; nothing in the metadata changes.
+// It retries FAILED partitions. This node checks the ACLs and that the topics belong to the
+// mirror, and then forwards the request to the partition leaders.
 
 import (
 	"context"

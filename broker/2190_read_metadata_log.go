@@ -1,11 +1,10 @@
 package broker
 
-// ReadMetadataLog: served version 0, private to this project.
+// ReadMetadataLog: served version 0, specific to Kagami.
 //
-// What an audit needs and Kafka serves to controllers only: pages of the metadata
-// log, which says who asked for what, without the values of secrets. Any node
-// answers from its own copy. Needs DESCRIBE and DESCRIBE_CONFIGS on the cluster,
-// because the log tells of every topic and setting.
+// It returns a page of this node's metadata log, with secrets removed, for auditing. The log
+// exposes every topic and config, so the client needs DESCRIBE and DESCRIBE_CONFIGS on the
+// cluster.
 
 import (
 	"context"
@@ -15,7 +14,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// metadataPageMax bounds the pages of ReadMetadataLog, whatever is asked for.
+// metadataPageMax caps the requested page size, in bytes.
 const metadataPageMax = 4 << 20
 
 func (s *Server) handleReadMetadataLog(_ context.Context, r *request) reply {

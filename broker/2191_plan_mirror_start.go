@@ -1,11 +1,10 @@
 package broker
 
-// PlanMirrorStart: served version 0, private to this project.
+// PlanMirrorStart: served version 0, specific to Kagami.
 //
-// The dry run of StartMirrorTopics: what it would cut, of the partitions that the
-// asked node leads; a client merges the nodes' answers. The node asks the source,
-// whose credentials only it has. Nothing is changed. Needs DESCRIBE on the mirror;
-// topics that the client may not describe are left out.
+// This dry run of StartMirrorTopics reports what would be truncated on the partitions that this
+// node leads. It runs on the node because only nodes have the source's credentials. It requires
+// DESCRIBE on the mirror and omits topics that the client may not describe.
 
 import (
 	"context"

@@ -2,9 +2,8 @@ package broker
 
 // DeleteRecords: served versions 0-2.
 //
-// Offset -1 means the high watermark. The topic's cleanup.policy must hold
-// "delete", as in Kafka. A mirror topic that isn't STOPPED: POLICY_VIOLATION
-// (OP-23); the answer has no place for a text.
+// Offset -1 means the high watermark. The request fails with POLICY_VIOLATION on a mirror
+// partition that is not STOPPED and, as in Kafka, if cleanup.policy lacks "delete".
 
 import (
 	"context"
@@ -29,7 +28,7 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 		rt := kmsg.NewDeleteRecordsResponseTopic()
 		rt.Topic = t.Topic
 		answered := map[int32]bool{}
-		for _, p := range slices.Backward(t.Partitions) { // of one that is named twice the last counts
+		for _, p := range slices.Backward(t.Partitions) { // for duplicates, the last entry wins
 			if answered[p.Partition] {
 				continue
 			}
@@ -65,7 +64,7 @@ func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, pa
 		return messages.NoOffset, s.readOnly(t, partition)
 	}
 	if !strings.Contains(s.topicConfig(t, configCleanupPolicy), "delete") {
-		return messages.NoOffset, fmt.Errorf("%w: cleanup.policy of %s doesn't delete", messages.ErrPolicyViolation, topic)
+		return messages.NoOffset, fmt.Errorf("%w: cleanup.policy of %s does not include delete", messages.ErrPolicyViolation, topic)
 	}
 	if offset == messages.NoOffset {
 		offset = state.HighWatermark

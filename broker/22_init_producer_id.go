@@ -2,13 +2,11 @@ package broker
 
 // InitProducerId: served versions 0-5.
 //
-// v3 the producer that a client believes to be (KIP-360); v4 PRODUCER_FENCED.
+// v3 adds the producer's current ID and epoch (KIP-360), and v4 PRODUCER_FENCED. v6 (KIP-939) is
+// unreleased in Kafka and not supported.
 //
-// Without a transactional id: each request gets a fresh id with epoch 0, from a
-// block that the controller gave to this node; what the client says about its
-// old id doesn't matter then. With one its coordinator answers.
-//
-// Left out: v6, which Kafka has not released (KIP-939).
+// Requests with a transactional ID go to the transaction coordinator. All others get a new
+// producer ID with epoch 0.
 
 import (
 	"context"
@@ -21,11 +19,11 @@ import (
 	"kagami/messages/txns"
 )
 
-// producerIDBlock is how many ids are fetched at a time, as in Kafka.
+// producerIDBlock is the number of IDs that a node reserves at a time, as in Kafka.
 const producerIDBlock = 1000
 
-// producerIDs hands out this node's block of producer ids. The mutex is held
-// while a new block is fetched: everybody waits for the same one.
+// producerIDs is this node's reserved block of producer IDs. mu is held during a refill, so that
+// concurrent requests share one new block.
 type producerIDs struct {
 	mu   sync.Mutex
 	next int64
@@ -50,7 +48,6 @@ func (s *Server) handleInitProducerID(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// initTxn is for a producer with a transactional id.
 func (s *Server) initTxn(ctx context.Context, r *request, req *kmsg.InitProducerIDRequest) (txns.Producer, error) {
 	p := txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}
 	switch {
@@ -71,7 +68,7 @@ func (s *Server) initTxn(ctx context.Context, r *request, req *kmsg.InitProducer
 	return out.Producer, nil
 }
 
-// initProducerFenced is the first version that knows PRODUCER_FENCED.
+// initProducerFenced is the first version that supports PRODUCER_FENCED.
 const initProducerFenced = 4
 
 func (s *Server) newProducerID(ctx context.Context, r *request) (int64, error) {
@@ -90,7 +87,7 @@ func (s *Server) newProducerID(ctx context.Context, r *request) (int64, error) {
 		case out.Items[0].Err != nil:
 			return 0, out.Items[0].Err
 		case out.Items[0].Count <= 0:
-			return 0, fmt.Errorf("allocate producer ids: block of %d", out.Items[0].Count)
+			return 0, fmt.Errorf("allocate producer ids: invalid block size %d", out.Items[0].Count)
 		}
 		s.pids.next = out.Items[0].FirstProducerID
 		s.pids.end = s.pids.next + int64(out.Items[0].Count)

@@ -2,14 +2,12 @@ package broker
 
 // OffsetForLeaderEpoch: served versions 2-4.
 //
-// v2 CurrentLeaderEpoch (KIP-320); v3 replica id.
+// It returns the log's largest epoch at or below the requested one, and that epoch's end offset.
+// As in Kafka, an epoch older than the whole log ends where the first epoch starts.
 //
-// The answer is the largest epoch of the log at or below the one asked, and
-// where it ends. On a mirror topic the log's epochs are the source's: an epoch
-// above them (our own leader epoch) is answered with the newest of them and the
-// log end, so that a consumer doesn't see a truncation where there was none. An
-// epoch below all of the log's ends where the first begins, as in Kafka; an
-// empty history is -1, -1.
+// A mirror topic's log contains the source's epochs, and its local leader epoch is higher. A
+// request for such an epoch returns the log's latest epoch and end offset, so that consumers do
+// not detect a false truncation.
 
 import (
 	"context"
@@ -60,7 +58,7 @@ func (s *Server) epochEnd(r *request, topic string, ask kmsg.OffsetForLeaderEpoc
 		entries := log.Epochs()
 		switch own := part.State(); {
 		case len(entries) == 0 && ask.LeaderEpoch == own.LeaderEpoch:
-			return own.LeaderEpoch, own.End, nil // it has begun, with nothing in it yet
+			return own.LeaderEpoch, own.End, nil // the current epoch has no records yet
 		case len(entries) == 0:
 			return messages.NoEpoch, messages.NoOffset, nil
 		}

@@ -2,13 +2,11 @@ package broker
 
 // AddPartitionsToTxn: served versions 0-5.
 //
-// v0-3 are for producers, one transaction each; v2 PRODUCER_FENCED. v4-5 are for
-// brokers that act for producers, many transactions each, and verify without
-// adding (KIP-890): they need CLUSTER_ACTION.
+// Producers use v0-3. Brokers use v4-5, which batch transactions, can verify without adding
+// (KIP-890) and require CLUSTER_ACTION.
 //
-// One partition that can't be added refuses the others with
-// OPERATION_NOT_ATTEMPTED. Partitions of mirror topics that aren't STOPPED can't be
-// (OP-23).
+// If one partition is rejected, the others return OPERATION_NOT_ATTEMPTED. Partitions of a mirror
+// topic are rejected until the topic is stopped.
 
 import (
 	"context"
@@ -21,7 +19,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Versions of AddPartitionsToTxn.
+// First versions that support PRODUCER_FENCED and batched transactions.
 const (
 	addPartitionsFenced  = 2
 	addPartitionsBatched = 4
@@ -81,7 +79,7 @@ func appendPartitions(dst []messages.TopicPartition, topic string, partitions []
 	return dst
 }
 
-// addPartitions answers one code per partition.
+// addPartitions returns one error code per partition.
 func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []int16 {
 	codes := make([]int16, len(add.Partitions))
 	all := func(err error) []int16 {
@@ -124,7 +122,7 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 	return codes
 }
 
-// mayJoin: a client may write this partition in a transaction.
+// checkTxnPartition returns an error if the partition may not be added to a transaction.
 func (s *Server) mayJoin(r *request, img *metadata.Image, tp messages.TopicPartition, client bool) error {
 	if client && !s.allowed(r, OpWrite, KindTopic, tp.Topic) {
 		return messages.ErrTopicNotAuthorized

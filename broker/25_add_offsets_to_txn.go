@@ -2,8 +2,7 @@ package broker
 
 // AddOffsetsToTxn: served versions 0-4.
 //
-// v2 PRODUCER_FENCED; v4 TRANSACTION_ABORTABLE. It adds the group's partition of
-// __consumer_offsets to the transaction.
+// It adds the group's partition of __consumer_offsets to the transaction.
 
 import (
 	"context"
@@ -16,7 +15,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Versions of AddOffsetsToTxn.
+// First versions that support PRODUCER_FENCED and TRANSACTION_ABORTABLE.
 const (
 	addOffsetsFenced    = 2
 	addOffsetsAbortable = 4
@@ -50,7 +49,7 @@ func (s *Server) addOffsets(ctx context.Context, r *request, req *kmsg.AddOffset
 	return out.Err
 }
 
-// offsetsPartition is where a group's offsets are stored.
+// offsetsPartition returns the __consumer_offsets partition of a group.
 func offsetsPartition(img *metadata.Image, group string) (messages.TopicPartition, error) {
 	t := img.Topic(messages.ConsumerOffsetsTopic)
 	if t == nil || len(t.Partitions) == 0 {

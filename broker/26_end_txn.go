@@ -2,10 +2,10 @@ package broker
 
 // EndTxn: served versions 0-5.
 //
-// v2 PRODUCER_FENCED; v4 TRANSACTION_ABORTABLE; v5 the epoch grows with each
-// transaction, and the answer has the producer of the next one (KIP-890 part 2).
+// v2 adds PRODUCER_FENCED and v4 TRANSACTION_ABORTABLE. v5 bumps the producer epoch after every
+// transaction and returns it (KIP-890).
 //
-// The answer comes when the outcome is stored; markers follow by themselves.
+// The response is sent once the decision is stored. Markers are written asynchronously.
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 	"kagami/messages/txns"
 )
 
-// Versions of EndTxn.
 const (
 	endTxnFenced    = 2
 	endTxnAbortable = 4

@@ -1,11 +1,9 @@
 package broker
 
-// WriteTxnMarkers: served versions 1-2.
+// WriteTxnMarkers: served versions 1-2. Requires CLUSTER_ACTION or ALTER on the cluster.
 //
-// v2 the transaction version of each marker (KIP-1228). It ends transactions in
-// partitions that this node leads. Coordinators of this cluster do that among
-// themselves; here administrators end transactions that hang (kafka-transactions.sh
-// abort). CLUSTER_ACTION or ALTER on the cluster is needed.
+// v2 adds the transaction version (KIP-1228). Kagami's coordinators do not use this API. It lets
+// administrators abort hanging transactions with kafka-transactions.sh.
 
 import (
 	"context"
@@ -55,7 +53,7 @@ func (s *Server) handleWriteTxnMarkers(ctx context.Context, r *request) reply {
 			errs = errs[len(t.Partitions):]
 			rm.Topics = append(rm.Topics, rt)
 		}
-		if len(rm.Topics) > 0 { // one of no partitions isn't answered, as in Kafka
+		if len(rm.Topics) > 0 { // Kafka also omits markers without partitions
 			resp.Markers = append(resp.Markers, rm)
 		}
 	}

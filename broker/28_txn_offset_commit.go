@@ -2,12 +2,10 @@ package broker
 
 // TxnOffsetCommit: served versions 0-6.
 //
-// v2 leader epochs; v3 member and generation (KIP-447); v4 TRANSACTION_ABORTABLE; v5
-// adds the group's partition of __consumer_offsets to the transaction (KIP-890); v6
-// topics by id.
+// v2 adds leader epochs, v3 the member and generation (KIP-447), v4 TRANSACTION_ABORTABLE, v5
+// implicit AddOffsetsToTxn (KIP-890), v6 topic IDs.
 //
-// The offsets are stored at once and count when the transaction is committed. Before
-// the first of a transaction the coordinator is asked, as for records.
+// The offsets are stored immediately and become visible when the transaction commits.
 
 import (
 	"context"
@@ -22,7 +20,6 @@ import (
 	"kagami/messages/txns"
 )
 
-// Versions of TxnOffsetCommit.
 const (
 	txnCommitAbortable = 4
 	txnCommitJoins     = 5
@@ -39,7 +36,7 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 		RetentionMillis: -1, Txn: &producer,
 	}
 	img := s.image()
-	errs := map[[2]int]error{} // by place in the request, of what isn't asked
+	errs := map[[2]int]error{} // locally rejected partitions, by topic and partition index
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		topic := s.groupTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= txnCommitTopicIDs)
@@ -69,7 +66,7 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 				stored++
 			}
 			if errors.Is(refused, messages.ErrStaleMemberEpoch) {
-				// Producers don't know the code of the consumer protocol.
+				// Producers do not understand STALE_MEMBER_EPOCH.
 				refused = fmt.Errorf("%w: %w", messages.ErrIllegalGeneration, refused)
 			}
 			rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()
@@ -81,7 +78,8 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// commitTxn asks the two coordinators; its answer has an error per position.
+// commitTxn confirms with the transaction coordinator that the group's offsets partition is in the
+// transaction, and then passes the commit to the group coordinator.
 func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetCommitRequest, commit groups.Commit) (*groups.Committed, error) {
 	if !s.allowed(r, OpWrite, KindTxn, req.TransactionalID) {
 		return nil, messages.ErrTxnNotAuthorized
@@ -91,7 +89,7 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	}
 	switch {
 	case req.Group == "":
-		return nil, fmt.Errorf("%w: no group", messages.ErrInvalidGroupID)
+		return nil, fmt.Errorf("%w: empty group ID", messages.ErrInvalidGroupID)
 	case len(commit.Positions) == 0:
 		return &groups.Committed{}, nil
 	}
@@ -131,9 +129,9 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	return out, err
 }
 
-// commitRefusal says what a transaction's coordinator refused in words that producers
-// expect of a group's: what passes is COORDINATOR_LOAD_IN_PROGRESS, which they try
-// again without looking for the group's coordinator.
+// txnCommitError translates a transaction coordinator's error for TxnOffsetCommit. Transient
+// errors become COORDINATOR_LOAD_IN_PROGRESS, which producers retry without rediscovering the
+// group coordinator.
 func commitRefusal(err error, v txns.Version) error {
 	passes := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||

@@ -1,9 +1,8 @@
 package broker
 
-// DescribeAcls: served versions 1-3. Describe on the cluster.
+// DescribeAcls: served versions 1-3. Requires DESCRIBE on the cluster.
 //
-// Entries about cluster mirrors have resource type 8 (KIP-1279); Kafka's own tools, which
-// don't know it, show it as UNKNOWN.
+// ACLs on mirrors have resource type 8 (KIP-1279), which Kafka's tools display as UNKNOWN.
 
 import (
 	"context"
@@ -34,7 +33,7 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		if !filter.Matches(a.ACL) {
 			continue
 		}
-		// Entries about one resource stand together.
+		// The image sorts ACLs by resource, so those for one resource are adjacent.
 		if n := len(resp.Resources); n == 0 || !sameResource(&resp.Resources[n-1], a.ACL) {
 			rr := kmsg.NewDescribeACLsResponseResource()
 			rr.ResourceType, rr.ResourceName, rr.ResourcePatternType = kmsg.ACLResourceType(a.Type), a.Name, kmsg.ACLResourcePatternType(a.Pattern)
@@ -52,7 +51,8 @@ func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {
 	return r.ResourceName == a.Name && int8(r.ResourceType) == int8(a.Type) && int8(r.ResourcePatternType) == int8(a.Pattern)
 }
 
-// mayACL returns nil if the client may see or change entries.
+// checkACLAccess requires that an authorizer is configured and that the client has op on the
+// cluster.
 func (s *Server) mayACL(r *request, op Operation) error {
 	switch {
 	case s.unguarded:

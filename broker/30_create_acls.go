@@ -1,7 +1,8 @@
 package broker
 
-// CreateAcls: served versions 1-3. Alter on the cluster. An entry that is there already is
-// no fault. Resource type 8 is a cluster mirror (KIP-1279).
+// CreateAcls: served versions 1-3. Requires ALTER on the cluster.
+//
+// Creating an existing ACL succeeds. Resource type 8 is a cluster mirror (KIP-1279).
 
 import (
 	"context"

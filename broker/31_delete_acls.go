@@ -1,7 +1,8 @@
 package broker
 
-// DeleteAcls: served versions 1-3. Alter on the cluster. Each filter is answered with what
-// it has found, and that is gone.
+// DeleteAcls: served versions 1-3. Requires ALTER on the cluster.
+//
+// The response lists the ACLs that each filter deleted.
 
 import (
 	"context"

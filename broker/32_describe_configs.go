@@ -2,15 +2,11 @@ package broker
 
 // DescribeConfigs: served versions 1-4.
 //
-// v1 sources and synonyms (KIP-226); v3 types and documentation.
+// v1 adds sources and synonyms (KIP-226), and v3 types and documentation.
 //
-// Resource types: 2 topic, 4 broker (this node, or "" for the dynamic defaults
-// of all nodes), 64 cluster mirror (KIP-1279). No config named = all of
-// them.
-// Values of type password are null with the sensitive flag. mirror.name is shown
-// on topics, read-only (OP-11). The source of a mirror's settings is 0
-// (unknown): Kafka has no number for it. 8 broker loggers: this node's only one is
-// root. 16 client metrics, 32 groups: any name has the defaults.
+// In addition to Kafka's resource types, type 64 describes a cluster mirror (KIP-1279). Mirror
+// configs report source 0 (unknown), because Kafka defines no source for them. Topics show
+// mirror.name as read-only. Passwords are returned as null.
 
 import (
 	"context"
@@ -45,19 +41,19 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		if err != nil {
 			rr.ErrorCode, rr.ErrorMessage = r.code(err), errorText(err)
 		} else {
-			rr.Configs, rr.ErrorMessage = d.list(req, res.ConfigNames), new(string) // Kafka's success has an empty text
+			rr.Configs, rr.ErrorMessage = d.list(req, res.ConfigNames), new(string) // Kafka sends an empty message on success
 		}
 		resp.Resources = append(resp.Resources, rr)
 	}
 	return answer(resp)
 }
 
-// described is a resource whose configs are asked for.
+// resourceConfigs holds the config definitions and values of one resource.
 type described struct {
 	set       *config.Set
 	own, node []config.Layer
-	setOnly   bool // only what is set on it
-	unlinked  bool // defaults aren't synonyms: no node setting stands behind them
+	setOnly   bool // omit configs that have their default value
+	unlinked  bool // no broker config backs the defaults, so they are not listed as synonyms
 }
 
 func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResource) (described, error) {
@@ -85,7 +81,7 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 		case strconv.Itoa(int(s.cfg.NodeID)):
 			return described{set: config.Broker(), own: s.nodeLayers(img)}, nil
 		default:
-			return described{}, fmt.Errorf("%w: this is node %d, configs of node %q must be asked for there", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
+			return described{}, fmt.Errorf("%w: node %d cannot describe the configs of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
 		}
 	case messages.ResourceClusterMirror:
 		if !s.allowed(r, OpDescribeConfigs, KindClusterMirror, res.ResourceName) {
@@ -106,7 +102,7 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 			return described{}, messages.ErrGroupNotAuthorized
 		}
 		if res.ResourceName == "" {
-			return described{}, fmt.Errorf("%w: a group needs a name", messages.ErrInvalidRequest)
+			return described{}, fmt.Errorf("%w: empty group name", messages.ErrInvalidRequest)
 		}
 		return described{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.nodeLayers(img)}, nil
 	case messages.ResourceClientMetrics:
@@ -114,7 +110,7 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 			return described{}, messages.ErrClusterNotAuthorized
 		}
 		if res.ResourceName == "" {
-			return described{}, fmt.Errorf("%w: a subscription needs a name", messages.ErrInvalidRequest)
+			return described{}, fmt.Errorf("%w: empty client metrics subscription name", messages.ErrInvalidRequest)
 		}
 		return described{set: config.ClientMetrics(), own: []config.Layer{{Source: config.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName]}}, unlinked: true}, nil
 	default:
@@ -122,13 +118,13 @@ func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResourc
 	}
 }
 
-// describedLogger is the level of this node's log, its only logger.
+// loggerConfigs reports the node's log level as the only logger, root.
 func (s *Server) describedLogger(r *request, name string) (described, error) {
 	switch {
 	case !s.allowedCluster(r, OpDescribeConfigs):
 		return described{}, messages.ErrClusterNotAuthorized
 	case name != strconv.Itoa(int(s.cfg.NodeID)):
-		return described{}, fmt.Errorf("%w: this is node %d, loggers of node %q must be asked for there", messages.ErrInvalidRequest, s.cfg.NodeID, name)
+		return described{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, name)
 	case s.cfg.LogLevel == nil:
 		return described{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger}}, setOnly: true}, nil
 	}
@@ -136,7 +132,7 @@ func (s *Server) describedLogger(r *request, name string) (described, error) {
 	return described{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}}, setOnly: true}, nil
 }
 
-// list describes the configs named, all if there are no names.
+// list describes the named configs, or all configs if names is empty.
 func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	wanted := make(map[string]bool, len(names))
@@ -151,7 +147,7 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 		all := d.set.Candidates(name, d.own, d.node)
 		unset := all[0].Source == config.SourceDefault
 		if unset && (d.setOnly || def.Change == config.ChangeNever) {
-			continue // mirror.name of a topic in no mirror isn't a setting
+			continue // for example, mirror.name on a topic that is not mirrored
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
 		c.Name, c.Value, c.Source = name, shown(def, all[0].Value), kmsg.ConfigSource(all[0].Source)
@@ -159,7 +155,7 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 		c.ConfigType = kmsg.ConfigType(def.Type)
 		if req.IncludeSynonyms {
 			for _, syn := range all {
-				// A config that no node has a setting for has no synonyms.
+				// As in Kafka, a default is listed as a synonym only if a broker config backs it.
 				if syn.Written != nil && (!d.unlinked && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
 					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: shown(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
 				}
@@ -173,7 +169,6 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 	return out
 }
 
-// shown hides passwords.
 func shown(d *config.Def, value *string) *string {
 	if d.Sensitive() {
 		return nil

@@ -1,12 +1,10 @@
 package broker
 
-// AlterConfigs: served versions 0-2. The given set replaces what is set on a resource;
-// IncrementalAlterConfigs (44) is the better request.
+// AlterConfigs: served versions 0-2.
 //
-// Resource types: 2 topic, 4 broker (name "" = the default of all nodes), 16 client
-// metrics, 32 group, 64 cluster mirror, and by IncrementalAlterConfigs 8 broker
-// logger. mirror.name stays as it is: a request that names it is refused
-// with INVALID_CONFIG (OP-11).
+// The request replaces all dynamic configs of a topic, broker, group, client metrics subscription
+// or cluster mirror. The exception is mirror.name: it is preserved, and setting it returns
+// INVALID_CONFIG.
 
 import (
 	"context"
@@ -42,8 +40,8 @@ func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// alterConfigs checks what the protocol forbids, submits the rest and returns
-// one item per resource, in order.
+// alterConfigs validates each resource, submits the valid ones to the controller, and returns one
+// result per resource in request order.
 func (s *Server) alterConfigs(ctx context.Context, r *request, cmd messages.AlterConfigs) []messages.Item {
 	items := make([]messages.Item, len(cmd.Resources))
 	var sent []int
@@ -73,13 +71,13 @@ func (s *Server) alterConfigs(ctx context.Context, r *request, cmd messages.Alte
 	return items
 }
 
-// alterLogger sets the level of this node's log, until the node ends.
+// alterLogger sets this node's log level. The change does not survive a restart.
 func (s *Server) alterLogger(r *request, c messages.ResourceChange, validateOnly bool) error {
 	switch {
 	case !s.allowedCluster(r, OpAlterConfigs):
 		return messages.ErrClusterNotAuthorized
 	case c.Name != strconv.Itoa(int(s.cfg.NodeID)):
-		return fmt.Errorf("%w: this is node %d, loggers of node %q must be set there", messages.ErrInvalidRequest, s.cfg.NodeID, c.Name)
+		return fmt.Errorf("%w: node %d cannot alter the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, c.Name)
 	}
 	level := zap.NewAtomicLevel()
 	for _, change := range c.Changes {
@@ -87,7 +85,7 @@ func (s *Server) alterLogger(r *request, c messages.ResourceChange, validateOnly
 		case config.Logger().Lookup(change.Name) == nil:
 			return fmt.Errorf("%w: there is no logger %q, only %s", messages.ErrInvalidConfig, change.Name, config.RootLogger)
 		case change.Op != messages.ConfigSet || change.Value == nil:
-			return fmt.Errorf("%w: the level of logger %s can be set only", messages.ErrInvalidRequest, change.Name)
+			return fmt.Errorf("%w: logger %s supports only the SET operation", messages.ErrInvalidRequest, change.Name)
 		}
 		if err := config.Logger().Check(change.Name, *change.Value); err != nil {
 			return err
@@ -109,7 +107,7 @@ func (s *Server) mayAlter(r *request, c messages.ResourceChange) error {
 			return messages.ErrTopicNotAuthorized
 		}
 		if c.Name == "" {
-			return fmt.Errorf("%w: topics have no common default to be set by this request; node configs have", messages.ErrInvalidRequest)
+			return fmt.Errorf("%w: empty topic name; use broker configs to change topic defaults", messages.ErrInvalidRequest)
 		}
 		if s.image().Topic(c.Name) == nil {
 			return fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, c.Name)
@@ -137,7 +135,7 @@ func (s *Server) mayAlter(r *request, c messages.ResourceChange) error {
 			return messages.ErrClusterNotAuthorized
 		}
 	case messages.ResourceBrokerLogger:
-		return fmt.Errorf("%w: levels of loggers are set by IncrementalAlterConfigs", messages.ErrInvalidRequest)
+		return fmt.Errorf("%w: use IncrementalAlterConfigs to change log levels", messages.ErrInvalidRequest)
 	default:
 		return fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, c.Type)
 	}

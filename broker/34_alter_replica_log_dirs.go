@@ -1,7 +1,8 @@
 package broker
 
-// AlterReplicaLogDirs: served versions 1-2. A node has one data folder, so a partition
-// can only stay where it is: the node's own folder is accepted, any other is
+// AlterReplicaLogDirs: served versions 1-2.
+//
+// A node has one data directory. Naming it is a no-op, and any other directory returns
 // LOG_DIR_NOT_FOUND.
 
 import (

@@ -2,9 +2,8 @@ package broker
 
 // DescribeLogDirs: served versions 1-5.
 //
-// v3 top-level error; v4 size of the disk (KIP-827); v5 cordoned folders (KIP-1066),
-// which there are none of. The node's one data folder, with the replicas in it: those
-// asked for, or all. A replica's lag is 0: what a replica lacks isn't in its folder.
+// v3 adds a top-level error, v4 disk sizes (KIP-827), v5 cordoned directories (KIP-1066). A node
+// has one data directory, which is never cordoned. Offset lag is always reported as 0.
 
 import (
 	"cmp"
@@ -16,14 +15,14 @@ import (
 	"kagami/messages"
 )
 
-// LogDir is the data folder of a node.
+// LogDir describes a node's data directory.
 type LogDir struct {
 	Path          string
-	Total, Usable int64 // bytes of the disk, -1 if unknown
+	Total, Usable int64 // disk space in bytes, or -1 if unknown
 	Logs          []LogSize
 }
 
-// LogSize is one replica in a folder.
+// LogSize is the size of one replica's log on disk.
 type LogSize struct {
 	messages.TopicPartition
 	Bytes int64

@@ -1,9 +1,9 @@
 package broker
 
-// SaslAuthenticate: served versions 0-2 (KIP-152, KIP-368: v1 tells how long it lasts).
+// SaslAuthenticate: served versions 0-2 (KIP-152).
 //
-// A refusal is SASL_AUTHENTICATION_FAILED, and ends the connection. Without a handshake,
-// or after it has done its work, ILLEGAL_SASL_STATE.
+// v1 adds the session lifetime (KIP-368). A failure returns SASL_AUTHENTICATION_FAILED and closes
+// the connection. Outside a SASL exchange, the request returns ILLEGAL_SASL_STATE.
 
 import (
 	"context"

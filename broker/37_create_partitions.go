@@ -2,8 +2,8 @@ package broker
 
 // CreatePartitions: served versions 0-3.
 //
-// A topic of a mirror that isn't .stopped: POLICY_VIOLATION with a text that
-// starts with READ_ONLY_TOPIC (OP-23); the controller refuses it.
+// The controller rejects a mirror topic that is not stopped, with POLICY_VIOLATION and a message
+// that starts with READ_ONLY_TOPIC.
 
 import (
 	"context"
@@ -62,7 +62,7 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 	}
 	for i := range req.Topics {
 		if times[req.Topics[i].Topic] == 0 {
-			continue // named twice, refused once
+			continue // report a duplicate only once
 		}
 		times[req.Topics[i].Topic] = 0
 		rt := kmsg.NewCreatePartitionsResponseTopic()

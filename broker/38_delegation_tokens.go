@@ -1,9 +1,10 @@
 package broker
 
-// CreateDelegationToken (versions 1-3), RenewDelegationToken (1-2), ExpireDelegationToken
-// (1-2), DescribeDelegationToken (1-3): refused always, with DELEGATION_TOKEN_AUTH_DISABLED
-// as by a Kafka that has no key for them, or DELEGATION_TOKEN_REQUEST_NOT_ALLOWED where the
-// client isn't authenticated.
+// CreateDelegationToken and DescribeDelegationToken: served versions 1-3. RenewDelegationToken and
+// ExpireDelegationToken: served versions 1-2.
+//
+// Delegation tokens are not supported. Like a Kafka broker without a token secret, Kagami returns
+// DELEGATION_TOKEN_AUTH_DISABLED, or DELEGATION_TOKEN_REQUEST_NOT_ALLOWED to anonymous clients.
 
 import (
 	"context"

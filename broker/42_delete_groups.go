@@ -2,8 +2,8 @@ package broker
 
 // DeleteGroups: served versions 0-3.
 //
-// v3 a text with the error. A group with members is NON_EMPTY_GROUP. An answer
-// means that the deletion is stored.
+// v3 adds error messages. A group with members returns NON_EMPTY_GROUP. The response is sent once
+// the deletion is stored.
 
 import (
 	"context"
@@ -29,7 +29,7 @@ func (s *Server) handleDeleteGroups(ctx context.Context, r *request) reply {
 	return answer(resp)
 }
 
-// deleteGroup deletes a group of any kind; a share group's states go as well.
+// deleteGroup deletes a group of any type, including a share group's partition states.
 func (s *Server) deleteGroup(ctx context.Context, r *request, id string) error {
 	if s.allowed(r, OpDelete, KindGroup, id) {
 		if err := s.deps.Shares.Delete(ctx, id); !errors.Is(err, messages.ErrUnknownGroup) {

@@ -2,13 +2,14 @@ package broker
 
 // ElectLeaders: served versions 0-2.
 //
-// v1 kinds of election (KIP-460): 0 the preferred replica, 1 whoever is left. The
-// preferred replica must be alive and whole, else PREFERRED_LEADER_NOT_AVAILABLE. An
-// unclean election isn't needed: a partition without a leader gets one as soon as a
-// replica of it is there, and a replica that isn't whole can't lead (it would lack what
-// was acknowledged): ELECTION_NOT_NEEDED where a leader is, else
-// ELIGIBLE_LEADERS_NOT_AVAILABLE. Null topics = all partitions; then those that needed
-// none are left out of the answer.
+// v1 adds election types (KIP-460). A preferred election requires that the preferred replica is
+// alive and in sync.
+//
+// An unclean election never changes the leader. In-sync replicas are elected automatically, and
+// any other replica would lose acknowledged records.
+//
+// A null topic list selects all partitions and omits those that need no election from the
+// response.
 
 import (
 	"context"
@@ -21,7 +22,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Kinds of election.
 const (
 	electPreferred = 0
 	electUnclean   = 1
@@ -93,7 +93,7 @@ func refuseElection(r *request, req *kmsg.ElectLeadersRequest) reply {
 	return answer(resp)
 }
 
-// election gathers what one request asks for.
+// election collects the controller command and the results for one request.
 type election struct {
 	s         *Server
 	img       *metadata.Image
@@ -124,16 +124,16 @@ func (e *election) add(topic string, partition int32) {
 	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader):
 		item.Err = refuse(kerr.ElectionNotNeeded, "")
 	case !e.preferred:
-		item.Err = refuse(kerr.EligibleLeadersNotAvailable, "no replica that has everything is alive")
+		item.Err = refuse(kerr.EligibleLeadersNotAvailable, "no in-sync replica is alive")
 	case !alive(to) || !e.whole(to, t.Key(partition)):
-		item.Err = refuse(kerr.PreferredLeaderNotAvailable, fmt.Sprintf("node %d isn't alive, or lacks something", to))
+		item.Err = refuse(kerr.PreferredLeaderNotAvailable, fmt.Sprintf("node %d is down or not in sync", to))
 	default:
 		e.sent = append(e.sent, len(e.items)-1)
 		e.cmd.Elections = append(e.cmd.Elections, messages.Election{TopicID: t.ID, Partition: partition, Node: to})
 	}
 }
 
-// wholeReplica says of replicas whether they are alive and have everything.
+// replicaInSync returns a function that reports whether a replica is alive and caught up.
 func (s *Server) wholeReplica() func(messages.NodeID, messages.PartitionKey) bool {
 	if s.cfg.InSync == nil {
 		return func(messages.NodeID, messages.PartitionKey) bool { return true }

@@ -2,9 +2,8 @@ package broker
 
 // IncrementalAlterConfigs: served versions 0-1.
 //
-// Resource types as in AlterConfigs (33). Operations: set, delete, append,
-// subtract; the last two on lists only, which the controller checks. A resource
-// is changed as a whole or not at all.
+// It supports the resource types of AlterConfigs, and broker loggers. The changes to each resource
+// are atomic.
 
 import (
 	"context"

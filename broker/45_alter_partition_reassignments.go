@@ -2,13 +2,12 @@ package broker
 
 // AlterPartitionReassignments: served versions 0-1.
 //
-// v1 AllowReplicationFactorChange (KIP-860). A request changes the order of the
-// replicas (the first is the preferred leader), adds some, or takes some away; what it
-// adds copies the partition by itself. To replace replicas, add first and take away when
-// the new ones are in sync: two requests, since one that did both could leave a partition
-// to replicas that are still empty. Replicas are taken away only where one that stays is
-// in sync. A change is made at once, so there is never one to cancel:
-// NO_REASSIGNMENT_IN_PROGRESS.
+// v1 adds AllowReplicationFactorChange (KIP-860).
+//
+// Unlike in Kafka, a reassignment takes effect immediately and cannot be cancelled. It may
+// reorder, add or remove replicas, provided that an in-sync replica remains. Replacing replicas
+// therefore takes two requests: add the new ones, wait until they are in sync, then remove the old
+// ones.
 
 import (
 	"context"

@@ -1,8 +1,9 @@
 package broker
 
-// ListPartitionReassignments: served version 0. A partition is listed while a live
-// replica of it isn't in sync: that one is being added, or catches up. Nothing is ever
-// being removed: that is done at once.
+// ListPartitionReassignments: served version 0.
+//
+// Every live replica that is not in sync is reported as being added. RemovingReplicas is always
+// empty, because removal is immediate.
 
 import (
 	"context"

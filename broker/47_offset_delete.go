@@ -2,8 +2,8 @@ package broker
 
 // OffsetDelete: served version 0 (KIP-496).
 //
-// Topics that members read are GROUP_SUBSCRIBED_TO_TOPIC; a partition without an
-// offset is no error.
+// A topic that the group subscribes to returns GROUP_SUBSCRIBED_TO_TOPIC. Deleting an offset that
+// does not exist succeeds.
 
 import (
 	"context"

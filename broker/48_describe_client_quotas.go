@@ -2,8 +2,7 @@ package broker
 
 // DescribeClientQuotas: served versions 0-1 (KIP-546).
 //
-// Match types: 0 a name, 1 the default, 2 any of that type. Without strict, an entity
-// may have more parts than were asked for.
+// Unless Strict is set, a matching entity may have components that the filter does not mention.
 
 import (
 	"context"
@@ -52,7 +51,6 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 	return answer(resp)
 }
 
-// checkQuotaFilter refuses what can't be meant.
 func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) error {
 	seen := map[string]bool{}
 	for _, c := range req.Components {
@@ -64,16 +62,16 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) error {
 		case seen[c.EntityType]:
 			return fmt.Errorf("%w: entity type %s is named twice", messages.ErrInvalidRequest, c.EntityType)
 		case c.MatchType == kmsg.QuotasMatchTypeExact && c.Match == nil:
-			return fmt.Errorf("%w: a name is missing", messages.ErrInvalidRequest)
+			return fmt.Errorf("%w: an exact match requires a name", messages.ErrInvalidRequest)
 		case c.MatchType != kmsg.QuotasMatchTypeExact && c.Match != nil:
-			return fmt.Errorf("%w: a name where none is expected", messages.ErrInvalidRequest)
+			return fmt.Errorf("%w: only an exact match may have a name", messages.ErrInvalidRequest)
 		case c.MatchType < kmsg.QuotasMatchTypeExact || c.MatchType > kmsg.QuotasMatchTypeAny:
 			return fmt.Errorf("%w: match type %d", messages.ErrInvalidRequest, c.MatchType)
 		}
 		seen[c.EntityType] = true
 	}
 	if seen[messages.QuotaIP] && len(seen) > 1 {
-		return fmt.Errorf("%w: an address can't be asked for together with users or client ids", messages.ErrInvalidRequest)
+		return fmt.Errorf("%w: an IP filter cannot be combined with user or client ID filters", messages.ErrInvalidRequest)
 	}
 	return nil
 }

@@ -1,8 +1,9 @@
 package broker
 
-// AlterClientQuotas: served versions 0-1 (KIP-546). An entry is changed as a whole or
-// not at all. A null name is the default of all that have no quota of their own. Nodes
-// keep them (quotas.go, quotaconnections.go).
+// AlterClientQuotas: served versions 0-1 (KIP-546).
+//
+// The changes to each entity are atomic. A null name selects the default entity. throttle.go
+// enforces the quotas.
 
 import (
 	"context"
@@ -50,11 +51,11 @@ func quotaEntry(e kmsg.AlterClientQuotasRequestEntry) (messages.QuotaEntry, erro
 		part := out.Entity.Part(d.Type)
 		switch {
 		case part == nil:
-			return out, fmt.Errorf("%w: a quota can't be of entity type %q", messages.ErrInvalidRequest, d.Type)
+			return out, fmt.Errorf("%w: unknown quota entity type %q", messages.ErrInvalidRequest, d.Type)
 		case part.Set:
 			return out, fmt.Errorf("%w: entity type %s is named twice", messages.ErrInvalidRequest, d.Type)
 		case d.Name != nil && *d.Name == "":
-			return out, fmt.Errorf("%w: an empty %s", messages.ErrInvalidRequest, d.Type)
+			return out, fmt.Errorf("%w: empty %s name", messages.ErrInvalidRequest, d.Type)
 		}
 		*part = messages.QuotaPart{Set: true, Default: d.Name == nil}
 		if d.Name != nil {

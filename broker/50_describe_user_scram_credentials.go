@@ -1,7 +1,8 @@
 package broker
 
-// DescribeUserScramCredentials: served version 0 (KIP-554). Describe on the cluster. What
-// there is, and how many iterations; never a key or a salt.
+// DescribeUserScramCredentials: served version 0 (KIP-554). Requires DESCRIBE on the cluster.
+//
+// It returns mechanisms and iteration counts, never keys or salts.
 
 import (
 	"context"

@@ -1,7 +1,8 @@
 package broker
 
-// AlterUserScramCredentials: served version 0 (KIP-554). Alter on the cluster. The client
-// sends the salted password; what is kept are the two keys that are made of it.
+// AlterUserScramCredentials: served version 0 (KIP-554). Requires ALTER on the cluster.
+//
+// The client sends a salted password. Only the keys derived from it are stored.
 
 import (
 	"context"
@@ -40,7 +41,7 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	case len(sent) > 0:
 		spread(items, sent, s.submit(ctx, r, 0, cmd))
 	}
-	// One answer a user: the first of its faults.
+	// Return one result per user, with that user's first error.
 	at := make(map[string]int)
 	for i, c := range cmd.Changes {
 		n, seen := at[c.User]
@@ -58,8 +59,8 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	return answer(resp)
 }
 
-// scramCredential makes the keys of a salted password (RFC 5802, 3). Without the mechanism
-// there are none, and the controller refuses it.
+// scramCredential derives StoredKey and ServerKey from a salted password (RFC 5802, section 3).
+// Invalid input leaves them empty, which the controller rejects.
 func scramCredential(m messages.ScramMechanism, salted, salt []byte, iterations int32) messages.ScramCredential {
 	out := messages.ScramCredential{Salt: salt, Iterations: iterations}
 	var h func() hash.Hash

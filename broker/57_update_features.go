@@ -2,9 +2,8 @@ package broker
 
 // UpdateFeatures: served versions 0-2 (KIP-584).
 //
-// v1 kinds of change and validate only; v2 no results per feature. All or none, and the
-// first refusal is the answer's. mirror.version is the only feature that can be changed
-// here: 0 turns the mirror requests off (D36).
+// v1 adds upgrade types and ValidateOnly. v2 drops the per-feature results. The request is atomic
+// and reports the first error. Setting mirror.version to 0 disables the mirror APIs.
 
 import (
 	"context"

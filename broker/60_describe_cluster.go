@@ -2,8 +2,8 @@ package broker
 
 // DescribeCluster: served versions 0-2.
 //
-// v1 endpoint type (KIP-919): 1 brokers; 2 controllers, which don't listen on
-// their own here, is MISMATCHED_ENDPOINT_TYPE. v2 fenced brokers: none.
+// v1 adds the endpoint type (KIP-919). Kagami has no controller listeners, so requesting them
+// returns MISMATCHED_ENDPOINT_TYPE. Fenced brokers (v2) are never reported.
 
 import (
 	"context"

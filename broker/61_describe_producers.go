@@ -1,8 +1,8 @@
 package broker
 
-// DescribeProducers: served version 0.
+// DescribeProducers: served version 0 (KIP-664).
 //
-// What a partition's leader knows about producers (KIP-664).
+// It returns the producer state of partitions that this node leads.
 
 import (
 	"context"

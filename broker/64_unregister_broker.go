@@ -2,8 +2,8 @@ package broker
 
 // UnregisterBroker: served version 0.
 //
-// For a node that is gone for good: its replicas go to others. A node that is alive
-// is refused, as it would come again with its next start.
+// It removes a permanently lost node and reassigns its replicas. A live node is rejected, because
+// it would register again on its next start.
 
 import (
 	"context"

@@ -1,9 +1,9 @@
 package broker
 
-// DescribeTransactions: served version 0.
+// DescribeTransactions: served version 0 (KIP-664).
 //
-// Asked of the coordinator of each id (KIP-664). Partitions of topics that the client
-// may not describe are left out.
+// The request must be sent to the transaction's coordinator. Topics that the client may not
+// describe are omitted.
 
 import (
 	"context"

@@ -1,10 +1,9 @@
 package broker
 
-// ListTransactions: served versions 0-2.
+// ListTransactions: served versions 0-2 (KIP-664).
 //
-// The ids that this node coordinates (KIP-664); v1 those that run for longer than a
-// time (KIP-994); v2 whose ids match a pattern (KIP-1152), which Java would read as
-// RE2 with few differences; what doesn't compile is INVALID_REGULAR_EXPRESSION.
+// Each node lists the transactions that it coordinates. v1 adds a duration filter (KIP-994), and
+// v2 an RE2 pattern for the transactional ID (KIP-1152).
 
 import (
 	"context"

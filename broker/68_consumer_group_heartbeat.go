@@ -2,14 +2,11 @@ package broker
 
 // ConsumerGroupHeartbeat: served versions 0-1 (KIP-848).
 //
-// v1 regular expressions in RE2 syntax, which match whole names; member ids are the
-// client's own (KIP-1082), in v0 the coordinator gives one to who has none. Epoch 0
-// joins, -1 leaves, -2 is a static member that will come back. Null and -1 mean "as
-// before". An answer means that what it says is stored.
+// v1 adds RE2 subscriptions and client-generated member IDs (KIP-1082). Epoch 0 joins the group,
+// -1 leaves it, and -2 is a static member's temporary leave. Null fields mean "unchanged". The
+// response is sent once the resulting state is stored.
 //
-// Left out: racks in the assignment (Kafka 4 has none either), and
-// group.consumer.assignment.interval.ms: each change of a group has its target at
-// once.
+// As in Kafka 4, assignments are not rack-aware.
 
 import (
 	"context"
@@ -21,7 +18,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// beatOwnIDSince is the version in which members make up their ids.
+// clientMemberIDSince is the first version in which clients generate their member IDs.
 const beatOwnIDSince = 1
 
 func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) reply {
@@ -77,7 +74,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	return answer(resp)
 }
 
-// topicsVisible: a member subscribes only to topics that it may know of.
+// checkTopicsVisible requires DESCRIBE on every named topic.
 func (s *Server) topicsVisible(r *request, names []string) error {
 	for _, name := range names {
 		if !s.allowed(r, OpDescribe, KindTopic, name) {

@@ -2,10 +2,9 @@ package broker
 
 // ConsumerGroupDescribe: served versions 0-1 (KIP-848).
 //
-// v1 the protocol that each member speaks (KIP-1099). A group of the classic
-// protocol is GROUP_ID_NOT_FOUND. Partitions of topics that don't exist any more
-// aren't shown; a member that reads a topic which the client may not know of makes
-// it TOPIC_AUTHORIZATION_FAILED for its group.
+// v1 adds the member type (KIP-1099). A classic group returns GROUP_ID_NOT_FOUND. Deleted topics
+// are omitted. If a member uses a topic that the client may not describe, the group returns
+// TOPIC_AUTHORIZATION_FAILED.
 
 import (
 	"context"
@@ -19,7 +18,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Protocols that members speak.
+// Values of MemberType.
 const (
 	memberClassic  int8 = 0
 	memberConsumer int8 = 1

@@ -2,9 +2,8 @@ package broker
 
 // ListConfigResources: served versions 0-1 (KIP-1142).
 //
-// v0 client metrics; v1 the types asked for: 2 topics, 4 brokers, 8 broker loggers, 16
-// client metrics, 32 groups, 64 cluster mirrors; none = all of Kafka's. Of groups and
-// client metrics those are listed that have a config.
+// v0 lists client metrics subscriptions. v1 takes resource types, and an empty list selects all
+// types except cluster mirrors (64). Groups are listed only if they have a dynamic config.
 
 import (
 	"context"

@@ -2,9 +2,8 @@ package broker
 
 // DescribeTopicPartitions: served version 0 (KIP-966).
 //
-// Topics come in order of name, partitions in order of number, at most
-// ResponsePartitionLimit (and 2000) of them; NextCursor says where to go on. No
-// topic named = all that the client may see. Eligible leader replicas: none.
+// Results are sorted by topic and partition, and paginated with NextCursor. An empty topic list
+// selects all topics that the client may describe. Eligible leader replicas are always empty.
 
 import (
 	"context"
@@ -52,8 +51,8 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 	return answer(resp)
 }
 
-// namesToDescribe is the topics from the cursor on, and the first partition
-// wanted of the first of them.
+// namesToDescribe returns the sorted topic names from the cursor onward, and the partition at
+// which the first topic resumes.
 func (s *Server) namesToDescribe(r *request, req *kmsg.DescribeTopicPartitionsRequest) (names []string, from int32) {
 	for _, t := range req.Topics {
 		names = append(names, t.Topic)
@@ -77,8 +76,8 @@ func (s *Server) namesToDescribe(r *request, req *kmsg.DescribeTopicPartitionsRe
 	return names[at:], from
 }
 
-// describeTopic describes at most limit partitions of a topic; next is the first
-// one left out, -1 for none.
+// describeTopic describes at most limit partitions. next is the first partition that did not fit,
+// or -1.
 func (s *Server) describeTopic(r *request, name string, from int32, limit int) (out kmsg.DescribeTopicPartitionsResponseTopic, next int32) {
 	out = kmsg.NewDescribeTopicPartitionsResponseTopic()
 	out.Topic, out.AuthorizedOperations, next = &name, noOperations, -1

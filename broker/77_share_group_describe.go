@@ -2,8 +2,8 @@ package broker
 
 // ShareGroupDescribe: served version 1 (KIP-932).
 //
-// Nobody consumes by share groups here, so a group has no members: it is what
-// administrators and mirrors have made. A group of another kind is GROUP_ID_NOT_FOUND.
+// Kagami stores share group offsets but does not support share consumers, so groups never have
+// members. Other group types return GROUP_ID_NOT_FOUND.
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// shareAssignor is the name of Kafka's only assignor of share groups.
+// shareAssignor is Kafka's only share group assignor.
 const shareAssignor = "simple"
 
 func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply {

@@ -2,8 +2,8 @@ package broker
 
 // DescribeShareGroupOffsets: served versions 0-1 (KIP-932).
 //
-// Null topics are all that the group has a state of. A partition without a state has
-// start offset -1, and so has every one of a topic or group that isn't there. v1 tells the lag, which is -1 here: nobody consumes by share groups.
+// A null topic list selects all of the group's topics. Unknown groups, topics and partitions
+// return start offset -1. The lag (v1) is always -1, because share consumers are not supported.
 
 import (
 	"context"

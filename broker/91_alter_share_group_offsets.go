@@ -2,8 +2,8 @@ package broker
 
 // AlterShareGroupOffsets: served version 0 (KIP-932).
 //
-// A group that isn't there is made. An answer means that the offsets are stored. They
-// aren't compared with the log, as in Kafka.
+// The group is created if necessary. The response is sent once the offsets are stored. As in
+// Kafka, they are not validated against the log.
 
 import (
 	"context"

@@ -2,8 +2,8 @@ package broker
 
 // DeleteShareGroupOffsets: served version 0 (KIP-932).
 //
-// By topic, all partitions of it. A topic that the group has no state of is refused
-// alone, with UNKNOWN_TOPIC_OR_PARTITION.
+// It deletes the offsets of entire topics. A topic without offsets in the group returns
+// UNKNOWN_TOPIC_OR_PARTITION.
 
 import (
 	"context"
@@ -44,7 +44,7 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 			if id := img.Topic(t.Topic).ID; had[id] {
 				rt.TopicID = id
 			} else {
-				refused = fmt.Errorf("%w: group %s has no offsets of topic %s", messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
+				refused = fmt.Errorf("%w: group %s has no offsets for topic %s", messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
 			}
 		}
 		rt.ErrorCode, rt.ErrorMessage = r.code(refused), errorText(refused)

@@ -15,8 +15,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestC27TopicNames: names that other stores fold together stay apart, illegal
-// ones are refused with 17.
+// Names that differ only in case or punctuation must remain distinct topics.
 func TestC27TopicNames(t *testing.T) {
 	w := newWorld(t)
 	adm := kadm.NewClient(w.client())
@@ -33,7 +32,7 @@ func TestC27TopicNames(t *testing.T) {
 	}
 	_, err = adm.DeleteTopics(t.Context(), "a.b")
 	require.NoError(t, err)
-	list, err = kadm.NewClient(w.client()).ListTopics(t.Context()) // a client keeps what it has asked for a while
+	list, err = kadm.NewClient(w.client()).ListTopics(t.Context()) // a new client, because kgo caches metadata
 	require.NoError(t, err)
 	require.ElementsMatch(t, names[1:], list.Names())
 }
@@ -76,7 +75,7 @@ func TestCreateAndDeleteTopics(t *testing.T) {
 	for _, rt := range resp.Topics {
 		codes = append(codes, rt.ErrorCode)
 	}
-	require.Equal(t, []int16{0, 42, 3, 100, 3, 17, 42}, codes, "who may describe a topic that isn't there is told so")
+	require.Equal(t, []int16{0, 42, 3, 100, 3, 17, 42}, codes, "with DESCRIBE, a missing topic is reported as unknown")
 	require.Equal(t, "new", *resp.Topics[0].Topic)
 	require.Nil(t, w.Image().Topic("new"))
 }
@@ -99,8 +98,8 @@ func TestMetadata(t *testing.T) {
 	require.Equal(t, "cluster-of-tests-00000", *resp.ClusterID)
 	require.Equal(t, int32(1), resp.ControllerID)
 	require.Len(t, resp.Brokers, 2, "node 4 doesn't have this listener")
-	require.Equal(t, "::1", resp.Brokers[1].Host, "C46: no brackets")
-	require.Len(t, resp.Topics, 2, "what can't be described isn't listed")
+	require.Equal(t, "::1", resp.Brokers[1].Host, "IPv6 hosts have no brackets")
+	require.Len(t, resp.Topics, 2, "unauthorized topics are omitted")
 	require.True(t, resp.Topics[0].IsInternal)
 	got := resp.Topics[1]
 	require.Equal(t, topic.ID, messages.TopicID(got.TopicID))
@@ -126,7 +125,6 @@ func TestMetadata(t *testing.T) {
 	require.Len(t, c.call(none).(*kmsg.MetadataResponse).Topics, 2, "v0: empty means all")
 }
 
-// TestDeadNodesAreNotShown: clients are never sent to a node that doesn't answer.
 func TestDeadNodesAreNotShown(t *testing.T) {
 	w := newWorld(t, func(_ *world, c *Config) { c.Live = func(id messages.NodeID) bool { return id != 3 } })
 	topic := w.topic("t", 2, nil)
@@ -236,16 +234,16 @@ func TestDescribeConfigs(t *testing.T) {
 	require.Equal(t, "m.stopped", *got["mirror.name"].Value)
 	require.True(t, got["mirror.name"].ReadOnly, "OP-11")
 	require.Equal(t, kmsg.ConfigSourceDynamicTopicConfig, got["max.message.bytes"].Source)
-	require.Equal(t, "7200000", *got["retention.ms"].Value, "the node's hours as ms")
+	require.Equal(t, "7200000", *got["retention.ms"].Value, "log.retention.hours is converted to milliseconds")
 	require.Equal(t, kmsg.ConfigSourceStaticBrokerConfig, got["retention.ms"].Source)
 	require.Len(t, got["retention.ms"].ConfigSynonyms, 2)
-	require.Equal(t, "log.retention.hours=2", got["retention.ms"].ConfigSynonyms[0].Name+"="+*got["retention.ms"].ConfigSynonyms[0].Value, "as it is written")
+	require.Equal(t, "log.retention.hours=2", got["retention.ms"].ConfigSynonyms[0].Name+"="+*got["retention.ms"].ConfigSynonyms[0].Value, "synonyms keep their original unit")
 	require.Equal(t, "log.retention.hours=168", got["retention.ms"].ConfigSynonyms[1].Name+"="+*got["retention.ms"].ConfigSynonyms[1].Value)
 	require.Equal(t, kmsg.ConfigSourceDefaultConfig, got["cleanup.policy"].Source)
 
 	code, got = describeConfigs(c, 2, "u", "mirror.name", "cleanup.policy", "no.such.key")
 	require.Zero(t, code)
-	require.Len(t, got, 1, "in no mirror: nothing to show")
+	require.Len(t, got, 1, "mirror.name is hidden on a regular topic")
 
 	code, got = describeConfigs(c, 64, "m")
 	require.Zero(t, code)
@@ -260,7 +258,7 @@ func TestDescribeConfigs(t *testing.T) {
 	require.Equal(t, kmsg.ConfigSourceDynamicDefaultBrokerConfig, got["mirror.replication.throttled.rate"].Source)
 	code, got = describeConfigs(c, 4, "")
 	require.Zero(t, code)
-	require.Len(t, got, 1, "only what is set for all nodes")
+	require.Len(t, got, 1, "only cluster-wide dynamic configs are listed")
 
 	for _, row := range []struct {
 		kind kmsg.ConfigResourceType
@@ -355,7 +353,7 @@ func TestFindCoordinator(t *testing.T) {
 		return c.call(req).(*kmsg.FindCoordinatorResponse)
 	}
 	require.Equal(t, int16(15), find(7, 3, "m").Coordinators[0].ErrorCode)
-	require.NotNil(t, w.Image().Topic(messages.MirrorStateTopic), "asked for and created")
+	require.NotNil(t, w.Image().Topic(messages.MirrorStateTopic), "the lookup creates the topic")
 	got := find(7, 3, "m").Coordinators[0]
 	require.Equal(t, []int64{0, 1}, []int64{int64(got.ErrorCode), int64(got.NodeID)})
 	require.Equal(t, int16(42), find(6, 3, "m").Coordinators[0].ErrorCode)
@@ -363,10 +361,10 @@ func TestFindCoordinator(t *testing.T) {
 	require.Equal(t, int16(42), find(7, 9, "m").Coordinators[0].ErrorCode)
 	require.Equal(t, int16(42), find(7, 3, "bad/name").Coordinators[0].ErrorCode)
 	require.Equal(t, int16(15), find(6, 0, "group").Coordinators[0].ErrorCode)
-	require.NotNil(t, w.Image().Topic(messages.ConsumerOffsetsTopic), "asked for and created")
+	require.NotNil(t, w.Image().Topic(messages.ConsumerOffsetsTopic), "the lookup creates the topic")
 	require.Equal(t, int32(1), find(6, 0, "group").Coordinators[0].NodeID)
 	require.Equal(t, int32(1), find(0, 0, "group").NodeID)
 	require.Equal(t, int16(15), find(1, 1, "txn").ErrorCode)
-	require.NotNil(t, w.Image().Topic(messages.TransactionStateTopic), "asked for and created")
+	require.NotNil(t, w.Image().Topic(messages.TransactionStateTopic), "the lookup creates the topic")
 	require.Equal(t, int32(1), find(6, 1, "txn").Coordinators[0].NodeID)
 }

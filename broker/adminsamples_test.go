@@ -8,8 +8,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// adminSample is a well-formed request for the keys of quotas, features, folders and
-// replicas; nil for others.
+// adminSample returns a valid request for an admin API, or nil for other keys.
 func adminSample(key int16) kmsg.Request {
 	switch key {
 	case 34:
@@ -67,7 +66,7 @@ func adminSample(key int16) kmsg.Request {
 	}
 }
 
-// adminLocked carries out the commands of those requests; ok is false for others.
+// adminLocked applies quota, feature and replica commands. ok is false for other commands.
 func (w *world) adminLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.AlterClientQuotas:

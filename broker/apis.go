@@ -8,7 +8,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// API keys that code names; the table has all of them.
+// API keys that the connection code treats specially.
 const (
 	keyProduce     int16 = 0
 	keyFetch       int16 = 1
@@ -20,7 +20,7 @@ const (
 	keySASLAuthenticate int16 = 36
 )
 
-// api is one row of the table: a key, the versions served, and who serves it.
+// api describes one supported API: its key, version range and handler.
 type api struct {
 	key      int16
 	name     string
@@ -28,16 +28,16 @@ type api struct {
 	listed   bool // in ApiVersions
 	new      func() kmsg.Request
 	handle   func(*Server, context.Context, *request) reply
-	// guard checks a body before it is decoded, where the decoder would take
-	// memory on the client's word. nil for none.
+	// guard, if set, validates a body before decoding, so that a forged length cannot cause a huge
+	// allocation.
 	guard func(body []byte, version int16) error
 }
 
-// apis is the table of everything that this server answers, in order of the
-// keys. A key that isn't here costs the connection.
+// apis returns every supported API in key order. A request for any other key closes the
+// connection.
 func apis() []api { return append(dataAPIs(), otherAPIs()...) }
 
-// dataAPIs are the keys below 29: those of producers, consumers and topics.
+// dataAPIs returns keys 0 to 28, which cover producers, consumers and topics.
 func dataAPIs() []api {
 	return []api{
 		{0, "Produce", 0, 13, true, func() kmsg.Request { return kmsg.NewPtrProduceRequest() }, (*Server).handleProduce, guardProduce},
@@ -68,7 +68,7 @@ func dataAPIs() []api {
 	}
 }
 
-// otherAPIs are the rest, the KIP's among them.
+// otherAPIs returns the remaining Kafka APIs and the mirror APIs.
 func otherAPIs() []api {
 	return []api{
 		{29, "DescribeAcls", 1, 3, true, func() kmsg.Request { return kmsg.NewPtrDescribeACLsRequest() }, (*Server).handleDescribeACLs, nil},
@@ -128,8 +128,8 @@ func otherAPIs() []api {
 	}
 }
 
-// mirrorAPI is a row for one of the KIP's requests: version 0, always listed
-// (OP-30).
+// mirrorAPI describes a mirror API. These have only version 0 and are advertised even while
+// mirror.version is 0.
 func mirrorAPI(key int16, handle func(*Server, context.Context, *request) reply) api {
 	return api{key, wire.KeyName(key), 0, 0, true, func() kmsg.Request { return wire.RequestForKey(key) }, handle, nil}
 }

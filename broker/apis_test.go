@@ -13,7 +13,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// oneBatch is a producer's batch.
+// oneBatch returns a batch as a non-idempotent producer would send it.
 func oneBatch(values ...string) []byte {
 	var records []batch.Record
 	for _, v := range values {
@@ -29,7 +29,7 @@ func produceRequest(version, acks int16, t string, id messages.TopicID, partitio
 	return req
 }
 
-// sample is a well-formed request for each key of the table.
+// sample returns a valid request for any supported API. n makes resource names unique.
 func sample(w *world, key, version int16, n int) kmsg.Request {
 	topic := w.Image().Topic("t")
 	name := fmt.Sprintf("new-%d", n)
@@ -165,8 +165,7 @@ func mirrorSample(key int16) kmsg.Request {
 	return req
 }
 
-// TestC43EveryAdvertisedVersion sends every key in every version of its range,
-// on one connection: none may be answered by hanging up.
+// All requests share one connection, so the test fails if any of them closes it.
 func TestC43EveryAdvertisedVersion(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -209,8 +208,7 @@ func TestC43TableIsWhatIsAdvertised(t *testing.T) {
 	}
 }
 
-// TestC43TooNewAPIVersions: error 35 in the layout of v0, on a connection that
-// lives on.
+// The server must return UNSUPPORTED_VERSION in the v0 format and keep the connection open.
 func TestC43TooNewAPIVersions(t *testing.T) {
 	w := newWorld(t)
 	c := w.dial()

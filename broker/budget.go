@@ -12,20 +12,20 @@ import (
 	"kagami/messages/wire"
 )
 
-// errOverloaded ends a connection for whose bytes there was no room.
-var errOverloaded = errors.New("too many bytes of requests or answers are held at this moment")
+// errOverloaded closes a connection that could not get memory from a budget.
+var errOverloaded = errors.New("memory limit for queued requests or responses reached")
 
-// budgetWait is how long a connection waits for room before it is closed: then others
-// get what it holds.
+// budgetWait is how long a connection waits for memory. It is then closed, which frees its own
+// memory for others.
 const budgetWait = 5 * time.Second
 
-// budget bounds the bytes that all connections hold together of one kind. What is
-// smaller than budgetSmall isn't counted: the number of connections bounds it.
+// memoryBudget limits the buffer memory that all connections hold together. Buffers up to
+// budgetSmall are exempt, because the connection limit already bounds them.
 type budget struct {
 	what string
-	sem  *semaphore.Weighted // nil: no bound
+	sem  *semaphore.Weighted // nil means unlimited
 	most int64
-	// waiting connections; somebody who doesn't use what it holds makes room for them.
+	// waiting counts blocked connections. While it is positive, slow senders are disconnected.
 	waiting atomic.Int32
 }
 
@@ -39,8 +39,8 @@ func newBudget(what string, most int64) *budget {
 	return b
 }
 
-// take waits for room for n bytes, at most budgetWait. More than there ever is wants all
-// of it.
+// acquire reserves n bytes, waiting at most budgetWait. A size above the limit reserves the entire
+// budget.
 func (b *budget) take(ctx context.Context, n int) (taken int64, err error) {
 	if b.sem == nil || n <= budgetSmall {
 		return 0, nil
@@ -59,7 +59,8 @@ func (b *budget) take(ctx context.Context, n int) (taken int64, err error) {
 	return taken, nil
 }
 
-// swap takes room for n bytes in place of what is held. On an error that is still held.
+// swap replaces a reservation of held bytes with one of n bytes. On error the old reservation
+// remains.
 func (b *budget) swap(ctx context.Context, held int64, n int) (int64, error) {
 	taken, err := b.take(ctx, n)
 	if err != nil {
@@ -69,17 +70,15 @@ func (b *budget) swap(ctx context.Context, held int64, n int) (int64, error) {
 	return taken, nil
 }
 
-// give returns what take has taken.
 func (b *budget) give(taken int64) {
 	if b.sem != nil && taken > 0 {
 		b.sem.Release(taken)
 	}
 }
 
-// largeAnswer says of which requests the answer grows with what the cluster has. So many
-// of them are handled and encoded at a time as there are slots: an answer is counted when
-// it is encoded, not before. Only requests that are answered from this node's memory: who
-// waits for others must not keep a slot from everybody.
+// hasLargeResponse reports whether an API's response grows with the cluster. The response budget
+// applies only after encoding, so these APIs also have a concurrency limit. APIs that wait for
+// other nodes must not be listed, because they would hold a slot while waiting.
 func largeAnswer(key int16) bool {
 	switch key {
 	case 3, 32, 35, 46, 48, 60, 74, 75, wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog:
@@ -89,10 +88,10 @@ func largeAnswer(key int16) bool {
 	}
 }
 
-// answerSlots per processor.
+// responseSlotsPerCPU limits how many large responses are built concurrently.
 const answerSlots = 4
 
-// slot waits for one, where the request needs one, and returns how to give it back.
+// acquireResponseSlot waits for a slot if the API needs one. release is idempotent.
 func (s *Server) slot(ctx context.Context, key int16) (release func(), err error) {
 	if !largeAnswer(key) {
 		return func() {}, nil

@@ -20,7 +20,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// offsetsOf polls until n records are there and returns their offsets.
+// offsetsOf consumes at least n records and returns their offsets.
 func offsetsOf(t *testing.T, cl *kgo.Client, n int) []int64 {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -35,10 +35,6 @@ func offsetsOf(t *testing.T, cl *kgo.Client, n int) []int64 {
 	return out
 }
 
-// TestC04ClientsAfterFailover: a mirrored log that ended inside a transaction,
-// closed by ABORT and MIRROR_PID_RESET. Committed readers get 1, 2 and 8,
-// uncommitted ones the data of aborted transactions too; nobody sees control
-// records.
 func TestC04ClientsAfterFailover(t *testing.T) {
 	w := newWorld(t, onDisk)
 	w.topic("t", 1, nil)
@@ -77,8 +73,8 @@ func TestC04ClientsAfterFailover(t *testing.T) {
 	}
 }
 
-// TestC16ClientsWithSourceEpochs: consumers that hold a position with the
-// source's epoch read on, while our leader epoch is higher and grows.
+// A consumer whose position has a source epoch must keep reading while the local leader epoch is
+// higher and increases.
 func TestC16ClientsWithSourceEpochs(t *testing.T) {
 	w := newWorld(t, onDisk)
 	topic := w.topic("t", 1, nil)
@@ -104,8 +100,7 @@ func TestC16ClientsWithSourceEpochs(t *testing.T) {
 	require.True(t, strings.HasPrefix(kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "40", "-e", "-q", "-f", "%o "), "40 41 "))
 }
 
-// TestConcurrentClients: two idempotent producers and three consumers at once,
-// on segments; every consumer gets every record once and in order.
+// With concurrent idempotent producers, every consumer must receive each record once and in order.
 func TestConcurrentClients(t *testing.T) {
 	const partitions, perProducer, producers, consumers = 4, 3000, 2, 3
 	w := newWorld(t, onDisk)
@@ -140,8 +135,8 @@ func TestConcurrentClients(t *testing.T) {
 	require.NoError(t, g.Wait())
 }
 
-// readAll wants n records, offsets without holes per partition, and each
-// producer's values in order.
+// readAll consumes n records and checks that offsets are contiguous and that each producer's
+// values are in order.
 func readAll(ctx context.Context, cl *kgo.Client, n int) error {
 	next, last := map[int32]int64{}, map[string]int{}
 	for got := 0; got < n; {

@@ -10,7 +10,7 @@ import (
 	"kagami/messages"
 )
 
-// Faults of a Config.
+// Errors returned by Config.Validate and by the Server's lifecycle methods.
 var (
 	ErrNoListener    = errors.New("no listener")
 	ErrBadListener   = errors.New("bad listener")
@@ -21,42 +21,41 @@ var (
 	errMissingWiring = errors.New("missing dependency")
 )
 
-// Config of a Server. The zero value of a limit means its default.
+// Config configures a Server. A zero limit selects the default.
 type Config struct {
 	NodeID    messages.NodeID
 	Listeners []Listener
 
-	RequestBytesMax      int           // largest frame, bytes; default 104857600 (socket.request.max.bytes)
-	SmallRequestBytesMax int           // largest frame of a request other than Produce; default 8388608
-	RequestBytesQueued   int           // bytes of requests held on all connections, at least RequestBytesMax; default 268435456 (queued.max.request.bytes), negative = no bound
-	AnswerBytesQueued    int           // bytes of answers held on all connections; default 268435456 (kagami.queued.max.answer.bytes), negative = no bound
+	RequestBytesMax      int           // largest Produce request; default 100 MiB (socket.request.max.bytes)
+	SmallRequestBytesMax int           // largest request of any other API; default 8 MiB
+	RequestBytesQueued   int           // total for buffered requests, at least RequestBytesMax; default 256 MiB, negative for unlimited (queued.max.request.bytes)
+	AnswerBytesQueued    int           // total for buffered responses; default 256 MiB, negative for unlimited (kagami.queued.max.answer.bytes)
 	ConnectionsMax       int           // open connections on all listeners; default 10000
 	ConnectionsPerIPMax  int           // open connections per client address; 0 = no limit
-	IdleTimeout          time.Duration // a connection without a byte read for this long is closed; default 10m (connections.max.idle.ms)
-	FrameTimeout         time.Duration // a client that has begun a request and sends no byte of it for this long is closed; default 60s
-	WriteTimeout         time.Duration // a client that takes no byte for this long is closed; default 60s
-	FetchBytesMax        int           // largest Fetch response, bytes; default 57671680 (fetch.max.bytes)
+	IdleTimeout          time.Duration // closes idle connections; default 10m (connections.max.idle.ms)
+	FrameTimeout         time.Duration // closes connections that stall in the middle of a request; default 60s
+	WriteTimeout         time.Duration // closes connections that stop reading responses; default 60s
+	FetchBytesMax        int           // largest Fetch response; default 55 MiB (fetch.max.bytes)
 	FetchSessionsMax     int           // incremental fetch sessions kept; default 1000 (max.incremental.fetch.session.cache.slots)
-	FetchSessionMinAge   time.Duration // a session younger than this is evicted only for a bigger one; default 2m
-	FetchWaitMax         time.Duration // upper bound of a client's max wait; default 5m
-	QuotaWindow          time.Duration // what a client hasn't used of its quota for this long it may use at once; default 10s
+	FetchSessionMinAge   time.Duration // idle time before a fetch session may be evicted; default 2m
+	FetchWaitMax         time.Duration // cap on a Fetch request's MaxWait; default 5m
+	QuotaWindow          time.Duration // how long unused quota accumulates for bursts; default 10s
 
-	// StaticConfigs are the node's own settings by Kafka's names, from its file:
-	// shown by DescribeConfigs, and the base under dynamic broker configs.
+	// StaticConfigs holds the settings from the node's config file, by Kafka name. Dynamic broker
+	// configs override them.
 	StaticConfigs map[string]string
 
-	// Live tells the nodes that clients may be sent to; nil: all. A client waits for a
-	// dead one's answer until its time-out.
+	// Live reports whether a node is up. Other nodes are hidden from clients, which would
+	// otherwise time out on them. If nil, all nodes are live.
 	Live func(messages.NodeID) bool
-	// InSync looks once who is alive and whole, and says it of replicas; nil: the ISR
-	// is the image's.
+	// InSync takes a snapshot of replica health and returns a function that reports whether a
+	// replica is alive and caught up. If nil, the ISR comes from the metadata image.
 	InSync func() func(messages.NodeID, messages.PartitionKey) bool
 
-	// LogLevel is the level of the node's log, to be read and set as the config of a broker
-	// logger; nil: it can't be.
+	// LogLevel, if set, is exposed to clients as the root broker logger.
 	LogLevel *zap.AtomicLevel
 
-	// LogDir describes the data folder, for DescribeLogDirs; nil: nothing is told of it.
+	// LogDir, if set, supplies the data for DescribeLogDirs.
 	LogDir func() LogDir
 
 	// NoSendfile copies file ranges through memory even on plain TCP.
@@ -90,7 +89,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of c at once.
+// Validate returns all problems in c as one joined error.
 func (c Config) Validate() error {
 	var errs []error
 	if c.NodeID < 0 {

@@ -26,13 +26,14 @@ import (
 const (
 	acceptPause    = 50 * time.Millisecond
 	readBufferSize = 8 << 10
-	// requestsAhead is how many requests of one connection are read while one is
-	// answered: enough to overlap network and disk, little enough to bound memory.
+	// requestsAhead is the number of requests queued per connection while another is handled. One
+	// is enough to overlap network and disk I/O.
 	requestsAhead = 1
 )
 
-// conn is one client connection. run owns it: it starts the reader, answers
-// requests in order, and returns when both are through.
+// conn is a client connection, served by two goroutines:
+//
+//	socket -> reader -> queue -> handler -> socket
 type conn struct {
 	s        *Server
 	listener *listener
@@ -41,20 +42,20 @@ type conn struct {
 	id       int64
 	log      *zap.Logger
 	w        *frameWriter
-	requests int64 // decoded so far; only the answering goroutine counts
+	requests int64 // number of requests decoded; handler goroutine only
 
-	principal string   // who the client is; of the goroutine that answers
-	session   *session // nil on a listener without SASL; of the goroutine that answers
+	principal string   // handler goroutine only
+	session   *session // nil without SASL; handler goroutine only
 
-	waiting *list.Element // among the server's unknown ones, under its mutex
+	waiting *list.Element // entry in Server.unauthenticated; guarded by Server.mu
 
 	queue    chan frame
-	gone     chan struct{} // closed when the client can't be waiting any more
+	gone     chan struct{} // closed when the reader exits
 	goneOnce sync.Once
-	cancel   context.CancelCauseFunc // set by run before the reader starts, under mu
+	cancel   context.CancelCauseFunc // guarded by mu
 	mu       sync.Mutex
 	stopped  bool
-	pending  atomic.Int32 // requests read and not yet answered
+	pending  atomic.Int32 // requests read but not yet completed
 }
 
 func newConn(s *Server, l *listener, nc net.Conn, host string, id int64) *conn {
@@ -73,8 +74,9 @@ func newConn(s *Server, l *listener, nc net.Conn, host string, id int64) *conn {
 	return c
 }
 
-// run serves the connection to its end. The reader may be ahead of the answers
-// by requestsAhead frames; when it ends, what it has read is still answered.
+// run authenticates the client and serves requests until the connection closes. Requests that were
+// already read are handled even after the client disconnects, because acks=0 producers close right
+// after sending.
 func (c *conn) run(ctx context.Context) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	c.mu.Lock()
@@ -101,31 +103,31 @@ func (c *conn) run(ctx context.Context) {
 	if readErr := <-readerDone; err == nil {
 		err = readErr
 	}
-	for f := range c.queue { // read, and not answered any more
+	for f := range c.queue { // free the requests that will not be handled
 		c.s.requests.give(f.held)
 	}
 	c.logEnd(err)
 }
 
-// logEnd writes one line on how the connection ended: a fault of the client is
-// a warning, an ordinary end isn't. Consumers go while they are being answered, at
-// every rebalance and exit: a connection that the other end has torn down is ordinary.
+// logClose logs why the connection closed. Only protocol violations and unexpected errors are
+// warnings. Resets are routine, because consumers disconnect mid-response whenever they rebalance
+// or exit.
 func (c *conn) logEnd(err error) {
 	switch {
 	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameCut), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed):
 		c.log.Debug("connection closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		c.log.Debug("connection closed: idle", zap.Error(err))
+		c.log.Debug("idle connection closed", zap.Error(err))
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, syscall.ECONNRESET):
-		c.log.Debug("connection closed: the client has gone", zap.Error(err))
+		c.log.Debug("connection closed by client", zap.Error(err))
 	case errors.Is(err, errHandshake), errors.Is(err, errAuthentication), errors.Is(err, errNotYet):
-		c.log.Debug("connection closed", zap.Error(err)) // that has been told
+		c.log.Debug("connection closed", zap.Error(err)) // already logged as an authentication failure
 	default:
 		c.s.ends.warn("connection closed", c.who(), zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
 	}
 }
 
-// read puts frames into the queue until the client ends, errs, or quit closes.
+// read queues request frames until reading fails or quit is closed.
 func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) error {
 	defer close(c.queue)
 	defer c.goneOnce.Do(func() { close(c.gone) })
@@ -144,7 +146,7 @@ func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) 
 		case c.isStopped():
 			return ErrServerClosed
 		case errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, errFrameCut) && c.pending.Load() > 0:
-			continue // not idle: the client waits for an answer
+			continue // a client that is waiting for a response is not idle
 		default:
 			return fmt.Errorf("read request: %w", err)
 		}
@@ -158,8 +160,8 @@ func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) 
 	}
 }
 
-// extendRead moves the read deadline: between frames a client may be idle, in a frame it
-// holds memory.
+// extendRead resets the read deadline. The timeout is shorter within a frame, because a partial
+// frame holds memory.
 func (c *conn) extendRead(begun bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -172,23 +174,23 @@ func (c *conn) extendRead(begun bool) {
 	}
 }
 
-// pace watches how the body of one request comes in.
+// stallDetector disconnects clients that send a request body too slowly.
 type pace struct {
 	c        *conn
-	budget   *budget   // what it holds is of
-	since    time.Time // begin of the slice of time that is looked at
-	got      int       // bytes that were there then
-	progress time.Time // when the last byte had come, within a slice
+	budget   *budget
+	since    time.Time // start of the current interval
+	got      int       // bytes received before the current interval
+	progress time.Time // end of the last interval in which data arrived
 }
 
 const (
 	paceSlice = 2 * time.Second
-	// paceLeast is what a request that holds memory must bring in a slice when others wait
-	// for memory.
+	// stallBytesMin is the number of bytes that a request must deliver per interval while other
+	// connections wait for memory.
 	paceLeast = 4 << 10
 )
 
-// check sets the deadline of the next read, and ends a request that stands still.
+// check sets the next read deadline, or returns an error if the request has stalled.
 func (p *pace) check(got int, held int64) error {
 	now := p.c.s.clock.Now()
 	if p.since.IsZero() {
@@ -222,7 +224,7 @@ func (c *conn) isStopped() bool {
 	return c.stopped
 }
 
-// stopReading makes the reader end; requests that were read are still answered.
+// stopReading stops the reader. Requests that were already read are still handled.
 func (c *conn) stopReading() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -230,7 +232,7 @@ func (c *conn) stopReading() {
 	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
 }
 
-// cut ends the connection at once.
+// abort closes the connection and cancels its requests.
 func (c *conn) cut() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -241,8 +243,8 @@ func (c *conn) cut() {
 	_ = c.nc.Close()
 }
 
-// hangUp ends a connection that isn't authenticated, and what it waits for: it counts as one
-// until it has ended. Nothing is said to the client: the end of TLS would wait for it.
+// evict aborts an unauthenticated connection. It closes the TCP socket directly, because sending
+// the TLS close alert could block on the client.
 func (c *conn) hangUp() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -269,7 +271,7 @@ func (c *conn) answerAll(ctx context.Context) error {
 	return nil
 }
 
-// answerOne decodes, handles and answers one frame. An error ends the
+// serveRequest decodes and handles one frame and writes the response. An error closes the
 // connection.
 func (c *conn) answerOne(ctx context.Context, f frame) error {
 	a := c.s.byKey[f.key]
@@ -280,7 +282,7 @@ func (c *conn) answerOne(ctx context.Context, f frame) error {
 		if f.key == keyAPIVersions {
 			return c.w.writeResponse(tooNewAPIVersions(), f.correlation, false)
 		}
-		return fmt.Errorf("%w: %s version %d, served are %d to %d", errAPIVersion, a.name, f.version, a.min, a.max)
+		return fmt.Errorf("%w: %s version %d, supported versions are %d to %d", errAPIVersion, a.name, f.version, a.min, a.max)
 	}
 	began := c.s.clock.Now()
 	if c.session.over(f.key, began) {
@@ -313,8 +315,8 @@ func (c *conn) answerOne(ctx context.Context, f frame) error {
 	return nil
 }
 
-// reply writes the answer, with what the client has to wait for. encoded is called when
-// the answer is encoded and there is room for it.
+// reply writes the response with its throttle time. It calls encoded once the response is encoded
+// and has been charged to the memory budget.
 func (c *conn) reply(ctx context.Context, a *api, f frame, rep reply, throttle time.Duration, encoded func()) error {
 	ms := int32((throttle + time.Millisecond - 1) / time.Millisecond)
 	switch {
@@ -339,8 +341,7 @@ func (c *conn) reply(ctx context.Context, a *api, f frame, rep reply, throttle t
 	return c.w.write(buf)
 }
 
-// mute takes no request of this connection for a while: what the client sends meanwhile
-// stays in its socket, but for one frame.
+// mute pauses request handling on this connection for d.
 func (c *conn) mute(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
@@ -356,18 +357,20 @@ func (c *conn) mute(ctx context.Context, d time.Duration) {
 	}
 }
 
-// decodeBytesMax bounds the big requests that are decoded, and handled, at a time: a count in
-// a hostile frame can cost some 100 bytes of memory per byte of the frame, and its answer as much.
+// decodeBytesMax limits the total size of large requests that are in progress. Decoding a
+// malicious frame can allocate about 100 times its size, and so can its response. Requests up to
+// decodeBytesSmall are exempt.
 const (
 	decodeBytesMax   = 8 << 20
 	decodeBytesSmall = 64 << 10
 )
 
-// waits reports whether handling a request of a key waits for other clients: those would wait for it
-// in turn.
+// waitsForOtherClients reports whether an API blocks until another client acts. Such a request
+// must not hold the decode semaphore, which that client may need.
 func waits(key int16) bool { return key == keyFetch || key == keyJoinGroup || key == keySyncGroup }
 
-// decode makes the request. done is to be called, and may be so twice, when nobody has it any more.
+// decode parses a frame. The caller must call done, which is idempotent, when it no longer needs
+// the request.
 func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done func(), err error) {
 	done = func() {}
 	if n := int64(min(len(f.body), decodeBytesMax)); n > decodeBytesSmall && a.guard == nil {
@@ -409,8 +412,8 @@ func (c *conn) decodeBody(a *api, f frame) (*request, error) {
 	}, nil
 }
 
-// requestID is unique in the cluster's life: node, start of the server,
-// connection, request.
+// requestID returns a cluster-wide unique ID made of the node ID, server start time, connection
+// number and request number.
 func (c *conn) requestID() string {
 	c.requests++
 	return fmt.Sprintf("%d-%s-%d-%d", c.s.cfg.NodeID, strconv.FormatInt(c.s.started, 36), c.id, c.requests)
@@ -419,7 +422,7 @@ func (c *conn) requestID() string {
 // anonymous is the principal of a client that didn't authenticate.
 const anonymous = "User:ANONYMOUS"
 
-// handle runs the handler. A panic costs this connection, not the process.
+// handle runs the API handler. A panic closes only this connection.
 func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 	defer func() {
 		if p := recover(); p != nil {

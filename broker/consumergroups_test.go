@@ -10,8 +10,8 @@ import (
 	"kagami/messages"
 )
 
-// TestConsumerGroupRequests: what the server itself decides of ConsumerGroupHeartbeat,
-// ConsumerGroupDescribe and commits to groups of either kind.
+// TestConsumerGroupRequests covers the validation and error mapping that the broker adds on top of
+// the group coordinator.
 func TestConsumerGroupRequests(t *testing.T) {
 	w := newWorld(t)
 	w.groups.image = w.Image
@@ -35,7 +35,7 @@ func TestConsumerGroupRequests(t *testing.T) {
 	}
 	given := beat(0, func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.MemberID, r.Group = "", "other" })
 	require.Zero(t, given.ErrorCode)
-	require.NotEmpty(t, *given.MemberID, "in version 0 it is given one")
+	require.NotEmpty(t, *given.MemberID, "in v0 the coordinator assigns the member ID")
 
 	joined := beat(1, nil)
 	require.Zero(t, joined.ErrorCode)

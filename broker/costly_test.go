@@ -13,9 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// TestSmallRequestsCostLittle: requests of some megabytes, most of which need no right, that name the same
-// or a filter a million times, or a pattern that is a program. Without their bounds each takes minutes
-// or gigabytes, which the time-out of the connection and of the test show.
+// These requests repeat a name a million times or carry a huge regular expression. Without limits,
+// each would take minutes or gigabytes and hit the connection's deadline.
 func TestSmallRequestsCostLittle(t *testing.T) {
 	w := newWorld(t)
 	for i := range 200 {
@@ -55,8 +54,7 @@ func TestSmallRequestsCostLittle(t *testing.T) {
 	}
 }
 
-// TestBigRequestsTakeTurns: what a big request was decoded to is there until it is handled, and counts
-// until then; one that waits for others doesn't.
+// A large request must hold the decode semaphore until its handler returns.
 func TestBigRequestsTakeTurns(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -79,8 +77,8 @@ func TestBigRequestsTakeTurns(t *testing.T) {
 	c := w.dial()
 	correlation := c.send(big)
 	<-asked
-	require.False(t, w.srv.decoding.TryAcquire(decodeBytesMax/2), "the first has most of it")
-	w.dial().metadata() // small ones don't count
+	require.False(t, w.srv.decoding.TryAcquire(decodeBytesMax/2), "the blocked request holds most of the semaphore")
+	w.dial().metadata() // small requests are exempt
 	close(goOn)
 	c.receive(big, correlation)
 	require.Eventually(t, func() bool {

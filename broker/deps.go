@@ -12,102 +12,98 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// Deps is all that the server needs from the rest of the node. Every field must
-// be set, except Authorizer (nil allows everything). All methods may be called
-// by many goroutines at once. Errors wrap a sentinel of package messages or
-// persistence, which errorCode turns into a Kafka code; any other error is told
-// to the client as UNKNOWN_SERVER_ERROR and logged.
+// Deps holds the server's interfaces to the rest of the node. All fields are required except
+// Authorizer, where nil allows everything. Implementations must be safe for concurrent use.
+//
+// Errors should wrap a sentinel from package messages or persistence. Any other error is logged
+// and returned to the client as UNKNOWN_SERVER_ERROR.
 type Deps struct {
-	Partitions Partitions
-	Images     Images
-	Controller Controller
-	Mirrors    Mirrors
-	Planner    Planner
-	History    History
-	Quarantine Quarantine
-	Bus        Bus
-	Groups     Groups
-	Shares     Shares
-	// Transactions are the transaction coordinators.
+	Partitions   Partitions
+	Images       Images
+	Controller   Controller
+	Mirrors      Mirrors
+	Planner      Planner
+	History      History
+	Quarantine   Quarantine
+	Bus          Bus
+	Groups       Groups
+	Shares       Shares
 	Transactions Transactions
 	Authorizer   Authorizer
 }
 
-// Partition is the leader's replica of one partition. cluster.Replica is one.
+// Partition is the leader replica of a partition.
 type Partition interface {
-	// Log is for reading only; whoever writes goes through the methods below.
+	// Log returns the log for reading. Writes must use the methods below.
 	Log() persistence.Log
 	State() persistence.ReplicaState
-	// AppendClient stores a producer's batches, already checked by the server,
-	// and returns the offsets it gave them. It may change the batches in place.
-	// *persistence.DuplicateError is a success at the offsets it carries.
+	// AppendClient appends a producer's validated batches, which it may modify in place, and
+	// returns their offsets. A *persistence.DuplicateError means that they were already stored at
+	// the offsets it carries.
 	AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error)
-	// GuardTxn is asked before a producer's coordinator is, and goes with the append as
-	// ClientAppend.Txn; nil: the transaction is open in the partition already. It must be
-	// released by ReleaseTxn.
+	// GuardTxn returns a verification guard (KIP-890), or nil if the transaction is already open
+	// in this partition. Take the guard before contacting the coordinator, pass it as
+	// ClientAppend.Txn, and free it with ReleaseTxn.
 	GuardTxn(p txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard
 	ReleaseTxn(id int64, guard *persistence.TxnGuard)
-	// HoldsTxn reports whether the transaction is open in the partition, or the guard
-	// still stands.
+	// HoldsTxn reports whether the transaction is open in this partition or the guard is still
+	// valid.
 	HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool
-	// RaiseLogStart is DeleteRecords: durable before it returns.
+	// RaiseLogStart durably advances the log start offset.
 	RaiseLogStart(ctx context.Context, offset int64) error
-	// Watch calls f, which doesn't block, after high watermark, log start, leader
-	// epoch, mode or write gate changed, until cancel is called.
+	// Watch calls f whenever the high watermark, log start offset, leader epoch, mode or read-only
+	// flag changes, until cancel is called. f must not block.
 	Watch(f func()) (cancel func())
 }
 
 // Partitions finds the partitions that this node leads.
 type Partitions interface {
-	// Partition wraps ErrNotLeader where this node has no replica that leads, and
-	// ErrUnknownTopicOrPartition where there is no such partition at all. The topic
-	// id, when not zero, must be that of the replica: else ErrUnknownTopicID.
+	// Partition returns the leader replica. Its error wraps ErrNotLeader,
+	// ErrUnknownTopicOrPartition or, if a non-zero id does not match, ErrUnknownTopicID.
 	Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error)
 }
 
-// Images gives the newest metadata image that this node has applied.
+// Images provides the latest metadata image that this node has applied.
 type Images interface {
 	Image() *metadata.Image
-	// WaitFor returns when the image's offset is at least offset and this node has
-	// acted on it (opened the logs of new partitions), so that a client that
-	// created a topic can use it at once.
+	// WaitFor blocks until this node has applied the metadata log up to offset, including opening
+	// the logs of new partitions.
 	WaitFor(ctx context.Context, offset int64) error
 }
 
-// Controller changes metadata, wherever the controller runs.
+// Controller submits metadata changes to the active controller, which may be on another node.
 type Controller interface {
 	Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
 }
 
-// Mirrors answers for mirror partitions: those that this node leads (Describe,
-// State), or all of a mirror by asking around (the checks and Recover).
+// Mirrors gives access to mirror partitions. Describe and State cover only partitions that this
+// node leads. The checks and Recover contact other nodes.
 type Mirrors interface {
 	// Describe lists the partitions of a mirror that this node leads, in any order.
 	// It doesn't block on the network.
 	Describe(ctx context.Context, mirror string) ([]MirrorPartition, error)
-	// State is what this node knows about a partition it leads, StateUnknown if
-	// nothing: only for texts shown to people.
+	// State returns the state of a partition that this node leads, or StateUnknown if it has not
+	// been loaded.
 	State(tp messages.TopicPartition) messages.State
 	// FinalOffsetSync makes a last, time-limited attempt to copy group offsets before a
 	// stop. It returns their freshness for the topics where that is known.
 	FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync
 	// Conflicts lists source topics that discovery skipped because their names are taken.
 	Conflicts(mirror string) []string
-	// CheckStart decides whether each topic of the command may start, in order.
+	// CheckStart reports, for each topic of cmd in order, whether it may start.
 	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
-	// CheckDelete is workflows.md "Delete" step 1: nil when every partition of
-	// every topic of the mirror is STOPPED, else wraps ErrInvalidMirrorStates, or
-	// the coordinator's refusal. It returns the last mirror epochs by topic.
+	// CheckDelete returns the last mirror epochs by topic if all of the mirror's partitions are
+	// STOPPED. Otherwise its error wraps ErrInvalidMirrorStates or the coordinator's error.
 	CheckDelete(ctx context.Context, mirror string) (map[string]messages.Epochs, error)
-	// Recover is workflows.md "Recover" for topics whose membership has been
-	// checked. One item per topic in order.
+	// Recover retries the FAILED partitions of the topics and returns one item per topic, in
+	// order. The caller checks that the topics belong to the mirror.
 	Recover(ctx context.Context, request messages.RecoverMirrorTopics) []messages.Item
 }
 
-// Planner says what a start would do, and does nothing.
+// Planner performs dry runs of StartMirrorTopics.
 type Planner interface {
-	// PlanStart plans for the topics that a start with these patterns would name.
-	// Partitions that another node leads are left out. An error is for all.
+	// PlanStart returns a plan for each partition that matches the patterns, except those that
+	// another node leads.
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
 }
 
@@ -118,7 +114,7 @@ type Quarantine interface {
 	Drop(topic, id, principal string) error
 }
 
-// History reads the metadata log. *metadata.Store is one.
+// History reads the metadata log. *metadata.Store implements it.
 type History interface {
 	ReadPage(req metadata.PageRequest) (metadata.Page, error)
 }
@@ -133,9 +129,9 @@ type MirrorPartition struct {
 	Lag               int64
 	LeaderEpoch       int32 // -1 if unknown
 	OpenTransactions  int32 // -1 if unknown
-	LogEnd            int64 // in every state; -1 if unknown
-	// SeenSourceOffset is the source's high watermark when it last answered, in every
-	// state, SeenSourceAge how long ago that was; -1 if it never did.
+	LogEnd            int64 // set in every state; -1 if unknown
+	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
+	// its age. Both are set in every state, and are -1 if the source has never responded.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
 	SeenLag          int64
@@ -144,34 +140,31 @@ type MirrorPartition struct {
 	State            messages.PartitionState
 }
 
-// Bus carries the KIP's internal requests as the KIP's own bytes: a request
-// body of version 0 without header goes in, a response body comes back.
+// Bus forwards KIP-1279's inter-broker requests to a mirror's coordinator. Requests and responses
+// are encoded v0 bodies without headers.
 type Bus interface {
-	// ReadMirrorStates and WriteMirrorStates ask the coordinator of a mirror; the
-	// error wraps ErrCoordinatorNotAvailable while __mirror_state doesn't exist.
+	// Both methods return ErrCoordinatorNotAvailable until __mirror_state exists.
 	ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
 	WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
 }
 
-// Groups are the coordinators of consumer groups on this node. *actors.Groups is one.
+// Groups gives access to the group coordinators on this node.
 type Groups interface {
-	// Ask hands a request to its group's coordinator and waits for the answer, of the
-	// type that goes with the request, as long as a rebalance takes, or until ctx ends
-	// or gone is closed. A refusal is an answer: its error wraps ErrNotCoordinator
-	// where another node coordinates the group.
+	// Ask sends req to the group's coordinator and waits for the matching response type, which can
+	// take a full rebalance. It gives up when ctx ends or gone is closed. Errors such as
+	// ErrNotCoordinator are returned inside the response.
 	Ask(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Answer
-	// List is the groups that this node coordinates, in no order.
+	// List returns the groups that this node coordinates, in any order.
 	List(ctx context.Context) ([]groups.Listed, error)
 }
 
-// Shares are the share groups that this node coordinates; their states may be
-// anywhere. Errors wrap ErrNotCoordinator where another node coordinates the group, and
-// ErrUnknownGroup where there is no share group of that name. *actors.ShareGroups is one.
+// Shares gives access to the share groups that this node coordinates. Their partition states may
+// be stored on other nodes. Errors wrap ErrNotCoordinator or ErrUnknownGroup.
 type Shares interface {
 	Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error)
-	// Alter begins states anew; a group that isn't there is made.
+	// Alter resets the start offsets of partitions, creating the group if necessary.
 	Alter(ctx context.Context, group string, set []groups.ShareSet) error
-	// Forget removes states of topics, and reports of which the group had some.
+	// Forget deletes the group's state for the topics and reports which of them had any.
 	Forget(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error)
 	Delete(ctx context.Context, group string) error
 }
@@ -179,7 +172,7 @@ type Shares interface {
 // Operation is an ACL operation.
 type Operation = messages.ACLOperation
 
-// The operations that requests ask for.
+// ACL operations that handlers check.
 const (
 	OpRead            = messages.ACLRead
 	OpWrite           = messages.ACLWrite
@@ -196,7 +189,7 @@ const (
 // ResourceKind is an ACL resource type.
 type ResourceKind = messages.ACLResourceType
 
-// The resources that requests name.
+// ACL resource types that handlers check.
 const (
 	KindTopic         = messages.ACLTopic
 	KindGroup         = messages.ACLGroup
@@ -208,15 +201,15 @@ const (
 // ClusterResourceName is the name of the only resource of KindCluster.
 const ClusterResourceName = messages.ACLClusterName
 
-// Authorizer decides who may do what. Every handler asks it.
+// Authorizer decides whether a client may perform an operation.
 type Authorizer interface {
-	// Allowed must be quick: it is asked per topic of every request.
+	// Allowed must be fast, because it is called for every topic of every request.
 	Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool
-	// AllowedAny says whether there can be a resource of the kind that it is allowed on.
+	// AllowedAny reports whether op is allowed on at least one resource of the type.
 	AllowedAny(who messages.Requester, op Operation, on ResourceKind) bool
 }
 
-// AllowAll is the Authorizer that never refuses.
+// AllowAll is an Authorizer that allows everything.
 type AllowAll struct{}
 
 // Allowed is always true.

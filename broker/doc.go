@@ -1,16 +1,23 @@
-// Package broker is Kagami's Kafka server: listeners, framing, limits, and one
-// file per API key (NN_name.go).
+// Package broker is Kagami's Kafka protocol server. [Server] owns the listeners, connections and
+// fetch sessions. It stores no data and reaches partitions, metadata and coordinators through the
+// interfaces in [Deps].
 //
-// Its two main types are [Server], which owns listeners, connections and fetch
-// sessions, and [Deps], the small interfaces through which it reaches
-// everything else. The table of all keys and versions is in apis.go: what isn't
-// in it is not served and not advertised.
+// Each API has a file NN_name.go, where NN is its key. The file's header states the supported
+// versions and any differences from Kafka. Keys from 2094 are the mirror APIs of KIP-1279, and
+// keys from 2190 serve Kagami's own tools.
 //
-// A connection has two goroutines: one reads frames, one answers them in the
-// order they came in. Both end with the connection, and Close waits for them. A
-// frame that is too big, cut off, or of an unknown key or version costs its own
-// connection and a log line, never the process.
+// To follow a request, read these files in order:
 //
-// The package owns no data: partitions, metadata and mirror states belong to
-// others. Kafka error codes are made in one place, errorCode.
+//	server.go           accepts connections and limits their number
+//	authentication.go   TLS and SASL
+//	conn.go, frame.go   reads, decodes and dispatches requests in order
+//	apis.go             the table of keys, versions and handlers
+//	errors.go           maps Go errors to Kafka error codes
+//	throttle.go         applies client quotas
+//	response_writer.go  writes responses, with sendfile for records
+//
+// An invalid request or a panic in a handler closes only that connection.
+//
+// When writing a handler, note that kmsg encodes a nil slice in a nullable field as null, on which
+// some clients fail. Use an empty slice wherever Kafka does.
 package broker

@@ -13,14 +13,13 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// errCode is an error that already is a Kafka code, for refusals that only the
-// protocol knows. text may be empty: then Kafka's own description is told.
+// codeError carries a Kafka error code directly, for protocol errors that have no sentinel.
 type errCode struct {
 	code int16
 	text string
 }
 
-// Error is the text, or the code's description.
+// Error returns the message, or Kafka's description of the code if there is none.
 func (e *errCode) Error() string {
 	if e.text != "" {
 		return e.text
@@ -33,8 +32,8 @@ func (e *errCode) Error() string {
 
 func refuse(k *kerr.Error, text string) error { return &errCode{code: k.Code, text: text} }
 
-// readOnlyPrefix starts the text of ErrReadOnlyTopic as ordinary clients are told
-// it (OP-23), under a code that every client knows.
+// readOnlyPrefix starts the message for ErrReadOnlyTopic. Existing clients do not know KIP-1279's
+// READ_ONLY_TOPIC code, so the error is sent as POLICY_VIOLATION.
 const readOnlyPrefix = "READ_ONLY_TOPIC: "
 
 var codes = []struct {
@@ -68,7 +67,7 @@ var codes = []struct {
 	{messages.ErrTooLarge, kerr.MessageTooLarge.Code},
 	{messages.ErrStorage, kerr.KafkaStorageError.Code},
 	{messages.ErrThrottled, kerr.ThrottlingQuotaExceeded.Code},
-	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // OP-23
+	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // see readOnlyPrefix
 	{messages.ErrInvalidMirrorName, wire.CodeInvalidClusterMirrorName},
 	{messages.ErrMirrorExists, wire.CodeClusterMirrorAlreadyExists},
 	{messages.ErrUnknownMirror, wire.CodeUnknownClusterMirror},
@@ -122,20 +121,19 @@ var codes = []struct {
 	{persistence.ErrUnknownProducer, kerr.UnknownProducerID.Code},
 	{persistence.ErrInvalidTxnState, kerr.InvalidTxnState.Code},
 	{persistence.ErrStorage, kerr.KafkaStorageError.Code},
-	// Damaged data on our own disk is a storage error to clients: CORRUPT_MESSAGE
-	// would blame (and repeat) the request.
+	// Corruption on the local disk is a storage error. CORRUPT_MESSAGE would wrongly blame the
+	// client's request.
 	{persistence.ErrCorrupt, kerr.KafkaStorageError.Code},
-	// A log that was closed under a request belongs to a partition that moved or
-	// was deleted: the client refreshes its metadata and asks the right node.
+	// A log is closed when its partition moves or is deleted. NOT_LEADER_OR_FOLLOWER makes the
+	// client refresh its metadata.
 	{persistence.ErrClosed, kerr.NotLeaderForPartition.Code},
 	{persistence.ErrNotFound, kerr.NotLeaderForPartition.Code},
 	{context.DeadlineExceeded, kerr.RequestTimedOut.Code},
 	{context.Canceled, kerr.RequestTimedOut.Code},
 }
 
-// errorCode is the only place that turns an error into a Kafka code; nil is 0.
-// An error that nothing here knows is UNKNOWN_SERVER_ERROR, and the caller logs
-// it (request.fail does).
+// errorCode maps err to a Kafka error code. Unrecognized errors become UNKNOWN_SERVER_ERROR.
+// Handlers call request.code, which also logs those.
 func errorCode(err error) int16 {
 	if err == nil {
 		return 0
@@ -151,8 +149,8 @@ func errorCode(err error) int16 {
 	return kerr.UnknownServerError.Code
 }
 
-// errorText is the message that goes with errorCode(err), nil without error. An
-// unknown error's own text stays in the log: it may name files of this machine.
+// errorText returns the client-facing message for err, or nil. Unrecognized errors get a generic
+// message, because theirs may contain local file paths.
 func errorText(err error) *string {
 	if err == nil {
 		return nil

@@ -13,18 +13,17 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// fakeGroups is a coordinator of all groups whose log is memory: every write is
-// stored at once.
+// fakeGroups runs the real group state machine and acknowledges every write immediately.
 type fakeGroups struct {
 	mu      sync.Mutex
 	core    *group.Core
 	ticket  group.Ticket
 	waiting map[group.Ticket]chan groups.Answer
-	err     error                  // refuses everything
-	image   func() *metadata.Image // where groups of the consumer protocol are tested, else nil
+	err     error                  // if set, every request fails with it
+	image   func() *metadata.Image // needed only for consumer-protocol groups
 }
 
-// fakeTopics is an image as groups see it.
+// fakeTopics adapts a metadata image for the group state machine.
 type fakeTopics struct{ *metadata.Image }
 
 func (t fakeTopics) Version() int64 { return t.Offset() }
@@ -89,7 +88,7 @@ func (f *fakeGroups) ask(req groups.Request, reply chan groups.Answer) error {
 	f.waiting[f.ticket] = reply
 	now := time.Now().UnixMilli()
 	f.perform(now, f.core.Handle(now, f.ticket, fmt.Sprintf("id-%d", f.ticket), req))
-	if at, ok := f.core.Wake(); ok && at <= now { // without an initial delay the first generation is due at once
+	if at, ok := f.core.Wake(); ok && at <= now { // with no initial rebalance delay, the first generation starts immediately
 		f.perform(now, f.core.Tick(now))
 	}
 	return nil

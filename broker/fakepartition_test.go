@@ -11,15 +11,14 @@ import (
 	"kagami/persistence"
 )
 
-// fakePartition is a Partition over a real log, as cluster.Replica is, whose
-// state and faults tests set as they like.
+// fakePartition implements Partition over a real log, with state and errors that tests control.
 type fakePartition struct {
 	log      persistence.Log
 	mu       sync.Mutex
 	state    persistence.ReplicaState
 	watchers map[int]func()
 	seq      int
-	refuse   error // of the next appends
+	refuse   error // if set, appends fail with it
 }
 
 func newFakePartition(log persistence.Log) *fakePartition {
@@ -62,7 +61,7 @@ func (p *fakePartition) AppendClient(_ context.Context, b []byte, opts persisten
 	return info, err
 }
 
-// mirror appends batches as they are.
+// mirror appends batches with their original offsets and epochs.
 func (p *fakePartition) mirror(tb testing.TB, batches ...[]byte) {
 	tb.Helper()
 	for _, b := range batches {
@@ -119,4 +118,4 @@ func (p *fakePartition) watched() int {
 	return len(p.watchers)
 }
 
-var errFake = errors.New("fake fault")
+var errFake = errors.New("fake error")

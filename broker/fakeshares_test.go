@@ -7,7 +7,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// fakeShares keeps share groups in the fake coordinator; every state begins at 0.
+// fakeShares stores share groups in fakeGroups. Every start offset is 0.
 type fakeShares struct{ w *world }
 
 func (f fakeShares) Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error) {

@@ -12,17 +12,16 @@ import (
 	"kagami/persistence"
 )
 
-// fakeTxns is a coordinator of all transactional ids whose log is memory: every write
-// is stored at once. Markers are written when the test says so, or at once.
+// fakeTxns runs the real transaction state machine and acknowledges every write immediately.
 type fakeTxns struct {
 	w       *world
 	mu      sync.Mutex
 	core    *txn.Core
 	ticket  txn.Ticket
 	answers map[txn.Ticket]txns.Answer
-	hold    bool // markers wait for release
+	hold    bool // delay markers until release is called
 	held    []txn.Marking
-	err     error // refuses everything
+	err     error // if set, every request fails with it
 	joins   []txns.Add
 	next    int64
 }
@@ -112,7 +111,7 @@ func (w *world) writeMarkers(markers []txns.Marker) []error {
 	return errs
 }
 
-// mark ends a producer's transaction.
+// mark appends a commit or abort marker.
 func (p *fakePartition) mark(m txns.Marker) error {
 	b := batch.AbortMarker(m.ID, m.Epoch, m.CoordinatorEpoch, 1)
 	if m.Commit {
@@ -127,7 +126,7 @@ func (p *fakePartition) mark(m txns.Marker) error {
 	return err
 }
 
-// GuardTxn is that of cluster.Replica, without its rules.
+// GuardTxn returns a guard unless the transaction is open. The fake never invalidates guards.
 func (p *fakePartition) GuardTxn(producer txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
 	if e, ok := p.log.Producer(producer.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == producer.Epoch {
 		return nil
@@ -135,8 +134,6 @@ func (p *fakePartition) GuardTxn(producer txns.Producer, v txns.Version, sequenc
 	return &persistence.TxnGuard{Epoch: producer.Epoch, Version: v, LowestSequence: sequence}
 }
 
-// ReleaseTxn counts nothing.
 func (p *fakePartition) ReleaseTxn(int64, *persistence.TxnGuard) {}
 
-// HoldsTxn believes in guards.
 func (p *fakePartition) HoldsTxn(txns.Producer, *persistence.TxnGuard) bool { return true }

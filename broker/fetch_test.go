@@ -44,7 +44,7 @@ func onlyPart(tb testing.TB, resp kmsg.Response) kmsg.FetchResponseTopicPartitio
 	return r.Topics[0].Partitions[0]
 }
 
-// made is a batch as it stands in a log.
+// storedBatch returns a batch with its offset and leader epoch already assigned.
 func made(base int64, epoch int32, values ...string) []byte {
 	props := batch.Plain()
 	props.BaseOffset, props.LeaderEpoch = base, epoch
@@ -63,8 +63,6 @@ func txnBatch(base, pid int64, attributes int16) []byte {
 
 func at(b []byte, base int64) []byte { batch.SetOffsetAndEpoch(b, base, 0); return b }
 
-// TestFetchEncodesAsKmsgDoes compares our encoder, which leaves the records out,
-// with kmsg's for every version.
 func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 	rack := "r1"
 	for v := int16(4); v <= 18; v++ {
@@ -118,7 +116,6 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 	}
 }
 
-// TestC22CommittedReads: aborted list and last stable offset, both levels.
 func TestC22CommittedReads(t *testing.T) {
 	w := newWorld(t, onDisk)
 	w.topic("t", 1, nil)
@@ -164,8 +161,8 @@ func lastOffset(tb testing.TB, b []byte) int64 {
 	return last
 }
 
-// TestC07HolesAndEmptyTail: fetches into holes give the next batch, an empty
-// batch at the end is sent as it is.
+// Compaction leaves offset gaps and empty batches. A fetch inside a gap must return the next
+// batch, even an empty one.
 func TestC07HolesAndEmptyTail(t *testing.T) {
 	w := newWorld(t, onDisk)
 	w.topic("t", 1, nil)
@@ -201,7 +198,6 @@ func setEmpty(b []byte, delta int32) {
 	setDelta(b, delta)
 }
 
-// TestC26FirstBatchAlwaysWhole: limits of 1 KiB and a batch of 3 MB.
 func TestC26FirstBatchAlwaysWhole(t *testing.T) {
 	for _, disk := range []bool{false, true} {
 		t.Run(fmt.Sprintf("disk=%v", disk), func(t *testing.T) {
@@ -275,7 +271,7 @@ func TestFetchRefusals(t *testing.T) {
 	}
 }
 
-// TestFetchDivergingEpoch: what a mirror of us learns about our history.
+// A cluster that mirrors this one relies on the diverging epoch to truncate its copy.
 func TestFetchDivergingEpoch(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -296,13 +292,13 @@ func TestFetchDivergingEpoch(t *testing.T) {
 		last   int32
 		want   kmsg.FetchResponseTopicPartitionDivergingEpoch
 	}{
-		{"C13 epoch between ours", "t", 25, 2, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18}},
+		{"epoch missing from the log", "t", 25, 2, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18}},
 		{"same history", "t", 25, 3, none},
 		{"at the end of an old epoch", "t", 18, 1, none},
 		{"beyond the end of an old epoch", "t", 20, 1, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 1, EndOffset: 18}},
 		{"beyond our end", "t", 35, 3, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 30}},
-		{"epoch above all of ours", "t", 30, 9, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 30}},
-		{"epoch below all of ours", "t", 5, 0, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 0, EndOffset: 0}},
+		{"epoch newer than the log", "t", 30, 9, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 3, EndOffset: 30}},
+		{"epoch older than the log", "t", 5, 0, kmsg.FetchResponseTopicPartitionDivergingEpoch{Epoch: 0, EndOffset: 0}},
 		{"not sent", "t", 5, -1, none},
 		{"no history", "empty", 0, 4, none},
 	} {
@@ -310,7 +306,7 @@ func TestFetchDivergingEpoch(t *testing.T) {
 			req := fetchRequest(12, fetchPart{row.topic, messages.TopicID{}, 0, row.offset})
 			req.Topics[0].Partitions[0].LastFetchedEpoch = row.last
 			if row.want.Epoch >= 0 {
-				req.MaxWaitMillis, req.MinBytes = 30_000, 1 // answered at once all the same
+				req.MaxWaitMillis, req.MinBytes = 30_000, 1 // divergence must end the long poll immediately
 			}
 			got := onlyPart(t, c.call(req))
 			require.Zero(t, got.ErrorCode)
@@ -322,13 +318,12 @@ func TestFetchDivergingEpoch(t *testing.T) {
 	}
 }
 
-// TestC43Zstd: zstd data goes to Fetch v10 and above where the topic says zstd.
 func TestC43Zstd(t *testing.T) {
 	w := newWorld(t)
 	w.topic("z", 1, map[string]string{"compression.type": "zstd"})
 	w.topic("p", 1, nil)
 	b := made(0, 0, "v")
-	b[22] |= 4 // the bytes aren't zstd: nobody may look
+	b[22] |= 4 // mark as zstd without compressing; Fetch must not decode it
 	stampCRC(b)
 	for _, topic := range []string{"z", "p"} {
 		w.part(topic, 0).mirror(t, b)
@@ -349,8 +344,7 @@ func TestC43Zstd(t *testing.T) {
 	}
 }
 
-// TestFetchLongPoll: a fetch at the end waits for the next append, for MaxWait,
-// and no longer than its client.
+// A long poll must end when enough data arrives, MaxWait expires or the client disconnects.
 func TestFetchLongPoll(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -374,7 +368,7 @@ func TestFetchLongPoll(t *testing.T) {
 	req.MaxWaitMillis, req.MinBytes = 60_000, 1000
 	correlation = c.send(req)
 	waitWatched(1)
-	for i := int64(1); i < 20; i++ { // wakes it, but it is not enough until the end
+	for i := int64(1); i < 20; i++ { // each append wakes the fetch, which keeps waiting for MinBytes
 		p.mirror(t, made(i, 0, "a"))
 	}
 	require.GreaterOrEqual(t, len(onlyPart(t, c.receive(req, correlation)).RecordBatches), 1000)
@@ -387,8 +381,7 @@ func TestFetchLongPoll(t *testing.T) {
 	waitWatched(0)
 }
 
-// TestRightTakenAway: a long poll and an open session of a connection that is open give nothing more
-// from the moment in which the right is taken away.
+// Revoking READ must also affect a pending long poll and an existing fetch session.
 func TestRightTakenAway(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)

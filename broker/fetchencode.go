@@ -7,19 +7,18 @@ import (
 	"kagami/persistence"
 )
 
-// fetchReply is a Fetch answer whose records are still in their logs. kmsg
-// can't leave them there, hence an encoder of our own; a test compares it with
-// kmsg's for every version.
+// fetchReply is a Fetch response whose records stay in their segment files until they are sent. It
+// has a custom encoder because kmsg needs the records in memory.
 type fetchReply struct {
 	version   int16
 	sessionID int32
-	throttle  int32          // ms
-	targets   []*fetchTarget // in the answer
+	throttle  int32          // milliseconds
+	targets   []*fetchTarget // partitions included in the response
 	nodes     []hintNode
-	all       []*fetchTarget // all that were read, for release
+	all       []*fetchTarget // every partition that was read and must be released
 }
 
-// hintNode is the address of a node that an answer hints at.
+// hintNode is the address of a hinted leader (KIP-951).
 type hintNode struct {
 	id   messages.NodeID
 	host string
@@ -27,20 +26,20 @@ type hintNode struct {
 	rack *string
 }
 
-// cut is a place in an encoded answer where a chunk belongs.
+// splice marks the position in an encoded response where a chunk of records is inserted.
 type cut struct {
 	at    int
 	chunk *persistence.Chunk
 }
 
-// release lets go of all segment files. It may be called twice.
+// release drops the references to segment files. It is idempotent.
 func (f *fetchReply) release() {
 	for _, t := range f.all {
 		t.chunk.Release()
 	}
 }
 
-// bytes is how much it carries of logs.
+// bytes returns the total size of the records in the response.
 func (f *fetchReply) bytes() (n int) {
 	for _, t := range f.targets {
 		n += t.chunk.Len
@@ -48,7 +47,6 @@ func (f *fetchReply) bytes() (n int) {
 	return n
 }
 
-// empty leaves the records out.
 func (f *fetchReply) empty() {
 	for _, t := range f.all {
 		t.chunk.Release()
@@ -56,8 +54,8 @@ func (f *fetchReply) empty() {
 	}
 }
 
-// encode appends the body of the answer to dst, without the records, and says
-// where they belong.
+// encode appends the response body, without records, to dst and returns the positions where the
+// records belong.
 func (f *fetchReply) encode(dst []byte) ([]byte, []cut) {
 	v, flex := f.version, f.version >= fetchFlexible
 	dst = kbin.AppendInt32(dst, f.throttle)
@@ -116,7 +114,7 @@ func (f *fetchReply) encodeTarget(dst []byte, cuts []cut, t *fetchTarget, flex b
 	if v >= 11 {
 		dst = kbin.AppendInt32(dst, int32(messages.NoNode)) // preferred read replica
 	}
-	// Empty, not null: librdkafka takes a length of -1 for a broken message set.
+	// Never encode null records: librdkafka treats length -1 as a corrupt message set.
 	dst = appendArrayLen(dst, t.chunk.Len, flex)
 	if t.chunk.Len > 0 {
 		cuts = append(cuts, cut{at: len(dst), chunk: &t.chunk})
@@ -159,7 +157,7 @@ func (f *fetchReply) encodeNodes() []byte {
 	return b
 }
 
-// groupByTopic splits targets into runs of one topic; a topic may have several.
+// groupByTopic groups consecutive targets of the same topic. A topic can appear in several groups.
 func groupByTopic(targets []*fetchTarget) [][]*fetchTarget {
 	var out [][]*fetchTarget
 	for i, t := range targets {
@@ -178,7 +176,7 @@ func appendTag(dst []byte, tag uint32, body []byte) []byte {
 	return append(dst, body...)
 }
 
-// appendArrayLen also is the length of bytes; -1 is null.
+// appendArrayLen appends the length of an array or a bytes field. -1 means null.
 func appendArrayLen(dst []byte, n int, flex bool) []byte {
 	if flex {
 		return kbin.AppendUvarint(dst, uint32(n+1))

@@ -27,10 +27,10 @@ import (
 //	tagged fields         one 0 byte, where flexible, never for ApiVersions
 //	body
 
-// Faults of frames. Each costs the connection.
+// Framing errors. Each one closes the connection.
 var (
 	errFrameSize  = errors.New("frame size out of range")
-	errFrameCut   = errors.New("frame cut off")
+	errFrameCut   = errors.New("truncated frame")
 	errFrameShape = errors.New("malformed frame")
 	errAPIUnknown = errors.New("api key not served")
 	errAPIVersion = errors.New("api version not served")
@@ -38,22 +38,22 @@ var (
 
 const (
 	frameHeaderMin = 8           // key, version, correlation id
-	frameChunk     = budgetSmall // first piece of a frame that is read before more memory is taken
+	frameChunk     = budgetSmall // initial size of the body buffer
 )
 
-// frame is one request as it came, without the size.
+// frame is an undecoded request.
 type frame struct {
 	key         int16
 	version     int16
 	correlation int32
 	body        []byte // after the correlation id
-	held        int64  // of the budget of requests
+	held        int64  // bytes reserved from the memory budget
 }
 
-// frameLimits says how long a frame of a key may be.
+// frameLimits holds the maximum frame sizes in bytes.
 type frameLimits struct {
-	largest int // of keys that carry records
-	small   int // of all others
+	largest int // for Produce
+	small   int // for all other APIs
 }
 
 func (l frameLimits) of(key int16) int {
@@ -63,24 +63,21 @@ func (l frameLimits) of(key int16) int {
 	return l.small
 }
 
-// frameHooks are what a connection has to say while a frame is read.
+// frameHooks lets a connection apply deadlines and memory limits while a frame is read.
 type frameHooks struct {
-	// before is called ahead of the reads of a frame's size and header, to set the
-	// deadline; begun is false until the size is there.
+	// before is called before reading the size (begun is false) and the header (begun is true).
 	before func(begun bool)
-	// body is called ahead of every read of the body, of which got bytes are there and held
-	// are counted, to set the deadline; a read that meets it is tried again. An error
-	// ends the frame.
+	// body is called before each read of the body, with the bytes received and reserved so far.
+	// Reads that time out are retried until body returns an error.
 	body func(got int, held int64) error
-	// grow asks for room for so many bytes in place of what is held, and says what is held
-	// then.
+	// grow replaces the reservation held with one for the given size, and returns the bytes now
+	// reserved.
 	grow func(bytes int, held int64) (int64, error)
 }
 
-// readFrame reads one frame. io.EOF before its first byte means that the client
-// has closed the connection in order. Memory is taken as bytes arrive, never by
-// the size that the client claims. What the hooks have counted is in the frame, of one
-// that isn't read to its end, too: the caller gives it back.
+// readFrame reads one frame, or returns io.EOF if the client closed the connection between frames.
+// The buffer grows as data arrives, so a forged size cannot cause a large allocation. The caller
+// must release frame.held, even after an error.
 func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error) {
 	var fixed [4 + frameHeaderMin]byte
 	hooks.before(false)
@@ -136,7 +133,7 @@ func (f *frame) readBody(r io.Reader, size int, hooks frameHooks) error {
 	return nil
 }
 
-// splitHeader takes client id and header tags off a frame's body.
+// splitHeader parses the client ID and skips the header's tagged fields.
 func splitHeader(body []byte, flexible bool) (clientID string, rest []byte, err error) {
 	r := kbin.Reader{Src: body}
 	if id := r.NullableString(); id != nil {
@@ -149,7 +146,7 @@ func splitHeader(body []byte, flexible bool) (clientID string, rest []byte, err 
 	return clientID, r.Src, nil
 }
 
-// beginResponse appends size (to be patched by endResponse) and header.
+// beginResponse appends a size placeholder and the response header.
 func beginResponse(dst []byte, correlation int32, flexible bool) []byte {
 	dst = kbin.AppendInt32(dst, 0)
 	dst = kbin.AppendInt32(dst, correlation)
@@ -159,8 +156,7 @@ func beginResponse(dst []byte, correlation int32, flexible bool) []byte {
 	return dst
 }
 
-// endResponse writes the size of a frame that starts at dst[0] and of which
-// extra bytes are not in dst.
+// endResponse fills in the frame size. extra counts the bytes that are sent separately from dst.
 func endResponse(dst []byte, extra int) {
 	binary.BigEndian.PutUint32(dst, uint32(len(dst)-4+extra))
 }

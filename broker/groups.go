@@ -9,8 +9,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// ask has a group's coordinator answer, if the client has the right. A is the
-// answer's type, which goes with the request.
+// callGroupCoordinator authorizes op on the group and sends req to its coordinator. A is the
+// response type that matches req.
 func ask[A groups.Answer](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
 	var a groups.Answer
 	if s.allowed(r, op, KindGroup, req.GroupID()) {
@@ -25,14 +25,14 @@ func ask[A groups.Answer](ctx context.Context, s *Server, r *request, op Operati
 	return out, nil
 }
 
-// named is a topic of a group request: by name, or by id from version 10 on.
+// resolvedTopic is the result of looking up and authorizing a topic in a group request.
 type named struct {
 	name       string
 	partitions int32
-	err        error // of all its partitions
+	err        error // applies to all of the topic's partitions
 }
 
-// check refuses a partition that isn't there, and all of a topic that is refused.
+// check returns the topic's error, or an error if the partition does not exist.
 func (n named) check(partition int32) error {
 	if n.err == nil && (partition < 0 || partition >= n.partitions) {
 		return fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, n.name, partition)
@@ -40,7 +40,7 @@ func (n named) check(partition int32) error {
 	return n.err
 }
 
-// groupTopic finds out what a request may do with a topic of a group.
+// groupTopic looks up a topic by name or ID and authorizes op on it.
 func (s *Server) groupTopic(r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool) named {
 	t := img.Topic(name)
 	if byID {
@@ -59,7 +59,7 @@ func (s *Server) groupTopic(r *request, img *metadata.Image, op Operation, name 
 	}
 }
 
-// textOf is a nullable string, "" for null.
+// textOf converts null to "".
 func textOf(s *string) string {
 	if s == nil {
 		return ""
@@ -67,7 +67,7 @@ func textOf(s *string) string {
 	return *s
 }
 
-// nullable is null for "".
+// nullable converts "" to null.
 func nullable(s string) *string {
 	if s == "" {
 		return nil
@@ -75,20 +75,20 @@ func nullable(s string) *string {
 	return &s
 }
 
-// repeatsMax is how often one request is told the same: an answer about a name of one byte may have
-// kilobytes, and a request a million such names. Kafka answers each.
+// repeatsMax limits how many duplicates of a name in one request get a result. Otherwise a million
+// one-byte names could each produce kilobytes of response. Kafka has no such limit.
 const repeatsMax = 16
 
-// repeats counts what a request has named.
+// repeats counts the occurrences of each name in a request.
 type repeats[K comparable] map[K]int
 
-// often reports whether this is once too often.
+// exceeded counts k and reports whether it has occurred more than repeatsMax times.
 func (r repeats[K]) often(k K) bool {
 	r[k]++
 	return r[k] > repeatsMax
 }
 
-// bounded is the names, each so often only.
+// limitRepeats keeps at most repeatsMax occurrences of each name.
 func bounded(names []string) []string {
 	seen := make(repeats[string], len(names))
 	out := names[:0:0]
@@ -100,7 +100,6 @@ func bounded(names []string) []string {
 	return out
 }
 
-// partitionKey is a partition as a request about groups names it.
 type partitionKey struct {
 	topic     string
 	id        messages.TopicID

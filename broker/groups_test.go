@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// groupSample is a well-formed request for each key of groups.
+// groupSample returns a valid request for a group API.
 func groupSample(w *world, key, version int16, n int) kmsg.Request {
 	id := w.Image().Topic("t").ID
 	name := fmt.Sprintf("g-%d", n)

@@ -30,7 +30,6 @@ func header(key, version int16) []byte {
 	return kbin.AppendNullableString(b, nil)
 }
 
-// TestHostileFrames: each costs its own connection, at once, and nothing else.
 func TestHostileFrames(t *testing.T) {
 	w := newWorld(t, func(_ *world, c *Config) { c.RequestBytesMax, c.SmallRequestBytesMax = 1<<20, 64<<10 })
 	w.topic("t", 1, nil)
@@ -56,7 +55,7 @@ func TestHostileFrames(t *testing.T) {
 		{"negative version", sized(header(3, -1))},
 		{"client id longer than the frame", sized(append(header(3, 9)[:8], 0x7f, 0xff))},
 		{"negative client id", sized(append(header(3, 9)[:8], 0x80, 0))},
-		{"tags without end", sized(append(header(3, 9), 0xff, 0xff, 0xff, 0xff, 0x0f))},
+		{"huge tag count", sized(append(header(3, 9), 0xff, 0xff, 0xff, 0xff, 0x0f))},
 		{"empty body", sized(header(19, 5))},
 		{"array of 2 billion", sized(append(header(3, 1), 0x7f, 0xff, 0xff, 0xff))},
 		{"produce with a million topics", sized(append(append(header(0, 3), 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0x0f, 0, 0), make([]byte, 700_000)...))},
@@ -68,13 +67,11 @@ func TestHostileFrames(t *testing.T) {
 			_, err := c.Write(row.bytes)
 			require.NoError(t, err)
 			c.requireClosed()
-			require.Zero(t, good.call(sample(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode, "the others live on")
+			require.Zero(t, good.call(sample(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode, "other connections are unaffected")
 		})
 	}
 }
 
-// TestHostileLogLines: there is a line for what was wrong, none for an ordinary
-// end.
 func TestHostileLogLines(t *testing.T) {
 	core, logs := observer.New(zapcore.WarnLevel)
 	for _, row := range []struct {
@@ -83,8 +80,8 @@ func TestHostileLogLines(t *testing.T) {
 		want  string
 	}{
 		{"unknown key", sized(header(999, 0)), "api key not served: key 999"},
-		{"version", sized(header(3, 99)), "Metadata version 99, served are 0 to 13"},
-		{"cut off", sized(header(3, 9))[:9], "frame cut off"},
+		{"version", sized(header(3, 99)), "Metadata version 99, supported versions are 0 to 13"},
+		{"cut off", sized(header(3, 9))[:9], "truncated frame"},
 		{"ordinary end", nil, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -113,7 +110,7 @@ func TestHostileLogLines(t *testing.T) {
 	}
 }
 
-// bareServer has no listener: tests hand it connections.
+// bareServer returns a server that does not listen. Tests create its connections directly.
 func bareServer(tb testing.TB, log *zap.Logger) *Server {
 	tb.Helper()
 	w := &world{t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1, groups: newFakeGroups()}
@@ -123,7 +120,6 @@ func bareServer(tb testing.TB, log *zap.Logger) *Server {
 	return s
 }
 
-// TestPanicCostsTheConnection: a bug in a handler isn't the end of the process.
 func TestPanicCostsTheConnection(t *testing.T) {
 	core, logs := observer.New(zapcore.WarnLevel)
 	s := bareServer(t, zap.New(core))
@@ -142,9 +138,8 @@ func TestPanicCostsTheConnection(t *testing.T) {
 	require.Equal(t, 1, logs.FilterMessage("handler panicked").Len())
 }
 
-// FuzzFrame: any bytes on a connection. The reader must not panic, must not take
-// more memory than it was given bytes (times four, plus a chunk), and must
-// return what was framed.
+// FuzzFrame checks that readFrame never panics, returns the declared number of bytes, and
+// allocates at most four times the input plus frameChunk.
 func FuzzFrame(f *testing.F) {
 	f.Add(sized(header(3, 9)))
 	f.Add(encodeRequest(&kmsg.MetadataRequest{Version: 12}, 7, "client"))
@@ -163,15 +158,15 @@ func FuzzFrame(f *testing.F) {
 			t.Fatalf("frame of %d bytes from %d claims %d", len(fr.body), len(b), size)
 		}
 		if cap(fr.body) > 4*len(b)+frameChunk {
-			t.Fatalf("%d bytes taken for %d", cap(fr.body), len(b))
+			t.Fatalf("allocated %d bytes for %d bytes of input", cap(fr.body), len(b))
 		}
 		_, _, _ = splitHeader(fr.body, true)
 		_, _, _ = splitHeader(fr.body, false)
 	})
 }
 
-// FuzzRequest: any body for any key and version, all the way through the
-// handlers. No panic; what the server answers, kmsg can decode.
+// FuzzRequest checks that no request body makes a handler panic, and that kmsg can decode every
+// response.
 func FuzzRequest(f *testing.F) {
 	seed := &world{t: f, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}}
 	seed.topic("t", 1, nil)
@@ -219,7 +214,7 @@ func FuzzRequest(f *testing.F) {
 		resp := r.body.ResponseKind()
 		resp.SetVersion(version)
 		if err := resp.ReadFrom(out); err != nil {
-			t.Fatalf("%s version %d: our answer can't be read: %v", a.name, version, err)
+			t.Fatalf("%s version %d: decode response: %v", a.name, version, err)
 		}
 	})
 }

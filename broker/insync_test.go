@@ -10,7 +10,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestISRIsWhatIsAliveAndWhole: the image's ISR is what was assigned.
 func TestISRIsWhatIsAliveAndWhole(t *testing.T) {
 	looks := 0
 	w := newWorld(t, func(_ *world, c *Config) {
@@ -32,7 +31,7 @@ func TestISRIsWhatIsAliveAndWhole(t *testing.T) {
 	parts := c.call(req).(*kmsg.MetadataResponse).Topics[0].Partitions
 	require.Equal(t, [][]int32{{1, 2}, {1}}, [][]int32{parts[0].ISR, parts[1].ISR})
 	require.Equal(t, []int32{1, 2, 3}, parts[0].Replicas)
-	require.Equal(t, 1, looks, "once a topic, not once a partition")
+	require.Equal(t, 1, looks, "InSync is called once per topic, not per partition")
 	described := c.call(kmsg.NewPtrDescribeTopicPartitionsRequest()).(*kmsg.DescribeTopicPartitionsResponse).Topics[0].Partitions
 	require.Equal(t, [][]int32{{1, 2}, {1}}, [][]int32{described[0].ISR, described[1].ISR})
 }

@@ -21,8 +21,7 @@ func kcat(t *testing.T, w *world, stdin string, args ...string) string {
 	return res.Stdout
 }
 
-// TestKcat: librdkafka lists, produces with every codec and reads back, without
-// a consumer group.
+// TestKcat lists, produces and consumes with librdkafka, using every codec.
 func TestKcat(t *testing.T) {
 	w := newWorld(t, onDisk)
 	for _, codec := range []string{"none", "gzip", "snappy", "lz4", "zstd"} {
@@ -34,7 +33,7 @@ func TestKcat(t *testing.T) {
 			require.Equal(t, int64(500), w.part(topic, 0).log.End())
 			require.Equal(t, lines, kcat(t, w, "", "-C", "-t", topic, "-p", "0", "-o", "beginning", "-e", "-K", ":", "-q"))
 			if codec != "none" {
-				require.Less(t, w.part(topic, 0).log.SizeBytes(), int64(len(lines)/2), "compressed as asked")
+				require.Less(t, w.part(topic, 0).log.SizeBytes(), int64(len(lines)/2), "the log is compressed")
 			}
 			require.Contains(t, kcat(t, w, "", "-Q", "-t", topic+":0:0"), "[0] offset 0")
 		})
@@ -49,7 +48,6 @@ func TestKcat(t *testing.T) {
 	require.Contains(t, kcat(t, w, "", "-L"), `topic "words-gzip" with 1 partitions`)
 }
 
-// TestJavaTools: Apache Kafka's own tools against the server.
 func TestJavaTools(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a JVM per step")

@@ -39,8 +39,7 @@ func timed(base int64, attributes int16, maxTime int64, times ...int64) []byte {
 	return b
 }
 
-// TestC25Timestamps: broker time counts for every record, past the end is no
-// error, -3 finds the largest.
+// A batch's log append time overrides the timestamps of all of its records.
 func TestC25Timestamps(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -96,8 +95,7 @@ func epochEnd(c *rawConn, topic string, current, epoch int32) kmsg.OffsetForLead
 	return c.call(req).(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0]
 }
 
-// TestC16EpochOfMirroredData: the source's epoch is answered with a valid end,
-// and so is our own, higher leader epoch.
+// Both the source's epoch and the higher local leader epoch must return a valid end offset.
 func TestC16EpochOfMirroredData(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)

@@ -20,30 +20,30 @@ const (
 
 // Listener is one address that clients connect to.
 type Listener struct {
-	Name     string // unique, e.g. "PLAINTEXT"; Metadata answers with the addresses of the listener asked
-	Protocol string // one of the protocols above; others are refused (fail closed)
-	Address  string // host:port to bind; port 0 = any free one. Host "" = all addresses
+	Name     string // unique name, such as "PLAINTEXT"
+	Protocol string // one of the Protocol constants
+	Address  string // host:port to bind; port 0 picks a free port, an empty host binds all addresses
 
 	// Socket is used instead of Address when not nil; the server closes it.
 	Socket net.Listener
 	// TLS is required for ProtocolSSL and ProtocolSASLSSL and forbidden for the others.
 	TLS *tls.Config
-	// Expires is when the certificate that TLS shows ends; may be nil.
+	// Expires, if set, returns the expiry time of the TLS certificate.
 	Expires func() time.Time
-	// User makes a user's name of a client's certificate, with ProtocolSSL; nil: nobody is
-	// known by it.
+	// User maps a client certificate to a user name on ProtocolSSL listeners. If nil, clients are
+	// anonymous.
 	User func(*x509.Certificate) (string, error)
-	// SASL is required with the protocols of that name and forbidden for the others.
+	// SASL is required for the two SASL protocols and forbidden for the others.
 	SASL *SASL
 }
 
-// SASL is how clients of a listener say who they are.
+// SASL configures SASL authentication on a listener.
 type SASL struct {
-	Mechanisms []Mechanism // in the order they are offered in
+	Mechanisms []Mechanism // in the order advertised to clients
 	// ReceiveBytesMax is the largest frame before a client has authenticated
 	// (sasl.server.max.receive.size).
 	ReceiveBytesMax int
-	// FailureDelay is the wait before a client is told that it failed
+	// FailureDelay delays the response to a failed authentication
 	// (connection.failed.authentication.delay.ms).
 	FailureDelay time.Duration
 }
@@ -51,8 +51,8 @@ type SASL struct {
 // Mechanism is a SASL mechanism of a listener.
 type Mechanism struct {
 	sasl.Mechanism
-	// MaxReauth is how long an authentication lasts (connections.max.reauth.ms); 0: as
-	// long as the credentials do.
+	// MaxReauth is the maximum session lifetime (connections.max.reauth.ms). If 0, a session lasts
+	// until its credentials expire.
 	MaxReauth time.Duration
 }
 
@@ -73,7 +73,6 @@ func (s *SASL) names() []string {
 	return out
 }
 
-// validate returns what is wrong with the listener.
 func (l Listener) validate() error {
 	wantTLS := l.Protocol == ProtocolSSL || l.Protocol == ProtocolSASLSSL
 	wantSASL := l.Protocol == ProtocolSASLPlaintext || l.Protocol == ProtocolSASLSSL

@@ -15,20 +15,19 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// TestLogEnd: an operator is warned of what a client did wrong, not of one that went.
 func TestLogEnd(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		err  error
 		want zapcore.Level
 	}{
-		{"in order", nil, zap.DebugLevel},
+		{"clean close", nil, zap.DebugLevel},
 		{"end of input", io.EOF, zap.DebugLevel},
-		{"closed here", net.ErrClosed, zap.DebugLevel},
+		{"closed by the server", net.ErrClosed, zap.DebugLevel},
 		{"idle", os.ErrDeadlineExceeded, zap.DebugLevel},
-		{"gone while it was answered", fmt.Errorf("write response: %w", &net.OpError{Err: os.NewSyscallError("write", syscall.EPIPE)}), zap.DebugLevel},
+		{"disconnect during a response", fmt.Errorf("write response: %w", &net.OpError{Err: os.NewSyscallError("write", syscall.EPIPE)}), zap.DebugLevel},
 		{"reset", fmt.Errorf("send log: %w", &net.OpError{Err: os.NewSyscallError("sendfile", syscall.ECONNRESET)}), zap.DebugLevel},
-		{"gone within a request", fmt.Errorf("%w: %w", errFrameCut, io.EOF), zap.WarnLevel},
+		{"disconnect during a request", fmt.Errorf("%w: %w", errFrameCut, io.EOF), zap.WarnLevel},
 		{"nonsense", errors.New("frame of 3 GB"), zap.WarnLevel},
 	} {
 		t.Run(row.name, func(t *testing.T) {

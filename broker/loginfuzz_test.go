@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// loginStep is what a hostile client may send next; the fuzzer puts them in any order.
+// authStep is a client action. The fuzzer combines them in any order.
 type loginStep byte
 
 const (
@@ -21,13 +21,13 @@ const (
 	stepBareAlice
 	stepBareBob
 	stepVersions
-	stepCreate // tells the test who asks
-	stepWait   // most of a session's life
+	stepCreate // CreateTopics reveals the connection's principal to the test
+	stepWait   // advances the clock by most of the session lifetime
 	stepCount
 )
 
-// FuzzLogin: in any order of handshakes, tokens and requests a client is nobody until a token of its was
-// good, and whoever that said it is from then on.
+// FuzzAuthenticationOrder checks that a connection has no access until it presents a valid token,
+// and that its principal never changes afterwards.
 func FuzzLogin(f *testing.F) {
 	f.Add([]byte{0, 3, 9, 0, 4, 9, 3, 9})
 	f.Add([]byte{2, 6, 9, 0, 3, 10, 9, 10, 9})
@@ -35,7 +35,7 @@ func FuzzLogin(f *testing.F) {
 	f.Add([]byte{0, 3, 10, 0, 9, 3, 9, 2, 7, 9})
 	f.Add([]byte{1, 4, 9, 0, 3, 9, 1, 3, 9})
 	w := newWorld(f, withSASL(time.Hour))
-	w.topic("t", 1, nil) // it is there: whoever asks for it, nothing is made
+	w.topic("t", 1, nil) // exists already, so stepCreate changes nothing
 	clk := w.clk.(*stepClock)
 	plain := func(mechanism string, version int16) kmsg.Request {
 		req := kmsg.NewPtrSASLHandshakeRequest()
@@ -73,7 +73,7 @@ func FuzzLogin(f *testing.F) {
 					who = "bob"
 				}
 				if !bare {
-					continue // it would be read as a request
+					continue // the server would parse the raw token as a request
 				}
 				text := plainToken(who)
 				_, _ = c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
@@ -97,7 +97,7 @@ func FuzzLogin(f *testing.F) {
 			case stepCount:
 			}
 			if bare {
-				return // a request is a wrong token now
+				return // the server would parse the request as a raw token
 			}
 			correlation := uint32(len(steps))
 			if _, err := c.Write(encodeRequest(req, int32(correlation), "fuzz")); err != nil {
@@ -108,7 +108,7 @@ func FuzzLogin(f *testing.F) {
 				return
 			}
 			if len(answer) < 4 || binary.BigEndian.Uint32(answer) != correlation {
-				t.Fatalf("%x answers request %d", answer, correlation)
+				t.Fatalf("response %x lacks correlation ID %d", answer, correlation)
 			}
 			body := answer[4:]
 			if req.IsFlexible() && req.Key() != int16(kmsg.ApiVersions) {
@@ -131,7 +131,7 @@ func FuzzLogin(f *testing.F) {
 				}
 			case *kmsg.CreateTopicsResponse:
 				if asked := w.requester().Principal; user == "" || asked != userPrefix+user {
-					t.Fatalf("%q asks as %s", user, asked)
+					t.Fatalf("user %q has principal %s", user, asked)
 				}
 			}
 		}

@@ -15,26 +15,26 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Logins counts how clients of one listener said who they are: what Kafka has in
-// socket-server-metrics. A TLS handshake is a login where there is no SASL.
+// AuthStats holds a listener's authentication counters, like Kafka's socket-server-metrics.
+// Without SASL, a TLS handshake counts as an authentication.
 type Logins struct {
 	Listener string
 
-	Successful, Failed             LoginCount // first ones
-	Reauthenticated, FailedReauths LoginCount // later ones of a connection (KIP-368)
-	ExpiredKilled                  int64      // connections that were closed as they didn't authenticate again
-	HandshakeFailures              int64      // of TLS, those that the client broke off among them
-	// Expires is when the listener's certificate ends; zero without TLS.
+	Successful, Failed             LoginCount // initial authentications
+	Reauthenticated, FailedReauths LoginCount // re-authentications (KIP-368)
+	ExpiredKilled                  int64      // connections closed because their session expired
+	HandshakeFailures              int64      // failed TLS handshakes, including those that the client aborted
+	// Expires is the expiry time of the listener's certificate, or zero without TLS.
 	Expires time.Time
 }
 
-// LoginCount is a number since the start, and per second of the last half minute.
+// AuthCount is a total since startup and a per-second rate over the last 30 seconds.
 type LoginCount struct {
 	Total int64
 	Rate  float64
 }
 
-// logins counts for one listener, and writes the lines of those that failed.
+// authMetrics holds a listener's live counters and the logger for its failures.
 type logins struct {
 	successful, failed, reauthenticated, failedReauths loginCounter
 	expiredKilled, handshakeFailures                   atomic.Int64
@@ -42,8 +42,8 @@ type logins struct {
 	log *sampled
 }
 
-// Logins are those of each listener, in the order of the configuration. Any goroutine may
-// ask, after Listen.
+// AuthStats returns the counters of each listener in configuration order. It is safe for
+// concurrent use and returns nothing before Listen.
 func (s *Server) Logins() []Logins {
 	s.mu.Lock()
 	listeners := s.listeners
@@ -64,15 +64,15 @@ func (s *Server) Logins() []Logins {
 	return out
 }
 
-// rateSeconds is the time that rates look back.
+// rateSeconds is the window over which rates are averaged.
 const rateSeconds = 30
 
-// loginCounter counts, by the second.
+// rateCounter counts events in a ring of one-second buckets.
 type loginCounter struct {
 	mu    sync.Mutex
 	total int64
 	n     [rateSeconds]int64
-	at    [rateSeconds]int64 // second that n is of
+	at    [rateSeconds]int64 // Unix time of each bucket in n
 }
 
 func (c *loginCounter) add(now time.Time) {
@@ -99,11 +99,11 @@ func (c *loginCounter) count(now time.Time) LoginCount {
 	return LoginCount{Total: c.total, Rate: float64(lately) / rateSeconds}
 }
 
-// Lines of one kind that a client can cause, per minute: a flood of them must not fill the
-// disk. The next line that is written says how many weren't.
+// logLinesPerMinute limits each log message that clients can trigger, so that they cannot fill the
+// disk.
 const clientLines = 20
 
-// sampled is a log for such lines.
+// sampledLogger is a logger limited to logLinesPerMinute per message.
 type sampled struct {
 	log     *zap.Logger
 	dropped *atomic.Int64
@@ -122,7 +122,8 @@ func newSampled(log *zap.Logger) *sampled {
 	return s
 }
 
-// warn writes a line, unless there were many of them.
+// warn logs a warning unless the limit is reached. The next line that is logged reports how many
+// were suppressed.
 func (s *sampled) warn(message string, fields ...zap.Field) {
 	e := s.log.Check(zap.WarnLevel, message)
 	if e == nil {
@@ -134,11 +135,11 @@ func (s *sampled) warn(message string, fields ...zap.Field) {
 	e.Write(fields...)
 }
 
-// userShown bounds what is logged of a name that a client made up.
+// loggedUserBytesMax truncates client-supplied user names in the log.
 const userShown = 128
 
-// failed counts a login that failed, tells it, and makes the client wait for its answer
-// (connection.failed.authentication.delay.ms).
+// failAuthentication records a failure and then waits for
+// connection.failed.authentication.delay.ms.
 func (c *conn) failed(ctx context.Context, err error) {
 	c.loginFailed(err)
 	c.mute(ctx, c.session.cfg.FailureDelay)
@@ -166,10 +167,8 @@ func (c *conn) loginFailed(err error) {
 		zap.String("user", user[:min(len(user), userShown)]), zap.Bool("again", s.user != ""), zap.Error(err))
 }
 
-// who is the client's address.
 func (c *conn) who() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
 
-// loggedIn counts a login that went well.
 func (c *conn) loggedIn(again bool) {
 	counter := &c.listener.logins.successful
 	if again {
@@ -178,16 +177,16 @@ func (c *conn) loggedIn(again bool) {
 	counter.add(c.s.clock.Now())
 }
 
-// handshakeFailed counts a TLS handshake that came to nothing, and tells it unless the
-// client has just gone away.
+// handshakeFailed counts a failed TLS handshake. It logs a warning unless the client merely
+// disconnected or timed out.
 func (c *conn) handshakeFailed(err error) {
 	if errors.Is(err, io.EOF) || c.isStopped() {
-		return // somebody looked whether the port is open
+		return // a port probe, or the server closed the connection
 	}
 	l := c.listener
 	l.logins.handshakeFailures.Add(1)
 	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
-		c.log.Debug("TLS handshake not ended", zap.Error(err))
+		c.log.Debug("TLS handshake aborted", zap.Error(err))
 		return
 	}
 	l.logins.failed.add(c.s.clock.Now()) // as in Kafka

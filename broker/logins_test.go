@@ -27,14 +27,12 @@ func withLogs(logs **observer.ObservedLogs) worldOption {
 	}
 }
 
-// eventually polls.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	require.Eventually(t, ok, 30*time.Second, 5*time.Millisecond, what)
 }
 
-// TestLoginsCounted: logins that went well and those that didn't, first ones and later ones,
-// as Kafka counts them; a line for each that failed, without secrets.
+// The counters must match Kafka's, and each failure must be logged without secrets.
 func TestLoginsCounted(t *testing.T) {
 	var logs *observer.ObservedLogs
 	w := newWorld(t, withSASL(time.Hour), withLogs(&logs))
@@ -68,7 +66,7 @@ func TestLoginsCounted(t *testing.T) {
 	require.EqualValues(t, 1, got.FailedReauths.Total)
 	require.Zero(t, got.HandshakeFailures)
 
-	lines := map[string]string{} // user -> all of the line
+	lines := map[string]string{} // log fields by user
 	for _, e := range logs.FilterMessage("authentication failed").All() {
 		f := e.ContextMap()
 		require.NotEmpty(t, f["client"])
@@ -76,7 +74,7 @@ func TestLoginsCounted(t *testing.T) {
 		require.NotEmpty(t, f["error"])
 		lines[f["user"].(string)] = fmt.Sprint(f)
 	}
-	require.Len(t, lines, 4, "%v", lines) // two without a user
+	require.Len(t, lines, 4, "%v", lines) // two of the five failures share the empty user name
 	require.Contains(t, lines["mallory"], "mechanism:PLAIN")
 	require.Contains(t, lines["eve"], "mechanism:SCRAM-SHA-256")
 	require.Contains(t, lines["bob"], "Cannot change principals")
@@ -86,11 +84,9 @@ func TestLoginsCounted(t *testing.T) {
 		require.NotContains(t, line, "-0815")
 	}
 	require.Equal(t, 5, logs.FilterMessage("authentication failed").Len())
-	require.Equal(t, 1, logs.FilterMessage("connection closed").Len(), "of the session that was over")
+	require.Equal(t, 1, logs.FilterMessage("connection closed").Len(), "the expired session is logged")
 }
 
-// TestFloodOfFailedLogins: each is counted, few are told, and the next line that is written
-// says how many weren't.
 func TestFloodOfFailedLogins(t *testing.T) {
 	var logs *observer.ObservedLogs
 	w := newWorld(t, withSASL(0), withLogs(&logs))
@@ -109,7 +105,7 @@ func TestFloodOfFailedLogins(t *testing.T) {
 	}
 	require.EqualValues(t, flood, w.srv.Logins()[0].Failed.Total)
 	require.Positive(t, w.srv.Logins()[0].Failed.Rate)
-	require.LessOrEqual(t, logs.Len(), 3*2*clientLines) // minutes may end meanwhile
+	require.LessOrEqual(t, logs.Len(), 3*2*clientLines) // the test may span two sampling periods
 }
 
 func TestLinesLeftOut(t *testing.T) {
@@ -130,12 +126,12 @@ func TestLoginRate(t *testing.T) {
 	}
 	require.Equal(t, LoginCount{60, 2}, c.count(at.Add((rateSeconds-1)*time.Second)))
 	require.Equal(t, LoginCount{60, 0}, c.count(at.Add(rateSeconds*time.Second)))
-	c.add(at.Add(rateSeconds * time.Second)) // in the place of the first
+	c.add(at.Add(rateSeconds * time.Second)) // reuses the first bucket
 	require.Equal(t, LoginCount{61, 1. / rateSeconds}, c.count(at.Add((rateSeconds+1)*time.Second)))
 }
 
-// TestHandshakesCounted: what TLS refuses is a failed login, and the log says when it is the
-// listener's own certificate that has ended. Who only looks whether the port is open isn't told.
+// A rejected handshake counts as a failed authentication, but a port probe does not. The log must
+// point out an expired server certificate.
 func TestHandshakesCounted(t *testing.T) {
 	cert := selfSigned(t)
 	var logs *observer.ObservedLogs
@@ -172,7 +168,7 @@ func TestHandshakesCounted(t *testing.T) {
 	require.Equal(t, 2, logs.FilterFieldKey("certificateOfThisListenerExpiredAt").Len())
 }
 
-// delayClock writes down what is waited for, and lets nobody wait.
+// delayClock records timer durations and fires the timers immediately.
 type delayClock struct {
 	stepClock
 	mu    sync.Mutex
@@ -195,7 +191,6 @@ func (c *delayClock) taken() []time.Duration {
 	return out
 }
 
-// TestFailedLoginsWait: connection.failed.authentication.delay.ms, before the answer.
 func TestFailedLoginsWait(t *testing.T) {
 	const delay = 100 * time.Millisecond
 	clk := &delayClock{}
@@ -218,8 +213,8 @@ func TestFailedLoginsWait(t *testing.T) {
 	require.Contains(t, clk.taken(), delay, "a bare token")
 }
 
-// TestFailedLoginsHoldNothing: clients whose login has failed and who wait for that answer make
-// room for others as soon as it is wanted, whatever they have sent behind.
+// Connections in the failure delay must be evicted for new clients, even if they have pipelined
+// more requests.
 func TestFailedLoginsHoldNothing(t *testing.T) {
 	const most = 8
 	w := newWorld(t, withSASL(0), func(w *world, cfg *Config) {
@@ -236,5 +231,5 @@ func TestFailedLoginsHoldNothing(t *testing.T) {
 		}
 	}
 	w.dial().login("alice")
-	eventually(t, "the others to go", func() bool { return w.srv.Connections() <= most })
+	eventually(t, "evicted connections close", func() bool { return w.srv.Connections() <= most })
 }

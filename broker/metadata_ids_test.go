@@ -7,8 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestMetadataByID: topics by their ids, with a null name, or with an empty one as the
-// Java client has it.
+// A lookup by ID may have a null name or, from the Java client, an empty one.
 func TestMetadataByID(t *testing.T) {
 	w := newWorld(t)
 	w.topic("a", 1, nil)

@@ -11,7 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// mirroringOn refuses mirror requests while the feature mirror.version is 0.
+// checkMirroringEnabled returns an error while the feature mirror.version is 0.
 func (s *Server) mirroringOn() error {
 	if s.image().MirrorVersion() < 1 {
 		return fmt.Errorf("%w: feature %s is 0", messages.ErrUnsupportedVersion, metadata.MirrorVersionFeature)
@@ -19,9 +19,8 @@ func (s *Server) mirroringOn() error {
 	return nil
 }
 
-// mayChangeTopics is what start, stop, pause, resume and recover have in common:
-// the feature, the right to alter the mirror and the configs of every named
-// topic, and a mirror of that name. The refusal is one of the whole request.
+// checkMirrorChange requires that mirroring is enabled, the mirror exists, and the client has
+// ALTER on it and ALTER_CONFIGS on every topic. An error fails the whole request.
 func (s *Server) mayChangeTopics(r *request, mirror string, topics []messages.MirrorTopic) error {
 	if err := s.mirroringOn(); err != nil {
 		return err
@@ -50,8 +49,7 @@ func (s *Server) mayForce(r *request, force bool, topics []messages.MirrorTopic)
 	return nil
 }
 
-// topicsAnswer is the response that start, stop, pause, resume and recover share
-// in shape; the wire package has one type for each.
+// topicsResponse holds the fields that the start, stop, pause, resume and recover responses share.
 type topicsAnswer struct {
 	code    int16
 	message *string
@@ -59,8 +57,8 @@ type topicsAnswer struct {
 	topics  []wire.StartMirrorTopicsResponseTopicResult
 }
 
-// answerTopics makes it from the items. Topic results carry no text: the texts
-// go into the top-level message, one line "<topic>: <text>" per refused topic.
+// newTopicsResponse builds the response from per-topic results. These have no message field on the
+// wire, so the top-level message gets a "<topic>: <error>" line for each failure.
 func answerTopics(r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error) topicsAnswer {
 	a := topicsAnswer{mirror: mirror, topics: []wire.StartMirrorTopicsResponseTopicResult{}}
 	if err != nil {
@@ -82,8 +80,8 @@ func answerTopics(r *request, mirror string, topics []messages.MirrorTopic, item
 	return a
 }
 
-// changeTopics submits a change of a mirror's topics. The error refuses the
-// whole request.
+// changeTopics validates and submits a command for a mirror's topics. An error fails the whole
+// request.
 func (s *Server) changeTopics(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic, cmd messages.Command) ([]messages.Item, error) {
 	if err := s.mayChangeTopics(r, mirror, topics); err != nil {
 		return nil, err
@@ -98,8 +96,8 @@ func (s *Server) changeTopics(ctx context.Context, r *request, mirror string, to
 	return itemsOf(topics, out), nil
 }
 
-// itemsOf matches the items of an outcome with the topics of a request. Stop
-// may answer for topics that only a pattern named; they come last there.
+// itemsOf returns the results for the named topics. It drops the trailing results that a stop adds
+// for topics matched only by a pattern.
 func itemsOf(topics []messages.MirrorTopic, out messages.Outcome) []messages.Item {
 	items := make([]messages.Item, len(topics))
 	for i := range topics {
@@ -112,7 +110,6 @@ func itemsOf(topics []messages.MirrorTopic, out messages.Outcome) []messages.Ite
 	return items
 }
 
-// repeated finds topics that a request names twice; map keys must be unique.
 func repeated(topics []messages.MirrorTopic) error {
 	seen := map[string]bool{}
 	for _, t := range topics {
@@ -124,15 +121,14 @@ func repeated(topics []messages.MirrorTopic) error {
 	return nil
 }
 
-// member checks that a topic belongs to a mirror, as stop, pause, resume and
-// recover want it.
+// checkMembership returns an error unless the topic belongs to the mirror.
 func member(img *metadata.Image, mirror string, ask messages.MirrorTopic) error {
 	t := img.Topic(ask.Name)
 	switch {
 	case t == nil:
 		return messages.ErrUnknownTopicOrPartition
 	case !ask.ID.IsZero() && ask.ID != t.ID:
-		return fmt.Errorf("%w: the topic here has id %s", messages.ErrInconsistentTopicID, t.ID)
+		return fmt.Errorf("%w: the local topic has id %s", messages.ErrInconsistentTopicID, t.ID)
 	case t.Mirror == "":
 		return fmt.Errorf("%w: the topic is in no mirror", messages.ErrUnknownMirror)
 	case t.Mirror != mirror:
@@ -142,4 +138,4 @@ func member(img *metadata.Image, mirror string, ask messages.MirrorTopic) error 
 	}
 }
 
-var errNoAnswer = errors.New("malformed answer of the coordinator")
+var errNoAnswer = errors.New("malformed coordinator response")

@@ -40,8 +40,8 @@ func TestCreateMirrorRequest(t *testing.T) {
 	require.Equal(t, "h:1", w.Image().Mirror("new").Configs["bootstrap.servers"])
 }
 
-// TestStartMirrorTopicsRequest: topics that may not start are refused alone
-// (OP-33), with their texts at the top.
+// A topic that cannot start must not fail the others, and its error must appear in the top-level
+// message.
 func TestStartMirrorTopicsRequest(t *testing.T) {
 	w := newWorld(t)
 	w.mirrorOf("m", nil)
@@ -96,7 +96,7 @@ func TestStopPauseResumeRequests(t *testing.T) {
 		{&wire.StopMirrorTopicsRequest{MirrorName: "m", Patterns: []string{".*"}, Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}}}, messages.DesiredStopped},
 	} {
 		body := c.call(row.req).(interface{ AppendTo([]byte) []byte }).AppendTo(nil)
-		same := wire.NewStartMirrorTopicsResponse() // one shape for all
+		same := wire.NewStartMirrorTopicsResponse() // these responses share one layout
 		require.NoError(t, same.ReadFrom(body))
 		require.Zero(t, same.ErrorCode)
 		require.Equal(t, []int16{0, 3}, []int16{same.Topics[0].ErrorCode, same.Topics[1].ErrorCode})
@@ -156,8 +156,6 @@ func TestRecoverMirrorTopicsRequest(t *testing.T) {
 	require.Zero(t, c.call(req).(*wire.RecoverMirrorTopicsResponse).Topics[0].ErrorCode)
 }
 
-// TestListAndDescribeMirrors: OP-18 counts, OP-37 private fields, the answers for
-// unknown and forbidden mirrors.
 func TestListAndDescribeMirrors(t *testing.T) {
 	w := newWorld(t)
 	w.mirrorOf("m", map[string]string{"bootstrap.servers": "h:1,h:2", "mirror.source.cluster.id": "src"})
@@ -230,7 +228,6 @@ func TestInternalMirrorRequests(t *testing.T) {
 	require.Equal(t, int16(31), c.call(bump).(*wire.BumpLeaderEpochsResponse).ErrorCode)
 }
 
-// TestMirrorVersionZero: every mirror request answers 35 while the feature is off.
 func TestMirrorVersionZero(t *testing.T) {
 	w := newWorld(t)
 	w.mirrorOf("m", nil)
@@ -250,7 +247,7 @@ func TestMirrorVersionZero(t *testing.T) {
 	}
 }
 
-// kerrCode is the top-level code: the first field after the throttle time.
+// kerrCode returns the top-level error code, which follows the throttle time.
 func kerrCode(t *testing.T, resp kmsg.Response) int16 {
 	t.Helper()
 	b := resp.AppendTo(nil)
@@ -258,7 +255,7 @@ func kerrCode(t *testing.T, resp kmsg.Response) int16 {
 	return int16(b[4])<<8 | int16(b[5])
 }
 
-// TestMirrorRequestsWithClient: kgo finds the KIP's keys among the advertised ones.
+// kgo sends only APIs that the server advertises, so this also covers ApiVersions.
 func TestMirrorRequestsWithClient(t *testing.T) {
 	w := newWorld(t)
 	cl := w.client()

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// heapBytes is what is in use after a collection.
+// heapBytes returns the live heap size after a garbage collection.
 func heapBytes() int64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -21,16 +21,14 @@ func heapBytes() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// TestOverloadIsBounded: two thousand clients that send half a request, ones that send a
-// hundred thousand and read nothing, ones that ask for records and don't take them, impossible
-// lengths and garbage. The memory of the node stays below what its limits say, and a client
-// that behaves is served all the while.
+// TestOverloadIsBounded attacks the server with partial requests, unread responses and garbage.
+// Memory must stay within the configured limits, and a well-behaved client must still be served.
 func TestOverloadIsBounded(t *testing.T) {
 	const (
 		clients  = 2000
 		budget   = 16 << 20
-		perConn  = 48 << 10 // read buffer, first piece of a frame, and what belongs to a connection
-		slack    = 96 << 20 // what a collection finds still in use; without limits it is ten times more
+		perConn  = 48 << 10 // read buffer, initial frame buffer and connection state
+		slack    = 96 << 20 // other live heap; without limits, usage is ten times higher
 		memBound = clients*perConn + 2*budget + slack
 	)
 	w := newWorld(t, onDisk, func(_ *world, cfg *Config) {
@@ -45,7 +43,7 @@ func TestOverloadIsBounded(t *testing.T) {
 	before := heapBytes()
 
 	half := make([]byte, 300<<10)
-	binary.BigEndian.PutUint32(half, 8<<20) // and no more of it comes
+	binary.BigEndian.PutUint32(half, 8<<20) // claims 8 MiB but sends only 300 KiB
 	binary.BigEndian.PutUint16(half[4:], uint16(keyProduce))
 	binary.BigEndian.PutUint16(half[6:], 9)
 	for range clients {
@@ -84,14 +82,14 @@ func TestOverloadIsBounded(t *testing.T) {
 		require.Zero(t, good.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).Topics[0].ErrorCode)
 		require.Less(t, heapBytes()-before, int64(memBound), "bytes of memory for the hostile clients")
 	}
-	// A large request gets its room when those that have sent half of one are cut.
+	// A large request succeeds once the stalled connections have been closed.
 	require.Eventually(t, func() bool {
 		resp, ok := w.try(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(value)))
 		return ok && resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode == 0
 	}, time.Minute, 50*time.Millisecond)
 }
 
-// attack sends bytes on a connection of its own, and nothing reads there.
+// attack sends b on a new connection and never reads from it.
 func (w *world) attack(b []byte) {
 	w.t.Helper()
 	var d net.Dialer
@@ -99,10 +97,10 @@ func (w *world) attack(b []byte) {
 	require.NoError(w.t, err)
 	stop := context.AfterFunc(w.t.Context(), func() { _ = c.Close() })
 	w.t.Cleanup(func() { stop(); _ = c.Close() })
-	go func() { _, _ = c.Write(b) }() // ends with the connection
+	go func() { _, _ = c.Write(b) }() // returns when the connection closes
 }
 
-// try is one request on a connection of its own; ok is false if the server hung up.
+// try sends one request on a new connection. ok is false if the server closed it.
 func (w *world) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
 	w.t.Helper()
 	c := w.dial()
@@ -116,17 +114,16 @@ func (w *world) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
 	}
 	resp = req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
-	return resp, resp.ReadFrom(b[5:]) == nil // correlation id, no tags
+	return resp, resp.ReadFrom(b[5:]) == nil // skip the correlation ID and the empty tag list
 }
 
-// TestBudget: who gets no room is disconnected, and what was held is given back.
 func TestBudget(t *testing.T) {
 	b := newBudget("requests", 100<<10)
 	held, err := b.take(t.Context(), 60<<10)
 	require.NoError(t, err)
 	small, err := b.take(t.Context(), 1000)
 	require.NoError(t, err)
-	require.Zero(t, small, "small ones aren't counted")
+	require.Zero(t, small, "small buffers are exempt")
 	held, err = b.swap(t.Context(), held, 30<<10)
 	require.NoError(t, err)
 	require.Equal(t, int64(30<<10), held)
@@ -136,7 +133,7 @@ func TestBudget(t *testing.T) {
 	require.ErrorIs(t, err, errOverloaded)
 	b.give(held)
 	all, err := b.take(ctx, 1<<30)
-	require.NoError(t, err, "more than there ever is takes all")
+	require.NoError(t, err, "an oversized request reserves the entire budget")
 	require.Equal(t, int64(100<<10), all)
 	b.give(all)
 	unbounded := newBudget("requests", -1)

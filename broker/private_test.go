@@ -63,7 +63,7 @@ func TestPlanMirrorStart(t *testing.T) {
 		{TopicName: "b", Partitions: []wire.PlanMirrorStartResponsePlannedPartition{{LogEnd: -1, Refused: true}}},
 	}, resp.Topics, cmp.Transformer("tags", func(kmsg.Tags) int { return 0 })))
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Name == "a" }
-	require.Len(t, c.call(req).(*wire.PlanMirrorStartResponse).Topics, 1, "what may not be described is left out")
+	require.Len(t, c.call(req).(*wire.PlanMirrorStartResponse).Topics, 1, "unauthorized topics are omitted")
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Kind == KindClusterMirror }
 	require.Equal(t, wire.CodeClusterMirrorAuthorizationFailed, c.call(req).(*wire.PlanMirrorStartResponse).ErrorCode)
 	w.deny = nil

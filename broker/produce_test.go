@@ -84,23 +84,23 @@ func TestProduceRefusals(t *testing.T) {
 		{"more records than bytes", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { setDelta(b, 999); copy(b[57:], []byte{0, 0, 3, 0xe8}) }), 2},
 		{"no records", 9, 1, "t", changed(oneBatch("v")[:61], func(b []byte) { setEmpty(b, 0) }), 87},
 		{"garbage records", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[61] = 0x7f }), 2},
-		{"gzip that isn't", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
+		{"invalid gzip data", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
 		{"unknown codec", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 7 }), 76},
 		{"zstd below v7", 6, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 4 }), 76},
 		{"control batch", 9, 1, "t", batch.AbortMarker(1, 0, 0, 1), 87},
 		{"transactional batch without an id", 9, 1, "t", idempotent(1, 0, 0, batch.AttrTransactional, "v"), 53},
 		{"producer without sequence", 9, 1, "t", idempotent(1, 0, -1, 0, "v"), 87},
 		{"log append time by client", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32},
-		{"C26 3 MB, default limit", 9, 1, "t", oneBatch(string(make([]byte, 3_000_000))), 10},
+		{"3 MB exceeds the default limit", 9, 1, "t", oneBatch(string(make([]byte, 3_000_000))), 10},
 		{"no key on compacted topic", 9, 1, "compact", noKey, 87},
 		{"key on compacted topic", 9, 1, "compact", oneBatch("v"), 0},
 		{"too old", 9, 1, "strict", old, 32},
 		{"old is fine by default", 9, 1, "t", old, 0},
 		{"old is fine with the broker's time", 9, 1, "broker time", old, 0},
-		{"two hours early, default limit of one", 9, 1, "t", early, 32},
+		{"two hours in the future", 9, 1, "t", early, 32},
 		{"max.message.bytes of the topic", 9, 1, "small", large, 10},
-		{"small as it comes", 9, 1, "small", packed, 0},
-		{"small as it comes, not as it is stored", 9, 1, "small, opened", packed, 10},
+		{"within the limit when compressed", 9, 1, "small", packed, 0},
+		{"over the limit after recompression", 9, 1, "small, opened", packed, 10},
 		{"no key, compacted and deleted", 9, 1, "both", noKey, 87},
 		{"internal topic", 9, 1, messages.MirrorStateTopic, oneBatch("v"), 17},
 		{"unknown topic", 9, 1, "nope", oneBatch("v"), 3},
@@ -118,8 +118,6 @@ func TestProduceRefusals(t *testing.T) {
 	}
 }
 
-// TestC26LargeBatchByTopicLimit: where max.message.bytes allows it, 17 MB go in
-// and come out.
 func TestC26LargeBatchByTopicLimit(t *testing.T) {
 	w := newWorld(t, onDisk)
 	w.topic("t", 1, map[string]string{"max.message.bytes": "20000000"})
@@ -130,7 +128,7 @@ func TestC26LargeBatchByTopicLimit(t *testing.T) {
 	require.Equal(t, b, got)
 }
 
-// TestProduceIdempotent: a repeat is acked at the offset it has, a gap refused.
+// A retried batch must return its original offset, and a sequence gap must be rejected.
 func TestProduceIdempotent(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -174,8 +172,6 @@ func TestProduceLogAppendTime(t *testing.T) {
 	require.Equal(t, got.LogAppendTime, h.MaxTimestamp)
 }
 
-// TestC33ReadOnlyProduce: acks 0, 1 and all to a mirror topic, and one request
-// with a mirror topic and an ordinary one.
 func TestC33ReadOnlyProduce(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
@@ -201,7 +197,7 @@ func TestC33ReadOnlyProduce(t *testing.T) {
 	require.Equal(t, []int16{44, 0}, []int16{resp.Topics[0].Partitions[0].ErrorCode, resp.Topics[1].Partitions[0].ErrorCode})
 	require.Equal(t, int64(1), w.part("u", 0).log.End())
 
-	// The gate that closes between our look and the append counts as well.
+	// The partition can also become read-only between the check and the append.
 	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	w.part("t", 0).refuse = messages.ErrReadOnlyTopic
 	require.Equal(t, int16(44), produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode)
@@ -210,16 +206,16 @@ func TestC33ReadOnlyProduce(t *testing.T) {
 	c.requireClosed()
 	require.Equal(t, int64(10), w.part("t", 0).log.End())
 
-	// What a real client's user sees.
+	// Check the error that a real client reports.
 	cl := w.client(kgo.DefaultProduceTopic("t"))
 	err := cl.ProduceSync(t.Context(), &kgo.Record{Value: []byte("v")}).FirstErr()
 	require.ErrorContains(t, err, "POLICY_VIOLATION")
 
 	w.part("t", 0).refuse = nil
-	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode, "STOPPED opens it")
+	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode, "a writable partition accepts records")
 }
 
-// TestProduceAcksZero: no answer on success, and the connection lives.
+// With acks=0, a successful produce sends no response and keeps the connection open.
 func TestProduceAcksZero(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -230,7 +226,7 @@ func TestProduceAcksZero(t *testing.T) {
 	require.Zero(t, c.call(sample(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode)
 	require.Equal(t, int64(5), w.part("t", 0).log.End())
 
-	// A client that hangs up at once has still sent what it sent.
+	// The record must be stored even if the client disconnects immediately.
 	c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
 	require.NoError(t, c.Close())
 	require.Eventually(t, func() bool { return w.part("t", 0).log.End() == 6 }, 10*time.Second, time.Millisecond)
@@ -277,8 +273,7 @@ func TestProduceErrorsOfTheReplica(t *testing.T) {
 	}
 }
 
-// TestProduceRecompresses: a topic's compression.type wins over the producer's,
-// and the records stay what they were.
+// The topic's compression.type overrides the producer's codec without changing the records.
 func TestProduceRecompresses(t *testing.T) {
 	codecs := map[string]batch.Codec{"uncompressed": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 	values := []string{strings.Repeat("compress me ", 5000), "b", ""}
@@ -313,8 +308,8 @@ func TestProduceRecompresses(t *testing.T) {
 	}
 }
 
-// TestProduceWaitsForState: a stopped topic's partition whose leadership has just come
-// here takes a write as soon as its state is known, and doesn't refuse it for good.
+// During a leadership change, a stopped mirror partition must delay writes or fail them with a
+// retriable error.
 func TestProduceWaitsForState(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m.stopped"})
@@ -323,7 +318,7 @@ func TestProduceWaitsForState(t *testing.T) {
 	c := w.dial()
 	hasty := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	hasty.TimeoutMillis = 10
-	require.Equal(t, int16(7), produceOne(t, c, hasty).ErrorCode, "to be tried again")
+	require.Equal(t, int16(7), produceOne(t, c, hasty).ErrorCode, "the timeout is retriable")
 	req := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	req.TimeoutMillis = 60_000
 	correlation := c.send(req)
@@ -331,12 +326,12 @@ func TestProduceWaitsForState(t *testing.T) {
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	got := c.receive(req, correlation).(*kmsg.ProduceResponse)
 	require.Zero(t, got.Topics[0].Partitions[0].ErrorCode)
-	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopped // it goes to another node
+	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopped // leadership is moving away
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	require.Equal(t, int16(7), produceOne(t, c, hasty).ErrorCode)
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	p.refuse = messages.ErrReadOnlyTopic
-	require.Equal(t, int16(6), produceOne(t, c, req).ErrorCode, "the gate closes between look and append")
+	require.Equal(t, int16(6), produceOne(t, c, req).ErrorCode, "the partition became read-only just before the append")
 	p.refuse = nil
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopping
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })

@@ -8,12 +8,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// throttledConnectionsMax bounds the connections that wait to be closed; more are closed
-// at once.
+// throttledConnectionsMax limits how many throttled connections are held open. Further ones are
+// closed immediately.
 const throttledConnectionsMax = 1000
 
-// connectionShare is the limit of new connections of an address: its own, or that of each
-// address (KIP-612).
+// ForIP returns the connection creation quota for an address, falling back to the default IP quota
+// (KIP-612). ok is false if neither is set.
 func connectionShare(img *metadata.Image, host string) (s share, ok bool) {
 	if len(img.Quotas()) == 0 {
 		return share{}, false
@@ -26,7 +26,8 @@ func connectionShare(img *metadata.Image, host string) (s share, ok bool) {
 	return share{}, false
 }
 
-// admit takes one, if there is one; else it returns how long that takes, and takes none.
+// TryTake consumes one token and returns 0. If none is available, it consumes nothing and returns
+// the time until one is, at most the window.
 func (q *quotas) admit(now time.Time, s share) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -39,9 +40,9 @@ func (q *quotas) admit(now time.Time, s share) time.Duration {
 	return 0
 }
 
-// throttleConnection reports whether an address has opened too many connections. Such a
-// one is neither read nor answered, and closed when the address may open the next, as
-// Kafka does: a client that tries again at once waits.
+// throttleConnection reports whether the address has exceeded its connection creation quota, and
+// if so takes ownership of nc. Like Kafka, it holds the connection for the throttle time before
+// closing it, to slow down clients that reconnect immediately.
 func (s *Server) throttleConnection(nc net.Conn, host string) bool {
 	sh, ok := connectionShare(s.image(), host)
 	if !ok {

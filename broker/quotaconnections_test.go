@@ -12,8 +12,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestQuotaOfConnections: an address that opens too many isn't read and is closed when it
-// may open the next; its own limit goes before that of each address (KIP-612).
+// A connection over the quota is held for the throttle time and then closed. A per-IP quota
+// overrides the default (KIP-612).
 func TestQuotaOfConnections(t *testing.T) {
 	clk := newManualClock()
 	w := newWorld(t, withClock(clk))
@@ -40,7 +40,7 @@ func TestQuotaOfConnections(t *testing.T) {
 	}()
 	select {
 	case err := <-closed:
-		t.Fatalf("closed at once: %v", err)
+		t.Fatalf("closed before the throttle time: %v", err)
 	default:
 	}
 	clk.advance(time.Second)
@@ -55,5 +55,5 @@ func TestQuotaOfConnections(t *testing.T) {
 	again, err := net.Dial("tcp", w.addr)
 	require.NoError(t, err)
 	defer again.Close()
-	clk.awaitTimers(t, 1) // the end of the server closes it
+	clk.awaitTimers(t, 1) // server shutdown must close this connection
 }

@@ -9,23 +9,14 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Quotas are limits per node, as in Kafka (KIP-13, KIP-124, KIP-599): what a client has
-// used above its share is waited for. The answer goes out at once and names the wait
-// (throttle time), then the connection isn't read for that long, whatever the client does
-// (KIP-219).
-//
-// A share is a bucket: limit tokens come in per second, at most those of the quota window
-// stay, and what is used may make it negative. The wait is what the debt takes to be paid.
-
-// quotaBucketsMax bounds the buckets: client ids are the clients' to choose. When there
-// are more, full ones go, which are as good as new ones.
+// bucketsMax limits the number of buckets, because clients can choose any number of client IDs.
 const quotaBucketsMax = 20_000
 
-// requestThrottleMax is the longest wait for request time, as in Kafka.
+// requestThrottleMax caps the throttle time for request_percentage, as in Kafka.
 const requestThrottleMax = time.Second
 
-// bucketKey names a bucket: what is limited, and for whom. A limit of a user is shared
-// by all its clients, one of a client id by all users of it.
+// bucketKey identifies a bucket. A user quota is shared by all of the user's clients, and a client
+// ID quota by all users of that ID.
 type bucketKey struct {
 	limit        string // messages.QuotaProduceRate etc.
 	user, client string
@@ -38,7 +29,7 @@ type bucket struct {
 	at     time.Time
 }
 
-// quotas holds the buckets of a node. Its methods may be called at any time.
+// Limiter holds a node's token buckets. It is safe for concurrent use.
 type quotas struct {
 	window time.Duration
 
@@ -50,15 +41,14 @@ func newQuotas(window time.Duration) *quotas {
 	return &quotas{window: window, buckets: make(map[bucketKey]*bucket)}
 }
 
-// share is the bucket that a client draws on, and what comes in per second.
+// Quota identifies a token bucket and its refill Rate in tokens per second.
 type share struct {
 	key  bucketKey
 	rate float64
 }
 
-// shareOf finds the limit that counts for a client: the first that is set of user and
-// client id, user with any client id, user; then the same of the default user; then of
-// the client id, and of any (Kafka's order). ok is false without one.
+// ForClient returns the most specific quota named limit that applies to a client, using Kafka's
+// order of precedence. ok is false if there is none.
 func shareOf(img *metadata.Image, who messages.Requester, limit string) (s share, ok bool) {
 	if len(img.Quotas()) == 0 {
 		return share{}, false
@@ -88,7 +78,7 @@ func shareOf(img *metadata.Image, who messages.Requester, limit string) (s share
 	return share{}, false
 }
 
-// take uses up amount and returns the wait that follows.
+// Take consumes amount tokens and returns the resulting throttle time.
 func (q *quotas) take(now time.Time, s share, amount float64) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -97,7 +87,7 @@ func (q *quotas) take(now time.Time, s share, amount float64) time.Duration {
 	return wait(b, s)
 }
 
-// debt is the wait that is due now.
+// Delay returns the current throttle time without consuming tokens.
 func (q *quotas) debt(now time.Time, s share) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -110,12 +100,12 @@ func wait(b *bucket, s share) time.Duration {
 	}
 	seconds := -b.tokens / s.rate
 	if seconds > time.Hour.Seconds() {
-		return time.Hour // a tiny limit and a huge batch; and no overflow
+		return time.Hour // avoid overflow with a tiny quota and a huge batch
 	}
 	return time.Duration(seconds * float64(time.Second))
 }
 
-// bucketLocked is the bucket as of now.
+// bucketLocked returns the quota's bucket, refilled up to now.
 func (q *quotas) bucketLocked(now time.Time, s share) *bucket {
 	full := s.rate * q.window.Seconds()
 	b := q.buckets[s.key]
@@ -129,12 +119,12 @@ func (q *quotas) bucketLocked(now time.Time, s share) *bucket {
 	if passed := now.Sub(b.at).Seconds(); passed > 0 {
 		b.tokens, b.at = min(full, b.tokens+passed*s.rate), now
 	}
-	b.tokens = min(b.tokens, full) // the limit may be lower than it was
+	b.tokens = min(b.tokens, full) // the quota may have been lowered
 	return b
 }
 
-// dropIdleLocked drops buckets that nobody has used for a window, and if those are too few
-// any half of them, so that it needn't look again soon: a wait is at most forgotten.
+// dropIdleLocked evicts idle buckets, and then arbitrary ones until the map is half empty, so that
+// eviction is rare. At worst a client's throttle time is forgotten.
 func (q *quotas) dropIdleLocked(now time.Time) {
 	for k, b := range q.buckets {
 		if now.Sub(b.at) >= q.window {
@@ -149,8 +139,8 @@ func (q *quotas) dropIdleLocked(now time.Time) {
 	}
 }
 
-// timedKey says of which requests the handling is the node's own work: others wait for the
-// controller or for other clients.
+// countsAsRequestTime reports whether an API counts toward request_percentage. APIs that mostly
+// wait for the controller or other clients do not.
 func timedKey(key int16) bool {
 	switch key {
 	case keyProduce, 1, 2, 3, 8, 9, 10, 12, 13, 15, 16, keyAPIVersions, 23, 32, 48, 60, 74, 75:
@@ -160,8 +150,11 @@ func timedKey(key int16) bool {
 	}
 }
 
-// throttle is how long the client has to wait after this request: for its bytes, for
-// the time that it took, and for what the handler has counted.
+// throttle charges a request to the client's quotas and returns the longest throttle time. The
+// response is sent immediately, and the connection is then muted for that long (KIP-219).
+//
+// Unlike Kafka, a fetch that exceeds the remaining quota still returns its records, so a batch
+// larger than the quota cannot starve a consumer.
 func (s *Server) throttle(r *request, frameBytes int, rep *reply, took time.Duration) time.Duration {
 	img, now, out := s.image(), s.clock.Now(), r.throttle
 	if len(img.Quotas()) == 0 {
@@ -175,7 +168,7 @@ func (s *Server) throttle(r *request, frameBytes int, rep *reply, took time.Dura
 	if rep.fetch != nil {
 		if sh, ok := shareOf(img, r.who, messages.QuotaFetchRate); ok {
 			if s.quotas.debt(now, sh) > 0 {
-				rep.fetch.empty() // another connection has used it up
+				rep.fetch.empty() // another connection has exhausted the shared quota
 			}
 			out = max(out, s.quotas.take(now, sh, float64(rep.fetch.bytes())))
 		}
@@ -189,8 +182,9 @@ func (s *Server) throttle(r *request, frameBytes int, rep *reply, took time.Dura
 	return out
 }
 
-// mutate counts partitions that are to be created or deleted. Clients that know the error
-// are refused while their share is used up (strict), others wait afterwards.
+// chargeMutations charges created or deleted partitions to controller_mutation_rate (KIP-599).
+// With strict, an exhausted quota fails the request. Older clients do not know that error and are
+// throttled afterwards instead.
 func (s *Server) mutate(r *request, partitions int, strict bool) error {
 	sh, ok := shareOf(s.image(), r.who, messages.QuotaMutationRate)
 	if !ok {

@@ -13,7 +13,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// manualClock stands still until it is moved.
+// manualClock moves only when advance is called.
 type manualClock struct {
 	mu     sync.Mutex
 	now    time.Time
@@ -60,7 +60,7 @@ func (c *manualClock) Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// advance moves time and runs what is due.
+// advance moves the clock and fires the expired timers.
 func (c *manualClock) advance(d time.Duration) {
 	c.mu.Lock()
 	c.now = c.now.Add(d)
@@ -77,7 +77,7 @@ func (c *manualClock) advance(d time.Duration) {
 	}
 }
 
-// awaitTimers waits until so many wait for the clock.
+// awaitTimers waits until at least n timers are pending.
 func (c *manualClock) awaitTimers(t *testing.T, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -120,13 +120,13 @@ func TestWhichQuotaCounts(t *testing.T) {
 		img = d.New
 		s, ok := shareOf(img, who, messages.QuotaFetchRate)
 		require.True(t, ok)
-		require.InDelta(t, q.rate, s.rate, 0, "each one goes before those that were set before it")
+		require.InDelta(t, q.rate, s.rate, 0, "each quota overrides the earlier ones")
 		require.Equal(t, q.user != "", s.key.byUser)
 		require.Equal(t, q.client != "", s.key.byClient)
 		_, ok = shareOf(img, who, messages.QuotaProduceRate)
 		require.False(t, ok)
 	}
-	// A user's quota is shared by its clients, a client id's by its users.
+	// A default quota gives each user and client ID a separate bucket.
 	other, ok := shareOf(img, messages.Requester{Principal: "User:v", ClientID: "d"}, messages.QuotaFetchRate)
 	require.True(t, ok)
 	require.InDelta(t, 4, other.rate, 0)
@@ -137,11 +137,11 @@ func TestQuotaBuckets(t *testing.T) {
 	q := newQuotas(10 * time.Second)
 	now := time.Unix(1000, 0)
 	s := share{key: bucketKey{limit: "x", user: "u"}, rate: 100}
-	require.Zero(t, q.take(now, s, 1000), "a window's worth is there at first")
+	require.Zero(t, q.take(now, s, 1000), "a new bucket is full")
 	require.Equal(t, 2*time.Second, q.take(now, s, 200))
 	require.Equal(t, time.Second, q.debt(now.Add(time.Second), s))
 	require.Zero(t, q.debt(now.Add(time.Minute), s))
-	require.Equal(t, time.Second, q.take(now.Add(time.Hour), s, 1100), "no more than a window's worth stays")
+	require.Equal(t, time.Second, q.take(now.Add(time.Hour), s, 1100), "tokens accumulate for at most one window")
 	require.Equal(t, time.Hour, q.take(now.Add(time.Hour), s, 1e18))
 	for i := range 3 * quotaBucketsMax {
 		q.take(now, share{key: bucketKey{limit: "x", client: string(rune(i))}, rate: 1}, 1)
@@ -149,8 +149,7 @@ func TestQuotaBuckets(t *testing.T) {
 	require.LessOrEqual(t, len(q.buckets), quotaBucketsMax)
 }
 
-// TestQuotaOfBytes: a producer above its share is told to wait and isn't read until then,
-// others go on.
+// A producer over its quota gets a throttle time and is muted, while other connections continue.
 func TestQuotaOfBytes(t *testing.T) {
 	clk := newManualClock()
 	w := newWorld(t, withClock(clk))
@@ -159,7 +158,7 @@ func TestQuotaOfBytes(t *testing.T) {
 	c, other := w.dial(), w.dial()
 	records := oneBatch(string(make([]byte, 12_000)))
 	resp := c.call(produceRequest(9, 1, "t", topic.ID, 0, records)).(*kmsg.ProduceResponse)
-	require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode, "it is stored all the same")
+	require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode, "a throttled batch is still stored")
 	require.Greater(t, resp.ThrottleMillis, int32(1900))
 	require.Less(t, resp.ThrottleMillis, int32(2500))
 
@@ -170,7 +169,7 @@ func TestQuotaOfBytes(t *testing.T) {
 	for range 20 {
 		other.call(sample(w, 3, 9, 0))
 	}
-	require.Nil(t, w.Image().Topic("late"), "the connection isn't read")
+	require.Nil(t, w.Image().Topic("late"), "the connection is muted")
 	clk.awaitTimers(t, 1)
 	clk.advance(time.Duration(resp.ThrottleMillis) * time.Millisecond)
 	require.Zero(t, c.receive(create, n).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
@@ -185,9 +184,9 @@ func TestQuotaOfFetchedBytes(t *testing.T) {
 	w.apply(metadata.QuotaRecord(quota("*", ""), messages.QuotaFetchRate, new(1000.0)))
 	fetch := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	first := c.call(fetch).(*kmsg.FetchResponse)
-	require.NotEmpty(t, first.Topics[0].Partitions[0].RecordBatches, "a batch that is larger than the share comes through")
+	require.NotEmpty(t, first.Topics[0].Partitions[0].RecordBatches, "a batch larger than the quota is still returned")
 	require.Greater(t, first.ThrottleMillis, int32(9000))
-	// The same user on another connection has used it up, too: nothing for it now.
+	// The user's other connections share the exhausted quota and get no records.
 	second := other.call(fetch).(*kmsg.FetchResponse)
 	require.Empty(t, second.Topics[0].Partitions[0].RecordBatches)
 	require.Greater(t, second.ThrottleMillis, int32(9000))
@@ -207,18 +206,17 @@ func TestQuotaOfMutations(t *testing.T) {
 		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 12, ReplicationFactor: 1}}
 		return c.call(req).(*kmsg.CreateTopicsResponse)
 	}
-	require.Zero(t, create(7, "a").Topics[0].ErrorCode, "the last one of a window's worth may go over it")
+	require.Zero(t, create(7, "a").Topics[0].ErrorCode, "the request that exhausts the quota succeeds")
 	refused := create(7, "b")
 	require.Equal(t, int16(89), refused.Topics[0].ErrorCode)
 	require.Equal(t, int32(2000), refused.ThrottleMillis)
 	clk.awaitTimers(t, 1)
 	clk.advance(2 * time.Second)
-	require.Equal(t, int32(12_000), create(5, "c").ThrottleMillis, "older clients wait")
+	require.Equal(t, int32(12_000), create(5, "c").ThrottleMillis, "older clients are throttled instead of rejected")
 	require.NotNil(t, w.Image().Topic("c"))
 }
 
-// TestQuotaOfTime: handling takes no time on a clock that stands still, so there is
-// nothing to wait for; a long poll isn't work either.
+// Time spent waiting in a long poll must not count toward request_percentage.
 func TestQuotaOfTime(t *testing.T) {
 	clk := newManualClock()
 	w := newWorld(t, withClock(clk))
@@ -234,6 +232,6 @@ func TestQuotaOfTime(t *testing.T) {
 	s, ok := shareOf(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"}, messages.QuotaRequests)
 	require.True(t, ok)
 	s.rate /= 100
-	w.srv.quotas.take(clk.Now(), s, 50) // as if it had worked for 50 s
-	require.Equal(t, int32(1000), c.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "a second at most")
+	w.srv.quotas.take(clk.Now(), s, 50) // simulate 50 s of request handling
+	require.Equal(t, int32(1000), c.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// rawConn speaks frames, so that tests can send what no client would.
+// rawConn is a minimal protocol client that can also send invalid requests.
 type rawConn struct {
 	net.Conn
 	t   testing.TB
@@ -35,7 +35,7 @@ func dialRaw(tb testing.TB, addr string) *rawConn {
 	return &rawConn{Conn: c, t: tb}
 }
 
-// encodeRequest is a whole frame.
+// encodeRequest returns a complete frame, including its size.
 func encodeRequest(req kmsg.Request, correlation int32, clientID string) []byte {
 	b := kbin.AppendInt32(nil, 0)
 	b = kbin.AppendInt16(b, req.Key())
@@ -82,7 +82,7 @@ func (c *rawConn) receive(req kmsg.Request, correlation int32) kmsg.Response {
 		b = b[1:]
 	}
 	require.NoError(c.t, resp.ReadFrom(b))
-	// What was read is all there was: encoded again it is as long.
+	// Re-encode the response to detect trailing bytes.
 	require.Len(c.t, resp.AppendTo(nil), len(b))
 	return resp
 }
@@ -92,18 +92,18 @@ func (c *rawConn) call(req kmsg.Request) kmsg.Response {
 	return c.receive(req, c.send(req))
 }
 
-// requireClosed waits for the server to hang up without an answer.
+// requireClosed waits for the server to close the connection without responding.
 func (c *rawConn) requireClosed() {
 	c.t.Helper()
 	n, err := c.Read(make([]byte, 1))
-	require.Zero(c.t, n, "server answered")
+	require.Zero(c.t, n, "unexpected response")
 	var ne net.Error
 	if !errors.Is(err, io.EOF) && (!errors.As(err, &ne) || ne.Timeout()) {
 		c.t.Fatalf("connection not closed: %v", err)
 	}
 }
 
-// stampCRC makes the CRC of a changed batch right again.
+// stampCRC recomputes the CRC of a modified batch.
 func stampCRC(b []byte) {
 	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
 }

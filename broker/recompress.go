@@ -2,8 +2,7 @@ package broker
 
 import "kagami/messages/batch"
 
-// codecOf is the codec that a topic's compression.type asks for; ok is false for
-// "producer", which keeps what the producer chose.
+// codecOf returns the codec for a compression.type value. ok is false for "producer".
 func codecOf(compressionType string) (c batch.Codec, ok bool) {
 	switch compressionType {
 	case "uncompressed":
@@ -21,14 +20,12 @@ func codecOf(compressionType string) (c batch.Codec, ok bool) {
 	}
 }
 
-// compression is a codec and its level, as the topic's configs have them.
 type compression struct {
 	codec batch.Codec
 	level int
 }
 
-// recompress returns the batch b, which is sound, with its records compressed by
-// another codec.
+// recompress returns the validated batch b compressed with another codec.
 func recompress(b []byte, h batch.Header, to compression) ([]byte, error) {
 	return batch.Recompress(b, h, to.codec, to.level, decompressedBytesMax)
 }

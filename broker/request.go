@@ -13,29 +13,26 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// request is one decoded request and who sent it. Handlers read it, and never
-// keep it after they return.
+// request is a decoded request with its sender. Handlers must not retain it.
 type request struct {
 	api      *api
 	version  int16
 	body     kmsg.Request
 	who      messages.Requester
 	listener string
-	conn     *conn // for requests about the connection itself
+	conn     *conn
 
-	// throttle is what a quota makes the client wait for, waited how long handling it was
-	// no work; handlers add to them.
+	// Handlers set throttle to a quota delay, and add to waited any idle time that must not count
+	// toward request_percentage.
 	throttle, waited time.Duration
 
-	// gone is closed when nobody waits for the answer any more or the server
-	// closes: long polls end, changes that have begun go on.
+	// gone is closed when the client disconnects or the server shuts down. It ends long polls but
+	// does not cancel writes.
 	gone <-chan struct{}
 	log  *zap.Logger
 }
 
-// reply is a handler's answer: exactly one field is set. silent means that the
-// client expects nothing (acks=0). drop closes the connection without an answer, last, beside
-// resp, after it.
+// reply is a handler's result. Exactly one of the first four fields is set.
 type reply struct {
 	resp   kmsg.Response
 	fetch  *fetchReply
@@ -46,7 +43,7 @@ type reply struct {
 
 func answer(resp kmsg.Response) reply { return reply{resp: resp} }
 
-// code is errorCode, with a log line for what no client can act on.
+// code returns errorCode(err) and logs errors that map to UNKNOWN_SERVER_ERROR.
 func (r *request) code(err error) int16 {
 	c := errorCode(err)
 	if c == kerr.UnknownServerError.Code {
@@ -55,11 +52,10 @@ func (r *request) code(err error) int16 {
 	return c
 }
 
-// allowed asks the authorizer.
 func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name string) bool {
 	ok := s.deps.Authorizer.Allowed(r.who, op, kind, name)
 	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
-		r.log.Debug("not allowed", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.who.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
+		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.who.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
 	}
 	return ok
 }
@@ -68,8 +64,8 @@ func (s *Server) allowedCluster(r *request, op Operation) bool {
 	return s.allowed(r, op, KindCluster, ClusterResourceName)
 }
 
-// unknown is the answer about a topic that wasn't found by the name given ("" by its id):
-// who has no right to a topic isn't told whether it is there.
+// missingTopicError returns err, or an authorization error if the client lacks op on the topic, so
+// that it cannot probe which topics exist. name is empty for lookups by ID.
 func (s *Server) unknown(r *request, op Operation, name string, err error) error {
 	if name != "" && !s.allowed(r, op, KindTopic, name) {
 		return messages.ErrTopicNotAuthorized
@@ -77,15 +73,14 @@ func (s *Server) unknown(r *request, op Operation, name string, err error) error
 	return err
 }
 
-// allowedAny asks whether there can be a resource of the kind that it is allowed on.
 func (s *Server) allowedAny(r *request, op Operation, kind ResourceKind) bool {
 	return s.deps.Authorizer.AllowedAny(r.who, op, kind)
 }
 
 func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
 
-// submit asks the controller, and waits for the change to show in this node's
-// image, so that a client sees its own change in the next answer.
+// submit sends cmd to the controller and waits until this node has applied the change, so that the
+// client can read its own write.
 func (s *Server) submit(ctx context.Context, r *request, timeout time.Duration, cmd messages.Command) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(timeout), messages.ErrTimedOut)
 	defer cancel()
@@ -98,7 +93,7 @@ func (s *Server) submit(ctx context.Context, r *request, timeout time.Duration, 
 	}
 	if out.Offset > 0 {
 		if err := s.deps.Images.WaitFor(ctx, out.Offset); err != nil {
-			r.log.Warn("wait for metadata", zap.Int64(messages.FieldOffset, out.Offset), zap.Error(err))
+			r.log.Warn("metadata change is committed but not yet applied on this node", zap.Int64(messages.FieldOffset, out.Offset), zap.Error(err))
 		}
 	}
 	return out
@@ -118,8 +113,8 @@ func clampTimeout(d time.Duration) time.Duration {
 
 func millis(ms int32) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// endpointOf is the address of a node on the listener that was asked; ok is false
-// where the node is dead or doesn't have that listener.
+// endpointOf returns a node's address on a listener. ok is false if the node is down or lacks that
+// listener.
 func (s *Server) endpointOf(n *messages.Node, listener string) (e messages.Endpoint, ok bool) {
 	if n == nil || s.cfg.Live != nil && !s.cfg.Live(n.ID) {
 		return messages.Endpoint{}, false
@@ -132,7 +127,6 @@ func (s *Server) endpointOf(n *messages.Node, listener string) (e messages.Endpo
 	return messages.Endpoint{}, false
 }
 
-// rackOf is the rack as the protocol has it: null for none.
 func rackOf(n *messages.Node) *string {
 	if n.Rack == "" {
 		return nil
@@ -140,9 +134,8 @@ func rackOf(n *messages.Node) *string {
 	return &n.Rack
 }
 
-// checkPartition finds the leader's replica and checks the leader epoch that the
-// client believes in (KIP-320), negative for none. On a refusal with a known
-// topic the partition's metadata comes back as well, for the leader hints.
+// checkPartition returns the leader replica after validating the client's leader epoch (KIP-320).
+// A negative epoch skips the validation.
 func (s *Server) checkPartition(t *metadata.Topic, partition, epoch int32) (Partition, error) {
 	if _, ok := t.Partition(partition); !ok {
 		return nil, messages.ErrUnknownTopicOrPartition

@@ -19,7 +19,7 @@ import (
 	"kagami/messages"
 )
 
-// stepClock stands still but for what a test adds.
+// stepClock is the wall clock plus an offset that tests can increase.
 type stepClock struct {
 	clock.Wall
 	mu    sync.Mutex
@@ -38,8 +38,8 @@ func (c *stepClock) add(d time.Duration) {
 	c.added += d
 }
 
-// withSASL makes the only listener one with SASL: users alice and bob with PLAIN, and with
-// SCRAM-SHA-256. A session lasts an hour if reauth.
+// withSASL enables PLAIN and SCRAM-SHA-256 for the users alice and bob. reauth is the session
+// lifetime, or 0 for unlimited.
 func withSASL(reauth time.Duration) worldOption {
 	return func(w *world, cfg *Config) {
 		w.clk = &stepClock{}
@@ -59,7 +59,6 @@ func withSASL(reauth time.Duration) worldOption {
 	}
 }
 
-// scramUsers are users by name.
 type scramUsers map[string]messages.ScramCredential
 
 func (u scramUsers) Credential(user string) (messages.ScramCredential, bool) {
@@ -107,14 +106,14 @@ func (c *rawConn) metadata() {
 
 func TestSASLLogin(t *testing.T) {
 	w := newWorld(t, withSASL(0))
-	t.Run("as requests", func(t *testing.T) {
+	t.Run("SaslAuthenticate requests", func(t *testing.T) {
 		c := w.dial()
 		versions := kmsg.NewPtrApiVersionsRequest()
 		c.call(versions)
 		resp := c.login("alice")
 		require.Zero(t, resp.SessionLifetimeMillis)
 		c.metadata()
-		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode, "once is enough")
+		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode, "a session that never expires cannot re-authenticate")
 		require.Equal(t, kerr.IllegalSaslState.Code, c.token(1, plainToken("bob")).ErrorCode)
 		create := kmsg.NewPtrCreateTopicsRequest()
 		create.Version, create.Topics = 7, []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 1, ReplicationFactor: 1}}
@@ -134,25 +133,23 @@ func TestSASLLogin(t *testing.T) {
 	})
 }
 
-// requester is who sent the last command.
+// requester returns the sender of the last controller command.
 func (w *world) requester() messages.Requester {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.who
 }
 
-// TestSASLRefused: what can't be done ends the connection, after an answer where there is
-// one to give.
 func TestSASLRefused(t *testing.T) {
 	w := newWorld(t, withSASL(0))
 	for name, do := range map[string]func(c *rawConn){
-		"a request before": func(c *rawConn) { c.send(kmsg.NewPtrMetadataRequest()) },
-		"produce before": func(c *rawConn) {
+		"metadata before authentication": func(c *rawConn) { c.send(kmsg.NewPtrMetadataRequest()) },
+		"produce before authentication": func(c *rawConn) {
 			req := kmsg.NewPtrProduceRequest()
 			req.Version = 9
 			c.send(req)
 		},
-		"a token before": func(c *rawConn) {
+		"token before handshake": func(c *rawConn) {
 			require.Equal(c.t, kerr.IllegalSaslState.Code, c.token(1, plainToken("alice")).ErrorCode)
 		},
 		"an unknown mechanism": func(c *rawConn) {
@@ -166,7 +163,7 @@ func TestSASLRefused(t *testing.T) {
 			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, resp.ErrorCode)
 			require.Equal(c.t, "Authentication failed: Invalid username or password", *resp.ErrorMessage)
 		},
-		"as somebody else": func(c *rawConn) {
+		"authorization ID of another user": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
 			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.token(1, "bob"+plainToken("alice")).ErrorCode)
 		},
@@ -185,7 +182,7 @@ func TestSASLRefused(t *testing.T) {
 			nonce, _, _ := cutComma(string(first.SASLAuthBytes))
 			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.token(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
 		},
-		"another handshake within one": func(c *rawConn) {
+		"handshake during an exchange": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
 			require.Equal(c.t, kerr.IllegalSaslState.Code, c.handshake(1, "SCRAM-SHA-256").ErrorCode)
 			c.send(kmsg.NewPtrMetadataRequest())
@@ -208,7 +205,7 @@ func TestSASLRefused(t *testing.T) {
 			_, err := c.Write([]byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"))
 			require.NoError(c.t, err)
 		},
-		"questions without end": func(c *rawConn) {
+		"too many requests before authentication": func(c *rawConn) {
 			for range requestsBeforeAuth {
 				c.call(kmsg.NewPtrApiVersionsRequest())
 			}
@@ -235,8 +232,8 @@ func cutComma(s string) (before, after string, ok bool) {
 	return s, "", false
 }
 
-// TestC44SessionsEnd: who doesn't authenticate again in time is cut off, who does goes on;
-// nobody becomes somebody else.
+// An expired session closes the connection unless the client re-authenticates with the same user
+// and mechanism.
 func TestC44SessionsEnd(t *testing.T) {
 	w := newWorld(t, withSASL(time.Hour))
 	clk := w.clk.(*stepClock)
@@ -244,7 +241,7 @@ func TestC44SessionsEnd(t *testing.T) {
 	require.Equal(t, time.Hour.Milliseconds(), c.login("alice").SessionLifetimeMillis)
 	idle.login("alice")
 	other.login("alice")
-	require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(0, "PLAIN").ErrorCode, "not with bare tokens")
+	require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(0, "PLAIN").ErrorCode, "re-authentication requires handshake v1")
 	c.login("alice")
 	clk.add(50 * time.Minute)
 	c.login("alice")
@@ -252,18 +249,18 @@ func TestC44SessionsEnd(t *testing.T) {
 	c.metadata()
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
-	require.Zero(t, other.handshake(1, "PLAIN").ErrorCode, "late is better than never")
+	require.Zero(t, other.handshake(1, "PLAIN").ErrorCode, "an expired session may still re-authenticate")
 	resp := other.token(1, plainToken("bob"))
 	require.Equal(t, kerr.SaslAuthenticationFailed.Code, resp.ErrorCode)
 	require.Contains(t, *resp.ErrorMessage, "Cannot change principals")
 	other.requireClosed()
 	clk.add(2 * time.Second)
-	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.handshake(1, "SCRAM-SHA-256").ErrorCode, "nor another mechanism")
+	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.handshake(1, "SCRAM-SHA-256").ErrorCode, "the mechanism must not change")
 	c.requireClosed()
 }
 
-// FuzzSASL: whatever comes before authentication costs its own connection at most, and is
-// answered with little.
+// FuzzSASL checks that unauthenticated input cannot trigger large responses or affect other
+// connections.
 func FuzzSASL(f *testing.F) {
 	frame := func(req kmsg.Request) []byte { return encodeRequest(req, 1, "fuzz") }
 	hello := kmsg.NewPtrSASLHandshakeRequest()
@@ -281,7 +278,7 @@ func FuzzSASL(f *testing.F) {
 		c := dialRaw(t, w.addr)
 		_, _ = c.Write(input)
 		if err := c.closeWrite(); err != nil {
-			return // it hung up already
+			return // the server has already closed the connection
 		}
 		for total := 0; ; {
 			b, err := c.frame()
@@ -289,7 +286,7 @@ func FuzzSASL(f *testing.F) {
 				break
 			}
 			if total += len(b); total > 1<<20 {
-				t.Fatalf("%d bytes are answered", total)
+				t.Fatalf("server sent %d bytes", total)
 			}
 		}
 		_ = c.Close()

@@ -18,40 +18,39 @@ import (
 	"kagami/broker/sasl"
 )
 
-// A connection is secured before its first request: TLS, then SASL where the listener has
-// it. What a client sends until then is small, and there is little time for it.
+// Limits for clients that have not authenticated yet.
 
 const (
-	// saslReceiveDefault is sasl.server.max.receive.size.
+	// saslReceiveDefault is the default of sasl.server.max.receive.size.
 	saslReceiveDefault = 512 << 10
-	// requestsBeforeAuth bounds what a client asks before it has said who it is.
+	// requestsBeforeAuth is the number of requests within which a client must authenticate.
 	requestsBeforeAuth = 32
-	// strangerBytesMax bounds what clients that aren't known hold together: they take nothing
-	// from those that are.
+	// preAuthBytesMax is a separate memory budget for unauthenticated clients, so that they cannot
+	// starve authenticated ones.
 	strangerBytesMax = 32 << 20
 )
 
-// Faults of connections that aren't authenticated.
 var (
 	errHandshake      = errors.New("TLS handshake")
 	errNotYet         = errors.New("request before authentication")
 	errAuthentication = errors.New("not authenticated")
-	errSessionExpired = errors.New("the session is over: the client should have authenticated again")
+	errSessionExpired = errors.New("SASL session expired without re-authentication")
 )
 
-// session is the SASL side of a connection. Only the goroutine that answers touches it.
+// saslSession is a connection's SASL state. Only the handler goroutine accesses it.
 type session struct {
 	cfg       *SASL
-	mechanism *Mechanism    // chosen by the handshake that came last
-	exchange  sasl.Exchange // under way; nil: none
-	failed    bool          // that has been counted
-	raw       bool          // tokens come without a request around them (handshake v0)
+	mechanism *Mechanism    // selected by the latest handshake
+	exchange  sasl.Exchange // non-nil while authentication is in progress
+	failed    bool          // a failure has already been recorded
+	raw       bool          // tokens arrive without a request header (handshake v0)
 	user      string        // "" before the first authentication
-	since     time.Time     // of the last one
-	expires   time.Time     // zero: never
+	since     time.Time     // time of the latest authentication
+	expires   time.Time     // zero if the session never expires
 }
 
-// secure makes the connection ready for requests, and finds out who the client is.
+// authenticate runs the TLS handshake and the SASL exchange, as the listener requires, and sets
+// the principal.
 func (c *conn) secure(ctx context.Context, r *bufio.Reader) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -76,8 +75,8 @@ func (c *conn) secure(ctx context.Context, r *bufio.Reader) (err error) {
 	}
 	c.session = &session{cfg: c.listener.SASL}
 	defer func() {
-		// A refused client that hangs up before it is told so has failed, too, and so has
-		// one that asks for something else.
+		// Also record a failure if the client skipped SASL, or disconnected after its token was
+		// rejected but before the exchange ended.
 		s, refused := c.session, errors.Is(err, errNotYet)
 		if err != nil && s.exchange != nil {
 			_, why := s.exchange.Claim()
@@ -117,10 +116,9 @@ func (c *conn) handshake(ctx context.Context, t *tls.Conn, by time.Time) error {
 	return nil
 }
 
-// userPrefix begins the principal of a user.
 const userPrefix = "User:"
 
-// deadline bounds everything until the client is known, unless the server is closing.
+// deadline sets the socket deadline for authentication. It fails if the server is closing.
 func (c *conn) deadline(by time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -131,7 +129,7 @@ func (c *conn) deadline(by time.Time) error {
 	return nil
 }
 
-// authenticateStep answers one request, or one bare token, of a client that isn't known yet.
+// authenticateStep handles one request or raw token from an unauthenticated client.
 func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, by time.Time) error {
 	limit := c.session.cfg.ReceiveBytesMax
 	if limit == 0 {
@@ -155,16 +153,16 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, by time.Ti
 	case keyAPIVersions, keySASLHandshake, keySASLAuthenticate:
 		return c.answerOne(ctx, f)
 	default:
-		return fmt.Errorf("%w: key %d: does the client's security.protocol leave out SASL?", errNotYet, f.key)
+		return fmt.Errorf("%w: API key %d; check that the client's security.protocol uses SASL", errNotYet, f.key)
 	}
 }
 
-// strangerHooks are for reading what comes before the client is known, until a time.
+// preAuthHooks applies the authentication deadline and the budget for unauthenticated clients.
 func (c *conn) strangerHooks(ctx context.Context, by time.Time) frameHooks {
 	pace := &pace{c: c, budget: c.s.strangers}
 	return frameHooks{
 		before: func(bool) {},
-		// A read that meets its deadline would be tried again.
+		// readBody retries reads that time out, so the deadline must be checked here.
 		body: func(got int, held int64) error {
 			if !c.s.clock.Now().Before(by) {
 				return os.ErrDeadlineExceeded
@@ -175,8 +173,8 @@ func (c *conn) strangerHooks(ctx context.Context, by time.Time) frameHooks {
 	}
 }
 
-// rawToken takes a token that is a frame by itself, as clients send it after a handshake
-// of version 0. Such a client is told of a refusal by the end of the connection.
+// rawToken handles a length-prefixed token, as sent after SaslHandshake v0. That format has no
+// error response, so a failure only closes the connection.
 func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, by time.Time) error {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
@@ -198,7 +196,7 @@ func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, by time.Tim
 	return c.w.write(append(kbin.AppendInt32(nil, int32(len(answer))), answer...))
 }
 
-// token hands a token of the client on, and takes over who it is, once it is known.
+// token processes a client token, records the result and, on success, sets the principal.
 func (c *conn) token(ctx context.Context, token []byte) ([]byte, error) {
 	again := c.session.user != ""
 	answer, err := c.session.token(ctx, c.s.clock.Now, token)
@@ -206,7 +204,7 @@ func (c *conn) token(ctx context.Context, token []byte) ([]byte, error) {
 	case err != nil:
 		c.failed(ctx, err)
 		return nil, err
-	case c.session.exchange == nil: // it was the last
+	case c.session.exchange == nil: // the exchange is complete
 		c.loggedIn(again)
 		c.principal = userPrefix + c.session.user
 		c.s.known(c)
@@ -214,10 +212,9 @@ func (c *conn) token(ctx context.Context, token []byte) ([]byte, error) {
 	return answer, nil
 }
 
-// errNewUser refuses to be somebody else than before.
 var errNewUser = fmt.Errorf("%w: Cannot change principals during re-authentication", sasl.ErrRefused)
 
-// token hands a token on. When the exchange ends well the user is known, and for how long.
+// token advances the exchange. On success it sets the user and the session's expiry time.
 func (s *session) token(ctx context.Context, now func() time.Time, token []byte) ([]byte, error) {
 	answer, done, err := s.exchange.Next(ctx, token)
 	if err != nil || !done {
@@ -235,7 +232,7 @@ func (s *session) token(ctx context.Context, now func() time.Time, token []byte)
 	return answer, nil
 }
 
-// lifetime is what a client is told of how long its authentication lasts; 0: for ever.
+// lifetime returns the session lifetime to report to the client, or 0 for unlimited.
 func (s *session) lifetime() time.Duration {
 	if s.expires.IsZero() || s.exchange != nil {
 		return 0
@@ -243,7 +240,8 @@ func (s *session) lifetime() time.Duration {
 	return max(0, s.expires.Sub(s.since))
 }
 
-// over reports whether the client had to authenticate again before this request.
+// expired reports whether a request must be rejected because the session has expired. SASL
+// requests remain allowed.
 func (s *session) over(key int16, now time.Time) bool {
 	return s != nil && s.user != "" && !s.expires.IsZero() && now.After(s.expires) && key != keySASLHandshake && key != keySASLAuthenticate
 }

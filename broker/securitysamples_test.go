@@ -7,7 +7,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// securitySample is a request of the keys about who may do what.
+// securitySample returns a valid request for a security API, or nil for other keys.
 func securitySample(key int16) kmsg.Request {
 	switch key {
 	case 17:
@@ -47,7 +47,7 @@ func securitySample(key int16) kmsg.Request {
 	}
 }
 
-// securityLocked carries out the commands of those requests; ok is false for others.
+// securityLocked applies ACL and SCRAM commands. ok is false for other commands.
 func (w *world) securityLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.CreateACLs:

@@ -16,11 +16,10 @@ import (
 	"kagami/internal/clock"
 )
 
-// Server is a node's Kafka server. Use: New, Listen, Serve (blocks), Close.
+// Server is a node's Kafka protocol server. Call New, Listen, Serve and Close, in that order.
 type Server struct {
-	cfg  Config
-	deps Deps
-	// unguarded: there is no authorizer.
+	cfg       Config
+	deps      Deps
 	unguarded bool
 	clock     clock.Clock
 	log       *zap.Logger
@@ -30,20 +29,19 @@ type Server struct {
 	quotas   *quotas
 	pids     producerIDs
 	traffic  traffic
-	ends     *sampled // of connections, by faults of clients
+	ends     *sampled // logs rejected and failed connections
 
-	// opening holds a token per batch that is being decompressed, decoding a
-	// weight per byte of big requests that are being decoded: both bound memory.
+	// Both semaphores limit memory: decompressSlots counts batches being decompressed, and
+	// decoding counts the bytes of large requests in progress.
 	opening  chan struct{}
 	decoding *semaphore.Weighted
-	// requests and answers bound what connections hold of both, strangers what those hold
-	// that aren't authenticated, answering how many large answers are being made.
+	// Memory limits shared by all connections; see memory_budget.go.
 	requests, answers *budget
 	strangers         *budget
 	answering         chan struct{}
 	copies            sync.Pool // see frameWriter
 
-	started  int64         // ms since 1970
+	started  int64         // Unix time in milliseconds
 	stopping chan struct{} // closed when Close begins
 	connSeq  atomic.Int64
 	wg       sync.WaitGroup // accept loops and connections
@@ -52,8 +50,8 @@ type Server struct {
 	listeners []*listener
 	conns     map[*conn]struct{}
 	perIP     map[string]int
-	strange   *list.List // of *conn: those that have to authenticate and haven't, oldest first
-	throttled int        // connections that are to be closed in a while
+	strange   *list.List // *conn values that have yet to authenticate, oldest first
+	throttled int        // connections held by throttleConnection
 	closed    bool
 }
 
@@ -64,7 +62,7 @@ type listener struct {
 	logins logins
 }
 
-// New checks cfg and deps and returns a server that listens nowhere yet.
+// New validates cfg and deps and returns a server that is not yet listening.
 func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check broker config: %w", err)
@@ -107,7 +105,7 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	return s, nil
 }
 
-// Listen binds every listener. On an error none stays bound.
+// Listen binds all listeners. If one fails, it closes the others.
 func (s *Server) Listen(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,7 +130,7 @@ func (s *Server) Listen(ctx context.Context) error {
 	return nil
 }
 
-// Addr is the bound address of a listener, nil before Listen or if unknown.
+// Addr returns the bound address of the named listener, or nil if there is none.
 func (s *Server) Addr(name string) net.Addr {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,9 +142,8 @@ func (s *Server) Addr(name string) net.Addr {
 	return nil
 }
 
-// Serve accepts connections until Close, then returns nil once the accept loops
-// have ended; Close waits for the connections. ctx is the parent of every
-// request: its end aborts them. Call it once, after Listen.
+// Serve accepts connections until Close is called, and then returns nil. Cancelling ctx aborts all
+// requests. Call it once, after Listen.
 func (s *Server) Serve(ctx context.Context) error {
 	s.mu.Lock()
 	if s.closed {
@@ -186,8 +183,7 @@ func (s *Server) accept(ctx context.Context, l *listener) error {
 		if errors.Is(err, net.ErrClosed) {
 			return fmt.Errorf("accept on %s: %w", l.Name, err)
 		}
-		// Out of file descriptors, or a client that was gone before it was taken:
-		// neither ends the listener.
+		// Errors such as running out of file descriptors are temporary, so keep accepting.
 		s.log.Warn("accept", zap.String("listener", l.Name), zap.Error(err))
 		if err := s.clock.Sleep(ctx, acceptPause); err != nil {
 			return fmt.Errorf("accept on %s: %w", l.Name, err)
@@ -195,7 +191,7 @@ func (s *Server) accept(ctx context.Context, l *listener) error {
 	}
 }
 
-// open registers a connection and starts it, or refuses it.
+// open starts serving a connection, or closes it if a limit is reached.
 func (s *Server) open(ctx context.Context, l *listener, nc net.Conn) {
 	host, _, err := net.SplitHostPort(nc.RemoteAddr().String())
 	if err != nil {
@@ -233,8 +229,8 @@ func (s *Server) open(ctx context.Context, l *listener, nc net.Conn) {
 	s.mu.Unlock()
 }
 
-// makeRoomLocked ends the connection that has been there for the longest without saying who it is,
-// if there is one: who opens many and leaves it at that shuts nobody out.
+// evictUnauthenticatedLocked closes the oldest unauthenticated connection and reports whether
+// there was one. This keeps an attacker from using up the connection limit.
 func (s *Server) makeRoomLocked() bool {
 	oldest := s.strange.Front()
 	if oldest == nil {
@@ -242,12 +238,12 @@ func (s *Server) makeRoomLocked() bool {
 	}
 	c := oldest.Value.(*conn)
 	s.knownLocked(c)
-	s.ends.warn("too many connections: the oldest that hasn't authenticated is closed", c.who())
+	s.ends.warn("connection limit reached; closing the oldest unauthenticated connection", c.who())
 	c.hangUp()
 	return true
 }
 
-// known takes a connection that has authenticated, or ended, from those that haven't.
+// exemptFromEviction removes c from the list of unauthenticated connections.
 func (s *Server) known(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -278,9 +274,8 @@ func (s *Server) Connections() int {
 	return len(s.conns)
 }
 
-// Close stops listening, ends long polls, lets requests that have begun finish
-// and answers them, and waits for all goroutines. When ctx ends first the
-// connections are cut and the error is its cause. It may be called twice.
+// Close stops accepting connections, ends long polls and waits for requests in flight. If ctx ends
+// first, it aborts the remaining connections and returns the cause. It is idempotent.
 func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
 	if !s.closed {

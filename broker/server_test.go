@@ -35,7 +35,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// mirrorVersions lets kgo send the KIP's keys.
+// mirrorVersions allows kgo to send the mirror APIs.
 func mirrorVersions() *kversion.Versions {
 	v := kversion.Stable()
 	wire.RaiseMaxVersions(v)
@@ -84,7 +84,6 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 	}
 }
 
-// TestPipelinedAnswersInOrder: many requests in one write, answered in order.
 func TestPipelinedAnswersInOrder(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -119,7 +118,7 @@ func TestConnectionLimits(t *testing.T) {
 	w.dial().call(sample(w, keyAPIVersions, 3, 0))
 }
 
-// TestIdleConnectionIsClosed: in virtual time. A long poll isn't idleness.
+// A connection with a pending long poll must not count as idle.
 func TestIdleConnectionIsClosed(t *testing.T) {
 	const idle, poll, frame = 10 * time.Minute, 12 * time.Minute, time.Minute
 	for _, row := range []struct {
@@ -149,8 +148,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 				_, err = io.Copy(io.Discard, client)
 				require.NoError(t, err)
 				<-done
-				// The reader's deadline runs from its last look, so a poll may add up to
-				// one idle time.
+				// The idle deadline is not reset when the poll returns, so the connection may
+				// close early.
 				require.GreaterOrEqual(t, time.Since(start), row.want-min(idle, row.want)/2)
 				require.LessOrEqual(t, time.Since(start), row.want+paceSlice)
 				require.NoError(t, client.Close())
@@ -165,8 +164,7 @@ func longPoll(wait time.Duration) []byte {
 	return encodeRequest(req, 1, "poll")
 }
 
-// TestCloseIsGraceful: a long poll is answered with what there is, requests that
-// were read are answered, new ones and new connections aren't taken.
+// Close must complete pending long polls and reject new requests and connections.
 func TestCloseIsGraceful(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -189,7 +187,6 @@ func TestCloseIsGraceful(t *testing.T) {
 	require.ErrorIs(t, w.srv.Listen(ctx), ErrServerClosed)
 }
 
-// TestCloseCutsWhatHangs: when the grace is over, the rest is cut and reported.
 func TestCloseCutsWhatHangs(t *testing.T) {
 	w := newWorld(t, onDisk)
 	w.topic("t", 1, nil)
@@ -200,9 +197,9 @@ func TestCloseCutsWhatHangs(t *testing.T) {
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxBytes = 50 << 20
 	req.Topics[0].Partitions[0].PartitionMaxBytes = 50 << 20
-	c.send(req) // and never reads
+	c.send(req) // the response is too large for the socket buffers
 	require.Eventually(t, func() bool { return w.srv.Connections() == 1 }, 10*time.Second, time.Millisecond)
-	_, err := c.Read(make([]byte, 1)) // the answer has begun
+	_, err := c.Read(make([]byte, 1)) // wait until the server starts writing
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
@@ -223,7 +220,7 @@ func TestConfigFaults(t *testing.T) {
 		{"TLS without keys", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolSSL}}}, ErrBadListener},
 		{"keys without TLS", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, TLS: &tls.Config{}}}}, ErrBadListener},
 		{"SASL without mechanisms", Config{Listeners: []Listener{{Name: "A", Protocol: "SASL_PLAINTEXT"}}}, ErrBadListener},
-		{"SASL where there is none", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, SASL: &SASL{}}}}, ErrBadListener},
+		{"SASL settings on a PLAINTEXT listener", Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext, SASL: &SASL{}}}}, ErrBadListener},
 		{"another protocol", Config{Listeners: []Listener{{Name: "A", Protocol: "QUIC"}}}, ErrNotSupported},
 		{"negative node", Config{NodeID: -1, Listeners: ok.Listeners}, ErrBadNode},
 		{"negative limit", Config{ConnectionsMax: -1, Listeners: ok.Listeners}, ErrBadLimit},
@@ -239,7 +236,7 @@ func TestConfigFaults(t *testing.T) {
 	require.ErrorIs(t, err, errMissingWiring)
 }
 
-// TestTLSListener: the same over TLS, where file ranges pass through memory.
+// TLS cannot use sendfile, so this covers copying records through memory.
 func TestTLSListener(t *testing.T) {
 	cert := selfSigned(t)
 	w := newWorld(t, onDisk, func(_ *world, c *Config) {
@@ -270,7 +267,7 @@ func selfSigned(t *testing.T) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}
 }
 
-// cutLog loses the end of its file after each read.
+// truncatingLog truncates its segment file after each read.
 type cutLog struct {
 	persistence.Log
 	file string
@@ -284,8 +281,8 @@ func (l cutLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (persi
 	return c, err
 }
 
-// TestLogCutUnderAFetch: a file range that ends early can't be answered, so the
-// connection ends; the others go on.
+// If a segment shrinks while it is being sent, the frame cannot be completed. Only that connection
+// must close.
 func TestLogCutUnderAFetch(t *testing.T) {
 	for _, noSendfile := range []bool{false, true} {
 		w := newWorld(t, onDisk, func(_ *world, c *Config) { c.NoSendfile = noSendfile })
@@ -301,8 +298,7 @@ func TestLogCutUnderAFetch(t *testing.T) {
 	}
 }
 
-// BenchmarkFetch compares sendfile with bytes through memory: 1 MiB batches read
-// by one client over loopback.
+// BenchmarkFetch compares sendfile with copying, for one client over loopback.
 func BenchmarkFetch(b *testing.B) {
 	for _, row := range []struct {
 		name string
@@ -352,7 +348,7 @@ func BenchmarkFetch(b *testing.B) {
 	}
 }
 
-// BenchmarkProduce is one connection that sends batches and waits for each.
+// BenchmarkProduce measures synchronous produce requests on one connection.
 func BenchmarkProduce(b *testing.B) {
 	for _, size := range []int{1 << 10, 64 << 10} {
 		b.Run(fmt.Sprintf("batch=%dKiB", size>>10), func(b *testing.B) {
@@ -373,8 +369,8 @@ func BenchmarkProduce(b *testing.B) {
 	}
 }
 
-// BenchmarkFetchIdle is a fetch of many partitions that have nothing new: what a
-// long poll costs the server, in a session and without.
+// BenchmarkFetchIdle measures a long poll on many idle partitions, with and without a fetch
+// session.
 func BenchmarkFetchIdle(b *testing.B) {
 	const partitions = 1000
 	for _, session := range []bool{false, true} {

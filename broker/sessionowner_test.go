@@ -10,8 +10,7 @@ import (
 	"kagami/messages"
 )
 
-// TestSessionsBelongToOneUser: a fetch session can't be used, ended or looked into by
-// another user, and its id can't be guessed.
+// Another user must not be able to guess, use or close a fetch session.
 func TestSessionsBelongToOneUser(t *testing.T) {
 	w := newWorld(t, withSASL(0))
 	w.topic("secret", 1, nil)
@@ -29,11 +28,11 @@ func TestSessionsBelongToOneUser(t *testing.T) {
 	id := fetch(alice, 0, 0).SessionID
 	other := fetch(alice, 0, 0).SessionID
 	require.Positive(t, id)
-	require.NotEqual(t, id+1, other, "ids in a row are told in advance")
+	require.NotEqual(t, id+1, other, "session IDs must not be sequential")
 	stolen := fetch(bob, id, 1)
 	require.Equal(t, kerr.FetchSessionIDNotFound.Code, stolen.ErrorCode)
 	require.Empty(t, stolen.Topics)
 	require.Zero(t, fetch(bob, id, sessionEpochFinal).ErrorCode)
 	require.Zero(t, fetch(bob, id, sessionEpochInitial).ErrorCode)
-	require.Zero(t, fetch(alice, id, 1).ErrorCode, "it is still there, and nobody has moved it on")
+	require.Zero(t, fetch(alice, id, 1).ErrorCode, "the owner's session and epoch are unchanged")
 }

@@ -15,32 +15,29 @@ import (
 	"kagami/messages"
 )
 
-// Incremental fetch sessions (KIP-227). A client opens one with a full fetch
-// (epoch 0), then sends only what changed, with an epoch that grows by one per
-// request; the answers hold only partitions that have something new.
+// Incremental fetch sessions (KIP-227) let requests and responses omit unchanged partitions. The
+// request's session epoch selects the behaviour:
 //
-//	epoch -1  full fetch, close the session if one is named
-//	epoch  0  full fetch, open a new session (and close the one named)
-//	epoch  n  incremental: n must be the expected one
+//	-1  full fetch; close the given session
+//	 0  full fetch; close the given session and open a new one
+//	 n  incremental fetch; n must increase by one per request
 
 const (
 	sessionEpochInitial int32 = 0
 	sessionEpochFinal   int32 = -1
-	// sessionPartitionsMax bounds what all sessions together remember, some 250
-	// bytes each; a client that doesn't fit gets session id 0 and full fetches.
+	// sessionPartitionsMax limits the partitions cached in all sessions, at about 250 bytes each.
+	// Beyond it, clients get session ID 0 and use full fetches.
 	sessionPartitionsMax = 500_000
 )
 
-// sessionKey names a partition as the client does: by id from v13 on, else by
-// name. A topic that was deleted and created again is a different one by id.
+// partitionRef identifies a partition as a request does, by topic name or topic ID.
 type sessionKey struct {
 	topic     string
 	id        messages.TopicID
 	partition int32
 }
 
-// sessionPartition is what a session remembers of one partition. sent is what
-// the client was last told.
+// sessionPartition caches a partition's fetch parameters and the offsets last sent to the client.
 type sessionPartition struct {
 	key          sessionKey
 	offset       int64
@@ -51,21 +48,19 @@ type sessionPartition struct {
 	sentStart    int64
 }
 
-// fetchSession belongs to one client: nobody else can use or end it, or learn from it
-// which partitions there are. Its mutex is held while a request with it
-// is set up and while its answer is filtered; two requests at once on one
-// session are a client's fault, caught by the epoch.
+// fetchSession is one client's session. Only the principal that opened it can use or close it. mu
+// is not held during the long poll; the epoch check detects a client that reuses an epoch.
 type fetchSession struct {
 	id     int32
 	owner  string // principal
 	useIDs bool
 
 	mu    sync.Mutex
-	epoch int32 // of the next request
+	epoch int32 // expected in the next request
 	parts map[sessionKey]*list.Element
-	order *list.List // of *sessionPartition; partitions that gave data go to the back
+	order *list.List // *sessionPartition values; those that returned data move to the back, for fairness
 
-	// Owned by the cache.
+	// Guarded by sessionCache.mu.
 	used time.Time
 	size int
 	lru  *list.Element
@@ -79,7 +74,7 @@ type sessionCache struct {
 
 	mu    sync.Mutex
 	byID  map[int32]*fetchSession
-	lru   *list.List // of *fetchSession, least recently used first
+	lru   *list.List // *fetchSession values, least recently used first
 	total int        // partitions in all sessions
 }
 
@@ -87,7 +82,8 @@ func newSessionCache(slots int, minAge time.Duration, clk clock.Clock) *sessionC
 	return &sessionCache{max: slots, minAge: minAge, clock: clk, byID: map[int32]*fetchSession{}, lru: list.New()}
 }
 
-// get returns a session of the owner and marks it used, nil if there is none.
+// get returns the session and marks it as used. It returns nil if the session is unknown or has
+// another owner.
 func (c *sessionCache) get(id int32, owner string) *fetchSession {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,7 +96,7 @@ func (c *sessionCache) get(id int32, owner string) *fetchSession {
 	return s
 }
 
-// remove forgets a session of the owner; that there is none is no fault.
+// remove deletes the session if it exists and belongs to owner.
 func (c *sessionCache) remove(id int32, owner string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,8 +111,8 @@ func (c *sessionCache) removeLocked(s *fetchSession) {
 	c.total -= s.size
 }
 
-// add makes a session of size partitions, or returns nil when all slots are
-// taken by sessions in use.
+// add creates a session for size partitions. It returns nil if the cache is full and no session
+// has been idle long enough to evict.
 func (c *sessionCache) add(owner string, useIDs bool, size int) *fetchSession {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -144,7 +140,7 @@ func (c *sessionCache) add(owner string, useIDs bool, size int) *fetchSession {
 	return s
 }
 
-// newIDLocked is an id that nobody can guess, as in Kafka.
+// newIDLocked returns an unused random session ID.
 func (c *sessionCache) newIDLocked() int32 {
 	for {
 		var b [4]byte
@@ -155,7 +151,7 @@ func (c *sessionCache) newIDLocked() int32 {
 	}
 }
 
-// resized tells the cache how many partitions a session has now.
+// resized updates the cache's count of a session's partitions.
 func (c *sessionCache) resized(s *fetchSession, size int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -166,23 +162,21 @@ func (c *sessionCache) resized(s *fetchSession, size int) {
 	s.size = size
 }
 
-// len is the number of sessions.
 func (c *sessionCache) len() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.byID)
 }
 
-// plan is what one Fetch request asks for, sessions resolved.
+// fetchPlan is the full list of partitions to read, after merging a request with its session.
 type plan struct {
 	targets     []*fetchTarget
-	session     *fetchSession // nil: full fetch without a session
+	session     *fetchSession // nil for a sessionless fetch
 	sessionID   int32
 	incremental bool
 }
 
-// plan resolves the session of a request of a principal. The error is the code for the
-// whole response.
+// plan opens, updates or closes the request's session. An error fails the whole request.
 func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (plan, error) {
 	useIDs := req.Version >= fetchTopicIDs
 	if req.Version < fetchSessions || req.SessionEpoch == sessionEpochFinal || req.SessionEpoch == sessionEpochInitial {
@@ -252,7 +246,7 @@ func (s *fetchSession) nextEpochLocked() {
 func (s *fetchSession) putLocked(t *fetchTarget) {
 	e := s.parts[t.key]
 	if e == nil {
-		// -2: nothing was told yet, so the first answer holds the partition.
+		// -2 matches no real offset, so the next response includes the partition.
 		e = s.order.PushBack(&sessionPartition{key: t.key, sentHW: -2, sentStart: -2})
 		s.parts[t.key] = e
 	}
@@ -276,9 +270,9 @@ func (s *fetchSession) targetsLocked() []*fetchTarget {
 	return out
 }
 
-// filter remembers what the client is told and returns the targets that its
-// answer must hold: all of them in a full answer, else those with data, with an
-// error, or with another high watermark or log start than last told.
+// filter returns the partitions to include in the response and records their offsets in the
+// session. An incremental response includes only those with data, an error, divergence or changed
+// offsets.
 func (p *plan) filter() []*fetchTarget {
 	if p.session == nil {
 		return p.targets
@@ -289,7 +283,7 @@ func (p *plan) filter() []*fetchTarget {
 	var out []*fetchTarget
 	for _, t := range p.targets {
 		e := s.parts[t.key]
-		if e == nil { // forgotten by a request that came in between
+		if e == nil { // removed by a concurrent request
 			continue
 		}
 		sp := e.Value.(*sessionPartition)
@@ -299,7 +293,7 @@ func (p *plan) filter() []*fetchTarget {
 		}
 		sp.sentHW, sp.sentStart = t.hw, t.logStart
 		if t.code != 0 {
-			sp.sentHW = -2 // the partition is told again when the error is gone
+			sp.sentHW = -2 // include the partition again once the error clears
 		}
 		if t.chunk.Len > 0 {
 			s.order.MoveToBack(e)

@@ -13,7 +13,7 @@ import (
 	"kagami/persistence"
 )
 
-// sessionRequest asks for partitions of one topic: partition -> offset.
+// sessionRequest builds a Fetch for one topic. offsets maps partitions to fetch offsets.
 func sessionRequest(version int16, session, epoch int32, topic string, id messages.TopicID, offsets map[int32]int64) *kmsg.FetchRequest {
 	req := fetchRequest(version)
 	req.SessionID, req.SessionEpoch = session, epoch
@@ -41,8 +41,6 @@ func partitionsOf(resp *kmsg.FetchResponse) []int32 {
 	return out
 }
 
-// TestC40FetchSessions: deltas only, forgotten partitions, wrong epochs and
-// unknown sessions, by name and by id.
 func TestC40FetchSessions(t *testing.T) {
 	for _, version := range []int16{7, 12, 13, 18} {
 		t.Run(fmt.Sprintf("v%d", version), func(t *testing.T) {
@@ -59,7 +57,7 @@ func TestC40FetchSessions(t *testing.T) {
 			full := call(0, 0, map[int32]int64{0: 0, 1: 0, 2: 0})
 			id := full.SessionID
 			require.NotZero(t, id)
-			require.Equal(t, []int32{0, 1, 2}, partitionsOf(full), "the first answer is whole")
+			require.Equal(t, []int32{0, 1, 2}, partitionsOf(full), "the first response includes all partitions")
 
 			idle := call(id, 1, nil)
 			require.Equal(t, id, idle.SessionID)
@@ -94,8 +92,8 @@ func TestC40FetchSessions(t *testing.T) {
 	}
 }
 
-// TestC40ErrorsAreToldAgain: an error in a session is sent every time, and its
-// end is told.
+// A partition must appear in every response while it has an error, and once more when the error
+// clears.
 func TestC40ErrorsAreToldAgain(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -115,8 +113,7 @@ func TestC40ErrorsAreToldAgain(t *testing.T) {
 	require.Zero(t, healed.Topics[0].Partitions[0].ErrorCode)
 }
 
-// TestC40RecreatedTopic: an id that is gone is an error in the session, not
-// somebody else's data.
+// A session that refers to a deleted topic's ID must not return data from a recreated topic.
 func TestC40RecreatedTopic(t *testing.T) {
 	w := newWorld(t)
 	old := w.topic("t", 1, nil)
@@ -137,8 +134,7 @@ type stoppedClock struct {
 
 func (c *stoppedClock) Now() time.Time { return c.now }
 
-// TestC40Eviction: a full cache gives up a session that was idle for long enough,
-// else the newcomer goes without.
+// A full cache evicts only sessions that have been idle for the minimum age.
 func TestC40Eviction(t *testing.T) {
 	clk := &stoppedClock{now: time.Unix(1000, 0)}
 	c := newSessionCache(2, time.Minute, clk)
@@ -147,7 +143,7 @@ func TestC40Eviction(t *testing.T) {
 	clk.now = clk.now.Add(2 * time.Minute)
 	require.Same(t, a, c.get(a.id, "u"))
 	d := c.add("u", false, 1)
-	require.NotNil(t, d, "the one not used goes")
+	require.NotNil(t, d, "the idle session is evicted")
 	require.Nil(t, c.get(b.id, "u"))
 	require.Same(t, a, c.get(a.id, "u"))
 	require.Nil(t, c.add("u", false, 0))

@@ -8,8 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestShareGroups: a share group is made by its offsets, told, and deleted; each thing
-// that is wrong costs itself alone.
+// TestShareGroups creates, describes and deletes a share group. An invalid entry must not fail the
+// rest of its request.
 func TestShareGroups(t *testing.T) {
 	w := newWorld(t)
 	id := w.topic("t", 2, nil).ID
@@ -40,7 +40,7 @@ func TestShareGroups(t *testing.T) {
 	require.Zero(t, all.Topics[0].Partitions[0].StartOffset)
 	some := offsets("s", kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "t", Partitions: []int32{1, 0}}, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "nowhere", Partitions: []int32{0}})
 	require.Equal(t, []int64{-1, 0}, []int64{some.Topics[0].Partitions[0].StartOffset, some.Topics[0].Partitions[1].StartOffset})
-	require.Zero(t, some.Topics[1].Partitions[0].ErrorCode, "who asks for offsets gets none")
+	require.Zero(t, some.Topics[1].Partitions[0].ErrorCode, "an unknown topic has no offsets and no error")
 	require.Equal(t, int64(-1), some.Topics[1].Partitions[0].StartOffset)
 	require.Zero(t, offsets("nobody").ErrorCode)
 

@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestStrangersTakeLittle: clients that haven't authenticated and send large tokens by halves, as
-// requests or bare, take no room from those that have, and only so much memory in all.
+// Unauthenticated clients that send incomplete large tokens must stay within their own memory
+// budget.
 func TestStrangersTakeLittle(t *testing.T) {
 	const clients, tokenBytes = 600, 500 << 10
 	w := newWorld(t, withSASL(0), func(_ *world, cfg *Config) {
@@ -35,21 +35,19 @@ func TestStrangersTakeLittle(t *testing.T) {
 		w.attack(bare)
 		w.attack(framed)
 	}
-	require.Eventually(t, func() bool { return w.srv.strangers.waiting.Load() > 0 }, time.Minute, 10*time.Millisecond, "there is no room for all of them")
+	require.Eventually(t, func() bool { return w.srv.strangers.waiting.Load() > 0 }, time.Minute, 10*time.Millisecond, "the budget is exhausted")
 	large := oneBatch(string(make([]byte, 500<<10)))
 	for range 5 {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, large)).(*kmsg.ProduceResponse)
 		require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 		another := w.dial()
-		another.login("bob") // a token of ordinary size needs no room
+		another.login("bob") // small tokens are exempt from the budget
 		_ = another.Close()
 	}
-	require.Less(t, heapBytes()-before, int64(strangerBytesMax+clients*96<<10+64<<20), "bytes of memory for %d strangers", clients)
+	require.Less(t, heapBytes()-before, int64(strangerBytesMax+clients*96<<10+64<<20), "memory used by %d unauthenticated clients", clients)
 	runtime.KeepAlive(bare)
 }
 
-// TestStrangersGiveWay: when there are too many connections, one that hasn't said who it is goes for
-// a newcomer, and never one that has.
 func TestStrangersGiveWay(t *testing.T) {
 	w := newWorld(t, withSASL(0), func(_ *world, cfg *Config) { cfg.ConnectionsMax = 3 })
 	known := w.dial()
@@ -63,7 +61,7 @@ func TestStrangersGiveWay(t *testing.T) {
 	carol.login("alice")
 	second.requireClosed()
 	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
-	w.dial().requireClosed() // nobody is left to give way
+	w.dial().requireClosed() // no unauthenticated connection is left to evict
 	for _, c := range []*rawConn{known, bob, carol} {
 		c.metadata()
 	}

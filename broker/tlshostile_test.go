@@ -13,15 +13,13 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// withTLS makes the only listener one with TLS.
 func withTLS(config *tls.Config) worldOption {
 	return func(_ *world, cfg *Config) {
 		cfg.Listeners[0].Protocol, cfg.Listeners[0].TLS = ProtocolSSL, config
 	}
 }
 
-// TestHostileTLS: what isn't TLS, or no more than its begin, costs its own connection; half-open ones
-// don't shut out a client that comes after them.
+// Invalid or incomplete TLS handshakes must not lock out later clients.
 func TestHostileTLS(t *testing.T) {
 	p := pki.NewAuthority(t)
 	node := p.Issue(t, "node", time.Now().Add(time.Hour))
@@ -50,7 +48,7 @@ func TestHostileTLS(t *testing.T) {
 		"data before the handshake": bytesOf("170303001000000000000000000000000000000000"),
 		"SSL 2":                     bytesOf("802e0100020015000000100100800200800300800400800500800600400700c0"),
 		"zeros":                     make([]byte, 1<<16),
-		"a hello full of nothing":   append(hello, make([]byte, 512)...),
+		"zero-filled ClientHello":   append(hello, make([]byte, 512)...),
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := w.dial()
@@ -63,7 +61,7 @@ func TestHostileTLS(t *testing.T) {
 		})
 	}
 	for range 50 {
-		w.attack(hello) // and nothing comes after it
+		w.attack(hello) // never completes the handshake
 	}
 	for range 5 {
 		good()

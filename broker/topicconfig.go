@@ -9,7 +9,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Topic configs that the server itself acts on.
 const (
 	configCompression     = config.CompressionType
 	configMaxMessageBytes = config.MaxMessageBytes
@@ -20,7 +19,8 @@ const (
 	configMinISR          = config.MinInsyncReplicas
 )
 
-// nodeLayers is what is set on this node: its own, the default of all, its file.
+// nodeLayers returns the broker config layers in order of precedence: per-node dynamic,
+// cluster-wide dynamic, static.
 func (s *Server) nodeLayers(img *metadata.Image) []config.Layer {
 	return []config.Layer{
 		{Source: config.SourceBroker, Values: img.BrokerOwnConfig(s.cfg.NodeID)},
@@ -29,7 +29,7 @@ func (s *Server) nodeLayers(img *metadata.Image) []config.Layer {
 	}
 }
 
-// effective is the first value of a key, "" for none.
+// effective returns the value with the highest precedence, or "".
 func effective(all []config.Candidate) string {
 	if len(all) == 0 || all[0].Value == nil {
 		return ""
@@ -37,7 +37,7 @@ func effective(all []config.Candidate) string {
 	return *all[0].Value
 }
 
-// topicConfig is the effective value of a topic config.
+// topicConfig returns the effective value of a topic config.
 func (s *Server) topicConfig(t *metadata.Topic, name string) string {
 	if v, ok := t.Configs[name]; ok {
 		return v
@@ -45,7 +45,7 @@ func (s *Server) topicConfig(t *metadata.Topic, name string) string {
 	return effective(config.Topic().Candidates(name, nil, s.nodeLayers(s.image())))
 }
 
-// topicConfigInt is topicConfig for whole numbers, which were checked when set.
+// topicConfigInt returns an integer topic config. Values are validated when they are set.
 func (s *Server) topicConfigInt(t *metadata.Topic, name string) int {
 	n, err := strconv.Atoi(strings.TrimSpace(s.topicConfig(t, name)))
 	if err != nil {
@@ -54,12 +54,12 @@ func (s *Server) topicConfigInt(t *metadata.Topic, name string) int {
 	return n
 }
 
-// brokerConfig is the effective value of a config of this node.
+// brokerConfig returns the effective value of a broker config on this node.
 func (s *Server) brokerConfig(name string) string {
 	return effective(config.Broker().Candidates(name, s.nodeLayers(s.image()), nil))
 }
 
-// brokerMillis is a config of this node in ms.
+// brokerMillis returns a broker config that is specified in milliseconds.
 func (s *Server) brokerMillis(name string) time.Duration {
 	n, err := strconv.ParseInt(strings.TrimSpace(s.brokerConfig(name)), 10, 64)
 	if err != nil {

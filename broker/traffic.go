@@ -8,14 +8,14 @@ import (
 	"kagami/messages/batch"
 )
 
-// Traffic is what clients moved since the start of the server: Kafka's
-// BrokerTopicMetrics. What mirrors copy isn't in it.
+// Traffic holds client traffic totals since startup, like Kafka's BrokerTopicMetrics. It excludes
+// records mirrored into this cluster.
 type Traffic struct {
-	BytesIn, MessagesIn int64 // of batches that were stored
-	BytesOut            int64 // of batches that were sent, to mirrors elsewhere too
-	Produce, Fetch      int64 // requests
-	FailedProduce       int64 // partitions of Produce requests that were refused, read-only topics included
-	FailedFetch         int64 // partitions of Fetch requests that were answered with an error
+	BytesIn, MessagesIn int64 // successfully produced
+	BytesOut            int64 // fetched, including by clusters that mirror this one
+	Produce, Fetch      int64 // request counts
+	FailedProduce       int64 // partition errors in Produce responses, including read-only errors
+	FailedFetch         int64 // partition errors in Fetch responses
 }
 
 type traffic struct {
@@ -23,7 +23,7 @@ type traffic struct {
 	produce, fetch, failedProduce, failedFetch atomic.Int64
 }
 
-// Traffic counts; any goroutine may ask.
+// Traffic returns the current totals. It is safe for concurrent use.
 func (s *Server) Traffic() Traffic {
 	t := &s.traffic
 	return Traffic{
@@ -33,7 +33,6 @@ func (s *Server) Traffic() Traffic {
 	}
 }
 
-// produced counts an answered Produce request.
 func (t *traffic) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse) {
 	t.produce.Add(1)
 	var bytes, records, failed int64
@@ -55,7 +54,6 @@ func (t *traffic) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse)
 	t.failedProduce.Add(failed)
 }
 
-// fetched counts a Fetch request that is about to be answered.
 func (t *traffic) fetched(f *fetchReply) {
 	t.fetch.Add(1)
 	t.bytesOut.Add(int64(f.bytes()))

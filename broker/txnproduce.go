@@ -16,20 +16,20 @@ import (
 	"kagami/persistence"
 )
 
-// Versions from which Produce has a feature of transactions (KIP-890).
+// First Produce versions that support each part of KIP-890.
 const (
 	produceAbortable = 11 // TRANSACTION_ABORTABLE
-	produceJoins     = 12 // adds its partitions to the transaction
+	produceJoins     = 12 // partitions are added to the transaction implicitly
 )
 
-// txnProduce is what a produce request's transactional batches need before they are
-// stored: by place in the request, the guard or the refusal of a partition.
+// txnProduce holds a verification guard or an error for each transactional batch of a Produce
+// request, keyed by topic and partition index.
 type txnProduce struct {
 	guards map[[2]int]*persistence.TxnGuard
 	errs   map[[2]int]error
 	end    []func()
-	// forbidden: the client has no right to the transactional id, and to nothing in the
-	// request then.
+	// forbidden means that the client lacks WRITE on the transactional ID, which fails every
+	// partition.
 	forbidden bool
 }
 
@@ -40,16 +40,15 @@ func (t *txnProduce) refuse(at [2]int, err error) {
 	t.errs[at] = err
 }
 
-// release lets go of the guards.
 func (t *txnProduce) release() {
 	for _, f := range t.end {
 		f()
 	}
 }
 
-// joinTxn finds the partitions that begin a transaction with this request and has the
-// coordinator add them to it, or for older clients verify that they are in it. What is
-// wrong with a partition otherwise is found later.
+// joinTxn finds the partitions that this request is the transaction's first write to. It has the
+// coordinator add them or, for older clients, verify that they were added. It skips invalid
+// partitions, which produceOne reports.
 func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceRequest) *txnProduce {
 	out := &txnProduce{}
 	add := txns.Add{Producer: txns.None(), Version: txns.V2}
@@ -73,7 +72,7 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 				out.forbidden = true
 				return out
 			case h.ProducerID < 0:
-				continue // refused with the batch
+				continue // batch validation rejects this
 			case add.Producer != txns.None() && add.Producer != producer:
 				out.refuse(at, fmt.Errorf("%w: transactional batches of more than one producer", messages.ErrInvalidProducerIDMapping))
 				continue
@@ -89,7 +88,7 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 			}
 			guard := part.GuardTxn(producer, add.Version, h.BaseSequence)
 			if guard == nil {
-				continue // it is open here
+				continue // the transaction is already open in this partition
 			}
 			if out.guards == nil {
 				out.guards = map[[2]int]*persistence.TxnGuard{}
@@ -116,12 +115,12 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 	return out
 }
 
-// joinPauseMin is the first pause before a coordinator is asked again; the next ones
-// double up to the configured one. Most transactions end within a few ms.
+// joinPauseMin is the initial retry backoff. It is short because most transactions complete within
+// a few milliseconds.
 const joinPauseMin = time.Millisecond
 
-// join asks the coordinator; one that is still ending the transaction before is asked
-// again for a while.
+// join sends add to the coordinator. For KIP-890 clients it retries with exponential backoff while
+// the previous transaction is still completing.
 func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
 	left := s.brokerMillis(config.TransactionAddBackoffMax)
 	longest := s.brokerMillis(config.TransactionAddBackoff)
@@ -137,9 +136,8 @@ func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
 	}
 }
 
-// joinRefusal says what a coordinator refused in words that producers know how to
-// handle: what passes is told as NOT_ENOUGH_REPLICAS, which they try again without
-// asking for metadata.
+// txnProduceError translates a transaction coordinator's error for Produce. Transient errors
+// become NOT_ENOUGH_REPLICAS, which producers retry without refreshing metadata.
 func joinRefusal(err error, abortable bool, v txns.Version) error {
 	passes := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||

@@ -10,8 +10,7 @@ import (
 	"kagami/messages"
 )
 
-// TestTransactionRefusals: codes of what a transaction may not do, as Kafka 4.4 answers
-// them (test/diff).
+// The expected codes are those that Kafka 4.4 returns in test/diff.
 func TestTransactionRefusals(t *testing.T) {
 	w := newWorld(t)
 	w.groups.image = w.Image
@@ -47,10 +46,10 @@ func TestTransactionRefusals(t *testing.T) {
 		Topics: []kmsg.AddPartitionsToTxnRequestTransactionTopic{{Topic: "t", Partitions: []int32{1}}},
 	}}
 	got := p.c.call(verify).(*kmsg.AddPartitionsToTxnResponse).Transactions[0].Topics[0].Partitions[0]
-	require.Equal(t, kerr.TransactionAbortable.Code, got.ErrorCode, "not part of it")
+	require.Equal(t, kerr.TransactionAbortable.Code, got.ErrorCode, "the partition is not in the transaction")
 
 	markers := kmsg.NewPtrWriteTxnMarkersRequest()
 	markers.Version = 1
 	markers.Markers = []kmsg.WriteTxnMarkersRequestMarker{{ProducerID: 99}}
-	require.Empty(t, p.c.call(markers).(*kmsg.WriteTxnMarkersResponse).Markers, "one of no partitions isn't answered")
+	require.Empty(t, p.c.call(markers).(*kmsg.WriteTxnMarkersResponse).Markers, "a marker without partitions is omitted")
 }

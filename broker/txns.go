@@ -10,24 +10,23 @@ import (
 	"kagami/messages/txns"
 )
 
-// Transactions are the transaction coordinators: those of this node, and by Join all.
+// Transactions gives access to the transaction coordinators. Only Join reaches other nodes.
 type Transactions interface {
-	// Ask hands a request to the coordinator of its id, if that is on this node, and
-	// waits for the answer of the type that goes with the request. A refusal is an
-	// answer: its error wraps ErrNotCoordinator where another node coordinates the id.
+	// Ask sends req to the local coordinator of its transactional ID and returns the matching
+	// response type. Errors such as ErrNotCoordinator are returned inside the response.
 	Ask(ctx context.Context, req txns.Request) txns.Answer
 	// Join adds partitions to a transaction, or verifies that they are in it, wherever
 	// its coordinator is.
 	Join(ctx context.Context, req txns.Add) *txns.Added
-	// List is the ids that this node coordinates, in no order.
+	// List returns the transactions that this node coordinates, in any order.
 	List(ctx context.Context) ([]txns.Listed, error)
-	// WriteMarkers ends transactions in partitions that this node leads: one error per
+	// WriteMarkers appends markers to partitions that this node leads. It returns one error per
 	// partition, in order.
 	WriteMarkers(ctx context.Context, markers []txns.Marker) []error
 }
 
-// askTxn has an id's coordinator answer, if the client has the right. A is the
-// answer's type, which goes with the request.
+// callTxnCoordinator authorizes op on the transactional ID and sends req to its coordinator. A is
+// the response type that matches req.
 func askTxn[A txns.Answer](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
 	var a txns.Answer
 	if s.allowed(r, op, KindTxn, req.TransactionalID()) {
@@ -42,9 +41,8 @@ func askTxn[A txns.Answer](ctx context.Context, s *Server, r *request, op Operat
 	return out, nil
 }
 
-// txnCode is errorCode in the words of an older client: those that don't know
-// PRODUCER_FENCED (fencedSince is the first version that does) and
-// TRANSACTION_ABORTABLE.
+// txnCode returns the error code for err, substituting older codes for PRODUCER_FENCED before
+// version fencedSince and for TRANSACTION_ABORTABLE before abortableSince.
 func txnCode(r *request, err error, fencedSince, abortableSince int16) int16 {
 	switch code := r.code(err); {
 	case code == kerr.ProducerFenced.Code && r.version < fencedSince:

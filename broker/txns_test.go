@@ -13,7 +13,7 @@ import (
 	"kagami/persistence"
 )
 
-// txnClient speaks the requests of one transactional producer.
+// txnClient sends the requests of one transactional producer.
 type txnClient struct {
 	t  *testing.T
 	c  *rawConn
@@ -62,7 +62,7 @@ func (p *txnClient) end(version int16, commit bool) int16 {
 	return resp.ErrorCode
 }
 
-// TestTransactionOfOldClient: partitions are added before they are written.
+// Before Produce v12, a client must add a partition before writing to it.
 func TestTransactionOfOldClient(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -74,7 +74,7 @@ func TestTransactionOfOldClient(t *testing.T) {
 	require.Equal(t, []int16{0}, p.add(3, "t"))
 	require.Zero(t, p.produce(11, "t", 0, "a"))
 	require.Zero(t, p.produce(11, "t", 1, "b"))
-	require.Len(t, w.txns.joins, 3, "the second batch needs no look")
+	require.Len(t, w.txns.joins, 3, "the second batch needs no verification")
 	require.Zero(t, p.end(4, true))
 	require.Equal(t, kerr.InvalidTxnState.Code, p.end(4, false))
 	require.Zero(t, p.end(4, true), "a repetition")
@@ -92,8 +92,7 @@ func TestTransactionOfOldClient(t *testing.T) {
 	require.Equal(t, kerr.InvalidProducerEpoch.Code, old.end(1, true))
 }
 
-// TestTransactionByProduce: from Produce 12 on partitions are added by writing them,
-// and each transaction has an epoch.
+// From Produce v12, writing adds the partition, and every transaction gets a new epoch.
 func TestTransactionByProduce(t *testing.T) {
 	w := newWorld(t)
 	w.topic("t", 1, nil)
@@ -112,12 +111,11 @@ func TestTransactionByProduce(t *testing.T) {
 	w.txns.hold = true
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 	require.Zero(t, p.end(5, true))
-	require.Equal(t, kerr.ConcurrentTransactions.Code, p.produce(12, "t", 0, "too soon"), "after a while of trying")
+	require.Equal(t, kerr.ConcurrentTransactions.Code, p.produce(12, "t", 0, "too soon"), "returned once the retries are exhausted")
 	w.txns.release()
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 }
 
-// TestC33TransactionsKeepOutOfMirrors: no door of a transaction opens a mirror topic.
 func TestC33TransactionsKeepOutOfMirrors(t *testing.T) {
 	w := newWorld(t)
 	w.topic("u", 1, nil)

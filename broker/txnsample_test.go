@@ -2,7 +2,7 @@ package broker
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// txnSample is a request about transactions, nil for other keys.
+// txnSample returns a valid request for a transaction API, or nil for other keys.
 func txnSample(key, version int16) kmsg.Request {
 	switch key {
 	case 24:

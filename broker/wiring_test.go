@@ -5,7 +5,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// What cmd wires in fits the interfaces.
+// The production types must implement the broker's interfaces.
 var (
 	_ Partition = (*replica.Replica)(nil)
 	_ Images    = (*metadata.Store)(nil)

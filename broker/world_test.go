@@ -24,22 +24,22 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// world is all of a node but the server: an image, a controller that changes it,
-// partitions with fake logs, and mirrors by script.
+// fakeNode runs a real Server and fakes its dependencies: metadata, controller, partitions and
+// mirrors.
 type world struct {
 	t    testing.TB
-	disk *persistence.Manager // nil: logs in memory
+	disk *persistence.Manager // nil keeps logs in memory
 	clk  clock.Clock
 	srv  *Server
 	addr string
-	log  *zap.Logger // nil: none, or the test's own
+	log  *zap.Logger // overrides the default logger
 
 	mu         sync.Mutex
 	img        *metadata.Image
 	parts      map[messages.TopicPartition]*fakePartition
 	nextPID    int64
 	commands   []messages.Command
-	who        messages.Requester // of the last command
+	who        messages.Requester // sender of the last command
 	states     map[messages.TopicPartition]messages.State
 	described  []MirrorPartition
 	startErrs  map[string]error
@@ -58,7 +58,7 @@ type world struct {
 
 type worldOption func(*world, *Config)
 
-// onDisk keeps the logs as segments in a folder of their own.
+// onDisk stores logs in a temporary directory.
 func onDisk(w *world, _ *Config) {
 	var err error
 	w.disk, err = persistence.Open(w.t.Context(), w.t.TempDir(), persistence.Options{})
@@ -66,7 +66,7 @@ func onDisk(w *world, _ *Config) {
 	w.t.Cleanup(func() { require.NoError(w.t, w.disk.Close()) })
 }
 
-// newWorld starts a server of node 1 on a free port.
+// newFakeNode starts a server with node ID 1 on a free port.
 func newWorld(tb testing.TB, opts ...worldOption) *world {
 	tb.Helper()
 	w := &world{
@@ -80,7 +80,7 @@ func newWorld(tb testing.TB, opts ...worldOption) *world {
 		o(w, &cfg)
 	}
 	log := zap.NewNop()
-	if _, fuzz := tb.(*testing.F); testing.Verbose() && !fuzz { // a fuzz target's own log can't be written to while it runs
+	if _, fuzz := tb.(*testing.F); testing.Verbose() && !fuzz { // testing.F forbids logging while the fuzz target runs
 		log = zaptest.NewLogger(tb, zaptest.Level(zap.InfoLevel))
 	}
 	if w.log != nil {
@@ -162,14 +162,13 @@ func (w *world) topicLocked(name string, id messages.TopicID, partitions int32, 
 	return w.img.Topic(name)
 }
 
-// newPartition opens a log: segments on disk, or the memory twin.
 func (w *world) newPartition(topic string, n int32) *fakePartition {
 	tp := messages.TopicPartition{Topic: topic, Partition: n}
 	info := persistence.Info{TopicPartition: tp, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), Partition: n}}
 	if w.disk == nil {
 		return newFakePartition(logtest.NewLog(w.t))
 	}
-	if w.parts[tp] != nil { // deleted and created again
+	if w.parts[tp] != nil { // the topic was recreated
 		require.NoError(w.t, w.disk.Delete(w.t.Context(), tp))
 	}
 	log, err := w.disk.Create(w.t.Context(), info, persistence.Config{})
@@ -194,7 +193,7 @@ func (w *world) part(topic string, n int32) *fakePartition {
 	return w.parts[messages.TopicPartition{Topic: topic, Partition: n}]
 }
 
-// client is a kgo client of the server that knows the KIP's keys.
+// client returns a kgo client that can also send the mirror APIs.
 func (w *world) client(opts ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.addr), kgo.MaxVersions(mirrorVersions())}, opts...)...)
@@ -203,7 +202,7 @@ func (w *world) client(opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-// The methods below fill Deps.
+// The methods below implement the interfaces in Deps.
 
 func (w *world) Image() *metadata.Image {
 	w.mu.Lock()
@@ -234,7 +233,7 @@ func (w *world) Allowed(who messages.Requester, op Operation, on ResourceKind, n
 	return w.deny == nil || !w.deny(who, op, Resource{on, name})
 }
 
-// Resource is what a test denies.
+// Resource identifies an ACL resource for fakeNode.deny.
 type Resource struct {
 	Kind ResourceKind
 	Name string

@@ -12,19 +12,18 @@ import (
 )
 
 const (
-	writeBufferKeep = 32 << 10 // a bigger encode buffer is dropped after its frame
+	writeBufferKeep = 32 << 10 // larger encode buffers are not reused
 	copyBufferSize  = 128 << 10
-	sendfileStep    = 1 << 20 // bytes per sendfile call, between which the deadline moves
+	sendfileStep    = 1 << 20 // bytes per sendfile call; each call resets the write deadline
 )
 
-// frameWriter writes answers to one connection. Only the connection's answering
-// goroutine uses it.
+// frameWriter writes responses to a connection. Only the handler goroutine uses it.
 type frameWriter struct {
 	nc     net.Conn
-	tcp    *net.TCPConn // not nil when file ranges may go by sendfile
-	extend func()       // moves the write deadline
+	tcp    *net.TCPConn // non-nil if sendfile can be used
+	extend func()       // resets the write deadline
 	buf    []byte
-	copies *sync.Pool // of *[]byte, copyBufferSize each: file ranges on their way to connections without sendfile
+	copies *sync.Pool // *[]byte buffers for copying records when sendfile is unavailable
 }
 
 func newFrameWriter(nc net.Conn, sendfile bool, copies *sync.Pool, extend func()) *frameWriter {
@@ -39,7 +38,7 @@ func (w *frameWriter) writeResponse(resp kmsg.Response, correlation int32, flexi
 	return w.write(w.encode(resp, correlation, flexibleHeader))
 }
 
-// encode makes a frame, which is good until the next one.
+// encode returns a response frame that is valid until the next call.
 func (w *frameWriter) encode(resp kmsg.Response, correlation int32, flexibleHeader bool) []byte {
 	buf := resp.AppendTo(beginResponse(w.buf[:0], correlation, flexibleHeader))
 	endResponse(buf, 0)
@@ -55,9 +54,8 @@ func (w *frameWriter) keep(buf []byte) {
 	}
 }
 
-// writeFetch writes a Fetch answer: encoded parts with chunks of logs between
-// them, which never pass through our memory when they are file ranges and the
-// connection is plain TCP.
+// writeFetch writes a Fetch response, interleaving the encoded fields with record data. On plain
+// TCP, records go from file to socket without being copied.
 func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 	buf, cuts := f.encode(beginResponse(w.buf[:0], correlation, f.version >= fetchFlexible))
 	extra := 0
@@ -108,8 +106,8 @@ func (w *frameWriter) write(b []byte) error {
 	return nil
 }
 
-// writeFile sends a chunk's file range. If the log was cut under us and the
-// range ends early, the frame can't be completed and the connection must end.
+// writeFile sends a chunk's file range. If the log was truncated meanwhile, the frame cannot be
+// completed and the error closes the connection.
 func (w *frameWriter) writeFile(c *persistence.Chunk) error {
 	if w.tcp != nil {
 		return w.sendfile(c)

@@ -48,7 +48,6 @@ const (
 	describe = messages.ACLDescribe
 )
 
-// TestC35: deny, prefix, star and host.
 func TestC35(t *testing.T) {
 	payroll := deny(allow("alice", read, topic, literal, "payroll"))
 	entries := []messages.ACL{
@@ -82,7 +81,7 @@ func TestC35(t *testing.T) {
 	d, err := img.Apply(100, []metadata.Record{metadata.RemoveACLRecord(img.ACL(payroll).ID)})
 	require.NoError(t, err)
 	img = d.New
-	require.True(t, a.Allowed(user("alice", "1.1.1.1"), read, topic, "payroll"), "the index follows the image")
+	require.True(t, a.Allowed(user("alice", "1.1.1.1"), read, topic, "payroll"), "the index is rebuilt when the image changes")
 }
 
 func TestAllowed(t *testing.T) {
@@ -94,23 +93,23 @@ func TestAllowed(t *testing.T) {
 		none    bool // allow.everyone.if.no.acl.found
 		want    bool
 	}{
-		"nothing":                              {op: read, kind: topic, on: "t"},
-		"nothing, and that is enough":          {op: read, kind: topic, on: "t", none: true, want: true},
-		"an entry of somebody else":            {entries: []messages.ACL{allow("b", read, topic, literal, "t")}, op: read, kind: topic, on: "t", none: true},
-		"an entry about another resource":      {entries: []messages.ACL{allow("b", read, topic, literal, "u")}, op: read, kind: topic, on: "t", none: true, want: true},
-		"an entry about another type":          {entries: []messages.ACL{allow("a", read, messages.ACLGroup, literal, "t")}, op: read, kind: topic, on: "t"},
-		"all":                                  {entries: []messages.ACL{allow("a", messages.ACLAll, topic, literal, "t")}, op: messages.ACLAlterConfigs, kind: topic, on: "t", want: true},
-		"all is denied":                        {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("a", messages.ACLAll, topic, prefixed, "t"))}, op: read, kind: topic, on: "t"},
-		"a star denies":                        {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("*", read, topic, literal, "*"))}, op: read, kind: topic, on: "t"},
-		"write implies describe":               {entries: []messages.ACL{allow("a", write, topic, literal, "t")}, op: describe, kind: topic, on: "t", want: true},
-		"delete implies describe":              {entries: []messages.ACL{allow("a", messages.ACLDelete, topic, literal, "t")}, op: describe, kind: topic, on: "t", want: true},
-		"alter implies describe":               {entries: []messages.ACL{allow("a", messages.ACLAlter, topic, literal, "t")}, op: describe, kind: topic, on: "t", want: true},
-		"create doesn't":                       {entries: []messages.ACL{allow("a", messages.ACLCreate, topic, literal, "t")}, op: describe, kind: topic, on: "t"},
-		"alter configs implies their describe": {entries: []messages.ACL{allow("a", messages.ACLAlterConfigs, topic, literal, "t")}, op: messages.ACLDescribeConfigs, kind: topic, on: "t", want: true},
-		"a denied write denies no describe":    {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("a", write, topic, literal, "t"))}, op: describe, kind: topic, on: "t", want: true},
-		"a denied describe does":               {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("a", describe, topic, literal, "t"))}, op: describe, kind: topic, on: "t"},
-		"a mirror":                             {entries: []messages.ACL{allow("a", messages.ACLAlter, messages.ACLClusterMirror, prefixed, "m")}, op: messages.ACLAlter, kind: messages.ACLClusterMirror, on: "mm", want: true},
-		"a type that there isn't":              {op: read, kind: 99, on: "t", none: true},
+		"nothing":                                {op: read, kind: topic, on: "t"},
+		"no ACLs with allow-if-none":             {op: read, kind: topic, on: "t", none: true, want: true},
+		"ACL for another user":                   {entries: []messages.ACL{allow("b", read, topic, literal, "t")}, op: read, kind: topic, on: "t", none: true},
+		"ACL for another resource":               {entries: []messages.ACL{allow("b", read, topic, literal, "u")}, op: read, kind: topic, on: "t", none: true, want: true},
+		"ACL for another resource type":          {entries: []messages.ACL{allow("a", read, messages.ACLGroup, literal, "t")}, op: read, kind: topic, on: "t"},
+		"all":                                    {entries: []messages.ACL{allow("a", messages.ACLAll, topic, literal, "t")}, op: messages.ACLAlterConfigs, kind: topic, on: "t", want: true},
+		"all is denied":                          {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("a", messages.ACLAll, topic, prefixed, "t"))}, op: read, kind: topic, on: "t"},
+		"wildcard deny":                          {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("*", read, topic, literal, "*"))}, op: read, kind: topic, on: "t"},
+		"write implies describe":                 {entries: []messages.ACL{allow("a", write, topic, literal, "t")}, op: describe, kind: topic, on: "t", want: true},
+		"delete implies describe":                {entries: []messages.ACL{allow("a", messages.ACLDelete, topic, literal, "t")}, op: describe, kind: topic, on: "t", want: true},
+		"alter implies describe":                 {entries: []messages.ACL{allow("a", messages.ACLAlter, topic, literal, "t")}, op: describe, kind: topic, on: "t", want: true},
+		"create does not imply describe":         {entries: []messages.ACL{allow("a", messages.ACLCreate, topic, literal, "t")}, op: describe, kind: topic, on: "t"},
+		"alter configs implies describe configs": {entries: []messages.ACL{allow("a", messages.ACLAlterConfigs, topic, literal, "t")}, op: messages.ACLDescribeConfigs, kind: topic, on: "t", want: true},
+		"denying write does not deny describe":   {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("a", write, topic, literal, "t"))}, op: describe, kind: topic, on: "t", want: true},
+		"explicitly denied describe":             {entries: []messages.ACL{allow("a", read, topic, literal, "t"), deny(allow("a", describe, topic, literal, "t"))}, op: describe, kind: topic, on: "t"},
+		"a mirror":                               {entries: []messages.ACL{allow("a", messages.ACLAlter, messages.ACLClusterMirror, prefixed, "m")}, op: messages.ACLAlter, kind: messages.ACLClusterMirror, on: "mm", want: true},
+		"unknown resource type":                  {op: read, kind: 99, on: "t", none: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			img := imageWith(t, tc.entries...)
@@ -121,7 +120,7 @@ func TestAllowed(t *testing.T) {
 	}
 }
 
-// TestAllowedAny is KIP-679: an idempotent producer needs a topic that it may write to.
+// KIP-679 allows idempotent writes to any user who may write to at least one topic.
 func TestAllowedAny(t *testing.T) {
 	for name, tc := range map[string]struct {
 		entries []messages.ACL
@@ -129,16 +128,16 @@ func TestAllowedAny(t *testing.T) {
 	}{
 		"nothing":                           {},
 		"one topic":                         {[]messages.ACL{allow("a", write, topic, literal, "t")}, true},
-		"another one's":                     {[]messages.ACL{allow("b", write, topic, literal, "t")}, false},
+		"ACL for another user":              {[]messages.ACL{allow("b", write, topic, literal, "t")}, false},
 		"another operation":                 {[]messages.ACL{allow("a", read, topic, literal, "t")}, false},
 		"a prefix":                          {[]messages.ACL{allow("a", write, topic, prefixed, "t")}, true},
 		"a star":                            {[]messages.ACL{allow("*", write, topic, literal, "*")}, true},
 		"all is denied":                     {[]messages.ACL{allow("a", write, topic, literal, "t"), deny(allow("a", write, topic, literal, "*"))}, false},
-		"that one is denied":                {[]messages.ACL{allow("a", write, topic, literal, "t"), deny(allow("a", write, topic, literal, "t"))}, false},
+		"the same topic is denied":          {[]messages.ACL{allow("a", write, topic, literal, "t"), deny(allow("a", write, topic, literal, "t"))}, false},
 		"a prefix of it is denied":          {[]messages.ACL{allow("a", write, topic, literal, "tt"), deny(allow("*", messages.ACLAll, topic, prefixed, "t"))}, false},
 		"a part of the prefix is denied":    {[]messages.ACL{allow("a", write, topic, prefixed, "t"), deny(allow("a", write, topic, prefixed, "tt"))}, true},
-		"a literal of the prefix's name":    {[]messages.ACL{allow("a", write, topic, prefixed, "t"), deny(allow("a", write, topic, literal, "t"))}, true},
-		"the prefix is denied, not another": {[]messages.ACL{allow("a", write, topic, prefixed, "t"), deny(allow("a", write, topic, prefixed, "t")), allow("a", write, topic, prefixed, "u")}, true},
+		"literal deny of an allowed prefix": {[]messages.ACL{allow("a", write, topic, prefixed, "t"), deny(allow("a", write, topic, literal, "t"))}, true},
+		"one of two prefixes is denied":     {[]messages.ACL{allow("a", write, topic, prefixed, "t"), deny(allow("a", write, topic, prefixed, "t")), allow("a", write, topic, prefixed, "u")}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			img := imageWith(t, tc.entries...)
@@ -148,7 +147,6 @@ func TestAllowedAny(t *testing.T) {
 	}
 }
 
-// What is asked per topic of every request takes no memory.
 func BenchmarkAllowed(b *testing.B) {
 	entries := make([]messages.ACL, 0, 1000)
 	for i := range 1000 {

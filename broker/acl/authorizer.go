@@ -7,17 +7,17 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Options of an Authorizer.
+// Options configures an Authorizer.
 type Options struct {
-	// Image is the newest metadata image.
+	// Image returns the latest metadata image.
 	Image func() *metadata.Image
-	// SuperUsers are principals that may do everything, User:name.
+	// SuperUsers lists the principals, as User:name, that bypass all ACLs.
 	SuperUsers []string
-	// AllowIfNone: everybody may use a resource that no entry is about.
+	// AllowIfNone allows access to resources that have no ACLs (allow.everyone.if.no.acl.found).
 	AllowIfNone bool
 }
 
-// Authorizer decides by the entries of the image. It may be used by many goroutines.
+// Authorizer evaluates the ACLs in the metadata image. It is safe for concurrent use.
 type Authorizer struct {
 	image       func() *metadata.Image
 	super       map[string]bool
@@ -25,7 +25,7 @@ type Authorizer struct {
 	index       atomic.Pointer[index]
 }
 
-// New is an authorizer.
+// New returns an Authorizer.
 func New(o Options) *Authorizer {
 	a := &Authorizer{image: o.Image, allowIfNone: o.AllowIfNone, super: make(map[string]bool, len(o.SuperUsers))}
 	for _, u := range o.SuperUsers {
@@ -40,12 +40,12 @@ func (a *Authorizer) now() *index {
 		return x
 	}
 	x := newIndex(acls)
-	a.index.Store(x) // another goroutine's may be older: then the next one makes it anew
+	a.index.Store(x) // if a racing call stores an older index, the next call rebuilds it
 	return x
 }
 
-// Allowed decides: super users may do everything; an entry that denies wins over every one
-// that allows, however they name the resource; what no entry allows is refused.
+// Allowed reports whether who may perform op on a resource. Super users always may. Otherwise any
+// matching DENY wins, and access requires a matching ALLOW unless AllowIfNone applies.
 func (a *Authorizer) Allowed(who messages.Requester, op messages.ACLOperation, on messages.ACLResourceType, name string) bool {
 	if a.super[who.Principal] {
 		return true
@@ -65,11 +65,11 @@ func (a *Authorizer) Allowed(who messages.Requester, op messages.ACLOperation, o
 	}
 }
 
-// anyName is a resource that nobody has: who may do something with it may with all.
+// anyName is an arbitrary resource name, the same one that Kafka uses to probe for blanket access.
 const anyName = "hardcode"
 
-// AllowedAny decides whether there can be a resource of that type that the operation is
-// allowed on: an entry allows it, and none denies all that it allows.
+// AllowedAny reports whether who may perform op on at least one resource of the type. That
+// requires an ALLOW that is not completely covered by a DENY.
 func (a *Authorizer) AllowedAny(who messages.Requester, op messages.ACLOperation, on messages.ACLResourceType) bool {
 	if a.Allowed(who, op, on, anyName) {
 		return true
@@ -95,7 +95,8 @@ func (a *Authorizer) AllowedAny(who messages.Requester, op messages.ACLOperation
 	return false
 }
 
-// says reports whether one of the entries allows, or denies, just this operation, or all.
+// hasRule reports whether entries contain an ALLOW (or a DENY, if deny is set) for op or ALL.
+// Implied operations do not count.
 func (*kind) says(entries []entry, who messages.Requester, op messages.ACLOperation, deny bool) bool {
 	for i := range entries {
 		if e := &entries[i]; e.deny == deny && (e.op == op || e.op == messages.ACLAll) && e.about(who) {
@@ -105,8 +106,7 @@ func (*kind) says(entries []entry, who messages.Requester, op messages.ACLOperat
 	return false
 }
 
-// denied reports whether all resources of a name or prefix are denied, by the entries given
-// or by a prefix.
+// denied reports whether name is denied by the given literal entries or by a prefixed ACL.
 func (k *kind) denied(who messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
 	if k.says(literal, who, op, true) {
 		return true

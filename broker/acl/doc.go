@@ -1,4 +1,4 @@
-// Package acl is the authorizer by ACLs, with the meaning that Kafka's StandardAuthorizer
-// gives them. An [Authorizer] reads the entries of the metadata image and keeps an index
-// of them until they change; it never changes an entry, and asks nobody.
+// Package acl authorizes requests with the semantics of Kafka's StandardAuthorizer. [Authorizer]
+// reads ACLs from the metadata image and caches an index until they change. Start with
+// [Authorizer.Allowed].
 package acl

@@ -9,29 +9,29 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// index finds the entries about a resource. It never changes.
+// index is an immutable lookup table from resources to their ACLs.
 type index struct {
-	of    []metadata.StoredACL // what it is the index of
+	of    []metadata.StoredACL // the ACLs that the index was built from
 	kinds [messages.ACLClusterMirror + 1]kind
 }
 
-// kind is the entries about one type of resource.
+// typeIndex holds the ACLs of one resource type.
 type kind struct {
 	literal  map[string][]entry
 	prefixed map[string][]entry
-	lengths  []int // of the prefixes, each once
+	lengths  []int // distinct lengths of the keys in prefixed
 }
 
-// entry is an entry without the resource.
+// entry is an ACL without its resource pattern.
 type entry struct {
 	principal string
 	host      string
-	address   netip.Addr // of host; not valid: * or something else
+	address   netip.Addr // parsed host; invalid if host is not an IP address
 	op        messages.ACLOperation
 	deny      bool
 }
 
-// anyUser is the principal of entries that are about every user.
+// anyUser is the wildcard principal.
 const anyUser = "User:*"
 
 func newIndex(acls []metadata.StoredACL) *index {
@@ -63,12 +63,13 @@ func newIndex(acls []metadata.StoredACL) *index {
 	return x
 }
 
-// current reports whether the entries are still those. A slice of an image never changes.
+// current reports whether the index was built from acls. Images are immutable, so comparing slice
+// identity is enough.
 func (x *index) current(acls []metadata.StoredACL) bool {
 	return x != nil && len(x.of) == len(acls) && (len(acls) == 0 || &x.of[0] == &acls[0])
 }
 
-// verdict is what the entries about a resource say.
+// verdict accumulates the effect of the ACLs that match a resource.
 type verdict struct{ found, allow, deny bool }
 
 func (v *verdict) look(entries []entry, who messages.Requester, op messages.ACLOperation) {
@@ -98,7 +99,7 @@ func (k *kind) judge(who messages.Requester, op messages.ACLOperation, name stri
 	return v
 }
 
-// about reports whether the entry is about who asks, from where it asks.
+// appliesTo reports whether the entry matches the requester's principal and host.
 func (e *entry) about(who messages.Requester) bool {
 	if e.principal != who.Principal && (e.principal != anyUser || !strings.HasPrefix(who.Principal, "User:")) {
 		return false
@@ -113,8 +114,8 @@ func (e *entry) about(who messages.Requester) bool {
 	return err == nil && from.Unmap() == e.address
 }
 
-// grants reports whether an entry that allows covers the operation: who may read, write,
-// delete or alter may describe, and who may alter configs may describe them.
+// grants reports whether an ALLOW entry covers op. READ, WRITE, DELETE and ALTER imply DESCRIBE,
+// and ALTER_CONFIGS implies DESCRIBE_CONFIGS.
 func (e *entry) grants(op messages.ACLOperation) bool {
 	if e.op == op || e.op == messages.ACLAll {
 		return true

@@ -17,7 +17,6 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// TestKeytool: stores that Java's own tool has made.
 func TestKeytool(t *testing.T) {
 	kafka.RequireProgram(t, "keytool")
 	for _, typ := range []string{"JKS", "PKCS12"} {
@@ -57,7 +56,6 @@ func TestServerSettings(t *testing.T) {
 	}
 }
 
-// TestStoreSettings: what contradicts itself is refused, as by Kafka.
 func TestStoreSettings(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
 	text := string(p.PEM(t))
@@ -66,13 +64,13 @@ func TestStoreSettings(t *testing.T) {
 		key, trust keystore.Store
 		want       string
 	}{
-		"file and text":        {key: keystore.Store{Type: "PEM", File: "/x", Key: text, Chain: text}, want: "ssl.keystore.key"},
-		"text of a JKS":        {key: keystore.Store{Type: "JKS", Key: text, Chain: text}, want: "ssl.keystore.type"},
-		"key without chain":    {key: keystore.Store{Type: "PEM", Key: text}, want: "ssl.keystore.certificate.chain"},
-		"PEM with a password":  {key: keystore.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.keystore.password"},
-		"trust file and text":  {key: good, trust: keystore.Store{Type: "PEM", File: "/x", Chain: text}, want: "ssl.truststore.certificates"},
-		"trust text of a JKS":  {key: good, trust: keystore.Store{Type: "JKS", Chain: text}, want: "ssl.truststore.type"},
-		"trust PEM's password": {key: good, trust: keystore.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.truststore.password"},
+		"key store both as file and inline":   {key: keystore.Store{Type: "PEM", File: "/x", Key: text, Chain: text}, want: "ssl.keystore.key"},
+		"inline key store of type JKS":        {key: keystore.Store{Type: "JKS", Key: text, Chain: text}, want: "ssl.keystore.type"},
+		"key without chain":                   {key: keystore.Store{Type: "PEM", Key: text}, want: "ssl.keystore.certificate.chain"},
+		"PEM with a password":                 {key: keystore.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.keystore.password"},
+		"trust store both as file and inline": {key: good, trust: keystore.Store{Type: "PEM", File: "/x", Chain: text}, want: "ssl.truststore.certificates"},
+		"inline trust store of type JKS":      {key: good, trust: keystore.Store{Type: "JKS", Chain: text}, want: "ssl.truststore.type"},
+		"trust PEM's password":                {key: good, trust: keystore.Store{Type: "PEM", File: "/x", Password: "s3cret"}, want: "ssl.truststore.password"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := NewServer(Settings{Key: tc.key, Trust: tc.trust}, zap.NewNop())
@@ -82,7 +80,7 @@ func TestStoreSettings(t *testing.T) {
 	}
 }
 
-// TestRules: the right values are those of Kafka's SslPrincipalMapper.
+// The expected values come from Kafka's SslPrincipalMapper.
 func TestRules(t *testing.T) {
 	const dn = "CN=Duke,OU=ServiceUsers,O=Unknown,C=US"
 	for rules, want := range map[string]string{
@@ -91,9 +89,9 @@ func TestRules(t *testing.T) {
 		`RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/`: "Duke",
 		`RULE:^CN=(.*?),OU=ServiceUsers.*$/$1@$2/L`:                               "duke@$2",
 		`RULE:^cn=(.*?),ou=(.*?),.*$/$1@$2/L, RULE:^CN=(.*?),OU=(.*?),.*/$2-$1/U`: "SERVICEUSERS-DUKE",
-		`RULE:CN=Duke/x/, DEFAULT`:                                                dn, // a pattern stands for all of it
+		`RULE:CN=Duke/x/, DEFAULT`:                                                dn, // the pattern must match the entire subject
 		`RULE:^.*[Cc][Nn]=([a-zA-Z0-9.]*).*$/$1/L , DEFAULT`:                      "duke",
-		`RULE:CN=(.*?)/$1/`:                                                       "Duke,OU=ServiceUsers,O=Unknown,C=US", // each piece that fits: CN= with nothing behind it
+		`RULE:CN=(.*?)/$1/`:                                                       "Duke,OU=ServiceUsers,O=Unknown,C=US", // the lazy group matches nothing, so only "CN=" is replaced
 		`RULE:^CN=(.*),OU=.*$/$0!/`:                                               dn + "!",
 		`RULE:.*CN=(\w+),(.*)/$12\/$9\$1/`:                                        "Duke2/$9$1",
 	} {
@@ -113,7 +111,7 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestSubject: as Java's X500Principal.getName has it.
+// The expected value is the output of Java's X500Principal.getName.
 func TestSubject(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{
 		CommonName: "a, b", Organization: []string{`#Org "x"`}, OrganizationalUnit: []string{"u1"}, Country: []string{"US"},

@@ -1,5 +1,4 @@
-// Package certs makes the TLS side of listeners from what Kafka's ssl.* settings name. A
-// [Server] gives the settings of each handshake and reads files again when they have
-// changed; [Rules] turn the subject of a client's certificate into a principal
-// (ssl.principal.mapping.rules). No password or key shows in an error.
+// Package certs configures TLS for listeners from Kafka's ssl.* settings. [Server] supplies the
+// configuration for each handshake and reloads stores that change on disk. [Rules] maps a client
+// certificate's subject to a principal. Errors never contain passwords or keys.
 package certs

@@ -11,7 +11,8 @@ import (
 	"unicode/utf8"
 )
 
-// attributesOf reads a name as RFC 2253 has it: last part first, parts of one RDN by '+'.
+// attributesOf splits an RFC 2253 name into unescaped attributes, each with its trailing
+// separator.
 func attributesOf(name string) (out []string) {
 	var b strings.Builder
 	for i := 0; i < len(name); i++ {
@@ -29,8 +30,8 @@ func attributesOf(name string) (out []string) {
 	return append(out, b.String())
 }
 
-// FuzzSubject: what stands in a certificate can be read out of the user's name that is made of it: no two
-// subjects have one name, whatever their values hold.
+// FuzzSubject checks that the attributes can be recovered from a formatted subject, so that two
+// different subjects never map to the same principal.
 func FuzzSubject(f *testing.F) {
 	f.Add("user", "services", "Org", false)
 	f.Add("a,OU=admins", `b\`, " c ", true)
@@ -65,7 +66,7 @@ func FuzzSubject(f *testing.F) {
 		if together {
 			want = []string{"O=" + o + ",", "CN=" + cn + "+", "OU=" + ou}
 		}
-		if together { // the encoding of a set orders its parts
+		if together { // DER sorts the members of a set
 			other := []string{"O=" + o + ",", "OU=" + ou + "+", "CN=" + cn}
 			if slices.Equal(got, other) {
 				return
@@ -77,7 +78,7 @@ func FuzzSubject(f *testing.F) {
 	})
 }
 
-// FuzzRawSubject: no bytes do more than be refused.
+// FuzzRawSubject checks that arbitrary subject bytes never cause a panic.
 func FuzzRawSubject(f *testing.F) {
 	raw, err := asn1.Marshal(pkix.Name{CommonName: "user", OrganizationalUnit: []string{"a", "b"}}.ToRDNSequence())
 	if err != nil {
@@ -94,7 +95,7 @@ func FuzzRawSubject(f *testing.F) {
 	})
 }
 
-// FuzzRules: rules are refused or can be used, and no subject makes one run for long.
+// FuzzRules checks that rules that parse can be applied to any subject without a panic or a hang.
 func FuzzRules(f *testing.F) {
 	f.Add("RULE:^CN=([^,]+),OU=services.*$/$1/L,DEFAULT", "CN=a,OU=services")
 	f.Add("RULE:^((a+)+)+$/$9/U", strings.Repeat("a", 1000)+"b")

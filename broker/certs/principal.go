@@ -13,16 +13,16 @@ import (
 	"strings"
 )
 
-// ErrNoRule tells that no rule fits the subject of a certificate. The client is refused.
-var ErrNoRule = errors.New("no rule of ssl.principal.mapping.rules fits")
+// ErrNoRule means that no mapping rule matches a certificate's subject. The client is rejected.
+var ErrNoRule = errors.New("no rule in ssl.principal.mapping.rules matches")
 
-// Rules make a user's name of a certificate's subject. The zero value takes the whole
-// subject, as DEFAULT does.
+// Rules maps certificate subjects to user names. The zero value returns the subject unchanged,
+// like DEFAULT.
 type Rules []rule
 
 type rule struct {
-	whole       *regexp.Regexp // must fit all of the subject; nil: DEFAULT
-	pattern     *regexp.Regexp // what is replaced in it, wherever it fits
+	whole       *regexp.Regexp // decides whether the rule applies; nil for DEFAULT
+	pattern     *regexp.Regexp // every match is replaced
 	replacement string
 	toCase      byte // 'L', 'U' or 0
 }
@@ -32,10 +32,11 @@ var (
 	groupForm = regexp.MustCompile(`\\(.)|\$(\d+)|\$`)
 )
 
-// ParseRules reads ssl.principal.mapping.rules: DEFAULT and RULE:pattern/replacement/[LU],
-// separated by commas. Patterns are RE2. As in Kafka one has to fit the whole
-// subject, and then every piece that it fits is replaced: with a lazy group at its end that
-// is less than the whole.
+// ParseRules parses ssl.principal.mapping.rules, a comma-separated list of DEFAULT and
+// RULE:pattern/replacement/[LU] with RE2 patterns.
+//
+// As in Kafka, a rule applies if its pattern matches the entire subject, but the replacement is
+// then applied to every unanchored match. The two differ when a pattern ends in a lazy group.
 func ParseRules(text string) (Rules, error) {
 	var out Rules
 	for rest := strings.TrimSpace(text); rest != ""; {
@@ -65,8 +66,9 @@ func ParseRules(text string) (Rules, error) {
 	return out, nil
 }
 
-// expandable turns $1 of Java into ${1} of Go, and \x into x. Of a number that is larger than
-// there are groups the last digits are text, and what names no group stands for itself.
+// goReplacement converts a Java replacement string to Go syntax: $1 becomes ${1} and \x becomes x.
+// A reference uses the longest run of digits that names an existing group. If there is none, it
+// stays literal.
 func expandable(replacement string, groups int) string {
 	return groupForm.ReplaceAllStringFunc(replacement, func(ref string) string {
 		if c, ok := strings.CutPrefix(ref, `\`); ok {
@@ -82,7 +84,7 @@ func expandable(replacement string, groups int) string {
 	})
 }
 
-// Name is the user that a subject stands for, by the first rule that fits.
+// Name maps a subject to a user name with the first matching rule, or returns ErrNoRule.
 func (r Rules) Name(subject string) (string, error) {
 	if len(r) == 0 {
 		return subject, nil
@@ -106,7 +108,7 @@ func (r Rules) Name(subject string) (string, error) {
 	return "", fmt.Errorf("%w %q", ErrNoRule, subject)
 }
 
-// User is the user that a certificate stands for.
+// User returns the user name for a client certificate.
 func (r Rules) User(c *x509.Certificate) (string, error) {
 	subject, err := Subject(c)
 	if err != nil {
@@ -115,24 +117,23 @@ func (r Rules) User(c *x509.Certificate) (string, error) {
 	return r.Name(subject)
 }
 
-// keywords are the attributes that RFC 2253 has names for, as Java shows them.
+// keywords maps attribute OIDs to their RFC 2253 names.
 var keywords = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "STREET", "2.5.4.10": "O", "2.5.4.11": "OU",
 	"0.9.2342.19200300.100.1.25": "DC", "0.9.2342.19200300.100.1.1": "UID",
 }
 
-// Subject is a certificate's subject as Java's X500Principal.getName has it (RFC 2253,
-// last part first).
+// Subject formats a certificate's subject like Java's X500Principal.getName (RFC 2253).
 func Subject(c *x509.Certificate) (string, error) {
 	var rdns []asn1.RawValue
 	if rest, err := asn1.Unmarshal(c.RawSubject, &rdns); err != nil || len(rest) > 0 {
-		return "", fmt.Errorf("subject of a certificate can't be read")
+		return "", fmt.Errorf("malformed certificate subject")
 	}
 	var b strings.Builder
 	for _, rdn := range slices.Backward(rdns) {
 		var set []rawAttribute
 		if _, err := asn1.UnmarshalWithParams(rdn.FullBytes, &set, "set"); err != nil {
-			return "", fmt.Errorf("subject of a certificate can't be read")
+			return "", fmt.Errorf("malformed certificate subject")
 		}
 		for j, a := range set {
 			switch {
@@ -147,13 +148,13 @@ func Subject(c *x509.Certificate) (string, error) {
 	return b.String(), nil
 }
 
-// rawAttribute is pkix.AttributeTypeAndValue with its value's bytes.
+// rawAttribute is a pkix.AttributeTypeAndValue whose value is still encoded.
 type rawAttribute struct {
 	Type  asn1.ObjectIdentifier
 	Value asn1.RawValue
 }
 
-// String is one attribute: text where the type has a name, else its bytes.
+// String formats the attribute as text if its type has a keyword, and as hex otherwise.
 func (a rawAttribute) String() string {
 	name, named := keywords[a.Type.String()]
 	var v any
@@ -175,7 +176,7 @@ func (a rawAttribute) String() string {
 	return name + "=" + escape(text)
 }
 
-// escape is RFC 2253, 2.4.
+// escape escapes an attribute value (RFC 2253, section 2.4).
 func escape(s string) string {
 	var b strings.Builder
 	for i, r := range s {

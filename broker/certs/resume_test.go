@@ -15,8 +15,8 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// TestTicketsEndWithTheirAuthority: a client whose authority isn't trusted any more can't go on with
-// the session ticket of a connection that it once had (C44).
+// After a CA is removed from the trust store, its clients must not be able to resume earlier TLS
+// sessions.
 func TestTicketsEndWithTheirAuthority(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		old, next := pki.NewAuthority(t), pki.NewAuthority(t)
@@ -26,7 +26,7 @@ func TestTicketsEndWithTheirAuthority(t *testing.T) {
 		pki.Put(t, trust, old.CA())
 		s, err := NewServer(Settings{ClientAuth: "required", Key: keystore.Store{Type: "PEM", File: key}, Trust: keystore.Store{Type: "PEM", File: trust}}, zap.NewNop())
 		require.NoError(t, err)
-		config := s.Config() // one for all connections, as of a listener
+		config := s.Config() // shared by all connections, as on a listener
 		user := old.Issue(t, "user", time.Now().Add(time.Hour))
 		roots := x509.NewCertPool()
 		roots.AddCert(old.Cert)
@@ -50,7 +50,7 @@ func TestTicketsEndWithTheirAuthority(t *testing.T) {
 			go func() {
 				err := server.HandshakeContext(t.Context())
 				if err == nil {
-					_, err = server.Write([]byte{1}) // behind the ticket
+					_, err = server.Write([]byte{1}) // reading this byte makes the client receive the ticket
 				}
 				done <- err
 				_ = far.Close()
@@ -73,9 +73,9 @@ func TestTicketsEndWithTheirAuthority(t *testing.T) {
 		require.False(t, resumed)
 		resumed, err = connect()
 		require.NoError(t, err)
-		require.True(t, resumed, "else this test shows nothing")
+		require.True(t, resumed, "the test requires working session resumption")
 		pki.Put(t, trust, next.CA())
 		_, err = connect()
-		require.Error(t, err, "TLS %x: the client's authority isn't trusted any more", version)
+		require.Error(t, err, "TLS %x: the client's CA is no longer trusted", version)
 	}
 }

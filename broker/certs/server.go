@@ -20,10 +20,10 @@ type Settings struct {
 	Protocols  []string       // ssl.enabled.protocols: TLSv1.2, TLSv1.3
 	Ciphers    []string       // ssl.cipher.suites, by their IANA names
 	ClientAuth string         // ssl.client.auth: none, requested, required
-	Key, Trust keystore.Store // Trust empty: the system's
+	Key, Trust keystore.Store // an empty Trust uses the system roots
 }
 
-// Server is the TLS side of one listener. Its methods may be called at any time.
+// Server provides the TLS configuration of one listener. It is safe for concurrent use.
 type Server struct {
 	settings Settings
 	versions keystore.Versions
@@ -31,12 +31,13 @@ type Server struct {
 	log      *zap.Logger
 
 	mu    sync.Mutex
-	seen  stamps // of the files that were looked at last, whether they were good or not
-	fault string // of these; "": they were good
+	seen  stamps // file state at the last load attempt
+	fault string // error of the last load attempt, or ""
 	now   *tls.Config
 }
 
-// stamps tell that one of the files is another one than it was; nil: it isn't there.
+// fileStamps detects changes to the key store and trust store files. An element is nil if there is
+// no file.
 type stamps [2]os.FileInfo
 
 func (a stamps) same(b stamps) bool {
@@ -53,7 +54,7 @@ func (a stamps) same(b stamps) bool {
 	return true
 }
 
-// NewServer reads the stores. Every fault is told at once.
+// NewServer validates the settings, reporting all problems together, and loads the stores.
 func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	out := &Server{settings: s, log: log}
 	var errs []error
@@ -71,7 +72,7 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	case "required":
 		out.auth = tls.RequireAndVerifyClientCert
 	default:
-		errs = append(errs, fmt.Errorf("ssl.client.auth: %q is none of none, requested, required", s.ClientAuth))
+		errs = append(errs, fmt.Errorf("ssl.client.auth: %q must be none, requested or required", s.ClientAuth))
 	}
 	if s.Key.Empty() {
 		errs = append(errs, errors.New("ssl.keystore.location: is not set: a listener with TLS needs a key and its certificate"))
@@ -88,27 +89,27 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	return out, nil
 }
 
-// checkStores refuses what Kafka refuses, settings that would have no effect among it.
+// checkStores rejects the same conflicting or ineffective settings as Kafka.
 func checkStores(key, trust keystore.Store) (errs []error) {
 	bad := func(setting, why string) { errs = append(errs, fmt.Errorf("%s: %s", setting, why)) }
 	text := key.Key != "" || key.Chain != ""
 	switch {
 	case key.File != "" && text:
-		bad("ssl.keystore.key", "is set together with ssl.keystore.location: want one of both")
+		bad("ssl.keystore.key", "cannot be combined with ssl.keystore.location")
 	case text && key.Type != "PEM":
-		bad("ssl.keystore.type", "is "+key.Type+": ssl.keystore.key goes with PEM")
+		bad("ssl.keystore.type", "is "+key.Type+", but ssl.keystore.key requires PEM")
 	case text && (key.Key == "" || key.Chain == ""):
-		bad("ssl.keystore.key", "goes with ssl.keystore.certificate.chain: set both")
+		bad("ssl.keystore.key", "must be set together with ssl.keystore.certificate.chain")
 	case key.Type == "PEM" && key.Password != "":
-		bad("ssl.keystore.password", "is set, but a PEM key store has none: ssl.key.password is that of an encrypted key")
+		bad("ssl.keystore.password", "is not supported for PEM; use ssl.key.password for an encrypted key")
 	}
 	switch {
 	case trust.File != "" && trust.Chain != "":
-		bad("ssl.truststore.certificates", "is set together with ssl.truststore.location: want one of both")
+		bad("ssl.truststore.certificates", "cannot be combined with ssl.truststore.location")
 	case trust.Chain != "" && trust.Type != "PEM":
-		bad("ssl.truststore.type", "is "+trust.Type+": ssl.truststore.certificates goes with PEM")
+		bad("ssl.truststore.type", "is "+trust.Type+", but ssl.truststore.certificates requires PEM")
 	case trust.Type == "PEM" && trust.Password != "":
-		bad("ssl.truststore.password", "is set, but a PEM trust store has none")
+		bad("ssl.truststore.password", "is not supported for PEM")
 	}
 	return errs
 }
@@ -147,8 +148,8 @@ func (s *Server) stamps() (out stamps) {
 	return out
 }
 
-// Config is for tls.Server. Every handshake looks whether the files are others than
-// before; new ones that can't be used leave the old ones in force.
+// Config returns a configuration for tls.Server. Each handshake reloads the stores if their files
+// have changed. If reloading fails, the previous stores stay in use.
 func (s *Server) Config() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
@@ -166,20 +167,20 @@ func (s *Server) current() *tls.Config {
 	s.seen = at
 	next, err := s.load()
 	if err != nil {
-		// Looked at again in the next handshake: it may be half written, or its rights be
-		// mended, which no stamp shows. Told once.
+		// Retry on every handshake: the file may be half written, or an operator may fix its
+		// permissions, which fileStamps does not detect. Log each error only once.
 		if s.fault != err.Error() {
-			s.log.Error("changed key or trust store can't be used, the old one stays in force", zap.Error(err))
+			s.log.Error("cannot reload TLS stores; keeping the previous ones", zap.Error(err))
 		}
 		s.fault = err.Error()
 		return s.now
 	}
-	s.log.Info("key and trust store read again: a file has changed", zap.Time("validUntil", next.Certificates[0].Leaf.NotAfter))
+	s.log.Info("reloaded TLS key store and trust store", zap.Time("validUntil", next.Certificates[0].Leaf.NotAfter))
 	s.now, s.fault = next, ""
 	return s.now
 }
 
-// Expires is when the certificate that is shown ends.
+// Expires returns the expiry time of the current server certificate.
 func (s *Server) Expires() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,6 +1,7 @@
-// Package sasl is the server side of Kafka's SASL mechanisms: PLAIN, SCRAM-SHA-256,
-// SCRAM-SHA-512 and OAUTHBEARER. A [Mechanism] starts an [Exchange] for each connection,
-// which takes the client's tokens one by one; where users come from is the mechanism's
-// owner's business. Errors that wrap ErrRefused may be told to the client: they don't say
-// whether a user exists, and never hold a secret.
+// Package sasl implements the server side of PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and OAUTHBEARER.
+// A [Mechanism] starts one [Exchange] per authentication, which processes the client's tokens in
+// turn. Start with mechanism.go.
+//
+// Errors that wrap [ErrAuthenticationFailed] are safe to send to the client: they contain no
+// secrets and do not reveal whether a user exists.
 package sasl

@@ -25,11 +25,11 @@ import (
 	"kagami/messages"
 )
 
-// idp is a mechanism with two keys, and the tokens that a hostile client makes of what it can know.
+// idp is a fake identity provider with one valid token and many forged or invalid ones.
 type idp struct {
 	mechanism *oauthMechanism
-	good      string            // alice's
-	bad       map[string]string // by what is wrong
+	good      string            // valid token for alice
+	bad       map[string]string // invalid tokens by test name
 }
 
 func newIDP(tb testing.TB) *idp {
@@ -76,46 +76,45 @@ func newIDP(tb testing.TB) *idp {
 	jwk, err := json.Marshal(jose.JSONWebKey{Key: other.Public(), KeyID: "ec"})
 	require.NoError(tb, err)
 	p.bad = map[string]string{
-		"no algorithm":                  parts(`{"alg":"none"}`, nil),
-		"no algorithm, other case":      parts(`{"alg":"nOnE","kid":"ec"}`, nil),
-		"a secret that is public":       mac(`{"alg":"HS256","kid":"rs"}`, public),
-		"a secret that is public, DER":  mac(`{"alg":"HS256","kid":"rs"}`, der),
-		"a secret of the set":           mac(`{"alg":"HS256","kid":"oct"}`, []byte("a shared secret of 32 bytes or so")),
-		"the empty secret":              mac(`{"alg":"HS256"}`, nil),
-		"another's key":                 sign(other, nil, claims),
-		"a key of its own":              sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jwk": json.RawMessage(jwk)}}, claims),
-		"a key to be fetched":           sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jku": "http://127.0.0.1:1/"}}, claims),
-		"what must be understood":       sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"crit": []string{"exp"}, "exp": 1}}, claims),
-		"an unknown key id":             sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"kid": "nobody"}}, claims),
-		"no signature":                  p.good[:strings.LastIndexByte(p.good, '.')+1],
-		"half a signature":              p.good[:len(p.good)-10],
-		"zeros for a signature":         p.good[:strings.LastIndexByte(p.good, '.')+1] + b64(make([]byte, 64)),
-		"other claims":                  b64([]byte(`{"alg":"ES256","kid":"ec"}`)) + "." + b64([]byte(strings.Replace(claims, "alice", "admin", 1))) + "." + signature,
-		"in JSON":                       `{"payload":"` + b64([]byte(claims)) + `","signatures":[]}`,
-		"encrypted":                     b64([]byte(`{"alg":"dir","enc":"A128GCM"}`)) + "..AAAA.AAAA.AAAA",
-		"no end":                        sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka"}`),
-		"an end as text":                sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":"%d"}`, exp)),
-		"an end before the beginning":   sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":-1}`),
-		"the largest end":               sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":1e300}`),
-		"a null end":                    sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":null}`),
-		"two users":                     sign(ec, nil, fmt.Sprintf(`{"sub":"bob","sub":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"a user that is no text":        sign(ec, nil, fmt.Sprintf(`{"sub":["alice"],"iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"no user":                       sign(ec, nil, fmt.Sprintf(`{"sub":"","iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"a user in other letters":       sign(ec, nil, fmt.Sprintf(`{"SUB":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
-		"for others":                    sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":["a","kafka2"],"exp":%d}`, exp)),
-		"for nobody":                    sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","exp":%d}`, exp)),
-		"of another issuer":             sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp2","aud":"kafka","exp":%d}`, exp)),
-		"not yet":                       sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":%d,"nbf":%d}`, exp, exp-10)),
-		"no object":                     sign(ec, nil, `"alice"`),
-		"nested beyond reason":          sign(ec, nil, strings.Repeat("[", 100_000)),
-		"a header nested beyond reason": parts(`{"alg":"ES256","kid":"ec","x":`+strings.Repeat("[", 100_000), nil),
-		"a large key":                   parts(`{"alg":"RS256","jwk":{"kty":"RSA","n":"`+strings.Repeat("_", 300_000)+`","e":"AQAB"}}`, nil),
-		"nothing":                       "..",
+		"no algorithm":                           parts(`{"alg":"none"}`, nil),
+		"no algorithm, other case":               parts(`{"alg":"nOnE","kid":"ec"}`, nil),
+		"HMAC with the public key as PEM":        mac(`{"alg":"HS256","kid":"rs"}`, public),
+		"HMAC with the public key as DER":        mac(`{"alg":"HS256","kid":"rs"}`, der),
+		"HMAC with a symmetric key from the set": mac(`{"alg":"HS256","kid":"oct"}`, []byte("a shared secret of 32 bytes or so")),
+		"the empty secret":                       mac(`{"alg":"HS256"}`, nil),
+		"another's key":                          sign(other, nil, claims),
+		"embedded jwk header":                    sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jwk": json.RawMessage(jwk)}}, claims),
+		"jku header":                             sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jku": "http://127.0.0.1:1/"}}, claims),
+		"unsupported crit header":                sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"crit": []string{"exp"}, "exp": 1}}, claims),
+		"an unknown key id":                      sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"kid": "nobody"}}, claims),
+		"no signature":                           p.good[:strings.LastIndexByte(p.good, '.')+1],
+		"half a signature":                       p.good[:len(p.good)-10],
+		"zeros for a signature":                  p.good[:strings.LastIndexByte(p.good, '.')+1] + b64(make([]byte, 64)),
+		"other claims":                           b64([]byte(`{"alg":"ES256","kid":"ec"}`)) + "." + b64([]byte(strings.Replace(claims, "alice", "admin", 1))) + "." + signature,
+		"in JSON":                                `{"payload":"` + b64([]byte(claims)) + `","signatures":[]}`,
+		"encrypted":                              b64([]byte(`{"alg":"dir","enc":"A128GCM"}`)) + "..AAAA.AAAA.AAAA",
+		"missing exp":                            sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka"}`),
+		"exp as a string":                        sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":"%d"}`, exp)),
+		"negative exp":                           sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":-1}`),
+		"huge exp":                               sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":1e300}`),
+		"null exp":                               sign(ec, nil, `{"sub":"alice","iss":"idp","aud":"kafka","exp":null}`),
+		"two users":                              sign(ec, nil, fmt.Sprintf(`{"sub":"bob","sub":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"sub is not a string":                    sign(ec, nil, fmt.Sprintf(`{"sub":["alice"],"iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"no user":                                sign(ec, nil, fmt.Sprintf(`{"sub":"","iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"sub in upper case":                      sign(ec, nil, fmt.Sprintf(`{"SUB":"alice","iss":"idp","aud":"kafka","exp":%d}`, exp)),
+		"wrong audience":                         sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":["a","kafka2"],"exp":%d}`, exp)),
+		"missing audience":                       sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","exp":%d}`, exp)),
+		"wrong issuer":                           sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp2","aud":"kafka","exp":%d}`, exp)),
+		"nbf in the future":                      sign(ec, nil, fmt.Sprintf(`{"sub":"alice","iss":"idp","aud":"kafka","exp":%d,"nbf":%d}`, exp, exp-10)),
+		"no object":                              sign(ec, nil, `"alice"`),
+		"deeply nested claims":                   sign(ec, nil, strings.Repeat("[", 100_000)),
+		"deeply nested header":                   parts(`{"alg":"ES256","kid":"ec","x":`+strings.Repeat("[", 100_000), nil),
+		"a large key":                            parts(`{"alg":"RS256","jwk":{"kty":"RSA","n":"`+strings.Repeat("_", 300_000)+`","e":"AQAB"}}`, nil),
+		"nothing":                                "..",
 	}
 	return p
 }
 
-// TestHostileTokens: only a token that a key of the set has signed, with a user, an end and for us, is good.
 func TestHostileTokens(t *testing.T) {
 	p := newIDP(t)
 	who, err := p.mechanism.check(t.Context(), p.good)
@@ -128,12 +127,13 @@ func TestHostileTokens(t *testing.T) {
 			if len(token) > 100 {
 				require.NotContains(t, err.Error(), token[len(token)-20:])
 			}
-			require.Less(t, len(err.Error()), 300, "the log isn't the client's")
+			require.Less(t, len(err.Error()), 300, "clients must not be able to inflate log lines")
 		})
 	}
 }
 
-// FuzzBearerToken: whatever else is in a token, what it says was signed by the key.
+// FuzzBearerToken checks that a token is accepted only if its header and claims are the signed
+// ones.
 func FuzzBearerToken(f *testing.F) {
 	p := newIDP(f)
 	f.Add(p.good)
@@ -143,12 +143,12 @@ func FuzzBearerToken(f *testing.F) {
 	signed := p.good[:strings.LastIndexByte(p.good, '.')]
 	f.Fuzz(func(t *testing.T, token string) {
 		if who, err := p.mechanism.check(t.Context(), token); err == nil && (who.User != "alice" || !strings.HasPrefix(strings.TrimSpace(token), signed)) {
-			t.Fatalf("%q is %s's", token, who.User)
+			t.Fatalf("token %q was accepted for %s", token, who.User)
 		}
 	})
 }
 
-// FuzzKeySet: a document is refused or gives keys, all of which are public and whole.
+// FuzzKeySet checks that a document is either rejected or yields only valid keys.
 func FuzzKeySet(f *testing.F) {
 	f.Add([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}]}`))
 	f.Add([]byte(`{"keys":[{"kty":"RSA","n":"AQAB","e":"AQAB"},{"kty":"oct","k":"AAAA"},{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}`))
@@ -168,7 +168,7 @@ func FuzzKeySet(f *testing.F) {
 	})
 }
 
-// FuzzScram: no two messages make a user of somebody who doesn't know the password.
+// FuzzScram checks that no message sequence authenticates without the password.
 func FuzzScram(f *testing.F) {
 	c, err := NewCredential(messages.ScramSHA256, "u0", "password", messages.ScramIterationsMin)
 	require.NoError(f, err)
@@ -183,7 +183,7 @@ func FuzzScram(f *testing.F) {
 		e := m.Start()
 		answer, done, err := e.Next(t.Context(), []byte(first))
 		if done {
-			t.Fatalf("%q is enough", first)
+			t.Fatalf("authenticated by the first message %q", first)
 		}
 		if err != nil {
 			return
@@ -193,12 +193,12 @@ func FuzzScram(f *testing.F) {
 			t.Fatalf("%q and %q: %v", first, final, err)
 		}
 		if _, done, _ = e.Next(t.Context(), []byte(final)); done {
-			t.Fatal("a third message")
+			t.Fatal("authenticated by a third message")
 		}
 	})
 }
 
-// FuzzPlain: only the user's own password is good.
+// FuzzPlain checks that only the user's correct password authenticates.
 func FuzzPlain(f *testing.F) {
 	m := NewPlain(map[string]string{"alice": "alice-4711"})
 	f.Add([]byte("\x00alice\x00alice-4711"))

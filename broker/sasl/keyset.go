@@ -20,16 +20,16 @@ import (
 const (
 	keySetBytesMax = 1 << 20
 	keySetTimeout  = 10 * time.Second
-	// keySetRedirects is how often the server may send on, to https:// only.
+	// keySetRedirects is the maximum number of HTTP redirects to follow.
 	keySetRedirects = 3
-	// keySetRetry is the least pause between two readings, whatever key ids clients name.
+	// keySetRetry is the minimum time between loads, so that clients cannot force reloads with
+	// unknown key IDs.
 	keySetRetry = 10 * time.Second
 )
 
-// KeySet is the public keys that sign tokens (JWKS), from a file or an HTTPS server. They
-// are read when the first client comes, again when they are old or a key id isn't among
-// them, and kept when that fails. Who has a token of a key that is there waits for no
-// reading but the one it makes itself.
+// KeySet caches the public keys that verify tokens (JWKS). It loads them on first use, and again
+// when they are stale or a key ID is unknown. If loading fails, the cached keys stay in use. A
+// lookup of a cached key never waits for another caller's load.
 type KeySet struct {
 	at      *url.URL
 	refresh time.Duration
@@ -39,32 +39,32 @@ type KeySet struct {
 
 	mu      sync.Mutex
 	set     jose.JSONWebKeySet
-	read    time.Time // when a reading has ended last, well or not; zero: never
+	read    time.Time // end of the last load, successful or not
 	good    time.Time
-	reading chan struct{} // closed when the reading under way has ended; nil: none is
+	reading chan struct{} // non-nil during a load, and closed when it ends
 }
 
-// NewKeySet is the set at a file:// or https:// address (http:// of this machine only),
-// which is read again after refresh. It isn't read yet.
+// NewKeySet returns a key set that is loaded lazily from a file:// or https:// URL and is stale
+// after refresh. http:// is allowed only for loopback hosts.
 func NewKeySet(address string, refresh time.Duration, now func() time.Time, log *zap.Logger) (*KeySet, error) {
 	u, err := url.Parse(address)
 	if err != nil {
-		return nil, fmt.Errorf("%q is no address: %w", address, err)
+		return nil, fmt.Errorf("invalid URL %q: %w", address, err)
 	}
 	if !trustedAddress(u) && (u.Scheme != "file" || u.Host != "" || u.Path == "") {
 		return nil, fmt.Errorf("%q is neither file:///path nor https://host/path", address)
 	}
 	client := &http.Client{Timeout: keySetTimeout, CheckRedirect: func(to *http.Request, via []*http.Request) error {
 		if !trustedAddress(to.URL) || to.URL.Scheme != u.Scheme || len(via) > keySetRedirects {
-			return fmt.Errorf("it sends on to %s, which isn't followed", to.URL.Redacted())
+			return fmt.Errorf("refusing to follow redirect to %s", to.URL.Redacted())
 		}
 		return nil
 	}}
 	return &KeySet{at: u, refresh: refresh, now: now, log: log, client: client}, nil
 }
 
-// CheckFile reads the set once if it is a file, and tells what is wrong with it. A server may come
-// up after the node.
+// CheckFile validates a file-based key set. It does not check HTTP endpoints, which may start
+// later than this node.
 func (k *KeySet) CheckFile() error {
 	if k.at.Scheme != "file" {
 		return nil
@@ -79,14 +79,14 @@ func (k *KeySet) CheckFile() error {
 	return nil
 }
 
-// trustedAddress: what comes from there can't be forged on the way.
+// trustedAddress reports whether responses from u are safe from tampering in transit.
 func trustedAddress(u *url.URL) bool {
 	ip := net.ParseIP(u.Hostname())
 	local := u.Hostname() == "localhost" || ip != nil && ip.IsLoopback()
 	return u.Scheme == "https" && u.Host != "" || u.Scheme == "http" && local
 }
 
-// find gives the keys with that id, all for a token without an id.
+// find returns the keys with the given ID, or all keys if id is empty.
 func (k *KeySet) find(ctx context.Context, id string) ([]jose.JSONWebKey, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -105,7 +105,7 @@ func (k *KeySet) find(ctx context.Context, id string) ([]jose.JSONWebKey, error)
 		k.readLocked(ctx)
 	}
 	if k.good.IsZero() {
-		return nil, errors.New("the key set couldn't be read yet")
+		return nil, errors.New("the key set has not been loaded yet")
 	}
 	if id == "" {
 		return k.set.Keys, nil
@@ -113,7 +113,8 @@ func (k *KeySet) find(ctx context.Context, id string) ([]jose.JSONWebKey, error)
 	return k.set.Key(id), nil
 }
 
-// readLocked reads the set; others may use the old one meanwhile.
+// loadLocked reloads the keys. It releases k.mu during I/O, so that other callers can use the
+// cached keys.
 func (k *KeySet) readLocked(ctx context.Context) {
 	k.reading = make(chan struct{})
 	defer func() {
@@ -125,7 +126,7 @@ func (k *KeySet) readLocked(ctx context.Context) {
 	k.mu.Lock()
 	k.read = k.now()
 	if err != nil {
-		k.log.Error("key set for tokens can't be read", zap.String("address", k.at.Redacted()), zap.Error(err))
+		k.log.Error("cannot load OAuth key set", zap.String("address", k.at.Redacted()), zap.Error(err))
 		return
 	}
 	k.set, k.good = set, k.read
@@ -139,8 +140,7 @@ func (k *KeySet) fetch(ctx context.Context) (jose.JSONWebKeySet, error) {
 	return k.decode(b)
 }
 
-// decode reads a key set. Keys of a kind that isn't known, and such as are wrong, are left out
-// (RFC 7517, 5): they are for others, and no reason to refuse everybody.
+// decode parses a JWKS document, skipping unsupported and invalid keys (RFC 7517, section 5).
 func (k *KeySet) decode(b []byte) (set jose.JSONWebKeySet, err error) {
 	var raw struct {
 		Keys []json.RawMessage `json:"keys"`
@@ -151,7 +151,7 @@ func (k *KeySet) decode(b []byte) (set jose.JSONWebKeySet, err error) {
 	for _, text := range raw.Keys {
 		var key jose.JSONWebKey
 		if err := json.Unmarshal(text, &key); err != nil {
-			k.log.Debug("a key of the key set is left out", zap.Error(err))
+			k.log.Debug("skipping unusable key in OAuth key set", zap.Error(err))
 			continue
 		}
 		if key.Valid() {
@@ -159,7 +159,7 @@ func (k *KeySet) decode(b []byte) (set jose.JSONWebKeySet, err error) {
 		}
 	}
 	if len(set.Keys) == 0 {
-		return set, errors.New("it has no keys that can be used")
+		return set, errors.New("key set has no usable keys")
 	}
 	return set, nil
 }
@@ -178,12 +178,12 @@ func (k *KeySet) bytes(ctx context.Context) ([]byte, error) {
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("answered %s", resp.Status)
+		return nil, fmt.Errorf("HTTP status %s", resp.Status)
 	}
 	return io.ReadAll(io.LimitReader(resp.Body, keySetBytesMax))
 }
 
-// readFile reads a file as far as a key set can be long.
+// readFile reads at most keySetBytesMax bytes.
 func readFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -16,8 +16,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// TestKeySet: keys are read when they are needed, again when an id is unknown or they are
-// old, not more often than that, and stay when they can't be read.
+// Keys must reload only when stale or when an ID is unknown, and must survive a failed reload.
 func TestKeySet(t *testing.T) {
 	var body atomic.Value
 	var asked atomic.Int32
@@ -56,7 +55,7 @@ func TestKeySet(t *testing.T) {
 	require.Error(t, err)
 	serve("a", "b")
 	_, err = k.find(t.Context(), "a")
-	require.Error(t, err, "not twice at once")
+	require.Error(t, err, "no retry before keySetRetry has passed")
 	now = now.Add(keySetRetry)
 	find("a", 1)
 	find("", 2)
@@ -67,7 +66,7 @@ func TestKeySet(t *testing.T) {
 	find("c", 1)
 	require.EqualValues(t, 3, asked.Load())
 	for range 10 {
-		find("unheard", 0) // a client can't have it read at will
+		find("unheard", 0) // unknown IDs must not force a reload each time
 	}
 	now = now.Add(keySetRetry)
 	body.Store("")
@@ -80,19 +79,18 @@ func TestKeySet(t *testing.T) {
 	require.EqualValues(t, 5, asked.Load())
 }
 
-// TestKeySetOfOthers: keys that we can't use are no reason to do without those that we can.
 func TestKeySetOfOthers(t *testing.T) {
 	const good = `{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}`
 	k, err := NewKeySet("https://idp.example/keys", time.Hour, time.Now, zap.NewNop())
 	require.NoError(t, err)
 	for name, other := range map[string]string{
-		"a kind of the future": `{"kty":"AKP","alg":"ML-DSA-65","kid":"a","pub":"AAAA"}`,
-		"for encryption":       `{"kty":"OKP","crv":"X25519","x":"hSDwCYkwp1R0i33ctD73Wg2_Og0mOBr066SpjqqbTmo","kid":"a"}`,
-		"another curve":        `{"kty":"EC","crv":"secp256k1","x":"AAAA","y":"AAAA","kid":"a"}`,
-		"not on its curve":     `{"kty":"EC","crv":"P-256","x":"AAAA","y":"AAAA","kid":"a"}`,
-		"RSA without a number": `{"kty":"RSA","kid":"a","n":"","e":""}`,
-		"no key":               `null`,
-		"no object":            `1`,
+		"unknown key type":      `{"kty":"AKP","alg":"ML-DSA-65","kid":"a","pub":"AAAA"}`,
+		"for encryption":        `{"kty":"OKP","crv":"X25519","x":"hSDwCYkwp1R0i33ctD73Wg2_Og0mOBr066SpjqqbTmo","kid":"a"}`,
+		"another curve":         `{"kty":"EC","crv":"secp256k1","x":"AAAA","y":"AAAA","kid":"a"}`,
+		"not on its curve":      `{"kty":"EC","crv":"P-256","x":"AAAA","y":"AAAA","kid":"a"}`,
+		"RSA without a modulus": `{"kty":"RSA","kid":"a","n":"","e":""}`,
+		"no key":                `null`,
+		"no object":             `1`,
 	} {
 		set, err := k.decode([]byte(`{"keys":[` + other + `,` + good + `]}`))
 		require.NoError(t, err, name)
@@ -103,7 +101,6 @@ func TestKeySetOfOthers(t *testing.T) {
 	}
 }
 
-// TestKeySetRedirects: nobody on the way can send us elsewhere for keys.
 func TestKeySetRedirects(t *testing.T) {
 	keys := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`{"keys":[]}`)) })
 	plain := httptest.NewServer(keys)
@@ -121,8 +118,6 @@ func TestKeySetRedirects(t *testing.T) {
 	}
 }
 
-// TestKeySetOfASlowServer: who has a token of a known key waits for nobody, however long the server
-// takes and whatever others ask for.
 func TestKeySetOfASlowServer(t *testing.T) {
 	const good = `{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}]}`
 	asked, go_ := make(chan struct{}, 10), make(chan struct{})
@@ -151,7 +146,7 @@ func TestKeySetOfASlowServer(t *testing.T) {
 	slow.Store(true)
 	now.Add(int64(2 * time.Hour / time.Second))
 	stranger := make(chan int)
-	for range 2 { // the first has it read, the second waits
+	for range 2 { // one lookup starts the reload and the other waits for it
 		go func() { stranger <- find("unheard") }()
 	}
 	<-asked
@@ -161,7 +156,7 @@ func TestKeySetOfASlowServer(t *testing.T) {
 	close(go_)
 	require.Zero(t, <-stranger)
 	require.Zero(t, <-stranger)
-	require.Empty(t, asked, "it was read once for both")
+	require.Empty(t, asked, "both lookups share one reload")
 }
 
 func TestKeySetAddresses(t *testing.T) {
@@ -174,7 +169,7 @@ func TestKeySetAddresses(t *testing.T) {
 	}
 }
 
-// FuzzBearer: no message of a client does more than be refused.
+// FuzzBearer checks that parsing never panics or accepts an empty token.
 func FuzzBearer(f *testing.F) {
 	f.Add([]byte("n,a=u,\x01auth=Bearer t.t.t\x01k=v\x01\x01"))
 	f.Add([]byte("n,,\x01auth=Bearer \x01\x01"))
@@ -183,7 +178,7 @@ func FuzzBearer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, message []byte) {
 		_, token, ok := bearer(message)
 		if ok && token == "" {
-			t.Fatal("a token without a byte")
+			t.Fatal("accepted an empty token")
 		}
 	})
 }

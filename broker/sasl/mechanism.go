@@ -15,36 +15,36 @@ const (
 	OAuthBearer = "OAUTHBEARER"
 )
 
-// ErrRefused tells that the client isn't who it says it is, or didn't say it well. Its text is for
-// the client.
+// ErrAuthenticationFailed means that the credentials are wrong or malformed. Its message is sent
+// to the client.
 var ErrRefused = errors.New("Authentication failed") //nolint:staticcheck // Kafka's own text
 
-// Mechanism makes exchanges. It may be used by many goroutines at once.
+// Mechanism is a SASL mechanism. It is safe for concurrent use.
 type Mechanism interface {
 	Name() string
 	Start() Exchange
 }
 
-// Exchange is one authentication under way, of one connection.
+// Exchange is one authentication in progress.
 type Exchange interface {
-	// Next takes a token of the client and returns what it is answered. done: the user is
-	// known, and the answer is the last. An error ends the exchange; it wraps ErrRefused
-	// unless the server is at fault.
+	// Next processes a client token and returns the server's response. done reports that
+	// authentication has succeeded. An error ends the exchange, and wraps ErrAuthenticationFailed
+	// unless it is a server error.
 	Next(ctx context.Context, token []byte) (answer []byte, done bool, err error)
-	// Identity is who it was, once done.
+	// Identity returns the authenticated user once Next has reported done.
 	Identity() Identity
-	// Claim is for the log, when it fails: who the client says it is, "" if that isn't known,
-	// and why it was refused, if the client isn't told.
+	// Claim returns details for logging a failure: the user name that the client claimed, if
+	// known, and any cause that was hidden from the client.
 	Claim() (user string, why error)
 }
 
-// Identity is who has authenticated.
+// Identity is an authenticated user.
 type Identity struct {
 	User    string
-	Expires time.Time // of the credentials themselves; zero: they don't
+	Expires time.Time // when the credentials expire; zero means never
 }
 
-// invalid is what Kafka says to all wrong credentials of a mechanism.
+// invalid returns Kafka's generic error for wrong credentials.
 func invalid(mechanism string) error {
 	return fmt.Errorf("%w during authentication due to invalid credentials with SASL mechanism %s", ErrRefused, mechanism)
 }

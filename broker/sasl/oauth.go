@@ -12,22 +12,23 @@ import (
 	"github.com/go-jose/go-jose/v4/jwt"
 )
 
-// OAuth says which tokens are good.
+// OAuth configures token validation.
 type OAuth struct {
 	Keys      *KeySet
-	Issuer    string        // sasl.oauthbearer.expected.issuer; "" any
-	Audience  []string      // sasl.oauthbearer.expected.audience, one of them; none: any
+	Issuer    string        // sasl.oauthbearer.expected.issuer; empty accepts any
+	Audience  []string      // sasl.oauthbearer.expected.audience; one must match, empty accepts any
 	UserClaim string        // sasl.oauthbearer.sub.claim.name; "" = sub
 	ClockSkew time.Duration // sasl.oauthbearer.clock.skew.seconds
 	Now       func() time.Time
 }
 
-// signatures are those with public keys: a shared secret has no place in a key set.
+// signatures lists only asymmetric algorithms. With HMAC, anyone who can read the key set could
+// forge tokens.
 var signatures = []jose.SignatureAlgorithm{
 	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
 }
 
-// NewOAuthBearer is OAUTHBEARER (RFC 7628, KIP-255) with signed tokens (JWT).
+// NewOAuthBearer returns the OAUTHBEARER mechanism (RFC 7628, KIP-255) for signed JWTs.
 func NewOAuthBearer(o OAuth) Mechanism {
 	if o.UserClaim == "" {
 		o.UserClaim = "sub"
@@ -37,7 +38,7 @@ func NewOAuthBearer(o OAuth) Mechanism {
 
 type oauthMechanism struct{ OAuth }
 
-// Name is OAUTHBEARER.
+// Name implements Mechanism.
 func (*oauthMechanism) Name() string { return OAuthBearer }
 
 // Start begins an exchange.
@@ -49,11 +50,11 @@ type oauthExchange struct {
 	who     Identity
 }
 
-// invalidToken is what a client is answered whose token isn't good (RFC 7628, 3.2.2). It
-// acknowledges that, and is refused then.
+// invalidToken is the error challenge for a rejected token (RFC 7628, section 3.2.2).
+// Authentication fails once the client acknowledges it.
 const invalidToken = `{"status":"invalid_token"}` //nolint:gosec // an answer, no credentials
 
-// Next takes the token. Of one that isn't good the client learns nothing but that.
+// Next validates the token. The client never learns why a token was rejected.
 func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool, error) {
 	if e.refused != nil {
 		return nil, false, invalid(OAuthBearer)
@@ -64,7 +65,7 @@ func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool,
 	}
 	who, err := e.m.check(ctx, token)
 	if err == nil && as != "" && as != who.User {
-		err = errors.New("authorization id is another one's")
+		err = errors.New("authorization id differs from the token's user")
 	}
 	e.who = who
 	if err != nil {
@@ -74,13 +75,13 @@ func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool,
 	return []byte{}, true, nil
 }
 
-// Claim is the user of a token that was signed well, and what was wrong with the token.
+// Claim returns the user of a correctly signed token, and the reason for the rejection.
 func (e *oauthExchange) Claim() (string, error) { return e.who.User, e.refused }
 
-// Identity is the user, and when the token ends.
+// Identity returns the user and the token's expiry time.
 func (e *oauthExchange) Identity() Identity { return e.who }
 
-// bearer takes authorization id and token out of the client's message:
+// bearer extracts the authorization ID and the token from the client's message:
 //
 //	n,a=id,^Aauth=Bearer token^Akey=value^A^A
 func bearer(message []byte) (as, token string, ok bool) {
@@ -98,7 +99,7 @@ func bearer(message []byte) (as, token string, ok bool) {
 			return "", "", false
 		}
 		if key != "auth" {
-			continue // extensions (KIP-342) mean nothing here
+			continue // ignore SASL extensions (KIP-342)
 		}
 		scheme, t, ok := strings.Cut(value, " ")
 		if !ok || token != "" || !strings.EqualFold(scheme, "bearer") {
@@ -109,14 +110,15 @@ func bearer(message []byte) (as, token string, ok bool) {
 	return strings.TrimPrefix(parts[1], "a="), token, token != ""
 }
 
-// lastYear is the last in which a token may end.
+// expiryYearMax is the latest accepted year in an exp claim.
 const lastYear = 9999
 
-// check returns whose token it is. Errors are for the log: they hold no part of the token.
+// check validates a token and returns its identity. Errors are logged, so they must not contain
+// any part of the token.
 func (m *oauthMechanism) check(ctx context.Context, token string) (Identity, error) {
 	parsed, err := jwt.ParseSigned(token, signatures)
 	if err != nil || len(parsed.Headers) != 1 {
-		return Identity{}, errors.New("it isn't a signed token with an algorithm of public keys")
+		return Identity{}, errors.New("token is not a JWT with an asymmetric signature")
 	}
 	var claims jwt.Claims
 	var all map[string]any
@@ -133,10 +135,10 @@ func (m *oauthMechanism) check(ctx context.Context, token string) (Identity, err
 		}
 	}
 	if !verified {
-		return Identity{}, errors.New("no key of the key set has signed it")
+		return Identity{}, errors.New("token signature matches no key in the key set")
 	}
-	if claims.Expiry == nil || claims.Expiry.Time().Year() > lastYear { // beyond that times are computed wrongly
-		return Identity{}, errors.New("it has no end (exp), or none in this age")
+	if claims.Expiry == nil || claims.Expiry.Time().Year() > lastYear { // later times can overflow
+		return Identity{}, errors.New("token's exp claim is missing or out of range")
 	}
 	user, _ := all[m.UserClaim].(string)
 	expected := jwt.Expected{Issuer: m.Issuer, AnyAudience: m.Audience, Time: m.Now()}
@@ -144,7 +146,7 @@ func (m *oauthMechanism) check(ctx context.Context, token string) (Identity, err
 		return Identity{User: user}, err
 	}
 	if user == "" {
-		return Identity{}, fmt.Errorf("it has no user in claim %s", m.UserClaim)
+		return Identity{}, fmt.Errorf("token has no user in claim %s", m.UserClaim)
 	}
 	return Identity{User: user, Expires: claims.Expiry.Time().Add(m.ClockSkew)}, nil
 }

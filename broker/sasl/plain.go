@@ -9,12 +9,12 @@ import (
 	"unicode/utf8"
 )
 
-// plainMechanism knows users by the hash of their passwords.
+// plainMechanism stores password hashes, whose fixed length allows constant-time comparison.
 type plainMechanism struct {
 	users map[string][sha256.Size]byte
 }
 
-// NewPlain is PLAIN with these users and passwords.
+// NewPlain returns the PLAIN mechanism for a map of user names to passwords.
 func NewPlain(users map[string]string) Mechanism {
 	m := &plainMechanism{users: make(map[string][sha256.Size]byte, len(users))}
 	for user, password := range users {
@@ -23,7 +23,7 @@ func NewPlain(users map[string]string) Mechanism {
 	return m
 }
 
-// Name is PLAIN.
+// Name implements Mechanism.
 func (*plainMechanism) Name() string { return Plain }
 
 // Start begins an exchange.
@@ -35,8 +35,8 @@ type plainExchange struct {
 	claim string
 }
 
-// Next takes the only token: authorization id, user and password, NUL between them
-// (RFC 4616).
+// Next checks the single PLAIN token: authorization ID, user and password, separated by NUL (RFC
+// 4616).
 func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, error) {
 	parts := bytes.Split(token, []byte{0})
 	if len(parts) != 3 || !utf8.Valid(token) || len(parts[1]) == 0 || len(parts[2]) == 0 {
@@ -44,7 +44,7 @@ func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	}
 	as, user, password := string(parts[0]), string(parts[1]), sha256.Sum256(parts[2])
 	e.claim = user
-	want, known := e.users[user] // of a user that isn't there: zeros, which no password has
+	want, known := e.users[user] // compare even for unknown users, so that timing reveals nothing
 	same := subtle.ConstantTimeCompare(want[:], password[:]) == 1
 	switch {
 	case !known || !same:
@@ -56,8 +56,8 @@ func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	return []byte{}, true, nil
 }
 
-// Identity is the user.
+// Identity implements Exchange.
 func (e *plainExchange) Identity() Identity { return Identity{User: e.user} }
 
-// Claim is the user that the client named.
+// Claim implements Exchange.
 func (e *plainExchange) Claim() (string, error) { return e.claim, nil }

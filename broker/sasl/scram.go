@@ -16,24 +16,23 @@ import (
 	"kagami/messages"
 )
 
-// ScramUsers is who has credentials for a mechanism. It may be used by many goroutines at once.
+// ScramUsers is the credential store of one SCRAM mechanism. It must be safe for concurrent use.
 type ScramUsers interface {
-	// Credential is a user's.
+	// Credential returns a user's credential, if there is one.
 	Credential(user string) (messages.ScramCredential, bool)
-	// Credentials are all there are, in an order that is the same on all nodes. Nobody
-	// changes them.
+	// Credentials returns all credentials, in the same order on every node. Callers must not
+	// modify them.
 	Credentials() []messages.ScramCredential
 }
 
-// scramMechanism looks users up when they come.
 type scramMechanism struct {
 	mechanism messages.ScramMechanism
 	users     ScramUsers
 	server    *scram.Server
-	secret    [32]byte // makes salts when nobody has credentials
+	secret    [32]byte // seeds decoy salts while there are no users
 }
 
-// NewScram is SCRAM-SHA-256 or SCRAM-SHA-512 (RFC 5802, RFC 7677).
+// NewScram returns the SCRAM-SHA-256 or SCRAM-SHA-512 mechanism (RFC 5802, RFC 7677).
 func NewScram(mechanism messages.ScramMechanism, users ScramUsers) (Mechanism, error) {
 	m := &scramMechanism{mechanism: mechanism, users: users}
 	if _, err := rand.Read(m.secret[:]); err != nil {
@@ -46,17 +45,17 @@ func NewScram(mechanism messages.ScramMechanism, users ScramUsers) (Mechanism, e
 	case messages.ScramSHA512:
 		hash = scram.SHA512
 	default:
-		return nil, fmt.Errorf("no SCRAM mechanism %s", mechanism)
+		return nil, fmt.Errorf("unknown SCRAM mechanism %s", mechanism)
 	}
 	var err error
 	if m.server, err = hash.NewServer(m.credentials); err != nil {
-		return nil, fmt.Errorf("make a server for %s: %w", mechanism, err)
+		return nil, fmt.Errorf("create %s server: %w", mechanism, err)
 	}
 	return m, nil
 }
 
-// credentials finds a user's, or makes some that no password fits: whoever asks doesn't
-// learn which users there are.
+// credentials returns a user's credential. Unknown users get a decoy that no password matches,
+// which prevents user enumeration.
 func (m *scramMechanism) credentials(user string) (scram.StoredCredentials, error) {
 	c, ok := m.users.Credential(user)
 	if !ok {
@@ -68,9 +67,9 @@ func (m *scramMechanism) credentials(user string) (scram.StoredCredentials, erro
 	}, nil
 }
 
-// shape is what can be seen of somebody's credentials before the proof.
+// shape holds the properties of a credential that an unauthenticated client can observe.
 type shape struct {
-	salt       int // bytes
+	salt       int // length in bytes
 	text       bool
 	iterations int32
 }
@@ -80,12 +79,12 @@ func shapeOf(c messages.ScramCredential) shape {
 	return shape{salt: len(c.Salt), text: strings.IndexFunc(string(c.Salt), other) < 0, iterations: c.Iterations}
 }
 
-// saltText is what salts of Java's tools are made of.
+// saltText is the alphabet of the salts that Kafka's Java tools generate.
 const saltText = "0123456789abcdefghijklmnopqrstuvwxyz"
 
-// pretended are credentials of a user who isn't there. They look like somebody's, and are the same on
-// all nodes and after a restart, as those are: the salt is made of the name and of a secret that
-// only nodes have.
+// decoy returns a credential for an unknown user, with the shape of a real one. Its salt is
+// derived from the user name and a stored server key, so that, like a real salt, it is the same on
+// all nodes and across restarts.
 func (m *scramMechanism) pretended(user string) messages.ScramCredential {
 	secret, looks := m.secret[:], []shape(nil)
 	for i, c := range m.users.Credentials() {
@@ -123,7 +122,7 @@ func (m *scramMechanism) pretended(user string) messages.ScramCredential {
 	return messages.ScramCredential{Salt: salt, StoredKey: none, ServerKey: none, Iterations: look.iterations}
 }
 
-// Name is that of the mechanism.
+// Name implements Mechanism.
 func (m *scramMechanism) Name() string { return m.mechanism.String() }
 
 // Start begins an exchange.
@@ -135,11 +134,11 @@ type scramExchange struct {
 	mechanism    *scramMechanism
 	conversation *scram.ServerConversation
 	begun        bool
-	sent         string // nonce of both sides, as the client was told it
+	sent         string // combined client and server nonce
 }
 
-// nonceTwice reports whether a final message has the client's nonce once more in front of the nonce
-// of both sides. Releases of Kafka 3 take that, Kafka 4 compares the whole (CVE-2024-56128), and so does this.
+// nonceTwice reports whether the final message repeats the client nonce before the combined nonce.
+// Kafka 3 accepted that, but Kafka 4 and Kagami require an exact match (CVE-2024-56128).
 func (e *scramExchange) nonceTwice(final string) bool {
 	_, rest, _ := strings.Cut(final, ",r=")
 	nonce, _, _ := strings.Cut(rest, ",")
@@ -147,7 +146,7 @@ func (e *scramExchange) nonceTwice(final string) bool {
 	return ok && e.sent != "" && again != "" && strings.HasPrefix(e.sent, again)
 }
 
-// Next takes the first, then the final message of the client.
+// Next processes the client-first and then the client-final message.
 func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, error) {
 	if !e.begun {
 		e.begun = true
@@ -162,7 +161,7 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	as := e.conversation.AuthzID()
 	switch {
 	case err != nil && e.nonceTwice(string(token)):
-		return nil, false, fmt.Errorf("%w: the client's last message has its nonce twice, as librdkafka before 2.6.1 sends it, which Kafka 4 refuses, too: update the client's library", ErrRefused)
+		return nil, false, fmt.Errorf("%w: the client repeated its nonce, a bug in librdkafka before 2.6.1 that Kafka 4 also rejects; upgrade the client library", ErrRefused)
 	case err != nil:
 		return nil, false, invalid(e.mechanism.Name())
 	case as != "" && as != e.conversation.Username():
@@ -170,7 +169,7 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	case e.conversation.Done() && !e.conversation.Valid():
 		return nil, false, invalid(e.mechanism.Name())
 	case e.conversation.Done():
-		// The proof counts only if the user is still there.
+		// The user may have been deleted during the exchange.
 		if _, ok := e.mechanism.users.Credential(e.conversation.Username()); !ok {
 			return nil, false, invalid(e.mechanism.Name())
 		}
@@ -178,13 +177,13 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	return []byte(answer), e.conversation.Done(), nil
 }
 
-// Identity is the user.
+// Identity implements Exchange.
 func (e *scramExchange) Identity() Identity { return Identity{User: e.conversation.Username()} }
 
-// Claim is the user that the client named.
+// Claim implements Exchange.
 func (e *scramExchange) Claim() (string, error) { return e.conversation.Username(), nil }
 
-// NewCredential makes what is kept of a password.
+// NewCredential derives a SCRAM credential from a password and a random salt.
 func NewCredential(m messages.ScramMechanism, user, password string, iterations int) (messages.ScramCredential, error) {
 	salt := make([]byte, sha256.Size)
 	if _, err := rand.Read(salt); err != nil {
@@ -194,13 +193,13 @@ func NewCredential(m messages.ScramMechanism, user, password string, iterations 
 	if m == messages.ScramSHA512 {
 		hash = scram.SHA512
 	}
-	client, err := hash.NewClientUnprepped(user, password, "") // as Kafka's tools have it
+	client, err := hash.NewClientUnprepped(user, password, "") // Kafka's tools do not apply SASLprep
 	if err != nil {
-		return messages.ScramCredential{}, fmt.Errorf("make credentials: %w", err)
+		return messages.ScramCredential{}, fmt.Errorf("derive SCRAM credential: %w", err)
 	}
 	stored, err := client.GetStoredCredentialsWithError(scram.KeyFactors{Salt: string(salt), Iters: iterations})
 	if err != nil {
-		return messages.ScramCredential{}, fmt.Errorf("make credentials: %w", err)
+		return messages.ScramCredential{}, fmt.Errorf("derive SCRAM credential: %w", err)
 	}
 	return messages.ScramCredential{Salt: salt, StoredKey: stored.StoredKey, ServerKey: stored.ServerKey, Iterations: int32(iterations)}, nil
 }
