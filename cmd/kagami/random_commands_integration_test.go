@@ -26,6 +26,8 @@ import (
 	"kagami/test/nodetest"
 )
 
+// The commands of TestRandomOperations. Each one updates the oracle's model.
+
 type randomCommand struct {
 	weight  int
 	run     func(*siteTopic)

@@ -24,6 +24,10 @@ const (
 	compactedTopic   = "state"
 )
 
+// TestRandomOperations drives two clusters that mirror each other through random commands (see
+// randomCommands) and checks the safety invariants after each one (see randomRun.check). The seed
+// fixes the random choices but not the scheduling of the servers, so a failure that depends on a
+// race may need several runs.
 func TestRandomOperations(t *testing.T) {
 	t.Parallel()
 	number := func(name string, fallback uint64) uint64 {

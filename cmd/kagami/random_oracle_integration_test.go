@@ -17,6 +17,18 @@ import (
 	"kagami/test/nodetest"
 )
 
+// The oracle of TestRandomOperations. What it permits follows from the commands that were
+// issued and from the contents of the logs. It never consults the server's removal reasons
+// or last mirror epochs. A failure names one of these invariants:
+//
+//	durability   A record that was acknowledged by a site, or seen in its log, stays in that
+//	             log or quarantine, unless compaction or a command on that site removed it.
+//	removal      A record leaves a log only after --force, a failback, or its deletion on the source.
+//	access       Only a stop makes a topic writable, and only an accepted start makes it read-only.
+//	stop         Every stop ends with a successful write.
+//	convergence  An unimpaired copy reaches MIRRORING with lag 0 and the source's records, or a justified hold.
+//	no force     A drill and a failback need no --force.
+
 type topicRole int8
 
 const (

@@ -25,17 +25,18 @@ func (n *Node) startGroups(ctx context.Context) error {
 	})
 	n.startedShares.Store(n.shares)
 	n.onClose(func(context.Context) error { return n.shares.Close() })
-	settings := n.store.Subscribe(func(d metadata.Delta) {
+	unsubscribeConfigs := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers || d.Groups {
 			n.groups.Settle(d.New)
 		}
 	})
 	n.groups.Settle(n.store.Image())
-	applied := n.replicas.Subscribe(func(a replica.AppliedImage) {
+	unsubscribeReplicas := n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.groups.Apply(a.Image, a.Topics)
 		n.shares.Apply(a.Image, a.Topics)
 	})
-	n.onClose(func(context.Context) error { settings(); applied(); return nil })
+	n.onStop(unsubscribeReplicas)
+	n.onStop(unsubscribeConfigs)
 	return nil
 }
 

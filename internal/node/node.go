@@ -95,11 +95,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel
 	for _, key := range s.unknown {
 		log.Warn("config key is not known and has no effect", zap.String("key", key))
 	}
-	stopHeap := startGCTuner(ctx, n.clock)
-	n.onClose(func(context.Context) error {
-		stopHeap()
-		return nil
-	})
+	n.onStop(startGCTuner(ctx, n.clock))
 	for _, step := range []struct {
 		name string
 		run  func(context.Context) error
@@ -241,8 +237,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 	if n.journal != nil {
 		n.onStop(n.journal.Close) // must close before the replicas
 	}
-	cancel := n.store.Subscribe(n.replicas.Apply)
-	n.onStop(cancel)
+	n.onStop(n.store.Subscribe(n.replicas.Apply))
 	return nil
 }
 

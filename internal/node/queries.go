@@ -144,7 +144,7 @@ func (q queries) onNodes(ctx context.Context, nodes []messages.NodeID, f func(ct
 	wg.Wait()
 }
 
-// queryNode sends a query to a node's root actor. It fails immediately if the node is dead.
+// queryNode sends a query to a node's mirroring actors. It fails immediately if the node is dead.
 func (q queries) queryNode(ctx context.Context, node messages.NodeID, query *pb.Query) (*pb.QueryResult, error) {
 	return q.queryActor(ctx, node, actors.NodeActor, query)
 }

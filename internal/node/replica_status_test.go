@@ -26,9 +26,9 @@ func TestReportFromHeartbeat(t *testing.T) {
 		return []journal.ShardProgress{{Shard: shard + 1, Applied: 1000}, {Shard: shard, Applied: applied}}
 	}
 	for name, row := range map[string]struct {
-		beat membership.Beat
-		live bool
-		want partition.ReplicaReport
+		heartbeat membership.Beat
+		live      bool
+		want      partition.ReplicaReport
 	}{
 		"there":                     {membership.Beat{Shards: at(50)}, true, partition.ReplicaReport{Live: true, There: true}},
 		"further":                   {membership.Beat{Shards: at(51)}, true, partition.ReplicaReport{Live: true, There: true}},
@@ -41,7 +41,7 @@ func TestReportFromHeartbeat(t *testing.T) {
 		"dead": {membership.Beat{Shards: at(50)}, false, partition.ReplicaReport{There: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := reportFromHeartbeat(row.beat, row.live, key, journal.At(50, 3)); got != row.want {
+			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journal.At(50, 3)); got != row.want {
 				t.Fatalf("%+v", got)
 			}
 		})

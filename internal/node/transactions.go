@@ -39,14 +39,15 @@ func (n *Node) startTxns(ctx context.Context) error {
 		Replica: n.stateReplica,
 	})
 	n.onClose(func(context.Context) error { return n.txns.Close() })
-	settings := n.store.Subscribe(func(d metadata.Delta) {
+	unsubscribeConfigs := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers {
 			n.txns.Settle(d.New)
 		}
 	})
 	n.txns.Settle(n.store.Image())
-	applied := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
-	n.onClose(func(context.Context) error { settings(); applied(); return nil })
+	unsubscribeReplicas := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
+	n.onStop(unsubscribeReplicas)
+	n.onStop(unsubscribeConfigs)
 	for subject, handle := range map[string]bus.Handler{
 		n.bus.NodeTxnJoin(n.cfg.NodeID):    n.handleAddPartitions,
 		n.bus.NodeTxnMarkers(n.cfg.NodeID): n.handleWriteMarkers,
