@@ -7,13 +7,13 @@ import (
 	"kagami/messages/groups"
 )
 
-// BenchmarkConsumer: members of one group that beat, and one that comes and goes.
+// BenchmarkConsumer measures a heartbeat, and a join followed by a leave.
 func BenchmarkConsumer(b *testing.B) {
 	for _, members := range []int{10, 1000} {
 		config := testConfig()
 		config.ConsumerSizeMax = members + 1
 		core := New(config)
-		core.SetTopics((&someTopics{}).set("t", int32(members)))
+		core.SetTopics((&fakeTopics{}).set("t", int32(members)))
 		store := func(e Effects) Effects {
 			var out Effects
 			for len(e.Writes) > 0 {

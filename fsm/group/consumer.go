@@ -10,18 +10,16 @@ import (
 	"kagami/messages/groups"
 )
 
-// States of a group of the consumer protocol beside Empty, Stable and Dead, which
-// both kinds have.
+// These are the states that only consumer-protocol groups have. Any change of members,
+// subscriptions or topics returns the group to Assigning.
 //
 //	Empty -> Assigning -> Reconciling -> Stable
-//	             ^             |            |
-//	             +-- a member comes, goes, subscribes; topics change
 const (
-	assigning   = "Assigning"   // members are newer than the target assignment
-	reconciling = "Reconciling" // a member is on its way to it
+	assigning   = "Assigning"   // The target assignment is older than the group epoch.
+	reconciling = "Reconciling" // Some member has not reached its target yet.
 )
 
-// partition is a partition by its topic's id, as members have it.
+// partition identifies a partition by topic ID, as assignments do.
 type partition struct {
 	topic  messages.TopicID
 	number int32
@@ -31,13 +29,15 @@ func comparePartitions(a, b partition) int {
 	return cmp.Or(bytes.Compare(a.topic[:], b.topic[:]), cmp.Compare(a.number, b.number))
 }
 
-// held is partitions of a member, with the member epoch at which each was assigned.
-type held map[partition]int32
+// partitionEpochs maps a member's partitions to the member epoch in which each was assigned.
+type partitionEpochs map[partition]int32
 
-func (h held) sorted() []partition { return slices.SortedFunc(maps.Keys(h), comparePartitions) }
+func (h partitionEpochs) sorted() []partition {
+	return slices.SortedFunc(maps.Keys(h), comparePartitions)
+}
 
-// record is h as it is stored.
-func (h held) record() []groups.TopicPartitions {
+// record converts h to its stored form.
+func (h partitionEpochs) record() []groups.TopicPartitions {
 	var out []groups.TopicPartitions
 	for _, p := range h.sorted() {
 		if n := len(out); n == 0 || out[n-1].Topic != p.topic {
@@ -50,21 +50,13 @@ func (h held) record() []groups.TopicPartitions {
 	return out
 }
 
-// sameKeys reports whether both are the same partitions.
-func (h held) sameKeys(other held) bool {
-	if len(h) != len(other) {
-		return false
-	}
-	for p := range h {
-		if _, ok := other[p]; !ok {
-			return false
-		}
-	}
-	return true
+// sameKeys reports whether both hold the same partitions, ignoring epochs.
+func (h partitionEpochs) sameKeys(other partitionEpochs) bool {
+	return len(h) == len(other) && h.subset(other)
 }
 
-func heldOf(partitions []groups.TopicPartitions, epoch int32) held {
-	out := held{}
+func newPartitionEpochs(partitions []groups.TopicPartitions, epoch int32) partitionEpochs {
+	out := partitionEpochs{}
 	for _, t := range partitions {
 		for i, n := range t.Partitions {
 			out[partition{t.Topic, n}] = epoch
@@ -76,7 +68,7 @@ func heldOf(partitions []groups.TopicPartitions, epoch int32) held {
 	return out
 }
 
-// topicPartitions is sorted partitions, by topic.
+// topicPartitions groups sorted partitions by topic.
 func topicPartitions(sorted []partition) []groups.TopicPartitions {
 	out := []groups.TopicPartitions{}
 	for _, p := range sorted {
@@ -89,65 +81,64 @@ func topicPartitions(sorted []partition) []groups.TopicPartitions {
 	return out
 }
 
-// consumer is what a group of the consumer protocol (KIP-848) is beside its offsets.
-// Everything in it but seen, session ends and due times is what records say.
+// consumer holds the membership and assignments of a consumer-protocol group (KIP-848). Everything
+// except topicsVersion and the members' deadlines is persisted.
 type consumer struct {
-	epoch       int32 // grows with every change of members, subscriptions and topics
-	hash        int64 // of what the topics looked like then
-	targetEpoch int32 // that the target assignment was made for
-	targetAt    int64 // when it was made, ms; 0 if never
-	members     map[string]*consumerMember
-	statics     map[string]string // member by instance
-	targets     map[string][]partition
-	owners      map[partition]string // member that has it, or has still to give it up
-	regexes     map[string]groups.Regex
-	seen        int64 // version of the topics that hash was compared with; -1 for none
+	epoch         int32 // Bumped when members, subscriptions or topics change.
+	hash          int64 // The topicsHash at the last epoch bump.
+	targetEpoch   int32 // The group epoch of the target assignment.
+	targetAt      int64 // When the target was computed, in Unix milliseconds, or 0.
+	members       map[string]*consumerMember
+	statics       map[string]string // Maps instance IDs to member IDs.
+	targets       map[string][]partition
+	owners        map[partition]string // Includes members that are still revoking.
+	regexes       map[string]groups.Regex
+	topicsVersion int64 // The Topics.Version that hash was last checked against, or -1.
 }
 
 func newConsumer() *consumer {
 	return &consumer{
-		epoch:   1, // as in Kafka; the first member makes it 2
+		epoch:   1, // As in Kafka, the first member gets epoch 2.
 		members: map[string]*consumerMember{}, statics: map[string]string{}, targets: map[string][]partition{},
-		owners: map[partition]string{}, regexes: map[string]groups.Regex{}, seen: -1,
+		owners: map[partition]string{}, regexes: map[string]groups.Regex{}, topicsVersion: -1,
 	}
 }
 
-// standing is where a member is on its way to the target assignment.
-type standing struct {
+// assignmentState is a member's progress towards its target assignment.
+type assignmentState struct {
 	epoch, previous int32
 	stage           groups.MemberStage
-	assigned        held // what it may work on
-	revoking        held // what it must give up before its epoch grows
+	assigned        partitionEpochs // The partitions that the member may consume.
+	revoking        partitionEpochs // The partitions to revoke before the epoch advances.
 }
 
-// owned is all that the member has, until it has given up what it must.
-func (s standing) owned() held {
-	out := held{}
+// owned returns the assigned partitions plus those still being revoked.
+func (s assignmentState) owned() partitionEpochs {
+	out := partitionEpochs{}
 	maps.Copy(out, s.assigned)
 	maps.Copy(out, s.revoking)
 	return out
 }
 
-func (s standing) equal(o standing) bool {
+func (s assignmentState) equal(o assignmentState) bool {
 	return s.epoch == o.epoch && s.previous == o.previous && s.stage == o.stage && maps.Equal(s.assigned, o.assigned) && maps.Equal(s.revoking, o.revoking)
 }
 
-func (s standing) record(group, member string) groups.Record {
+func (s assignmentState) record(group, member string) groups.Record {
 	return groups.Record{Group: group, Member: member, Kind: groups.KindCurrent, Current: &groups.Current{
 		Epoch: s.epoch, Previous: s.previous, State: s.stage, Assigned: s.assigned.record(), Revoking: s.revoking.record(),
 	}}
 }
 
-// consumerMember is a member of a group of the consumer protocol.
+// consumerMember is a member of a consumer-protocol group. Deadlines are in Unix milliseconds.
 type consumerMember struct {
-	standing
+	assignmentState
 	id   string
 	info groups.ConsumerMember
 
-	expires  int64 // end of its session, ms
-	revokeBy int64 // by when it must have given up what it has to, ms; 0 without
-	// rejoinBy is by when a member of the classic protocol must have gone on: joined
-	// after it was told to, or synced after it joined; 0 without.
+	expires  int64 // The session deadline.
+	revokeBy int64 // The deadline for revoking partitions, or 0.
+	// rejoinBy is the deadline for a classic member's next JoinGroup or SyncGroup, or 0.
 	rejoinBy int64
 }
 
@@ -176,14 +167,13 @@ func (con *consumer) state() string {
 	return Stable.String()
 }
 
-// apply makes true what a stored record says.
 func (con *consumer) apply(r groups.Record) {
 	switch r.Kind {
 	case groups.KindConsumer:
 		con.epoch, con.hash = r.Consumer.Epoch, r.Consumer.Hash
 	case groups.KindConsumerMember:
 		if r.Gone {
-			con.forget(r.Member)
+			con.deleteMember(r.Member)
 			return
 		}
 		m := con.member(r.Member)
@@ -199,17 +189,17 @@ func (con *consumer) apply(r groups.Record) {
 	case groups.KindTarget:
 		delete(con.targets, r.Member)
 		if !r.Gone {
-			con.targets[r.Member] = heldOf(r.Target.Partitions, 0).sorted()
+			con.targets[r.Member] = newPartitionEpochs(r.Target.Partitions, 0).sorted()
 		}
 	case groups.KindCurrent:
 		if !r.Gone {
 			m := con.member(r.Member)
-			con.place(m, standing{
+			con.setAssignment(m, assignmentState{
 				epoch: r.Current.Epoch, previous: r.Current.Previous, stage: r.Current.State,
-				assigned: heldOf(r.Current.Assigned, r.Current.Epoch), revoking: heldOf(r.Current.Revoking, r.Current.Previous),
+				assigned: newPartitionEpochs(r.Current.Assigned, r.Current.Epoch), revoking: newPartitionEpochs(r.Current.Revoking, r.Current.Previous),
 			})
 		} else if m := con.members[r.Member]; m != nil {
-			con.place(m, standing{epoch: groups.EpochLeaves, previous: groups.EpochLeaves})
+			con.setAssignment(m, assignmentState{epoch: groups.EpochLeaves, previous: groups.EpochLeaves})
 		}
 	case groups.KindRegex:
 		delete(con.regexes, r.Pattern)
@@ -220,7 +210,8 @@ func (con *consumer) apply(r groups.Record) {
 	}
 }
 
-// member finds a member or makes it: of its records any may come first.
+// member returns a member, creating it if needed, because its records can be replayed in any
+// order.
 func (con *consumer) member(id string) *consumerMember {
 	m := con.members[id]
 	if m == nil {
@@ -230,42 +221,42 @@ func (con *consumer) member(id string) *consumerMember {
 	return m
 }
 
-func (con *consumer) forget(id string) {
+func (con *consumer) deleteMember(id string) {
 	m := con.members[id]
 	if m == nil {
 		return
 	}
-	con.place(m, standing{})
+	con.setAssignment(m, assignmentState{})
 	if con.statics[m.info.Instance] == id {
 		delete(con.statics, m.info.Instance)
 	}
 	delete(con.members, id)
 }
 
-// place gives a member its new standing, and the partitions their owner.
-func (con *consumer) place(m *consumerMember, s standing) {
-	for _, h := range []held{m.assigned, m.revoking} {
+// setAssignment updates a member's assignment and the index of partition owners.
+func (con *consumer) setAssignment(m *consumerMember, s assignmentState) {
+	for _, h := range []partitionEpochs{m.assigned, m.revoking} {
 		for p := range h {
 			if con.owners[p] == m.id {
 				delete(con.owners, p)
 			}
 		}
 	}
-	m.standing = s
-	for _, h := range []held{s.assigned, s.revoking} {
+	m.assignmentState = s
+	for _, h := range []partitionEpochs{s.assigned, s.revoking} {
 		for p := range h {
 			con.owners[p] = m.id
 		}
 	}
 }
 
-// free reports whether a member may be given a partition.
+// free reports whether no other member owns the partition.
 func (con *consumer) free(p partition, member string) bool {
 	owner, taken := con.owners[p]
 	return !taken || owner == member
 }
 
-// assignor is what most members want of those that want one, else the first one.
+// assignor returns the assignor that most members prefer, or the first known one.
 func (con *consumer) assignor(known []string) string {
 	votes := map[string]int{}
 	for _, m := range con.members {

@@ -12,8 +12,8 @@ import (
 	"kagami/messages/groups"
 )
 
-// someTopics is topics by name with their numbers of partitions; the id is the name.
-type someTopics struct {
+// fakeTopics implements Topics. A topic's ID is derived from its name.
+type fakeTopics struct {
 	version int64
 	counts  map[string]int32
 }
@@ -23,14 +23,14 @@ func topicID(name string) (id messages.TopicID) {
 	return id
 }
 
-func (s *someTopics) Version() int64 { return s.version }
+func (s *fakeTopics) Version() int64 { return s.version }
 
-func (s *someTopics) Topic(name string) (messages.TopicID, int32, bool) {
+func (s *fakeTopics) Topic(name string) (messages.TopicID, int32, bool) {
 	n, ok := s.counts[name]
 	return topicID(name), n, ok
 }
 
-func (s *someTopics) Name(id messages.TopicID) (string, bool) {
+func (s *fakeTopics) Name(id messages.TopicID) (string, bool) {
 	for name := range s.counts {
 		if topicID(name) == id {
 			return name, true
@@ -39,11 +39,11 @@ func (s *someTopics) Name(id messages.TopicID) (string, bool) {
 	return "", false
 }
 
-func (s *someTopics) Names() iter.Seq[string] { return maps.Keys(s.counts) }
+func (s *fakeTopics) Names() iter.Seq[string] { return maps.Keys(s.counts) }
 
-// set is the topics after a change.
-func (s *someTopics) set(name string, partitions int32) *someTopics {
-	next := &someTopics{version: s.version + 1, counts: maps.Clone(s.counts)}
+// set returns a new version with the given partition count. 0 deletes the topic.
+func (s *fakeTopics) set(name string, partitions int32) *fakeTopics {
+	next := &fakeTopics{version: s.version + 1, counts: maps.Clone(s.counts)}
 	if next.counts == nil {
 		next.counts = map[string]int32{}
 	}
@@ -53,71 +53,70 @@ func (s *someTopics) set(name string, partitions int32) *someTopics {
 	return next
 }
 
-// consumerWorld is a world with topic "t" of so many partitions.
-func consumerWorld(t *testing.T, partitions int32) *world {
+// newConsumerFixture returns a fixture that has one topic, "t".
+func newConsumerFixture(t *testing.T, partitions int32) *fixture {
 	t.Helper()
-	w := newWorld(t)
-	w.setTopics((&someTopics{}).set("t", partitions))
+	w := newFixture(t)
+	w.setTopics((&fakeTopics{}).set("t", partitions))
 	return w
 }
 
-func (w *world) setTopics(s *someTopics) {
+func (w *fixture) setTopics(s *fakeTopics) {
 	w.topics = s
 	w.core.SetTopics(s)
 }
 
-// peer is a member of the consumer protocol that does as it is told.
-type peer struct {
-	w     *world
-	beat  groups.Beat // as it joins
-	epoch int32
-	has   []groups.TopicPartitions
+// testConsumer is a well-behaved consumer-protocol client.
+type testConsumer struct {
+	w           *fixture
+	joinRequest groups.Beat
+	epoch       int32
+	assigned    []groups.TopicPartitions
 }
 
-func (w *world) peer(id string) *peer {
-	return &peer{w: w, beat: groups.Beat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
+func (w *fixture) newClient(id string) *testConsumer {
+	return &testConsumer{w: w, joinRequest: groups.Beat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
 }
 
-// joins sends the first heartbeat.
-func (p *peer) joins() *groups.Beaten {
+func (p *testConsumer) join() *groups.Beaten {
 	p.w.t.Helper()
-	r := p.beat
+	r := p.joinRequest
 	r.Owned = []groups.TopicPartitions{}
-	p.epoch, p.has = 0, nil
-	return p.hears(p.w.ask(r))
+	p.epoch, p.assigned = 0, nil
+	return p.receive(p.w.send(r))
 }
 
-// beats sends a heartbeat that says what the member has.
-func (p *peer) beats() *groups.Beaten {
+// heartbeat reports the member's epoch and owned partitions.
+func (p *testConsumer) heartbeat() *groups.Beaten {
 	p.w.t.Helper()
-	owned := p.has
+	owned := p.assigned
 	if owned == nil {
 		owned = []groups.TopicPartitions{}
 	}
-	return p.hears(p.w.ask(groups.Beat{Group: "g", Member: p.beat.Member, Instance: p.beat.Instance, Epoch: p.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
+	return p.receive(p.w.send(groups.Beat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: p.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
 }
 
-func (p *peer) says(epoch int32) *groups.Beaten {
+func (p *testConsumer) sendEpoch(epoch int32) *groups.Beaten {
 	p.w.t.Helper()
-	return answerOf[*groups.Beaten](p.w, p.w.ask(groups.Beat{Group: "g", Member: p.beat.Member, Instance: p.beat.Instance, Epoch: epoch, RebalanceMillis: -1}))
+	return responseTo[*groups.Beaten](p.w, p.w.send(groups.Beat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1}))
 }
 
-func (p *peer) hears(t Ticket) *groups.Beaten {
+func (p *testConsumer) receive(t Ticket) *groups.Beaten {
 	p.w.t.Helper()
-	a := answerOf[*groups.Beaten](p.w, t)
+	a := responseTo[*groups.Beaten](p.w, t)
 	if a.Err == nil {
 		p.epoch = a.Epoch
 		if a.Assigned != nil {
-			p.has = a.Assigned
+			p.assigned = a.Assigned
 		}
 	}
 	return a
 }
 
-// numbers is the partitions of a topic that the member has.
-func (p *peer) numbers(topic string) []int32 {
+// partitions returns the member's partitions of a topic.
+func (p *testConsumer) partitions(topic string) []int32 {
 	out := []int32{}
-	for _, t := range p.has {
+	for _, t := range p.assigned {
 		if t.Topic == topicID(topic) {
 			out = append(out, t.Partitions...)
 		}
@@ -125,131 +124,129 @@ func (p *peer) numbers(topic string) []int32 {
 	return out
 }
 
-// settle has all beat until nothing changes.
-func settle(peers ...*peer) {
+// settle sends enough heartbeats for the assignment to converge.
+func settle(peers ...*testConsumer) {
 	for range 2 + len(peers)*3 {
 		for _, p := range peers {
-			p.beats()
+			p.heartbeat()
 		}
 	}
 }
 
-func (w *world) described() *groups.ConsumerDescribed {
-	return answerOf[*groups.ConsumerDescribed](w, w.ask(groups.DescribeConsumer{Group: "g"}))
+func (w *fixture) described() *groups.ConsumerDescribed {
+	return responseTo[*groups.ConsumerDescribed](w, w.send(groups.DescribeConsumer{Group: "g"}))
 }
 
-// TestConsumerReconciles: what one must give up is given to the other only after it
-// has, and epochs grow then.
+// A partition moves to its new owner only after the old owner has revoked it.
 func TestConsumerReconciles(t *testing.T) {
-	w := consumerWorld(t, 4)
-	a, b := w.peer("a"), w.peer("b")
-	require.NoError(t, a.joins().Err)
-	require.Equal(t, []int32{0, 1, 2, 3}, a.numbers("t"))
+	w := newConsumerFixture(t, 4)
+	a, b := w.newClient("a"), w.newClient("b")
+	require.NoError(t, a.join().Err)
+	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 	require.Equal(t, int32(2), a.epoch)
 	require.Equal(t, "Stable", w.described().State)
 
-	require.NoError(t, b.joins().Err)
-	require.Empty(t, b.numbers("t"), "a has everything still")
+	require.NoError(t, b.join().Err)
+	require.Empty(t, b.partitions("t"), "a still owns every partition")
 	require.Equal(t, int32(3), b.epoch)
 	require.Equal(t, "Reconciling", w.described().State)
-	kept := a.has
-	got := a.beats()
-	require.Equal(t, int32(2), got.Epoch, "not before it has given up")
-	require.Equal(t, []int32{0, 1}, a.numbers("t"))
-	require.Equal(t, []int32{0, 1, 2, 3}, w.described().Members[0].Assigned[0].Partitions, "it has them still")
-	require.Nil(t, b.beats().Assigned)
-	now := a.has
-	a.has = kept // it hasn't given up yet
-	require.Equal(t, int32(2), a.beats().Epoch)
-	require.Nil(t, b.beats().Assigned)
-	a.has = now
-	require.Equal(t, int32(3), a.beats().Epoch)
-	b.beats()
-	require.Equal(t, []int32{2, 3}, b.numbers("t"))
+	kept := a.assigned
+	got := a.heartbeat()
+	require.Equal(t, int32(2), got.Epoch, "the epoch advances only after the revocation")
+	require.Equal(t, []int32{0, 1}, a.partitions("t"))
+	require.Equal(t, []int32{0, 1, 2, 3}, w.described().Members[0].Assigned[0].Partitions, "a still owns the partitions")
+	require.Nil(t, b.heartbeat().Assigned)
+	now := a.assigned
+	a.assigned = kept // Member a has not revoked them yet.
+	require.Equal(t, int32(2), a.heartbeat().Epoch)
+	require.Nil(t, b.heartbeat().Assigned)
+	a.assigned = now
+	require.Equal(t, int32(3), a.heartbeat().Epoch)
+	b.heartbeat()
+	require.Equal(t, []int32{2, 3}, b.partitions("t"))
 	require.Equal(t, "Stable", w.described().State)
-	require.Equal(t, int32(-1), b.says(groups.EpochLeaves).Epoch)
+	require.Equal(t, int32(-1), b.sendEpoch(groups.EpochLeaves).Epoch)
 	require.Equal(t, "Assigning", w.described().State)
 	settle(a)
-	require.Equal(t, []int32{0, 1, 2, 3}, a.numbers("t"))
-	require.NoError(t, a.says(groups.EpochLeaves).Err)
+	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
+	require.NoError(t, a.sendEpoch(groups.EpochLeaves).Err)
 	require.Equal(t, "Empty", w.described().State)
 	require.Equal(t, w.described().Epoch, w.described().TargetEpoch)
 }
 
-// TestConsumerAssignmentInterval: what changes soon after an assignment waits for a
-// heartbeat after the interval, in a replay too; who comes into an empty group doesn't
-// wait (KIP-1263).
+// A new target is not computed before the assignment interval has passed, even after a replay. The
+// first member of an empty group does not wait (KIP-1263).
 func TestConsumerAssignmentInterval(t *testing.T) {
-	w := consumerWorld(t, 4)
+	w := newConsumerFixture(t, 4)
 	config := testConfig()
 	config.Consumer.Assignment = 2000
 	w.core.SetConfig(config)
-	a, b := w.peer("a"), w.peer("b")
-	require.NoError(t, a.joins().Err)
-	require.Equal(t, []int32{0, 1, 2, 3}, a.numbers("t"))
-	w.pass(1000)
-	require.NoError(t, b.joins().Err)
-	require.Equal(t, int32(2), b.epoch, "that of the assignment")
+	a, b := w.newClient("a"), w.newClient("b")
+	require.NoError(t, a.join().Err)
+	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
+	w.advance(1000)
+	require.NoError(t, b.join().Err)
+	require.Equal(t, int32(2), b.epoch, "the epoch of the current target")
 	settle(a, b)
-	require.Equal(t, []int32{0, 1, 2, 3}, a.numbers("t"))
+	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 	require.Equal(t, "Assigning", w.described().State)
 	w.replay()
 	w.core.SetConfig(config)
 	w.core.SetTopics(w.topics)
 	settle(a, b)
-	require.Empty(t, b.numbers("t"))
-	w.pass(1000)
+	require.Empty(t, b.partitions("t"))
+	w.advance(1000)
 	settle(a, b)
-	require.Len(t, a.numbers("t"), 2)
-	require.Len(t, b.numbers("t"), 2)
+	require.Len(t, a.partitions("t"), 2)
+	require.Len(t, b.partitions("t"), 2)
 	require.Equal(t, int32(3), b.epoch)
 	require.Equal(t, "Stable", w.described().State)
-	a.says(groups.EpochLeaves)
+	a.sendEpoch(groups.EpochLeaves)
 	settle(b)
-	require.Len(t, b.numbers("t"), 2, "it waits, alone, too")
-	b.says(groups.EpochLeaves)
-	require.NoError(t, a.joins().Err)
-	require.Equal(t, []int32{0, 1, 2, 3}, a.numbers("t"))
+	require.Len(t, b.partitions("t"), 2, "the last remaining member also waits")
+	b.sendEpoch(groups.EpochLeaves)
+	require.NoError(t, a.join().Err)
+	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 }
 
-// TestConsumerRebalanceTimeout: who doesn't give up in time is out.
+// A member that does not revoke its partitions in time is removed.
 func TestConsumerRebalanceTimeout(t *testing.T) {
-	w := consumerWorld(t, 2)
-	a, b := w.peer("a"), w.peer("b")
-	a.joins()
-	b.joins()
-	kept := a.has
-	a.beats()
+	w := newConsumerFixture(t, 2)
+	a, b := w.newClient("a"), w.newClient("b")
+	a.join()
+	b.join()
+	kept := a.assigned
+	a.heartbeat()
 	for range 3 {
-		w.pass(consumerSession - 1)
-		a.has = kept
-		require.NoError(t, a.beats().Err)
-		require.NoError(t, b.beats().Err)
+		w.advance(consumerSession - 1)
+		a.assigned = kept
+		require.NoError(t, a.heartbeat().Err)
+		require.NoError(t, b.heartbeat().Err)
 	}
-	w.pass(rebalance)
-	require.ErrorIs(t, a.beats().Err, messages.ErrUnknownMember)
+	w.advance(rebalance)
+	require.ErrorIs(t, a.heartbeat().Err, messages.ErrUnknownMember)
 }
 
 func TestConsumerSessionEnds(t *testing.T) {
-	w := consumerWorld(t, 2)
-	a, b := w.peer("a"), w.peer("b")
-	a.joins()
-	b.joins()
+	w := newConsumerFixture(t, 2)
+	a, b := w.newClient("a"), w.newClient("b")
+	a.join()
+	b.join()
 	settle(a, b)
-	w.pass(consumerSession - 1)
-	require.NoError(t, b.beats().Err)
-	w.pass(1)
-	require.ErrorIs(t, a.beats().Err, messages.ErrUnknownMember)
+	w.advance(consumerSession - 1)
+	require.NoError(t, b.heartbeat().Err)
+	w.advance(1)
+	require.ErrorIs(t, a.heartbeat().Err, messages.ErrUnknownMember)
 	settle(b)
-	require.Equal(t, []int32{0, 1}, b.numbers("t"))
+	require.Equal(t, []int32{0, 1}, b.partitions("t"))
 	w.core.SetConfig(func() Config {
 		c := testConfig()
 		c.ConsumerOf = map[string]ConsumerConfig{"g": {Session: 3 * consumerSession, Interval: 7}}
 		return c
 	}())
-	require.Equal(t, int32(7), b.beats().IntervalMillis, "the group's own setting")
-	w.pass(2 * consumerSession)
-	require.NoError(t, b.beats().Err)
+	require.Equal(t, int32(7), b.heartbeat().IntervalMillis, "the group's own setting")
+	w.advance(2 * consumerSession)
+	require.NoError(t, b.heartbeat().Err)
 }
 
 func TestConsumerRefusals(t *testing.T) {
@@ -267,9 +264,9 @@ func TestConsumerRefusals(t *testing.T) {
 		{"no group", join(func(b *groups.Beat) { b.Group = "" }), messages.ErrInvalidRequest},
 		{"no member", join(func(b *groups.Beat) { b.Member, b.Epoch = "", 1 }), messages.ErrInvalidRequest},
 		{"epoch -3", join(func(b *groups.Beat) { b.Epoch = -3 }), messages.ErrInvalidRequest},
-		{"away without an instance", join(func(b *groups.Beat) { b.Epoch = groups.EpochAway }), messages.ErrInvalidRequest},
+		{"static leave without an instance", join(func(b *groups.Beat) { b.Epoch = groups.EpochAway }), messages.ErrInvalidRequest},
 		{"no rebalance timeout", join(func(b *groups.Beat) { b.RebalanceMillis = -1 }), messages.ErrInvalidRequest},
-		{"partitions unsaid", join(func(b *groups.Beat) { b.Owned = nil }), messages.ErrInvalidRequest},
+		{"owned partitions omitted", join(func(b *groups.Beat) { b.Owned = nil }), messages.ErrInvalidRequest},
 		{"comes with partitions", join(func(b *groups.Beat) { b.Owned = []groups.TopicPartitions{{Topic: topicID("t")}} }), messages.ErrInvalidRequest},
 		{"no subscription", join(func(b *groups.Beat) { b.Topics = nil }), messages.ErrInvalidRequest},
 		{"bad regular expression", join(func(b *groups.Beat) { b.Regex = text("(") }), messages.ErrInvalidRegex},
@@ -287,125 +284,124 @@ func TestConsumerRefusals(t *testing.T) {
 		{"full", join(func(*groups.Beat) {}), messages.ErrGroupFull},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			w := consumerWorld(t, 2)
-			a := w.peer("a")
-			a.beat.Instance = "i"
-			a.joins()
+			w := newConsumerFixture(t, 2)
+			a := w.newClient("a")
+			a.joinRequest.Instance = "i"
+			a.join()
 			if row.name == "full" {
 				for _, id := range []string{"b", "c", "d"} {
-					w.peer(id).joins()
+					w.newClient(id).join()
 				}
 			}
 			before := len(w.log)
-			got := answerOf[*groups.Beaten](w, w.ask(row.req))
+			got := responseTo[*groups.Beaten](w, w.send(row.req))
 			require.ErrorIs(t, got.Err, row.want)
 			require.Len(t, w.log, before, "nothing is stored")
 		})
 	}
 }
 
-// TestConsumerEpochLost: a member that hasn't heard of its new epoch goes on with the
-// one before, if it has nothing that it may not have; an older one is fenced.
+// A member that missed its new epoch may use the previous one, unless it claims partitions that
+// are no longer assigned to it.
 func TestConsumerEpochLost(t *testing.T) {
-	w := consumerWorld(t, 2)
-	a, b := w.peer("a"), w.peer("b")
-	a.joins()
-	b.joins()
-	a.beats()
+	w := newConsumerFixture(t, 2)
+	a, b := w.newClient("a"), w.newClient("b")
+	a.join()
+	b.join()
+	a.heartbeat()
 	old := a.epoch
-	a.beats()
+	a.heartbeat()
 	require.Equal(t, old+1, a.epoch)
 	a.epoch = old
-	require.NoError(t, a.beats().Err)
+	require.NoError(t, a.heartbeat().Err)
 	require.Equal(t, old+1, a.epoch)
-	a.epoch, a.has = old, []groups.TopicPartitions{{Topic: topicID("t"), Partitions: []int32{0, 1}}}
-	require.ErrorIs(t, a.beats().Err, messages.ErrFencedMemberEpoch)
-	require.NoError(t, a.joins().Err, "it may join again under its id")
-	require.Equal(t, []int32{0}, a.numbers("t"))
+	a.epoch, a.assigned = old, []groups.TopicPartitions{{Topic: topicID("t"), Partitions: []int32{0, 1}}}
+	require.ErrorIs(t, a.heartbeat().Err, messages.ErrFencedMemberEpoch)
+	require.NoError(t, a.join().Err, "it may join again under its id")
+	require.Equal(t, []int32{0}, a.partitions("t"))
 }
 
-// TestConsumerStatic: a static member that is away keeps what it has for as long as
-// its session, and another process takes it over.
+// A static member that leaves keeps its assignment until its session expires, so a restarted
+// process can take it over.
 func TestConsumerStatic(t *testing.T) {
-	w := consumerWorld(t, 2)
-	a, b := w.peer("a"), w.peer("b")
-	a.beat.Instance = "i"
-	a.joins()
-	b.joins()
+	w := newConsumerFixture(t, 2)
+	a, b := w.newClient("a"), w.newClient("b")
+	a.joinRequest.Instance = "i"
+	a.join()
+	b.join()
 	settle(a, b)
 	epoch := w.described().Epoch
-	require.Equal(t, groups.EpochAway, a.says(groups.EpochAway).Epoch)
-	require.Nil(t, b.beats().Assigned)
-	again := w.peer("a2")
-	again.beat.Instance = "i"
-	require.NoError(t, again.joins().Err)
-	require.Equal(t, a.numbers("t"), again.numbers("t"))
+	require.Equal(t, groups.EpochAway, a.sendEpoch(groups.EpochAway).Epoch)
+	require.Nil(t, b.heartbeat().Assigned)
+	again := w.newClient("a2")
+	again.joinRequest.Instance = "i"
+	require.NoError(t, again.join().Err)
+	require.Equal(t, a.partitions("t"), again.partitions("t"))
 	require.Equal(t, epoch, w.described().Epoch, "nothing changes for others")
-	require.ErrorIs(t, a.beats().Err, messages.ErrFencedInstance)
+	require.ErrorIs(t, a.heartbeat().Err, messages.ErrFencedInstance)
 
-	again.says(groups.EpochAway)
-	w.pass(consumerSession - 1)
-	b.beats()
-	w.pass(1)
+	again.sendEpoch(groups.EpochAway)
+	w.advance(consumerSession - 1)
+	b.heartbeat()
+	w.advance(1)
 	settle(b)
-	require.Equal(t, []int32{0, 1}, b.numbers("t"), "it didn't come back")
+	require.Equal(t, []int32{0, 1}, b.partitions("t"), "the static member's session expired")
 }
 
-// TestConsumerRegex: whole names match, new topics are found, topics that a member may
-// not see aren't.
+// A pattern matches entire names and picks up new topics, except unauthorized ones.
 func TestConsumerRegex(t *testing.T) {
-	w := consumerWorld(t, 2)
-	a := w.peer("a")
+	w := newConsumerFixture(t, 2)
+	a := w.newClient("a")
 	pattern := "t.*"
-	a.beat.Topics, a.beat.Regex = nil, &pattern
-	a.beat.Visible = func(name string) bool { return name != "t-secret" }
-	a.joins()
-	require.Equal(t, []int32{0, 1}, a.numbers("t"))
+	a.joinRequest.Topics, a.joinRequest.Regex = nil, &pattern
+	a.joinRequest.Visible = func(name string) bool { return name != "t-secret" }
+	a.join()
+	require.Equal(t, []int32{0, 1}, a.partitions("t"))
 	w.setTopics(w.topics.set("t-secret", 1).set("not-t", 1))
-	r := a.beat
-	r.Epoch, r.Owned = a.epoch, a.has
-	a.hears(w.ask(r))
+	r := a.joinRequest
+	r.Epoch, r.Owned = a.epoch, a.assigned
+	a.receive(w.send(r))
 	require.Equal(t, []string{"t"}, w.core.groups["g"].consumer.regexes[pattern].Topics)
 	w.setTopics(w.topics.set("t2", 1))
-	a.hears(w.ask(r))
-	require.Equal(t, []int32{0}, a.numbers("t2"))
+	a.receive(w.send(r))
+	require.Equal(t, []int32{0}, a.partitions("t2"))
 	w.setTopics(w.topics.set("t", 3))
-	r.Epoch, r.Owned = a.epoch, a.has
-	a.hears(w.ask(r))
-	require.Equal(t, []int32{0, 1, 2}, a.numbers("t"), "more partitions")
+	r.Epoch, r.Owned = a.epoch, a.assigned
+	a.receive(w.send(r))
+	require.Equal(t, []int32{0, 1, 2}, a.partitions("t"), "more partitions")
 	none, topics := "", []string{"t"}
-	r.Regex, r.Topics, r.Epoch, r.Owned = &none, topics, a.epoch, a.has
-	a.hears(w.ask(r))
-	require.Empty(t, w.core.groups["g"].consumer.regexes, "nobody needs it any more")
-	require.Empty(t, a.numbers("t2"))
+	r.Regex, r.Topics, r.Epoch, r.Owned = &none, topics, a.epoch, a.assigned
+	a.receive(w.send(r))
+	require.Empty(t, w.core.groups["g"].consumer.regexes, "an unused pattern is removed")
+	require.Empty(t, a.partitions("t2"))
 }
 
-// TestConsumerCommits: member epochs fence commits; an older one is good for what the
-// member has had since (KIP-1251).
+// A commit with an older member epoch is accepted only for partitions that the member has owned
+// since that epoch (KIP-1251).
 func TestConsumerCommits(t *testing.T) {
-	w := consumerWorld(t, 2)
-	a, b := w.peer("a"), w.peer("b")
-	a.joins()
+	w := newConsumerFixture(t, 2)
+	a, b := w.newClient("a"), w.newClient("b")
+	a.join()
 	commit := func(member string, epoch, partition int32) error {
-		c := commitOf(groups.Who{Group: "g", Member: member, Generation: epoch}, "t", 5)
+		c := commitRequest(groups.Who{Group: "g", Member: member, Generation: epoch}, "t", 5)
 		c.Positions[0].Partition = partition
-		a := answerOf[*groups.Committed](w, w.ask(c))
+		a := responseTo[*groups.Committed](w, w.send(c))
 		return a.Err
 	}
 	require.NoError(t, commit("a", 2, 0))
 	require.ErrorIs(t, commit("a", 3, 0), messages.ErrStaleMemberEpoch)
 	require.ErrorIs(t, commit("x", 2, 0), messages.ErrUnknownMember)
 	require.ErrorIs(t, commit("", -1, 0), messages.ErrUnknownMember)
-	b.joins()
+	b.join()
 	settle(a, b)
 	require.Equal(t, int32(3), a.epoch)
-	require.NoError(t, commit("a", 3, a.numbers("t")[0]))
-	require.NoError(t, commit("a", 2, a.numbers("t")[0]), "it has had it since epoch 2")
-	require.ErrorIs(t, commit("a", 2, b.numbers("t")[0]), messages.ErrStaleMemberEpoch)
-	require.ErrorIs(t, commit("b", 2, b.numbers("t")[0]), messages.ErrStaleMemberEpoch)
+	require.NoError(t, commit("a", 3, a.partitions("t")[0]))
+	require.NoError(t, commit("a", 2, a.partitions("t")[0]), "it has had it since epoch 2")
+	require.ErrorIs(t, commit("a", 2, b.partitions("t")[0]), messages.ErrStaleMemberEpoch)
+	require.ErrorIs(t, commit("b", 2, b.partitions("t")[0]), messages.ErrStaleMemberEpoch)
 
 	fetch := func(member string, epoch int32) error {
-		return answerOf[*groups.Fetched](w, w.ask(groups.Fetch{Group: "g", Member: member, Epoch: epoch, All: true})).Err
+		return responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", Member: member, Epoch: epoch, All: true})).Err
 	}
 	require.NoError(t, fetch("", -1))
 	require.NoError(t, fetch("a", 3))
@@ -413,42 +409,41 @@ func TestConsumerCommits(t *testing.T) {
 	require.ErrorIs(t, fetch("x", 2), messages.ErrUnknownMember)
 
 	del := groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}}
-	require.ErrorIs(t, answerOf[*groups.Committed](w, w.ask(del)).Positions[0], messages.ErrGroupSubscribed)
-	require.ErrorIs(t, answerOf[*groups.Done](w, w.ask(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
-	a.says(groups.EpochLeaves)
-	b.says(groups.EpochLeaves)
-	require.NoError(t, commit("", -1, 0), "nobody is there")
-	require.NoError(t, answerOf[*groups.Done](w, w.ask(groups.Delete{Group: "g"})).Err)
+	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(del)).Positions[0], messages.ErrGroupSubscribed)
+	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
+	a.sendEpoch(groups.EpochLeaves)
+	b.sendEpoch(groups.EpochLeaves)
+	require.NoError(t, commit("", -1, 0), "an empty group accepts any commit")
+	require.NoError(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err)
 	require.Zero(t, w.core.Groups())
 	w.replay()
 	require.Zero(t, w.core.Groups(), "nothing stays in the log either")
 }
 
-// TestConsumerAnswersWait: nobody hears of what isn't stored, and many beat while an
-// append is on its way.
-func TestConsumerAnswersWait(t *testing.T) {
-	w := consumerWorld(t, 4)
-	w.hold = true
-	a, b := w.peer("a"), w.peer("b")
-	ra, rb := a.beat, b.beat
+// Heartbeats are processed while a write is in flight, but their responses wait for it.
+func TestConsumerResponsesWaitForWrite(t *testing.T) {
+	w := newConsumerFixture(t, 4)
+	w.deferWrites = true
+	a, b := w.newClient("a"), w.newClient("b")
+	ra, rb := a.joinRequest, b.joinRequest
 	ra.Owned, rb.Owned = []groups.TopicPartitions{}, []groups.TopicPartitions{}
-	ta, tb := w.ask(ra), w.ask(rb)
+	ta, tb := w.send(ra), w.send(rb)
 	again := groups.Beat{Group: "g", Member: "a", Epoch: 2, RebalanceMillis: -1}
-	tc, td := w.ask(again), w.ask(groups.DescribeConsumer{Group: "g"})
-	require.Empty(t, w.answers)
+	tc, td := w.send(again), w.send(groups.DescribeConsumer{Group: "g"})
+	require.Empty(t, w.responses)
 	w.store()
-	require.Equal(t, int32(2), a.hears(ta).Epoch)
-	require.Equal(t, int32(3), b.hears(tb).Epoch)
-	a.hears(tc)
-	require.Len(t, answerOf[*groups.ConsumerDescribed](w, td).Members, 2)
-	require.Equal(t, []int32{0, 1}, a.numbers("t"))
+	require.Equal(t, int32(2), a.receive(ta).Epoch)
+	require.Equal(t, int32(3), b.receive(tb).Epoch)
+	a.receive(tc)
+	require.Len(t, responseTo[*groups.ConsumerDescribed](w, td).Members, 2)
+	require.Equal(t, []int32{0, 1}, a.partitions("t"))
 }
 
-// TestConsumerOffsetsExpire: offsets of topics that members read stay.
+// Offsets of subscribed topics do not expire.
 func TestConsumerOffsetsExpire(t *testing.T) {
-	w := consumerWorld(t, 1)
-	a := w.peer("a")
-	a.joins()
+	w := newConsumerFixture(t, 1)
+	a := w.newClient("a")
+	a.join()
 	for _, topic := range []string{"t", "u"} {
 		require.NoError(t, w.commit(groups.Who{Group: "g", Member: "a", Generation: a.epoch}, topic, 1))
 	}
@@ -456,7 +451,7 @@ func TestConsumerOffsetsExpire(t *testing.T) {
 	w.perform(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"))
 	require.Equal(t, int64(-1), w.offset("u"))
-	a.says(groups.EpochLeaves)
+	a.sendEpoch(groups.EpochLeaves)
 	w.perform(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 }
@@ -487,17 +482,17 @@ func TestAssignors(t *testing.T) {
 		{"range, more members than partitions", AssignorRange, []specMember{
 			{id: "1", topics: ids("b")}, {id: "2", topics: ids("b")}, {id: "3", topics: ids("b")}, {id: "4", topics: ids("b")},
 		}, [][]partition{parts("b", 0), parts("b", 1), parts("b", 2), nil}},
-		{"uniform keeps", AssignorUniform, []specMember{{id: "1", topics: ids("a"), current: parts("a", 1, 2, 3)}, {id: "2", topics: ids("a")}}, [][]partition{parts("a", 1, 2), parts("a", 0, 3)}},
+		{"uniform is sticky", AssignorUniform, []specMember{{id: "1", topics: ids("a"), current: parts("a", 1, 2, 3)}, {id: "2", topics: ids("a")}}, [][]partition{parts("a", 1, 2), parts("a", 0, 3)}},
 		{"uniform, one more", AssignorUniform, []specMember{{id: "1", topics: ids("b")}, {id: "2", topics: ids("b"), current: parts("b", 0, 2)}}, [][]partition{parts("b", 1), parts("b", 0, 2)}},
-		{"uniform drops what isn't there", AssignorUniform, []specMember{{id: "1", topics: ids("b"), current: append(parts("b", 7), parts("c", 0)...)}}, [][]partition{parts("b", 0, 1, 2)}},
+		{"uniform drops deleted partitions", AssignorUniform, []specMember{{id: "1", topics: ids("b"), current: append(parts("b", 7), parts("c", 0)...)}}, [][]partition{parts("b", 0, 1, 2)}},
 		{"uniform, different topics", AssignorUniform, []specMember{{id: "1", topics: ids("a")}, {id: "2", topics: ids("a", "b")}}, [][]partition{parts("a", 0, 1, 2, 3), parts("b", 0, 1, 2)}},
 		{"uniform, different topics, moves", AssignorUniform, []specMember{
 			{id: "1", topics: ids("a"), current: nil}, {id: "2", topics: ids("a", "b"), current: slices.Concat(parts("a", 0, 1, 2, 3), parts("b", 0, 1, 2))},
 		}, [][]partition{parts("a", 0, 1, 2), slices.Concat(parts("a", 3), parts("b", 0, 1, 2))}},
-		{"nobody reads it", AssignorUniform, []specMember{{id: "1"}}, [][]partition{nil}},
+		{"no subscription", AssignorUniform, []specMember{{id: "1"}}, [][]partition{nil}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			got := spec{members: row.members, topics: topics}.assign(row.assignor)
+			got := assignmentSpec{members: row.members, topics: topics}.assign(row.assignor)
 			require.Equal(t, len(row.want), len(got))
 			for i := range got {
 				require.ElementsMatch(t, row.want[i], got[i], "member %d", i)

@@ -1,20 +1,15 @@
-// Package group decides for consumer groups of the classic and of the consumer
-// protocol (KIP-848): the pure core of a group coordinator, without clock, network,
-// goroutine or logger.
+// Package group is the state machine of the group coordinator. It supports the classic protocol
+// (classic_*.go), the KIP-848 consumer protocol (consumer*.go), committed offsets and offset sync
+// from a mirror's source. It uses no clock, network, goroutine or logger.
 //
-// Its two main types are [Core], what the coordinator of one partition of
-// __consumer_offsets knows, and [Effects], what it wants done. Requests, the end
-// of appends and the passing of time go in; answers and records to store come
-// out. What a record says becomes true by [Core.Apply] alone, after it is stored,
-// so that live state and replay can't differ; what nobody has stored yet, members
-// that join and the assignment of a generation that isn't settled, may be lost with
-// the coordinator, as in Kafka: members then join again. Groups of the consumer
-// protocol go one step further: their records are true at once, so that many members
-// can beat while an append is on its way, and answers wait until it is stored.
+// Start with [Core.Handle]. A [Core] holds the state of one __consumer_offsets partition and
+// returns [Effects]: responses to send and records to store. Offsets become visible only after
+// their records are stored. Consumer-protocol records are applied immediately, so that heartbeats
+// need not queue behind a write, but their responses wait for it. As in Kafka, an unfinished
+// classic rebalance is not persisted, and members rejoin after a coordinator change.
 //
-// The owner (an actor) calls it from one goroutine. Time and chance are
-// arguments. When a write fails, or nobody knows whether it did, the owner drops the
-// core, refuses what wasn't answered, and replays the log into a new one.
+// If a write fails or its outcome is unknown, the owner must discard the Core, fail the pending
+// requests and replay the log into a new one.
 package group
 
 import (
@@ -25,29 +20,27 @@ import (
 	"kagami/messages/txns"
 )
 
-// Config is what decides beside the requests; times are ms.
+// Config holds the coordinator's settings. Durations are in milliseconds.
 type Config struct {
-	SessionMin, SessionMax int64 // of a member
-	SizeMax                int   // members of a group
-	InitialDelay           int64 // before the first generation of a group
-	MetadataMax            int   // bytes of an offset's metadata
-	Retention              int64 // of offsets
+	SessionMin, SessionMax int64 // The allowed range of a classic member's session timeout.
+	SizeMax                int   // The maximum number of members in a classic group.
+	InitialDelay           int64 // The wait before an empty group's first rebalance completes.
+	MetadataMax            int   // The maximum size of an offset's metadata, in bytes.
+	Retention              int64 // How long unused offsets are kept.
 
-	// Of groups of the consumer protocol.
+	// The remaining settings apply to consumer-protocol groups.
 	Consumer        ConsumerConfig
-	ConsumerOf      map[string]ConsumerConfig // of groups that have settings of their own
+	ConsumerOf      map[string]ConsumerConfig // Overrides of Consumer, by group ID.
 	ConsumerSizeMax int
-	Assignors       []string // the first one is the default
+	Assignors       []string // The first is the default.
 	Migration       Migration
 }
 
-// ConsumerConfig is settings that groups of the consumer protocol may have of their
-// own; ms.
+// ConsumerConfig holds the consumer-protocol settings that a group can override, in milliseconds.
 type ConsumerConfig struct {
-	Session  int64 // how long a member may be silent
-	Interval int64 // between two heartbeats of a member
-	// Assignment is the shortest time between two target assignments: what changes
-	// meanwhile waits for a heartbeat after it (KIP-1263).
+	Session  int64 // The session timeout.
+	Interval int64 // The heartbeat interval.
+	// Assignment is the minimum time between two target assignments (KIP-1263).
 	Assignment int64
 }
 
@@ -58,81 +51,80 @@ func (c Config) consumerOf(group string) ConsumerConfig {
 	return c.Consumer
 }
 
-// newMemberTimeout is how long a member that has never been in a generation may
-// wait to join before it is given up (Kafka's NewMemberJoinTimeoutMs).
+// newMemberTimeout is how many milliseconds a new member may wait for its first generation before
+// it is removed (Kafka's NewMemberJoinTimeoutMs).
 const newMemberTimeout = 5 * 60_000
 
-// Ticket names a request that waits for its answer; zero is none.
+// Ticket correlates a request with its [Reply]. Ticket 0 gets no reply.
 type Ticket int64
 
-// Reply is the answer to a request.
+// Reply is the response to the request with the same ticket.
 type Reply struct {
 	Ticket Ticket
 	Answer groups.Answer
 }
 
-// Write is records to store together; Stored tells the core that they are. They
-// are stored in the order in which they came out.
+// Write holds records to append atomically. The owner appends writes in order and then calls
+// [Core.Stored] for each.
 type Write struct {
 	ID      int64
 	Records []groups.Record
-	// Txn is the producer in whose transaction the records are; nil without.
+	// Txn is the producer whose transaction contains the records, or nil.
 	Txn *txns.Producer
-	// Marker is stored in place of records: it ends a transaction.
+	// Marker, if set, is a transaction marker to append instead of records.
 	Marker *txns.Marker
 }
 
-// Effects are what one call wants done: replies may go at once.
+// Effects lists what the owner must do after a call. Replies can be sent immediately.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write
 }
 
-// Core is the groups of one partition of __consumer_offsets.
+// Core holds the groups of one __consumer_offsets partition. It is not safe for concurrent use.
 type Core struct {
-	config Config
-	groups map[string]*group
-	out    Effects
-	writes int64 // ids given
-	open   map[int64]*write
-	topics Topics
-	wake   int64 // earliest deadline that may have come, ms; noWake without one
-	seq    int64 // of joins, so that order never depends on a map
+	config      Config
+	groups      map[string]*group
+	out         Effects
+	lastWriteID int64
+	inFlight    map[int64]*write
+	topics      Topics
+	wake        int64 // The next deadline in Unix milliseconds, or noWake.
+	seq         int64 // Counts joins, to order members deterministically.
 
-	txns   map[int64]map[string]struct{} // groups with pending offsets, by producer
-	ending map[int64]int                 // producers whose marker is on its way to the log
+	txns   map[int64]map[string]struct{} // The groups with pending offsets, by producer ID.
+	ending map[int64]int                 // The producers whose marker is being written.
 }
 
-// write is a Write on its way: what happens when it is stored.
+// write tracks a Write in flight and what to do when it is stored.
 type write struct {
 	records []groups.Record
-	txn     *txns.Producer // whose transaction they are in
-	marker  *txns.Marker   // in place of records
+	txn     *txns.Producer
+	marker  *txns.Marker
 	groups  []*group
 	then    func(now int64)
-	applied bool    // the records are true already
-	settles bool    // has a record of a classic group
-	replies []Reply // that wait for it
+	applied bool // The records were applied before being stored.
+	classic bool // The write contains a classic group's metadata record.
+	replies []Reply
 }
 
 const noWake = int64(1<<63 - 1)
 
-// New is a core that knows no group. Apply replays what is stored, Loaded ends
-// the replay.
+// New returns an empty Core. Replay the log with [Core.ApplyLoaded] and then call [Core.Loaded].
 func New(config Config) *Core {
-	return &Core{config: config, groups: map[string]*group{}, open: map[int64]*write{}, topics: noTopics{}, wake: noWake}
+	return &Core{config: config, groups: map[string]*group{}, inFlight: map[int64]*write{}, topics: noTopics{}, wake: noWake}
 }
 
-// SetConfig changes the settings from the next call on.
+// SetConfig replaces the settings for subsequent calls.
 func (c *Core) SetConfig(config Config) { c.config = config }
 
-// Groups is the number of groups.
+// Groups returns the number of groups.
 func (c *Core) Groups() int { return len(c.groups) }
 
-// Wake is when Tick is due, ok is false if never.
+// Wake returns when [Core.Tick] must be called next, or false if there is no deadline.
 func (c *Core) Wake() (millis int64, ok bool) { return c.wake, c.wake != noWake }
 
-// Apply makes true what a stored record says.
+// Apply updates the state with a record.
 func (c *Core) Apply(r groups.Record) {
 	g := c.groups[r.Group]
 	switch {
@@ -142,23 +134,23 @@ func (c *Core) Apply(r groups.Record) {
 		c.applyConsumer(r)
 	case r.Kind == groups.KindOffset && r.Gone:
 		if g != nil {
-			delete(g.offsets, place{r.Topic, r.Partition})
-			g.supersede(place{r.Topic, r.Partition})
-			c.tidy(g)
+			delete(g.offsets, offsetKey{r.Topic, r.Partition})
+			g.supersede(offsetKey{r.Topic, r.Partition})
+			c.removeIfUnused(g)
 		}
 	case r.Kind == groups.KindOffset:
-		g = c.get(r.Group)
-		g.offsets[place{r.Topic, r.Partition}] = *r.Offset
-		g.supersede(place{r.Topic, r.Partition})
+		g = c.getOrCreate(r.Group)
+		g.offsets[offsetKey{r.Topic, r.Partition}] = *r.Offset
+		g.supersede(offsetKey{r.Topic, r.Partition})
 	case r.Gone:
 		if g != nil {
 			if g.stored = false; g.state == Empty {
 				g.generation, g.protocolType = 0, ""
 			}
-			c.tidy(g)
+			c.removeIfUnused(g)
 		}
 	default:
-		c.get(r.Group).stored = true
+		c.getOrCreate(r.Group).stored = true
 	}
 }
 
@@ -168,16 +160,17 @@ func (c *Core) applyConsumer(r groups.Record) {
 	case r.Gone && (g == nil || g.consumer == nil):
 	case r.Gone && r.Kind == groups.KindConsumer:
 		g.consumer = nil
-		c.tidy(g)
+		c.removeIfUnused(g)
 	default:
-		if g = c.get(r.Group); g.consumer == nil {
+		if g = c.getOrCreate(r.Group); g.consumer == nil {
 			g.consumer = newConsumer()
 		}
 		g.consumer.apply(r)
 	}
 }
 
-// ApplyLoaded is Apply for a replay: the state of a group is that of its record.
+// ApplyLoaded applies a record during replay. Unlike [Core.Apply], it also restores a classic
+// group's members and generation.
 func (c *Core) ApplyLoaded(r groups.Record) {
 	c.Apply(r)
 	if r.Kind != groups.KindGroup {
@@ -192,11 +185,11 @@ func (c *Core) ApplyLoaded(r groups.Record) {
 	c.groups[r.Group].load(r.State)
 }
 
-// Loaded begins the sessions of the members that were found.
+// Loaded ends the replay and starts the session timeouts of the restored members.
 func (c *Core) Loaded(now int64) {
 	for _, g := range c.groups {
 		for _, m := range g.members {
-			c.alive(now, m)
+			c.renewSession(now, m)
 		}
 		if g.consumer != nil {
 			c.loadedConsumer(now, g)
@@ -204,8 +197,7 @@ func (c *Core) Loaded(now int64) {
 	}
 }
 
-// get finds a group or makes it.
-func (c *Core) get(id string) *group {
+func (c *Core) getOrCreate(id string) *group {
 	g := c.groups[id]
 	if g == nil {
 		g = newGroup(id)
@@ -214,71 +206,71 @@ func (c *Core) get(id string) *group {
 	return g
 }
 
-// tidy forgets a group of which nothing is left.
-func (c *Core) tidy(g *group) {
-	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.proposed) == 0 && g.storing == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 && len(g.txns) == 0 && c.groups[g.id] == g {
+// removeIfUnused drops a group that has no members, stored data or pending work.
+func (c *Core) removeIfUnused(g *group) {
+	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.proposed) == 0 && g.writesInFlight == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 && len(g.txns) == 0 && c.groups[g.id] == g {
 		delete(c.groups, g.id)
 	}
 }
 
-// Handle takes a request. fresh is a random text that no one else has, for the id
-// of a new member.
-func (c *Core) Handle(now int64, ticket Ticket, fresh string, req groups.Request) Effects {
+// Handle processes a request. The reply may come in the effects of a later call. uniqueID is a
+// random string that is used if a new member ID is needed.
+func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Request) Effects {
 	if g := c.groups[req.GroupID()]; g != nil && g.share != nil {
 		c.handleShare(ticket, g, req)
-		return c.take()
+		return c.takeEffects()
 	}
 	switch r := req.(type) {
 	case groups.Join:
-		c.join(now, ticket, fresh, r)
+		c.join(now, ticket, uniqueID, r)
 	case groups.Sync:
 		c.sync(now, ticket, r)
 	case groups.Heartbeat:
 		c.reply(ticket, &groups.Done{Err: c.heartbeat(now, r)})
 	case groups.Leave:
-		c.leaves(now, ticket, r)
+		c.leave(now, ticket, r)
 	case groups.Commit:
 		c.commit(now, ticket, r)
 	case groups.Fetch:
 		c.reply(ticket, c.fetch(r))
 	case groups.DeleteOffsets:
-		c.settled(r.Group, func() { c.deleteOffsets(ticket, r) })
+		c.afterWrites(r.Group, func() { c.deleteOffsets(ticket, r) })
 	case groups.Describe:
 		c.reply(ticket, c.describe(r))
 	case groups.Beat:
-		c.beat(now, ticket, fresh, r)
+		c.consumerHeartbeat(now, ticket, uniqueID, r)
 	case groups.DescribeConsumer:
 		c.describeConsumer(ticket, r)
 	case groups.EndTxn:
 		c.endTxn(ticket, r)
 	case groups.LookShare:
-		c.reply(ticket, &groups.ShareLooked{Err: c.noShare(r.Group)})
+		c.reply(ticket, &groups.ShareLooked{Err: c.notShareError(r.Group)})
 	case groups.AlterShare:
-		c.settled(r.Group, func() { c.alterShare(ticket, r) })
+		c.afterWrites(r.Group, func() { c.alterShare(ticket, r) })
 	case groups.Look:
 		c.reply(ticket, c.committed(r))
 	case groups.Clamp:
 		c.clamp(now, ticket, r)
 	case groups.Follow:
-		c.settled(r.Group, func() { c.follow(now, ticket, r) })
+		c.afterWrites(r.Group, func() { c.syncOffsets(now, ticket, r) })
 	case groups.Delete:
-		c.settled(r.Group, func() { c.deleteGroup(ticket, r) })
+		c.afterWrites(r.Group, func() { c.deleteGroup(ticket, r) })
 	default:
 		c.reply(ticket, groups.Refusal(req, messages.ErrInvalidRequest))
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// Stored says that a write is durable.
+// Stored reports that the write with the given ID is durable.
 func (c *Core) Stored(now, id int64) Effects {
-	w, ok := c.open[id]
+	w, ok := c.inFlight[id]
 	if !ok {
 		return Effects{}
 	}
-	delete(c.open, id)
+	delete(c.inFlight, id)
 	for _, g := range w.groups {
-		if g.storing--; w.settles {
-			g.settling--
+		if g.writesInFlight--; w.classic {
+			g.classicWrites--
 		}
 	}
 	if !w.applied {
@@ -289,22 +281,21 @@ func (c *Core) Stored(now, id int64) Effects {
 		w.then(now)
 	}
 	for _, g := range w.groups {
-		for g.storing == 0 && len(g.after) > 0 {
-			f := g.after[0]
-			g.after = g.after[1:]
+		for g.writesInFlight == 0 && len(g.afterWrites) > 0 {
+			f := g.afterWrites[0]
+			g.afterWrites = g.afterWrites[1:]
 			f()
 		}
-		for g.settling == 0 && len(g.settled) > 0 {
-			f := g.settled[0]
-			g.settled = g.settled[1:]
+		for g.classicWrites == 0 && len(g.afterClassicWrites) > 0 {
+			f := g.afterClassicWrites[0]
+			g.afterClassicWrites = g.afterClassicWrites[1:]
 			f(now)
 		}
-		c.tidy(g)
+		c.removeIfUnused(g)
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// applyStored makes true what a write says.
 func (c *Core) applyStored(w *write) {
 	if w.marker != nil {
 		c.ApplyMarker(w.marker.ID, w.marker.Commit)
@@ -318,17 +309,17 @@ func (c *Core) applyStored(w *write) {
 	}
 }
 
-// settled runs f when nothing of the group is on its way to the log: what deletes
-// must see what is being committed.
-func (c *Core) settled(id string, f func()) {
-	if g := c.groups[id]; g != nil && g.storing > 0 {
-		g.after = append(g.after, f)
+// afterWrites runs f once the group has no writes in flight, so that operations such as a deletion
+// see all earlier commits.
+func (c *Core) afterWrites(id string, f func()) {
+	if g := c.groups[id]; g != nil && g.writesInFlight > 0 {
+		g.afterWrites = append(g.afterWrites, f)
 		return
 	}
 	f()
 }
 
-func (c *Core) take() Effects {
+func (c *Core) takeEffects() Effects {
 	out := c.out
 	c.out = Effects{}
 	return out
@@ -340,26 +331,26 @@ func (c *Core) reply(t Ticket, a groups.Answer) {
 	}
 }
 
-// store has records written; then runs when they are, before later calls.
+// store emits a write. w.then runs once the write is durable.
 func (c *Core) store(w write) {
-	c.writes++
-	w.settles = slices.ContainsFunc(w.records, func(r groups.Record) bool { return r.Kind == groups.KindGroup })
+	c.lastWriteID++
+	w.classic = slices.ContainsFunc(w.records, func(r groups.Record) bool { return r.Kind == groups.KindGroup })
 	for _, g := range w.groups {
-		if g.storing++; w.settles {
-			g.settling++
+		if g.writesInFlight++; w.classic {
+			g.classicWrites++
 		}
 	}
-	c.open[c.writes] = &w
-	c.out.Writes = append(c.out.Writes, Write{ID: c.writes, Records: w.records, Txn: w.txn, Marker: w.marker})
+	c.inFlight[c.lastWriteID] = &w
+	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWriteID, Records: w.records, Txn: w.txn, Marker: w.marker})
 }
 
-// by has Tick called at a moment at the latest.
-func (c *Core) by(millis int64) int64 {
+// wakeBy schedules a Tick no later than the given time, and returns that time.
+func (c *Core) wakeBy(millis int64) int64 {
 	c.wake = min(c.wake, millis)
 	return millis
 }
 
-// List is the groups in order of their names.
+// List returns all groups, sorted by ID.
 func (c *Core) List() []groups.Listed {
 	out := make([]groups.Listed, 0, len(c.groups))
 	for _, id := range sortedKeys(c.groups) {

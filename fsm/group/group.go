@@ -7,14 +7,13 @@ import (
 	"kagami/messages/groups"
 )
 
-// State is a group's, with Kafka's names.
+// State is the state of a classic group.
 type State int8
 
-// The states.
+// These are Kafka's group states. A membership change returns the group to PreparingRebalance,
+// which leads to Empty if no member remains.
 //
 //	Empty -> PreparingRebalance -> CompletingRebalance -> Stable
-//	  ^             |  ^                 |                  |
-//	  +-- nobody ---+  +---- a member comes, goes, changes -+
 const (
 	Empty State = iota + 1
 	PreparingRebalance
@@ -23,7 +22,7 @@ const (
 	Dead
 )
 
-// String is the name that clients see.
+// String returns the name used in the Kafka protocol.
 func (s State) String() string {
 	switch s {
 	case Empty:
@@ -41,65 +40,75 @@ func (s State) String() string {
 	}
 }
 
-// place is a partition, as offsets are kept.
-type place struct {
+// offsetKey identifies a partition by topic name, as committed offsets do.
+type offsetKey struct {
 	topic     string
 	partition int32
 }
 
-// group is one group. Offsets and stored are what the log says.
+// group holds the offsets of a group of any type, and the membership of a classic group. Times are
+// in milliseconds.
 type group struct {
 	id           string
 	state        State
-	since        int64 // ms, of the state; -1 if not known
+	since        int64 // When the state was entered, or -1 if unknown.
 	protocolType string
 	protocol     string
 	generation   int32
 	leader       string
 	members      map[string]*member
-	statics      map[string]string // member by instance
-	pending      map[string]int64  // ids that were given out (KIP-394) and until when, ms
-	offsets      map[place]groups.Offset
-	txns         map[int64]map[place]groups.Offset // by producer id: offsets that its open transaction commits
-	stored       bool                              // a group record is in the log
+	statics      map[string]string // Maps instance IDs to member IDs.
+	pending      map[string]int64  // The expiry of member IDs issued but not yet used (KIP-394).
+	offsets      map[offsetKey]groups.Offset
+	txns         map[int64]map[offsetKey]groups.Offset // Pending transactional offsets, by producer ID.
+	stored       bool                                  // The log has a classic group record.
 
-	joinBy    int64 // end of PreparingRebalance, ms
-	initial   bool  // of the first generation: waits for its whole time
-	newcomers bool  // somebody joined since the initial delay began
-	delayLeft int64 // ms by which the initial delay may still grow
-	syncBy    int64 // end of waiting for members to sync, ms; 0 without
-	assigning bool  // the leader's assignment is on its way to the log
-	storing   int   // writes on their way
-	after     []func()
-	settling  int               // those of them with records of the classic protocol's group
-	settled   []func(now int64) // what waits until there are none
+	joinBy             int64 // The deadline of PreparingRebalance.
+	delay              initialDelay
+	delayLeft          int64 // How much longer the initial delay may be extended.
+	syncBy             int64 // The deadline for SyncGroup requests, or 0.
+	assigning          bool  // The leader's assignment is being written.
+	writesInFlight     int
+	afterWrites        []func()
+	classicWrites      int // The writes in flight that contain a classic group record.
+	afterClassicWrites []func(now int64)
 
-	share    *share          // of a share group, else nil
-	consumer *consumer       // of a group of the consumer protocol, else nil
-	proposed []groups.Record // that are true and go into the next write
-	tail     int64           // newest write of such records
+	share     *share          // Set only for a share group.
+	consumer  *consumer       // Set only for a consumer-protocol group.
+	proposed  []groups.Record // Records that are applied but not yet flushed.
+	lastFlush int64           // The ID of the latest write of proposed records.
 }
+
+// initialDelay is the state of the wait that lets more members join before an empty
+// group's first rebalance completes (KIP-134).
+type initialDelay int8
+
+const (
+	delayNone    initialDelay = iota // The group is not waiting.
+	delayRunning                     // The wait ends at joinBy.
+	delayExtend                      // A member joined during the wait, so it is extended at joinBy.
+)
 
 func newGroup(id string) *group {
 	return &group{
 		id: id, state: Empty, since: -1, members: map[string]*member{}, statics: map[string]string{}, pending: map[string]int64{},
-		offsets: map[place]groups.Offset{},
+		offsets: map[offsetKey]groups.Offset{},
 	}
 }
 
-// member is one member. join and sync are requests of it that wait.
+// member is a member of a classic group. join and sync are the tickets of its pending requests.
+// Times are in milliseconds.
 type member struct {
-	id, instance       string
-	clientID, host     string
-	session, rebalance int64 // ms
-	protocols          []groups.Protocol
-	assignment         []byte
-	seq                int64 // order of joining
-	fresh              bool  // has never been in a generation
-	since              int64 // ms, of the last sign of life
-	expires            int64 // ms
-	join, sync         Ticket
-	synced             bool // in this generation
+	id, instance                     string
+	clientID, host                   string
+	sessionTimeout, rebalanceTimeout int64
+	protocols                        []groups.Protocol
+	assignment                       []byte
+	seq                              int64 // The join order.
+	isNew                            bool  // The member has not completed a join yet.
+	expires                          int64
+	join, sync                       Ticket
+	synced                           bool // The member has sent SyncGroup in this generation.
 }
 
 func (m *member) metadata(protocol string) []byte {
@@ -119,7 +128,7 @@ func sameProtocols(a, b []groups.Protocol) bool {
 	return slices.EqualFunc(a, b, func(x, y groups.Protocol) bool { return x.Name == y.Name && string(x.Metadata) == string(y.Metadata) })
 }
 
-// sorted is the members in the order in which they joined first.
+// sorted returns the members in join order.
 func (g *group) sorted() []*member {
 	out := make([]*member, 0, len(g.members))
 	for _, m := range g.members {
@@ -137,13 +146,13 @@ func (g *group) empty() bool {
 	return g.state == Empty
 }
 
-// consumes reports whether the group's members are consumers, whose subscriptions
-// are known.
-func (g *group) consumes() bool { return g.consumer != nil || g.protocolType == consumerType }
+// hasSubscriptions reports whether the members are consumers, as opposed to clients such as Kafka
+// Connect whose metadata is opaque.
+func (g *group) hasSubscriptions() bool { return g.consumer != nil || g.protocolType == consumerType }
 
-func (g *group) become(s State, now int64) { g.state, g.since = s, now }
+func (g *group) setState(s State, now int64) { g.state, g.since = s, now }
 
-// load makes the group what its record says.
+// load restores a classic group from its record.
 func (g *group) load(s *groups.State) {
 	g.protocolType, g.protocol, g.generation, g.leader, g.since = s.ProtocolType, s.Protocol, s.Generation, s.Leader, s.SinceMillis
 	g.state = Empty
@@ -152,7 +161,7 @@ func (g *group) load(s *groups.State) {
 	for i, ms := range s.Members {
 		m := &member{
 			id: ms.Member, instance: ms.Instance, clientID: ms.ClientID, host: ms.ClientHost,
-			session: int64(ms.SessionMillis), rebalance: int64(ms.RebalanceMillis),
+			sessionTimeout: int64(ms.SessionMillis), rebalanceTimeout: int64(ms.RebalanceMillis),
 			protocols: []groups.Protocol{{Name: s.Protocol, Metadata: ms.Metadata}}, assignment: ms.Assignment, seq: int64(i), synced: true,
 		}
 		g.members[m.id] = m
@@ -163,7 +172,8 @@ func (g *group) load(s *groups.State) {
 	}
 }
 
-// record is the group as it is stored; assignments overrule those of the members.
+// record returns the group's metadata record. If assignments is not nil, it replaces the members'
+// current assignments.
 func (g *group) record(assignments map[string][]byte) groups.Record {
 	s := &groups.State{ProtocolType: g.protocolType, Generation: g.generation, Protocol: g.protocol, Leader: g.leader, SinceMillis: g.since}
 	for _, m := range g.sorted() {
@@ -173,34 +183,33 @@ func (g *group) record(assignments map[string][]byte) groups.Record {
 		}
 		s.Members = append(s.Members, groups.MemberState{
 			Member: m.id, Instance: m.instance, ClientID: m.clientID, ClientHost: m.host,
-			RebalanceMillis: int32(m.rebalance), SessionMillis: int32(m.session), Metadata: m.metadata(g.protocol), Assignment: assignment,
+			RebalanceMillis: int32(m.rebalanceTimeout), SessionMillis: int32(m.sessionTimeout), Metadata: m.metadata(g.protocol), Assignment: assignment,
 		})
 	}
 	return groups.Record{Group: g.id, Kind: groups.KindGroup, State: s}
 }
 
-// rebalanceTimeout is the longest of the members'.
+// rebalanceTimeout returns the longest rebalance timeout of any member.
 func (g *group) rebalanceTimeout() int64 {
 	var longest int64
 	for _, m := range g.members {
-		longest = max(longest, m.rebalance)
+		longest = max(longest, m.rebalanceTimeout)
 	}
 	return longest
 }
 
-// takes reports whether a member with these protocols fits: it shares one with all
-// others.
-func (g *group) takes(protocolType string, protocols []groups.Protocol) bool {
+// supportsAny reports whether one of the protocols is supported by all members.
+func (g *group) supportsAny(protocolType string, protocols []groups.Protocol) bool {
 	if protocolType == "" || len(protocols) == 0 {
 		return false
 	}
 	if g.state == Empty || len(g.members) == 0 {
 		return true
 	}
-	return g.protocolType == protocolType && slices.ContainsFunc(protocols, func(p groups.Protocol) bool { return g.common(p.Name) })
+	return g.protocolType == protocolType && slices.ContainsFunc(protocols, func(p groups.Protocol) bool { return g.allSupport(p.Name) })
 }
 
-func (g *group) common(protocol string) bool {
+func (g *group) allSupport(protocol string) bool {
 	for _, m := range g.members {
 		if !m.supports(protocol) {
 			return false
@@ -209,14 +218,14 @@ func (g *group) common(protocol string) bool {
 	return true
 }
 
-// elect is the protocol that most members like best among those that all know;
-// the first of the oldest member's among equals.
-func (g *group) elect() string {
+// selectProtocol returns the protocol that most members prefer among those that all support. The
+// oldest member's preference wins a tie.
+func (g *group) selectProtocol() string {
 	votes := map[string]int{}
 	best := ""
 	for _, m := range g.sorted() {
 		for _, p := range m.protocols {
-			if g.common(p.Name) {
+			if g.allSupport(p.Name) {
 				votes[p.Name]++
 				if best == "" {
 					best = p.Name
@@ -233,11 +242,11 @@ func (g *group) elect() string {
 	return best
 }
 
-// subscribed reports whether a member reads a topic; known is false if the members'
-// metadata doesn't tell.
+// subscribed reports whether any member subscribes to a topic. known is false if a member's
+// subscription cannot be decoded.
 func (g *group) subscribed(topic string, topics func([]byte) ([]string, bool)) (yes, known bool) {
 	if g.consumer != nil {
-		return g.consumer.reads(topic), true
+		return g.consumer.subscribesTo(topic), true
 	}
 	for _, m := range g.members {
 		names, ok := topics(m.metadata(g.protocol))

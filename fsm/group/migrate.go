@@ -9,18 +9,18 @@ import (
 	"kagami/messages/wire"
 )
 
-// Migration says which groups change their protocol while they have members.
+// Migration says in which directions a group with members may switch protocols.
 type Migration int8
 
-// The policies (group.consumer.migration.policy).
+// The values of group.consumer.migration.policy.
 const (
 	MigrateNever Migration = iota + 1
-	MigrateUp              // classic to consumer
-	MigrateDown            // consumer to classic
+	MigrateUp              // Only from the classic to the consumer protocol.
+	MigrateDown            // Only from the consumer to the classic protocol.
 	MigrateBoth
 )
 
-// String is Kafka's name of the policy.
+// String returns the policy's configuration value.
 func (m Migration) String() string {
 	switch m {
 	case MigrateNever:
@@ -36,7 +36,7 @@ func (m Migration) String() string {
 	}
 }
 
-// ParseMigration reads a policy; an unknown one is MigrateBoth, the default.
+// ParseMigration parses a policy. An unknown value yields the default, MigrateBoth.
 func ParseMigration(s string) Migration {
 	for _, m := range []Migration{MigrateNever, MigrateUp, MigrateDown} {
 		if m.String() == s {
@@ -46,12 +46,12 @@ func ParseMigration(s string) Migration {
 	return MigrateBoth
 }
 
-// makeConsumer is the group that a member of the consumer protocol joins: a new
-// one, or one of the classic protocol that becomes one of the consumer protocol.
+// makeConsumer creates a consumer-protocol group, or converts the classic group that has the same
+// ID.
 func (c *Core) makeConsumer(now int64, r groups.Beat) (*group, error) {
-	g := c.get(r.Group)
+	g := c.getOrCreate(r.Group)
 	if len(g.members) > 0 {
-		if err := c.mayUpgrade(g); err != nil {
+		if err := c.validateUpgrade(g); err != nil {
 			return nil, err
 		}
 		c.upgrade(now, g)
@@ -60,21 +60,21 @@ func (c *Core) makeConsumer(now int64, r groups.Beat) (*group, error) {
 	if g.stored {
 		c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Gone: true})
 	}
-	g.emptyClassic()
+	g.resetClassic()
 	g.consumer = newConsumer()
 	return g, nil
 }
 
-// emptyClassic leaves nothing of the classic protocol's group.
-func (g *group) emptyClassic() {
+// resetClassic clears the group's classic-protocol state.
+func (g *group) resetClassic() {
 	clear(g.members)
 	clear(g.statics)
 	clear(g.pending)
 	g.state, g.since, g.protocolType, g.protocol, g.generation, g.leader = Empty, -1, "", "", 0, ""
-	g.joinBy, g.syncBy, g.initial, g.newcomers, g.assigning = 0, 0, false, false, false
+	g.joinBy, g.syncBy, g.delay, g.assigning = 0, 0, delayNone, false
 }
 
-func (c *Core) mayUpgrade(g *group) error {
+func (c *Core) validateUpgrade(g *group) error {
 	refuse := func(why string) error {
 		return fmt.Errorf("%w: classic group %q can't become a consumer group: %s", messages.ErrUnknownGroup, g.id, why)
 	}
@@ -82,7 +82,7 @@ func (c *Core) mayUpgrade(g *group) error {
 	case c.config.Migration != MigrateUp && c.config.Migration != MigrateBoth:
 		return refuse("the migration policy doesn't allow it")
 	case g.protocolType != consumerType:
-		return refuse("its members are no consumers")
+		return refuse("its members are not consumers")
 	case len(g.members) >= c.config.ConsumerSizeMax:
 		return refuse("it has too many members")
 	}
@@ -94,23 +94,23 @@ func (c *Core) mayUpgrade(g *group) error {
 	return nil
 }
 
-// upgrade makes a group with members one of the consumer protocol. Members stay with
-// what they have, and speak the classic protocol until they are replaced.
+// upgrade converts a classic group with members to the consumer protocol. The members keep their
+// assignments and continue to send classic requests.
 func (c *Core) upgrade(now int64, g *group) {
 	con := newConsumer()
 	generation, members := g.generation, g.sorted()
 	for _, m := range members {
-		c.answerJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id})
-		c.answerSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress})
+		c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id})
+		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress})
 	}
-	assignments := g.assignedTo(c.topics)
+	assignments := g.decodeAssignments(c.topics)
 	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Gone: true})
-	g.emptyClassic()
+	g.resetClassic()
 	g.consumer = con
 	for _, m := range members {
 		sub, _ := wire.DecodeSubscription(m.protocols[0].Metadata)
-		info := classicInfo(m.instance, m.clientID, m.host, int32(m.session), int32(m.rebalance), m.protocols, sub)
-		s := standing{epoch: generation, previous: generation, stage: groups.StageStable, assigned: held{}}
+		info := classicInfo(m.instance, m.clientID, m.host, int32(m.sessionTimeout), int32(m.rebalanceTimeout), m.protocols, sub)
+		s := assignmentState{epoch: generation, previous: generation, stage: groups.StageStable, assigned: partitionEpochs{}}
 		for _, p := range assignments[m.id] {
 			s.assigned[p] = generation
 		}
@@ -118,16 +118,16 @@ func (c *Core) upgrade(now int64, g *group) {
 			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
 			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(s.assigned.sorted())}},
 			s.record(g.id, m.id))
-		con.members[m.id].expires = c.by(now + m.session)
+		con.members[m.id].expires = c.wakeBy(now + m.sessionTimeout)
 	}
 	c.propose(g,
 		groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: generation, Millis: now}},
-		groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: generation, Hash: c.look(con)}})
+		groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: generation, Hash: c.topicsHash(con)}})
 }
 
-// assignedTo is what the members have by their leader's assignment; what two have is
-// the first one's.
-func (g *group) assignedTo(topics Topics) map[string][]partition {
+// decodeAssignments returns each member's partitions. If the leader assigned a partition twice,
+// the older member keeps it.
+func (g *group) decodeAssignments(topics Topics) map[string][]partition {
 	out, taken := map[string][]partition{}, map[partition]struct{}{}
 	for _, m := range g.sorted() {
 		assigned, ok := wire.DecodeAssignment(m.assignment)
@@ -144,9 +144,9 @@ func (g *group) assignedTo(topics Topics) map[string][]partition {
 	return out
 }
 
-// partitionsOf is partitions by id, of topics that exist.
-func partitionsOf(named []groups.Partitions, topics Topics) held {
-	out := held{}
+// partitionsOf converts topic names to IDs and drops partitions that do not exist.
+func partitionsOf(named []groups.Partitions, topics Topics) partitionEpochs {
+	out := partitionEpochs{}
 	for _, t := range named {
 		id, count, ok := topics.Topic(t.Topic)
 		for _, n := range t.Partitions {
@@ -166,8 +166,8 @@ func classicInfo(instance, clientID, host string, session, rebalance int32, prot
 	}
 }
 
-// encoded is what a member of the classic protocol is told that it has.
-func (c *Core) encoded(m *consumerMember) []byte {
+// encodeAssignment returns a member's assignment in the classic wire format.
+func (c *Core) encodeAssignment(m *consumerMember) []byte {
 	sub, _ := wire.DecodeSubscription(m.info.Classic.Protocols[0].Metadata)
 	var out []groups.Partitions
 	for _, t := range topicPartitions(m.assigned.sorted()) {
@@ -178,8 +178,8 @@ func (c *Core) encoded(m *consumerMember) []byte {
 	return wire.EncodeAssignment(sub.Version, out)
 }
 
-// downgrade makes a group whose last member of the consumer protocol is gone one of
-// the classic protocol, if it can, and has it rebalance.
+// downgrade converts a group that has only classic members back to the classic protocol and
+// triggers a rebalance. It returns false if that is not possible.
 func (c *Core) downgrade(now int64, g *group) bool {
 	con := g.consumer
 	if c.config.Migration != MigrateDown && c.config.Migration != MigrateBoth || len(con.members) == 0 || len(con.members) > c.config.SizeMax {
@@ -193,11 +193,11 @@ func (c *Core) downgrade(now int64, g *group) bool {
 		c.seq++
 		next.members[m.id] = &member{
 			id: m.id, instance: m.info.Instance, clientID: m.info.ClientID, host: m.info.ClientHost,
-			session: int64(m.info.Classic.SessionMillis), rebalance: int64(m.info.RebalanceMillis),
-			protocols: m.info.Classic.Protocols, assignment: c.encoded(m), seq: c.seq, synced: true,
+			sessionTimeout: int64(m.info.Classic.SessionMillis), rebalanceTimeout: int64(m.info.RebalanceMillis),
+			protocols: m.info.Classic.Protocols, assignment: c.encodeAssignment(m), seq: c.seq, synced: true,
 		}
 	}
-	protocol := next.elect()
+	protocol := next.selectProtocol()
 	if protocol == "" {
 		return false
 	}
@@ -211,9 +211,9 @@ func (c *Core) downgrade(now int64, g *group) bool {
 		if g.leader == "" {
 			g.leader = m.id
 		}
-		c.alive(now, m)
+		c.renewSession(now, m)
 	}
-	g.become(Stable, now)
+	g.setState(Stable, now)
 	c.propose(g, g.record(nil))
 	c.flush(g)
 	c.rebalance(now, g)

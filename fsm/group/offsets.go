@@ -10,9 +10,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// commit is OffsetCommit: true, and answered, when it is stored.
+// commit handles OffsetCommit and TxnOffsetCommit. It responds once the offsets are stored.
 func (c *Core) commit(now int64, t Ticket, r groups.Commit) {
-	if err := c.mayCommit(now, r); err != nil {
+	if err := c.validateCommit(now, r); err != nil {
 		c.reply(t, &groups.Committed{Err: err})
 		return
 	}
@@ -20,7 +20,7 @@ func (c *Core) commit(now int64, t Ticket, r groups.Commit) {
 	var records []groups.Record
 	for i, p := range r.Positions {
 		if len(p.Metadata) > c.config.MetadataMax {
-			out.Positions[i] = fmt.Errorf("%w: %d bytes, at most %d are kept", messages.ErrOffsetMetadataTooLarge, len(p.Metadata), c.config.MetadataMax)
+			out.Positions[i] = fmt.Errorf("%w: %d bytes exceed the limit of %d", messages.ErrOffsetMetadataTooLarge, len(p.Metadata), c.config.MetadataMax)
 			continue
 		}
 		o := &groups.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata, CommitMillis: now, ExpireMillis: -1}
@@ -33,22 +33,23 @@ func (c *Core) commit(now int64, t Ticket, r groups.Commit) {
 		c.reply(t, out)
 		return
 	}
-	c.store(write{records: records, txn: r.Txn, groups: []*group{c.get(r.Group)}, then: func(int64) { c.reply(t, out) }})
+	c.store(write{records: records, txn: r.Txn, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
 }
 
-// mayCommit: members of the generation do, and anybody where there is no member.
-func (c *Core) mayCommit(now int64, r groups.Commit) error {
-	if err := c.mayCommitTxn(r.Txn); err != nil {
+// validateCommit accepts commits from members of the current generation, and from any client if
+// the group is empty.
+func (c *Core) validateCommit(now int64, r groups.Commit) error {
+	if err := c.validateTxnCommit(r.Txn); err != nil {
 		return err
 	}
 	g, w := c.groups[r.Group], r.Who
 	if g != nil && g.consumer != nil {
 		if r.Txn != nil && w.Generation < 0 && w.Member == "" && w.Instance == "" {
-			return nil // old producers don't say who consumed
+			return nil // Producers older than KIP-447 send no member information.
 		}
-		return c.commitsConsumer(g.consumer, r)
+		return c.validateConsumerCommit(g.consumer, r)
 	}
-	outside := w.Generation < 0 && w.Member == "" && w.Instance == ""
+	anonymous := w.Generation < 0 && w.Member == "" && w.Instance == ""
 	switch {
 	case g == nil && w.Generation < 0:
 		return nil
@@ -56,45 +57,45 @@ func (c *Core) mayCommit(now int64, r groups.Commit) error {
 		return fmt.Errorf("%w: %d: %w", messages.ErrIllegalGeneration, w.Generation, groups.ErrNone)
 	case g.state == Empty && w.Generation < 0:
 		return nil
-	case outside && r.Txn != nil: // old producers don't say who consumed
+	case anonymous && r.Txn != nil: // Producers older than KIP-447 send no member information.
 		return nil
-	case outside:
-		return fmt.Errorf("%w: group %q has members, none of which commits this", messages.ErrUnknownMember, g.id)
+	case anonymous:
+		return fmt.Errorf("%w: group %q is active, so only its members can commit", messages.ErrUnknownMember, g.id)
 	}
 	m, err := g.find(w.Member, w.Instance)
 	switch {
 	case err != nil:
 		return err
 	case w.Generation != g.generation:
-		return fmt.Errorf("%w: %d, the group's is %d", messages.ErrIllegalGeneration, w.Generation, g.generation)
+		return fmt.Errorf("%w: got %d, expected %d", messages.ErrIllegalGeneration, w.Generation, g.generation)
 	}
 	if r.Txn != nil {
 		return nil
 	}
-	c.alive(now, m)
+	c.renewSession(now, m)
 	if g.state == CompletingRebalance {
-		return messages.ErrRebalanceInProgress // nobody has partitions of this generation yet
+		return messages.ErrRebalanceInProgress // This generation has no assignment yet.
 	}
 	return nil
 }
 
-// fetch is OffsetFetch: what is stored.
+// fetch handles OffsetFetch.
 func (c *Core) fetch(r groups.Fetch) *groups.Fetched {
 	g := c.groups[r.Group]
 	if g != nil && g.consumer != nil {
-		if err := g.consumer.fetches(r); err != nil {
+		if err := g.consumer.validateFetch(r); err != nil {
 			return &groups.Fetched{Err: err}
 		}
 	}
-	return g.fetched(r)
+	return g.fetchOffsets(r)
 }
 
-// fetched is what a group, which may be nil, has committed.
-func (g *group) fetched(r groups.Fetch) *groups.Fetched {
+// fetchOffsets builds an OffsetFetch response. g may be nil.
+func (g *group) fetchOffsets(r groups.Fetch) *groups.Fetched {
 	out := &groups.Fetched{}
 	if r.All {
 		if g != nil {
-			for _, p := range g.places() {
+			for _, p := range g.offsetKeys() {
 				out.Positions = append(out.Positions, g.position(p, r.RequireStable))
 			}
 		}
@@ -102,9 +103,9 @@ func (g *group) fetched(r groups.Fetch) *groups.Fetched {
 	}
 	for _, t := range r.Topics {
 		for _, n := range t.Partitions {
-			p := place{t.Topic, n}
+			p := offsetKey{t.Topic, n}
 			if g == nil {
-				out.Positions = append(out.Positions, nowhere(p))
+				out.Positions = append(out.Positions, noOffset(p))
 			} else {
 				out.Positions = append(out.Positions, g.position(p, r.RequireStable))
 			}
@@ -113,26 +114,27 @@ func (g *group) fetched(r groups.Fetch) *groups.Fetched {
 	return out
 }
 
-func nowhere(p place) groups.Position {
+func noOffset(p offsetKey) groups.Position {
 	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: messages.NoOffset, LeaderEpoch: messages.NoEpoch}
 }
 
-// position is what is committed; stable refuses what an open transaction may change.
-func (g *group) position(p place, stable bool) groups.Position {
+// position returns a committed offset. If stable is set, it reports an error while a transaction
+// has a pending offset for the partition.
+func (g *group) position(p offsetKey, stable bool) groups.Position {
 	if stable && g.unstable(p) {
-		out := nowhere(p)
+		out := noOffset(p)
 		out.Err = messages.ErrUnstableOffset
 		return out
 	}
 	o, ok := g.offsets[p]
 	if !ok {
-		return nowhere(p)
+		return noOffset(p)
 	}
 	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata}
 }
 
-// unstable reports whether an open transaction commits an offset there.
-func (g *group) unstable(p place) bool {
+// unstable reports whether an open transaction has a pending offset for p.
+func (g *group) unstable(p offsetKey) bool {
 	for _, offsets := range g.txns {
 		if _, ok := offsets[p]; ok {
 			return true
@@ -141,30 +143,30 @@ func (g *group) unstable(p place) bool {
 	return false
 }
 
-// places is where the group has offsets, in order.
-func (g *group) places() []place {
-	out := make([]place, 0, len(g.offsets))
+// offsetKeys returns the partitions that have a committed offset, sorted.
+func (g *group) offsetKeys() []offsetKey {
+	out := make([]offsetKey, 0, len(g.offsets))
 	for p := range g.offsets {
 		out = append(out, p)
 	}
-	slices.SortFunc(out, func(a, b place) int {
+	slices.SortFunc(out, func(a, b offsetKey) int {
 		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.partition, b.partition))
 	})
 	return out
 }
 
-func (g *group) tombstone(p place) groups.Record {
+func (g *group) tombstone(p offsetKey) groups.Record {
 	return groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: p.topic, Partition: p.partition, Gone: true}
 }
 
-// deleteOffsets is OffsetDelete: not what members read.
+// deleteOffsets handles OffsetDelete. Offsets of subscribed topics cannot be deleted.
 func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 	g := c.groups[r.Group]
 	switch {
 	case g == nil:
 		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q", messages.ErrUnknownGroup, r.Group)})
 		return
-	case !g.empty() && !g.consumes():
+	case !g.empty() && !g.hasSubscriptions():
 		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q", messages.ErrNonEmptyGroup, r.Group)})
 		return
 	}
@@ -174,7 +176,7 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 		reads, known := g.subscribed(topic.Topic, wire.SubscribedTopics)
 		for _, n := range topic.Partitions {
 			var err error
-			p := place{topic.Topic, n}
+			p := offsetKey{topic.Topic, n}
 			if _, ok := g.offsets[p]; !g.empty() && (reads || !known) {
 				err = fmt.Errorf("%w: %q", messages.ErrGroupSubscribed, topic.Topic)
 			} else if ok {
@@ -190,10 +192,10 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 	c.store(write{records: records, groups: []*group{g}, then: func(int64) { c.reply(t, out) }})
 }
 
-// consumerType is the protocol type of consumers, whose subscriptions can be read.
+// consumerType is the protocol type that Kafka consumers send in JoinGroup.
 const consumerType = "consumer"
 
-// deleteGroup is DeleteGroups.
+// deleteGroup handles DeleteGroups for one group.
 func (c *Core) deleteGroup(t Ticket, r groups.Delete) {
 	g := c.groups[r.Group]
 	switch {
@@ -205,11 +207,12 @@ func (c *Core) deleteGroup(t Ticket, r groups.Delete) {
 		return
 	}
 	clear(g.pending)
-	c.erase(g, g.pendingPlaces(), func(int64) { c.reply(t, &groups.Done{}) })
+	c.erase(g, g.allOffsetKeys(), func(int64) { c.reply(t, &groups.Done{}) })
 }
 
-// erase stores tombstones of offsets, and of the group where nothing else is left.
-func (c *Core) erase(g *group, gone []place, then func(now int64)) {
+// erase writes tombstones for offsets, and for the group if it then has neither offsets nor
+// members.
+func (c *Core) erase(g *group, gone []offsetKey, then func(now int64)) {
 	var records []groups.Record
 	for _, p := range gone {
 		records = append(records, g.tombstone(p))
@@ -219,7 +222,7 @@ func (c *Core) erase(g *group, gone []place, then func(now int64)) {
 			records = append(records, groups.Record{Group: g.id, Kind: groups.KindGroup, Gone: true})
 		}
 		if g.consumer != nil {
-			c.propose(g, g.consumer.tombstones(g.id)...) // gone at once: a member that joins meanwhile comes after them
+			c.propose(g, g.consumer.tombstones(g.id)...) // Apply now, so that a concurrent join creates a new group.
 			c.flush(g)
 		}
 	}
@@ -231,29 +234,28 @@ func (c *Core) erase(g *group, gone []place, then func(now int64)) {
 		c.store(write{records: records, groups: []*group{g}, then: then})
 		return
 	}
-	switch w := c.open[g.tail]; {
+	switch w := c.inFlight[g.lastFlush]; {
 	case then == nil:
 	case w != nil:
 		w.then = then
 	default:
 		then(0)
 	}
-	c.tidy(g)
+	c.removeIfUnused(g)
 }
 
-// eraseMax is how many records are erased by one batch.
+// eraseMax limits the tombstones in one batch.
 const eraseMax = 1000
 
-// Expire erases offsets that nobody has needed for the retention time, and empty
-// groups without offsets.
+// Expire deletes expired offsets, and groups that have neither members nor offsets.
 func (c *Core) Expire(now int64) Effects {
 	for _, id := range sortedKeys(c.groups) {
 		g := c.groups[id]
-		if g.storing > 0 || len(g.txns) > 0 {
+		if g.writesInFlight > 0 || len(g.txns) > 0 {
 			continue
 		}
-		var gone []place
-		for _, p := range g.places() {
+		var gone []offsetKey
+		for _, p := range g.offsetKeys() {
 			if c.expired(now, g, p) {
 				gone = append(gone, p)
 			}
@@ -262,34 +264,34 @@ func (c *Core) Expire(now int64) Effects {
 			c.erase(g, gone, nil)
 		}
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// expired is Kafka's rule (KIP-211): the time counts from when the group became
-// empty; for a group without members from the commit, and so it does for topics that
-// the members of a consumer group don't read any more.
-func (c *Core) expired(now int64, g *group, p place) bool {
+// expired implements KIP-211. Retention counts from when a classic group became empty. For
+// standalone consumers and unsubscribed topics, it counts from the commit.
+func (c *Core) expired(now int64, g *group, p offsetKey) bool {
 	o := g.offsets[p]
 	if o.ExpireMillis != -1 {
-		return (g.empty() || g.consumes()) && now >= o.ExpireMillis && !g.reads(p.topic)
+		return (g.empty() || g.hasSubscriptions()) && now >= o.ExpireMillis && !g.subscribesTo(p.topic)
 	}
 	from := o.CommitMillis
 	switch {
-	case g.consumer != nil && !g.reads(p.topic):
+	case g.consumer != nil && !g.subscribesTo(p.topic):
 	case g.consumer != nil:
 		return false
 	case g.state == Empty && g.protocolType != "" && g.since >= 0:
 		from = max(from, g.since)
 	case g.state == Empty:
-	case g.state == Stable && g.protocolType == consumerType && !g.reads(p.topic):
+	case g.state == Stable && g.protocolType == consumerType && !g.subscribesTo(p.topic):
 	default:
 		return false
 	}
 	return now-from >= c.config.Retention
 }
 
-// reads reports whether members read a topic, or may.
-func (g *group) reads(topic string) bool {
+// subscribesTo reports whether a member subscribes to a topic, assuming that it does if its
+// subscription cannot be decoded.
+func (g *group) subscribesTo(topic string) bool {
 	if g.empty() {
 		return false
 	}
@@ -297,16 +299,16 @@ func (g *group) reads(topic string) bool {
 	return yes || !known
 }
 
-// TopicsGone erases the offsets of topics that don't exist any more.
+// TopicsGone deletes the offsets of topics that no longer exist.
 func (c *Core) TopicsGone(exists func(topic string) bool) Effects {
 	for _, id := range sortedKeys(c.groups) {
 		g := c.groups[id]
-		c.settled(id, func() {
+		c.afterWrites(id, func() {
 			if g.share != nil {
 				c.shareTopicsGone(g, exists)
 			}
-			var gone []place
-			for _, p := range g.places() {
+			var gone []offsetKey
+			for _, p := range g.offsetKeys() {
 				if !exists(p.topic) {
 					gone = append(gone, p)
 				}
@@ -316,10 +318,10 @@ func (c *Core) TopicsGone(exists func(topic string) bool) Effects {
 			}
 		})
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
-// describe is DescribeGroups.
+// describe handles DescribeGroups for one group.
 func (c *Core) describe(r groups.Describe) *groups.Described {
 	g := c.groups[r.Group]
 	if g == nil {

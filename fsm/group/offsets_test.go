@@ -10,122 +10,118 @@ import (
 )
 
 func TestCommitFencing(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	require.ErrorIs(t, w.commit(groups.Who{Group: "g", Generation: 1, Member: "x"}, "t", 1), messages.ErrIllegalGeneration)
 	require.Zero(t, w.core.Groups())
-	require.NoError(t, w.commit(outside, "t", 1), "a group without members takes it from anybody")
+	require.NoError(t, w.commit(nonMember, "t", 1), "an empty group accepts any commit")
 	m := w.stable(1)[0]
-	require.ErrorIs(t, w.commit(outside, "t", 2), messages.ErrUnknownMember)
+	require.ErrorIs(t, w.commit(nonMember, "t", 2), messages.ErrUnknownMember)
 	stale := who(m)
 	stale.Generation--
 	require.ErrorIs(t, w.commit(stale, "t", 2), messages.ErrIllegalGeneration)
 	require.NoError(t, w.commit(who(m), "t", 3))
 	require.Equal(t, int64(3), w.offset("t"))
-	other := w.ask(joinOf("", ""))
-	require.NoError(t, w.commit(who(m), "t", 4), "before it joins again it commits what it has")
-	again := w.ask(joinOf(m.Member, ""))
-	next := answerOf[*groups.Joined](w, again)
+	other := w.send(joinRequest("", ""))
+	require.NoError(t, w.commit(who(m), "t", 4), "a member may commit before it rejoins")
+	again := w.send(joinRequest(m.Member, ""))
+	next := responseTo[*groups.Joined](w, again)
 	require.ErrorIs(t, w.commit(who(next), "t", 5), messages.ErrRebalanceInProgress)
 	w.settle(again, other)
 	require.NoError(t, w.commit(who(next), "t", 5))
 }
 
-// TestCommitIsStoredFirst: neither the answer nor a fetch knows an offset that isn't
-// durable.
+// A commit is neither acknowledged nor visible before it is durable.
 func TestCommitIsStoredFirst(t *testing.T) {
-	w := newWorld(t)
-	w.hold = true
-	c := w.ask(commitOf(outside, "t", 9))
-	require.NotContains(t, w.answers, c)
+	w := newFixture(t)
+	w.deferWrites = true
+	c := w.send(commitRequest(nonMember, "t", 9))
+	require.NotContains(t, w.responses, c)
 	require.Equal(t, int64(-1), w.offset("t"))
-	del := w.ask(groups.Delete{Group: "g"})
-	require.NotContains(t, w.answers, del, "it waits for what is being committed")
-	w.hold = false
+	del := w.send(groups.Delete{Group: "g"})
+	require.NotContains(t, w.responses, del, "the deletion waits for the commit")
+	w.deferWrites = false
 	w.store()
-	require.NoError(t, answerOf[*groups.Committed](w, c).Err)
-	require.NoError(t, answerOf[*groups.Done](w, del).Err)
+	require.NoError(t, responseTo[*groups.Committed](w, c).Err)
+	require.NoError(t, responseTo[*groups.Done](w, del).Err)
 	require.Zero(t, w.core.Groups())
 	w.replay()
 	require.Zero(t, w.core.Groups(), "the tombstones are in the log")
 }
 
 func TestCommitOfManyPositions(t *testing.T) {
-	w := newWorld(t)
-	got := answerOf[*groups.Committed](w, w.ask(groups.Commit{Who: outside, RetentionMillis: -1, Positions: []groups.Position{
+	w := newFixture(t)
+	got := responseTo[*groups.Committed](w, w.send(groups.Commit{Who: nonMember, RetentionMillis: -1, Positions: []groups.Position{
 		{Topic: "a", Offset: 1, Metadata: "0123456789"}, {Topic: "b", Offset: 2, Metadata: "01234567890"},
 	}}))
 	require.NoError(t, got.Positions[0])
 	require.ErrorIs(t, got.Positions[1], messages.ErrOffsetMetadataTooLarge)
-	all := answerOf[*groups.Fetched](w, w.ask(groups.Fetch{Group: "g", All: true}))
+	all := responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", All: true}))
 	require.Equal(t, []groups.Position{{Topic: "a", Offset: 1, Metadata: "0123456789"}}, all.Positions)
 }
 
 func TestDeletes(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	del := groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}, {Topic: "u", Partitions: []int32{0}}}}
-	require.ErrorIs(t, answerOf[*groups.Committed](w, w.ask(del)).Err, messages.ErrUnknownGroup)
-	require.ErrorIs(t, answerOf[*groups.Done](w, w.ask(groups.Delete{Group: "g"})).Err, messages.ErrUnknownGroup)
+	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(del)).Err, messages.ErrUnknownGroup)
+	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrUnknownGroup)
 	m := w.stable(1)[0]
 	require.NoError(t, w.commit(who(m), "t", 1))
 	require.NoError(t, w.commit(who(m), "u", 1))
-	require.ErrorIs(t, answerOf[*groups.Done](w, w.ask(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
-	got := answerOf[*groups.Committed](w, w.ask(del))
+	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
+	got := responseTo[*groups.Committed](w, w.send(del))
 	require.ErrorIs(t, got.Positions[0], messages.ErrGroupSubscribed)
 	require.NoError(t, got.Positions[1])
 	require.Equal(t, []int64{1, -1}, []int64{w.offset("t"), w.offset("u")})
-	w.pass(session)
-	require.NoError(t, answerOf[*groups.Done](w, w.ask(groups.Delete{Group: "g"})).Err)
+	w.advance(session)
+	require.NoError(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err)
 	require.Equal(t, "Dead", w.state())
 	w.replay()
 	require.Zero(t, w.core.Groups())
 }
 
-// TestRetention: KIP-211.
-func TestRetention(t *testing.T) {
-	w := newWorld(t)
+func TestOffsetsExpireAfterRetention(t *testing.T) {
+	w := newFixture(t)
 	m := w.stable(1)[0]
 	require.NoError(t, w.commit(who(m), "t", 1))
 	require.NoError(t, w.commit(who(m), "unread", 1))
 	for range retention / (session - 1) {
-		w.pass(session - 1)
-		require.NoError(t, w.beat(m))
+		w.advance(session - 1)
+		require.NoError(t, w.heartbeat(m))
 	}
-	w.pass(session - 1)
+	w.advance(session - 1)
 	w.perform(w.core.Expire(w.now))
 	require.Equal(t, []int64{1, -1}, []int64{w.offset("t"), w.offset("unread")}, "the members read t")
-	w.pass(session)
+	w.advance(session)
 	require.Equal(t, "Empty", w.state())
-	w.pass(retention - session)
+	w.advance(retention - session)
 	w.perform(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"), "the time counts from when it became empty")
-	w.pass(session)
+	w.advance(session)
 	w.perform(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 
-	require.NoError(t, w.commit(outside, "t", 1))
-	w.pass(retention - 1)
+	require.NoError(t, w.commit(nonMember, "t", 1))
+	w.advance(retention - 1)
 	w.perform(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"))
-	w.pass(1)
+	w.advance(1)
 	w.perform(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 }
 
-func TestTopicsGone(t *testing.T) {
-	w := newWorld(t)
-	require.NoError(t, w.commit(outside, "t", 1))
-	require.NoError(t, w.commit(outside, "gone", 1))
+func TestOffsetsOfDeletedTopicsAreRemoved(t *testing.T) {
+	w := newFixture(t)
+	require.NoError(t, w.commit(nonMember, "t", 1))
+	require.NoError(t, w.commit(nonMember, "gone", 1))
 	w.perform(w.core.TopicsGone(func(topic string) bool { return topic == "t" }))
 	require.Equal(t, []int64{1, -1}, []int64{w.offset("t"), w.offset("gone")})
 }
 
-// TestUnstable: RequireStable refuses what an open transaction may change, and
-// nothing else.
-func TestUnstable(t *testing.T) {
-	w := newWorld(t)
-	require.NoError(t, w.commit(outside, "t", 5))
-	require.NoError(t, w.commit(outside, "u", 6))
-	w.core.groups["g"].txns = map[int64]map[place]groups.Offset{7: {{"t", 0}: {Offset: 9}}}
+func TestRequireStableRejectsPendingOffsets(t *testing.T) {
+	w := newFixture(t)
+	require.NoError(t, w.commit(nonMember, "t", 5))
+	require.NoError(t, w.commit(nonMember, "u", 6))
+	w.core.groups["g"].txns = map[int64]map[offsetKey]groups.Offset{7: {{"t", 0}: {Offset: 9}}}
 	for _, row := range []struct {
 		name, topic string
 		stable, all bool
@@ -133,7 +129,7 @@ func TestUnstable(t *testing.T) {
 		offset      int64
 	}{
 		{"an open transaction", "t", true, false, messages.ErrUnstableOffset, -1},
-		{"not asked for", "t", false, false, nil, 5},
+		{"stable offsets not required", "t", false, false, nil, 5},
 		{"another partition", "u", true, false, nil, 6},
 		{"all", "", true, true, messages.ErrUnstableOffset, -1},
 	} {
@@ -142,7 +138,7 @@ func TestUnstable(t *testing.T) {
 			if !row.all {
 				req.Topics = []groups.Partitions{{Topic: row.topic, Partitions: []int32{0}}}
 			}
-			got := answerOf[*groups.Fetched](w, w.ask(req)).Positions[0]
+			got := responseTo[*groups.Fetched](w, w.send(req)).Positions[0]
 			require.ErrorIs(t, got.Err, row.want)
 			require.Equal(t, row.offset, got.Offset)
 		})

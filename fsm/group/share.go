@@ -10,8 +10,8 @@ import (
 	"kagami/messages/groups"
 )
 
-// share is a share group (KIP-932). Nobody joins one here: it is its name, and the
-// partitions that it has a state of.
+// share is a share group (KIP-932). Kagami does not support share consumers, so it only tracks the
+// partitions for which the group has state.
 type share struct {
 	epoch  int32
 	hash   int64
@@ -34,19 +34,18 @@ func (s *share) partitions() (n int) {
 	return n
 }
 
-// applyShare makes true what a stored record of a share group says.
 func (c *Core) applyShare(r groups.Record) {
 	g := c.groups[r.Group]
 	if r.Gone {
 		if g != nil && r.Kind == groups.KindShare {
 			g.share = nil
-			c.tidy(g)
+			c.removeIfUnused(g)
 		} else if g != nil && g.share != nil {
 			clear(g.share.topics)
 		}
 		return
 	}
-	if g = c.get(r.Group); g.share == nil {
+	if g = c.getOrCreate(r.Group); g.share == nil {
 		g.share = &share{topics: map[messages.TopicID]groups.ShareTopic{}}
 	}
 	if r.Share != nil {
@@ -59,21 +58,21 @@ func (c *Core) applyShare(r groups.Record) {
 	}
 }
 
-// handleShare takes a request for a share group. What is meant for other groups is
-// refused with Kafka's errors.
+// handleShare processes a request for a share group. Requests for other group types get the same
+// errors as in Kafka.
 func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
 	other := fmt.Errorf("%w: group %s is a share group", messages.ErrUnknownGroup, g.id)
 	switch r := req.(type) {
 	case groups.LookShare:
 		c.reply(t, &groups.ShareLooked{State: Empty.String(), Epoch: g.share.epoch, Topics: g.share.sorted()})
 	case groups.AlterShare:
-		c.settled(g.id, func() { c.alterShare(t, r) })
+		c.afterWrites(g.id, func() { c.alterShare(t, r) })
 	case groups.Delete:
-		c.settled(g.id, func() { c.deleteShare(t, g.id) })
+		c.afterWrites(g.id, func() { c.deleteShare(t, g.id) })
 	case groups.Look:
 		c.reply(t, &groups.Looked{Type: groups.TypeShare, State: Empty.String()})
 	case groups.Fetch:
-		c.reply(t, (*group)(nil).fetched(r)) // it has no offsets of that kind
+		c.reply(t, (*group)(nil).fetchOffsets(r)) // Share groups have no committed offsets.
 	case groups.Heartbeat:
 		c.reply(t, &groups.Done{Err: messages.ErrUnknownMember})
 	case groups.Describe:
@@ -85,47 +84,48 @@ func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
 	}
 }
 
-// noShare is the answer about a group that is none.
-func (c *Core) noShare(id string) error {
+// notShareError returns the error for a group that is missing or has another type.
+func (c *Core) notShareError(id string) error {
 	if c.groups[id] != nil {
 		return fmt.Errorf("%w: group %s is not a share group", messages.ErrUnknownGroup, id)
 	}
 	return fmt.Errorf("%w: group %s not found", messages.ErrUnknownGroup, id)
 }
 
-// alterShare notes partitions that a share group has a state of.
+// alterShare adds partitions to a share group or removes topics from it, creating the group if
+// needed.
 func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 	g := c.groups[r.Group]
 	if g != nil && g.share == nil || g == nil && len(r.Add) == 0 {
-		c.reply(t, &groups.Done{Err: c.noShare(r.Group)})
+		c.reply(t, &groups.Done{Err: c.notShareError(r.Group)})
 		return
 	}
-	now := share{topics: map[messages.TopicID]groups.ShareTopic{}}
+	updated := share{topics: map[messages.TopicID]groups.ShareTopic{}}
 	var records []groups.Record
 	if g == nil {
 		records = append(records, groups.Record{Group: r.Group, Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: 1}})
 	} else {
-		maps.Copy(now.topics, g.share.topics)
+		maps.Copy(updated.topics, g.share.topics)
 	}
 	for _, id := range r.Remove {
-		delete(now.topics, id)
+		delete(updated.topics, id)
 	}
 	for _, add := range r.Add {
-		all := slices.Concat(now.topics[add.ID].Partitions, add.Partitions)
+		all := slices.Concat(updated.topics[add.ID].Partitions, add.Partitions)
 		slices.Sort(all)
 		add.Partitions = slices.Compact(all)
-		now.topics[add.ID] = add
+		updated.topics[add.ID] = add
 	}
-	if g != nil && sameShare(g.share.topics, now.topics) {
+	if g != nil && sameShare(g.share.topics, updated.topics) {
 		c.reply(t, &groups.Done{})
 		return
 	}
-	records = append(records, groups.Record{Group: r.Group, Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: now.sorted()}})
-	c.storeShare(t, c.get(r.Group), records)
+	records = append(records, groups.Record{Group: r.Group, Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: updated.sorted()}})
+	c.storeShare(t, c.getOrCreate(r.Group), records)
 }
 
-// storeShare makes records true at once, so that nobody joins the group as another kind
-// meanwhile; the answer waits until they are stored.
+// storeShare applies records immediately, so that a concurrent join cannot create a group of
+// another type. The response waits until they are stored.
 func (c *Core) storeShare(t Ticket, g *group, records []groups.Record) {
 	for _, r := range records {
 		c.applyShare(r)
@@ -148,13 +148,13 @@ func sameShare(a, b map[messages.TopicID]groups.ShareTopic) bool {
 func (c *Core) deleteShare(t Ticket, id string) {
 	g := c.groups[id]
 	if g == nil || g.share == nil {
-		c.reply(t, &groups.Done{Err: c.noShare(id)})
+		c.reply(t, &groups.Done{Err: c.notShareError(id)})
 		return
 	}
 	c.storeShare(t, g, []groups.Record{{Group: id, Kind: groups.KindSharePartitions, Gone: true}, {Group: id, Kind: groups.KindShare, Gone: true}})
 }
 
-// shareTopicsGone forgets the states of topics that don't exist any more.
+// shareTopicsGone removes deleted topics from a share group.
 func (c *Core) shareTopicsGone(g *group, exists func(topic string) bool) {
 	var gone []messages.TopicID
 	for id, t := range g.share.topics {

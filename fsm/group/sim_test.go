@@ -16,34 +16,33 @@ import (
 	"kagami/messages/wire"
 )
 
-// simPeer is a client: it does as it is told, may be slow to give up, may not hear
-// an answer, and may die.
-type simPeer struct {
-	classic  bool
-	id       string // "" for a member of the classic protocol that hasn't been told
-	instance string
-	regex    bool
-	epoch    int32
-	joined   bool
-	has      map[partition]struct{}
-	wants    []groups.TopicPartitions // told, not carried out yet; nil for nothing
-	leader   *groups.Joined           // it has joined a generation and is to sync
-	pending  Ticket
-	lastBeat int64
-	alive    bool
-	full     bool
+// simConsumer is a client that may revoke slowly, miss responses or crash.
+type simConsumer struct {
+	classic      bool
+	id           string // Empty until a classic member is given an ID.
+	instance     string
+	regex        bool
+	epoch        int32
+	joined       bool
+	assigned     map[partition]struct{}
+	received     []groups.TopicPartitions // An assignment that was received but not yet applied.
+	joinResponse *groups.Joined           // Set between JoinGroup and SyncGroup.
+	pending      Ticket
+	lastRequest  int64
+	alive        bool
+	full         bool
 }
 
 type sim struct {
-	*world
+	*fixture
 	seed  uint64
 	rng   *rand.Rand
-	peers []*simPeer
+	peers []*simConsumer
 	ids   int
 	steps []string
 }
 
-func (s *sim) note(format string, args ...any) {
+func (s *sim) tracef(format string, args ...any) {
 	s.steps = append(s.steps, fmt.Sprintf("%d "+format, append([]any{s.now}, args...)...))
 }
 
@@ -56,85 +55,84 @@ func (s *sim) fail(format string, args ...any) {
 	s.t.Fatalf("seed %d: %s (GROUP_SIM_SEED=%d go test ./fsm/group -run TestConsumerSim)", s.seed, fmt.Sprintf(format, args...), s.seed)
 }
 
-func (p *simPeer) name() string { return p.id + "/" + p.instance }
+func (p *simConsumer) name() string { return p.id + "/" + p.instance }
 
-// forget: the member is fenced, or dead: it has nothing.
-func (p *simPeer) forget() {
-	p.has, p.wants, p.joined, p.epoch, p.leader = map[partition]struct{}{}, nil, false, 0, nil
+// reset clears the state of a client that was fenced or crashed.
+func (p *simConsumer) reset() {
+	p.assigned, p.received, p.joined, p.epoch, p.joinResponse = map[partition]struct{}{}, nil, false, 0, nil
 }
 
-func (p *simPeer) owned() []groups.TopicPartitions {
-	h := held{}
-	for q := range p.has {
+func (p *simConsumer) owned() []groups.TopicPartitions {
+	h := partitionEpochs{}
+	for q := range p.assigned {
 		h[q] = 0
 	}
 	return topicPartitions(h.sorted())
 }
 
-// start makes a new process of a peer.
-func (s *sim) start(p *simPeer) {
+// start restarts a client with a random protocol and subscription.
+func (s *sim) start(p *simConsumer) {
 	s.ids++
-	*p = simPeer{classic: s.rng.IntN(3) == 0, instance: p.instance, regex: s.rng.IntN(3) == 0, alive: true, pending: 0, lastBeat: s.now}
+	*p = simConsumer{classic: s.rng.IntN(3) == 0, instance: p.instance, regex: s.rng.IntN(3) == 0, alive: true, pending: 0, lastRequest: s.now}
 	if !p.classic {
 		p.id = fmt.Sprint("m", s.ids)
 	}
-	p.forget()
-	s.note("start %s classic=%v", p.name(), p.classic)
+	p.reset()
+	s.tracef("start %s classic=%v", p.name(), p.classic)
 }
 
-// speak sends what the peer has to say next.
-func (s *sim) speak(p *simPeer) {
+// sendNext sends the client's next request, unless one is in flight.
+func (s *sim) sendNext(p *simConsumer) {
 	if p.pending != 0 {
 		return
 	}
-	p.lastBeat = s.now
+	p.lastRequest = s.now
 	switch {
 	case p.classic:
-		p.pending = s.ask(s.classicRequest(p))
+		p.pending = s.send(s.classicRequest(p))
 	default:
 		b := groups.Beat{Group: "g", Member: p.id, Instance: p.instance, Epoch: p.epoch, RebalanceMillis: -1}
 		if !p.joined {
 			b.Epoch, b.RebalanceMillis, b.Owned = 0, rebalance, []groups.TopicPartitions{}
 			p.subscribe(&b)
-			p.has = map[partition]struct{}{}
-		} else if p.full { // it says all again when it hasn't heard an answer
+			p.assigned = map[partition]struct{}{}
+		} else if p.full { // Send all fields after a lost response.
 			b.RebalanceMillis, b.Owned = rebalance, p.owned()
 			p.subscribe(&b)
 			p.full = false
-		} else if p.wants == nil || s.rng.IntN(2) == 0 {
-			s.obey(p)
+		} else if p.received == nil || s.rng.IntN(2) == 0 {
+			s.applyAssignment(p)
 			b.Owned = p.owned()
 		}
-		p.pending = s.ask(b)
+		p.pending = s.send(b)
 	}
 }
 
-func (p *simPeer) subscribe(b *groups.Beat) {
+func (p *simConsumer) subscribe(b *groups.Beat) {
 	if b.Topics = []string{"t"}; p.regex {
 		pattern := "[tu].*"
 		b.Topics, b.Regex = nil, &pattern
 	}
 }
 
-// obey gives up what the peer was told to, and takes the rest.
-func (s *sim) obey(p *simPeer) {
-	if p.wants != nil {
-		p.has = map[partition]struct{}{}
-		for q := range heldOf(p.wants, 0) {
-			p.has[q] = struct{}{}
+func (s *sim) applyAssignment(p *simConsumer) {
+	if p.received != nil {
+		p.assigned = map[partition]struct{}{}
+		for q := range newPartitionEpochs(p.received, 0) {
+			p.assigned[q] = struct{}{}
 		}
-		p.wants = nil
+		p.received = nil
 	}
 }
 
-func (s *sim) classicRequest(p *simPeer) groups.Request {
+func (s *sim) classicRequest(p *simConsumer) groups.Request {
 	by := groups.Who{Group: "g", Generation: p.epoch, Member: p.id, Instance: p.instance}
 	switch {
-	case p.leader != nil:
+	case p.joinResponse != nil:
 		r := groups.Sync{Who: by, Assignments: map[string][]byte{}}
-		if p.leader.Leader == p.id {
-			sp := spec{topics: map[messages.TopicID]int32{topicID("t"): s.topics.counts["t"]}}
-			for _, m := range p.leader.Members {
+		if p.joinResponse.Leader == p.id {
+			sp := assignmentSpec{topics: map[messages.TopicID]int32{topicID("t"): s.topics.counts["t"]}}
+			for _, m := range p.joinResponse.Members {
 				sp.members = append(sp.members, specMember{id: m.Member, topics: []messages.TopicID{topicID("t")}})
 			}
 			for i, ps := range sp.assign(AssignorRange) {
@@ -147,8 +145,8 @@ func (s *sim) classicRequest(p *simPeer) groups.Request {
 		}
 		return r
 	case !p.joined:
-		p.has = map[partition]struct{}{} // eagerly
-		j := joinOf(p.id, p.instance)
+		p.assigned = map[partition]struct{}{} // An eager rebalance revokes everything.
+		j := joinRequest(p.id, p.instance)
 		j.NeedsID = true
 		return j
 	default:
@@ -156,10 +154,10 @@ func (s *sim) classicRequest(p *simPeer) groups.Request {
 	}
 }
 
-// hear takes the answers that have come.
-func (s *sim) hear() {
+// receive delivers the available responses, dropping some at random.
+func (s *sim) receive() {
 	for _, p := range s.peers {
-		a, ok := s.answers[p.pending]
+		a, ok := s.responses[p.pending]
 		if p.pending == 0 || !ok {
 			continue
 		}
@@ -168,25 +166,25 @@ func (s *sim) hear() {
 			continue
 		}
 		if s.rng.IntN(10) == 0 && !p.classic && p.joined {
-			s.note("%s doesn't hear %T", p.name(), a)
+			s.tracef("%s misses %T", p.name(), a)
 			p.full = true
 			continue
 		}
 		switch a := a.(type) {
 		case *groups.Beaten:
-			s.heardBeat(p, a)
+			s.onHeartbeatResponse(p, a)
 		case *groups.Joined:
-			s.heardJoin(p, a)
+			s.onJoinResponse(p, a)
 		case *groups.Synced:
-			if p.leader = nil; a.Err != nil {
+			if p.joinResponse = nil; a.Err != nil {
 				s.fenced(p, a.Err)
 				continue
 			}
 			assigned, ok := wire.DecodeAssignment(a.Assignment)
 			require.True(s.t, ok)
-			p.joined, p.has = true, map[partition]struct{}{}
+			p.joined, p.assigned = true, map[partition]struct{}{}
 			for q := range partitionsOf(assigned, s.topics) {
-				p.has[q] = struct{}{}
+				p.assigned[q] = struct{}{}
 			}
 		case *groups.Done:
 			if a.Err != nil {
@@ -196,10 +194,10 @@ func (s *sim) hear() {
 	}
 }
 
-func (s *sim) fenced(p *simPeer, err error) {
-	s.note("%s: %v", p.name(), err)
+func (s *sim) fenced(p *simConsumer, err error) {
+	s.tracef("%s: %v", p.name(), err)
 	id := p.id
-	p.forget()
+	p.reset()
 	if p.classic && errors.Is(err, messages.ErrUnknownMember) {
 		p.id = ""
 	} else if !p.classic {
@@ -210,18 +208,18 @@ func (s *sim) fenced(p *simPeer, err error) {
 	}
 }
 
-func (s *sim) heardJoin(p *simPeer, a *groups.Joined) {
+func (s *sim) onJoinResponse(p *simConsumer, a *groups.Joined) {
 	switch {
 	case errors.Is(a.Err, messages.ErrMemberIDRequired):
 		p.id = a.Member
 	case a.Err != nil:
 		s.fenced(p, a.Err)
 	default:
-		p.id, p.epoch, p.leader = a.Member, a.Generation, a
+		p.id, p.epoch, p.joinResponse = a.Member, a.Generation, a
 	}
 }
 
-func (s *sim) heardBeat(p *simPeer, a *groups.Beaten) {
+func (s *sim) onHeartbeatResponse(p *simConsumer, a *groups.Beaten) {
 	if a.Err != nil {
 		s.fenced(p, a.Err)
 		return
@@ -231,16 +229,15 @@ func (s *sim) heardBeat(p *simPeer, a *groups.Beaten) {
 	}
 	p.joined, p.epoch = true, a.Epoch
 	if a.Assigned != nil {
-		s.note("%s is told %v in epoch %d", p.name(), a.Assigned, a.Epoch)
-		p.wants = a.Assigned
+		s.tracef("%s is assigned %v in epoch %d", p.name(), a.Assigned, a.Epoch)
+		p.received = a.Assigned
 	}
 }
 
-// once: no partition is owned by two members.
-func (s *sim) once() {
+func (s *sim) checkSingleOwner() {
 	owner := map[partition]string{}
 	for _, p := range s.peers {
-		for q := range p.has {
+		for q := range p.assigned {
 			if !p.alive {
 				continue
 			}
@@ -252,26 +249,25 @@ func (s *sim) once() {
 	}
 }
 
-// reload is another node that takes over: of what was to be stored some is.
+// reload simulates a coordinator change. A random prefix of the writes in flight reaches the log.
 func (s *sim) reload() {
-	s.note("reload, %d writes on their way", len(s.out))
+	s.tracef("reload with %d writes in flight", len(s.out))
 	for _, wr := range s.out[:s.rng.IntN(len(s.out)+1)] {
 		s.log = append(s.log, wr.Records...)
 	}
 	s.replay()
 	for _, p := range s.peers {
-		if _, ok := s.answers[p.pending]; !ok {
-			p.pending = 0 // refused: ask again
+		if _, ok := s.responses[p.pending]; !ok {
+			p.pending = 0 // The request failed and will be retried.
 			if p.classic {
-				p.leader = nil
+				p.joinResponse = nil
 			}
 		}
 	}
 }
 
-// same compares the core with a replay of the log.
-func (s *sim) same() {
-	if len(s.core.open) > 0 {
+func (s *sim) checkReplayMatches() {
+	if len(s.core.inFlight) > 0 {
 		return
 	}
 	other := New(testConfig())
@@ -322,17 +318,17 @@ func (s *sim) same() {
 }
 
 func (s *sim) step() {
-	s.hold = true
+	s.deferWrites = true
 	p := s.peers[s.rng.IntN(len(s.peers))]
 	switch n := s.rng.IntN(100); {
 	case n < 60:
 		if p.alive {
-			s.speak(p)
+			s.sendNext(p)
 		}
 	case n < 64 && p.alive:
-		s.note("%s dies", p.name())
+		s.tracef("%s dies", p.name())
 		p.alive = false
-		p.forget()
+		p.reset()
 	case n < 72 && !p.alive && p.pending == 0:
 		s.start(p)
 	case n < 75 && p.alive && !p.classic && p.joined && p.pending == 0:
@@ -340,65 +336,56 @@ func (s *sim) step() {
 		if p.instance != "" && s.rng.IntN(2) == 0 {
 			epoch = groups.EpochAway
 		}
-		s.note("%s leaves with %d", p.name(), epoch)
-		p.forget()
+		s.tracef("%s leaves with %d", p.name(), epoch)
+		p.reset()
 		p.alive = false
-		s.ask(groups.Beat{Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1})
+		s.send(groups.Beat{Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1})
 	case n < 77:
 		s.setTopics(s.topics.set([]string{"t", "u", "v"}[s.rng.IntN(3)], int32(2+s.rng.IntN(4))))
 	case n < 79:
 		s.reload()
 	case n < 90:
-		if len(s.out) > 0 { // one write is stored
-			s.hold = false
-			rest := s.out[1:]
-			s.out = s.out[:1]
-			wr := s.out[0]
-			s.out = rest
-			s.hold = true
-			s.log = append(s.log, wr.Records...)
-			s.perform(s.core.Stored(s.now, wr.ID))
-		}
+		s.storeOldest()
 	default:
 		s.store()
 	}
-	s.pass(int64(s.rng.IntN(150)))
-	for _, p := range s.peers { // who lives isn't silent for long
-		if p.alive && s.now-p.lastBeat > 2_000 {
+	s.advance(int64(s.rng.IntN(150)))
+	for _, p := range s.peers { // Keep the sessions of running clients alive.
+		if p.alive && s.now-p.lastRequest > 2_000 {
 			s.store()
-			s.hear()
-			s.speak(p)
+			s.receive()
+			s.sendNext(p)
 		}
 	}
-	s.hear()
-	s.once()
-	s.same()
+	s.receive()
+	s.checkSingleOwner()
+	s.checkReplayMatches()
 }
 
-// calm: everybody who is there beats until nothing moves; then all is shared.
-func (s *sim) calm() {
-	s.hold = false
+// converge lets the group settle and checks that every partition is assigned.
+func (s *sim) converge() {
+	s.deferWrites = false
 	s.store()
 	for range 60 {
 		for _, p := range s.peers {
-			s.hear()
+			s.receive()
 			if p.alive {
-				s.obey(p)
-				s.speak(p)
+				s.applyAssignment(p)
+				s.sendNext(p)
 			}
 		}
 		s.store()
-		s.hear()
-		s.pass(900)
-		s.once()
+		s.receive()
+		s.advance(900)
+		s.checkSingleOwner()
 	}
 	for range 4 {
 		for _, p := range s.peers {
-			s.obey(p)
+			s.applyAssignment(p)
 		}
 	}
-	s.once()
-	s.same()
+	s.checkSingleOwner()
+	s.checkReplayMatches()
 	owned, reads := 0, map[string]bool{}
 	for _, p := range s.peers {
 		if p.alive {
@@ -406,7 +393,7 @@ func (s *sim) calm() {
 			if p.regex && !p.classic {
 				reads["u"] = true
 			}
-			owned += len(p.has)
+			owned += len(p.assigned)
 		}
 	}
 	want := int32(0)
@@ -420,9 +407,9 @@ func (s *sim) calm() {
 
 func runSim(t *testing.T, seed uint64) {
 	t.Helper()
-	s := &sim{world: consumerWorld(t, 4), seed: seed, rng: rand.New(rand.NewPCG(seed, 1))}
+	s := &sim{fixture: newConsumerFixture(t, 4), seed: seed, rng: rand.New(rand.NewPCG(seed, 1))}
 	for i := range 4 {
-		p := &simPeer{}
+		p := &simConsumer{}
 		if i == 0 {
 			p.instance = "i"
 		}
@@ -432,13 +419,12 @@ func runSim(t *testing.T, seed uint64) {
 	for range 300 {
 		s.step()
 	}
-	s.calm()
+	s.converge()
 }
 
-// TestConsumerSim: members of both protocols come, go, die, are slow and don't hear
-// answers; topics change; coordinators move with writes on their way. No partition is
-// owned twice, epochs of a member only grow, a replay is the same as what lives, and in
-// the end everything is assigned.
+// TestConsumerSim runs clients of both protocols through crashes, lost responses, topic changes
+// and coordinator changes. No partition may have two owners, member epochs must not decrease, a
+// replay must match the live state, and every partition must be assigned in the end.
 func TestConsumerSim(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("GROUP_SIM_SEED"), 10, 64); err == nil {
 		runSim(t, seed)

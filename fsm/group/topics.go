@@ -11,19 +11,18 @@ import (
 	"kagami/messages/groups"
 )
 
-// Topics is what topics there are. It doesn't change: another version is another
-// value.
+// Topics is an immutable snapshot of the cluster's topics.
 type Topics interface {
-	// Version grows with every change of names, ids and numbers of partitions.
+	// Version increases whenever a topic name, ID or partition count changes.
 	Version() int64
-	// Topic is the id of a topic and the number of its partitions.
+	// Topic returns a topic's ID and partition count.
 	Topic(name string) (id messages.TopicID, partitions int32, ok bool)
 	Name(id messages.TopicID) (name string, ok bool)
-	// Names is all names, in no order.
+	// Names yields all topic names in any order.
 	Names() iter.Seq[string]
 }
 
-// noTopics is before the first SetTopics.
+// noTopics is the empty snapshot used until SetTopics is called.
 type noTopics struct{}
 
 func (noTopics) Version() int64 { return 0 }
@@ -34,11 +33,10 @@ func (noTopics) Name(messages.TopicID) (string, bool) { return "", false }
 
 func (noTopics) Names() iter.Seq[string] { return func(func(string) bool) {} }
 
-// SetTopics tells what topics there are from the next call on. Members hear of a
-// change when they beat next.
+// SetTopics replaces the topic snapshot. Groups react on their next heartbeat.
 func (c *Core) SetTopics(t Topics) { c.topics = t }
 
-// compileRegex is a subscription in RE2 syntax, which must match whole names.
+// compileRegex compiles an RE2 subscription pattern that must match entire topic names.
 func compileRegex(pattern string) (*regexp.Regexp, error) {
 	re, err := messages.CompileClientPattern(pattern)
 	if err != nil {
@@ -47,12 +45,12 @@ func compileRegex(pattern string) (*regexp.Regexp, error) {
 	return re, nil
 }
 
-// resolve is the topics that a regular expression matches and a member may see.
+// resolve returns the sorted topics that match a pattern and pass the visible filter.
 func (c *Core) resolve(pattern string, visible func(string) bool) []string {
 	out := []string{}
 	re, err := compileRegex(pattern)
 	if err != nil {
-		return out // it was checked when it came; a log may hold what another build took
+		return out // The log may hold a pattern that only another version accepts.
 	}
 	for name := range c.topics.Names() {
 		if re.MatchString(name) && (visible == nil || visible(name)) {
@@ -63,7 +61,7 @@ func (c *Core) resolve(pattern string, visible func(string) bool) []string {
 	return out
 }
 
-// subscription is the names of the topics that a member reads, existing or not.
+// subscription returns a member's subscribed topics, including ones that do not exist.
 func (con *consumer) subscription(m *consumerMember) []string {
 	if m.info.Regex == "" {
 		return m.info.Topics
@@ -73,8 +71,7 @@ func (con *consumer) subscription(m *consumerMember) []string {
 	return slices.Compact(out)
 }
 
-// reads reports whether a member reads a topic.
-func (con *consumer) reads(topic string) bool {
+func (con *consumer) subscribesTo(topic string) bool {
 	for _, m := range con.members {
 		if slices.Contains(m.info.Topics, topic) || m.info.Regex != "" && slices.Contains(con.regexes[m.info.Regex].Topics, topic) {
 			return true
@@ -83,31 +80,31 @@ func (con *consumer) reads(topic string) bool {
 	return false
 }
 
-// look is a hash of the group's topics as they are now, 0 without a topic.
-func (c *Core) look(con *consumer) int64 {
+// topicsHash hashes the names, IDs and partition counts of the subscribed topics. It returns 0 if
+// none exists.
+func (c *Core) topicsHash(con *consumer) int64 {
 	names := map[string]struct{}{}
 	for _, m := range con.members {
 		for _, name := range con.subscription(m) {
 			names[name] = struct{}{}
 		}
 	}
-	h, any := fnv.New64a(), false
+	h, found := fnv.New64a(), false
 	for _, name := range sortedKeys(names) {
 		id, partitions, ok := c.topics.Topic(name)
 		if !ok {
 			continue
 		}
-		any = true
-		_, _ = fmt.Fprintf(h, "%s\x00%x\x00%d\x00", name, id, partitions) // a hash takes everything
+		found = true
+		_, _ = fmt.Fprintf(h, "%s\x00%x\x00%d\x00", name, id, partitions) // Writing to a hash cannot fail.
 	}
-	if !any {
+	if !found {
 		return 0
 	}
 	return int64(h.Sum64())
 }
 
-// dropRegexes forgets the regular expressions that no member has any more, and returns
-// those that are left.
+// dropRegexes deletes the patterns that no member uses, and returns those in use.
 func (c *Core) dropRegexes(g *group) (used map[string]struct{}) {
 	con := g.consumer
 	used = map[string]struct{}{}
@@ -124,17 +121,16 @@ func (c *Core) dropRegexes(g *group) (used map[string]struct{}) {
 	return used
 }
 
-// match resolves the regular expressions that members have: a new one, and all
-// when topics have changed.
-func (c *Core) match(now int64, g *group, visible func(string) bool) {
+// refreshRegexes resolves new patterns, or all patterns if the topics have changed.
+func (c *Core) refreshRegexes(now int64, g *group, visible func(string) bool) {
 	con := g.consumer
 	used := c.dropRegexes(g)
 	for _, pattern := range sortedKeys(used) {
-		was, known := con.regexes[pattern]
-		if known && con.seen == c.topics.Version() {
+		previous, known := con.regexes[pattern]
+		if known && con.topicsVersion == c.topics.Version() {
 			continue
 		}
-		if topics := c.resolve(pattern, visible); !known || !slices.Equal(topics, was.Topics) {
+		if topics := c.resolve(pattern, visible); !known || !slices.Equal(topics, previous.Topics) {
 			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Regex: &groups.Regex{Topics: topics, Version: c.topics.Version(), Millis: now}})
 		}
 	}

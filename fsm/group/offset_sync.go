@@ -9,7 +9,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// committed tells what a group has committed on topics.
+// committed returns a group's state and its offsets for the requested topics.
 func (c *Core) committed(r groups.Look) *groups.Looked {
 	out := &groups.Looked{}
 	g := c.groups[r.Group]
@@ -20,7 +20,7 @@ func (c *Core) committed(r groups.Look) *groups.Looked {
 	if g.consumer != nil {
 		out.Type, out.State = groups.TypeConsumer, g.consumer.state()
 	}
-	for _, p := range g.places() {
+	for _, p := range g.offsetKeys() {
 		if _, ok := r.Topics[p.topic]; ok {
 			out.Positions = append(out.Positions, g.position(p, false))
 		}
@@ -28,36 +28,37 @@ func (c *Core) committed(r groups.Look) *groups.Looked {
 	return out
 }
 
-// followAge is the part of the retention time after which a position that is as it
-// was is stored again, so that it isn't taken for one that nobody needs.
-const followAge = 4
+// An unchanged synced offset is rewritten after Retention/refreshDivisor, so that it does not
+// expire.
+const refreshDivisor = 4
 
-// follow commits what the group has committed on a mirror's source. Nothing of the
-// group is on its way to the log: what members or others committed is seen, and stays.
-func (c *Core) follow(now int64, t Ticket, r groups.Follow) {
+// syncOffsets commits offsets copied from a mirror's source. It never changes a group that has
+// members, or an offset that has changed since the mirror read it. The group must have no writes
+// in flight.
+func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 	g := c.groups[r.Group]
 	if g != nil && !g.empty() {
-		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q has members here", messages.ErrNonEmptyGroup, r.Group)})
+		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q has active members on this cluster", messages.ErrNonEmptyGroup, r.Group)})
 		return
 	}
 	out := &groups.Committed{Positions: make([]error, len(r.Positions))}
 	var records []groups.Record
 	for i, p := range r.Positions {
-		at := place{p.Topic, p.Partition}
-		var is *groups.Offset
+		at := offsetKey{p.Topic, p.Partition}
+		var current *groups.Offset
 		if g != nil {
 			if o, ok := g.offsets[at]; ok {
-				is = &o
+				current = &o
 			}
 		}
-		if err := c.mayFollow(g, at, is, p, r.Follows); err != nil {
+		if err := c.validateOffsetSync(g, at, current, p, r.Follows); err != nil {
 			out.Positions[i] = err
 			continue
 		}
 		if len(p.Metadata) > c.config.MetadataMax {
-			p.Metadata = "" // the offset is what counts
+			p.Metadata = "" // Drop oversized metadata rather than lose the offset.
 		}
-		if is != nil && is.Offset == p.Offset && is.LeaderEpoch == p.LeaderEpoch && is.Metadata == p.Metadata && now-is.CommitMillis < c.config.Retention/followAge {
+		if current != nil && current.Offset == p.Offset && current.LeaderEpoch == p.LeaderEpoch && current.Metadata == p.Metadata && now-current.CommitMillis < c.config.Retention/refreshDivisor {
 			continue
 		}
 		o := &groups.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata, CommitMillis: now, ExpireMillis: -1}
@@ -67,21 +68,21 @@ func (c *Core) follow(now int64, t Ticket, r groups.Follow) {
 		c.reply(t, out)
 		return
 	}
-	c.store(write{records: records, groups: []*group{c.get(r.Group)}, then: func(int64) { c.reply(t, out) }})
+	c.store(write{records: records, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
 }
 
-func (c *Core) mayFollow(g *group, at place, is *groups.Offset, p groups.FollowPosition, follows func(topic string) bool) error {
-	was := messages.NoOffset
-	if is != nil {
-		was = is.Offset
+func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset, p groups.FollowPosition, follows func(topic string) bool) error {
+	previous := messages.NoOffset
+	if current != nil {
+		previous = current.Offset
 	}
 	switch {
 	case !follows(p.Topic):
-		return fmt.Errorf("%w: topic %s isn't active in the mirror any more", messages.ErrSettingsChanged, p.Topic)
+		return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, p.Topic)
 	case g != nil && g.unstable(at):
 		return messages.ErrUnstableOffset
-	case was != p.Was:
-		return fmt.Errorf("%w: %d is committed here, not %d", messages.ErrSettingsChanged, was, p.Was)
+	case previous != p.Was:
+		return fmt.Errorf("%w: the committed offset is %d, expected %d", messages.ErrSettingsChanged, previous, p.Was)
 	}
 	return nil
 }
@@ -89,7 +90,7 @@ func (c *Core) mayFollow(g *group, at place, is *groups.Offset, p groups.FollowP
 // clamp lowers offsets above the end of a truncated partition. A transaction's pending
 // offset above the end is superseded by the committed one, because it may still abort.
 func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
-	at := place{r.Topic, r.Partition}
+	at := offsetKey{r.Topic, r.Partition}
 	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}
 	note := func(id string, o *groups.Offset, pending bool) {
 		if !pending {
@@ -109,10 +110,10 @@ func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
 			}
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(c.open)) { // writes in flight precede ours in the log
-		for _, rec := range c.open[id].records {
-			if rec.Kind == groups.KindOffset && at == (place{rec.Topic, rec.Partition}) {
-				note(rec.Group, rec.Offset, c.open[id].txn != nil)
+	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) { // Writes in flight precede this one in the log.
+		for _, rec := range c.inFlight[id].records {
+			if rec.Kind == groups.KindOffset && at == (offsetKey{rec.Topic, rec.Partition}) {
+				note(rec.Group, rec.Offset, c.inFlight[id].txn != nil)
 			}
 		}
 	}
@@ -127,7 +128,7 @@ func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
 			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: now, ExpireMillis: -1}
 		}
 		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Gone: o == nil})
-		w.groups = append(w.groups, c.get(id))
+		w.groups = append(w.groups, c.getOrCreate(id))
 	}
 	c.store(w)
 }

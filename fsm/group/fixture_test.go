@@ -9,18 +9,18 @@ import (
 	"kagami/messages/groups"
 )
 
-// world runs a core over a log in memory. Writes wait in out until store is called,
-// at once unless hold is set.
-type world struct {
-	t       *testing.T
-	core    *Core
-	now     int64
-	ticket  Ticket
-	answers map[Ticket]groups.Answer
-	log     []groups.Record
-	out     []Write
-	hold    bool
-	topics  *someTopics
+// fixture runs a Core on an in-memory log. Writes are stored immediately, unless deferWrites is
+// set and they wait for a call to store.
+type fixture struct {
+	t           *testing.T
+	core        *Core
+	now         int64
+	ticket      Ticket
+	responses   map[Ticket]groups.Answer
+	log         []groups.Record
+	out         []Write
+	deferWrites bool
+	topics      *fakeTopics
 }
 
 const (
@@ -39,23 +39,23 @@ func testConfig() Config {
 	}
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	return &world{t: t, core: New(testConfig()), now: 1_000_000, answers: map[Ticket]groups.Answer{}}
+	return &fixture{t: t, core: New(testConfig()), now: 1_000_000, responses: map[Ticket]groups.Answer{}}
 }
 
-func (w *world) perform(e Effects) {
+func (w *fixture) perform(e Effects) {
 	for _, r := range e.Replies {
-		require.NotContains(w.t, w.answers, r.Ticket, "one answer per request")
-		w.answers[r.Ticket] = r.Answer
+		require.NotContains(w.t, w.responses, r.Ticket, "a request must get only one response")
+		w.responses[r.Ticket] = r.Answer
 	}
 	w.out = append(w.out, e.Writes...)
-	if !w.hold {
+	if !w.deferWrites {
 		w.store()
 	}
 }
 
-func (w *world) store() {
+func (w *fixture) store() {
 	for len(w.out) > 0 {
 		next := w.out[0]
 		w.out = w.out[1:]
@@ -64,15 +64,15 @@ func (w *world) store() {
 	}
 }
 
-// ask sends a request; the answer is nil while it waits.
-func (w *world) ask(req groups.Request) Ticket {
+// send submits a request. Pass the returned ticket to responseTo.
+func (w *fixture) send(req groups.Request) Ticket {
 	w.ticket++
 	w.perform(w.core.Handle(w.now, w.ticket, fmt.Sprint("u", w.ticket), req))
 	return w.ticket
 }
 
-// pass lets time pass, with a tick at every deadline.
-func (w *world) pass(millis int64) {
+// advance moves the clock forward, calling Tick at every deadline.
+func (w *fixture) advance(millis int64) {
 	until := w.now + millis
 	for {
 		at, ok := w.core.Wake()
@@ -85,8 +85,8 @@ func (w *world) pass(millis int64) {
 	w.now = until
 }
 
-// replay is the core that another node would have.
-func (w *world) replay() {
+// replay replaces the Core with one rebuilt from the log.
+func (w *fixture) replay() {
 	w.core, w.out = New(testConfig()), nil
 	if w.topics != nil {
 		w.core.SetTopics(w.topics)
@@ -97,15 +97,15 @@ func (w *world) replay() {
 	w.core.Loaded(w.now)
 }
 
-func answerOf[A groups.Answer](w *world, t Ticket) A {
+func responseTo[A groups.Answer](w *fixture, t Ticket) A {
 	w.t.Helper()
-	require.Contains(w.t, w.answers, t, "no answer yet")
-	a, ok := w.answers[t].(A)
-	require.True(w.t, ok, "%T", w.answers[t])
+	require.Contains(w.t, w.responses, t, "no response yet")
+	a, ok := w.responses[t].(A)
+	require.True(w.t, ok, "%T", w.responses[t])
 	return a
 }
 
-// metadata is a consumer's subscription to topics.
+// metadata encodes a classic consumer's subscription.
 func metadata(topics ...string) []byte {
 	out := []byte{0, 0, 0, 0, 0, byte(len(topics))}
 	for _, t := range topics {
@@ -114,7 +114,7 @@ func metadata(topics ...string) []byte {
 	return append(out, 0xff, 0xff, 0xff, 0xff)
 }
 
-func joinOf(member, instance string, protocols ...string) groups.Join {
+func joinRequest(member, instance string, protocols ...string) groups.Join {
 	j := groups.Join{
 		Group: "g", Member: member, Instance: instance, SessionMillis: session, RebalanceMillis: rebalance, ProtocolType: "consumer",
 		ClientID: "c", ClientHost: "/h", MaySkip: true,
@@ -132,26 +132,24 @@ func who(j *groups.Joined) groups.Who {
 	return groups.Who{Group: "g", Generation: j.Generation, Member: j.Member}
 }
 
-// stable makes a group of n members in a settled generation; the first leads.
-func (w *world) stable(n int) []*groups.Joined {
+// stable creates a Stable group of n members. The first is the leader.
+func (w *fixture) stable(n int) []*groups.Joined {
 	w.t.Helper()
 	var tickets []Ticket
 	for range n {
-		tickets = append(tickets, w.ask(joinOf("", "")))
+		tickets = append(tickets, w.send(joinRequest("", "")))
 	}
-	w.pass(n64(n) * delay)
+	w.advance(int64(n) * delay)
 	return w.settle(tickets...)
 }
 
-func n64(n int) int64 { return int64(n) }
-
-// settle syncs the members whose joins were answered.
-func (w *world) settle(tickets ...Ticket) []*groups.Joined {
+// settle completes SyncGroup for the members with the given JoinGroup tickets.
+func (w *fixture) settle(tickets ...Ticket) []*groups.Joined {
 	w.t.Helper()
 	var joined []*groups.Joined
 	var syncs []Ticket
 	for _, t := range tickets {
-		j := answerOf[*groups.Joined](w, t)
+		j := responseTo[*groups.Joined](w, t)
 		require.NoError(w.t, j.Err)
 		joined = append(joined, j)
 		s := groups.Sync{Who: who(j)}
@@ -161,38 +159,38 @@ func (w *world) settle(tickets ...Ticket) []*groups.Joined {
 				s.Assignments[m.Member] = []byte("for " + m.Member)
 			}
 		}
-		syncs = append(syncs, w.ask(s))
+		syncs = append(syncs, w.send(s))
 	}
 	for i, t := range syncs {
-		s := answerOf[*groups.Synced](w, t)
+		s := responseTo[*groups.Synced](w, t)
 		require.NoError(w.t, s.Err)
 		require.Equal(w.t, "for "+joined[i].Member, string(s.Assignment))
 	}
 	return joined
 }
 
-func (w *world) beat(j *groups.Joined) error {
-	return answerOf[*groups.Done](w, w.ask(groups.Heartbeat{Who: who(j)})).Err
+func (w *fixture) heartbeat(j *groups.Joined) error {
+	return responseTo[*groups.Done](w, w.send(groups.Heartbeat{Who: who(j)})).Err
 }
 
-func (w *world) state() string {
-	return answerOf[*groups.Described](w, w.ask(groups.Describe{Group: "g"})).State
+func (w *fixture) state() string {
+	return responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).State
 }
 
-func commitOf(by groups.Who, topic string, offset int64) groups.Commit {
+func commitRequest(by groups.Who, topic string, offset int64) groups.Commit {
 	return groups.Commit{Who: by, RetentionMillis: -1, Positions: []groups.Position{{Topic: topic, Offset: offset, LeaderEpoch: -1}}}
 }
 
-func (w *world) commit(by groups.Who, topic string, offset int64) error {
-	a := answerOf[*groups.Committed](w, w.ask(commitOf(by, topic, offset)))
+func (w *fixture) commit(by groups.Who, topic string, offset int64) error {
+	a := responseTo[*groups.Committed](w, w.send(commitRequest(by, topic, offset)))
 	if a.Err != nil {
 		return a.Err
 	}
 	return a.Positions[0]
 }
 
-func (w *world) offset(topic string) int64 {
-	return answerOf[*groups.Fetched](w, w.ask(groups.Fetch{Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}}})).Positions[0].Offset
+func (w *fixture) offset(topic string) int64 {
+	return responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}}})).Positions[0].Offset
 }
 
-var outside = groups.Who{Group: "g", Generation: -1}
+var nonMember = groups.Who{Group: "g", Generation: -1}

@@ -10,56 +10,56 @@ import (
 	"kagami/messages/groups"
 )
 
-// beat is ConsumerGroupHeartbeat (KIP-848): it joins, leaves, subscribes, tells what
-// a member has, and is answered by what the member may have.
-func (c *Core) beat(now int64, t Ticket, fresh string, r groups.Beat) {
+// consumerHeartbeat handles ConsumerGroupHeartbeat (KIP-848). Members use it to join, leave,
+// change their subscription and receive their assignment.
+func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.Beat) {
 	if r.Member == "" && r.Epoch == groups.EpochJoins {
-		r.Member = fresh
+		r.Member = uniqueID
 	}
-	if err := c.checkBeat(r); err != nil {
-		c.refuseBeat(t, r, err)
+	if err := c.validateHeartbeat(r); err != nil {
+		c.rejectHeartbeat(t, r, err)
 		return
 	}
 	g := c.groups[r.Group]
-	if g != nil && g.settling > 0 {
-		g.settled = append(g.settled, func(now int64) { c.beat(now, t, fresh, r) })
+	if g != nil && g.classicWrites > 0 {
+		g.afterClassicWrites = append(g.afterClassicWrites, func(now int64) { c.consumerHeartbeat(now, t, uniqueID, r) })
 		return
 	}
 	if r.Epoch < 0 {
-		c.refuseBeat(t, r, c.leaveConsumer(now, t, g, r))
+		c.rejectHeartbeat(t, r, c.leaveConsumer(now, t, g, r))
 		return
 	}
 	if r.Epoch == groups.EpochJoins && (g == nil || g.consumer == nil) {
 		var err error
 		if g, err = c.makeConsumer(now, r); err != nil {
-			c.refuseBeat(t, r, err)
+			c.rejectHeartbeat(t, r, err)
 			return
 		}
 	}
 	if g == nil || g.consumer == nil {
-		c.refuseBeat(t, r, fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group))
+		c.rejectHeartbeat(t, r, fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group))
 		return
 	}
-	m, err := g.consumer.speaker(r)
+	m, err := g.consumer.heartbeatSender(r)
 	if err == nil && m == nil && len(g.consumer.members) >= c.config.ConsumerSizeMax {
 		err = fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, g.id, len(g.consumer.members))
 	}
 	if err != nil {
-		c.refuseBeat(t, r, err)
+		c.rejectHeartbeat(t, r, err)
 		c.flush(g)
 		return
 	}
-	c.beats(now, t, g, m, r)
+	c.applyHeartbeat(now, t, g, m, r)
 }
 
-// refuseBeat answers an error; nil isn't one.
-func (c *Core) refuseBeat(t Ticket, r groups.Beat, err error) {
+// rejectHeartbeat sends an error response. It does nothing if err is nil.
+func (c *Core) rejectHeartbeat(t Ticket, r groups.Beat, err error) {
 	if err != nil {
 		c.reply(t, &groups.Beaten{Err: err, Member: r.Member, Epoch: r.Epoch})
 	}
 }
 
-func (c *Core) checkBeat(r groups.Beat) error {
+func (c *Core) validateHeartbeat(r groups.Beat) error {
 	refuse := func(text string) error { return fmt.Errorf("%w: %s", messages.ErrInvalidRequest, text) }
 	switch {
 	case r.Group == "":
@@ -73,7 +73,7 @@ func (c *Core) checkBeat(r groups.Beat) error {
 	case r.Epoch < 0:
 		return nil
 	case r.Assignor != nil && *r.Assignor != "" && !slices.Contains(c.config.Assignors, *r.Assignor):
-		return fmt.Errorf("%w: ServerAssignor %s, supported are %s", messages.ErrUnsupportedAssignor, *r.Assignor, strings.Join(c.config.Assignors, ", "))
+		return fmt.Errorf("%w: ServerAssignor %s is not one of %s", messages.ErrUnsupportedAssignor, *r.Assignor, strings.Join(c.config.Assignors, ", "))
 	case r.Epoch == groups.EpochJoins && r.RebalanceMillis < 0:
 		return refuse("RebalanceTimeoutMs must be provided in first request")
 	case r.Epoch == groups.EpochJoins && (r.Owned == nil || len(r.Owned) > 0):
@@ -87,9 +87,9 @@ func (c *Core) checkBeat(r groups.Beat) error {
 	return nil
 }
 
-// speaker is the member that beats, nil for one that is new. A static member that
-// comes back under another id is returned as it was.
-func (con *consumer) speaker(r groups.Beat) (*consumerMember, error) {
+// heartbeatSender returns the member that sent a heartbeat, or nil for a new member. A static
+// member that rejoins with a new member ID is returned with its old ID.
+func (con *consumer) heartbeatSender(r groups.Beat) (*consumerMember, error) {
 	joins := r.Epoch == groups.EpochJoins
 	if r.Instance != "" {
 		m := con.members[con.statics[r.Instance]]
@@ -103,7 +103,7 @@ func (con *consumer) speaker(r groups.Beat) (*consumerMember, error) {
 		case joins:
 			return m, nil
 		case m.id != r.Member:
-			return nil, fmt.Errorf("%w: member %s has group.instance.id %q by now", messages.ErrFencedInstance, m.id, r.Instance)
+			return nil, fmt.Errorf("%w: member %s now owns group.instance.id %q", messages.ErrFencedInstance, m.id, r.Instance)
 		}
 		return m, m.checkEpoch(r)
 	}
@@ -117,43 +117,44 @@ func (con *consumer) speaker(r groups.Beat) (*consumerMember, error) {
 	return m, m.checkEpoch(r)
 }
 
-// checkEpoch: a member speaks with its epoch, or with the one before while it hasn't
-// heard of it and has nothing else than what it may have.
+// checkEpoch accepts the member's current epoch. Because a response can be lost, it also accepts
+// the previous epoch if the member owns only assigned partitions.
 func (m *consumerMember) checkEpoch(r groups.Beat) error {
 	switch {
 	case r.Epoch == m.epoch:
 		return nil
-	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil && heldOf(r.Owned, 0).subset(m.assigned):
+	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil && newPartitionEpochs(r.Owned, 0).subset(m.assigned):
 		return nil
 	default:
-		return fmt.Errorf("%w: %d, the member's is %d: it must give everything up and join again", messages.ErrFencedMemberEpoch, r.Epoch, m.epoch)
+		return fmt.Errorf("%w: got %d, expected %d; the member must revoke its partitions and rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.epoch)
 	}
 }
 
-// beats carries out what a member says.
-func (c *Core) beats(now int64, t Ticket, g *group, m *consumerMember, r groups.Beat) {
+// applyHeartbeat applies a validated heartbeat and responds. m is nil for a new member.
+func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, r groups.Beat) {
 	con := g.consumer
 	if m != nil && m.id != r.Member {
 		m = c.replaceMember(g, m, r.Member)
 	}
-	subscribed := c.describeMember(g, m, r.Member, merged(m, r), r.Visible, now)
+	subscribed := c.updateMember(g, m, r.Member, mergeMemberInfo(m, r), r.Visible, now)
 	if m == nil {
 		m = con.member(r.Member)
 	}
-	before := m.standing
-	c.advance(now, g, m, subscribed, heldOf(r.Owned, 0), r.Owned != nil)
+	before := m.assignmentState
+	c.advance(now, g, m, subscribed, newPartitionEpochs(r.Owned, 0), r.Owned != nil)
 	m.rejoinBy = 0
-	m.expires = c.by(now + c.config.consumerOf(g.id).Session)
-	answer := &groups.Beaten{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerOf(g.id).Interval)}
+	m.expires = c.wakeBy(now + c.config.consumerOf(g.id).Session)
+	response := &groups.Beaten{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerOf(g.id).Interval)}
 	full := r.Epoch == groups.EpochJoins || r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil)
 	if full || !before.assigned.sameKeys(m.assigned) {
-		answer.Assigned = topicPartitions(m.assigned.sorted())
+		response.Assigned = topicPartitions(m.assigned.sorted())
 	}
-	c.answer(g, t, answer)
+	c.replyWhenStored(g, t, response)
 }
 
-// merged is a member's metadata after a request, which leaves out what is as it was.
-func merged(m *consumerMember, r groups.Beat) groups.ConsumerMember {
+// mergeMemberInfo applies a heartbeat to a member's metadata. Heartbeats omit the fields that have
+// not changed.
+func mergeMemberInfo(m *consumerMember, r groups.Beat) groups.ConsumerMember {
 	info := groups.ConsumerMember{RebalanceMillis: -1}
 	if m != nil {
 		info = m.info
@@ -176,13 +177,13 @@ func merged(m *consumerMember, r groups.Beat) groups.ConsumerMember {
 	return info
 }
 
-// describeMember stores what a member says of itself, if that is new, and reports
-// whether the target assignment may depend on it.
-func (c *Core) describeMember(g *group, m *consumerMember, id string, info groups.ConsumerMember, visible func(string) bool, now int64) bool {
+// updateMember stores a member's metadata if it changed, and reports whether the change affects
+// the target assignment.
+func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.ConsumerMember, visible func(string) bool, now int64) bool {
 	con := g.consumer
-	if m != nil && sameInfo(m.info, info) { // of a member that only beats nothing depends on the others' number
-		if con.seen != c.topics.Version() {
-			c.match(now, g, visible)
+	if m != nil && sameInfo(m.info, info) { // Keep plain heartbeats cheap in large groups.
+		if con.topicsVersion != c.topics.Version() {
+			c.refreshRegexes(now, g, visible)
 		}
 		return false
 	}
@@ -191,7 +192,7 @@ func (c *Core) describeMember(g *group, m *consumerMember, id string, info group
 		subscribed = m.info.Regex != info.Regex || !slices.Equal(m.info.Topics, info.Topics)
 	}
 	c.propose(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info})
-	c.match(now, g, visible)
+	c.refreshRegexes(now, g, visible)
 	return subscribed || con.assignor(c.config.Assignors) != assignor
 }
 
@@ -207,37 +208,38 @@ func sameClassic(a, b *groups.ClassicMember) bool {
 	return a.SessionMillis == b.SessionMillis && sameProtocols(a.Protocols, b.Protocols)
 }
 
-// advance brings the group up to date and a member one step on.
-func (c *Core) advance(now int64, g *group, m *consumerMember, changed bool, owned held, known bool) {
+// advance updates the group epoch and target assignment if needed, and then moves the member one
+// step towards its target.
+func (c *Core) advance(now int64, g *group, m *consumerMember, changed bool, owned partitionEpochs, known bool) {
 	con := g.consumer
-	if changed || con.seen != c.topics.Version() {
-		hash := c.look(con)
-		con.seen = c.topics.Version()
+	if changed || con.topicsVersion != c.topics.Version() {
+		hash := c.topicsHash(con)
+		con.topicsVersion = c.topics.Version()
 		if changed || hash != con.hash {
 			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash}})
 		}
 	}
-	first := len(con.members) == 1 && m.epoch == groups.EpochJoins // into an empty group
+	first := len(con.members) == 1 && m.epoch == groups.EpochJoins // The first member skips the assignment interval.
 	if con.epoch > con.targetEpoch && (first || now >= con.targetAt+c.config.consumerOf(g.id).Assignment) {
-		c.retarget(now, g)
+		c.updateTarget(now, g)
 	}
-	next := m.towards(goal{epoch: con.targetEpoch, target: con.targets[m.id], free: func(p partition) bool { return con.free(p, m.id) }}, owned, known)
-	if !next.equal(m.standing) {
+	next := m.reconcile(goal{epoch: con.targetEpoch, target: con.targets[m.id], free: func(p partition) bool { return con.free(p, m.id) }}, owned, known)
+	if !next.equal(m.assignmentState) {
 		c.propose(g, next.record(g.id, m.id))
 	}
 	switch {
 	case m.stage != groups.StageUnrevoked:
 		m.revokeBy = 0
 	case m.revokeBy == 0:
-		m.revokeBy = c.by(now + int64(m.info.RebalanceMillis))
+		m.revokeBy = c.wakeBy(now + int64(m.info.RebalanceMillis))
 	}
 }
 
-// retarget computes and stores the target assignment.
-func (c *Core) retarget(now int64, g *group) {
+// updateTarget computes and stores a new target assignment.
+func (c *Core) updateTarget(now int64, g *group) {
 	con := g.consumer
 	members := con.sorted()
-	s := spec{topics: map[messages.TopicID]int32{}}
+	s := assignmentSpec{topics: map[messages.TopicID]int32{}}
 	for _, m := range members {
 		sm := specMember{id: m.id, instance: m.info.Instance, current: con.targets[m.id]}
 		for _, name := range con.subscription(m) {
@@ -251,16 +253,15 @@ func (c *Core) retarget(now int64, g *group) {
 	}
 	for i, target := range s.assign(con.assignor(c.config.Assignors)) {
 		id := members[i].id
-		if was, ok := con.targets[id]; !ok || !slices.Equal(was, target) {
+		if previous, ok := con.targets[id]; !ok || !slices.Equal(previous, target) {
 			c.propose(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}})
 		}
 	}
 	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 }
 
-// propose makes a record of a consumer group true, and has it stored with what else
-// the request changes. Nobody is told of it before it is stored (see answer); if it
-// never is, the core is dropped.
+// propose applies records immediately and queues them for the next flush. This is safe because
+// responses wait for the write, and a failed write discards the Core.
 func (c *Core) propose(g *group, records ...groups.Record) {
 	g.proposed = append(g.proposed, records...)
 	for _, r := range records {
@@ -268,21 +269,21 @@ func (c *Core) propose(g *group, records ...groups.Record) {
 	}
 }
 
-// answer replies when everything that is true of the group is stored.
-func (c *Core) answer(g *group, t Ticket, a groups.Answer) {
+// replyWhenStored responds once all of the group's proposed records are durable.
+func (c *Core) replyWhenStored(g *group, t Ticket, a groups.Answer) {
 	c.flush(g)
-	if w := c.open[g.tail]; w != nil {
+	if w := c.inFlight[g.lastFlush]; w != nil {
 		w.replies = append(w.replies, Reply{Ticket: t, Answer: a})
 		return
 	}
 	c.reply(t, a)
 }
 
-// flush stores what was proposed.
+// flush emits one write with the group's proposed records.
 func (c *Core) flush(g *group) {
 	if len(g.proposed) == 0 {
 		return
 	}
 	c.store(write{records: g.proposed, groups: []*group{g}, applied: true})
-	g.proposed, g.tail = nil, c.writes
+	g.proposed, g.lastFlush = nil, c.lastWriteID
 }

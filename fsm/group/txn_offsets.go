@@ -9,24 +9,24 @@ import (
 	"kagami/messages/txns"
 )
 
-// Offsets that a transaction commits are stored at once and pending until its marker
-// comes: group.txns has them by producer. A position that is committed meanwhile
-// without it wins, as in Kafka: it stands later in the log.
+// Transactional offsets are written immediately but stay pending in group.txns until the
+// transaction's marker arrives. As in Kafka, a non-transactional commit made in the meantime wins,
+// because it is later in the log.
 
-// ApplyTxn makes true what a stored record of a producer's transaction says.
+// ApplyTxn applies a stored record that belongs to a producer's open transaction.
 func (c *Core) ApplyTxn(producer int64, r groups.Record) {
 	if r.Kind != groups.KindOffset || r.Gone {
 		c.Apply(r)
 		return
 	}
-	g := c.get(r.Group)
+	g := c.getOrCreate(r.Group)
 	if g.txns == nil {
-		g.txns = map[int64]map[place]groups.Offset{}
+		g.txns = map[int64]map[offsetKey]groups.Offset{}
 	}
 	if g.txns[producer] == nil {
-		g.txns[producer] = map[place]groups.Offset{}
+		g.txns[producer] = map[offsetKey]groups.Offset{}
 	}
-	g.txns[producer][place{r.Topic, r.Partition}] = *r.Offset
+	g.txns[producer][offsetKey{r.Topic, r.Partition}] = *r.Offset
 	if c.txns == nil {
 		c.txns = map[int64]map[string]struct{}{}
 	}
@@ -36,7 +36,7 @@ func (c *Core) ApplyTxn(producer int64, r groups.Record) {
 	c.txns[producer][r.Group] = struct{}{}
 }
 
-// ApplyMarker ends a producer's transaction: its offsets count, or are forgotten.
+// ApplyMarker commits or discards a producer's pending offsets.
 func (c *Core) ApplyMarker(producer int64, commit bool) {
 	for _, id := range sortedKeys(c.txns[producer]) {
 		g := c.groups[id]
@@ -47,14 +47,13 @@ func (c *Core) ApplyMarker(producer int64, commit bool) {
 			maps.Copy(g.offsets, g.txns[producer])
 		}
 		delete(g.txns, producer)
-		c.tidy(g)
+		c.removeIfUnused(g)
 	}
 	delete(c.txns, producer)
 }
 
-// supersede forgets what transactions wanted to commit in a place, because a later
-// record speaks of it.
-func (g *group) supersede(p place) {
+// supersede discards the pending offsets for a partition that has a newer record.
+func (g *group) supersede(p offsetKey) {
 	for producer, offsets := range g.txns {
 		if delete(offsets, p); len(offsets) == 0 {
 			delete(g.txns, producer)
@@ -62,9 +61,9 @@ func (g *group) supersede(p place) {
 	}
 }
 
-// pendingPlaces is where the group has offsets, or a transaction wants to commit some.
-func (g *group) pendingPlaces() []place {
-	out := g.places()
+// allOffsetKeys returns the partitions that have a committed or pending offset.
+func (g *group) allOffsetKeys() []offsetKey {
+	out := g.offsetKeys()
 	for _, offsets := range g.txns {
 		for p := range offsets {
 			if _, ok := g.offsets[p]; !ok {
@@ -75,7 +74,7 @@ func (g *group) pendingPlaces() []place {
 	return out
 }
 
-// endTxn stores a marker of a coordinator.
+// endTxn writes a marker on behalf of the transaction coordinator.
 func (c *Core) endTxn(t Ticket, r groups.EndTxn) {
 	producer := r.Marker.Producer
 	if c.ending[producer.ID] > 0 {
@@ -93,8 +92,8 @@ func (c *Core) endTxn(t Ticket, r groups.EndTxn) {
 	}})
 }
 
-// mayCommitTxn: what is being ended takes no more offsets.
-func (c *Core) mayCommitTxn(p *txns.Producer) error {
+// validateTxnCommit rejects offsets while the producer's marker is being written.
+func (c *Core) validateTxnCommit(p *txns.Producer) error {
 	if p != nil && c.ending[p.ID] > 0 {
 		return fmt.Errorf("%w: the transaction of producer %d is being ended", messages.ErrCoordinatorLoading, p.ID)
 	}

@@ -8,36 +8,36 @@ import (
 	"kagami/messages"
 )
 
-// The server side assignors.
+// The names of the server-side assignors (KIP-848).
 const (
 	AssignorUniform = "uniform"
 	AssignorRange   = "range"
 )
 
-// spec is what an assignor is given.
-type spec struct {
-	members []specMember // by id
+// assignmentSpec is the input of an assignor.
+type assignmentSpec struct {
+	members []specMember // Sorted by member ID.
 	topics  map[messages.TopicID]int32
 }
 
 type specMember struct {
 	id, instance string
-	topics       []messages.TopicID // subscribed to, sorted, all in spec.topics
-	current      []partition        // target so far, sorted
+	topics       []messages.TopicID // The subscribed topics that exist, sorted.
+	current      []partition        // The previous target assignment, sorted.
 }
 
-// assign is the target of each member, sorted, in the members' order.
-func (s spec) assign(assignor string) [][]partition {
+// assign returns each member's sorted target assignment, in the order of s.members.
+func (s assignmentSpec) assign(assignor string) [][]partition {
 	var out [][]partition
 	switch {
 	case len(s.members) == 0:
 		return nil
 	case assignor == AssignorRange:
 		out = s.byRange()
-	case s.alike():
-		out = s.even()
+	case s.homogeneous():
+		out = s.uniformHomogeneous()
 	default:
-		out = s.fair()
+		out = s.uniformHeterogeneous()
 	}
 	for _, ps := range out {
 		slices.SortFunc(ps, comparePartitions)
@@ -45,8 +45,8 @@ func (s spec) assign(assignor string) [][]partition {
 	return out
 }
 
-// alike reports whether all members read the same topics.
-func (s spec) alike() bool {
+// homogeneous reports whether all members subscribe to the same topics.
+func (s assignmentSpec) homogeneous() bool {
 	for _, m := range s.members[1:] {
 		if !slices.Equal(m.topics, s.members[0].topics) {
 			return false
@@ -55,8 +55,8 @@ func (s spec) alike() bool {
 	return true
 }
 
-// subscribers is the members of each topic by place in s.members.
-func (s spec) subscribers() map[messages.TopicID][]int {
+// subscribers maps each topic to the indexes of its subscribers in s.members.
+func (s assignmentSpec) subscribers() map[messages.TopicID][]int {
 	out := map[messages.TopicID][]int{}
 	for i, m := range s.members {
 		for _, t := range m.topics {
@@ -66,7 +66,7 @@ func (s spec) subscribers() map[messages.TopicID][]int {
 	return out
 }
 
-func (s spec) sortedTopics() []messages.TopicID {
+func (s assignmentSpec) sortedTopics() []messages.TopicID {
 	out := make([]messages.TopicID, 0, len(s.topics))
 	for id := range s.topics {
 		out = append(out, id)
@@ -75,10 +75,10 @@ func (s spec) sortedTopics() []messages.TopicID {
 	return out
 }
 
-// byRange gives each subscriber of a topic a row of its partitions. The members are
-// in one order for all topics, static ones first and by their instance, so that
-// topics with the same subscribers are split alike.
-func (s spec) byRange() [][]partition {
+// byRange gives each subscriber a contiguous range of a topic's partitions. It orders the members
+// the same way for every topic, static members first, so topics with the same subscribers are
+// co-partitioned.
+func (s assignmentSpec) byRange() [][]partition {
 	out := make([][]partition, len(s.members))
 	subscribers := s.subscribers()
 	for _, topic := range s.sortedTopics() {
@@ -86,7 +86,7 @@ func (s spec) byRange() [][]partition {
 		slices.SortFunc(members, func(a, b int) int {
 			x, y := s.members[a], s.members[b]
 			if (x.instance == "") != (y.instance == "") {
-				return cmp.Compare(y.instance, x.instance) // one of them is ""
+				return cmp.Compare(y.instance, x.instance) // The empty instance ID sorts last.
 			}
 			return cmp.Or(cmp.Compare(x.instance, y.instance), cmp.Compare(x.id, y.id))
 		})
@@ -106,10 +106,10 @@ func (s spec) byRange() [][]partition {
 	return out
 }
 
-// even is the uniform assignor where all members read the same topics: shares that
-// differ by one at most, and as few moves as that takes.
-func (s spec) even() [][]partition {
-	out, free := s.kept(s.subscribers())
+// uniformHomogeneous balances the partitions to within one per member, moving as few as possible.
+// All members must have the same subscription.
+func (s assignmentSpec) uniformHomogeneous() [][]partition {
+	out, free := s.retained(s.subscribers())
 	total := len(free)
 	for _, ps := range out {
 		total += len(ps)
@@ -138,8 +138,9 @@ func (s spec) even() [][]partition {
 	return out
 }
 
-// kept is what members keep if they may, and what nobody has.
-func (s spec) kept(subscribers map[messages.TopicID][]int) (out [][]partition, free []partition) {
+// retained returns the still valid part of each member's previous target, and the partitions that
+// are unassigned.
+func (s assignmentSpec) retained(subscribers map[messages.TopicID][]int) (out [][]partition, free []partition) {
 	out = make([][]partition, len(s.members))
 	taken := map[partition]struct{}{}
 	for i, m := range s.members {
@@ -165,13 +166,12 @@ func (s spec) kept(subscribers map[messages.TopicID][]int) (out [][]partition, f
 	return out, free
 }
 
-// fair is the uniform assignor where members read different topics: what nobody has
-// goes to the subscriber with least, topics with few subscribers first; then
-// partitions move from the member with most to the one with least of a topic, as
-// long as that makes them more alike.
-func (s spec) fair() [][]partition {
+// uniformHeterogeneous handles members with different subscriptions. It gives each unassigned
+// partition to the least loaded subscriber, starting with the topics that have the fewest
+// subscribers. It then moves partitions while that improves the balance.
+func (s assignmentSpec) uniformHeterogeneous() [][]partition {
 	subscribers := s.subscribers()
-	out, free := s.kept(subscribers)
+	out, free := s.retained(subscribers)
 	slices.SortStableFunc(free, func(a, b partition) int {
 		return cmp.Or(cmp.Compare(len(subscribers[a.topic]), len(subscribers[b.topic])), comparePartitions(a, b))
 	})
@@ -184,7 +184,7 @@ func (s spec) fair() [][]partition {
 		}
 		out[to] = append(out[to], p)
 	}
-	for moved := true; moved; { // each move makes the sum of squares smaller
+	for moved := true; moved; { // This ends because each move lowers the sum of squared loads.
 		moved = false
 		for _, topic := range s.sortedTopics() {
 			for s.move(out, topic, subscribers[topic]) {
@@ -195,8 +195,9 @@ func (s spec) fair() [][]partition {
 	return out
 }
 
-// move takes a partition of a topic from who has most to who has least.
-func (s spec) move(out [][]partition, topic messages.TopicID, members []int) bool {
+// move transfers one partition of a topic from its most loaded owner to its least loaded
+// subscriber. It returns false if that would not improve the balance.
+func (s assignmentSpec) move(out [][]partition, topic messages.TopicID, members []int) bool {
 	from, to, at := -1, -1, -1
 	for _, m := range members {
 		if to < 0 || len(out[m]) < len(out[to]) {

@@ -7,26 +7,24 @@ import (
 	"kagami/messages/groups"
 )
 
-// alive begins a member's session anew.
-func (c *Core) alive(now int64, m *member) {
-	m.since = now
-	wait := m.session
-	if m.fresh && m.join != 0 {
+func (c *Core) renewSession(now int64, m *member) {
+	wait := m.sessionTimeout
+	if m.isNew && m.join != 0 {
 		wait = newMemberTimeout
 	}
-	m.expires = c.by(now + wait)
+	m.expires = c.wakeBy(now + wait)
 }
 
-// leaves is LeaveGroup in both kinds of groups.
-func (c *Core) leaves(now int64, t Ticket, r groups.Leave) {
+// leave handles LeaveGroup for both group protocols.
+func (c *Core) leave(now int64, t Ticket, r groups.Leave) {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
-		c.leaveClassic(now, t, g, r)
+		c.leaveConsumerGroup(now, t, g, r)
 		return
 	}
-	c.reply(t, c.leave(now, r))
+	c.reply(t, c.leaveClassicGroup(now, r))
 }
 
-// member finds the member that speaks and checks its generation.
+// member returns the sender of a request, after checking its generation.
 func (c *Core) member(w groups.Who) (*group, *member, error) {
 	if w.Group == "" {
 		return nil, nil, messages.ErrInvalidGroupID
@@ -37,12 +35,12 @@ func (c *Core) member(w groups.Who) (*group, *member, error) {
 	}
 	m, err := g.find(w.Member, w.Instance)
 	if err == nil && w.Generation != g.generation {
-		err = fmt.Errorf("%w: %d, the group's is %d", messages.ErrIllegalGeneration, w.Generation, g.generation)
+		err = fmt.Errorf("%w: got %d, expected %d", messages.ErrIllegalGeneration, w.Generation, g.generation)
 	}
 	return g, m, err
 }
 
-// sync is SyncGroup: the leader's makes the generation settle when it is stored.
+// sync handles SyncGroup. The group becomes Stable once the leader's assignment is stored.
 func (c *Core) sync(now int64, t Ticket, r groups.Sync) {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
 		c.syncConsumer(now, t, g, r)
@@ -52,18 +50,18 @@ func (c *Core) sync(now int64, t Ticket, r groups.Sync) {
 	switch {
 	case err != nil:
 	case r.ProtocolType != nil && *r.ProtocolType != g.protocolType, r.Protocol != nil && *r.Protocol != g.protocol:
-		err = fmt.Errorf("%w: the group's is %s of type %s", messages.ErrInconsistentProtocol, g.protocol, g.protocolType)
+		err = fmt.Errorf("%w: expected protocol %s of type %s", messages.ErrInconsistentProtocol, g.protocol, g.protocolType)
 	case g.state == PreparingRebalance:
 		err = messages.ErrRebalanceInProgress
 	case g.state == Stable:
 		m.synced = true
-		c.alive(now, m)
-		c.reply(t, g.syncedAnswer(m))
+		c.renewSession(now, m)
+		c.reply(t, g.syncResponse(m))
 		return
 	case g.state == CompletingRebalance:
-		c.answerSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress}) // the client has asked again
+		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress}) // Fail the request that this one replaces.
 		m.sync, m.synced = t, true
-		c.alive(now, m)
+		c.renewSession(now, m)
 		if m.id == g.leader && !g.assigning {
 			c.assign(g, r.Assignments)
 		}
@@ -74,11 +72,11 @@ func (c *Core) sync(now int64, t Ticket, r groups.Sync) {
 	c.reply(t, &groups.Synced{Err: err})
 }
 
-func (g *group) syncedAnswer(m *member) *groups.Synced {
+func (g *group) syncResponse(m *member) *groups.Synced {
 	return &groups.Synced{ProtocolType: g.protocolType, Protocol: g.protocol, Assignment: m.assignment}
 }
 
-// assign stores the leader's assignment; the members learn it after that.
+// assign stores the leader's assignment and then sends the SyncGroup responses.
 func (c *Core) assign(g *group, assignments map[string][]byte) {
 	given := map[string][]byte{}
 	for id := range g.members {
@@ -88,24 +86,23 @@ func (c *Core) assign(g *group, assignments map[string][]byte) {
 	generation, since := g.generation, g.since
 	c.store(write{records: []groups.Record{g.record(given)}, groups: []*group{g}, then: func(now int64) {
 		if g.state != CompletingRebalance || g.generation != generation || g.since != since || !g.assigning {
-			return // the next generation is being prepared already
+			return // Another rebalance began during the write.
 		}
 		g.assigning = false
-		g.become(Stable, now)
+		g.setState(Stable, now)
 		for _, m := range g.sorted() {
 			m.assignment = given[m.id]
 			if m.sync != 0 {
-				c.answerSync(m, g.syncedAnswer(m))
-				c.alive(now, m)
+				c.replyToSync(m, g.syncResponse(m))
+				c.renewSession(now, m)
 			}
 		}
 	}})
 }
 
-// heartbeat is Heartbeat.
 func (c *Core) heartbeat(now int64, r groups.Heartbeat) error {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
-		return c.heartbeatConsumer(now, g, r)
+		return c.heartbeatClassicMember(now, g, r)
 	}
 	g, m, err := c.member(r.Who)
 	if err != nil {
@@ -113,18 +110,17 @@ func (c *Core) heartbeat(now int64, r groups.Heartbeat) error {
 	}
 	switch g.state {
 	case PreparingRebalance:
-		c.alive(now, m)
+		c.renewSession(now, m)
 		return messages.ErrRebalanceInProgress
 	case CompletingRebalance, Stable:
-		c.alive(now, m)
+		c.renewSession(now, m)
 		return nil
 	case Empty, Dead:
 	}
 	return messages.ErrUnknownMember
 }
 
-// leave is LeaveGroup.
-func (c *Core) leave(now int64, r groups.Leave) *groups.Left {
+func (c *Core) leaveClassicGroup(now int64, r groups.Leave) *groups.Left {
 	if r.Group == "" {
 		return &groups.Left{Err: messages.ErrInvalidGroupID}
 	}
@@ -159,10 +155,10 @@ func (c *Core) leave(now int64, r groups.Leave) *groups.Left {
 	return out
 }
 
-// remove takes a member out; what waits of it is refused.
+// remove deletes a member and fails its pending requests.
 func (c *Core) remove(g *group, m *member) {
-	c.answerJoin(m, &groups.Joined{Err: messages.ErrUnknownMember, Generation: -1, Member: m.id})
-	c.answerSync(m, &groups.Synced{Err: messages.ErrUnknownMember})
+	c.replyToJoin(m, &groups.Joined{Err: messages.ErrUnknownMember, Generation: -1, Member: m.id})
+	c.replyToSync(m, &groups.Synced{Err: messages.ErrUnknownMember})
 	delete(g.members, m.id)
 	if m.instance != "" && g.statics[m.instance] == m.id {
 		delete(g.statics, m.instance)
@@ -176,14 +172,14 @@ func (c *Core) remove(g *group, m *member) {
 	m.expires = noWake
 }
 
-// afterLeave begins what the loss of members asks for.
+// afterLeave starts or completes a rebalance after members were removed.
 func (c *Core) afterLeave(now int64, g *group) {
 	switch g.state {
 	case Stable, CompletingRebalance:
 		c.rebalance(now, g)
 	case PreparingRebalance:
-		c.complete(now, g)
+		c.maybeCompleteJoin(now, g)
 	case Empty, Dead:
-		c.tidy(g)
+		c.removeIfUnused(g)
 	}
 }

@@ -7,7 +7,8 @@ import (
 	"kagami/messages/groups"
 )
 
-// leaveConsumer is a heartbeat that says goodbye. An error isn't answered yet.
+// leaveConsumer handles a heartbeat with a leave epoch. If it returns an error, the caller must
+// send the response.
 func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.Beat) error {
 	if g == nil || g.consumer == nil {
 		return fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group)
@@ -21,20 +22,21 @@ func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.Beat) error
 	case m == nil:
 		return fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
 	case m.id != r.Member:
-		return fmt.Errorf("%w: member %s has group.instance.id %q by now", messages.ErrFencedInstance, m.id, r.Instance)
+		return fmt.Errorf("%w: member %s now owns group.instance.id %q", messages.ErrFencedInstance, m.id, r.Instance)
 	case r.Epoch == groups.EpochAway:
-		s := standing{epoch: groups.EpochAway, previous: m.epoch, stage: groups.StageStable, assigned: m.assigned}
+		s := assignmentState{epoch: groups.EpochAway, previous: m.epoch, stage: groups.StageStable, assigned: m.assigned}
 		m.revokeBy = 0
 		c.propose(g, s.record(g.id, m.id))
 	default:
-		c.takeOut(now, g, m)
+		c.removeMembers(now, g, m)
 	}
-	c.answer(g, t, &groups.Beaten{Member: r.Member, Epoch: r.Epoch})
+	c.replyWhenStored(g, t, &groups.Beaten{Member: r.Member, Epoch: r.Epoch})
 	return nil
 }
 
-// takeOut removes members. The others get what they had when they beat next.
-func (c *Core) takeOut(now int64, g *group, gone ...*consumerMember) {
+// removeMembers removes members and bumps the group epoch. Their partitions are reassigned on
+// later heartbeats.
+func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 	con := g.consumer
 	for _, m := range gone {
 		c.propose(g, memberTombstones(g.id, m.id)...)
@@ -43,8 +45,8 @@ func (c *Core) takeOut(now int64, g *group, gone ...*consumerMember) {
 		return
 	}
 	c.dropRegexes(g)
-	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.look(con)}})
-	if len(con.members) == 0 { // nobody will ask for a target
+	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
+	if len(con.members) == 0 { // No heartbeat will update the target, so do it now.
 		c.propose(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 	}
 }
@@ -57,7 +59,7 @@ func memberTombstones(group, member string) []groups.Record {
 	}
 }
 
-// tombstones is everything of a consumer group but its offsets.
+// tombstones returns the records that delete a consumer group but keep its offsets.
 func (con *consumer) tombstones(group string) []groups.Record {
 	var out []groups.Record
 	for _, m := range con.sorted() {
@@ -71,13 +73,13 @@ func (con *consumer) tombstones(group string) []groups.Record {
 		groups.Record{Group: group, Kind: groups.KindConsumer, Gone: true})
 }
 
-// replaceMember is a static member that is back under another id: it has what it
-// had, and the group stays as it is (KIP-848, "Static membership").
-func (c *Core) replaceMember(g *group, was *consumerMember, id string) *consumerMember {
+// replaceMember transfers a static member's assignment to its new member ID without a rebalance
+// (KIP-848, "Static membership").
+func (c *Core) replaceMember(g *group, previous *consumerMember, id string) *consumerMember {
 	con := g.consumer
-	info, target := was.info, con.targets[was.id]
-	s := standing{stage: groups.StageStable, assigned: was.assigned}
-	c.propose(g, memberTombstones(g.id, was.id)...)
+	info, target := previous.info, con.targets[previous.id]
+	s := assignmentState{stage: groups.StageStable, assigned: previous.assigned}
+	c.propose(g, memberTombstones(g.id, previous.id)...)
 	c.propose(g,
 		groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
 		groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}},
@@ -85,7 +87,7 @@ func (c *Core) replaceMember(g *group, was *consumerMember, id string) *consumer
 	return con.members[id]
 }
 
-// tickConsumer takes out members whose time is over.
+// tickConsumer removes the members whose session or rebalance timeout has expired.
 func (c *Core) tickConsumer(now int64, g *group) {
 	var gone []*consumerMember
 	for _, m := range g.consumer.sorted() {
@@ -94,25 +96,24 @@ func (c *Core) tickConsumer(now int64, g *group) {
 		}
 	}
 	if len(gone) > 0 {
-		c.takeOut(now, g, gone...)
+		c.removeMembers(now, g, gone...)
 		c.flush(g)
 	}
 }
 
-// againConsumer finds the next deadline.
-func (c *Core) againConsumer(con *consumer) {
+func (c *Core) scheduleConsumerDeadlines(con *consumer) {
 	for _, m := range con.members {
-		c.by(m.expires)
+		c.wakeBy(m.expires)
 		if m.revokeBy != 0 {
-			c.by(m.revokeBy)
+			c.wakeBy(m.revokeBy)
 		}
 		if m.rejoinBy != 0 {
-			c.by(m.rejoinBy)
+			c.wakeBy(m.rejoinBy)
 		}
 	}
 }
 
-// session is how long a member may be silent, ms.
+// sessionOf returns a member's session timeout in milliseconds.
 func (c *Core) sessionOf(g *group, m *consumerMember) int64 {
 	if m.classic() {
 		return int64(m.info.Classic.SessionMillis)
@@ -120,17 +121,17 @@ func (c *Core) sessionOf(g *group, m *consumerMember) int64 {
 	return c.config.consumerOf(g.id).Session
 }
 
-// loadedConsumer begins the sessions of members that were found.
+// loadedConsumer starts the timeouts of the members restored from the log.
 func (c *Core) loadedConsumer(now int64, g *group) {
 	for _, m := range g.consumer.members {
-		m.expires = c.by(now + c.sessionOf(g, m))
+		m.expires = c.wakeBy(now + c.sessionOf(g, m))
 		if m.stage == groups.StageUnrevoked {
-			m.revokeBy = c.by(now + int64(m.info.RebalanceMillis))
+			m.revokeBy = c.wakeBy(now + int64(m.info.RebalanceMillis))
 		}
 	}
 }
 
-// describeConsumer is ConsumerGroupDescribe.
+// describeConsumer handles ConsumerGroupDescribe.
 func (c *Core) describeConsumer(t Ticket, r groups.DescribeConsumer) {
 	g := c.groups[r.Group]
 	if g == nil || g.consumer == nil {
@@ -149,12 +150,12 @@ func (c *Core) describeConsumer(t Ticket, r groups.DescribeConsumer) {
 			Assigned: topicPartitions(m.owned().sorted()), Target: topicPartitions(con.targets[m.id]),
 		})
 	}
-	c.answer(g, t, out)
+	c.replyWhenStored(g, t, out)
 }
 
-// commitsConsumer reports whether a member may commit: with its epoch, or with an
-// older one that is at least as new as the assignment of each partition (KIP-1251).
-func (c *Core) commitsConsumer(con *consumer, r groups.Commit) error {
+// validateConsumerCommit checks that a member may commit offsets. An older member epoch is
+// accepted if the member has owned every committed partition since that epoch (KIP-1251).
+func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
 	w := r.Who
 	if w.Generation < 0 && w.Member == "" && len(con.members) == 0 {
 		return nil
@@ -162,17 +163,17 @@ func (c *Core) commitsConsumer(con *consumer, r groups.Commit) error {
 	m := con.members[w.Member]
 	switch {
 	case m == nil:
-		return fmt.Errorf("%w: group %q has no member %q that could commit this", messages.ErrUnknownMember, w.Group, w.Member)
+		return fmt.Errorf("%w: group %q has no member %q", messages.ErrUnknownMember, w.Group, w.Member)
 	case w.Instance != "" && m.info.Instance != "" && con.statics[w.Instance] != m.id:
-		return fmt.Errorf("%w: another member has group.instance.id %q by now", messages.ErrFencedInstance, w.Instance)
+		return fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, w.Instance)
 	case r.Old && !m.classic():
-		return fmt.Errorf("%w: members of the consumer protocol commit with version 9 or newer", messages.ErrUnsupportedVersion)
+		return fmt.Errorf("%w: the consumer protocol requires OffsetCommit version 9 or later", messages.ErrUnsupportedVersion)
 	case w.Generation == m.epoch:
 		return nil
 	case m.classic():
-		return fmt.Errorf("%w: %d, the member's is %d", messages.ErrIllegalGeneration, w.Generation, m.epoch)
+		return fmt.Errorf("%w: got %d, expected %d", messages.ErrIllegalGeneration, w.Generation, m.epoch)
 	case w.Generation > m.epoch:
-		return fmt.Errorf("%w: %d, the member's is %d", messages.ErrStaleMemberEpoch, w.Generation, m.epoch)
+		return fmt.Errorf("%w: got %d, expected %d", messages.ErrStaleMemberEpoch, w.Generation, m.epoch)
 	}
 	for _, p := range r.Positions {
 		id, _, _ := c.topics.Topic(p.Topic)
@@ -182,14 +183,14 @@ func (c *Core) commitsConsumer(con *consumer, r groups.Commit) error {
 			since, has = m.revoking[at]
 		}
 		if !has || w.Generation < since {
-			return fmt.Errorf("%w: %d, the member's is %d, and it was given %s-%d later or not at all", messages.ErrStaleMemberEpoch, w.Generation, m.epoch, p.Topic, p.Partition)
+			return fmt.Errorf("%w: got %d, expected %d, and the member has not owned %s-%d since that epoch", messages.ErrStaleMemberEpoch, w.Generation, m.epoch, p.Topic, p.Partition)
 		}
 	}
 	return nil
 }
 
-// fetchesConsumer reports whether a member may ask for offsets.
-func (con *consumer) fetches(r groups.Fetch) error {
+// validateFetch checks the member ID and epoch of an OffsetFetch, if it has them.
+func (con *consumer) validateFetch(r groups.Fetch) error {
 	if r.Member == "" && r.Epoch < 0 {
 		return nil
 	}
@@ -198,7 +199,7 @@ func (con *consumer) fetches(r groups.Fetch) error {
 	case m == nil:
 		return fmt.Errorf("%w: %q", messages.ErrUnknownMember, r.Member)
 	case m.epoch != r.Epoch:
-		return fmt.Errorf("%w: %d, the member's is %d", messages.ErrStaleMemberEpoch, r.Epoch, m.epoch)
+		return fmt.Errorf("%w: got %d, expected %d", messages.ErrStaleMemberEpoch, r.Epoch, m.epoch)
 	}
 	return nil
 }

@@ -1,6 +1,6 @@
 package group
 
-// Tick ends what has lasted too long. It is called at [Core.Wake], or later.
+// Tick handles expired session and rebalance timeouts. Call it at or after [Core.Wake].
 func (c *Core) Tick(now int64) Effects {
 	c.wake = noWake
 	for _, id := range sortedKeys(c.groups) {
@@ -11,10 +11,10 @@ func (c *Core) Tick(now int64) Effects {
 		if g.consumer == nil {
 			c.tick(now, g)
 		}
-		c.again(g)
-		c.tidy(g)
+		c.scheduleDeadlines(g)
+		c.removeIfUnused(g)
 	}
-	return c.take()
+	return c.takeEffects()
 }
 
 func (c *Core) tick(now int64, g *group) {
@@ -27,8 +27,8 @@ func (c *Core) tick(now int64, g *group) {
 	for _, m := range g.sorted() {
 		switch {
 		case m.expires > now:
-		case m.join != 0 && !m.fresh, m.sync != 0:
-			c.alive(now, m) // who waits for us is there
+		case m.join != 0 && !m.isNew, m.sync != 0:
+			c.renewSession(now, m) // A member cannot heartbeat while its request is pending.
 		default:
 			c.remove(g, m)
 			lost = true
@@ -37,7 +37,7 @@ func (c *Core) tick(now int64, g *group) {
 	if lost {
 		c.afterLeave(now, g)
 	}
-	c.complete(now, g) // an id that was given out may have been waited for
+	c.maybeCompleteJoin(now, g) // The rebalance may have been waiting for an expired member ID.
 	if g.state == PreparingRebalance && g.joinBy <= now {
 		c.joinTimeout(now, g)
 	}
@@ -46,8 +46,7 @@ func (c *Core) tick(now int64, g *group) {
 	}
 }
 
-// syncTimeout takes out the members that joined the generation and never asked for
-// their assignment.
+// syncTimeout removes the members that joined but never sent SyncGroup.
 func (c *Core) syncTimeout(now int64, g *group) {
 	g.syncBy = 0
 	lost := false
@@ -62,22 +61,22 @@ func (c *Core) syncTimeout(now int64, g *group) {
 	}
 }
 
-// again finds the next deadline of a group.
-func (c *Core) again(g *group) {
+// scheduleDeadlines schedules a Tick for the group's earliest deadline.
+func (c *Core) scheduleDeadlines(g *group) {
 	if g.consumer != nil {
-		c.againConsumer(g.consumer)
+		c.scheduleConsumerDeadlines(g.consumer)
 		return
 	}
 	for _, until := range g.pending {
-		c.by(until)
+		c.wakeBy(until)
 	}
 	for _, m := range g.members {
-		c.by(m.expires)
+		c.wakeBy(m.expires)
 	}
 	if g.state == PreparingRebalance {
-		c.by(g.joinBy)
+		c.wakeBy(g.joinBy)
 	}
 	if g.syncBy != 0 {
-		c.by(g.syncBy)
+		c.wakeBy(g.syncBy)
 	}
 }

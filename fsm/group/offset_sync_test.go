@@ -1,0 +1,219 @@
+package group
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/messages/groups"
+)
+
+func always(string) bool { return true }
+
+func offsetSyncRequest(topic string, previous, offset int64) groups.Follow {
+	return groups.Follow{Group: "g", Follows: always, Positions: []groups.FollowPosition{{
+		Position: groups.Position{Topic: topic, Offset: offset, LeaderEpoch: 3, Metadata: "m"}, Was: previous,
+	}}}
+}
+
+func (w *fixture) syncOffsets(r groups.Follow) error {
+	w.t.Helper()
+	a := responseTo[*groups.Committed](w, w.send(r))
+	if a.Err != nil {
+		return a.Err
+	}
+	return a.Positions[0]
+}
+
+func TestOffsetSyncComparesAndSets(t *testing.T) {
+	w := newFixture(t)
+	require.Equal(t, &groups.Looked{}, responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g", Topics: map[string]struct{}{"t": {}}})))
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 0)), "offset 0 is a valid offset")
+	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 5)), messages.ErrSettingsChanged)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 0, 50)))
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), "the offset may move backwards with the source")
+	looked := responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g", Topics: map[string]struct{}{"t": {}}}))
+	require.Equal(t, "Empty", looked.State)
+	require.Equal(t, []groups.Position{{Topic: "t", Offset: 40, LeaderEpoch: 3, Metadata: "m"}}, looked.Positions)
+	require.Empty(t, responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
+
+	r := offsetSyncRequest("t", 40, 60)
+	r.Follows = func(string) bool { return false }
+	require.ErrorIs(t, w.syncOffsets(r), messages.ErrSettingsChanged)
+	long := offsetSyncRequest("t", 40, 60)
+	long.Positions[0].Metadata = "longer than is kept"
+	require.NoError(t, w.syncOffsets(long), "oversized metadata does not block the sync")
+	require.Empty(t, responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", All: true})).Positions[0].Metadata)
+	w.replay()
+	require.Equal(t, int64(60), w.offset("t"))
+}
+
+func TestOffsetSyncKeepsLocalProgress(t *testing.T) {
+	w := newFixture(t)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 50)))
+	m := w.stable(1)[0]
+	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), messages.ErrNonEmptyGroup)
+	require.NoError(t, w.commit(who(m), "t", 120))
+	w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: m.Member}}})
+	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), messages.ErrSettingsChanged)
+	require.Equal(t, int64(120), w.offset("t"))
+}
+
+func TestOffsetSyncWaitsForCommitsInFlight(t *testing.T) {
+	w := newFixture(t)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 50)))
+	w.deferWrites = true
+	commit := w.send(commitRequest(nonMember, "t", 70))
+	follow := w.send(offsetSyncRequest("t", 50, 40))
+	require.NotContains(t, w.responses, follow)
+	w.deferWrites = false
+	w.store()
+	require.NoError(t, responseTo[*groups.Committed](w, commit).Err)
+	require.ErrorIs(t, responseTo[*groups.Committed](w, follow).Positions[0], messages.ErrSettingsChanged)
+	require.Equal(t, int64(70), w.offset("t"))
+}
+
+// An unchanged offset is rewritten only often enough to keep it from expiring.
+func TestOffsetSyncSkipsUnchangedOffsets(t *testing.T) {
+	w := newFixture(t)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 50)))
+	stored := len(w.log)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 50)))
+	require.Len(t, w.log, stored)
+	w.advance(retention / 2)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 50)))
+	require.Greater(t, len(w.log), stored)
+	w.advance(retention * 2 / 3)
+	w.perform(w.core.Expire(w.now))
+	require.Equal(t, int64(50), w.offset("t"))
+}
+
+// Under random commits, joins and crashes, a sync must only replace the offset that it read, and
+// must never change a group that has members.
+func TestOffsetSyncSimulation(t *testing.T) {
+	for seed := range uint64(200) {
+		w := newFixture(t)
+		rng := rand.New(rand.NewPCG(seed, 9))
+		var observed []int64 // Offsets that the mirror has read.
+		var member *groups.Joined
+		for range 120 {
+			w.deferWrites = rng.IntN(3) > 0
+			if rng.IntN(2) == 0 {
+				w.storeOldest()
+			}
+			switch rng.IntN(9) {
+			case 0, 1:
+				observed = append(observed, w.offset("t"))
+			case 2, 3:
+				if len(observed) == 0 {
+					break
+				}
+				previous := observed[rng.IntN(len(observed))]
+				r := offsetSyncRequest("t", previous, rng.Int64N(100))
+				r.Positions[0].Metadata = fmt.Sprint("f", previous)
+				g := w.core.groups["g"]
+				active, queued := g != nil && !g.empty(), len(w.out)
+				w.send(r)
+				if active && len(w.out) > queued {
+					t.Fatalf("seed %d: offsets were synced into a group with members", seed)
+				}
+			case 4:
+				w.send(commitRequest(nonMember, "t", rng.Int64N(100)))
+			case 5:
+				w.deferWrites = false
+				w.store()
+				if g := w.core.groups["g"]; member == nil && (g == nil || g.empty()) {
+					member = w.stable(1)[0]
+				} else if member == nil {
+					w.advance(2 * rebalance) // Expire a member whose leave was lost.
+				}
+			case 6:
+				if member != nil {
+					w.send(commitRequest(who(member), "t", rng.Int64N(100)))
+				}
+			case 7:
+				if member != nil {
+					w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: member.Member}}})
+					member = nil
+				}
+			default:
+				for _, wr := range w.out[:rng.IntN(len(w.out)+1)] {
+					w.log = append(w.log, wr.Records...)
+				}
+				w.replay()
+				if member != nil && !w.hasMember(member) {
+					member = nil
+				}
+			}
+		}
+		w.deferWrites = false
+		w.store()
+		at, followed := messages.NoOffset, 0
+		for i, r := range w.log {
+			if r.Kind != groups.KindOffset {
+				continue
+			}
+			if previous, ok := strings.CutPrefix(r.Offset.Metadata, "f"); ok {
+				followed++
+				if previous != fmt.Sprint(at) {
+					t.Fatalf("seed %d: record %d expected offset %s, but %d was committed", seed, i, previous, at)
+				}
+			}
+			at = r.Offset.Offset
+		}
+		if followed == 0 && seed == 0 {
+			t.Fatal("no offset was synced")
+		}
+	}
+}
+
+func (w *fixture) storeOldest() {
+	if len(w.out) == 0 {
+		return
+	}
+	next := w.out[0]
+	w.out = w.out[1:]
+	w.log = append(w.log, next.Records...)
+	hold := w.deferWrites
+	w.deferWrites = true
+	w.perform(w.core.Stored(w.now, next.ID))
+	w.deferWrites = hold
+}
+
+func (w *fixture) hasMember(m *groups.Joined) bool {
+	g := w.core.groups["g"]
+	return g != nil && g.members[m.Member] != nil
+}
+
+func TestTruncationLowersCommittedOffsets(t *testing.T) {
+	commit := func(w *txnFixture, offset int64) { w.send(commitRequest(nonMember, "t", offset)) }
+	inFlight := func(w *txnFixture, offset int64) { w.fixture.send(commitRequest(nonMember, "t", offset)) }
+	for _, row := range []struct {
+		name   string
+		before func(*txnFixture)
+		want   int64
+	}{
+		{"below the end", func(w *txnFixture) { commit(w, 5) }, 5},
+		{"above the end", func(w *txnFixture) { commit(w, 15) }, 10},
+		{"higher commit in flight", func(w *txnFixture) { commit(w, 5); inFlight(w, 15) }, 10},
+		{"lower commit in flight", func(w *txnFixture) { commit(w, 15); inFlight(w, 5) }, 5},
+		{"transaction above the end", func(w *txnFixture) { commit(w, 5); w.commitTxn(1, 15) }, 5},
+		{"transaction below the end", func(w *txnFixture) { commit(w, 5); w.commitTxn(1, 8) }, 8},
+		{"only a transaction", func(w *txnFixture) { w.commitTxn(1, 15) }, messages.NoOffset},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			w := newTxnFixture(t)
+			row.before(w)
+			require.NoError(t, responseTo[*groups.Committed](w.fixture, w.send(groups.Clamp{Topic: "t", End: 10})).Err)
+			w.send(groups.Clamp{Topic: "t", Partition: 1})
+			require.NoError(t, w.end(1, true))
+			w.core = w.replayed()
+			got, _ := w.committed()
+			require.Equal(t, row.want, got)
+		})
+	}
+}

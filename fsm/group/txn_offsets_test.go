@@ -1,0 +1,164 @@
+package group
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/messages/txns"
+)
+
+// txnFixture records entire writes, so that a replay sees producers and markers.
+type txnFixture struct {
+	*fixture
+	writes []Write
+}
+
+func newTxnFixture(t *testing.T) *txnFixture {
+	t.Helper()
+	w := &txnFixture{fixture: newFixture(t)}
+	w.deferWrites = true
+	return w
+}
+
+func (w *txnFixture) stored() {
+	for len(w.out) > 0 {
+		next := w.out[0]
+		w.out = w.out[1:]
+		w.writes = append(w.writes, next)
+		w.perform(w.core.Stored(w.now, next.ID))
+	}
+}
+
+func (w *txnFixture) send(req groups.Request) Ticket {
+	t := w.fixture.send(req)
+	w.stored()
+	return t
+}
+
+func (w *txnFixture) replayed() *Core {
+	c := New(testConfig())
+	for _, wr := range w.writes {
+		if wr.Marker != nil {
+			c.ApplyMarker(wr.Marker.ID, wr.Marker.Commit)
+		}
+		for _, r := range wr.Records {
+			if wr.Txn != nil {
+				c.ApplyTxn(wr.Txn.ID, r)
+			} else {
+				c.ApplyLoaded(r)
+			}
+		}
+	}
+	return c
+}
+
+func (w *txnFixture) commitTxn(producer int64, offset int64) Ticket {
+	c := commitRequest(nonMember, "t", offset)
+	c.Txn = &txns.Producer{ID: producer, Epoch: 1}
+	return w.send(c)
+}
+
+func (w *txnFixture) end(producer int64, commit bool) error {
+	return responseTo[*groups.Done](w.fixture, w.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
+}
+
+// committed returns the committed offset and whether it is stable.
+func (w *txnFixture) committed() (int64, bool) {
+	w.t.Helper()
+	fetch := func(stable bool) groups.Position {
+		return responseTo[*groups.Fetched](w.fixture, w.send(groups.Fetch{Group: "g", Epoch: -1, RequireStable: stable, Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})).Positions[0]
+	}
+	return fetch(false).Offset, fetch(true).Err == nil
+}
+
+// Transactional offsets stay pending until the marker. A later plain commit or group deletion
+// takes precedence.
+func TestTxnOffsets(t *testing.T) {
+	for _, row := range []struct {
+		name    string
+		between func(w *txnFixture)
+		commit  bool
+		want    int64
+	}{
+		{"committed", func(*txnFixture) {}, true, 9},
+		{"aborted", func(*txnFixture) {}, false, 5},
+		{"overtaken", func(w *txnFixture) { w.send(commitRequest(nonMember, "t", 7)) }, true, 7},
+		{"twice", func(w *txnFixture) { w.commitTxn(1, 10) }, true, 10},
+		{"another transaction ends first", func(w *txnFixture) {
+			w.commitTxn(2, 8)
+			require.NoError(w.t, w.end(2, true))
+		}, true, 9},
+		{"deleted", func(w *txnFixture) {
+			require.NoError(w.t, responseTo[*groups.Done](w.fixture, w.send(groups.Delete{Group: "g"})).Err)
+		}, true, -1},
+		{"expired", func(w *txnFixture) {
+			w.now += 2 * retention
+			w.perform(w.core.Expire(w.now))
+			w.stored()
+		}, true, 9},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			w := newTxnFixture(t)
+			w.send(commitRequest(nonMember, "t", 5))
+			require.NoError(t, responseTo[*groups.Committed](w.fixture, w.commitTxn(1, 9)).Err)
+			at, stable := w.committed()
+			require.Equal(t, int64(5), at)
+			require.False(t, stable)
+			row.between(w)
+			require.NoError(t, w.end(1, row.commit))
+			at, stable = w.committed()
+			require.Equal(t, row.want, at)
+			require.True(t, stable)
+		})
+	}
+}
+
+// While a marker is being written, more offsets and a second marker are rejected.
+func TestTxnOffsetsWhileEnding(t *testing.T) {
+	w := newTxnFixture(t)
+	w.commitTxn(1, 9)
+	end := groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: 1, Epoch: 2}, Commit: true}}
+	first := w.fixture.send(end)
+	require.NotContains(t, w.responses, first)
+	require.ErrorIs(t, responseTo[*groups.Done](w.fixture, w.fixture.send(end)).Err, messages.ErrCoordinatorLoading)
+	late := commitRequest(nonMember, "t", 11)
+	late.Txn = &txns.Producer{ID: 1, Epoch: 1}
+	require.ErrorIs(t, responseTo[*groups.Committed](w.fixture, w.fixture.send(late)).Err, messages.ErrCoordinatorLoading)
+	w.stored()
+	require.NoError(t, responseTo[*groups.Done](w.fixture, first).Err)
+	require.NoError(t, responseTo[*groups.Committed](w.fixture, w.commitTxn(1, 12)).Err)
+}
+
+// A replay must match the live state after any sequence of commits, markers and deletions.
+func TestTxnOffsetsReplay(t *testing.T) {
+	for seed := range uint64(200) {
+		r := rand.New(rand.NewPCG(seed, 3))
+		w := newTxnFixture(t)
+		for step := range 40 {
+			producer := int64(r.IntN(3))
+			switch r.IntN(8) {
+			case 0:
+				w.send(commitRequest(nonMember, "t", int64(step)))
+			case 1:
+				w.send(groups.Delete{Group: "g"})
+			case 2:
+				w.send(groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})
+			case 3, 4:
+				require.NoError(t, w.end(producer, r.IntN(2) == 0))
+			default:
+				w.commitTxn(producer, int64(step))
+			}
+			again := w.replayed()
+			g, o := w.core.groups["g"], again.groups["g"]
+			require.Equal(t, g == nil, o == nil, "seed %d step %d", seed, step)
+			if g != nil {
+				require.Equal(t, o.offsets, g.offsets, "seed %d step %d", seed, step)
+				require.Equal(t, len(o.txns), len(g.txns), "seed %d step %d", seed, step)
+			}
+		}
+	}
+}
