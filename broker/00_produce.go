@@ -74,7 +74,7 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 			case tx.forbidden:
 				err = messages.ErrTxnNotAuthorized
 			case err != nil:
-				err = s.unknown(r, OpWrite, t.Topic, err)
+				err = s.missingTopicError(r, OpWrite, t.Topic, err)
 			default:
 				err = tx.errs[at]
 			}
@@ -93,7 +93,7 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	s.traffic.produced(req, resp)
+	s.traffic.recordProduce(req, resp)
 	if req.Acks == acksNone {
 		if failed != nil {
 			return reply{drop: failed}
@@ -101,23 +101,23 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 		return reply{silent: true}
 	}
 	s.addHintNodes(r, resp, hints)
-	return answer(resp)
+	return respond(resp)
 }
 
 // produceOne validates and appends the batch for one partition.
 func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, p *kmsg.ProduceRequestTopicPartition, guard *persistence.TxnGuard, rp *kmsg.ProduceResponseTopicPartition) error {
-	if err := s.mayProduce(r, req, t); err != nil {
+	if err := s.checkProduce(r, req, t); err != nil {
 		return err
 	}
 	part, err := s.checkPartition(t, p.Partition, messages.NoEpoch)
 	if err != nil {
 		return err
 	}
-	if err := s.writable(ctx, t, p.Partition, part); err != nil {
+	if err := s.awaitWritable(ctx, t, p.Partition, part); err != nil {
 		return err
 	}
 	rules := s.produceRules(t, req.Version)
-	records, err := rules.check(p.Records, s.opening)
+	records, err := rules.check(p.Records, s.decompressSlots)
 	if err != nil {
 		if _, ok := errors.AsType[*recordError](err); ok {
 			rp.LogStartOffset = part.State().LogStart
@@ -125,11 +125,11 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 		return err
 	}
 	if len(records) > s.topicConfigInt(t, config.SegmentBytes) {
-		return refuse(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), s.topicConfigInt(t, config.SegmentBytes)))
+		return kafkaError(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), s.topicConfigInt(t, config.SegmentBytes)))
 	}
 	if req.Acks == acksAll {
 		if mp, ok := t.Partition(p.Partition); ok && len(mp.ISR) < s.topicConfigInt(t, configMinISR) {
-			return refuse(kerr.NotEnoughReplicas, "")
+			return kafkaError(kerr.NotEnoughReplicas, "")
 		}
 	}
 	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, LogAppendTime: rules.logAppendTime, NowMillis: rules.now, Txn: guard}
@@ -138,10 +138,10 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 	switch {
 	case errors.As(err, &dup):
 		info.FirstOffset = dup.FirstOffset
-	case errors.Is(err, messages.ErrReadOnlyTopic) && s.moving(t, p.Partition):
+	case errors.Is(err, messages.ErrReadOnlyTopic) && s.leadershipMoving(t, p.Partition):
 		return fmt.Errorf("leadership of %s partition %d is moving: %w", t.Name, p.Partition, messages.ErrNotLeader)
 	case errors.Is(err, messages.ErrReadOnlyTopic):
-		return s.readOnly(t, p.Partition)
+		return s.readOnlyError(t, p.Partition)
 	case errors.Is(err, persistence.ErrOutOfOrderSequence), errors.Is(err, persistence.ErrInvalidProducerEpoch), errors.Is(err, persistence.ErrInvalidTxnState):
 		rp.LogStartOffset = part.State().LogStart
 		return err
@@ -158,16 +158,16 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 	return nil
 }
 
-func (s *Server) mayProduce(r *request, req *kmsg.ProduceRequest, t *metadata.Topic) error {
+func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.Topic) error {
 	switch {
 	case !s.allowed(r, OpWrite, KindTopic, t.Name):
 		return messages.ErrTopicNotAuthorized
 	case req.Acks < acksAll || req.Acks > acksLeader:
-		return refuse(kerr.InvalidRequiredAcks, "")
+		return kafkaError(kerr.InvalidRequiredAcks, "")
 	case req.Version < produceBatchV2:
-		return refuse(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
+		return kafkaError(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
 	case messages.IsInternalTopic(t.Name):
-		return refuse(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
+		return kafkaError(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
 	default:
 		return nil
 	}
@@ -178,7 +178,7 @@ func (s *Server) mayProduce(r *request, req *kmsg.ProduceRequest, t *metadata.To
 // During a leadership change, even a stopped mirror partition is briefly read-only. Producers
 // treat the read-only error as fatal, so in that case the request waits instead. If it times out,
 // the producer retries.
-func (s *Server) writable(ctx context.Context, t *metadata.Topic, partition int32, part Partition) error {
+func (s *Server) awaitWritable(ctx context.Context, t *metadata.Topic, partition int32, part Partition) error {
 	if !part.State().ReadOnly {
 		return nil
 	}
@@ -191,8 +191,8 @@ func (s *Server) writable(ctx context.Context, t *metadata.Topic, partition int3
 	})
 	defer cancel()
 	for part.State().ReadOnly {
-		if !s.moving(t, partition) {
-			return s.readOnly(t, partition)
+		if !s.leadershipMoving(t, partition) {
+			return s.readOnlyError(t, partition)
 		}
 		if _, err := s.checkPartition(t, partition, messages.NoEpoch); err != nil {
 			return err // this node lost leadership while waiting
@@ -208,7 +208,7 @@ func (s *Server) writable(ctx context.Context, t *metadata.Topic, partition int3
 
 // leadershipMoving reports whether a partition is read-only merely because this node is gaining or
 // losing its leadership.
-func (s *Server) moving(t *metadata.Topic, partition int32) bool {
+func (s *Server) leadershipMoving(t *metadata.Topic, partition int32) bool {
 	if t.Desired != messages.DesiredStopped {
 		return t.Desired == messages.DesiredNone
 	}
@@ -217,7 +217,7 @@ func (s *Server) moving(t *metadata.Topic, partition int32) bool {
 }
 
 // readOnlyError returns the error for a client's attempt to modify a mirror partition.
-func (s *Server) readOnly(t *metadata.Topic, partition int32) error {
+func (s *Server) readOnlyError(t *metadata.Topic, partition int32) error {
 	state := s.deps.Mirrors.State(messages.TopicPartition{Topic: t.Name, Partition: partition})
 	return fmt.Errorf("%w: topic %s partition %d belongs to mirror %s and is %s; it can be written when the mirror topic is stopped and its state is %s",
 		messages.ErrReadOnlyTopic, t.Name, partition, t.Mirror, state, messages.StateStopped)
@@ -247,14 +247,14 @@ func (s *Server) addHintNodes(r *request, resp *kmsg.ProduceResponse, hints map[
 
 // produceRules holds the topic configs that a produced batch is validated against.
 type produceRules struct {
-	version       int16
-	maxBytes      int
-	now           int64
-	logAppendTime bool
-	compacted     bool
-	maxOpened     int          // limit for one decompressed record, in bytes
-	before, after int64        // how far a timestamp may be from now, in milliseconds
-	compress      *compression // nil keeps the producer's codec
+	version        int16
+	maxBytes       int
+	now            int64
+	logAppendTime  bool
+	compacted      bool
+	recordBytesMax int          // limit for one decompressed record, in bytes
+	before, after  int64        // how far a timestamp may be from now, in milliseconds
+	compress       *compression // nil keeps the producer's codec
 }
 
 func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
@@ -268,36 +268,36 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 		}
 	}
 	return produceRules{
-		compress:      to,
-		version:       version,
-		maxBytes:      s.topicConfigInt(t, configMaxMessageBytes),
-		maxOpened:     s.topicConfigInt(t, config.MaxDecompressedBytes),
-		now:           s.clock.Now().UnixMilli(),
-		logAppendTime: s.topicConfig(t, configTimestampType) == "LogAppendTime",
-		compacted:     strings.Contains(s.topicConfig(t, configCleanupPolicy), "compact"),
-		before:        int64(s.topicConfigInt(t, configTimestampBefore)),
-		after:         int64(s.topicConfigInt(t, configTimestampAfter)),
+		compress:       to,
+		version:        version,
+		maxBytes:       s.topicConfigInt(t, configMaxMessageBytes),
+		recordBytesMax: s.topicConfigInt(t, config.MaxDecompressedBytes),
+		now:            s.clock.Now().UnixMilli(),
+		logAppendTime:  s.topicConfig(t, configTimestampType) == "LogAppendTime",
+		compacted:      strings.Contains(s.topicConfig(t, configCleanupPolicy), "compact"),
+		before:         int64(s.topicConfigInt(t, configTimestampBefore)),
+		after:          int64(s.topicConfigInt(t, configTimestampAfter)),
 	}
 }
 
 // check validates that b is exactly one well-formed batch and returns it, recompressed if
 // compression.type requires that. slots limits concurrent decompression.
-func (p produceRules) check(b []byte, open chan struct{}) ([]byte, error) {
+func (p produceRules) check(b []byte, slots chan struct{}) ([]byte, error) {
 	h, err := p.checkBatch(b)
 	if err != nil {
 		return nil, err
 	}
 	change := p.compress != nil && p.compress.codec != h.Codec()
 	if h.Codec() != batch.CodecNone || change {
-		open <- struct{}{}
-		defer func() { <-open }()
+		slots <- struct{}{}
+		defer func() { <-slots }()
 	}
 	if err := p.checkRecords(b, h); err != nil || !change {
 		return b, err
 	}
 	out, err := recompress(b, h, *p.compress)
 	if err == nil && len(out) > p.maxBytes { // like Kafka, check the size again after recompression
-		return nil, refuse(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d", len(out), p.compress.codec, p.maxBytes))
+		return nil, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d", len(out), p.compress.codec, p.maxBytes))
 	}
 	return out, err
 }
@@ -305,27 +305,27 @@ func (p produceRules) check(b []byte, open chan struct{}) ([]byte, error) {
 // checkBatch validates a batch's framing, CRC and header, but not its records.
 func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
 	if len(b) < batch.HeaderSize {
-		return batch.Header{}, refuse(kerr.InvalidRecord, fmt.Sprintf("%d bytes are too few for a record batch", len(b)))
+		return batch.Header{}, kafkaError(kerr.InvalidRecord, fmt.Sprintf("%d bytes are too few for a record batch", len(b)))
 	}
 	switch magic := b[16]; {
 	case magic < 2:
-		return batch.Header{}, refuse(kerr.InvalidRecord, fmt.Sprintf("record batch of magic %d, only 2 is accepted", magic))
+		return batch.Header{}, kafkaError(kerr.InvalidRecord, fmt.Sprintf("record batch of magic %d, only 2 is accepted", magic))
 	case magic > 2:
-		return batch.Header{}, refuse(kerr.CorruptMessage, fmt.Sprintf("record batch of magic %d, only 2 is known", magic))
+		return batch.Header{}, kafkaError(kerr.CorruptMessage, fmt.Sprintf("record batch of magic %d, only 2 is known", magic))
 	}
 	h, err := batch.ParseHeader(b)
 	switch {
 	case err != nil:
-		return h, refuse(kerr.CorruptMessage, err.Error())
+		return h, kafkaError(kerr.CorruptMessage, err.Error())
 	case h.Size() > len(b):
-		return h, refuse(kerr.InvalidRecord, fmt.Sprintf("record batch of %d bytes is truncated at %d", h.Size(), len(b)))
+		return h, kafkaError(kerr.InvalidRecord, fmt.Sprintf("record batch of %d bytes is truncated at %d", h.Size(), len(b)))
 	case h.Size() < len(b):
-		return h, refuse(kerr.InvalidRecord, "more than one record batch for a partition")
+		return h, kafkaError(kerr.InvalidRecord, "more than one record batch for a partition")
 	case h.Size() > p.maxBytes:
-		return h, refuse(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes, max.message.bytes is %d", h.Size(), p.maxBytes))
+		return h, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes, max.message.bytes is %d", h.Size(), p.maxBytes))
 	}
 	if err := batch.CheckCRC(b); err != nil {
-		return h, refuse(kerr.CorruptMessage, err.Error())
+		return h, kafkaError(kerr.CorruptMessage, err.Error())
 	}
 	if err := p.checkHeader(h); err != nil {
 		return h, &recordError{err: err, index: wholeBatch}
@@ -350,7 +350,7 @@ func (e *recordError) Unwrap() error { return e.err }
 
 func (p produceRules) checkHeader(h batch.Header) error {
 	invalid := func(format string, args ...any) error {
-		return refuse(kerr.InvalidRecord, fmt.Sprintf(format, args...))
+		return kafkaError(kerr.InvalidRecord, fmt.Sprintf(format, args...))
 	}
 	switch {
 	case h.BaseOffset != 0:
@@ -364,11 +364,11 @@ func (p produceRules) checkHeader(h batch.Header) error {
 	case h.ProducerID >= 0 && (h.BaseSequence < 0 || h.ProducerEpoch < 0):
 		return invalid("producer %d has invalid sequence %d or epoch %d", h.ProducerID, h.BaseSequence, h.ProducerEpoch)
 	case h.Codec() > batch.CodecZstd:
-		return refuse(kerr.UnsupportedCompressionType, fmt.Sprintf("unknown codec %d", h.Codec()))
+		return kafkaError(kerr.UnsupportedCompressionType, fmt.Sprintf("unknown codec %d", h.Codec()))
 	case h.Codec() == batch.CodecZstd && p.version < produceZstd:
-		return refuse(kerr.UnsupportedCompressionType, "zstd needs Produce version 7")
+		return kafkaError(kerr.UnsupportedCompressionType, "zstd needs Produce version 7")
 	case h.Attributes&batch.AttrLogAppendTime != 0:
-		return refuse(kerr.InvalidTimestamp, "clients may not set the log append time")
+		return kafkaError(kerr.InvalidTimestamp, "clients may not set the log append time")
 	default:
 		return nil
 	}
@@ -381,15 +381,15 @@ func (p produceRules) checkRecords(b []byte, h batch.Header) error {
 	next := h.BaseOffset
 	for rec, err := range batch.DecompressRecords(b, decompressedBytesMax) {
 		bad := func(k *kerr.Error, text string) error {
-			return &recordError{err: refuse(k, text), index: int32(next - h.BaseOffset)}
+			return &recordError{err: kafkaError(k, text), index: int32(next - h.BaseOffset)}
 		}
 		switch {
 		case err != nil:
-			return &recordError{err: refuse(kerr.CorruptMessage, err.Error()), index: wholeBatch}
+			return &recordError{err: kafkaError(kerr.CorruptMessage, err.Error()), index: wholeBatch}
 		case rec.Offset != next:
 			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", next-h.BaseOffset, rec.Offset-h.BaseOffset))
-		case h.Codec() != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.maxOpened:
-			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", next-h.BaseOffset, p.maxOpened))
+		case h.Codec() != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.recordBytesMax:
+			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", next-h.BaseOffset, p.recordBytesMax))
 		case p.compacted && rec.Key == nil:
 			return bad(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
 		case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
@@ -445,7 +445,7 @@ func guardProduce(body []byte, version int16) error {
 		skipTags(&r, flex)
 	}
 	if !r.Ok() || items > produceItemsMax {
-		return fmt.Errorf("%w: %d topics and partitions", errFrameShape, items)
+		return fmt.Errorf("%w: %d topics and partitions", errFrameMalformed, items)
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ const isolationCommitted = 1
 // fetchTarget holds the request parameters and the result for one partition. Only the handler's
 // goroutine accesses it.
 type fetchTarget struct {
-	key          sessionKey
+	key          partitionRef
 	offset       int64
 	maxBytes     int32
 	currentEpoch int32
@@ -67,7 +67,7 @@ type fetchTarget struct {
 // targetsOf returns the requested partitions. For duplicates, the last entry wins.
 func targetsOf(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 	var out []*fetchTarget
-	at := map[sessionKey]int{}
+	at := map[partitionRef]int{}
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		for j := range t.Partitions {
@@ -88,7 +88,7 @@ func targetsOf(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 }
 
 // pendingFetch is a Fetch request in progress.
-type fetching struct {
+type pendingFetch struct {
 	s         *Server
 	r         *request
 	req       *kmsg.FetchRequest
@@ -99,14 +99,14 @@ type fetching struct {
 
 func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.FetchRequest)
-	p, err := s.sessions.plan(req, r.who.Principal)
+	p, err := s.sessions.plan(req, r.requester.Principal)
 	if err != nil {
 		resp := kmsg.NewPtrFetchResponse()
 		resp.Version = req.Version
 		resp.ErrorCode = r.code(err)
-		return answer(resp)
+		return respond(resp)
 	}
-	f := &fetching{
+	f := &pendingFetch{
 		s: s, r: r, req: req, targets: p.targets, committed: req.IsolationLevel == isolationCommitted,
 		maxBytes: min(int(req.MaxBytes), s.cfg.FetchBytesMax),
 	}
@@ -118,7 +118,7 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 	}()
 	f.run(ctx)
 	out.targets = p.filter()
-	s.traffic.fetched(out)
+	s.traffic.recordFetch(out)
 	if req.Version >= fetchLeaderHints {
 		out.nodes = s.hintNodes(r.listener, out.targets)
 	}
@@ -128,9 +128,9 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 }
 
 // run reads the partitions until the response is ready or MaxWait expires.
-func (f *fetching) run(ctx context.Context) {
+func (f *pendingFetch) run(ctx context.Context) {
 	wait := min(millis(f.req.MaxWaitMillis), f.s.cfg.FetchWaitMax)
-	if f.pass() || wait <= 0 || len(f.targets) == 0 {
+	if f.readAll() || wait <= 0 || len(f.targets) == 0 {
 		return
 	}
 	wake := make(chan struct{}, 1)
@@ -145,28 +145,28 @@ func (f *fetching) run(ctx context.Context) {
 			defer t.part.Watch(notify)()
 		}
 	}
-	over := make(chan struct{})
-	stop := f.s.clock.AfterFunc(wait, func() { close(over) })
+	expired := make(chan struct{})
+	stop := f.s.clock.AfterFunc(wait, func() { close(expired) })
 	defer stop()
 	for {
 		// Check before sleeping, to catch appends between the first read and Watch.
-		if f.changed() && f.pass() {
+		if f.changed() && f.readAll() {
 			return
 		}
-		if !f.sleep(ctx, wake, over) {
+		if !f.sleep(ctx, wake, expired) {
 			return
 		}
 	}
 }
 
 // sleep waits for a partition to change. It returns false if the long poll must end.
-func (f *fetching) sleep(ctx context.Context, wake <-chan struct{}, over <-chan struct{}) bool {
+func (f *pendingFetch) sleep(ctx context.Context, wake <-chan struct{}, expired <-chan struct{}) bool {
 	since := f.s.clock.Now()
 	defer func() { f.r.waited += f.s.clock.Now().Sub(since) }()
 	select {
 	case <-wake:
 		return true
-	case <-over:
+	case <-expired:
 	case <-f.r.gone:
 	case <-f.s.stopping:
 	case <-ctx.Done():
@@ -174,7 +174,7 @@ func (f *fetching) sleep(ctx context.Context, wake <-chan struct{}, over <-chan 
 	return false
 }
 
-func (f *fetching) changed() bool {
+func (f *pendingFetch) changed() bool {
 	for _, t := range f.targets {
 		if t.part != nil && t.part.State() != t.state {
 			return true
@@ -184,14 +184,14 @@ func (f *fetching) changed() bool {
 }
 
 // readAll rereads every partition and reports whether the response is ready to send.
-func (f *fetching) pass() (due bool) {
+func (f *pendingFetch) readAll() (due bool) {
 	img := f.s.image()
 	total := 0
 	for _, t := range f.targets {
 		t.reset()
 		if err := f.read(img, t, f.maxBytes-total, total == 0); err != nil {
-			t.refuse(f.r, err)
-			f.hint(img, t)
+			t.fail(f.r, err)
+			f.addLeaderHint(img, t)
 		}
 		total += t.chunk.Len
 		due = due || t.code != 0 || t.diverging != nil
@@ -201,7 +201,7 @@ func (f *fetching) pass() (due bool) {
 
 // fromFollower reports whether the client claims to be a follower. Such requests are rejected:
 // Kagami's replicas do not use Fetch, and records above the high watermark may still be lost.
-func (f *fetching) replica() bool {
+func (f *pendingFetch) fromFollower() bool {
 	if f.req.Version >= fetchReplicaState {
 		return f.req.ReplicaState.ID >= 0
 	}
@@ -215,14 +215,14 @@ func (t *fetchTarget) reset() {
 	t.hw, t.lso, t.logStart = messages.NoOffset, messages.NoOffset, messages.NoOffset
 }
 
-func (t *fetchTarget) refuse(r *request, err error) {
+func (t *fetchTarget) fail(r *request, err error) {
 	part := t.part
 	t.reset()
 	t.part, t.code = part, r.code(err)
 }
 
 // topicOf looks up a topic by ID or by name.
-func topicOf(img *metadata.Image, k sessionKey, useIDs bool) (*metadata.Topic, error) {
+func topicOf(img *metadata.Image, k partitionRef, useIDs bool) (*metadata.Topic, error) {
 	if useIDs {
 		if t := img.TopicByID(k.id); t != nil {
 			return t, nil
@@ -237,10 +237,10 @@ func topicOf(img *metadata.Image, k sessionKey, useIDs bool) (*metadata.Topic, e
 
 // read fills in the result for one partition with at most limit bytes. If first is true, it
 // returns at least one full batch regardless of limit.
-func (f *fetching) read(img *metadata.Image, t *fetchTarget, limit int, first bool) error {
+func (f *pendingFetch) read(img *metadata.Image, t *fetchTarget, limit int, first bool) error {
 	topic, err := topicOf(img, t.key, f.req.Version >= fetchTopicIDs)
 	if err != nil {
-		return f.s.unknown(f.r, OpRead, t.key.topic, err)
+		return f.s.missingTopicError(f.r, OpRead, t.key.topic, err)
 	}
 	if !f.s.allowed(f.r, OpRead, KindTopic, topic.Name) {
 		return messages.ErrTopicNotAuthorized
@@ -248,7 +248,7 @@ func (f *fetching) read(img *metadata.Image, t *fetchTarget, limit int, first bo
 	if t.part, err = f.s.checkPartition(topic, t.key.partition, t.currentEpoch); err != nil {
 		return err
 	}
-	if f.replica() {
+	if f.fromFollower() {
 		return fmt.Errorf("follower fetch by node %d is not supported: %w", f.req.ReplicaID, messages.ErrNotLeader)
 	}
 	// Read the high watermark before the open transactions. In this order, a concurrent append can
@@ -267,7 +267,7 @@ func (f *fetching) read(img *metadata.Image, t *fetchTarget, limit int, first bo
 		return persistence.ErrOffsetOutOfRange
 	}
 	if f.req.Version < fetchZstd && f.s.topicConfig(topic, configCompression) == "zstd" {
-		return refuse(kerr.UnsupportedCompressionType, "")
+		return kafkaError(kerr.UnsupportedCompressionType, "")
 	}
 	upTo := t.hw
 	if f.committed {
@@ -311,7 +311,7 @@ func divergence(log persistence.Log, lastEpoch int32, offset int64) *persistence
 }
 
 // addLeaderHint attaches the current leader to a leadership error (KIP-951).
-func (f *fetching) hint(img *metadata.Image, t *fetchTarget) {
+func (f *pendingFetch) addLeaderHint(img *metadata.Image, t *fetchTarget) {
 	if f.req.Version < fetchLeaderHints || t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code {
 		return
 	}

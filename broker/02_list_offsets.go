@@ -67,7 +67,7 @@ func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 var noOffset = persistence.TimestampOffset{Offset: messages.NoOffset, Timestamp: -1, Epoch: messages.NoEpoch}
@@ -80,7 +80,7 @@ func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic stri
 	if t == nil {
 		return noOffset, messages.ErrUnknownTopicOrPartition
 	}
-	if err := specialOffset(p.Timestamp, req.Version); err != nil {
+	if err := checkSpecialTimestamp(p.Timestamp, req.Version); err != nil {
 		return noOffset, err
 	}
 	part, err := s.checkPartition(t, p.Partition, p.CurrentLeaderEpoch)
@@ -119,7 +119,7 @@ func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic stri
 }
 
 // checkSpecialTimestamp rejects negative timestamps that the request version does not define.
-func specialOffset(ts int64, version int16) error {
+func checkSpecialTimestamp(ts int64, version int16) error {
 	var since int16
 	switch {
 	case ts >= offsetEarliest:

@@ -42,13 +42,13 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 		}
 	}
 	if malformedMetadata(req) {
-		return refuseMetadata(r, req)
+		return invalidMetadataResponse(r, req)
 	}
 	resp := kmsg.NewPtrMetadataResponse()
 	resp.Version = req.Version
 	id := img.ClusterID()
 	resp.ClusterID = &id
-	resp.ControllerID = int32(s.shownController(img, r.listener))
+	resp.ControllerID = int32(s.advertisedController(img, r.listener))
 	resp.AuthorizedOperations = noOperations
 	if req.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = s.clusterOperations(r)
@@ -64,25 +64,25 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 				resp.Topics = append(resp.Topics, s.metadataTopic(r, img, t, req.IncludeTopicAuthorizedOperations))
 			}
 		}
-		return answer(resp)
+		return respond(resp)
 	}
-	answered := map[sessionKey]bool{}
+	handled := map[partitionRef]bool{}
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		if k := namedTopic(t.Topic, t.TopicID); !answered[k] {
-			answered[k] = true
+		if k := namedTopic(t.Topic, t.TopicID); !handled[k] {
+			handled[k] = true
 			resp.Topics = append(resp.Topics, s.metadataNamed(r, img, req, t))
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // namedTopic returns a map key for a topic that a request identifies by name or by ID.
-func namedTopic(name *string, id messages.TopicID) sessionKey {
+func namedTopic(name *string, id messages.TopicID) partitionRef {
 	if name != nil && (*name != "" || id == messages.TopicID{}) {
-		return sessionKey{topic: *name}
+		return partitionRef{topic: *name}
 	}
-	return sessionKey{id: id}
+	return partitionRef{id: id}
 }
 
 // malformedMetadata reports whether the request uses topic IDs too early. The field exists from
@@ -93,7 +93,7 @@ func malformedMetadata(req *kmsg.MetadataRequest) bool {
 	})
 }
 
-func refuseMetadata(r *request, req *kmsg.MetadataRequest) reply {
+func invalidMetadataResponse(r *request, req *kmsg.MetadataRequest) reply {
 	resp := kmsg.NewPtrMetadataResponse()
 	resp.Version, resp.ControllerID, resp.AuthorizedOperations = req.Version, -1, noOperations
 	for _, t := range req.Topics {
@@ -105,12 +105,12 @@ func refuseMetadata(r *request, req *kmsg.MetadataRequest) reply {
 		rt.ErrorCode = r.code(messages.ErrInvalidRequest)
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // advertisedController returns the node that clients should send admin requests to. Every node
 // forwards them, so this node stands in if the controller is unreachable on the listener.
-func (s *Server) shownController(img *metadata.Image, listener string) messages.NodeID {
+func (s *Server) advertisedController(img *metadata.Image, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(img.Controller()), listener); ok {
 		return img.Controller()
 	}
@@ -118,23 +118,23 @@ func (s *Server) shownController(img *metadata.Image, listener string) messages.
 }
 
 // metadataNamed returns the metadata for one explicitly requested topic.
-func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.MetadataRequest, ask *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
+func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
-	out.Topic, out.TopicID = ask.Topic, ask.TopicID
+	out.Topic, out.TopicID = wanted.Topic, wanted.TopicID
 	out.AuthorizedOperations = noOperations
 	var t *metadata.Topic
 	var err error
-	if askedByID(ask) {
+	if requestedByID(wanted) {
 		out.Topic = nil
-		if t = img.TopicByID(ask.TopicID); t == nil || !s.allowed(r, OpDescribe, KindTopic, t.Name) {
+		if t = img.TopicByID(wanted.TopicID); t == nil || !s.allowed(r, OpDescribe, KindTopic, t.Name) {
 			err = messages.ErrUnknownTopicID // do not reveal whether the topic exists
 		}
 	} else {
 		out.TopicID = messages.TopicID{}
-		t = img.Topic(*ask.Topic)
-		if !s.allowed(r, OpDescribe, KindTopic, *ask.Topic) {
+		t = img.Topic(*wanted.Topic)
+		if !s.allowed(r, OpDescribe, KindTopic, *wanted.Topic) {
 			err = messages.ErrTopicNotAuthorized
-		} else if err = messages.CheckTopicName(*ask.Topic); err == nil && t == nil {
+		} else if err = messages.CheckTopicName(*wanted.Topic); err == nil && t == nil {
 			err = messages.ErrUnknownTopicOrPartition
 		}
 	}
@@ -147,7 +147,7 @@ func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.Metada
 
 // requestedByID reports whether a topic is identified by its ID. The Java client then sends an
 // empty name instead of null.
-func askedByID(t *kmsg.MetadataRequestTopic) bool {
+func requestedByID(t *kmsg.MetadataRequestTopic) bool {
 	return t.Topic == nil || *t.Topic == "" && t.TopicID != messages.TopicID{}
 }
 
@@ -165,7 +165,7 @@ func (s *Server) metadataTopic(r *request, img *metadata.Image, t *metadata.Topi
 		mp := kmsg.NewMetadataResponseTopicPartition()
 		mp.Partition, mp.LeaderEpoch = int32(n), p.LeaderEpoch
 		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))), s.offline(p.Replicas)
-		mp.Leader = int32(s.shownLeader(img, p, r.listener))
+		mp.Leader = int32(s.advertisedLeader(img, p, r.listener))
 		if mp.Leader == int32(messages.NoNode) {
 			mp.ErrorCode = kerr.LeaderNotAvailable.Code
 		}
@@ -175,7 +175,7 @@ func (s *Server) metadataTopic(r *request, img *metadata.Image, t *metadata.Topi
 }
 
 // advertisedLeader returns the leader of p, or NoNode if it is down or lacks the listener.
-func (s *Server) shownLeader(img *metadata.Image, p *metadata.Partition, listener string) messages.NodeID {
+func (s *Server) advertisedLeader(img *metadata.Image, p *metadata.Partition, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(p.Leader), listener); ok {
 		return p.Leader
 	}
@@ -201,11 +201,11 @@ func (s *Server) inSync() func(*metadata.Partition, messages.PartitionKey) []int
 	if s.cfg.InSync == nil {
 		return func(p *metadata.Partition, _ messages.PartitionKey) []int32 { return nodeIDs(p.ISR) }
 	}
-	whole := s.cfg.InSync()
+	isInSync := s.cfg.InSync()
 	return func(p *metadata.Partition, key messages.PartitionKey) []int32 {
 		out := make([]int32, 0, len(p.Replicas))
 		for _, id := range p.Replicas {
-			if whole(id, key) {
+			if isInSync(id, key) {
 				out = append(out, int32(id))
 			}
 		}

@@ -43,8 +43,8 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 		t := &req.Topics[i]
 		topic := s.groupTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= groupTopicIDSince)
 		for n, p := range t.Partitions {
-			if refused := topic.check(p.Partition); refused != nil {
-				errs[[2]int{i, n}] = refused
+			if rejected := topic.check(p.Partition); rejected != nil {
+				errs[[2]int{i, n}] = rejected
 				continue
 			}
 			commit.Positions = append(commit.Positions, groups.Position{
@@ -52,7 +52,7 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 			})
 		}
 	}
-	out, err := ask[*groups.Committed](ctx, s, r, OpRead, commit)
+	out, err := callGroupCoordinator[*groups.Committed](ctx, s, r, OpRead, commit)
 	if err == nil {
 		err = out.Err
 	}
@@ -65,19 +65,19 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 		rt := kmsg.NewOffsetCommitResponseTopic()
 		rt.Topic, rt.TopicID = t.Topic, t.TopicID
 		for n, p := range t.Partitions {
-			refused, ok := errs[[2]int{i, n}]
+			rejected, ok := errs[[2]int{i, n}]
 			switch {
 			case err != nil:
-				refused = err
+				rejected = err
 			case !ok:
-				refused = out.Positions[stored]
+				rejected = out.Positions[stored]
 				stored++
 			}
 			rp := kmsg.NewOffsetCommitResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = p.Partition, r.code(refused)
+			rp.Partition, rp.ErrorCode = p.Partition, r.code(rejected)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -34,12 +34,12 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 		groupsSeen := repeats[string]{}
 		for i := range req.Groups {
 			g := &req.Groups[i]
-			if groupsSeen.often(g.Group) {
+			if groupsSeen.exceeded(g.Group) {
 				continue
 			}
 			resp.Groups = append(resp.Groups, s.fetchOffsets(ctx, r, g, req))
 		}
-		return answer(resp)
+		return respond(resp)
 	}
 	g := kmsg.OffsetFetchRequestGroup{Group: req.Group, MemberEpoch: -1}
 	if req.Topics != nil || req.Version < fetchAllSince {
@@ -51,7 +51,7 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 	out := s.fetchOffsets(ctx, r, &g, req)
 	resp.ErrorCode = out.ErrorCode
 	if req.Version < fetchTopErrorsSince && out.ErrorCode != 0 {
-		out.Topics = refusedTopics(g.Topics, out.ErrorCode)
+		out.Topics = topicsWithError(g.Topics, out.ErrorCode)
 	}
 	for _, t := range out.Topics {
 		rt := kmsg.NewOffsetFetchResponseTopic()
@@ -63,17 +63,17 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // limitPartitionRepeats drops partitions that are listed more than repeatsMax times. Each entry
 // would repeat the commit's metadata in the response.
-func boundTopics(g *kmsg.OffsetFetchRequestGroup) {
+func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
 	seen := repeats[partitionKey]{}
 	for i := range g.Topics {
 		t := &g.Topics[i]
 		t.Partitions = slices.DeleteFunc(t.Partitions, func(n int32) bool {
-			return seen.often(partitionKey{topic: t.Topic, id: t.TopicID, partition: n})
+			return seen.exceeded(partitionKey{topic: t.Topic, id: t.TopicID, partition: n})
 		})
 	}
 }
@@ -85,8 +85,8 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 	out.Group = g.Group
 	img := s.image()
 	fetch := groups.Fetch{Group: g.Group, All: all, Member: textOf(g.MemberID), Epoch: g.MemberEpoch, RequireStable: req.RequireStable}
-	topics := make([]named, len(g.Topics))
-	boundTopics(g)
+	topics := make([]resolvedTopic, len(g.Topics))
+	limitPartitionRepeats(g)
 	for i, t := range g.Topics {
 		topics[i] = s.groupTopic(r, img, OpDescribe, t.Topic, t.TopicID, byID)
 		if errors.Is(topics[i].err, messages.ErrUnknownTopicOrPartition) {
@@ -96,7 +96,7 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 			fetch.Topics = append(fetch.Topics, groups.Partitions{Topic: topics[i].name, Partitions: t.Partitions})
 		}
 	}
-	a, err := ask[*groups.Fetched](ctx, s, r, OpDescribe, fetch)
+	a, err := callGroupCoordinator[*groups.Fetched](ctx, s, r, OpDescribe, fetch)
 	if err == nil {
 		err = a.Err
 	}
@@ -165,7 +165,7 @@ func noCommit(partition int32, code int16) kmsg.OffsetFetchResponseGroupTopicPar
 	return rp
 }
 
-func refusedTopics(topics []kmsg.OffsetFetchRequestGroupTopic, code int16) []kmsg.OffsetFetchResponseGroupTopic {
+func topicsWithError(topics []kmsg.OffsetFetchRequestGroupTopic, code int16) []kmsg.OffsetFetchResponseGroupTopic {
 	var out []kmsg.OffsetFetchResponseGroupTopic
 	for _, t := range topics {
 		rt := kmsg.NewOffsetFetchResponseGroupTopic()

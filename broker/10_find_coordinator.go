@@ -51,7 +51,7 @@ func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 		// Before v4 there is a single key, and its result is in the top-level fields.
 		resp.ErrorCode, resp.ErrorMessage, resp.NodeID, resp.Host, resp.Port = c.ErrorCode, c.ErrorMessage, c.NodeID, c.Host, c.Port
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) coordinator(ctx context.Context, r *request, req *kmsg.FindCoordinatorRequest, key string) (*messages.Node, error) {

@@ -31,7 +31,7 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	join := groups.Join{
 		Group: req.Group, Member: req.MemberID, Instance: textOf(req.InstanceID),
 		SessionMillis: req.SessionTimeoutMillis, RebalanceMillis: req.RebalanceTimeoutMillis,
-		ProtocolType: req.ProtocolType, ClientID: r.who.ClientID, ClientHost: "/" + r.who.Host,
+		ProtocolType: req.ProtocolType, ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
 		NeedsID: req.Version >= joinMemberIDSince, MaySkip: req.Version >= joinSkipAssignmentSince,
 	}
 	if req.Version < joinRebalanceTimeoutSince || join.RebalanceMillis < 0 {
@@ -40,7 +40,7 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	for _, p := range req.Protocols {
 		join.Protocols = append(join.Protocols, groups.Protocol{Name: p.Name, Metadata: p.Metadata})
 	}
-	a, err := ask[*groups.Joined](ctx, s, r, OpRead, join)
+	a, err := callGroupCoordinator[*groups.Joined](ctx, s, r, OpRead, join)
 	if err != nil {
 		a = &groups.Joined{Err: err, Generation: -1, Member: req.MemberID}
 	}
@@ -58,5 +58,5 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 		rm.MemberID, rm.InstanceID, rm.ProtocolMetadata = m.Member, nullable(m.Instance), m.Metadata
 		resp.Members = append(resp.Members, rm)
 	}
-	return answer(resp)
+	return respond(resp)
 }

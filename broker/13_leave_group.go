@@ -26,7 +26,7 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 	for _, m := range req.Members {
 		leave.Members = append(leave.Members, groups.Leaver{Member: m.MemberID, Instance: textOf(m.InstanceID)})
 	}
-	a, err := ask[*groups.Left](ctx, s, r, OpRead, leave)
+	a, err := callGroupCoordinator[*groups.Left](ctx, s, r, OpRead, leave)
 	if err == nil {
 		err = a.Err
 	}
@@ -42,5 +42,5 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 			resp.Members = append(resp.Members, rm)
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -29,14 +29,14 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 	for _, a := range req.GroupAssignment {
 		sync.Assignments[a.MemberID] = a.MemberAssignment
 	}
-	a, err := ask[*groups.Synced](ctx, s, r, OpRead, sync)
+	a, err := callGroupCoordinator[*groups.Synced](ctx, s, r, OpRead, sync)
 	if err == nil {
 		err = a.Err
 	}
 	if err != nil {
 		resp.ErrorCode = r.code(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = nullable(a.ProtocolType), nullable(a.Protocol), a.Assignment
-	return answer(resp)
+	return respond(resp)
 }

@@ -22,10 +22,10 @@ func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeGroupsRequest)
 	resp := kmsg.NewPtrDescribeGroupsResponse()
 	resp.Version = req.Version
-	for _, id := range bounded(req.Groups) {
+	for _, id := range limitRepeats(req.Groups) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		g.Group, g.AuthorizedOperations = id, noOperations
-		a, err := ask[*groups.Described](ctx, s, r, OpDescribe, groups.Describe{Group: id})
+		a, err := callGroupCoordinator[*groups.Described](ctx, s, r, OpDescribe, groups.Describe{Group: id})
 		if err == nil {
 			err = a.Err
 			g.State, g.ProtocolType, g.Protocol = a.State, a.ProtocolType, a.Protocol
@@ -49,5 +49,5 @@ func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 		}
 		resp.Groups = append(resp.Groups, g)
 	}
-	return answer(resp)
+	return respond(resp)
 }

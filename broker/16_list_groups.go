@@ -22,7 +22,7 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	listed, err := s.deps.Groups.List(ctx)
 	if err != nil {
 		resp.ErrorCode = r.code(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	slices.SortFunc(listed, func(a, b groups.Listed) int { return strings.Compare(a.Group, b.Group) })
 	all := s.allowedCluster(r, OpDescribe)
@@ -35,22 +35,22 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 		rg.Group, rg.ProtocolType, rg.GroupState, rg.GroupType = g.Group, g.ProtocolType, g.State, g.Type
 		resp.Groups = append(resp.Groups, rg)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // nameFilter is a case-insensitive set of names, where nil matches everything. A set keeps
 // matching cheap even if a request lists millions of names.
-type filter map[string]bool
+type nameFilter map[string]bool
 
-func filterOf(names []string) filter {
+func filterOf(names []string) nameFilter {
 	if len(names) == 0 {
 		return nil
 	}
-	f := make(filter)
+	f := make(nameFilter)
 	for _, n := range names {
 		f[strings.ToLower(n)] = true
 	}
 	return f
 }
 
-func (f filter) matches(value string) bool { return f == nil || f[strings.ToLower(value)] }
+func (f nameFilter) matches(value string) bool { return f == nil || f[strings.ToLower(value)] }

@@ -25,22 +25,22 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 	ses := r.conn.session
 	if ses == nil || ses.exchange != nil || ses.user != "" && (ses.expires.IsZero() || req.Version == 0) {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.SupportedMechanisms = ses.cfg.names()
 	if !slices.Contains(resp.SupportedMechanisms, req.Mechanism) {
 		resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
 		err := fmt.Errorf("%w: mechanism %.32q is not enabled", errAuthentication, req.Mechanism)
-		r.conn.failed(ctx, err)
-		return reply{resp: resp, last: err}
+		r.conn.failAuthentication(ctx, err)
+		return reply{resp: resp, closeAfter: err}
 	}
 	if ses.user != "" && ses.mechanism.Name() != req.Mechanism {
 		resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
 		err := fmt.Errorf("%w: SASL mechanism %s changed to %s on re-authentication", errAuthentication, ses.mechanism.Name(), req.Mechanism)
-		r.conn.failed(ctx, err)
-		return reply{resp: resp, last: err}
+		r.conn.failAuthentication(ctx, err)
+		return reply{resp: resp, closeAfter: err}
 	}
 	ses.mechanism = ses.cfg.mechanism(req.Mechanism)
 	ses.exchange, ses.raw = ses.mechanism.Start(), req.Version == 0
-	return answer(resp)
+	return respond(resp)
 }

@@ -33,11 +33,11 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	resp.Version = req.Version
 	if req.Version >= apiVersionsSoftware && !(softwareName.MatchString(req.ClientSoftwareName) && softwareName.MatchString(req.ClientSoftwareVersion)) {
 		resp.ErrorCode = r.code(messages.ErrInvalidRequest)
-		return answer(resp)
+		return respond(resp)
 	}
-	if err := s.checkMet(req); err != nil {
+	if err := s.checkExpectedNode(req); err != nil {
 		resp.ErrorCode = r.code(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	for _, a := range apis() {
 		if a.listed {
@@ -56,19 +56,19 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 			resp.FinalizedFeatures = append(resp.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: f.Name, MinVersionLevel: level, MaxVersionLevel: level})
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // checkExpectedNode returns REBOOTSTRAP_REQUIRED if the client meant to reach another node or
 // cluster.
-func (s *Server) checkMet(req *kmsg.ApiVersionsRequest) error {
+func (s *Server) checkExpectedNode(req *kmsg.ApiVersionsRequest) error {
 	switch {
 	case req.Version < apiVersionsNode || req.ClusterID == nil && req.NodeID < 0:
 		return nil
 	case req.ClusterID == nil || req.NodeID < 0:
 		return messages.ErrInvalidRequest
 	case *req.ClusterID != s.image().ClusterID() || req.NodeID != int32(s.cfg.NodeID):
-		return refuse(kerr.RebootstrapRequired, "")
+		return kafkaError(kerr.RebootstrapRequired, "")
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		t := &req.Topics[i]
 		nt, err := s.newTopic(r, t, seen[t.Topic])
 		if err == nil && !req.ValidateOnly {
-			err = s.mutate(r, s.partitionsOf(nt), req.Version >= createTopicsThrottled)
+			err = s.chargeMutations(r, s.partitionsOf(nt), req.Version >= createTopicsThrottled)
 		}
 		if err != nil {
 			items[i].Err = err
@@ -45,7 +45,7 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		sent = append(sent, i)
 	}
 	if len(sent) > 0 {
-		spread(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	for i := range req.Topics {
 		if seen[req.Topics[i].Topic] == 0 {
@@ -62,7 +62,7 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // createTopicsThrottled is the first version that supports THROTTLING_QUOTA_EXCEEDED (KIP-599).
@@ -109,7 +109,7 @@ func (s *Server) newTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times in
 	}
 	for _, c := range t.Configs {
 		if c.Name == messages.MirrorNameConfig {
-			return nt, mirrorNameRefused()
+			return nt, mirrorNameError()
 		}
 		if nt.Configs == nil {
 			nt.Configs = map[string]*string{}
@@ -132,20 +132,20 @@ func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt
 			own[c.Name] = *c.Value
 		}
 	}
-	d := described{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.nodeLayers(s.image())}
+	d := resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.nodeLayers(s.image())}
 	rt.Configs = []kmsg.CreateTopicsResponseTopicConfig{}
 	for _, c := range d.list(&kmsg.DescribeConfigsRequest{}, nil) {
 		rt.Configs = append(rt.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: c.Name, Value: c.Value, ReadOnly: c.ReadOnly, Source: int8(c.Source), IsSensitive: c.IsSensitive})
 	}
 }
 
-func mirrorNameRefused() error {
+func mirrorNameError() error {
 	return fmt.Errorf("%w: %s can only be set through the mirror APIs", messages.ErrInvalidConfig, messages.MirrorNameConfig)
 }
 
 // mergeResults copies the controller's result i to items[sent[i]]. If the whole command failed,
 // every submitted item gets that error.
-func spread(items []messages.Item, sent []int, out messages.Outcome) {
+func mergeResults(items []messages.Item, sent []int, out messages.Outcome) {
 	for i, at := range sent {
 		switch {
 		case out.Err != nil:

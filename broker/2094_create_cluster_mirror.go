@@ -18,11 +18,11 @@ func (s *Server) handleCreateClusterMirror(ctx context.Context, r *request) repl
 	resp := wire.NewPtrCreateClusterMirrorResponse()
 	err := s.createMirror(ctx, r, req)
 	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateClusterMirrorRequest) error {
-	if err := s.mirroringOn(); err != nil {
+	if err := s.checkMirroringEnabled(); err != nil {
 		return err
 	}
 	if !s.allowed(r, OpCreate, KindClusterMirror, req.MirrorName) {

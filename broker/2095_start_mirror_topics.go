@@ -22,45 +22,45 @@ func (s *Server) handleStartMirrorTopics(ctx context.Context, r *request) reply 
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID, NumPartitions: t.NumPartitions})
 	}
 	items, err := s.startTopics(ctx, r, req, topics)
-	a := answerTopics(r, req.MirrorName, topics, items, err)
+	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStartMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName, resp.Topics = a.code, a.message, a.mirror, a.topics
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMirrorTopicsRequest, topics []messages.MirrorTopic) ([]messages.Item, error) {
-	if err := s.mayChangeTopics(r, req.MirrorName, topics); err != nil {
+	if err := s.checkMirrorChange(r, req.MirrorName, topics); err != nil {
 		return nil, err
 	}
-	if err := s.mayForce(r, req.Force, topics); err != nil {
+	if err := s.checkForce(r, req.Force, topics); err != nil {
 		return nil, err
 	}
-	if err := repeated(topics); err != nil {
+	if err := checkNoDuplicates(topics); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
 	items := make([]messages.Item, len(topics))
 	img := s.image()
-	var ask []messages.MirrorTopic
-	var asked []int
+	var wanted []messages.MirrorTopic
+	var requested []int
 	for i, t := range topics {
 		if have := img.Topic(t.Name); have != nil && (have.Desired == messages.DesiredActive || have.Desired == messages.DesiredPaused) {
 			items[i].Err = fmt.Errorf("%w: the topic is in mirror %s", messages.ErrTopicInMirror, have.Mirror)
 			continue
 		}
-		ask, asked = append(ask, t), append(asked, i)
+		wanted, requested = append(wanted, t), append(requested, i)
 	}
 	var checks []messages.StartCheck
-	if len(ask) > 0 {
-		checks = s.deps.Mirrors.CheckStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Topics: ask, Force: req.Force})
+	if len(wanted) > 0 {
+		checks = s.deps.Mirrors.CheckStart(ctx, messages.StartMirrorTopics{Mirror: req.MirrorName, Topics: wanted, Force: req.Force})
 	}
 	cmd := messages.StartMirrorTopics{
 		Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns,
-		Force: req.Force, Principal: r.who.Principal, LastEpochs: map[string]messages.Epochs{},
+		Force: req.Force, Principal: r.requester.Principal, LastEpochs: map[string]messages.Epochs{},
 	}
 	var sent []int
-	for n, i := range asked {
+	for n, i := range requested {
 		if items[i].Err = checks[n].Err; items[i].Err != nil {
 			continue
 		}
@@ -77,8 +77,8 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if out.Err != nil {
 		return nil, out.Err
 	}
-	spread(items, sent, out)
-	for n, i := range asked {
+	mergeResults(items, sent, out)
+	for n, i := range requested {
 		if items[i].Err == nil {
 			items[i].RemovedRecords = checks[n].RemovedRecords
 		}

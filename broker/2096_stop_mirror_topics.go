@@ -21,11 +21,11 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	}
 	before := s.image()
 	var offsets map[string]messages.OffsetSync
-	if s.mayChangeTopics(r, req.MirrorName, topics) == nil {
+	if s.checkMirrorChange(r, req.MirrorName, topics) == nil {
 		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
 	}
 	items, err := s.changeTopics(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
-	a := answerTopics(r, req.MirrorName, topics, items, err)
+	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
 	for _, t := range a.topics {
@@ -38,5 +38,5 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, result)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -15,9 +15,9 @@ import (
 func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 	resp := wire.NewPtrListClusterMirrorsResponse()
 	resp.Mirrors = []wire.ListClusterMirrorsResponseListedMirror{}
-	if err := s.mirroringOn(); err != nil {
+	if err := s.checkMirroringEnabled(); err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	img := s.image()
 	counts := map[string]int32{}
@@ -35,5 +35,5 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 			TopicCount:      counts[m.Name],
 		})
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -22,9 +22,9 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 	req := r.body.(*wire.DescribeClusterMirrorsRequest)
 	resp := wire.NewPtrDescribeClusterMirrorsResponse()
 	resp.Mirrors = []wire.DescribeClusterMirrorsResponseDescribedMirror{}
-	if err := s.mirroringOn(); err != nil {
+	if err := s.checkMirroringEnabled(); err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	img := s.image()
 	names := slices.Compact(slices.Sorted(slices.Values(req.MirrorNames)))
@@ -56,7 +56,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 		m.ErrorCode = r.code(err)
 		resp.Mirrors = append(resp.Mirrors, m)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) describeMirror(ctx context.Context, mirror string) ([]wire.DescribeClusterMirrorsResponseTopicPartitions, error) {

@@ -33,21 +33,21 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 	items := make([]messages.Item, len(req.Topics))
 	var cmd messages.DeleteTopics
 	var sent []int
-	times := map[sessionKey]int{}
+	times := map[partitionRef]int{}
 	for _, t := range req.Topics {
 		times[namedTopic(t.Topic, t.TopicID)]++
 	}
 	seen := map[string]bool{}
 	for i := range req.Topics {
 		k := namedTopic(req.Topics[i].Topic, req.Topics[i].TopicID)
-		t, err := s.deletable(r, img, &req.Topics[i])
+		t, err := s.topicToDelete(r, img, &req.Topics[i])
 		switch {
 		case times[k] > 1:
 			err = fmt.Errorf("%w: a topic is named %d times", messages.ErrInvalidRequest, times[k])
 		case err == nil && seen[t.Name]:
 			err = fmt.Errorf("%w: topic %q is named by name and by id", messages.ErrInvalidRequest, t.Name)
 		case err == nil:
-			err = s.mutate(r, len(t.Partitions), req.Version >= deleteTopicsThrottled)
+			err = s.chargeMutations(r, len(t.Partitions), req.Version >= deleteTopicsThrottled)
 		}
 		if err != nil {
 			items[i].Err = err
@@ -59,47 +59,47 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 		sent = append(sent, i)
 	}
 	if len(sent) > 0 {
-		spread(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	for i := range req.Topics {
-		ask := &req.Topics[i]
-		if k := namedTopic(ask.Topic, ask.TopicID); times[k] == 0 {
+		wanted := &req.Topics[i]
+		if k := namedTopic(wanted.Topic, wanted.TopicID); times[k] == 0 {
 			continue // report a duplicate only once
 		} else {
 			times[k] = 0
 		}
 		rt := kmsg.NewDeleteTopicsResponseTopic()
-		rt.Topic, rt.TopicID = ask.Topic, ask.TopicID
-		if t := img.TopicByID(ask.TopicID); rt.Topic == nil && t != nil && s.allowed(r, OpDescribe, KindTopic, t.Name) {
+		rt.Topic, rt.TopicID = wanted.Topic, wanted.TopicID
+		if t := img.TopicByID(wanted.TopicID); rt.Topic == nil && t != nil && s.allowed(r, OpDescribe, KindTopic, t.Name) {
 			rt.Topic = &t.Name
-		} else if ask.Topic != nil && items[i].Err == nil {
-			rt.TopicID = img.Topic(*ask.Topic).ID
+		} else if wanted.Topic != nil && items[i].Err == nil {
+			rt.TopicID = img.Topic(*wanted.Topic).ID
 		}
 		rt.ErrorCode, rt.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
-func (s *Server) deletable(r *request, img *metadata.Image, ask *kmsg.DeleteTopicsRequestTopic) (*metadata.Topic, error) {
+func (s *Server) topicToDelete(r *request, img *metadata.Image, wanted *kmsg.DeleteTopicsRequestTopic) (*metadata.Topic, error) {
 	var t *metadata.Topic
 	switch {
-	case ask.Topic != nil && !messages.TopicID(ask.TopicID).IsZero():
-		return nil, fmt.Errorf("%w: topic %q has a name and an id", messages.ErrInvalidRequest, *ask.Topic)
-	case ask.Topic == nil && messages.TopicID(ask.TopicID).IsZero():
+	case wanted.Topic != nil && !messages.TopicID(wanted.TopicID).IsZero():
+		return nil, fmt.Errorf("%w: topic %q has a name and an id", messages.ErrInvalidRequest, *wanted.Topic)
+	case wanted.Topic == nil && messages.TopicID(wanted.TopicID).IsZero():
 		return nil, fmt.Errorf("%w: a topic has neither name nor id", messages.ErrInvalidRequest)
-	case ask.Topic == nil:
-		if t = img.TopicByID(ask.TopicID); t == nil {
+	case wanted.Topic == nil:
+		if t = img.TopicByID(wanted.TopicID); t == nil {
 			return nil, messages.ErrUnknownTopicID
 		}
 	default:
-		t = img.Topic(*ask.Topic)
+		t = img.Topic(*wanted.Topic)
 	}
 	name := ""
 	if t != nil {
 		name = t.Name
 	} else {
-		name = *ask.Topic
+		name = *wanted.Topic
 	}
 	all := s.allowedCluster(r, OpDelete) // as in Kafka, DELETE on the cluster covers all topics
 	switch {

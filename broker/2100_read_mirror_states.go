@@ -16,18 +16,18 @@ import (
 func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.ReadMirrorStatesRequest)
 	resp := wire.NewPtrReadMirrorStatesResponse()
-	if err := s.mayUseCoordinator(r); err != nil {
+	if err := s.checkInternalAPI(r); err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
 	body, err := s.deps.Bus.ReadMirrorStates(ctx, req.MirrorName, req.AppendTo(nil))
 	if err == nil {
 		if err = resp.ReadFrom(body); err == nil {
-			return answer(resp)
+			return respond(resp)
 		}
-		err = fmt.Errorf("%w: %w", errNoAnswer, err)
+		err = fmt.Errorf("%w: %w", errCoordinatorResponse, err)
 	}
 	*resp = wire.NewReadMirrorStatesResponse()
 	for _, t := range req.Topics {
@@ -40,12 +40,12 @@ func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // checkInternalAPI requires that mirroring is enabled and that the client has CLUSTER_ACTION.
-func (s *Server) mayUseCoordinator(r *request) error {
-	if err := s.mirroringOn(); err != nil {
+func (s *Server) checkInternalAPI(r *request) error {
+	if err := s.checkMirroringEnabled(); err != nil {
 		return err
 	}
 	if !s.allowedCluster(r, OpClusterAction) {

@@ -17,18 +17,18 @@ import (
 func (s *Server) handleWriteMirrorStates(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.WriteMirrorStatesRequest)
 	resp := wire.NewPtrWriteMirrorStatesResponse()
-	if err := s.mayUseCoordinator(r); err != nil {
+	if err := s.checkInternalAPI(r); err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
 	body, err := s.deps.Bus.WriteMirrorStates(ctx, req.MirrorName, req.AppendTo(nil))
 	if err == nil {
 		if err = resp.ReadFrom(body); err == nil {
-			return answer(resp)
+			return respond(resp)
 		}
-		err = fmt.Errorf("%w: %w", errNoAnswer, err)
+		err = fmt.Errorf("%w: %w", errCoordinatorResponse, err)
 	}
 	*resp = wire.NewWriteMirrorStatesResponse()
 	for _, t := range req.Topics {
@@ -41,5 +41,5 @@ func (s *Server) handleWriteMirrorStates(ctx context.Context, r *request) reply 
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -18,11 +18,11 @@ func (s *Server) handleResumeMirrorTopics(ctx context.Context, r *request) reply
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
 	items, err := s.changeTopics(ctx, r, req.MirrorName, topics, messages.ResumeMirrorTopics{Mirror: req.MirrorName, Topics: topics})
-	a := answerTopics(r, req.MirrorName, topics, items, err)
+	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrResumeMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
 	for _, t := range a.topics {
 		resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
 	}
-	return answer(resp)
+	return respond(resp)
 }

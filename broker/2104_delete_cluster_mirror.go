@@ -18,11 +18,11 @@ func (s *Server) handleDeleteClusterMirror(ctx context.Context, r *request) repl
 	resp := wire.NewPtrDeleteClusterMirrorResponse()
 	err := s.deleteMirror(ctx, r, req.MirrorName)
 	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) deleteMirror(ctx context.Context, r *request, mirror string) error {
-	if err := s.mayChangeTopics(r, mirror, nil); err != nil {
+	if err := s.checkMirrorChange(r, mirror, nil); err != nil {
 		return err
 	}
 	for _, t := range s.image().TopicsOfMirror(mirror) {

@@ -15,9 +15,9 @@ import (
 func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.BumpLeaderEpochsRequest)
 	resp := wire.NewPtrBumpLeaderEpochsResponse()
-	if err := s.mayUseCoordinator(r); err != nil {
+	if err := s.checkInternalAPI(r); err != nil {
 		resp.ErrorCode = r.code(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	var cmd messages.BumpLeaderEpochs
 	for _, t := range req.Topics {
@@ -34,9 +34,9 @@ func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 		out := s.submit(ctx, r, 0, cmd)
 		if out.Err != nil {
 			resp.ErrorCode = r.code(out.Err)
-			return answer(resp)
+			return respond(resp)
 		}
-		spread(items, sent, out)
+		mergeResults(items, sent, out)
 	}
 	img := s.image()
 	for _, t := range req.Topics {
@@ -52,5 +52,5 @@ func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -19,24 +19,24 @@ func (s *Server) handleRecoverMirrorTopics(ctx context.Context, r *request) repl
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
 	items, err := s.recoverTopics(ctx, r, req, topics)
-	a := answerTopics(r, req.MirrorName, topics, items, err)
+	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrRecoverMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror
 	for _, t := range a.topics {
 		resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode})
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.RecoverMirrorTopicsRequest, topics []messages.MirrorTopic) ([]messages.Item, error) {
 	mirror := req.MirrorName
-	if err := s.mayChangeTopics(r, mirror, topics); err != nil {
+	if err := s.checkMirrorChange(r, mirror, topics); err != nil {
 		return nil, err
 	}
-	if err := s.mayForce(r, req.Force, topics); err != nil {
+	if err := s.checkForce(r, req.Force, topics); err != nil {
 		return nil, err
 	}
-	if err := repeated(topics); err != nil {
+	if err := checkNoDuplicates(topics); err != nil {
 		return nil, err
 	}
 	items := make([]messages.Item, len(topics))
@@ -44,7 +44,7 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.Recove
 	var names []string
 	var sent []int
 	for i, t := range topics {
-		if items[i].Err = member(img, mirror, t); items[i].Err == nil {
+		if items[i].Err = checkMembership(img, mirror, t); items[i].Err == nil {
 			names, sent = append(names, t.Name), append(sent, i)
 		}
 	}
@@ -53,6 +53,6 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.Recove
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
 	defer cancel()
-	spread(items, sent, messages.Outcome{Items: s.deps.Mirrors.Recover(ctx, messages.RecoverMirrorTopics{By: r.who, Mirror: mirror, Topics: names, Force: req.Force})})
+	mergeResults(items, sent, messages.Outcome{Items: s.deps.Mirrors.Recover(ctx, messages.RecoverMirrorTopics{By: r.requester, Mirror: mirror, Topics: names, Force: req.Force})})
 	return items, nil
 }

@@ -24,17 +24,17 @@ func (s *Server) handleReadMetadataLog(_ context.Context, r *request) reply {
 	page, err := s.readMetadataLog(r, req)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.LogStart, resp.End, resp.Batches = page.LogStart, page.End, page.Batches
 	if page.Snapshot.Offset >= 0 {
 		resp.SnapshotOffset, resp.SnapshotEpoch, resp.SnapshotPosition = page.Snapshot.Offset, page.Snapshot.Epoch, page.Snapshot.Position
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) readMetadataLog(r *request, req *wire.ReadMetadataLogRequest) (metadata.Page, error) {
-	if err := s.mirroringOn(); err != nil {
+	if err := s.checkMirroringEnabled(); err != nil {
 		return metadata.Page{}, err
 	}
 	if !s.allowedCluster(r, OpDescribe) || !s.allowedCluster(r, OpDescribeConfigs) {

@@ -21,7 +21,7 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 	plans, err := s.planStart(ctx, r, req)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	for _, p := range plans {
 		if !s.allowed(r, OpDescribe, KindTopic, p.Topic) {
@@ -38,11 +38,11 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 		d.LastMirrorEpoch, d.Reason, d.Unknown, d.Refused = p.LME, p.Reason, p.Unknown, p.Refused
 		t.Partitions = append(t.Partitions, d)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirrorStartRequest) ([]messages.PlannedStart, error) {
-	if err := s.mirroringOn(); err != nil {
+	if err := s.checkMirroringEnabled(); err != nil {
 		return nil, err
 	}
 	if !s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {

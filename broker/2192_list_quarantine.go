@@ -18,7 +18,7 @@ func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
 	if req.Topic != "" {
 		if err := s.checkQuarantineAccess(r, OpDescribe, req.Topic); err != nil {
 			resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-			return answer(resp)
+			return respond(resp)
 		}
 	}
 	for _, node := range s.image().Nodes() {
@@ -32,7 +32,7 @@ func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
 			})
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) checkQuarantineAccess(r *request, op Operation, topic string) error {

@@ -21,5 +21,5 @@ func (s *Server) handleReadQuarantine(_ context.Context, r *request) reply {
 	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
 	resp.Batches, resp.StartOffset, resp.EndOffset = page.Batches, page.From, page.To
 	resp.NextOffset, resp.NextPosition = page.Next.Offset, page.Next.Position
-	return answer(resp)
+	return respond(resp)
 }

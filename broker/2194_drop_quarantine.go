@@ -15,8 +15,8 @@ func (s *Server) handleDropQuarantine(_ context.Context, r *request) reply {
 	req, resp := r.body.(*wire.DropQuarantineRequest), wire.NewPtrDropQuarantineResponse()
 	err := s.checkQuarantineAccess(r, OpDelete, req.Topic)
 	if err == nil {
-		err = s.deps.Quarantine.Drop(req.Topic, req.EntryID, r.who.Principal)
+		err = s.deps.Quarantine.Drop(req.Topic, req.EntryID, r.requester.Principal)
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-	return answer(resp)
+	return respond(resp)
 }

@@ -27,12 +27,12 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 		t := &req.Topics[i]
 		rt := kmsg.NewDeleteRecordsResponseTopic()
 		rt.Topic = t.Topic
-		answered := map[int32]bool{}
+		handled := map[int32]bool{}
 		for _, p := range slices.Backward(t.Partitions) { // for duplicates, the last entry wins
-			if answered[p.Partition] {
+			if handled[p.Partition] {
 				continue
 			}
-			answered[p.Partition] = true
+			handled[p.Partition] = true
 			rp := kmsg.NewDeleteRecordsResponseTopicPartition()
 			rp.Partition = p.Partition
 			low, err := s.deleteRecords(ctx, r, t.Topic, p.Partition, p.Offset)
@@ -42,7 +42,7 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 		slices.Reverse(rt.Partitions)
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, partition int32, offset int64) (int64, error) {
@@ -61,7 +61,7 @@ func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, pa
 	}
 	state := part.State()
 	if state.ReadOnly {
-		return messages.NoOffset, s.readOnly(t, partition)
+		return messages.NoOffset, s.readOnlyError(t, partition)
 	}
 	if !strings.Contains(s.topicConfig(t, configCleanupPolicy), "delete") {
 		return messages.NoOffset, fmt.Errorf("%w: cleanup.policy of %s does not include delete", messages.ErrPolicyViolation, topic)

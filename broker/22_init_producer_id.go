@@ -37,15 +37,15 @@ func (s *Server) handleInitProducerID(ctx context.Context, r *request) reply {
 	if req.TransactionalID != nil {
 		p, err := s.initTxn(ctx, r, req)
 		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = txnCode(r, err, initProducerFenced, 0), p.ID, p.Epoch
-		return answer(resp)
+		return respond(resp)
 	}
 	id, err := s.newProducerID(ctx, r)
 	if err != nil {
 		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = r.code(err), -1, -1
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.ProducerID, resp.ProducerEpoch = id, 0
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) initTxn(ctx context.Context, r *request, req *kmsg.InitProducerIDRequest) (txns.Producer, error) {
@@ -58,7 +58,7 @@ func (s *Server) initTxn(ctx context.Context, r *request, req *kmsg.InitProducer
 	case (p.ID == txns.NoProducer) != (p.Epoch == txns.NoEpoch):
 		return txns.None(), fmt.Errorf("%w: producer %d with epoch %d", messages.ErrInvalidRequest, p.ID, p.Epoch)
 	}
-	out, err := askTxn[*txns.Inited](ctx, s, r, OpWrite, txns.Init{Txn: txns.Txn(*req.TransactionalID), TimeoutMillis: req.TransactionTimeoutMillis, Producer: p})
+	out, err := callTxnCoordinator[*txns.Inited](ctx, s, r, OpWrite, txns.Init{Txn: txns.Txn(*req.TransactionalID), TimeoutMillis: req.TransactionTimeoutMillis, Producer: p})
 	if err == nil {
 		err = out.Err
 	}

@@ -34,10 +34,10 @@ func (s *Server) handleOffsetForLeaderEpoch(_ context.Context, r *request) reply
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
-func (s *Server) epochEnd(r *request, topic string, ask kmsg.OffsetForLeaderEpochRequestTopicPartition) (epoch int32, end int64, err error) {
+func (s *Server) epochEnd(r *request, topic string, wanted kmsg.OffsetForLeaderEpochRequestTopicPartition) (epoch int32, end int64, err error) {
 	t := s.image().Topic(topic)
 	if !s.allowed(r, OpDescribe, KindTopic, topic) {
 		return messages.NoEpoch, messages.NoOffset, messages.ErrTopicNotAuthorized
@@ -45,24 +45,24 @@ func (s *Server) epochEnd(r *request, topic string, ask kmsg.OffsetForLeaderEpoc
 	if t == nil {
 		return messages.NoEpoch, messages.NoOffset, messages.ErrUnknownTopicOrPartition
 	}
-	part, err := s.checkPartition(t, ask.Partition, ask.CurrentLeaderEpoch)
+	part, err := s.checkPartition(t, wanted.Partition, wanted.CurrentLeaderEpoch)
 	if err != nil {
 		return messages.NoEpoch, messages.NoOffset, err
 	}
-	if ask.LeaderEpoch < 0 {
+	if wanted.LeaderEpoch < 0 {
 		return messages.NoEpoch, messages.NoOffset, nil
 	}
 	log := part.Log()
-	epoch, end, found := log.EpochEndOffset(ask.LeaderEpoch)
+	epoch, end, found := log.EpochEndOffset(wanted.LeaderEpoch)
 	if !found {
 		entries := log.Epochs()
 		switch own := part.State(); {
-		case len(entries) == 0 && ask.LeaderEpoch == own.LeaderEpoch:
+		case len(entries) == 0 && wanted.LeaderEpoch == own.LeaderEpoch:
 			return own.LeaderEpoch, own.End, nil // the current epoch has no records yet
 		case len(entries) == 0:
 			return messages.NoEpoch, messages.NoOffset, nil
 		}
-		return ask.LeaderEpoch, entries[0].StartOffset, nil
+		return wanted.LeaderEpoch, entries[0].StartOffset, nil
 	}
 	return epoch, end, nil
 }

@@ -32,7 +32,7 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 	if req.Version >= addPartitionsBatched {
 		if !s.allowedCluster(r, OpClusterAction) {
 			resp.ErrorCode = r.code(messages.ErrClusterNotAuthorized)
-			return answer(resp)
+			return respond(resp)
 		}
 		for _, t := range req.Transactions {
 			rt := kmsg.NewAddPartitionsToTxnResponseTransaction()
@@ -53,7 +53,7 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 			}
 			resp.Transactions = append(resp.Transactions, rt)
 		}
-		return answer(resp)
+		return respond(resp)
 	}
 	add := txns.Add{Txn: txns.Txn(req.TransactionalID), Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}}
 	for i := range req.Topics {
@@ -69,7 +69,7 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 		codes = codes[len(req.Topics[i].Partitions):]
 		resp.Topics = append(resp.Topics, out)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func appendPartitions(dst []messages.TopicPartition, topic string, partitions []int32) []messages.TopicPartition {
@@ -96,7 +96,7 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 	img := s.image()
 	bad := false
 	for i, p := range add.Partitions {
-		if codes[i] = r.code(s.mayJoin(r, img, p, client)); codes[i] != 0 {
+		if codes[i] = r.code(s.checkTxnPartition(r, img, p, client)); codes[i] != 0 {
 			bad = true
 		}
 	}
@@ -108,11 +108,11 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 		}
 		return codes
 	}
-	answered := s.deps.Transactions.Ask(ctx, add)
-	out, ok := answered.(*txns.Added)
+	handled := s.deps.Transactions.Ask(ctx, add)
+	out, ok := handled.(*txns.Added)
 	switch {
 	case !ok:
-		return all(errNoAnswer)
+		return all(errCoordinatorResponse)
 	case out.Err != nil:
 		return all(out.Err)
 	}
@@ -123,7 +123,7 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 }
 
 // checkTxnPartition returns an error if the partition may not be added to a transaction.
-func (s *Server) mayJoin(r *request, img *metadata.Image, tp messages.TopicPartition, client bool) error {
+func (s *Server) checkTxnPartition(r *request, img *metadata.Image, tp messages.TopicPartition, client bool) error {
 	if client && !s.allowed(r, OpWrite, KindTopic, tp.Topic) {
 		return messages.ErrTopicNotAuthorized
 	}
@@ -135,7 +135,7 @@ func (s *Server) mayJoin(r *request, img *metadata.Image, tp messages.TopicParti
 		return messages.ErrUnknownTopicOrPartition
 	}
 	if t.Mirror != "" && t.Desired != messages.DesiredStopped {
-		return s.readOnly(t, tp.Partition)
+		return s.readOnlyError(t, tp.Partition)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func (s *Server) handleAddOffsetsToTxn(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrAddOffsetsToTxnResponse()
 	resp.Version = req.Version
 	resp.ErrorCode = txnCode(r, s.addOffsets(ctx, r, req), addOffsetsFenced, addOffsetsAbortable)
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) addOffsets(ctx context.Context, r *request, req *kmsg.AddOffsetsToTxnRequest) error {
@@ -40,7 +40,7 @@ func (s *Server) addOffsets(ctx context.Context, r *request, req *kmsg.AddOffset
 	if err != nil {
 		return err
 	}
-	out, err := askTxn[*txns.Added](ctx, s, r, OpWrite, txns.Add{
+	out, err := callTxnCoordinator[*txns.Added](ctx, s, r, OpWrite, txns.Add{
 		Txn: txns.Txn(req.TransactionalID), Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}, Partitions: []messages.TopicPartition{tp},
 	})
 	if err != nil {

@@ -29,7 +29,7 @@ func (s *Server) handleEndTxn(ctx context.Context, r *request) reply {
 	if req.Version >= endTxnBumps {
 		end.Version = txns.V2
 	}
-	out, err := askTxn[*txns.Ended](ctx, s, r, OpWrite, end)
+	out, err := callTxnCoordinator[*txns.Ended](ctx, s, r, OpWrite, end)
 	if err == nil {
 		err = out.Err
 	}
@@ -37,5 +37,5 @@ func (s *Server) handleEndTxn(ctx context.Context, r *request) reply {
 	if err == nil {
 		resp.ProducerID, resp.ProducerEpoch = out.Producer.ID, out.Epoch
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -57,5 +57,5 @@ func (s *Server) handleWriteTxnMarkers(ctx context.Context, r *request) reply {
 			resp.Markers = append(resp.Markers, rm)
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }

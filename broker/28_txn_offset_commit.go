@@ -57,25 +57,25 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 		rt := kmsg.NewTxnOffsetCommitResponseTopic()
 		rt.Topic, rt.TopicID = t.Topic, t.TopicID
 		for n, p := range t.Partitions {
-			refused, ok := errs[[2]int{i, n}]
+			rejected, ok := errs[[2]int{i, n}]
 			switch {
 			case err != nil:
-				refused = err
+				rejected = err
 			case !ok:
-				refused = out.Positions[stored]
+				rejected = out.Positions[stored]
 				stored++
 			}
-			if errors.Is(refused, messages.ErrStaleMemberEpoch) {
+			if errors.Is(rejected, messages.ErrStaleMemberEpoch) {
 				// Producers do not understand STALE_MEMBER_EPOCH.
-				refused = fmt.Errorf("%w: %w", messages.ErrIllegalGeneration, refused)
+				rejected = fmt.Errorf("%w: %w", messages.ErrIllegalGeneration, rejected)
 			}
 			rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = p.Partition, txnCode(r, refused, 0, txnCommitAbortable)
+			rp.Partition, rp.ErrorCode = p.Partition, txnCode(r, rejected, 0, txnCommitAbortable)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // commitTxn confirms with the transaction coordinator that the group's offsets partition is in the
@@ -116,15 +116,15 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 			err = joined.Partitions[0]
 		}
 		if err != nil {
-			return nil, commitRefusal(err, add.Version)
+			return nil, txnCommitError(err, add.Version)
 		}
 	}
-	out, err := ask[*groups.Committed](ctx, s, r, OpRead, commit)
+	out, err := callGroupCoordinator[*groups.Committed](ctx, s, r, OpRead, commit)
 	if err == nil {
 		err = out.Err
 	}
 	if err == nil && len(out.Positions) != len(commit.Positions) {
-		err = errNoAnswer
+		err = errCoordinatorResponse
 	}
 	return out, err
 }
@@ -132,12 +132,12 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 // txnCommitError translates a transaction coordinator's error for TxnOffsetCommit. Transient
 // errors become COORDINATOR_LOAD_IN_PROGRESS, which producers retry without rediscovering the
 // group coordinator.
-func commitRefusal(err error, v txns.Version) error {
-	passes := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
+func txnCommitError(err error, v txns.Version) error {
+	transient := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
 		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()
-	if passes {
+	if transient {
 		return messages.ErrCoordinatorLoading
 	}
-	return joinRefusal(err, true, v)
+	return txnProduceError(err, true, v)
 }

@@ -21,12 +21,12 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		Principal: req.Principal, Host: req.Host, Operation: messages.ACLOperation(req.Operation), Permission: messages.ACLPermission(req.PermissionType),
 	}
 	err := filter.Check()
-	if refused := s.mayACL(r, OpDescribe); refused != nil {
-		err = refused
+	if rejected := s.checkACLAccess(r, OpDescribe); rejected != nil {
+		err = rejected
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.Resources = []kmsg.DescribeACLsResponseResource{}
 	for _, a := range s.image().ACLs() {
@@ -44,7 +44,7 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
 		})
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {
@@ -53,9 +53,9 @@ func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {
 
 // checkACLAccess requires that an authorizer is configured and that the client has op on the
 // cluster.
-func (s *Server) mayACL(r *request, op Operation) error {
+func (s *Server) checkACLAccess(r *request, op Operation) error {
 	switch {
-	case s.unguarded:
+	case s.noAuthorizer:
 		return messages.ErrSecurityDisabled
 	case !s.allowedCluster(r, op):
 		return messages.ErrClusterNotAuthorized

@@ -17,8 +17,8 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrCreateACLsResponse()
 	resp.Version = req.Version
 	items := make([]messages.Item, len(req.Creations))
-	if err := s.mayACL(r, OpAlter); err != nil {
-		fillItems(items, err)
+	if err := s.checkACLAccess(r, OpAlter); err != nil {
+		failAll(items, err)
 	} else if len(req.Creations) > 0 {
 		var cmd messages.CreateACLs
 		sent := make([]int, 0, len(req.Creations))
@@ -29,15 +29,15 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 				Principal: c.Principal, Host: c.Host, Operation: messages.ACLOperation(c.Operation), Permission: messages.ACLPermission(c.PermissionType),
 			})
 		}
-		spread(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
 		resp.Results = append(resp.Results, kmsg.CreateACLsResponseResult{ErrorCode: r.code(item.Err), ErrorMessage: errorText(item.Err)})
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
-func fillItems(items []messages.Item, err error) {
+func failAll(items []messages.Item, err error) {
 	for i := range items {
 		items[i].Err = err
 	}

@@ -17,8 +17,8 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrDeleteACLsResponse()
 	resp.Version = req.Version
 	items := make([]messages.Item, len(req.Filters))
-	if err := s.mayACL(r, OpAlter); err != nil {
-		fillItems(items, err)
+	if err := s.checkACLAccess(r, OpAlter); err != nil {
+		failAll(items, err)
 	} else if len(req.Filters) > 0 {
 		var cmd messages.DeleteACLs
 		sent := make([]int, 0, len(req.Filters))
@@ -29,7 +29,7 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 				Principal: f.Principal, Host: f.Host, Operation: messages.ACLOperation(f.Operation), Permission: messages.ACLPermission(f.PermissionType),
 			})
 		}
-		spread(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
 		rr := kmsg.NewDeleteACLsResponseResult()
@@ -42,5 +42,5 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 		}
 		resp.Results = append(resp.Results, rr)
 	}
-	return answer(resp)
+	return respond(resp)
 }

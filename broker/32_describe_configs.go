@@ -32,12 +32,12 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 	seen := repeats[resource]{}
 	for i := range req.Resources {
 		res := &req.Resources[i]
-		if seen.often(resource{res.ResourceType, res.ResourceName}) {
+		if seen.exceeded(resource{res.ResourceType, res.ResourceName}) {
 			continue
 		}
 		rr := kmsg.NewDescribeConfigsResponseResource()
 		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
-		d, err := s.describable(r, res)
+		d, err := s.configsOf(r, res)
 		if err != nil {
 			rr.ErrorCode, rr.ErrorMessage = r.code(err), errorText(err)
 		} else {
@@ -45,95 +45,95 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		}
 		resp.Resources = append(resp.Resources, rr)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // resourceConfigs holds the config definitions and values of one resource.
-type described struct {
-	set       *config.Set
-	own, node []config.Layer
-	setOnly   bool // omit configs that have their default value
-	unlinked  bool // no broker config backs the defaults, so they are not listed as synonyms
+type resourceConfigs struct {
+	set              *config.Set
+	own, node        []config.Layer
+	setOnly          bool // omit configs that have their default value
+	noBrokerDefaults bool // no broker config backs the defaults, so they are not listed as synonyms
 }
 
-func (s *Server) describable(r *request, res *kmsg.DescribeConfigsRequestResource) (described, error) {
+func (s *Server) configsOf(r *request, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
 	img := s.image()
 	switch messages.ResourceType(res.ResourceType) {
 	case messages.ResourceTopic:
 		if !s.allowed(r, OpDescribeConfigs, KindTopic, res.ResourceName) {
-			return described{}, messages.ErrTopicNotAuthorized
+			return resourceConfigs{}, messages.ErrTopicNotAuthorized
 		}
 		if err := messages.CheckTopicName(res.ResourceName); err != nil {
-			return described{}, err
+			return resourceConfigs{}, err
 		}
 		t := img.Topic(res.ResourceName)
 		if t == nil {
-			return described{}, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, res.ResourceName)
+			return resourceConfigs{}, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, res.ResourceName)
 		}
-		return described{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.nodeLayers(img)}, nil
+		return resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.nodeLayers(img)}, nil
 	case messages.ResourceBroker:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
-			return described{}, messages.ErrClusterNotAuthorized
+			return resourceConfigs{}, messages.ErrClusterNotAuthorized
 		}
 		switch res.ResourceName {
 		case "":
-			return described{set: config.Broker(), own: []config.Layer{{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}}, setOnly: true}, nil
+			return resourceConfigs{set: config.Broker(), own: []config.Layer{{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}}, setOnly: true}, nil
 		case strconv.Itoa(int(s.cfg.NodeID)):
-			return described{set: config.Broker(), own: s.nodeLayers(img)}, nil
+			return resourceConfigs{set: config.Broker(), own: s.nodeLayers(img)}, nil
 		default:
-			return described{}, fmt.Errorf("%w: node %d cannot describe the configs of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
+			return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the configs of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
 		}
 	case messages.ResourceClusterMirror:
 		if !s.allowed(r, OpDescribeConfigs, KindClusterMirror, res.ResourceName) {
-			return described{}, messages.ErrMirrorNotAuthorized
+			return resourceConfigs{}, messages.ErrMirrorNotAuthorized
 		}
-		if err := s.mirroringOn(); err != nil {
-			return described{}, err
+		if err := s.checkMirroringEnabled(); err != nil {
+			return resourceConfigs{}, err
 		}
 		m := img.Mirror(res.ResourceName)
 		if m == nil {
-			return described{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, res.ResourceName)
+			return resourceConfigs{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, res.ResourceName)
 		}
-		return described{set: config.Mirror(), own: []config.Layer{{Source: config.SourceMirror, Values: m.Configs}}}, nil
+		return resourceConfigs{set: config.Mirror(), own: []config.Layer{{Source: config.SourceMirror, Values: m.Configs}}}, nil
 	case messages.ResourceBrokerLogger:
-		return s.describedLogger(r, res.ResourceName)
+		return s.loggerConfigs(r, res.ResourceName)
 	case messages.ResourceGroup:
 		if !s.allowed(r, OpDescribeConfigs, KindGroup, res.ResourceName) {
-			return described{}, messages.ErrGroupNotAuthorized
+			return resourceConfigs{}, messages.ErrGroupNotAuthorized
 		}
 		if res.ResourceName == "" {
-			return described{}, fmt.Errorf("%w: empty group name", messages.ErrInvalidRequest)
+			return resourceConfigs{}, fmt.Errorf("%w: empty group name", messages.ErrInvalidRequest)
 		}
-		return described{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.nodeLayers(img)}, nil
+		return resourceConfigs{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.nodeLayers(img)}, nil
 	case messages.ResourceClientMetrics:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
-			return described{}, messages.ErrClusterNotAuthorized
+			return resourceConfigs{}, messages.ErrClusterNotAuthorized
 		}
 		if res.ResourceName == "" {
-			return described{}, fmt.Errorf("%w: empty client metrics subscription name", messages.ErrInvalidRequest)
+			return resourceConfigs{}, fmt.Errorf("%w: empty client metrics subscription name", messages.ErrInvalidRequest)
 		}
-		return described{set: config.ClientMetrics(), own: []config.Layer{{Source: config.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName]}}, unlinked: true}, nil
+		return resourceConfigs{set: config.ClientMetrics(), own: []config.Layer{{Source: config.SourceClientMetrics, Values: img.ClientMetrics()[res.ResourceName]}}, noBrokerDefaults: true}, nil
 	default:
-		return described{}, fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, res.ResourceType)
+		return resourceConfigs{}, fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, res.ResourceType)
 	}
 }
 
 // loggerConfigs reports the node's log level as the only logger, root.
-func (s *Server) describedLogger(r *request, name string) (described, error) {
+func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error) {
 	switch {
 	case !s.allowedCluster(r, OpDescribeConfigs):
-		return described{}, messages.ErrClusterNotAuthorized
+		return resourceConfigs{}, messages.ErrClusterNotAuthorized
 	case name != strconv.Itoa(int(s.cfg.NodeID)):
-		return described{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, name)
+		return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, name)
 	case s.cfg.LogLevel == nil:
-		return described{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger}}, setOnly: true}, nil
+		return resourceConfigs{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger}}, setOnly: true}, nil
 	}
 	level := strings.ToUpper(s.cfg.LogLevel.String())
-	return described{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}}, setOnly: true}, nil
+	return resourceConfigs{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}}, setOnly: true}, nil
 }
 
 // list describes the named configs, or all configs if names is empty.
-func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
+func (d resourceConfigs) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	wanted := make(map[string]bool, len(names))
 	for _, name := range names {
@@ -150,14 +150,14 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 			continue // for example, mirror.name on a topic that is not mirrored
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
-		c.Name, c.Value, c.Source = name, shown(def, all[0].Value), kmsg.ConfigSource(all[0].Source)
+		c.Name, c.Value, c.Source = name, redacted(def, all[0].Value), kmsg.ConfigSource(all[0].Source)
 		c.ReadOnly, c.IsDefault, c.IsSensitive = def.ReadOnly(), unset, def.Sensitive()
 		c.ConfigType = kmsg.ConfigType(def.Type)
 		if req.IncludeSynonyms {
 			for _, syn := range all {
 				// As in Kafka, a default is listed as a synonym only if a broker config backs it.
-				if syn.Written != nil && (!d.unlinked && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
-					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: shown(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
+				if syn.Written != nil && (!d.noBrokerDefaults && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
+					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: redacted(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
 				}
 			}
 		}
@@ -169,7 +169,7 @@ func (d described) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg
 	return out
 }
 
-func shown(d *config.Def, value *string) *string {
+func redacted(d *config.Def, value *string) *string {
 	if d.Sensitive() {
 		return nil
 	}

@@ -37,7 +37,7 @@ func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
 		rr.ErrorCode, rr.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
 		resp.Resources = append(resp.Resources, rr)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // alterConfigs validates each resource, submits the valid ones to the controller, and returns one
@@ -60,13 +60,13 @@ func (s *Server) alterConfigs(ctx context.Context, r *request, cmd messages.Alte
 			items[i].Err = fmt.Errorf("%w: resource %q is named more than once", messages.ErrInvalidRequest, c.Name)
 		} else if c.Type == messages.ResourceBrokerLogger && !cmd.Replace {
 			items[i].Err = s.alterLogger(r, c, cmd.ValidateOnly)
-		} else if items[i].Err = s.mayAlter(r, c); items[i].Err == nil {
+		} else if items[i].Err = s.checkAlterConfigs(r, c); items[i].Err == nil {
 			cmd.Resources = append(cmd.Resources, c)
 			sent = append(sent, i)
 		}
 	}
 	if len(sent) > 0 {
-		spread(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
 	}
 	return items
 }
@@ -100,7 +100,7 @@ func (s *Server) alterLogger(r *request, c messages.ResourceChange, validateOnly
 	return nil
 }
 
-func (s *Server) mayAlter(r *request, c messages.ResourceChange) error {
+func (s *Server) checkAlterConfigs(r *request, c messages.ResourceChange) error {
 	switch c.Type {
 	case messages.ResourceTopic:
 		if !s.allowed(r, OpAlterConfigs, KindTopic, c.Name) {
@@ -120,7 +120,7 @@ func (s *Server) mayAlter(r *request, c messages.ResourceChange) error {
 		if !s.allowed(r, OpAlterConfigs, KindClusterMirror, c.Name) {
 			return messages.ErrMirrorNotAuthorized
 		}
-		if err := s.mirroringOn(); err != nil {
+		if err := s.checkMirroringEnabled(); err != nil {
 			return err
 		}
 		if s.image().Mirror(c.Name) == nil {
@@ -141,7 +141,7 @@ func (s *Server) mayAlter(r *request, c messages.ResourceChange) error {
 	}
 	for _, change := range c.Changes {
 		if change.Name == messages.MirrorNameConfig {
-			return mirrorNameRefused()
+			return mirrorNameError()
 		}
 	}
 	return nil

@@ -46,5 +46,5 @@ func (s *Server) handleAlterReplicaLogDirs(_ context.Context, r *request) reply 
 			}
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -41,14 +41,14 @@ func (s *Server) handleDescribeLogDirs(_ context.Context, r *request) reply {
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpDescribe) {
 		resp.ErrorCode = r.code(messages.ErrClusterNotAuthorized)
-		return answer(resp)
+		return respond(resp)
 	}
-	var asked map[messages.TopicPartition]bool
+	var requested map[messages.TopicPartition]bool
 	if req.Topics != nil {
-		asked = map[messages.TopicPartition]bool{}
+		requested = map[messages.TopicPartition]bool{}
 		for _, t := range req.Topics {
 			for _, p := range t.Partitions {
-				asked[messages.TopicPartition{Topic: t.Topic, Partition: p}] = true
+				requested[messages.TopicPartition{Topic: t.Topic, Partition: p}] = true
 			}
 		}
 	}
@@ -59,7 +59,7 @@ func (s *Server) handleDescribeLogDirs(_ context.Context, r *request) reply {
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir, dir.TotalBytes, dir.UsableBytes = have.Path, have.Total, have.Usable
 	for _, l := range have.Logs {
-		if asked != nil && !asked[l.TopicPartition] {
+		if requested != nil && !requested[l.TopicPartition] {
 			continue
 		}
 		if n := len(dir.Topics); n == 0 || dir.Topics[n-1].Topic != l.Topic {
@@ -71,5 +71,5 @@ func (s *Server) handleDescribeLogDirs(_ context.Context, r *request) reply {
 		t.Partitions = append(t.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: l.Partition, Size: l.Bytes})
 	}
 	resp.Dirs = append(resp.Dirs, dir)
-	return answer(resp)
+	return respond(resp)
 }

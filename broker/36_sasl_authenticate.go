@@ -25,20 +25,20 @@ func (s *Server) handleSASLAuthenticate(ctx context.Context, r *request) reply {
 		text := "SaslAuthenticate request received after successful authentication"
 		resp.ErrorCode, resp.ErrorMessage = kerr.IllegalSaslState.Code, &text
 		if ses != nil && ses.user == "" {
-			return reply{resp: resp, last: fmt.Errorf("%w: SaslAuthenticate before SaslHandshake", errAuthentication)}
+			return reply{resp: resp, closeAfter: fmt.Errorf("%w: SaslAuthenticate before SaslHandshake", errAuthentication)}
 		}
-		return answer(resp)
+		return respond(resp)
 	}
 	token, err := r.conn.token(ctx, req.SASLAuthBytes)
 	if err != nil {
 		text := kerr.SaslAuthenticationFailed.Description
-		if errors.Is(err, sasl.ErrRefused) {
+		if errors.Is(err, sasl.ErrAuthenticationFailed) {
 			text = err.Error()
 		}
 		resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, &text
-		return reply{resp: resp, last: fmt.Errorf("%w: %w", errAuthentication, err)}
+		return reply{resp: resp, closeAfter: fmt.Errorf("%w: %w", errAuthentication, err)}
 	}
 	resp.SASLAuthBytes = token
 	resp.SessionLifetimeMillis = ses.lifetime().Milliseconds()
-	return answer(resp)
+	return respond(resp)
 }

@@ -49,7 +49,7 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 				pc.Assignment = append(pc.Assignment, nodes)
 			}
 			if more := int(t.Count) - len(img.Topic(t.Topic).Partitions); more > 0 && !req.ValidateOnly {
-				if items[i].Err = s.mutate(r, more, req.Version >= createPartitionsThrottled); items[i].Err != nil {
+				if items[i].Err = s.chargeMutations(r, more, req.Version >= createPartitionsThrottled); items[i].Err != nil {
 					continue
 				}
 			}
@@ -58,7 +58,7 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 		}
 	}
 	if len(sent) > 0 {
-		spread(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	for i := range req.Topics {
 		if times[req.Topics[i].Topic] == 0 {
@@ -70,5 +70,5 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 		rt.ErrorCode, rt.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

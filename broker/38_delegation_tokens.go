@@ -20,7 +20,7 @@ func (s *Server) handleDelegationTokens(_ context.Context, r *request) reply {
 		code, never = kerr.DelegationTokenRequestNotAllowed.Code, -1
 	}
 	resp := r.body.ResponseKind()
-	kind, name, _ := strings.Cut(r.who.Principal, ":")
+	kind, name, _ := strings.Cut(r.requester.Principal, ":")
 	switch resp := resp.(type) {
 	case *kmsg.CreateDelegationTokenResponse:
 		resp.ErrorCode, resp.PrincipalType, resp.PrincipalName = code, kind, name
@@ -33,5 +33,5 @@ func (s *Server) handleDelegationTokens(_ context.Context, r *request) reply {
 	case *kmsg.DescribeDelegationTokenResponse:
 		resp.ErrorCode = code
 	}
-	return answer(resp)
+	return respond(resp)
 }

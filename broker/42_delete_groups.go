@@ -26,7 +26,7 @@ func (s *Server) handleDeleteGroups(ctx context.Context, r *request) reply {
 		g.ErrorCode, g.ErrorMessage = r.code(err), errorText(err)
 		resp.Groups = append(resp.Groups, g)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // deleteGroup deletes a group of any type, including a share group's partition states.
@@ -36,7 +36,7 @@ func (s *Server) deleteGroup(ctx context.Context, r *request, id string) error {
 			return err
 		}
 	}
-	a, err := ask[*groups.Done](ctx, s, r, OpDelete, groups.Delete{Group: id})
+	a, err := callGroupCoordinator[*groups.Done](ctx, s, r, OpDelete, groups.Delete{Group: id})
 	if err == nil {
 		err = a.Err
 	}

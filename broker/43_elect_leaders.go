@@ -33,10 +33,10 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpAlter) {
 		resp.ErrorCode = r.code(messages.ErrClusterNotAuthorized)
-		return answer(resp)
+		return respond(resp)
 	}
 	if req.ElectionType != electPreferred && req.ElectionType != electUnclean {
-		return refuseElection(r, req)
+		return invalidElectionResponse(r, req)
 	}
 	img := s.image()
 	all := req.Topics == nil
@@ -50,14 +50,14 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 			req.Topics = append(req.Topics, rt)
 		}
 	}
-	e := &election{s: s, img: img, preferred: req.ElectionType == electPreferred, whole: s.wholeReplica()}
+	e := &election{s: s, img: img, preferred: req.ElectionType == electPreferred, inSync: s.replicaInSync()}
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
 			e.add(t.Topic, p)
 		}
 	}
 	if len(e.cmd.Elections) > 0 {
-		spread(e.items, e.sent, s.submit(ctx, r, millis(req.TimeoutMillis), e.cmd))
+		mergeResults(e.items, e.sent, s.submit(ctx, r, millis(req.TimeoutMillis), e.cmd))
 	}
 	n := 0
 	for _, t := range req.Topics {
@@ -74,10 +74,10 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
-func refuseElection(r *request, req *kmsg.ElectLeadersRequest) reply {
+func invalidElectionResponse(r *request, req *kmsg.ElectLeadersRequest) reply {
 	resp := kmsg.NewPtrElectLeadersResponse()
 	resp.Version = req.Version
 	err := fmt.Errorf("%w: election type %d", messages.ErrInvalidRequest, req.ElectionType)
@@ -90,7 +90,7 @@ func refuseElection(r *request, req *kmsg.ElectLeadersRequest) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // election collects the controller command and the results for one request.
@@ -98,7 +98,7 @@ type election struct {
 	s         *Server
 	img       *metadata.Image
 	preferred bool
-	whole     func(messages.NodeID, messages.PartitionKey) bool
+	inSync    func(messages.NodeID, messages.PartitionKey) bool
 	items     []messages.Item
 	sent      []int
 	cmd       messages.ElectLeaders
@@ -122,11 +122,11 @@ func (e *election) add(topic string, partition int32) {
 	case !ok:
 		item.Err = fmt.Errorf("%w: %s has %d partitions", messages.ErrUnknownTopicOrPartition, topic, len(t.Partitions))
 	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader):
-		item.Err = refuse(kerr.ElectionNotNeeded, "")
+		item.Err = kafkaError(kerr.ElectionNotNeeded, "")
 	case !e.preferred:
-		item.Err = refuse(kerr.EligibleLeadersNotAvailable, "no in-sync replica is alive")
-	case !alive(to) || !e.whole(to, t.Key(partition)):
-		item.Err = refuse(kerr.PreferredLeaderNotAvailable, fmt.Sprintf("node %d is down or not in sync", to))
+		item.Err = kafkaError(kerr.EligibleLeadersNotAvailable, "no in-sync replica is alive")
+	case !alive(to) || !e.inSync(to, t.Key(partition)):
+		item.Err = kafkaError(kerr.PreferredLeaderNotAvailable, fmt.Sprintf("node %d is down or not in sync", to))
 	default:
 		e.sent = append(e.sent, len(e.items)-1)
 		e.cmd.Elections = append(e.cmd.Elections, messages.Election{TopicID: t.ID, Partition: partition, Node: to})
@@ -134,7 +134,7 @@ func (e *election) add(topic string, partition int32) {
 }
 
 // replicaInSync returns a function that reports whether a replica is alive and caught up.
-func (s *Server) wholeReplica() func(messages.NodeID, messages.PartitionKey) bool {
+func (s *Server) replicaInSync() func(messages.NodeID, messages.PartitionKey) bool {
 	if s.cfg.InSync == nil {
 		return func(messages.NodeID, messages.PartitionKey) bool { return true }
 	}

@@ -31,5 +31,5 @@ func (s *Server) handleIncrementalAlterConfigs(ctx context.Context, r *request) 
 		rr.ErrorCode, rr.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
 		resp.Resources = append(resp.Resources, rr)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -26,9 +26,9 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 	if !s.allowedCluster(r, OpAlter) {
 		err := messages.ErrClusterNotAuthorized
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
-	img, whole := s.image(), s.wholeReplica()
+	img, isInSync := s.image(), s.replicaInSync()
 	mayResize := req.Version < 1 || req.AllowReplicationFactorChange
 	var items []messages.Item
 	var sent []int
@@ -42,14 +42,14 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 			case topic == nil || p.Partition < 0 || int(p.Partition) >= len(topic.Partitions):
 				err = fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, t.Topic, p.Partition)
 			case p.Replicas == nil:
-				err = refuse(kerr.NoReassignmentInProgress, "")
+				err = kafkaError(kerr.NoReassignmentInProgress, "")
 			default:
 				change = messages.Reassignment{TopicID: topic.ID, Partition: p.Partition, Resize: mayResize}
 				for _, n := range p.Replicas {
 					change.Replicas = append(change.Replicas, messages.NodeID(n))
 				}
 				for _, n := range topic.Partitions[p.Partition].Replicas {
-					if whole(n, topic.Key(p.Partition)) {
+					if isInSync(n, topic.Key(p.Partition)) {
 						change.InSync = append(change.InSync, n)
 					}
 				}
@@ -60,7 +60,7 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		}
 	}
 	if len(sent) > 0 {
-		spread(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	n := 0
 	for _, t := range req.Topics {
@@ -74,5 +74,5 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -22,9 +22,9 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 	if !s.allowedCluster(r, OpDescribe) {
 		err := messages.ErrClusterNotAuthorized
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
-	whole := s.wholeReplica()
+	isInSync := s.replicaInSync()
 	img := s.image()
 	add := func(t *metadata.Topic, only []int32) {
 		rt := kmsg.NewListPartitionReassignmentsResponseTopic()
@@ -37,7 +37,7 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 			rp.Partition, rp.Replicas = int32(n), nodeIDs(t.Partitions[n].Replicas)
 			rp.AddingReplicas, rp.RemovingReplicas = []int32{}, []int32{}
 			for _, node := range t.Partitions[n].Replicas {
-				if (s.cfg.Live == nil || s.cfg.Live(node)) && !whole(node, t.Key(int32(n))) {
+				if (s.cfg.Live == nil || s.cfg.Live(node)) && !isInSync(node, t.Key(int32(n))) {
 					rp.AddingReplicas = append(rp.AddingReplicas, int32(node))
 				}
 			}
@@ -59,5 +59,5 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 			add(topic, append([]int32{}, t.Partitions...))
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }

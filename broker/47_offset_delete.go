@@ -20,7 +20,7 @@ func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	del := groups.DeleteOffsets{Group: req.Group}
 	img := s.image()
-	topics := make([]named, len(req.Topics))
+	topics := make([]resolvedTopic, len(req.Topics))
 	for i, t := range req.Topics {
 		topics[i] = s.groupTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
 		p := groups.Partitions{Topic: t.Topic}
@@ -31,29 +31,29 @@ func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 		}
 		del.Topics = append(del.Topics, p)
 	}
-	a, err := ask[*groups.Committed](ctx, s, r, OpDelete, del)
+	a, err := callGroupCoordinator[*groups.Committed](ctx, s, r, OpDelete, del)
 	if err == nil {
 		err = a.Err
 	}
 	if err != nil {
 		resp.ErrorCode = r.code(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	next := 0
 	for i, t := range req.Topics {
 		rt := kmsg.NewOffsetDeleteResponseTopic()
 		rt.Topic = t.Topic
 		for _, n := range t.Partitions {
-			refused := topics[i].check(n.Partition)
-			if refused == nil {
-				refused = a.Positions[next]
+			rejected := topics[i].check(n.Partition)
+			if rejected == nil {
+				rejected = a.Positions[next]
 				next++
 			}
 			rp := kmsg.NewOffsetDeleteResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = n.Partition, r.code(refused)
+			rp.Partition, rp.ErrorCode = n.Partition, r.code(rejected)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -25,7 +25,7 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	for _, q := range s.image().Quotas() {
@@ -48,7 +48,7 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 		}
 		resp.Entries = append(resp.Entries, e)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) error {

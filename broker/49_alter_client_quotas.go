@@ -32,7 +32,7 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 		}
 	}
 	if len(sent) > 0 {
-		spread(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
 	}
 	for i, e := range req.Entries {
 		re := kmsg.NewAlterClientQuotasResponseEntry()
@@ -42,7 +42,7 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 		}
 		resp.Entries = append(resp.Entries, re)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func quotaEntry(e kmsg.AlterClientQuotasRequestEntry) (messages.QuotaEntry, error) {

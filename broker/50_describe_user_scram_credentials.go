@@ -25,7 +25,7 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 			rr.User, rr.ErrorCode, rr.ErrorMessage = u.Name, resp.ErrorCode, resp.ErrorMessage
 			resp.Results = append(resp.Results, rr)
 		}
-		return answer(resp)
+		return respond(resp)
 	}
 	img := s.image()
 	has := make(map[string][]metadata.ScramUser)
@@ -36,11 +36,11 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 		}
 		has[u.Name] = append(has[u.Name], u)
 	}
-	asked := make(map[string]int)
+	requested := make(map[string]int)
 	if len(req.Users) > 0 {
 		names = nil
 		for _, u := range req.Users {
-			if asked[u.Name]++; asked[u.Name] == 1 {
+			if requested[u.Name]++; requested[u.Name] == 1 {
 				names = append(names, u.Name)
 			}
 		}
@@ -50,7 +50,7 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 		rr.User = name
 		var err error
 		switch {
-		case asked[name] > 1:
+		case requested[name] > 1:
 			err = fmt.Errorf("%w: Cannot describe SCRAM credentials for the same user twice in a single request: %s", messages.ErrDuplicateResource, name)
 		case len(has[name]) == 0:
 			err = fmt.Errorf("%w: Attempt to describe a user credential that does not exist: %s", messages.ErrResourceNotFound, name)
@@ -64,5 +64,5 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 		}
 		resp.Results = append(resp.Results, rr)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -37,9 +37,9 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	}
 	switch {
 	case !s.allowedCluster(r, OpAlter):
-		fillItems(items, messages.ErrClusterNotAuthorized)
+		failAll(items, messages.ErrClusterNotAuthorized)
 	case len(sent) > 0:
-		spread(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
 	}
 	// Return one result per user, with that user's first error.
 	at := make(map[string]int)
@@ -56,7 +56,7 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 			rr.ErrorCode, rr.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // scramCredential derives StoredKey and ServerKey from a salted password (RFC 5802, section 3).

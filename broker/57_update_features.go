@@ -54,5 +54,5 @@ func (s *Server) handleUpdateFeatures(ctx context.Context, r *request) reply {
 		rr.Feature = u.Feature
 		resp.Results = append(resp.Results, rr)
 	}
-	return answer(resp)
+	return respond(resp)
 }

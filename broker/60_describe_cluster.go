@@ -25,16 +25,16 @@ func (s *Server) handleDescribeCluster(_ context.Context, r *request) reply {
 	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, noOperations
 	resp.EndpointType = endpointBrokers
 	if req.Version >= 1 && req.EndpointType != endpointBrokers {
-		err := refuse(kerr.UnsupportedEndpointType, fmt.Sprintf("endpoint type %d", req.EndpointType))
+		err := kafkaError(kerr.UnsupportedEndpointType, fmt.Sprintf("endpoint type %d", req.EndpointType))
 		if req.EndpointType == endpointControllers {
-			err = refuse(kerr.MismatchedEndpointType, "this is a broker listener")
+			err = kafkaError(kerr.MismatchedEndpointType, "this is a broker listener")
 		}
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	img := s.image()
 	resp.ClusterID = img.ClusterID()
-	resp.ControllerID = int32(s.shownController(img, r.listener))
+	resp.ControllerID = int32(s.advertisedController(img, r.listener))
 	if req.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = s.clusterOperations(r)
 	}
@@ -43,5 +43,5 @@ func (s *Server) handleDescribeCluster(_ context.Context, r *request) reply {
 			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: rackOf(&n)})
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }

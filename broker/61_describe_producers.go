@@ -24,7 +24,7 @@ func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 		rt := kmsg.NewDescribeProducersResponseTopic()
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
-			if seen.often(messages.TopicPartition{Topic: t.Topic, Partition: p}) {
+			if seen.exceeded(messages.TopicPartition{Topic: t.Topic, Partition: p}) {
 				continue
 			}
 			rp := kmsg.NewDescribeProducersResponseTopicPartition()
@@ -35,7 +35,7 @@ func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) producersOf(r *request, t *metadata.Topic, name string, partition int32) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {

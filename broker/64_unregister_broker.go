@@ -18,10 +18,10 @@ func (s *Server) handleUnregisterBroker(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.UnregisterBrokerRequest)
 	resp := kmsg.NewPtrUnregisterBrokerResponse()
 	resp.Version = req.Version
-	err := fmt.Errorf("%w: %s", messages.ErrClusterNotAuthorized, r.who.Principal)
+	err := fmt.Errorf("%w: %s", messages.ErrClusterNotAuthorized, r.requester.Principal)
 	if s.allowed(r, OpAlter, KindCluster, ClusterResourceName) {
 		err = s.submit(ctx, r, 0, messages.UnregisterNode{ID: messages.NodeID(req.BrokerID)}).Err
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-	return answer(resp)
+	return respond(resp)
 }

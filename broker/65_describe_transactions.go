@@ -19,23 +19,23 @@ func (s *Server) handleDescribeTransactions(ctx context.Context, r *request) rep
 	req := r.body.(*kmsg.DescribeTransactionsRequest)
 	resp := kmsg.NewPtrDescribeTransactionsResponse()
 	resp.Version = req.Version
-	for _, id := range bounded(req.TransactionalIDs) {
+	for _, id := range limitRepeats(req.TransactionalIDs) {
 		state := kmsg.NewDescribeTransactionsResponseTransactionState()
 		state.TransactionalID = id
-		out, err := s.describedTxn(ctx, r, id)
+		out, err := s.lookUpTxn(ctx, r, id)
 		if state.ErrorCode = r.code(err); err == nil {
 			s.describeTxn(r, &state, out)
 		}
 		resp.TransactionStates = append(resp.TransactionStates, state)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
-func (s *Server) describedTxn(ctx context.Context, r *request, id string) (*txns.Described, error) {
+func (s *Server) lookUpTxn(ctx context.Context, r *request, id string) (*txns.Described, error) {
 	if id == "" && s.allowed(r, OpDescribe, KindTxn, id) {
 		return nil, fmt.Errorf("%w: no transactional id", messages.ErrInvalidRequest)
 	}
-	out, err := askTxn[*txns.Described](ctx, s, r, OpDescribe, txns.Describe{Txn: txns.Txn(id)})
+	out, err := callTxnCoordinator[*txns.Described](ctx, s, r, OpDescribe, txns.Describe{Txn: txns.Txn(id)})
 	if err == nil {
 		err = out.Err
 	}

@@ -40,7 +40,7 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 		list, err = s.deps.Transactions.List(ctx)
 	}
 	if resp.ErrorCode = r.code(err); err != nil {
-		return answer(resp)
+		return respond(resp)
 	}
 	slices.SortFunc(list, func(a, b txns.Listed) int { return strings.Compare(a.ID, b.ID) })
 	now := s.clock.Now().UnixMilli()
@@ -56,7 +56,7 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 			resp.TransactionStates = append(resp.TransactionStates, t)
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func listPattern(req *kmsg.ListTransactionsRequest) (func(id string) bool, error) {

@@ -19,29 +19,29 @@ import (
 )
 
 // clientMemberIDSince is the first version in which clients generate their member IDs.
-const beatOwnIDSince = 1
+const clientMemberIDSince = 1
 
 func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ConsumerGroupHeartbeatRequest)
 	resp := kmsg.NewPtrConsumerGroupHeartbeatResponse()
 	resp.Version = req.Version
-	beat := groups.Beat{
+	heartbeat := groups.Beat{
 		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: textOf(req.InstanceID), Rack: textOf(req.RackID),
 		RebalanceMillis: req.RebalanceTimeoutMillis, Topics: req.SubscribedTopicNames, Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor,
-		ClientID: r.who.ClientID, ClientHost: "/" + r.who.Host,
+		ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
 	}
-	if !s.unguarded {
-		beat.Visible = func(topic string) bool { return s.allowed(r, OpDescribe, KindTopic, topic) }
+	if !s.noAuthorizer {
+		heartbeat.Visible = func(topic string) bool { return s.allowed(r, OpDescribe, KindTopic, topic) }
 	}
 	if req.Topics != nil {
-		beat.Owned = []groups.TopicPartitions{}
+		heartbeat.Owned = []groups.TopicPartitions{}
 	}
 	for _, t := range req.Topics {
-		beat.Owned = append(beat.Owned, groups.TopicPartitions{Topic: t.TopicID, Partitions: t.Partitions})
+		heartbeat.Owned = append(heartbeat.Owned, groups.TopicPartitions{Topic: t.TopicID, Partitions: t.Partitions})
 	}
 	var a *groups.Beaten
-	err := s.topicsVisible(r, req.SubscribedTopicNames)
-	if req.Version >= beatOwnIDSince && req.MemberID == "" {
+	err := s.checkTopicsVisible(r, req.SubscribedTopicNames)
+	if req.Version >= clientMemberIDSince && req.MemberID == "" {
 		err = fmt.Errorf("%w: MemberId can't be empty", messages.ErrInvalidRequest)
 	}
 	for _, text := range []*string{req.InstanceID, req.RackID} {
@@ -53,14 +53,14 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 		err = messages.ErrGroupNotAuthorized
 	}
 	if err == nil {
-		a, err = ask[*groups.Beaten](ctx, s, r, OpRead, beat)
+		a, err = callGroupCoordinator[*groups.Beaten](ctx, s, r, OpRead, heartbeat)
 	}
 	if err == nil {
 		err = a.Err
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = &a.Member, a.Epoch, a.IntervalMillis
 	if a.Assigned != nil {
@@ -71,11 +71,11 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 			resp.Assignment.Topics = append(resp.Assignment.Topics, rt)
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // checkTopicsVisible requires DESCRIBE on every named topic.
-func (s *Server) topicsVisible(r *request, names []string) error {
+func (s *Server) checkTopicsVisible(r *request, names []string) error {
 	for _, name := range names {
 		if !s.allowed(r, OpDescribe, KindTopic, name) {
 			return messages.ErrTopicNotAuthorized

@@ -29,10 +29,10 @@ func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) re
 	resp := kmsg.NewPtrConsumerGroupDescribeResponse()
 	resp.Version = req.Version
 	img := s.image()
-	for _, id := range bounded(req.Groups) {
+	for _, id := range limitRepeats(req.Groups) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = id
-		a, err := ask[*groups.ConsumerDescribed](ctx, s, r, OpDescribe, groups.DescribeConsumer{Group: id})
+		a, err := callGroupCoordinator[*groups.ConsumerDescribed](ctx, s, r, OpDescribe, groups.DescribeConsumer{Group: id})
 		if err == nil {
 			err = a.Err
 		}
@@ -50,7 +50,7 @@ func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) re
 		}
 		resp.Groups = append(resp.Groups, g)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) describedMembers(r *request, img *metadata.Image, members []groups.ConsumerDescribedMember) ([]kmsg.ConsumerGroupDescribeResponseGroupMember, error) {
@@ -70,7 +70,7 @@ func (s *Server) describedMembers(r *request, img *metadata.Image, members []gro
 				names = append(slices.Clip(names), t.Topic)
 			}
 		}
-		if err := s.topicsVisible(r, names); err != nil {
+		if err := s.checkTopicsVisible(r, names); err != nil {
 			return nil, messages.ErrTopicNotAuthorized
 		}
 		out = append(out, gm)

@@ -52,7 +52,7 @@ func (s *Server) handleListConfigResources(_ context.Context, r *request) reply 
 	if resp.ErrorCode = r.code(err); err != nil {
 		resp.ConfigResources = []kmsg.ListConfigResourcesResponseConfigResource{}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) configResources(r *request, typ messages.ResourceType) (names []string, known bool) {

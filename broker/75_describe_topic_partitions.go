@@ -28,7 +28,7 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations, r.code(messages.ErrInvalidRequest)
 			resp.Topics = append(resp.Topics, rt)
 		}
-		return answer(resp)
+		return respond(resp)
 	}
 	names, first := s.namesToDescribe(r, req)
 	for i, name := range names {
@@ -48,7 +48,7 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 			break
 		}
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 // namesToDescribe returns the sorted topic names from the cursor onward, and the partition at
@@ -107,7 +107,7 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 		dp.Replicas, dp.ISR = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n)))
 		// Empty, not null: the Java admin client fails on null.
 		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{}, s.offline(p.Replicas)
-		dp.LeaderID = int32(s.shownLeader(img, p, r.listener))
+		dp.LeaderID = int32(s.advertisedLeader(img, p, r.listener))
 		if dp.LeaderID == int32(messages.NoNode) {
 			dp.ErrorCode = kerr.LeaderNotAvailable.Code
 		}

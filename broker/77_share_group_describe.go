@@ -21,10 +21,10 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 	req := r.body.(*kmsg.ShareGroupDescribeRequest)
 	resp := kmsg.NewPtrShareGroupDescribeResponse()
 	resp.Version = req.Version
-	for _, id := range bounded(req.GroupIDs) {
+	for _, id := range limitRepeats(req.GroupIDs) {
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID = id
-		a, err := ask[*groups.ShareLooked](ctx, s, r, OpDescribe, groups.LookShare{Group: id})
+		a, err := callGroupCoordinator[*groups.ShareLooked](ctx, s, r, OpDescribe, groups.LookShare{Group: id})
 		if err == nil {
 			err = a.Err
 		}
@@ -41,5 +41,5 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 		}
 		resp.Groups = append(resp.Groups, g)
 	}
-	return answer(resp)
+	return respond(resp)
 }

@@ -23,7 +23,7 @@ func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request
 	img := s.image()
 	seen := repeats[string]{}
 	for i := range req.Groups {
-		if seen.often(req.Groups[i].GroupID) {
+		if seen.exceeded(req.Groups[i].GroupID) {
 			continue
 		}
 		g := kmsg.NewDescribeShareGroupOffsetsResponseGroup()
@@ -34,35 +34,35 @@ func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request
 		}
 		resp.Groups = append(resp.Groups, g)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
 func (s *Server) shareOffsets(ctx context.Context, r *request, img *metadata.Image, g *kmsg.DescribeShareGroupOffsetsRequestGroup) ([]kmsg.DescribeShareGroupOffsetsResponseGroupTopic, error) {
 	if !s.allowed(r, OpDescribe, KindGroup, g.GroupID) {
 		return nil, messages.ErrGroupNotAuthorized
 	}
-	looked, states, err := s.deps.Shares.Look(ctx, g.GroupID)
+	state, states, err := s.deps.Shares.Look(ctx, g.GroupID)
 	if errors.Is(err, messages.ErrUnknownGroup) {
-		looked, err = &groups.ShareLooked{}, nil
+		state, err = &groups.ShareLooked{}, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	asked := g.Topics
-	if asked == nil {
-		for _, t := range looked.Topics {
-			if here := img.TopicByID(t.ID); here != nil && s.allowed(r, OpDescribe, KindTopic, here.Name) {
-				asked = append(asked, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: here.Name, Partitions: t.Partitions})
+	requested := g.Topics
+	if requested == nil {
+		for _, t := range state.Topics {
+			if local := img.TopicByID(t.ID); local != nil && s.allowed(r, OpDescribe, KindTopic, local.Name) {
+				requested = append(requested, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: local.Name, Partitions: t.Partitions})
 			}
 		}
 	}
 	var out []kmsg.DescribeShareGroupOffsetsResponseGroupTopic
-	for _, t := range asked {
+	for _, t := range requested {
 		rt := kmsg.NewDescribeShareGroupOffsetsResponseGroupTopic()
 		rt.Topic = t.Topic
 		topic := s.groupTopic(r, img, OpDescribe, t.Topic, messages.TopicID{}, false)
-		if here := img.Topic(t.Topic); here != nil {
-			rt.TopicID = here.ID
+		if local := img.Topic(t.Topic); local != nil {
+			rt.TopicID = local.ID
 		}
 		for _, n := range t.Partitions {
 			rp := kmsg.NewDescribeShareGroupOffsetsResponseGroupTopicPartition()

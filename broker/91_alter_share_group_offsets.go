@@ -25,8 +25,8 @@ func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) r
 		rt := kmsg.NewAlterShareGroupOffsetsResponseTopic()
 		rt.Topic = t.Topic
 		topic := s.groupTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
-		if here := img.Topic(t.Topic); here != nil && topic.err == nil {
-			rt.TopicID = here.ID
+		if local := img.Topic(t.Topic); local != nil && topic.err == nil {
+			rt.TopicID = local.ID
 		}
 		for _, p := range t.Partitions {
 			rp := kmsg.NewAlterShareGroupOffsetsResponseTopicPartition()
@@ -40,17 +40,17 @@ func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) r
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
-	err := s.mayAlterShares(r, OpRead, req.GroupID)
+	err := s.checkShareGroupAccess(r, OpRead, req.GroupID)
 	if err == nil {
 		err = s.deps.Shares.Alter(ctx, req.GroupID, set)
 	}
 	if err != nil {
 		resp.Topics, resp.ErrorCode, resp.ErrorMessage = nil, r.code(err), errorText(err)
 	}
-	return answer(resp)
+	return respond(resp)
 }
 
-func (s *Server) mayAlterShares(r *request, op Operation, group string) error {
+func (s *Server) checkShareGroupAccess(r *request, op Operation, group string) error {
 	switch {
 	case group == "":
 		return messages.ErrInvalidGroupID

@@ -19,7 +19,7 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 	resp := kmsg.NewPtrDeleteShareGroupOffsetsResponse()
 	resp.Version = req.Version
 	img := s.image()
-	topics := make([]named, len(req.Topics))
+	topics := make([]resolvedTopic, len(req.Topics))
 	var ids []messages.TopicID
 	for i, t := range req.Topics {
 		topics[i] = s.groupTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
@@ -27,28 +27,28 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 			ids = append(ids, img.Topic(t.Topic).ID)
 		}
 	}
-	err := s.mayAlterShares(r, OpDelete, req.GroupID)
+	err := s.checkShareGroupAccess(r, OpDelete, req.GroupID)
 	var had map[messages.TopicID]bool
 	if err == nil {
 		had, err = s.deps.Shares.Forget(ctx, req.GroupID, ids)
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
-		return answer(resp)
+		return respond(resp)
 	}
 	for i, t := range req.Topics {
 		rt := kmsg.NewDeleteShareGroupOffsetsResponseTopic()
 		rt.Topic = t.Topic
-		refused := topics[i].err
-		if refused == nil {
+		rejected := topics[i].err
+		if rejected == nil {
 			if id := img.Topic(t.Topic).ID; had[id] {
 				rt.TopicID = id
 			} else {
-				refused = fmt.Errorf("%w: group %s has no offsets for topic %s", messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
+				rejected = fmt.Errorf("%w: group %s has no offsets for topic %s", messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
 			}
 		}
-		rt.ErrorCode, rt.ErrorMessage = r.code(refused), errorText(refused)
+		rt.ErrorCode, rt.ErrorMessage = r.code(rejected), errorText(rejected)
 		resp.Topics = append(resp.Topics, rt)
 	}
-	return answer(resp)
+	return respond(resp)
 }

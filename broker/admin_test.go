@@ -16,8 +16,8 @@ import (
 )
 
 // Names that differ only in case or punctuation must remain distinct topics.
-func TestC27TopicNames(t *testing.T) {
-	w := newWorld(t)
+func TestTopicNameValidation(t *testing.T) {
+	w := newFakeNode(t)
 	adm := kadm.NewClient(w.client())
 	long := strings.Repeat("x", 248)
 	names := []string{"a.b", "a_b", "a-b", "A.B", "a..b", long + "1", long + "2"}
@@ -38,7 +38,7 @@ func TestC27TopicNames(t *testing.T) {
 }
 
 func TestCreateAndDeleteTopics(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("old", 1, nil)
 	w.topic(messages.MirrorStateTopic, 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
@@ -81,7 +81,7 @@ func TestCreateAndDeleteTopics(t *testing.T) {
 }
 
 func TestMetadata(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	topic := w.topic("t", 2, nil)
 	w.topic("secret", 1, nil)
 	w.topic(messages.MirrorStateTopic, 1, nil)
@@ -125,8 +125,8 @@ func TestMetadata(t *testing.T) {
 	require.Len(t, c.call(none).(*kmsg.MetadataResponse).Topics, 2, "v0: empty means all")
 }
 
-func TestDeadNodesAreNotShown(t *testing.T) {
-	w := newWorld(t, func(_ *world, c *Config) { c.Live = func(id messages.NodeID) bool { return id != 3 } })
+func TestDeadNodesAreNotAdvertised(t *testing.T) {
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.Live = func(id messages.NodeID) bool { return id != 3 } })
 	topic := w.topic("t", 2, nil)
 	w.apply(
 		metadata.NodeRecord(messages.Node{ID: 3, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "x", Port: 9}}}),
@@ -141,13 +141,13 @@ func TestDeadNodesAreNotShown(t *testing.T) {
 	require.Equal(t, []int32{-1, 4, int32(kerr.LeaderNotAvailable.Code)}, []int32{dead.Leader, dead.LeaderEpoch, int32(dead.ErrorCode)})
 	require.Equal(t, []int32{3}, dead.OfflineReplicas)
 	require.Empty(t, resp.Topics[0].Partitions[0].OfflineReplicas)
-	ask := kmsg.NewPtrDescribeClusterRequest()
-	ask.Version, ask.EndpointType = 1, 1
-	require.Len(t, c.call(ask).(*kmsg.DescribeClusterResponse).Brokers, 1)
+	wanted := kmsg.NewPtrDescribeClusterRequest()
+	wanted.Version, wanted.EndpointType = 1, 1
+	require.Len(t, c.call(wanted).(*kmsg.DescribeClusterResponse).Brokers, 1)
 }
 
 func TestAutoCreate(t *testing.T) {
-	w := newWorld(t, func(_ *world, c *Config) { c.StaticConfigs["auto.create.topics.enable"] = "true" })
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.StaticConfigs["auto.create.topics.enable"] = "true" })
 	c := w.dial()
 	req := kmsg.NewPtrMetadataRequest()
 	req.Version, req.Topics = 9, []kmsg.MetadataRequestTopic{{Topic: new("made")}, {Topic: new(messages.ConsumerOffsetsTopic)}}
@@ -158,14 +158,14 @@ func TestAutoCreate(t *testing.T) {
 	require.Equal(t, int16(3), resp.Topics[1].ErrorCode)
 }
 
-func TestC33DeleteRecordsAndCreatePartitions(t *testing.T) {
-	w := newWorld(t)
+func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
 	w.topic("u", 1, nil)
 	w.topic("compact", 1, map[string]string{"cleanup.policy": "compact"})
 	for _, name := range []string{"t", "u", "compact"} {
 		for i := range int64(10) {
-			w.part(name, 0).mirror(t, made(i, 0, "v"))
+			w.part(name, 0).mirror(t, storedBatch(i, 0, "v"))
 		}
 	}
 	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
@@ -218,13 +218,13 @@ func describeConfigs(c *rawConn, kind kmsg.ConfigResourceType, name string, keys
 }
 
 func TestDescribeConfigs(t *testing.T) {
-	w := newWorld(t, func(_ *world, c *Config) {
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
 		c.StaticConfigs["log.retention.hours"] = "2"
 		c.StaticConfigs["log.dirs"] = "/data"
 	})
 	w.topic("t", 1, map[string]string{"mirror.name": "m.stopped", "max.message.bytes": "77"})
 	w.topic("u", 1, nil)
-	w.mirrorOf("m", map[string]string{"bootstrap.servers": "h:1", "sasl.jaas.config": "the secret"})
+	w.createMirror("m", map[string]string{"bootstrap.servers": "h:1", "sasl.jaas.config": "the secret"})
 	one := "1000"
 	w.apply(metadata.ConfigRecord(messages.ResourceBroker, "", "mirror.replication.throttled.rate", &one))
 	c := w.dial()
@@ -271,9 +271,9 @@ func TestDescribeConfigs(t *testing.T) {
 }
 
 func TestAlterConfigs(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
-	w.mirrorOf("m", nil)
+	w.createMirror("m", nil)
 	c := w.dial()
 	for _, row := range []struct {
 		kind      kmsg.ConfigResourceType
@@ -304,7 +304,7 @@ func TestAlterConfigs(t *testing.T) {
 }
 
 func TestDescribeTopicPartitionsPages(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	for _, name := range []string{"a", "b", "c"} {
 		w.topic(name, 3, nil)
 	}
@@ -331,7 +331,7 @@ func TestDescribeTopicPartitionsPages(t *testing.T) {
 }
 
 func TestDescribeCluster(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	c := w.dial()
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.Version, req.EndpointType = 1, 1
@@ -345,7 +345,7 @@ func TestDescribeCluster(t *testing.T) {
 }
 
 func TestFindCoordinator(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	c := w.dial()
 	find := func(version int16, kind int8, key string) *kmsg.FindCoordinatorResponse {
 		req := kmsg.NewPtrFindCoordinatorRequest()

@@ -67,7 +67,7 @@ func adminSample(key int16) kmsg.Request {
 }
 
 // adminLocked applies quota, feature and replica commands. ok is false for other commands.
-func (w *world) adminLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+func (w *fakeNode) adminLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.AlterClientQuotas:
 		for _, e := range c.Entries {

@@ -30,7 +30,7 @@ func produceRequest(version, acks int16, t string, id messages.TopicID, partitio
 }
 
 // sample returns a valid request for any supported API. n makes resource names unique.
-func sample(w *world, key, version int16, n int) kmsg.Request {
+func sample(w *fakeNode, key, version int16, n int) kmsg.Request {
 	topic := w.Image().Topic("t")
 	name := fmt.Sprintf("new-%d", n)
 	switch key {
@@ -166,12 +166,12 @@ func mirrorSample(key int16) kmsg.Request {
 }
 
 // All requests share one connection, so the test fails if any of them closes it.
-func TestC43EveryAdvertisedVersion(t *testing.T) {
-	w := newWorld(t)
+func TestEveryAdvertisedVersionIsServed(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	w.topic("grow", 1, nil)
 	w.topic(messages.MirrorStateTopic, 3, nil)
-	w.mirrorOf("m", nil)
+	w.createMirror("m", nil)
 	c := w.dial()
 	n := 0
 	for _, a := range apis() {
@@ -187,8 +187,8 @@ func TestC43EveryAdvertisedVersion(t *testing.T) {
 	}
 }
 
-func TestC43TableIsWhatIsAdvertised(t *testing.T) {
-	w := newWorld(t)
+func TestAPIVersionsMatchesAPITable(t *testing.T) {
+	w := newFakeNode(t)
 	c := w.dial()
 	for v := int16(0); v <= apiVersionsMax; v++ {
 		req := sample(w, keyAPIVersions, v, 0)
@@ -209,8 +209,8 @@ func TestC43TableIsWhatIsAdvertised(t *testing.T) {
 }
 
 // The server must return UNSUPPORTED_VERSION in the v0 format and keep the connection open.
-func TestC43TooNewAPIVersions(t *testing.T) {
-	w := newWorld(t)
+func TestUnsupportedAPIVersionsFallsBackToV0(t *testing.T) {
+	w := newFakeNode(t)
 	c := w.dial()
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 127, "tests", "1"

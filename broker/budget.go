@@ -21,31 +21,31 @@ const budgetWait = 5 * time.Second
 
 // memoryBudget limits the buffer memory that all connections hold together. Buffers up to
 // budgetSmall are exempt, because the connection limit already bounds them.
-type budget struct {
-	what string
-	sem  *semaphore.Weighted // nil means unlimited
-	most int64
+type memoryBudget struct {
+	name  string
+	sem   *semaphore.Weighted // nil means unlimited
+	limit int64
 	// waiting counts blocked connections. While it is positive, slow senders are disconnected.
 	waiting atomic.Int32
 }
 
 const budgetSmall = 16 << 10
 
-func newBudget(what string, most int64) *budget {
-	b := &budget{what: what, most: most}
-	if most > 0 {
-		b.sem = semaphore.NewWeighted(most)
+func newBudget(name string, limit int64) *memoryBudget {
+	b := &memoryBudget{name: name, limit: limit}
+	if limit > 0 {
+		b.sem = semaphore.NewWeighted(limit)
 	}
 	return b
 }
 
 // acquire reserves n bytes, waiting at most budgetWait. A size above the limit reserves the entire
 // budget.
-func (b *budget) take(ctx context.Context, n int) (taken int64, err error) {
+func (b *memoryBudget) acquire(ctx context.Context, n int) (taken int64, err error) {
 	if b.sem == nil || n <= budgetSmall {
 		return 0, nil
 	}
-	taken = min(int64(n), b.most)
+	taken = min(int64(n), b.limit)
 	if b.sem.TryAcquire(taken) {
 		return taken, nil
 	}
@@ -54,23 +54,23 @@ func (b *budget) take(ctx context.Context, n int) (taken int64, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, budgetWait, errOverloaded)
 	defer cancel()
 	if b.sem.Acquire(ctx, taken) != nil {
-		return 0, fmt.Errorf("%d bytes of %s: %w", n, b.what, context.Cause(ctx))
+		return 0, fmt.Errorf("%d bytes of %s: %w", n, b.name, context.Cause(ctx))
 	}
 	return taken, nil
 }
 
 // swap replaces a reservation of held bytes with one of n bytes. On error the old reservation
 // remains.
-func (b *budget) swap(ctx context.Context, held int64, n int) (int64, error) {
-	taken, err := b.take(ctx, n)
+func (b *memoryBudget) swap(ctx context.Context, held int64, n int) (int64, error) {
+	taken, err := b.acquire(ctx, n)
 	if err != nil {
 		return held, err
 	}
-	b.give(held)
+	b.release(held)
 	return taken, nil
 }
 
-func (b *budget) give(taken int64) {
+func (b *memoryBudget) release(taken int64) {
 	if b.sem != nil && taken > 0 {
 		b.sem.Release(taken)
 	}
@@ -79,7 +79,7 @@ func (b *budget) give(taken int64) {
 // hasLargeResponse reports whether an API's response grows with the cluster. The response budget
 // applies only after encoding, so these APIs also have a concurrency limit. APIs that wait for
 // other nodes must not be listed, because they would hold a slot while waiting.
-func largeAnswer(key int16) bool {
+func hasLargeResponse(key int16) bool {
 	switch key {
 	case 3, 32, 35, 46, 48, 60, 74, 75, wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog:
 		return true
@@ -89,20 +89,20 @@ func largeAnswer(key int16) bool {
 }
 
 // responseSlotsPerCPU limits how many large responses are built concurrently.
-const answerSlots = 4
+const responseSlotsPerCPU = 4
 
 // acquireResponseSlot waits for a slot if the API needs one. release is idempotent.
-func (s *Server) slot(ctx context.Context, key int16) (release func(), err error) {
-	if !largeAnswer(key) {
+func (s *Server) acquireResponseSlot(ctx context.Context, key int16) (release func(), err error) {
+	if !hasLargeResponse(key) {
 		return func() {}, nil
 	}
 	select {
-	case s.answering <- struct{}{}:
-		given := false
+	case s.responseSlots <- struct{}{}:
+		released := false
 		return func() {
-			if !given {
-				given = true
-				<-s.answering
+			if !released {
+				released = true
+				<-s.responseSlots
 			}
 		}, nil
 	case <-ctx.Done():

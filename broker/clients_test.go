@@ -35,13 +35,13 @@ func offsetsOf(t *testing.T, cl *kgo.Client, n int) []int64 {
 	return out
 }
 
-func TestC04ClientsAfterFailover(t *testing.T) {
-	w := newWorld(t, onDisk)
+func TestConsumerIsolationAfterFailover(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	w.topic("t", 1, nil)
 	w.part("t", 0).mirror(t,
-		txnBatch(0, 1, batch.AttrTransactional), made(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
-		at(batch.AbortMarker(1, 0, 0, 1), 3), at(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional),
-		at(batch.AbortMarker(3, 0, 0, 1), 6), at(batch.MirrorPIDReset(1, 1, "source"), 7), made(8, 1, "after"))
+		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
+		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional),
+		atOffset(batch.AbortMarker(3, 0, 0, 1), 6), atOffset(batch.MirrorPIDReset(1, 1, "source"), 7), storedBatch(8, 1, "after"))
 	for _, row := range []struct {
 		name string
 		opt  kgo.Opt
@@ -75,8 +75,8 @@ func TestC04ClientsAfterFailover(t *testing.T) {
 
 // A consumer whose position has a source epoch must keep reading while the local leader epoch is
 // higher and increases.
-func TestC16ClientsWithSourceEpochs(t *testing.T) {
-	w := newWorld(t, onDisk)
+func TestConsumerKeepsPositionWithSourceEpoch(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	topic := w.topic("t", 1, nil)
 	p := w.part("t", 0)
 	lead := func(epoch int32) {
@@ -85,7 +85,7 @@ func TestC16ClientsWithSourceEpochs(t *testing.T) {
 	}
 	lead(22)
 	for i := range int64(50) {
-		p.mirror(t, made(i, 12, "v"))
+		p.mirror(t, storedBatch(i, 12, "v"))
 	}
 	cl := w.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
 	require.Equal(t, int64(40), offsetsOf(t, cl, 10)[0])
@@ -93,7 +93,7 @@ func TestC16ClientsWithSourceEpochs(t *testing.T) {
 		if epoch > 22 {
 			lead(epoch + 10)
 		}
-		p.mirror(t, made(p.log.End(), epoch, "v"))
+		p.mirror(t, storedBatch(p.log.End(), epoch, "v"))
 	}
 	got := offsetsOf(t, cl, 13)
 	require.Equal(t, int64(62), got[len(got)-1])
@@ -103,7 +103,7 @@ func TestC16ClientsWithSourceEpochs(t *testing.T) {
 // With concurrent idempotent producers, every consumer must receive each record once and in order.
 func TestConcurrentClients(t *testing.T) {
 	const partitions, perProducer, producers, consumers = 4, 3000, 2, 3
-	w := newWorld(t, onDisk)
+	w := newFakeNode(t, onDisk)
 	w.topic("t", partitions, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()

@@ -12,13 +12,13 @@ import (
 
 // Errors returned by Config.Validate and by the Server's lifecycle methods.
 var (
-	ErrNoListener    = errors.New("no listener")
-	ErrBadListener   = errors.New("bad listener")
-	ErrBadLimit      = errors.New("bad limit")
-	ErrBadNode       = errors.New("bad node id")
-	ErrNotSupported  = errors.New("not supported")
-	ErrServerClosed  = errors.New("server is closed")
-	errMissingWiring = errors.New("missing dependency")
+	ErrNoListener        = errors.New("no listener")
+	ErrBadListener       = errors.New("bad listener")
+	ErrBadLimit          = errors.New("bad limit")
+	ErrBadNode           = errors.New("bad node id")
+	ErrNotSupported      = errors.New("not supported")
+	ErrServerClosed      = errors.New("server is closed")
+	errMissingDependency = errors.New("missing dependency")
 )
 
 // Config configures a Server. A zero limit selects the default.

@@ -44,10 +44,10 @@ type conn struct {
 	w        *frameWriter
 	requests int64 // number of requests decoded; handler goroutine only
 
-	principal string   // handler goroutine only
-	session   *session // nil without SASL; handler goroutine only
+	principal string       // handler goroutine only
+	session   *saslSession // nil without SASL; handler goroutine only
 
-	waiting *list.Element // entry in Server.unauthenticated; guarded by Server.mu
+	evictionEntry *list.Element // entry in Server.unauthenticated; guarded by Server.mu
 
 	queue    chan frame
 	gone     chan struct{} // closed when the reader exits
@@ -68,7 +68,7 @@ func newConn(s *Server, l *listener, nc net.Conn, host string, id int64) *conn {
 		queue: make(chan frame, requestsAhead),
 		gone:  make(chan struct{}),
 	}
-	c.w = newFrameWriter(nc, !s.cfg.NoSendfile, &s.copies, func() {
+	c.w = newFrameWriter(nc, !s.cfg.NoSendfile, &s.copyBuffers, func() {
 		_ = nc.SetWriteDeadline(s.clock.Now().Add(s.cfg.WriteTimeout))
 	})
 	return c
@@ -85,18 +85,18 @@ func (c *conn) run(ctx context.Context) {
 	c.log.Debug("connection opened", zap.String("listener", c.listener.Name))
 
 	r := bufio.NewReaderSize(c.nc, readBufferSize)
-	if err := c.secure(ctx, r); err != nil {
+	if err := c.authenticate(ctx, r); err != nil {
 		cancel(net.ErrClosed)
 		_ = c.nc.Close()
-		c.logEnd(err)
+		c.logClose(err)
 		return
 	}
-	c.s.known(c)
+	c.s.exemptFromEviction(c)
 	readerDone := make(chan error, 1)
 	quit := make(chan struct{})
 	go func() { readerDone <- c.read(ctx, r, quit) }()
 
-	err := c.answerAll(ctx)
+	err := c.serveRequests(ctx)
 	close(quit)
 	cancel(net.ErrClosed)
 	_ = c.nc.Close()
@@ -104,26 +104,26 @@ func (c *conn) run(ctx context.Context) {
 		err = readErr
 	}
 	for f := range c.queue { // free the requests that will not be handled
-		c.s.requests.give(f.held)
+		c.s.requestBudget.release(f.held)
 	}
-	c.logEnd(err)
+	c.logClose(err)
 }
 
 // logClose logs why the connection closed. Only protocol violations and unexpected errors are
 // warnings. Resets are routine, because consumers disconnect mid-response whenever they rebalance
 // or exit.
-func (c *conn) logEnd(err error) {
+func (c *conn) logClose(err error) {
 	switch {
-	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameCut), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed):
+	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed):
 		c.log.Debug("connection closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.log.Debug("idle connection closed", zap.Error(err))
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, syscall.ECONNRESET):
 		c.log.Debug("connection closed by client", zap.Error(err))
-	case errors.Is(err, errHandshake), errors.Is(err, errAuthentication), errors.Is(err, errNotYet):
+	case errors.Is(err, errHandshake), errors.Is(err, errAuthentication), errors.Is(err, errRequestBeforeAuth):
 		c.log.Debug("connection closed", zap.Error(err)) // already logged as an authentication failure
 	default:
-		c.s.ends.warn("connection closed", c.who(), zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
+		c.s.connLog.warn("connection closed", c.clientField(), zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
 	}
 }
 
@@ -135,17 +135,17 @@ func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) 
 	for {
 		f, err := readFrame(r, limits, frameHooks{
 			before: c.extendRead,
-			body:   (&pace{c: c, budget: c.s.requests}).check,
-			grow:   func(n int, held int64) (int64, error) { return c.s.requests.swap(ctx, held, n) },
+			body:   (&stallDetector{c: c, budget: c.s.requestBudget}).check,
+			grow:   func(n int, held int64) (int64, error) { return c.s.requestBudget.swap(ctx, held, n) },
 		})
 		if err != nil {
-			c.s.requests.give(f.held)
+			c.s.requestBudget.release(f.held)
 		}
 		switch {
 		case err == nil:
 		case c.isStopped():
 			return ErrServerClosed
-		case errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, errFrameCut) && c.pending.Load() > 0:
+		case errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, errFrameTruncated) && c.pending.Load() > 0:
 			continue // a client that is waiting for a response is not idle
 		default:
 			return fmt.Errorf("read request: %w", err)
@@ -154,7 +154,7 @@ func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) 
 		select {
 		case c.queue <- f:
 		case <-quit:
-			c.s.requests.give(f.held)
+			c.s.requestBudget.release(f.held)
 			return nil
 		}
 	}
@@ -165,44 +165,44 @@ func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) 
 func (c *conn) extendRead(begun bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	patience := c.s.cfg.IdleTimeout
+	timeout := c.s.cfg.IdleTimeout
 	if begun {
-		patience = min(patience, c.s.cfg.FrameTimeout)
+		timeout = min(timeout, c.s.cfg.FrameTimeout)
 	}
 	if !c.stopped {
-		_ = c.nc.SetReadDeadline(c.s.clock.Now().Add(patience))
+		_ = c.nc.SetReadDeadline(c.s.clock.Now().Add(timeout))
 	}
 }
 
 // stallDetector disconnects clients that send a request body too slowly.
-type pace struct {
+type stallDetector struct {
 	c        *conn
-	budget   *budget
+	budget   *memoryBudget
 	since    time.Time // start of the current interval
 	got      int       // bytes received before the current interval
 	progress time.Time // end of the last interval in which data arrived
 }
 
 const (
-	paceSlice = 2 * time.Second
+	stallInterval = 2 * time.Second
 	// stallBytesMin is the number of bytes that a request must deliver per interval while other
 	// connections wait for memory.
-	paceLeast = 4 << 10
+	stallBytesMin = 4 << 10
 )
 
 // check sets the next read deadline, or returns an error if the request has stalled.
-func (p *pace) check(got int, held int64) error {
+func (p *stallDetector) check(got int, held int64) error {
 	now := p.c.s.clock.Now()
 	if p.since.IsZero() {
 		p.since, p.progress, p.got = now, now, got
 	}
-	if now.Sub(p.since) >= paceSlice {
-		came := got - p.got
-		if came > 0 {
+	if now.Sub(p.since) >= stallInterval {
+		received := got - p.got
+		if received > 0 {
 			p.progress = now
 		}
-		if held > 0 && came < paceLeast && p.budget.waiting.Load() > 0 {
-			return fmt.Errorf("%d bytes in %s: %w", came, now.Sub(p.since), errOverloaded)
+		if held > 0 && received < stallBytesMin && p.budget.waiting.Load() > 0 {
+			return fmt.Errorf("%d bytes in %s: %w", received, now.Sub(p.since), errOverloaded)
 		}
 		if now.Sub(p.progress) >= p.c.s.cfg.FrameTimeout {
 			return os.ErrDeadlineExceeded
@@ -214,7 +214,7 @@ func (p *pace) check(got int, held int64) error {
 	if p.c.stopped {
 		return ErrServerClosed
 	}
-	_ = p.c.nc.SetReadDeadline(p.since.Add(paceSlice))
+	_ = p.c.nc.SetReadDeadline(p.since.Add(stallInterval))
 	return nil
 }
 
@@ -233,7 +233,7 @@ func (c *conn) stopReading() {
 }
 
 // abort closes the connection and cancels its requests.
-func (c *conn) cut() {
+func (c *conn) abort() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
@@ -245,7 +245,7 @@ func (c *conn) cut() {
 
 // evict aborts an unauthenticated connection. It closes the TCP socket directly, because sending
 // the TLS close alert could block on the client.
-func (c *conn) hangUp() {
+func (c *conn) evict() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
@@ -259,10 +259,10 @@ func (c *conn) hangUp() {
 	_ = nc.Close()
 }
 
-func (c *conn) answerAll(ctx context.Context) error {
+func (c *conn) serveRequests(ctx context.Context) error {
 	for f := range c.queue {
-		err := c.answerOne(ctx, f)
-		c.s.requests.give(f.held)
+		err := c.serveRequest(ctx, f)
+		c.s.requestBudget.release(f.held)
 		c.pending.Add(-1)
 		if err != nil {
 			return err
@@ -273,7 +273,7 @@ func (c *conn) answerAll(ctx context.Context) error {
 
 // serveRequest decodes and handles one frame and writes the response. An error closes the
 // connection.
-func (c *conn) answerOne(ctx context.Context, f frame) error {
+func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	a := c.s.byKey[f.key]
 	if a == nil {
 		return fmt.Errorf("%w: key %d version %d", errAPIUnknown, f.key, f.version)
@@ -285,8 +285,8 @@ func (c *conn) answerOne(ctx context.Context, f frame) error {
 		return fmt.Errorf("%w: %s version %d, supported versions are %d to %d", errAPIVersion, a.name, f.version, a.min, a.max)
 	}
 	began := c.s.clock.Now()
-	if c.session.over(f.key, began) {
-		c.listener.logins.expiredKilled.Add(1)
+	if c.session.expired(f.key, began) {
+		c.listener.auth.expiredKilled.Add(1)
 		return errSessionExpired
 	}
 	r, decoded, err := c.decode(ctx, a, f)
@@ -294,7 +294,7 @@ func (c *conn) answerOne(ctx context.Context, f frame) error {
 	if err != nil {
 		return err
 	}
-	release, err := c.s.slot(ctx, f.key)
+	release, err := c.s.acquireResponseSlot(ctx, f.key)
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.name, err)
 	}
@@ -308,8 +308,8 @@ func (c *conn) answerOne(ctx context.Context, f frame) error {
 	if err := c.reply(ctx, a, f, rep, throttle, release); err != nil {
 		return err
 	}
-	if rep.last != nil {
-		return rep.last
+	if rep.closeAfter != nil {
+		return rep.closeAfter
 	}
 	c.mute(ctx, throttle)
 	return nil
@@ -332,12 +332,12 @@ func (c *conn) reply(ctx context.Context, a *api, f frame, rep reply, throttle t
 		t.SetThrottle(ms)
 	}
 	buf := c.w.encode(rep.resp, f.correlation, rep.resp.IsFlexible() && f.key != keyAPIVersions)
-	held, err := c.s.answers.take(ctx, len(buf))
+	held, err := c.s.responseBudget.acquire(ctx, len(buf))
 	encoded()
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.name, err)
 	}
-	defer c.s.answers.give(held)
+	defer c.s.responseBudget.release(held)
 	return c.w.write(buf)
 }
 
@@ -346,11 +346,11 @@ func (c *conn) mute(ctx context.Context, d time.Duration) {
 	if d <= 0 {
 		return
 	}
-	over := make(chan struct{})
-	stop := c.s.clock.AfterFunc(d, func() { close(over) })
+	expired := make(chan struct{})
+	stop := c.s.clock.AfterFunc(d, func() { close(expired) })
 	defer stop()
 	select {
-	case <-over:
+	case <-expired:
 	case <-c.gone:
 	case <-c.s.stopping:
 	case <-ctx.Done():
@@ -367,7 +367,9 @@ const (
 
 // waitsForOtherClients reports whether an API blocks until another client acts. Such a request
 // must not hold the decode semaphore, which that client may need.
-func waits(key int16) bool { return key == keyFetch || key == keyJoinGroup || key == keySyncGroup }
+func waitsForOtherClients(key int16) bool {
+	return key == keyFetch || key == keyJoinGroup || key == keySyncGroup
+}
 
 // decode parses a frame. The caller must call done, which is idempotent, when it no longer needs
 // the request.
@@ -378,7 +380,7 @@ func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done fu
 			return nil, done, fmt.Errorf("decode %s: %w", a.name, err)
 		}
 		done = sync.OnceFunc(func() { c.s.decoding.Release(n) })
-		if waits(f.key) {
+		if waitsForOtherClients(f.key) {
 			defer done()
 		}
 	}
@@ -399,11 +401,11 @@ func (c *conn) decodeBody(a *api, f frame) (*request, error) {
 		}
 	}
 	if err := body.ReadFrom(rest); err != nil {
-		return nil, fmt.Errorf("decode %s version %d: %w: %w", a.name, f.version, errFrameShape, err)
+		return nil, fmt.Errorf("decode %s version %d: %w: %w", a.name, f.version, errFrameMalformed, err)
 	}
 	return &request{
 		api: a, version: f.version, body: body, listener: c.listener.Name, conn: c, gone: c.gone, log: c.log,
-		who: messages.Requester{
+		requester: messages.Requester{
 			Principal: c.principal,
 			ClientID:  clientID,
 			Host:      c.host,
@@ -431,7 +433,7 @@ func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 		}
 	}()
 	if c.log.Core().Enabled(zap.DebugLevel) {
-		c.log.Debug("request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.who.ClientID))
+		c.log.Debug("request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.requester.ClientID))
 	}
 	return r.api.handle(c.s, ctx, r)
 }

@@ -13,11 +13,11 @@ import (
 // TestConsumerGroupRequests covers the validation and error mapping that the broker adds on top of
 // the group coordinator.
 func TestConsumerGroupRequests(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.groups.image = w.Image
 	id := w.topic("t", 2, nil).ID
 	c := w.dial()
-	beat := func(version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest)) *kmsg.ConsumerGroupHeartbeatResponse {
+	heartbeat := func(version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest)) *kmsg.ConsumerGroupHeartbeatResponse {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 		r.Version, r.Group, r.MemberID, r.RebalanceTimeoutMillis = version, "g", "m", 1000
 		r.SubscribedTopicNames, r.Topics = []string{"t"}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
@@ -31,13 +31,13 @@ func TestConsumerGroupRequests(t *testing.T) {
 		"an empty instance": func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.InstanceID = new("") },
 		"an empty rack":     func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.RackID = new("") },
 	} {
-		require.Equal(t, kerr.InvalidRequest.Code, beat(1, change).ErrorCode, name)
+		require.Equal(t, kerr.InvalidRequest.Code, heartbeat(1, change).ErrorCode, name)
 	}
-	given := beat(0, func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.MemberID, r.Group = "", "other" })
+	given := heartbeat(0, func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.MemberID, r.Group = "", "other" })
 	require.Zero(t, given.ErrorCode)
 	require.NotEmpty(t, *given.MemberID, "in v0 the coordinator assigns the member ID")
 
-	joined := beat(1, nil)
+	joined := heartbeat(1, nil)
 	require.Zero(t, joined.ErrorCode)
 	require.Equal(t, id, messages.TopicID(joined.Assignment.Topics[0].TopicID))
 	require.Equal(t, []int32{0, 1}, joined.Assignment.Topics[0].Partitions)

@@ -15,8 +15,8 @@ import (
 
 // These requests repeat a name a million times or carry a huge regular expression. Without limits,
 // each would take minutes or gigabytes and hit the connection's deadline.
-func TestSmallRequestsCostLittle(t *testing.T) {
-	w := newWorld(t)
+func TestRequestAmplificationIsBounded(t *testing.T) {
+	w := newFakeNode(t)
 	for i := range 200 {
 		w.topic("t"+strings.Repeat("x", i), 1, nil)
 	}
@@ -55,16 +55,16 @@ func TestSmallRequestsCostLittle(t *testing.T) {
 }
 
 // A large request must hold the decode semaphore until its handler returns.
-func TestBigRequestsTakeTurns(t *testing.T) {
-	w := newWorld(t)
+func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
-	asked, goOn := make(chan struct{}), make(chan struct{})
+	requested, resume := make(chan struct{}), make(chan struct{})
 	var later atomic.Bool
 	w.deny = func(messages.Requester, Operation, Resource) bool {
 		if later.CompareAndSwap(false, true) {
 			w.mu.Unlock()
-			close(asked)
-			<-goOn
+			close(requested)
+			<-resume
 			w.mu.Lock()
 		}
 		return false
@@ -76,10 +76,10 @@ func TestBigRequestsTakeTurns(t *testing.T) {
 	}
 	c := w.dial()
 	correlation := c.send(big)
-	<-asked
+	<-requested
 	require.False(t, w.srv.decoding.TryAcquire(decodeBytesMax/2), "the blocked request holds most of the semaphore")
 	w.dial().metadata() // small requests are exempt
-	close(goOn)
+	close(resume)
 	c.receive(big, correlation)
 	require.Eventually(t, func() bool {
 		if !w.srv.decoding.TryAcquire(decodeBytesMax) {

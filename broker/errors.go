@@ -14,13 +14,13 @@ import (
 )
 
 // codeError carries a Kafka error code directly, for protocol errors that have no sentinel.
-type errCode struct {
+type codeError struct {
 	code int16
 	text string
 }
 
 // Error returns the message, or Kafka's description of the code if there is none.
-func (e *errCode) Error() string {
+func (e *codeError) Error() string {
 	if e.text != "" {
 		return e.text
 	}
@@ -30,7 +30,7 @@ func (e *errCode) Error() string {
 	return "no error"
 }
 
-func refuse(k *kerr.Error, text string) error { return &errCode{code: k.Code, text: text} }
+func kafkaError(k *kerr.Error, text string) error { return &codeError{code: k.Code, text: text} }
 
 // readOnlyPrefix starts the message for ErrReadOnlyTopic. Existing clients do not know KIP-1279's
 // READ_ONLY_TOPIC code, so the error is sent as POLICY_VIOLATION.
@@ -138,7 +138,7 @@ func errorCode(err error) int16 {
 	if err == nil {
 		return 0
 	}
-	if e, ok := errors.AsType[*errCode](err); ok {
+	if e, ok := errors.AsType[*codeError](err); ok {
 		return e.code
 	}
 	for _, c := range codes {

@@ -63,7 +63,7 @@ func newFakeGroups() *fakeGroups {
 
 func (f *fakeGroups) Ask(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Answer {
 	reply := make(chan groups.Answer, 1)
-	if err := f.ask(req, reply); err != nil {
+	if err := f.submit(req, reply); err != nil {
 		return groups.Refusal(req, err)
 	}
 	select {
@@ -75,7 +75,7 @@ func (f *fakeGroups) Ask(ctx context.Context, gone <-chan struct{}, req groups.R
 	return groups.Refusal(req, messages.ErrTimedOut)
 }
 
-func (f *fakeGroups) ask(req groups.Request, reply chan groups.Answer) error {
+func (f *fakeGroups) submit(req groups.Request, reply chan groups.Answer) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err != nil {

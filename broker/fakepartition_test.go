@@ -13,12 +13,12 @@ import (
 
 // fakePartition implements Partition over a real log, with state and errors that tests control.
 type fakePartition struct {
-	log      persistence.Log
-	mu       sync.Mutex
-	state    persistence.ReplicaState
-	watchers map[int]func()
-	seq      int
-	refuse   error // if set, appends fail with it
+	log       persistence.Log
+	mu        sync.Mutex
+	state     persistence.ReplicaState
+	watchers  map[int]func()
+	seq       int
+	appendErr error // if set, appends fail with it
 }
 
 func newFakePartition(log persistence.Log) *fakePartition {
@@ -35,7 +35,7 @@ func (p *fakePartition) State() persistence.ReplicaState {
 
 func (p *fakePartition) AppendClient(_ context.Context, b []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
 	p.mu.Lock()
-	if err := p.refuse; err != nil {
+	if err := p.appendErr; err != nil {
 		p.mu.Unlock()
 		return persistence.AppendInfo{}, err
 	}

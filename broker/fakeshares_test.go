@@ -8,7 +8,7 @@ import (
 )
 
 // fakeShares stores share groups in fakeGroups. Every start offset is 0.
-type fakeShares struct{ w *world }
+type fakeShares struct{ w *fakeNode }
 
 func (f fakeShares) Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error) {
 	a := f.w.groups.Ask(ctx, nil, groups.LookShare{Group: group}).(*groups.ShareLooked)
@@ -30,12 +30,12 @@ func (f fakeShares) Alter(ctx context.Context, group string, set []groups.ShareS
 }
 
 func (f fakeShares) Forget(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
-	looked, _, err := f.Look(ctx, group)
+	state, _, err := f.Look(ctx, group)
 	had := map[messages.TopicID]bool{}
 	if err != nil {
 		return had, err
 	}
-	for _, t := range looked.Topics {
+	for _, t := range state.Topics {
 		had[t.ID] = true
 	}
 	return had, f.w.groups.Ask(ctx, nil, groups.AlterShare{Group: group, Remove: topics}).(*groups.Done).Err

@@ -14,20 +14,20 @@ import (
 
 // fakeTxns runs the real transaction state machine and acknowledges every write immediately.
 type fakeTxns struct {
-	w       *world
-	mu      sync.Mutex
-	core    *txn.Core
-	ticket  txn.Ticket
-	answers map[txn.Ticket]txns.Answer
-	hold    bool // delay markers until release is called
-	held    []txn.Marking
-	err     error // if set, every request fails with it
-	joins   []txns.Add
-	next    int64
+	w         *fakeNode
+	mu        sync.Mutex
+	core      *txn.Core
+	ticket    txn.Ticket
+	responses map[txn.Ticket]txns.Answer
+	hold      bool // delay markers until release is called
+	held      []txn.Marking
+	err       error // if set, every request fails with it
+	joins     []txns.Add
+	next      int64
 }
 
-func newFakeTxns(w *world) *fakeTxns {
-	return &fakeTxns{w: w, answers: map[txn.Ticket]txns.Answer{}, next: 7000, core: txn.New(txn.Config{TimeoutMax: 900_000, Expiration: 1 << 40}, 3)}
+func newFakeTxns(w *fakeNode) *fakeTxns {
+	return &fakeTxns{w: w, responses: map[txn.Ticket]txns.Answer{}, next: 7000, core: txn.New(txn.Config{TimeoutMax: 900_000, Expiration: 1 << 40}, 3)}
 }
 
 func (f *fakeTxns) Ask(_ context.Context, req txns.Request) txns.Answer {
@@ -39,14 +39,14 @@ func (f *fakeTxns) Ask(_ context.Context, req txns.Request) txns.Answer {
 	f.ticket++
 	now := time.Now().UnixMilli()
 	f.perform(now, f.core.Handle(now, f.ticket, req))
-	a := f.answers[f.ticket]
-	delete(f.answers, f.ticket)
+	a := f.responses[f.ticket]
+	delete(f.responses, f.ticket)
 	return a
 }
 
 func (f *fakeTxns) perform(now int64, e txn.Effects) {
 	for _, r := range e.Replies {
-		f.answers[r.Ticket] = r.Answer
+		f.responses[r.Ticket] = r.Answer
 	}
 	for _, w := range e.Writes {
 		f.perform(now, f.core.Stored(now, w.ID))
@@ -60,11 +60,11 @@ func (f *fakeTxns) perform(now int64, e txn.Effects) {
 			f.held = append(f.held, m)
 			continue
 		}
-		f.carryOut(now, m)
+		f.writeMarker(now, m)
 	}
 }
 
-func (f *fakeTxns) carryOut(now int64, m txn.Marking) {
+func (f *fakeTxns) writeMarker(now int64, m txn.Marking) {
 	f.w.writeMarkers([]txns.Marker{m.Marker})
 	f.perform(now, f.core.Marked(now, m.Txn, m.Number, m.Marker.Partitions...))
 }
@@ -74,7 +74,7 @@ func (f *fakeTxns) release() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, m := range f.held {
-		f.carryOut(time.Now().UnixMilli(), m)
+		f.writeMarker(time.Now().UnixMilli(), m)
 	}
 	f.held = nil
 }
@@ -97,7 +97,7 @@ func (f *fakeTxns) WriteMarkers(_ context.Context, markers []txns.Marker) []erro
 	return f.w.writeMarkers(markers)
 }
 
-func (w *world) writeMarkers(markers []txns.Marker) []error {
+func (w *fakeNode) writeMarkers(markers []txns.Marker) []error {
 	var errs []error
 	for _, m := range markers {
 		for _, tp := range m.Partitions {

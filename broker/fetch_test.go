@@ -45,7 +45,7 @@ func onlyPart(tb testing.TB, resp kmsg.Response) kmsg.FetchResponseTopicPartitio
 }
 
 // storedBatch returns a batch with its offset and leader epoch already assigned.
-func made(base int64, epoch int32, values ...string) []byte {
+func storedBatch(base int64, epoch int32, values ...string) []byte {
 	props := batch.Plain()
 	props.BaseOffset, props.LeaderEpoch = base, epoch
 	var records []batch.Record
@@ -61,14 +61,14 @@ func txnBatch(base, pid int64, attributes int16) []byte {
 	return batch.Append(nil, props, batch.Record{Value: []byte("v")})
 }
 
-func at(b []byte, base int64) []byte { batch.SetOffsetAndEpoch(b, base, 0); return b }
+func atOffset(b []byte, base int64) []byte { batch.SetOffsetAndEpoch(b, base, 0); return b }
 
 func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 	rack := "r1"
 	for v := int16(4); v <= 18; v++ {
 		t.Run(fmt.Sprintf("v%d", v), func(t *testing.T) {
 			id := messages.TopicID{1}
-			key := func(topic string, p int32) sessionKey { return keyOf(topic, id, p, v >= fetchTopicIDs) }
+			key := func(topic string, p int32) partitionRef { return keyOf(topic, id, p, v >= fetchTopicIDs) }
 			targets := []*fetchTarget{
 				{key: key("a", 0), hw: 10, lso: 9, logStart: 2, committed: true, aborted: []persistence.AbortedTxn{{ProducerID: 7, FirstOffset: 3}}, chunk: persistence.Chunk{Bytes: []byte("records"), Len: 7}},
 				{key: key("a", 1), code: 6, hw: -1, lso: -1, logStart: -1, committed: true},
@@ -104,11 +104,11 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 				want.Brokers = []kmsg.FetchResponseBroker{{NodeID: 4, Host: "h", Port: 9, Rack: &rack}, {NodeID: 5, Host: "::1", Port: 10}}
 			}
 			want.Topics = []kmsg.FetchResponseTopic{wt}
-			buf, cuts := f.encode(nil)
-			require.Len(t, cuts, 1)
-			got := append([]byte{}, buf[:cuts[0].at]...)
-			got = append(got, cuts[0].chunk.Bytes...)
-			got = append(got, buf[cuts[0].at:]...)
+			buf, splices := f.encode(nil)
+			require.Len(t, splices, 1)
+			got := append([]byte{}, buf[:splices[0].at]...)
+			got = append(got, splices[0].chunk.Bytes...)
+			got = append(got, buf[splices[0].at:]...)
 			if d := cmp.Diff(want.AppendTo(nil), got); d != "" {
 				t.Fatal(d)
 			}
@@ -116,13 +116,13 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 	}
 }
 
-func TestC22CommittedReads(t *testing.T) {
-	w := newWorld(t, onDisk)
+func TestFetchIsolationLevels(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	w.topic("t", 1, nil)
 	p := w.part("t", 0)
 	p.mirror(t,
-		txnBatch(0, 1, batch.AttrTransactional), made(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
-		at(batch.AbortMarker(1, 0, 0, 1), 3), at(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional))
+		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
+		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional))
 	c := w.dial()
 	for _, row := range []struct {
 		name      string
@@ -163,15 +163,15 @@ func lastOffset(tb testing.TB, b []byte) int64 {
 
 // Compaction leaves offset gaps and empty batches. A fetch inside a gap must return the next
 // batch, even an empty one.
-func TestC07HolesAndEmptyTail(t *testing.T) {
-	w := newWorld(t, onDisk)
+func TestFetchAcrossOffsetGaps(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	w.topic("t", 1, nil)
-	four := made(4, 0, "x", "y")
+	four := storedBatch(4, 0, "x", "y")
 	setDelta(four, 3)
-	tail := made(8, 0, "z")[:batch.HeaderSize]
+	tail := storedBatch(8, 0, "z")[:batch.HeaderSize]
 	setEmpty(tail, 4)
 	p := w.part("t", 0)
-	p.mirror(t, made(0, 0, "a"), made(2, 0, "b"), four, tail)
+	p.mirror(t, storedBatch(0, 0, "a"), storedBatch(2, 0, "b"), four, tail)
 	require.Equal(t, int64(13), p.log.End())
 	c := w.dial()
 	for _, row := range []struct {
@@ -198,18 +198,18 @@ func setEmpty(b []byte, delta int32) {
 	setDelta(b, delta)
 }
 
-func TestC26FirstBatchAlwaysWhole(t *testing.T) {
+func TestFirstBatchIgnoresFetchSizeLimits(t *testing.T) {
 	for _, disk := range []bool{false, true} {
 		t.Run(fmt.Sprintf("disk=%v", disk), func(t *testing.T) {
-			w := newWorld(t, func(w *world, c *Config) {
+			w := newFakeNode(t, func(w *fakeNode, c *Config) {
 				if disk {
 					onDisk(w, c)
 				}
 			})
 			w.topic("t", 2, nil)
-			big := made(0, 0, string(make([]byte, 3_000_000)))
-			w.part("t", 0).mirror(t, big, made(1, 0, "small"))
-			w.part("t", 1).mirror(t, made(0, 0, "other"))
+			big := storedBatch(0, 0, string(make([]byte, 3_000_000)))
+			w.part("t", 0).mirror(t, big, storedBatch(1, 0, "small"))
+			w.part("t", 1).mirror(t, storedBatch(0, 0, "other"))
 			req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}, fetchPart{"t", messages.TopicID{}, 1, 0})
 			req.MaxBytes = 1024
 			req.Topics[0].Partitions[0].PartitionMaxBytes = 1024
@@ -221,8 +221,8 @@ func TestC26FirstBatchAlwaysWhole(t *testing.T) {
 	}
 }
 
-func TestFetchRefusals(t *testing.T) {
-	w := newWorld(t)
+func TestFetchErrors(t *testing.T) {
+	w := newFakeNode(t)
 	topic := w.topic("t", 1, nil)
 	w.topic("moved", 1, nil)
 	moved := w.Image().Topic("moved")
@@ -230,7 +230,7 @@ func TestFetchRefusals(t *testing.T) {
 	w.topic("denied", 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool { return op == OpRead && on.Name == "denied" }
 	p := w.part("t", 0)
-	p.mirror(t, made(10, 2, "a"))
+	p.mirror(t, storedBatch(10, 2, "a"))
 	require.NoError(t, p.RaiseLogStart(t.Context(), 10))
 	p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = 5 })
 	c := w.dial()
@@ -273,15 +273,15 @@ func TestFetchRefusals(t *testing.T) {
 
 // A cluster that mirrors this one relies on the diverging epoch to truncate its copy.
 func TestFetchDivergingEpoch(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	w.topic("empty", 1, nil)
 	p := w.part("t", 0)
 	for i := range int64(18) {
-		p.mirror(t, made(i, 1, "a"))
+		p.mirror(t, storedBatch(i, 1, "a"))
 	}
 	for i := int64(18); i < 30; i++ {
-		p.mirror(t, made(i, 3, "b"))
+		p.mirror(t, storedBatch(i, 3, "b"))
 	}
 	c := w.dial()
 	none := kmsg.NewFetchResponseTopicPartitionDivergingEpoch()
@@ -318,11 +318,11 @@ func TestFetchDivergingEpoch(t *testing.T) {
 	}
 }
 
-func TestC43Zstd(t *testing.T) {
-	w := newWorld(t)
+func TestZstdTopicRequiresFetchV10(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("z", 1, map[string]string{"compression.type": "zstd"})
 	w.topic("p", 1, nil)
-	b := made(0, 0, "v")
+	b := storedBatch(0, 0, "v")
 	b[22] |= 4 // mark as zstd without compressing; Fetch must not decode it
 	stampCRC(b)
 	for _, topic := range []string{"z", "p"} {
@@ -346,7 +346,7 @@ func TestC43Zstd(t *testing.T) {
 
 // A long poll must end when enough data arrives, MaxWait expires or the client disconnects.
 func TestFetchLongPoll(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	p := w.part("t", 0)
 	c := w.dial()
@@ -358,7 +358,7 @@ func TestFetchLongPoll(t *testing.T) {
 	req.MaxWaitMillis, req.MinBytes = 60_000, 1
 	correlation := c.send(req)
 	waitWatched(1)
-	p.mirror(t, made(0, 0, "a"))
+	p.mirror(t, storedBatch(0, 0, "a"))
 	require.NotEmpty(t, onlyPart(t, c.receive(req, correlation)).RecordBatches)
 	waitWatched(0)
 
@@ -369,7 +369,7 @@ func TestFetchLongPoll(t *testing.T) {
 	correlation = c.send(req)
 	waitWatched(1)
 	for i := int64(1); i < 20; i++ { // each append wakes the fetch, which keeps waiting for MinBytes
-		p.mirror(t, made(i, 0, "a"))
+		p.mirror(t, storedBatch(i, 0, "a"))
 	}
 	require.GreaterOrEqual(t, len(onlyPart(t, c.receive(req, correlation)).RecordBatches), 1000)
 
@@ -382,8 +382,8 @@ func TestFetchLongPoll(t *testing.T) {
 }
 
 // Revoking READ must also affect a pending long poll and an existing fetch session.
-func TestRightTakenAway(t *testing.T) {
-	w := newWorld(t)
+func TestRevokedReadAppliesToPendingFetch(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	p := w.part("t", 0)
 	forbid := func(on bool) {
@@ -397,7 +397,7 @@ func TestRightTakenAway(t *testing.T) {
 	correlation := c.send(req)
 	require.Eventually(t, func() bool { return p.watched() == 1 }, 10*time.Second, time.Millisecond)
 	forbid(true)
-	p.mirror(t, made(0, 0, "secret"))
+	p.mirror(t, storedBatch(0, 0, "secret"))
 	resp := c.receive(req, correlation)
 	got := onlyPart(t, resp)
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, got.ErrorCode)

@@ -27,7 +27,7 @@ type hintNode struct {
 }
 
 // splice marks the position in an encoded response where a chunk of records is inserted.
-type cut struct {
+type splice struct {
 	at    int
 	chunk *persistence.Chunk
 }
@@ -47,7 +47,7 @@ func (f *fetchReply) bytes() (n int) {
 	return n
 }
 
-func (f *fetchReply) empty() {
+func (f *fetchReply) dropRecords() {
 	for _, t := range f.all {
 		t.chunk.Release()
 		t.chunk = persistence.Chunk{}
@@ -56,7 +56,7 @@ func (f *fetchReply) empty() {
 
 // encode appends the response body, without records, to dst and returns the positions where the
 // records belong.
-func (f *fetchReply) encode(dst []byte) ([]byte, []cut) {
+func (f *fetchReply) encode(dst []byte) ([]byte, []splice) {
 	v, flex := f.version, f.version >= fetchFlexible
 	dst = kbin.AppendInt32(dst, f.throttle)
 	if v >= fetchSessions {
@@ -65,7 +65,7 @@ func (f *fetchReply) encode(dst []byte) ([]byte, []cut) {
 	}
 	groups := groupByTopic(f.targets)
 	dst = appendArrayLen(dst, len(groups), flex)
-	cuts := make([]cut, 0, len(f.targets))
+	splices := make([]splice, 0, len(f.targets))
 	for _, g := range groups {
 		if v >= fetchTopicIDs {
 			dst = kbin.AppendUuid(dst, g[0].key.id)
@@ -74,23 +74,23 @@ func (f *fetchReply) encode(dst []byte) ([]byte, []cut) {
 		}
 		dst = appendArrayLen(dst, len(g), flex)
 		for _, t := range g {
-			dst, cuts = f.encodeTarget(dst, cuts, t, flex)
+			dst, splices = f.encodeTarget(dst, splices, t, flex)
 		}
 		if flex {
 			dst = append(dst, 0)
 		}
 	}
 	if !flex {
-		return dst, cuts
+		return dst, splices
 	}
 	if len(f.nodes) == 0 {
-		return append(dst, 0), cuts
+		return append(dst, 0), splices
 	}
 	dst = kbin.AppendUvarint(dst, 1)
-	return appendTag(dst, 0, f.encodeNodes()), cuts
+	return appendTag(dst, 0, f.encodeNodes()), splices
 }
 
-func (f *fetchReply) encodeTarget(dst []byte, cuts []cut, t *fetchTarget, flex bool) ([]byte, []cut) {
+func (f *fetchReply) encodeTarget(dst []byte, splices []splice, t *fetchTarget, flex bool) ([]byte, []splice) {
 	v := f.version
 	dst = kbin.AppendInt32(dst, t.key.partition)
 	dst = kbin.AppendInt16(dst, t.code)
@@ -117,12 +117,12 @@ func (f *fetchReply) encodeTarget(dst []byte, cuts []cut, t *fetchTarget, flex b
 	// Never encode null records: librdkafka treats length -1 as a corrupt message set.
 	dst = appendArrayLen(dst, t.chunk.Len, flex)
 	if t.chunk.Len > 0 {
-		cuts = append(cuts, cut{at: len(dst), chunk: &t.chunk})
+		splices = append(splices, splice{at: len(dst), chunk: &t.chunk})
 	}
 	if flex {
 		dst = appendTargetTags(dst, t)
 	}
-	return dst, cuts
+	return dst, splices
 }
 
 func appendTargetTags(dst []byte, t *fetchTarget) []byte {

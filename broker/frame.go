@@ -29,11 +29,11 @@ import (
 
 // Framing errors. Each one closes the connection.
 var (
-	errFrameSize  = errors.New("frame size out of range")
-	errFrameCut   = errors.New("truncated frame")
-	errFrameShape = errors.New("malformed frame")
-	errAPIUnknown = errors.New("api key not served")
-	errAPIVersion = errors.New("api version not served")
+	errFrameSize      = errors.New("frame size out of range")
+	errFrameTruncated = errors.New("truncated frame")
+	errFrameMalformed = errors.New("malformed frame")
+	errAPIUnknown     = errors.New("api key not served")
+	errAPIVersion     = errors.New("api version not served")
 )
 
 const (
@@ -85,7 +85,7 @@ func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error)
 		if n == 0 {
 			return frame{}, err
 		}
-		return frame{}, fmt.Errorf("%w after %d bytes of its size: %w", errFrameCut, n, err)
+		return frame{}, fmt.Errorf("%w after %d bytes of its size: %w", errFrameTruncated, n, err)
 	}
 	size := int(int32(binary.BigEndian.Uint32(fixed[:])))
 	if size < frameHeaderMin || size > max(limits.largest, limits.small) {
@@ -93,7 +93,7 @@ func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error)
 	}
 	hooks.before(true)
 	if n, err := io.ReadFull(r, fixed[4:]); err != nil {
-		return frame{}, fmt.Errorf("%w after %d of %d bytes: %w", errFrameCut, n, size, err)
+		return frame{}, fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, n, size, err)
 	}
 	f := frame{
 		key:         int16(binary.BigEndian.Uint16(fixed[4:])),
@@ -121,12 +121,12 @@ func (f *frame) readBody(r io.Reader, size int, hooks frameHooks) error {
 			buf = grown
 		}
 		if err := hooks.body(len(buf), f.held); err != nil {
-			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameCut, len(buf), size, err)
+			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, len(buf), size, err)
 		}
 		n, err := r.Read(buf[len(buf):cap(buf)])
 		buf = buf[:len(buf)+n]
 		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && len(buf) < size {
-			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameCut, len(buf), size, err)
+			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, len(buf), size, err)
 		}
 	}
 	f.body = buf
@@ -141,7 +141,7 @@ func splitHeader(body []byte, flexible bool) (clientID string, rest []byte, err 
 	}
 	skipTags(&r, flexible)
 	if !r.Ok() {
-		return "", nil, fmt.Errorf("%w: request header", errFrameShape)
+		return "", nil, fmt.Errorf("%w: request header", errFrameMalformed)
 	}
 	return clientID, r.Src, nil
 }

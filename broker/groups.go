@@ -11,7 +11,7 @@ import (
 
 // callGroupCoordinator authorizes op on the group and sends req to its coordinator. A is the
 // response type that matches req.
-func ask[A groups.Answer](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
+func callGroupCoordinator[A groups.Answer](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
 	var a groups.Answer
 	if s.allowed(r, op, KindGroup, req.GroupID()) {
 		a = s.deps.Groups.Ask(ctx, r.gone, req)
@@ -20,20 +20,20 @@ func ask[A groups.Answer](ctx context.Context, s *Server, r *request, op Operati
 	}
 	out, ok := a.(A)
 	if !ok {
-		return out, fmt.Errorf("%w: %T for %T", errNoAnswer, a, req)
+		return out, fmt.Errorf("%w: %T for %T", errCoordinatorResponse, a, req)
 	}
 	return out, nil
 }
 
 // resolvedTopic is the result of looking up and authorizing a topic in a group request.
-type named struct {
+type resolvedTopic struct {
 	name       string
 	partitions int32
 	err        error // applies to all of the topic's partitions
 }
 
 // check returns the topic's error, or an error if the partition does not exist.
-func (n named) check(partition int32) error {
+func (n resolvedTopic) check(partition int32) error {
 	if n.err == nil && (partition < 0 || partition >= n.partitions) {
 		return fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, n.name, partition)
 	}
@@ -41,21 +41,21 @@ func (n named) check(partition int32) error {
 }
 
 // groupTopic looks up a topic by name or ID and authorizes op on it.
-func (s *Server) groupTopic(r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool) named {
+func (s *Server) groupTopic(r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool) resolvedTopic {
 	t := img.Topic(name)
 	if byID {
 		if t = img.TopicByID(id); t == nil {
-			return named{err: messages.ErrUnknownTopicID}
+			return resolvedTopic{err: messages.ErrUnknownTopicID}
 		}
 		name = t.Name
 	}
 	switch {
 	case !s.allowed(r, op, KindTopic, name):
-		return named{name: name, err: messages.ErrTopicNotAuthorized}
+		return resolvedTopic{name: name, err: messages.ErrTopicNotAuthorized}
 	case t == nil:
-		return named{name: name, err: messages.ErrUnknownTopicOrPartition}
+		return resolvedTopic{name: name, err: messages.ErrUnknownTopicOrPartition}
 	default:
-		return named{name: name, partitions: int32(len(t.Partitions))}
+		return resolvedTopic{name: name, partitions: int32(len(t.Partitions))}
 	}
 }
 
@@ -83,17 +83,17 @@ const repeatsMax = 16
 type repeats[K comparable] map[K]int
 
 // exceeded counts k and reports whether it has occurred more than repeatsMax times.
-func (r repeats[K]) often(k K) bool {
+func (r repeats[K]) exceeded(k K) bool {
 	r[k]++
 	return r[k] > repeatsMax
 }
 
 // limitRepeats keeps at most repeatsMax occurrences of each name.
-func bounded(names []string) []string {
+func limitRepeats(names []string) []string {
 	seen := make(repeats[string], len(names))
 	out := names[:0:0]
 	for _, n := range names {
-		if !seen.often(n) {
+		if !seen.exceeded(n) {
 			out = append(out, n)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // groupSample returns a valid request for a group API.
-func groupSample(w *world, key, version int16, n int) kmsg.Request {
+func groupSample(w *fakeNode, key, version int16, n int) kmsg.Request {
 	id := w.Image().Topic("t").ID
 	name := fmt.Sprintf("g-%d", n)
 	var req kmsg.Request

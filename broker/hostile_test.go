@@ -30,8 +30,8 @@ func header(key, version int16) []byte {
 	return kbin.AppendNullableString(b, nil)
 }
 
-func TestHostileFrames(t *testing.T) {
-	w := newWorld(t, func(_ *world, c *Config) { c.RequestBytesMax, c.SmallRequestBytesMax = 1<<20, 64<<10 })
+func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.RequestBytesMax, c.SmallRequestBytesMax = 1<<20, 64<<10 })
 	w.topic("t", 1, nil)
 	good := w.dial()
 	big := kbin.AppendInt32(nil, 100<<10)
@@ -72,7 +72,7 @@ func TestHostileFrames(t *testing.T) {
 	}
 }
 
-func TestHostileLogLines(t *testing.T) {
+func TestMalformedFramesAreLogged(t *testing.T) {
 	core, logs := observer.New(zapcore.WarnLevel)
 	for _, row := range []struct {
 		name  string
@@ -113,14 +113,14 @@ func TestHostileLogLines(t *testing.T) {
 // bareServer returns a server that does not listen. Tests create its connections directly.
 func bareServer(tb testing.TB, log *zap.Logger) *Server {
 	tb.Helper()
-	w := &world{t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1, groups: newFakeGroups()}
+	w := &fakeNode{t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1, groups: newFakeGroups()}
 	cfg := Config{NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext}}, RequestBytesMax: 1 << 20, SmallRequestBytesMax: 256 << 10, FetchWaitMax: time.Millisecond}
 	s, err := New(cfg, Deps{Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w}, Transactions: newFakeTxns(w), Authorizer: w}, clock.Wall{}, log)
 	require.NoError(tb, err)
 	return s
 }
 
-func TestPanicCostsTheConnection(t *testing.T) {
+func TestHandlerPanicClosesOnlyItsConnection(t *testing.T) {
 	core, logs := observer.New(zapcore.WarnLevel)
 	s := bareServer(t, zap.New(core))
 	s.byKey[3] = &api{key: 3, name: "Metadata", max: 13, new: s.byKey[3].new, handle: nil}
@@ -168,7 +168,7 @@ func FuzzFrame(f *testing.F) {
 // FuzzRequest checks that no request body makes a handler panic, and that kmsg can decode every
 // response.
 func FuzzRequest(f *testing.F) {
-	seed := &world{t: f, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}}
+	seed := &fakeNode{t: f, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}}
 	seed.topic("t", 1, nil)
 	seed.topic("grow", 1, nil)
 	n := 0
@@ -201,11 +201,11 @@ func FuzzRequest(f *testing.F) {
 			return
 		case rep.fetch != nil:
 			defer rep.fetch.release()
-			buf, cuts := rep.fetch.encode(nil)
+			buf, splices := rep.fetch.encode(nil)
 			at := 0
-			for _, cut := range cuts {
-				out = append(append(out, buf[at:cut.at]...), cut.chunk.Bytes...)
-				at = cut.at
+			for _, sp := range splices {
+				out = append(append(out, buf[at:sp.at]...), sp.chunk.Bytes...)
+				at = sp.at
 			}
 			out = append(out, buf[at:]...)
 		default:
@@ -222,7 +222,7 @@ func FuzzRequest(f *testing.F) {
 func fuzzServer(t *testing.T) *Server {
 	t.Helper()
 	s := bareServer(t, zap.NewNop())
-	w := s.deps.Images.(*world)
+	w := s.deps.Images.(*fakeNode)
 	w.topic("t", 1, nil)
 	w.topic("grow", 1, nil)
 	w.topic(messages.MirrorStateTopic, 2, nil)

@@ -10,11 +10,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestISRIsWhatIsAliveAndWhole(t *testing.T) {
-	looks := 0
-	w := newWorld(t, func(_ *world, c *Config) {
+func TestISRListsLiveCaughtUpReplicas(t *testing.T) {
+	calls := 0
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
 		c.InSync = func() func(messages.NodeID, messages.PartitionKey) bool {
-			looks++
+			calls++
 			return func(node messages.NodeID, key messages.PartitionKey) bool {
 				return node == 1 || node == 2 && key.Partition == 0
 			}
@@ -31,7 +31,7 @@ func TestISRIsWhatIsAliveAndWhole(t *testing.T) {
 	parts := c.call(req).(*kmsg.MetadataResponse).Topics[0].Partitions
 	require.Equal(t, [][]int32{{1, 2}, {1}}, [][]int32{parts[0].ISR, parts[1].ISR})
 	require.Equal(t, []int32{1, 2, 3}, parts[0].Replicas)
-	require.Equal(t, 1, looks, "InSync is called once per topic, not per partition")
+	require.Equal(t, 1, calls, "InSync is called once per topic, not per partition")
 	described := c.call(kmsg.NewPtrDescribeTopicPartitionsRequest()).(*kmsg.DescribeTopicPartitionsResponse).Topics[0].Partitions
 	require.Equal(t, [][]int32{{1, 2}, {1}}, [][]int32{described[0].ISR, described[1].ISR})
 }

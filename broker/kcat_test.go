@@ -11,7 +11,7 @@ import (
 	"kagami/test/kafka"
 )
 
-func kcat(t *testing.T, w *world, stdin string, args ...string) string {
+func kcat(t *testing.T, w *fakeNode, stdin string, args ...string) string {
 	t.Helper()
 	kafka.RequireProgram(t, "kcat")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -21,9 +21,9 @@ func kcat(t *testing.T, w *world, stdin string, args ...string) string {
 	return res.Stdout
 }
 
-// TestKcat lists, produces and consumes with librdkafka, using every codec.
-func TestKcat(t *testing.T) {
-	w := newWorld(t, onDisk)
+// TestBrokerWithKcat lists, produces and consumes with librdkafka, using every codec.
+func TestBrokerWithKcat(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	for _, codec := range []string{"none", "gzip", "snappy", "lz4", "zstd"} {
 		t.Run(codec, func(t *testing.T) {
 			topic := "words-" + codec
@@ -48,12 +48,12 @@ func TestKcat(t *testing.T) {
 	require.Contains(t, kcat(t, w, "", "-L"), `topic "words-gzip" with 1 partitions`)
 }
 
-func TestJavaTools(t *testing.T) {
+func TestBrokerWithJavaTools(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a JVM per step")
 	}
 	kafka.Require(t)
-	w := newWorld(t, onDisk)
+	w := newFakeNode(t, onDisk)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	tool := func(class, stdin string, args ...string) string {

@@ -25,7 +25,7 @@ func listOne(tb testing.TB, c *rawConn, topic string, ts int64, isolation int8) 
 	return c.call(listRequest(11, topic, ts, isolation)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
 }
 
-func timed(base int64, attributes int16, maxTime int64, times ...int64) []byte {
+func timestampedBatch(base int64, attributes int16, maxTime int64, times ...int64) []byte {
 	props := batch.Plain()
 	props.BaseOffset, props.LeaderEpoch, props.Attributes = base, 7, attributes
 	var records []batch.Record
@@ -40,14 +40,14 @@ func timed(base int64, attributes int16, maxTime int64, times ...int64) []byte {
 }
 
 // A batch's log append time overrides the timestamps of all of its records.
-func TestC25Timestamps(t *testing.T) {
-	w := newWorld(t)
+func TestListOffsetsByTimestamp(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	w.topic("empty", 1, nil)
 	p := w.part("t", 0)
 	p.mirror(t,
-		timed(0, batch.AttrLogAppendTime, 5000, 1000, 1001, 1002),
-		timed(3, 0, 0, 1), timed(4, 0, 0, 4102444800000), timed(5, 0, 0, -1))
+		timestampedBatch(0, batch.AttrLogAppendTime, 5000, 1000, 1001, 1002),
+		timestampedBatch(3, 0, 0, 1), timestampedBatch(4, 0, 0, 4102444800000), timestampedBatch(5, 0, 0, -1))
 	p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = 9 })
 	c := w.dial()
 	for _, row := range []struct {
@@ -96,13 +96,13 @@ func epochEnd(c *rawConn, topic string, current, epoch int32) kmsg.OffsetForLead
 }
 
 // Both the source's epoch and the higher local leader epoch must return a valid end offset.
-func TestC16EpochOfMirroredData(t *testing.T) {
-	w := newWorld(t)
+func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	w.topic("empty", 1, nil)
 	p := w.part("t", 0)
 	for i := range int64(50) {
-		p.mirror(t, made(i, 12, "v"))
+		p.mirror(t, storedBatch(i, 12, "v"))
 	}
 	p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = 22 })
 	c := w.dial()

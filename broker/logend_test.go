@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestLogEnd(t *testing.T) {
+func TestConnectionCloseLogLevel(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		err  error
@@ -27,14 +27,14 @@ func TestLogEnd(t *testing.T) {
 		{"idle", os.ErrDeadlineExceeded, zap.DebugLevel},
 		{"disconnect during a response", fmt.Errorf("write response: %w", &net.OpError{Err: os.NewSyscallError("write", syscall.EPIPE)}), zap.DebugLevel},
 		{"reset", fmt.Errorf("send log: %w", &net.OpError{Err: os.NewSyscallError("sendfile", syscall.ECONNRESET)}), zap.DebugLevel},
-		{"disconnect during a request", fmt.Errorf("%w: %w", errFrameCut, io.EOF), zap.WarnLevel},
+		{"disconnect during a request", fmt.Errorf("%w: %w", errFrameTruncated, io.EOF), zap.WarnLevel},
 		{"nonsense", errors.New("frame of 3 GB"), zap.WarnLevel},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			core, logs := observer.New(zap.DebugLevel)
 			nc, _ := net.Pipe()
 			log := zap.New(core)
-			(&conn{log: log, nc: nc, listener: &listener{}, s: &Server{ends: newSampled(log)}}).logEnd(row.err)
+			(&conn{log: log, nc: nc, listener: &listener{}, s: &Server{connLog: newSampledLogger(log)}}).logClose(row.err)
 			require.Len(t, logs.All(), 1)
 			require.Equal(t, row.want, logs.All()[0].Level)
 		})

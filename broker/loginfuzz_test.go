@@ -9,10 +9,10 @@ import (
 )
 
 // authStep is a client action. The fuzzer combines them in any order.
-type loginStep byte
+type authStep byte
 
 const (
-	stepHandshake loginStep = iota // PLAIN, version 1
+	stepHandshake authStep = iota // PLAIN, version 1
 	stepHandshakeScram
 	stepHandshakeBare // version 0
 	stepAlice
@@ -28,13 +28,13 @@ const (
 
 // FuzzAuthenticationOrder checks that a connection has no access until it presents a valid token,
 // and that its principal never changes afterwards.
-func FuzzLogin(f *testing.F) {
+func FuzzAuthenticationOrder(f *testing.F) {
 	f.Add([]byte{0, 3, 9, 0, 4, 9, 3, 9})
 	f.Add([]byte{2, 6, 9, 0, 3, 10, 9, 10, 9})
 	f.Add([]byte{0, 5, 9})
 	f.Add([]byte{0, 3, 10, 0, 9, 3, 9, 2, 7, 9})
 	f.Add([]byte{1, 4, 9, 0, 3, 9, 1, 3, 9})
-	w := newWorld(f, withSASL(time.Hour))
+	w := newFakeNode(f, withSASL(time.Hour))
 	w.topic("t", 1, nil) // exists already, so stepCreate changes nothing
 	clk := w.clk.(*stepClock)
 	plain := func(mechanism string, version int16) kmsg.Request {
@@ -54,7 +54,7 @@ func FuzzLogin(f *testing.F) {
 		for _, b := range steps[:min(len(steps), 40)] {
 			var req kmsg.Request
 			who := ""
-			switch loginStep(b) % stepCount {
+			switch authStep(b) % stepCount {
 			case stepHandshake:
 				req = plain("PLAIN", 1)
 			case stepHandshakeScram:
@@ -69,7 +69,7 @@ func FuzzLogin(f *testing.F) {
 				req = token("\x00alice\x00bob-4711")
 			case stepBareAlice, stepBareBob:
 				who = "alice"
-				if loginStep(b)%stepCount == stepBareBob {
+				if authStep(b)%stepCount == stepBareBob {
 					who = "bob"
 				}
 				if !bare {
@@ -77,7 +77,7 @@ func FuzzLogin(f *testing.F) {
 				}
 				text := plainToken(who)
 				_, _ = c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
-				if answer, err := c.frame(); err != nil || len(answer) > 0 {
+				if response, err := c.frame(); err != nil || len(response) > 0 {
 					return
 				}
 				if bare = false; user != "" && user != who {
@@ -103,14 +103,14 @@ func FuzzLogin(f *testing.F) {
 			if _, err := c.Write(encodeRequest(req, int32(correlation), "fuzz")); err != nil {
 				return
 			}
-			answer, err := c.frame()
+			response, err := c.frame()
 			if err != nil {
 				return
 			}
-			if len(answer) < 4 || binary.BigEndian.Uint32(answer) != correlation {
-				t.Fatalf("response %x lacks correlation ID %d", answer, correlation)
+			if len(response) < 4 || binary.BigEndian.Uint32(response) != correlation {
+				t.Fatalf("response %x lacks correlation ID %d", response, correlation)
 			}
-			body := answer[4:]
+			body := response[4:]
 			if req.IsFlexible() && req.Key() != int16(kmsg.ApiVersions) {
 				body = body[1:]
 			}
@@ -130,8 +130,8 @@ func FuzzLogin(f *testing.F) {
 					user = who
 				}
 			case *kmsg.CreateTopicsResponse:
-				if asked := w.requester().Principal; user == "" || asked != userPrefix+user {
-					t.Fatalf("user %q has principal %s", user, asked)
+				if requested := w.requester().Principal; user == "" || requested != userPrefix+user {
+					t.Fatalf("user %q has principal %s", user, requested)
 				}
 			}
 		}

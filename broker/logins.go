@@ -35,11 +35,11 @@ type LoginCount struct {
 }
 
 // authMetrics holds a listener's live counters and the logger for its failures.
-type logins struct {
-	successful, failed, reauthenticated, failedReauths loginCounter
+type authMetrics struct {
+	successful, failed, reauthenticated, failedReauths rateCounter
 	expiredKilled, handshakeFailures                   atomic.Int64
 
-	log *sampled
+	log *sampledLogger
 }
 
 // AuthStats returns the counters of each listener in configuration order. It is safe for
@@ -52,9 +52,9 @@ func (s *Server) Logins() []Logins {
 	out := make([]Logins, 0, len(listeners))
 	for _, l := range listeners {
 		one := Logins{
-			Listener: l.Name, Successful: l.logins.successful.count(now), Failed: l.logins.failed.count(now),
-			Reauthenticated: l.logins.reauthenticated.count(now), FailedReauths: l.logins.failedReauths.count(now),
-			ExpiredKilled: l.logins.expiredKilled.Load(), HandshakeFailures: l.logins.handshakeFailures.Load(),
+			Listener: l.Name, Successful: l.auth.successful.count(now), Failed: l.auth.failed.count(now),
+			Reauthenticated: l.auth.reauthenticated.count(now), FailedReauths: l.auth.failedReauths.count(now),
+			ExpiredKilled: l.auth.expiredKilled.Load(), HandshakeFailures: l.auth.handshakeFailures.Load(),
 		}
 		if l.Expires != nil {
 			one.Expires = l.Expires()
@@ -68,14 +68,14 @@ func (s *Server) Logins() []Logins {
 const rateSeconds = 30
 
 // rateCounter counts events in a ring of one-second buckets.
-type loginCounter struct {
+type rateCounter struct {
 	mu    sync.Mutex
 	total int64
 	n     [rateSeconds]int64
 	at    [rateSeconds]int64 // Unix time of each bucket in n
 }
 
-func (c *loginCounter) add(now time.Time) {
+func (c *rateCounter) add(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.total++
@@ -87,44 +87,44 @@ func (c *loginCounter) add(now time.Time) {
 	}
 }
 
-func (c *loginCounter) count(now time.Time) LoginCount {
+func (c *rateCounter) count(now time.Time) LoginCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var lately int64
+	var recent int64
 	for i, at := range c.at {
 		if now.Unix()-at < rateSeconds {
-			lately += c.n[i]
+			recent += c.n[i]
 		}
 	}
-	return LoginCount{Total: c.total, Rate: float64(lately) / rateSeconds}
+	return LoginCount{Total: c.total, Rate: float64(recent) / rateSeconds}
 }
 
 // logLinesPerMinute limits each log message that clients can trigger, so that they cannot fill the
 // disk.
-const clientLines = 20
+const logLinesPerMinute = 20
 
 // sampledLogger is a logger limited to logLinesPerMinute per message.
-type sampled struct {
+type sampledLogger struct {
 	log     *zap.Logger
 	dropped *atomic.Int64
 }
 
-func newSampled(log *zap.Logger) *sampled {
-	s := &sampled{dropped: &atomic.Int64{}}
+func newSampledLogger(log *zap.Logger) *sampledLogger {
+	s := &sampledLogger{dropped: &atomic.Int64{}}
 	count := zapcore.SamplerHook(func(_ zapcore.Entry, d zapcore.SamplingDecision) {
 		if d&zapcore.LogDropped != 0 {
 			s.dropped.Add(1)
 		}
 	})
 	s.log = log.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core {
-		return zapcore.NewSamplerWithOptions(core, time.Minute, clientLines, 0, count)
+		return zapcore.NewSamplerWithOptions(core, time.Minute, logLinesPerMinute, 0, count)
 	}))
 	return s
 }
 
 // warn logs a warning unless the limit is reached. The next line that is logged reports how many
 // were suppressed.
-func (s *sampled) warn(message string, fields ...zap.Field) {
+func (s *sampledLogger) warn(message string, fields ...zap.Field) {
 	e := s.log.Check(zap.WarnLevel, message)
 	if e == nil {
 		return
@@ -136,20 +136,20 @@ func (s *sampled) warn(message string, fields ...zap.Field) {
 }
 
 // loggedUserBytesMax truncates client-supplied user names in the log.
-const userShown = 128
+const loggedUserBytesMax = 128
 
 // failAuthentication records a failure and then waits for
 // connection.failed.authentication.delay.ms.
-func (c *conn) failed(ctx context.Context, err error) {
-	c.loginFailed(err)
+func (c *conn) failAuthentication(ctx context.Context, err error) {
+	c.recordAuthFailure(err)
 	c.mute(ctx, c.session.cfg.FailureDelay)
 }
 
-func (c *conn) loginFailed(err error) {
+func (c *conn) recordAuthFailure(err error) {
 	s, l := c.session, c.listener
-	counter := &l.logins.failed
+	counter := &l.auth.failed
 	if s.user != "" {
-		counter = &l.logins.failedReauths
+		counter = &l.auth.failedReauths
 	}
 	counter.add(c.s.clock.Now())
 	mechanism, user := "", ""
@@ -157,22 +157,22 @@ func (c *conn) loginFailed(err error) {
 		mechanism = s.mechanism.Name()
 	}
 	if s.exchange != nil {
-		var why error
-		if user, why = s.exchange.Claim(); why != nil {
-			err = why
+		var reason error
+		if user, reason = s.exchange.Claim(); reason != nil {
+			err = reason
 		}
 	}
 	s.failed = true
-	l.logins.log.warn("authentication failed", c.who(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
-		zap.String("user", user[:min(len(user), userShown)]), zap.Bool("again", s.user != ""), zap.Error(err))
+	l.auth.log.warn("authentication failed", c.clientField(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
+		zap.String("user", user[:min(len(user), loggedUserBytesMax)]), zap.Bool("again", s.user != ""), zap.Error(err))
 }
 
-func (c *conn) who() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
+func (c *conn) clientField() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
 
-func (c *conn) loggedIn(again bool) {
-	counter := &c.listener.logins.successful
-	if again {
-		counter = &c.listener.logins.reauthenticated
+func (c *conn) recordAuthSuccess(reauth bool) {
+	counter := &c.listener.auth.successful
+	if reauth {
+		counter = &c.listener.auth.reauthenticated
 	}
 	counter.add(c.s.clock.Now())
 }
@@ -184,17 +184,17 @@ func (c *conn) handshakeFailed(err error) {
 		return // a port probe, or the server closed the connection
 	}
 	l := c.listener
-	l.logins.handshakeFailures.Add(1)
+	l.auth.handshakeFailures.Add(1)
 	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
 		c.log.Debug("TLS handshake aborted", zap.Error(err))
 		return
 	}
-	l.logins.failed.add(c.s.clock.Now()) // as in Kafka
-	fields := []zap.Field{c.who(), zap.String("listener", l.Name), zap.Error(err)}
+	l.auth.failed.add(c.s.clock.Now()) // as in Kafka
+	fields := []zap.Field{c.clientField(), zap.String("listener", l.Name), zap.Error(err)}
 	if l.Expires != nil {
 		if end := l.Expires(); end.Before(c.s.clock.Now()) {
 			fields = append(fields, zap.Time("certificateOfThisListenerExpiredAt", end))
 		}
 	}
-	l.logins.log.warn("TLS handshake failed", fields...)
+	l.auth.log.warn("TLS handshake failed", fields...)
 }

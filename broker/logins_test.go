@@ -20,8 +20,8 @@ import (
 	"kagami/internal/clock"
 )
 
-func withLogs(logs **observer.ObservedLogs) worldOption {
-	return func(w *world, _ *Config) {
+func withLogs(logs **observer.ObservedLogs) nodeOption {
+	return func(w *fakeNode, _ *Config) {
 		core, observed := observer.New(zap.WarnLevel)
 		w.log, *logs = zap.New(core), observed
 	}
@@ -33,14 +33,14 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 // The counters must match Kafka's, and each failure must be logged without secrets.
-func TestLoginsCounted(t *testing.T) {
+func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	var logs *observer.ObservedLogs
-	w := newWorld(t, withSASL(time.Hour), withLogs(&logs))
+	w := newFakeNode(t, withSASL(time.Hour), withLogs(&logs))
 	clk := w.clk.(*stepClock)
 	c, idle := w.dial(), w.dial()
-	c.login("alice")
-	idle.login("bob")
-	c.login("alice")
+	c.authenticate("alice")
+	idle.authenticate("bob")
+	c.authenticate("alice")
 	require.Equal(t, kerr.UnsupportedSaslMechanism.Code, w.dial().handshake(1, "GSSAPI").ErrorCode)
 	wrong := w.dial()
 	wrong.handshake(1, "PLAIN")
@@ -87,10 +87,10 @@ func TestLoginsCounted(t *testing.T) {
 	require.Equal(t, 1, logs.FilterMessage("connection closed").Len(), "the expired session is logged")
 }
 
-func TestFloodOfFailedLogins(t *testing.T) {
+func TestAuthenticationFailureLogIsSampled(t *testing.T) {
 	var logs *observer.ObservedLogs
-	w := newWorld(t, withSASL(0), withLogs(&logs))
-	const flood = 10 * clientLines
+	w := newFakeNode(t, withSASL(0), withLogs(&logs))
+	const flood = 10 * logLinesPerMinute
 	for range flood {
 		c := w.dial()
 		c.handshake(1, "PLAIN")
@@ -105,21 +105,21 @@ func TestFloodOfFailedLogins(t *testing.T) {
 	}
 	require.EqualValues(t, flood, w.srv.Logins()[0].Failed.Total)
 	require.Positive(t, w.srv.Logins()[0].Failed.Rate)
-	require.LessOrEqual(t, logs.Len(), 3*2*clientLines) // the test may span two sampling periods
+	require.LessOrEqual(t, logs.Len(), 3*2*logLinesPerMinute) // the test may span two sampling periods
 }
 
-func TestLinesLeftOut(t *testing.T) {
+func TestSampledLoggerReportsSuppressedLines(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
-	s := newSampled(zap.New(core))
-	for range clientLines + 5 {
+	s := newSampledLogger(zap.New(core))
+	for range logLinesPerMinute + 5 {
 		s.warn("one")
 	}
 	s.warn("another")
 	require.EqualValues(t, 5, logs.All()[logs.Len()-1].ContextMap()["linesLeftOut"])
 }
 
-func TestLoginRate(t *testing.T) {
-	var c loginCounter
+func TestRateCounter(t *testing.T) {
+	var c rateCounter
 	at := time.Unix(1000, 0)
 	for range 60 {
 		c.add(at)
@@ -135,7 +135,7 @@ func TestLoginRate(t *testing.T) {
 func TestHandshakesCounted(t *testing.T) {
 	cert := selfSigned(t)
 	var logs *observer.ObservedLogs
-	w := newWorld(t, withLogs(&logs), func(_ *world, c *Config) {
+	w := newFakeNode(t, withLogs(&logs), func(_ *fakeNode, c *Config) {
 		l := &c.Listeners[0]
 		l.Protocol, l.TLS = ProtocolSSL, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
 		l.Expires = func() time.Time { return time.Unix(1000, 0) }
@@ -191,13 +191,13 @@ func (c *delayClock) taken() []time.Duration {
 	return out
 }
 
-func TestFailedLoginsWait(t *testing.T) {
+func TestFailedAuthenticationIsDelayed(t *testing.T) {
 	const delay = 100 * time.Millisecond
 	clk := &delayClock{}
-	w := newWorld(t, withSASL(0), func(w *world, cfg *Config) {
+	w := newFakeNode(t, withSASL(0), func(w *fakeNode, cfg *Config) {
 		w.clk, cfg.Listeners[0].SASL.FailureDelay = clk, delay
 	})
-	w.dial().login("alice")
+	w.dial().authenticate("alice")
 	require.NotContains(t, clk.taken(), delay)
 	c := w.dial()
 	c.handshake(1, "PLAIN")
@@ -215,13 +215,13 @@ func TestFailedLoginsWait(t *testing.T) {
 
 // Connections in the failure delay must be evicted for new clients, even if they have pipelined
 // more requests.
-func TestFailedLoginsHoldNothing(t *testing.T) {
-	const most = 8
-	w := newWorld(t, withSASL(0), func(w *world, cfg *Config) {
+func TestDelayedConnectionsCanBeEvicted(t *testing.T) {
+	const limit = 8
+	w := newFakeNode(t, withSASL(0), func(w *fakeNode, cfg *Config) {
 		w.clk = clock.Wall{}
-		cfg.ConnectionsMax, cfg.Listeners[0].SASL.FailureDelay = most, time.Hour
+		cfg.ConnectionsMax, cfg.Listeners[0].SASL.FailureDelay = limit, time.Hour
 	})
-	for range 5 * most {
+	for range 5 * limit {
 		c := w.dial()
 		c.handshake(1, "PLAIN")
 		for range 5 { // the first one fails
@@ -230,6 +230,6 @@ func TestFailedLoginsHoldNothing(t *testing.T) {
 			c.send(req)
 		}
 	}
-	w.dial().login("alice")
-	eventually(t, "evicted connections close", func() bool { return w.srv.Connections() <= most })
+	w.dial().authenticate("alice")
+	eventually(t, "evicted connections close", func() bool { return w.srv.Connections() <= limit })
 }

@@ -9,7 +9,7 @@ import (
 
 // A lookup by ID may have a null name or, from the Java client, an empty one.
 func TestMetadataByID(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("a", 1, nil)
 	w.topic("b", 2, nil)
 	c := w.dial()

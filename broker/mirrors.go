@@ -12,7 +12,7 @@ import (
 )
 
 // checkMirroringEnabled returns an error while the feature mirror.version is 0.
-func (s *Server) mirroringOn() error {
+func (s *Server) checkMirroringEnabled() error {
 	if s.image().MirrorVersion() < 1 {
 		return fmt.Errorf("%w: feature %s is 0", messages.ErrUnsupportedVersion, metadata.MirrorVersionFeature)
 	}
@@ -21,8 +21,8 @@ func (s *Server) mirroringOn() error {
 
 // checkMirrorChange requires that mirroring is enabled, the mirror exists, and the client has
 // ALTER on it and ALTER_CONFIGS on every topic. An error fails the whole request.
-func (s *Server) mayChangeTopics(r *request, mirror string, topics []messages.MirrorTopic) error {
-	if err := s.mirroringOn(); err != nil {
+func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.MirrorTopic) error {
+	if err := s.checkMirroringEnabled(); err != nil {
 		return err
 	}
 	if !s.allowed(r, OpAlter, KindClusterMirror, mirror) {
@@ -39,8 +39,8 @@ func (s *Server) mayChangeTopics(r *request, mirror string, topics []messages.Mi
 	return nil
 }
 
-// mayForce requires DELETE on every topic of a forced request, which can remove records.
-func (s *Server) mayForce(r *request, force bool, topics []messages.MirrorTopic) error {
+// checkForce requires DELETE on every topic of a forced request, which can remove records.
+func (s *Server) checkForce(r *request, force bool, topics []messages.MirrorTopic) error {
 	for _, t := range topics {
 		if force && !s.allowed(r, OpDelete, KindTopic, t.Name) {
 			return fmt.Errorf("%w: topic %q: --force needs DELETE on it", messages.ErrTopicNotAuthorized, t.Name)
@@ -50,7 +50,7 @@ func (s *Server) mayForce(r *request, force bool, topics []messages.MirrorTopic)
 }
 
 // topicsResponse holds the fields that the start, stop, pause, resume and recover responses share.
-type topicsAnswer struct {
+type topicsResponse struct {
 	code    int16
 	message *string
 	mirror  string
@@ -59,8 +59,8 @@ type topicsAnswer struct {
 
 // newTopicsResponse builds the response from per-topic results. These have no message field on the
 // wire, so the top-level message gets a "<topic>: <error>" line for each failure.
-func answerTopics(r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error) topicsAnswer {
-	a := topicsAnswer{mirror: mirror, topics: []wire.StartMirrorTopicsResponseTopicResult{}}
+func newTopicsResponse(r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error) topicsResponse {
+	a := topicsResponse{mirror: mirror, topics: []wire.StartMirrorTopicsResponseTopicResult{}}
 	if err != nil {
 		a.code, a.message = r.code(err), errorText(err)
 		return a
@@ -83,10 +83,10 @@ func answerTopics(r *request, mirror string, topics []messages.MirrorTopic, item
 // changeTopics validates and submits a command for a mirror's topics. An error fails the whole
 // request.
 func (s *Server) changeTopics(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic, cmd messages.Command) ([]messages.Item, error) {
-	if err := s.mayChangeTopics(r, mirror, topics); err != nil {
+	if err := s.checkMirrorChange(r, mirror, topics); err != nil {
 		return nil, err
 	}
-	if err := repeated(topics); err != nil {
+	if err := checkNoDuplicates(topics); err != nil {
 		return nil, err
 	}
 	out := s.submit(ctx, r, 0, cmd)
@@ -110,7 +110,7 @@ func itemsOf(topics []messages.MirrorTopic, out messages.Outcome) []messages.Ite
 	return items
 }
 
-func repeated(topics []messages.MirrorTopic) error {
+func checkNoDuplicates(topics []messages.MirrorTopic) error {
 	seen := map[string]bool{}
 	for _, t := range topics {
 		if seen[t.Name] {
@@ -122,12 +122,12 @@ func repeated(topics []messages.MirrorTopic) error {
 }
 
 // checkMembership returns an error unless the topic belongs to the mirror.
-func member(img *metadata.Image, mirror string, ask messages.MirrorTopic) error {
-	t := img.Topic(ask.Name)
+func checkMembership(img *metadata.Image, mirror string, wanted messages.MirrorTopic) error {
+	t := img.Topic(wanted.Name)
 	switch {
 	case t == nil:
 		return messages.ErrUnknownTopicOrPartition
-	case !ask.ID.IsZero() && ask.ID != t.ID:
+	case !wanted.ID.IsZero() && wanted.ID != t.ID:
 		return fmt.Errorf("%w: the local topic has id %s", messages.ErrInconsistentTopicID, t.ID)
 	case t.Mirror == "":
 		return fmt.Errorf("%w: the topic is in no mirror", messages.ErrUnknownMirror)
@@ -138,4 +138,4 @@ func member(img *metadata.Image, mirror string, ask messages.MirrorTopic) error 
 	}
 }
 
-var errNoAnswer = errors.New("malformed coordinator response")
+var errCoordinatorResponse = errors.New("malformed coordinator response")

@@ -24,8 +24,8 @@ func startRequest(mirror string, topics ...string) *wire.StartMirrorTopicsReques
 }
 
 func TestCreateMirrorRequest(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("there", nil)
+	w := newFakeNode(t)
+	w.createMirror("there", nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool { return on.Name == "denied" }
 	c := w.dial()
 	for _, row := range []struct {
@@ -43,8 +43,8 @@ func TestCreateMirrorRequest(t *testing.T) {
 // A topic that cannot start must not fail the others, and its error must appear in the top-level
 // message.
 func TestStartMirrorTopicsRequest(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	w.topic("active", 1, map[string]string{"mirror.name": "other"})
 	w.topic("paused", 1, map[string]string{"mirror.name": "m.paused"})
 	w.topic("stopped", 2, map[string]string{"mirror.name": "m.stopped"})
@@ -83,8 +83,8 @@ func TestStartMirrorTopicsRequest(t *testing.T) {
 }
 
 func TestStopPauseResumeRequests(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
 	c := w.dial()
 	for _, row := range []struct {
@@ -107,8 +107,8 @@ func TestStopPauseResumeRequests(t *testing.T) {
 }
 
 func TestDeleteMirrorRequest(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	w.topic("t", 1, map[string]string{"mirror.name": "m.paused"})
 	c := w.dial()
 	del := func(name string) int16 {
@@ -131,8 +131,8 @@ func TestDeleteMirrorRequest(t *testing.T) {
 }
 
 func TestRecoverMirrorTopicsRequest(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	topic := w.topic("t", 1, map[string]string{"mirror.name": "m"})
 	w.topic("fine", 1, map[string]string{"mirror.name": "m"})
 	w.topic("other", 1, map[string]string{"mirror.name": "n"})
@@ -157,10 +157,10 @@ func TestRecoverMirrorTopicsRequest(t *testing.T) {
 }
 
 func TestListAndDescribeMirrors(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", map[string]string{"bootstrap.servers": "h:1,h:2", "mirror.source.cluster.id": "src"})
-	w.mirrorOf("empty", nil)
-	w.mirrorOf("secret", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", map[string]string{"bootstrap.servers": "h:1,h:2", "mirror.source.cluster.id": "src"})
+	w.createMirror("empty", nil)
+	w.createMirror("secret", nil)
 	w.topic("a", 2, map[string]string{"mirror.name": "m"})
 	w.topic("b", 1, map[string]string{"mirror.name": "m.stopped"})
 	failed := messages.UnknownPartitionState()
@@ -199,8 +199,8 @@ func TestListAndDescribeMirrors(t *testing.T) {
 }
 
 func TestInternalMirrorRequests(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	topic := w.topic("t", 2, nil)
 	c := w.dial()
 	read := mirrorSample(wire.KeyReadMirrorStates).(*wire.ReadMirrorStatesRequest)
@@ -228,9 +228,9 @@ func TestInternalMirrorRequests(t *testing.T) {
 	require.Equal(t, int16(31), c.call(bump).(*wire.BumpLeaderEpochsResponse).ErrorCode)
 }
 
-func TestMirrorVersionZero(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+func TestMirrorVersionZeroDisablesMirrorAPIs(t *testing.T) {
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	off := wire.NewPtrFeatureLevelRecord()
 	off.Name = metadata.MirrorVersionFeature
 	w.apply(off)
@@ -257,7 +257,7 @@ func kerrCode(t *testing.T, resp kmsg.Response) int16 {
 
 // kgo sends only APIs that the server advertises, so this also covers ApiVersions.
 func TestMirrorRequestsWithClient(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	cl := w.client()
 	create := wire.NewPtrCreateClusterMirrorRequest()
 	create.MirrorName = "m"

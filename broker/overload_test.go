@@ -31,7 +31,7 @@ func TestOverloadIsBounded(t *testing.T) {
 		slack    = 96 << 20 // other live heap; without limits, usage is ten times higher
 		memBound = clients*perConn + 2*budget + slack
 	)
-	w := newWorld(t, onDisk, func(_ *world, cfg *Config) {
+	w := newFakeNode(t, onDisk, func(_ *fakeNode, cfg *Config) {
 		cfg.RequestBytesMax, cfg.RequestBytesQueued, cfg.AnswerBytesQueued = 8<<20, budget, budget
 	})
 	topic := w.topic("t", 1, nil)
@@ -66,11 +66,11 @@ func TestOverloadIsBounded(t *testing.T) {
 		w.attack(many)
 		w.attack(greedy)
 	}
-	chance := rand.New(rand.NewPCG(1, 2))
+	rng := rand.New(rand.NewPCG(1, 2))
 	for range 100 {
 		garbage := make([]byte, 5000)
 		for i := range garbage {
-			garbage[i] = byte(chance.IntN(256))
+			garbage[i] = byte(rng.IntN(256))
 		}
 		w.attack(garbage)
 		w.attack([]byte{0x7f, 0xff, 0xff, 0xff, 0, 3, 0, 9})
@@ -90,7 +90,7 @@ func TestOverloadIsBounded(t *testing.T) {
 }
 
 // attack sends b on a new connection and never reads from it.
-func (w *world) attack(b []byte) {
+func (w *fakeNode) attack(b []byte) {
 	w.t.Helper()
 	var d net.Dialer
 	c, err := d.DialContext(w.t.Context(), "tcp", w.addr)
@@ -101,7 +101,7 @@ func (w *world) attack(b []byte) {
 }
 
 // try sends one request on a new connection. ok is false if the server closed it.
-func (w *world) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
+func (w *fakeNode) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
 	w.t.Helper()
 	c := w.dial()
 	defer c.Close()
@@ -119,9 +119,9 @@ func (w *world) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
 
 func TestBudget(t *testing.T) {
 	b := newBudget("requests", 100<<10)
-	held, err := b.take(t.Context(), 60<<10)
+	held, err := b.acquire(t.Context(), 60<<10)
 	require.NoError(t, err)
-	small, err := b.take(t.Context(), 1000)
+	small, err := b.acquire(t.Context(), 1000)
 	require.NoError(t, err)
 	require.Zero(t, small, "small buffers are exempt")
 	held, err = b.swap(t.Context(), held, 30<<10)
@@ -129,15 +129,15 @@ func TestBudget(t *testing.T) {
 	require.Equal(t, int64(30<<10), held)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(errOverloaded)
-	_, err = b.take(ctx, 90<<10)
+	_, err = b.acquire(ctx, 90<<10)
 	require.ErrorIs(t, err, errOverloaded)
-	b.give(held)
-	all, err := b.take(ctx, 1<<30)
+	b.release(held)
+	all, err := b.acquire(ctx, 1<<30)
 	require.NoError(t, err, "an oversized request reserves the entire budget")
 	require.Equal(t, int64(100<<10), all)
-	b.give(all)
+	b.release(all)
 	unbounded := newBudget("requests", -1)
-	held, err = unbounded.take(t.Context(), 1<<30)
+	held, err = unbounded.acquire(t.Context(), 1<<30)
 	require.NoError(t, err)
 	require.Zero(t, held)
 }

@@ -15,7 +15,7 @@ import (
 )
 
 func TestReadMetadataLog(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	c := w.dial()
 	req := wire.NewPtrReadMetadataLogRequest()
 	req.Offset, req.MaxBytes = 7, 1<<30
@@ -24,13 +24,13 @@ func TestReadMetadataLog(t *testing.T) {
 	require.Zero(t, resp.ErrorCode)
 	require.Equal(t, []int64{3, 9, -1, -1}, []int64{resp.LogStart, resp.End, resp.SnapshotOffset, resp.SnapshotPosition})
 	require.Equal(t, []byte{1, 2}, resp.Batches)
-	require.Equal(t, metadata.PageRequest{Offset: 7, Snapshot: metadata.SnapshotPlace{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax}, w.pageAsked)
+	require.Equal(t, metadata.PageRequest{Offset: 7, Snapshot: metadata.SnapshotPlace{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax}, w.pageRequest)
 
 	req.SnapshotOffset, req.SnapshotEpoch, req.SnapshotPosition, req.Offset, req.MaxBytes = 5, 2, 88, -4, -1
 	w.page.Snapshot = metadata.SnapshotPlace{Offset: 5, Epoch: 2, Position: 99}
 	resp = c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Equal(t, []int64{5, 2, 99}, []int64{resp.SnapshotOffset, int64(resp.SnapshotEpoch), resp.SnapshotPosition})
-	require.Equal(t, metadata.PageRequest{Snapshot: metadata.SnapshotPlace{Offset: 5, Epoch: 2, Position: 88}, BytesMax: 1}, w.pageAsked)
+	require.Equal(t, metadata.PageRequest{Snapshot: metadata.SnapshotPlace{Offset: 5, Epoch: 2, Position: 88}, BytesMax: 1}, w.pageRequest)
 
 	w.pageErr = persistence.ErrOffsetOutOfRange
 	require.Equal(t, int16(1), c.call(req).(*wire.ReadMetadataLogResponse).ErrorCode)
@@ -43,8 +43,8 @@ func TestReadMetadataLog(t *testing.T) {
 }
 
 func TestPlanMirrorStart(t *testing.T) {
-	w := newWorld(t)
-	w.mirrorOf("m", nil)
+	w := newFakeNode(t)
+	w.createMirror("m", nil)
 	c := w.dial()
 	req := wire.NewPtrPlanMirrorStartRequest()
 	req.MirrorName = "m"

@@ -34,10 +34,10 @@ func idempotent(pid int64, epoch int16, sequence int32, attributes int16, values
 
 func changed(b []byte, f func(b []byte)) []byte { f(b); return b }
 
-func sound(b []byte, f func(b []byte)) []byte { f(b); stampCRC(b); return b }
+func changedWithCRC(b []byte, f func(b []byte)) []byte { f(b); stampCRC(b); return b }
 
-func TestProduceRefusals(t *testing.T) {
-	w := newWorld(t)
+func TestProduceValidation(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	w.topic("compact", 1, map[string]string{"cleanup.policy": "compact"})
 	w.topic("strict", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.after.max.ms": "1000"})
@@ -80,17 +80,17 @@ func TestProduceRefusals(t *testing.T) {
 		{"magic 1", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[16] = 1 }), 87},
 		{"two batches", 9, 1, "t", append(oneBatch("v"), oneBatch("w")...), 87},
 		{"negative length", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[8] = 0x80 }), 2},
-		{"count is not delta + 1", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { setDelta(b, 5) }), 87},
-		{"more records than bytes", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { setDelta(b, 999); copy(b[57:], []byte{0, 0, 3, 0xe8}) }), 2},
+		{"count is not delta + 1", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { setDelta(b, 5) }), 87},
+		{"more records than bytes", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { setDelta(b, 999); copy(b[57:], []byte{0, 0, 3, 0xe8}) }), 2},
 		{"no records", 9, 1, "t", changed(oneBatch("v")[:61], func(b []byte) { setEmpty(b, 0) }), 87},
-		{"garbage records", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[61] = 0x7f }), 2},
-		{"invalid gzip data", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
-		{"unknown codec", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 7 }), 76},
-		{"zstd below v7", 6, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= 4 }), 76},
+		{"garbage records", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[61] = 0x7f }), 2},
+		{"invalid gzip data", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
+		{"unknown codec", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= 7 }), 76},
+		{"zstd below v7", 6, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= 4 }), 76},
 		{"control batch", 9, 1, "t", batch.AbortMarker(1, 0, 0, 1), 87},
 		{"transactional batch without an id", 9, 1, "t", idempotent(1, 0, 0, batch.AttrTransactional, "v"), 53},
 		{"producer without sequence", 9, 1, "t", idempotent(1, 0, -1, 0, "v"), 87},
-		{"log append time by client", 9, 1, "t", sound(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32},
+		{"log append time by client", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32},
 		{"3 MB exceeds the default limit", 9, 1, "t", oneBatch(string(make([]byte, 3_000_000))), 10},
 		{"no key on compacted topic", 9, 1, "compact", noKey, 87},
 		{"key on compacted topic", 9, 1, "compact", oneBatch("v"), 0},
@@ -118,8 +118,8 @@ func TestProduceRefusals(t *testing.T) {
 	}
 }
 
-func TestC26LargeBatchByTopicLimit(t *testing.T) {
-	w := newWorld(t, onDisk)
+func TestTopicLimitAllowsLargeBatch(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	w.topic("t", 1, map[string]string{"max.message.bytes": "20000000"})
 	c := w.dial()
 	b := oneBatch(string(make([]byte, 17_000_000)))
@@ -130,7 +130,7 @@ func TestC26LargeBatchByTopicLimit(t *testing.T) {
 
 // A retried batch must return its original offset, and a sequence gap must be rejected.
 func TestProduceIdempotent(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	c := w.dial()
 	for _, row := range []struct {
@@ -158,11 +158,11 @@ func TestProduceIdempotent(t *testing.T) {
 }
 
 func TestProduceLogAppendTime(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, map[string]string{"message.timestamp.type": "LogAppendTime"})
 	c := w.dial()
 	before := time.Now().UnixMilli()
-	got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, made(0, 0, "v")))
+	got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, storedBatch(0, 0, "v")))
 	require.Zero(t, got.ErrorCode)
 	require.GreaterOrEqual(t, got.LogAppendTime, before)
 	read := onlyPart(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches
@@ -172,13 +172,13 @@ func TestProduceLogAppendTime(t *testing.T) {
 	require.Equal(t, got.LogAppendTime, h.MaxTimestamp)
 }
 
-func TestC33ReadOnlyProduce(t *testing.T) {
-	w := newWorld(t)
+func TestMirrorTopicRejectsProduce(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
 	w.topic("u", 1, nil)
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateMirroring
 	for i := range int64(10) {
-		w.part("t", 0).mirror(t, made(i, 0, "v"))
+		w.part("t", 0).mirror(t, storedBatch(i, 0, "v"))
 	}
 	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	c := w.dial()
@@ -199,7 +199,7 @@ func TestC33ReadOnlyProduce(t *testing.T) {
 
 	// The partition can also become read-only between the check and the append.
 	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
-	w.part("t", 0).refuse = messages.ErrReadOnlyTopic
+	w.part("t", 0).appendErr = messages.ErrReadOnlyTopic
 	require.Equal(t, int16(44), produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode)
 
 	c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
@@ -211,13 +211,13 @@ func TestC33ReadOnlyProduce(t *testing.T) {
 	err := cl.ProduceSync(t.Context(), &kgo.Record{Value: []byte("v")}).FirstErr()
 	require.ErrorContains(t, err, "POLICY_VIOLATION")
 
-	w.part("t", 0).refuse = nil
+	w.part("t", 0).appendErr = nil
 	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode, "a writable partition accepts records")
 }
 
 // With acks=0, a successful produce sends no response and keeps the connection open.
 func TestProduceAcksZero(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	c := w.dial()
 	for range 5 {
@@ -233,7 +233,7 @@ func TestProduceAcksZero(t *testing.T) {
 }
 
 func TestProducerIDsAreUnique(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	c := w.dial()
 	seen := map[int64]bool{}
 	for range producerIDBlock + 10 {
@@ -245,8 +245,8 @@ func TestProducerIDsAreUnique(t *testing.T) {
 	require.Equal(t, int64(5000+2*producerIDBlock), w.nextPID, "two blocks")
 }
 
-func TestProduceErrorsOfTheReplica(t *testing.T) {
-	w := newWorld(t)
+func TestProduceMapsReplicaErrors(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	c := w.dial()
 	for _, row := range []struct {
@@ -263,7 +263,7 @@ func TestProduceErrorsOfTheReplica(t *testing.T) {
 		{errFake, -1},
 	} {
 		t.Run(row.err.Error(), func(t *testing.T) {
-			w.part("t", 0).refuse = fmt.Errorf("append: %w", row.err)
+			w.part("t", 0).appendErr = fmt.Errorf("append: %w", row.err)
 			got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v")))
 			require.Equal(t, row.want, got.ErrorCode)
 			if row.want == -1 {
@@ -280,7 +280,7 @@ func TestProduceRecompresses(t *testing.T) {
 	plain := oneBatch(values...)
 	h, err := batch.ParseHeader(plain)
 	require.NoError(t, err)
-	w := newWorld(t)
+	w := newFakeNode(t)
 	c := w.dial()
 	for to, want := range codecs {
 		w.topic("to-"+to, 1, map[string]string{"compression.type": to})
@@ -311,14 +311,14 @@ func TestProduceRecompresses(t *testing.T) {
 // During a leadership change, a stopped mirror partition must delay writes or fail them with a
 // retriable error.
 func TestProduceWaitsForState(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m.stopped"})
 	p := w.part("t", 0)
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	c := w.dial()
-	hasty := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
-	hasty.TimeoutMillis = 10
-	require.Equal(t, int16(7), produceOne(t, c, hasty).ErrorCode, "the timeout is retriable")
+	shortTimeout := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
+	shortTimeout.TimeoutMillis = 10
+	require.Equal(t, int16(7), produceOne(t, c, shortTimeout).ErrorCode, "the timeout is retriable")
 	req := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	req.TimeoutMillis = 60_000
 	correlation := c.send(req)
@@ -328,11 +328,11 @@ func TestProduceWaitsForState(t *testing.T) {
 	require.Zero(t, got.Topics[0].Partitions[0].ErrorCode)
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopped // leadership is moving away
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
-	require.Equal(t, int16(7), produceOne(t, c, hasty).ErrorCode)
+	require.Equal(t, int16(7), produceOne(t, c, shortTimeout).ErrorCode)
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
-	p.refuse = messages.ErrReadOnlyTopic
+	p.appendErr = messages.ErrReadOnlyTopic
 	require.Equal(t, int16(6), produceOne(t, c, req).ErrorCode, "the partition became read-only just before the append")
-	p.refuse = nil
+	p.appendErr = nil
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopping
 	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	require.Equal(t, int16(44), produceOne(t, c, req).ErrorCode)

@@ -25,7 +25,7 @@ func (fakeQuarantine) Drop(string, string, string) error { return nil }
 
 func TestQuarantineChecksTheTopicsACLs(t *testing.T) {
 	for _, denied := range []Operation{OpDescribe, OpRead, OpDelete} {
-		w := newWorld(t)
+		w := newFakeNode(t)
 		w.topic("t", 1, nil)
 		w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 			return op == denied && on == Resource{KindTopic, "t"}

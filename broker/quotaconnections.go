@@ -14,27 +14,27 @@ const throttledConnectionsMax = 1000
 
 // ForIP returns the connection creation quota for an address, falling back to the default IP quota
 // (KIP-612). ok is false if neither is set.
-func connectionShare(img *metadata.Image, host string) (s share, ok bool) {
+func ForIP(img *metadata.Image, host string) (s Quota, ok bool) {
 	if len(img.Quotas()) == 0 {
-		return share{}, false
+		return Quota{}, false
 	}
 	for _, part := range []messages.QuotaPart{{Set: true, Name: host}, {Set: true, Default: true}} {
 		if rate, set := img.QuotaOf(messages.QuotaEntity{IP: part})[messages.QuotaConnections]; set {
-			return share{key: bucketKey{limit: messages.QuotaConnections, user: host}, rate: rate}, true
+			return Quota{key: bucketKey{limit: messages.QuotaConnections, user: host}, Rate: rate}, true
 		}
 	}
-	return share{}, false
+	return Quota{}, false
 }
 
 // TryTake consumes one token and returns 0. If none is available, it consumes nothing and returns
 // the time until one is, at most the window.
-func (q *quotas) admit(now time.Time, s share) time.Duration {
+func (q *Limiter) TryTake(now time.Time, s Quota) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	b := q.bucketLocked(now, s)
 	if b.tokens < 1 {
 		missing := bucket{tokens: b.tokens - 1}
-		return min(wait(&missing, s), q.window)
+		return min(throttleTime(&missing, s), q.window)
 	}
 	b.tokens--
 	return 0
@@ -44,11 +44,11 @@ func (q *quotas) admit(now time.Time, s share) time.Duration {
 // if so takes ownership of nc. Like Kafka, it holds the connection for the throttle time before
 // closing it, to slow down clients that reconnect immediately.
 func (s *Server) throttleConnection(nc net.Conn, host string) bool {
-	sh, ok := connectionShare(s.image(), host)
+	sh, ok := ForIP(s.image(), host)
 	if !ok {
 		return false
 	}
-	pause := s.quotas.admit(s.clock.Now(), sh)
+	pause := s.quotas.TryTake(s.clock.Now(), sh)
 	if pause == 0 {
 		return false
 	}
@@ -60,10 +60,10 @@ func (s *Server) throttleConnection(nc net.Conn, host string) bool {
 	}
 	s.throttled++
 	s.wg.Go(func() {
-		over := make(chan struct{})
-		cancel := s.clock.AfterFunc(pause, func() { close(over) })
+		expired := make(chan struct{})
+		cancel := s.clock.AfterFunc(pause, func() { close(expired) })
 		select {
-		case <-over:
+		case <-expired:
 		case <-s.stopping:
 			cancel()
 		}

@@ -14,9 +14,9 @@ import (
 
 // A connection over the quota is held for the throttle time and then closed. A per-IP quota
 // overrides the default (KIP-612).
-func TestQuotaOfConnections(t *testing.T) {
+func TestConnectionRateQuota(t *testing.T) {
 	clk := newManualClock()
-	w := newWorld(t, withClock(clk))
+	w := newFakeNode(t, withClock(clk))
 	set := func(ip messages.QuotaPart, rate float64) {
 		w.apply(metadata.QuotaRecord(messages.QuotaEntity{IP: ip}, messages.QuotaConnections, &rate))
 	}
@@ -28,14 +28,14 @@ func TestQuotaOfConnections(t *testing.T) {
 	for range int(w.srv.quotas.window / time.Second) {
 		works()
 	}
-	refused, err := net.Dial("tcp", w.addr)
+	rejected, err := net.Dial("tcp", w.addr)
 	require.NoError(t, err)
-	defer refused.Close()
+	defer rejected.Close()
 	clk.awaitTimers(t, 1)
-	require.NoError(t, refused.SetReadDeadline(time.Now().Add(10*time.Second)))
+	require.NoError(t, rejected.SetReadDeadline(time.Now().Add(10*time.Second)))
 	closed := make(chan error, 1)
 	go func() {
-		_, err := refused.Read(make([]byte, 1))
+		_, err := rejected.Read(make([]byte, 1))
 		closed <- err
 	}()
 	select {

@@ -87,11 +87,11 @@ func (c *manualClock) awaitTimers(t *testing.T, n int) {
 	}, 10*time.Second, time.Millisecond)
 }
 
-func withClock(clk *manualClock) worldOption {
-	return func(w *world, _ *Config) { w.clk = clk }
+func withClock(clk *manualClock) nodeOption {
+	return func(w *fakeNode, _ *Config) { w.clk = clk }
 }
 
-func quota(user, client string) messages.QuotaEntity {
+func quotaEntity(user, client string) messages.QuotaEntity {
 	var e messages.QuotaEntity
 	part := func(n string) messages.QuotaPart {
 		switch n {
@@ -107,7 +107,7 @@ func quota(user, client string) messages.QuotaEntity {
 	return e
 }
 
-func TestWhichQuotaCounts(t *testing.T) {
+func TestQuotaPrecedence(t *testing.T) {
 	all := []struct {
 		user, client string
 		rate         float64
@@ -115,46 +115,46 @@ func TestWhichQuotaCounts(t *testing.T) {
 	img := metadata.EmptyImage()
 	who := messages.Requester{Principal: "User:u", ClientID: "c"}
 	for _, q := range all {
-		d, err := img.Apply(img.Offset()+1, []metadata.Record{metadata.QuotaRecord(quota(q.user, q.client), messages.QuotaFetchRate, &q.rate)})
+		d, err := img.Apply(img.Offset()+1, []metadata.Record{metadata.QuotaRecord(quotaEntity(q.user, q.client), messages.QuotaFetchRate, &q.rate)})
 		require.NoError(t, err)
 		img = d.New
-		s, ok := shareOf(img, who, messages.QuotaFetchRate)
+		s, ok := ForClient(img, who, messages.QuotaFetchRate)
 		require.True(t, ok)
-		require.InDelta(t, q.rate, s.rate, 0, "each quota overrides the earlier ones")
+		require.InDelta(t, q.rate, s.Rate, 0, "each quota overrides the earlier ones")
 		require.Equal(t, q.user != "", s.key.byUser)
 		require.Equal(t, q.client != "", s.key.byClient)
-		_, ok = shareOf(img, who, messages.QuotaProduceRate)
+		_, ok = ForClient(img, who, messages.QuotaProduceRate)
 		require.False(t, ok)
 	}
 	// A default quota gives each user and client ID a separate bucket.
-	other, ok := shareOf(img, messages.Requester{Principal: "User:v", ClientID: "d"}, messages.QuotaFetchRate)
+	other, ok := ForClient(img, messages.Requester{Principal: "User:v", ClientID: "d"}, messages.QuotaFetchRate)
 	require.True(t, ok)
-	require.InDelta(t, 4, other.rate, 0)
+	require.InDelta(t, 4, other.Rate, 0)
 	require.Equal(t, bucketKey{limit: messages.QuotaFetchRate, user: "v", client: "d", byUser: true, byClient: true}, other.key)
 }
 
 func TestQuotaBuckets(t *testing.T) {
-	q := newQuotas(10 * time.Second)
+	q := NewLimiter(10 * time.Second)
 	now := time.Unix(1000, 0)
-	s := share{key: bucketKey{limit: "x", user: "u"}, rate: 100}
-	require.Zero(t, q.take(now, s, 1000), "a new bucket is full")
-	require.Equal(t, 2*time.Second, q.take(now, s, 200))
-	require.Equal(t, time.Second, q.debt(now.Add(time.Second), s))
-	require.Zero(t, q.debt(now.Add(time.Minute), s))
-	require.Equal(t, time.Second, q.take(now.Add(time.Hour), s, 1100), "tokens accumulate for at most one window")
-	require.Equal(t, time.Hour, q.take(now.Add(time.Hour), s, 1e18))
-	for i := range 3 * quotaBucketsMax {
-		q.take(now, share{key: bucketKey{limit: "x", client: string(rune(i))}, rate: 1}, 1)
+	s := Quota{key: bucketKey{limit: "x", user: "u"}, Rate: 100}
+	require.Zero(t, q.Take(now, s, 1000), "a new bucket is full")
+	require.Equal(t, 2*time.Second, q.Take(now, s, 200))
+	require.Equal(t, time.Second, q.Delay(now.Add(time.Second), s))
+	require.Zero(t, q.Delay(now.Add(time.Minute), s))
+	require.Equal(t, time.Second, q.Take(now.Add(time.Hour), s, 1100), "tokens accumulate for at most one window")
+	require.Equal(t, time.Hour, q.Take(now.Add(time.Hour), s, 1e18))
+	for i := range 3 * bucketsMax {
+		q.Take(now, Quota{key: bucketKey{limit: "x", client: string(rune(i))}, Rate: 1}, 1)
 	}
-	require.LessOrEqual(t, len(q.buckets), quotaBucketsMax)
+	require.LessOrEqual(t, len(q.buckets), bucketsMax)
 }
 
 // A producer over its quota gets a throttle time and is muted, while other connections continue.
-func TestQuotaOfBytes(t *testing.T) {
+func TestProduceQuota(t *testing.T) {
 	clk := newManualClock()
-	w := newWorld(t, withClock(clk))
+	w := newFakeNode(t, withClock(clk))
 	topic := w.topic("t", 1, nil)
-	w.apply(metadata.QuotaRecord(quota("", "raw"), messages.QuotaProduceRate, new(1000.0)))
+	w.apply(metadata.QuotaRecord(quotaEntity("", "raw"), messages.QuotaProduceRate, new(1000.0)))
 	c, other := w.dial(), w.dial()
 	records := oneBatch(string(make([]byte, 12_000)))
 	resp := c.call(produceRequest(9, 1, "t", topic.ID, 0, records)).(*kmsg.ProduceResponse)
@@ -175,13 +175,13 @@ func TestQuotaOfBytes(t *testing.T) {
 	require.Zero(t, c.receive(create, n).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
 }
 
-func TestQuotaOfFetchedBytes(t *testing.T) {
+func TestFetchQuota(t *testing.T) {
 	clk := newManualClock()
-	w := newWorld(t, withClock(clk))
+	w := newFakeNode(t, withClock(clk))
 	topic := w.topic("t", 1, nil)
 	c, other := w.dial(), w.dial()
 	c.call(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(string(make([]byte, 20_000)))))
-	w.apply(metadata.QuotaRecord(quota("*", ""), messages.QuotaFetchRate, new(1000.0)))
+	w.apply(metadata.QuotaRecord(quotaEntity("*", ""), messages.QuotaFetchRate, new(1000.0)))
 	fetch := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	first := c.call(fetch).(*kmsg.FetchResponse)
 	require.NotEmpty(t, first.Topics[0].Partitions[0].RecordBatches, "a batch larger than the quota is still returned")
@@ -195,10 +195,10 @@ func TestQuotaOfFetchedBytes(t *testing.T) {
 	require.NotEmpty(t, other.call(fetch).(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches)
 }
 
-func TestQuotaOfMutations(t *testing.T) {
+func TestMutationQuota(t *testing.T) {
 	clk := newManualClock()
-	w := newWorld(t, withClock(clk))
-	w.apply(metadata.QuotaRecord(quota("", "*"), messages.QuotaMutationRate, new(1.0)))
+	w := newFakeNode(t, withClock(clk))
+	w.apply(metadata.QuotaRecord(quotaEntity("", "*"), messages.QuotaMutationRate, new(1.0)))
 	c := w.dial()
 	create := func(version int16, name string) *kmsg.CreateTopicsResponse {
 		req := kmsg.NewPtrCreateTopicsRequest()
@@ -207,9 +207,9 @@ func TestQuotaOfMutations(t *testing.T) {
 		return c.call(req).(*kmsg.CreateTopicsResponse)
 	}
 	require.Zero(t, create(7, "a").Topics[0].ErrorCode, "the request that exhausts the quota succeeds")
-	refused := create(7, "b")
-	require.Equal(t, int16(89), refused.Topics[0].ErrorCode)
-	require.Equal(t, int32(2000), refused.ThrottleMillis)
+	rejected := create(7, "b")
+	require.Equal(t, int16(89), rejected.Topics[0].ErrorCode)
+	require.Equal(t, int32(2000), rejected.ThrottleMillis)
 	clk.awaitTimers(t, 1)
 	clk.advance(2 * time.Second)
 	require.Equal(t, int32(12_000), create(5, "c").ThrottleMillis, "older clients are throttled instead of rejected")
@@ -217,11 +217,11 @@ func TestQuotaOfMutations(t *testing.T) {
 }
 
 // Time spent waiting in a long poll must not count toward request_percentage.
-func TestQuotaOfTime(t *testing.T) {
+func TestRequestTimeQuota(t *testing.T) {
 	clk := newManualClock()
-	w := newWorld(t, withClock(clk))
+	w := newFakeNode(t, withClock(clk))
 	topic := w.topic("t", 1, nil)
-	w.apply(metadata.QuotaRecord(quota("", "*"), messages.QuotaRequests, new(1.0)))
+	w.apply(metadata.QuotaRecord(quotaEntity("", "*"), messages.QuotaRequests, new(1.0)))
 	c := w.dial()
 	poll := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	poll.MaxWaitMillis, poll.MinBytes = 60_000, 1
@@ -229,9 +229,9 @@ func TestQuotaOfTime(t *testing.T) {
 	clk.awaitTimers(t, 1)
 	clk.advance(time.Minute)
 	require.Zero(t, c.receive(poll, n).(*kmsg.FetchResponse).ThrottleMillis)
-	s, ok := shareOf(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"}, messages.QuotaRequests)
+	s, ok := ForClient(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"}, messages.QuotaRequests)
 	require.True(t, ok)
-	s.rate /= 100
-	w.srv.quotas.take(clk.Now(), s, 50) // simulate 50 s of request handling
+	s.Rate /= 100
+	w.srv.quotas.Take(clk.Now(), s, 50) // simulate 50 s of request handling
 	require.Equal(t, int32(1000), c.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
 }

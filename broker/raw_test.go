@@ -21,7 +21,7 @@ type rawConn struct {
 	seq int32
 }
 
-func (w *world) dial() *rawConn {
+func (w *fakeNode) dial() *rawConn {
 	w.t.Helper()
 	return dialRaw(w.t, w.addr)
 }

@@ -15,12 +15,12 @@ import (
 
 // request is a decoded request with its sender. Handlers must not retain it.
 type request struct {
-	api      *api
-	version  int16
-	body     kmsg.Request
-	who      messages.Requester
-	listener string
-	conn     *conn
+	api       *api
+	version   int16
+	body      kmsg.Request
+	requester messages.Requester
+	listener  string
+	conn      *conn
 
 	// Handlers set throttle to a quota delay, and add to waited any idle time that must not count
 	// toward request_percentage.
@@ -34,14 +34,14 @@ type request struct {
 
 // reply is a handler's result. Exactly one of the first four fields is set.
 type reply struct {
-	resp   kmsg.Response
-	fetch  *fetchReply
-	silent bool
-	drop   error
-	last   error
+	resp       kmsg.Response
+	fetch      *fetchReply
+	silent     bool
+	drop       error
+	closeAfter error
 }
 
-func answer(resp kmsg.Response) reply { return reply{resp: resp} }
+func respond(resp kmsg.Response) reply { return reply{resp: resp} }
 
 // code returns errorCode(err) and logs errors that map to UNKNOWN_SERVER_ERROR.
 func (r *request) code(err error) int16 {
@@ -53,9 +53,9 @@ func (r *request) code(err error) int16 {
 }
 
 func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name string) bool {
-	ok := s.deps.Authorizer.Allowed(r.who, op, kind, name)
+	ok := s.deps.Authorizer.Allowed(r.requester, op, kind, name)
 	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
-		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.who.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
+		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
 	}
 	return ok
 }
@@ -66,7 +66,7 @@ func (s *Server) allowedCluster(r *request, op Operation) bool {
 
 // missingTopicError returns err, or an authorization error if the client lacks op on the topic, so
 // that it cannot probe which topics exist. name is empty for lookups by ID.
-func (s *Server) unknown(r *request, op Operation, name string, err error) error {
+func (s *Server) missingTopicError(r *request, op Operation, name string, err error) error {
 	if name != "" && !s.allowed(r, op, KindTopic, name) {
 		return messages.ErrTopicNotAuthorized
 	}
@@ -74,7 +74,7 @@ func (s *Server) unknown(r *request, op Operation, name string, err error) error
 }
 
 func (s *Server) allowedAny(r *request, op Operation, kind ResourceKind) bool {
-	return s.deps.Authorizer.AllowedAny(r.who, op, kind)
+	return s.deps.Authorizer.AllowedAny(r.requester, op, kind)
 }
 
 func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
@@ -84,7 +84,7 @@ func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
 func (s *Server) submit(ctx context.Context, r *request, timeout time.Duration, cmd messages.Command) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(timeout), messages.ErrTimedOut)
 	defer cancel()
-	out := s.deps.Controller.Submit(ctx, r.who, cmd)
+	out := s.deps.Controller.Submit(ctx, r.requester, cmd)
 	if out.Err != nil {
 		if errors.Is(out.Err, context.DeadlineExceeded) {
 			out.Err = messages.ErrTimedOut

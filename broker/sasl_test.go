@@ -40,8 +40,8 @@ func (c *stepClock) add(d time.Duration) {
 
 // withSASL enables PLAIN and SCRAM-SHA-256 for the users alice and bob. reauth is the session
 // lifetime, or 0 for unlimited.
-func withSASL(reauth time.Duration) worldOption {
-	return func(w *world, cfg *Config) {
+func withSASL(reauth time.Duration) nodeOption {
+	return func(w *fakeNode, cfg *Config) {
 		w.clk = &stepClock{}
 		scram := scramUsers{}
 		for _, u := range []string{"alice", "bob"} {
@@ -89,7 +89,7 @@ func (c *rawConn) token(version int16, token string) *kmsg.SASLAuthenticateRespo
 
 func plainToken(user string) string { return "\x00" + user + "\x00" + user + "-4711" }
 
-func (c *rawConn) login(user string) *kmsg.SASLAuthenticateResponse {
+func (c *rawConn) authenticate(user string) *kmsg.SASLAuthenticateResponse {
 	c.t.Helper()
 	require.Zero(c.t, c.handshake(1, "PLAIN").ErrorCode)
 	resp := c.token(2, plainToken(user))
@@ -104,13 +104,13 @@ func (c *rawConn) metadata() {
 	c.call(req)
 }
 
-func TestSASLLogin(t *testing.T) {
-	w := newWorld(t, withSASL(0))
+func TestSASLAuthentication(t *testing.T) {
+	w := newFakeNode(t, withSASL(0))
 	t.Run("SaslAuthenticate requests", func(t *testing.T) {
 		c := w.dial()
 		versions := kmsg.NewPtrApiVersionsRequest()
 		c.call(versions)
-		resp := c.login("alice")
+		resp := c.authenticate("alice")
 		require.Zero(t, resp.SessionLifetimeMillis)
 		c.metadata()
 		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode, "a session that never expires cannot re-authenticate")
@@ -126,22 +126,22 @@ func TestSASLLogin(t *testing.T) {
 		token := plainToken("alice")
 		_, err := c.Write(append(kbin.AppendInt32(nil, int32(len(token))), token...))
 		require.NoError(t, err)
-		answer, err := c.frame()
+		response, err := c.frame()
 		require.NoError(t, err)
-		require.Empty(t, answer)
+		require.Empty(t, response)
 		c.metadata()
 	})
 }
 
 // requester returns the sender of the last controller command.
-func (w *world) requester() messages.Requester {
+func (w *fakeNode) requester() messages.Requester {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.who
 }
 
-func TestSASLRefused(t *testing.T) {
-	w := newWorld(t, withSASL(0))
+func TestSASLFailureClosesConnection(t *testing.T) {
+	w := newFakeNode(t, withSASL(0))
 	for name, do := range map[string]func(c *rawConn){
 		"metadata before authentication": func(c *rawConn) { c.send(kmsg.NewPtrMetadataRequest()) },
 		"produce before authentication": func(c *rawConn) {
@@ -219,7 +219,7 @@ func TestSASLRefused(t *testing.T) {
 		})
 	}
 	c := w.dial()
-	c.login("alice")
+	c.authenticate("alice")
 	c.metadata()
 }
 
@@ -234,17 +234,17 @@ func cutComma(s string) (before, after string, ok bool) {
 
 // An expired session closes the connection unless the client re-authenticates with the same user
 // and mechanism.
-func TestC44SessionsEnd(t *testing.T) {
-	w := newWorld(t, withSASL(time.Hour))
+func TestSASLSessionExpiry(t *testing.T) {
+	w := newFakeNode(t, withSASL(time.Hour))
 	clk := w.clk.(*stepClock)
 	c, idle, other := w.dial(), w.dial(), w.dial()
-	require.Equal(t, time.Hour.Milliseconds(), c.login("alice").SessionLifetimeMillis)
-	idle.login("alice")
-	other.login("alice")
+	require.Equal(t, time.Hour.Milliseconds(), c.authenticate("alice").SessionLifetimeMillis)
+	idle.authenticate("alice")
+	other.authenticate("alice")
 	require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(0, "PLAIN").ErrorCode, "re-authentication requires handshake v1")
-	c.login("alice")
+	c.authenticate("alice")
 	clk.add(50 * time.Minute)
-	c.login("alice")
+	c.authenticate("alice")
 	clk.add(20 * time.Minute)
 	c.metadata()
 	idle.send(kmsg.NewPtrMetadataRequest())
@@ -273,7 +273,7 @@ func FuzzSASL(f *testing.F) {
 	f.Add(append(frame(&old), 0, 0, 0, 3, 0, 0, 0))
 	f.Add(frame(kmsg.NewPtrApiVersionsRequest()))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
-	w := newWorld(f, withSASL(0))
+	w := newFakeNode(f, withSASL(0))
 	f.Fuzz(func(t *testing.T, input []byte) {
 		c := dialRaw(t, w.addr)
 		_, _ = c.Write(input)
@@ -291,7 +291,7 @@ func FuzzSASL(f *testing.F) {
 		}
 		_ = c.Close()
 		after := dialRaw(t, w.addr)
-		after.login("alice")
+		after.authenticate("alice")
 		_ = after.Close()
 	})
 }

@@ -27,18 +27,18 @@ const (
 	requestsBeforeAuth = 32
 	// preAuthBytesMax is a separate memory budget for unauthenticated clients, so that they cannot
 	// starve authenticated ones.
-	strangerBytesMax = 32 << 20
+	preAuthBytesMax = 32 << 20
 )
 
 var (
-	errHandshake      = errors.New("TLS handshake")
-	errNotYet         = errors.New("request before authentication")
-	errAuthentication = errors.New("not authenticated")
-	errSessionExpired = errors.New("SASL session expired without re-authentication")
+	errHandshake         = errors.New("TLS handshake")
+	errRequestBeforeAuth = errors.New("request before authentication")
+	errAuthentication    = errors.New("not authenticated")
+	errSessionExpired    = errors.New("SASL session expired without re-authentication")
 )
 
 // saslSession is a connection's SASL state. Only the handler goroutine accesses it.
-type session struct {
+type saslSession struct {
 	cfg       *SASL
 	mechanism *Mechanism    // selected by the latest handshake
 	exchange  sasl.Exchange // non-nil while authentication is in progress
@@ -51,7 +51,7 @@ type session struct {
 
 // authenticate runs the TLS handshake and the SASL exchange, as the listener requires, and sets
 // the principal.
-func (c *conn) secure(ctx context.Context, r *bufio.Reader) (err error) {
+func (c *conn) authenticate(ctx context.Context, r *bufio.Reader) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.log.Error("authentication panicked", zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
@@ -62,43 +62,43 @@ func (c *conn) secure(ctx context.Context, r *bufio.Reader) (err error) {
 	if c.listener.TLS == nil && c.listener.SASL == nil {
 		return nil
 	}
-	by := c.s.clock.Now().Add(min(c.s.cfg.FrameTimeout, c.s.cfg.IdleTimeout))
+	deadline := c.s.clock.Now().Add(min(c.s.cfg.FrameTimeout, c.s.cfg.IdleTimeout))
 	if t, ok := c.nc.(*tls.Conn); ok {
-		if err := c.handshake(ctx, t, by); err != nil {
+		if err := c.handshake(ctx, t, deadline); err != nil {
 			c.handshakeFailed(err)
 			return fmt.Errorf("%w: %w", errHandshake, err)
 		}
 	}
 	if c.listener.SASL == nil {
-		c.loggedIn(false)
+		c.recordAuthSuccess(false)
 		return nil
 	}
-	c.session = &session{cfg: c.listener.SASL}
+	c.session = &saslSession{cfg: c.listener.SASL}
 	defer func() {
 		// Also record a failure if the client skipped SASL, or disconnected after its token was
 		// rejected but before the exchange ended.
-		s, refused := c.session, errors.Is(err, errNotYet)
+		s, rejected := c.session, errors.Is(err, errRequestBeforeAuth)
 		if err != nil && s.exchange != nil {
-			_, why := s.exchange.Claim()
-			refused = refused || why != nil
+			_, reason := s.exchange.Claim()
+			rejected = rejected || reason != nil
 		}
-		if refused && !s.failed {
-			c.loginFailed(err)
+		if rejected && !s.failed {
+			c.recordAuthFailure(err)
 		}
 	}()
 	for n := 0; c.session.user == ""; n++ {
 		if n >= requestsBeforeAuth {
-			return fmt.Errorf("%w: %d requests", errNotYet, n)
+			return fmt.Errorf("%w: %d requests", errRequestBeforeAuth, n)
 		}
-		if err := c.authenticateStep(ctx, r, by); err != nil {
+		if err := c.authenticateStep(ctx, r, deadline); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *conn) handshake(ctx context.Context, t *tls.Conn, by time.Time) error {
-	if err := c.deadline(by); err != nil {
+func (c *conn) handshake(ctx context.Context, t *tls.Conn, deadline time.Time) error {
+	if err := c.deadline(deadline); err != nil {
 		return err
 	}
 	if err := t.HandshakeContext(ctx); err != nil {
@@ -119,30 +119,30 @@ func (c *conn) handshake(ctx context.Context, t *tls.Conn, by time.Time) error {
 const userPrefix = "User:"
 
 // deadline sets the socket deadline for authentication. It fails if the server is closing.
-func (c *conn) deadline(by time.Time) error {
+func (c *conn) deadline(deadline time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.stopped {
 		return ErrServerClosed
 	}
-	_ = c.nc.SetDeadline(by)
+	_ = c.nc.SetDeadline(deadline)
 	return nil
 }
 
 // authenticateStep handles one request or raw token from an unauthenticated client.
-func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, by time.Time) error {
+func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline time.Time) error {
 	limit := c.session.cfg.ReceiveBytesMax
 	if limit == 0 {
 		limit = saslReceiveDefault
 	}
-	if err := c.deadline(by); err != nil {
+	if err := c.deadline(deadline); err != nil {
 		return err
 	}
 	if c.session.raw {
-		return c.rawToken(ctx, r, limit, by)
+		return c.rawToken(ctx, r, limit, deadline)
 	}
-	f, err := readFrame(r, frameLimits{largest: limit, small: limit}, c.strangerHooks(ctx, by))
-	defer func() { c.s.strangers.give(f.held) }()
+	f, err := readFrame(r, frameLimits{largest: limit, small: limit}, c.preAuthHooks(ctx, deadline))
+	defer func() { c.s.preAuthBudget.release(f.held) }()
 	switch {
 	case err != nil && c.isStopped():
 		return ErrServerClosed
@@ -151,31 +151,31 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, by time.Ti
 	}
 	switch f.key {
 	case keyAPIVersions, keySASLHandshake, keySASLAuthenticate:
-		return c.answerOne(ctx, f)
+		return c.serveRequest(ctx, f)
 	default:
-		return fmt.Errorf("%w: API key %d; check that the client's security.protocol uses SASL", errNotYet, f.key)
+		return fmt.Errorf("%w: API key %d; check that the client's security.protocol uses SASL", errRequestBeforeAuth, f.key)
 	}
 }
 
 // preAuthHooks applies the authentication deadline and the budget for unauthenticated clients.
-func (c *conn) strangerHooks(ctx context.Context, by time.Time) frameHooks {
-	pace := &pace{c: c, budget: c.s.strangers}
+func (c *conn) preAuthHooks(ctx context.Context, deadline time.Time) frameHooks {
+	stall := &stallDetector{c: c, budget: c.s.preAuthBudget}
 	return frameHooks{
 		before: func(bool) {},
 		// readBody retries reads that time out, so the deadline must be checked here.
 		body: func(got int, held int64) error {
-			if !c.s.clock.Now().Before(by) {
+			if !c.s.clock.Now().Before(deadline) {
 				return os.ErrDeadlineExceeded
 			}
-			return pace.check(got, held)
+			return stall.check(got, held)
 		},
-		grow: func(n int, held int64) (int64, error) { return c.s.strangers.swap(ctx, held, n) },
+		grow: func(n int, held int64) (int64, error) { return c.s.preAuthBudget.swap(ctx, held, n) },
 	}
 }
 
 // rawToken handles a length-prefixed token, as sent after SaslHandshake v0. That format has no
 // error response, so a failure only closes the connection.
-func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, by time.Time) error {
+func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, deadline time.Time) error {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
 		return fmt.Errorf("read token: %w", err)
@@ -185,55 +185,55 @@ func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, by time.Tim
 		return fmt.Errorf("%w: token of %d bytes", errFrameSize, n)
 	}
 	var f frame
-	defer func() { c.s.strangers.give(f.held) }()
-	if err := f.readBody(r, n, c.strangerHooks(ctx, by)); err != nil {
+	defer func() { c.s.preAuthBudget.release(f.held) }()
+	if err := f.readBody(r, n, c.preAuthHooks(ctx, deadline)); err != nil {
 		return fmt.Errorf("read token: %w", err)
 	}
-	answer, err := c.token(ctx, f.body)
+	response, err := c.token(ctx, f.body)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errAuthentication, err)
 	}
-	return c.w.write(append(kbin.AppendInt32(nil, int32(len(answer))), answer...))
+	return c.w.write(append(kbin.AppendInt32(nil, int32(len(response))), response...))
 }
 
 // token processes a client token, records the result and, on success, sets the principal.
 func (c *conn) token(ctx context.Context, token []byte) ([]byte, error) {
-	again := c.session.user != ""
-	answer, err := c.session.token(ctx, c.s.clock.Now, token)
+	reauth := c.session.user != ""
+	response, err := c.session.token(ctx, c.s.clock.Now, token)
 	switch {
 	case err != nil:
-		c.failed(ctx, err)
+		c.failAuthentication(ctx, err)
 		return nil, err
 	case c.session.exchange == nil: // the exchange is complete
-		c.loggedIn(again)
+		c.recordAuthSuccess(reauth)
 		c.principal = userPrefix + c.session.user
-		c.s.known(c)
+		c.s.exemptFromEviction(c)
 	}
-	return answer, nil
+	return response, nil
 }
 
-var errNewUser = fmt.Errorf("%w: Cannot change principals during re-authentication", sasl.ErrRefused)
+var errPrincipalChanged = fmt.Errorf("%w: Cannot change principals during re-authentication", sasl.ErrAuthenticationFailed)
 
 // token advances the exchange. On success it sets the user and the session's expiry time.
-func (s *session) token(ctx context.Context, now func() time.Time, token []byte) ([]byte, error) {
-	answer, done, err := s.exchange.Next(ctx, token)
+func (s *saslSession) token(ctx context.Context, now func() time.Time, token []byte) ([]byte, error) {
+	response, done, err := s.exchange.Next(ctx, token)
 	if err != nil || !done {
-		return answer, err
+		return response, err
 	}
 	who := s.exchange.Identity()
 	if s.user != "" && who.User != s.user {
-		return nil, errNewUser
+		return nil, errPrincipalChanged
 	}
 	at := now()
 	s.exchange, s.raw, s.user, s.since, s.expires = nil, false, who.User, at, who.Expires
 	if d := s.mechanism.MaxReauth; d > 0 && (s.expires.IsZero() || at.Add(d).Before(s.expires)) {
 		s.expires = at.Add(d)
 	}
-	return answer, nil
+	return response, nil
 }
 
 // lifetime returns the session lifetime to report to the client, or 0 for unlimited.
-func (s *session) lifetime() time.Duration {
+func (s *saslSession) lifetime() time.Duration {
 	if s.expires.IsZero() || s.exchange != nil {
 		return 0
 	}
@@ -242,6 +242,6 @@ func (s *session) lifetime() time.Duration {
 
 // expired reports whether a request must be rejected because the session has expired. SASL
 // requests remain allowed.
-func (s *session) over(key int16, now time.Time) bool {
+func (s *saslSession) expired(key int16, now time.Time) bool {
 	return s != nil && s.user != "" && !s.expires.IsZero() && now.After(s.expires) && key != keySASLHandshake && key != keySASLAuthenticate
 }

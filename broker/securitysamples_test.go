@@ -48,7 +48,7 @@ func securitySample(key int16) kmsg.Request {
 }
 
 // securityLocked applies ACL and SCRAM commands. ok is false for other commands.
-func (w *world) securityLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+func (w *fakeNode) securityLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.CreateACLs:
 		for _, a := range c.Entries {

@@ -18,48 +18,48 @@ import (
 
 // Server is a node's Kafka protocol server. Call New, Listen, Serve and Close, in that order.
 type Server struct {
-	cfg       Config
-	deps      Deps
-	unguarded bool
-	clock     clock.Clock
-	log       *zap.Logger
+	cfg          Config
+	deps         Deps
+	noAuthorizer bool
+	clock        clock.Clock
+	log          *zap.Logger
 
 	byKey    map[int16]*api
 	sessions *sessionCache
-	quotas   *quotas
+	quotas   *Limiter
 	pids     producerIDs
 	traffic  traffic
-	ends     *sampled // logs rejected and failed connections
+	connLog  *sampledLogger // logs rejected and failed connections
 
 	// Both semaphores limit memory: decompressSlots counts batches being decompressed, and
 	// decoding counts the bytes of large requests in progress.
-	opening  chan struct{}
-	decoding *semaphore.Weighted
+	decompressSlots chan struct{}
+	decoding        *semaphore.Weighted
 	// Memory limits shared by all connections; see memory_budget.go.
-	requests, answers *budget
-	strangers         *budget
-	answering         chan struct{}
-	copies            sync.Pool // see frameWriter
+	requestBudget, responseBudget *memoryBudget
+	preAuthBudget                 *memoryBudget
+	responseSlots                 chan struct{}
+	copyBuffers                   sync.Pool // see frameWriter
 
 	started  int64         // Unix time in milliseconds
 	stopping chan struct{} // closed when Close begins
 	connSeq  atomic.Int64
 	wg       sync.WaitGroup // accept loops and connections
 
-	mu        sync.Mutex
-	listeners []*listener
-	conns     map[*conn]struct{}
-	perIP     map[string]int
-	strange   *list.List // *conn values that have yet to authenticate, oldest first
-	throttled int        // connections held by throttleConnection
-	closed    bool
+	mu              sync.Mutex
+	listeners       []*listener
+	conns           map[*conn]struct{}
+	perIP           map[string]int
+	unauthenticated *list.List // *conn values that have yet to authenticate, oldest first
+	throttled       int        // connections held by throttleConnection
+	closed          bool
 }
 
 // listener is a bound Listener.
 type listener struct {
 	Listener
 	socket net.Listener
-	logins logins
+	auth   authMetrics
 }
 
 // New validates cfg and deps and returns a server that is not yet listening.
@@ -72,32 +72,32 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 		deps.Authorizer = AllowAll{}
 	}
 	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil || deps.Planner == nil || deps.History == nil || deps.Quarantine == nil || deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
-		return nil, fmt.Errorf("build broker: %w", errMissingWiring)
+		return nil, fmt.Errorf("build broker: %w", errMissingDependency)
 	}
 	cfg = cfg.withDefaults()
 	s := &Server{
-		cfg:       cfg,
-		unguarded: unguarded,
-		deps:      deps,
-		clock:     clk,
-		log:       log.Named("broker"),
-		byKey:     map[int16]*api{},
-		sessions:  newSessionCache(cfg.FetchSessionsMax, cfg.FetchSessionMinAge, clk),
-		quotas:    newQuotas(cfg.QuotaWindow),
-		ends:      newSampled(log.Named("broker")),
-		opening:   make(chan struct{}, runtime.GOMAXPROCS(0)),
-		decoding:  semaphore.NewWeighted(decodeBytesMax),
+		cfg:             cfg,
+		noAuthorizer:    unguarded,
+		deps:            deps,
+		clock:           clk,
+		log:             log.Named("broker"),
+		byKey:           map[int16]*api{},
+		sessions:        newSessionCache(cfg.FetchSessionsMax, cfg.FetchSessionMinAge, clk),
+		quotas:          NewLimiter(cfg.QuotaWindow),
+		connLog:         newSampledLogger(log.Named("broker")),
+		decompressSlots: make(chan struct{}, runtime.GOMAXPROCS(0)),
+		decoding:        semaphore.NewWeighted(decodeBytesMax),
 
-		requests:  newBudget("requests", int64(cfg.RequestBytesQueued)),
-		answers:   newBudget("answers", int64(cfg.AnswerBytesQueued)),
-		strangers: newBudget("requests before authentication", strangerBytesMax),
-		answering: make(chan struct{}, answerSlots*runtime.GOMAXPROCS(0)),
+		requestBudget:  newBudget("requests", int64(cfg.RequestBytesQueued)),
+		responseBudget: newBudget("answers", int64(cfg.AnswerBytesQueued)),
+		preAuthBudget:  newBudget("requests before authentication", preAuthBytesMax),
+		responseSlots:  make(chan struct{}, responseSlotsPerCPU*runtime.GOMAXPROCS(0)),
 
-		started:  clk.Now().UnixMilli(),
-		stopping: make(chan struct{}),
-		conns:    map[*conn]struct{}{},
-		perIP:    map[string]int{},
-		strange:  list.New(),
+		started:         clk.Now().UnixMilli(),
+		stopping:        make(chan struct{}),
+		conns:           map[*conn]struct{}{},
+		perIP:           map[string]int{},
+		unauthenticated: list.New(),
 	}
 	for _, a := range apis() {
 		s.byKey[a.key] = &a
@@ -125,7 +125,7 @@ func (s *Server) Listen(ctx context.Context) error {
 				return fmt.Errorf("listen on %s for %s: %w", l.Address, l.Name, err)
 			}
 		}
-		s.listeners = append(s.listeners, &listener{Listener: l, socket: socket, logins: logins{log: newSampled(s.log)}})
+		s.listeners = append(s.listeners, &listener{Listener: l, socket: socket, auth: authMetrics{log: newSampledLogger(s.log)}})
 	}
 	return nil
 }
@@ -201,18 +201,18 @@ func (s *Server) open(ctx context.Context, l *listener, nc net.Conn) {
 		return
 	}
 	s.mu.Lock()
-	var why string
+	var reason string
 	switch {
 	case s.closed:
-		why = "server is closing"
-	case len(s.conns) >= s.cfg.ConnectionsMax && !s.makeRoomLocked():
-		why = "too many connections"
+		reason = "server is closing"
+	case len(s.conns) >= s.cfg.ConnectionsMax && !s.evictUnauthenticatedLocked():
+		reason = "too many connections"
 	case s.cfg.ConnectionsPerIPMax > 0 && s.perIP[host] >= s.cfg.ConnectionsPerIPMax:
-		why = "too many connections from this address"
+		reason = "too many connections from this address"
 	}
-	if why != "" {
+	if reason != "" {
 		s.mu.Unlock()
-		s.ends.warn("connection refused", zap.String("client", host), zap.String("reason", why))
+		s.connLog.warn("connection refused", zap.String("client", host), zap.String("reason", reason))
 		_ = nc.Close()
 		return
 	}
@@ -220,47 +220,47 @@ func (s *Server) open(ctx context.Context, l *listener, nc net.Conn) {
 	s.conns[c] = struct{}{}
 	s.perIP[host]++
 	if l.TLS != nil || l.SASL != nil {
-		c.waiting = s.strange.PushBack(c)
+		c.evictionEntry = s.unauthenticated.PushBack(c)
 	}
 	s.wg.Go(func() {
 		c.run(ctx)
-		s.forget(c)
+		s.removeConn(c)
 	})
 	s.mu.Unlock()
 }
 
 // evictUnauthenticatedLocked closes the oldest unauthenticated connection and reports whether
 // there was one. This keeps an attacker from using up the connection limit.
-func (s *Server) makeRoomLocked() bool {
-	oldest := s.strange.Front()
+func (s *Server) evictUnauthenticatedLocked() bool {
+	oldest := s.unauthenticated.Front()
 	if oldest == nil {
 		return false
 	}
 	c := oldest.Value.(*conn)
-	s.knownLocked(c)
-	s.ends.warn("connection limit reached; closing the oldest unauthenticated connection", c.who())
-	c.hangUp()
+	s.exemptFromEvictionLocked(c)
+	s.connLog.warn("connection limit reached; closing the oldest unauthenticated connection", c.clientField())
+	c.evict()
 	return true
 }
 
 // exemptFromEviction removes c from the list of unauthenticated connections.
-func (s *Server) known(c *conn) {
+func (s *Server) exemptFromEviction(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.knownLocked(c)
+	s.exemptFromEvictionLocked(c)
 }
 
-func (s *Server) knownLocked(c *conn) {
-	if c.waiting != nil {
-		s.strange.Remove(c.waiting)
-		c.waiting = nil
+func (s *Server) exemptFromEvictionLocked(c *conn) {
+	if c.evictionEntry != nil {
+		s.unauthenticated.Remove(c.evictionEntry)
+		c.evictionEntry = nil
 	}
 }
 
-func (s *Server) forget(c *conn) {
+func (s *Server) removeConn(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.knownLocked(c)
+	s.exemptFromEvictionLocked(c)
 	delete(s.conns, c)
 	if s.perIP[c.host]--; s.perIP[c.host] <= 0 {
 		delete(s.perIP, c.host)
@@ -302,7 +302,7 @@ func (s *Server) Close(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	for c := range s.conns {
-		c.cut()
+		c.abort()
 	}
 	s.mu.Unlock()
 	<-done

@@ -46,18 +46,18 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		codec kgo.CompressionCodec
-		opts  []worldOption
+		opts  []nodeOption
 	}{
 		{"none", kgo.NoCompression(), nil},
-		{"none from files", kgo.NoCompression(), []worldOption{onDisk}},
-		{"files without sendfile", kgo.NoCompression(), []worldOption{onDisk, func(_ *world, c *Config) { c.NoSendfile = true }}},
-		{"gzip", kgo.GzipCompression(), []worldOption{onDisk}},
-		{"snappy", kgo.SnappyCompression(), []worldOption{onDisk}},
-		{"lz4", kgo.Lz4Compression(), []worldOption{onDisk}},
-		{"zstd", kgo.ZstdCompression(), []worldOption{onDisk}},
+		{"none from files", kgo.NoCompression(), []nodeOption{onDisk}},
+		{"files without sendfile", kgo.NoCompression(), []nodeOption{onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = true }}},
+		{"gzip", kgo.GzipCompression(), []nodeOption{onDisk}},
+		{"snappy", kgo.SnappyCompression(), []nodeOption{onDisk}},
+		{"lz4", kgo.Lz4Compression(), []nodeOption{onDisk}},
+		{"zstd", kgo.ZstdCompression(), []nodeOption{onDisk}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(t, c.opts...)
+			w := newFakeNode(t, c.opts...)
 			cl := w.client(kgo.ProducerBatchCompression(c.codec), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			_, err := kadm.NewClient(cl).CreateTopic(t.Context(), 3, 1, nil, "orders")
 			require.NoError(t, err)
@@ -84,8 +84,8 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 	}
 }
 
-func TestPipelinedAnswersInOrder(t *testing.T) {
-	w := newWorld(t)
+func TestPipelinedResponsesKeepOrder(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	c := w.dial()
 	var all []byte
@@ -108,7 +108,7 @@ func TestPipelinedAnswersInOrder(t *testing.T) {
 }
 
 func TestConnectionLimits(t *testing.T) {
-	w := newWorld(t, func(_ *world, c *Config) { c.ConnectionsMax, c.ConnectionsPerIPMax = 3, 2 })
+	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.ConnectionsMax, c.ConnectionsPerIPMax = 3, 2 })
 	a, b := w.dial(), w.dial()
 	a.call(sample(w, keyAPIVersions, 3, 0))
 	b.call(sample(w, keyAPIVersions, 3, 0))
@@ -135,7 +135,7 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := bareServer(t, zap.NewNop())
 				s.cfg.IdleTimeout, s.cfg.FetchWaitMax = idle, time.Hour
-				s.deps.Images.(*world).topic("t", 1, nil)
+				s.deps.Images.(*fakeNode).topic("t", 1, nil)
 				client, server := net.Pipe()
 				done := make(chan struct{})
 				start := time.Now()
@@ -151,7 +151,7 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 				// The idle deadline is not reset when the poll returns, so the connection may
 				// close early.
 				require.GreaterOrEqual(t, time.Since(start), row.want-min(idle, row.want)/2)
-				require.LessOrEqual(t, time.Since(start), row.want+paceSlice)
+				require.LessOrEqual(t, time.Since(start), row.want+stallInterval)
 				require.NoError(t, client.Close())
 			})
 		})
@@ -166,7 +166,7 @@ func longPoll(wait time.Duration) []byte {
 
 // Close must complete pending long polls and reject new requests and connections.
 func TestCloseIsGraceful(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	idle, polling := w.dial(), w.dial()
 	idle.call(sample(w, keyAPIVersions, 3, 0))
@@ -187,11 +187,11 @@ func TestCloseIsGraceful(t *testing.T) {
 	require.ErrorIs(t, w.srv.Listen(ctx), ErrServerClosed)
 }
 
-func TestCloseCutsWhatHangs(t *testing.T) {
-	w := newWorld(t, onDisk)
+func TestCloseAbortsStuckConnections(t *testing.T) {
+	w := newFakeNode(t, onDisk)
 	w.topic("t", 1, nil)
 	for i := range int64(40) {
-		w.part("t", 0).mirror(t, made(i, 0, string(make([]byte, 1_000_000))))
+		w.part("t", 0).mirror(t, storedBatch(i, 0, string(make([]byte, 1_000_000))))
 	}
 	c := w.dial()
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
@@ -207,7 +207,7 @@ func TestCloseCutsWhatHangs(t *testing.T) {
 	require.Zero(t, w.srv.Connections())
 }
 
-func TestConfigFaults(t *testing.T) {
+func TestConfigValidation(t *testing.T) {
 	ok := Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext}}}
 	require.NoError(t, ok.Validate())
 	for _, row := range []struct {
@@ -233,17 +233,17 @@ func TestConfigFaults(t *testing.T) {
 		})
 	}
 	_, err := New(ok, Deps{}, clock.Wall{}, zap.NewNop())
-	require.ErrorIs(t, err, errMissingWiring)
+	require.ErrorIs(t, err, errMissingDependency)
 }
 
 // TLS cannot use sendfile, so this covers copying records through memory.
 func TestTLSListener(t *testing.T) {
 	cert := selfSigned(t)
-	w := newWorld(t, onDisk, func(_ *world, c *Config) {
+	w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) {
 		c.Listeners[0].Protocol, c.Listeners[0].TLS = ProtocolSSL, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
 	})
 	w.topic("t", 1, nil)
-	big := made(0, 0, string(make([]byte, 3<<20)))
+	big := storedBatch(0, 0, string(make([]byte, 3<<20)))
 	w.part("t", 0).mirror(t, big)
 	plain := w.dial()
 	pool := x509.NewCertPool()
@@ -268,12 +268,12 @@ func selfSigned(t *testing.T) tls.Certificate {
 }
 
 // truncatingLog truncates its segment file after each read.
-type cutLog struct {
+type truncatingLog struct {
 	persistence.Log
 	file string
 }
 
-func (l cutLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (persistence.Chunk, error) {
+func (l truncatingLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (persistence.Chunk, error) {
 	c, err := l.Log.Read(offset, maxBytes, upTo, minOne)
 	if err == nil {
 		err = os.Truncate(l.file, 10)
@@ -283,13 +283,13 @@ func (l cutLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (persi
 
 // If a segment shrinks while it is being sent, the frame cannot be completed. Only that connection
 // must close.
-func TestLogCutUnderAFetch(t *testing.T) {
+func TestTruncationDuringFetchClosesConnection(t *testing.T) {
 	for _, noSendfile := range []bool{false, true} {
-		w := newWorld(t, onDisk, func(_ *world, c *Config) { c.NoSendfile = noSendfile })
+		w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = noSendfile })
 		w.topic("t", 1, nil)
 		p := w.part("t", 0)
-		p.mirror(t, made(0, 0, "value"))
-		p.log = cutLog{p.log, filepath.Join(w.disk.Dir(), "t-0", "00000000000000000000.log")}
+		p.mirror(t, storedBatch(0, 0, "value"))
+		p.log = truncatingLog{p.log, filepath.Join(w.disk.Dir(), "t-0", "00000000000000000000.log")}
 		c := w.dial()
 		c.send(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))
 		_, err := c.frame()
@@ -302,18 +302,18 @@ func TestLogCutUnderAFetch(t *testing.T) {
 func BenchmarkFetch(b *testing.B) {
 	for _, row := range []struct {
 		name string
-		opt  worldOption
+		opt  nodeOption
 	}{
 		{"path=sendfile", onDisk},
-		{"path=copy", func(w *world, c *Config) { onDisk(w, c); c.NoSendfile = true }},
-		{"path=memory", func(*world, *Config) {}},
+		{"path=copy", func(w *fakeNode, c *Config) { onDisk(w, c); c.NoSendfile = true }},
+		{"path=memory", func(*fakeNode, *Config) {}},
 	} {
 		for _, size := range []int{16 << 10, 1 << 20} {
 			b.Run(fmt.Sprintf("%s/batch=%dKiB", row.name, size>>10), func(b *testing.B) {
-				w := newWorld(b, row.opt)
+				w := newFakeNode(b, row.opt)
 				w.topic("t", 1, nil)
 				for i := range int64(64) {
-					w.part("t", 0).mirror(b, made(i, 0, string(make([]byte, size))))
+					w.part("t", 0).mirror(b, storedBatch(i, 0, string(make([]byte, size))))
 				}
 				c := w.dial()
 				require.NoError(b, c.SetDeadline(time.Time{}))
@@ -352,7 +352,7 @@ func BenchmarkFetch(b *testing.B) {
 func BenchmarkProduce(b *testing.B) {
 	for _, size := range []int{1 << 10, 64 << 10} {
 		b.Run(fmt.Sprintf("batch=%dKiB", size>>10), func(b *testing.B) {
-			w := newWorld(b)
+			w := newFakeNode(b)
 			w.topic("t", 1, nil)
 			c := w.dial()
 			require.NoError(b, c.SetDeadline(time.Time{}))
@@ -375,7 +375,7 @@ func BenchmarkFetchIdle(b *testing.B) {
 	const partitions = 1000
 	for _, session := range []bool{false, true} {
 		b.Run(fmt.Sprintf("partitions=%d/session=%v", partitions, session), func(b *testing.B) {
-			w := newWorld(b)
+			w := newFakeNode(b)
 			topic := w.topic("t", partitions, nil)
 			c := w.dial()
 			require.NoError(b, c.SetDeadline(time.Time{}))

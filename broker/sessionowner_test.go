@@ -12,11 +12,11 @@ import (
 
 // Another user must not be able to guess, use or close a fetch session.
 func TestSessionsBelongToOneUser(t *testing.T) {
-	w := newWorld(t, withSASL(0))
+	w := newFakeNode(t, withSASL(0))
 	w.topic("secret", 1, nil)
 	alice, bob := w.dial(), w.dial()
-	alice.login("alice")
-	bob.login("bob")
+	alice.authenticate("alice")
+	bob.authenticate("bob")
 	fetch := func(c *rawConn, session, epoch int32) *kmsg.FetchResponse {
 		t.Helper()
 		req := sessionRequest(12, session, epoch, "secret", messages.TopicID{}, map[int32]int64{0: 0})

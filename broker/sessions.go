@@ -31,7 +31,7 @@ const (
 )
 
 // partitionRef identifies a partition as a request does, by topic name or topic ID.
-type sessionKey struct {
+type partitionRef struct {
 	topic     string
 	id        messages.TopicID
 	partition int32
@@ -39,7 +39,7 @@ type sessionKey struct {
 
 // sessionPartition caches a partition's fetch parameters and the offsets last sent to the client.
 type sessionPartition struct {
-	key          sessionKey
+	key          partitionRef
 	offset       int64
 	maxBytes     int32
 	currentEpoch int32
@@ -57,7 +57,7 @@ type fetchSession struct {
 
 	mu    sync.Mutex
 	epoch int32 // expected in the next request
-	parts map[sessionKey]*list.Element
+	parts map[partitionRef]*list.Element
 	order *list.List // *sessionPartition values; those that returned data move to the back, for fairness
 
 	// Guarded by sessionCache.mu.
@@ -132,7 +132,7 @@ func (c *sessionCache) add(owner string, useIDs bool, size int) *fetchSession {
 	}
 	s := &fetchSession{
 		id: c.newIDLocked(), owner: owner, useIDs: useIDs, epoch: 1, size: size, used: c.clock.Now(),
-		parts: make(map[sessionKey]*list.Element, size), order: list.New(),
+		parts: make(map[partitionRef]*list.Element, size), order: list.New(),
 	}
 	s.lru = c.lru.PushBack(s)
 	c.byID[s.id] = s
@@ -169,7 +169,7 @@ func (c *sessionCache) len() int {
 }
 
 // fetchPlan is the full list of partitions to read, after merging a request with its session.
-type plan struct {
+type fetchPlan struct {
 	targets     []*fetchTarget
 	session     *fetchSession // nil for a sessionless fetch
 	sessionID   int32
@@ -177,10 +177,10 @@ type plan struct {
 }
 
 // plan opens, updates or closes the request's session. An error fails the whole request.
-func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (plan, error) {
+func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (fetchPlan, error) {
 	useIDs := req.Version >= fetchTopicIDs
 	if req.Version < fetchSessions || req.SessionEpoch == sessionEpochFinal || req.SessionEpoch == sessionEpochInitial {
-		p := plan{targets: targetsOf(req, useIDs)}
+		p := fetchPlan{targets: targetsOf(req, useIDs)}
 		if req.Version < fetchSessions {
 			return p, nil
 		}
@@ -201,15 +201,15 @@ func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (plan, error) 
 	}
 	s := c.get(req.SessionID, owner)
 	if s == nil {
-		return plan{}, refuse(kerr.FetchSessionIDNotFound, "")
+		return fetchPlan{}, kafkaError(kerr.FetchSessionIDNotFound, "")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.epoch != req.SessionEpoch {
-		return plan{}, refuse(kerr.InvalidFetchSessionEpoch, "")
+		return fetchPlan{}, kafkaError(kerr.InvalidFetchSessionEpoch, "")
 	}
 	if s.useIDs != useIDs {
-		return plan{}, refuse(kerr.FetchSessionTopicIDError, "")
+		return fetchPlan{}, kafkaError(kerr.FetchSessionTopicIDError, "")
 	}
 	s.nextEpochLocked()
 	for _, t := range targetsOf(req, useIDs) {
@@ -220,20 +220,20 @@ func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (plan, error) 
 			s.forgetLocked(keyOf(t.Topic, t.TopicID, n, useIDs))
 		}
 	}
-	p := plan{session: s, sessionID: s.id, incremental: true, targets: s.targetsLocked()}
+	p := fetchPlan{session: s, sessionID: s.id, incremental: true, targets: s.targetsLocked()}
 	if len(p.targets) == 0 { // Kafka drops a session that has become empty
 		c.remove(s.id, owner)
-		return plan{}, nil
+		return fetchPlan{}, nil
 	}
 	c.resized(s, len(p.targets))
 	return p, nil
 }
 
-func keyOf(topic string, id messages.TopicID, partition int32, useIDs bool) sessionKey {
+func keyOf(topic string, id messages.TopicID, partition int32, useIDs bool) partitionRef {
 	if useIDs {
-		return sessionKey{id: id, partition: partition}
+		return partitionRef{id: id, partition: partition}
 	}
-	return sessionKey{topic: topic, partition: partition}
+	return partitionRef{topic: topic, partition: partition}
 }
 
 func (s *fetchSession) nextEpochLocked() {
@@ -254,7 +254,7 @@ func (s *fetchSession) putLocked(t *fetchTarget) {
 	p.offset, p.maxBytes, p.currentEpoch, p.lastEpoch = t.offset, t.maxBytes, t.currentEpoch, t.lastEpoch
 }
 
-func (s *fetchSession) forgetLocked(k sessionKey) {
+func (s *fetchSession) forgetLocked(k partitionRef) {
 	if e := s.parts[k]; e != nil {
 		s.order.Remove(e)
 		delete(s.parts, k)
@@ -273,7 +273,7 @@ func (s *fetchSession) targetsLocked() []*fetchTarget {
 // filter returns the partitions to include in the response and records their offsets in the
 // session. An incremental response includes only those with data, an error, divergence or changed
 // offsets.
-func (p *plan) filter() []*fetchTarget {
+func (p *fetchPlan) filter() []*fetchTarget {
 	if p.session == nil {
 		return p.targets
 	}

@@ -41,10 +41,10 @@ func partitionsOf(resp *kmsg.FetchResponse) []int32 {
 	return out
 }
 
-func TestC40FetchSessions(t *testing.T) {
+func TestIncrementalFetchSessions(t *testing.T) {
 	for _, version := range []int16{7, 12, 13, 18} {
 		t.Run(fmt.Sprintf("v%d", version), func(t *testing.T) {
-			w := newWorld(t)
+			w := newFakeNode(t)
 			topic := w.topic("t", 3, nil)
 			c := w.dial()
 			call := func(session, epoch int32, offsets map[int32]int64, forget ...int32) *kmsg.FetchResponse {
@@ -63,12 +63,12 @@ func TestC40FetchSessions(t *testing.T) {
 			require.Equal(t, id, idle.SessionID)
 			require.Empty(t, partitionsOf(idle), "nothing has changed")
 
-			w.part("t", 1).mirror(t, made(0, 0, "a"))
+			w.part("t", 1).mirror(t, storedBatch(0, 0, "a"))
 			require.Equal(t, []int32{1}, partitionsOf(call(id, 2, nil)))
 			require.Equal(t, []int32{1}, partitionsOf(call(id, 3, nil)), "data that the client hasn't moved past is sent again")
 			require.Empty(t, partitionsOf(call(id, 4, map[int32]int64{1: 1})), "moved past, and the high watermark is known")
 
-			w.part("t", 2).mirror(t, made(0, 0, "a"))
+			w.part("t", 2).mirror(t, storedBatch(0, 0, "a"))
 			require.Empty(t, partitionsOf(call(id, 5, nil, 2)), "forgotten")
 
 			w.part("t", 0).change(func(s *persistence.ReplicaState) { s.LogStart = 1; s.End, s.HighWatermark = 1, 1 })
@@ -94,8 +94,8 @@ func TestC40FetchSessions(t *testing.T) {
 
 // A partition must appear in every response while it has an error, and once more when the error
 // clears.
-func TestC40ErrorsAreToldAgain(t *testing.T) {
-	w := newWorld(t)
+func TestFetchSessionRepeatsErrors(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	c := w.dial()
 	first := c.call(sessionRequest(12, 0, 0, "t", messages.TopicID{}, map[int32]int64{0: 0, 1: 0})).(*kmsg.FetchResponse)
@@ -114,14 +114,14 @@ func TestC40ErrorsAreToldAgain(t *testing.T) {
 }
 
 // A session that refers to a deleted topic's ID must not return data from a recreated topic.
-func TestC40RecreatedTopic(t *testing.T) {
-	w := newWorld(t)
+func TestFetchSessionWithRecreatedTopic(t *testing.T) {
+	w := newFakeNode(t)
 	old := w.topic("t", 1, nil)
 	c := w.dial()
 	first := c.call(sessionRequest(13, 0, 0, "", old.ID, map[int32]int64{0: 0})).(*kmsg.FetchResponse)
 	w.Submit(t.Context(), messages.Requester{}, messages.DeleteTopics{Names: []string{"t"}})
 	w.topic("t", 1, nil)
-	w.part("t", 0).mirror(t, made(0, 0, "new"))
+	w.part("t", 0).mirror(t, storedBatch(0, 0, "new"))
 	r := c.call(sessionRequest(13, first.SessionID, 1, "", old.ID, nil)).(*kmsg.FetchResponse)
 	require.Equal(t, int16(100), r.Topics[0].Partitions[0].ErrorCode)
 	require.Empty(t, r.Topics[0].Partitions[0].RecordBatches)
@@ -135,7 +135,7 @@ type stoppedClock struct {
 func (c *stoppedClock) Now() time.Time { return c.now }
 
 // A full cache evicts only sessions that have been idle for the minimum age.
-func TestC40Eviction(t *testing.T) {
+func TestFetchSessionEviction(t *testing.T) {
 	clk := &stoppedClock{now: time.Unix(1000, 0)}
 	c := newSessionCache(2, time.Minute, clk)
 	a, b := c.add("u", false, 1), c.add("u", false, 1)

@@ -11,7 +11,7 @@ import (
 // TestShareGroups creates, describes and deletes a share group. An invalid entry must not fail the
 // rest of its request.
 func TestShareGroups(t *testing.T) {
-	w := newWorld(t)
+	w := newFakeNode(t)
 	id := w.topic("t", 2, nil).ID
 	c := w.dial()
 	alter := kmsg.NewPtrAlterShareGroupOffsetsRequest()

@@ -13,15 +13,15 @@ import (
 
 // Unauthenticated clients that send incomplete large tokens must stay within their own memory
 // budget.
-func TestStrangersTakeLittle(t *testing.T) {
+func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 	const clients, tokenBytes = 600, 500 << 10
-	w := newWorld(t, withSASL(0), func(_ *world, cfg *Config) {
+	w := newFakeNode(t, withSASL(0), func(_ *fakeNode, cfg *Config) {
 		cfg.Listeners[0].SASL.ReceiveBytesMax = tokenBytes
 		cfg.RequestBytesMax, cfg.RequestBytesQueued = 8<<20, 8<<20
 	})
 	topic := w.topic("t", 1, nil)
 	good := w.dial()
-	good.login("alice")
+	good.authenticate("alice")
 	before := heapBytes()
 
 	hello := kmsg.NewPtrSASLHandshakeRequest()
@@ -35,30 +35,30 @@ func TestStrangersTakeLittle(t *testing.T) {
 		w.attack(bare)
 		w.attack(framed)
 	}
-	require.Eventually(t, func() bool { return w.srv.strangers.waiting.Load() > 0 }, time.Minute, 10*time.Millisecond, "the budget is exhausted")
+	require.Eventually(t, func() bool { return w.srv.preAuthBudget.waiting.Load() > 0 }, time.Minute, 10*time.Millisecond, "the budget is exhausted")
 	large := oneBatch(string(make([]byte, 500<<10)))
 	for range 5 {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, large)).(*kmsg.ProduceResponse)
 		require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 		another := w.dial()
-		another.login("bob") // small tokens are exempt from the budget
+		another.authenticate("bob") // small tokens are exempt from the budget
 		_ = another.Close()
 	}
-	require.Less(t, heapBytes()-before, int64(strangerBytesMax+clients*96<<10+64<<20), "memory used by %d unauthenticated clients", clients)
+	require.Less(t, heapBytes()-before, int64(preAuthBytesMax+clients*96<<10+64<<20), "memory used by %d unauthenticated clients", clients)
 	runtime.KeepAlive(bare)
 }
 
-func TestStrangersGiveWay(t *testing.T) {
-	w := newWorld(t, withSASL(0), func(_ *world, cfg *Config) { cfg.ConnectionsMax = 3 })
+func TestConnectionLimitEvictsOnlyUnauthenticated(t *testing.T) {
+	w := newFakeNode(t, withSASL(0), func(_ *fakeNode, cfg *Config) { cfg.ConnectionsMax = 3 })
 	known := w.dial()
-	known.login("alice")
+	known.authenticate("alice")
 	first, second := w.dial(), w.dial()
 	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
 	bob := w.dial()
-	bob.login("bob")
+	bob.authenticate("bob")
 	first.requireClosed()
 	carol := w.dial()
-	carol.login("alice")
+	carol.authenticate("alice")
 	second.requireClosed()
 	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
 	w.dial().requireClosed() // no unauthenticated connection is left to evict
@@ -68,6 +68,6 @@ func TestStrangersGiveWay(t *testing.T) {
 	_ = carol.Close()
 	require.Eventually(t, func() bool { return w.srv.Connections() == 2 }, 10*time.Second, time.Millisecond)
 	next := w.dial()
-	next.login("alice")
+	next.authenticate("alice")
 	next.metadata()
 }

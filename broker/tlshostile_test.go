@@ -13,8 +13,8 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-func withTLS(config *tls.Config) worldOption {
-	return func(_ *world, cfg *Config) {
+func withTLS(config *tls.Config) nodeOption {
+	return func(_ *fakeNode, cfg *Config) {
 		cfg.Listeners[0].Protocol, cfg.Listeners[0].TLS = ProtocolSSL, config
 	}
 }
@@ -24,7 +24,7 @@ func TestHostileTLS(t *testing.T) {
 	p := pki.NewAuthority(t)
 	node := p.Issue(t, "node", time.Now().Add(time.Hour))
 	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}}}
-	w := newWorld(t, withTLS(config), func(_ *world, cfg *Config) { cfg.ConnectionsMax = 20 })
+	w := newFakeNode(t, withTLS(config), func(_ *fakeNode, cfg *Config) { cfg.ConnectionsMax = 20 })
 	roots := x509.NewCertPool()
 	roots.AddCert(p.Cert)
 	good := func() {

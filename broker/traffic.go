@@ -33,7 +33,7 @@ func (s *Server) Traffic() Traffic {
 	}
 }
 
-func (t *traffic) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse) {
+func (t *traffic) recordProduce(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse) {
 	t.produce.Add(1)
 	var bytes, records, failed int64
 	for i := range req.Topics {
@@ -54,7 +54,7 @@ func (t *traffic) produced(req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse)
 	t.failedProduce.Add(failed)
 }
 
-func (t *traffic) fetched(f *fetchReply) {
+func (t *traffic) recordFetch(f *fetchReply) {
 	t.fetch.Add(1)
 	t.bytesOut.Add(int64(f.bytes()))
 	var failed int64

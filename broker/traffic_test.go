@@ -8,7 +8,7 @@ import (
 )
 
 func TestTrafficIsCounted(t *testing.T) {
-	w := newWorld(t, onDisk)
+	w := newFakeNode(t, onDisk)
 	topic := w.topic("t", 1, nil)
 	c := w.dial()
 	sent := oneBatch("a", "b", "c")

@@ -33,7 +33,7 @@ type txnProduce struct {
 	forbidden bool
 }
 
-func (t *txnProduce) refuse(at [2]int, err error) {
+func (t *txnProduce) fail(at [2]int, err error) {
 	if t.errs == nil {
 		t.errs = map[[2]int]error{}
 	}
@@ -74,16 +74,16 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 			case h.ProducerID < 0:
 				continue // batch validation rejects this
 			case add.Producer != txns.None() && add.Producer != producer:
-				out.refuse(at, fmt.Errorf("%w: transactional batches of more than one producer", messages.ErrInvalidProducerIDMapping))
+				out.fail(at, fmt.Errorf("%w: transactional batches of more than one producer", messages.ErrInvalidProducerIDMapping))
 				continue
 			}
 			add.Txn, add.Producer = txns.Txn(*req.TransactionID), producer
 			topic, err := topicOf(img, keyOf(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
-			if err != nil || s.mayProduce(r, req, topic) != nil {
+			if err != nil || s.checkProduce(r, req, topic) != nil {
 				continue
 			}
 			part, err := s.checkPartition(topic, p.Partition, messages.NoEpoch)
-			if err != nil || s.writable(ctx, topic, p.Partition, part) != nil {
+			if err != nil || s.awaitWritable(ctx, topic, p.Partition, part) != nil {
 				continue
 			}
 			guard := part.GuardTxn(producer, add.Version, h.BaseSequence)
@@ -109,7 +109,7 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 			err = added.Partitions[n]
 		}
 		if err != nil {
-			out.refuse(at, joinRefusal(err, req.Version >= produceAbortable, add.Version))
+			out.fail(at, txnProduceError(err, req.Version >= produceAbortable, add.Version))
 		}
 	}
 	return out
@@ -138,17 +138,17 @@ func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
 
 // txnProduceError translates a transaction coordinator's error for Produce. Transient errors
 // become NOT_ENOUGH_REPLICAS, which producers retry without refreshing metadata.
-func joinRefusal(err error, abortable bool, v txns.Version) error {
-	passes := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
+func txnProduceError(err error, abortable bool, v txns.Version) error {
+	transient := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
 		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()
 	switch {
-	case passes:
-		return refuse(kerr.NotEnoughReplicas, "can't verify that the partition is in the transaction: "+err.Error())
+	case transient:
+		return kafkaError(kerr.NotEnoughReplicas, "can't verify that the partition is in the transaction: "+err.Error())
 	case errors.Is(err, messages.ErrProducerFenced):
-		return refuse(kerr.InvalidProducerEpoch, err.Error())
+		return kafkaError(kerr.InvalidProducerEpoch, err.Error())
 	case errors.Is(err, messages.ErrTransactionAbortable) && !abortable:
-		return refuse(kerr.InvalidTxnState, err.Error())
+		return kafkaError(kerr.InvalidTxnState, err.Error())
 	default:
 		return err
 	}

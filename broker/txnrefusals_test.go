@@ -11,8 +11,8 @@ import (
 )
 
 // The expected codes are those that Kafka 4.4 returns in test/diff.
-func TestTransactionRefusals(t *testing.T) {
-	w := newWorld(t)
+func TestTransactionErrors(t *testing.T) {
+	w := newFakeNode(t)
 	w.groups.image = w.Image
 	w.topic("t", 2, nil)
 	w.topic(messages.ConsumerOffsetsTopic, 1, nil)

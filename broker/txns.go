@@ -27,7 +27,7 @@ type Transactions interface {
 
 // callTxnCoordinator authorizes op on the transactional ID and sends req to its coordinator. A is
 // the response type that matches req.
-func askTxn[A txns.Answer](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
+func callTxnCoordinator[A txns.Answer](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
 	var a txns.Answer
 	if s.allowed(r, op, KindTxn, req.TransactionalID()) {
 		a = s.deps.Transactions.Ask(ctx, req)
@@ -36,7 +36,7 @@ func askTxn[A txns.Answer](ctx context.Context, s *Server, r *request, op Operat
 	}
 	out, ok := a.(A)
 	if !ok {
-		return out, fmt.Errorf("%w: %T for %T", errNoAnswer, a, req)
+		return out, fmt.Errorf("%w: %T for %T", errCoordinatorResponse, a, req)
 	}
 	return out, nil
 }

@@ -63,8 +63,8 @@ func (p *txnClient) end(version int16, commit bool) int16 {
 }
 
 // Before Produce v12, a client must add a partition before writing to it.
-func TestTransactionOfOldClient(t *testing.T) {
-	w := newWorld(t)
+func TestTransactionWithExplicitAdd(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
 	require.Zero(t, p.init(4))
@@ -93,8 +93,8 @@ func TestTransactionOfOldClient(t *testing.T) {
 }
 
 // From Produce v12, writing adds the partition, and every transaction gets a new epoch.
-func TestTransactionByProduce(t *testing.T) {
-	w := newWorld(t)
+func TestTransactionWithImplicitAdd(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("t", 1, nil)
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
 	require.Zero(t, p.init(5))
@@ -116,10 +116,10 @@ func TestTransactionByProduce(t *testing.T) {
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 }
 
-func TestC33TransactionsKeepOutOfMirrors(t *testing.T) {
-	w := newWorld(t)
+func TestMirrorTopicRejectsTransactions(t *testing.T) {
+	w := newFakeNode(t)
 	w.topic("u", 1, nil)
-	w.mirrorOf("m", nil)
+	w.createMirror("m", nil)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
 	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	p := &txnClient{t: t, c: w.dial(), id: "x"}

@@ -26,7 +26,7 @@ import (
 
 // fakeNode runs a real Server and fakes its dependencies: metadata, controller, partitions and
 // mirrors.
-type world struct {
+type fakeNode struct {
 	t    testing.TB
 	disk *persistence.Manager // nil keeps logs in memory
 	clk  clock.Clock
@@ -34,32 +34,32 @@ type world struct {
 	addr string
 	log  *zap.Logger // overrides the default logger
 
-	mu         sync.Mutex
-	img        *metadata.Image
-	parts      map[messages.TopicPartition]*fakePartition
-	nextPID    int64
-	commands   []messages.Command
-	who        messages.Requester // sender of the last command
-	states     map[messages.TopicPartition]messages.State
-	described  []MirrorPartition
-	startErrs  map[string]error
-	deleteErr  error
-	recoverErr map[string]error
-	busErr     error
-	planned    []messages.PlannedStart
-	planErr    error
-	page       metadata.Page
-	pageErr    error
-	pageAsked  metadata.PageRequest
-	groups     *fakeGroups
-	txns       *fakeTxns
-	deny       func(who messages.Requester, op Operation, on Resource) bool
+	mu          sync.Mutex
+	img         *metadata.Image
+	parts       map[messages.TopicPartition]*fakePartition
+	nextPID     int64
+	commands    []messages.Command
+	who         messages.Requester // sender of the last command
+	states      map[messages.TopicPartition]messages.State
+	described   []MirrorPartition
+	startErrs   map[string]error
+	deleteErr   error
+	recoverErr  map[string]error
+	busErr      error
+	planned     []messages.PlannedStart
+	planErr     error
+	page        metadata.Page
+	pageErr     error
+	pageRequest metadata.PageRequest
+	groups      *fakeGroups
+	txns        *fakeTxns
+	deny        func(who messages.Requester, op Operation, on Resource) bool
 }
 
-type worldOption func(*world, *Config)
+type nodeOption func(*fakeNode, *Config)
 
 // onDisk stores logs in a temporary directory.
-func onDisk(w *world, _ *Config) {
+func onDisk(w *fakeNode, _ *Config) {
 	var err error
 	w.disk, err = persistence.Open(w.t.Context(), w.t.TempDir(), persistence.Options{})
 	require.NoError(w.t, err)
@@ -67,9 +67,9 @@ func onDisk(w *world, _ *Config) {
 }
 
 // newFakeNode starts a server with node ID 1 on a free port.
-func newWorld(tb testing.TB, opts ...worldOption) *world {
+func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	tb.Helper()
-	w := &world{
+	w := &fakeNode{
 		t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 5000,
 		states: map[messages.TopicPartition]messages.State{}, groups: newFakeGroups(),
 	}
@@ -114,18 +114,18 @@ func newWorld(tb testing.TB, opts ...worldOption) *world {
 	return w
 }
 
-func (w *world) apply(records ...metadata.Record) int64 {
+func (w *fakeNode) apply(records ...metadata.Record) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.applyLocked(records...)
 }
 
-func (w *world) applyLocked(records ...metadata.Record) int64 {
+func (w *fakeNode) applyLocked(records ...metadata.Record) int64 {
 	require.NoError(w.t, w.tryLocked(records...))
 	return w.img.Offset()
 }
 
-func (w *world) tryLocked(records ...metadata.Record) error {
+func (w *fakeNode) tryLocked(records ...metadata.Record) error {
 	d, err := w.img.Apply(w.img.Offset()+1, records)
 	if err != nil {
 		return fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
@@ -138,13 +138,13 @@ func (w *world) tryLocked(records ...metadata.Record) error {
 const partitionsMax = 100
 
 // topic creates a topic with one replica on node 1 per partition.
-func (w *world) topic(name string, partitions int32, configs map[string]string) *metadata.Topic {
+func (w *fakeNode) topic(name string, partitions int32, configs map[string]string) *metadata.Topic {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.topicLocked(name, messages.TopicID{}, partitions, configs)
 }
 
-func (w *world) topicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
+func (w *fakeNode) topicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
 	if id.IsZero() {
 		id = messages.NewTopicID()
 	}
@@ -162,7 +162,7 @@ func (w *world) topicLocked(name string, id messages.TopicID, partitions int32, 
 	return w.img.Topic(name)
 }
 
-func (w *world) newPartition(topic string, n int32) *fakePartition {
+func (w *fakeNode) newPartition(topic string, n int32) *fakePartition {
 	tp := messages.TopicPartition{Topic: topic, Partition: n}
 	info := persistence.Info{TopicPartition: tp, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), Partition: n}}
 	if w.disk == nil {
@@ -176,7 +176,7 @@ func (w *world) newPartition(topic string, n int32) *fakePartition {
 	return newFakePartition(log)
 }
 
-func (w *world) mirrorOf(name string, configs map[string]string) {
+func (w *fakeNode) createMirror(name string, configs map[string]string) {
 	if configs == nil {
 		configs = map[string]string{"bootstrap.servers": "127.0.0.1:1"}
 	}
@@ -187,14 +187,14 @@ func (w *world) mirrorOf(name string, configs map[string]string) {
 	w.apply(records...)
 }
 
-func (w *world) part(topic string, n int32) *fakePartition {
+func (w *fakeNode) part(topic string, n int32) *fakePartition {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.parts[messages.TopicPartition{Topic: topic, Partition: n}]
 }
 
 // client returns a kgo client that can also send the mirror APIs.
-func (w *world) client(opts ...kgo.Opt) *kgo.Client {
+func (w *fakeNode) client(opts ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.addr), kgo.MaxVersions(mirrorVersions())}, opts...)...)
 	require.NoError(w.t, err)
@@ -204,15 +204,15 @@ func (w *world) client(opts ...kgo.Opt) *kgo.Client {
 
 // The methods below implement the interfaces in Deps.
 
-func (w *world) Image() *metadata.Image {
+func (w *fakeNode) Image() *metadata.Image {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.img
 }
 
-func (w *world) WaitFor(context.Context, int64) error { return nil }
+func (w *fakeNode) WaitFor(context.Context, int64) error { return nil }
 
-func (w *world) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
+func (w *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	p, t := w.parts[tp], w.img.Topic(tp.Topic)
@@ -227,7 +227,7 @@ func (w *world) Partition(tp messages.TopicPartition, id messages.TopicID) (Part
 	return p, nil
 }
 
-func (w *world) Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool {
+func (w *fakeNode) Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deny == nil || !w.deny(who, op, Resource{on, name})
@@ -239,11 +239,11 @@ type Resource struct {
 	Name string
 }
 
-func (w *world) AllowedAny(who messages.Requester, op Operation, on ResourceKind) bool {
+func (w *fakeNode) AllowedAny(who messages.Requester, op Operation, on ResourceKind) bool {
 	return w.Allowed(who, op, on, "")
 }
 
-func (w *world) Submit(_ context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+func (w *fakeNode) Submit(_ context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.who = who
@@ -284,13 +284,13 @@ func (w *world) Submit(_ context.Context, who messages.Requester, cmd messages.C
 			w.applyLocked(metadata.ConfigRecord(messages.ResourceClusterMirror, c.Name, k, nil))
 		}
 	case messages.StartMirrorTopics:
-		out.Items = w.desireLocked(c.Topics, c.Mirror)
+		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror)
 	case messages.StopMirrorTopics:
-		out.Items = w.desireLocked(c.Topics, c.Mirror+".stopped")
+		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror+".stopped")
 	case messages.PauseMirrorTopics:
-		out.Items = w.desireLocked(c.Topics, c.Mirror+".paused")
+		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror+".paused")
 	case messages.ResumeMirrorTopics:
-		out.Items = w.desireLocked(c.Topics, c.Mirror)
+		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror)
 	case messages.BumpLeaderEpochs:
 		out.Items = w.bumpLocked(c)
 	case messages.AllocateProducerIDs:
@@ -309,7 +309,7 @@ func (w *world) Submit(_ context.Context, who messages.Requester, cmd messages.C
 	return out
 }
 
-func (w *world) createLocked(t messages.NewTopic, validateOnly bool) messages.Item {
+func (w *fakeNode) createLocked(t messages.NewTopic, validateOnly bool) messages.Item {
 	if w.img.Topic(t.Name) != nil {
 		return messages.Item{Name: t.Name, Err: fmt.Errorf("%w: %q", messages.ErrTopicExists, t.Name)}
 	}
@@ -330,7 +330,7 @@ func (w *world) createLocked(t messages.NewTopic, validateOnly bool) messages.It
 	return item
 }
 
-func (w *world) growLocked(c messages.PartitionCount) error {
+func (w *fakeNode) growLocked(c messages.PartitionCount) error {
 	t := w.img.Topic(c.Topic)
 	if t.Mirror != "" && t.Desired != messages.DesiredStopped {
 		return fmt.Errorf("%w: topic %s belongs to mirror %s", messages.ErrReadOnlyTopic, t.Name, t.Mirror)
@@ -345,7 +345,7 @@ func (w *world) growLocked(c messages.PartitionCount) error {
 	return nil
 }
 
-func (w *world) desireLocked(topics []messages.MirrorTopic, value string) []messages.Item {
+func (w *fakeNode) setMirrorNameLocked(topics []messages.MirrorTopic, value string) []messages.Item {
 	var items []messages.Item
 	for _, t := range topics {
 		item := messages.Item{Name: t.Name}
@@ -364,7 +364,7 @@ func (w *world) desireLocked(topics []messages.MirrorTopic, value string) []mess
 	return items
 }
 
-func (w *world) bumpLocked(c messages.BumpLeaderEpochs) []messages.Item {
+func (w *fakeNode) bumpLocked(c messages.BumpLeaderEpochs) []messages.Item {
 	var items []messages.Item
 	for _, b := range c.Bumps {
 		t := w.img.TopicByID(b.TopicID)
@@ -385,7 +385,7 @@ func (w *world) bumpLocked(c messages.BumpLeaderEpochs) []messages.Item {
 	return items
 }
 
-func (w *world) Describe(_ context.Context, mirror string) ([]MirrorPartition, error) {
+func (w *fakeNode) Describe(_ context.Context, mirror string) ([]MirrorPartition, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var out []MirrorPartition
@@ -397,18 +397,18 @@ func (w *world) Describe(_ context.Context, mirror string) ([]MirrorPartition, e
 	return out, nil
 }
 
-func (w *world) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
+func (w *fakeNode) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	return w.planned, w.planErr
 }
 
-func (w *world) ReadPage(req metadata.PageRequest) (metadata.Page, error) {
+func (w *fakeNode) ReadPage(req metadata.PageRequest) (metadata.Page, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.pageAsked = req
+	w.pageRequest = req
 	return w.page, w.pageErr
 }
 
-func (w *world) State(tp messages.TopicPartition) messages.State {
+func (w *fakeNode) State(tp messages.TopicPartition) messages.State {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if s, ok := w.states[tp]; ok {
@@ -417,7 +417,7 @@ func (w *world) State(tp messages.TopicPartition) messages.State {
 	return messages.StateUnknown
 }
 
-func (w *world) CheckStart(_ context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
+func (w *fakeNode) CheckStart(_ context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	checks := make([]messages.StartCheck, len(cmd.Topics))
@@ -427,17 +427,19 @@ func (w *world) CheckStart(_ context.Context, cmd messages.StartMirrorTopics) []
 	return checks
 }
 
-func (w *world) FinalOffsetSync(context.Context, string) map[string]messages.OffsetSync { return nil }
+func (w *fakeNode) FinalOffsetSync(context.Context, string) map[string]messages.OffsetSync {
+	return nil
+}
 
-func (w *world) Conflicts(string) []string { return nil }
+func (w *fakeNode) Conflicts(string) []string { return nil }
 
-func (w *world) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
+func (w *fakeNode) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return nil, w.deleteErr
 }
 
-func (w *world) Recover(_ context.Context, r messages.RecoverMirrorTopics) []messages.Item {
+func (w *fakeNode) Recover(_ context.Context, r messages.RecoverMirrorTopics) []messages.Item {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var items []messages.Item
@@ -447,7 +449,7 @@ func (w *world) Recover(_ context.Context, r messages.RecoverMirrorTopics) []mes
 	return items
 }
 
-func (w *world) ReadMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
+func (w *fakeNode) ReadMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.busErr != nil {
@@ -471,7 +473,7 @@ func (w *world) ReadMirrorStates(_ context.Context, _ string, body []byte) ([]by
 	return resp.AppendTo(nil), nil
 }
 
-func (w *world) WriteMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
+func (w *fakeNode) WriteMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.busErr != nil {
@@ -495,7 +497,7 @@ func (w *world) WriteMirrorStates(_ context.Context, _ string, body []byte) ([]b
 	return resp.AppendTo(nil), nil
 }
 
-func (w *world) lastCommand() messages.Command {
+func (w *fakeNode) lastCommand() messages.Command {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.commands[len(w.commands)-1]

@@ -57,16 +57,16 @@ func (w *frameWriter) keep(buf []byte) {
 // writeFetch writes a Fetch response, interleaving the encoded fields with record data. On plain
 // TCP, records go from file to socket without being copied.
 func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
-	buf, cuts := f.encode(beginResponse(w.buf[:0], correlation, f.version >= fetchFlexible))
+	buf, splices := f.encode(beginResponse(w.buf[:0], correlation, f.version >= fetchFlexible))
 	extra := 0
-	for _, c := range cuts {
+	for _, c := range splices {
 		extra += c.chunk.Len
 	}
 	endResponse(buf, extra)
 	w.keep(buf)
 	var pending net.Buffers
 	at := 0
-	for _, c := range cuts {
+	for _, c := range splices {
 		pending = append(pending, buf[at:c.at])
 		at = c.at
 		if c.chunk.File == nil {

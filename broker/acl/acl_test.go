@@ -48,7 +48,7 @@ const (
 	describe = messages.ACLDescribe
 )
 
-func TestC35(t *testing.T) {
+func TestDenyPrefixWildcardAndHost(t *testing.T) {
 	payroll := deny(allow("alice", read, topic, literal, "payroll"))
 	entries := []messages.ACL{
 		allow("alice", read, topic, prefixed, "pay"), payroll, allow("*", describe, topic, literal, "*"), allow("bob", read, topic, prefixed, "*"),
@@ -161,7 +161,7 @@ func BenchmarkAllowed(b *testing.B) {
 	}
 }
 
-func TestAllowedTakesNoMemory(t *testing.T) {
+func TestAllowedDoesNotAllocate(t *testing.T) {
 	img := imageWith(t, allow("a", read, topic, prefixed, "cd"), from(deny(allow("a", read, topic, literal, "*")), "10.0.0.2"))
 	a := New(Options{Image: func() *metadata.Image { return img }})
 	who := user("a", "10.0.0.1")

@@ -34,7 +34,7 @@ func New(o Options) *Authorizer {
 	return a
 }
 
-func (a *Authorizer) now() *index {
+func (a *Authorizer) currentIndex() *index {
 	acls := a.image().ACLs()
 	if x := a.index.Load(); x.current(acls) {
 		return x
@@ -50,11 +50,11 @@ func (a *Authorizer) Allowed(who messages.Requester, op messages.ACLOperation, o
 	if a.super[who.Principal] {
 		return true
 	}
-	x := a.now()
-	if on <= 0 || int(on) >= len(x.kinds) {
+	x := a.currentIndex()
+	if on <= 0 || int(on) >= len(x.byType) {
 		return false
 	}
-	v := x.kinds[on].judge(who, op, name)
+	v := x.byType[on].evaluate(who, op, name)
 	switch {
 	case v.deny:
 		return false
@@ -74,21 +74,21 @@ func (a *Authorizer) AllowedAny(who messages.Requester, op messages.ACLOperation
 	if a.Allowed(who, op, on, anyName) {
 		return true
 	}
-	x := a.now()
-	if on <= 0 || int(on) >= len(x.kinds) {
+	x := a.currentIndex()
+	if on <= 0 || int(on) >= len(x.byType) {
 		return false
 	}
-	k := &x.kinds[on]
-	if k.says(k.literal[messages.ACLWildcard], who, op, true) {
+	k := &x.byType[on]
+	if k.hasRule(k.literal[messages.ACLWildcard], who, op, true) {
 		return false
 	}
 	for name, entries := range k.literal {
-		if k.says(entries, who, op, false) && (name == messages.ACLWildcard || !k.denied(who, op, name, k.literal[name])) {
+		if k.hasRule(entries, who, op, false) && (name == messages.ACLWildcard || !k.denied(who, op, name, k.literal[name])) {
 			return true
 		}
 	}
 	for prefix, entries := range k.prefixed {
-		if k.says(entries, who, op, false) && !k.denied(who, op, prefix, nil) {
+		if k.hasRule(entries, who, op, false) && !k.denied(who, op, prefix, nil) {
 			return true
 		}
 	}
@@ -97,9 +97,9 @@ func (a *Authorizer) AllowedAny(who messages.Requester, op messages.ACLOperation
 
 // hasRule reports whether entries contain an ALLOW (or a DENY, if deny is set) for op or ALL.
 // Implied operations do not count.
-func (*kind) says(entries []entry, who messages.Requester, op messages.ACLOperation, deny bool) bool {
+func (*typeIndex) hasRule(entries []entry, who messages.Requester, op messages.ACLOperation, deny bool) bool {
 	for i := range entries {
-		if e := &entries[i]; e.deny == deny && (e.op == op || e.op == messages.ACLAll) && e.about(who) {
+		if e := &entries[i]; e.deny == deny && (e.op == op || e.op == messages.ACLAll) && e.appliesTo(who) {
 			return true
 		}
 	}
@@ -107,12 +107,12 @@ func (*kind) says(entries []entry, who messages.Requester, op messages.ACLOperat
 }
 
 // denied reports whether name is denied by the given literal entries or by a prefixed ACL.
-func (k *kind) denied(who messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
-	if k.says(literal, who, op, true) {
+func (k *typeIndex) denied(who messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
+	if k.hasRule(literal, who, op, true) {
 		return true
 	}
 	for _, n := range k.lengths {
-		if n <= len(name) && k.says(k.prefixed[name[:n]], who, op, true) {
+		if n <= len(name) && k.hasRule(k.prefixed[name[:n]], who, op, true) {
 			return true
 		}
 	}

@@ -11,12 +11,12 @@ import (
 
 // index is an immutable lookup table from resources to their ACLs.
 type index struct {
-	of    []metadata.StoredACL // the ACLs that the index was built from
-	kinds [messages.ACLClusterMirror + 1]kind
+	source []metadata.StoredACL // the ACLs that the index was built from
+	byType [messages.ACLClusterMirror + 1]typeIndex
 }
 
 // typeIndex holds the ACLs of one resource type.
-type kind struct {
+type typeIndex struct {
 	literal  map[string][]entry
 	prefixed map[string][]entry
 	lengths  []int // distinct lengths of the keys in prefixed
@@ -35,16 +35,16 @@ type entry struct {
 const anyUser = "User:*"
 
 func newIndex(acls []metadata.StoredACL) *index {
-	x := &index{of: acls}
+	x := &index{source: acls}
 	for _, s := range acls {
-		if s.Type <= 0 || int(s.Type) >= len(x.kinds) {
+		if s.Type <= 0 || int(s.Type) >= len(x.byType) {
 			continue
 		}
 		e := entry{principal: s.Principal, host: s.Host, op: s.Operation, deny: s.Permission == messages.ACLDeny}
 		if a, err := netip.ParseAddr(s.Host); err == nil {
 			e.address = a.Unmap()
 		}
-		k := &x.kinds[s.Type]
+		k := &x.byType[s.Type]
 		if s.Pattern == messages.ACLPrefixed {
 			if k.prefixed == nil {
 				k.prefixed = make(map[string][]entry)
@@ -66,18 +66,18 @@ func newIndex(acls []metadata.StoredACL) *index {
 // current reports whether the index was built from acls. Images are immutable, so comparing slice
 // identity is enough.
 func (x *index) current(acls []metadata.StoredACL) bool {
-	return x != nil && len(x.of) == len(acls) && (len(acls) == 0 || &x.of[0] == &acls[0])
+	return x != nil && len(x.source) == len(acls) && (len(acls) == 0 || &x.source[0] == &acls[0])
 }
 
 // verdict accumulates the effect of the ACLs that match a resource.
 type verdict struct{ found, allow, deny bool }
 
-func (v *verdict) look(entries []entry, who messages.Requester, op messages.ACLOperation) {
+func (v *verdict) add(entries []entry, who messages.Requester, op messages.ACLOperation) {
 	for i := range entries {
 		e := &entries[i]
 		v.found = true
 		switch {
-		case !e.about(who):
+		case !e.appliesTo(who):
 		case e.deny:
 			v.deny = v.deny || e.op == op || e.op == messages.ACLAll
 		default:
@@ -86,21 +86,21 @@ func (v *verdict) look(entries []entry, who messages.Requester, op messages.ACLO
 	}
 }
 
-func (k *kind) judge(who messages.Requester, op messages.ACLOperation, name string) (v verdict) {
-	v.look(k.literal[name], who, op)
+func (k *typeIndex) evaluate(who messages.Requester, op messages.ACLOperation, name string) (v verdict) {
+	v.add(k.literal[name], who, op)
 	if name != messages.ACLWildcard {
-		v.look(k.literal[messages.ACLWildcard], who, op)
+		v.add(k.literal[messages.ACLWildcard], who, op)
 	}
 	for _, n := range k.lengths {
 		if n <= len(name) {
-			v.look(k.prefixed[name[:n]], who, op)
+			v.add(k.prefixed[name[:n]], who, op)
 		}
 	}
 	return v
 }
 
 // appliesTo reports whether the entry matches the requester's principal and host.
-func (e *entry) about(who messages.Requester) bool {
+func (e *entry) appliesTo(who messages.Requester) bool {
 	if e.principal != who.Principal && (e.principal != anyUser || !strings.HasPrefix(who.Principal, "User:")) {
 		return false
 	}

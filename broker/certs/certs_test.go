@@ -17,7 +17,7 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-func TestKeytool(t *testing.T) {
+func TestListenerLoadsKeytoolStores(t *testing.T) {
 	kafka.RequireProgram(t, "keytool")
 	for _, typ := range []string{"JKS", "PKCS12"} {
 		dir := t.TempDir()
@@ -56,7 +56,7 @@ func TestServerSettings(t *testing.T) {
 	}
 }
 
-func TestStoreSettings(t *testing.T) {
+func TestConflictingStoreSettingsAreRejected(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
 	text := string(p.PEM(t))
 	good := keystore.Store{Type: "PEM", Key: text, Chain: text}

@@ -21,7 +21,7 @@ var ErrNoRule = errors.New("no rule in ssl.principal.mapping.rules matches")
 type Rules []rule
 
 type rule struct {
-	whole       *regexp.Regexp // decides whether the rule applies; nil for DEFAULT
+	anchored    *regexp.Regexp // decides whether the rule applies; nil for DEFAULT
 	pattern     *regexp.Regexp // every match is replaced
 	replacement string
 	toCase      byte // 'L', 'U' or 0
@@ -53,11 +53,11 @@ func ParseRules(text string) (Rules, error) {
 		if err != nil {
 			return nil, fmt.Errorf("ssl.principal.mapping.rules: pattern %q: %w", m[2], err)
 		}
-		whole, err := regexp.Compile("^(?:" + m[2] + ")$")
+		anchored, err := regexp.Compile("^(?:" + m[2] + ")$")
 		if err != nil {
 			return nil, fmt.Errorf("ssl.principal.mapping.rules: pattern %q: %w", m[2], err)
 		}
-		r := rule{whole: whole, pattern: pattern, replacement: expandable(m[3], pattern.NumSubexp())}
+		r := rule{anchored: anchored, pattern: pattern, replacement: goReplacement(m[3], pattern.NumSubexp())}
 		if m[4] != "" {
 			r.toCase = m[4][0]
 		}
@@ -69,7 +69,7 @@ func ParseRules(text string) (Rules, error) {
 // goReplacement converts a Java replacement string to Go syntax: $1 becomes ${1} and \x becomes x.
 // A reference uses the longest run of digits that names an existing group. If there is none, it
 // stays literal.
-func expandable(replacement string, groups int) string {
+func goReplacement(replacement string, groups int) string {
 	return groupForm.ReplaceAllStringFunc(replacement, func(ref string) string {
 		if c, ok := strings.CutPrefix(ref, `\`); ok {
 			return strings.ReplaceAll(c, "$", "$$")
@@ -93,7 +93,7 @@ func (r Rules) Name(subject string) (string, error) {
 		if rule.pattern == nil {
 			return subject, nil
 		}
-		if !rule.whole.MatchString(subject) {
+		if !rule.anchored.MatchString(subject) {
 			continue
 		}
 		name := rule.pattern.ReplaceAllString(subject, rule.replacement)

@@ -17,7 +17,7 @@ import (
 
 // After a CA is removed from the trust store, its clients must not be able to resume earlier TLS
 // sessions.
-func TestTicketsEndWithTheirAuthority(t *testing.T) {
+func TestUntrustedCACannotResumeSession(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		old, next := pki.NewAuthority(t), pki.NewAuthority(t)
 		dir := t.TempDir()

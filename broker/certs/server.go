@@ -30,17 +30,17 @@ type Server struct {
 	auth     tls.ClientAuthType
 	log      *zap.Logger
 
-	mu    sync.Mutex
-	seen  stamps // file state at the last load attempt
-	fault string // error of the last load attempt, or ""
-	now   *tls.Config
+	mu      sync.Mutex
+	seen    fileStamps // file state at the last load attempt
+	loadErr string     // error of the last load attempt, or ""
+	config  *tls.Config
 }
 
 // fileStamps detects changes to the key store and trust store files. An element is nil if there is
 // no file.
-type stamps [2]os.FileInfo
+type fileStamps [2]os.FileInfo
 
-func (a stamps) same(b stamps) bool {
+func (a fileStamps) same(b fileStamps) bool {
 	for i := range a {
 		switch {
 		case a[i] == nil || b[i] == nil:
@@ -83,7 +83,7 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	}
 	out.seen = out.stamps()
 	var err error
-	if out.now, err = out.load(); err != nil {
+	if out.config, err = out.load(); err != nil {
 		return nil, err
 	}
 	return out, nil
@@ -136,7 +136,7 @@ func (s *Server) load() (*tls.Config, error) {
 	}, nil
 }
 
-func (s *Server) stamps() (out stamps) {
+func (s *Server) stamps() (out fileStamps) {
 	for i, file := range []string{s.settings.Key.File, s.settings.Trust.File} {
 		if file == "" {
 			continue
@@ -161,28 +161,28 @@ func (s *Server) current() *tls.Config {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := s.stamps()
-	if at.same(s.seen) && s.fault == "" {
-		return s.now
+	if at.same(s.seen) && s.loadErr == "" {
+		return s.config
 	}
 	s.seen = at
 	next, err := s.load()
 	if err != nil {
 		// Retry on every handshake: the file may be half written, or an operator may fix its
 		// permissions, which fileStamps does not detect. Log each error only once.
-		if s.fault != err.Error() {
+		if s.loadErr != err.Error() {
 			s.log.Error("cannot reload TLS stores; keeping the previous ones", zap.Error(err))
 		}
-		s.fault = err.Error()
-		return s.now
+		s.loadErr = err.Error()
+		return s.config
 	}
 	s.log.Info("reloaded TLS key store and trust store", zap.Time("validUntil", next.Certificates[0].Leaf.NotAfter))
-	s.now, s.fault = next, ""
-	return s.now
+	s.config, s.loadErr = next, ""
+	return s.config
 }
 
 // Expires returns the expiry time of the current server certificate.
 func (s *Server) Expires() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.now.Certificates[0].Leaf.NotAfter
+	return s.config.Certificates[0].Leaf.NotAfter
 }

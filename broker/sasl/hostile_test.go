@@ -115,7 +115,7 @@ func newIDP(tb testing.TB) *idp {
 	return p
 }
 
-func TestHostileTokens(t *testing.T) {
+func TestInvalidTokensAreRejected(t *testing.T) {
 	p := newIDP(t)
 	who, err := p.mechanism.check(t.Context(), p.good)
 	require.NoError(t, err)
@@ -181,14 +181,14 @@ func FuzzScram(f *testing.F) {
 	f.Add("y,,n=nobody,r=,m=ext", "c=biws,r=%s,v=1,p=AAAA")
 	f.Fuzz(func(t *testing.T, first, final string) {
 		e := m.Start()
-		answer, done, err := e.Next(t.Context(), []byte(first))
+		response, done, err := e.Next(t.Context(), []byte(first))
 		if done {
 			t.Fatalf("authenticated by the first message %q", first)
 		}
 		if err != nil {
 			return
 		}
-		nonce := strings.TrimPrefix(strings.Split(string(answer), ",")[0], "r=")
+		nonce := strings.TrimPrefix(strings.Split(string(response), ",")[0], "r=")
 		if _, done, err = e.Next(t.Context(), []byte(strings.Replace(final, "%s", nonce, 1))); done || err == nil {
 			t.Fatalf("%q and %q: %v", first, final, err)
 		}

@@ -31,17 +31,17 @@ const (
 // when they are stale or a key ID is unknown. If loading fails, the cached keys stay in use. A
 // lookup of a cached key never waits for another caller's load.
 type KeySet struct {
-	at      *url.URL
+	url     *url.URL
 	refresh time.Duration
 	now     func() time.Time
 	log     *zap.Logger
 	client  *http.Client
 
-	mu      sync.Mutex
-	set     jose.JSONWebKeySet
-	read    time.Time // end of the last load, successful or not
-	good    time.Time
-	reading chan struct{} // non-nil during a load, and closed when it ends
+	mu          sync.Mutex
+	set         jose.JSONWebKeySet
+	lastAttempt time.Time // end of the last load, successful or not
+	lastSuccess time.Time
+	loading     chan struct{} // non-nil during a load, and closed when it ends
 }
 
 // NewKeySet returns a key set that is loaded lazily from a file:// or https:// URL and is stale
@@ -60,21 +60,21 @@ func NewKeySet(address string, refresh time.Duration, now func() time.Time, log 
 		}
 		return nil
 	}}
-	return &KeySet{at: u, refresh: refresh, now: now, log: log, client: client}, nil
+	return &KeySet{url: u, refresh: refresh, now: now, log: log, client: client}, nil
 }
 
 // CheckFile validates a file-based key set. It does not check HTTP endpoints, which may start
 // later than this node.
 func (k *KeySet) CheckFile() error {
-	if k.at.Scheme != "file" {
+	if k.url.Scheme != "file" {
 		return nil
 	}
-	b, err := readFile(k.at.Path)
+	b, err := readFile(k.url.Path)
 	if err == nil {
 		_, err = k.decode(b)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", k.at.Path, err)
+		return fmt.Errorf("%s: %w", k.url.Path, err)
 	}
 	return nil
 }
@@ -90,21 +90,21 @@ func trustedAddress(u *url.URL) bool {
 func (k *KeySet) find(ctx context.Context, id string) ([]jose.JSONWebKey, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	missing := k.good.IsZero() || id != "" && len(k.set.Key(id)) == 0
+	missing := k.lastSuccess.IsZero() || id != "" && len(k.set.Key(id)) == 0
 	now := k.now()
 	switch {
-	case k.reading != nil && missing:
-		done := k.reading
+	case k.loading != nil && missing:
+		done := k.loading
 		k.mu.Unlock()
 		select {
 		case <-done:
 		case <-ctx.Done():
 		}
 		k.mu.Lock()
-	case k.reading == nil && (missing || now.Sub(k.good) >= k.refresh) && (k.read.IsZero() || now.Sub(k.read) >= keySetRetry):
-		k.readLocked(ctx)
+	case k.loading == nil && (missing || now.Sub(k.lastSuccess) >= k.refresh) && (k.lastAttempt.IsZero() || now.Sub(k.lastAttempt) >= keySetRetry):
+		k.loadLocked(ctx)
 	}
-	if k.good.IsZero() {
+	if k.lastSuccess.IsZero() {
 		return nil, errors.New("the key set has not been loaded yet")
 	}
 	if id == "" {
@@ -115,21 +115,21 @@ func (k *KeySet) find(ctx context.Context, id string) ([]jose.JSONWebKey, error)
 
 // loadLocked reloads the keys. It releases k.mu during I/O, so that other callers can use the
 // cached keys.
-func (k *KeySet) readLocked(ctx context.Context) {
-	k.reading = make(chan struct{})
+func (k *KeySet) loadLocked(ctx context.Context) {
+	k.loading = make(chan struct{})
 	defer func() {
-		close(k.reading)
-		k.reading = nil
+		close(k.loading)
+		k.loading = nil
 	}()
 	k.mu.Unlock()
 	set, err := k.fetch(ctx)
 	k.mu.Lock()
-	k.read = k.now()
+	k.lastAttempt = k.now()
 	if err != nil {
-		k.log.Error("cannot load OAuth key set", zap.String("address", k.at.Redacted()), zap.Error(err))
+		k.log.Error("cannot load OAuth key set", zap.String("address", k.url.Redacted()), zap.Error(err))
 		return
 	}
-	k.set, k.good = set, k.read
+	k.set, k.lastSuccess = set, k.lastAttempt
 }
 
 func (k *KeySet) fetch(ctx context.Context) (jose.JSONWebKeySet, error) {
@@ -165,10 +165,10 @@ func (k *KeySet) decode(b []byte) (set jose.JSONWebKeySet, err error) {
 }
 
 func (k *KeySet) bytes(ctx context.Context) ([]byte, error) {
-	if k.at.Scheme == "file" {
-		return readFile(k.at.Path)
+	if k.url.Scheme == "file" {
+		return readFile(k.url.Path)
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, k.at.String(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, k.url.String(), nil)
 	if err != nil {
 		return nil, err
 	}

@@ -19,9 +19,9 @@ import (
 // Keys must reload only when stale or when an ID is unknown, and must survive a failed reload.
 func TestKeySet(t *testing.T) {
 	var body atomic.Value
-	var asked atomic.Int32
+	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		asked.Add(1)
+		requests.Add(1)
 		text := body.Load().(string)
 		if text == "" {
 			http.Error(w, "no", http.StatusInternalServerError)
@@ -59,12 +59,12 @@ func TestKeySet(t *testing.T) {
 	now = now.Add(keySetRetry)
 	find("a", 1)
 	find("", 2)
-	require.EqualValues(t, 2, asked.Load())
+	require.EqualValues(t, 2, requests.Load())
 	serve("c")
 	find("c", 0)
 	now = now.Add(keySetRetry)
 	find("c", 1)
-	require.EqualValues(t, 3, asked.Load())
+	require.EqualValues(t, 3, requests.Load())
 	for range 10 {
 		find("unheard", 0) // unknown IDs must not force a reload each time
 	}
@@ -72,14 +72,14 @@ func TestKeySet(t *testing.T) {
 	body.Store("")
 	find("unheard", 0)
 	find("c", 1)
-	require.EqualValues(t, 4, asked.Load())
+	require.EqualValues(t, 4, requests.Load())
 	body.Store("garbage")
 	now = now.Add(2 * time.Hour)
 	find("c", 1)
-	require.EqualValues(t, 5, asked.Load())
+	require.EqualValues(t, 5, requests.Load())
 }
 
-func TestKeySetOfOthers(t *testing.T) {
+func TestKeySetSkipsUnusableKeys(t *testing.T) {
 	const good = `{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}`
 	k, err := NewKeySet("https://idp.example/keys", time.Hour, time.Now, zap.NewNop())
 	require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestKeySetOfOthers(t *testing.T) {
 	}
 }
 
-func TestKeySetRedirects(t *testing.T) {
+func TestKeySetRejectsInsecureRedirects(t *testing.T) {
 	keys := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`{"keys":[]}`)) })
 	plain := httptest.NewServer(keys)
 	defer plain.Close()
@@ -118,15 +118,15 @@ func TestKeySetRedirects(t *testing.T) {
 	}
 }
 
-func TestKeySetOfASlowServer(t *testing.T) {
+func TestSlowReloadDoesNotBlockCachedKeys(t *testing.T) {
 	const good = `{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","kid":"good"}]}`
-	asked, go_ := make(chan struct{}, 10), make(chan struct{})
+	requests, unblock := make(chan struct{}, 10), make(chan struct{})
 	var slow atomic.Bool
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked <- struct{}{}
+		requests <- struct{}{}
 		if slow.Load() {
 			select {
-			case <-go_:
+			case <-unblock:
 			case <-r.Context().Done():
 			}
 		}
@@ -142,21 +142,21 @@ func TestKeySetOfASlowServer(t *testing.T) {
 		return len(keys)
 	}
 	require.Equal(t, 1, find("good"))
-	<-asked
+	<-requests
 	slow.Store(true)
 	now.Add(int64(2 * time.Hour / time.Second))
-	stranger := make(chan int)
+	unknownKey := make(chan int)
 	for range 2 { // one lookup starts the reload and the other waits for it
-		go func() { stranger <- find("unheard") }()
+		go func() { unknownKey <- find("unheard") }()
 	}
-	<-asked
+	<-requests
 	for range 100 {
 		require.Equal(t, 1, find("good"))
 	}
-	close(go_)
-	require.Zero(t, <-stranger)
-	require.Zero(t, <-stranger)
-	require.Empty(t, asked, "both lookups share one reload")
+	close(unblock)
+	require.Zero(t, <-unknownKey)
+	require.Zero(t, <-unknownKey)
+	require.Empty(t, requests, "both lookups share one reload")
 }
 
 func TestKeySetAddresses(t *testing.T) {

@@ -17,7 +17,7 @@ const (
 
 // ErrAuthenticationFailed means that the credentials are wrong or malformed. Its message is sent
 // to the client.
-var ErrRefused = errors.New("Authentication failed") //nolint:staticcheck // Kafka's own text
+var ErrAuthenticationFailed = errors.New("Authentication failed") //nolint:staticcheck // Kafka's own text
 
 // Mechanism is a SASL mechanism. It is safe for concurrent use.
 type Mechanism interface {
@@ -30,7 +30,7 @@ type Exchange interface {
 	// Next processes a client token and returns the server's response. done reports that
 	// authentication has succeeded. An error ends the exchange, and wraps ErrAuthenticationFailed
 	// unless it is a server error.
-	Next(ctx context.Context, token []byte) (answer []byte, done bool, err error)
+	Next(ctx context.Context, token []byte) (response []byte, done bool, err error)
 	// Identity returns the authenticated user once Next has reported done.
 	Identity() Identity
 	// Claim returns details for logging a failure: the user name that the client claimed, if
@@ -46,9 +46,9 @@ type Identity struct {
 
 // invalid returns Kafka's generic error for wrong credentials.
 func invalid(mechanism string) error {
-	return fmt.Errorf("%w during authentication due to invalid credentials with SASL mechanism %s", ErrRefused, mechanism)
+	return fmt.Errorf("%w during authentication due to invalid credentials with SASL mechanism %s", ErrAuthenticationFailed, mechanism)
 }
 
 func malformed(mechanism string) error {
-	return fmt.Errorf("%w: malformed %s message", ErrRefused, mechanism)
+	return fmt.Errorf("%w: malformed %s message", ErrAuthenticationFailed, mechanism)
 }

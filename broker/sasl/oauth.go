@@ -59,12 +59,12 @@ func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool,
 	if e.refused != nil {
 		return nil, false, invalid(OAuthBearer)
 	}
-	as, token, ok := bearer(message)
+	authzID, token, ok := bearer(message)
 	if !ok {
 		return nil, false, malformed(OAuthBearer)
 	}
 	who, err := e.m.check(ctx, token)
-	if err == nil && as != "" && as != who.User {
+	if err == nil && authzID != "" && authzID != who.User {
 		err = errors.New("authorization id differs from the token's user")
 	}
 	e.who = who
@@ -84,7 +84,7 @@ func (e *oauthExchange) Identity() Identity { return e.who }
 // bearer extracts the authorization ID and the token from the client's message:
 //
 //	n,a=id,^Aauth=Bearer token^Akey=value^A^A
-func bearer(message []byte) (as, token string, ok bool) {
+func bearer(message []byte) (authzID, token string, ok bool) {
 	header, rest, ok := bytes.Cut(message, []byte{1})
 	parts := strings.Split(string(header), ",")
 	if !ok || len(parts) != 3 || parts[0] != "n" || parts[2] != "" || !bytes.HasSuffix(rest, []byte{1, 1}) {
@@ -111,7 +111,7 @@ func bearer(message []byte) (as, token string, ok bool) {
 }
 
 // expiryYearMax is the latest accepted year in an exp claim.
-const lastYear = 9999
+const expiryYearMax = 9999
 
 // check validates a token and returns its identity. Errors are logged, so they must not contain
 // any part of the token.
@@ -137,7 +137,7 @@ func (m *oauthMechanism) check(ctx context.Context, token string) (Identity, err
 	if !verified {
 		return Identity{}, errors.New("token signature matches no key in the key set")
 	}
-	if claims.Expiry == nil || claims.Expiry.Time().Year() > lastYear { // later times can overflow
+	if claims.Expiry == nil || claims.Expiry.Time().Year() > expiryYearMax { // later times can overflow
 		return Identity{}, errors.New("token's exp claim is missing or out of range")
 	}
 	user, _ := all[m.UserClaim].(string)

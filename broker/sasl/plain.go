@@ -42,15 +42,15 @@ func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	if len(parts) != 3 || !utf8.Valid(token) || len(parts[1]) == 0 || len(parts[2]) == 0 {
 		return nil, false, malformed(Plain)
 	}
-	as, user, password := string(parts[0]), string(parts[1]), sha256.Sum256(parts[2])
+	authzID, user, password := string(parts[0]), string(parts[1]), sha256.Sum256(parts[2])
 	e.claim = user
 	want, known := e.users[user] // compare even for unknown users, so that timing reveals nothing
 	same := subtle.ConstantTimeCompare(want[:], password[:]) == 1
 	switch {
 	case !known || !same:
-		return nil, false, fmt.Errorf("%w: Invalid username or password", ErrRefused)
-	case as != "" && as != user:
-		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrRefused)
+		return nil, false, fmt.Errorf("%w: Invalid username or password", ErrAuthenticationFailed)
+	case authzID != "" && authzID != user:
+		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrAuthenticationFailed)
 	}
 	e.user = user
 	return []byte{}, true, nil

@@ -59,7 +59,7 @@ func NewScram(mechanism messages.ScramMechanism, users ScramUsers) (Mechanism, e
 func (m *scramMechanism) credentials(user string) (scram.StoredCredentials, error) {
 	c, ok := m.users.Credential(user)
 	if !ok {
-		c = m.pretended(user)
+		c = m.decoy(user)
 	}
 	return scram.StoredCredentials{
 		KeyFactors: scram.KeyFactors{Salt: string(c.Salt), Iters: int(c.Iterations)},
@@ -85,41 +85,41 @@ const saltText = "0123456789abcdefghijklmnopqrstuvwxyz"
 // decoy returns a credential for an unknown user, with the shape of a real one. Its salt is
 // derived from the user name and a stored server key, so that, like a real salt, it is the same on
 // all nodes and across restarts.
-func (m *scramMechanism) pretended(user string) messages.ScramCredential {
-	secret, looks := m.secret[:], []shape(nil)
+func (m *scramMechanism) decoy(user string) messages.ScramCredential {
+	secret, shapes := m.secret[:], []shape(nil)
 	for i, c := range m.users.Credentials() {
 		if i == 0 {
 			secret = c.ServerKey
 		}
-		if s := shapeOf(c); !slices.Contains(looks, s) {
-			looks = append(looks, s)
+		if s := shapeOf(c); !slices.Contains(shapes, s) {
+			shapes = append(shapes, s)
 		}
 	}
-	if len(looks) == 0 {
-		looks = []shape{{salt: sha256.Size, iterations: messages.ScramIterationsMin}}
+	if len(shapes) == 0 {
+		shapes = []shape{{salt: sha256.Size, iterations: messages.ScramIterationsMin}}
 	}
-	slices.SortFunc(looks, func(a, b shape) int {
+	slices.SortFunc(shapes, func(a, b shape) int {
 		return cmp.Or(cmp.Compare(a.iterations, b.iterations), cmp.Compare(a.salt, b.salt), strings.Compare(fmt.Sprint(a.text), fmt.Sprint(b.text)))
 	})
 	var salt []byte
 	mac := hmac.New(sha512.New, secret)
 	mac.Write([]byte("salt of " + user))
 	sum := mac.Sum(nil)
-	look := looks[int(sum[0])%len(looks)]
-	for len(salt) < look.salt {
+	chosen := shapes[int(sum[0])%len(shapes)]
+	for len(salt) < chosen.salt {
 		mac.Reset()
 		mac.Write(sum)
 		sum = mac.Sum(nil)
 		salt = append(salt, sum...)
 	}
-	salt = salt[:look.salt]
+	salt = salt[:chosen.salt]
 	for i := range salt {
-		if look.text {
+		if chosen.text {
 			salt[i] = saltText[int(salt[i])%len(saltText)]
 		}
 	}
 	none := make([]byte, m.mechanism.KeySize())
-	return messages.ScramCredential{Salt: salt, StoredKey: none, ServerKey: none, Iterations: look.iterations}
+	return messages.ScramCredential{Salt: salt, StoredKey: none, ServerKey: none, Iterations: chosen.iterations}
 }
 
 // Name implements Mechanism.
@@ -151,21 +151,21 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	if !e.begun {
 		e.begun = true
 		if strings.Contains(string(token), ",tokenauth=true") {
-			return nil, false, fmt.Errorf("%w: delegation tokens are not supported", ErrRefused)
+			return nil, false, fmt.Errorf("%w: delegation tokens are not supported", ErrAuthenticationFailed)
 		}
 	}
-	answer, err := e.conversation.Step(string(token))
+	response, err := e.conversation.Step(string(token))
 	if err == nil && !e.conversation.Done() {
-		e.sent, _, _ = strings.Cut(strings.TrimPrefix(answer, "r="), ",")
+		e.sent, _, _ = strings.Cut(strings.TrimPrefix(response, "r="), ",")
 	}
-	as := e.conversation.AuthzID()
+	authzID := e.conversation.AuthzID()
 	switch {
 	case err != nil && e.nonceTwice(string(token)):
-		return nil, false, fmt.Errorf("%w: the client repeated its nonce, a bug in librdkafka before 2.6.1 that Kafka 4 also rejects; upgrade the client library", ErrRefused)
+		return nil, false, fmt.Errorf("%w: the client repeated its nonce, a bug in librdkafka before 2.6.1 that Kafka 4 also rejects; upgrade the client library", ErrAuthenticationFailed)
 	case err != nil:
 		return nil, false, invalid(e.mechanism.Name())
-	case as != "" && as != e.conversation.Username():
-		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrRefused)
+	case authzID != "" && authzID != e.conversation.Username():
+		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrAuthenticationFailed)
 	case e.conversation.Done() && !e.conversation.Valid():
 		return nil, false, invalid(e.mechanism.Name())
 	case e.conversation.Done():
@@ -174,7 +174,7 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 			return nil, false, invalid(e.mechanism.Name())
 		}
 	}
-	return []byte(answer), e.conversation.Done(), nil
+	return []byte(response), e.conversation.Done(), nil
 }
 
 // Identity implements Exchange.

@@ -26,12 +26,12 @@ func (u users) Credential(user string) (messages.ScramCredential, bool) {
 func (u users) Credentials() []messages.ScramCredential { return u }
 
 // challengeFor returns the salt and iteration count that the server sends for a user name.
-func seenOf(t *testing.T, m Mechanism, user string) (salt, iterations string) {
+func challengeFor(t *testing.T, m Mechanism, user string) (salt, iterations string) {
 	t.Helper()
-	answer, done, err := m.Start().Next(t.Context(), []byte("n,,n="+user+",r=abc"))
+	response, done, err := m.Start().Next(t.Context(), []byte("n,,n="+user+",r=abc"))
 	require.NoError(t, err)
 	require.False(t, done)
-	parts := strings.Split(string(answer), ",")
+	parts := strings.Split(string(response), ",")
 	require.Len(t, parts, 3)
 	raw, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(parts[1], "s="))
 	require.NoError(t, err)
@@ -39,7 +39,7 @@ func seenOf(t *testing.T, m Mechanism, user string) (salt, iterations string) {
 }
 
 // The challenge for an unknown user must look like a real one and be the same on every node.
-func TestScramTellsNoUsers(t *testing.T) {
+func TestScramPreventsUserEnumeration(t *testing.T) {
 	credential := func(salt string, iterations int32) messages.ScramCredential {
 		key := make([]byte, messages.ScramSHA256.KeySize())
 		copy(key, salt)
@@ -56,27 +56,27 @@ func TestScramTellsNoUsers(t *testing.T) {
 			nodes[i], err = NewScram(messages.ScramSHA256, all)
 			require.NoError(t, err)
 		}
-		looks := map[shape]bool{}
+		shapes := map[shape]bool{}
 		for _, c := range all {
-			looks[shapeOf(c)] = true
+			shapes[shapeOf(c)] = true
 		}
 		seen, salts := map[shape]bool{}, map[string]bool{}
 		for i := range 200 {
 			user := fmt.Sprint("nobody", i)
-			salt, iterations := seenOf(t, nodes[0], user)
+			salt, iterations := challengeFor(t, nodes[0], user)
 			var n int32
 			_, err := fmt.Sscanf(iterations, "i=%d", &n)
 			require.NoError(t, err)
 			seen[shapeOf(messages.ScramCredential{Salt: []byte(salt), Iterations: n})] = true
 			salts[salt] = true
 			if len(all) > 0 {
-				again, _ := seenOf(t, nodes[1], user)
+				again, _ := challengeFor(t, nodes[1], user)
 				require.Equal(t, salt, again, "%s: another node", name)
 			}
 		}
 		require.Len(t, salts, 200, name)
 		if len(all) > 0 {
-			require.Equal(t, looks, seen, name)
+			require.Equal(t, shapes, seen, name)
 		}
 	}
 }
@@ -89,8 +89,8 @@ func TestScramNonceTwice(t *testing.T) {
 	m, err := NewScram(messages.ScramSHA256, users{one})
 	require.NoError(t, err)
 	for name, tc := range map[string]struct {
-		nonce func(sent string) string
-		told  bool
+		nonce     func(sent string) string
+		explained bool
 	}{
 		"twice":                      {func(sent string) string { return "abc" + sent }, true},
 		"another":                    {func(sent string) string { return "abd" + sent }, false},
@@ -98,12 +98,12 @@ func TestScramNonceTwice(t *testing.T) {
 		"correct nonce, wrong proof": {func(sent string) string { return sent }, false},
 	} {
 		e := m.Start()
-		answer, _, err := e.Next(t.Context(), []byte("n,,n=u0,r=abc"))
+		response, _, err := e.Next(t.Context(), []byte("n,,n=u0,r=abc"))
 		require.NoError(t, err, name)
-		sent, _, _ := strings.Cut(strings.TrimPrefix(string(answer), "r="), ",")
+		sent, _, _ := strings.Cut(strings.TrimPrefix(string(response), "r="), ",")
 		_, done, err := e.Next(t.Context(), []byte("c=biws,r="+tc.nonce(sent)+",p="+base64.StdEncoding.EncodeToString(make([]byte, 32))))
 		require.False(t, done, name)
-		require.ErrorIs(t, err, ErrRefused, name)
-		require.Equal(t, tc.told, strings.Contains(err.Error(), "librdkafka before 2.6.1"), "%s: %v", name, err)
+		require.ErrorIs(t, err, ErrAuthenticationFailed, name)
+		require.Equal(t, tc.explained, strings.Contains(err.Error(), "librdkafka before 2.6.1"), "%s: %v", name, err)
 	}
 }
