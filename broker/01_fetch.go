@@ -24,6 +24,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -266,7 +267,7 @@ func (f *pendingFetch) read(img *metadata.Image, t *fetchTarget, limit int, firs
 	if t.offset < t.logStart || t.offset > t.state.End {
 		return persistence.ErrOffsetOutOfRange
 	}
-	if f.req.Version < fetchZstd && f.s.topicConfig(topic, configCompression) == "zstd" {
+	if f.req.Version < fetchZstd && f.s.topicConfig(topic, config.CompressionType) == "zstd" {
 		return kafkaError(kerr.UnsupportedCompressionType, "")
 	}
 	upTo := t.hw
@@ -334,7 +335,7 @@ func (s *Server) hintNodes(listener string, targets []*fetchTarget) []hintNode {
 		seen[t.leader.Leader] = true
 		n := img.Node(t.leader.Leader)
 		if e, ok := s.endpointOf(n, listener); ok {
-			out = append(out, hintNode{id: n.ID, host: e.Host, port: e.Port, rack: rackOf(n)})
+			out = append(out, hintNode{id: n.ID, host: e.Host, port: e.Port, rack: nullable(n.Rack)})
 		}
 	}
 	return out

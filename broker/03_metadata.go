@@ -29,9 +29,6 @@ const metadataByID = 12 // first version that can look up topics by ID
 
 const configAutoCreate = "auto.create.topics.enable"
 
-// noOperations is the value of an AuthorizedOperations field that was not requested.
-const noOperations = -2147483648
-
 func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.MetadataRequest)
 	img := s.image()
@@ -55,7 +52,7 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	}
 	for _, n := range img.Nodes() {
 		if e, ok := s.endpointOf(&n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: rackOf(&n)})
+			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nullable(n.Rack)})
 		}
 	}
 	if all {
@@ -249,24 +246,4 @@ func (s *Server) autoCreate(ctx context.Context, r *request, img *metadata.Image
 		}
 	}
 	return out.Err == nil
-}
-
-// clusterOperations returns the client's authorized operations on the cluster, or 0 if it lacks
-// DESCRIBE.
-func (s *Server) clusterOperations(r *request) int32 {
-	if !s.allowedCluster(r, OpDescribe) {
-		return 0
-	}
-	return s.operations(r, KindCluster, ClusterResourceName)
-}
-
-// operations returns the client's authorized operations on a resource as a bit field.
-func (s *Server) operations(r *request, kind ResourceKind, name string) int32 {
-	var bits int32
-	for _, op := range messages.ACLOperations(kind) {
-		if s.allowed(r, op, kind, name) {
-			bits |= 1 << op
-		}
-	}
-	return bits
 }

@@ -69,11 +69,11 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 // limitPartitionRepeats drops partitions that are listed more than repeatsMax times. Each entry
 // would repeat the commit's metadata in the response.
 func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
-	seen := repeats[partitionKey]{}
+	seen := repeats[partitionRef]{}
 	for i := range g.Topics {
 		t := &g.Topics[i]
 		t.Partitions = slices.DeleteFunc(t.Partitions, func(n int32) bool {
-			return seen.exceeded(partitionKey{topic: t.Topic, id: t.TopicID, partition: n})
+			return seen.exceeded(partitionRef{topic: t.Topic, id: t.TopicID, partition: n})
 		})
 	}
 }

@@ -40,9 +40,7 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 		return respond(resp)
 	}
 	for _, a := range apis() {
-		if a.listed {
-			resp.ApiKeys = append(resp.ApiKeys, apiKey(a))
-		}
+		resp.ApiKeys = append(resp.ApiKeys, apiKey(a))
 	}
 	img := s.image()
 	lowest := int16(0)

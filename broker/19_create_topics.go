@@ -142,18 +142,3 @@ func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt
 func mirrorNameError() error {
 	return fmt.Errorf("%w: %s can only be set through the mirror APIs", messages.ErrInvalidConfig, messages.MirrorNameConfig)
 }
-
-// mergeResults copies the controller's result i to items[sent[i]]. If the whole command failed,
-// every submitted item gets that error.
-func mergeResults(items []messages.Item, sent []int, out messages.Outcome) {
-	for i, at := range sent {
-		switch {
-		case out.Err != nil:
-			items[at].Err = out.Err
-		case i < len(out.Items):
-			items[at] = out.Items[i]
-		default:
-			items[at].Err = fmt.Errorf("controller answered %d of %d items", len(out.Items), len(sent))
-		}
-	}
-}

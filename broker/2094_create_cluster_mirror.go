@@ -41,16 +41,3 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 	out := s.submit(ctx, r, 0, cmd)
 	return firstError(out)
 }
-
-// firstError returns the command's error, or else the first error among its items.
-func firstError(out messages.Outcome) error {
-	if out.Err != nil {
-		return out.Err
-	}
-	for _, item := range out.Items {
-		if item.Err != nil {
-			return item.Err
-		}
-	}
-	return nil
-}

@@ -17,7 +17,7 @@ import (
 
 const (
 	deleteTopicIDs        = 6
-	deleteTopicsThrottled = 5 // KIP-599
+	deleteTopicsThrottled = 5 // first version with THROTTLING_QUOTA_EXCEEDED (KIP-599)
 )
 
 func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {

@@ -1,6 +1,6 @@
 package broker
 
-// ListQuarantine: served version 0, private to this project.
+// ListQuarantine: served version 0, specific to Kagami.
 //
 // Lists the entries on this node; a client merges the responses of all nodes. Needs
 // DESCRIBE on the topic. Without a topic, entries that the client may not describe are

@@ -1,6 +1,6 @@
 package broker
 
-// ReadQuarantine: served version 0, private to this project.
+// ReadQuarantine: served version 0, specific to Kagami.
 //
 // Returns about 1 MiB of this node's copy of an entry. Needs READ on the topic.
 

@@ -1,6 +1,6 @@
 package broker
 
-// DropQuarantine: served version 0, private to this project.
+// DropQuarantine: served version 0, specific to Kagami.
 //
 // Deletes this node's copy of an entry; an unknown entry is not an error. Needs DELETE on
 // the topic.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -63,7 +64,7 @@ func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, pa
 	if state.ReadOnly {
 		return messages.NoOffset, s.readOnlyError(t, partition)
 	}
-	if !strings.Contains(s.topicConfig(t, configCleanupPolicy), "delete") {
+	if !strings.Contains(s.topicConfig(t, config.CleanupPolicy), "delete") {
 		return messages.NoOffset, fmt.Errorf("%w: cleanup.policy of %s does not include delete", messages.ErrPolicyViolation, topic)
 	}
 	if offset == messages.NoOffset {

@@ -83,7 +83,7 @@ func (s *Server) newProducerID(ctx context.Context, r *request) (int64, error) {
 		case out.Err != nil:
 			return 0, out.Err
 		case len(out.Items) != 1:
-			return 0, fmt.Errorf("allocate producer ids: controller answered %d items", len(out.Items))
+			return 0, fmt.Errorf("allocate producer ids: controller returned %d items", len(out.Items))
 		case out.Items[0].Err != nil:
 			return 0, out.Items[0].Err
 		case out.Items[0].Count <= 0:

@@ -133,10 +133,7 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 // errors become COORDINATOR_LOAD_IN_PROGRESS, which producers retry without rediscovering the
 // group coordinator.
 func txnCommitError(err error, v txns.Version) error {
-	transient := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
-		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
-		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()
-	if transient {
+	if transientTxnError(err, v) {
 		return messages.ErrCoordinatorLoading
 	}
 	return txnProduceError(err, true, v)

@@ -36,9 +36,3 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 	}
 	return respond(resp)
 }
-
-func failAll(items []messages.Item, err error) {
-	for i := range items {
-		items[i].Err = err
-	}
-}

@@ -15,7 +15,6 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"go.uber.org/zap"
 
 	"kagami/internal/config"
 	"kagami/messages"
@@ -175,7 +174,3 @@ func redacted(d *config.Def, value *string) *string {
 	}
 	return value
 }
-
-func zapTopic(name string) zap.Field { return zap.String(messages.FieldTopic, name) }
-
-func zapConfig(name string) zap.Field { return zap.String("config", name) }

@@ -14,7 +14,7 @@ import (
 	"kagami/messages"
 )
 
-const createPartitionsThrottled = 3 // KIP-599
+const createPartitionsThrottled = 3 // first version with THROTTLING_QUOTA_EXCEEDED (KIP-599)
 
 func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.CreatePartitionsRequest)

@@ -80,84 +80,6 @@ func TestCreateAndDeleteTopics(t *testing.T) {
 	require.Nil(t, w.Image().Topic("new"))
 }
 
-func TestMetadata(t *testing.T) {
-	w := newFakeNode(t)
-	topic := w.topic("t", 2, nil)
-	w.topic("secret", 1, nil)
-	w.topic(messages.MirrorStateTopic, 1, nil)
-	w.apply(
-		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{Leader: 9, LeaderEpoch: 4, Replicas: []messages.NodeID{9}, ISR: []messages.NodeID{9}}),
-		metadata.NodeRecord(messages.Node{ID: 3, Rack: "r", Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}}}),
-		metadata.NodeRecord(messages.Node{ID: 4, Endpoints: []messages.Endpoint{{Listener: "OTHER", Protocol: "PLAINTEXT", Host: "x", Port: 9}}}),
-	)
-	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Name == "secret" }
-	c := w.dial()
-	req := kmsg.NewPtrMetadataRequest()
-	req.Version, req.IncludeTopicAuthorizedOperations = 12, true
-	resp := c.call(req).(*kmsg.MetadataResponse)
-	require.Equal(t, "cluster-of-tests-00000", *resp.ClusterID)
-	require.Equal(t, int32(1), resp.ControllerID)
-	require.Len(t, resp.Brokers, 2, "node 4 doesn't have this listener")
-	require.Equal(t, "::1", resp.Brokers[1].Host, "IPv6 hosts have no brackets")
-	require.Len(t, resp.Topics, 2, "unauthorized topics are omitted")
-	require.True(t, resp.Topics[0].IsInternal)
-	got := resp.Topics[1]
-	require.Equal(t, topic.ID, messages.TopicID(got.TopicID))
-	require.Equal(t, int32(1), got.Partitions[0].Leader)
-	require.Equal(t, []int64{-1, 4, int64(kerr.LeaderNotAvailable.Code)}, []int64{int64(got.Partitions[1].Leader), int64(got.Partitions[1].LeaderEpoch), int64(got.Partitions[1].ErrorCode)})
-	require.Equal(t, int32(1<<3|1<<4|1<<5|1<<6|1<<7|1<<8|1<<10|1<<11), got.AuthorizedOperations)
-
-	req.Topics = []kmsg.MetadataRequestTopic{
-		{Topic: new("nope")}, {Topic: new("secret")}, {Topic: new("a/b")},
-		{TopicID: topic.ID}, {TopicID: messages.NewTopicID()}, {TopicID: w.Image().Topic("secret").ID},
-	}
-	var codes []int16
-	for _, mt := range c.call(req).(*kmsg.MetadataResponse).Topics {
-		codes = append(codes, mt.ErrorCode)
-	}
-	require.Equal(t, []int16{3, 29, 17, 0, 100, 100}, codes)
-	require.Nil(t, w.Image().Topic("nope"))
-
-	none := kmsg.NewPtrMetadataRequest()
-	none.Version, none.Topics = 1, []kmsg.MetadataRequestTopic{}
-	require.Empty(t, c.call(none).(*kmsg.MetadataResponse).Topics)
-	none.Version = 0
-	require.Len(t, c.call(none).(*kmsg.MetadataResponse).Topics, 2, "v0: empty means all")
-}
-
-func TestDeadNodesAreNotAdvertised(t *testing.T) {
-	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.Live = func(id messages.NodeID) bool { return id != 3 } })
-	topic := w.topic("t", 2, nil)
-	w.apply(
-		metadata.NodeRecord(messages.Node{ID: 3, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "x", Port: 9}}}),
-		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{Leader: 3, LeaderEpoch: 4, Replicas: []messages.NodeID{3, 1}, ISR: []messages.NodeID{3, 1}}),
-	)
-	c := w.dial()
-	req := kmsg.NewPtrMetadataRequest()
-	req.Version = 12
-	resp := c.call(req).(*kmsg.MetadataResponse)
-	require.Len(t, resp.Brokers, 1)
-	dead := resp.Topics[0].Partitions[1]
-	require.Equal(t, []int32{-1, 4, int32(kerr.LeaderNotAvailable.Code)}, []int32{dead.Leader, dead.LeaderEpoch, int32(dead.ErrorCode)})
-	require.Equal(t, []int32{3}, dead.OfflineReplicas)
-	require.Empty(t, resp.Topics[0].Partitions[0].OfflineReplicas)
-	wanted := kmsg.NewPtrDescribeClusterRequest()
-	wanted.Version, wanted.EndpointType = 1, 1
-	require.Len(t, c.call(wanted).(*kmsg.DescribeClusterResponse).Brokers, 1)
-}
-
-func TestAutoCreate(t *testing.T) {
-	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.StaticConfigs["auto.create.topics.enable"] = "true" })
-	c := w.dial()
-	req := kmsg.NewPtrMetadataRequest()
-	req.Version, req.Topics = 9, []kmsg.MetadataRequestTopic{{Topic: new("made")}, {Topic: new(messages.ConsumerOffsetsTopic)}}
-	require.Equal(t, int16(3), c.call(req).(*kmsg.MetadataResponse).Topics[0].ErrorCode, "the client must allow it")
-	req.AllowAutoTopicCreation = true
-	resp := c.call(req).(*kmsg.MetadataResponse)
-	require.Zero(t, resp.Topics[0].ErrorCode)
-	require.Equal(t, int16(3), resp.Topics[1].ErrorCode)
-}
-
 func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
 	w := newFakeNode(t)
 	w.topic("t", 1, map[string]string{"mirror.name": "m"})
@@ -232,7 +154,7 @@ func TestDescribeConfigs(t *testing.T) {
 	code, got := describeConfigs(c, 2, "t")
 	require.Zero(t, code)
 	require.Equal(t, "m.stopped", *got["mirror.name"].Value)
-	require.True(t, got["mirror.name"].ReadOnly, "OP-11")
+	require.True(t, got["mirror.name"].ReadOnly)
 	require.Equal(t, kmsg.ConfigSourceDynamicTopicConfig, got["max.message.bytes"].Source)
 	require.Equal(t, "7200000", *got["retention.ms"].Value, "log.retention.hours is converted to milliseconds")
 	require.Equal(t, kmsg.ConfigSourceStaticBrokerConfig, got["retention.ms"].Source)

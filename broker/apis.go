@@ -25,12 +25,17 @@ type api struct {
 	key      int16
 	name     string
 	min, max int16
-	listed   bool // in ApiVersions
-	new      func() kmsg.Request
 	handle   func(*Server, context.Context, *request) reply
 	// guard, if set, validates a body before decoding, so that a forged length cannot cause a huge
 	// allocation.
 	guard func(body []byte, version int16) error
+}
+
+func (a *api) newRequest() kmsg.Request {
+	if req := wire.RequestForKey(a.key); req != nil {
+		return req
+	}
+	return kmsg.RequestForKey(a.key)
 }
 
 // apis returns every supported API in key order. A request for any other key closes the
@@ -40,74 +45,74 @@ func apis() []api { return append(dataAPIs(), otherAPIs()...) }
 // dataAPIs returns keys 0 to 28, which cover producers, consumers and topics.
 func dataAPIs() []api {
 	return []api{
-		{0, "Produce", 0, 13, true, func() kmsg.Request { return kmsg.NewPtrProduceRequest() }, (*Server).handleProduce, guardProduce},
-		{1, "Fetch", 4, 18, true, func() kmsg.Request { return kmsg.NewPtrFetchRequest() }, (*Server).handleFetch, nil},
-		{2, "ListOffsets", 1, 11, true, func() kmsg.Request { return kmsg.NewPtrListOffsetsRequest() }, (*Server).handleListOffsets, nil},
-		{3, "Metadata", 0, 13, true, func() kmsg.Request { return kmsg.NewPtrMetadataRequest() }, (*Server).handleMetadata, nil},
-		{8, "OffsetCommit", 2, 10, true, func() kmsg.Request { return kmsg.NewPtrOffsetCommitRequest() }, (*Server).handleOffsetCommit, nil},
-		{9, "OffsetFetch", 1, 10, true, func() kmsg.Request { return kmsg.NewPtrOffsetFetchRequest() }, (*Server).handleOffsetFetch, nil},
-		{10, "FindCoordinator", 0, 7, true, func() kmsg.Request { return kmsg.NewPtrFindCoordinatorRequest() }, (*Server).handleFindCoordinator, nil},
-		{11, "JoinGroup", 0, 9, true, func() kmsg.Request { return kmsg.NewPtrJoinGroupRequest() }, (*Server).handleJoinGroup, nil},
-		{12, "Heartbeat", 0, 4, true, func() kmsg.Request { return kmsg.NewPtrHeartbeatRequest() }, (*Server).handleHeartbeat, nil},
-		{13, "LeaveGroup", 0, 5, true, func() kmsg.Request { return kmsg.NewPtrLeaveGroupRequest() }, (*Server).handleLeaveGroup, nil},
-		{14, "SyncGroup", 0, 5, true, func() kmsg.Request { return kmsg.NewPtrSyncGroupRequest() }, (*Server).handleSyncGroup, nil},
-		{15, "DescribeGroups", 0, 6, true, func() kmsg.Request { return kmsg.NewPtrDescribeGroupsRequest() }, (*Server).handleDescribeGroups, nil},
-		{16, "ListGroups", 0, 5, true, func() kmsg.Request { return kmsg.NewPtrListGroupsRequest() }, (*Server).handleListGroups, nil},
-		{17, "SaslHandshake", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrSASLHandshakeRequest() }, (*Server).handleSASLHandshake, nil},
-		{18, "ApiVersions", 0, apiVersionsMax, true, func() kmsg.Request { return kmsg.NewPtrApiVersionsRequest() }, (*Server).handleAPIVersions, nil},
-		{19, "CreateTopics", 2, 7, true, func() kmsg.Request { return kmsg.NewPtrCreateTopicsRequest() }, (*Server).handleCreateTopics, nil},
-		{20, "DeleteTopics", 1, 6, true, func() kmsg.Request { return kmsg.NewPtrDeleteTopicsRequest() }, (*Server).handleDeleteTopics, nil},
-		{21, "DeleteRecords", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrDeleteRecordsRequest() }, (*Server).handleDeleteRecords, nil},
-		{22, "InitProducerId", 0, 5, true, func() kmsg.Request { return kmsg.NewPtrInitProducerIDRequest() }, (*Server).handleInitProducerID, nil},
-		{23, "OffsetForLeaderEpoch", 2, 4, true, func() kmsg.Request { return kmsg.NewPtrOffsetForLeaderEpochRequest() }, (*Server).handleOffsetForLeaderEpoch, nil},
-		{24, "AddPartitionsToTxn", 0, 5, true, func() kmsg.Request { return kmsg.NewPtrAddPartitionsToTxnRequest() }, (*Server).handleAddPartitionsToTxn, nil},
-		{25, "AddOffsetsToTxn", 0, 4, true, func() kmsg.Request { return kmsg.NewPtrAddOffsetsToTxnRequest() }, (*Server).handleAddOffsetsToTxn, nil},
-		{26, "EndTxn", 0, 5, true, func() kmsg.Request { return kmsg.NewPtrEndTxnRequest() }, (*Server).handleEndTxn, nil},
-		{27, "WriteTxnMarkers", 1, 2, true, func() kmsg.Request { return kmsg.NewPtrWriteTxnMarkersRequest() }, (*Server).handleWriteTxnMarkers, nil},
-		{28, "TxnOffsetCommit", 0, 6, true, func() kmsg.Request { return kmsg.NewPtrTxnOffsetCommitRequest() }, (*Server).handleTxnOffsetCommit, nil},
+		{0, "Produce", 0, 13, (*Server).handleProduce, guardProduce},
+		{1, "Fetch", 4, 18, (*Server).handleFetch, nil},
+		{2, "ListOffsets", 1, 11, (*Server).handleListOffsets, nil},
+		{3, "Metadata", 0, 13, (*Server).handleMetadata, nil},
+		{8, "OffsetCommit", 2, 10, (*Server).handleOffsetCommit, nil},
+		{9, "OffsetFetch", 1, 10, (*Server).handleOffsetFetch, nil},
+		{10, "FindCoordinator", 0, 7, (*Server).handleFindCoordinator, nil},
+		{11, "JoinGroup", 0, 9, (*Server).handleJoinGroup, nil},
+		{12, "Heartbeat", 0, 4, (*Server).handleHeartbeat, nil},
+		{13, "LeaveGroup", 0, 5, (*Server).handleLeaveGroup, nil},
+		{14, "SyncGroup", 0, 5, (*Server).handleSyncGroup, nil},
+		{15, "DescribeGroups", 0, 6, (*Server).handleDescribeGroups, nil},
+		{16, "ListGroups", 0, 5, (*Server).handleListGroups, nil},
+		{17, "SaslHandshake", 0, 1, (*Server).handleSASLHandshake, nil},
+		{18, "ApiVersions", 0, apiVersionsMax, (*Server).handleAPIVersions, nil},
+		{19, "CreateTopics", 2, 7, (*Server).handleCreateTopics, nil},
+		{20, "DeleteTopics", 1, 6, (*Server).handleDeleteTopics, nil},
+		{21, "DeleteRecords", 0, 2, (*Server).handleDeleteRecords, nil},
+		{22, "InitProducerId", 0, 5, (*Server).handleInitProducerID, nil},
+		{23, "OffsetForLeaderEpoch", 2, 4, (*Server).handleOffsetForLeaderEpoch, nil},
+		{24, "AddPartitionsToTxn", 0, 5, (*Server).handleAddPartitionsToTxn, nil},
+		{25, "AddOffsetsToTxn", 0, 4, (*Server).handleAddOffsetsToTxn, nil},
+		{26, "EndTxn", 0, 5, (*Server).handleEndTxn, nil},
+		{27, "WriteTxnMarkers", 1, 2, (*Server).handleWriteTxnMarkers, nil},
+		{28, "TxnOffsetCommit", 0, 6, (*Server).handleTxnOffsetCommit, nil},
 	}
 }
 
 // otherAPIs returns the remaining Kafka APIs and the mirror APIs.
 func otherAPIs() []api {
 	return []api{
-		{29, "DescribeAcls", 1, 3, true, func() kmsg.Request { return kmsg.NewPtrDescribeACLsRequest() }, (*Server).handleDescribeACLs, nil},
-		{30, "CreateAcls", 1, 3, true, func() kmsg.Request { return kmsg.NewPtrCreateACLsRequest() }, (*Server).handleCreateACLs, nil},
-		{31, "DeleteAcls", 1, 3, true, func() kmsg.Request { return kmsg.NewPtrDeleteACLsRequest() }, (*Server).handleDeleteACLs, nil},
-		{32, "DescribeConfigs", 1, 4, true, func() kmsg.Request { return kmsg.NewPtrDescribeConfigsRequest() }, (*Server).handleDescribeConfigs, nil},
-		{33, "AlterConfigs", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrAlterConfigsRequest() }, (*Server).handleAlterConfigs, nil},
-		{34, "AlterReplicaLogDirs", 1, 2, true, func() kmsg.Request { return kmsg.NewPtrAlterReplicaLogDirsRequest() }, (*Server).handleAlterReplicaLogDirs, nil},
-		{35, "DescribeLogDirs", 1, 5, true, func() kmsg.Request { return kmsg.NewPtrDescribeLogDirsRequest() }, (*Server).handleDescribeLogDirs, nil},
-		{36, "SaslAuthenticate", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrSASLAuthenticateRequest() }, (*Server).handleSASLAuthenticate, nil},
-		{37, "CreatePartitions", 0, 3, true, func() kmsg.Request { return kmsg.NewPtrCreatePartitionsRequest() }, (*Server).handleCreatePartitions, nil},
-		{38, "CreateDelegationToken", 1, 3, true, func() kmsg.Request { return kmsg.NewPtrCreateDelegationTokenRequest() }, (*Server).handleDelegationTokens, nil},
-		{39, "RenewDelegationToken", 1, 2, true, func() kmsg.Request { return kmsg.NewPtrRenewDelegationTokenRequest() }, (*Server).handleDelegationTokens, nil},
-		{40, "ExpireDelegationToken", 1, 2, true, func() kmsg.Request { return kmsg.NewPtrExpireDelegationTokenRequest() }, (*Server).handleDelegationTokens, nil},
-		{41, "DescribeDelegationToken", 1, 3, true, func() kmsg.Request { return kmsg.NewPtrDescribeDelegationTokenRequest() }, (*Server).handleDelegationTokens, nil},
-		{42, "DeleteGroups", 0, 3, true, func() kmsg.Request { return kmsg.NewPtrDeleteGroupsRequest() }, (*Server).handleDeleteGroups, nil},
-		{43, "ElectLeaders", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrElectLeadersRequest() }, (*Server).handleElectLeaders, nil},
-		{44, "IncrementalAlterConfigs", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() }, (*Server).handleIncrementalAlterConfigs, nil},
-		{45, "AlterPartitionReassignments", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() }, (*Server).handleAlterPartitionAssignments, nil},
-		{46, "ListPartitionReassignments", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrListPartitionReassignmentsRequest() }, (*Server).handleListPartitionReassignments, nil},
-		{47, "OffsetDelete", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrOffsetDeleteRequest() }, (*Server).handleOffsetDelete, nil},
-		{48, "DescribeClientQuotas", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrDescribeClientQuotasRequest() }, (*Server).handleDescribeClientQuotas, nil},
-		{49, "AlterClientQuotas", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrAlterClientQuotasRequest() }, (*Server).handleAlterClientQuotas, nil},
-		{50, "DescribeUserScramCredentials", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrDescribeUserSCRAMCredentialsRequest() }, (*Server).handleDescribeUserScramCredentials, nil},
-		{51, "AlterUserScramCredentials", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrAlterUserSCRAMCredentialsRequest() }, (*Server).handleAlterUserScramCredentials, nil},
-		{57, "UpdateFeatures", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrUpdateFeaturesRequest() }, (*Server).handleUpdateFeatures, nil},
-		{60, "DescribeCluster", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrDescribeClusterRequest() }, (*Server).handleDescribeCluster, nil},
-		{61, "DescribeProducers", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrDescribeProducersRequest() }, (*Server).handleDescribeProducers, nil},
-		{64, "UnregisterBroker", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrUnregisterBrokerRequest() }, (*Server).handleUnregisterBroker, nil},
-		{65, "DescribeTransactions", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrDescribeTransactionsRequest() }, (*Server).handleDescribeTransactions, nil},
-		{66, "ListTransactions", 0, 2, true, func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() }, (*Server).handleListTransactions, nil},
-		{68, "ConsumerGroupHeartbeat", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrConsumerGroupHeartbeatRequest() }, (*Server).handleConsumerGroupHeartbeat, nil},
-		{69, "ConsumerGroupDescribe", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrConsumerGroupDescribeRequest() }, (*Server).handleConsumerGroupDescribe, nil},
-		{74, "ListConfigResources", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrListConfigResourcesRequest() }, (*Server).handleListConfigResources, nil},
-		{75, "DescribeTopicPartitions", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrDescribeTopicPartitionsRequest() }, (*Server).handleDescribeTopicPartitions, nil},
-		{77, "ShareGroupDescribe", 1, 1, true, func() kmsg.Request { return kmsg.NewPtrShareGroupDescribeRequest() }, (*Server).handleShareGroupDescribe, nil},
-		{90, "DescribeShareGroupOffsets", 0, 1, true, func() kmsg.Request { return kmsg.NewPtrDescribeShareGroupOffsetsRequest() }, (*Server).handleDescribeShareGroupOffsets, nil},
-		{91, "AlterShareGroupOffsets", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrAlterShareGroupOffsetsRequest() }, (*Server).handleAlterShareGroupOffsets, nil},
-		{92, "DeleteShareGroupOffsets", 0, 0, true, func() kmsg.Request { return kmsg.NewPtrDeleteShareGroupOffsetsRequest() }, (*Server).handleDeleteShareGroupOffsets, nil},
+		{29, "DescribeAcls", 1, 3, (*Server).handleDescribeACLs, nil},
+		{30, "CreateAcls", 1, 3, (*Server).handleCreateACLs, nil},
+		{31, "DeleteAcls", 1, 3, (*Server).handleDeleteACLs, nil},
+		{32, "DescribeConfigs", 1, 4, (*Server).handleDescribeConfigs, nil},
+		{33, "AlterConfigs", 0, 2, (*Server).handleAlterConfigs, nil},
+		{34, "AlterReplicaLogDirs", 1, 2, (*Server).handleAlterReplicaLogDirs, nil},
+		{35, "DescribeLogDirs", 1, 5, (*Server).handleDescribeLogDirs, nil},
+		{36, "SaslAuthenticate", 0, 2, (*Server).handleSASLAuthenticate, nil},
+		{37, "CreatePartitions", 0, 3, (*Server).handleCreatePartitions, nil},
+		{38, "CreateDelegationToken", 1, 3, (*Server).handleDelegationTokens, nil},
+		{39, "RenewDelegationToken", 1, 2, (*Server).handleDelegationTokens, nil},
+		{40, "ExpireDelegationToken", 1, 2, (*Server).handleDelegationTokens, nil},
+		{41, "DescribeDelegationToken", 1, 3, (*Server).handleDelegationTokens, nil},
+		{42, "DeleteGroups", 0, 3, (*Server).handleDeleteGroups, nil},
+		{43, "ElectLeaders", 0, 2, (*Server).handleElectLeaders, nil},
+		{44, "IncrementalAlterConfigs", 0, 1, (*Server).handleIncrementalAlterConfigs, nil},
+		{45, "AlterPartitionReassignments", 0, 1, (*Server).handleAlterPartitionAssignments, nil},
+		{46, "ListPartitionReassignments", 0, 0, (*Server).handleListPartitionReassignments, nil},
+		{47, "OffsetDelete", 0, 0, (*Server).handleOffsetDelete, nil},
+		{48, "DescribeClientQuotas", 0, 1, (*Server).handleDescribeClientQuotas, nil},
+		{49, "AlterClientQuotas", 0, 1, (*Server).handleAlterClientQuotas, nil},
+		{50, "DescribeUserScramCredentials", 0, 0, (*Server).handleDescribeUserScramCredentials, nil},
+		{51, "AlterUserScramCredentials", 0, 0, (*Server).handleAlterUserScramCredentials, nil},
+		{57, "UpdateFeatures", 0, 2, (*Server).handleUpdateFeatures, nil},
+		{60, "DescribeCluster", 0, 2, (*Server).handleDescribeCluster, nil},
+		{61, "DescribeProducers", 0, 0, (*Server).handleDescribeProducers, nil},
+		{64, "UnregisterBroker", 0, 0, (*Server).handleUnregisterBroker, nil},
+		{65, "DescribeTransactions", 0, 0, (*Server).handleDescribeTransactions, nil},
+		{66, "ListTransactions", 0, 2, (*Server).handleListTransactions, nil},
+		{68, "ConsumerGroupHeartbeat", 0, 1, (*Server).handleConsumerGroupHeartbeat, nil},
+		{69, "ConsumerGroupDescribe", 0, 1, (*Server).handleConsumerGroupDescribe, nil},
+		{74, "ListConfigResources", 0, 1, (*Server).handleListConfigResources, nil},
+		{75, "DescribeTopicPartitions", 0, 0, (*Server).handleDescribeTopicPartitions, nil},
+		{77, "ShareGroupDescribe", 1, 1, (*Server).handleShareGroupDescribe, nil},
+		{90, "DescribeShareGroupOffsets", 0, 1, (*Server).handleDescribeShareGroupOffsets, nil},
+		{91, "AlterShareGroupOffsets", 0, 0, (*Server).handleAlterShareGroupOffsets, nil},
+		{92, "DeleteShareGroupOffsets", 0, 0, (*Server).handleDeleteShareGroupOffsets, nil},
 		mirrorAPI(wire.KeyCreateClusterMirror, (*Server).handleCreateClusterMirror),
 		mirrorAPI(wire.KeyStartMirrorTopics, (*Server).handleStartMirrorTopics),
 		mirrorAPI(wire.KeyStopMirrorTopics, (*Server).handleStopMirrorTopics),
@@ -131,5 +136,5 @@ func otherAPIs() []api {
 // mirrorAPI describes a mirror API. These have only version 0 and are advertised even while
 // mirror.version is 0.
 func mirrorAPI(key int16, handle func(*Server, context.Context, *request) reply) api {
-	return api{key, wire.KeyName(key), 0, 0, true, func() kmsg.Request { return wire.RequestForKey(key) }, handle, nil}
+	return api{key, wire.KeyName(key), 0, 0, handle, nil}
 }

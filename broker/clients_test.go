@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,7 +16,6 @@ import (
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
-	"kagami/test/kafka"
 )
 
 // offsetsOf consumes at least n records and returns their offsets.
@@ -35,13 +33,21 @@ func offsetsOf(t *testing.T, cl *kgo.Client, n int) []int64 {
 	return out
 }
 
-func TestConsumerIsolationAfterFailover(t *testing.T) {
+// failedOverNode has a mirrored log that ended inside a transaction. Failover closed it with
+// an abort marker and MIRROR_PID_RESET, neither of which consumers may see.
+func failedOverNode(t *testing.T) *fakeNode {
+	t.Helper()
 	w := newFakeNode(t, onDisk)
 	w.topic("t", 1, nil)
 	w.part("t", 0).mirror(t,
 		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
 		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional),
 		atOffset(batch.AbortMarker(3, 0, 0, 1), 6), atOffset(batch.MirrorPIDReset(1, 1, "source"), 7), storedBatch(8, 1, "after"))
+	return w
+}
+
+func TestConsumerIsolationAfterFailover(t *testing.T) {
+	w := failedOverNode(t)
 	for _, row := range []struct {
 		name string
 		opt  kgo.Opt
@@ -55,27 +61,14 @@ func TestConsumerIsolationAfterFailover(t *testing.T) {
 			require.Equal(t, row.want, offsetsOf(t, cl, len(row.want)))
 		})
 	}
-	for isolation, want := range map[string]string{"read_committed": "1 2 8 ", "read_uncommitted": "0 1 2 5 8 "} {
-		t.Run("kcat "+isolation, func(t *testing.T) {
-			require.Equal(t, want, kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "beginning", "-e", "-q", "-f", "%o ", "-X", "isolation.level="+isolation))
-		})
-		t.Run("java "+isolation, func(t *testing.T) {
-			if testing.Short() {
-				t.Skip("starts a JVM")
-			}
-			kafka.Require(t)
-			n := len(strings.Fields(want))
-			res, err := kafka.Tool(t.Context(), kafka.ConsoleConsumer, "--bootstrap-server", w.addr, "--topic", "t", "--partition", "0", "--offset", "earliest",
-				"--isolation-level", isolation, "--max-messages", fmt.Sprint(n), "--timeout-ms", "30000", "--formatter-property", "print.offset=true", "--formatter-property", "print.value=false")
-			require.NoError(t, err)
-			require.Equal(t, strings.Fields(want), strings.Fields(strings.ReplaceAll(res.Stdout, "Offset:", "")))
-		})
-	}
 }
 
 // A consumer whose position has a source epoch must keep reading while the local leader epoch is
 // higher and increases.
-func TestConsumerKeepsPositionWithSourceEpoch(t *testing.T) {
+func TestConsumerKeepsPositionWithSourceEpoch(t *testing.T) { consumeAcrossSourceEpochs(t) }
+
+func consumeAcrossSourceEpochs(t *testing.T) *fakeNode {
+	t.Helper()
 	w := newFakeNode(t, onDisk)
 	topic := w.topic("t", 1, nil)
 	p := w.part("t", 0)
@@ -97,7 +90,7 @@ func TestConsumerKeepsPositionWithSourceEpoch(t *testing.T) {
 	}
 	got := offsetsOf(t, cl, 13)
 	require.Equal(t, int64(62), got[len(got)-1])
-	require.True(t, strings.HasPrefix(kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "40", "-e", "-q", "-f", "%o "), "40 41 "))
+	return w
 }
 
 // With concurrent idempotent producers, every consumer must receive each record once and in order.

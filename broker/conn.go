@@ -389,7 +389,7 @@ func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done fu
 }
 
 func (c *conn) decodeBody(a *api, f frame) (*request, error) {
-	body := a.new()
+	body := a.newRequest()
 	body.SetVersion(f.version)
 	clientID, rest, err := splitHeader(f.body, body.IsFlexible())
 	if err != nil {
@@ -433,7 +433,7 @@ func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 		}
 	}()
 	if c.log.Core().Enabled(zap.DebugLevel) {
-		c.log.Debug("request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.requester.ClientID))
+		c.log.Debug("handling request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.requester.ClientID))
 	}
 	return r.api.handle(c.s, ctx, r)
 }

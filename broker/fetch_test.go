@@ -253,7 +253,7 @@ func TestFetchErrors(t *testing.T) {
 		{"old epoch", 12, fetchPart{"t", messages.TopicID{}, 0, 10}, 4, 74},
 		{"new epoch", 12, fetchPart{"t", messages.TopicID{}, 0, 10}, 6, 75},
 		{"not the leader", 16, fetchPart{"", moved.ID, 0, 0}, -1, 6},
-		{"no right", 12, fetchPart{"denied", messages.TopicID{}, 0, 0}, -1, 29},
+		{"unauthorized", 12, fetchPart{"denied", messages.TopicID{}, 0, 0}, -1, 29},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			req := fetchRequest(row.version, row.part)

@@ -160,3 +160,13 @@ func beginResponse(dst []byte, correlation int32, flexible bool) []byte {
 func endResponse(dst []byte, extra int) {
 	binary.BigEndian.PutUint32(dst, uint32(len(dst)-4+extra))
 }
+
+func skipTags(r *kbin.Reader, flex bool) {
+	if !flex {
+		return
+	}
+	for n := r.Uvarint(); n > 0 && r.Ok(); n-- {
+		r.Uvarint()
+		r.Span(int(r.Uvarint()))
+	}
+}

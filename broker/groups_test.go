@@ -1,69 +1,120 @@
 package broker
 
 import (
-	"fmt"
+	"testing"
 
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
 )
 
-// groupSample returns a valid request for a group API.
-func groupSample(w *fakeNode, key, version int16, n int) kmsg.Request {
-	id := w.Image().Topic("t").ID
-	name := fmt.Sprintf("g-%d", n)
-	var req kmsg.Request
-	switch key {
-	case 8:
-		r := kmsg.NewPtrOffsetCommitRequest()
-		r.Group, r.Generation = name, -1
-		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 1}}}}
-		req = r
-	case 9:
-		r := kmsg.NewPtrOffsetFetchRequest()
-		r.Group, r.Topics = name, []kmsg.OffsetFetchRequestTopic{{Topic: "t", Partitions: []int32{0}}}
-		r.Groups = []kmsg.OffsetFetchRequestGroup{{Group: name, Topics: []kmsg.OffsetFetchRequestGroupTopic{{Topic: "t", TopicID: id, Partitions: []int32{0}}}}}
-		req = r
-	case 11:
-		r := kmsg.NewPtrJoinGroupRequest()
-		r.Group, r.SessionTimeoutMillis, r.RebalanceTimeoutMillis, r.ProtocolType = name, 10000, 10000, "consumer"
-		r.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte{0, 0, 0, 0, 0, 0}}}
-		req = r
-	case 12:
-		r := kmsg.NewPtrHeartbeatRequest()
-		r.Group = name
-		req = r
-	case 13:
-		r := kmsg.NewPtrLeaveGroupRequest()
-		r.Group, r.Members = name, []kmsg.LeaveGroupRequestMember{{MemberID: "m"}}
-		req = r
-	case 14:
-		r := kmsg.NewPtrSyncGroupRequest()
-		r.Group, r.ProtocolType, r.Protocol = name, new("consumer"), new("range")
-		req = r
-	case 15:
-		r := kmsg.NewPtrDescribeGroupsRequest()
-		r.Groups = []string{name}
-		req = r
-	case 16:
-		req = kmsg.NewPtrListGroupsRequest()
-	case 42:
-		r := kmsg.NewPtrDeleteGroupsRequest()
-		r.Groups = []string{name}
-		req = r
-	case 68:
+// TestConsumerGroupRequests covers the validation and error mapping that the broker adds on top of
+// the group coordinator.
+func TestConsumerGroupRequests(t *testing.T) {
+	w := newFakeNode(t)
+	w.groups.image = w.Image
+	id := w.topic("t", 2, nil).ID
+	c := w.dial()
+	heartbeat := func(version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest)) *kmsg.ConsumerGroupHeartbeatResponse {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-		r.Group, r.MemberID, r.RebalanceTimeoutMillis = name, "m", 10000
+		r.Version, r.Group, r.MemberID, r.RebalanceTimeoutMillis = version, "g", "m", 1000
 		r.SubscribedTopicNames, r.Topics = []string{"t"}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
-		req = r
-	case 69:
-		r := kmsg.NewPtrConsumerGroupDescribeRequest()
-		r.Groups = []string{name}
-		req = r
-	default:
-		r := kmsg.NewPtrOffsetDeleteRequest()
-		r.Group = name
-		r.Topics = []kmsg.OffsetDeleteRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{}}}}
-		req = r
+		if change != nil {
+			change(r)
+		}
+		return c.call(r).(*kmsg.ConsumerGroupHeartbeatResponse)
 	}
-	req.SetVersion(version)
-	return req
+	for name, change := range map[string]func(r *kmsg.ConsumerGroupHeartbeatRequest){
+		"no member id":      func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.MemberID = "" },
+		"an empty instance": func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.InstanceID = new("") },
+		"an empty rack":     func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.RackID = new("") },
+	} {
+		require.Equal(t, kerr.InvalidRequest.Code, heartbeat(1, change).ErrorCode, name)
+	}
+	given := heartbeat(0, func(r *kmsg.ConsumerGroupHeartbeatRequest) { r.MemberID, r.Group = "", "other" })
+	require.Zero(t, given.ErrorCode)
+	require.NotEmpty(t, *given.MemberID, "in v0 the coordinator assigns the member ID")
+
+	joined := heartbeat(1, nil)
+	require.Zero(t, joined.ErrorCode)
+	require.Equal(t, id, messages.TopicID(joined.Assignment.Topics[0].TopicID))
+	require.Equal(t, []int32{0, 1}, joined.Assignment.Topics[0].Partitions)
+
+	describe := kmsg.NewPtrConsumerGroupDescribeRequest()
+	describe.Version, describe.Groups = 1, []string{"g", "", "nobody"}
+	got := c.call(describe).(*kmsg.ConsumerGroupDescribeResponse).Groups
+	require.Equal(t, []any{"Stable", int32(2), memberConsumer}, []any{got[0].State, got[0].Epoch, got[0].Members[0].MemberType})
+	require.Equal(t, "t", got[0].Members[0].Assignment.TopicPartitions[0].Topic)
+	require.Equal(t, []int16{kerr.InvalidGroupID.Code, kerr.GroupIDNotFound.Code}, []int16{got[1].ErrorCode, got[2].ErrorCode})
+	require.Empty(t, got[2].State)
+
+	commit := func(version int16, group, member string, epoch, partition int32) int16 {
+		r := kmsg.NewPtrOffsetCommitRequest()
+		r.Version, r.Group, r.MemberID, r.Generation = version, group, member, epoch
+		r.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: 3}}}}
+		return c.call(r).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
+	}
+	require.Zero(t, commit(10, "g", "m", 2, 0))
+	require.Equal(t, kerr.UnsupportedVersion.Code, commit(8, "g", "m", 2, 0))
+	require.Equal(t, kerr.UnknownTopicOrPartition.Code, commit(10, "g", "m", 2, 2))
+	require.Equal(t, kerr.StaleMemberEpoch.Code, commit(9, "g", "m", 3, 0))
+	require.Equal(t, kerr.GroupIDNotFound.Code, commit(9, "nobody", "m", 2, 0))
+	require.Equal(t, kerr.IllegalGeneration.Code, commit(8, "nobody", "m", 2, 0))
+}
+
+// TestShareGroups creates, describes and deletes a share group. An invalid entry must not fail the
+// rest of its request.
+func TestShareGroups(t *testing.T) {
+	w := newFakeNode(t)
+	id := w.topic("t", 2, nil).ID
+	c := w.dial()
+	alter := kmsg.NewPtrAlterShareGroupOffsetsRequest()
+	alter.GroupID = "s"
+	for _, topic := range []string{"t", "nowhere"} {
+		alter.Topics = append(alter.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: 0}, {Partition: 9}}})
+	}
+	a := c.call(alter).(*kmsg.AlterShareGroupOffsetsResponse)
+	require.Zero(t, a.ErrorCode)
+	require.Equal(t, [16]byte(id), a.Topics[0].TopicID)
+	unknown := kerr.UnknownTopicOrPartition.Code
+	require.Equal(t, []int16{0, unknown, unknown, unknown}, []int16{
+		a.Topics[0].Partitions[0].ErrorCode, a.Topics[0].Partitions[1].ErrorCode, a.Topics[1].Partitions[0].ErrorCode, a.Topics[1].Partitions[1].ErrorCode,
+	})
+	alter.GroupID = ""
+	require.Equal(t, kerr.InvalidGroupID.Code, c.call(alter).(*kmsg.AlterShareGroupOffsetsResponse).ErrorCode)
+
+	offsets := func(group string, topics ...kmsg.DescribeShareGroupOffsetsRequestGroupTopic) kmsg.DescribeShareGroupOffsetsResponseGroup {
+		r := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
+		r.Version, r.Groups = 1, []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group, Topics: topics}}
+		return c.call(r).(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
+	}
+	all := offsets("s")
+	require.Len(t, all.Topics, 1)
+	require.Len(t, all.Topics[0].Partitions, 1)
+	require.Zero(t, all.Topics[0].Partitions[0].StartOffset)
+	some := offsets("s", kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "t", Partitions: []int32{1, 0}}, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: "nowhere", Partitions: []int32{0}})
+	require.Equal(t, []int64{-1, 0}, []int64{some.Topics[0].Partitions[0].StartOffset, some.Topics[0].Partitions[1].StartOffset})
+	require.Zero(t, some.Topics[1].Partitions[0].ErrorCode, "an unknown topic has no offsets and no error")
+	require.Equal(t, int64(-1), some.Topics[1].Partitions[0].StartOffset)
+	require.Zero(t, offsets("nobody").ErrorCode)
+
+	describe := kmsg.NewPtrShareGroupDescribeRequest()
+	describe.Version, describe.GroupIDs = 1, []string{"s", "nobody", ""}
+	d := c.call(describe).(*kmsg.ShareGroupDescribeResponse).Groups
+	require.Equal(t, "Empty", d[0].GroupState)
+	require.Equal(t, []int16{0, kerr.GroupIDNotFound.Code, kerr.InvalidGroupID.Code}, []int16{d[0].ErrorCode, d[1].ErrorCode, d[2].ErrorCode})
+
+	del := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
+	del.GroupID, del.Topics = "s", []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: "t"}, {Topic: "nowhere"}}
+	got := c.call(del).(*kmsg.DeleteShareGroupOffsetsResponse)
+	require.Zero(t, got.ErrorCode)
+	require.Equal(t, []int16{0, unknown}, []int16{got.Topics[0].ErrorCode, got.Topics[1].ErrorCode})
+	require.Empty(t, offsets("s").Topics)
+
+	gone := kmsg.NewPtrDeleteGroupsRequest()
+	gone.Version, gone.Groups = 2, []string{"s"}
+	require.Zero(t, c.call(gone).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
+	require.Equal(t, kerr.GroupIDNotFound.Code, c.call(gone).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
 }

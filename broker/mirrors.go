@@ -104,7 +104,7 @@ func itemsOf(topics []messages.MirrorTopic, out messages.Outcome) []messages.Ite
 		if i < len(out.Items) {
 			items[i] = out.Items[i]
 		} else {
-			items[i].Err = fmt.Errorf("controller answered %d of %d items", len(out.Items), len(topics))
+			items[i].Err = fmt.Errorf("controller returned %d of %d items", len(out.Items), len(topics))
 		}
 	}
 	return items

@@ -75,7 +75,7 @@ func TestProduceValidation(t *testing.T) {
 		{"not enough replicas", 9, -1, "safe", oneBatch("v"), 19},
 		{"enough for acks 1", 9, 1, "safe", oneBatch("v"), 0},
 		{"no batch", 9, 1, "t", []byte{}, 87},
-		{"cut off", 9, 1, "t", oneBatch("value")[:70], 87},
+		{"truncated", 9, 1, "t", oneBatch("value")[:70], 87},
 		{"CRC", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[len(b)-1] ^= 1 }), 2},
 		{"magic 1", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[16] = 1 }), 87},
 		{"two batches", 9, 1, "t", append(oneBatch("v"), oneBatch("w")...), 87},
@@ -104,7 +104,7 @@ func TestProduceValidation(t *testing.T) {
 		{"no key, compacted and deleted", 9, 1, "both", noKey, 87},
 		{"internal topic", 9, 1, messages.MirrorStateTopic, oneBatch("v"), 17},
 		{"unknown topic", 9, 1, "nope", oneBatch("v"), 3},
-		{"no right", 9, 1, "denied", oneBatch("v"), 29},
+		{"unauthorized", 9, 1, "denied", oneBatch("v"), 29},
 		{"v2 and older", 2, 1, "t", oneBatch("v"), 43},
 		{"unknown id", 13, 1, "t", oneBatch("v"), 100},
 	} {

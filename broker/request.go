@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -36,9 +37,9 @@ type request struct {
 type reply struct {
 	resp       kmsg.Response
 	fetch      *fetchReply
-	silent     bool
-	drop       error
-	closeAfter error
+	silent     bool  // send no response (acks=0)
+	drop       error // close the connection without responding
+	closeAfter error // close the connection after sending resp
 }
 
 func respond(resp kmsg.Response) reply { return reply{resp: resp} }
@@ -50,31 +51,6 @@ func (r *request) code(err error) int16 {
 		r.log.Error("request failed", zap.String("api", r.api.name), zap.Error(err))
 	}
 	return c
-}
-
-func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name string) bool {
-	ok := s.deps.Authorizer.Allowed(r.requester, op, kind, name)
-	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
-		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
-	}
-	return ok
-}
-
-func (s *Server) allowedCluster(r *request, op Operation) bool {
-	return s.allowed(r, op, KindCluster, ClusterResourceName)
-}
-
-// missingTopicError returns err, or an authorization error if the client lacks op on the topic, so
-// that it cannot probe which topics exist. name is empty for lookups by ID.
-func (s *Server) missingTopicError(r *request, op Operation, name string, err error) error {
-	if name != "" && !s.allowed(r, op, KindTopic, name) {
-		return messages.ErrTopicNotAuthorized
-	}
-	return err
-}
-
-func (s *Server) allowedAny(r *request, op Operation, kind ResourceKind) bool {
-	return s.deps.Authorizer.AllowedAny(r.requester, op, kind)
 }
 
 func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
@@ -127,13 +103,6 @@ func (s *Server) endpointOf(n *messages.Node, listener string) (e messages.Endpo
 	return messages.Endpoint{}, false
 }
 
-func rackOf(n *messages.Node) *string {
-	if n.Rack == "" {
-		return nil
-	}
-	return &n.Rack
-}
-
 // checkPartition returns the leader replica after validating the client's leader epoch (KIP-320).
 // A negative epoch skips the validation.
 func (s *Server) checkPartition(t *metadata.Topic, partition, epoch int32) (Partition, error) {
@@ -155,4 +124,79 @@ func (s *Server) checkPartition(t *metadata.Topic, partition, epoch int32) (Part
 	default:
 		return p, nil
 	}
+}
+
+// mergeResults copies the controller's result i to items[sent[i]]. If the whole command failed,
+// every submitted item gets that error.
+func mergeResults(items []messages.Item, sent []int, out messages.Outcome) {
+	for i, at := range sent {
+		switch {
+		case out.Err != nil:
+			items[at].Err = out.Err
+		case i < len(out.Items):
+			items[at] = out.Items[i]
+		default:
+			items[at].Err = fmt.Errorf("controller returned %d of %d items", len(out.Items), len(sent))
+		}
+	}
+}
+
+func failAll(items []messages.Item, err error) {
+	for i := range items {
+		items[i].Err = err
+	}
+}
+
+// firstError returns the command's error, or else the first error among its items.
+func firstError(out messages.Outcome) error {
+	if out.Err != nil {
+		return out.Err
+	}
+	for _, item := range out.Items {
+		if item.Err != nil {
+			return item.Err
+		}
+	}
+	return nil
+}
+
+// textOf converts null to "".
+func textOf(s *string) string {
+	if s == nil {
+		return ""
+	}
+	return *s
+}
+
+// nullable converts "" to null.
+func nullable(s string) *string {
+	if s == "" {
+		return nil
+	}
+	return &s
+}
+
+// repeatsMax limits how many duplicates of a name in one request get a result. Otherwise a million
+// one-byte names could each produce kilobytes of response. Kafka has no such limit.
+const repeatsMax = 16
+
+// repeats counts the occurrences of each name in a request.
+type repeats[K comparable] map[K]int
+
+// exceeded counts k and reports whether it has occurred more than repeatsMax times.
+func (r repeats[K]) exceeded(k K) bool {
+	r[k]++
+	return r[k] > repeatsMax
+}
+
+// limitRepeats keeps at most repeatsMax occurrences of each name.
+func limitRepeats(names []string) []string {
+	seen := make(repeats[string], len(names))
+	out := names[:0:0]
+	for _, n := range names {
+		if !seen.exceeded(n) {
+			out = append(out, n)
+		}
+	}
+	return out
 }

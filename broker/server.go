@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 
+	"kagami/broker/quota"
 	"kagami/internal/clock"
 )
 
@@ -26,7 +27,7 @@ type Server struct {
 
 	byKey    map[int16]*api
 	sessions *sessionCache
-	quotas   *Limiter
+	quotas   *quota.Limiter
 	pids     producerIDs
 	traffic  traffic
 	connLog  *sampledLogger // logs rejected and failed connections
@@ -83,13 +84,13 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 		log:             log.Named("broker"),
 		byKey:           map[int16]*api{},
 		sessions:        newSessionCache(cfg.FetchSessionsMax, cfg.FetchSessionMinAge, clk),
-		quotas:          NewLimiter(cfg.QuotaWindow),
+		quotas:          quota.NewLimiter(cfg.QuotaWindow),
 		connLog:         newSampledLogger(log.Named("broker")),
 		decompressSlots: make(chan struct{}, runtime.GOMAXPROCS(0)),
 		decoding:        semaphore.NewWeighted(decodeBytesMax),
 
 		requestBudget:  newBudget("requests", int64(cfg.RequestBytesQueued)),
-		responseBudget: newBudget("answers", int64(cfg.AnswerBytesQueued)),
+		responseBudget: newBudget("responses", int64(cfg.AnswerBytesQueued)),
 		preAuthBudget:  newBudget("requests before authentication", preAuthBytesMax),
 		responseSlots:  make(chan struct{}, responseSlotsPerCPU*runtime.GOMAXPROCS(0)),
 
@@ -184,7 +185,7 @@ func (s *Server) accept(ctx context.Context, l *listener) error {
 			return fmt.Errorf("accept on %s: %w", l.Name, err)
 		}
 		// Errors such as running out of file descriptors are temporary, so keep accepting.
-		s.log.Warn("accept", zap.String("listener", l.Name), zap.Error(err))
+		s.log.Warn("cannot accept connection; retrying", zap.String("listener", l.Name), zap.Error(err))
 		if err := s.clock.Sleep(ctx, acceptPause); err != nil {
 			return fmt.Errorf("accept on %s: %w", l.Name, err)
 		}

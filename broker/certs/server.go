@@ -175,7 +175,7 @@ func (s *Server) current() *tls.Config {
 		s.loadErr = err.Error()
 		return s.config
 	}
-	s.log.Info("reloaded TLS key store and trust store", zap.Time("validUntil", next.Certificates[0].Leaf.NotAfter))
+	s.log.Info("reloaded TLS key store and trust store", zap.Time("valid_until", next.Certificates[0].Leaf.NotAfter))
 	s.config, s.loadErr = next, ""
 	return s.config
 }

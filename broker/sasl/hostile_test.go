@@ -82,7 +82,7 @@ func newIDP(tb testing.TB) *idp {
 		"HMAC with the public key as DER":        mac(`{"alg":"HS256","kid":"rs"}`, der),
 		"HMAC with a symmetric key from the set": mac(`{"alg":"HS256","kid":"oct"}`, []byte("a shared secret of 32 bytes or so")),
 		"the empty secret":                       mac(`{"alg":"HS256"}`, nil),
-		"another's key":                          sign(other, nil, claims),
+		"untrusted key":                          sign(other, nil, claims),
 		"embedded jwk header":                    sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jwk": json.RawMessage(jwk)}}, claims),
 		"jku header":                             sign(other, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"jku": "http://127.0.0.1:1/"}}, claims),
 		"unsupported crit header":                sign(ec, &jose.SignerOptions{ExtraHeaders: map[jose.HeaderKey]any{"crit": []string{"exp"}, "exp": 1}}, claims),

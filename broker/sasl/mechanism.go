@@ -17,7 +17,7 @@ const (
 
 // ErrAuthenticationFailed means that the credentials are wrong or malformed. Its message is sent
 // to the client.
-var ErrAuthenticationFailed = errors.New("Authentication failed") //nolint:staticcheck // Kafka's own text
+var ErrAuthenticationFailed = errors.New("Authentication failed") //nolint:staticcheck // capitalized to match Kafka's message
 
 // Mechanism is a SASL mechanism. It is safe for concurrent use.
 type Mechanism interface {

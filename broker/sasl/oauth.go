@@ -52,7 +52,7 @@ type oauthExchange struct {
 
 // invalidToken is the error challenge for a rejected token (RFC 7628, section 3.2.2).
 // Authentication fails once the client acknowledges it.
-const invalidToken = `{"status":"invalid_token"}` //nolint:gosec // an answer, no credentials
+const invalidToken = `{"status":"invalid_token"}` //nolint:gosec // an error response, not a credential
 
 // Next validates the token. The client never learns why a token was rejected.
 func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool, error) {
@@ -70,7 +70,7 @@ func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool,
 	e.who = who
 	if err != nil {
 		e.refused = err
-		return []byte(invalidToken), false, nil //nolint:nilerr // the client is told in the next step, the log by Claim
+		return []byte(invalidToken), false, nil //nolint:nilerr // the next step fails, and Claim reports the cause
 	}
 	return []byte{}, true, nil
 }

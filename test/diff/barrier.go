@@ -86,12 +86,8 @@ func (b *metadataBarrier) wait() error {
 		})
 	}
 	for _, st := range append(steps, coordinatorsLoaded()...) {
-		o, err := b.admin.runStep(st, *st.exact)
-		if err != nil {
-			return err
-		}
-		if o.resp == nil || st.until != nil && !st.until(o.resp) {
-			return fmt.Errorf("metadata barrier: %s: got %v", st.name, flatten(b.admin, o))
+		if _, err := b.admin.runStep(st, *st.exact); err != nil {
+			return fmt.Errorf("metadata barrier: %w", err)
 		}
 	}
 	b.dirty = false

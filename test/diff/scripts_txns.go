@@ -508,7 +508,8 @@ func (c txnClient) groupOffsets() []step {
 		}}
 		if want >= -1 {
 			st.until = func(resp kmsg.Response) bool {
-				return resp.(*kmsg.OffsetFetchResponse).Groups[0].Topics[0].Partitions[0].Offset == want
+				p := resp.(*kmsg.OffsetFetchResponse).Groups[0].Topics[0].Partitions[0]
+				return p.ErrorCode == 0 && p.Offset == want
 			}
 		}
 		return st
@@ -551,7 +552,7 @@ func (c txnClient) groupOffsets() []step {
 		{name: c.name + ": with offsets of an open transaction", once: true, req: deleteGroups(none)},
 		{name: c.name + ": transaction with offsets", once: true, req: describeTxns(id)},
 		c.end("commit of offsets", id, true, 0, 0),
-		offsets("offsets that are committed", none, true, 3),
+		offsets("offsets that were deleted before the commit", none, true, -1),
 		offsets("offsets of the classic group", classic, true, 3),
 		offsets("offsets of the consumer group", consumer, true, 3),
 		{name: c.name + ": the classic member", once: true, req: leaveGroup(classic, [2]string{classic, ""})},

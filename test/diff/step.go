@@ -1,6 +1,7 @@
 package diff
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -20,7 +21,7 @@ type step struct {
 	body func(s *side, version int16) []byte
 	// save stores values from the response for later steps.
 	save func(s *side, resp kmsg.Response)
-	// until, if set, repeats the request until it returns true or untilTimeout expires. Use it for
+	// until, if set, repeats the request until it returns true, or fails at untilTimeout. Use it for
 	// asynchronous work such as transaction markers. metadataBarrier already covers metadata
 	// changes.
 	until func(resp kmsg.Response) bool
@@ -49,11 +50,14 @@ func (s *side) runStep(st step, version int16) (outcome, error) {
 			body = st.body(s, version)
 		}
 		o, err := s.call(req, body)
-		if err != nil || st.until == nil || o.resp != nil && st.until(o.resp) || time.Now().After(deadline) {
+		if err != nil || st.until == nil || o.resp != nil && st.until(o.resp) {
 			if st.save != nil && o.resp != nil {
 				st.save(s, o.resp)
 			}
 			return o, err
+		}
+		if time.Now().After(deadline) {
+			return o, fmt.Errorf("%s: %q did not reach the expected state: %v", s.name, st.name, flatten(s, o))
 		}
 	}
 }

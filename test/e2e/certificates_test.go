@@ -224,7 +224,7 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	w.goesOn(l, j)
 
 	w.expire()
-	w.log("certificateOfThisListenerExpiredAt")
+	w.log("certificate_expired_at")
 	_, err = w.node.Get(ctx, "/healthz")
 	require.ErrorContains(t, err, "certificate has expired", "the admin port shows the same")
 	late, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{Kind: kafka.JavaProduce, Name: "late", Bootstrap: w.address, Topic: "java", Settings: settings("count=1"), Client: java})
@@ -244,7 +244,7 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	swapped.Cert = w.servers.Issue(t, "another", time.Now().Add(time.Hour)).Cert
 	require.NoError(t, os.WriteFile(w.path("server.pem"), swapped.PEM(t), 0o600))
 	require.ErrorContains(t, w.connects("old"), "certificate has expired")
-	w.log("can't be used, the old one stays in force")
+	w.log("cannot reload TLS stores")
 	pki.Put(t, w.path("server.pem"), half)
 	require.NoError(t, w.connects("old"))
 	w.goesOn(l, j)

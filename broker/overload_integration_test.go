@@ -1,25 +1,16 @@
+//go:build integration
+
 package broker
 
 import (
-	"context"
 	"encoding/binary"
 	"math/rand/v2"
-	"net"
-	"runtime"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
-
-// heapBytes returns the live heap size after a garbage collection.
-func heapBytes() int64 {
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int64(m.HeapAlloc)
-}
 
 // TestOverloadIsBounded attacks the server with partial requests, unread responses and garbage.
 // Memory must stay within the configured limits, and a well-behaved client must still be served.
@@ -89,17 +80,6 @@ func TestOverloadIsBounded(t *testing.T) {
 	}, time.Minute, 50*time.Millisecond)
 }
 
-// attack sends b on a new connection and never reads from it.
-func (w *fakeNode) attack(b []byte) {
-	w.t.Helper()
-	var d net.Dialer
-	c, err := d.DialContext(w.t.Context(), "tcp", w.addr)
-	require.NoError(w.t, err)
-	stop := context.AfterFunc(w.t.Context(), func() { _ = c.Close() })
-	w.t.Cleanup(func() { stop(); _ = c.Close() })
-	go func() { _, _ = c.Write(b) }() // returns when the connection closes
-}
-
 // try sends one request on a new connection. ok is false if the server closed it.
 func (w *fakeNode) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
 	w.t.Helper()
@@ -115,29 +95,4 @@ func (w *fakeNode) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
 	resp = req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
 	return resp, resp.ReadFrom(b[5:]) == nil // skip the correlation ID and the empty tag list
-}
-
-func TestBudget(t *testing.T) {
-	b := newBudget("requests", 100<<10)
-	held, err := b.acquire(t.Context(), 60<<10)
-	require.NoError(t, err)
-	small, err := b.acquire(t.Context(), 1000)
-	require.NoError(t, err)
-	require.Zero(t, small, "small buffers are exempt")
-	held, err = b.swap(t.Context(), held, 30<<10)
-	require.NoError(t, err)
-	require.Equal(t, int64(30<<10), held)
-	ctx, cancel := context.WithCancelCause(t.Context())
-	cancel(errOverloaded)
-	_, err = b.acquire(ctx, 90<<10)
-	require.ErrorIs(t, err, errOverloaded)
-	b.release(held)
-	all, err := b.acquire(ctx, 1<<30)
-	require.NoError(t, err, "an oversized request reserves the entire budget")
-	require.Equal(t, int64(100<<10), all)
-	b.release(all)
-	unbounded := newBudget("requests", -1)
-	held, err = unbounded.acquire(t.Context(), 1<<30)
-	require.NoError(t, err)
-	require.Zero(t, held)
 }

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -52,4 +53,12 @@ func txnCode(r *request, err error, fencedSince, abortableSince int16) int16 {
 	default:
 		return code
 	}
+}
+
+// transientTxnError reports whether a coordinator error must be replaced by one that
+// producers retry. KIP-890 clients retry CONCURRENT_TRANSACTIONS by themselves.
+func transientTxnError(err error, v txns.Version) bool {
+	return errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
+		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
+		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -48,7 +49,7 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	scram := w.dial()
 	scram.handshake(1, "SCRAM-SHA-256")
 	first := scram.token(1, "n,,n=eve,r=abc")
-	nonce, _, _ := cutComma(string(first.SASLAuthBytes))
+	nonce, _, _ := strings.Cut(string(first.SASLAuthBytes), ",")
 	require.Equal(t, kerr.SaslAuthenticationFailed.Code, scram.token(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
 	early := w.dial()
 	early.send(kmsg.NewPtrMetadataRequest())
@@ -115,7 +116,7 @@ func TestSampledLoggerReportsSuppressedLines(t *testing.T) {
 		s.warn("one")
 	}
 	s.warn("another")
-	require.EqualValues(t, 5, logs.All()[logs.Len()-1].ContextMap()["linesLeftOut"])
+	require.EqualValues(t, 5, logs.All()[logs.Len()-1].ContextMap()["suppressed_lines"])
 }
 
 func TestRateCounter(t *testing.T) {
@@ -165,7 +166,7 @@ func TestHandshakesCounted(t *testing.T) {
 	require.EqualValues(t, 2, got.HandshakeFailures)
 	require.Equal(t, time.Unix(1000, 0), got.Expires)
 	require.Equal(t, 2, logs.FilterMessage("TLS handshake failed").Len())
-	require.Equal(t, 2, logs.FilterFieldKey("certificateOfThisListenerExpiredAt").Len())
+	require.Equal(t, 2, logs.FilterFieldKey("certificate_expired_at").Len())
 }
 
 // delayClock records timer durations and fires the timers immediately.
@@ -210,7 +211,7 @@ func TestFailedAuthenticationIsDelayed(t *testing.T) {
 	_, err := c.Write(append(kbin.AppendInt32(nil, 3), 0, 0, 0))
 	require.NoError(t, err)
 	c.requireClosed()
-	require.Contains(t, clk.taken(), delay, "a bare token")
+	require.Contains(t, clk.taken(), delay, "a raw token")
 }
 
 // Connections in the failure delay must be evicted for new clients, even if they have pipelined

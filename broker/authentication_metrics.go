@@ -130,7 +130,7 @@ func (s *sampledLogger) warn(message string, fields ...zap.Field) {
 		return
 	}
 	if n := s.dropped.Swap(0); n > 0 {
-		fields = append(fields, zap.Int64("linesLeftOut", n))
+		fields = append(fields, zap.Int64("suppressed_lines", n))
 	}
 	e.Write(fields...)
 }
@@ -164,7 +164,7 @@ func (c *conn) recordAuthFailure(err error) {
 	}
 	s.failed = true
 	l.auth.log.warn("authentication failed", c.clientField(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
-		zap.String("user", user[:min(len(user), loggedUserBytesMax)]), zap.Bool("again", s.user != ""), zap.Error(err))
+		zap.String("user", user[:min(len(user), loggedUserBytesMax)]), zap.Bool("reauthentication", s.user != ""), zap.Error(err))
 }
 
 func (c *conn) clientField() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
@@ -193,7 +193,7 @@ func (c *conn) handshakeFailed(err error) {
 	fields := []zap.Field{c.clientField(), zap.String("listener", l.Name), zap.Error(err)}
 	if l.Expires != nil {
 		if end := l.Expires(); end.Before(c.s.clock.Now()) {
-			fields = append(fields, zap.Time("certificateOfThisListenerExpiredAt", end))
+			fields = append(fields, zap.Time("certificate_expired_at", end))
 		}
 	}
 	l.auth.log.warn("TLS handshake failed", fields...)

@@ -5,18 +5,11 @@ import (
 	"strings"
 	"time"
 
-	"kagami/internal/config"
-	"kagami/persistence/metadata"
-)
+	"go.uber.org/zap"
 
-const (
-	configCompression     = config.CompressionType
-	configMaxMessageBytes = config.MaxMessageBytes
-	configTimestampType   = config.MessageTimestampType
-	configTimestampBefore = config.MessageTimestampBefore
-	configTimestampAfter  = config.MessageTimestampAfter
-	configCleanupPolicy   = config.CleanupPolicy
-	configMinISR          = config.MinInsyncReplicas
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 // nodeLayers returns the broker config layers in order of precedence: per-node dynamic,
@@ -49,7 +42,7 @@ func (s *Server) topicConfig(t *metadata.Topic, name string) string {
 func (s *Server) topicConfigInt(t *metadata.Topic, name string) int {
 	n, err := strconv.Atoi(strings.TrimSpace(s.topicConfig(t, name)))
 	if err != nil {
-		s.log.Error("config is not a number", zapTopic(t.Name), zapConfig(name))
+		s.log.Error("config is not a number", zap.String(messages.FieldTopic, t.Name), zap.String("config", name))
 	}
 	return n
 }
@@ -63,7 +56,7 @@ func (s *Server) brokerConfig(name string) string {
 func (s *Server) brokerMillis(name string) time.Duration {
 	n, err := strconv.ParseInt(strings.TrimSpace(s.brokerConfig(name)), 10, 64)
 	if err != nil {
-		s.log.Error("config is not a number", zapConfig(name))
+		s.log.Error("config is not a number", zap.String("config", name))
 	}
 	return time.Duration(n) * time.Millisecond
 }

@@ -1,4 +1,9 @@
-package broker
+// Package quota implements per-node client quotas (KIP-13, KIP-124, KIP-599, KIP-612).
+//
+// [ForClient] and [ForIP] find the [Quota] that applies, and [Limiter] tracks its usage in a
+// token bucket. Usage may overdraw a bucket. The throttle time is then the time that the
+// bucket needs to refill to zero.
+package quota
 
 import (
 	"strings"
@@ -11,9 +16,6 @@ import (
 
 // bucketsMax limits the number of buckets, because clients can choose any number of client IDs.
 const bucketsMax = 20_000
-
-// requestThrottleMax caps the throttle time for request_percentage, as in Kafka.
-const requestThrottleMax = time.Second
 
 // bucketKey identifies a bucket. A user quota is shared by all of the user's clients, and a client
 // ID quota by all users of that ID.
@@ -37,6 +39,7 @@ type Limiter struct {
 	buckets map[bucketKey]*bucket
 }
 
+// NewLimiter returns a Limiter whose buckets hold at most window's worth of tokens.
 func NewLimiter(window time.Duration) *Limiter {
 	return &Limiter{window: window, buckets: make(map[bucketKey]*bucket)}
 }
@@ -139,67 +142,30 @@ func (q *Limiter) dropIdleLocked(now time.Time) {
 	}
 }
 
-// countsAsRequestTime reports whether an API counts toward request_percentage. APIs that mostly
-// wait for the controller or other clients do not.
-func countsAsRequestTime(key int16) bool {
-	switch key {
-	case keyProduce, 1, 2, 3, 8, 9, 10, 12, 13, 15, 16, keyAPIVersions, 23, 32, 48, 60, 74, 75:
-		return true
-	default:
-		return false
-	}
-}
-
-// throttle charges a request to the client's quotas and returns the longest throttle time. The
-// response is sent immediately, and the connection is then muted for that long (KIP-219).
-//
-// Unlike Kafka, a fetch that exceeds the remaining quota still returns its records, so a batch
-// larger than the quota cannot starve a consumer.
-func (s *Server) throttle(r *request, frameBytes int, rep *reply, took time.Duration) time.Duration {
-	img, now, out := s.image(), s.clock.Now(), r.throttle
+// ForIP returns the connection creation quota for an address, falling back to the default IP quota
+// (KIP-612). ok is false if neither is set.
+func ForIP(img *metadata.Image, host string) (s Quota, ok bool) {
 	if len(img.Quotas()) == 0 {
-		return out
+		return Quota{}, false
 	}
-	if r.api.key == keyProduce {
-		if sh, ok := ForClient(img, r.requester, messages.QuotaProduceRate); ok {
-			out = max(out, s.quotas.Take(now, sh, float64(frameBytes)))
+	for _, part := range []messages.QuotaPart{{Set: true, Name: host}, {Set: true, Default: true}} {
+		if rate, set := img.QuotaOf(messages.QuotaEntity{IP: part})[messages.QuotaConnections]; set {
+			return Quota{key: bucketKey{limit: messages.QuotaConnections, user: host}, Rate: rate}, true
 		}
 	}
-	if rep.fetch != nil {
-		if sh, ok := ForClient(img, r.requester, messages.QuotaFetchRate); ok {
-			if s.quotas.Delay(now, sh) > 0 {
-				rep.fetch.dropRecords() // another connection has exhausted the shared quota
-			}
-			out = max(out, s.quotas.Take(now, sh, float64(rep.fetch.bytes())))
-		}
-	}
-	if countsAsRequestTime(r.api.key) {
-		if sh, ok := ForClient(img, r.requester, messages.QuotaRequests); ok {
-			sh.Rate /= 100
-			out = max(out, min(requestThrottleMax, s.quotas.Take(now, sh, (took-r.waited).Seconds())))
-		}
-	}
-	return out
+	return Quota{}, false
 }
 
-// chargeMutations charges created or deleted partitions to controller_mutation_rate (KIP-599).
-// With strict, an exhausted quota fails the request. Older clients do not know that error and are
-// throttled afterwards instead.
-func (s *Server) chargeMutations(r *request, partitions int, strict bool) error {
-	sh, ok := ForClient(s.image(), r.requester, messages.QuotaMutationRate)
-	if !ok {
-		return nil
+// TryTake consumes one token and returns 0. If none is available, it consumes nothing and returns
+// the time until one is, at most the window.
+func (q *Limiter) TryTake(now time.Time, s Quota) time.Duration {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	b := q.bucketLocked(now, s)
+	if b.tokens < 1 {
+		missing := bucket{tokens: b.tokens - 1}
+		return min(throttleTime(&missing, s), q.window)
 	}
-	now := s.clock.Now()
-	if strict {
-		if due := s.quotas.Delay(now, sh); due > 0 {
-			r.throttle = max(r.throttle, due)
-			return messages.ErrThrottled
-		}
-	}
-	due := s.quotas.Take(now, sh, float64(partitions))
-	if !strict {
-		r.throttle = max(r.throttle, due)
-	}
-	return nil
+	b.tokens--
+	return 0
 }

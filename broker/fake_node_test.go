@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
 
+	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -502,3 +503,77 @@ func (w *fakeNode) lastCommand() messages.Command {
 	defer w.mu.Unlock()
 	return w.commands[len(w.commands)-1]
 }
+
+// adminLocked applies quota, feature and replica commands. ok is false for other commands.
+func (w *fakeNode) adminLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+	switch c := cmd.(type) {
+	case messages.AlterClientQuotas:
+		for _, e := range c.Entries {
+			for _, v := range e.Values {
+				w.applyLocked(metadata.QuotaRecord(e.Entity, v.Key, v.Value))
+			}
+			items = append(items, messages.Item{})
+		}
+	case messages.UpdateFeatures:
+		for _, u := range c.Updates {
+			r := wire.NewPtrFeatureLevelRecord()
+			r.Name, r.FeatureLevel = u.Name, u.Level
+			w.applyLocked(r)
+			items = append(items, messages.Item{})
+		}
+	case messages.ElectLeaders:
+		for _, e := range c.Elections {
+			r := wire.NewPtrPartitionChangeRecord()
+			r.TopicID, r.PartitionID, r.Leader = e.TopicID, e.Partition, int32(e.Node)
+			w.applyLocked(r)
+			items = append(items, messages.Item{})
+		}
+	case messages.ReassignPartitions:
+		items = make([]messages.Item, len(c.Changes))
+	default:
+		return nil, false
+	}
+	return items, true
+}
+
+// securityLocked applies ACL and SCRAM commands. ok is false for other commands.
+func (w *fakeNode) securityLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+	switch c := cmd.(type) {
+	case messages.CreateACLs:
+		for _, a := range c.Entries {
+			if w.img.ACL(a) == nil {
+				w.applyLocked(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: messages.NewTopicID()}))
+			}
+			items = append(items, messages.Item{Err: a.Check()})
+		}
+	case messages.DeleteACLs:
+		for _, f := range c.Filters {
+			var item messages.Item
+			for _, a := range w.img.ACLs() {
+				if f.Matches(a.ACL) {
+					item.ACLs = append(item.ACLs, a.ACL)
+					w.applyLocked(metadata.RemoveACLRecord(a.ID))
+				}
+			}
+			items = append(items, item)
+		}
+	case messages.AlterScram:
+		for _, ch := range c.Changes {
+			err := messages.CheckScram(ch)
+			if err == nil {
+				w.applyLocked(metadata.ScramRecord(metadata.ScramUser{Name: ch.User, Mechanism: ch.Mechanism}, ch.Set))
+			}
+			items = append(items, messages.Item{Err: err})
+		}
+	default:
+		return nil, false
+	}
+	return items, true
+}
+
+// The production types must implement the broker's interfaces.
+var (
+	_ Partition = (*replica.Replica)(nil)
+	_ Images    = (*metadata.Store)(nil)
+	_ History   = (*metadata.Store)(nil)
+)

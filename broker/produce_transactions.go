@@ -139,11 +139,8 @@ func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
 // txnProduceError translates a transaction coordinator's error for Produce. Transient errors
 // become NOT_ENOUGH_REPLICAS, which producers retry without refreshing metadata.
 func txnProduceError(err error, abortable bool, v txns.Version) error {
-	transient := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
-		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
-		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()
 	switch {
-	case transient:
+	case transientTxnError(err, v):
 		return kafkaError(kerr.NotEnoughReplicas, "can't verify that the partition is in the transaction: "+err.Error())
 	case errors.Is(err, messages.ErrProducerFenced):
 		return kafkaError(kerr.InvalidProducerEpoch, err.Error())

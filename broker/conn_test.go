@@ -3,9 +3,13 @@ package broker
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"io"
 	"math"
 	"net"
+	"os"
+	"syscall"
 	"testing"
 	"time"
 
@@ -81,7 +85,7 @@ func TestMalformedFramesAreLogged(t *testing.T) {
 	}{
 		{"unknown key", sized(header(999, 0)), "api key not served: key 999"},
 		{"version", sized(header(3, 99)), "Metadata version 99, supported versions are 0 to 13"},
-		{"cut off", sized(header(3, 9))[:9], "truncated frame"},
+		{"truncated", sized(header(3, 9))[:9], "truncated frame"},
 		{"ordinary end", nil, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -95,7 +99,7 @@ func TestMalformedFramesAreLogged(t *testing.T) {
 			}()
 			_, err := client.Write(row.bytes)
 			require.NoError(t, err)
-			if row.name == "ordinary end" || row.name == "cut off" {
+			if row.name == "ordinary end" || row.name == "truncated" {
 				require.NoError(t, client.Close())
 			}
 			<-done
@@ -123,7 +127,7 @@ func bareServer(tb testing.TB, log *zap.Logger) *Server {
 func TestHandlerPanicClosesOnlyItsConnection(t *testing.T) {
 	core, logs := observer.New(zapcore.WarnLevel)
 	s := bareServer(t, zap.New(core))
-	s.byKey[3] = &api{key: 3, name: "Metadata", max: 13, new: s.byKey[3].new, handle: nil}
+	s.byKey[3] = &api{key: 3, name: "Metadata", max: 13, handle: nil}
 	client, server := net.Pipe()
 	done := make(chan struct{})
 	go func() {
@@ -227,4 +231,30 @@ func fuzzServer(t *testing.T) *Server {
 	w.topic("grow", 1, nil)
 	w.topic(messages.MirrorStateTopic, 2, nil)
 	return s
+}
+
+func TestConnectionCloseLogLevel(t *testing.T) {
+	for _, row := range []struct {
+		name string
+		err  error
+		want zapcore.Level
+	}{
+		{"clean close", nil, zap.DebugLevel},
+		{"end of input", io.EOF, zap.DebugLevel},
+		{"closed by the server", net.ErrClosed, zap.DebugLevel},
+		{"idle", os.ErrDeadlineExceeded, zap.DebugLevel},
+		{"disconnect during a response", fmt.Errorf("write response: %w", &net.OpError{Err: os.NewSyscallError("write", syscall.EPIPE)}), zap.DebugLevel},
+		{"reset", fmt.Errorf("send log: %w", &net.OpError{Err: os.NewSyscallError("sendfile", syscall.ECONNRESET)}), zap.DebugLevel},
+		{"disconnect during a request", fmt.Errorf("%w: %w", errFrameTruncated, io.EOF), zap.WarnLevel},
+		{"nonsense", errors.New("frame of 3 GB"), zap.WarnLevel},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			core, logs := observer.New(zap.DebugLevel)
+			nc, _ := net.Pipe()
+			log := zap.New(core)
+			(&conn{log: log, nc: nc, listener: &listener{}, s: &Server{connLog: newSampledLogger(log)}}).logClose(row.err)
+			require.Len(t, logs.All(), 1)
+			require.Equal(t, row.want, logs.All()[0].Level)
+		})
+	}
 }

@@ -2,6 +2,8 @@ package broker
 
 import (
 	"context"
+	"io"
+	"net"
 	"sync"
 	"testing"
 	"time"
@@ -9,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/broker/quota"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -91,70 +94,12 @@ func withClock(clk *manualClock) nodeOption {
 	return func(w *fakeNode, _ *Config) { w.clk = clk }
 }
 
-func quotaEntity(user, client string) messages.QuotaEntity {
-	var e messages.QuotaEntity
-	part := func(n string) messages.QuotaPart {
-		switch n {
-		case "":
-			return messages.QuotaPart{}
-		case "*":
-			return messages.QuotaPart{Set: true, Default: true}
-		default:
-			return messages.QuotaPart{Set: true, Name: n}
-		}
-	}
-	e.User, e.ClientID = part(user), part(client)
-	return e
-}
-
-func TestQuotaPrecedence(t *testing.T) {
-	all := []struct {
-		user, client string
-		rate         float64
-	}{{"", "*", 1}, {"", "c", 2}, {"*", "", 3}, {"*", "*", 4}, {"*", "c", 5}, {"u", "", 6}, {"u", "*", 7}, {"u", "c", 8}}
-	img := metadata.EmptyImage()
-	who := messages.Requester{Principal: "User:u", ClientID: "c"}
-	for _, q := range all {
-		d, err := img.Apply(img.Offset()+1, []metadata.Record{metadata.QuotaRecord(quotaEntity(q.user, q.client), messages.QuotaFetchRate, &q.rate)})
-		require.NoError(t, err)
-		img = d.New
-		s, ok := ForClient(img, who, messages.QuotaFetchRate)
-		require.True(t, ok)
-		require.InDelta(t, q.rate, s.Rate, 0, "each quota overrides the earlier ones")
-		require.Equal(t, q.user != "", s.key.byUser)
-		require.Equal(t, q.client != "", s.key.byClient)
-		_, ok = ForClient(img, who, messages.QuotaProduceRate)
-		require.False(t, ok)
-	}
-	// A default quota gives each user and client ID a separate bucket.
-	other, ok := ForClient(img, messages.Requester{Principal: "User:v", ClientID: "d"}, messages.QuotaFetchRate)
-	require.True(t, ok)
-	require.InDelta(t, 4, other.Rate, 0)
-	require.Equal(t, bucketKey{limit: messages.QuotaFetchRate, user: "v", client: "d", byUser: true, byClient: true}, other.key)
-}
-
-func TestQuotaBuckets(t *testing.T) {
-	q := NewLimiter(10 * time.Second)
-	now := time.Unix(1000, 0)
-	s := Quota{key: bucketKey{limit: "x", user: "u"}, Rate: 100}
-	require.Zero(t, q.Take(now, s, 1000), "a new bucket is full")
-	require.Equal(t, 2*time.Second, q.Take(now, s, 200))
-	require.Equal(t, time.Second, q.Delay(now.Add(time.Second), s))
-	require.Zero(t, q.Delay(now.Add(time.Minute), s))
-	require.Equal(t, time.Second, q.Take(now.Add(time.Hour), s, 1100), "tokens accumulate for at most one window")
-	require.Equal(t, time.Hour, q.Take(now.Add(time.Hour), s, 1e18))
-	for i := range 3 * bucketsMax {
-		q.Take(now, Quota{key: bucketKey{limit: "x", client: string(rune(i))}, Rate: 1}, 1)
-	}
-	require.LessOrEqual(t, len(q.buckets), bucketsMax)
-}
-
 // A producer over its quota gets a throttle time and is muted, while other connections continue.
 func TestProduceQuota(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	topic := w.topic("t", 1, nil)
-	w.apply(metadata.QuotaRecord(quotaEntity("", "raw"), messages.QuotaProduceRate, new(1000.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Name: "raw"}}, messages.QuotaProduceRate, new(1000.0)))
 	c, other := w.dial(), w.dial()
 	records := oneBatch(string(make([]byte, 12_000)))
 	resp := c.call(produceRequest(9, 1, "t", topic.ID, 0, records)).(*kmsg.ProduceResponse)
@@ -181,7 +126,7 @@ func TestFetchQuota(t *testing.T) {
 	topic := w.topic("t", 1, nil)
 	c, other := w.dial(), w.dial()
 	c.call(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(string(make([]byte, 20_000)))))
-	w.apply(metadata.QuotaRecord(quotaEntity("*", ""), messages.QuotaFetchRate, new(1000.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaFetchRate, new(1000.0)))
 	fetch := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	first := c.call(fetch).(*kmsg.FetchResponse)
 	require.NotEmpty(t, first.Topics[0].Partitions[0].RecordBatches, "a batch larger than the quota is still returned")
@@ -198,7 +143,7 @@ func TestFetchQuota(t *testing.T) {
 func TestMutationQuota(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
-	w.apply(metadata.QuotaRecord(quotaEntity("", "*"), messages.QuotaMutationRate, new(1.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaMutationRate, new(1.0)))
 	c := w.dial()
 	create := func(version int16, name string) *kmsg.CreateTopicsResponse {
 		req := kmsg.NewPtrCreateTopicsRequest()
@@ -221,7 +166,7 @@ func TestRequestTimeQuota(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	topic := w.topic("t", 1, nil)
-	w.apply(metadata.QuotaRecord(quotaEntity("", "*"), messages.QuotaRequests, new(1.0)))
+	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaRequests, new(1.0)))
 	c := w.dial()
 	poll := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
 	poll.MaxWaitMillis, poll.MinBytes = 60_000, 1
@@ -229,9 +174,55 @@ func TestRequestTimeQuota(t *testing.T) {
 	clk.awaitTimers(t, 1)
 	clk.advance(time.Minute)
 	require.Zero(t, c.receive(poll, n).(*kmsg.FetchResponse).ThrottleMillis)
-	s, ok := ForClient(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"}, messages.QuotaRequests)
+	s, ok := quota.ForClient(w.Image(), messages.Requester{Principal: anonymous, ClientID: "raw"}, messages.QuotaRequests)
 	require.True(t, ok)
 	s.Rate /= 100
 	w.srv.quotas.Take(clk.Now(), s, 50) // simulate 50 s of request handling
 	require.Equal(t, int32(1000), c.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
+}
+
+// A connection over the quota is held for the throttle time and then closed. A per-IP quota
+// overrides the default (KIP-612).
+func TestConnectionRateQuota(t *testing.T) {
+	clk := newManualClock()
+	w := newFakeNode(t, withClock(clk))
+	set := func(ip messages.QuotaPart, rate float64) {
+		w.apply(metadata.QuotaRecord(messages.QuotaEntity{IP: ip}, messages.QuotaConnections, &rate))
+	}
+	works := func() { w.dial().call(sample(w, 3, 9, 0)) }
+	works()
+	set(messages.QuotaPart{Set: true, Default: true}, 1000)
+	works()
+	set(messages.QuotaPart{Set: true, Name: "127.0.0.1"}, 1)
+	for range int(w.srv.cfg.QuotaWindow / time.Second) {
+		works()
+	}
+	rejected, err := net.Dial("tcp", w.addr)
+	require.NoError(t, err)
+	defer rejected.Close()
+	clk.awaitTimers(t, 1)
+	require.NoError(t, rejected.SetReadDeadline(time.Now().Add(10*time.Second)))
+	closed := make(chan error, 1)
+	go func() {
+		_, err := rejected.Read(make([]byte, 1))
+		closed <- err
+	}()
+	select {
+	case err := <-closed:
+		t.Fatalf("closed before the throttle time: %v", err)
+	default:
+	}
+	clk.advance(time.Second)
+	require.ErrorIs(t, <-closed, io.EOF)
+	works()
+	require.Eventually(t, func() bool {
+		w.srv.mu.Lock()
+		defer w.srv.mu.Unlock()
+		return w.srv.throttled == 0
+	}, 10*time.Second, time.Millisecond)
+
+	again, err := net.Dial("tcp", w.addr)
+	require.NoError(t, err)
+	defer again.Close()
+	clk.awaitTimers(t, 1) // server shutdown must close this connection
 }

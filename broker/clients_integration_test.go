@@ -1,7 +1,10 @@
+//go:build integration
+
 package broker
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -49,9 +52,6 @@ func TestBrokerWithKcat(t *testing.T) {
 }
 
 func TestBrokerWithJavaTools(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a JVM per step")
-	}
 	kafka.Require(t)
 	w := newFakeNode(t, onDisk)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
@@ -87,4 +87,26 @@ func TestBrokerWithJavaTools(t *testing.T) {
 	require.Len(t, w.Image().Topic("orders").Partitions, 3)
 	tool(kafka.Topics, "", "--delete", "--topic", "orders")
 	require.Nil(t, w.Image().Topic("orders"))
+}
+
+func TestKcatAndJavaIsolationAfterFailover(t *testing.T) {
+	w := failedOverNode(t)
+	for isolation, want := range map[string]string{"read_committed": "1 2 8 ", "read_uncommitted": "0 1 2 5 8 "} {
+		t.Run("kcat "+isolation, func(t *testing.T) {
+			require.Equal(t, want, kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "beginning", "-e", "-q", "-f", "%o ", "-X", "isolation.level="+isolation))
+		})
+		t.Run("java "+isolation, func(t *testing.T) {
+			kafka.Require(t)
+			n := len(strings.Fields(want))
+			res, err := kafka.Tool(t.Context(), kafka.ConsoleConsumer, "--bootstrap-server", w.addr, "--topic", "t", "--partition", "0", "--offset", "earliest",
+				"--isolation-level", isolation, "--max-messages", fmt.Sprint(n), "--timeout-ms", "30000", "--formatter-property", "print.offset=true", "--formatter-property", "print.value=false")
+			require.NoError(t, err)
+			require.Equal(t, strings.Fields(want), strings.Fields(strings.ReplaceAll(res.Stdout, "Offset:", "")))
+		})
+	}
+}
+
+func TestKcatReadsAcrossSourceEpochs(t *testing.T) {
+	w := consumeAcrossSourceEpochs(t)
+	require.True(t, strings.HasPrefix(kcat(t, w, "", "-C", "-t", "t", "-p", "0", "-o", "40", "-e", "-q", "-f", "%o "), "40 41 "))
 }

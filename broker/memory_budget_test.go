@@ -1,6 +1,9 @@
 package broker
 
 import (
+	"context"
+	"net"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -12,6 +15,50 @@ import (
 
 	"kagami/messages"
 )
+
+// heapBytes returns the live heap size after a garbage collection.
+func heapBytes() int64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+// attack sends b on a new connection and never reads from it.
+func (w *fakeNode) attack(b []byte) {
+	w.t.Helper()
+	var d net.Dialer
+	c, err := d.DialContext(w.t.Context(), "tcp", w.addr)
+	require.NoError(w.t, err)
+	stop := context.AfterFunc(w.t.Context(), func() { _ = c.Close() })
+	w.t.Cleanup(func() { stop(); _ = c.Close() })
+	go func() { _, _ = c.Write(b) }() // returns when the connection closes
+}
+
+func TestBudget(t *testing.T) {
+	b := newBudget("requests", 100<<10)
+	held, err := b.acquire(t.Context(), 60<<10)
+	require.NoError(t, err)
+	small, err := b.acquire(t.Context(), 1000)
+	require.NoError(t, err)
+	require.Zero(t, small, "small buffers are exempt")
+	held, err = b.swap(t.Context(), held, 30<<10)
+	require.NoError(t, err)
+	require.Equal(t, int64(30<<10), held)
+	ctx, cancel := context.WithCancelCause(t.Context())
+	cancel(errOverloaded)
+	_, err = b.acquire(ctx, 90<<10)
+	require.ErrorIs(t, err, errOverloaded)
+	b.release(held)
+	all, err := b.acquire(ctx, 1<<30)
+	require.NoError(t, err, "an oversized request reserves the entire budget")
+	require.Equal(t, int64(100<<10), all)
+	b.release(all)
+	unbounded := newBudget("requests", -1)
+	held, err = unbounded.acquire(t.Context(), 1<<30)
+	require.NoError(t, err)
+	require.Zero(t, held)
+}
 
 // These requests repeat a name a million times or carry a huge regular expression. Without limits,
 // each would take minutes or gigabytes and hit the connection's deadline.

@@ -1,0 +1,55 @@
+package broker
+
+import (
+	"go.uber.org/zap"
+
+	"kagami/messages"
+)
+
+func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name string) bool {
+	ok := s.deps.Authorizer.Allowed(r.requester, op, kind, name)
+	if !ok && r.log.Core().Enabled(zap.DebugLevel) {
+		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
+	}
+	return ok
+}
+
+func (s *Server) allowedCluster(r *request, op Operation) bool {
+	return s.allowed(r, op, KindCluster, ClusterResourceName)
+}
+
+func (s *Server) allowedAny(r *request, op Operation, kind ResourceKind) bool {
+	return s.deps.Authorizer.AllowedAny(r.requester, op, kind)
+}
+
+// missingTopicError returns err, or an authorization error if the client lacks op on the topic, so
+// that it cannot probe which topics exist. name is empty for lookups by ID.
+func (s *Server) missingTopicError(r *request, op Operation, name string, err error) error {
+	if name != "" && !s.allowed(r, op, KindTopic, name) {
+		return messages.ErrTopicNotAuthorized
+	}
+	return err
+}
+
+// noOperations is the value of an AuthorizedOperations field that was not requested.
+const noOperations = -2147483648
+
+// clusterOperations returns the client's authorized operations on the cluster, or 0 if it lacks
+// DESCRIBE.
+func (s *Server) clusterOperations(r *request) int32 {
+	if !s.allowedCluster(r, OpDescribe) {
+		return 0
+	}
+	return s.operations(r, KindCluster, ClusterResourceName)
+}
+
+// operations returns the client's authorized operations on a resource as a bit field.
+func (s *Server) operations(r *request, kind ResourceKind, name string) int32 {
+	var bits int32
+	for _, op := range messages.ACLOperations(kind) {
+		if s.allowed(r, op, kind, name) {
+			bits |= 1 << op
+		}
+	}
+	return bits
+}

@@ -1,0 +1,209 @@
+package broker
+
+// Produce: served versions 3-13. Versions 0-2 are advertised but return an error for each
+// partition, because librdkafka disables compression if the minimum version is not 0
+// (KAFKA-18659).
+//
+// v5 adds the log start offset, v7 zstd, v8 error messages, v10 leader hints (KIP-951), v11
+// TRANSACTION_ABORTABLE, v12 implicit AddPartitionsToTxn (KIP-890), v13 topic IDs (KIP-516).
+//
+// Every acks setting waits until the append is committed to the journal. With acks=0 there is no
+// response, so an error closes the connection.
+//
+// Each partition must carry exactly one batch, which produce_validation.go checks. A mirror
+// partition that is not STOPPED returns POLICY_VIOLATION with a message that starts with
+// READ_ONLY_TOPIC.
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"kagami/internal/config"
+	"kagami/messages/batch"
+	"kagami/persistence/metadata"
+)
+
+// produceRules holds the topic configs that a produced batch is validated against.
+type produceRules struct {
+	version        int16
+	maxBytes       int
+	now            int64
+	logAppendTime  bool
+	compacted      bool
+	recordBytesMax int          // limit for one decompressed record, in bytes
+	before, after  int64        // how far a timestamp may be from now, in milliseconds
+	compress       *compression // nil keeps the producer's codec
+}
+
+func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
+	var to *compression
+	if kind := s.topicConfig(t, config.CompressionType); kind != "producer" {
+		if codec, ok := codecOf(kind); ok {
+			to = &compression{codec: codec}
+			if level := "compression." + kind + ".level"; config.Topic().Lookup(level) != nil {
+				to.level = s.topicConfigInt(t, level)
+			}
+		}
+	}
+	return produceRules{
+		compress:       to,
+		version:        version,
+		maxBytes:       s.topicConfigInt(t, config.MaxMessageBytes),
+		recordBytesMax: s.topicConfigInt(t, config.MaxDecompressedBytes),
+		now:            s.clock.Now().UnixMilli(),
+		logAppendTime:  s.topicConfig(t, config.MessageTimestampType) == "LogAppendTime",
+		compacted:      strings.Contains(s.topicConfig(t, config.CleanupPolicy), "compact"),
+		before:         int64(s.topicConfigInt(t, config.MessageTimestampBefore)),
+		after:          int64(s.topicConfigInt(t, config.MessageTimestampAfter)),
+	}
+}
+
+// check validates that b is exactly one well-formed batch and returns it, recompressed if
+// compression.type requires that. slots limits concurrent decompression.
+func (p produceRules) check(b []byte, slots chan struct{}) ([]byte, error) {
+	h, err := p.checkBatch(b)
+	if err != nil {
+		return nil, err
+	}
+	change := p.compress != nil && p.compress.codec != h.Codec()
+	if h.Codec() != batch.CodecNone || change {
+		slots <- struct{}{}
+		defer func() { <-slots }()
+	}
+	if err := p.checkRecords(b, h); err != nil || !change {
+		return b, err
+	}
+	out, err := recompress(b, h, *p.compress)
+	if err == nil && len(out) > p.maxBytes { // like Kafka, check the size again after recompression
+		return nil, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes as %s, max.message.bytes is %d", len(out), p.compress.codec, p.maxBytes))
+	}
+	return out, err
+}
+
+// checkBatch validates a batch's framing, CRC and header, but not its records.
+func (p produceRules) checkBatch(b []byte) (batch.Header, error) {
+	if len(b) < batch.HeaderSize {
+		return batch.Header{}, kafkaError(kerr.InvalidRecord, fmt.Sprintf("%d bytes are too few for a record batch", len(b)))
+	}
+	switch magic := b[16]; {
+	case magic < 2:
+		return batch.Header{}, kafkaError(kerr.InvalidRecord, fmt.Sprintf("record batch of magic %d, only 2 is accepted", magic))
+	case magic > 2:
+		return batch.Header{}, kafkaError(kerr.CorruptMessage, fmt.Sprintf("record batch of magic %d, only 2 is known", magic))
+	}
+	h, err := batch.ParseHeader(b)
+	switch {
+	case err != nil:
+		return h, kafkaError(kerr.CorruptMessage, err.Error())
+	case h.Size() > len(b):
+		return h, kafkaError(kerr.InvalidRecord, fmt.Sprintf("record batch of %d bytes is truncated at %d", h.Size(), len(b)))
+	case h.Size() < len(b):
+		return h, kafkaError(kerr.InvalidRecord, "more than one record batch for a partition")
+	case h.Size() > p.maxBytes:
+		return h, kafkaError(kerr.MessageTooLarge, fmt.Sprintf("record batch of %d bytes, max.message.bytes is %d", h.Size(), p.maxBytes))
+	}
+	if err := batch.CheckCRC(b); err != nil {
+		return h, kafkaError(kerr.CorruptMessage, err.Error())
+	}
+	if err := p.checkHeader(h); err != nil {
+		return h, &recordError{err: err, index: wholeBatch}
+	}
+	return h, nil
+}
+
+// recordError reports invalid batch contents. As in Kafka, the response then includes the log
+// start offset and the index of the invalid record.
+type recordError struct {
+	err   error
+	index int32 // position of the record in the batch, or wholeBatch
+}
+
+const wholeBatch = -1
+
+// Error implements error.
+func (e *recordError) Error() string { return e.err.Error() }
+
+// Unwrap returns the underlying validation error.
+func (e *recordError) Unwrap() error { return e.err }
+
+func (p produceRules) checkHeader(h batch.Header) error {
+	invalid := func(format string, args ...any) error {
+		return kafkaError(kerr.InvalidRecord, fmt.Sprintf(format, args...))
+	}
+	switch {
+	case h.BaseOffset != 0:
+		return invalid("base offset is %d, must be 0", h.BaseOffset)
+	case h.IsControl():
+		return invalid("clients may not write control batches")
+	case h.IsTransactional() && h.ProducerID < 0:
+		return invalid("transactional batch has no producer ID")
+	case h.Records == 0 || int64(h.Records) != int64(h.LastOffsetDelta)+1:
+		return invalid("batch has %d records but spans %d offsets", h.Records, int64(h.LastOffsetDelta)+1)
+	case h.ProducerID >= 0 && (h.BaseSequence < 0 || h.ProducerEpoch < 0):
+		return invalid("producer %d has invalid sequence %d or epoch %d", h.ProducerID, h.BaseSequence, h.ProducerEpoch)
+	case h.Codec() > batch.CodecZstd:
+		return kafkaError(kerr.UnsupportedCompressionType, fmt.Sprintf("unknown codec %d", h.Codec()))
+	case h.Codec() == batch.CodecZstd && p.version < produceZstd:
+		return kafkaError(kerr.UnsupportedCompressionType, "zstd needs Produce version 7")
+	case h.Attributes&batch.AttrLogAppendTime != 0:
+		return kafkaError(kerr.InvalidTimestamp, "clients may not set the log append time")
+	default:
+		return nil
+	}
+}
+
+// decompressedBytesMax limits the decompressed size of one batch.
+const decompressedBytesMax = 128 << 20
+
+func (p produceRules) checkRecords(b []byte, h batch.Header) error {
+	next := h.BaseOffset
+	for rec, err := range batch.DecompressRecords(b, decompressedBytesMax) {
+		bad := func(k *kerr.Error, text string) error {
+			return &recordError{err: kafkaError(k, text), index: int32(next - h.BaseOffset)}
+		}
+		switch {
+		case err != nil:
+			return &recordError{err: kafkaError(kerr.CorruptMessage, err.Error()), index: wholeBatch}
+		case rec.Offset != next:
+			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", next-h.BaseOffset, rec.Offset-h.BaseOffset))
+		case h.Codec() != batch.CodecNone && len(rec.Key)+len(rec.Value) > p.recordBytesMax:
+			return bad(kerr.InvalidRecord, fmt.Sprintf("record %d exceeds max.decompressed.message.bytes (%d)", next-h.BaseOffset, p.recordBytesMax))
+		case p.compacted && rec.Key == nil:
+			return bad(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
+		case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
+			return bad(kerr.InvalidTimestamp, fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d", rec.Timestamp, next-h.BaseOffset, p.now))
+		}
+		next++
+	}
+	return nil
+}
+
+// codecOf returns the codec for a compression.type value. ok is false for "producer".
+func codecOf(compressionType string) (c batch.Codec, ok bool) {
+	switch compressionType {
+	case "uncompressed":
+		return batch.CodecNone, true
+	case "gzip":
+		return batch.CodecGzip, true
+	case "snappy":
+		return batch.CodecSnappy, true
+	case "lz4":
+		return batch.CodecLZ4, true
+	case "zstd":
+		return batch.CodecZstd, true
+	default:
+		return 0, false
+	}
+}
+
+type compression struct {
+	codec batch.Codec
+	level int
+}
+
+// recompress returns the validated batch b compressed with another codec.
+func recompress(b []byte, h batch.Header, to compression) ([]byte, error) {
+	return batch.Recompress(b, h, to.codec, to.level, decompressedBytesMax)
+}
