@@ -13,13 +13,13 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// waitingSink appends when it is let.
+// waitingSink blocks every append until its gate opens.
 type waitingSink struct {
 	*memSink
 	gate *appendGate
 }
 
-// appendGate counts appends that wait, all of them until open is closed.
+// appendGate counts appends and blocks them until open is closed.
 type appendGate struct {
 	open chan struct{}
 
@@ -41,23 +41,22 @@ func (g *appendGate) count() int {
 	return g.waiting
 }
 
-// TestAppenders: many partitions with little to append wait for their logs at once, but
-// not many with much.
-func TestAppenders(t *testing.T) {
+// Many small appends may run concurrently, but only a few large ones.
+func TestAppendConcurrencyDependsOnSize(t *testing.T) {
 	const partitions, few, many = 60, 4, 50
 	for _, row := range []struct {
 		name       string
 		value      int
 		more, want int
 	}{
-		{name: "little", value: 10, more: many, want: many},
-		{name: "much", value: fetch.AppendersBytes / few, more: many, want: few},
-		{name: "no more", value: 10, want: few},
+		{name: "small appends", value: 10, more: many, want: many},
+		{name: "large appends", value: fetch.AppendersBytes / few, more: many, want: few},
+		{name: "no higher limit configured", value: 10, want: few},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			c := oneTopic(t, partitions, func(_ *stub.State, topic *stub.Topic) {
 				for _, p := range topic.Partitions {
-					p.Put(stub.Build(stub.Spec{Records: value(row.value)}))
+					p.Put(stub.Build(stub.Spec{Records: recordOfSize(row.value)}))
 				}
 			})
 			w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
@@ -85,7 +84,7 @@ func TestAppenders(t *testing.T) {
 func TestResponseIsSplitIntoAppends(t *testing.T) {
 	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		for i, size := range []int{300, 300, 300, 5000, 300} {
-			b := stub.Build(stub.Spec{Records: value(size)})
+			b := stub.Build(stub.Spec{Records: recordOfSize(size)})
 			batch.SetOffsetAndEpoch(b, int64(i), 0)
 			topic.Partitions[0].Put(b)
 		}
@@ -109,7 +108,7 @@ func TestResponseIsSplitIntoAppends(t *testing.T) {
 	})
 	t.Run("removal waits for one append only", func(t *testing.T) {
 		w, s := start(t)
-		require.Error(t, w.Remove(within(t, 0), tp("t", 0)), "the first append is still running")
+		require.Error(t, w.Remove(timeoutContext(t, 0), tp("t", 0)), "the first append is still running")
 		close(s.gate.open)
 		require.NoError(t, w.Remove(t.Context(), tp("t", 0)))
 		require.EqualValues(t, 2, s.State().End)

@@ -19,25 +19,25 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// discard is a sink that keeps only the end.
-type discard struct {
+// discardSink drops all batches and tracks only the log end offset.
+type discardSink struct {
 	end  atomic.Int64
 	goal int64
 	done chan struct{}
 }
 
-func (d *discard) State() fetch.LocalState {
+func (d *discardSink) State() fetch.LocalState {
 	e := d.end.Load()
 	return fetch.LocalState{End: e, HighWatermark: e, LeaderEpoch: 100, LatestEpoch: 0}
 }
 
-func (d *discard) EpochEndOffset(int32) (int32, int64, bool) { return -1, -1, false }
+func (d *discardSink) EpochEndOffset(int32) (int32, int64, bool) { return -1, -1, false }
 
-func (d *discard) EpochForOffset(int64) int32 { return 0 }
+func (d *discardSink) EpochForOffset(int64) int32 { return 0 }
 
-func (d *discard) ReadBatches(int64, int) ([]byte, error) { return nil, nil }
+func (d *discardSink) ReadBatches(int64, int) ([]byte, error) { return nil, nil }
 
-func (d *discard) AppendMirror(_ context.Context, at int64, b []byte) (fetch.Appended, error) {
+func (d *discardSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.Appended, error) {
 	for len(b) > 0 {
 		h, err := batch.ParseHeader(b)
 		if err != nil {
@@ -53,20 +53,21 @@ func (d *discard) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	return fetch.Appended{End: at}, nil
 }
 
-func (d *discard) Truncate(context.Context, int64, messages.Removal) (fetch.Cut, error) {
+func (d *discardSink) Truncate(context.Context, int64, messages.Removal) (fetch.Cut, error) {
 	return fetch.Cut{}, nil
 }
 
-func (d *discard) RestartAt(context.Context, int64, messages.Removal) (fetch.Cut, error) {
+func (d *discardSink) RestartAt(context.Context, int64, messages.Removal) (fetch.Cut, error) {
 	return fetch.Cut{}, nil
 }
-func (d *discard) RaiseLogStart(context.Context, int64, messages.Removal) error { return nil }
+func (d *discardSink) RaiseLogStart(context.Context, int64, messages.Removal) error { return nil }
 
-// benchSource has parts partitions with 32 MiB together.
+// benchSource starts a stub broker with 32 MiB spread over parts partitions. It also returns each
+// partition's end offset and the total size in bytes.
 func benchSource(b *testing.B, parts, batchBytes int) (*stub.Cluster, int64, int64) {
 	b.Helper()
 	const total = 32 << 20
-	one := stub.Build(stub.Spec{Records: value(batchBytes - 80)})
+	one := stub.Build(stub.Spec{Records: recordOfSize(batchBytes - 80)})
 	n := total / parts / len(one)
 	c := oneTopic(b, parts, func(_ *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
@@ -82,9 +83,8 @@ func benchSource(b *testing.B, parts, batchBytes int) (*stub.Cluster, int64, int
 
 var benchShapes = []struct{ partitions, batch int }{{1, 16 << 10}, {1, 1 << 20}, {100, 16 << 10}}
 
-// BenchmarkWorker copies 32 MiB from the scripted source to a sink that keeps
-// nothing; BenchmarkBareFetch only fetches the same bytes. Their ratio is what
-// sessions, checks and hand-over cost.
+// BenchmarkWorker mirrors 32 MiB into a sink that discards it. BenchmarkBareFetch only fetches the
+// same data, so the difference is the overhead of the worker.
 func BenchmarkWorker(b *testing.B) {
 	for _, shape := range benchShapes {
 		b.Run(fmt.Sprintf("partitions=%d/batch=%dKiB", shape.partitions, shape.batch>>10), func(b *testing.B) {
@@ -96,9 +96,9 @@ func BenchmarkWorker(b *testing.B) {
 					Source: plainConfig(b, c.Address()), Mirror: "m", Address: c.Address(), Backoff: time.Second, Clock: clock.Wall{}, Log: zap.NewNop(),
 				})
 				require.NoError(b, err)
-				sinks := make([]*discard, shape.partitions)
+				sinks := make([]*discardSink, shape.partitions)
 				for i := range sinks {
-					sinks[i] = &discard{goal: goal, done: make(chan struct{})}
+					sinks[i] = &discardSink{goal: goal, done: make(chan struct{})}
 					require.NoError(b, w.Add(b.Context(), fetch.Assignment{TopicPartition: tp("t", int32(i)), TopicID: topicID, Sink: sinks[i]}))
 				}
 				for _, s := range sinks {

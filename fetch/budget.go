@@ -5,31 +5,31 @@ import (
 	"sync"
 )
 
-// Budget bounds the bytes of fetched data that a node holds between the network
-// and its logs. All workers of a node share one. A worker that is about to
-// fetch waits while the budget is used up; what is on the way already may
-// overdraw it by at most one response per worker.
+// Budget limits the memory used by data that has been fetched but not yet appended. All workers of
+// a node share one Budget and stop sending requests while it is exhausted. Requests already in
+// flight can exceed the limit by at most one response per worker.
 type Budget struct {
 	limit int64
 
-	mu     sync.Mutex
-	used   int64
-	closed chan struct{} // closed and replaced when bytes come back
+	mu       sync.Mutex
+	used     int64
+	released chan struct{} // closed and replaced to wake waiters when bytes are released
 }
 
-// NewBudget returns a budget of limit bytes, at least 1.
+// NewBudget returns a budget of limit bytes. A limit below 1 is treated as 1.
 func NewBudget(limit int64) *Budget {
-	return &Budget{limit: max(1, limit), closed: make(chan struct{})}
+	return &Budget{limit: max(1, limit), released: make(chan struct{})}
 }
 
-// Used is the bytes held now.
+// Used returns the number of bytes currently reserved.
 func (b *Budget) Used() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.used
 }
 
-// Reserve waits until the budget isn't used up, then takes n bytes.
+// Reserve waits until usage is below the limit and then reserves n bytes. It fails only if ctx
+// ends first.
 func (b *Budget) Reserve(ctx context.Context, n int64) error {
 	for {
 		b.mu.Lock()
@@ -38,7 +38,7 @@ func (b *Budget) Reserve(ctx context.Context, n int64) error {
 			b.mu.Unlock()
 			return nil
 		}
-		wake := b.closed
+		wake := b.released
 		b.mu.Unlock()
 		select {
 		case <-wake:
@@ -48,15 +48,16 @@ func (b *Budget) Reserve(ctx context.Context, n int64) error {
 	}
 }
 
-// Take takes n bytes at once, even beyond the limit: they are in memory already.
+// Take reserves n bytes without waiting, even above the limit. It accounts for data that is
+// already in memory.
 func (b *Budget) Take(n int64) {
 	b.mu.Lock()
 	b.used += n
 	b.mu.Unlock()
 }
 
-// Give returns n bytes.
-func (b *Budget) Give(n int64) {
+// Release returns n reserved bytes to the budget.
+func (b *Budget) Release(n int64) {
 	if n == 0 {
 		return
 	}
@@ -64,7 +65,7 @@ func (b *Budget) Give(n int64) {
 	defer b.mu.Unlock()
 	b.used -= n
 	if b.used < b.limit {
-		close(b.closed)
-		b.closed = make(chan struct{})
+		close(b.released)
+		b.released = make(chan struct{})
 	}
 }

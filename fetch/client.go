@@ -2,6 +2,7 @@ package fetch
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"time"
 
@@ -15,35 +16,35 @@ import (
 )
 
 const (
-	// frameBytesMax bounds one response of the source, and with it the largest
-	// batch that can be copied.
+	// frameBytesMax is the largest response accepted from the source. It therefore also limits the
+	// size of a mirrored batch.
 	frameBytesMax = 256 << 20
-	// What we call ourselves in ApiVersions (KIP-511).
+	// softwareName and softwareVersion identify this client in ApiVersions (KIP-511).
 	softwareName, softwareVersion = "kagami", "1"
 	// fetchVersionMin is the first Fetch version with record batches (magic 2).
 	fetchVersionMin = 4
 )
 
-// clientOptions are the kgo options of one connection of a mirror.
+// clientOptions configures one kgo client for the source cluster.
 type clientOptions struct {
 	config   Config
 	clientID string
 	seeds    []string
 	timeout  time.Duration // replica.socket.timeout.ms
-	retries  int           // of a request that isn't sent to one broker
+	retries  int           // applies only to requests that any broker can serve
 	log      *zap.Logger
-	// quiet silences kgo while it says true: during an outage we have said what is
-	// wrong, and kgo would say it again with every attempt. nil = never.
-	quiet func() bool
-	wait  *waitMeter // of its connections; nil = none
+	// quiet, if set, suppresses kgo's log output while it returns true. The worker logs an outage
+	// once, whereas kgo would log every failed attempt.
+	quiet   func() bool
+	latency *latencyMeter // optional; measures the client's connections
 }
 
 func (o clientOptions) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	c, err := o.config.Auth.Dial(ctx, network, address)
-	if o.wait == nil {
+	if o.latency == nil {
 		return c, err
 	}
-	return o.wait.wrap(c, err)
+	return o.latency.wrap(c, err)
 }
 
 func (o clientOptions) level() kgo.LogLevel {
@@ -53,15 +54,14 @@ func (o clientOptions) level() kgo.LogLevel {
 	return kgo.LogLevelWarn
 }
 
-// newClient makes a kgo client that only carries requests of ours: no group, no
-// producing, no retries of its own.
+// newClient creates a kgo client that is used only to send raw requests.
 func newClient(o clientOptions) (*kgo.Client, error) {
 	authOpts, err := o.config.Auth.ClientOptions()
 	if err != nil {
 		return nil, err
 	}
 	versions := kversion.Stable()
-	wire.RaiseMaxVersions(versions) // kgo refuses keys that its table lacks
+	wire.RaiseMaxVersions(versions) // kgo rejects API keys that it does not know.
 	lowest := &kversion.Versions{}
 	lowest.SetMaxKeyVersion(1, fetchVersionMin)
 	opts := []kgo.Opt{
@@ -79,4 +79,16 @@ func newClient(o clientOptions) (*kgo.Client, error) {
 		kgo.Dialer(o.dial),
 	}
 	return kgo.NewClient(append(opts, authOpts...)...)
+}
+
+// NewClient returns a kgo client with the given connection settings, for use by command line
+// tools. The caller must close it.
+func NewClient(c Config, clientID string, log *zap.Logger) (*kgo.Client, error) {
+	client, err := newClient(clientOptions{
+		config: c, clientID: clientID, seeds: c.Bootstrap, timeout: 30 * time.Second, retries: sourceRetries, log: log,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("open connection to source %s: %w", c, err)
+	}
+	return client, nil
 }

@@ -28,15 +28,15 @@ const (
 
 // appendUnlessCompacted appends a response, unless the copy may have missed what the source
 // compacted away. In that case it asks the sink to copy the partition again.
-func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local LocalState, it item, d Decision) {
+func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
 	if d.Scan.Batches == 0 {
-		w.append(ctx, p, it, d)
+		w.append(ctx, p, queued, d)
 		return
 	}
 	now := w.clock.Now()
 	if local.LogStart == local.End { // No local record can be waiting for a tombstone or marker.
-		p.lag.Update(now, func(s *messages.Progress) { s.CopyStartedAt, s.CompactionRiskAt = it.sent.UnixMilli(), 0 })
-		w.append(ctx, p, it, d)
+		p.lag.Update(now, func(s *messages.Progress) { s.CopyStartedAt, s.CompactionRiskAt = queued.sent.UnixMilli(), 0 })
+		w.append(ctx, p, queued, d)
 		return
 	}
 	intact := uncompacted(d.Scan.Good, local.End)
@@ -48,22 +48,22 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 	}
 	switch {
 	case err != nil:
-		w.later(ctx, p, err)
+		w.retryLater(ctx, p, err)
 	case !missed:
-		w.append(ctx, p, it, d)
+		w.append(ctx, p, queued, d)
 	case initial: // Copying again would take just as long.
 		if p.lag.Snapshot().Progress.CompactionRiskAt == 0 {
 			p.lag.Update(now, func(s *messages.Progress) { s.CompactionRiskAt = now.UnixMilli() })
-			w.log.Warn(messages.CompactionRiskWarning, p.field(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
+			w.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
 		}
-		w.append(ctx, p, it, d)
+		w.append(ctx, p, queued, d)
 	case len(intact) > 0:
 		// Advance to the compacted range, so that a forced recovery meets it in its first batch.
 		d.Scan, d.Fail = Scan(p.tp, intact, local.End, frameBytesMax), nil
-		w.append(ctx, p, it, d)
+		w.append(ctx, p, queued, d)
 		p.rewind()
 	case w.confirmTopic(ctx, p):
-		w.copyAgain(ctx, p, max(0, it.reply.LogStart), fmt.Sprintf(
+		w.copyAgain(ctx, p, max(0, queued.response.LogStart), fmt.Sprintf(
 			"tombstones or transaction markers may be missing: the source compacted records from offset %d on, and the copy was last complete at %s, more than delete.retention.ms=%d ago",
 			local.End, time.UnixMilli(since).UTC().Format(time.RFC3339), p.deleteRetentionMillis))
 	}
@@ -127,11 +127,11 @@ func (w *Worker) refreshDeleteRetention(ctx context.Context, p *partition) error
 }
 
 func (w *Worker) copyAgain(ctx context.Context, p *partition, sourceStart int64, detail string) {
-	cut, err := p.sink.RestartAt(ctx, sourceStart, messages.Removal{Reason: messages.RemovalMissedCompaction, Detail: detail})
+	truncation, err := p.sink.RestartAt(ctx, sourceStart, messages.Removal{Reason: messages.RemovalMissedCompaction, Detail: detail})
 	if err != nil {
 		w.sinkFailed(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, sourceStart, err))
 		return
 	}
 	p.lag.Update(w.clock.Now(), func(s *messages.Progress) { s.End, s.CompleteAt = sourceStart, 0 })
-	w.removed(p, cut, detail)
+	w.reportTruncation(p, truncation, detail)
 }

@@ -31,7 +31,7 @@ func TestMissedCompaction(t *testing.T) {
 		"batches removed":             {source: gap[2:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"last mirrored batch removed": {source: gap[5:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"records removed from a batch": {
-			source: shared(7).batch(stub.Spec{Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: value(1)}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
+			source: shared(7).batch(stub.Spec{Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: recordOfSize(1)}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
 		},
 		"short pause":        {source: gap, progress: messages.Progress{CompleteAt: recent}},
 		"idle topic":         {source: shared(5)[3:], progress: messages.Progress{CompleteAt: old}},
@@ -53,7 +53,7 @@ func TestMissedCompaction(t *testing.T) {
 			}
 			s.holds = true
 			lag.Update(time.Now(), func(p *messages.Progress) { *p = tc.progress })
-			resume := func() { follow(t, c, s, func(a *fetch.Assignment) { anyEpoch(a); a.Lag = lag }) }
+			resume := func() { startMirroring(t, c, s, func(a *fetch.Assignment) { anyEpoch(a); a.Lag = lag }) }
 			resume()
 			if tc.heldAt > 0 {
 				requireHold(t, s, messages.HoldMissedCompaction, "delete.retention.ms=3600000")
@@ -69,4 +69,26 @@ func TestMissedCompaction(t *testing.T) {
 			require.Equal(t, tc.warns, got.Progress.CompactionRiskAt > 0)
 		})
 	}
+}
+
+// The source log has offset gaps between batches, a batch whose last records were compacted away,
+// and an empty final batch.
+func TestCompactionGapsArePreserved(t *testing.T) {
+	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+		topic.Partitions[0].Put(
+			stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3)}),
+			stub.Build(stub.Spec{Base: 2, Records: recordOfSize(3)}),
+			stub.Build(stub.Spec{Base: 4, LastOffsetDelta: 3, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}}}),
+			stub.Build(stub.Spec{Base: 8, LastOffsetDelta: 4, Payload: []byte{}, Producer: true, ProducerID: 7, BaseSequence: 12}),
+		)
+	})
+	s := newMemSink()
+	_, lag := startMirroring(t, c, s, nil)
+	s.waitEnd(t, 13)
+	require.Equal(t, sourceBytes(c, 0), s.bytes())
+	require.Eventually(t, func() bool { return lag.Snapshot().Lag == 0 }, 5*time.Second, time.Millisecond)
+	c.Update(func(st *stub.State) { st.Topics["t"].Partitions[0].Fill(1) })
+	s.waitEnd(t, 14)
+	require.Equal(t, sourceBytes(c, 0), s.bytes())
+	require.Equal(t, int64(13), s.batches[len(s.batches)-1].h.BaseOffset)
 }

@@ -13,17 +13,16 @@ import (
 	"kagami/messages"
 )
 
-// Config is a mirror's connection to its source, ready for use. It holds
-// secrets: its String and its errors never show them, and it must not be logged
-// field by field.
+// Config holds the validated settings for connecting to a mirror's source. It contains secrets, so
+// log it only through its String method.
 type Config struct {
-	// Bootstrap are host:port, with brackets around IPv6 addresses.
+	// Bootstrap lists host:port addresses. IPv6 hosts are in brackets.
 	Bootstrap []string
 	// Auth holds the TLS and SASL settings.
 	Auth auth.Config
 }
 
-// String shows where to and as whom, no secret.
+// String returns the protocol, addresses and user name, without any secrets.
 func (c Config) String() string {
 	s := c.Auth.Protocol + " " + strings.Join(c.Bootstrap, ",")
 	if c.Auth.User != "" {
@@ -32,14 +31,12 @@ func (c Config) String() string {
 	return s
 }
 
-// GoString keeps %#v from printing secrets.
+// GoString prevents %#v from printing secrets.
 func (c Config) GoString() string { return "fetch.Config{" + c.String() + "}" }
 
-// ParseConfig reads the connection part of a mirror's configs; other keys are
-// not looked at. All faults are reported together; each wraps
-// messages.ErrInvalidConfig, names the key, and never shows a password, key or
-// login entry. Files that are named are not opened: they need to exist only
-// where and when a connection is made.
+// ParseConfig validates the connection settings in a mirror's configs and ignores all other keys.
+// It reports all problems together. Each one wraps messages.ErrInvalidConfig and names the key
+// without revealing a secret. Files such as key stores are not opened until a connection is made.
 func ParseConfig(configs map[string]string) (Config, error) {
 	bootstrap, bootstrapErr := parseBootstrap(configs[config.BootstrapServers])
 	security, authErr := auth.Parse(configs)
@@ -49,11 +46,11 @@ func ParseConfig(configs map[string]string) (Config, error) {
 	return Config{Bootstrap: bootstrap, Auth: security}, nil
 }
 
-// parseBootstrap splits a list of host:port. IPv6 addresses stand in brackets,
-// with a zone if they need one: [fe80::1%eth0]:9092.
+// parseBootstrap parses a comma-separated list of host:port addresses and removes duplicates. IPv6
+// hosts are in brackets and may have a zone: [fe80::1%eth0]:9092.
 func parseBootstrap(list string) ([]string, error) {
 	var out []string
-	var faults []error
+	var errs []error
 	for item := range strings.SplitSeq(list, ",") {
 		item = strings.TrimSpace(item)
 		if item == "" {
@@ -61,22 +58,22 @@ func parseBootstrap(list string) ([]string, error) {
 		}
 		addr, why := parseAddress(item)
 		if why != "" {
-			faults = append(faults, invalidBootstrap("%q %s", item, why))
+			errs = append(errs, invalidBootstrap("%q %s", item, why))
 			continue
 		}
 		if !slices.Contains(out, addr) {
 			out = append(out, addr)
 		}
 	}
-	if len(out) == 0 && len(faults) == 0 {
-		faults = append(faults, invalidBootstrap("is required: host:port of one broker of the source at least"))
+	if len(out) == 0 && len(errs) == 0 {
+		errs = append(errs, invalidBootstrap("is required: set it to the host:port of at least one source broker"))
 	}
-	return out, errors.Join(faults...)
+	return out, errors.Join(errs...)
 }
 
 func parseAddress(item string) (addr, why string) {
 	if strings.Contains(item, "://") {
-		// Kafka clients take a listener form too: PLAINTEXT://host:port.
+		// Kafka clients also accept the listener syntax PLAINTEXT://host:port.
 		_, rest, _ := strings.Cut(item, "://")
 		item = rest
 	}
@@ -94,7 +91,7 @@ func parseAddress(item string) (addr, why string) {
 		return "", fmt.Sprintf("has port %q, must be 1 to 65535", port)
 	}
 	if strings.ContainsAny(host, " \t/@") {
-		return "", "has a character that no host name has"
+		return "", "contains a character that is not valid in a host name"
 	}
 	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), ""
 }

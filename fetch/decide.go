@@ -6,93 +6,97 @@ import (
 	"kagami/messages"
 )
 
-// epochNear is the distance to the local leader epoch at which a bump is
-// prepared (workflows.md "Bumping leader epochs").
-const epochNear = 3
+// epochBumpMargin triggers a bump of the local leader epoch when the source's epoch is less than
+// this far below it.
+const epochBumpMargin = 3
 
-// Reply is one partition of a Fetch response.
+// PartitionResponse is the part of a Fetch response that concerns one partition.
 type Reply struct {
 	Code          int16
 	HighWatermark int64
-	LogStart      int64 // NoOffset if the source gave none (below v5)
+	LogStart      int64 // NoOffset before Fetch v5
 	Batches       []byte
-	// DivergingEpoch >= 0: the source's log differs; that epoch ends at DivergingEnd.
+	// DivergingEpoch is non-negative if the source's log diverges from the local one. On the
+	// source, that epoch ends at DivergingEnd.
 	DivergingEpoch int32
 	DivergingEnd   int64
-	// Leader as the answer names it (v16+); ID is NoNode where it doesn't.
+	// Leader is the current leader, if the response names one. Otherwise its ID is NoNode.
 	Leader Leader
 }
 
-// plain reports whether the reply has neither an error nor a diverging epoch.
-func (r Reply) plain() bool { return r.Code == 0 && r.DivergingEpoch < 0 && r.DivergingEnd < 0 }
+// isData reports whether the response has neither an error code nor a diverging epoch.
+func (r Reply) isData() bool { return r.Code == 0 && r.DivergingEpoch < 0 && r.DivergingEnd < 0 }
 
-// View is what the worker knows of the partition when it looks at a Reply.
+// View is the partition state against which [Decide] evaluates a response.
 type View struct {
 	TopicPartition messages.TopicPartition
-	FetchOffset    int64 // that the request asked for
-	SourceEpoch    int32 // SLE
+	FetchOffset    int64 // offset in the request
+	SourceEpoch    int32 // last known leader epoch on the source
 	SourceBroker   messages.NodeID
 	Local          LocalState
 	BatchBytesMax  int
 }
 
-// EpochEnds is [LocalLog.EpochEndOffset].
+// EpochEnds has the signature and meaning of [LocalLog.EpochEndOffset].
 type EpochEnds func(epoch int32) (e int32, end int64, found bool)
 
-// Verdict is the kind of a Decision.
+// Verdict is the action that a [Decision] calls for.
 type Verdict int8
 
-// The verdicts, in the order of fetcher.md "Processing a partition response".
+// The verdicts are listed in the order in which [Decide] checks for them.
 const (
-	// VerdictDrop: the answer is for another offset than our log end (step 1).
+	// VerdictDrop discards a response that was not fetched at the local log end.
 	VerdictDrop Verdict = iota + 1
-	// VerdictCode: an error code; look it up in the table (step 2).
+	// VerdictCode handles the response's error code as errorPolicies specifies.
 	VerdictCode
-	// VerdictNewEpoch: fenced, the leader is the same: take its epoch and go on.
+	// VerdictNewEpoch adopts the higher epoch of an unchanged source leader.
 	VerdictNewEpoch
-	// VerdictMoved: another broker leads the partition.
+	// VerdictMoved means that another source broker now leads the partition.
 	VerdictMoved
-	// VerdictLeaderUnknown: this broker doesn't lead it and names no other.
+	// VerdictLeaderUnknown means that the broker is not the leader and did not name one.
 	VerdictLeaderUnknown
-	// VerdictTruncate: the logs diverge at Offset or below it (step 3).
+	// VerdictTruncate means that the logs diverge at or below Decision.Offset.
 	VerdictTruncate
-	// VerdictAboveDLE: refuse all (step 5a).
+	// VerdictAboveLocalEpoch rejects the response because a batch's epoch is above the local
+	// leader epoch.
 	VerdictAboveDLE
-	// VerdictAboveSLE: refuse all (step 5b).
+	// VerdictAboveSourceEpoch rejects the response because a batch's epoch is above the last known
+	// source leader epoch.
 	VerdictAboveSLE
-	// VerdictAppend: append Scan.Good, may be empty; then fail if Fail is set.
+	// VerdictAppend appends the valid batches, if any. The partition then fails if Decision.Fail
+	// is set.
 	VerdictAppend
 )
 
-// Decision says what to do with a Reply. It is a value; nothing has happened.
+// Decision describes how to handle a partition's response. The caller carries it out.
 type Decision struct {
 	Verdict  Verdict
-	Offset   int64 // of VerdictTruncate
+	Offset   int64 // upper bound of the truncation offset, for VerdictTruncate
 	Reason   string
 	Scan     Scanned
-	Near     bool  // step 5c
-	Fail     error // after the append: the partition fails
-	LogStart int64 // step 8: raise the local log start to this after the append; NoOffset = leave
-	// Restart: before the append, begin the empty local log again at this lower
-	// offset; NoOffset = don't.
+	Near     bool  // a batch's epoch is close to the local leader epoch
+	Fail     error // if set, the partition fails after the append
+	LogStart int64 // log start to set after the append, or NoOffset
+	// Restart is the offset at which to restart the local log before the append, or NoOffset.
 	Restart int64
 }
 
-// Decide is steps 1 to 8 of fetcher.md "Processing a partition response" as a
-// pure function: the strict order is that of the code below.
+// Decide determines how to handle one partition's response. It has no side effects. The order of
+// its checks matters: a stale response is dropped even if it carries an error, and one batch with
+// too high an epoch rejects the batches before it as well.
 func Decide(v View, r Reply, ends EpochEnds) Decision {
-	if v.FetchOffset != v.Local.End { // 1
+	if v.FetchOffset != v.Local.End {
 		return Decision{Verdict: VerdictDrop, Reason: fmt.Sprintf("fetched at %d, log end is %d", v.FetchOffset, v.Local.End)}
 	}
-	if r.Code != 0 { // 2
+	if r.Code != 0 {
 		return decideCode(v, r)
 	}
-	if r.DivergingEpoch >= 0 || r.DivergingEnd >= 0 { // 3
+	if r.DivergingEpoch >= 0 || r.DivergingEnd >= 0 {
 		return decideDiverging(v, r, ends)
 	}
-	s := Scan(v.TopicPartition, r.Batches, v.FetchOffset, v.BatchBytesMax) // 4
+	s := Scan(v.TopicPartition, r.Batches, v.FetchOffset, v.BatchBytesMax)
 	d := Decision{Verdict: VerdictAppend, Scan: s, LogStart: messages.NoOffset, Restart: messages.NoOffset}
-	switch { // 5
+	switch {
 	case s.MaxEpoch > v.Local.LeaderEpoch:
 		d.Verdict = VerdictAboveDLE
 		return d
@@ -106,22 +110,22 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 			Reason: fmt.Sprintf("its leader epoch went back from %d to %d", v.Local.LatestEpoch, s.MinEpoch),
 		}
 	}
-	d.Near = s.Batches > 0 && s.MaxEpoch > v.Local.LeaderEpoch-epochNear
+	d.Near = s.Batches > 0 && s.MaxEpoch > v.Local.LeaderEpoch-epochBumpMargin
 	if s.Err != nil {
 		d.Fail = s.Err
 	}
 	if s.Below >= 0 {
-		// The log start lies within the first batch. A follower of Kafka's begins its
-		// empty log again at the batch's base and keeps the log start
-		// (Partition.appendRecordsToFollowerOrFutureReplica); so do we. A log that lies
-		// entirely below the source's log start is restarted too, as after any gap.
+		// The log start lies inside the first batch. Like a Kafka follower
+		// (Partition.appendRecordsToFollowerOrFutureReplica), restart the empty log at the batch's
+		// base offset and keep the log start. A log that lies entirely below the source's log
+		// start is restarted too, as after any gap.
 		start := max(v.Local.LogStart, r.LogStart)
 		if start < v.Local.End {
 			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
 		}
 		d.Restart, d.LogStart = s.Below, start
 	}
-	if r.LogStart > v.Local.LogStart { // 8; the cap at the high watermark follows the append
+	if r.LogStart > v.Local.LogStart { // The caller caps this at the high watermark.
 		d.LogStart = r.LogStart
 	}
 	return d
@@ -129,7 +133,7 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 
 func decideCode(v View, r Reply) Decision {
 	d := Decision{Verdict: VerdictCode, Offset: v.FetchOffset}
-	if rowFor(r.Code).Action != ActionLeader {
+	if policyFor(r.Code).Action != actionLeader {
 		return d
 	}
 	switch {
@@ -138,7 +142,7 @@ func decideCode(v View, r Reply) Decision {
 	case r.Leader.ID == v.SourceBroker && r.Leader.Epoch > v.SourceEpoch:
 		d.Verdict = VerdictNewEpoch
 	case r.Leader.ID == v.SourceBroker:
-		// It sends us to itself with nothing new: its own view is settling.
+		// The broker names itself as leader with no newer epoch, so an election is in progress.
 		d.Verdict = VerdictCode
 	default:
 		d.Verdict = VerdictMoved
@@ -146,18 +150,18 @@ func decideCode(v View, r Reply) Decision {
 	return d
 }
 
-// decideDiverging cuts to the smaller of the two ends of the epoch that the
-// source named: its own, and ours of the largest epoch that is not newer. Using
-// only the source's end leaves records behind after two fast elections (KIP-279).
-// No epoch of ours is that old: nothing we have can be right.
+// decideDiverging truncates to the lower of two offsets: the end of the diverging epoch on the
+// source, and the end of the latest local epoch that is not newer. The source's offset alone would
+// leave divergent records after two quick elections (KIP-279). If the local log has no epoch that
+// old, all of it diverges.
 func decideDiverging(v View, r Reply, ends EpochEnds) Decision {
 	d := Decision{Verdict: VerdictTruncate, Offset: v.Local.LogStart}
 	e, end, found := ends(r.DivergingEpoch)
 	if found {
 		d.Offset = min(end, r.DivergingEnd)
-		d.Reason = fmt.Sprintf("its epoch %d ends at %d, ours of epoch %d at %d", r.DivergingEpoch, r.DivergingEnd, e, end)
+		d.Reason = fmt.Sprintf("its epoch %d ends at %d, local epoch %d ends at %d", r.DivergingEpoch, r.DivergingEnd, e, end)
 	} else {
-		d.Reason = fmt.Sprintf("its epoch %d ends at %d, we have no epoch that old", r.DivergingEpoch, r.DivergingEnd)
+		d.Reason = fmt.Sprintf("its epoch %d ends at %d, and the local log has no epoch that old", r.DivergingEpoch, r.DivergingEnd)
 	}
 	d.Offset = max(0, min(d.Offset, v.Local.End))
 	return d

@@ -1,17 +1,15 @@
-// Package fetch is the source side of a mirror: everything that talks to the
-// cluster that is copied from.
+// Package fetch is the client that a mirror uses to read its source cluster.
 //
-// Its two main types are [Source], the metadata connection of one mirror, and
-// [Worker], which copies the partitions that one source broker leads: it sends
-// raw Fetch requests on a connection of its own, checks the batches it gets,
-// and hands the very bytes to a [Sink] per partition. Whatever changes what a
-// partition is doing (an epoch above ours, a leader that moved, a failure) goes
-// to the partition's owner as an [Event]; progress never does, it is read from
-// a [Lag].
+// [Source] reads metadata: topics, configs, group offsets, ACLs and the source's own mirrors
+// (source*.go). [Worker] replicates the partitions that one source broker leads. It sends Fetch
+// requests, validates the batches and passes them unchanged to each partition's [Sink]. It reports
+// leader changes, epoch conflicts and failures to the partition's owner as an [Event], and records
+// progress in a [Lag].
 //
-// A worker owns its fetch session, offsets and queues; logs belong to the
-// sinks, and nothing here outlives them. The package acts as a consumer towards
-// the source: it never joins groups, never writes, never asks
-// OffsetForLeaderEpoch, never opens a compressed batch and never changes a byte
-// of one. Decisions about one response are pure functions ([Decide], [Scan]).
+// To follow a batch, read worker.go, fetch_loop.go, decide.go and process_response.go. Log
+// divergence is detected in divergence.go and located in common_prefix.go. TLS and SASL are in
+// package auth.
+//
+// To the source, this package looks like a consumer without a group. It never writes to the
+// source, and never decompresses or modifies a batch.
 package fetch

@@ -13,44 +13,39 @@ import (
 	"kagami/messages/wire"
 )
 
-// Sentinels of this package.
 var (
-	// ErrCorrupt: a whole batch from the source is damaged (OP-39). Errors that
-	// wrap it are a *CorruptError with offset and reason.
+	// ErrCorrupt means that a fetched batch is invalid. A [CorruptError] has the details.
 	ErrCorrupt = batch.ErrCorrupt
-	// ErrTopicRecreated: the source has another topic under the same name. Not
-	// retried: an operator must decide (workflows.md "Topic deleted or recreated").
+	// ErrTopicRecreated means that the source topic now has a different topic id. It is not
+	// retried, because an operator must decide which data to keep.
 	ErrTopicRecreated = errors.New("topic was recreated on the source")
-	// ErrEpochAboveSource: a batch is newer than the source leader epoch we know.
-	ErrEpochAboveSource = errors.New("batch epoch is above the known source leader epoch")
-	// ErrSourceRange: the source refuses an offset that its own log contains.
-	ErrSourceRange = errors.New("source refuses an offset within its own range")
-	// ErrUnsupported: the source doesn't know the request.
+	// ErrSourceRange means that the source rejects an offset that lies within its log.
+	ErrSourceRange = errors.New("source rejects an offset that is within its log")
+	// ErrUnsupported means that the source does not support the request.
 	ErrUnsupported = errors.New("not supported by the source")
-	// ErrMirrorLoop: the topic is mirrored on the source as well, or the source is
-	// this cluster (OP-35). Not retried.
+	// ErrMirrorLoop means that the topic is itself a mirror topic on the source, or that the
+	// source is this cluster. It is not retried.
 	ErrMirrorLoop = errors.New("mirror loop")
 	// ErrLoopUnknown means that missing ACLs or a disabled feature hide the source's mirrors.
 	ErrLoopUnknown = errors.New("the source does not disclose whether it mirrors the topic")
-	// ErrMirrorMoving: the source mirrors the partition itself, or did, and none of its
-	// brokers answers for it now. What was agreed on isn't known, so nothing may be cut.
-	ErrMirrorMoving = errors.New("no broker of the source answers for the mirrored partition now")
-	// ErrOtherCluster: a broker of another cluster is at the source broker's address.
-	ErrOtherCluster = errors.New("the broker is of another cluster than the mirror's source")
-	// ErrClosed: the worker or source was closed.
+	// ErrMirrorMoving means that the partition belongs to a mirror on the source, but no source
+	// broker reports its state, typically during a leader change. Its last mirror epoch is then
+	// unknown, so the local log must not be truncated.
+	ErrMirrorMoving = errors.New("no source broker currently reports the state of the mirrored partition")
+	// ErrOtherCluster means that a source broker's address now leads to a different cluster.
+	ErrOtherCluster = errors.New("the broker belongs to another cluster, not to the mirror's source")
+	// ErrClosed means that the Worker or Source has been closed.
 	ErrClosed = errors.New("closed")
-	// ErrNotHere: the partition isn't with this worker.
-	ErrNotHere = errors.New("partition is not with this worker")
 )
 
-// CorruptError is damage in one batch of a source partition.
+// CorruptError describes an invalid batch in a source partition.
 type CorruptError struct {
 	TopicPartition messages.TopicPartition
-	Offset         int64 // base offset of the damaged batch, or the offset asked for
+	Offset         int64 // base offset of the batch, or the fetch offset if that is unknown
 	Reason         string
 }
 
-// Error names the partition, the offset and what is wrong.
+// Error returns the partition, the offset and the reason.
 func (e *CorruptError) Error() string {
 	return fmt.Sprintf("corrupt batch of %s at offset %d: %s", e.TopicPartition, e.Offset, e.Reason)
 }
@@ -58,24 +53,23 @@ func (e *CorruptError) Error() string {
 // Unwrap makes errors.Is(err, ErrCorrupt) true.
 func (e *CorruptError) Unwrap() error { return ErrCorrupt }
 
-// CodeError is an error code in an answer of the source.
+// CodeError is a Kafka error code in a response from the source.
 type CodeError struct {
-	Request string // name of the request, "Fetch" for instance
+	Request string // for example "Fetch"
 	Code    int16
-	Text    string // the source's own message, may be empty
+	Text    string // error message from the source; may be empty
 }
 
-// Error is the request, Kafka's name for the code, the source's text, and the right that is
-// missing where no other message of ours tells it.
+// Error returns the request, the name of the error code and the source's message.
 func (e *CodeError) Error() string {
-	out := fmt.Sprintf("%s answered by the source with %s (%d)", e.Request, wire.ErrorName(e.Code), e.Code)
+	out := fmt.Sprintf("%s failed on the source with %s (%d)", e.Request, wire.ErrorName(e.Code), e.Code)
 	if e.Text != "" {
 		out += ": " + e.Text
 	}
 	return out
 }
 
-// Is makes errors.Is(err, kerr.X) work without text compares.
+// Is matches the kerr error that has the same code.
 func (e *CodeError) Is(target error) bool {
 	k, ok := errors.AsType[*kerr.Error](target)
 	return ok && k.Code == e.Code
@@ -92,30 +86,28 @@ func codeError(request string, code int16, text *string) error {
 	return e
 }
 
-// Retriable reports whether trying the same again may help without anybody
-// changing a setting or a topic. It is the only classifier of this package.
+// Retriable reports whether a retry can succeed without action by this cluster's operator.
 func Retriable(err error) bool {
 	_, held := errors.AsType[*messages.HoldError](err)
 	switch {
 	case err == nil, held:
 		return false
 	case errors.Is(err, ErrTopicRecreated), errors.Is(err, ErrMirrorLoop):
-		return false // an operator must decide which topic is the right one
+		return false // An operator must decide which topic to keep.
 	case errors.Is(err, messages.ErrInvalidConfig):
-		return false // the mirror's settings must change first
+		return false // The mirror's config must be corrected first.
 	case errors.Is(err, ErrUnsupported), errors.Is(err, kerr.UnsupportedVersion):
-		return false // a source doesn't learn a request while it runs
+		return false // The source must be upgraded first.
 	case errors.Is(err, context.Canceled), errors.Is(err, ErrClosed):
-		return false // we were told to stop
+		return false // The caller is shutting down.
 	}
-	// The rest may pass: connections, authentication (rights and passwords change
-	// on the source), corrupt batches (another replica may have a good one), disk.
+	// All other errors can be transient. Credentials and ACLs can change on the source, and
+	// another replica may have an intact copy of a corrupt batch.
 	return true
 }
 
-// IsConnection reports whether err is a lost or refused connection, a timeout,
-// a DNS, TLS or authentication failure: the source wasn't reached at all. A
-// failure of that kind is re-armed when the source answers again (OP-21).
+// IsConnection reports whether err is a network, DNS, TLS or authentication failure, as opposed to
+// an error response from the source.
 func IsConnection(err error) bool {
 	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, ErrClosed) {
 		return false
@@ -124,15 +116,15 @@ func IsConnection(err error) bool {
 	return isConn
 }
 
-// ConnectionError is a request that didn't get an answer.
+// ConnectionError means that a request to the source received no response.
 type ConnectionError struct {
 	Address string // host:port of the broker, or the bootstrap list
 	Request string
 	Err     error
 }
 
-// Error names the address as the source advertises it, so that one that can't
-// be reached from here is recognised.
+// Error includes the broker's advertised address, which helps to diagnose a listener that is
+// unreachable from this node.
 func (e *ConnectionError) Error() string {
 	out := fmt.Sprintf("%s to source %s: %v", e.Request, e.Address, e.Err)
 	if advice := auth.Advice(e.Err); advice != "" {
@@ -141,7 +133,15 @@ func (e *ConnectionError) Error() string {
 	return out
 }
 
-// Unwrap is the network's error.
+// Unwrap returns the underlying error.
 func (e *ConnectionError) Unwrap() error { return e.Err }
 
-var errNotInAnswer = errors.New("the source's response lacks the requested item")
+var errNotInResponse = errors.New("the source's response lacks the requested item")
+
+// IsUnknownTopic reports whether the source returned UNKNOWN_TOPIC_OR_PARTITION. A broker with
+// stale metadata returns that too, so list all topics before concluding that the topic was
+// deleted.
+func IsUnknownTopic(err error) bool {
+	code, ok := errors.AsType[*CodeError](err)
+	return ok && code.Code == codeUnknownTopic
+}

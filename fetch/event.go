@@ -2,71 +2,70 @@ package fetch
 
 import "kagami/messages"
 
-// Event tells a partition's owner what happened on the source side. The list
-// below is closed. Events are rare: never one per batch.
+// Event notifies a partition's owner of a change on the source side. All event types are defined
+// in this file. Ordinary progress is tracked in [Lag] and produces no events.
 type Event interface{ event() }
 
-// FirstSuccess says that the partition has appended records or was found caught up, for the
-// first time since it was added. It clears the retry counter and ends a forced recovery.
+// FirstSuccess reports that the partition has appended records or was found to be caught up, for
+// the first time since it was added. It resets the retry counter and ends a forced recovery.
 type FirstSuccess struct{}
 
-// BatchEpochAboveDLE says that a batch is newer than the local leader epoch. Nothing of
-// the answer was appended and the partition has left the worker: EPOCH_FENCING.
+// BatchEpochAboveLocal reports a batch whose epoch is above the local leader epoch. The worker has
+// discarded the response and removed the partition, which enters EPOCH_FENCING.
 type BatchEpochAboveDLE struct {
 	BatchEpoch  int32
-	LeaderEpoch int32 // DLE at that time
+	LeaderEpoch int32 // local leader epoch
 }
 
-// BatchEpochAboveSLE says that a batch is newer than the source leader epoch that the
-// worker was given. The partition has left the worker: refresh, then FAILED.
+// BatchEpochAboveSource reports a batch whose epoch is above the known source leader epoch. The
+// worker has removed the partition. The owner must refresh the source's metadata.
 type BatchEpochAboveSLE struct {
 	BatchEpoch  int32
 	SourceEpoch int32
 }
 
-// NearEpoch says that the source came within 3 of the local leader epoch: by batches,
-// which were appended, or by the higher epoch of an unchanged leader. Sent once per
-// batch epoch and per epoch that the source names.
+// NearEpoch reports that the source's epoch is less than 3 below the local leader epoch, which
+// should therefore be bumped. Mirroring continues. The event is sent once per epoch.
 type NearEpoch struct {
-	BatchEpoch  int32 // NoEpoch if it wasn't a batch
-	SourceEpoch int32 // what the source has just named; NoEpoch if it wasn't that
+	BatchEpoch  int32 // epoch of an appended batch, or NoEpoch
+	SourceEpoch int32 // new epoch of the re-elected source leader, or NoEpoch
 	LeaderEpoch int32
 }
 
-// SourceLeaderMoved says that the source named a new leader. The partition has left the
-// worker; add it to the worker of that broker.
+// SourceLeaderMoved reports a new leader on the source. The worker has removed the partition, and
+// the owner should add it to the worker for that leader.
 type SourceLeaderMoved struct {
 	Leader Leader
 }
 
-// LeaderUnknown says that this broker no longer leads the partition and named no other.
-// The partition has left the worker: refresh, then FAILED.
+// LeaderUnknown reports that the broker is no longer the leader and did not name a new one. The
+// worker has removed the partition. The owner must refresh the source's metadata.
 type LeaderUnknown struct {
 	Err error
 }
 
-// RefreshWanted says that metadata of the source may be old (codes 3, 5, 9, 100, 103). The
-// partition stays and backs off. Sent once per series of errors.
+// RefreshWanted reports an error that suggests stale source metadata. The partition stays on the
+// worker and backs off. The event is sent once per run of consecutive errors.
 type RefreshWanted struct {
 	Err error
 }
 
-// Failed says that the partition has left the worker and can't go on by itself.
+// Failed reports that the worker has removed the partition because of an error.
 type Failed struct {
 	Err error
 }
 
-// GapSkipped says that offsets [From, To) were gone on the source before they were
-// copied; the local log was restarted at To (workflows.md "Retention").
+// GapSkipped reports that the source deleted offsets [From, To) before they were mirrored. The
+// local log has been restarted at To.
 type GapSkipped struct {
 	From, To int64
-	// Fresh: the local log had never held anything. The copy begins where the
-	// source's log begins; nothing was lost on the way.
+	// Fresh is set if the local log was new. Mirroring then simply begins at the source's log
+	// start, which is not a loss.
 	Fresh bool
 	Cut   Cut
 }
 
-// Truncated says that the local log was cut because the source's differs.
+// Truncated reports that the local log was truncated to match the source.
 type Truncated struct {
 	Cut    Cut
 	Reason string
@@ -83,10 +82,10 @@ func (Failed) event()             {}
 func (GapSkipped) event()         {}
 func (Truncated) event()          {}
 
-// Leader is who leads a source partition. Host is "" where only the id is known.
+// Leader is the leader of a source partition. Host is empty if only the id is known.
 type Leader struct {
-	ID    messages.NodeID // NoNode if there is none
+	ID    messages.NodeID // NoNode if the partition has no leader
 	Host  string
 	Port  int32
-	Epoch int32 // SLE, NoEpoch if the source gives none
+	Epoch int32 // leader epoch, or NoEpoch if the source does not report it
 }

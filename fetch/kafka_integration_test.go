@@ -23,9 +23,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// Real Kafka of every release that the fixture knows: the copy is byte for byte
-// what stands in the source's segment files.
-func TestCopiesFromRealKafka(t *testing.T) {
+// For every supported Apache Kafka release, the mirrored log must equal the source's segment files
+// byte for byte.
+func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 	for _, version := range kafka.Versions() {
 		t.Run(string(version), func(t *testing.T) {
 			kafka.Require(t, version)
@@ -47,21 +47,20 @@ func TestCopiesFromRealKafka(t *testing.T) {
 					TopicPartition: tp("t", int32(i)), TopicID: topic.ID, LeaderEpoch: topic.Partitions[i].Leader.Epoch, Sink: sinks[i], Notify: sinks[i].notify,
 				}))
 			}
-			queries := make([]fetch.OffsetQuery, len(sinks))
-			for i := range sinks {
-				queries[i] = fetch.OffsetQuery{TopicPartition: tp("t", int32(i)), LeaderEpoch: topic.Partitions[i].Leader.Epoch}
-			}
-			ends, err := src.ListOffsets(t.Context(), fetch.Latest, queries)
+			cl, err := c.Client()
+			require.NoError(t, err)
+			defer cl.Close()
+			ends, err := kadm.NewClient(cl).ListEndOffsets(t.Context(), "t")
 			require.NoError(t, err)
 			for i, s := range sinks {
-				require.NoError(t, ends[tp("t", int32(i))].Err)
-				s.waitEnd(t, ends[tp("t", int32(i))].Offset)
+				require.NoError(t, ends["t"][int32(i)].Err)
+				s.waitEnd(t, ends["t"][int32(i)].Offset)
 				file := filepath.Join(c.LogDir(1), "t-"+strconv.Itoa(i), "00000000000000000000.log")
 				want, err := os.ReadFile(file)
 				require.NoError(t, err)
 				require.True(t, bytes.Equal(want, s.bytes()), "partition %d differs from the source's file", i)
 			}
-			for _, epoch := range []int32{0, 10} { // a local tail in the source's epoch, and in one that it has not reached
+			for _, epoch := range []int32{0, 10} { // The source has reached epoch 0 but not epoch 10.
 				local := history{sinks[0].batches[0].b}
 				end := sinks[0].batches[0].h.LastOffset() + 1
 				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").sink(t), 300)
@@ -78,9 +77,9 @@ func TestCopiesFromRealKafka(t *testing.T) {
 			require.False(t, m.Supported)
 
 			checkRealGroups(t, c, src)
-			late := newMemSink() // the log start lies within a batch now
+			late := newMemSink() // The source's log start now lies inside a batch.
 			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: topic.Partitions[0].Leader.Epoch, Sink: late, Notify: late.notify}))
-			late.waitEnd(t, ends[tp("t", 0)].Offset)
+			late.waitEnd(t, ends["t"][0].Offset)
 			late.waitFor(t, "log start 120", func() bool { return late.start == 120 })
 			require.Zero(t, countEvents[fetch.Failed](late))
 			require.True(t, bytes.HasSuffix(sinks[0].bytes(), late.bytes()) || bytes.HasSuffix(late.bytes(), sinks[0].bytes()))
@@ -88,7 +87,7 @@ func TestCopiesFromRealKafka(t *testing.T) {
 	}
 }
 
-// checkRealGroups commits for a group without members and reads it back.
+// checkRealGroups commits an offset for a group without members and reads it back.
 func checkRealGroups(t *testing.T, c *kafka.Cluster, src *fetch.Source) {
 	t.Helper()
 	cl, err := c.Client()
@@ -108,8 +107,8 @@ func checkRealGroups(t *testing.T, c *kafka.Cluster, src *fetch.Source) {
 	require.ErrorIs(t, err, fetch.ErrSecurityDisabled)
 }
 
-// fillRealTopic makes topic t: every codec, transactions of both ends, an open
-// one, and a batch beyond the fetch size.
+// fillRealTopic creates topic "t" with batches in every codec, a committed and an aborted
+// transaction, and batches larger than the fetch size.
 func fillRealTopic(t *testing.T, c *kafka.Cluster) {
 	t.Helper()
 	admin, err := c.Client()
@@ -140,8 +139,8 @@ func fillRealTopic(t *testing.T, c *kafka.Cluster) {
 		require.NoError(t, cl.EndTransaction(t.Context(), end))
 		cl.Close()
 	}
-	// A transaction has ended before its marker is written: 5 x 50 records and two
-	// times a record and its marker.
+	// Transaction markers are written asynchronously. Wait for 250 plain records, two
+	// transactional records and two markers.
 	waiting, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	require.NoError(t, kafka.Poll(waiting, func() error {
@@ -165,9 +164,9 @@ func deleteRecords(t *testing.T, c *kafka.Cluster, partition int32, before int64
 	require.NoError(t, got.Error())
 }
 
-// A source leader moves between real brokers: the worker is told where to (from
-// 3.7 on with an address), and the copy goes on there.
-func TestRealLeaderMoves(t *testing.T) {
+// When the source leader moves, the worker reports the new leader's address (KIP-951) and
+// mirroring continues from there.
+func TestWorkerFollowsApacheKafkaLeaderChange(t *testing.T) {
 	kafka.Require(t)
 	c := kafka.Start(t, kafka.Options{Brokers: 2})
 	cl, err := c.Client(kgo.DefaultProduceTopic("t"))
@@ -202,9 +201,9 @@ func TestRealLeaderMoves(t *testing.T) {
 	s.waitEnd(t, 40)
 }
 
-// C11 with real brokers, by topic id and by name (Fetch 12): nothing of the new
-// topic gets into the copy.
-func TestC11RealTopicRecreated(t *testing.T) {
+// No record of a recreated topic may be mirrored, whether it is fetched by id (Kafka 4.4) or by
+// name (Kafka 3.0).
+func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 	for _, version := range []kafka.Version{kafka.V44, kafka.V30} {
 		t.Run(string(version), func(t *testing.T) {
 			kafka.Require(t, version)
@@ -214,7 +213,7 @@ func TestC11RealTopicRecreated(t *testing.T) {
 			defer cl.Close()
 			admin := kadm.NewClient(cl)
 			fill := func(n int) {
-				require.Eventually(t, func() bool { // the deletion may still be under way
+				require.Eventually(t, func() bool { // The deletion may still be in progress.
 					_, err := admin.CreateTopic(t.Context(), 1, 1, nil, "t")
 					return err == nil
 				}, 20*time.Second, 100*time.Millisecond)
@@ -242,11 +241,11 @@ func TestC11RealTopicRecreated(t *testing.T) {
 				return err == nil && got.Topics["t"].Err != nil
 			}, 20*time.Second, 50*time.Millisecond)
 			fill(15)
-			s.waitFor(t, "an end of the partition", func() bool {
+			s.waitFor(t, "removal of the partition", func() bool {
 				for _, e := range s.events {
 					switch e := e.(type) {
 					case fetch.LeaderUnknown:
-						return true // the refresh finds the new id
+						return true // The owner's metadata refresh would find the new id.
 					case fetch.Failed:
 						require.ErrorIs(t, e.Err, fetch.ErrTopicRecreated)
 						return true
@@ -259,11 +258,11 @@ func TestC11RealTopicRecreated(t *testing.T) {
 	}
 }
 
-// An unclean election on a real source: the new leader's log is shorter, its
-// answer carries a diverging epoch, and the copy ends byte for byte as that log.
-func TestRealUncleanElection(t *testing.T) {
+// After an unclean election the new leader has a shorter log and returns a diverging epoch. The
+// mirrored log must end up identical to the new leader's.
+func TestWorkerTruncatesAfterApacheKafkaUncleanElection(t *testing.T) {
 	kafka.Require(t)
-	// Broker 3 holds nothing; it keeps the controllers' majority with whoever is up.
+	// Broker 3 has no replica. It only keeps the controller quorum available.
 	c := kafka.Start(t, kafka.Options{Brokers: 3, Properties: map[string]string{"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}})
 	cl, err := c.Client(kgo.DefaultProduceTopic("t"), kgo.RequiredAcks(kgo.AllISRAcks()))
 	require.NoError(t, err)
@@ -295,9 +294,9 @@ func TestRealUncleanElection(t *testing.T) {
 	require.NoError(t, c.Kill(1))
 	require.NoError(t, c.Restart(t.Context(), 2))
 	at(2)
-	cut := waitEvent[fetch.Truncated](t, s)
-	require.Equal(t, int64(20), cut.Cut.From)
-	require.Equal(t, int64(30), cut.Cut.To)
+	truncation := waitEvent[fetch.Truncated](t, s)
+	require.Equal(t, int64(20), truncation.Cut.From)
+	require.Equal(t, int64(30), truncation.Cut.To)
 	write(5, "after")
 	s.waitEnd(t, 25)
 	want, err := os.ReadFile(filepath.Join(c.LogDir(2), "t-0", "00000000000000000000.log"))

@@ -37,7 +37,7 @@ type Lag struct {
 // target records that the source's high watermark was at most offset at a time (ms).
 type target struct{ at, offset int64 }
 
-// LagError is the last error of a partition.
+// LagError is a partition's most recent fetch error and its time.
 type LagError struct {
 	At  time.Time
 	Err error
@@ -46,18 +46,19 @@ type LagError struct {
 // LagSnapshot is one consistent reading of a Lag.
 type LagSnapshot struct {
 	Progress messages.Progress
-	// Lag is Progress.Lag, of any age, once the current worker has had a response; else -1.
+	// Lag is the last known lag in offsets, or -1 until the current worker has processed a
+	// response.
 	Lag        int64
-	Bytes      int64     // appended in this process
+	Bytes      int64     // total appended since the process started
 	AdvancedAt time.Time // when the copy last grew or was found to be caught up
-	LastError  *LagError // nil after a good response
+	LastError  *LagError // nil after a successful response
 	Delay      string    // why the partition waits although nothing failed; empty if it does not
 }
 
-// NewLag returns a Lag that knows nothing.
+// NewLag returns a Lag whose value is not yet known.
 func NewLag() *Lag { return &Lag{processedHW: messages.NoOffset} }
 
-// Snapshot reads the values.
+// Snapshot returns the current values.
 func (l *Lag) Snapshot() LagSnapshot {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -90,13 +91,14 @@ func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 	l.nextVersionLocked(now)
 }
 
-// nextVersionLocked follows the clock, so that a new leader overtakes versions of the
-// previous leader that it never received.
+// nextVersionLocked advances the progress version. Versions are based on the clock, so that a new
+// leader supersedes versions of the previous leader that it never received.
 func (l *Lag) nextVersionLocked(now time.Time) {
 	l.state.Progress.Version = max(l.state.Progress.Version+1, now.UnixMilli())
 }
 
-// reset notes that the partition has no worker. The last error stays: it may be the reason.
+// reset marks the lag unknown when the partition leaves its worker. It keeps the last error, which
+// may explain why.
 func (l *Lag) reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -116,18 +118,18 @@ type exchange struct {
 	throttled      bool // the source delays the next request
 }
 
-// behind takes the high watermark of a response before it is processed, so that the lag
-// shows even if the append hangs.
-func (l *Lag) behind(e exchange, sourceHW int64) {
+// observeReceived records a response's high watermark before the response is processed, so that
+// the lag is visible even if the append hangs.
+func (l *Lag) observeReceived(e exchange, sourceHW int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state.Progress.SourceOffset, l.state.Progress.SeenAt = sourceHW, e.received.UnixMilli()
 	l.nextVersionLocked(e.received)
 }
 
-// confirm takes an incremental response that omits the partition because its high
-// watermark is still sourceHW. It returns false if the response that reported sourceHW
-// has not been processed successfully.
+// confirm records an incremental response that omits the partition because its high watermark is
+// still sourceHW. It returns false if the response that reported sourceHW has not been processed
+// successfully.
 func (l *Lag) confirm(e exchange, sourceHW int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,8 +140,8 @@ func (l *Lag) confirm(e exchange, sourceHW int64) bool {
 	return true
 }
 
-// good takes a processed response and the log end after it.
-func (l *Lag) good(e exchange, sourceHW, end int64) {
+// observeProcessed records a successfully processed response and the new log end offset.
+func (l *Lag) observeProcessed(e exchange, sourceHW, end int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.processedHW, l.state.Progress.End, l.state.LastError = sourceHW, end, nil
@@ -176,27 +178,27 @@ func (l *Lag) observeLocked(e exchange, sourceHW int64) {
 	}
 }
 
-func (l *Lag) appended(now time.Time, bytes int) {
+func (l *Lag) recordAppend(now time.Time, bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state.Bytes += int64(bytes)
 	l.state.AdvancedAt = now
 }
 
-func (l *Lag) fault(now time.Time, err error) {
+func (l *Lag) recordError(now time.Time, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state.LastError = &LagError{At: now, Err: err}
 }
 
-// The values of LagSnapshot.Delay.
+// These are the possible values of LagSnapshot.Delay.
 const (
 	delaySourceQuota = "the source throttles this mirror's fetch requests: raise its quota on the source"
 	delayThrottle    = "mirror.replication.throttled.rate is exhausted"
 	delayAppend      = "fetched records are waiting to be verified and appended to the local log"
 )
 
-func (l *Lag) delayed(why string) {
+func (l *Lag) setDelay(why string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state.Delay = why

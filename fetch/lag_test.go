@@ -12,10 +12,10 @@ func exchangeAt(second int64) exchange {
 }
 
 func TestCompleteAtAdvancesWhileLagIsNeverZero(t *testing.T) {
-	for _, behind := range []int64{1, 10, 5000} { // the source takes one record a second
+	for _, behind := range []int64{1, 10, 5000} { // The source receives one record per second.
 		l := NewLag()
 		for second := int64(1); second < 4*behind; second++ {
-			l.good(exchangeAt(second), second, max(0, second-behind))
+			l.observeProcessed(exchangeAt(second), second, max(0, second-behind))
 			if second <= behind {
 				require.Zero(t, l.Snapshot().Progress.CompleteAt)
 				continue
@@ -29,12 +29,12 @@ func TestCompleteAtAdvancesWhileLagIsNeverZero(t *testing.T) {
 
 func TestOmittedPartitionIsCompleteOnlyAfterItsRecordsAreAppended(t *testing.T) {
 	l := NewLag()
-	l.good(exchangeAt(1), 10, 10)
+	l.observeProcessed(exchangeAt(1), 10, 10)
 	require.True(t, l.confirm(exchangeAt(2), 10))
-	l.behind(exchangeAt(3), 15)
+	l.observeReceived(exchangeAt(3), 15)
 	require.False(t, l.confirm(exchangeAt(4), 15))
 	require.Equal(t, int64(5), l.Snapshot().Lag)
 	require.Equal(t, int64(2), l.Snapshot().Progress.CompleteAt/1000)
-	l.good(exchangeAt(3), 15, 15)
+	l.observeProcessed(exchangeAt(3), 15, 15)
 	require.Equal(t, int64(3), l.Snapshot().Progress.CompleteAt/1000)
 }

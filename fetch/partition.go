@@ -3,13 +3,29 @@ package fetch
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"go.uber.org/zap"
 
 	"kagami/messages"
 )
 
-// partition is one partition at a worker. A new one is made for every Add, so
-// that an answer to a request of an earlier life finds nobody.
+// partitionState says whether a partition accepts further responses.
+type partitionState int8
+
+const (
+	// stateFetching means that the next fetch offset is known, even if appends are pending.
+	stateFetching partitionState = iota + 1
+	// stateSuspended means that a queued response, such as an error, must be processed
+	// before the next fetch offset is known. rewind ends this state.
+	stateSuspended
+	// stateRemoved is final: the partition has left the worker.
+	stateRemoved
+)
+
+// partition is a worker's state for one partition. Every Add creates a new one, so that responses
+// for an earlier assignment are discarded.
 type partition struct {
 	tp        messages.TopicPartition
 	id        messages.TopicID
@@ -18,24 +34,24 @@ type partition struct {
 	notifyFn  func(Event)
 	baseBytes int32
 
-	mu        sync.Mutex
-	gone      bool
-	throttled bool
-	sle       int32
-	next      int64 // offset to ask for: the log end once everything queued is appended
-	lastEpoch int32 // epoch of the batch before next
-	// hold: nothing is fetched until a step has cleared it; the last answer holds
-	// something that isn't plain data.
-	hold    bool
-	until   time.Time // backing off
-	pending int       // bytes queued or being appended
-	queue   []item
-	active  bool          // an appender has it or will
-	running chan struct{} // closed when the running step ends; nil between steps
-	abort   context.CancelFunc
-	maxSize int32 // PartitionMaxBytes of the next request
-	unsure  bool  // the connection was lost since data was taken
-	empty   bool  // the local log has no batch to compare
+	// topicVerified is false if the source topic may have been recreated unnoticed, for
+	// example during a reconnect. It matters only when fetching by topic name.
+	topicVerified atomic.Bool
+
+	mu                sync.Mutex
+	state             partitionState
+	throttled         bool
+	sourceLeaderEpoch int32
+	next              int64 // next fetch offset: the log end after all queued appends
+	lastEpoch         int32 // epoch of the batch before next
+	backoffUntil      time.Time
+	pending           int // bytes queued or being appended
+	queue             []queuedResponse
+	scheduled         bool          // an appender is processing the queue or is scheduled to
+	running           chan struct{} // closed when the current response has been processed; nil when idle
+	abort             context.CancelFunc
+	maxSize           int32 // PartitionMaxBytes of the next request
+	empty             bool  // the local log has no batch to compare
 	// generation rises whenever the source's log may have been replaced. compared is the
 	// generation in which the last local batch was last found to match.
 	generation, compared uint64
@@ -44,35 +60,34 @@ type partition struct {
 	// which may not have been processed yet. Owned by the worker's loop.
 	reportedHW int64
 
-	// Owned by the steps, one of which runs at a time.
-	succeeded   bool
-	refreshSent bool
-	nearEpoch   int32
-	cutOffs     int // answers in a row with nothing but a cut-off batch
-	rangeTries  int
-	checkID     bool // make sure that the topic is the same before data is taken
-	faults      int  // error codes in a row
+	// The remaining fields belong to the appender that is processing the partition.
+	succeeded        bool
+	refreshSent      bool
+	nearEpoch        int32
+	partialResponses int // consecutive responses that held only a partial batch
+	rangeTries       int
+	errorCount       int // consecutive responses with an error code
 
-	deleteRetentionMillis int64 // of the source topic
+	deleteRetentionMillis int64 // cached delete.retention.ms of the source topic
 	deleteRetentionExpiry time.Time
 }
 
-// item is one answer that waits for its step.
-type item struct {
-	offset     int64 // that was asked for
-	reply      Reply
+// queuedResponse is a partition's response that is waiting for an appender.
+type queuedResponse struct {
+	offset     int64 // the local log end that the response continues
+	response   Reply
 	version    int16
 	overlap    bool   // the request began one offset lower, to compare the last local batch
-	generation uint64 // of the partition when the response arrived
-	fail       error  // set if the partition must fail instead
+	generation uint64 // the partition's generation when the response arrived
+	fail       error  // if set, the partition fails with this error
 	exchange
 }
 
 func newPartition(a Assignment, maxSize int32) *partition {
 	p := &partition{
 		tp: a.TopicPartition, id: a.TopicID, sink: a.Sink, lag: a.Lag, notifyFn: a.Notify, baseBytes: maxSize,
-		sle: a.LeaderEpoch, throttled: a.Throttled, maxSize: maxSize, nearEpoch: messages.NoEpoch,
-		unsure:     true, // nobody watched the topic until now
+		sourceLeaderEpoch: a.LeaderEpoch, throttled: a.Throttled, maxSize: maxSize, nearEpoch: messages.NoEpoch,
+		state:      stateFetching,
 		generation: 1,
 	}
 	if p.lag == nil {
@@ -88,10 +103,10 @@ func (p *partition) notify(e Event) {
 	}
 }
 
-func (p *partition) isGone() bool {
+func (p *partition) isRemoved() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.gone
+	return p.state == stateRemoved
 }
 
 func (p *partition) setThrottled(on bool) {
@@ -103,33 +118,36 @@ func (p *partition) setThrottled(on bool) {
 func (p *partition) sourceEpoch() int32 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.sle
+	return p.sourceLeaderEpoch
 }
 
-// rewind goes back to what the log really has and lets fetching go on.
+// rewind resets the fetch position to the end of the local log and resumes fetching.
 func (p *partition) rewind() {
 	local := p.sink.State()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.next, p.lastEpoch, p.hold = local.End, local.LatestEpoch, false
+	if p.state == stateSuspended {
+		p.state = stateFetching
+	}
+	p.next, p.lastEpoch = local.End, local.LatestEpoch
 	p.empty = local.LogStart == local.End
 }
 
-// backoff leaves the partition out until then.
+// backoff excludes the partition from requests until the given time.
 func (p *partition) backoff(until time.Time) {
 	p.mu.Lock()
-	p.until = until
+	p.backoffUntil = until
 	p.mu.Unlock()
 }
 
-// quit ends the partition: no step starts any more. Returns the running step's
-// end, nil if none runs. May be called again.
-func (p *partition) quit(b *Budget) <-chan struct{} {
+// remove marks the partition removed and discards its queue. If a response is being processed, it
+// returns a channel that is closed when that has finished. It is idempotent.
+func (p *partition) remove(b *Budget) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.gone = true
-	for _, it := range p.queue {
-		b.Give(int64(len(it.reply.Batches)))
+	p.state = stateRemoved
+	for _, queued := range p.queue {
+		b.Release(int64(len(queued.response.Batches)))
 	}
 	p.queue = nil
 	if p.abort != nil {
@@ -142,133 +160,136 @@ func (p *partition) quit(b *Budget) <-chan struct{} {
 	return p.running
 }
 
-// begin takes the next item; false ends the appender's work on p.
-func (p *partition) begin() (item, bool) {
+// dequeue returns the next response to process. If there is none, it releases the partition from
+// its appender.
+func (p *partition) dequeue() (queuedResponse, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.gone || len(p.queue) == 0 {
-		p.active = false
+	if p.state == stateRemoved || len(p.queue) == 0 {
+		p.scheduled = false
 		p.lag.processing.Store(false)
-		return item{}, false
+		return queuedResponse{}, false
 	}
-	it := p.queue[0]
-	p.queue[0] = item{}
+	queued := p.queue[0]
+	p.queue[0] = queuedResponse{}
 	p.queue = p.queue[1:]
 	p.running = make(chan struct{})
-	return it, true
+	return queued, true
 }
 
-// waiting is the bytes queued or being appended.
-func (p *partition) waiting() int {
+func (p *partition) pendingBytes() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.pending
 }
 
-func (p *partition) end(it item) {
+func (p *partition) finishResponse(queued queuedResponse) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pending -= len(it.reply.Batches)
-	if p.gone {
-		p.lag.reset() // the step may have written to it after quit
+	p.pending -= len(queued.response.Batches)
+	if p.state == stateRemoved {
+		p.lag.reset() // The appender may have updated the lag after remove reset it.
 	}
 	close(p.running)
 	p.running = nil
 }
 
-// abortable makes a context for a network call of a step, which Remove ends
-// early. Appends don't get one: whether they happened must be known.
+// abortable returns a context for a network call that is canceled when the partition is removed.
+// Appends do not use it, because their outcome must be known.
 func (p *partition) abortable(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.abort = cancel
-	if p.gone {
+	if p.state == stateRemoved {
 		cancel()
 	}
 	return ctx, cancel
 }
 
-// offer queues an answer. wake says that no appender has the partition yet.
-func (p *partition) offer(it item, batchBytesMax int) (taken, wake bool) {
+// enqueue queues a response unless it is stale, and advances the fetch position so that the next
+// request can be sent before the append. wake reports that the caller must schedule an appender.
+func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wake bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.gone || p.hold || it.offset != p.next {
-		return false, false // an answer to a question that we no longer ask
+	if p.state != stateFetching || queued.offset != p.next {
+		return false, false
 	}
-	it.generation = p.generation
+	queued.generation = p.generation
 	switch {
-	case !it.reply.plain():
-		p.hold = true
-	case it.overlap:
-		p.hold = len(it.reply.Batches) > 0 || it.reply.HighWatermark < it.offset
+	case !queued.response.isData():
+		p.state = stateSuspended
+	case queued.overlap:
+		if len(queued.response.Batches) > 0 || queued.response.HighWatermark < queued.offset {
+			p.state = stateSuspended
+		}
 	case p.needsOverlapLocked():
 		return false, false
-	case len(it.reply.Batches) > 0:
+	case len(queued.response.Batches) > 0:
 		p.compared, p.empty = p.generation, false
-		if next, epoch, ok := glance(it.reply.Batches, it.offset, batchBytesMax); ok {
+		if next, epoch, ok := nextFetchPosition(queued.response.Batches, queued.offset, batchBytesMax); ok {
 			p.next, p.lastEpoch = next, epoch
 		} else {
-			p.hold = true
+			p.state = stateSuspended
 		}
 	}
-	if it.reply.plain() && it.reply.HighWatermark > it.offset {
-		p.lag.behind(it.exchange, it.reply.HighWatermark)
+	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
+		p.lag.observeReceived(queued.exchange, queued.response.HighWatermark)
 	}
-	p.queue = append(p.queue, it)
-	p.pending += len(it.reply.Batches)
+	p.queue = append(p.queue, queued)
+	p.pending += len(queued.response.Batches)
 	p.lag.processing.Store(true)
-	wake = !p.active
-	p.active = true
+	wake = !p.scheduled
+	p.scheduled = true
 	return true, wake
 }
 
-// confirm takes an incremental response that omits the partition. It returns false if
-// the last response that listed it was dropped, so that the source must list it again.
+// confirm handles an incremental response that omits the partition. It returns false if the last
+// response that listed it was dropped, so that the source must list it again.
 func (p *partition) confirm(e exchange) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.gone || p.active || p.lag.confirm(e, p.reportedHW)
+	return p.state == stateRemoved || p.scheduled || p.lag.confirm(e, p.reportedHW)
 }
 
-// readiness is why a partition is or isn't in the next request.
+// readiness says whether a partition can be fetched now and, if not, why.
 type readiness int8
 
 const (
-	readyYes      readiness = iota + 1
-	readyGone               // or failed
-	readyBusy               // waits for its own appends
-	readyLater              // backs off, see when
-	readyQuenched           // held by the throttle
+	fetchable readiness = iota + 1
+	skipRemoved
+	skipBusy // waiting for queued responses to be processed
+	skipBackoff
+	skipThrottled
 )
 
-// ready says whether the partition goes into a request that is made now.
-func (p *partition) ready(now time.Time, credit int, quench bool, window *window) (w want, r readiness, until time.Time) {
+// ready returns the partition's entry for the next request, or the reason to leave it out.
+func (p *partition) ready(now time.Time, credit int, quotaExceeded bool, window *window) (w fetchEntry, r readiness, until time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	size := p.maxSize
-	if window.stretch > 1 && !p.throttled { // a throttle is kept by small steps
+	if window.scale > 1 && !p.throttled { // Large responses would overshoot the throttle.
 		size = window.size(size)
 		credit = max(credit, int(size)+1)
 	}
 	switch {
-	case p.gone:
-		return w, readyGone, until
-	case now.Before(p.until):
-		return w, readyLater, p.until
-	case p.hold || p.pending >= credit:
-		return w, readyBusy, until
-	case p.throttled && quench:
-		return w, readyQuenched, until
+	case p.state == stateRemoved:
+		return w, skipRemoved, until
+	case now.Before(p.backoffUntil):
+		return w, skipBackoff, p.backoffUntil
+	case p.state == stateSuspended || p.pending >= credit:
+		return w, skipBusy, until
+	case p.throttled && quotaExceeded:
+		return w, skipThrottled, until
 	}
-	w = want{tp: p.tp, id: p.id, position: position{offset: p.next, leaderEpoch: p.sle, lastEpoch: p.lastEpoch, maxBytes: size}, throttled: p.throttled && !p.caughtUp()}
+	w = fetchEntry{tp: p.tp, id: p.id, position: position{offset: p.next, leaderEpoch: p.sourceLeaderEpoch, lastEpoch: p.lastEpoch, maxBytes: size}, throttled: p.throttled && !p.caughtUp()}
 	if w.overlap = p.needsOverlapLocked(); w.overlap {
 		w.position.offset--
 	}
-	return w, readyYes, until
+	return w, fetchable, until
 }
 
-// caughtUp: the source had nothing more when it answered last.
+// caughtUp reports whether the fetch position has reached the last known high watermark.
 func (p *partition) caughtUp() bool {
 	hw := p.lag.sourceHighWatermark()
 	return hw >= 0 && hw <= p.next
@@ -278,4 +299,29 @@ func (p *partition) isThrottled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.throttled
+}
+
+func (p *partition) logField() zap.Field { return zap.Stringer("topic_partition", p.tp) }
+
+func (p *partition) setSourceEpoch(epoch int32) {
+	p.mu.Lock()
+	p.sourceLeaderEpoch = epoch
+	p.mu.Unlock()
+}
+
+func (p *partition) setMaxSize(n int32) {
+	p.mu.Lock()
+	p.maxSize = n
+	p.mu.Unlock()
+}
+
+// raiseMaxSize raises the partition's fetch size to n bytes, and reports whether it was lower.
+func (p *partition) raiseMaxSize(n int32) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if n <= p.maxSize {
+		return false
+	}
+	p.maxSize = n
+	return true
 }

@@ -13,34 +13,31 @@ import (
 // timestamp delta, offset delta, key length, value length and header count.
 const recordBytesMin = 7
 
-// Scanned is what a walk over the batches of a response found.
+// Scanned is the result of validating the batches of a partition's response.
 type Scanned struct {
-	Good      []byte // whole, valid batches from the start; shares the memory it was given
+	Good      []byte // the leading complete, valid batches; a subslice of the input
 	Batches   int
-	Next      int64 // offset after the last good batch; the offset asked for when there is none
-	MaxEpoch  int32 // highest partition leader epoch in Good, NoEpoch if none
-	LastEpoch int32 // epoch of the last good batch, NoEpoch if none
-	MinEpoch  int32 // lowest epoch in Good, NoEpoch if none
-	// Below is the base offset of a first batch that begins below the offset asked
-	// for and reaches it, NoOffset if it doesn't: the source's log start lies
-	// within a batch (DeleteRecords), and batches are sent whole.
+	Next      int64 // offset after the last valid batch, or the fetch offset if there is none
+	MaxEpoch  int32 // highest leader epoch in Good, or NoEpoch
+	LastEpoch int32 // leader epoch of the last batch in Good, or NoEpoch
+	MinEpoch  int32 // lowest leader epoch in Good, or NoEpoch
+	// Below is the base offset of the first batch if that batch starts below the fetch offset, and
+	// NoOffset otherwise. This happens when DeleteRecords has moved the source's log start into a
+	// batch.
 	Below int64
-	// Partial is the size in bytes that a cut-off last batch says it has, 0 if
-	// there is none (-1: not even its length arrived). No error.
+	// Partial is the declared size in bytes of an incomplete last batch, which is not an error. It
+	// is 0 if there is no such batch, and -1 if even its length is missing.
 	Partial int
-	// PartialFirst: the cut-off batch is the only one.
-	PartialFirst bool
-	// Err is the damage right after Good; nil if there is none.
+	// Err is set if the batch that follows Good is corrupt.
 	Err *CorruptError
 }
 
-// Scan walks the batches of a partition response and checks each one: whole,
-// magic 2, CRC, header fields that can be true, base offsets at or above from
-// and rising (gaps are normal on compacted topics). batchBytesMax bounds a
-// batch's claimed length: more than fits into a response can never arrive, so
-// it is damage and no cut-off (OP-39). Nothing is copied.
+// Scan validates the batches in b without copying them. Each must have magic 2, a correct CRC and
+// a consistent header. Offsets must increase, starting at from, but may have gaps caused by
+// compaction. A declared length above batchBytesMax counts as corruption, because such a batch
+// could never be fetched completely.
 func Scan(tp messages.TopicPartition, b []byte, from int64, batchBytesMax int) Scanned {
-	s := nothing(from)
+	s := emptyScan(from)
 	pos := 0
 	for pos < len(b) {
 		h, n, err := scanOne(b[pos:], s.Next, batchBytesMax, s.Batches == 0)
@@ -49,7 +46,7 @@ func Scan(tp messages.TopicPartition, b []byte, from int64, batchBytesMax int) S
 			break
 		}
 		if n <= 0 {
-			s.Partial, s.PartialFirst = -n, s.Batches == 0
+			s.Partial = -n
 			if n == 0 {
 				s.Partial = -1
 			}
@@ -71,13 +68,11 @@ func Scan(tp messages.TopicPartition, b []byte, from int64, batchBytesMax int) S
 	return s
 }
 
-// nothing is a walk over no bytes.
-func nothing(from int64) Scanned {
+func emptyScan(from int64) Scanned {
 	return Scanned{Next: from, MaxEpoch: messages.NoEpoch, LastEpoch: messages.NoEpoch, MinEpoch: messages.NoEpoch, Below: messages.NoOffset}
 }
 
-// scanOne checks the batch at the start of b. n is its size; n < 0: cut off, the
-// batch says it has -n bytes; n = 0: cut off before its length.
+// scanOne validates the batch at the start of b. It returns the size as peek does.
 func scanOne(b []byte, from int64, batchBytesMax int, first bool) (batch.Header, int, error) {
 	h, n, err := peek(b, batchBytesMax)
 	if err != nil || n <= 0 {
@@ -99,8 +94,8 @@ func scanOne(b []byte, from int64, batchBytesMax int, first bool) (batch.Header,
 	return h, n, nil
 }
 
-// peek reads the header at the start of b without looking at the records.
-// Returns as scanOne.
+// peek parses the batch header at the start of b and returns the batch's size. For an incomplete
+// batch it returns the negated size, or 0 if even the length field is missing.
 func peek(b []byte, batchBytesMax int) (batch.Header, int, error) {
 	if len(b) < batch.Overhead {
 		return batch.Header{}, 0, nil
@@ -109,13 +104,13 @@ func peek(b []byte, batchBytesMax int) (batch.Header, int, error) {
 	// Message sets of magic 0 and 1 have the magic byte at the same place.
 	if len(b) > 16 && b[16] < 2 && size >= batch.Overhead {
 		return batch.Header{BaseOffset: int64(binary.BigEndian.Uint64(b))}, 0,
-			fmt.Errorf("message format magic %d, only 2 is copied", b[16])
+			fmt.Errorf("message format magic %d is not supported, only magic 2 can be mirrored", b[16])
 	}
 	if size < batch.HeaderSize {
 		return batch.Header{}, 0, fmt.Errorf("batch length %d", size-batch.Overhead)
 	}
 	if size > int64(batchBytesMax) {
-		return batch.Header{}, 0, fmt.Errorf("batch length %d, more than the %d bytes that can arrive", size-batch.Overhead, batchBytesMax)
+		return batch.Header{}, 0, fmt.Errorf("batch length %d is more than the response limit of %d bytes", size-batch.Overhead, batchBytesMax)
 	}
 	if len(b) < batch.HeaderSize {
 		return batch.Header{}, -int(size), nil
@@ -130,10 +125,10 @@ func peek(b []byte, batchBytesMax int) (batch.Header, int, error) {
 	return h, int(size), nil
 }
 
-// glance finds where a response ends without checking its records: the offset
-// after the last whole batch and that batch's epoch. ok is false when something
-// looks wrong, so that nothing is fetched ahead on the strength of it.
-func glance(b []byte, from int64, batchBytesMax int) (next int64, epoch int32, ok bool) {
+// nextFetchPosition returns the end offset and leader epoch of the last complete batch, without
+// checking CRCs. ok is false if there is no such batch or a header is invalid. The worker must
+// then not fetch ahead.
+func nextFetchPosition(b []byte, from int64, batchBytesMax int) (next int64, epoch int32, ok bool) {
 	next, epoch = from, messages.NoEpoch
 	for len(b) > 0 {
 		h, n, err := peek(b, batchBytesMax)

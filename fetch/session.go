@@ -8,18 +8,18 @@ import (
 	"kagami/messages"
 )
 
-// want is a partition as it is to stand in the next request.
-type want struct {
+// fetchEntry is one partition in a planned Fetch request.
+type fetchEntry struct {
 	tp       messages.TopicPartition
 	id       messages.TopicID
 	position position
 
-	throttled bool // it counts for the throttle, and isn't known to have caught up
+	throttled bool // subject to the throttle and not known to be caught up
 	overlap   bool // position is one offset below the log end
 }
 
-// position is what an incremental session remembers per partition: a partition
-// is named again only when this changes.
+// position is the per-partition state of a fetch session. An incremental request lists a partition
+// only when it has changed.
 type position struct {
 	offset      int64
 	leaderEpoch int32
@@ -27,63 +27,62 @@ type position struct {
 	maxBytes    int32
 }
 
-// session is the client side of an incremental fetch session (KIP-227). Pure;
-// owned by the worker's loop.
+// session is the client side of an incremental fetch session (KIP-227). It belongs to the worker's
+// fetch loop.
 //
-//	full request (epoch 0) --ok, id--> incremental 1, 2, ... --70/71/106, lost answer--> full
-//	                       --ok, no id--> full again (the source keeps no session)
+// A session starts with a full request at epoch 0. If the source returns a session id, later
+// requests are incremental, until a session error or a lost response forces another full request.
 type session struct {
 	id    int32
-	epoch int32 // 0: the next request is a full one
-	byID  bool  // topics are named by id: may not change within a session
-	// serial of the wants that known is: rounds with the same one want the same.
+	epoch int32 // 0 if the next request must be a full one
+	byID  bool  // topics are identified by id; fixed for the life of a session
+	// serial identifies the plan from which known was built.
 	serial uint64
-	known  map[messages.TopicPartition]want
-	// gone are partitions that were forgotten in this session. One that comes back
-	// starts a new session, so that an answer for its old position can't be taken
-	// for one for the new (C40).
-	gone map[messages.TopicPartition]struct{}
-	// wanted are the partitions of the last request; request uses its room again.
+	known  map[messages.TopicPartition]fetchEntry
+	// removed holds the partitions that were removed during this session. Adding one again starts
+	// a new session, so that data for its old position cannot be mistaken for new data.
+	removed map[messages.TopicPartition]struct{}
+	// wanted holds the partitions of the last request. It is kept to reuse its memory.
 	wanted map[messages.TopicPartition]struct{}
 }
 
-// restart makes the next request a full one. keepID closes the old session on
-// the source in the same request.
+// restart makes the next request a full one. If keepID is set, that request also closes the old
+// session on the source.
 func (s *session) restart(keepID bool) {
 	if !keepID {
 		s.id = 0
 	}
 	s.epoch = 0
-	s.known, s.gone = nil, nil
+	s.known, s.removed = nil, nil
 }
 
-// request fills in topics, forgotten topics, session id and epoch. byID says
-// that every partition has a topic id; serial differs for wants that differ.
-func (s *session) request(req *kmsg.FetchRequest, wants []want, byID bool, serial uint64) {
+// request sets the topics, forgotten topics, session id and session epoch of req. byID must be
+// true only if every entry has a topic id. serial must change whenever the entries do.
+func (s *session) request(req *kmsg.FetchRequest, entries []fetchEntry, byID bool, serial uint64) {
 	if s.epoch != 0 && serial == s.serial {
 		req.SessionID, req.SessionEpoch = s.id, s.epoch
 		return
 	}
 	s.serial = serial
-	if s.epoch != 0 && s.mustRestart(wants, byID) {
+	if s.epoch != 0 && s.mustRestart(entries, byID) {
 		s.restart(true)
 	}
 	s.byID = byID
 	req.SessionID, req.SessionEpoch = s.id, s.epoch
 	full := s.epoch == 0
 	if full {
-		s.known = make(map[messages.TopicPartition]want, len(wants))
-		s.gone = make(map[messages.TopicPartition]struct{})
+		s.known = make(map[messages.TopicPartition]fetchEntry, len(entries))
+		s.removed = make(map[messages.TopicPartition]struct{})
 	}
-	if s.wanted == nil || len(s.wanted) > 4*max(len(wants), 64) {
-		s.wanted = make(map[messages.TopicPartition]struct{}, len(wants))
+	if s.wanted == nil || len(s.wanted) > 4*max(len(entries), 64) {
+		s.wanted = make(map[messages.TopicPartition]struct{}, len(entries))
 	}
 	clear(s.wanted)
 	wanted := s.wanted
 	index := make(map[string]int)
-	for _, w := range wants {
+	for _, w := range entries {
 		wanted[w.tp] = struct{}{}
-		if was, ok := s.known[w.tp]; ok && was == w {
+		if previous, ok := s.known[w.tp]; ok && previous == w {
 			continue
 		}
 		s.known[w.tp] = w
@@ -108,32 +107,32 @@ func (s *session) request(req *kmsg.FetchRequest, wants []want, byID bool, seria
 	}
 }
 
-func (s *session) mustRestart(wants []want, byID bool) bool {
+func (s *session) mustRestart(entries []fetchEntry, byID bool) bool {
 	if byID != s.byID {
 		return true
 	}
-	for _, w := range wants {
-		if _, ok := s.gone[w.tp]; ok {
+	for _, w := range entries {
+		if _, ok := s.removed[w.tp]; ok {
 			return true
 		}
-		if was, ok := s.known[w.tp]; ok && was.id != w.id {
+		if previous, ok := s.known[w.tp]; ok && previous.id != w.id {
 			return true
 		}
 	}
 	return false
 }
 
-// left marks a partition that was removed, so that one that returns under the
-// same name begins a new session even before it could be forgotten.
-func (s *session) left(tp messages.TopicPartition) {
-	if s.gone != nil {
-		s.gone[tp] = struct{}{}
+// markRemoved records that a partition has left the worker. If it is added again, a new session
+// starts, even if no request was sent in between.
+func (s *session) markRemoved(tp messages.TopicPartition) {
+	if s.removed != nil {
+		s.removed[tp] = struct{}{}
 	}
 }
 
 func (s *session) forget(req *kmsg.FetchRequest, wanted map[messages.TopicPartition]struct{}) {
 	index := make(map[string]int)
-	for tp, was := range s.known {
+	for tp, previous := range s.known {
 		if _, ok := wanted[tp]; ok {
 			continue
 		}
@@ -143,19 +142,19 @@ func (s *session) forget(req *kmsg.FetchRequest, wanted map[messages.TopicPartit
 			i = len(req.ForgottenTopics)
 			index[tp.Topic] = i
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = tp.Topic, was.id
+			t.Topic, t.TopicID = tp.Topic, previous.id
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		req.ForgottenTopics[i].Partitions = append(req.ForgottenTopics[i].Partitions, tp.Partition)
 	}
 }
 
-// answered takes the head of an answer. usable is false when the answer belongs
-// to another session than ours and its data must be dropped.
-func (s *session) answered(version int16, id int32) (usable bool) {
+// handleResponse advances the session epoch. It returns false if the response belongs to a
+// different session and must be dropped.
+func (s *session) handleResponse(version int16, id int32) (usable bool) {
 	switch {
 	case version < 7 || id == 0:
-		s.restart(false) // the source keeps no session
+		s.restart(false) // The source did not create a session.
 		return true
 	case s.epoch == 0:
 		s.id, s.epoch = id, 1

@@ -6,9 +6,8 @@ import (
 	"kagami/messages"
 )
 
-// Sink is the local end of one partition: what a worker reads of it and what it
-// may do to it. One step runs at a time for a partition; a step never starts
-// after [Worker.Remove] has returned.
+// Sink is the local log into which a worker mirrors one partition. The worker never writes to it
+// concurrently, nor after [Worker.Remove] has succeeded.
 type Sink interface {
 	LocalLog
 	SinkWriter
@@ -16,7 +15,7 @@ type Sink interface {
 
 // LocalLog is read access to the local log of one partition.
 type LocalLog interface {
-	// State is a consistent snapshot.
+	// State returns a consistent snapshot of the log's offsets and epochs.
 	State() LocalState
 	// EpochEndOffset finds the largest epoch <= epoch in the log's epoch cache and
 	// the offset at which it ends; found is false if there is none.
@@ -28,64 +27,63 @@ type LocalLog interface {
 	ReadBatches(offset int64, maxBytes int) ([]byte, error)
 }
 
-// SinkWriter is what a worker does to the local log. Errors that wrap
-// messages.ErrNotLeader, ErrFencedLeaderEpoch or ErrReadOnlyTopic say that the
-// partition changed hands or mode meanwhile: the data is dropped and the offset
-// is fetched again after a pause. Any other error fails the partition.
+// SinkWriter is write access to the local log. An error that wraps messages.ErrNotLeader,
+// ErrFencedLeaderEpoch or ErrReadOnlyTopic means that the partition's leader or mode has changed.
+// The worker then drops the data and fetches it again after a backoff. Any other error fails the
+// partition.
 //
-// The worker only detects that records should be removed; the sink applies the removal
-// policy. It may refuse with a *messages.HoldError, truncate further than requested, or
-// ignore RaiseLogStart.
+// The worker only detects that records should be removed; the sink applies the removal policy. It
+// may refuse with a *messages.HoldError, truncate further than requested, or ignore RaiseLogStart.
 type SinkWriter interface {
-	// AppendMirror appends whole batches, bytes unchanged. at is the log end they
-	// were fetched for; the first base offset is at or above it (a compaction gap).
-	// Must not keep the slice after it returned.
+	// AppendMirror appends complete batches unchanged. at is the expected log end offset. The
+	// first batch may start above it because of compaction. The implementation must not retain the
+	// slice.
 	AppendMirror(ctx context.Context, at int64, batches []byte) (Appended, error)
-	// Truncate cuts the log to offset, whole batches only.
+	// Truncate removes the batch that contains offset and all later batches.
 	Truncate(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
-	// RestartAt empties the log and goes on at offset.
+	// RestartAt empties the log and sets its start and end to offset.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
 	// RaiseLogStart moves the log start up to offset.
 	RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 
-// LocalState is a snapshot of the local log and of who leads it.
+// LocalState is a snapshot of the local log's offsets and epochs.
 type LocalState struct {
 	LogStart      int64
 	HighWatermark int64
 	End           int64
-	LeaderEpoch   int32 // DLE
+	LeaderEpoch   int32 // current leader epoch of the local partition
 	LatestEpoch   int32 // newest epoch in the log, NoEpoch when empty
 }
 
-// Appended is what an append did.
+// Appended is the result of an append.
 type Appended struct {
-	End int64 // log end after it
+	End int64 // new log end offset
 }
 
-// Cut is what a truncation or restart removed; From = To when nothing was.
+// Truncation describes what Truncate or RestartAt removed. From equals To if the log did not
+// change.
 type Cut struct {
-	From    int64 // log end after
-	To      int64 // log end before
+	From    int64 // new log end offset
+	To      int64 // previous log end offset
 	Records int64
 	Bytes   int64
 }
 
-// Assignment puts a partition on a worker.
+// Assignment describes a partition that a worker should mirror.
 type Assignment struct {
 	TopicPartition messages.TopicPartition
-	// TopicID is the id of the copy, which is the source's: not the one that the
-	// source names now, else a topic that was made again would be taken for the
-	// same one (C11). Zero only if the source has no topic ids.
+	// TopicID is the id that the source topic had when mirroring began. It must not be taken from
+	// current source metadata, or a recreated topic would go unnoticed. It is zero only if the
+	// source has no topic ids.
 	TopicID     messages.TopicID
-	LeaderEpoch int32 // SLE, NoEpoch if the source gives none
+	LeaderEpoch int32 // leader epoch on the source, or NoEpoch if not reported
 	Sink        Sink
-	// Lag is filled as long as the partition is with a worker; nil = not wanted.
+	// Lag, if set, is kept up to date while the partition is on the worker.
 	Lag *Lag
-	// Notify is told of events, from any goroutine, one at a time for a partition.
-	// It must not block and must not call back into the worker. The worker may
-	// still be in the middle of a step of the partition when it is called.
+	// Notify receives the partition's events, one at a time and from any goroutine. It must not
+	// block or call the worker, which may still be processing a response.
 	Notify func(Event)
-	// Throttled: a replica listed in mirror.replication.throttled.replicas.
+	// Throttled is set if mirror.replication.throttled.replicas lists this replica.
 	Throttled bool
 }

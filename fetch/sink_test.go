@@ -13,19 +13,19 @@ import (
 	"kagami/messages/batch"
 )
 
-// memSink is a local log in memory with the rules of a real one: whole batches,
-// offsets that rise, an epoch cache made from batches only.
+// memSink is an in-memory Sink. Like a real log, it checks CRCs and offsets and derives leader
+// epochs from its batches.
 type memSink struct {
-	mu      sync.Mutex
-	changed chan struct{} // closed and replaced on every change
-	start   int64
-	end     int64
-	dle     int32
-	batches []memBatch
-	events  []fetch.Event
+	mu          sync.Mutex
+	changed     chan struct{} // closed and replaced on every change
+	start       int64
+	end         int64
+	leaderEpoch int32
+	batches     []memBatch
+	events      []fetch.Event
 
-	appendErr func() error  // nil = none
-	gate      chan struct{} // an append waits for it when not nil
+	appendErr func() error  // if set, injects append errors
+	gate      chan struct{} // if set, appends block until it is closed
 	appends   int
 	inAppend  bool
 	holds     bool // refuse to remove records, as the removal policy does without --force
@@ -36,7 +36,7 @@ type memBatch struct {
 	b []byte
 }
 
-func newMemSink() *memSink { return &memSink{dle: 1 << 20, changed: make(chan struct{})} }
+func newMemSink() *memSink { return &memSink{leaderEpoch: 1 << 20, changed: make(chan struct{})} }
 
 func (s *memSink) touchLocked() {
 	close(s.changed)
@@ -50,7 +50,7 @@ func (s *memSink) State() fetch.LocalState {
 }
 
 func (s *memSink) stateLocked() fetch.LocalState {
-	l := fetch.LocalState{LogStart: s.start, HighWatermark: s.end, End: s.end, LeaderEpoch: s.dle, LatestEpoch: messages.NoEpoch}
+	l := fetch.LocalState{LogStart: s.start, HighWatermark: s.end, End: s.end, LeaderEpoch: s.leaderEpoch, LatestEpoch: messages.NoEpoch}
 	if n := len(s.batches); n > 0 {
 		l.LatestEpoch = s.batches[n-1].h.LeaderEpoch
 	}
@@ -109,7 +109,7 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	defer s.mu.Unlock()
 	s.appends++
 	if s.inAppend {
-		return fetch.Appended{}, fmt.Errorf("two appends at once")
+		return fetch.Appended{}, fmt.Errorf("concurrent appends")
 	}
 	s.inAppend = true
 	if gate := s.gate; gate != nil {
@@ -151,18 +151,18 @@ func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal
 	if s.holds {
 		return fetch.Cut{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
-	cut := fetch.Cut{To: s.end}
+	truncation := fetch.Cut{To: s.end}
 	for n := len(s.batches); n > 0 && s.batches[n-1].h.LastOffset() >= offset; n = len(s.batches) {
 		last := s.batches[n-1]
 		s.batches = s.batches[:n-1]
-		cut.Records += int64(last.h.Records)
-		cut.Bytes += int64(len(last.b))
+		truncation.Records += int64(last.h.Records)
+		truncation.Bytes += int64(len(last.b))
 		s.end = min(s.end, max(last.h.BaseOffset, s.start))
 	}
 	s.start, s.end = min(s.start, offset), min(s.end, offset)
-	cut.From = s.end
+	truncation.From = s.end
 	s.touchLocked()
-	return cut, nil
+	return truncation, nil
 }
 
 func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
@@ -171,10 +171,10 @@ func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Remova
 	if s.holds {
 		return fetch.Cut{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
-	cut := fetch.Cut{From: offset, To: s.end}
+	truncation := fetch.Cut{From: offset, To: s.end}
 	s.batches, s.start, s.end = nil, offset, offset
 	s.touchLocked()
-	return cut, nil
+	return truncation, nil
 }
 
 func (s *memSink) RaiseLogStart(_ context.Context, offset int64, _ messages.Removal) error {
@@ -198,7 +198,7 @@ func (s *memSink) notify(e fetch.Event) {
 	s.touchLocked()
 }
 
-// waitFor waits until ok says so; it is called with the lock held.
+// waitFor waits until ok returns true. It calls ok with the lock held.
 func (s *memSink) waitFor(tb testing.TB, what string, ok func() bool) {
 	tb.Helper()
 	limit := time.After(20 * time.Second)
@@ -215,7 +215,7 @@ func (s *memSink) waitFor(tb testing.TB, what string, ok func() bool) {
 		case <-limit:
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			tb.Fatalf("%s didn't come: start %d, end %d, events %#v", what, s.start, s.end, s.events)
+			tb.Fatalf("timed out waiting for %s: start %d, end %d, events %#v", what, s.start, s.end, s.events)
 		}
 	}
 }
@@ -241,7 +241,6 @@ func waitEvent[E fetch.Event](tb testing.TB, s *memSink) E {
 	return got
 }
 
-// countEvents counts events of type E so far.
 func countEvents[E fetch.Event](s *memSink) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -254,7 +253,7 @@ func countEvents[E fetch.Event](s *memSink) int {
 	return n
 }
 
-// bytes is the whole log.
+// bytes returns all batches of the log, concatenated.
 func (s *memSink) bytes() []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()

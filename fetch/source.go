@@ -17,34 +17,32 @@ import (
 	"kagami/messages"
 )
 
-// sourceRetries is how often a request that any broker can answer goes to
-// another one.
+// sourceRetries is the number of retries for a request that any broker can serve.
 const sourceRetries = 3
 
-// SourceConfig of one [Source].
+// SourceConfig configures a [Source]. Log is required.
 type SourceConfig struct {
-	Source Config          // connection of the mirror
-	Mirror string          // mirror name
-	Node   messages.NodeID // this node, for the client id
+	Source Config
+	Mirror string
+	Node   messages.NodeID // this node's id, used in the client id
 	// RequestTimeout is replica.socket.timeout.ms; default 30 s. It bounds each
 	// request to one broker.
 	RequestTimeout time.Duration
 	Log            *zap.Logger
 }
 
-// Source is the metadata connection of one mirror to its source. Its methods
-// ask the source each time; nothing is remembered but connections. After a
-// change of the mirror's settings make a new one. Safe for concurrent use.
+// Source reads metadata from a mirror's source cluster. It does not cache results and is safe for
+// concurrent use. Create a new Source when the mirror's connection settings change.
 //
-// Errors: a request that got no answer is a *ConnectionError, an error code a
-// *CodeError; per-item errors stand with the items.
+// Methods return a *ConnectionError if there was no response and a *CodeError for a Kafka error
+// code. Errors for individual topics or groups are part of the results.
 type Source struct {
 	cfg    SourceConfig
 	client *kgo.Client
 	once   sync.Once
 }
 
-// NewSource makes a source; it connects with the first request.
+// NewSource returns a Source. It does not connect until the first request.
 func NewSource(cfg SourceConfig) (*Source, error) {
 	if cfg.RequestTimeout == 0 {
 		cfg.RequestTimeout = 30 * time.Second
@@ -62,23 +60,23 @@ func NewSource(cfg SourceConfig) (*Source, error) {
 	return &Source{cfg: cfg, client: client}, nil
 }
 
-// Close ends requests on the way and closes connections. It may be called twice.
+// Close cancels requests in flight and closes all connections. It is idempotent.
 func (s *Source) Close() error {
 	s.once.Do(s.client.Close)
 	return nil
 }
 
-// Broker is a broker of the source as it is advertised.
+// Broker is a source broker and its advertised address.
 type Broker struct {
 	ID   messages.NodeID
 	Host string
 	Port int32
 }
 
-// Address is host:port.
+// Address returns host:port.
 func (b Broker) Address() string { return net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))) }
 
-// Address is host:port, "" if the host isn't known.
+// Address returns host:port, or an empty string if the host is unknown.
 func (l Leader) Address() string {
 	if l.Host == "" {
 		return ""
@@ -86,44 +84,43 @@ func (l Leader) Address() string {
 	return net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port)))
 }
 
-// Cluster is an answer about the source's topology.
+// Cluster holds the brokers and topics from one Metadata response of the source.
 type Cluster struct {
-	ID      string // "" if the source gives none
+	ID      string // empty if the source reports no cluster id
 	Brokers []Broker
 	Topics  map[string]SourceTopic
 }
 
-// SourceTopic is a topic of the source. With Err set (a *CodeError) the rest may
-// be empty.
+// SourceTopic describes a topic on the source. If Err is set, it is a *CodeError and the other
+// fields may be empty.
 type SourceTopic struct {
 	Name       string
 	ID         messages.TopicID // zero if the source has no topic ids
 	Internal   bool
-	Partitions []SourcePartition // by number; numbers that the source left out have Err set
+	Partitions []SourcePartition // indexed by partition; missing partitions have Err set
 	Err        error
 }
 
-// SourcePartition is a partition of the source. Leader.ID is NoNode when it has
-// no leader now.
+// SourcePartition describes a partition on the source. Leader.ID is NoNode if it has no leader.
 type SourcePartition struct {
 	Leader Leader
 	Err    error
 }
 
-// ClusterID asks for the source's cluster id.
+// ClusterID returns the source's cluster id.
 func (s *Source) ClusterID(ctx context.Context) (string, error) {
 	c, err := s.metadata(ctx, []string{})
 	return c.ID, err
 }
 
-// Brokers asks for the live brokers of the source.
+// Brokers returns the source's live brokers.
 func (s *Source) Brokers(ctx context.Context) ([]Broker, error) {
 	c, err := s.metadata(ctx, []string{})
 	return c.Brokers, err
 }
 
-// Topics describes the named topics, or all of them (nil), internal ones
-// included and marked. Topics are never created by asking.
+// Topics describes the named topics, or all topics including internal ones if names is nil. It
+// never triggers automatic topic creation.
 func (s *Source) Topics(ctx context.Context, names []string) (Cluster, error) {
 	return s.metadata(ctx, names)
 }
@@ -141,16 +138,16 @@ func (s *Source) metadata(ctx context.Context, names []string) (Cluster, error) 
 	}
 	kresp, err := s.client.Request(ctx, req)
 	if err != nil {
-		return Cluster{}, s.unanswered("Metadata", err)
+		return Cluster{}, s.connectionError("Metadata", err)
 	}
 	resp, ok := kresp.(*kmsg.MetadataResponse)
 	if !ok {
-		return Cluster{}, errors.New("metadata: answer of another kind")
+		return Cluster{}, errors.New("metadata: unexpected response type")
 	}
-	return cluster(resp), nil
+	return clusterFromMetadata(resp), nil
 }
 
-func cluster(resp *kmsg.MetadataResponse) Cluster {
+func clusterFromMetadata(resp *kmsg.MetadataResponse) Cluster {
 	c := Cluster{Topics: make(map[string]SourceTopic, len(resp.Topics))}
 	if resp.ClusterID != nil {
 		c.ID = *resp.ClusterID
@@ -176,7 +173,7 @@ func cluster(resp *kmsg.MetadataResponse) Cluster {
 		}
 		for _, p := range t.Partitions {
 			if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
-				continue // numbers have no holes in Kafka
+				continue // Kafka numbers partitions contiguously.
 			}
 			sp := SourcePartition{
 				Leader: Leader{ID: messages.NodeID(p.Leader), Epoch: p.LeaderEpoch},
@@ -192,87 +189,6 @@ func cluster(resp *kmsg.MetadataResponse) Cluster {
 	return c
 }
 
-func (s *Source) unanswered(request string, err error) error {
+func (s *Source) connectionError(request string, err error) error {
 	return &ConnectionError{Address: strings.Join(s.cfg.Source.Bootstrap, ","), Request: request, Err: err}
-}
-
-// At says which end of a log is asked for.
-type At int8
-
-// The two ends.
-const (
-	Earliest At = iota + 1 // log start offset
-	Latest                 // high watermark
-)
-
-// OffsetQuery asks for one partition; LeaderEpoch is the SLE, NoEpoch = don't check.
-type OffsetQuery struct {
-	TopicPartition messages.TopicPartition
-	LeaderEpoch    int32
-}
-
-// OffsetAnswer is a listed offset or why there is none.
-type OffsetAnswer struct {
-	Offset int64
-	Epoch  int32 // NoEpoch if the source gives none
-	Err    error
-}
-
-// ListOffsets asks the partitions' leaders. Every query gets an answer.
-func (s *Source) ListOffsets(ctx context.Context, at At, queries []OffsetQuery) (map[messages.TopicPartition]OffsetAnswer, error) {
-	timestamp := timestampLatest
-	if at == Earliest {
-		timestamp = timestampEarliest
-	}
-	out := make(map[messages.TopicPartition]OffsetAnswer, len(queries))
-	req := kmsg.NewPtrListOffsetsRequest()
-	req.ReplicaID = -1
-	index := make(map[string]int)
-	for _, q := range queries {
-		one := listOffsetsRequest(q.TopicPartition, timestamp, q.LeaderEpoch).Topics[0]
-		if i, ok := index[one.Topic]; ok {
-			req.Topics[i].Partitions = append(req.Topics[i].Partitions, one.Partitions...)
-		} else {
-			index[one.Topic] = len(req.Topics)
-			req.Topics = append(req.Topics, one)
-		}
-		out[q.TopicPartition] = OffsetAnswer{Offset: messages.NoOffset, Epoch: messages.NoEpoch, Err: codeError("ListOffsets of "+q.TopicPartition.String(), codeUnknownTopic, nil)}
-	}
-	if len(queries) == 0 {
-		return out, nil
-	}
-	for _, shard := range s.client.RequestSharded(ctx, req) {
-		mergeOffsets(out, shard, s)
-	}
-	return out, nil
-}
-
-func mergeOffsets(out map[messages.TopicPartition]OffsetAnswer, shard kgo.ResponseShard, s *Source) {
-	if shard.Err != nil {
-		asked, ok := shard.Req.(*kmsg.ListOffsetsRequest)
-		if !ok {
-			return
-		}
-		for _, t := range asked.Topics {
-			for _, p := range t.Partitions {
-				tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
-				out[tp] = OffsetAnswer{Offset: messages.NoOffset, Epoch: messages.NoEpoch, Err: s.unanswered("ListOffsets of "+tp.String(), shard.Err)}
-			}
-		}
-		return
-	}
-	resp, ok := shard.Resp.(*kmsg.ListOffsetsResponse)
-	if !ok {
-		return
-	}
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
-			a := OffsetAnswer{Offset: p.Offset, Epoch: p.LeaderEpoch, Err: codeError("ListOffsets of "+tp.String(), p.ErrorCode, nil)}
-			if a.Err != nil {
-				a.Offset = messages.NoOffset
-			}
-			out[tp] = a
-		}
-	}
 }

@@ -6,11 +6,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap/zaptest"
 
 	"kagami/fetch"
 	"kagami/messages"
-	"kagami/messages/wire"
 	"kagami/test/kafka/stub"
 )
 
@@ -62,18 +62,6 @@ func TestSourceTopology(t *testing.T) {
 	require.NoError(t, err)
 	require.Error(t, some.Topics["nope"].Err)
 
-	queries := []fetch.OffsetQuery{{tp("t", 0), 10}, {tp("t", 1), 11}, {tp("t", 1), 11}, {tp("nope", 0), -1}}
-	first, err := s.ListOffsets(t.Context(), fetch.Earliest, queries)
-	require.NoError(t, err)
-	require.Equal(t, int64(0), first[tp("t", 0)].Offset)
-	require.Equal(t, int64(2), first[tp("t", 1)].Offset)
-	require.Error(t, first[tp("nope", 0)].Err)
-	last, err := s.ListOffsets(t.Context(), fetch.Latest, queries[:2])
-	require.NoError(t, err)
-	require.Equal(t, int64(6), last[tp("t", 1)].Offset)
-	fenced, err := s.ListOffsets(t.Context(), fetch.Latest, []fetch.OffsetQuery{{tp("t", 0), 9}})
-	require.NoError(t, err)
-	require.Error(t, fenced[tp("t", 0)].Err)
 	require.NoError(t, s.Close())
 	require.NoError(t, s.Close())
 }
@@ -87,64 +75,12 @@ func TestSourceTopicConfigs(t *testing.T) {
 	require.Error(t, got["nope"].Err)
 }
 
-func requireLME(t *testing.T, want int32, m fetch.Mirrors, tp messages.TopicPartition) {
-	t.Helper()
-	got := m.LastMirrorEpochs("m", "ours", tp.Topic, 4).At(tp.Partition)
-	require.Equal(t, want, got)
-}
-
-// workflows.md "LOG_TRUNCATION in detail", the table of step 2, and OP-35.
-func TestLastMirrorEpochs(t *testing.T) {
-	c := startStub(t, 2)
-	s := newSource(t, c.Address())
-	m, err := s.AllMirrors(t.Context())
-	require.NoError(t, err)
-	require.False(t, m.Supported, "the request isn't offered")
-	requireLME(t, messages.NoEpoch, m, tp("t", 0))
-
-	c.Update(func(st *stub.State) { st.Versions = stub.VersionsWithMirrors() })
-	s = newSource(t, c.Address())
-	m, err = s.AllMirrors(t.Context())
-	require.NoError(t, err)
-	require.True(t, m.Supported)
-	requireLME(t, messages.NoEpoch, m, tp("t", 0))
-
-	c.Update(func(st *stub.State) {
-		st.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{
-			stub.Mirror("m", messages.StateStopped, map[messages.TopicPartition]int32{tp("t", 0): 5}),
-			stub.Mirror("back", messages.StateMirroring, map[messages.TopicPartition]int32{tp("u", 0): -1}),
-		}
-		st.Mirrors[1] = []wire.DescribeClusterMirrorsResponseDescribedMirror{
-			stub.Mirror("m", messages.StateStopped, map[messages.TopicPartition]int32{tp("t", 1): 7, tp("t", 2): -1}),
-		}
-	})
-	m, err = s.AllMirrors(t.Context())
-	require.NoError(t, err)
-	for partition, want := range []int32{5, 7, -1, -1} {
-		requireLME(t, want, m, tp("t", int32(partition)))
-	}
-	m, err = s.AllMirrors(t.Context())
-	require.NoError(t, err)
-	require.NoError(t, m.CheckLoop("t"))
-	require.ErrorIs(t, m.CheckLoop("u"), fetch.ErrMirrorLoop)
-	require.False(t, fetch.Retriable(m.CheckLoop("u")))
-
-	// A broker that can't be asked must not look like one that knows nothing.
-	c.Broker(1).Down()
-	_, err = s.AllMirrors(t.Context())
-	require.True(t, fetch.IsConnection(err), "%v", err)
-
-	// C46: but for a cluster that doesn't have the request one broker is enough.
-	c.Update(func(st *stub.State) { st.Versions = stub.NewestVersions() })
-	m, err = newSource(t, c.Address()).AllMirrors(t.Context())
-	require.NoError(t, err)
-	require.False(t, m.Supported)
-}
-
-func TestSourceLogins(t *testing.T) {
+func TestSourceSASLAuthentication(t *testing.T) {
+	t.Parallel()
 	for _, mechanism := range []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"} {
 		for _, password := range []string{"right", "wr0ng-secret"} {
 			t.Run(mechanism+" "+password, func(t *testing.T) {
+				t.Parallel()
 				_, address := fakeCluster(t, 1, kfake.EnableSASL(), kfake.Superuser(mechanism, "alice", "right"))
 				module := "scram.ScramLoginModule"
 				if mechanism == "PLAIN" {
@@ -169,4 +105,23 @@ func TestSourceLogins(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSourceACLs(t *testing.T) {
+	c := startStub(t, 1)
+	s := newSource(t, c.Address())
+	c.Update(func(st *stub.State) {
+		r := kmsg.NewDescribeACLsResponseResource()
+		r.ResourceType, r.ResourceName, r.ResourcePatternType = kmsg.ACLResourceTypeTopic, "pay", kmsg.ACLResourcePatternTypePrefixed
+		a := kmsg.NewDescribeACLsResponseResourceACL()
+		a.Principal, a.Host, a.Operation, a.PermissionType = "User:alice", "10.0.0.5", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
+		r.ACLs = append(r.ACLs, a)
+		st.ACLs = append(st.ACLs, r)
+	})
+	acls, err := s.ACLs(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []fetch.SourceACL{{ResourceType: 2, ResourceName: "pay", PatternType: 4, Principal: "User:alice", Host: "10.0.0.5", Operation: 3, Permission: 3}}, acls)
+	c.Edit(29, func(_ *stub.Request, resp kmsg.Response) { resp.(*kmsg.DescribeACLsResponse).ErrorCode = 54 })
+	_, err = s.ACLs(t.Context())
+	require.ErrorIs(t, err, fetch.ErrSecurityDisabled)
 }

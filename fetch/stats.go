@@ -10,32 +10,32 @@ import (
 	"kagami/internal/clock"
 )
 
-// Stats counts what all workers of a node do. Safe for concurrent use.
+// Stats collects the metrics of all workers on a node. It is safe for concurrent use.
 type Stats struct {
 	clock clock.Clock
 	bytes atomic.Int64
 	dead  atomic.Int64
 
 	mu   sync.Mutex
-	live map[*WorkerStats]struct{}
+	live map[*workerStats]struct{}
 }
 
-// NewStats returns one that has counted nothing.
+// NewStats returns an empty Stats.
 func NewStats(c clock.Clock) *Stats {
-	return &Stats{clock: c, live: make(map[*WorkerStats]struct{})}
+	return &Stats{clock: c, live: make(map[*workerStats]struct{})}
 }
 
-// Bytes of batches that sources sent, since the start.
+// Bytes returns the total size of all fetched batches.
 func (s *Stats) Bytes() int64 { return s.bytes.Load() }
 
-// Dead is how many workers couldn't be made, and copy nothing.
+// Dead returns the number of workers that failed to start.
 func (s *Stats) Dead() int64 { return s.dead.Load() }
 
-// CountDead changes Dead by n: 1 for a worker that couldn't be made, -1 when whoever
-// wanted it has ended.
+// CountDead adds n to Dead. A worker's owner adds 1 when the worker fails to start, and -1 when
+// the owner itself stops.
 func (s *Stats) CountDead(n int64) { s.dead.Add(n) }
 
-// Workers are the live ones, by client id and address.
+// Workers returns a sample of each running worker, sorted by client id and address.
 func (s *Stats) Workers() []WorkerSample {
 	s.mu.Lock()
 	out := make([]WorkerSample, 0, len(s.live))
@@ -49,48 +49,48 @@ func (s *Stats) Workers() []WorkerSample {
 	return out
 }
 
-// WorkerSample is one worker at one moment.
+// WorkerSample is a snapshot of one worker's metrics.
 type WorkerSample struct {
 	ClientID, Mirror, Host, Port string
 
-	Requests int64   // Fetch requests that were answered
-	Bytes    int64   // of batches
-	Rate     float64 // requests a second, over the last ten seconds
+	Requests int64   // completed Fetch requests
+	Bytes    int64   // total size of fetched batches
+	Rate     float64 // requests per second over the last ten seconds
 }
 
-// WorkerStats counts for one worker.
-type WorkerStats struct {
-	of       *Stats
-	name     WorkerSample
+// workerStats holds the counters of one worker.
+type workerStats struct {
+	node     *Stats
+	labels   WorkerSample
 	requests atomic.Int64
 	bytes    atomic.Int64
 	rate     *Meter
 }
 
-func (s *Stats) worker(c WorkerConfig) *WorkerStats {
-	w := &WorkerStats{of: s, rate: NewMeter(s.clock, Unlimited), name: WorkerSample{ClientID: c.ClientID(), Mirror: c.Mirror}}
-	w.name.Host, w.name.Port, _ = net.SplitHostPort(c.Address)
+func (s *Stats) worker(c WorkerConfig) *workerStats {
+	w := &workerStats{node: s, rate: NewMeter(s.clock, Unlimited), labels: WorkerSample{ClientID: c.ClientID(), Mirror: c.Mirror}}
+	w.labels.Host, w.labels.Port, _ = net.SplitHostPort(c.Address)
 	s.mu.Lock()
 	s.live[w] = struct{}{}
 	s.mu.Unlock()
 	return w
 }
 
-func (w *WorkerStats) close() {
-	w.of.mu.Lock()
-	delete(w.of.live, w)
-	w.of.mu.Unlock()
+func (w *workerStats) close() {
+	w.node.mu.Lock()
+	delete(w.node.live, w)
+	w.node.mu.Unlock()
 }
 
-func (w *WorkerStats) answered(bytes int64) {
+func (w *workerStats) recordResponse(bytes int64) {
 	w.requests.Add(1)
 	w.bytes.Add(bytes)
-	w.of.bytes.Add(bytes)
+	w.node.bytes.Add(bytes)
 	w.rate.Record(1)
 }
 
-func (w *WorkerStats) sample() WorkerSample {
-	s := w.name
+func (w *workerStats) sample() WorkerSample {
+	s := w.labels
 	s.Requests, s.Bytes, s.Rate = w.requests.Load(), w.bytes.Load(), w.rate.Rate()
 	return s
 }

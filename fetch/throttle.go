@@ -12,9 +12,9 @@ import (
 type Throttle interface {
 	// Exceeded reports whether the rate is above the limit at this moment.
 	Exceeded() bool
-	// Room is the bytes that may come now before the rate is above the limit.
-	Room() int64
-	// Record counts bytes of throttled partitions that arrived.
+	// Remaining returns how many bytes may be fetched before the limit is exceeded.
+	Remaining() int64
+	// Record counts n bytes fetched for throttled partitions.
 	Record(n int)
 }
 
@@ -28,35 +28,34 @@ const (
 // Unlimited is the default of mirror.replication.throttled.rate.
 const Unlimited int64 = math.MaxInt64
 
-// Meter measures a byte rate the way Kafka's replication quotas do: samples of
-// one second, and a window that is never taken as shorter than ten of them, so
-// that one large batch passes instead of being held for ever. One Meter serves
-// all mirrors of a node. Safe for concurrent use.
+// Meter measures a byte rate as Kafka's replication quotas do. It averages one-second samples over
+// at least ten seconds, so that a single large batch can pass. One Meter serves all mirrors of a
+// node. It is safe for concurrent use.
 type Meter struct {
 	clock clock.Clock
 
 	mu      sync.Mutex
 	limit   int64 // bytes per second
 	samples [meterSamples]meterSample
-	last    int // index of the newest
+	last    int // index of the newest sample
 }
 
 type meterSample struct {
-	start time.Time // zero = unused
+	start time.Time // zero if the sample is unused
 	bytes int64
 }
 
-// NewMeter returns a meter with a limit in bytes per second; [Unlimited] = none.
+// NewMeter returns a meter whose limit is in bytes per second, or is [Unlimited].
 func NewMeter(c clock.Clock, limit int64) *Meter { return &Meter{clock: c, limit: limit} }
 
-// SetLimit changes mirror.replication.throttled.rate.
+// SetLimit applies a new value of mirror.replication.throttled.rate.
 func (m *Meter) SetLimit(bytesPerSecond int64) {
 	m.mu.Lock()
 	m.limit = bytesPerSecond
 	m.mu.Unlock()
 }
 
-// Record counts n bytes now.
+// Record adds n bytes to the current sample.
 func (m *Meter) Record(n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -70,7 +69,7 @@ func (m *Meter) Record(n int) {
 	s.bytes += int64(n)
 }
 
-// Rate is the bytes per second of the window that ends now.
+// Rate returns the average bytes per second over the current window.
 func (m *Meter) Rate() float64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -82,7 +81,7 @@ func (m *Meter) rateLocked() float64 {
 	return float64(total) / window.Seconds()
 }
 
-// windowLocked is the bytes of the window that ends now, and its length.
+// windowLocked returns the byte count and the duration of the current window.
 func (m *Meter) windowLocked() (total int64, window time.Duration) {
 	now := m.clock.Now()
 	oldest := now
@@ -98,8 +97,9 @@ func (m *Meter) windowLocked() (total int64, window time.Duration) {
 	return total, max(now.Sub(oldest), (meterSamples-1)*meterWindow)
 }
 
-// Room is the bytes that may come now, at least 0; [Unlimited] without a limit.
-func (m *Meter) Room() int64 {
+// Remaining returns how many bytes may be fetched before the limit is exceeded. It is never
+// negative, and is [Unlimited] if there is no limit.
+func (m *Meter) Remaining() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.limit == Unlimited {

@@ -9,54 +9,52 @@ import (
 )
 
 const (
-	// farWait is from which wait for the first byte of an answer a source is far.
-	farWait = 10 * time.Millisecond
-	// farShare: the wait may be one part in so many of a whole request. What is left
-	// is the share of the way that one connection fills.
-	farShare = 16
-	// stretchMax bounds window.stretch.
-	stretchMax = 1 << 10
+	// highLatency is the time to first byte from which the window may grow.
+	highLatency = 10 * time.Millisecond
+	// latencyShare stops the window from growing once the time to first byte is at most
+	// 1/latencyShare of a request's duration. The link is then nearly saturated.
+	latencyShare = 16
+	scaleMax     = 1 << 10
 )
 
-// window decides how much one request asks for. A worker has one request on its
-// way, so on a long way the wait for each answer is lost; the further the source,
-// the more one answer has to bring. Pure; owned by the worker's loop.
+// window adapts the fetch size to the latency of the link. A worker has only one request in
+// flight, so the link is idle for one round trip per request, and larger responses amortize that.
+// The window belongs to the worker's fetch loop.
 type window struct {
-	limit   int32 // bytes, for a partition and for an answer
-	stretch int32 // 1, 2, 4, ...: times the sizes of the configs
+	limit int32 // maximum bytes, both per partition and per response
+	scale int32 // a power of two that multiplies the configured fetch sizes
 }
 
-// size is what to ask for instead of base, which is never made smaller.
+// size scales a configured fetch size. The result is never below base.
 func (w *window) size(base int32) int32 {
-	if int64(base)*int64(w.stretch) >= int64(w.limit) {
+	if int64(base)*int64(w.scale) >= int64(w.limit) {
 		return max(base, w.limit)
 	}
-	return base * w.stretch
+	return base * w.scale
 }
 
-// answered takes the measures of one request: whether its sizes bounded the answer,
-// the time until the first byte, and that of the whole.
-func (w *window) answered(bounded bool, wait, whole time.Duration) {
+// adjust updates the scale after a response. bounded says whether the fetch size limited the
+// response, wait is the time to first byte, and elapsed is the total duration.
+func (w *window) adjust(bounded bool, wait, elapsed time.Duration) {
 	switch {
 	case !bounded:
-		w.stretch = max(1, w.stretch/2)
-	case wait >= farWait && wait*farShare > whole && w.stretch < stretchMax && w.limit > 0:
-		w.stretch *= 2
+		w.scale = max(1, w.scale/2)
+	case wait >= highLatency && wait*latencyShare > elapsed && w.scale < scaleMax && w.limit > 0:
+		w.scale *= 2
 	}
 }
 
-// waitMeter measures the time between a request and the first byte of its answer
-// on connections with one request at a time.
-type waitMeter struct {
+// latencyMeter measures the time from a request to the first byte of its response. It assumes one
+// request in flight per connection.
+type latencyMeter struct {
 	clock clock.Clock
-	wait  atomic.Int64 // ns, of the last answer
-	dials atomic.Int64 // connections made so far
+	wait  atomic.Int64 // latest measurement, in nanoseconds
+	dials atomic.Int64 // number of connections opened
 }
 
-// last is the wait of the last answer.
-func (m *waitMeter) last() time.Duration { return time.Duration(m.wait.Load()) }
+func (m *latencyMeter) last() time.Duration { return time.Duration(m.wait.Load()) }
 
-func (m *waitMeter) wrap(c net.Conn, err error) (net.Conn, error) {
+func (m *latencyMeter) wrap(c net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -66,8 +64,8 @@ func (m *waitMeter) wrap(c net.Conn, err error) (net.Conn, error) {
 
 type meteredConn struct {
 	net.Conn
-	meter   *waitMeter
-	written atomic.Pointer[time.Time] // the last write, until something is read
+	meter   *latencyMeter
+	written atomic.Pointer[time.Time] // time of the last write; cleared by the next read
 }
 
 func (c *meteredConn) Write(b []byte) (int, error) {

@@ -10,27 +10,27 @@ import (
 func TestWindow(t *testing.T) {
 	const base, limit = 1 << 20, 32 << 20
 	far, near := 100*time.Millisecond, time.Millisecond
-	w := window{limit: limit, stretch: 1}
+	w := window{limit: limit, scale: 1}
 	require.EqualValues(t, base, w.size(base))
-	w.answered(true, near, 2*near)
-	require.EqualValues(t, base, w.size(base), "a source that is near")
+	w.adjust(true, near, 2*near)
+	require.EqualValues(t, base, w.size(base), "low latency does not grow the window")
 	for range 4 {
-		w.answered(true, far, far+10*time.Millisecond)
+		w.adjust(true, far, far+10*time.Millisecond)
 	}
 	require.EqualValues(t, 16*base, w.size(base), "most of the time is spent waiting")
-	w.answered(true, far, farShare*far)
-	require.EqualValues(t, 16*base, w.size(base), "the way is filled")
+	w.adjust(true, far, latencyShare*far)
+	require.EqualValues(t, 16*base, w.size(base), "the link is saturated")
 	for range 40 {
-		w.answered(true, far, 2*far)
+		w.adjust(true, far, 2*far)
 	}
 	require.EqualValues(t, limit, w.size(base), "never above the limit")
-	require.EqualValues(t, 2*limit, w.size(2*limit), "nor below what is asked for")
+	require.EqualValues(t, 2*limit, w.size(2*limit), "never below the configured size")
 	for range 40 {
-		w.answered(false, far, far)
+		w.adjust(false, far, far)
 	}
-	require.EqualValues(t, base, w.size(base), "small answers need no room")
+	require.EqualValues(t, base, w.size(base), "small responses shrink the window")
 
-	off := window{stretch: 1}
-	off.answered(true, far, far)
-	require.EqualValues(t, base, off.size(base), "switched off")
+	off := window{scale: 1}
+	off.adjust(true, far, far)
+	require.EqualValues(t, base, off.size(base), "disabled")
 }

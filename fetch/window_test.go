@@ -12,9 +12,9 @@ import (
 	"kagami/test/kafka/wan"
 )
 
-// TestK13FarSource: where answers take long to come, one asks for more; a partition
-// under the throttle doesn't, and neither does a worker that is told not to.
-func TestK13FarSource(t *testing.T) {
+// The fetch size grows on a high-latency link, unless the partition is throttled or the window is
+// disabled.
+func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 	const roundTrip = 40 * time.Millisecond
 	for _, row := range []struct {
 		name      string
@@ -24,12 +24,12 @@ func TestK13FarSource(t *testing.T) {
 		most      int32
 	}{
 		{"far", 8 << 20, false, 4 << 20, 8 << 20},
-		{"switched off", 0, false, 1 << 20, 1 << 20},
+		{"disabled", 0, false, 1 << 20, 1 << 20},
 		{"throttled", 8 << 20, true, 1 << 20, 1 << 20},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			const batches, batchBytes = 192, 128 << 10
-			one := stub.Build(stub.Spec{Records: value(batchBytes - 80)})
+			one := stub.Build(stub.Spec{Records: recordOfSize(batchBytes - 80)})
 			c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 				for i := range batches {
 					b := append([]byte{}, one...)
@@ -41,12 +41,12 @@ func TestK13FarSource(t *testing.T) {
 			require.NoError(t, err)
 			t.Cleanup(link.Close)
 			w := newWorker(t, link.Addr(), func(cfg *fetch.WorkerConfig) { cfg.WindowMaxBytes = row.window })
-			sink := &discard{goal: batches, done: make(chan struct{})}
+			sink := &discardSink{goal: batches, done: make(chan struct{})}
 			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topicID, Sink: sink, Lag: fetch.NewLag(), Throttled: row.throttled}))
 			select {
 			case <-sink.done:
-			case <-within(t, time.Minute).Done():
-				t.Fatalf("at %d of %d", sink.end.Load(), batches)
+			case <-timeoutContext(t, time.Minute).Done():
+				t.Fatalf("timed out at offset %d of %d", sink.end.Load(), batches)
 			}
 			var largest int32
 			for _, r := range fetches(c.Seen(keyFetch)) {

@@ -14,62 +14,60 @@ import (
 	"kagami/messages"
 )
 
-// Worker copies the partitions of one mirror that one source broker leads, over
-// one connection of its own. All methods may be called from any goroutine.
+// Worker replicates the partitions of one mirror that one source broker leads, over a dedicated
+// connection. It is safe for concurrent use.
 //
-//	loop:      plan -> Fetch -> take the answer apart -> plan -> ...
-//	appenders:                  └-> per partition, in order: decide, append, tell
-//
-// The next request is on its way while the answer before it is checked and
-// appended. A partition takes part ahead of its appends only up to its credit.
+// A single fetch loop sends requests and queues the responses by partition. Appender goroutines
+// validate and append each partition's responses in order. The next request is in flight during
+// those appends, and WorkerConfig.Credit limits how far fetching runs ahead.
 type Worker struct {
 	cfg    WorkerConfig
 	log    *zap.Logger
 	clock  clock.Clock
 	client *kgo.Client
 	cancel context.CancelCauseFunc
-	outage *atomic.Bool  // the last request got no answer
-	wake   chan struct{} // one token: something changed for the loop
+	outage *atomic.Bool  // the last request received no response
+	wake   chan struct{} // wakes the fetch loop; has capacity one
 	done   sync.WaitGroup
 
-	// Owned by the loop.
-	session       session
-	order         []*partition // rotated, so that the last ones get their turn
-	quietUntil    time.Time    // throttled, or the connection backs off
-	faults        int          // requests in a row without an answer
-	sessionFaults int
-	lastBytes     int64
-	wait          *waitMeter
-	checkedDials  int64 // connections up to this one lead to the right cluster
-	otherCluster  bool  // the last completed check found another cluster
-	seenDials     int64 // connections made up to the last delivered response
-	stats         *WorkerStats
-	window        window
-	lastRound     round
-	spareWants    []want // for the next round
-	spareParts    []*partition
+	// Only the fetch loop accesses these fields.
+	session         session
+	order           []*partition // request order, rotated for fairness
+	backoffUntil    time.Time    // end of a backoff or of the source's throttle time
+	failedRequests  int          // consecutive requests without a response
+	sessionErrors   int
+	lastBytes       int64
+	latency         *latencyMeter
+	checkedDials    int64 // connection count at the last successful cluster id check
+	otherCluster    bool  // the last completed check found another cluster
+	seenDials       int64 // connection count at the last delivered response
+	stats           *workerStats
+	window          window
+	lastPlan        fetchPlan
+	spareEntries    []fetchEntry // reused by the next plan
+	sparePartitions []*partition
 
-	mu         sync.Mutex
-	partitions map[messages.TopicPartition]*partition
-	changed    bool // partitions isn't what order was made from
-	left       []messages.TopicPartition
-	ready      []*partition // have something to append and no appender
-	appenders  int
-	appending  int // bytes that appenders had before them as they began
-	closed     bool
+	mu                sync.Mutex
+	partitions        map[messages.TopicPartition]*partition
+	changed           bool // partitions has changed since order was built
+	removedPartitions []messages.TopicPartition
+	ready             []*partition // partitions that are waiting for an appender
+	appenders         int
+	appending         int // bytes that were queued when the running appenders took their partitions
+	closed            bool
 }
 
-// NewWorker starts a worker without partitions. ctx bounds its life, as does
-// Close. It doesn't connect before it has a partition.
+// NewWorker starts a worker that runs until ctx ends or Close is called. It does not connect until
+// a partition is added.
 func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
 	log := cfg.Log.With(zap.String(messages.FieldMirror, cfg.Mirror), zap.Int32(messages.FieldSource, int32(cfg.SourceBroker)), zap.String("worker", cfg.Name()))
-	outage, wait := &atomic.Bool{}, &waitMeter{clock: cfg.Clock}
+	outage, wait := &atomic.Bool{}, &latencyMeter{clock: cfg.Clock}
 	client, err := newClient(clientOptions{
-		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: outage.Load, wait: wait,
+		config: cfg.Source, clientID: cfg.ClientID(), seeds: []string{cfg.Address}, timeout: cfg.RequestTimeout, log: log, quiet: outage.Load, latency: wait,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Address, err)
@@ -78,31 +76,30 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	w := &Worker{
 		cfg: cfg, log: log, clock: cfg.Clock, client: client, cancel: cancel, outage: outage,
 		wake: make(chan struct{}, 1), partitions: make(map[messages.TopicPartition]*partition), lastBytes: 64 << 10,
-		wait: wait, stats: cfg.Stats.worker(cfg), window: window{limit: cfg.WindowMaxBytes, stretch: 1},
+		latency: wait, stats: cfg.Stats.worker(cfg), window: window{limit: cfg.WindowMaxBytes, scale: 1},
 	}
 	w.done.Go(func() { w.run(ctx) })
 	return w, nil
 }
 
-// Config is what the worker was made with, defaults filled in.
+// Config returns the worker's configuration with defaults applied.
 func (w *Worker) Config() WorkerConfig { return w.cfg }
 
-// Len is the number of partitions that are being copied. A worker with none
-// should be closed.
+// Len returns the number of partitions that the worker is mirroring.
 func (w *Worker) Len() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := 0
 	for _, p := range w.partitions {
-		if !p.isGone() {
+		if !p.isRemoved() {
 			n++
 		}
 	}
 	return n
 }
 
-// Add starts copying a partition at the end of its local log. One that is here
-// already is removed first, with its leader epoch and its place in the session.
+// Add starts mirroring a partition from the end of its local log, replacing any earlier assignment
+// of that partition. It fails with [ErrClosed] after Close.
 func (w *Worker) Add(ctx context.Context, a Assignment) error {
 	if err := w.Remove(ctx, a.TopicPartition); err != nil {
 		return err
@@ -116,14 +113,13 @@ func (w *Worker) Add(ctx context.Context, a Assignment) error {
 	w.partitions[a.TopicPartition] = p
 	w.changed = true
 	w.mu.Unlock()
-	w.kick()
+	w.wakeLoop()
 	return nil
 }
 
-// Remove takes a partition out. It returns nil only when no append, cut or raise
-// for it runs or can start any more; what is on its way is dropped. Removing one
-// that isn't here does nothing. If ctx ends first, the partition takes no new
-// step, but one may still be running.
+// Remove stops mirroring a partition and discards its queued data. Once it returns nil, the worker
+// no longer writes to the sink. If ctx ends first, one write may still be running. Removing an
+// unknown partition does nothing.
 func (w *Worker) Remove(ctx context.Context, tp messages.TopicPartition) error {
 	w.mu.Lock()
 	p := w.partitions[tp]
@@ -131,7 +127,7 @@ func (w *Worker) Remove(ctx context.Context, tp messages.TopicPartition) error {
 	if p == nil {
 		return nil
 	}
-	running := p.quit(w.cfg.Budget)
+	running := p.remove(w.cfg.Budget)
 	if running != nil {
 		select {
 		case <-running:
@@ -143,14 +139,14 @@ func (w *Worker) Remove(ctx context.Context, tp messages.TopicPartition) error {
 	if w.partitions[tp] == p {
 		delete(w.partitions, tp)
 		w.changed = true
-		w.left = append(w.left, tp)
+		w.removedPartitions = append(w.removedPartitions, tp)
 	}
 	w.mu.Unlock()
-	w.kick()
+	w.wakeLoop()
 	return nil
 }
 
-// SetThrottled says whether a partition counts for and obeys the throttle
+// SetThrottled sets whether a partition is subject to the throttle
 // (mirror.replication.throttled.replicas).
 func (w *Worker) SetThrottled(tp messages.TopicPartition, throttled bool) {
 	w.mu.Lock()
@@ -158,11 +154,11 @@ func (w *Worker) SetThrottled(tp messages.TopicPartition, throttled bool) {
 	w.mu.Unlock()
 	if p != nil {
 		p.setThrottled(throttled)
-		w.kick()
+		w.wakeLoop()
 	}
 }
 
-// Close stops everything and waits for it. Partitions get no event.
+// Close stops the worker and waits for its goroutines. It sends no events and is idempotent.
 func (w *Worker) Close() error {
 	w.mu.Lock()
 	first := !w.closed
@@ -171,7 +167,7 @@ func (w *Worker) Close() error {
 	w.mu.Unlock()
 	if first {
 		for _, p := range all {
-			p.quit(w.cfg.Budget)
+			p.remove(w.cfg.Budget)
 		}
 		w.cancel(ErrClosed)
 		w.client.Close()
@@ -181,20 +177,19 @@ func (w *Worker) Close() error {
 	return nil
 }
 
-// kick wakes the loop.
-func (w *Worker) kick() {
+func (w *Worker) wakeLoop() {
 	select {
 	case w.wake <- struct{}{}:
 	default:
 	}
 }
 
-// schedule hands a partition with something in its queue to an appender.
+// schedule queues a partition for an appender, and starts one if the limit allows.
 func (w *Worker) schedule(ctx context.Context, p *partition) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ready = append(w.ready, p)
-	if w.appenders >= w.appendersLocked() {
+	if w.appenders >= w.appenderLimitLocked() {
 		return
 	}
 	w.appenders++
@@ -208,27 +203,27 @@ func (w *Worker) backlogged() bool {
 	return w.appending >= AppendersBytes
 }
 
-// appendersLocked is how many there may be now.
-func (w *Worker) appendersLocked() int {
+// appenderLimitLocked returns the number of appenders that may currently run.
+func (w *Worker) appenderLimitLocked() int {
 	if w.appending < AppendersBytes {
 		return w.cfg.AppendersMore
 	}
 	return w.cfg.Appenders
 }
 
-// appendLoop works until no partition is ready, or there are too many like it.
-// Goroutines exist only while there is something to append.
+// appendLoop is an appender. It exits when no partition is waiting or the appender limit has
+// dropped, so an idle worker has no appender goroutines.
 func (w *Worker) appendLoop(ctx context.Context) {
 	for {
 		w.mu.Lock()
-		if len(w.ready) == 0 || w.appenders > w.appendersLocked() {
+		if len(w.ready) == 0 || w.appenders > w.appenderLimitLocked() {
 			w.appenders--
 			w.mu.Unlock()
 			return
 		}
 		p := w.ready[0]
 		w.ready = w.ready[1:]
-		bytes := p.waiting()
+		bytes := p.pendingBytes()
 		w.appending += bytes
 		w.mu.Unlock()
 		w.drain(ctx, p)
@@ -238,28 +233,27 @@ func (w *Worker) appendLoop(ctx context.Context) {
 	}
 }
 
-// drain takes the steps of one partition, one after the other.
+// drain processes a partition's queued responses in order.
 func (w *Worker) drain(ctx context.Context, p *partition) {
 	for {
-		item, ok := p.begin()
+		item, ok := p.dequeue()
 		if !ok {
 			return
 		}
-		w.step(ctx, p, item)
-		p.end(item)
-		w.cfg.Budget.Give(int64(len(item.reply.Batches)))
-		w.kick()
+		w.processResponse(ctx, p, item)
+		p.finishResponse(item)
+		w.cfg.Budget.Release(int64(len(item.response.Batches)))
+		w.wakeLoop()
 	}
 }
 
-// depart takes a partition out on the worker's own account: it takes no further
-// step, and its owner is told why.
-func (w *Worker) depart(p *partition, e Event) {
-	p.quit(w.cfg.Budget)
+// evict removes a partition on the worker's initiative and sends the reason to its owner.
+func (w *Worker) evict(p *partition, e Event) {
+	p.remove(w.cfg.Budget)
 	w.mu.Lock()
 	w.changed = true
-	w.left = append(w.left, p.tp)
+	w.removedPartitions = append(w.removedPartitions, p.tp)
 	w.mu.Unlock()
 	p.notify(e)
-	w.kick()
+	w.wakeLoop()
 }

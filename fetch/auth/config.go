@@ -33,7 +33,7 @@ const (
 	keyLoginCallback    = "sasl.login.callback.handler.class"
 	keyLoginClass       = "sasl.login.class"
 	keyKerberosService  = "sasl.kerberos.service.name"
-	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // the name of a setting
+	keyTokenEndpoint    = "sasl.oauthbearer.token.endpoint.url" //nolint:gosec // This is a config key, not a credential.
 	keyTLSProtocol      = config.SSLProtocol
 	keyTLSProtocols     = config.SSLProtocols
 	keyTLSCiphers       = config.SSLCiphers
@@ -61,9 +61,9 @@ type Config struct {
 	User string
 
 	password string
-	tokens   *tokens        // set for OAUTHBEARER and shared by all connections
-	kerberos *kerberosLogin // set for GSSAPI
-	tls      *tlsSettings   // nil if TLS is not used
+	tokens   *tokenSource         // set for OAUTHBEARER and shared by all connections
+	kerberos *kerberosCredentials // set for GSSAPI
+	tls      *tlsSettings         // nil if TLS is not used
 	// unusable is set if the config names a Java callback class. Such a config may be
 	// stored, but connecting with it fails.
 	unusable error
@@ -80,7 +80,7 @@ func (c Config) GoString() string { return "auth.Config{" + c.String() + "}" }
 // to exist only on the node that connects.
 func Parse(configs map[string]string) (Config, error) {
 	c := Config{Protocol: valueOr(configs, keyProtocol, "PLAINTEXT")}
-	var faults []error
+	var errs []error
 	useTLS, useSASL := false, false
 	switch c.Protocol {
 	case "PLAINTEXT":
@@ -91,23 +91,23 @@ func Parse(configs map[string]string) (Config, error) {
 	case "SASL_SSL":
 		useTLS, useSASL = true, true
 	default:
-		faults = append(faults, invalid(keyProtocol, "%q is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
+		errs = append(errs, invalid(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
 	}
-	faults = append(faults, c.parseSASL(configs, useSASL)...)
-	settings, tlsFaults := parseTLS(configs)
-	faults = append(faults, tlsFaults...)
+	errs = append(errs, c.parseSASL(configs, useSASL)...)
+	settings, tlsErrs := parseTLS(configs)
+	errs = append(errs, tlsErrs...)
 	if useTLS {
 		c.tls = settings
 	}
-	if len(faults) > 0 {
-		return Config{}, errors.Join(faults...)
+	if len(errs) > 0 {
+		return Config{}, errors.Join(errs...)
 	}
 	return c, nil
 }
 
 // ClientOptions returns the kgo options for SASL authentication. It fails if the config
 // relies on a Java class. TLS is applied by [Config.Dial].
-func (c Config) ClientOptions() ([]kgo.Opt, error) { return c.login(), c.unusable }
+func (c Config) ClientOptions() ([]kgo.Opt, error) { return c.saslOptions(), c.unusable }
 
 // Dial opens a connection and performs the TLS handshake if the protocol requires one.
 func (c Config) Dial(ctx context.Context, network, address string) (net.Conn, error) {

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// Auth reports a failure of authentication or TLS, which is logged as an error
-// because time alone rarely heals it.
+// IsFailure reports whether err is a TLS or authentication failure. Unlike network errors, these
+// usually need an operator's attention.
 func IsFailure(err error) bool {
 	if errors.Is(err, kerr.SaslAuthenticationFailed) || errors.Is(err, kerr.IllegalSaslState) ||
 		errors.Is(err, kerr.UnsupportedSaslMechanism) {
@@ -42,22 +42,22 @@ func IsFailure(err error) bool {
 	return ok
 }
 
-// Advice names the settings of a connection to look at after an error of TLS or of a login; "" if
-// the error says it itself.
+// Advice suggests which config to check after a TLS or SASL error. It returns an empty string if
+// it has no suggestion.
 func Advice(err error) string {
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "is the broker's CA among those of ssl.truststore.*?"
+		return "check that ssl.truststore.* contains the broker's CA"
 	}
 	if _, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "connect by a name that the broker's certificate has, or set ssl.endpoint.identification.algorithm to nothing"
+		return "use a host name from the broker's certificate, or set ssl.endpoint.identification.algorithm to an empty string"
 	}
 	switch {
 	case errors.Is(err, kerr.SaslAuthenticationFailed):
-		return "are user and password in sasl.jaas.config right?"
+		return "check the user name and password in sasl.jaas.config"
 	case errors.Is(err, kerr.UnsupportedSaslMechanism):
-		return "is sasl.mechanism one that the listener offers?"
+		return "check that the listener supports the configured sasl.mechanism"
 	case err != nil && strings.HasSuffix(err.Error(), "tls: certificate required"):
-		return "the listener wants a certificate of its clients: set ssl.keystore.*"
+		return "the listener requires a client certificate: set ssl.keystore.*"
 	}
 	return ""
 }

@@ -15,54 +15,53 @@ import (
 	"kagami/internal/security/keystore"
 )
 
-// krb5File is where realms and their KDCs are read from, unless KRB5_CONFIG names
-// another file.
+// krb5File is the default Kerberos configuration. KRB5_CONFIG overrides it.
 const krb5File = "/etc/krb5.conf"
 
-// kerberosLogin is who a mirror is by Kerberos. Its files are read for each session, so
-// that renewed ones work without a restart.
-type kerberosLogin struct {
+// kerberosCredentials identifies a GSSAPI client. The keytab and krb5.conf are read for every SASL
+// session, so they can be replaced without a restart.
+type kerberosCredentials struct {
 	keytab, principal, service string
 }
 
-// KerberosError says that a file of the Kerberos login can't be used.
+// KerberosError means that the keytab or the Kerberos configuration cannot be loaded.
 type KerberosError struct {
-	What string // keyTab, or the name of the file of realms
+	What string // which of the two files failed
 	File string
 	Err  error
 }
 
-// Error names the file and the fault; no key shows in it.
+// Error returns the file name and the cause. It never includes key material.
 func (e *KerberosError) Error() string { return fmt.Sprintf("%s %s: %v", e.What, e.File, e.Err) }
 
-// Unwrap is the file system's or parser's error.
+// Unwrap returns the file system or parser error.
 func (e *KerberosError) Unwrap() error { return e.Err }
 
-// parseKerberos reads the options of Java's Krb5LoginModule that say which keytab and
-// which principal. Tickets of somebody's session and passwords have no place in a server.
+// parseKerberos reads the keytab and principal from the options of Java's Krb5LoginModule. Ticket
+// caches and passwords are not supported, because they are meant for interactive users.
 func (c *Config) parseKerberos(service string, options map[string]string) []error {
-	var faults []error
+	var errs []error
 	switch other := options["serviceName"]; {
 	case service == "" && other == "":
-		faults = append(faults, invalid(keyKerberosService, "is required with GSSAPI: the first part of the brokers' principals"))
+		errs = append(errs, invalid(keyKerberosService, "is required with GSSAPI: set it to the first component of the brokers' principal"))
 	case service != "" && other != "" && service != other:
-		faults = append(faults, invalid(keyKerberosService, "is another than serviceName in %s", keyJAAS))
+		errs = append(errs, invalid(keyKerberosService, "differs from serviceName in %s", keyJAAS))
 	case service == "":
 		service = other
 	}
 	if options["keyTab"] == "" || options["principal"] == "" {
-		faults = append(faults, invalid(keyJAAS, "keyTab and principal are required with GSSAPI"))
+		errs = append(errs, invalid(keyJAAS, "keyTab and principal are required with GSSAPI"))
 	}
 	if options["useKeyTab"] != "true" || options["useTicketCache"] == "true" {
-		faults = append(faults, invalid(keyJAAS, "GSSAPI works with useKeyTab=true, and not with useTicketCache=true"))
+		errs = append(errs, invalid(keyJAAS, "GSSAPI requires useKeyTab=true and does not support useTicketCache=true"))
 	}
 	c.User = options["principal"]
-	c.kerberos = &kerberosLogin{keytab: options["keyTab"], principal: options["principal"], service: service}
-	return faults
+	c.kerberos = &kerberosCredentials{keytab: options["keyTab"], principal: options["principal"], service: service}
+	return errs
 }
 
-// auth is what the next session is authenticated with; it is used for that one only.
-func (k *kerberosLogin) auth(context.Context) (kerberos.Auth, error) {
+// auth creates a Kerberos client for a single SASL session.
+func (k *kerberosCredentials) auth(context.Context) (kerberos.Auth, error) {
 	file := os.Getenv("KRB5_CONFIG")
 	if file == "" {
 		file = krb5File
@@ -82,17 +81,17 @@ func (k *kerberosLogin) auth(context.Context) (kerberos.Auth, error) {
 	return kerberos.Auth{Client: client.NewWithKeytab(name, realm, keys, realms), Service: k.service}, nil
 }
 
-var errKeytab = errors.New("it is no keytab, or damaged")
+var errKeytab = errors.New("not a valid keytab")
 
-// loadKeytab reads a keytab. What its parser says isn't told: that holds all bytes of the file, keys
-// among them.
+// loadKeytab reads a keytab file. It hides the parser's error, which would include the file's
+// contents and therefore the keys.
 func loadKeytab(path string) (kt *keytab.Keytab, err error) {
 	b, err := keystore.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
 	defer func() {
-		if recover() != nil { // it believes lengths
+		if recover() != nil { // The parser panics on corrupt length fields.
 			kt, err = nil, errKeytab
 		}
 	}()

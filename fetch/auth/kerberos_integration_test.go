@@ -17,11 +17,10 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestKerberosSessions: each session gets a ticket of its own by the keytab as it is then,
-// and leaves nothing behind that would renew the ticket for ever. Wrong keytabs are told, and
-// the right one works again.
-func TestKerberosSessions(t *testing.T) {
-	kdc := kafka.StartKDC(t, "mirror", "stranger", "kafka/127.0.0.1")
+// Every SASL session reloads the keytab and obtains a new ticket. No ticket renewal goroutine may
+// outlive its session.
+func TestKerberosSessionsReloadKeytab(t *testing.T) {
+	kdc := kafka.StartKDC(t, "mirror", "other", "kafka/127.0.0.1")
 	t.Setenv("KRB5_CONFIG", kdc.Config)
 	c, err := Parse(map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka",
@@ -32,7 +31,7 @@ func TestKerberosSessions(t *testing.T) {
 	session := func() error {
 		_, first, err := mechanism.Authenticate(t.Context(), "127.0.0.1:9092")
 		if err == nil && len(first) == 0 {
-			err = fmt.Errorf("nothing to send")
+			err = fmt.Errorf("empty initial SASL message")
 		}
 		return err
 	}
@@ -41,7 +40,7 @@ func TestKerberosSessions(t *testing.T) {
 	}
 	right, err := os.ReadFile(kdc.Keytabs["mirror"])
 	require.NoError(t, err)
-	wrong, err := os.ReadFile(kdc.Keytabs["stranger"])
+	wrong, err := os.ReadFile(kdc.Keytabs["other"])
 	require.NoError(t, err)
 	for text, keys := range map[string][]byte{"keytab": wrong, kdc.Keytabs["mirror"]: []byte("no keytab")} {
 		require.NoError(t, os.WriteFile(kdc.Keytabs["mirror"], keys, 0o600))
@@ -56,6 +55,6 @@ func TestKerberosSessions(t *testing.T) {
 		if left == 0 {
 			break
 		}
-		require.True(t, time.Now().Before(until), "%d tickets are renewed still", left)
+		require.True(t, time.Now().Before(until), "%d ticket renewal goroutines are still running", left)
 	}
 }

@@ -10,9 +10,11 @@ import (
 	"github.com/jcmturner/gokrb5/v8/keytab"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/sasl/kerberos"
+
+	"kagami/internal/security/keystore"
 )
 
-// TestKerberosFiles: what is missing is named; with all of it the KDC of the realm is asked.
+// The error names each missing file. Once all files exist, the client contacts the KDC.
 func TestKerberosFiles(t *testing.T) {
 	dir := t.TempDir()
 	realms, keys := filepath.Join(dir, "krb5.conf"), filepath.Join(dir, "mirror.keytab")
@@ -36,9 +38,9 @@ func TestKerberosFiles(t *testing.T) {
 
 	kdc, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	asked := make(chan struct{})
+	requests := make(chan struct{})
 	go func() {
-		defer close(asked)
+		defer close(requests)
 		if conn, err := kdc.Accept(); err == nil {
 			_ = conn.Close()
 		}
@@ -54,6 +56,39 @@ func TestKerberosFiles(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(keys, b, 0o600))
 	require.ErrorContains(t, fails(), "KDC")
-	<-asked
+	<-requests
 	require.NoError(t, kdc.Close())
+}
+
+// The error for a truncated or corrupt keytab must not reveal the file's contents.
+func TestDamagedKeytab(t *testing.T) {
+	kt := keytab.New()
+	require.NoError(t, kt.AddEntry("mirror-principal", "EXAMPLE.COM", "password", time.Unix(1, 0), 1, 18))
+	valid, err := kt.Marshal()
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "keytab")
+	load := func(b []byte) error {
+		require.NoError(t, os.WriteFile(file, b, 0o600))
+		_, err := loadKeytab(file)
+		return err
+	}
+	require.NoError(t, load(valid))
+	for n := range valid {
+		if err := load(valid[:n]); err != nil {
+			require.ErrorIs(t, err, errKeytab)
+			require.NotContains(t, err.Error(), "mirror-principal")
+		}
+	}
+	for at := range valid {
+		for _, b := range []byte{0, 0x7f, 0xff} {
+			bad := append([]byte(nil), valid...)
+			bad[at] = b
+			if err := load(bad); err != nil {
+				require.ErrorIs(t, err, errKeytab)
+				require.NotContains(t, err.Error(), "mirror-principal")
+			}
+		}
+	}
+	_, err = loadKeytab("/dev/zero")
+	require.ErrorIs(t, err, keystore.ErrNoFile)
 }

@@ -23,51 +23,51 @@ import (
 const (
 	// tokenTimeout bounds one request to a token endpoint.
 	tokenTimeout = 10 * time.Second
-	// tokenUse is the part of a token's life after which another one is asked for, in
-	// tenths, as with Kafka's sasl.login.refresh.window.factor.
-	tokenUse = 8
-	// tokenPause is how long a token that is good is used before another one is asked for
-	// again, after the endpoint gave none, or the source refused this one.
-	tokenPause = 10 * time.Second
+	// tokenRefreshTenths is the fraction of a token's lifetime, in tenths, after which it is
+	// refreshed. It matches the default of Kafka's sasl.login.refresh.window.factor.
+	tokenRefreshTenths = 8
+	// tokenRetryInterval is the minimum time between attempts to replace an unexpired token, after
+	// a refresh has failed or the broker has rejected the token.
+	tokenRetryInterval = 10 * time.Second
 )
 
-// tokens are the bearer tokens of one login: one at a time, got from the endpoint by the
-// client's credentials (RFC 6749, 4.4), kept until most of its life is over, and shared
-// by all connections of a mirror. Without a told life it is asked for each time.
-type tokens struct {
+// tokenSource implements SASL/OAUTHBEARER with the client credentials grant (RFC 6749, section
+// 4.4). It caches one token for all connections of a mirror. A token without an expiry time is not
+// cached.
+type tokenSource struct {
 	credentials clientcredentials.Config
 	extensions  map[string]string
 	http        *http.Client
 	clock       clock.Clock
 
-	turn    chan struct{} // holds one item while nobody uses what follows
-	now     *oauth2.Token // nil = none
-	renewAt time.Time
-	askedAt time.Time
-	fault   error // of the last request, if that failed
+	lock        chan struct{} // a cancellable lock for the fields below; receive to acquire it
+	cached      *oauth2.Token
+	renewAt     time.Time
+	requestedAt time.Time
+	lastErr     error // error of the most recent failed request
 
-	failed  atomic.Int64           // requests that have failed
-	refused atomic.Pointer[string] // token that the source has refused; nil = none
+	failed   atomic.Int64           // number of failed token requests
+	rejected atomic.Pointer[string] // the token that the broker last rejected, or nil
 }
 
-// TokenError says that a token endpoint gave no token. It shows neither what was sent
-// nor what came back.
+// TokenError means that the token endpoint did not return a token. It includes neither the
+// credentials nor the response body.
 type TokenError struct {
 	Endpoint string
-	Refused  bool // the endpoint answered, and refuses this login
-	Why      string
-	Err      error // of the network; nil if the endpoint answered
+	Refused  bool // the endpoint rejected the credentials
+	Reason   string
+	Err      error // network error; nil if the endpoint responded
 }
 
-// Error names the endpoint and the fault.
+// Error returns the endpoint and the reason.
 func (e *TokenError) Error() string {
-	return fmt.Sprintf("%s %s: %s", keyTokenEndpoint, e.Endpoint, e.Why)
+	return fmt.Sprintf("%s %s: %s", keyTokenEndpoint, e.Endpoint, e.Reason)
 }
 
-// Unwrap is the network's error.
+// Unwrap returns the network error, if any.
 func (e *TokenError) Unwrap() error { return e.Err }
 
-// parseEndpoint returns "" if nothing is set.
+// parseEndpoint validates the token endpoint URL, which may be empty.
 func parseEndpoint(text string) (string, error) {
 	text = strings.TrimSpace(text)
 	if text == "" {
@@ -76,28 +76,28 @@ func parseEndpoint(text string) (string, error) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Host == "" || u.Hostname() == "" || (u.Scheme != "https" && u.Scheme != "http"):
-		return "", invalid(keyTokenEndpoint, "want https://host[:port]/path") // the parser would quote it
+		return "", invalid(keyTokenEndpoint, "must have the form https://host[:port]/path") // err would quote the URL, which may contain a password.
 	case u.User != nil:
-		return "", invalid(keyTokenEndpoint, "must not hold a password: give clientId and clientSecret in %s", keyJAAS)
+		return "", invalid(keyTokenEndpoint, "must not contain credentials: set clientId and clientSecret in %s", keyJAAS)
 	}
 	return text, nil
 }
 
 var extensionName = regexp.MustCompile(`^[A-Za-z]+$`)
 
-// parseTokens reads the options of the login entry: clientId, clientSecret, scope,
-// extension_NAME, and ssl.* for the connection to the endpoint, as Kafka's clients do.
-func (c *Config) parseTokens(endpoint string, options map[string]string) []error {
-	var faults []error
+// parseOAuth reads the same JAAS options as Kafka's clients: clientId, clientSecret, scope,
+// extension_NAME, and ssl.* for the connection to the token endpoint.
+func (c *Config) parseOAuth(endpoint string, options map[string]string) []error {
+	var errs []error
 	if endpoint == "" {
-		faults = append(faults, invalid(keyTokenEndpoint, "is required with OAUTHBEARER"))
+		errs = append(errs, invalid(keyTokenEndpoint, "is required with OAUTHBEARER"))
 	}
 	if options["clientId"] == "" || options["clientSecret"] == "" {
-		faults = append(faults, invalid(keyJAAS, "clientId and clientSecret are required with OAUTHBEARER"))
+		errs = append(errs, invalid(keyJAAS, "clientId and clientSecret are required with OAUTHBEARER"))
 	}
-	settings, tlsFaults := parseTLS(options)
-	for _, err := range tlsFaults {
-		faults = append(faults, fmt.Errorf("%s, for the token endpoint: %w", keyJAAS, err))
+	settings, tlsErrs := parseTLS(options)
+	for _, err := range tlsErrs {
+		errs = append(errs, fmt.Errorf("%s, for the token endpoint: %w", keyJAAS, err))
 	}
 	extensions := map[string]string{}
 	for key, value := range options {
@@ -106,29 +106,29 @@ func (c *Config) parseTokens(endpoint string, options map[string]string) []error
 			continue
 		}
 		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' && r != '\t' || r > '~' }) {
-			faults = append(faults, invalid(keyJAAS, "an extension needs a name of letters other than auth, and a value of plain characters"))
+			errs = append(errs, invalid(keyJAAS, "an extension name must consist of letters and must not be \"auth\", and its value must be printable ASCII"))
 			continue
 		}
 		extensions[name] = value
 	}
 	c.User = options["clientId"]
-	c.tokens = newTokens(clientcredentials.Config{
+	c.tokens = newTokenSource(clientcredentials.Config{
 		ClientID: options["clientId"], ClientSecret: options["clientSecret"], TokenURL: endpoint,
 		Scopes: strings.Fields(options["scope"]), AuthStyle: oauth2.AuthStyleInHeader,
 	}, settings, extensions)
-	return faults
+	return errs
 }
 
-func newTokens(credentials clientcredentials.Config, settings *tlsSettings, extensions map[string]string) *tokens {
+func newTokenSource(credentials clientcredentials.Config, settings *tlsSettings, extensions map[string]string) *tokenSource {
 	secure := Config{tls: settings}
-	t := &tokens{credentials: credentials, extensions: extensions, clock: clock.Wall{}, turn: make(chan struct{}, 1)}
-	t.turn <- struct{}{}
+	t := &tokenSource{credentials: credentials, extensions: extensions, clock: clock.Wall{}, lock: make(chan struct{}, 1)}
+	t.lock <- struct{}{}
 	t.http = &http.Client{
 		Timeout: tokenTimeout,
-		// A redirect would carry the request to who knows where.
+		// Following a redirect could send the credentials to another host.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
-			DisableKeepAlives: true, // it is asked once in a long while
+			DisableKeepAlives: true, // Token requests are rare.
 			DialContext:       (&net.Dialer{Timeout: dialTimeout}).DialContext,
 			DialTLSContext:    secure.Dial,
 		},
@@ -136,31 +136,31 @@ func newTokens(credentials clientcredentials.Config, settings *tlsSettings, exte
 	return t
 }
 
-// auth is what the next session is authenticated with. Who waits while a request fails has
-// that answer too: an endpoint that hangs costs all of them one timeout.
-func (t *tokens) auth(ctx context.Context) (oauth.Auth, error) {
+// auth returns the token for a new SASL session, refreshing it if necessary. Callers that wait
+// during a failing request share its error, so a hanging endpoint costs one timeout in total.
+func (t *tokenSource) auth(ctx context.Context) (oauth.Auth, error) {
 	before := t.failed.Load()
 	select {
-	case <-t.turn:
-		defer func() { t.turn <- struct{}{} }()
+	case <-t.lock:
+		defer func() { t.lock <- struct{}{} }()
 	case <-ctx.Done():
 		return oauth.Auth{}, context.Cause(ctx)
 	}
 	now := t.clock.Now()
-	if refused := t.refused.Swap(nil); refused != nil && t.now != nil && t.now.AccessToken == *refused && now.Sub(t.askedAt) >= tokenPause {
-		t.now = nil
+	if refused := t.rejected.Swap(nil); refused != nil && t.cached != nil && t.cached.AccessToken == *refused && now.Sub(t.requestedAt) >= tokenRetryInterval {
+		t.cached = nil
 	}
-	switch good := t.now != nil && now.Before(t.now.Expiry); {
-	case good && (now.Before(t.renewAt) || t.failed.Load() != before):
-		return oauth.Auth{Token: t.now.AccessToken, Extensions: t.extensions}, nil
+	switch valid := t.cached != nil && now.Before(t.cached.Expiry); {
+	case valid && (now.Before(t.renewAt) || t.failed.Load() != before):
+		return oauth.Auth{Token: t.cached.AccessToken, Extensions: t.extensions}, nil
 	case t.failed.Load() != before:
-		return oauth.Auth{}, t.fault
+		return oauth.Auth{}, t.lastErr
 	}
-	t.askedAt = now
+	t.requestedAt = now
 	next, err := t.credentials.Token(context.WithValue(ctx, oauth2.HTTPClient, t.http))
 	now = t.clock.Now()
 	if err != nil {
-		if t.fault = t.told(err); ctx.Err() == nil { // else it was given up here, which says nothing
+		if t.lastErr = t.redactError(err); ctx.Err() == nil { // One caller's cancellation must not fail the others.
 			t.failed.Add(1)
 		}
 	}
@@ -168,20 +168,20 @@ func (t *tokens) auth(ctx context.Context) (oauth.Auth, error) {
 	case err == nil && next.Expiry.IsZero():
 		return oauth.Auth{Token: next.AccessToken, Extensions: t.extensions}, nil
 	case err == nil:
-		t.now, t.renewAt = next, now.Add(next.Expiry.Sub(now)*tokenUse/10)
-	case t.now == nil || !now.Before(t.now.Expiry):
-		return oauth.Auth{}, t.fault
-	default: // the endpoint may be back before the old one ends
-		t.renewAt = now.Add(tokenPause)
+		t.cached, t.renewAt = next, now.Add(next.Expiry.Sub(now)*tokenRefreshTenths/10)
+	case t.cached == nil || !now.Before(t.cached.Expiry):
+		return oauth.Auth{}, t.lastErr
+	default: // Keep using the unexpired token, because the endpoint may recover in time.
+		t.renewAt = now.Add(tokenRetryInterval)
 	}
-	return oauth.Auth{Token: t.now.AccessToken, Extensions: t.extensions}, nil
+	return oauth.Auth{Token: t.cached.AccessToken, Extensions: t.extensions}, nil
 }
 
-// Name is the mechanism's.
-func (t *tokens) Name() string { return "OAUTHBEARER" }
+// Name implements sasl.Mechanism.
+func (t *tokenSource) Name() string { return "OAUTHBEARER" }
 
-// Authenticate begins a session.
-func (t *tokens) Authenticate(ctx context.Context, host string) (sasl.Session, []byte, error) {
+// Authenticate implements sasl.Mechanism.
+func (t *tokenSource) Authenticate(ctx context.Context, host string) (sasl.Session, []byte, error) {
 	auth, err := t.auth(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -193,38 +193,40 @@ func (t *tokens) Authenticate(ctx context.Context, host string) (sasl.Session, [
 	return &tokenSession{Session: session, tokens: t, token: auth.Token}, first, nil
 }
 
-// tokenSession notes that the source refuses a token: it may have been made with keys that
-// the source doesn't know any more, and another one help.
+// tokenSession records when the broker rejects a token, so that it is replaced early. The token
+// may have been signed with a key that the broker no longer trusts.
 type tokenSession struct {
 	sasl.Session
-	tokens *tokens
+	tokens *tokenSource
 	token  string
 }
 
-// Challenge has the source's complaint, or nothing (RFC 7628, 3.2.2).
+// Challenge implements sasl.Session. A non-empty challenge means that the broker rejected the
+// token (RFC 7628, section 3.2.2).
 func (s *tokenSession) Challenge(resp []byte) (bool, []byte, error) {
 	if len(resp) > 0 {
-		s.tokens.refused.Store(&s.token)
+		s.tokens.rejected.Store(&s.token)
 	}
 	return s.Session.Challenge(resp)
 }
 
-var errorWord = regexp.MustCompile(`^[a-z_]{1,40}$`)
+var errorCodePattern = regexp.MustCompile(`^[a-z_]{1,40}$`)
 
-// told leaves out all that the endpoint said but the word of RFC 6749, 5.2.
-func (t *tokens) told(err error) error {
-	out := &TokenError{Endpoint: t.credentials.TokenURL, Why: "its answer is not a token"}
+// redactError converts err to a TokenError. From the endpoint's response, which may echo secrets,
+// it keeps only the HTTP status and the error code (RFC 6749, section 5.2).
+func (t *tokenSource) redactError(err error) error {
+	out := &TokenError{Endpoint: t.credentials.TokenURL, Reason: "the response is not a token"}
 	if refused, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
-		out.Why = fmt.Sprintf("no token, HTTP status %d", refused.Response.StatusCode)
-		if errorWord.MatchString(refused.ErrorCode) {
-			out.Why += ", " + refused.ErrorCode
+		out.Reason = fmt.Sprintf("no token, HTTP status %d", refused.Response.StatusCode)
+		if errorCodePattern.MatchString(refused.ErrorCode) {
+			out.Reason += ", " + refused.ErrorCode
 		}
 		out.Refused = refused.Response.StatusCode/100 == 4 || refused.ErrorCode != ""
 		return out
 	}
 	if network, ok := errors.AsType[*url.Error](err); ok {
-		if out.Why, out.Err = network.Err.Error(), network.Err; network.Timeout() {
-			out.Why = fmt.Sprintf("no answer within %s", tokenTimeout)
+		if out.Reason, out.Err = network.Err.Error(), network.Err; network.Timeout() {
+			out.Reason = fmt.Sprintf("no response within %s", tokenTimeout)
 		}
 	}
 	return out

@@ -16,18 +16,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// hanging is a token endpoint that takes requests and doesn't answer, while it hangs.
-type hanging struct {
-	mu    sync.Mutex
-	asked int
-	hangs bool
+// hangingEndpoint is a fake token endpoint that does not respond while hangs is set.
+type hangingEndpoint struct {
+	mu       sync.Mutex
+	requests int
+	hangs    bool
 }
 
-// RoundTrip stands in for the network.
-func (h *hanging) RoundTrip(r *http.Request) (*http.Response, error) {
+// RoundTrip implements http.RoundTripper.
+func (h *hangingEndpoint) RoundTrip(r *http.Request) (*http.Response, error) {
 	h.mu.Lock()
-	h.asked++
-	hangs, body := h.hangs, fmt.Sprintf(`{"access_token":"token-%d","token_type":"Bearer","expires_in":600}`, h.asked)
+	h.requests++
+	hangs, body := h.hangs, fmt.Sprintf(`{"access_token":"token-%d","token_type":"Bearer","expires_in":600}`, h.requests)
 	h.mu.Unlock()
 	if hangs {
 		<-r.Context().Done()
@@ -39,17 +39,17 @@ func (h *hanging) RoundTrip(r *http.Request) (*http.Response, error) {
 	return rec.Result(), nil
 }
 
-func (h *hanging) set(hangs bool) {
+func (h *hangingEndpoint) set(hangs bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.hangs = hangs
 }
 
-// TestTokenEndpointHangs: an endpoint that hangs costs all sessions that wait one timeout
-// together, and those that still have a good token nothing but the first attempt.
+// All sessions that wait for a hanging endpoint share one timeout. They still succeed if the
+// cached token has not expired.
 func TestTokenEndpointHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &hanging{hangs: true}
+		h := &hangingEndpoint{hangs: true}
 		tokens := oauthConfig(t, "https://idp:1", "app-4711", "").tokens
 		tokens.http.Transport = h
 		all := func() (errs []error, got map[string]int) {
@@ -75,18 +75,19 @@ func TestTokenEndpointHangs(t *testing.T) {
 		require.Len(t, errs, 20)
 		for _, err := range errs {
 			require.ErrorContains(t, err, "https://idp:1")
-			require.ErrorContains(t, err, "no answer within 10s")
+			require.ErrorContains(t, err, "no response within 10s")
 			require.False(t, IsFailure(err))
 		}
 		require.Equal(t, tokenTimeout, time.Since(began))
-		require.Equal(t, 1, h.asked)
+		require.Equal(t, 1, h.requests)
 
 		h.set(false)
 		errs, got := all()
 		require.Empty(t, errs)
 		require.Equal(t, map[string]int{"token-2": 20}, got)
 
-		// It hangs when the token is to be renewed: that is tried at times, and the token used.
+		// The endpoint hangs during a refresh. The refresh is retried periodically, and the cached
+		// token stays in use.
 		time.Sleep(9 * time.Minute)
 		h.set(true)
 		for round := range 3 {
@@ -94,59 +95,57 @@ func TestTokenEndpointHangs(t *testing.T) {
 			errs, got = all()
 			require.Empty(t, errs)
 			require.Equal(t, map[string]int{"token-2": 20}, got)
-			require.Equal(t, tokenTimeout, time.Since(began), "one of them asks")
-			require.Equal(t, 3+round, h.asked)
+			require.Equal(t, tokenTimeout, time.Since(began), "only one session requests a token")
+			require.Equal(t, 3+round, h.requests)
 			began = time.Now()
 			errs, _ = all()
 			require.Empty(t, errs)
 			require.LessOrEqual(t, time.Since(began), tokenTimeout)
-			require.Equal(t, 3+round, h.asked, "not again at once")
-			time.Sleep(tokenPause)
+			require.Equal(t, 3+round, h.requests, "the refresh is not retried immediately")
+			time.Sleep(tokenRetryInterval)
 		}
 		time.Sleep(time.Minute)
 		errs, _ = all()
-		require.Len(t, errs, 20, "it has ended")
+		require.Len(t, errs, 20, "the cached token has expired")
 		h.set(false)
 		errs, _ = all()
 		require.Empty(t, errs)
 	})
 }
 
-// TestTokenRequestGivenUp: a session that is given up while it asks for a token, as its fetcher
-// ends, is no answer to those that wait for the same.
-func TestTokenRequestGivenUp(t *testing.T) {
+// Canceling one session's token request must not fail the sessions that are waiting for it.
+func TestCanceledTokenRequestDoesNotFailOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &hanging{hangs: true}
+		h := &hangingEndpoint{hangs: true}
 		tokens := oauthConfig(t, "https://idp:1", "app-4711", "").tokens
 		tokens.http.Transport = h
-		ctx, giveUp := context.WithCancel(t.Context())
+		ctx, cancel := context.WithCancel(t.Context())
 		first, second := make(chan error, 1), make(chan error, 1)
 		go func() { _, err := tokens.auth(ctx); first <- err }()
 		synctest.Wait()
 		go func() { _, err := tokens.auth(t.Context()); second <- err }()
 		synctest.Wait()
 		h.set(false)
-		giveUp()
+		cancel()
 		require.ErrorIs(t, <-first, context.Canceled)
 		require.NoError(t, <-second)
-		require.Equal(t, 2, h.asked)
+		require.Equal(t, 2, h.requests)
 	})
 }
 
-// TestTokenRefusedBySource: a token that the source refuses isn't used for the rest of its
-// life, but another one is asked for; not with every attempt.
+// A token that the source rejects is replaced early, but at most once per tokenRetryInterval.
 func TestTokenRefusedBySource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &hanging{}
+		h := &hangingEndpoint{}
 		tokens := oauthConfig(t, "https://idp:1", "app-4711", "").tokens
 		tokens.http.Transport = h
-		session := func(complaint string) string {
+		session := func(challenge string) string {
 			s, first, err := tokens.Authenticate(t.Context(), "source:9092")
 			require.NoError(t, err)
-			done, next, err := s.Challenge([]byte(complaint))
+			done, next, err := s.Challenge([]byte(challenge))
 			require.NoError(t, err)
-			require.Equal(t, complaint == "", done)
-			require.Equal(t, complaint != "", string(next) == "\x01", "so that the source says more")
+			require.Equal(t, challenge == "", done)
+			require.Equal(t, challenge != "", string(next) == "\x01", "the client must acknowledge an error challenge")
 			_, token, _ := strings.Cut(string(first), "Bearer ")
 			token, _, _ = strings.Cut(token, "\x01")
 			return token
@@ -155,17 +154,16 @@ func TestTokenRefusedBySource(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Equal(t, "token-1", session(`{"status":"invalid_token"}`))
 		require.Equal(t, "token-2", session(`{"status":"invalid_token"}`))
-		require.Equal(t, "token-2", session(`{"status":"invalid_token"}`), "it is new, so that is no help")
-		time.Sleep(tokenPause)
+		require.Equal(t, "token-2", session(`{"status":"invalid_token"}`), "a token that was just issued is not replaced")
+		time.Sleep(tokenRetryInterval)
 		require.Equal(t, "token-3", session(""))
 		require.Equal(t, "token-3", session(""))
-		require.Equal(t, 3, h.asked)
+		require.Equal(t, 3, h.requests)
 	})
 }
 
-// TestTokenAnswers: what endpoints answer that are broken, or no endpoints at all, is told
-// alike, costs little memory, shows nothing of it, and leaves nothing behind.
-func TestTokenAnswers(t *testing.T) {
+// Malformed responses produce short errors that do not quote the body, and leak no connections.
+func TestMalformedTokenResponses(t *testing.T) {
 	e := &endpoint{}
 	server := httptest.NewServer(e)
 	defer server.Close()
@@ -185,37 +183,37 @@ func TestTokenAnswers(t *testing.T) {
 		fmt.Fprint(w, `{"access_token":"`)
 		for range 64 {
 			if _, err := w.Write(bytes.Repeat([]byte("a"), 1<<20)); err != nil {
-				return // who asked has had enough
+				return // The client stopped reading.
 			}
 		}
 		fmt.Fprint(w, `","token_type":"Bearer","expires_in":600}`)
 	}
 	for _, row := range []struct {
-		name   string
-		answer func(http.ResponseWriter)
-		want   string // "": a token
+		name    string
+		respond func(http.ResponseWriter)
+		want    string // expected error text; empty for success
 	}{
-		{"a page", html(200), "not a token"},
-		{"a page of errors", html(500), "HTTP status 500"},
-		{"a page of a proxy", html(502), "HTTP status 502"},
+		{"HTML page", html(200), "not a token"},
+		{"HTML error page", html(500), "HTTP status 500"},
+		{"proxy error page", html(502), "HTTP status 502"},
 		{"forbidden", html(403), "HTTP status 403"},
 		{"empty", json(""), "not a token"},
 		{"null", json("null"), "not a token"},
-		{"no text", json(`{"access_token":17}`), "not a token"},
+		{"token is not a string", json(`{"access_token":17}`), "not a token"},
 		{"empty token", json(`{"access_token":"","token_type":"Bearer"}`), "not a token"},
 		{"huge", huge, "not a token"},
-		{"cut off", func(w http.ResponseWriter) {
+		{"truncated body", func(w http.ResponseWriter) {
 			w.Header().Set("Content-Length", "1000")
 			fmt.Fprint(w, `{"access_token":"app-4711`)
 		}, "not a token"},
-		{"life as text", json(`{"access_token":"x","token_type":"Bearer","expires_in":"600"}`), ""},
-		{"no life", json(`{"access_token":"x","token_type":"Bearer"}`), ""},
-		{"life of nothing", json(`{"access_token":"x","token_type":"Bearer","expires_in":0}`), ""},
-		{"over already", json(`{"access_token":"x","token_type":"Bearer","expires_in":-5}`), ""},
-		{"for ever", json(`{"access_token":"x","token_type":"Bearer","expires_in":1e30}`), "not a token"},
+		{"lifetime is a string", json(`{"access_token":"x","token_type":"Bearer","expires_in":"600"}`), ""},
+		{"no lifetime", json(`{"access_token":"x","token_type":"Bearer"}`), ""},
+		{"zero lifetime", json(`{"access_token":"x","token_type":"Bearer","expires_in":0}`), ""},
+		{"negative lifetime", json(`{"access_token":"x","token_type":"Bearer","expires_in":-5}`), ""},
+		{"lifetime overflows", json(`{"access_token":"x","token_type":"Bearer","expires_in":1e30}`), "not a token"},
 	} {
-		e.set(row.answer)
-		tokens.now = nil
+		e.set(row.respond)
+		tokens.cached = nil
 		for range 3 {
 			auth, err := tokens.auth(t.Context())
 			if row.want == "" {
@@ -230,7 +228,7 @@ func TestTokenAnswers(t *testing.T) {
 		}
 	}
 	e.set(nil)
-	tokens.now = nil
+	tokens.cached = nil
 	_, err := tokens.auth(t.Context())
 	require.NoError(t, err)
 	server.CloseClientConnections()
@@ -240,6 +238,6 @@ func TestTokenAnswers(t *testing.T) {
 		if left == 0 {
 			break
 		}
-		require.True(t, time.Now().Before(until), "%d connections to the endpoint are left", left)
+		require.True(t, time.Now().Before(until), "%d connections to the endpoint are still open", left)
 	}
 }

@@ -21,32 +21,32 @@ import (
 	"kagami/messages"
 )
 
-// laterClock is the wall clock, put forward.
-type laterClock struct {
+// offsetClock runs ahead of the wall clock by an adjustable duration.
+type offsetClock struct {
 	clock.Wall
-	by time.Duration
+	offset time.Duration
 }
 
-func (c *laterClock) Now() time.Time { return c.Wall.Now().Add(c.by) }
+func (c *offsetClock) Now() time.Time { return c.Wall.Now().Add(c.offset) }
 
-// endpoint is a token endpoint that knows one client.
+// endpoint is a fake token endpoint with one registered client.
 type endpoint struct {
-	mu     sync.Mutex
-	asked  int
-	scope  string
-	answer func(w http.ResponseWriter) // nil: a token of ten minutes
+	mu       sync.Mutex
+	requests int
+	scope    string
+	respond  func(w http.ResponseWriter) // if nil, the endpoint issues a token valid for ten minutes
 }
 
 func (e *endpoint) set(f func(http.ResponseWriter)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.answer = f
+	e.respond = f
 }
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.asked++
+	e.requests++
 	e.scope = r.FormValue("scope")
 	user, password, _ := r.BasicAuth()
 	w.Header().Set("Content-Type", "application/json")
@@ -54,10 +54,10 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case user != "app" || password != "app-4711" || r.FormValue("grant_type") != "client_credentials":
 		w.WriteHeader(http.StatusUnauthorized)
 		fmt.Fprintf(w, `{"error":"invalid_client","error_description":"%s is wrong"}`, password)
-	case e.answer != nil:
-		e.answer(w)
+	case e.respond != nil:
+		e.respond(w)
 	default:
-		fmt.Fprintf(w, `{"access_token":"token-%d","token_type":"Bearer","expires_in":600}`, e.asked)
+		fmt.Fprintf(w, `{"access_token":"token-%d","token_type":"Bearer","expires_in":600}`, e.requests)
 	}
 }
 
@@ -72,16 +72,16 @@ func oauthConfig(t *testing.T, url, secret, more string) Config {
 	return c
 }
 
-// TestTokens: one token for many sessions, renewed before it ends, kept over a short
-// outage of the endpoint, and not over its end.
-func TestTokens(t *testing.T) {
+// Sessions share one token, which is refreshed before it expires. While the endpoint is down, the
+// token remains in use until its expiry.
+func TestTokenIsCachedAndRefreshed(t *testing.T) {
 	e := &endpoint{}
 	server := httptest.NewServer(e)
 	defer server.Close()
 	tokens := oauthConfig(t, server.URL, "app-4711", "").tokens
-	at := &laterClock{}
+	at := &offsetClock{}
 	tokens.clock = at
-	want := func(token string, asked int) {
+	want := func(token string, requests int) {
 		t.Helper()
 		got, err := tokens.auth(t.Context())
 		require.NoError(t, err)
@@ -89,7 +89,7 @@ func TestTokens(t *testing.T) {
 		require.Equal(t, map[string]string{"cluster": "c1"}, got.Extensions)
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		require.Equal(t, asked, e.asked)
+		require.Equal(t, requests, e.requests)
 		require.Equal(t, "read all", e.scope)
 	}
 	var wg sync.WaitGroup
@@ -98,28 +98,27 @@ func TestTokens(t *testing.T) {
 	}
 	wg.Wait()
 	want("token-1", 1)
-	at.by = 7 * time.Minute
+	at.offset = 7 * time.Minute
 	want("token-1", 1)
-	at.by = 9 * time.Minute
+	at.offset = 9 * time.Minute
 	e.set(func(w http.ResponseWriter) { w.WriteHeader(http.StatusServiceUnavailable) })
 	want("token-1", 2)
-	at.by = 11 * time.Minute
+	at.offset = 11 * time.Minute
 	_, err := tokens.auth(t.Context())
 	require.ErrorContains(t, err, "HTTP status 503")
-	require.False(t, IsFailure(err), "it may pass")
+	require.False(t, IsFailure(err), "HTTP 503 is transient")
 	e.set(nil)
-	at.by = 0
-	tokens.now = nil
+	at.offset = 0
+	tokens.cached = nil
 	want("token-4", 4)
 
 	e.set(func(w http.ResponseWriter) { fmt.Fprint(w, `{"access_token":"endless","token_type":"Bearer"}`) })
-	tokens.now = nil
+	tokens.cached = nil
 	want("endless", 5)
 	want("endless", 6)
 }
 
-// TestTokenFaults: what is wrong is told without secrets, and nothing is sent elsewhere.
-func TestTokenFaults(t *testing.T) {
+func TestTokenErrorsHideSecrets(t *testing.T) {
 	e := &endpoint{}
 	server := httptest.NewServer(e)
 	defer server.Close()
@@ -132,7 +131,7 @@ func TestTokenFaults(t *testing.T) {
 	gone.Close()
 	for name, row := range map[string]struct {
 		url, secret string
-		answer      func(http.ResponseWriter)
+		respond     func(http.ResponseWriter)
 		want        string
 		auth        bool
 	}{
@@ -141,15 +140,15 @@ func TestTokenFaults(t *testing.T) {
 			w.Header().Set("Location", elsewhere.URL)
 			w.WriteHeader(http.StatusTemporaryRedirect)
 		}, "HTTP status 307", false},
-		"no token":       {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"secret":"app-4711"}`) }, "not a token", false},
-		"not JSON":       {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `app-4711`) }, "not a token", false},
-		"long word":      {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"error":"app-4711"}`) }, "HTTP status 200", true},
-		"gone":           {gone.URL, "app-4711", nil, "refused", false},
-		"not trusted":    {secure.URL, "app-4711", nil, "certificate", true},
-		"TLS on neither": {strings.Replace(server.URL, "http:", "https:", 1), "app-4711", nil, "HTTPS client", false},
+		"no token":           {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"secret":"app-4711"}`) }, "not a token", false},
+		"not JSON":           {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `app-4711`) }, "not a token", false},
+		"invalid error code": {server.URL, "app-4711", func(w http.ResponseWriter) { fmt.Fprint(w, `{"error":"app-4711"}`) }, "HTTP status 200", true},
+		"gone":               {gone.URL, "app-4711", nil, "refused", false},
+		"not trusted":        {secure.URL, "app-4711", nil, "certificate", true},
+		"server without TLS": {strings.Replace(server.URL, "http:", "https:", 1), "app-4711", nil, "HTTPS client", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e.set(row.answer)
+			e.set(row.respond)
 			_, err := oauthConfig(t, row.url, row.secret, "").tokens.auth(t.Context())
 			require.ErrorContains(t, err, row.want)
 			require.ErrorContains(t, err, row.url)
@@ -161,10 +160,10 @@ func TestTokenFaults(t *testing.T) {
 			require.Equal(t, row.auth, IsFailure(err))
 		})
 	}
-	require.Zero(t, other.asked, "a redirect isn't followed")
+	require.Zero(t, other.requests, "redirects must not be followed")
 }
 
-// TestTokenEndpointTLS: trust for the endpoint is given in the login entry.
+// The trust store for the token endpoint is configured in sasl.jaas.config.
 func TestTokenEndpointTLS(t *testing.T) {
 	server := httptest.NewTLSServer(&endpoint{})
 	defer server.Close()

@@ -12,74 +12,73 @@ import (
 	"kagami/internal/security/jaas"
 )
 
-// loginModules are the mechanisms that we have, with the class that Kafka's login
-// entries name for each (without its package).
-var loginModules = map[string]string{ //nolint:gosec // names of classes
+// loginModules maps each supported SASL mechanism to the simple name of its JAAS class.
+var loginModules = map[string]string{ //nolint:gosec // These are class names, not credentials.
 	"PLAIN": "PlainLoginModule", "SCRAM-SHA-256": "ScramLoginModule", "SCRAM-SHA-512": "ScramLoginModule",
 	"OAUTHBEARER": "OAuthBearerLoginModule", "GSSAPI": "Krb5LoginModule",
 }
 
 const mechanisms = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER and GSSAPI are supported"
 
-// tokenHandlers are Kafka's own classes that ask a token endpoint, which is what we do
-// without being told.
+// tokenHandlers are Kafka's built-in OAuth callback classes. They are accepted because this
+// package implements the same behaviour.
 var tokenHandlers = []string{
 	"org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
 	"org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerLoginCallbackHandler",
 }
 
-// parseSASL refuses mechanisms that we don't have even where SASL isn't used:
-// the mirror would fail on the day its protocol is switched.
+// parseSASL validates the sasl.* configs. It rejects an unsupported mechanism even if SASL is not
+// in use, because the mirror would fail as soon as its protocol was changed.
 func (c *Config) parseSASL(configs map[string]string, use bool) []error {
-	var faults []error
+	var errs []error
 	mechanism := valueOr(configs, keyMechanism, "PLAIN")
 	module, known := loginModules[mechanism]
 	if !known {
 		return []error{invalid(keyMechanism, "%q is not supported; %s", mechanism, mechanisms)}
 	}
 	for _, key := range []string{keyClientCallback, keyLoginCallback, keyLoginClass} {
-		own := key == keyLoginCallback && mechanism == "OAUTHBEARER" && slices.Contains(tokenHandlers, configs[key])
-		if configs[key] != "" && use && !own {
-			c.unusable = invalid(key, "Java classes can't be used here; remove it and give the login in %s", keyJAAS)
+		builtIn := key == keyLoginCallback && mechanism == "OAUTHBEARER" && slices.Contains(tokenHandlers, configs[key])
+		if configs[key] != "" && use && !builtIn {
+			c.unusable = invalid(key, "Java classes are not supported; remove this config and put the credentials in %s", keyJAAS)
 		}
 	}
 	endpoint, err := parseEndpoint(configs[keyTokenEndpoint])
 	if err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	text := configs[keyJAAS]
 	if text == "" {
 		if use && c.unusable == nil {
-			faults = append(faults, invalid(keyJAAS, "is required with security.protocol %s", c.Protocol))
+			errs = append(errs, invalid(keyJAAS, "is required with security.protocol %s", c.Protocol))
 		}
-		return faults
+		return errs
 	}
 	entry, err := jaas.Parse(text)
 	switch {
 	case err != nil:
-		return append(faults, invalid(keyJAAS, "%s", err.Error()))
+		return append(errs, invalid(keyJAAS, "%s", err.Error()))
 	case !use || c.unusable != nil:
-		return faults
+		return errs
 	case entry.Module[strings.LastIndexByte(entry.Module, '.')+1:] != module:
-		return append(faults, invalid(keyJAAS, "login module for %s must be %s", mechanism, module))
+		return append(errs, invalid(keyJAAS, "login module for %s must be %s", mechanism, module))
 	case mechanism == "OAUTHBEARER":
 		c.Mechanism = mechanism
-		return append(faults, c.parseTokens(endpoint, entry.Options)...)
+		return append(errs, c.parseOAuth(endpoint, entry.Options)...)
 	case mechanism == "GSSAPI":
 		c.Mechanism = mechanism
-		return append(faults, c.parseKerberos(valueOr(configs, keyKerberosService, ""), entry.Options)...)
+		return append(errs, c.parseKerberos(valueOr(configs, keyKerberosService, ""), entry.Options)...)
 	case entry.Options["tokenauth"] == "true":
-		return append(faults, invalid(keyJAAS, "delegation tokens (tokenauth) are not supported"))
+		return append(errs, invalid(keyJAAS, "delegation tokens (tokenauth) are not supported"))
 	case entry.Options["username"] == "" || entry.Options["password"] == "":
-		return append(faults, invalid(keyJAAS, "username and password are required"))
+		return append(errs, invalid(keyJAAS, "username and password are required"))
 	}
 	c.Mechanism, c.User, c.password = mechanism, entry.Options["username"], entry.Options["password"]
-	return faults
+	return errs
 }
 
-// login is the kgo option for the mechanism; kgo authenticates again by it before a
-// session ends (KIP-368).
-func (c Config) login() []kgo.Opt {
+// saslOptions returns the kgo option for the configured mechanism. kgo also uses it to
+// re-authenticate before a session expires (KIP-368).
+func (c Config) saslOptions() []kgo.Opt {
 	switch c.Mechanism {
 	case "PLAIN":
 		return []kgo.Opt{kgo.SASL(plain.Auth{User: c.User, Pass: c.password}.AsMechanism())}

@@ -9,34 +9,34 @@ import (
 	"kagami/messages"
 )
 
-// tlsSettings are the ssl.* configs. Files are read again for every new
-// connection, so that renewed certificates work without a restart (C44).
+// tlsSettings holds the ssl.* configs. Stores are reloaded for every connection, so that
+// certificates can be renewed without a restart.
 type tlsSettings struct {
-	trust     keystore.Store // empty: the system's certificates
-	key       keystore.Store // empty: no client certificate
+	trust     keystore.Store // if empty, the system's root certificates are used
+	key       keystore.Store // if empty, no client certificate is sent
 	versions  keystore.Versions
 	checkHost bool
 }
 
-// StoreError says that a key or trust store which the settings name can't be used.
-// It never shows what is in it.
+// StoreError means that a key store or trust store cannot be loaded. It never includes the store's
+// contents.
 type StoreError struct {
-	Key string // name of the config
-	Err error  // names the file, wraps stores.ErrStore
+	Key string // the config key that refers to the store
+	Err error  // includes the file name
 }
 
-// Error names config, file and fault.
+// Error returns the config key and the cause.
 func (e *StoreError) Error() string { return e.Key + ": " + e.Err.Error() }
 
-// Unwrap is the store's error.
+// Unwrap returns the error from loading the store.
 func (e *StoreError) Unwrap() error { return e.Err }
 
 func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 	t := &tlsSettings{checkHost: true}
-	var faults []error
+	var errs []error
 	add := func(err error) {
 		if err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 		}
 	}
 	switch v, set := configs[keyTLSIdentify]; {
@@ -53,7 +53,7 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 	}
 	add(t.parseTrust(configs))
 	add(t.parseKeys(configs))
-	return t, faults
+	return t, errs
 }
 
 func (t *tlsSettings) parseTrust(configs map[string]string) error {
@@ -62,15 +62,15 @@ func (t *tlsSettings) parseTrust(configs map[string]string) error {
 	}
 	switch {
 	case !slices.Contains(keystore.Types(), t.trust.Type):
-		return invalid(keyTrustType, "%q is not supported: want JKS, PKCS12 or PEM", t.trust.Type)
+		return invalid(keyTrustType, "%q is not supported: use JKS, PKCS12 or PEM", t.trust.Type)
 	case t.trust.Empty():
 		return nil
 	case t.trust.File != "" && t.trust.Chain != "":
-		return invalid(keyTrustCerts, "can't be set together with %s", keyTrustFile)
+		return invalid(keyTrustCerts, "cannot be set together with %s", keyTrustFile)
 	case t.trust.Chain != "" && t.trust.Type != "PEM":
 		return invalid(keyTrustType, "%s: set it to PEM with %s", t.trust.Type, keyTrustCerts)
 	case t.trust.Type == "PEM" && t.trust.Password != "":
-		return invalid(keyTrustPassword, "a PEM trust store has no password")
+		return invalid(keyTrustPassword, "must not be set for a PEM trust store")
 	case t.trust.Chain != "":
 		if _, err := t.trust.Certificates(); err != nil {
 			return invalid(keyTrustCerts, "%v", err)
@@ -88,17 +88,17 @@ func (t *tlsSettings) parseKeys(configs map[string]string) error {
 	text := k.Key != "" || k.Chain != ""
 	switch {
 	case !slices.Contains(keystore.Types(), k.Type):
-		return invalid(keyKeyStoreType, "%q is not supported: want JKS, PKCS12 or PEM", k.Type)
+		return invalid(keyKeyStoreType, "%q is not supported: use JKS, PKCS12 or PEM", k.Type)
 	case k.Empty():
 		return nil
 	case k.File != "" && text:
-		return invalid(keyKey, "can't be set together with %s", keyKeyStoreFile)
+		return invalid(keyKey, "cannot be set together with %s", keyKeyStoreFile)
 	case text && !isPEM:
 		return invalid(keyKeyStoreType, "%s: set it to PEM with %s", k.Type, keyKey)
 	case isPEM && k.Password != "":
-		return invalid(keyKeyStorePassword, "a PEM key store has no password of its own")
+		return invalid(keyKeyStorePassword, "must not be set for a PEM key store")
 	case text && (k.Key == "" || k.Chain == ""):
-		return invalid(keyKey, "needs %s as well, and the other way round", keyCertChain)
+		return invalid(keyKey, "must be set together with %s", keyCertChain)
 	case text:
 		if _, err := k.KeyPair(); err != nil {
 			return invalid(keyKey, "%v", err)
@@ -107,7 +107,7 @@ func (t *tlsSettings) parseKeys(configs map[string]string) error {
 	return nil
 }
 
-// config builds the settings of one connection to host.
+// config loads the stores and returns the TLS configuration for one connection to host.
 func (t *tlsSettings) config(host string) (*tls.Config, error) {
 	c := &tls.Config{MinVersion: t.versions.Min, MaxVersion: t.versions.Max, CipherSuites: t.versions.Suites, ServerName: host}
 	if !t.trust.Empty() {
@@ -125,14 +125,14 @@ func (t *tlsSettings) config(host string) (*tls.Config, error) {
 		c.Certificates = []tls.Certificate{pair}
 	}
 	if !t.checkHost {
-		withoutHostName(c)
+		skipHostnameCheck(c)
 	}
 	return c, nil
 }
 
-// withoutHostName keeps the check of the chain and drops the one of the name.
-// InsecureSkipVerify alone would drop both.
-func withoutHostName(c *tls.Config) {
+// skipHostnameCheck disables host name verification but still verifies the certificate chain.
+// InsecureSkipVerify alone would disable both.
+func skipHostnameCheck(c *tls.Config) {
 	c.InsecureSkipVerify = true // VerifyConnection below checks the chain
 	c.VerifyConnection = func(s tls.ConnectionState) error {
 		o := x509.VerifyOptions{Roots: c.RootCAs, Intermediates: x509.NewCertPool()}

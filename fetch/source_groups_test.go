@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
 	"kagami/messages"
@@ -48,27 +47,8 @@ func TestSourceGroups(t *testing.T) {
 
 			c.Broker(1).Down()
 			groups, err = s.Groups(t.Context())
-			require.Error(t, err, "one broker is missing")
-			require.Len(t, groups, 2, "those of the other one come anyway")
+			require.Error(t, err, "one broker is down")
+			require.Len(t, groups, 2, "the other broker's groups are still returned")
 		})
 	}
-}
-
-func TestSourceACLs(t *testing.T) {
-	c := startStub(t, 1)
-	s := newSource(t, c.Address())
-	c.Update(func(st *stub.State) {
-		r := kmsg.NewDescribeACLsResponseResource()
-		r.ResourceType, r.ResourceName, r.ResourcePatternType = kmsg.ACLResourceTypeTopic, "pay", kmsg.ACLResourcePatternTypePrefixed
-		a := kmsg.NewDescribeACLsResponseResourceACL()
-		a.Principal, a.Host, a.Operation, a.PermissionType = "User:alice", "10.0.0.5", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
-		r.ACLs = append(r.ACLs, a)
-		st.ACLs = append(st.ACLs, r)
-	})
-	acls, err := s.ACLs(t.Context())
-	require.NoError(t, err)
-	require.Equal(t, []fetch.SourceACL{{ResourceType: 2, ResourceName: "pay", PatternType: 4, Principal: "User:alice", Host: "10.0.0.5", Operation: 3, Permission: 3}}, acls)
-	c.Edit(29, func(_ *stub.Request, resp kmsg.Response) { resp.(*kmsg.DescribeACLsResponse).ErrorCode = 54 })
-	_, err = s.ACLs(t.Context())
-	require.ErrorIs(t, err, fetch.ErrSecurityDisabled)
 }

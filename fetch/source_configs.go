@@ -8,25 +8,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TopicConfigs are the configs of one source topic or why they aren't known.
+// TopicConfigs holds the configs of one source topic, or the error from reading them.
 type TopicConfigs struct {
 	// Overrides are the keys that are set on the topic itself, without the source's
 	// broker defaults.
 	Overrides map[string]string
 	// Defaults are the effective values of all other keys.
 	Defaults map[string]string
-	// Hidden are keys whose value the source doesn't give.
+	// Hidden lists the keys whose values are sensitive or null.
 	Hidden []string
 	Err    error // a *CodeError, TOPIC_AUTHORIZATION_FAILED for instance
 }
 
-// TopicConfigs asks for the configs of topics (DescribeConfigs). Every name gets
-// an answer. Sensitive values are left out: the source doesn't give them.
+// TopicConfigs reads the configs of the named topics. The result has an entry for every name. The
+// source does not return sensitive values.
 func (s *Source) TopicConfigs(ctx context.Context, names []string) (map[string]TopicConfigs, error) {
 	return s.topicConfigs(ctx, names, nil)
 }
 
-// topicConfigs asks for some keys only, or for all of them (nil).
+// topicConfigs reads the given config keys, or all keys if keys is nil.
 func (s *Source) topicConfigs(ctx context.Context, names, keys []string) (map[string]TopicConfigs, error) {
 	return describeTopicConfigs(ctx, s.client, strings.Join(s.cfg.Source.Bootstrap, ","), names, keys)
 }
@@ -50,7 +50,7 @@ func describeTopicConfigs(ctx context.Context, to kmsg.Requestor, address string
 	}
 	resp, ok := kresp.(*kmsg.DescribeConfigsResponse)
 	if !ok {
-		return nil, errors.New("describe configs: answer of another kind")
+		return nil, errors.New("describe configs: unexpected response type")
 	}
 	for _, r := range resp.Resources {
 		c := TopicConfigs{Overrides: make(map[string]string), Defaults: make(map[string]string), Err: codeError("DescribeConfigs of "+r.ResourceName, r.ErrorCode, r.ErrorMessage)}

@@ -14,16 +14,16 @@ import (
 	"kagami/messages/wire"
 )
 
-// Mirrors is what the source says about mirrors of its own, merged from all its
-// brokers (KIP-1279, DescribeClusterMirrors).
+// Mirrors describes the mirrors that exist on the source cluster. It is merged from the
+// DescribeClusterMirrors responses of all brokers, and is used for failback and loop detection.
 type Mirrors struct {
-	// Supported: the source knows the request.
+	// Supported is set if the source supports cluster mirroring and has it enabled.
 	Supported bool
-	// Disabled is set if the source knows the request but has mirror.version=0.
+	// Disabled is set if the source supports cluster mirroring but has mirror.version=0.
 	Disabled bool
 	Mirrors  map[string]SourceMirror
-	// Unlisted are the topics that are in a mirror there, or may be, and have partitions
-	// that no broker has listed: a leader is moving, or the mirror is hidden from us.
+	// Unlisted holds the possible mirror topics that have partitions which no broker listed.
+	// Either a leader is moving, or ACLs hide the mirror.
 	Unlisted map[string]UnlistedTopic
 }
 
@@ -34,16 +34,16 @@ type UnlistedTopic struct {
 	Err     error
 }
 
-// SourceMirror is one mirror of the source: its partitions there.
+// SourceMirror is a mirror that is configured on the source cluster.
 type SourceMirror struct {
-	SourceClusterID string // of the cluster that it copies; empty if not reported
+	SourceClusterID string // the cluster that this mirror reads from; empty if not reported
 	Partitions      map[messages.TopicPartition]MirroredPartition
 }
 
 // MirroredPartition is the source's view of a partition that it mirrors itself.
 type MirroredPartition struct {
-	State string // state name, StateStopped.String() when writable there
-	LME   int32  // last mirror epoch, NoEpoch if none
+	State string // state name, such as "STOPPED"
+	LME   int32  // NoEpoch if there is none
 }
 
 // LastMirrorEpochs returns the last mirror epochs of the source's STOPPED copy of a
@@ -83,8 +83,8 @@ func (m Mirrors) CheckLoop(topic string) error {
 	return m.unlistedLoop(topic)
 }
 
-// unlistedLoop judges a topic by its mirror.name config on the source, for partitions
-// that no broker has listed.
+// unlistedLoop checks for a loop by using the topic's mirror.name config on the source. It covers
+// partitions that no broker has listed.
 func (m Mirrors) unlistedLoop(topic string) error {
 	u, unlisted := m.Unlisted[topic]
 	_, visible := m.Mirrors[u.Mirror]
@@ -103,8 +103,7 @@ func (m Mirrors) unlistedLoop(topic string) error {
 	return nil
 }
 
-// AllMirrors asks every broker of the source about all its mirrors, for the loop
-// check.
+// AllMirrors queries every source broker for the mirrors that exist on the source.
 func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
 	m, err := s.mirrors(ctx)
 	if err != nil || !m.Supported && !m.Disabled {
@@ -116,12 +115,11 @@ func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
 	return m, nil
 }
 
-// unlistedChunk is how many topics are asked for their mirror.name at a time.
+// unlistedChunk is the maximum number of topics in one DescribeConfigs request.
 const unlistedChunk = 2000
 
-// unlisted asks for mirror.name of the topics that have partitions which no broker
-// listed. That is asked after the lists: a topic which left its mirror in between
-// has no name any more, one which entered it has one.
+// unlisted reads mirror.name for the topics that have partitions which no broker listed. It must
+// run after the listing, so that it sees topics that have since joined or left a mirror.
 func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[string]UnlistedTopic, error) {
 	listed := make(map[messages.TopicPartition]struct{})
 	for _, sm := range m.Mirrors {
@@ -162,7 +160,7 @@ func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[string]UnlistedTo
 	return out, nil
 }
 
-var errMixedSource = errors.New("some brokers of the source know DescribeClusterMirrors and some don't; it is being upgraded")
+var errMixedSource = errors.New("only some source brokers support DescribeClusterMirrors; an upgrade may be in progress")
 
 func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
 	out := Mirrors{Mirrors: make(map[string]SourceMirror)}
@@ -170,40 +168,39 @@ func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
 	if err != nil {
 		return out, err
 	}
-	var unanswered []error
-	knowing, lacking := 0, 0
+	var unreachable []error
+	supporting, lacking := 0, 0
 	for _, b := range brokers {
 		known, err := s.mirrorsOf(ctx, b, &out)
 		switch {
 		case IsConnection(err) && ctx.Err() == nil:
-			unanswered = append(unanswered, err)
+			unreachable = append(unreachable, err)
 		case err != nil:
 			return Mirrors{}, err
 		case known:
-			knowing++
+			supporting++
 		default:
 			lacking++
 		}
 	}
 	switch {
-	case len(unanswered) > 0 && (lacking == 0 || knowing > 0):
-		return Mirrors{}, errors.Join(unanswered...)
-	case len(unanswered) > 0:
-		// A broker that lacks the request speaks for its cluster, whose feature level
-		// can't be up with it there: a broker out of reach holds up only its own
-		// partitions (C46).
-	case knowing > 0 && lacking > 0:
+	case len(unreachable) > 0 && (lacking == 0 || supporting > 0):
+		return Mirrors{}, errors.Join(unreachable...)
+	case len(unreachable) > 0:
+		// If one broker lacks the API, the feature cannot be enabled in its cluster. The
+		// unreachable brokers can be ignored, so that they delay only the partitions they lead.
+	case supporting > 0 && lacking > 0:
 		return Mirrors{}, errMixedSource
 	}
-	out.Supported = knowing > 0
+	out.Supported = supporting > 0
 	return out, nil
 }
 
-// mirrorsOf asks one broker and merges its answer. known is false when it
-// doesn't have the request or has the feature off.
+// mirrorsOf queries one broker and merges its response into the result. It returns false if the
+// broker lacks the API or has the feature disabled.
 func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known bool, err error) {
 	broker := redialingBroker{s.client.Broker(int(b.ID))}
-	if known, err = s.knows(ctx, broker, b, wire.KeyDescribeClusterMirrors); !known || err != nil {
+	if known, err = s.supportsAPI(ctx, broker, b, wire.KeyDescribeClusterMirrors); !known || err != nil {
 		return false, err
 	}
 	req := wire.NewDescribeClusterMirrorsRequest()
@@ -214,7 +211,7 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known 
 	}
 	resp, ok := kresp.(*wire.DescribeClusterMirrorsResponse)
 	if !ok {
-		return false, errors.New("describe cluster mirrors: answer of another kind")
+		return false, errors.New("describe cluster mirrors: unexpected response type")
 	}
 	const unsupportedVersion = 35
 	if resp.ErrorCode == unsupportedVersion {
@@ -226,7 +223,7 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known 
 	}
 	for _, m := range resp.Mirrors {
 		if m.ErrorCode == wire.CodeUnknownClusterMirror || m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed {
-			continue // the topics of a hidden mirror are judged by their mirror.name
+			continue // Topics of a hidden mirror are recognized by their mirror.name.
 		}
 		if err := codeError("DescribeClusterMirrors of "+m.MirrorName, m.ErrorCode, nil); err != nil {
 			return false, err
@@ -236,8 +233,8 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known 
 	return true, nil
 }
 
-// mergeMirror keeps the higher epoch where two brokers name the same partition,
-// because its leader moved between the two answers.
+// mergeMirror adds one broker's view of a mirror. If two brokers list the same partition because
+// its leader moved between the requests, the higher epoch wins.
 func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResponseDescribedMirror) {
 	sm, ok := into[m.MirrorName]
 	if !ok {
@@ -247,7 +244,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	for _, t := range m.Topics {
 		for _, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.TopicName, Partition: p.PartitionIndex}
-			if was, ok := sm.Partitions[tp]; ok && was.LME > p.LastMirrorEpoch {
+			if previous, ok := sm.Partitions[tp]; ok && previous.LME > p.LastMirrorEpoch {
 				continue
 			}
 			sm.Partitions[tp] = MirroredPartition{State: p.State, LME: p.LastMirrorEpoch}
@@ -255,9 +252,9 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	}
 }
 
-// knows asks a broker by ApiVersions whether it has a request. kgo's own refusal
-// of a request that a broker lacks has no sentinel, and its text isn't ours.
-func (s *Source) knows(ctx context.Context, broker kmsg.Requestor, b Broker, key int16) (bool, error) {
+// supportsAPI checks with ApiVersions whether a broker supports an API key. kgo's error for an
+// unsupported request is not exported, so it cannot be used for this.
+func (s *Source) supportsAPI(ctx context.Context, broker kmsg.Requestor, b Broker, key int16) (bool, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = softwareName, softwareVersion
 	kresp, err := broker.Request(ctx, req)
@@ -266,7 +263,7 @@ func (s *Source) knows(ctx context.Context, broker kmsg.Requestor, b Broker, key
 	}
 	resp, ok := kresp.(*kmsg.ApiVersionsResponse)
 	if !ok {
-		return false, errors.New("api versions: answer of another kind")
+		return false, errors.New("api versions: unexpected response type")
 	}
 	if err := codeError("ApiVersions", resp.ErrorCode, nil); err != nil {
 		return false, err

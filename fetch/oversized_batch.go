@@ -15,33 +15,33 @@ func isOversized(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "invalid large response size")
 }
 
-// failOversized finds the partitions of r whose next batch does not fit in a response and
+// failOversized finds the partitions of the plan whose next batch does not fit in a response and
 // fails them, so that the others can continue. A broker sends such a batch only for the
 // first partition that has data, so every subset that returns data is split further.
-func (w *Worker) failOversized(ctx context.Context, r round) {
+func (w *Worker) failOversized(ctx context.Context, r fetchPlan) {
 	if _, err := w.probe(ctx, nil, r.byID); err != nil {
-		return // No partition is to blame: the peer may not be a Kafka broker.
+		return // Even an empty fetch fails, so the peer may not be a Kafka broker.
 	}
-	var search func(wants []want)
-	search = func(wants []want) {
-		hasData, err := w.probe(ctx, wants, r.byID)
+	var search func(entries []fetchEntry)
+	search = func(entries []fetchEntry) {
+		hasData, err := w.probe(ctx, entries, r.byID)
 		switch {
-		case len(wants) > 1 && (hasData || isOversized(err)):
-			search(wants[:len(wants)/2])
-			search(wants[len(wants)/2:])
+		case len(entries) > 1 && (hasData || isOversized(err)):
+			search(entries[:len(entries)/2])
+			search(entries[len(entries)/2:])
 		case isOversized(err):
-			m := r.members[wants[0].tp]
+			m := r.members[entries[0].tp]
 			fail := fmt.Errorf("the batch of %s at offset %d exceeds the limit of %d bytes; stop the topic, or delete the batch on the source", m.p.tp, m.offset, frameBytesMax)
-			w.deliver(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, item{fail: fail})
+			w.deliver(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, queuedResponse{fail: fail})
 		}
 	}
-	search(r.wants)
+	search(r.entries)
 }
 
 // probe fetches at most one batch, outside the fetch session.
-func (w *Worker) probe(ctx context.Context, wants []want, byID bool) (hasData bool, err error) {
+func (w *Worker) probe(ctx context.Context, entries []fetchEntry, byID bool) (hasData bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
-	new(session).request(req, wants, byID, 0)
+	new(session).request(req, entries, byID, 0)
 	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, 1, -1
 	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetch(req, byID))
 	if resp, ok := kresp.(*kmsg.FetchResponse); ok && err == nil {

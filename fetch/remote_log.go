@@ -99,7 +99,7 @@ func (r remoteLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 	}
 	resp, ok := kresp.(*kmsg.OffsetForLeaderEpochResponse)
 	if !ok || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return 0, 0, fmt.Errorf("find epoch end of %s: %w", r.tp, errNotInAnswer)
+		return 0, 0, fmt.Errorf("find epoch end of %s: %w", r.tp, errNotInResponse)
 	}
 	got := resp.Topics[0].Partitions[0]
 	// Version 0 does not name the epoch. Before Kafka 2.3 only brokers are authorized.
@@ -127,4 +127,42 @@ func (r remoteLog) read(ctx context.Context, offset int64, maxBytes int) ([]byte
 		}
 	}
 	return nil, fmt.Errorf("compare %s at offset %d: %w", r.tp, offset, errNotReadable)
+}
+
+func (w *Worker) remoteLog(p *partition) remoteLog {
+	return remoteLog{leader: w.client.SeedBrokers()[0], address: w.cfg.Address, tp: p.tp, epoch: p.sourceEpoch()}
+}
+
+func listOffsetsRequest(tp messages.TopicPartition, timestamp int64, epoch int32) *kmsg.ListOffsetsRequest {
+	kp := kmsg.NewListOffsetsRequestTopicPartition()
+	kp.Partition, kp.Timestamp, kp.CurrentLeaderEpoch, kp.MaxNumOffsets = tp.Partition, timestamp, epoch, 1
+	t := kmsg.NewListOffsetsRequestTopic()
+	t.Topic = tp.Topic
+	t.Partitions = append(t.Partitions, kp)
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.ReplicaID = -1
+	req.Topics = append(req.Topics, t)
+	return req
+}
+
+func listedOffset(kresp kmsg.Response, tp messages.TopicPartition) (int64, error) {
+	resp, ok := kresp.(*kmsg.ListOffsetsResponse)
+	if !ok {
+		return 0, fmt.Errorf("list offsets of %s: unexpected response type", tp)
+	}
+	for _, t := range resp.Topics {
+		for _, kp := range t.Partitions {
+			if t.Topic != tp.Topic || kp.Partition != tp.Partition {
+				continue
+			}
+			if kp.ErrorCode != 0 {
+				return 0, codeError("ListOffsets of "+tp.String(), kp.ErrorCode, nil)
+			}
+			if kp.Offset < 0 && len(kp.OldStyleOffsets) > 0 {
+				return kp.OldStyleOffsets[0], nil
+			}
+			return kp.Offset, nil
+		}
+	}
+	return 0, fmt.Errorf("list offsets of %s: partition is missing from the response", tp)
 }

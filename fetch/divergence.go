@@ -14,18 +14,19 @@ import (
 	"kagami/messages"
 )
 
-// requireComparison keeps new data out until the last batch has been compared again.
+// requireComparison blocks appends until the last local batch has been compared with the source
+// again.
 func (p *partition) requireComparison() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.generation++
 }
 
-// markCompared records that the source's log, as the response shows it, continues the local one.
-func (p *partition) markCompared(it item) {
+// markCompared records that the response showed the source's log to continue the local one.
+func (p *partition) markCompared(queued queuedResponse) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.compared = it.generation
+	p.compared = queued.generation
 }
 
 func (p *partition) needsOverlapLocked() bool { return p.compared != p.generation && !p.empty }
@@ -33,7 +34,7 @@ func (p *partition) needsOverlapLocked() bool { return p.compared != p.generatio
 // noteConnection runs before a successful response is delivered. The client reconnects
 // without reporting it, and only a fetch session that survived rules out a broker restart.
 func (w *Worker) noteConnection(incremental bool) {
-	dials := w.wait.dials.Load()
+	dials := w.latency.dials.Load()
 	if dials != w.seenDials && !incremental {
 		for _, p := range w.order {
 			p.requireComparison()
@@ -44,36 +45,36 @@ func (w *Worker) noteConnection(incremental bool) {
 
 // repeatShortResponse handles a partition that an incremental response omits. A fetch session
 // reports a high watermark below our end only once, but the check of its cause may have failed.
-func (w *Worker) repeatShortResponse(ctx context.Context, p *partition, requested want) {
+func (w *Worker) repeatShortResponse(ctx context.Context, p *partition, requested fetchEntry) {
 	end := requested.position.offset + 1
 	if !requested.overlap || p.reportedHW >= end {
 		return
 	}
 	reply := Reply{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
-	if _, wake := p.offer(item{offset: end, overlap: true, reply: reply}, frameBytesMax); wake {
+	if _, wake := p.enqueue(queuedResponse{offset: end, overlap: true, response: reply}, frameBytesMax); wake {
 		w.schedule(ctx, p)
 	}
 }
 
 // checkOverlap compares the start of a response with the last local batch. If the logs
 // agree, it returns the batches that follow. Otherwise it has dealt with the response.
-func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalState, it item) (rest []byte, ok bool) {
-	first, size, err := peek(it.reply.Batches, frameBytesMax)
+func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
+	first, size, err := peek(queued.response.Batches, frameBytesMax)
 	switch {
 	case err != nil:
 		w.fail(p, &CorruptError{TopicPartition: p.tp, Offset: local.End - 1, Reason: err.Error()})
 		return nil, false
 	case size <= 0:
-		w.awaitOverlap(ctx, p, local, it, -size)
+		w.awaitOverlap(ctx, p, local, queued, -size)
 		return nil, false
 	}
 	if local.LogStart < local.End {
 		last, err := p.sink.ReadBatches(local.End-1, 1)
 		if err != nil {
-			w.later(ctx, p, fmt.Errorf("read the last batch of %s: %w", p.tp, err))
+			w.retryLater(ctx, p, fmt.Errorf("read the last batch of %s: %w", p.tp, err))
 			return nil, false
 		}
-		c := compareBatches(last, it.reply.Batches, local.End)
+		c := compareBatches(last, queued.response.Batches, local.End)
 		if c.differsAt >= 0 {
 			w.diverged(ctx, p, local, c.differsAt, "it has other records at the end of the copy")
 			return nil, false
@@ -82,40 +83,40 @@ func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalStat
 			return nil, false
 		}
 	}
-	p.markCompared(it)
-	p.cutOffs = 0
+	p.markCompared(queued)
+	p.partialResponses = 0
 	if first.LastOffset() < local.End {
-		return it.reply.Batches[size:], true
+		return queued.response.Batches[size:], true
 	}
-	return it.reply.Batches, true
+	return queued.response.Batches, true
 }
 
-// awaitOverlap handles a response without a whole batch to compare. partial is the full
+// awaitOverlap handles a response that has no complete batch to compare. partial is the declared
 // size of an incomplete batch in it, or zero.
-func (w *Worker) awaitOverlap(ctx context.Context, p *partition, local LocalState, it item, partial int) {
+func (w *Worker) awaitOverlap(ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int) {
 	switch {
-	case it.reply.HighWatermark < local.End:
+	case queued.response.HighWatermark < local.End:
 		// Either a new leader's high watermark trails, or its log lacks exactly one record.
 		if w.epochsAgree(ctx, p, local) {
-			w.later(ctx, p, fmt.Errorf("compare %s at offset %d: %w", p.tp, local.End-1, errNotReadable))
+			w.retryLater(ctx, p, fmt.Errorf("compare %s at offset %d: %w", p.tp, local.End-1, errNotReadable))
 		}
-	case len(it.reply.Batches) > 0:
-		it.offset--
-		w.cutOff(p, it, Scanned{Partial: partial})
+	case len(queued.response.Batches) > 0:
+		queued.offset--
+		w.handlePartialBatch(p, queued, Scanned{Partial: partial})
 	default: // The response was full, or compaction removed the end of the source's log.
-		p.lag.good(it.exchange, it.reply.HighWatermark, local.End)
+		p.lag.observeProcessed(queued.exchange, queued.response.HighWatermark, local.End)
 	}
 }
 
-// epochsAgree decides when there is no comparable batch. If it returns false, the partition
-// was truncated, has failed or backs off.
+// epochsAgree compares the logs by leader epoch when there is no batch to compare. If it returns
+// false, the partition has been truncated, has failed or is backing off.
 func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState) bool {
 	requestCtx, cancel := p.abortable(ctx)
 	defer cancel()
 	end, err := epochCandidate(requestCtx, w.remoteLog(p), p.sink, local.LogStart, local.End)
 	switch {
 	case err != nil && !errors.Is(err, ErrUnsupported):
-		w.later(ctx, p, err)
+		w.retryLater(ctx, p, err)
 	case end < local.End:
 		w.diverged(ctx, p, local, end, "its leader epochs end earlier")
 	default:
@@ -136,10 +137,10 @@ func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, l
 	defer cancel()
 	prefix, err := commonPrefix(requestCtx, w.remoteLog(p), p.sink, limit)
 	if err != nil {
-		w.later(ctx, p, err)
+		w.retryLater(ctx, p, err)
 		return
 	}
-	if prefix.End <= local.LogStart && local.LatestEpoch >= 0 { // Nothing stays, so copy all that the source has.
+	if prefix.End <= local.LogStart && local.LatestEpoch >= 0 { // No local record is kept, so restart from the source's log start.
 		prefix.End = min(prefix.End, prefix.SourceStart)
 	}
 	if prefix.End < local.End {
@@ -152,15 +153,15 @@ func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, l
 		w.fail(p, err)
 		return
 	}
-	w.later(ctx, p, err)
+	w.retryLater(ctx, p, err)
 }
 
-// truncate asks the sink to follow a source that diverged.
+// truncate removes the local records that diverge from the source, if the sink allows it.
 func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, detail string) {
-	cut, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
+	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
 	if err != nil {
 		w.sinkFailed(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
 		return
 	}
-	w.removed(p, cut, detail)
+	w.reportTruncation(p, truncation, detail)
 }

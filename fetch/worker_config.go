@@ -11,16 +11,16 @@ import (
 	"kagami/messages"
 )
 
-// WorkerConfig of one [Worker].
+// WorkerConfig configures a [Worker]. Address, Clock and Log are required.
 type WorkerConfig struct {
-	Source       Config          // connection of the mirror
-	Mirror       string          // mirror name
-	Node         messages.NodeID // this node, for the client id
+	Source       Config
+	Mirror       string
+	Node         messages.NodeID // this node's id, used in the client id
 	SourceBroker messages.NodeID // broker id on the source
 	Address      string          // host:port of that broker
 	Number       int32           // fetcher number, see messages.FetcherNumber
-	// ClusterID is the source's: nothing is taken from a broker of another cluster, which
-	// may be at that address by now (OP-26). "" if the source gives none: not checked.
+	// ClusterID is the source's cluster id. Responses from brokers of any other cluster are
+	// discarded. An empty value disables the check.
 	ClusterID string
 
 	// MaxWait is replica.fetch.wait.max.ms; default 500 ms.
@@ -29,33 +29,33 @@ type WorkerConfig struct {
 	MinBytes int32
 	// MaxBytes is replica.fetch.response.max.bytes; default 10485760.
 	MaxBytes int32
-	// PartitionMaxBytes is replica.fetch.max.bytes; default 1048576. A first batch
-	// that is larger arrives whole.
+	// PartitionMaxBytes is replica.fetch.max.bytes; default 1048576. A larger batch is still
+	// returned if it is the first in the response.
 	PartitionMaxBytes int32
-	// WindowMaxBytes is kagami.fetch.window.max.bytes: a request to a source that is
-	// far asks for so much instead, of a partition and together. Default 0: it doesn't.
+	// WindowMaxBytes is kagami.fetch.window.max.bytes. On a high-latency link, MaxBytes and
+	// PartitionMaxBytes grow up to this value. Zero disables that.
 	WindowMaxBytes int32
-	// Backoff is mirror.fetch.backoff.ms; at least 10 ms, so that a source which
-	// refuses at once costs no core.
+	// Backoff is mirror.fetch.backoff.ms. It is at least 10 ms, to avoid a busy loop when requests
+	// fail immediately.
 	Backoff time.Duration
 	// RequestTimeout is replica.socket.timeout.ms; default 30 s.
 	RequestTimeout time.Duration
-	// Credit is the bytes of one partition that may wait for their append before
-	// it is left out of the next request; default two times PartitionMaxBytes. At least
-	// what a request asks for, so that one is on its way while another is appended.
+	// Credit is how many bytes of one partition may wait to be appended before the partition is
+	// left out of requests. The default is twice PartitionMaxBytes, so that one fetch can be in
+	// flight while the previous one is appended.
 	Credit int
-	// Appenders is how many partitions may be appending at once; default 8.
+	// Appenders is the number of partitions that may append concurrently; default 8.
 	Appenders int
-	// AppendersMore may append at once while less than AppendersBytes are on their way
-	// to the logs; for logs whose appends wait long and compute little. Default none.
+	// AppendersMax replaces Appenders while less than AppendersBytes is being appended. It helps
+	// when small appends mostly wait for replication. The default is Appenders.
 	AppendersMore int
 	// AppendBytesMax splits a response into appends of at most this size; a larger
 	// batch is appended alone. Default: responses are not split.
 	AppendBytesMax int
 
-	Budget   *Budget  // of the node; nil = no limit
-	Throttle Throttle // of the node; nil = none
-	Stats    *Stats   // of the node; nil = one of its own
+	Budget   *Budget  // shared by the node's workers; nil means no limit
+	Throttle Throttle // shared by the node's workers; nil means no throttling
+	Stats    *Stats   // shared by the node's workers; optional
 	Clock    clock.Clock
 	Log      *zap.Logger
 }
@@ -78,8 +78,8 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	}
 	// A response must fit into a frame with its headers, and must leave most of the
 	// budget to other workers.
-	most := int32(min(frameBytesMax/2, max(c.Budget.limit/4, 1<<20)))
-	c.MaxBytes, c.PartitionMaxBytes, c.WindowMaxBytes = min(c.MaxBytes, most), min(c.PartitionMaxBytes, most), min(c.WindowMaxBytes, most)
+	sizeLimit := int32(min(frameBytesMax/2, max(c.Budget.limit/4, 1<<20)))
+	c.MaxBytes, c.PartitionMaxBytes, c.WindowMaxBytes = min(c.MaxBytes, sizeLimit), min(c.PartitionMaxBytes, sizeLimit), min(c.WindowMaxBytes, sizeLimit)
 	if c.AppendBytesMax == 0 {
 		c.AppendBytesMax = frameBytesMax
 	}
@@ -100,37 +100,38 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	return c
 }
 
-// AppendersBytes is up to how many bytes on their way there may be AppendersMore.
+// AppendersBytes is the volume of running appends at which a worker lowers its concurrency from
+// AppendersMax to Appenders.
 const AppendersBytes = 4 << 20
 
 const backoffMin = 10 * time.Millisecond
 
 var errWorkerConfig = errors.New("worker config")
 
-// Validate reports every fault.
+// Validate returns all problems with the config, joined into one error.
 func (c WorkerConfig) Validate() error {
-	var faults []error
+	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
-			faults = append(faults, fmt.Errorf("%w: "+format, append([]any{errWorkerConfig}, args...)...))
+			errs = append(errs, fmt.Errorf("%w: "+format, append([]any{errWorkerConfig}, args...)...))
 		}
 	}
 	check(c.Clock != nil, "no clock")
 	check(c.Log != nil, "no logger")
-	check(c.Address != "", "no address of source broker %d", c.SourceBroker)
+	check(c.Address != "", "no address for source broker %d", c.SourceBroker)
 	check(c.MaxWait >= 0, "max wait %s is negative", c.MaxWait)
 	check(c.Backoff >= 0, "backoff %s is negative", c.Backoff)
 	check(c.MaxBytes >= 0 && c.PartitionMaxBytes >= 0 && c.MinBytes >= 0 && c.WindowMaxBytes >= 0, "negative fetch sizes")
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// ClientID is what a worker calls itself towards the source (spec: fetcher.md
-// "Workers"); quotas on the source go by it.
+// ClientID returns the client id that the worker sends to the source. Operators use it to set
+// quotas there, so its format is fixed by KIP-1279.
 func (c WorkerConfig) ClientID() string {
 	return fmt.Sprintf("broker-%d-fetcher-%d-mirror-%s", c.Node, c.Number, c.Mirror)
 }
 
-// Name is the worker's name in logs and metrics.
+// Name returns the worker's name in logs and metrics.
 func (c WorkerConfig) Name() string {
 	return fmt.Sprintf("MirrorFetcherThread-%d-%d-%s", c.Number, c.SourceBroker, c.Mirror)
 }

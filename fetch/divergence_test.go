@@ -18,7 +18,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// history is a log, batch by batch.
+// history is the list of record batches in a log.
 type history [][]byte
 
 // with adds a batch of one record for each offset in [from, to).
@@ -145,7 +145,7 @@ func TestSourceDataLossIsHeldUntilForced(t *testing.T) {
 				})
 				s := newMemSink()
 				s.holds = true
-				follow(t, c, s, anyEpoch)
+				startMirroring(t, c, s, anyEpoch)
 				s.waitEnd(t, 25)
 				c.Broker(0).Down()
 				var end int64
@@ -154,7 +154,7 @@ func TestSourceDataLossIsHeldUntilForced(t *testing.T) {
 				requireHold(t, s, messages.HoldSourceDiverged, fmt.Sprintf("at offset %d ", tc.at))
 				require.Equal(t, slices.Concat(shared(25)...), s.bytes())
 
-				follow(t, c, s, anyEpoch)
+				startMirroring(t, c, s, anyEpoch)
 				require.Equal(t, tc.at, waitEvent[fetch.Truncated](t, s).Cut.From)
 				waitEvent[fetch.FirstSuccess](t, s)
 				s.waitEnd(t, end)
@@ -168,7 +168,7 @@ func TestReelectedLeaderIsCompared(t *testing.T) {
 	c := oneTopic(t, 1, func(st *stub.State, _ *stub.Topic) { shared(25).replace(st).Epoch = 1 })
 	s := newMemSink()
 	s.holds = true
-	follow(t, c, s, nil)
+	startMirroring(t, c, s, nil)
 	s.waitEnd(t, 25)
 	c.Update(func(st *stub.State) { shared(20).with(20, 27, 1, "new").replace(st).Epoch = 2 })
 	requireHold(t, s, messages.HoldSourceDiverged, "at offset 20 ")
@@ -205,8 +205,8 @@ func TestHealthySourceCausesNoHold(t *testing.T) {
 			})
 			s := shared(25).sink(t)
 			s.holds = true
-			follow(t, c, s, anyEpoch)
-			require.NoError(t, c.Wait(within(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetches(seen)) > 5 }))
+			startMirroring(t, c, s, anyEpoch)
+			require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetches(seen)) > 5 }))
 			healed.Store(true)
 			c.Update(func(st *stub.State) {
 				p := st.Topics["t"].Partitions[0]
@@ -238,4 +238,39 @@ func TestComparisonNeedsNoRequestPerPartition(t *testing.T) {
 	}
 	require.Less(t, len(c.Seen(keyFetch)), len(sinks)/10)
 	require.Empty(t, slices.Concat(c.Seen(keyEpochEnd), c.Seen(keyListOffsets)))
+}
+
+// After two quick leader elections on the source, the local log contains an epoch that the new
+// leader never had. Those records must be truncated too (KIP-279).
+func TestTruncatesAfterTwoQuickElections(t *testing.T) {
+	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+		p := topic.Partitions[0]
+		p.Epoch = 1
+		p.Fill(18)
+		p.Epoch = 3
+		p.Fill(12)
+	})
+	s := newMemSink()
+	fill := func(from, to int64, epoch int32) {
+		for o := from; o < to; o++ {
+			_, err := s.AppendMirror(t.Context(), o, stub.Build(stub.Spec{Base: o, Epoch: epoch, Records: []stub.Record{{Value: []byte("value")}}}))
+			require.NoError(t, err)
+		}
+	}
+	fill(0, 20, 1)
+	fill(20, 25, 2)
+	startMirroring(t, c, s, func(a *fetch.Assignment) { a.LeaderEpoch = 3 })
+	truncation := waitEvent[fetch.Truncated](t, s)
+	require.Equal(t, fetch.Cut{From: 18, To: 25, Records: 7, Bytes: truncation.Cut.Bytes}, truncation.Cut)
+	s.waitEnd(t, 30)
+	for _, b := range s.batches {
+		if b.h.BaseOffset >= 18 {
+			require.Equal(t, int32(3), b.h.LeaderEpoch)
+		}
+	}
+	require.Equal(t, sourceBytes(c, 0)[len(sourceBytes(c, 0))-100:], s.bytes()[len(s.bytes())-100:])
+	for _, r := range fetches(c.Seen(keyFetch)) {
+		require.Equal(t, int32(-1), r.ReplicaID)
+		require.Equal(t, int8(0), r.IsolationLevel)
+	}
 }

@@ -1,0 +1,409 @@
+package fetch
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"kagami/fetch/auth"
+	"kagami/messages"
+)
+
+const (
+	// fetchVersionByName is the last Fetch version that identifies topics by name.
+	fetchVersionByName = 12
+	// busyPause is how long the loop waits for pending appends before it fetches without the busy
+	// partitions. busyWait caps the long poll of such a request, so that those partitions can
+	// rejoin soon.
+	busyPause = 10 * time.Millisecond
+	busyWait  = 50 * time.Millisecond
+	// throttlePollInterval is how often an exhausted throttle is checked again.
+	throttlePollInterval = 200 * time.Millisecond
+	// reserveMin is the minimum number of bytes that a request reserves in the Budget.
+	reserveMin = 64 << 10
+)
+
+// fetchPlan lists the partitions of one Fetch request. An unchanged plan shares the maps and
+// slices of the previous one, because reallocating them twice a second would dominate garbage
+// collection on a node with many idle partitions.
+type fetchPlan struct {
+	entries    []fetchEntry
+	byID       bool // every topic has an id
+	members    map[messages.TopicPartition]plannedPartition
+	names      map[messages.TopicID]string
+	partitions []*partition // parallel to entries
+	serial     uint64       // changes whenever entries change
+	busy       bool         // a partition was left out because of pending appends
+	retryAt    time.Time    // earliest end of a partition's backoff, or zero
+	throttled  bool
+	sent       time.Time
+}
+
+type plannedPartition struct {
+	p        *partition
+	offset   int64
+	maxBytes int32
+	overlap  bool
+}
+
+// run plans and sends Fetch requests until ctx ends.
+func (w *Worker) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		now := w.clock.Now()
+		if now.Before(w.backoffUntil) {
+			if w.clock.Sleep(ctx, w.backoffUntil.Sub(now)) != nil {
+				return
+			}
+			continue
+		}
+		plan := w.plan(now)
+		if plan.busy {
+			w.pause(ctx, busyPause)
+			plan = w.plan(w.clock.Now())
+		}
+		switch {
+		case ctx.Err() != nil:
+		case len(plan.entries) > 0:
+			w.fetch(ctx, plan)
+		case !plan.retryAt.IsZero():
+			w.pause(ctx, plan.retryAt.Sub(w.clock.Now()))
+		case plan.throttled:
+			w.pause(ctx, throttlePollInterval)
+		default:
+			w.pause(ctx, -1)
+		}
+	}
+}
+
+// pause waits until d has passed, wakeLoop is called or ctx ends. A negative d means no timeout.
+func (w *Worker) pause(ctx context.Context, d time.Duration) {
+	var expired chan struct{}
+	if d >= 0 {
+		expired = make(chan struct{})
+		stop := w.clock.AfterFunc(d, func() { close(expired) })
+		defer stop()
+	}
+	select {
+	case <-w.wake:
+	case <-expired:
+	case <-ctx.Done():
+	}
+}
+
+// plan selects the partitions for the next request.
+func (w *Worker) plan(now time.Time) fetchPlan {
+	orderChanged := w.refreshOrder()
+	plan := fetchPlan{entries: w.spareEntries[:0], partitions: w.sparePartitions[:0]}
+	quotaExceeded, remaining, throttled := false, Unlimited, 0
+	if w.cfg.Throttle != nil {
+		quotaExceeded, remaining = w.cfg.Throttle.Exceeded(), w.cfg.Throttle.Remaining()
+	}
+	for _, p := range w.order {
+		entry, ready, until := p.ready(now, w.cfg.Credit, quotaExceeded, &w.window)
+		switch ready {
+		case fetchable:
+			if entry.throttled {
+				// Request only as many partitions as the remaining quota covers. Otherwise a
+				// single response could use up many seconds of a low rate.
+				if throttled > 0 && remaining < int64(w.cfg.PartitionMaxBytes) {
+					plan.throttled = true
+					p.lag.setDelay(delayThrottle)
+					continue
+				}
+				throttled++
+				remaining -= int64(w.cfg.PartitionMaxBytes)
+			}
+			plan.entries, plan.partitions = append(plan.entries, entry), append(plan.partitions, p)
+		case skipBusy:
+			plan.busy = true
+		case skipBackoff:
+			if plan.retryAt.IsZero() || until.Before(plan.retryAt) {
+				plan.retryAt = until
+			}
+		case skipThrottled:
+			p.lag.setDelay(delayThrottle)
+			plan.throttled = true
+		case skipRemoved:
+		}
+	}
+	return w.completePlan(plan, orderChanged)
+}
+
+// completePlan adds the serial number and the lookup maps. It reuses those of the previous plan if
+// the entries are unchanged, as they are for idle partitions.
+func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
+	last := &w.lastPlan
+	if !orderChanged && len(plan.entries) > 0 && slices.Equal(plan.entries, last.entries) {
+		w.spareEntries, w.sparePartitions = plan.entries, plan.partitions
+		plan.entries, plan.partitions, plan.members, plan.names, plan.byID, plan.serial = last.entries, last.partitions, last.members, last.names, last.byID, last.serial
+		return plan
+	}
+	plan.serial, plan.byID = last.serial+1, true
+	plan.members, plan.names = make(map[messages.TopicPartition]plannedPartition, len(plan.entries)), make(map[messages.TopicID]string)
+	for i, p := range plan.partitions {
+		plan.members[p.tp] = plannedPartition{p: p, offset: plan.entries[i].position.offset, maxBytes: plan.entries[i].position.maxBytes, overlap: plan.entries[i].overlap}
+		plan.byID = plan.byID && !p.id.IsZero()
+		plan.names[p.id] = p.tp.Topic
+	}
+	w.spareEntries, w.sparePartitions = last.entries, last.partitions // The previous plan is no longer in use.
+	w.lastPlan = plan
+	return plan
+}
+
+// refreshOrder applies added and removed partitions to w.order, and reports whether there were
+// any.
+func (w *Worker) refreshOrder() (changed bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.changed {
+		return false
+	}
+	w.changed = false
+	for _, tp := range w.removedPartitions {
+		w.session.markRemoved(tp)
+	}
+	w.removedPartitions = nil
+	kept := w.order[:0]
+	seen := make(map[*partition]bool, len(w.partitions))
+	for _, p := range w.order {
+		if w.partitions[p.tp] == p && !p.isRemoved() {
+			kept = append(kept, p)
+			seen[p] = true
+		}
+	}
+	for _, p := range w.partitions {
+		if !seen[p] && !p.isRemoved() {
+			kept = append(kept, p)
+		}
+	}
+	w.order = kept
+	return true
+}
+
+// cappedFetch limits the version of a Fetch request. kgo would negotiate the highest version, but
+// topics without ids require version 12 or lower.
+type cappedFetch struct {
+	*kmsg.FetchRequest
+	highest int16
+}
+
+func capFetch(req *kmsg.FetchRequest, byID bool) cappedFetch {
+	if byID {
+		return cappedFetch{req, req.MaxVersion()}
+	}
+	return cappedFetch{req, fetchVersionByName}
+}
+
+// MaxVersion returns the highest version that kgo may negotiate.
+func (c cappedFetch) MaxVersion() int16 { return c.highest }
+
+func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
+	limit := w.window.size(w.cfg.MaxBytes)
+	reserve := max(reserveMin, min(w.lastBytes, int64(limit)))
+	if w.cfg.Budget.Reserve(ctx, reserve) != nil {
+		return
+	}
+	req := kmsg.NewPtrFetchRequest()
+	req.ReplicaID = -1
+	req.MaxWaitMillis = int32(min(w.cfg.MaxWait, longPollMax).Milliseconds())
+	if plan.busy {
+		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(busyWait.Milliseconds()))
+	}
+	req.MinBytes = w.cfg.MinBytes
+	req.MaxBytes = limit
+	for _, entry := range plan.entries {
+		req.MaxBytes = max(req.MaxBytes, entry.position.maxBytes)
+	}
+	w.session.request(req, plan.entries, plan.byID, plan.serial)
+	plan.sent = w.clock.Now()
+	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetch(req, plan.byID))
+	resp, ok := kresp.(*kmsg.FetchResponse)
+	elapsed := w.clock.Now().Sub(plan.sent)
+	if err == nil {
+		err = w.verifyClusterID(ctx)
+	}
+	if err == nil && ok {
+		wait := w.latency.last()
+		if w.backlogged() {
+			wait = 0 // Appends are the bottleneck, so larger responses would only use memory.
+		}
+		bounded := w.handleResponse(ctx, plan, resp, int64(limit))
+		w.window.adjust(bounded, wait, elapsed)
+	} else if ctx.Err() == nil {
+		if isOversized(err) {
+			w.failOversized(ctx, plan)
+		}
+		w.handleConnectionError(plan, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: err})
+	}
+	w.cfg.Budget.Release(reserve)
+}
+
+// handleConnectionError backs off after a request that received no response. The partitions stay
+// on the worker and remain in MIRRORING.
+func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
+	now := w.clock.Now()
+	w.session.restart(true) // The source may have processed the request.
+	w.failedRequests++
+	w.window.scale = 1 // The response may have timed out because it was large.
+	w.outage.Store(true)
+	w.backoffUntil = now.Add(w.cfg.Backoff)
+	for _, m := range plan.members {
+		m.p.lag.recordError(now, err)
+		m.p.topicVerified.Store(false)
+		m.p.requireComparison()
+	}
+	level := zapcore.WarnLevel
+	switch {
+	case w.failedRequests > 1:
+		level = zapcore.DebugLevel // Only the first failure of an outage is a warning.
+	case auth.IsFailure(err), errors.Is(err, ErrOtherCluster):
+		level = zapcore.ErrorLevel
+	}
+	w.log.Log(level, "fetch from source broker failed, backing off", zap.Error(err), zap.Duration("backoff", w.cfg.Backoff))
+}
+
+// handleResponse distributes a response to its partitions. limit is the requested maximum response
+// size. bounded reports whether larger limits would probably have returned more data.
+func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.FetchResponse, limit int64) (bounded bool) {
+	now := w.clock.Now()
+	if w.failedRequests > 0 {
+		w.log.Info("source broker is reachable again", zap.Int("failed_requests", w.failedRequests))
+		w.failedRequests = 0
+		w.outage.Store(false)
+	}
+	if resp.ThrottleMillis > 0 {
+		w.backoffUntil = now.Add(time.Duration(resp.ThrottleMillis) * time.Millisecond)
+	}
+	if resp.ErrorCode != 0 {
+		w.handleResponseError(plan, now, resp.ErrorCode)
+		return false
+	}
+	incremental := w.session.epoch != 0
+	if !w.session.handleResponse(resp.Version, resp.SessionID) {
+		w.log.Debug("dropped response with unexpected fetch session id", zap.Int32("session_id", resp.SessionID))
+		return false
+	}
+	w.sessionErrors = 0
+	w.noteConnection(incremental)
+	brokers := make(map[int32]kmsg.FetchResponseBroker, len(resp.Brokers))
+	for _, b := range resp.Brokers {
+		brokers[b.NodeID] = b
+	}
+	var total int64
+	e := exchange{sent: plan.sent, received: now, throttled: resp.ThrottleMillis > 0}
+	inResponse := make(map[messages.TopicPartition]struct{}, len(resp.Topics))
+	for _, t := range resp.Topics {
+		name := t.Topic
+		if resp.Version > fetchVersionByName {
+			name = plan.names[t.TopicID]
+		}
+		for i := range t.Partitions {
+			tp := messages.TopicPartition{Topic: name, Partition: t.Partitions[i].Partition}
+			if m, ok := plan.members[tp]; ok {
+				inResponse[tp] = struct{}{}
+				n := w.deliver(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, exchange: e})
+				total += n
+				bounded = bounded || n > int64(m.maxBytes/2)
+			}
+		}
+	}
+	for i, p := range plan.partitions { // An incremental response omits unchanged partitions.
+		switch _, listed := inResponse[plan.entries[i].tp]; {
+		case listed:
+		case e.throttled:
+			p.lag.setDelay(delaySourceQuota)
+		case incremental:
+			w.repeatShortResponse(ctx, p, plan.entries[i])
+			if !p.confirm(e) {
+				w.session.restart(true)
+			}
+		}
+	}
+	w.lastBytes = total
+	w.stats.recordResponse(total)
+	w.rotate(resp, plan)
+	return resp.ThrottleMillis == 0 && (bounded || total > limit/2)
+}
+
+// handleResponseError handles the top-level error code of a Fetch response.
+func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) {
+	policy := policyFor(code)
+	err := codeError("Fetch", code, nil)
+	w.log.Log(policy.Level, "source rejected fetch request", zap.Int16("error_code", code), zap.String("error_name", policy.Name), zap.String("action", policy.Action.String()))
+	const sessionIDNotFound = 70
+	w.session.restart(code != sessionIDNotFound)
+	w.sessionErrors++
+	if policy.Action == actionNewSession && w.sessionErrors == 1 {
+		return // Retry immediately with a full request.
+	}
+	if until := now.Add(w.cfg.Backoff); until.After(w.backoffUntil) {
+		w.backoffUntil = until
+	}
+	for _, m := range plan.members {
+		m.p.lag.recordError(now, err)
+	}
+}
+
+// deliver queues one partition's response and returns the size of its batches in bytes.
+func (w *Worker) deliver(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
+	reply := Reply{
+		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset, Batches: kp.RecordBatches,
+		DivergingEpoch: kp.DivergingEpoch.Epoch, DivergingEnd: kp.DivergingEpoch.EndOffset,
+		Leader: Leader{ID: messages.NodeID(kp.CurrentLeader.LeaderID), Epoch: kp.CurrentLeader.LeaderEpoch},
+	}
+	if b, ok := brokers[kp.CurrentLeader.LeaderID]; ok {
+		reply.Leader.Host, reply.Leader.Port = b.Host, b.Port
+	}
+	n := int64(len(reply.Batches))
+	if w.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
+		w.cfg.Throttle.Record(int(n))
+	}
+	queued.offset, queued.response, m.p.reportedHW = m.offset, reply, reply.HighWatermark
+	if queued.overlap = m.overlap; queued.overlap {
+		queued.offset++
+	}
+	taken, wake := m.p.enqueue(queued, frameBytesMax)
+	if !taken {
+		return n
+	}
+	w.cfg.Budget.Take(n)
+	if wake {
+		w.schedule(ctx, m.p)
+	}
+	return n
+}
+
+// rotate moves the partitions that received data to the end of the order, so that a full response
+// cannot starve the others. Within a fetch session the source does this itself.
+func (w *Worker) rotate(resp *kmsg.FetchResponse, plan fetchPlan) {
+	if w.session.epoch != 0 || len(w.order) < 2 {
+		return
+	}
+	served := make(map[*partition]bool)
+	for _, t := range resp.Topics {
+		name := t.Topic
+		if resp.Version > fetchVersionByName {
+			name = plan.names[t.TopicID]
+		}
+		for _, p := range t.Partitions {
+			if len(p.RecordBatches) > 0 {
+				served[plan.members[messages.TopicPartition{Topic: name, Partition: p.Partition}].p] = true
+			}
+		}
+	}
+	unserved := make([]*partition, 0, len(w.order))
+	var full []*partition
+	for _, p := range w.order {
+		if served[p] {
+			full = append(full, p)
+		} else {
+			unserved = append(unserved, p)
+		}
+	}
+	w.order = append(unserved, full...)
+}

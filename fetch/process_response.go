@@ -1,0 +1,254 @@
+package fetch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// partialResponsesMax is the number of consecutive responses with only a partial batch after which
+// the batch's length field is considered corrupt.
+const partialResponsesMax = 3
+
+// idCheckEvery is the number of consecutive unknown-topic errors between checks of the topic id.
+// The topic may have been recreated in the meantime.
+const idCheckEvery = 4
+
+// processResponse carries out the [Decision] for one response. It runs on an appender goroutine,
+// and never concurrently for the same partition.
+func (w *Worker) processResponse(ctx context.Context, p *partition, queued queuedResponse) {
+	if queued.fail != nil {
+		w.fail(p, queued.fail)
+		return
+	}
+	local := p.sink.State()
+	if queued.overlap && queued.response.isData() && queued.offset == local.End {
+		rest, ok := w.checkOverlap(ctx, p, local, queued)
+		if !ok {
+			return
+		}
+		queued.response.Batches = rest
+		if _, size, err := peek(rest, frameBytesMax); err == nil && size <= 0 {
+			queued.response.Batches = nil // Only the first batch of a response is guaranteed to be complete.
+		}
+		defer p.rewind()
+	}
+	view := View{
+		TopicPartition: p.tp, FetchOffset: queued.offset, SourceEpoch: p.sourceEpoch(), SourceBroker: w.cfg.SourceBroker,
+		Local: local, BatchBytesMax: frameBytesMax,
+	}
+	d := Decide(view, queued.response, p.sink.EpochEndOffset)
+	switch d.Verdict {
+	case VerdictDrop:
+		p.rewind()
+	case VerdictCode:
+		w.handleErrorCode(ctx, p, view, queued)
+	case VerdictNewEpoch:
+		w.log.Info("source leader was re-elected with a higher epoch", p.logField(), zap.Int32("epoch", queued.response.Leader.Epoch))
+		p.setSourceEpoch(queued.response.Leader.Epoch)
+		p.requireComparison()
+		p.rewind()
+		if queued.response.Leader.Epoch > local.LeaderEpoch-epochBumpMargin {
+			p.notify(NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: queued.response.Leader.Epoch, LeaderEpoch: local.LeaderEpoch})
+		}
+	case VerdictMoved:
+		w.evict(p, SourceLeaderMoved{Leader: queued.response.Leader})
+	case VerdictLeaderUnknown:
+		w.evict(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)})
+	case VerdictTruncate:
+		w.diverged(ctx, p, local, d.Offset, d.Reason)
+	case VerdictAboveDLE:
+		w.evict(p, BatchEpochAboveDLE{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
+	case VerdictAboveSLE:
+		w.evict(p, BatchEpochAboveSLE{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
+	case VerdictAppend:
+		w.appendUnlessCompacted(ctx, p, local, queued, d)
+	}
+}
+
+// append writes the valid batches to the sink, advances the log start and updates the lag.
+func (w *Worker) append(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
+	changesLog := d.Scan.Batches > 0 || d.Restart >= 0 || d.LogStart > p.sink.State().LogStart
+	// The flag is set before the check, so that a reconnect during the check clears it again.
+	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !w.confirmTopic(ctx, p) {
+		p.topicVerified.Store(false)
+		return
+	}
+	at := queued.offset
+	if d.Restart >= 0 {
+		at = d.Restart
+		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: fmt.Sprintf("log start %d lies within a batch", queued.offset)}
+		if _, err := p.sink.RestartAt(ctx, at, why); err != nil {
+			w.sinkFailed(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
+			return
+		}
+	}
+	end := queued.offset
+	for rest := d.Scan.Good; len(rest) > 0; at = end {
+		if p.isRemoved() {
+			return // Remove should wait for one append, not for the entire response.
+		}
+		var head []byte
+		head, rest = batch.Split(rest, w.cfg.AppendBytesMax)
+		got, err := p.sink.AppendMirror(ctx, at, head)
+		if err != nil {
+			if end := p.sink.State().End; end != at {
+				// Another writer moved the log end, so this response is stale.
+				w.log.Debug("dropped fetched data because the log end offset changed", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
+				p.rewind()
+				return
+			}
+			w.sinkFailed(ctx, p, fmt.Errorf("append %s at %d: %w", p.tp, at, err))
+			return
+		}
+		end = got.End
+		p.lag.recordAppend(w.clock.Now(), len(head))
+		p.partialResponses, p.rangeTries = 0, 0
+		p.setMaxSize(p.baseBytes)
+	}
+	if err := w.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
+		w.sinkFailed(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
+		return
+	}
+	if d.Restart >= 0 {
+		p.rewind() // enqueue suspended fetching for this response.
+	}
+	p.lag.observeProcessed(queued.exchange, queued.response.HighWatermark, end)
+	p.errorCount, p.refreshSent = 0, false
+	if d.Near && d.Scan.MaxEpoch != p.nearEpoch {
+		p.nearEpoch = d.Scan.MaxEpoch
+		p.notify(NearEpoch{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: messages.NoEpoch, LeaderEpoch: p.sink.State().LeaderEpoch})
+	}
+	if d.Fail != nil {
+		w.fail(p, d.Fail)
+		return
+	}
+	if !p.succeeded && (d.Scan.Batches > 0 || queued.response.HighWatermark <= end) {
+		p.succeeded = true
+		p.notify(FirstSuccess{})
+	}
+	if d.Scan.Batches == 0 && d.Scan.Partial != 0 {
+		w.handlePartialBatch(p, queued, d.Scan)
+	}
+}
+
+// raiseLogStart advances the local log start towards the source's, but not beyond the local high
+// watermark. A later response completes the move.
+func (w *Worker) raiseLogStart(ctx context.Context, p *partition, to, sourceEnd int64) error {
+	if to < 0 {
+		return nil
+	}
+	local := p.sink.State()
+	to = min(to, local.HighWatermark)
+	if to <= local.LogStart {
+		return nil
+	}
+	return p.sink.RaiseLogStart(ctx, to, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
+}
+
+// handlePartialBatch handles a response that contains only an incomplete batch. Brokers normally
+// return the first batch in full, so either this one needs a larger fetch size or the batch's
+// length field is corrupt.
+func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scanned) {
+	until := w.clock.Now().Add(w.cfg.Backoff)
+	if queued.response.HighWatermark > queued.offset {
+		p.partialResponses++
+		if s.Partial > 0 && p.raiseMaxSize(int32(s.Partial)) {
+			until = w.clock.Now() // Retry immediately with the larger size.
+		}
+	}
+	if p.partialResponses >= partialResponsesMax {
+		w.fail(p, &CorruptError{
+			TopicPartition: p.tp, Offset: queued.offset,
+			Reason: fmt.Sprintf("batch declares %d bytes, but the source sent only %d in %d consecutive responses", s.Partial, len(queued.response.Batches), p.partialResponses),
+		})
+		return
+	}
+	p.backoff(until)
+	p.rewind()
+}
+
+// sinkFailed handles an error from the local log. After a leadership or mode change it only drops
+// the data, because the partition's owner is about to react. Other errors fail the partition.
+func (w *Worker) sinkFailed(ctx context.Context, p *partition, err error) {
+	switch {
+	case ctx.Err() != nil:
+		return
+	case errors.Is(err, messages.ErrNotLeader), errors.Is(err, messages.ErrFencedLeaderEpoch), errors.Is(err, messages.ErrReadOnlyTopic):
+		w.log.Debug("dropped fetched data that the local log rejected", p.logField(), zap.Error(err))
+		p.lag.recordError(w.clock.Now(), err)
+		p.backoff(w.clock.Now().Add(w.cfg.Backoff))
+		p.rewind()
+	default:
+		w.fail(p, err)
+	}
+}
+
+// fail removes the partition from the worker and reports err to its owner.
+func (w *Worker) fail(p *partition, err error) {
+	w.log.Error("partition failed", p.logField(), zap.Error(err))
+	w.evict(p, Failed{Err: err})
+	p.lag.recordError(w.clock.Now(), err)
+}
+
+// reportTruncation notifies the owner of a truncation and resumes at the new log end.
+func (w *Worker) reportTruncation(p *partition, truncation Cut, reason string) {
+	w.log.Warn("local log truncated", p.logField(), zap.String("reason", reason), zap.Int64("from_offset", truncation.From), zap.Int64("to_offset", truncation.To), zap.Int64("records", truncation.Records))
+	p.notify(Truncated{Cut: truncation, Reason: reason})
+	p.rewind()
+}
+
+// handleErrorCode applies the errorPolicy for a partition's error code.
+func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queued queuedResponse) {
+	policy := policyFor(queued.response.Code)
+	err := codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)
+	now := w.clock.Now()
+	p.lag.recordError(now, err)
+	p.errorCount++
+	if policy.Action != actionOutOfRange {
+		p.requireComparison() // The source may recover from the error with another log.
+	}
+	level := policy.Level
+	if p.errorCount > 1 && level > zapcore.DebugLevel {
+		level = zapcore.DebugLevel // Repeated errors would flood the log.
+	}
+	w.log.Log(level, "source returned a fetch error for a partition", p.logField(), zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code), zap.Int64(messages.FieldOffset, queued.offset))
+	if policy.Action == actionRefresh {
+		p.topicVerified.Store(false)
+	}
+	if policy.CheckID {
+		if (p.errorCount-1)%idCheckEvery == 0 && !w.sameTopic(ctx, p) {
+			return
+		}
+	}
+	switch policy.Action {
+	case actionOutOfRange:
+		w.outOfRange(ctx, p, v, queued)
+		return
+	case actionRefresh:
+		if !p.refreshSent {
+			p.refreshSent = true
+			p.notify(RefreshWanted{Err: err})
+		}
+	case actionBackoff, actionLeader, actionNewSession:
+	}
+	p.backoff(w.clock.Now().Add(w.cfg.Backoff))
+	p.rewind()
+}
+
+// retryLater records a transient error and fetches the partition again after a backoff.
+func (w *Worker) retryLater(ctx context.Context, p *partition, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	now := w.clock.Now()
+	p.lag.recordError(now, err)
+	p.backoff(now.Add(w.cfg.Backoff))
+	p.rewind()
+}

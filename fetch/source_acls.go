@@ -1,0 +1,67 @@
+package fetch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// ErrSecurityDisabled means that the source has no authorizer and therefore no ACLs.
+var ErrSecurityDisabled = errors.New("the source has no authorizer")
+
+// SourceACL is an ACL binding on the source. Its enums use the Kafka protocol's codes.
+type SourceACL struct {
+	ResourceType int8
+	ResourceName string
+	PatternType  int8 // 3 literal, 4 prefixed
+	Principal    string
+	Host         string
+	Operation    int8
+	Permission   int8 // 2 deny, 3 allow
+}
+
+// ACLs returns all ACLs of the source, and never a partial list. The error wraps
+// [ErrSecurityDisabled] if the source has no authorizer.
+func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) { return s.acls(ctx, s.client) }
+
+// ACLsOf is like [Source.ACLs] but queries one broker, whose metadata may be out of date.
+func (s *Source) ACLsOf(ctx context.Context, b Broker) ([]SourceACL, error) {
+	return s.acls(ctx, s.client.Broker(int(b.ID)))
+}
+
+func (s *Source) acls(ctx context.Context, from kmsg.Requestor) ([]SourceACL, error) {
+	req := kmsg.NewPtrDescribeACLsRequest()
+	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
+	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
+	kresp, err := from.Request(ctx, req)
+	if err != nil {
+		return nil, s.connectionError("DescribeAcls", err)
+	}
+	resp, ok := kresp.(*kmsg.DescribeACLsResponse)
+	if !ok {
+		return nil, errors.New("describe acls: unexpected response type")
+	}
+	if resp.ErrorCode == kerr.SecurityDisabled.Code {
+		return nil, fmt.Errorf("read ACLs: %w", ErrSecurityDisabled)
+	}
+	if err := codeError("DescribeAcls", resp.ErrorCode, resp.ErrorMessage); err != nil {
+		return nil, err
+	}
+	var out []SourceACL
+	for _, r := range resp.Resources {
+		pattern := r.ResourcePatternType
+		if resp.Version == 0 {
+			pattern = kmsg.ACLResourcePatternTypeLiteral // Kafka before 2.0 has no other type.
+		}
+		for _, a := range r.ACLs {
+			out = append(out, SourceACL{
+				ResourceType: int8(r.ResourceType), ResourceName: r.ResourceName, PatternType: int8(pattern),
+				Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), Permission: int8(a.PermissionType),
+			})
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,147 @@
+package fetch
+
+import (
+	"context"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+)
+
+// SourceGroup describes a group on the source cluster.
+type SourceGroup struct {
+	Name string
+	// Type is "classic", "consumer", "share" or "streams". It is empty before Kafka 3.8, where all
+	// groups are classic.
+	Type  string
+	State string // empty before Kafka 2.6
+	// Protocol is "consumer" for a group that has or had consumers. It is empty if offsets were
+	// committed without joining the group.
+	Protocol string
+}
+
+// Groups lists the groups that the mirror is authorized to see. If some brokers fail, it returns
+// an error along with the groups from the other brokers.
+func (s *Source) Groups(ctx context.Context) ([]SourceGroup, error) {
+	listed, err := kadm.NewClient(s.client).ListGroups(ctx)
+	groups := make([]SourceGroup, 0, len(listed))
+	for _, g := range listed.Sorted() {
+		groups = append(groups, SourceGroup{Name: g.Group, Type: g.GroupType, State: g.State, Protocol: g.ProtocolType})
+	}
+	if err != nil {
+		return groups, s.kadmError("ListGroups", err)
+	}
+	return groups, nil
+}
+
+// CommittedOffset is an offset that a group committed on the source.
+type CommittedOffset struct {
+	Offset      int64
+	LeaderEpoch int32 // NoEpoch if the commit had no epoch
+	Metadata    string
+}
+
+// GroupOffsets holds a group's committed offsets, or the error from reading them. Partitions that
+// had an error are omitted.
+type GroupOffsets struct {
+	Offsets map[messages.TopicPartition]CommittedOffset
+	Err     error
+}
+
+// GroupsOffsets returns the committed offsets of consumer groups, including those for topics that
+// they no longer consume. The result has an entry for every group. Requests are batched per
+// coordinator if the source supports that.
+func (s *Source) GroupsOffsets(ctx context.Context, groups []string) map[string]GroupOffsets {
+	fetched := kadm.NewClient(s.client).FetchManyOffsets(ctx, groups...)
+	out := make(map[string]GroupOffsets, len(groups))
+	for _, name := range groups {
+		f, ok := fetched[name]
+		switch {
+		case !ok:
+			out[name] = GroupOffsets{Err: s.connectionError("OffsetFetch of group "+name, errNotInResponse)}
+		case f.Err != nil:
+			out[name] = GroupOffsets{Err: s.kadmError("OffsetFetch of group "+name, f.Err)}
+		default:
+			out[name] = GroupOffsets{Offsets: committedOffsets(f.Fetched)}
+		}
+	}
+	return out
+}
+
+func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]CommittedOffset {
+	out := make(map[messages.TopicPartition]CommittedOffset)
+	fetched.Each(func(o kadm.OffsetResponse) {
+		if o.Err == nil && o.At >= 0 {
+			out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = CommittedOffset{Offset: o.At, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata}
+		}
+	})
+	return out
+}
+
+// SupportsShareGroups reports whether the first of the given brokers supports
+// DescribeShareGroupOffsets.
+func (s *Source) KnowsShareGroups(ctx context.Context, brokers []Broker) (bool, error) {
+	if len(brokers) == 0 {
+		return false, s.connectionError("DescribeShareGroupOffsets", errors.New("the source's metadata lists no brokers"))
+	}
+	key := kmsg.NewPtrDescribeShareGroupOffsetsRequest().Key()
+	return s.supportsAPI(ctx, s.client.Broker(int(brokers[0].ID)), brokers[0], key)
+}
+
+// ShareOffsets holds a share group's start offsets, or the error from reading them.
+type ShareOffsets struct {
+	Starts map[messages.TopicPartition]int64
+	Err    error
+}
+
+// ShareGroupsOffsets returns the start offsets of share groups. The result has an entry for every
+// group. Check [Source.SupportsShareGroups] first.
+func (s *Source) ShareGroupsOffsets(ctx context.Context, groups []string) map[string]ShareOffsets {
+	out := make(map[string]ShareOffsets, len(groups))
+	if len(groups) == 0 {
+		return out // kadm treats an empty list as all groups.
+	}
+	described, err := kadm.NewClient(s.client).DescribeShareGroupOffsets(ctx, groups...)
+	byName := map[string]kadm.DescribedShareGroupOffsets{}
+	for _, g := range described {
+		byName[g.Group] = g
+	}
+	for _, name := range groups {
+		request := "DescribeShareGroupOffsets of group " + name
+		g, ok := byName[name]
+		switch {
+		case !ok && err != nil:
+			out[name] = ShareOffsets{Err: s.kadmError(request, err)}
+		case !ok:
+			out[name] = ShareOffsets{Err: s.connectionError(request, errNotInResponse)}
+		case g.Err != nil:
+			out[name] = ShareOffsets{Err: s.kadmError(request, g.Err)}
+		default:
+			out[name] = ShareOffsets{Starts: startOffsets(g)}
+		}
+	}
+	return out
+}
+
+func startOffsets(g kadm.DescribedShareGroupOffsets) map[messages.TopicPartition]int64 {
+	out := make(map[messages.TopicPartition]int64)
+	for _, partitions := range g.Offsets {
+		for _, o := range partitions {
+			if o.Err == nil && o.StartOffset >= 0 {
+				out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = o.StartOffset
+			}
+		}
+	}
+	return out
+}
+
+// kadmError converts an error from kadm to a CodeError or a ConnectionError.
+func (s *Source) kadmError(request string, err error) error {
+	if k, ok := errors.AsType[*kerr.Error](err); ok {
+		return &CodeError{Request: request, Code: k.Code}
+	}
+	return s.connectionError(request, err)
+}
