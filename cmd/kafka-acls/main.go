@@ -1,5 +1,5 @@
-// Command kafka-acls adds, removes and lists ACLs, those on cluster mirrors among them. All it does is in
-// package tool; --help lists the options.
+// Command kafka-acls adds, removes and lists ACLs, including those on cluster mirrors. It is
+// implemented in package kafkacli.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Command kafka-cluster-mirrors steers cluster mirrors (KIP-1279) of the destination cluster. All
-// it does is in package tool; --help lists the options.
+// Command kafka-cluster-mirrors manages the cluster mirrors (KIP-1279) of a destination cluster.
+// It is implemented in package kafkacli.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Command kafka-configs describes and alters configs of topics, brokers, cluster mirrors and clients. All
-// it does is in package tool; --help lists the options.
+// Command kafka-configs describes and alters the configs of topics, brokers, cluster mirrors,
+// groups and clients. It is implemented in package kafkacli.
 package main
 
 import (

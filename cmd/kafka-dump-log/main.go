@@ -1,5 +1,5 @@
-// Command kafka-dump-log prints log segments and __mirror_state, as Kafka's tool of that name does. All
-// it does is in package tool; --help lists the options.
+// Command kafka-dump-log prints log segments, indexes and the records of __mirror_state. It is
+// implemented in package kafkacli.
 package main
 
 import (

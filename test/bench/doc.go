@@ -1,16 +1,13 @@
-// Package bench measures whole processes against real Kafka: throughput and
-// processor time of a mirror, as ratios to a loop that only fetches and to
-// MirrorMaker 2, and the memory of idle mirrored partitions. A second test
-// measures failover, with another Kagami as the source: how long after a stop
-// every partition takes a record. The main types are [Run], one measured copy,
-// with its tables in [Report], and [Failover], one measured stop.
+// Package bench benchmarks real Kagami processes: mirroring throughput, failover time, the cost of
+// idle partitions, high-latency links and throttling. Each Test function prints Markdown tables to
+// standard output and asserts nothing about speed. Start with TestBench in mirror_test.go.
 //
-// Three nodes are measured too, always as a ratio to one node or to the journal
-// alone: [Loss] is a kill -9 of one of them, [Produced] a producer of small records,
-// [ClusterIdle] what they cost while nothing happens.
+// The benchmarks take minutes and need an idle machine, so they require a build tag:
 //
-// The tests run only with KAGAMI_BENCH=1 (make bench): they take minutes and
-// their figures mean nothing on a busy machine. The tables are
-// Markdown on standard output, ready for docs/performance.md. The package never
-// judges: it prints.
+//	go test -tags bench -count=1 -timeout 60m -v -run '^TestFailover$' ./test/bench
+//
+// Each test's comment lists its environment variables, with defaults in parentheses. Lists are
+// comma-separated, and "none" is the empty list. KAGAMI_BENCH_PROFILE names an existing directory
+// for profiles and node logs. KAGAMI_BENCH_CLUSTER_SETTINGS is a list of key=value settings for
+// the nodes of the TestCluster benchmarks.
 package bench

@@ -8,57 +8,56 @@ import (
 	"time"
 )
 
-// Source is what the source does while a mirror of it is stopped.
-type Source string
+// SourceState is the condition of the source cluster during a failover.
+type SourceState string
 
-// Kinds of sources. A killed one refuses connections. A black hole keeps every
-// connection, takes new ones, and never answers.
+// A killed source refuses connections. A black hole accepts them but never responds.
 const (
-	SourceLive      Source = "live"
-	SourceKilled    Source = "killed (kill -9)"
-	SourceBlackHole Source = "black hole (SIGSTOP)"
+	SourceLive      SourceState = "live"
+	SourceKilled    SourceState = "killed (kill -9)"
+	SourceBlackHole SourceState = "black hole (SIGSTOP)"
 )
 
-// Failover is one measured stop of a mirror, and what came before it.
+// Failover holds the measurements from starting and then stopping one mirror.
 type Failover struct {
 	Partitions int
-	Source     Source
+	Source     SourceState
 
-	StartAnswered time.Duration // from the start request to its answer
-	Mirroring     time.Duration // from the start request until all partitions are MIRRORING and have all records
-	Query         time.Duration // one answer of /api/partitions, all MIRRORING
+	StartLatency time.Duration // duration of the start request
+	Mirroring    time.Duration // from the start request until all partitions have caught up
+	Query        time.Duration // duration of one request to /api/partitions
 
-	StopAnswered time.Duration // from the stop request to its answer
-	Accepted     Accepted      // from the stop request to the first and the last accepted produce
-	CPU          time.Duration // processor time of the node meanwhile
+	StopLatency time.Duration // duration of the stop request
+	Accepted    Accepted      // from the stop request until the partitions accept writes
+	CPU         time.Duration // CPU time of the node during the failover
 
-	RSSBefore, RSSPeak    int64 // bytes; the peak is of the stop alone
-	HeapBefore, HeapAfter int64 // bytes of objects, garbage included
+	RSSBefore, RSSPeak    int64 // bytes; the peak covers only the failover
+	HeapBefore, HeapAfter int64 // bytes, including garbage
 	Closed                time.Duration
 }
 
-// Failovers are all runs; Write prints medians.
+// Failovers holds the results of all runs.
 type Failovers []Failover
 
-// Write prints the tables in Markdown.
+// Write prints the medians as Markdown tables.
 func (all Failovers) Write(w io.Writer) {
-	fmt.Fprintln(w, "\n| partitions | source | runs | stop answered | first produce | every partition | slowest run | CPU s | RSS MiB before | peak | heap MiB before | after |")
+	fmt.Fprintln(w, "\n| partitions | source | runs | stop request | first writable | all writable | slowest run | CPU s | RSS MiB before | peak | heap MiB before | after |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
-	for _, fs := range all.by(func(f Failover) string { return fmt.Sprint(f.Partitions, f.Source) }) {
+	for _, fs := range all.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions, f.Source) }) {
 		every := func(f Failover) time.Duration { return f.Accepted.All }
 		fmt.Fprintf(w, "| %d | %s | %d | %s | %s | %s | %s | %.1f | %d | %d | %d | %d |\n", fs[0].Partitions, fs[0].Source, len(fs),
-			seconds(median(fs, func(f Failover) time.Duration { return f.StopAnswered })),
+			seconds(median(fs, func(f Failover) time.Duration { return f.StopLatency })),
 			seconds(median(fs, func(f Failover) time.Duration { return f.Accepted.First })),
 			seconds(median(fs, every)), seconds(every(slices.MaxFunc(fs, func(a, b Failover) int { return cmp.Compare(every(a), every(b)) }))),
 			median(fs, func(f Failover) time.Duration { return f.CPU }).Seconds(),
 			median(fs, func(f Failover) int64 { return f.RSSBefore })>>20, median(fs, func(f Failover) int64 { return f.RSSPeak })>>20,
 			median(fs, func(f Failover) int64 { return f.HeapBefore })>>20, median(fs, func(f Failover) int64 { return f.HeapAfter })>>20)
 	}
-	fmt.Fprintln(w, "\n| partitions | runs | start answered | all MIRRORING and copied | query of all | clean stop of the node |")
+	fmt.Fprintln(w, "\n| partitions | runs | start request | all caught up | HTTP query | clean shutdown |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- |")
-	for _, fs := range all.by(func(f Failover) string { return fmt.Sprint(f.Partitions) }) {
+	for _, fs := range all.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions) }) {
 		fmt.Fprintf(w, "| %d | %d | %s | %s | %s | %s |\n", fs[0].Partitions, len(fs),
-			seconds(median(fs, func(f Failover) time.Duration { return f.StartAnswered })),
+			seconds(median(fs, func(f Failover) time.Duration { return f.StartLatency })),
 			seconds(median(fs, func(f Failover) time.Duration { return f.Mirroring })),
 			seconds(median(fs, func(f Failover) time.Duration { return f.Query })),
 			seconds(median(fs, func(f Failover) time.Duration { return f.Closed })))
@@ -66,8 +65,8 @@ func (all Failovers) Write(w io.Writer) {
 	fmt.Fprintln(w)
 }
 
-// by groups the runs, in the order of the first of each group.
-func (all Failovers) by(key func(Failover) string) []Failovers {
+// groupBy groups the runs by key, in order of first appearance.
+func (all Failovers) groupBy(key func(Failover) string) []Failovers {
 	var groups []Failovers
 	at := map[string]int{}
 	for _, f := range all {
@@ -82,8 +81,8 @@ func (all Failovers) by(key func(Failover) string) []Failovers {
 	return groups
 }
 
-// median is the lower one of the two in the middle of an even number of runs.
-func median[T cmp.Ordered](fs Failovers, of func(Failover) T) T {
+// median returns the median of a value over the runs, or the lower middle value for an even count.
+func median[R any, T cmp.Ordered](fs []R, of func(R) T) T {
 	values := make([]T, 0, len(fs))
 	for _, f := range fs {
 		values = append(values, of(f))

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -22,33 +21,30 @@ import (
 const (
 	failoverPerTopic = 500
 	failoverMirror   = "m"
-	failoverTimeout  = 3 * time.Minute // of one run's steps; far above the aim
+	failoverTimeout  = 3 * time.Minute // limit for one run
 )
 
-// TestFailover measures how long a stop takes, with the source alive and dead.
-// The source is a second Kagami process with one record per partition; each run
-// has a new node as the destination. Settings: KAGAMI_BENCH_FAILOVER (partitions,
-// default 1,1000,10000; "none"), KAGAMI_BENCH_FAILOVER_RUNS (per size and kind of
-// source, default 5, from 5,000 partitions on 3), KAGAMI_BENCH_FAILOVER_SOURCE
-// (part of a kind's name; default all), KAGAMI_BENCH_PROFILE (an existing folder
-// for CPU profiles of the stops).
+// TestFailover measures the time from a stop request until every partition accepts writes, with
+// the source running, killed or frozen. The source is a second Kagami node with one record per
+// partition. Each run uses a new destination node.
+//
+//	KAGAMI_BENCH_FAILOVER         partition counts (1,1000,10000)
+//	KAGAMI_BENCH_FAILOVER_RUNS    runs per case (5, or 3 for 5000 partitions and more)
+//	KAGAMI_BENCH_FAILOVER_SOURCE  "live", "killed" or "black hole" (all)
 func TestFailover(t *testing.T) {
-	if os.Getenv("KAGAMI_BENCH") == "" {
-		t.Skip("KAGAMI_BENCH=1 measures; it takes minutes")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	var all Failovers
 	defer func() { all.Write(os.Stdout) }()
-	for _, n := range list(t, "KAGAMI_BENCH_FAILOVER", "1,1000,10000") {
+	for _, n := range envInts(t, "KAGAMI_BENCH_FAILOVER", "1,1000,10000") {
 		t.Run(fmt.Sprintf("partitions=%d", n), func(t *testing.T) {
 			s := newFailoverSource(ctx, t, n)
 			runs := 5
 			if n >= 5000 {
 				runs = 3
 			}
-			runs = number(t, "KAGAMI_BENCH_FAILOVER_RUNS", runs)
-			for _, kind := range []Source{SourceLive, SourceKilled, SourceBlackHole} {
+			runs = envInt(t, "KAGAMI_BENCH_FAILOVER_RUNS", runs)
+			for _, kind := range []SourceState{SourceLive, SourceKilled, SourceBlackHole} {
 				if !strings.Contains(string(kind), os.Getenv("KAGAMI_BENCH_FAILOVER_SOURCE")) {
 					continue
 				}
@@ -64,7 +60,7 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// failoverSource is the node that is mirrored.
+// failoverSource is a Kagami node that acts as the source cluster.
 type failoverSource struct {
 	node   *e2e.Node
 	side   *e2e.Side
@@ -79,18 +75,18 @@ func newFailoverSource(ctx context.Context, t *testing.T, n int) *failoverSource
 	s.side, err = e2e.NewSide("A", s.node.Bootstrap())
 	require.NoError(t, err)
 	t.Cleanup(s.side.Close)
-	for made := 0; made < n; made += failoverPerTopic {
-		topic := fmt.Sprintf("failover-%03d", made/failoverPerTopic)
+	for created := 0; created < n; created += failoverPerTopic {
+		topic := fmt.Sprintf("failover-%03d", created/failoverPerTopic)
 		s.topics = append(s.topics, topic)
-		_, err := s.side.Admin.CreateTopic(ctx, int32(min(failoverPerTopic, n-made)), 1, nil, topic)
+		_, err := s.side.Admin.CreateTopic(ctx, int32(min(failoverPerTopic, n-created)), 1, nil, topic)
 		require.NoError(t, err)
 	}
-	_, err = Probe(ctx, ProbeOptions{Bootstrap: s.node.Bootstrap(), Topics: details(ctx, t, s.side, s.topics), Begun: time.Now()})
+	_, err = Probe(ctx, ProbeOptions{Bootstrap: s.node.Bootstrap(), Topics: topicDetails(ctx, t, s.side, s.topics), Start: time.Now()})
 	require.NoError(t, err)
 	return s
 }
 
-func details(ctx context.Context, t *testing.T, side *e2e.Side, topics []string) []kadm.TopicDetail {
+func topicDetails(ctx context.Context, t *testing.T, side *e2e.Side, topics []string) []kadm.TopicDetail {
 	t.Helper()
 	listed, err := side.Admin.ListTopics(ctx, topics...)
 	require.NoError(t, err)
@@ -102,8 +98,8 @@ func details(ctx context.Context, t *testing.T, side *e2e.Side, topics []string)
 	return out
 }
 
-// die makes the source what kind says; the result brings it back.
-func (s *failoverSource) die(ctx context.Context, t *testing.T, kind Source) (revive func()) {
+// disrupt puts the source into the given state and returns a function that restores it.
+func (s *failoverSource) disrupt(ctx context.Context, t *testing.T, kind SourceState) (revive func()) {
 	t.Helper()
 	switch kind {
 	case SourceKilled:
@@ -117,9 +113,9 @@ func (s *failoverSource) die(ctx context.Context, t *testing.T, kind Source) (re
 	return func() {}
 }
 
-func (s *failoverSource) failover(ctx context.Context, t *testing.T, kind Source) Failover {
+func (s *failoverSource) failover(ctx context.Context, t *testing.T, kind SourceState) Failover {
 	t.Helper()
-	ctx, cancel := context.WithTimeoutCause(ctx, failoverTimeout, errors.New("the run takes too long"))
+	ctx, cancel := context.WithTimeoutCause(ctx, failoverTimeout, errors.New("the run timed out"))
 	defer cancel()
 	f := Failover{Partitions: s.n, Source: kind}
 	node := e2e.StartNode(t, e2e.NodeOptions{Properties: map[string]string{"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != "")}})
@@ -130,8 +126,8 @@ func (s *failoverSource) failover(ctx context.Context, t *testing.T, kind Source
 	require.NoError(t, err)
 	defer side.Close()
 	s.mirror(ctx, t, node, adm, side, &f)
-	topics := details(ctx, t, side, s.topics)
-	defer s.die(ctx, t, kind)()
+	topics := topicDetails(ctx, t, side, s.topics)
+	defer s.disrupt(ctx, t, kind)()
 	s.settle(ctx, t, node)
 	s.stop(ctx, t, node, adm, topics, &f)
 	began := time.Now()
@@ -146,29 +142,29 @@ func (s *failoverSource) mirror(ctx context.Context, t *testing.T, node *e2e.Nod
 	bootstrap := s.node.Bootstrap()
 	require.NoError(t, adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
 	from := map[string]client.TopicMetadata{}
-	for _, d := range details(ctx, t, s.side, s.topics) {
+	for _, d := range topicDetails(ctx, t, s.side, s.topics) {
 		from[d.Topic] = client.TopicMetadata{ID: [16]byte(d.ID), Partitions: int32(len(d.Partitions))}
 	}
-	begun := time.Now()
+	start := time.Now()
 	res, err := adm.StartMirrorTopics(ctx, failoverMirror, s.topics, client.StartOptions{TopicMetadata: from})
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
-	f.StartAnswered = time.Since(begun)
+	f.StartLatency = time.Since(start)
 	require.NoError(t, e2e.AwaitStates(ctx, adm, failoverMirror, s.topics, s.n, "MIRRORING"))
 	require.NoError(t, e2e.AwaitEnds(ctx, s.side, side, s.topics...))
-	f.Mirroring = time.Since(begun)
-	begun = time.Now()
+	f.Mirroring = time.Since(start)
+	start = time.Now()
 	rows, err := node.Query(ctx, "partitions")
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(rows), s.n)
-	f.Query = time.Since(begun)
+	f.Query = time.Since(start)
 }
 
-// settle lets the node finish what the start left to do: a flush of every log is
-// due a second after its last append, and it isn't what is measured.
+// settle waits until the node is idle. Every log is flushed a second after its last append, which
+// must not count towards the failover.
 func (s *failoverSource) settle(ctx context.Context, t *testing.T, node *e2e.Node) {
 	t.Helper()
-	const quiet, atMost = 20 * time.Millisecond, 15 // CPU time in a second; seconds
+	const quiet, atMost = 20 * time.Millisecond, 15 // CPU time per second, and seconds to wait
 	last, err := node.Process().CPU()
 	require.NoError(t, err)
 	tick := time.NewTicker(time.Second)
@@ -188,41 +184,41 @@ func (s *failoverSource) settle(ctx context.Context, t *testing.T, node *e2e.Nod
 	}
 }
 
-// stop is what is measured.
+// stop performs the failover and records its measurements in f.
 func (s *failoverSource) stop(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, topics []kadm.TopicDetail, f *Failover) {
 	t.Helper()
 	p := node.Process()
-	f.HeapBefore = heap(ctx, t, node)
+	f.HeapBefore = heapBytes(ctx, t, node)
 	var err error
 	f.RSSBefore, err = p.Memory()
 	require.NoError(t, err)
-	// The highest mark so far is that of the start: 5 resets it.
+	// Writing 5 resets the kernel's peak RSS counter, so that it excludes the start.
 	require.NoError(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.Pid()), []byte("5"), 0o600))
 	cpu, err := p.CPU()
 	require.NoError(t, err)
-	profiled := profileStop(ctx, t, node, fmt.Sprintf("failover-%d", s.n))
-	begun := time.Now()
-	answered := make(chan error, 1)
+	profiled := profile(ctx, t, fmt.Sprintf("failover-%d", s.n), "profile?seconds=8", node)
+	start := time.Now()
+	stopped := make(chan error, 1)
 	go func() {
 		res, err := adm.StopMirrorTopics(ctx, failoverMirror, s.topics)
-		f.StopAnswered = time.Since(begun)
-		answered <- errors.Join(err, res.Err())
+		f.StopLatency = time.Since(start)
+		stopped <- errors.Join(err, res.Err())
 	}()
-	f.Accepted, err = Probe(ctx, ProbeOptions{Bootstrap: node.Bootstrap(), Topics: topics, Begun: begun})
+	f.Accepted, err = Probe(ctx, ProbeOptions{Bootstrap: node.Bootstrap(), Topics: topics, Start: start})
 	require.NoError(t, err)
-	require.NoError(t, <-answered)
+	require.NoError(t, <-stopped)
 	after, err := p.CPU()
 	require.NoError(t, err)
 	f.CPU = after - cpu
 	f.RSSPeak, err = p.MemoryPeak()
 	require.NoError(t, err)
-	f.HeapAfter = heap(ctx, t, node)
+	f.HeapAfter = heapBytes(ctx, t, node)
 	profiled()
 	require.NoError(t, e2e.AwaitStates(ctx, adm, failoverMirror, s.topics, s.n, "STOPPED"))
 }
 
-// heap is the memory of objects, garbage that isn't collected yet included.
-func heap(ctx context.Context, t *testing.T, node *e2e.Node) int64 {
+// heapBytes returns the node's allocated heap, including uncollected garbage.
+func heapBytes(ctx context.Context, t *testing.T, node *e2e.Node) int64 {
 	t.Helper()
 	const name = "go_memstats_heap_alloc_bytes "
 	body, err := node.Get(ctx, "/metrics")
@@ -236,23 +232,4 @@ func heap(ctx context.Context, t *testing.T, node *e2e.Node) int64 {
 	}
 	t.Fatalf("no %sin the metrics", name)
 	return 0
-}
-
-// profileStop keeps a CPU profile of the first seconds of a stop, if that is
-// asked for; the result waits for it.
-func profileStop(ctx context.Context, t *testing.T, node *e2e.Node, name string) (wait func()) {
-	t.Helper()
-	dir := os.Getenv("KAGAMI_BENCH_PROFILE")
-	if dir == "" {
-		return func() {}
-	}
-	done := make(chan error, 1)
-	go func() {
-		body, err := node.Get(ctx, "/debug/pprof/profile?seconds=8")
-		if err == nil {
-			err = os.WriteFile(filepath.Join(dir, name+".cpu"), body, 0o600)
-		}
-		done <- err
-	}()
-	return func() { require.NoError(t, <-done) }
 }

@@ -15,16 +15,15 @@ import (
 	"kagami/test/e2e"
 )
 
-// Sizes of a fetch, those of the mirror's defaults.
+// These fetch sizes equal a mirror's defaults.
 const (
 	responseBytesMax  = 10 << 20
 	partitionBytesMax = 1 << 20
 )
 
-// FetchAll reads a topic on one broker from start to end by raw Fetch requests,
-// one at a time, and does nothing with the answers but find where the next batch
-// begins and, if dir isn't empty, write the bytes into one file per partition
-// there. It returns the bytes of whole batches.
+// FetchAll reads a topic from a single broker with sequential Fetch requests and no validation. If
+// dir is not empty, it writes each partition to a file there. It returns the total size of the
+// complete batches.
 func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) {
 	side, err := e2e.NewSide("A", bootstrap)
 	if err != nil {
@@ -41,7 +40,7 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 	}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(bootstrap), kgo.BrokerMaxReadBytes(100<<20))
 	if err != nil {
-		return 0, fmt.Errorf("make client: %w", err)
+		return 0, fmt.Errorf("create client: %w", err)
 	}
 	defer cl.Close()
 	next := map[int32]int64{}
@@ -50,7 +49,7 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 			next[p] = e.Start
 		}
 	}
-	out := files{dir: dir, open: map[int32]*os.File{}}
+	out := partitionFiles{dir: dir, open: map[int32]*os.File{}}
 	defer out.close()
 	var total int64
 	for len(next) > 0 {
@@ -58,7 +57,7 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 		req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 500, 1, responseBytesMax, -1
 		t := kmsg.NewFetchRequestTopic()
 		t.Topic, t.TopicID = topic, detail.ID
-		for p, offset := range next { // in any order, so that no partition starves
+		for p, offset := range next { // Random map order keeps any partition from starving.
 			part := kmsg.NewFetchRequestTopicPartition()
 			part.Partition, part.FetchOffset, part.PartitionMaxBytes, part.CurrentLeaderEpoch = p, offset, partitionBytesMax, -1
 			t.Partitions = append(t.Partitions, part)
@@ -73,7 +72,7 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 				if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
 					return total, fmt.Errorf("fetch %s-%d: %w", topic, p.Partition, err)
 				}
-				n, last := walk(p.RecordBatches)
+				n, last := completeBatches(p.RecordBatches)
 				if err := out.append(p.Partition, p.RecordBatches[:n]); err != nil {
 					return total, err
 				}
@@ -90,13 +89,13 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 	return total, nil
 }
 
-// files takes the bytes of each partition; none if dir is empty.
-type files struct {
+// partitionFiles writes each partition to a separate file, or discards the data if dir is empty.
+type partitionFiles struct {
 	dir  string
 	open map[int32]*os.File
 }
 
-func (w files) append(partition int32, b []byte) error {
+func (w partitionFiles) append(partition int32, b []byte) error {
 	if w.dir == "" || len(b) == 0 {
 		return nil
 	}
@@ -104,24 +103,24 @@ func (w files) append(partition int32, b []byte) error {
 	if f == nil {
 		var err error
 		if f, err = os.Create(filepath.Join(w.dir, strconv.Itoa(int(partition)))); err != nil {
-			return fmt.Errorf("keep what was fetched: %w", err)
+			return fmt.Errorf("create partition file: %w", err)
 		}
 		w.open[partition] = f
 	}
 	if _, err := f.Write(b); err != nil {
-		return fmt.Errorf("keep what was fetched: %w", err)
+		return fmt.Errorf("write partition file: %w", err)
 	}
 	return nil
 }
 
-func (w files) close() {
+func (w partitionFiles) close() {
 	for _, f := range w.open {
-		_ = f.Close() // nobody reads them
+		_ = f.Close() // The files are never read.
 	}
 }
 
-// walk returns the bytes of the whole batches and the last offset in them.
-func walk(b []byte) (n, last int64) {
+// completeBatches returns the total size and the last offset of the complete batches in b.
+func completeBatches(b []byte) (n, last int64) {
 	const overhead, posLength, posLastDelta, header = 12, 8, 23, 61
 	for len(b) >= header {
 		size := overhead + int(binary.BigEndian.Uint32(b[posLength:]))

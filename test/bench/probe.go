@@ -15,29 +15,27 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// Accepted says when a node took records, counted from the start of Probe.
+// Accepted records when partitions became writable, measured from ProbeOptions.Start.
 type Accepted struct {
-	First, All time.Duration // the first partition, and the last one
-	Rounds     int           // how often the partitions that didn't take one were asked
+	First, All time.Duration // until the first and the last partition accepted a record
+	Rounds     int           // number of produce rounds
 }
 
-// ProbeOptions of Probe.
+// ProbeOptions configures [Probe].
 type ProbeOptions struct {
-	Bootstrap string // of one node that leads everything
+	Bootstrap string // address of the node that leads all partitions
 	Topics    []kadm.TopicDetail
-	Begun     time.Time // what the times count from
+	Start     time.Time // reference time for the results
 }
 
-// Probe writes one record into every partition, again and again where it is
-// refused because a partition is read-only or has no leader yet, until each has
-// taken one. One raw request per topic carries all its partitions that are still
-// missing. Between two rounds it waits 10 ms and 25 us for each of them: the
-// times can't be finer than that, and asking must not be what takes the time.
+// Probe produces one record to every partition, retrying those that are read-only or have no
+// leader. Between rounds it waits 10 ms plus 25 µs per remaining partition, so that probing does
+// not slow down the node. That pause limits the resolution of the result.
 func Probe(ctx context.Context, o ProbeOptions) (Accepted, error) {
 	const pause, pauseEach = 10 * time.Millisecond, 25 * time.Microsecond
 	cl, err := kgo.NewClient(kgo.SeedBrokers(o.Bootstrap))
 	if err != nil {
-		return Accepted{}, fmt.Errorf("make client: %w", err)
+		return Accepted{}, fmt.Errorf("create client: %w", err)
 	}
 	defer cl.Close()
 	missing := make([][]int32, len(o.Topics))
@@ -54,7 +52,7 @@ func Probe(ctx context.Context, o ProbeOptions) (Accepted, error) {
 				return a, err
 			}
 			if len(missing[i]) < before {
-				a.All = time.Since(o.Begun)
+				a.All = time.Since(o.Start)
 				if a.First == 0 {
 					a.First = a.All
 				}
@@ -72,7 +70,7 @@ func Probe(ctx context.Context, o ProbeOptions) (Accepted, error) {
 	return a, context.Cause(ctx)
 }
 
-// probeTopic returns the partitions that refused.
+// probeTopic sends one Produce request and returns the partitions that must be retried.
 func probeTopic(ctx context.Context, cl *kgo.Client, topic kadm.TopicDetail, partitions []int32) (refused []int32, err error) {
 	if len(partitions) == 0 {
 		return nil, nil

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Who a Run is of.
+// These are the values of Run.Setup in TestBench.
 const (
 	fetchOnly     = "fetch only"
 	fetchAndWrite = "fetch and write"
@@ -19,30 +19,30 @@ const (
 	mirrorMaker   = "MirrorMaker 2"
 )
 
-// Run is one copy of one topic.
+// Run is the result of replicating one topic.
 type Run struct {
-	Who        string // fetch only, Kagami, MirrorMaker 2
+	Setup      string // the system that was measured
 	Partitions int
-	Bytes      int64         // of record batches, as on the source's disk
-	Time       time.Duration // from the first byte wanted to the last one there
-	CPU        time.Duration // of every process of this side, the source excepted
+	Bytes      int64         // size of the record batches on the source
+	Time       time.Duration // elapsed time until the last record arrived
+	CPU        time.Duration // CPU time of all processes except the source
 	Note       string
 }
 
-// MBps is the throughput in 10^6 bytes a second.
+// MBps returns the throughput in 10^6 bytes per second.
 func (r Run) MBps() float64 { return float64(r.Bytes) / 1e6 / r.Time.Seconds() }
 
-// CPUPerGB is the processor time in seconds per 10^9 bytes.
+// CPUPerGB returns the CPU seconds used per 10^9 bytes.
 func (r Run) CPUPerGB() float64 { return r.CPU.Seconds() / (float64(r.Bytes) / 1e9) }
 
-// Idle is the memory of idle mirrored partitions.
+// Idle is the memory usage of idle mirror partitions on one node.
 type Idle struct {
 	Partitions    int
-	Before, After int64         // resident bytes without and with them
+	Before, After int64         // resident bytes before and after mirroring starts
 	Ready         time.Duration // from the start request until all are MIRRORING
 }
 
-// Report collects what was measured.
+// Report collects the results of TestBench.
 type Report struct {
 	Runs []Run
 	Idle []Idle
@@ -52,16 +52,16 @@ type Report struct {
 func (r *Report) Write(w io.Writer) {
 	fmt.Fprintf(w, "\nMachine: %d cores, %s memory, %s %s/%s, Java %s. 1 KiB records, no compression, one broker as the source, everything on the same machine.\n\n",
 		runtime.NumCPU(), memory(), runtime.Version(), runtime.GOOS, runtime.GOARCH, javaVersion())
-	fmt.Fprintln(w, "| partitions | who | MB/s | to fetch only | to fetch and write | to MirrorMaker 2 | CPU s/GB | note |")
+	fmt.Fprintln(w, "| partitions | setup | MB/s | vs fetch only | vs fetch and write | vs MirrorMaker 2 | CPU s/GB | note |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- |")
 	for _, run := range r.Runs {
-		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %s | %.1f | %s |\n", run.Partitions, run.Who, run.MBps(),
+		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %s | %.1f | %s |\n", run.Partitions, run.Setup, run.MBps(),
 			r.ratio(run, fetchOnly), r.ratio(run, fetchAndWrite), r.ratio(run, mirrorMaker), run.CPUPerGB(), run.Note)
 	}
 	if len(r.Idle) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\n| idle mirrored partitions | KiB a partition | resident MiB without | with | all MIRRORING after |")
+	fmt.Fprintln(w, "\n| idle mirrored partitions | KiB per partition | RSS MiB before | after | all MIRRORING after |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- |")
 	for _, i := range r.Idle {
 		fmt.Fprintf(w, "| %d | %.1f | %.0f | %.0f | %.1f s |\n", i.Partitions,
@@ -72,7 +72,7 @@ func (r *Report) Write(w io.Writer) {
 
 func (r *Report) ratio(run Run, to string) string {
 	for _, other := range r.Runs {
-		if other.Partitions == run.Partitions && other.Who == to && run.Who != to {
+		if other.Partitions == run.Partitions && other.Setup == to && run.Setup != to {
 			return fmt.Sprintf("%.2f", run.MBps()/other.MBps())
 		}
 	}
@@ -91,8 +91,8 @@ func memory() string {
 	return fmt.Sprintf("%d GiB", (kb+1<<19)>>20)
 }
 
-// javaOptions are stronger than a command line's. The fixture starts Java for
-// tests, without its optimizing compiler: that is no measure of Kafka.
+// javaOptions names the variable that overrides a JVM's command line. The test fixture disables
+// the optimizing compiler for fast startup, which would be unfair to Kafka in a benchmark.
 const javaOptions = "_JAVA_OPTIONS"
 
 func javaVersion() string {

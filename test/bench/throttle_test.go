@@ -3,7 +3,6 @@ package bench
 import (
 	"context"
 	"fmt"
-	"os"
 	"regexp"
 	"strconv"
 	"testing"
@@ -21,21 +20,20 @@ import (
 
 var mirroredBytes = regexp.MustCompile(`(?m)^kafka_server_broker_topic_metrics_replication_bytes_in_total ([0-9.e+]+)`)
 
-// TestBenchThrottle measures how close a node keeps to mirror.replication.throttled.rate
-// over ten seconds, with more to copy than it may. Settings: KAGAMI_BENCH_THROTTLE_RATES
-// (bytes a second, default "1000000,5000000"), KAGAMI_BENCH_THROTTLE_PARTITIONS (default
-// "1,20"), KAGAMI_BENCH_THROTTLE_WINDOWS (of ten seconds each, default 3).
+// TestBenchThrottle measures how accurately a node with a backlog keeps to
+// mirror.replication.throttled.rate.
+//
+//	KAGAMI_BENCH_THROTTLE_RATES       bytes per second (1000000,5000000)
+//	KAGAMI_BENCH_THROTTLE_PARTITIONS  partition counts (1,20)
+//	KAGAMI_BENCH_THROTTLE_WINDOWS     number of ten-second windows (3)
 func TestBenchThrottle(t *testing.T) {
-	if os.Getenv("KAGAMI_BENCH") == "" {
-		t.Skip("KAGAMI_BENCH=1 measures; it takes minutes")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
-	rows := "| rate, bytes/s | partitions | copied of what is allowed, in each ten seconds |\n| --- | --- | --- |\n"
+	rows := "| rate, bytes/s | partitions | actual / configured rate per 10 s window |\n| --- | --- | --- |\n"
 	defer func() { fmt.Println("\n" + rows) }()
-	windows := number(t, "KAGAMI_BENCH_THROTTLE_WINDOWS", 3)
-	for _, rate := range list(t, "KAGAMI_BENCH_THROTTLE_RATES", "1000000,5000000") {
-		for _, partitions := range list(t, "KAGAMI_BENCH_THROTTLE_PARTITIONS", "1,20") {
+	windows := envInt(t, "KAGAMI_BENCH_THROTTLE_WINDOWS", 3)
+	for _, rate := range envInts(t, "KAGAMI_BENCH_THROTTLE_RATES", "1000000,5000000") {
+		for _, partitions := range envInts(t, "KAGAMI_BENCH_THROTTLE_PARTITIONS", "1,20") {
 			t.Run(fmt.Sprintf("rate=%d/partitions=%d", rate, partitions), func(t *testing.T) {
 				rows += fmt.Sprintf("| %d | %d | %s |\n", rate, partitions, throttleRun(ctx, t, rate, partitions, windows))
 			})
@@ -91,13 +89,13 @@ func throttleRun(ctx context.Context, t *testing.T, rate, partitions, windows in
 	}
 	tick := time.NewTicker(window)
 	defer tick.Stop()
-	<-tick.C // the allowance of the first ten seconds comes at once
-	before, begun := copied(), time.Now()
+	<-tick.C // Skip the first window, whose quota is used in one burst.
+	before, start := copied(), time.Now()
 	for range windows {
 		<-tick.C
 		now, at := copied(), time.Now()
-		shares += fmt.Sprintf("%.3f ", (now-before)/(float64(rate)*at.Sub(begun).Seconds()))
-		before, begun = now, at
+		shares += fmt.Sprintf("%.3f ", (now-before)/(float64(rate)*at.Sub(start).Seconds()))
+		before, start = now, at
 	}
 	return shares
 }

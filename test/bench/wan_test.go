@@ -3,7 +3,6 @@ package bench
 import (
 	"context"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
@@ -18,29 +17,27 @@ import (
 	"kagami/test/kafka/wan"
 )
 
-// wanMirror is the mirror over the link.
 const wanMirror = "far"
 
-// TestBenchWAN measures one node that mirrors over a link of some round trip and rate,
-// as a share of that rate (scenario K13). Settings: KAGAMI_BENCH_WAN_MB (megabytes of the
-// topic, default 256), KAGAMI_BENCH_WAN_RATES (MB/s, default "10,25,50"),
-// KAGAMI_BENCH_WAN_RTT (ms, default 100), KAGAMI_BENCH_WAN_PARTITIONS (default "1,50"),
-// KAGAMI_BENCH_WAN_WINDOWS (kagami.fetch.window.max.bytes, default "0,33554432").
+// TestBenchWAN measures how much of a simulated high-latency link's bandwidth one node uses.
+//
+//	KAGAMI_BENCH_WAN_MB          MiB per topic (256)
+//	KAGAMI_BENCH_WAN_RATES       link bandwidths in MB/s (10,25,50)
+//	KAGAMI_BENCH_WAN_RTT         round-trip time in ms (100)
+//	KAGAMI_BENCH_WAN_PARTITIONS  partition counts (1,50)
+//	KAGAMI_BENCH_WAN_WINDOWS     values of kagami.fetch.window.max.bytes (0,33554432)
 func TestBenchWAN(t *testing.T) {
-	if os.Getenv("KAGAMI_BENCH") == "" {
-		t.Skip("KAGAMI_BENCH=1 measures; it takes minutes")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
-	size := int64(number(t, "KAGAMI_BENCH_WAN_MB", 256)) << 20
-	roundTrip := time.Duration(number(t, "KAGAMI_BENCH_WAN_RTT", 100)) * time.Millisecond
-	rows := "| round trip | link MB/s | partitions | window MiB | MB/s | of the link |\n| --- | --- | --- | --- | --- | --- |\n"
+	size := int64(envInt(t, "KAGAMI_BENCH_WAN_MB", 256)) << 20
+	roundTrip := time.Duration(envInt(t, "KAGAMI_BENCH_WAN_RTT", 100)) * time.Millisecond
+	rows := "| round trip | link MB/s | partitions | window MiB | MB/s | link utilization |\n| --- | --- | --- | --- | --- | --- |\n"
 	defer func() { fmt.Println("\n" + rows) }()
-	for _, rate := range list(t, "KAGAMI_BENCH_WAN_RATES", "10,25,50") {
-		for _, partitions := range list(t, "KAGAMI_BENCH_WAN_PARTITIONS", "1,50") {
-			for _, window := range list(t, "KAGAMI_BENCH_WAN_WINDOWS", "0,33554432") {
+	for _, rate := range envInts(t, "KAGAMI_BENCH_WAN_RATES", "10,25,50") {
+		for _, partitions := range envInts(t, "KAGAMI_BENCH_WAN_PARTITIONS", "1,50") {
+			for _, window := range envInts(t, "KAGAMI_BENCH_WAN_WINDOWS", "0,33554432") {
 				t.Run(fmt.Sprintf("rate=%d/partitions=%d/window=%d", rate, partitions, window), func(t *testing.T) {
-					bytes := min(size, int64(rate)*20<<20) // 20 s are enough
+					bytes := min(size, int64(rate)*20<<20) // Limit a run to about 20 seconds.
 					got := wanRun(ctx, t, roundTrip, int64(rate)*1_000_000, partitions, window, bytes)
 					rows += fmt.Sprintf("| %s | %d | %d | %d | %.1f | %.2f |\n", roundTrip, rate, partitions, window>>20, got/1e6, got/1e6/float64(rate))
 				})
@@ -49,7 +46,7 @@ func TestBenchWAN(t *testing.T) {
 	}
 }
 
-// wanRun is the bytes a second of everything but the first tenth.
+// wanRun returns the throughput in bytes per second, excluding the first tenth of the data.
 func wanRun(ctx context.Context, t *testing.T, roundTrip time.Duration, rate int64, partitions, window int, size int64) float64 {
 	t.Helper()
 	const batchBytes = 64 << 10
@@ -88,13 +85,14 @@ func wanRun(ctx context.Context, t *testing.T, roundTrip time.Duration, rate int
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
 	all := each * int64(partitions)
-	first, begun := reached(ctx, t, side, all/10)
-	last, ended := reached(ctx, t, side, all)
-	return float64((last-first)*int64(len(one))) / ended.Sub(begun).Seconds()
+	first, start := awaitRecords(ctx, t, side, all/10)
+	last, ended := awaitRecords(ctx, t, side, all)
+	return float64((last-first)*int64(len(one))) / ended.Sub(start).Seconds()
 }
 
-// reached waits until the topic has so many records at least, and says how many and when.
-func reached(ctx context.Context, t *testing.T, side *e2e.Side, goal int64) (n int64, at time.Time) {
+// awaitRecords waits until topic "t" has at least goal records, and returns the count and the
+// time.
+func awaitRecords(ctx context.Context, t *testing.T, side *e2e.Side, goal int64) (n int64, at time.Time) {
 	t.Helper()
 	require.NoError(t, kafka.Poll(ctx, func() error {
 		ends, err := side.TopicEnds(ctx, "t")

@@ -13,55 +13,55 @@ import (
 	"kagami/persistence"
 )
 
-// Options of [Run].
+// Options configures [Run].
 type Options struct {
 	Mirror string // required
 
-	// Where to read: Data, the log.dirs of a node, which may be running; or a
-	// running cluster.
+	// Exactly one of Data and Bootstrap must be set. Data is the log.dirs of a node, which may be
+	// running. Bootstrap is the address of a running cluster.
 	Data          string
 	Bootstrap     string
-	CommandConfig string // property file of the client, "" for none
+	CommandConfig string // optional client properties file
 
-	At     string // RFC 3339 or ms: print the state at that moment instead of the history
-	Follow bool   // go on until ctx ends
-	JSON   bool   // one object per line
+	At     string // if set, print the state at this time (RFC 3339 or Unix ms)
+	Follow bool   // keep printing new events until ctx ends
+	JSON   bool   // print one JSON object per line
 
-	Out, Err io.Writer // the answer, and notes on what it can't tell
+	Out, Err io.Writer // Err receives notes about missing history
 	Clock    clock.Clock
 }
 
-// UsageError is a fault of the options, in words.
+// UsageError reports invalid [Options].
 type UsageError string
 
-// Error is the fault.
+// Error returns the message.
 func (e UsageError) Error() string { return string(e) }
 
-// Intervals of Follow.
+// These intervals apply to Options.Follow.
 const (
-	pollInterval  = 250 * time.Millisecond // of files
-	retryInterval = time.Second            // after a cluster didn't answer
+	pollInterval  = 250 * time.Millisecond // between reads of a data directory
+	retryInterval = time.Second            // after a failed request to the cluster
 )
 
-// Run prints a mirror's history, or with At its state at a moment. With Follow
-// it returns nil when ctx ends.
+// Run prints a mirror's history or, if At is set, its state at that time. With Follow, it returns
+// nil when ctx ends.
 func Run(ctx context.Context, o Options) error {
-	at, err := o.check()
+	at, err := o.validate()
 	if err != nil {
 		return err
 	}
-	h, closing, err := o.open(ctx)
+	h, closeFn, err := o.open(ctx)
 	if err != nil {
 		return err
 	}
-	defer closing()
+	defer closeFn()
 	p := printer{out: o.Out, asJSON: o.JSON}
 	if o.At != "" {
-		rows, err := h.at(ctx, at)
+		rows, err := h.stateAt(ctx, at)
 		if err != nil {
 			return err
 		}
-		o.say(h.notes())
+		o.printNotes(h.notes())
 		return p.rows(o.Mirror, at, rows)
 	}
 	err = h.drain(ctx, p.event)
@@ -69,20 +69,20 @@ func Run(ctx context.Context, o Options) error {
 		return nil
 	}
 	if err == nil {
-		err = h.check()
+		err = h.checkMirrorExists()
 	}
 	if err != nil {
 		return err
 	}
-	o.say(h.notes())
+	o.printNotes(h.notes())
 	if !o.Follow {
 		return nil
 	}
 	return o.follow(ctx, h, p)
 }
 
-// check returns the moment that At names, ms.
-func (o Options) check() (at int64, err error) {
+// validate checks the options and returns At in Unix milliseconds.
+func (o Options) validate() (at int64, err error) {
 	switch {
 	case o.Mirror == "":
 		return 0, UsageError("--mirror must be specified")
@@ -91,17 +91,17 @@ func (o Options) check() (at int64, err error) {
 	case o.CommandConfig != "" && o.Data != "":
 		return 0, UsageError("--command-config is only valid with --bootstrap-server")
 	case o.At != "" && o.Follow:
-		return 0, UsageError("--at and --follow exclude each other")
+		return 0, UsageError("--at and --follow are mutually exclusive")
 	case o.At == "":
 		return 0, nil
 	}
 	if t, err := time.Parse(time.RFC3339, o.At); err == nil {
 		at = t.UnixMilli()
 	} else if at, err = strconv.ParseInt(o.At, 10, 64); err != nil {
-		return 0, UsageError(fmt.Sprintf("--at %s: want RFC 3339, such as %s, or milliseconds since 1970", o.At, timeText(o.Clock.Now().UnixMilli())))
+		return 0, UsageError(fmt.Sprintf("--at %s: expected RFC 3339, such as %s, or milliseconds since 1970", o.At, timeText(o.Clock.Now().UnixMilli())))
 	}
 	if now := o.Clock.Now().UnixMilli(); at > now {
-		return 0, fmt.Errorf("%w: %s is in the future, now is %s", ErrNoSuchTime, o.At, timeText(now))
+		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", ErrNoSuchTime, o.At, timeText(now))
 	}
 	return at, nil
 }
@@ -110,47 +110,47 @@ func (o Options) open(ctx context.Context) (*history, func(), error) {
 	if o.Data == "" {
 		return openCluster(ctx, o.Bootstrap, o.CommandConfig, o.Mirror)
 	}
-	h, err := openFolder(ctx, o.Data, o.Mirror)
+	h, err := openDataDir(ctx, o.Data, o.Mirror)
 	return h, func() {}, err
 }
 
-func (o Options) say(notes []string) {
+func (o Options) printNotes(notes []string) {
 	for _, n := range notes {
-		// That the terminal is gone is no fault of the history.
+		// Notes are advisory, so a write error does not fail the audit.
 		_, _ = fmt.Fprintf(o.Err, "Note: %s\n", n)
 	}
 }
 
-// follow goes on as records come, until ctx ends.
+// follow prints new events until ctx ends.
 func (o Options) follow(ctx context.Context, h *history, p printer) error {
 	waiting := false
 	for ctx.Err() == nil {
 		pause := pollInterval
 		if o.Data == "" {
-			pause = 0 // a fetch waits by itself
+			pause = 0 // Fetch requests already long-poll.
 		}
 		err := h.drain(ctx, p.event)
 		switch {
 		case ctx.Err() != nil:
 		case err == nil:
 			waiting = false
-		case o.Data != "" || final(err):
+		case o.Data != "" || isPermanent(err):
 			return err
 		default:
 			if !waiting {
-				o.say([]string{fmt.Sprintf("waiting for the cluster: %v", err)})
+				o.printNotes([]string{fmt.Sprintf("waiting for the cluster: %v", err)})
 			}
 			waiting, pause = true, retryInterval
 		}
 		if pause > 0 {
-			_ = o.Clock.Sleep(ctx, pause) // its error is that ctx has ended
+			_ = o.Clock.Sleep(ctx, pause) // It fails only when ctx ends.
 		}
 	}
 	return nil
 }
 
-// final errors don't pass by asking a cluster again: damage, and an output that
-// is gone.
-func final(err error) bool {
+// isPermanent reports whether a retry cannot help, because a log is corrupt or the output is
+// closed.
+func isPermanent(err error) bool {
 	return errors.Is(err, batch.ErrCorrupt) || errors.Is(err, persistence.ErrCorrupt) || errors.Is(err, errPrint)
 }

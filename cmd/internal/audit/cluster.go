@@ -18,30 +18,30 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// answerTimeout is how long a cluster may take to answer at first.
-const answerTimeout = 15 * time.Second
+// connectTimeout limits the initial requests to a cluster.
+const connectTimeout = 15 * time.Second
 
-// running reads the mirror's states from a running cluster.
-type running struct {
+// remoteStateLog reads the mirror's __mirror_state partition from a running cluster.
+type remoteStateLog struct {
 	client *kgo.Client
 	mirror string
-	log    *kafkacli.StateLog // nil: look it up
+	log    *kafkacli.StateLog // nil if the leader must be looked up again
 	next   int64
 }
 
-// requestLog reads the metadata log of a running cluster.
-type requestLog struct {
+// remoteMetadataLog reads the metadata log from a running cluster.
+type remoteMetadataLog struct {
 	log  kafkacli.MetadataLog
 	next int64
 }
 
-// openRequests adds the metadata log to a history, unless the caller may not
-// read it: then a note says so.
-func openRequests(ctx context.Context, cl *kgo.Client, h *history) error {
-	r := &requestLog{log: kafkacli.NewMetadataLog(cl)}
+// openMetadataLog adds the cluster's metadata log to h. If the caller is not authorized to read
+// it, the audit continues without it and prints a note.
+func openMetadataLog(ctx context.Context, cl *kgo.Client, h *history) error {
+	r := &remoteMetadataLog{log: kafkacli.NewMetadataLog(cl)}
 	snapshot, offset, err := r.log.Snapshot(ctx)
 	if errors.Is(err, kafkacli.ErrMetadataRefused) {
-		h.refused = err
+		h.metadataErr = err
 		return nil
 	}
 	if err != nil {
@@ -54,13 +54,13 @@ func openRequests(ctx context.Context, cl *kgo.Client, h *history) error {
 		}
 	}
 	r.next = base.Offset() + 1
-	h.readRequests(base, r.batches)
+	h.addMetadataLog(base, r.batches)
 	return nil
 }
 
-// batches yields what is there and hasn't been yielded yet. It doesn't wait: the
-// states' log does, which is read beside it.
-func (r *requestLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+// batches yields the batches that have not been read yet. It does not wait for new ones, because
+// the state log's long poll already paces the caller.
+func (r *remoteMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		for {
 			page, err := r.log.Read(ctx, r.next)
@@ -72,7 +72,7 @@ func (r *requestLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 				return
 			}
 			for len(page) > 0 {
-				h, whole, rest, err := batch.Next(page)
+				h, raw, rest, err := batch.Next(page)
 				if err != nil {
 					yield(nil, err)
 					return
@@ -82,7 +82,7 @@ func (r *requestLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 					continue
 				}
 				r.next = h.LastOffset() + 1
-				if !yield(whole, nil) {
+				if !yield(raw, nil) {
 					return
 				}
 			}
@@ -90,14 +90,14 @@ func (r *requestLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	}
 }
 
-// openCluster connects and looks up the mirror's partition. close is the
-// caller's to call.
-func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *history, closing func(), err error) {
+// openCluster connects to a cluster and opens the mirror's history. The caller must call the
+// returned function to disconnect.
+func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *history, closeFn func(), err error) {
 	cl, err := kafkacli.Connect(bootstrap, commandConfig)
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, answerTimeout, fmt.Errorf("no answer of %s within %s", bootstrap, answerTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("no response from %s within %s", bootstrap, connectTimeout))
 	defer cancel()
 	known, err := mirrorNames(ctx, cl)
 	if err != nil {
@@ -107,7 +107,7 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		}
 		return nil, nil, err
 	}
-	r := &running{client: cl, mirror: mirror}
+	r := &remoteStateLog{client: cl, mirror: mirror}
 	h = newHistory(mirror)
 	h.known = known
 	r.log, err = kafkacli.OpenStateLog(ctx, cl, mirror)
@@ -118,7 +118,7 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		err = nil
 	}
 	if err == nil {
-		err = openRequests(ctx, cl, h)
+		err = openMetadataLog(ctx, cl, h)
 	}
 	if err != nil {
 		cl.Close()
@@ -139,9 +139,9 @@ func mirrorNames(ctx context.Context, cl *kgo.Client) ([]string, error) {
 	return out, nil
 }
 
-// batches yields what is there and hasn't been yielded yet, and waits up to half
-// a second where there is nothing new.
-func (r *running) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+// batches yields the batches that have not been read yet. If there are none, it waits up to 500
+// ms.
+func (r *remoteStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		if r.log == nil {
 			log, err := kafkacli.OpenStateLog(ctx, r.client, r.mirror)
@@ -154,27 +154,27 @@ func (r *running) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 		r.next = max(r.next, r.log.Start)
 		for {
 			before := r.next
-			answer, err := r.log.Fetch(ctx, r.next)
+			fetched, err := r.log.Fetch(ctx, r.next)
 			if err != nil {
-				r.log = nil // its leader may be another one now
+				r.log = nil // The leader may have changed.
 				yield(nil, err)
 				return
 			}
-			for len(answer) > 0 {
-				h, whole, rest, err := batch.Next(answer)
+			for len(fetched) > 0 {
+				h, raw, rest, err := batch.Next(fetched)
 				if err != nil {
-					break // the last batch of an answer may be cut off
+					break // The last batch of a response may be incomplete.
 				}
-				answer = rest
+				fetched = rest
 				if h.LastOffset() < r.next {
 					continue
 				}
-				if err := batch.CheckCRC(whole); err != nil {
+				if err := batch.CheckCRC(raw); err != nil {
 					yield(nil, err)
 					return
 				}
 				r.next = h.LastOffset() + 1
-				if !yield(whole, nil) {
+				if !yield(raw, nil) {
 					return
 				}
 			}
@@ -185,9 +185,9 @@ func (r *running) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	}
 }
 
-func joinNames(names []string) string {
+func knownMirrorsText(names []string) string {
 	if len(names) == 0 {
-		return "there are none"
+		return "no mirrors exist"
 	}
-	return "there are: " + strings.Join(names, ", ")
+	return "known mirrors: " + strings.Join(names, ", ")
 }

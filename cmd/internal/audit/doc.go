@@ -1,14 +1,10 @@
-// Package audit replays what a cluster has stored of one mirror into a readable
-// history: each transition of each partition with its cause, and who asked for
-// what.
+// Package audit implements "kagami audit". It prints the history of one mirror: every partition
+// state transition with its cause, and every admin request with its principal.
 //
-// Its two main types are [Event], one line of that history, and [Options] of
-// [Run]. The states come from the mirror's partition of __mirror_state, by the
-// coordinator's own decoder and fold ([actors.DecodeStateRecord], [fsm.Shard]),
-// so a replay is the live state. Requests come from the metadata log
-// ([metadata.Image.Replay]). Both logs are read from the files of a data folder, or
-// from a running cluster, which hides the values of secrets; the output is the same.
+// Start with [Run]. It merges two logs into a sequence of [Event] values (history.go). Transitions
+// come from __mirror_state, replayed with the coordinator's own code (state_events.go). Requests
+// come from the metadata log (metadata_events.go). Both logs can be read from a data directory or
+// from a running cluster, with the same output.
 //
-// It owns no state, writes nothing to a folder or a cluster, and never shows the
-// value of a setting that is secret or that it doesn't know.
+// The package never writes to either. It hides the values of sensitive and unknown configs.
 package audit

@@ -7,35 +7,35 @@ import (
 	"kagami/messages"
 )
 
-// Kind of an event. The texts are those of --json.
+// Kind is the type of an event. Its values appear in the output of --json.
 type Kind string
 
-// The kinds. The first four are of a partition and from __mirror_state.
+// The kinds up to KindDamaged come from __mirror_state, and the rest from the metadata log.
 const (
-	KindTransition Kind = "transition"     // also FAILED over FAILED: one more failure
-	KindNote       Kind = "note"           // same state, new facts: a cut, a gap, health, a reset
-	KindLME        Kind = "last-epoch"     // a stop stored the last mirror epoch
-	KindLMEGone    Kind = "no-last-epoch"  // it was dropped: the topic is gone
-	KindForgotten  Kind = "forgotten"      // all states or last epochs of the mirror
-	KindDamaged    Kind = "damaged"        // a record that can't be read
-	KindCreated    Kind = "created"        // from here on: the mirror, from the metadata log
-	KindConfigs    Kind = "configs"        // its settings were altered
-	KindDeleted    Kind = "deleted"        //
-	KindStart      Kind = "start"          // a topic: it was asked to mirror
-	KindPause      Kind = "pause"          //
-	KindResume     Kind = "resume"         //
-	KindStop       Kind = "stop"           //
-	KindLeft       Kind = "left"           // the topic is in this mirror no more
-	KindTopicGone  Kind = "topic-deleted"  //
-	KindTopicSet   Kind = "topic-configs"  // other settings of a mirror topic
-	KindGrown      Kind = "partitions"     // it has more partitions
-	KindLeader     Kind = "leader-changed" // a partition: leader or leader epoch
-	KindACLs       Kind = "acls-copied"    // from the source
-	KindACLsGone   Kind = "acls-removed"   // that this mirror had copied
-	KindACLsLeft   Kind = "acls-left"      // they are the operator's, or another mirror's, alone from here on
+	KindTransition       Kind = "transition"     // a partition changed state, or failed again
+	KindNote             Kind = "note"           // same state with new details, such as a truncation
+	KindLastEpoch        Kind = "last-epoch"     // a stop recorded the last mirror epoch
+	KindLastEpochDeleted Kind = "no-last-epoch"  // the last mirror epoch was deleted with its topic
+	KindTombstone        Kind = "forgotten"      // a tombstone deleted the mirror's states or epochs
+	KindDamaged          Kind = "damaged"        // a record cannot be decoded
+	KindCreated          Kind = "created"        // the mirror was created
+	KindConfigs          Kind = "configs"        // the mirror's configs were altered
+	KindDeleted          Kind = "deleted"        // the mirror was deleted
+	KindStart            Kind = "start"          // a topic was started
+	KindPause            Kind = "pause"          // a topic was paused
+	KindResume           Kind = "resume"         // a topic was resumed
+	KindStop             Kind = "stop"           // a topic was stopped
+	KindLeft             Kind = "left"           // a topic left the mirror
+	KindTopicDeleted     Kind = "topic-deleted"  // a topic was deleted
+	KindTopicConfigs     Kind = "topic-configs"  // a topic's configs were altered
+	KindPartitionsAdded  Kind = "partitions"     // partitions were added to a topic
+	KindLeader           Kind = "leader-changed" // a partition's leader or leader epoch changed
+	KindACLsCopied       Kind = "acls-copied"    // ACLs were copied from the source
+	KindACLsRemoved      Kind = "acls-removed"   // copied ACLs were removed
+	KindACLsReleased     Kind = "acls-left"      // copied ACLs remain, but this mirror no longer manages them
 )
 
-// Where an event was read.
+// These are the values of Event.Log.
 const (
 	LogStates   = "states"
 	LogMetadata = "metadata"
@@ -44,53 +44,53 @@ const (
 // timeFormat is RFC 3339 with milliseconds, UTC.
 const timeFormat = "2006-01-02T15:04:05.000Z"
 
-// Event is one thing that happened.
+// Event is one entry in a mirror's history.
 type Event struct {
-	Millis int64 // by the record's timestamp, ms since 1970
+	Millis int64 // record timestamp in Unix milliseconds
 	Kind   Kind
 	Log    string // LogStates or LogMetadata
-	Offset int64  // of its record there
+	Offset int64  // offset of the record in that log
 
 	Mirror    string
-	Topic     string // "" if it is about the mirror
-	Partition int32  // -1 if it is about the topic or the mirror
+	Topic     string // empty for events about the mirror itself
+	Partition int32  // -1 for events about a topic or the mirror
 
-	From, To    string // states, or leaders
-	Cause       string
-	By          messages.Requester  // who wrote it
-	For         *messages.Requester // whose request made the partition do it, where the metadata log tells
-	Attempt     int16               // failures in a row
-	LME         int32               // NoEpoch if it isn't about one
-	LeaderEpoch int32               // NoEpoch if unknown
-	Cut         *Cut
-	Gap         *Gap
-	Stop        *messages.StopRecord
-	Error       string
-	Configs     map[string]string // set to what; see shownConfig
-	Detail      string            // anything else in words
+	From, To        string // old and new state, or old and new leader
+	Cause           string
+	By              messages.Requester  // who wrote the record
+	For             *messages.Requester // whose request caused the transition, if known
+	Attempt         int16               // number of consecutive failures
+	LastMirrorEpoch int32               // NoEpoch unless Kind is KindLastEpoch
+	LeaderEpoch     int32               // NoEpoch if unknown
+	Truncation      *Truncation
+	Gap             *Gap
+	Stop            *messages.StopRecord
+	Error           string
+	Configs         map[string]string // new values, with secrets hidden
+	Detail          string            // free-form text
 }
 
-// Cut is what a truncation removed.
-type Cut struct {
-	Records      int64 `json:"records"` // by this cut
+// Truncation describes the records that were removed from the end of a log.
+type Truncation struct {
+	Records      int64 `json:"records"` // removed by this truncation
 	Bytes        int64 `json:"bytes"`
-	From         int64 `json:"from"` // offsets [from, to)
+	From         int64 `json:"from"` // the removed range is [From, To)
 	To           int64 `json:"to"`
-	TotalRecords int64 `json:"totalRecords"` // in this mirror's life
+	TotalRecords int64 `json:"totalRecords"` // removed by all of the partition's truncations
 	TotalBytes   int64 `json:"totalBytes"`
 }
 
-// Gap is what was never copied.
+// Gap is a range of offsets that the source deleted before they were mirrored.
 type Gap struct {
-	From int64  `json:"from"` // offsets [from, to)
+	From int64  `json:"from"` // the range is [From, To)
 	To   int64  `json:"to"`
-	Time string `json:"time,omitempty"` // when it was met
+	Time string `json:"time,omitempty"` // when the gap was detected
 }
 
 func newEvent(kind Kind, log, mirror string, millis, offset int64) Event {
 	return Event{
 		Kind: kind, Log: log, Mirror: mirror, Millis: millis, Offset: offset,
-		Partition: -1, LME: messages.NoEpoch, LeaderEpoch: messages.NoEpoch,
+		Partition: -1, LastMirrorEpoch: messages.NoEpoch, LeaderEpoch: messages.NoEpoch,
 	}
 }
 
@@ -104,41 +104,40 @@ type requesterJSON struct {
 }
 
 type eventJSON struct {
-	Time        string               `json:"time"`
-	Event       Kind                 `json:"event"`
-	Mirror      string               `json:"mirror"`
-	Topic       string               `json:"topic,omitempty"`
-	Partition   *int32               `json:"partition,omitempty"`
-	From        string               `json:"from,omitempty"`
-	To          string               `json:"to,omitempty"`
-	Cause       string               `json:"cause,omitempty"`
-	By          *requesterJSON       `json:"by,omitempty"`
-	For         *requesterJSON       `json:"for,omitempty"`
-	Attempt     int16                `json:"attempt,omitempty"`
-	LME         *int32               `json:"lastMirrorEpoch,omitempty"`
-	LeaderEpoch *int32               `json:"leaderEpoch,omitempty"`
-	Cut         *Cut                 `json:"cut,omitempty"`
-	Gap         *Gap                 `json:"gap,omitempty"`
-	Stop        *messages.StopRecord `json:"stop,omitempty"`
-	Error       string               `json:"error,omitempty"`
-	Configs     map[string]string    `json:"configs,omitempty"`
-	Detail      string               `json:"detail,omitempty"`
-	Log         string               `json:"log"`
-	Offset      int64                `json:"offset"`
+	Time            string               `json:"time"`
+	Event           Kind                 `json:"event"`
+	Mirror          string               `json:"mirror"`
+	Topic           string               `json:"topic,omitempty"`
+	Partition       *int32               `json:"partition,omitempty"`
+	From            string               `json:"from,omitempty"`
+	To              string               `json:"to,omitempty"`
+	Cause           string               `json:"cause,omitempty"`
+	By              *requesterJSON       `json:"by,omitempty"`
+	For             *requesterJSON       `json:"for,omitempty"`
+	Attempt         int16                `json:"attempt,omitempty"`
+	LastMirrorEpoch *int32               `json:"lastMirrorEpoch,omitempty"`
+	LeaderEpoch     *int32               `json:"leaderEpoch,omitempty"`
+	Truncation      *Truncation          `json:"cut,omitempty"`
+	Gap             *Gap                 `json:"gap,omitempty"`
+	Stop            *messages.StopRecord `json:"stop,omitempty"`
+	Error           string               `json:"error,omitempty"`
+	Configs         map[string]string    `json:"configs,omitempty"`
+	Detail          string               `json:"detail,omitempty"`
+	Log             string               `json:"log"`
+	Offset          int64                `json:"offset"`
 }
 
-// MarshalJSON is one object of --json; what there is nothing to say about is
-// left out.
+// MarshalJSON encodes the event for --json, omitting fields that do not apply.
 func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
 		Time: timeText(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
-		Attempt: e.Attempt, Cut: e.Cut, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
+		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
 	}
 	if e.Partition >= 0 {
 		out.Partition = &e.Partition
 	}
-	if e.LME != messages.NoEpoch {
-		out.LME = &e.LME
+	if e.LastMirrorEpoch != messages.NoEpoch {
+		out.LastMirrorEpoch = &e.LastMirrorEpoch
 	}
 	if e.LeaderEpoch != messages.NoEpoch {
 		out.LeaderEpoch = &e.LeaderEpoch
@@ -148,8 +147,8 @@ func (e Event) MarshalJSON() ([]byte, error) {
 		out.By = &by
 	}
 	if e.For != nil {
-		asked := requesterJSON(*e.For)
-		out.For = &asked
+		requester := requesterJSON(*e.For)
+		out.For = &requester
 	}
 	return json.Marshal(out)
 }

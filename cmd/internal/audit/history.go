@@ -14,39 +14,38 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Faults of a question.
 var (
-	// ErrUnknownMirror: nothing is recorded of such a mirror.
+	// ErrUnknownMirror means that neither log mentions the mirror.
 	ErrUnknownMirror = errors.New("unknown mirror")
-	// ErrNoSuchTime: the history doesn't reach the time that was asked for.
+	// ErrNoSuchTime means that the history does not cover the requested time.
 	ErrNoSuchTime = errors.New("no state is known at that time")
 )
 
-// feed is one log: its batches, and what they tell of the mirror.
+// feed converts the batches of one log to events. All times are Unix milliseconds.
 type feed struct {
-	batches func(ctx context.Context) iter.Seq2[[]byte, error] // nil: there is no log
-	take    func(b []byte) ([]Event, error)
-	next    int64 // offset that comes next
-	base    int64 // where it began; what is below is gone
+	batches func(ctx context.Context) iter.Seq2[[]byte, error] // nil if the log is not available
+	apply   func(b []byte) ([]Event, error)
+	next    int64 // next expected offset
+	base    int64 // first offset that no snapshot has replaced
 
-	upTo   int64  // ms; freeze is called before the first later batch; 0: never
-	freeze func() // keeps the state as of upTo
+	upTo   int64  // if not 0, freeze is called before the first batch after this time
+	freeze func() // saves the state as of upTo
 
-	order    int64 // largest timestamp so far: the order of events, even if a clock went back
-	first    int64 // timestamp of the first batch; 0: none yet
-	holeAt   int64 // timestamp of the first batch after the last hole; 0: no hole
-	compared bool  // freeze was called
+	order  int64 // highest timestamp so far; keeps events ordered if a clock went back
+	first  int64 // timestamp of the first batch, or 0
+	gapAt  int64 // timestamp of the first batch after the last offset gap, or 0
+	frozen bool  // freeze has been called
 }
 
-// timed is an event and its place among those of another log.
-type timed struct {
+// orderedEvent is an event with the sort key that is used to merge the two logs.
+type orderedEvent struct {
 	Event
 	order int64
 }
 
-// events yields what hasn't been yielded yet, oldest first.
-func (f *feed) events(ctx context.Context) iter.Seq2[timed, error] {
-	return func(yield func(timed, error) bool) {
+// events yields the events that have not been read yet, oldest first.
+func (f *feed) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
+	return func(yield func(orderedEvent, error) bool) {
 		if f.batches == nil {
 			return
 		}
@@ -56,12 +55,12 @@ func (f *feed) events(ctx context.Context) iter.Seq2[timed, error] {
 				events, err = f.batch(b)
 			}
 			for _, e := range events {
-				if !yield(timed{e, f.order}, nil) {
+				if !yield(orderedEvent{e, f.order}, nil) {
 					return
 				}
 			}
 			if err != nil {
-				yield(timed{}, err)
+				yield(orderedEvent{}, err)
 				return
 			}
 		}
@@ -78,46 +77,47 @@ func (f *feed) batch(b []byte) ([]Event, error) {
 		f.first = f.order
 	}
 	if h.BaseOffset > f.next {
-		f.holeAt = f.order // what was there has been removed
+		f.gapAt = f.order // Compaction removed the preceding records.
 	}
 	f.next = h.LastOffset() + 1
-	if f.upTo != 0 && f.order > f.upTo && !f.compared {
-		f.compared = true
+	if f.upTo != 0 && f.order > f.upTo && !f.frozen {
+		f.frozen = true
 		f.freeze()
 	}
-	return f.take(b)
+	return f.apply(b)
 }
 
-// history is all that is recorded of one mirror. One goroutine at a time.
+// history merges the state log and the metadata log of one mirror. It is not safe for concurrent
+// use.
 type history struct {
-	mirror   string
-	fold     *states
-	states   *feed
-	requests *requests // nil: the metadata log can't be read
-	refused  error     // why
-	torn     []*folder // that may end in bytes that can't be read
-	metadata *feed
-	known    []string // mirrors of the running cluster
+	mirror      string
+	replay      *stateReplay
+	states      *feed
+	requests    *metadataReplay  // nil if the metadata log is not readable
+	metadataErr error            // why the metadata log is not readable
+	readers     []*segmentReader // checked for incomplete last batches
+	metadata    *feed
+	known       []string // mirrors that the running cluster lists
 
-	asked map[string]messages.Requester // by topic: who asked for what is desired of it
-	first int64                         // of the mirror's first event, ms; 0: none yet
+	requesters map[string]messages.Requester // who last set each topic's desired state
+	first      int64                         // time of the first event in Unix ms, or 0
 }
 
 func newHistory(mirror string) *history {
-	h := &history{mirror: mirror, fold: newStates(mirror), metadata: &feed{}, asked: map[string]messages.Requester{}}
-	h.states = &feed{take: h.fold.take, freeze: h.fold.freeze}
+	h := &history{mirror: mirror, replay: newStateReplay(mirror), metadata: &feed{}, requesters: map[string]messages.Requester{}}
+	h.states = &feed{apply: h.replay.apply, freeze: h.replay.freeze}
 	return h
 }
 
-// readRequests adds the metadata log: batches yields what comes after base.
-func (h *history) readRequests(base *metadata.Image, batches func(context.Context) iter.Seq2[[]byte, error]) {
-	h.requests = newRequests(h.mirror, base)
+// addMetadataLog attaches the metadata log. batches must yield the batches that follow base.
+func (h *history) addMetadataLog(base *metadata.Image, batches func(context.Context) iter.Seq2[[]byte, error]) {
+	h.requests = newMetadataReplay(h.mirror, base)
 	next := base.Offset() + 1
-	h.metadata = &feed{batches: batches, take: h.requests.take, freeze: h.requests.freeze, next: next, base: next}
+	h.metadata = &feed{batches: batches, apply: h.requests.apply, freeze: h.requests.freeze, next: next, base: next}
 }
 
-// events yields what is there and hasn't been yielded yet, in order of time. At
-// the same time a request stands before what it leads to.
+// events yields the unread events of both logs in time order. On equal timestamps, a request
+// precedes the transition that it caused.
 func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		nextState, stopStates := iter.Pull2(h.states.events(ctx))
@@ -133,10 +133,10 @@ func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
 			}
 			var e Event
 			if isRequest && (!isState || request.order <= state.order) {
-				e = h.noted(request)
+				e = h.attribute(request)
 				request, err2, isRequest = nextRequest()
 			} else {
-				e = h.noted(state)
+				e = h.attribute(state)
 				state, err1, isState = nextState()
 			}
 			if !yield(e, nil) {
@@ -146,22 +146,22 @@ func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
 	}
 }
 
-// noted adds what only both logs together tell.
-func (h *history) noted(t timed) Event {
+// attribute links a transition to the admin request that caused it.
+func (h *history) attribute(t orderedEvent) Event {
 	if h.first == 0 {
 		h.first = t.order
 	}
 	e := t.Event
 	if slices.Contains([]Kind{KindStart, KindPause, KindResume, KindStop}, e.Kind) {
-		h.asked[e.Topic] = e.By
+		h.requesters[e.Topic] = e.By
 	}
-	if by, ok := h.asked[e.Topic]; ok && e.Kind == KindTransition && strings.HasPrefix(e.Cause, "desired ") {
+	if by, ok := h.requesters[e.Topic]; ok && e.Kind == KindTransition && strings.HasPrefix(e.Cause, "desired ") {
 		e.For = &by
 	}
 	return e
 }
 
-// drain reads to the present end and gives each event to emit.
+// drain passes every event up to the current end of the logs to emit.
 func (h *history) drain(ctx context.Context, emit func(Event) error) error {
 	for e, err := range h.events(ctx) {
 		if err == nil {
@@ -174,87 +174,87 @@ func (h *history) drain(ctx context.Context, emit func(Event) error) error {
 	return nil
 }
 
-// check is for after a drain: an unknown mirror is an error that names those
-// that are known.
-func (h *history) check() error {
-	names := maps.Clone(h.fold.others)
+// checkMirrorExists returns ErrUnknownMirror, with a list of the known mirrors, if the mirror was
+// never seen. Call it after drain.
+func (h *history) checkMirrorExists() error {
+	names := maps.Clone(h.replay.seenMirrors)
 	for _, n := range h.known {
 		names[n] = struct{}{}
 	}
 	if h.requests != nil {
-		maps.Copy(names, h.requests.others)
+		maps.Copy(names, h.requests.seenMirrors)
 	}
 	if _, known := names[h.mirror]; known {
 		return nil
 	}
-	return fmt.Errorf("%w: nothing is recorded of %s (%s)", ErrUnknownMirror, h.mirror, joinNames(slices.Sorted(maps.Keys(names))))
+	return fmt.Errorf("%w: no history found for %s (%s)", ErrUnknownMirror, h.mirror, knownMirrorsText(slices.Sorted(maps.Keys(names))))
 }
 
-// notes is for after a drain: what the history can't tell, a line each.
+// notes describes the parts of the history that are missing. Call it after drain.
 func (h *history) notes() []string {
 	var out []string
 	if h.requests == nil {
-		out = append(out, fmt.Sprintf("requests come only from record headers: %v", h.refused))
-	} else if h.metadata.holeOrStart() && h.metadata.first == 0 {
+		out = append(out, fmt.Sprintf("requests come only from record headers: %v", h.metadataErr))
+	} else if h.metadata.incomplete() && h.metadata.first == 0 {
 		out = append(out, "no requests are known: a snapshot replaced the metadata log")
-	} else if h.metadata.holeOrStart() {
-		out = append(out, "requests are known from "+timeText(h.metadata.completeFrom())+" on: the metadata log before is gone, a snapshot replaced it")
+	} else if h.metadata.incomplete() {
+		out = append(out, "requests are known from "+timeText(h.metadata.completeFrom())+": a snapshot replaced the earlier metadata log")
 	}
-	if h.states.holeAt != 0 {
-		out = append(out, "states are complete from "+timeText(h.states.holeAt)+" on: superseded records before are gone (mirror.state.audit.retention.ms)")
+	if h.states.gapAt != 0 {
+		out = append(out, "states are complete from "+timeText(h.states.gapAt)+": older records were compacted (mirror.state.audit.retention.ms)")
 	}
-	for _, f := range h.torn {
-		if f.torn != "" {
-			out = append(out, f.torn)
+	for _, f := range h.readers {
+		if f.tailNote != "" {
+			out = append(out, f.tailNote)
 		}
 	}
-	if n := h.fold.unreadable; n > 0 {
-		out = append(out, fmt.Sprintf("%d records of %s can't be read, the first at %v", n, messages.MirrorStateTopic, h.fold.firstUnreadable))
+	if n := h.replay.unreadable; n > 0 {
+		out = append(out, fmt.Sprintf("%d records of %s cannot be decoded, the first at %v", n, messages.MirrorStateTopic, h.replay.firstUnreadable))
 	}
 	return out
 }
 
-// holeOrStart: the log doesn't begin at its beginning.
-func (f *feed) holeOrStart() bool { return f.holeAt != 0 || f.base > 0 }
+// incomplete reports whether compaction or a snapshot has removed part of the log.
+func (f *feed) incomplete() bool { return f.gapAt != 0 || f.base > 0 }
 
-func (f *feed) completeFrom() int64 { return max(f.holeAt, f.first) }
+func (f *feed) completeFrom() int64 { return max(f.gapAt, f.first) }
 
-// Row is one partition at a moment.
+// Row is the state of one partition at a point in time.
 type Row struct {
 	Topic     string
 	Partition int32
 	messages.PartitionState
-	Since   int64            // ms; 0 if unknown
+	Since   int64            // when it entered the state, in Unix ms; 0 if unknown
 	Desired messages.Desired // DesiredNone if unknown
 }
 
-// at reads everything and returns the state at a moment, ms. Errors wrap
-// [ErrNoSuchTime] or [ErrUnknownMirror].
-func (h *history) at(ctx context.Context, millis int64) ([]Row, error) {
-	upTo := max(1, millis) // 0 is no limit, and nothing was before 1970
+// stateAt reads both logs and returns the partition states at the given time. It fails with
+// [ErrNoSuchTime] or [ErrUnknownMirror] if they cannot be determined.
+func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
+	upTo := max(1, millis) // 0 would mean no limit.
 	h.states.upTo, h.metadata.upTo = upTo, upTo
 	if err := h.drain(ctx, func(Event) error { return nil }); err != nil {
 		return nil, err
 	}
-	if err := h.check(); err != nil {
+	if err := h.checkMirrorExists(); err != nil {
 		return nil, err
 	}
-	if h.states.holeAt > millis {
-		return nil, fmt.Errorf("%w: the history is complete only from %s on, superseded records before are gone (mirror.state.audit.retention.ms)",
-			ErrNoSuchTime, timeText(h.states.holeAt))
+	if h.states.gapAt > millis {
+		return nil, fmt.Errorf("%w: the history is complete only from %s, because older records were compacted (mirror.state.audit.retention.ms)",
+			ErrNoSuchTime, timeText(h.states.gapAt))
 	}
-	fold := h.fold
-	if fold.frozen != nil {
-		fold = fold.frozen
+	replay := h.replay
+	if replay.frozen != nil {
+		replay = replay.frozen
 	}
 	if h.requests == nil {
 		if h.first == 0 || h.first > millis {
-			return nil, h.notYet()
+			return nil, h.beforeHistoryError()
 		}
-		return fold.rows(), nil
+		return replay.rows(), nil
 	}
-	if h.metadata.holeOrStart() && h.metadata.completeFrom() > millis {
-		return nil, fmt.Errorf("%w: the metadata log begins at %s, a snapshot replaced what was before", ErrNoSuchTime, timeText(h.metadata.completeFrom()))
+	if h.metadata.incomplete() && h.metadata.completeFrom() > millis {
+		return nil, fmt.Errorf("%w: the metadata log begins at %s, because a snapshot replaced older records", ErrNoSuchTime, timeText(h.metadata.completeFrom()))
 	}
 	image := h.requests.image
 	if h.requests.frozen != nil {
@@ -262,22 +262,22 @@ func (h *history) at(ctx context.Context, millis int64) ([]Row, error) {
 	}
 	switch {
 	case image.Mirror(h.mirror) != nil:
-		return fold.rowsOf(image), nil
+		return replay.rowsOf(image), nil
 	case h.first > millis:
-		return nil, h.notYet()
+		return nil, h.beforeHistoryError()
 	}
 	return nil, fmt.Errorf("%w: mirror %s did not exist then", ErrNoSuchTime, h.mirror)
 }
 
-func (h *history) notYet() error {
+func (h *history) beforeHistoryError() error {
 	if h.first == 0 {
 		return fmt.Errorf("%w: mirror %s has no history yet", ErrNoSuchTime, h.mirror)
 	}
 	return fmt.Errorf("%w: the history of mirror %s begins at %s", ErrNoSuchTime, h.mirror, timeText(h.first))
 }
 
-// rows are the partitions that have a record.
-func (s *states) rows() []Row {
+// rows returns the partitions that have a state record.
+func (s *stateReplay) rows() []Row {
 	var out []Row
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		out = append(out, s.row(tp, messages.NoOffset, messages.DesiredNone))
@@ -285,10 +285,10 @@ func (s *states) rows() []Row {
 	return out
 }
 
-// rowsOf are the partitions of the mirror's topics in an image, as the
-// coordinator answers for them. The epoch is the image's where it is newer: after
-// a crash it rises without a change of state.
-func (s *states) rowsOf(image *metadata.Image) []Row {
+// rowsOf returns every partition of the mirror's topics in image, as the coordinator would report
+// it. It prefers the image's leader epoch if that is higher, because a crash raises the epoch
+// without writing a state record.
+func (s *stateReplay) rowsOf(image *metadata.Image) []Row {
 	var out []Row
 	for _, t := range image.TopicsOfMirror(s.mirror) {
 		for i := range t.Partitions {
@@ -300,7 +300,7 @@ func (s *states) rowsOf(image *metadata.Image) []Row {
 	return out
 }
 
-func (s *states) row(tp messages.TopicPartition, created int64, desired messages.Desired) Row {
+func (s *stateReplay) row(tp messages.TopicPartition, created int64, desired messages.Desired) Row {
 	st := s.shard.Get(s.mirror, tp, created)
 	r := Row{Topic: tp.Topic, Partition: tp.Partition, PartitionState: st, Desired: desired}
 	if st.State != messages.StateUnknown {

@@ -14,20 +14,20 @@ import (
 	"kagami/messages"
 )
 
-// Widths of the columns of a line; what is longer isn't cut.
+// These are minimum column widths. Longer values are printed in full.
 const (
 	subjectWidth = 24
-	whatWidth    = 32
+	summaryWidth = 32
 )
 
-// line is an event for people:
+// line formats an event as text, in one of these forms:
 //
 //	TIME  TOPIC-PARTITION  FROM -> TO  attempt=1 cause="..." by=... error="..."
 //	TIME  TOPIC            stop        by=... request=...
 //	TIME  mirror M         configs     bootstrap.servers=... by=...
 func (e Event) line() string {
 	fields := e.fields()
-	s := fmt.Sprintf("%s  %-*s  %-*s  %s", timeText(e.Millis), subjectWidth, e.subject(), whatWidth, e.what(), strings.Join(fields, " "))
+	s := fmt.Sprintf("%s  %-*s  %-*s  %s", timeText(e.Millis), subjectWidth, e.subject(), summaryWidth, e.summary(), strings.Join(fields, " "))
 	return strings.TrimRight(s, " ")
 }
 
@@ -41,26 +41,26 @@ func (e Event) subject() string {
 	return messages.TopicPartition{Topic: e.Topic, Partition: e.Partition}.String()
 }
 
-func (e Event) what() string {
+func (e Event) summary() string {
 	switch e.Kind {
 	case KindTransition:
 		return e.From + " -> " + e.To
 	case KindNote:
-		return e.To + " (as before)"
+		return e.To + " (unchanged)"
 	case KindLeader:
 		if e.From != "" {
 			return "leader " + e.From + " -> " + e.To
 		}
 		return "leader epoch"
-	case KindLME:
+	case KindLastEpoch:
 		return "last mirror epoch"
-	case KindLMEGone:
+	case KindLastEpochDeleted:
 		return "last mirror epoch dropped"
 	case KindDamaged:
 		return "DAMAGED RECORD"
 	case KindStart, KindPause, KindResume, KindStop:
 		return string(e.Kind) + " requested"
-	case KindForgotten, KindCreated, KindConfigs, KindDeleted, KindLeft, KindTopicGone, KindTopicSet, KindGrown, KindACLs, KindACLsGone, KindACLsLeft:
+	case KindTombstone, KindCreated, KindConfigs, KindDeleted, KindLeft, KindTopicDeleted, KindTopicConfigs, KindPartitionsAdded, KindACLsCopied, KindACLsRemoved, KindACLsReleased:
 	}
 	return strings.ReplaceAll(string(e.Kind), "-", " ")
 }
@@ -75,21 +75,21 @@ func (e Event) fields() []string {
 	if e.Attempt != 0 {
 		add("attempt", strconv.Itoa(int(e.Attempt)))
 	}
-	if e.LME != messages.NoEpoch {
-		add("lme", strconv.Itoa(int(e.LME)))
+	if e.LastMirrorEpoch != messages.NoEpoch {
+		add("last-mirror-epoch", strconv.Itoa(int(e.LastMirrorEpoch)))
 	}
 	if e.LeaderEpoch != messages.NoEpoch {
 		add("epoch", strconv.Itoa(int(e.LeaderEpoch)))
 	}
-	if c := e.Cut; c != nil {
-		add("cut", fmt.Sprintf("%d records, %d bytes, offsets %d to %d", c.Records, c.Bytes, c.From, c.To))
+	if c := e.Truncation; c != nil {
+		add("truncated", fmt.Sprintf("%d records, %d bytes, offsets %d to %d", c.Records, c.Bytes, c.From, c.To))
 		if c.TotalRecords != c.Records {
-			add("cut-in-all", fmt.Sprintf("%d records, %d bytes", c.TotalRecords, c.TotalBytes))
+			add("truncated-total", fmt.Sprintf("%d records, %d bytes", c.TotalRecords, c.TotalBytes))
 		}
 	}
 	if g := e.Gap; g != nil {
 		add("gap", fmt.Sprintf("offsets %d to %d", g.From, g.To))
-		add("gap-met", g.Time)
+		add("gap-detected", g.Time)
 	}
 	if e.Stop != nil {
 		add("stop", e.Stop.String())
@@ -99,15 +99,15 @@ func (e Event) fields() []string {
 	}
 	add("detail", e.Detail)
 	add("cause", e.Cause)
-	out = append(out, who("", e.By)...)
+	out = append(out, requesterFields("", e.By)...)
 	if e.For != nil {
-		out = append(out, who("for-", *e.For)...)
+		out = append(out, requesterFields("for-", *e.For)...)
 	}
 	add("error", e.Error)
 	return out
 }
 
-func who(prefix string, by messages.Requester) []string {
+func requesterFields(prefix string, by messages.Requester) []string {
 	var out []string
 	for _, f := range [][2]string{{"by", by.Principal}, {"client", by.ClientID}, {"host", by.Host}, {"request", by.RequestID}} {
 		name := prefix + f[0]
@@ -121,7 +121,7 @@ func who(prefix string, by messages.Requester) []string {
 	return out
 }
 
-// quoted keeps a value in one piece and on one line.
+// quoted quotes a value that is empty or contains spaces, quotes or control characters.
 func quoted(s string) string {
 	if s == "" || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
 		return strconv.Quote(s)
@@ -129,7 +129,7 @@ func quoted(s string) string {
 	return s
 }
 
-// errPrint: the output doesn't take more.
+// errPrint marks errors from writing the output.
 var errPrint = errors.New("print")
 
 // printer writes events as lines of text or JSON.
@@ -157,7 +157,8 @@ func (p printer) json(v any) error {
 	return nil
 }
 
-// rowJSON has the names of describe --json. Offsets are never known here: -1.
+// rowJSON uses the field names of "kafka-cluster-mirrors --describe --json". The offsets and the
+// lag are always -1, because the audit does not read data logs.
 type rowJSON struct {
 	Time              string `json:"time"`
 	Mirror            string `json:"mirror"`
@@ -175,13 +176,13 @@ type rowJSON struct {
 	Error             string `json:"error"`
 	LeaderEpoch       int32  `json:"leaderEpoch"`
 
-	CutRecords *int64 `json:"cutRecords,omitempty"`
-	CutBytes   *int64 `json:"cutBytes,omitempty"`
-	CutFrom    *int64 `json:"cutFrom,omitempty"`
-	CutTo      *int64 `json:"cutTo,omitempty"`
-	GapFrom    *int64 `json:"gapFrom,omitempty"`
-	GapTo      *int64 `json:"gapTo,omitempty"`
-	GapTime    string `json:"gapTime,omitempty"`
+	TruncatedRecords *int64 `json:"cutRecords,omitempty"`
+	TruncatedBytes   *int64 `json:"cutBytes,omitempty"`
+	TruncatedFrom    *int64 `json:"cutFrom,omitempty"`
+	TruncatedTo      *int64 `json:"cutTo,omitempty"`
+	GapFrom          *int64 `json:"gapFrom,omitempty"`
+	GapTo            *int64 `json:"gapTo,omitempty"`
+	GapTime          string `json:"gapTime,omitempty"`
 
 	Stop *messages.StopRecord `json:"stop,omitempty"`
 }
@@ -191,7 +192,7 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 		table := make([]kafkacli.StateRow, len(rows))
 		for i, r := range rows {
 			table[i] = kafkacli.StateRow{
-				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LME: r.LME,
+				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LastMirrorEpoch: r.LME,
 				Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error,
 			}
 		}
@@ -211,7 +212,7 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 			j.Desired = r.Desired.String()
 		}
 		if r.CutRecords > 0 || r.CutBytes > 0 || r.CutFrom >= 0 {
-			j.CutRecords, j.CutBytes, j.CutFrom, j.CutTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo
+			j.TruncatedRecords, j.TruncatedBytes, j.TruncatedFrom, j.TruncatedTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo
 		}
 		if r.GapFrom >= 0 {
 			j.GapFrom, j.GapTo = &r.GapFrom, &r.GapTo

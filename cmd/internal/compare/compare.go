@@ -6,15 +6,16 @@ import (
 	"fmt"
 )
 
-// Options of a comparison.
+// Options configures [Run].
 type Options struct {
-	// Deep compares every byte of every batch; else CRC, offsets and epoch.
+	// Deep compares every byte of each batch. Otherwise only headers, including the CRC, are
+	// compared.
 	Deep bool
-	// Compacted tells whether a topic is cleaned by key on either side.
+	// Compacted reports whether a topic is compacted on either cluster. It may be nil.
 	Compacted func(topic string) bool
 }
 
-// Row is the verdict on one partition.
+// Row is the result for one partition. Partition is -1 for a difference in the topic itself.
 type Row struct {
 	Topic       string
 	Partition   int32
@@ -22,9 +23,9 @@ type Row struct {
 	SourceEnd   int64
 	DestStart   int64
 	DestEnd     int64
-	Batches     int64  // compared and equal
-	Compacted   int64  // records that only one side still has, explained by compaction
-	Difference  string // the first one, empty if equal
+	Batches     int64  // number of equal batches, or of equal records in a compacted topic
+	Compacted   int64  // records that compaction has removed on only one side
+	Difference  string // describes the first difference; empty if there is none
 }
 
 // Equal reports whether the partition is the same on both sides: same batches
@@ -53,12 +54,12 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 	for _, t := range topics {
 		src, ok := source.topics[t.Name]
 		if !ok {
-			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: "topic doesn't exist on the source"})
+			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: "topic does not exist on the source"})
 			continue
 		}
 		dst, ok := dest.topics[t.Name]
 		if !ok {
-			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: "topic doesn't exist on the destination"})
+			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: "topic does not exist on the destination"})
 			continue
 		}
 		if !src.id.IsZero() && src.id != dst.id {
@@ -68,7 +69,7 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("%d partitions on the source, %d on the destination", len(src.leaders), len(dst.leaders))})
 		}
 		for p := range int32(min(len(src.leaders), len(dst.leaders))) {
-			row, err := partition(ctx, source, dest, t.Name, p, opts)
+			row, err := comparePartition(ctx, source, dest, t.Name, p, opts)
 			rows = append(rows, row)
 			if err != nil {
 				return rows, err
@@ -78,9 +79,10 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 	return rows, nil
 }
 
-func partition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
+func comparePartition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
 	row := Row{Topic: topic, Partition: p}
-	// The destination first: its log start follows the source's, and must not seem to be ahead.
+	// Read the destination first. Its log start follows the source's, and could otherwise appear
+	// to be ahead.
 	db, err := dest.bounds(ctx, topic, p)
 	if err != nil {
 		return row, err

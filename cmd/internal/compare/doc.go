@@ -1,9 +1,8 @@
-// Package compare reads two clusters through the Kafka protocol and says where
-// a mirrored topic differs: batch by batch, or record by record where a topic is
-// compacted (OP-40).
+// Package compare implements "kagami verify". It reads a topic from two clusters through the Kafka
+// protocol and reports the first difference in each partition. Compacted topics are compared
+// record by record, and all others batch by batch.
 //
-// Its main types are [Side], a connection to one cluster, and [Row], the verdict
-// on one partition. It owns no state, changes nothing on either cluster, and
-// holds at most one fetch answer of each side in memory (for compacted topics
-// also a hash of every key).
+// Start with [Run], which takes one [Side] per cluster and returns one [Row] per partition. It
+// changes nothing on either cluster. It holds one Fetch response per side in memory, plus a hash
+// of every key for compacted topics.
 package compare

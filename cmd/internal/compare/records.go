@@ -10,7 +10,7 @@ import (
 	"kagami/messages/batch"
 )
 
-// decompressedMax bounds one batch's records in memory.
+// decompressedMax limits the decompressed size of one batch, in bytes.
 const decompressedMax = 1 << 30
 
 // compareRecords compares a compacted topic record by record: offsets that both
@@ -61,7 +61,7 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	return nil
 }
 
-// walker walks the records of a reader.
+// walker iterates over the records in a reader's batches.
 type walker struct {
 	r     *reader
 	from  int64 // the first batch may begin below the common range
@@ -121,5 +121,5 @@ func recordDiff(a, b *walker) string {
 	return ""
 }
 
-// sameBytes tells null from empty.
+// sameBytes is like bytes.Equal, but distinguishes null from empty.
 func sameBytes(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

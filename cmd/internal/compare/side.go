@@ -15,9 +15,9 @@ import (
 
 const fetchBytesMax = 8 << 20
 
-// Side is one of the two clusters.
+// Side is one of the two clusters being compared.
 type Side struct {
-	Name   string // "source" or "destination", for error texts
+	Name   string // "source" or "destination"; used in messages
 	Client *kgo.Client
 
 	topics map[string]topicInfo
@@ -28,10 +28,10 @@ type topicInfo struct {
 	leaders map[int32]int32
 }
 
-// bounds of a partition.
+// bounds holds a partition's log start offset and high watermark.
 type bounds struct{ start, end int64 }
 
-// load reads ids and leaders of the topics. A missing topic is no error here.
+// load reads the ids and partition leaders of the topics, skipping those that do not exist.
 func (s *Side) load(ctx context.Context, topics []string) error {
 	req := kmsg.NewPtrMetadataRequest()
 	for _, t := range topics {
@@ -71,7 +71,6 @@ func (s *Side) leader(topic string, partition int32) (*kgo.Broker, error) {
 	return s.Client.Broker(int(id)), nil
 }
 
-// bounds asks for log start offset and log end offset (high watermark).
 func (s *Side) bounds(ctx context.Context, topic string, partition int32) (bounds, error) {
 	var b bounds
 	for _, q := range []struct {
@@ -96,7 +95,7 @@ func (s *Side) bounds(ctx context.Context, topic string, partition int32) (bound
 		}
 		resp, ok := kresp.(*kmsg.ListOffsetsResponse)
 		if !ok || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-			return b, fmt.Errorf("list offsets of %s-%d on the %s: answer without the partition", topic, partition, s.Name)
+			return b, fmt.Errorf("list offsets of %s-%d on the %s: partition is missing from the response", topic, partition, s.Name)
 		}
 		p := resp.Topics[0].Partitions[0]
 		if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
@@ -107,7 +106,7 @@ func (s *Side) bounds(ctx context.Context, topic string, partition int32) (bound
 	return b, nil
 }
 
-// fetch returns whole batches from offset on; empty at the end of the log.
+// fetch returns the batches starting at offset. The last one may be incomplete.
 func (s *Side) fetch(ctx context.Context, topic string, partition int32, offset int64) ([]byte, error) {
 	br, err := s.leader(topic, partition)
 	if err != nil {
@@ -129,13 +128,13 @@ func (s *Side) fetch(ctx context.Context, topic string, partition int32, offset 
 	}
 	resp, ok := kresp.(*kmsg.FetchResponse)
 	if !ok {
-		return nil, fmt.Errorf("fetch %s-%d from the %s: unexpected answer", topic, partition, s.Name)
+		return nil, fmt.Errorf("fetch %s-%d from the %s: unexpected response type", topic, partition, s.Name)
 	}
 	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
 		return nil, fmt.Errorf("fetch %s-%d from the %s: %w", topic, partition, s.Name, err)
 	}
 	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return nil, fmt.Errorf("fetch %s-%d from the %s: answer without the partition", topic, partition, s.Name)
+		return nil, fmt.Errorf("fetch %s-%d from the %s: partition is missing from the response", topic, partition, s.Name)
 	}
 	p := resp.Topics[0].Partitions[0]
 	if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
@@ -144,7 +143,7 @@ func (s *Side) fetch(ctx context.Context, topic string, partition int32, offset 
 	return p.RecordBatches, nil
 }
 
-// reader walks the batches of one partition, [offset, end).
+// reader iterates over a partition's batches in the range [offset, end).
 type reader struct {
 	side      *Side
 	topic     string
@@ -154,13 +153,12 @@ type reader struct {
 	buf       []byte
 }
 
-// emptyAnswersMax is how often a side may answer with nothing below its log end
-// before it has nothing there: a throttled source does so at times.
-const emptyAnswersMax = 5
+// emptyResponsesMax is the number of empty responses after which the rest of the range is
+// considered empty. One is not enough, because a throttled broker also sends empty responses.
+const emptyResponsesMax = 5
 
-// fill fetches from the position.
 func (r *reader) fill(ctx context.Context) (err error) {
-	for range emptyAnswersMax {
+	for range emptyResponsesMax {
 		if r.buf, err = r.side.fetch(ctx, r.topic, r.partition, r.offset); err != nil || len(r.buf) >= batch.HeaderSize {
 			return err
 		}
@@ -178,17 +176,17 @@ func (r *reader) next(ctx context.Context) (h batch.Header, raw []byte, ok bool,
 				return h, nil, false, err
 			}
 			if len(r.buf) < batch.HeaderSize {
-				return h, nil, false, nil // nothing up to the log end
+				return h, nil, false, nil // The rest of the range has no batches.
 			}
 		}
 		if h, err = batch.ParseHeader(r.buf); err != nil {
 			return h, nil, false, fmt.Errorf("%s-%d on the %s: %w", r.topic, r.partition, r.side.Name, err)
 		}
 		if len(r.buf) < h.Size() {
-			if fresh { // a source sends at least one whole batch
-				return h, nil, false, fmt.Errorf("%s-%d on the %s: batch at offset %d of %d bytes arrives cut off", r.topic, r.partition, r.side.Name, h.BaseOffset, h.Size())
+			if fresh { // A broker must return the first batch in full.
+				return h, nil, false, fmt.Errorf("%s-%d on the %s: batch at offset %d of %d bytes is incomplete", r.topic, r.partition, r.side.Name, h.BaseOffset, h.Size())
 			}
-			r.buf = nil // cut-off tail: fetch again from here
+			r.buf = nil // Fetch the partial batch again.
 			continue
 		}
 		raw, r.buf = r.buf[:h.Size()], r.buf[h.Size():]

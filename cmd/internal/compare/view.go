@@ -32,7 +32,7 @@ func newView(seed maphash.Seed) *view {
 	return &view{seed: seed, latest: map[uint64]write{}, open: map[int64][]write{}}
 }
 
-// add takes the next record of the log.
+// add applies the next record of the log.
 func (v *view) add(h batch.Header, r batch.Record) {
 	var w write
 	if r.Key != nil {

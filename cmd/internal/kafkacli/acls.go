@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-// aclsTool is one run of kafka-acls.
+// aclsTool holds the options and the client for one invocation of kafka-acls.
 type aclsTool struct {
 	Streams
 	*flags
@@ -22,15 +22,14 @@ type aclsTool struct {
 	named                                                      map[messages.ACLResourceType]*[]string
 	allow, deny, allowHosts, denyHosts, operations, principals *[]string
 
-	resources  []messages.ACL // type, name and pattern only
-	ops        []messages.ACLOperation
-	patternIs  messages.ACLPattern
-	everything bool // a list of no resource in particular
-	client     *kgo.Client
+	resources   []messages.ACL // only Type, Name and Pattern are set
+	ops         []messages.ACLOperation
+	patternType messages.ACLPattern
+	client      *kgo.Client
 }
 
-// ACLs is kafka-acls for resources of every type, cluster mirrors (KIP-1279) among them,
-// without the shorthands --producer and --consumer. It returns the exit code.
+// ACLs runs kafka-acls and returns its exit code. It supports cluster mirror resources (KIP-1279),
+// but not the --producer and --consumer shorthands.
 func ACLs(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-acls", "This tool helps to manage acls on kafka.")
 	t := &aclsTool{Streams: s, flags: f, named: map[messages.ACLResourceType]*[]string{}}
@@ -39,11 +38,11 @@ func ACLs(ctx context.Context, args []string, s Streams) int {
 		return f.StringArray(name, nil, help)
 	}
 	t.bootstrap = f.text("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
-	t.commandConfig = f.text("command-config", "property file", "Settings of the admin client.")
+	t.commandConfig = f.text("command-config", "property file", "Properties file with the admin client's configs.")
 	t.add = f.Bool("add", false, "Indicates you are trying to add ACLs.")
 	t.remove = f.Bool("remove", false, "Indicates you are trying to remove ACLs.")
 	t.list = f.Bool("list", false, "List ACLs for the specified resource, use --topic <topic> or --group <group> or --cluster to specify a resource.")
-	f.Bool("force", false, "Accepted; nothing is asked.")
+	f.Bool("force", false, "Accepted for compatibility. This tool never prompts for confirmation.")
 	t.named[messages.ACLTopic] = many("topic", "topic", "Topic to which ACLs should be added or removed. '*' indicates all topics.")
 	t.named[messages.ACLGroup] = many("group", "group", "Consumer group. '*' indicates all groups.")
 	t.named[messages.ACLTransactionalID] = many("transactional-id", "transactional-id", "The transactionalId. '*' indicates all of them.")
@@ -52,27 +51,21 @@ func ACLs(ctx context.Context, args []string, s Streams) int {
 	t.pattern = f.String("resource-pattern-type", "literal", "The type of the resource pattern or pattern filter: literal or prefixed; with --list and --remove also any and match.")
 	f.args["resource-pattern-type"] = "ANY|MATCH|LITERAL|PREFIXED"
 	t.allow = many("allow-principal", "allow-principal", "principal is in principalType:name format. User:'*' is the wild card indicating all users.")
-	t.deny = many("deny-principal", "deny-principal", "The same of who is denied.")
+	t.deny = many("deny-principal", "deny-principal", "Principal to deny, in the same format as --allow-principal.")
 	t.allowHosts = many("allow-host", "allow-host", "Host from which principals listed in --allow-principal will have access. Default: *.")
 	t.denyHosts = many("deny-host", "deny-host", "Host from which principals listed in --deny-principal will be denied access. Default: *.")
 	t.operations = many("operation", "String", "Operation that is being allowed or denied. Default: All.")
 	t.principals = many("principal", "principal", "List ACLs for the specified principal only.")
-	return t.main(ctx, args)
+	return t.execute(ctx, args, s, t.run)
 }
 
-func (t *aclsTool) main(ctx context.Context, args []string) int {
-	if err := t.parse(args); err != nil {
-		return t.finish(err, t.Streams)
-	}
-	if t.infoOnly(t.Streams) {
-		return 0
-	}
+func (t *aclsTool) run(ctx context.Context) error {
 	if err := t.check(); err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
-	cl, err := connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(*t.bootstrap, *t.commandConfig)
 	if err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
 	defer cl.Close()
 	t.client = cl
@@ -84,7 +77,7 @@ func (t *aclsTool) main(ctx context.Context, args []string) int {
 	default:
 		err = t.listAll(ctx)
 	}
-	return t.finish(err, t.Streams)
+	return err
 }
 
 func (t *aclsTool) check() error {
@@ -105,7 +98,7 @@ func (t *aclsTool) check() error {
 	}
 	for _, kind := range []messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID, messages.ACLClusterMirror} {
 		for _, name := range *t.named[kind] {
-			t.resources = append(t.resources, messages.ACL{Type: kind, Name: strings.TrimSpace(name), Pattern: t.patternIs})
+			t.resources = append(t.resources, messages.ACL{Type: kind, Name: strings.TrimSpace(name), Pattern: t.patternType})
 		}
 	}
 	if *t.cluster {
@@ -118,7 +111,7 @@ func (t *aclsTool) check() error {
 		}
 		t.ops = append(t.ops, op)
 	}
-	if t.everything = *t.list && len(t.resources) == 0; t.everything {
+	if *t.list && len(t.resources) == 0 {
 		return nil
 	}
 	switch {
@@ -133,13 +126,13 @@ func (t *aclsTool) check() error {
 func (t *aclsTool) checkPattern() error {
 	for p := messages.ACLPatternAny; p <= messages.ACLPrefixed; p++ {
 		if strings.EqualFold(*t.pattern, p.String()) {
-			t.patternIs = p
+			t.patternType = p
 		}
 	}
 	switch {
-	case t.patternIs == 0:
-		return usagef("--resource-pattern-type %s: want literal, prefixed, any or match", *t.pattern)
-	case *t.add && t.patternIs < messages.ACLLiteral:
+	case t.patternType == 0:
+		return usagef("--resource-pattern-type %s: must be literal, prefixed, any or match", *t.pattern)
+	case *t.add && t.patternType < messages.ACLLiteral:
 		return usagef("A '--resource-pattern-type' value of '%s' is not valid when adding acls.", *t.pattern)
 	}
 	return nil
@@ -156,7 +149,7 @@ func (t *aclsTool) checkOperations() error {
 	return nil
 }
 
-// parseOperation takes AlterConfigs, ALTER_CONFIGS and alter_configs.
+// parseOperation ignores case and underscores, so AlterConfigs equals ALTER_CONFIGS.
 func parseOperation(text string) (messages.ACLOperation, error) {
 	plain := func(s string) string { return strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(s), "_", "")) }
 	for op := messages.ACLAll; op <= messages.ACLTwoPhaseCommit; op++ {
@@ -167,7 +160,8 @@ func parseOperation(text string) (messages.ACLOperation, error) {
 	return 0, usagef("--operation %s is unknown", text)
 }
 
-// entries are what the options say about one resource.
+// entries returns an ACL on resource r for each combination of the given principals, hosts and
+// operations.
 func (t *aclsTool) entries(r messages.ACL) []messages.ACL {
 	ops := t.ops
 	if len(ops) == 0 {
@@ -200,7 +194,7 @@ func (t *aclsTool) print(title string, r messages.ACL, entries []messages.ACL) {
 	}
 }
 
-func refusedACL(code int16, text *string) error {
+func aclError(code int16, text *string) error {
 	if code == 0 {
 		return nil
 	}
@@ -226,7 +220,7 @@ func (t *aclsTool) addAll(ctx context.Context) error {
 			return fmt.Errorf("create ACLs: %w", err)
 		}
 		for _, res := range resp.Results {
-			if err := refusedACL(res.ErrorCode, res.ErrorMessage); err != nil {
+			if err := aclError(res.ErrorCode, res.ErrorMessage); err != nil {
 				return err
 			}
 		}
@@ -244,7 +238,7 @@ func (t *aclsTool) removeAll(ctx context.Context) error {
 	}
 	for _, r := range t.resources {
 		entries := t.entries(r)
-		if len(entries) == 0 { // all of the resource
+		if len(entries) == 0 { // Without a principal, remove all of the resource's ACLs.
 			req.Filters = append(req.Filters, filter(r))
 		}
 		for _, e := range entries {
@@ -258,7 +252,7 @@ func (t *aclsTool) removeAll(ctx context.Context) error {
 		return fmt.Errorf("delete ACLs: %w", err)
 	}
 	for _, res := range resp.Results {
-		if err := refusedACL(res.ErrorCode, res.ErrorMessage); err != nil {
+		if err := aclError(res.ErrorCode, res.ErrorMessage); err != nil {
 			return err
 		}
 		for _, m := range res.MatchingACLs {
@@ -272,9 +266,9 @@ func (t *aclsTool) removeAll(ctx context.Context) error {
 	return nil
 }
 
-// listAll asks for each resource, or once for all.
+// listAll prints the ACLs of the given resources, or all ACLs if none was given.
 func (t *aclsTool) listAll(ctx context.Context) error {
-	if !t.everything {
+	if len(t.resources) > 0 {
 		for _, r := range t.resources {
 			if err := t.listOne(ctx, r.Type, &r.Name, r.Pattern); err != nil {
 				return err
@@ -291,7 +285,7 @@ func (t *aclsTool) listOne(ctx context.Context, kind messages.ACLResourceType, n
 	req.Operation, req.PermissionType = 1, 1
 	resp, err := req.RequestWith(ctx, t.client)
 	if err == nil {
-		err = refusedACL(resp.ErrorCode, resp.ErrorMessage)
+		err = aclError(resp.ErrorCode, resp.ErrorMessage)
 	}
 	if err != nil {
 		return fmt.Errorf("describe ACLs: %w", err)

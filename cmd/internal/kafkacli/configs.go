@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
-	"sort"
 	"strconv"
 	"strings"
 
@@ -16,20 +16,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
-	"kagami/messages/wire"
 )
 
-// entity is a kind of thing that has configs.
+// entity describes an entity type of kafka-configs.
 type entity struct {
 	typ      string // value of --entity-type
-	short    string // option that names one, such as --topic
-	singular string // as the output says it
+	short    string // shorthand option, such as "topic" for --topic
+	singular string // name used in the output
 	resource messages.ResourceType
-	defaults bool // --entity-default is possible
+	defaults bool // supports --entity-default
 }
 
-// The entities that this tool knows. "mirror" is not the singular of its type:
-// KIP-1279 prints it so (OP-20).
+// entities returns the supported entity types. A cluster mirror is called "mirror" in the output,
+// as in KIP-1279.
 func entities() []entity {
 	return []entity{
 		{"topics", "topic", "topic", messages.ResourceTopic, false},
@@ -48,29 +47,29 @@ func entityTypes() string {
 	return strings.Join(out, ", ")
 }
 
-// configsTool is one run of kafka-configs.
+// configsTool holds the options and the client for one invocation of kafka-configs.
 type configsTool struct {
 	Streams
 	*flags
 	bootstrap, commandConfig, entityType, entityName *string
 	addConfig, addConfigFile, deleteConfig           *string
 	alter, describe, all, entityDefault              *bool
-	named                                            map[string]*string // by short option
+	named                                            map[string]*string // values of the shorthand options, such as --topic
 	brokerDefaults, clientDefaults                   *bool
 
-	entity entity
-	name   string // "" with isDefault: the default entity; "" without: all of them
-	isDef  bool
-	client *kgo.Client
+	entity    entity
+	name      string // empty selects all entities, unless isDefault is set
+	isDefault bool
+	client    *kgo.Client
 }
 
-// Configs is kafka-configs for topics, brokers, cluster-mirrors and clients.
-// It returns the exit code.
+// Configs runs kafka-configs and returns its exit code. It supports topics, brokers, cluster
+// mirrors, groups and client quotas.
 func Configs(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-configs", "This tool helps to manipulate and describe entity config for a topic, broker, cluster mirror or client.")
 	t := &configsTool{Streams: s, flags: f, named: map[string]*string{}}
 	t.bootstrap = f.text("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
-	t.commandConfig = f.text("command-config", "property file", "Settings of the admin client.")
+	t.commandConfig = f.text("command-config", "property file", "Properties file with the admin client's configs.")
 	t.entityType = f.text("entity-type", "String", "Type of entity ("+entityTypes()+").")
 	t.entityName = f.text("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id).")
 	t.entityDefault = f.Bool("entity-default", false, "Default entity for brokers and clients.")
@@ -85,22 +84,16 @@ func Configs(ctx context.Context, args []string, s Streams) int {
 	}
 	t.brokerDefaults = f.Bool("broker-defaults", false, "The config defaults for all brokers.")
 	t.clientDefaults = f.Bool("client-defaults", false, "The config defaults for all clients.")
-	return t.main(ctx, args)
+	return t.execute(ctx, args, s, t.run)
 }
 
-func (t *configsTool) main(ctx context.Context, args []string) int {
-	if err := t.parse(args); err != nil {
-		return t.finish(err, t.Streams)
-	}
-	if t.infoOnly(t.Streams) {
-		return 0
-	}
+func (t *configsTool) run(ctx context.Context) error {
 	if err := t.check(); err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
-	cl, err := connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(*t.bootstrap, *t.commandConfig)
 	if err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
 	defer cl.Close()
 	t.client = cl
@@ -115,7 +108,7 @@ func (t *configsTool) main(ctx context.Context, args []string) int {
 	default:
 		err = t.alterResource(ctx)
 	}
-	return t.finish(err, t.Streams)
+	return err
 }
 
 func (t *configsTool) check() error {
@@ -135,9 +128,9 @@ func (t *configsTool) check() error {
 		return nil
 	}
 	switch {
-	case t.name == "" && !t.isDef && t.entity.defaults:
+	case t.name == "" && !t.isDefault && t.entity.defaults:
 		return usagef("an entity-name or default entity must be specified with --alter of %s", t.entity.typ)
-	case t.name == "" && !t.isDef:
+	case t.name == "" && !t.isDefault:
 		return usagef("an entity name must be specified with --alter of %s", t.entity.typ)
 	case *t.addConfig != "" && *t.addConfigFile != "":
 		return usagef("Only one of --add-config or --add-config-file must be specified.")
@@ -152,7 +145,7 @@ func (t *configsTool) checkEntity() error {
 	for _, e := range entities() {
 		if *t.entityType == e.typ {
 			found = append(found, e)
-			t.name, t.isDef = *t.entityName, *t.entityDefault
+			t.name, t.isDefault = *t.entityName, *t.entityDefault
 		}
 		if t.Changed(e.short) {
 			found = append(found, e)
@@ -160,7 +153,7 @@ func (t *configsTool) checkEntity() error {
 		}
 		if e.short == "broker" && *t.brokerDefaults || e.short == "client" && *t.clientDefaults {
 			found = append(found, e)
-			t.isDef = true
+			t.isDefault = true
 		}
 	}
 	switch {
@@ -172,11 +165,11 @@ func (t *configsTool) checkEntity() error {
 		return usagef("Only one entity may be specified")
 	}
 	t.entity = found[0]
-	if t.isDef && !t.entity.defaults {
+	if t.isDefault && !t.entity.defaults {
 		return usagef("--entity-default is only valid with brokers and clients")
 	}
-	if t.isDef && t.name != "" {
-		return usagef("An entity can't have a name and be the default")
+	if t.isDefault && t.name != "" {
+		return usagef("--entity-name and --entity-default cannot be used together")
 	}
 	if t.entity.typ == "brokers" && t.name != "" {
 		if _, err := strconv.ParseInt(t.name, 10, 32); err != nil {
@@ -188,7 +181,7 @@ func (t *configsTool) checkEntity() error {
 
 var listSeparator = regexp.MustCompile(`\s*=\s*`)
 
-// additions reads --add-config or its file, in the order of keys.
+// additions returns the configs from --add-config or --add-config-file.
 func (t *configsTool) additions() (map[string]string, error) {
 	if *t.addConfigFile != "" {
 		return loadProperties(*t.addConfigFile)
@@ -232,7 +225,7 @@ func (t *configsTool) alterResource(ctx context.Context) error {
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(t.entity.resource), t.name
-	for _, key := range sortedKeys(add) {
+	for _, key := range slices.Sorted(maps.Keys(add)) {
 		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
 			Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: new(add[key]),
 		})
@@ -246,54 +239,50 @@ func (t *configsTool) alterResource(ctx context.Context) error {
 		return fmt.Errorf("alter configs of %s: %w", t.name, err)
 	}
 	for _, r := range resp.Resources {
-		text := ""
-		if r.ErrorMessage != nil {
-			text = *r.ErrorMessage
-		}
-		if err := wire.ErrorForCode(r.ErrorCode, text); err != nil {
-			return t.called(t.name, err)
+		if err := responseError(r.ErrorCode, r.ErrorMessage); err != nil {
+			return t.withEntityName(t.name, err)
 		}
 	}
-	t.completed()
+	t.printCompleted()
 	return nil
 }
 
-// called adds the name of a topic that isn't there: Kafka's text has none. Other
-// refusals stay as the server words them.
-func (t *configsTool) called(name string, err error) error {
+// withEntityName adds the topic name to UNKNOWN_TOPIC_OR_PARTITION, because Kafka's message omits
+// it. Other errors are returned unchanged.
+func (t *configsTool) withEntityName(name string, err error) error {
 	if !errors.Is(err, kerr.UnknownTopicOrPartition) || strings.Contains(err.Error(), name) {
 		return err
 	}
 	return fmt.Errorf("%s %s: %w", t.entity.singular, name, err)
 }
 
-func (t *configsTool) completed() {
-	if t.isDef {
+func (t *configsTool) printCompleted() {
+	if t.isDefault {
 		t.outf("Completed updating default config for %s in the cluster.\n", t.entity.typ)
 	} else {
 		t.outf("Completed updating config for %s %s.\n", t.entity.singular, t.name)
 	}
 }
 
-// dynamic reports an entry that was set on the entity itself.
-func (t *configsTool) dynamic(e kmsg.DescribeConfigsResponseResourceConfig) bool {
+// isDynamic reports whether a config is set on the entity itself rather than inherited.
+func (t *configsTool) isDynamic(e kmsg.DescribeConfigsResponseResourceConfig) bool {
 	switch {
 	case e.Source == kmsg.ConfigSourceDefaultConfig || e.Source == kmsg.ConfigSourceStaticBrokerConfig:
 		return false
 	case t.entity.resource == messages.ResourceTopic:
 		return e.Source == kmsg.ConfigSourceDynamicTopicConfig
-	case t.entity.resource == messages.ResourceBroker && t.isDef:
+	case t.entity.resource == messages.ResourceBroker && t.isDefault:
 		return e.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig
 	case t.entity.resource == messages.ResourceBroker:
 		return e.Source == kmsg.ConfigSourceDynamicBrokerConfig
-	default: // a mirror's own settings have no source of their own in Kafka's table
+	default: // Kafka defines no ConfigSource value for mirror configs.
 		return true
 	}
 }
 
 func (t *configsTool) describeAll(ctx context.Context) error {
 	names := []string{t.name}
-	if t.name == "" && !t.isDef {
+	if t.name == "" && !t.isDefault {
 		var err error
 		if names, err = t.list(ctx); err != nil {
 			return err
@@ -302,12 +291,12 @@ func (t *configsTool) describeAll(ctx context.Context) error {
 	for _, name := range names {
 		entries, err := describeResource(ctx, t.client, t.entity.resource, name, true)
 		if err != nil {
-			return t.called(name, err)
+			return t.withEntityName(name, err)
 		}
 		t.printConfigs(name, entries)
 	}
-	if t.name == "" && !t.isDef && t.entity.resource == messages.ResourceBroker {
-		t.isDef = true
+	if t.name == "" && !t.isDefault && t.entity.resource == messages.ResourceBroker {
+		t.isDefault = true
 		entries, err := describeResource(ctx, t.client, t.entity.resource, "", true)
 		if err != nil {
 			return err
@@ -317,7 +306,7 @@ func (t *configsTool) describeAll(ctx context.Context) error {
 	return nil
 }
 
-// list names all topics or brokers.
+// list returns the names of all topics or the ids of all brokers.
 func (t *configsTool) list(ctx context.Context) ([]string, error) {
 	meta, err := kadm.NewClient(t.client).Metadata(ctx)
 	if err != nil {
@@ -339,14 +328,14 @@ func (t *configsTool) printConfigs(name string, entries []kmsg.DescribeConfigsRe
 		kind = "All"
 	}
 	switch {
-	case t.isDef:
+	case t.isDefault:
 		t.outf("Default configs for %s in the cluster are:\n", t.entity.typ)
 	default:
 		t.outf("%s configs for %s %s are:\n", kind, t.entity.singular, name)
 	}
 	slices.SortFunc(entries, func(a, b kmsg.DescribeConfigsResponseResourceConfig) int { return strings.Compare(a.Name, b.Name) })
 	for _, e := range entries {
-		if !*t.all && !t.dynamic(e) {
+		if !*t.all && !t.isDynamic(e) {
 			continue
 		}
 		var synonyms []string
@@ -362,13 +351,4 @@ func orNull(s *string) string {
 		return "null"
 	}
 	return *s
-}
-
-func sortedKeys(m map[string]string) []string {
-	out := make([]string, 0, len(m))
-	for k := range m {
-		out = append(out, k)
-	}
-	sort.Strings(out)
-	return out
 }

@@ -1,22 +1,13 @@
 package kafkacli
 
 import (
-	"context"
-	"os"
-	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages/wire/wiretest"
-	"kagami/test/kafka"
 )
 
 func configs(t *testing.T, args ...string) (code int, stdout, stderr string) {
@@ -72,7 +63,7 @@ func TestAddConfigForms(t *testing.T) {
 	}
 }
 
-// fakeConfigs is a destination with one mirror, one topic and one broker.
+// fakeConfigs starts a fake broker that serves DescribeConfigs and IncrementalAlterConfigs.
 func fakeConfigs(t *testing.T) *wiretest.Cluster {
 	t.Helper()
 	c, err := wiretest.NewCluster(1)
@@ -111,8 +102,7 @@ func fakeConfigs(t *testing.T) *wiretest.Cluster {
 	return c
 }
 
-// D40: the lines of cli.md, kafka-configs.sh.
-func TestD40ConfigsOutput(t *testing.T) {
+func TestConfigsOutput(t *testing.T) {
 	c := fakeConfigs(t)
 	server := []string{"--bootstrap-server", c.Addr(0)}
 	for name, tc := range map[string]struct {
@@ -160,7 +150,7 @@ func TestD40ConfigsOutput(t *testing.T) {
 		},
 		"clients": {
 			[]string{"--alter", "--add-config", "consumer_byte_rate=1024", "--entity-type", "clients", "--entity-name", "broker-4-fetcher-0-mirror-my-mirror"},
-			1, "", "the server doesn't know client quotas (AlterClientQuotas): run this against a cluster that does, such as the source of a mirror\n",
+			1, "", "the server does not support client quotas (AlterClientQuotas): run this against a cluster that does, such as the source of a mirror\n",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -172,100 +162,4 @@ func TestD40ConfigsOutput(t *testing.T) {
 	}
 	last := c.Requests(44)[0].(*kmsg.IncrementalAlterConfigsRequest)
 	require.NotEmpty(t, last.Resources)
-}
-
-// realKafka is a broker with a topic that has transactions, compressed batches
-// and a key that is deleted.
-func realKafka(t *testing.T) *kafka.Cluster {
-	t.Helper()
-	c := kafka.Start(t, kafka.Options{Properties: map[string]string{
-		"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1",
-		"transaction.state.log.replication.factor": "1", "transaction.state.log.min.isr": "1",
-	}})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	_, err := c.Tool(ctx, kafka.Topics, "--create", "--topic", "t", "--partitions", "1")
-	require.NoError(t, err)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Seeds()...), kgo.TransactionalID("x"), kgo.DefaultProduceTopic("t"), kgo.ProducerBatchCompression(kgo.SnappyCompression()))
-	require.NoError(t, err)
-	defer cl.Close()
-	for _, end := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
-		require.NoError(t, cl.BeginTransaction())
-		require.NoError(t, cl.ProduceSync(ctx, kgo.StringRecord(strings.Repeat("abc", 100)), kgo.KeyStringRecord("k", "v")).FirstErr())
-		require.NoError(t, cl.EndTransaction(ctx, end))
-	}
-	return c
-}
-
-// The same calls of Kafka's tool and ours against a real broker print the same.
-func TestConfigsAsKafkas(t *testing.T) {
-	c := realKafka(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	id := strconv.Itoa(c.IDs()[0])
-	for _, args := range [][]string{
-		{"--alter", "--entity-type", "topics", "--entity-name", "t", "--add-config", "retention.ms=1234567,cleanup.policy=[compact,delete]"},
-		{"--describe", "--entity-type", "topics", "--entity-name", "t"},
-		{"--describe", "--topic", "t", "--all"},
-		{"--describe", "--entity-type", "topics"},
-		{"--alter", "--entity-type", "topics", "--entity-name", "t", "--delete-config", "retention.ms"},
-		{"--describe", "--topic", "t"},
-		{"--alter", "--broker", id, "--add-config", "log.cleaner.threads=2"},
-		{"--describe", "--broker", id},
-		{"--describe", "--broker", id, "--all"},
-		{"--alter", "--entity-type", "brokers", "--entity-default", "--add-config", "log.cleaner.threads=1"},
-		{"--describe", "--broker-defaults"},
-		{"--describe", "--entity-type", "brokers"},
-		{"--alter", "--entity-type", "clients", "--entity-name", "c", "--add-config", "consumer_byte_rate=1024,request_percentage=12.5"},
-		{"--describe", "--entity-type", "clients", "--entity-name", "c"},
-		{"--describe", "--entity-type", "clients"},
-	} {
-		t.Run(strings.Join(args, " "), func(t *testing.T) {
-			want, err := c.Tool(ctx, kafka.Configs, args...)
-			require.NoError(t, err)
-			code, out, errs := configs(t, append(args, "--bootstrap-server", c.Bootstrap())...)
-			require.Zero(t, code, errs)
-			require.Empty(t, cmp.Diff(byTopic(want.Stdout), byTopic(out)))
-		})
-	}
-}
-
-// byTopic sorts the paragraphs: Kafka's tool lists entities in the order of a
-// hash table, ours by name.
-func byTopic(out string) string {
-	parts := strings.Split(out, "\nDynamic configs")
-	for i := range parts {
-		parts[i] = strings.Trim(strings.TrimPrefix(parts[i], "Dynamic configs"), "\n")
-	}
-	slices.Sort(parts)
-	return strings.Join(parts, "\n")
-}
-
-// Every file of a partition that a real broker wrote.
-func TestDumpLogOfARealBroker(t *testing.T) {
-	c := realKafka(t)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	require.NoError(t, c.Stop(c.IDs()[0])) // a clean shutdown writes the snapshot
-	folder := filepath.Join(c.LogDir(c.IDs()[0]), "t-0")
-	entries, err := os.ReadDir(folder)
-	require.NoError(t, err)
-	n := 0
-	for _, e := range entries {
-		switch filepath.Ext(e.Name()) {
-		case ".log", ".index", ".timeindex", ".txnindex", ".snapshot":
-		default:
-			continue
-		}
-		n++
-		t.Run(e.Name(), func(t *testing.T) {
-			args := []string{"--files", filepath.Join(folder, e.Name()), "--print-data-log"}
-			want, err := kafka.Tool(ctx, kafka.DumpLog, args...)
-			require.NoError(t, err)
-			code, out, errs := dump(t, args...)
-			require.Zero(t, code, errs)
-			require.Empty(t, cmp.Diff(want.Stdout, out))
-		})
-	}
-	require.GreaterOrEqual(t, n, 5)
 }

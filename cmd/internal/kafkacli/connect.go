@@ -11,13 +11,13 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/fetch"
+	"kagami/messages/wire"
 )
 
-// toolClientID is what the tools call themselves unless client.id is set.
+// toolClientID is the default client.id of the tools.
 const toolClientID = "kagami-admin"
 
-// loadProperties reads a file of Java properties. ${x} stays as it is: Java
-// doesn't expand it.
+// loadProperties reads a Java properties file. Like Java, it does not expand ${x}.
 func loadProperties(file string) (map[string]string, error) {
 	l := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
 	p, err := l.LoadFile(file)
@@ -27,7 +27,7 @@ func loadProperties(file string) (map[string]string, error) {
 	return p.Map(), nil
 }
 
-// seeds splits a bootstrap list; `:9094` means localhost.
+// seeds splits a bootstrap list. An address without a host, such as :9094, means localhost.
 func seeds(bootstrap string) ([]string, error) {
 	var out []string
 	for item := range strings.SplitSeq(bootstrap, ",") {
@@ -39,7 +39,7 @@ func seeds(bootstrap string) ([]string, error) {
 			continue
 		}
 		if _, _, err := net.SplitHostPort(item); err != nil {
-			return nil, usagef("--bootstrap-server %s: want host:port", item)
+			return nil, usagef("--bootstrap-server %s: must be host:port", item)
 		}
 		out = append(out, item)
 	}
@@ -49,10 +49,9 @@ func seeds(bootstrap string) ([]string, error) {
 	return out, nil
 }
 
-// connect makes a client of the destination cluster with the settings of
-// --command-config, which are those of a mirror's connection: the same code
-// reads them, and refuses what it can't honour.
-func connect(bootstrap, commandConfig string) (*kgo.Client, error) {
+// Connect returns a client for the cluster at bootstrap. commandConfig is an optional properties
+// file that accepts the same security settings as a mirror. The caller must close the client.
+func Connect(bootstrap, commandConfig string) (*kgo.Client, error) {
 	list, err := seeds(bootstrap)
 	if err != nil {
 		return nil, err
@@ -79,4 +78,12 @@ func connect(bootstrap, commandConfig string) (*kgo.Client, error) {
 		return nil, fmt.Errorf("connect to %s: %w", cfg, err)
 	}
 	return cl, nil
+}
+
+// responseError converts a response's error code and optional message to an error, or to nil.
+func responseError(code int16, message *string) error {
+	if message == nil {
+		return wire.ErrorForCode(code, "")
+	}
+	return wire.ErrorForCode(code, *message)
 }

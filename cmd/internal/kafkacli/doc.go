@@ -1,10 +1,10 @@
-// Package tool is the command line tools under Kafka's names:
-// kafka-cluster-mirrors, kafka-configs and kafka-dump-log. Their mains only call
-// it.
+// Package kafkacli implements the Kafka-compatible command line tools: [ClusterMirrors]
+// (mirrors*.go), [Configs] (configs*.go), [ACLs] (acls.go) and [DumpLog] (dump*.go). Each function
+// takes the arguments and output streams and returns an exit code. The option parsing that they
+// share is in flags.go.
 //
-// Its main functions are [ClusterMirrors], [Configs] and [DumpLog]: each takes
-// the arguments and the streams, and returns the exit code. What they print is
-// fixed by cli.md and, where that says nothing, by Kafka's own tools. They own
-// their connections for the time of the call, keep nothing, and never print a
-// password.
+// Output that KIP-1279 or Apache Kafka's tools define must match them byte for byte. The tools
+// never print passwords.
+//
+// [StateLog] and [MetadataLog] read a running cluster's internal logs for package audit.
 package kafkacli

@@ -1,6 +1,7 @@
 package kafkacli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -15,14 +16,13 @@ import (
 	"kagami/fetch/auth"
 )
 
-// Streams are where a tool writes.
+// Streams holds a tool's standard output and standard error.
 type Streams struct {
 	Out io.Writer
 	Err io.Writer
 }
 
-// What can't be printed can't be reported either: errors of the streams are
-// dropped, here and nowhere else.
+// printf ignores write errors, because there is nowhere left to report them.
 func printf(w io.Writer, format string, args ...any) { _, _ = fmt.Fprintf(w, format, args...) }
 
 func (s Streams) outf(format string, args ...any) { printf(s.Out, format, args...) }
@@ -30,8 +30,8 @@ func (s Streams) outln(args ...any)               { printf(s.Out, "%s", fmt.Spri
 func (s Streams) errf(format string, args ...any) { printf(s.Err, format, args...) }
 func (s Streams) errln(args ...any)               { printf(s.Err, "%s", fmt.Sprintln(args...)) }
 
-// usageError is a fault of the command line: its text is printed, then the
-// usage if showUsage is set. Exit code 1 either way, as Kafka's tools have it.
+// usageError is an invalid command line. If showUsage is set, the usage is printed after the
+// message. The exit code is 1, as in Kafka's tools.
 type usageError struct {
 	text      string
 	showUsage bool
@@ -43,12 +43,12 @@ func usagef(format string, args ...any) error {
 	return &usageError{text: fmt.Sprintf(format, args...)}
 }
 
-// flags is a command line in the style of Kafka's tools: long options, which
-// may be cut to an unambiguous prefix.
+// flags parses options like Kafka's tools do: all options are long, and may be abbreviated to any
+// unambiguous prefix.
 type flags struct {
 	*pflag.FlagSet
 	purpose string
-	args    map[string]string // what stands for an option's argument in the usage
+	args    map[string]string // each option's argument placeholder in the usage
 	help    *bool
 	version *bool
 }
@@ -63,7 +63,7 @@ func newFlags(name, purpose string) *flags {
 	return f
 }
 
-// text adds an option with an argument.
+// text defines an option that takes a string argument.
 func (f *flags) text(name, arg, help string) *string {
 	f.args[name] = arg
 	return f.String(name, "", help)
@@ -87,7 +87,7 @@ func (f *flags) parse(args []string) error {
 	return nil
 }
 
-// expand replaces abbreviated options by their names.
+// expand replaces abbreviated options with their full names.
 func (f *flags) expand(args []string) ([]string, error) {
 	out := slices.Clone(args)
 	for i := 0; i < len(out); i++ {
@@ -105,7 +105,7 @@ func (f *flags) expand(args []string) ([]string, error) {
 			continue
 		}
 		out[i] = "--" + full
-		if f.args[full] != "" { // its argument may look like an option
+		if f.args[full] != "" { // Attach the argument, because it may look like an option.
 			i++
 			if i < len(out) {
 				out[i-1] += "=" + out[i]
@@ -173,7 +173,7 @@ func wrap(text string, width int) []string {
 	return append(lines, line)
 }
 
-// finish turns a tool's error into its exit code and prints it.
+// finish prints err, with a hint if there is one, and returns the exit code.
 func (f *flags) finish(err error, s Streams) int {
 	if err == nil {
 		return 0
@@ -181,12 +181,12 @@ func (f *flags) finish(err error, s Streams) int {
 	if text := err.Error(); text != "" {
 		s.errln(text)
 	}
-	var told *fetch.ConnectionError // it has the advice in its text
-	if advice := auth.Advice(err); advice != "" && !errors.As(err, &told) {
+	var connErr *fetch.ConnectionError // Its message already includes the advice.
+	if advice := auth.Advice(err); advice != "" && !errors.As(err, &connErr) {
 		s.errln("(" + advice + ")")
 	}
 	if op := new(net.OpError); errors.As(err, &op) && op.Op == "dial" {
-		s.errln("Nobody answers at that address: is the cluster running, and is this host:port one of its listeners?")
+		s.errln("Could not connect. Check that the cluster is running and that this host:port is one of its listeners.")
 	}
 	var u *usageError
 	if errors.As(err, &u) && u.showUsage {
@@ -195,20 +195,23 @@ func (f *flags) finish(err error, s Streams) int {
 	return 1
 }
 
-// infoOnly handles --help and --version.
-func (f *flags) infoOnly(s Streams) bool {
+// execute parses args, handles --help and --version, and otherwise calls run. It returns
+// the exit code.
+func (f *flags) execute(ctx context.Context, args []string, s Streams, run func(context.Context) error) int {
+	err := f.parse(args)
 	switch {
+	case err != nil:
 	case *f.help:
 		f.printUsage(s.Out)
 	case *f.version:
 		s.outln(Version())
 	default:
-		return false
+		err = run(ctx)
 	}
-	return true
+	return f.finish(err, s)
 }
 
-// Version is the version of this build, for --version.
+// Version returns the module version of this build.
 func Version() string {
 	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
 		return info.Main.Version
@@ -216,6 +219,5 @@ func Version() string {
 	return "(unknown)"
 }
 
-// errPrinted: what there was to say is on the error stream; only the exit code
-// is left.
+// errPrinted makes a tool exit with code 1 after it has already printed its errors.
 var errPrinted = errors.New("")

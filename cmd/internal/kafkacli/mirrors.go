@@ -14,7 +14,7 @@ import (
 	"kagami/messages"
 )
 
-// mirrorsTool is one run of kafka-cluster-mirrors.
+// mirrorsTool holds the options and the client for one invocation of kafka-cluster-mirrors.
 type mirrorsTool struct {
 	Streams
 	*flags
@@ -22,16 +22,16 @@ type mirrorsTool struct {
 	asJSON, failed, dryRun, waits, force                            *bool
 	actions                                                         map[string]*bool
 
-	client *client.Client
-	every  time.Duration // between two looks of --wait
-	source func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
+	client       *client.Client
+	pollInterval time.Duration // used by --wait
+	source       func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
 }
 
-// action is one of the tool's actions and what it demands.
+// action describes an action option, such as --start, and the options that it requires.
 type action struct {
 	name       string
-	topicsVerb string // --topics is required; the verb stands in the message
-	noMirror   bool   // --mirror isn't required
+	topicsVerb string // if set, --topics is required and the error message uses this verb
+	noMirror   bool   // --mirror is optional
 	run        func(*mirrorsTool, context.Context) error
 }
 
@@ -51,64 +51,57 @@ func mirrorActions() []action {
 
 const oneAction = "Command must include exactly one action: --create, --start, --stop, --delete, --pause, --resume, --recover, --list, or --describe"
 
-// ClusterMirrors is kafka-cluster-mirrors (cli.md). It returns the exit code.
+// ClusterMirrors runs kafka-cluster-mirrors (KIP-1279) and returns its exit code.
 func ClusterMirrors(ctx context.Context, args []string, s Streams) int {
 	t := newMirrorsTool(s)
-	return t.main(ctx, args)
+	return t.execute(ctx, args, s, t.run)
 }
 
 func newMirrorsTool(s Streams) *mirrorsTool {
 	f := newFlags("kafka-cluster-mirrors", "This tool creates cluster mirrors and manages mirrored topics.")
-	t := &mirrorsTool{Streams: s, flags: f, actions: map[string]*bool{}, source: openSource, every: waitPause}
+	t := &mirrorsTool{Streams: s, flags: f, actions: map[string]*bool{}, source: openSource, pollInterval: waitPollInterval}
 	t.bootstrap = f.text("bootstrap-server", "server to connect to", "REQUIRED: The destination cluster. :9094 means localhost:9094.")
-	t.commandConfig = f.text("command-config", "property file", "Settings of the admin client towards the destination cluster.")
+	t.commandConfig = f.text("command-config", "property file", "Properties file with the admin client's configs for the destination cluster.")
 	for name, help := range map[string]string{
-		"create":   "Create a mirror. Needs --mirror and --mirror-config.",
-		"start":    "Start mirroring of topics. Needs --mirror and --topics.",
-		"stop":     "Stop mirroring of topics (failover): they become writable. Needs --mirror and --topics.",
-		"delete":   "Delete a mirror all of whose topics are stopped. Needs --mirror.",
-		"pause":    "Pause mirroring of topics. Needs --mirror and --topics.",
-		"resume":   "Resume paused topics. Needs --mirror and --topics.",
-		"recover":  "Put failed partitions back to their previous state. Needs --mirror and --topics.",
+		"create":   "Create a mirror. Requires --mirror and --mirror-config.",
+		"start":    "Start mirroring topics. Requires --mirror and --topics.",
+		"stop":     "Stop mirroring topics and make them writable (failover). Requires --mirror and --topics.",
+		"delete":   "Delete a mirror. All of its topics must be stopped. Requires --mirror.",
+		"pause":    "Pause mirroring topics. Requires --mirror and --topics.",
+		"resume":   "Resume paused topics. Requires --mirror and --topics.",
+		"recover":  "Return failed partitions to their previous state. Requires --mirror and --topics.",
 		"list":     "List all mirrors.",
-		"describe": "Describe mirror partitions with lag and state. --mirror filters.",
+		"describe": "Show the lag and state of mirror partitions. Use --mirror to select one mirror.",
 	} {
 		t.actions[name] = f.Bool(name, false, help)
 	}
-	t.mirror = f.text("mirror", "mirror name", "The mirror. Required for all actions but --list and --describe.")
-	t.mirrorConfig = f.text("mirror-config", "property file", "Settings of the source cluster. Required for --create. With --start they are put over the stored settings, which give out no passwords.")
+	t.mirror = f.text("mirror", "mirror name", "The name of the mirror. Required for all actions except --list and --describe.")
+	t.mirrorConfig = f.text("mirror-config", "property file", "Properties file with the source cluster's configs. Required for --create. With --start, it overrides the stored configs and supplies passwords, which the cluster never returns.")
 	t.topics = f.text("topics", "names or regex", "Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. Required for --start, --stop, --pause, --resume and --recover.")
 	t.exclude = f.text("exclude", "names or regex", "Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
 	t.asJSON = f.Bool("json", false, "Print JSON. Only with --describe.")
 	t.failed = f.Bool("failed", false, "Show failed partitions only, with retry counter and error. Only with --describe.")
-	t.dryRun = f.Bool("dry-run", false, "Change nothing; print per partition what would be cut (--start), or what is not mirrored yet (--stop).")
+	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) or has not been mirrored yet (--stop).")
 	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. Only with --start and --recover; needs DELETE on the topics.")
-	t.waits = f.Bool("wait", false, "Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress on the error stream.")
+	t.waits = f.Bool("wait", false, "Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress to standard error.")
 	return t
 }
 
-func (t *mirrorsTool) main(ctx context.Context, args []string) int {
-	if err := t.parse(args); err != nil {
-		return t.finish(err, t.Streams)
-	}
-	if t.infoOnly(t.Streams) {
-		return 0
-	}
+func (t *mirrorsTool) run(ctx context.Context) error {
 	a, err := t.check()
 	if err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
-	cl, err := connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(*t.bootstrap, *t.commandConfig)
 	if err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
 	defer cl.Close()
 	t.client = client.Wrap(cl)
-	return t.finish(a.run(t, ctx), t.Streams)
+	return a.run(t, ctx)
 }
 
-// check finds the action and refuses a command line that isn't one (cli.md,
-// Exit codes and messages).
+// check validates the options and returns the selected action.
 func (t *mirrorsTool) check() (action, error) {
 	var a action
 	n := 0
@@ -169,10 +162,9 @@ func (t *mirrorsTool) delete(ctx context.Context) error {
 	return nil
 }
 
-// mirrorTopics lists the topics of the mirror on the destination that match
-// --topics, by name: those that describe shows, and those whose config says so.
-// In a disaster a partition may have no state to show, and must be stopped all
-// the same.
+// mirrorTopics returns the mirror's topics that match --topics, sorted. It also finds topics by
+// their mirror.name config, because a failover must include topics whose partitions have no state
+// to describe.
 func (t *mirrorsTool) mirrorTopics(ctx context.Context) ([]string, *client.DescribedMirror, error) {
 	patterns, err := messages.CompilePatterns(messages.ParseList(*t.topics))
 	if err != nil {
@@ -187,7 +179,7 @@ func (t *mirrorsTool) mirrorTopics(ctx context.Context) ([]string, *client.Descr
 		m = &client.DescribedMirror{Name: *t.mirror}
 	}
 	if m.Err != nil {
-		return nil, nil, t.named(m.Err)
+		return nil, nil, t.withMirrorName(m.Err)
 	}
 	topics := map[string]struct{}{}
 	for _, p := range m.Partitions {
@@ -224,7 +216,7 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 	}
 	t.reportOffsets(results)
 	t.warnIncomplete(m, results.Accepted())
-	return t.reported(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
+	return t.reportAndWait(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
 }
 
 // warnIncomplete reports the stopped partitions that were not known to be caught up.
@@ -240,7 +232,7 @@ func (t *mirrorsTool) warnIncomplete(before *client.DescribedMirror, topics []st
 	}
 }
 
-// reportOffsets prints the age of the stopped topics' group offsets on the error stream.
+// reportOffsets prints the age of the stopped topics' group offsets to standard error.
 func (t *mirrorsTool) reportOffsets(results client.TopicResults) {
 	topics := map[messages.OffsetSync][]string{}
 	for _, r := range results {
@@ -262,11 +254,11 @@ func (t *mirrorsTool) reportOffsets(results client.TopicResults) {
 }
 
 func (t *mirrorsTool) pause(ctx context.Context) error {
-	return t.steer(ctx, t.client.PauseMirrorTopics, "Paused mirroring for %d topic(s) in mirror %s: [%s]\n")
+	return t.applyToTopics(ctx, t.client.PauseMirrorTopics, "Paused mirroring for %d topic(s) in mirror %s: [%s]\n")
 }
 
 func (t *mirrorsTool) resume(ctx context.Context) error {
-	return t.steer(ctx, t.client.ResumeMirrorTopics, "Resumed mirroring for %d topic(s) in mirror %s: [%s]\n")
+	return t.applyToTopics(ctx, t.client.ResumeMirrorTopics, "Resumed mirroring for %d topic(s) in mirror %s: [%s]\n")
 }
 
 func (t *mirrorsTool) recover(ctx context.Context) error {
@@ -278,16 +270,16 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	}) {
 		t.errf("Warning: held partitions are held again unless the cause is gone; check with --describe --failed.\n")
 	}
-	return t.steer(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
+	return t.applyToTopics(ctx, send, "Recovered mirroring for %d topic(s) in mirror %s: [%s]\n")
 }
 
-func (t *mirrorsTool) steer(ctx context.Context, send func(context.Context, string, []string) (client.TopicResults, error), format string) error {
+func (t *mirrorsTool) applyToTopics(ctx context.Context, send func(context.Context, string, []string) (client.TopicResults, error), format string) error {
 	topics, _, err := t.mirrorTopics(ctx)
 	if err != nil {
 		return err
 	}
 	if len(topics) == 0 {
-		return fmt.Errorf("No matching topics found in mirror %s", *t.mirror) //nolint:staticcheck // the text is fixed by cli.md
+		return fmt.Errorf("No matching topics found in mirror %s", *t.mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
 	}
 	results, err := send(ctx, *t.mirror, topics)
 	if err != nil {
@@ -296,8 +288,8 @@ func (t *mirrorsTool) steer(ctx context.Context, send func(context.Context, stri
 	return t.report(results, format)
 }
 
-// report prints the line for the topics that worked, and one line per topic
-// that didn't on the error stream.
+// report prints one summary line for the accepted topics, and one line to standard error for each
+// rejected topic.
 func (t *mirrorsTool) report(results client.TopicResults, format string) error {
 	if ok := results.Accepted(); len(ok) > 0 {
 		t.outf(format, len(ok), *t.mirror, strings.Join(ok, ", "))
@@ -312,8 +304,8 @@ func (t *mirrorsTool) report(results client.TopicResults, format string) error {
 	return nil
 }
 
-// reported is report and, with --wait, the wait for what was accepted.
-func (t *mirrorsTool) reported(ctx context.Context, results client.TopicResults, format string, state messages.State) error {
+// reportAndWait calls report. With --wait, it then waits for the accepted topics to reach state.
+func (t *mirrorsTool) reportAndWait(ctx context.Context, results client.TopicResults, format string, state messages.State) error {
 	err := t.report(results, format)
 	if accepted := results.Accepted(); *t.waits && len(accepted) > 0 {
 		if werr := t.wait(ctx, accepted, state); werr != nil {
@@ -340,21 +332,20 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 	return nil
 }
 
-// notFound is what start says of a mirror that doesn't exist.
+// notFound returns the error of --start for a mirror that does not exist.
 func (t *mirrorsTool) notFound() error {
-	return fmt.Errorf("Mirror '%s' not found or has no configuration", *t.mirror) //nolint:staticcheck // the text is fixed by cli.md
+	return fmt.Errorf("Mirror '%s' not found or has no configuration", *t.mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
 }
 
-// named adds the mirror to an error that doesn't name it.
-func (t *mirrorsTool) named(err error) error {
+// withMirrorName adds the mirror's name to an error that lacks it.
+func (t *mirrorsTool) withMirrorName(err error) error {
 	if err == nil || strings.Contains(err.Error(), *t.mirror) {
 		return err
 	}
-	if unknownMirror(err) {
-		return fmt.Errorf("mirror %s: %w --list shows those that do", *t.mirror, err)
+	if isUnknownMirror(err) {
+		return fmt.Errorf("mirror %s: %w Use --list to show the existing mirrors", *t.mirror, err)
 	}
 	return fmt.Errorf("mirror %s: %w", *t.mirror, err)
 }
 
-// unknownMirror reports the refusal for a mirror that doesn't exist.
-func unknownMirror(err error) bool { return errors.Is(err, messages.ErrUnknownMirror) }
+func isUnknownMirror(err error) bool { return errors.Is(err, messages.ErrUnknownMirror) }

@@ -7,19 +7,19 @@ import (
 	"unicode/utf8"
 )
 
-// column of a table. A value longer than its column is cut on the left and gets
-// a leading "...", unless whole is set.
+// column describes a table column. Unless overflow is set, a value that is too wide has its
+// beginning replaced with "...".
 type column struct {
-	title string
-	width int
-	whole bool
+	title    string
+	width    int
+	overflow bool
 }
 
 func (c column) cell(v string) string {
 	if v == "" {
 		v = "-"
 	}
-	if r := []rune(v); len(r) > c.width && !c.whole {
+	if r := []rune(v); len(r) > c.width && !c.overflow {
 		v = "..." + string(r[len(r)-c.width+3:])
 	}
 	return v + strings.Repeat(" ", max(0, c.width-utf8.RuneCountInString(v)))
@@ -41,7 +41,7 @@ func printHeader(w io.Writer, columns []column) {
 	printRow(w, columns, titles...)
 }
 
-// number prints -1 as "-".
+// number formats n, or returns "-" for -1.
 func number[T int16 | int32 | int64](n T) string {
 	if n == -1 {
 		return "-"

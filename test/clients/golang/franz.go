@@ -9,12 +9,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// franzMetadata: before records are sent again after a lost connection the library asks
-// for metadata, which it does once in five seconds by default.
-const franzMetadata = 100 * time.Millisecond
+// franzMetadataMinAge speeds up retries. After a lost connection franz-go refreshes its metadata
+// before resending, and by default does so only every five seconds.
+const franzMetadataMinAge = 100 * time.Millisecond
 
 func franzClient(j *job, opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")), kgo.MetadataMinAge(franzMetadata)}, opts...)...)
+	return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")), kgo.MetadataMinAge(franzMetadataMinAge)}, opts...)...)
 }
 
 func franzProduce(ctx context.Context, j *job) error {
@@ -39,7 +39,7 @@ func franzProduce(ctx context.Context, j *job) error {
 		if res.Err != nil {
 			return res.Err
 		}
-		j.say("acked", res.Record.Partition, res.Record.Offset, string(res.Record.Value))
+		j.emit("acked", res.Record.Partition, res.Record.Offset, string(res.Record.Value))
 	}
 	return nil
 }
@@ -56,7 +56,7 @@ func franzTransact(ctx context.Context, j *job) error {
 			if err != nil {
 				return err
 			}
-			j.say("acked", rec.Partition, rec.Offset, v)
+			j.emit("acked", rec.Partition, rec.Offset, v)
 		}
 		return nil
 	}
@@ -87,11 +87,11 @@ func franzTransact(ctx context.Context, j *job) error {
 	if err == nil {
 		return errNotFenced
 	}
-	j.say("fenced", err)
+	j.emit("fenced", err)
 	return nil
 }
 
-// franzCopy copies by a session, which is how a program does that with this library.
+// franzCopy runs one consume-transform-produce transaction with a GroupTransactSession.
 func franzCopy(ctx context.Context, j *job, commit bool, write func(*kgo.Client, ...string) error) error {
 	s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")), kgo.TransactionalID(j.text("id")+"-copy"),
 		kgo.ConsumerGroup(j.text("group")), kgo.ConsumeTopics(j.text("input")), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
@@ -103,8 +103,8 @@ func franzCopy(ctx context.Context, j *job, commit bool, write func(*kgo.Client,
 	if err := s.Begin(); err != nil {
 		return err
 	}
-	for done := 0; done < copied; {
-		fetches := s.PollRecords(ctx, copied-done)
+	for done := 0; done < recordsPerCopy; {
+		fetches := s.PollRecords(ctx, recordsPerCopy-done)
 		if err := fetches.Err(); err != nil {
 			return err
 		}
@@ -143,7 +143,7 @@ func franzMember(ctx context.Context, j *job, name string) error {
 			}
 		}
 		for _, r := range fetches.Records() {
-			j.say("record", name, r.Partition, r.Offset, string(r.Value))
+			j.emit("record", name, r.Partition, r.Offset, string(r.Value))
 		}
 		if err := cl.CommitRecords(context.WithoutCancel(ctx), fetches.Records()...); err != nil {
 			return fmt.Errorf("commit: %w", err)

@@ -57,9 +57,9 @@ func franzAdmin(ctx context.Context, j *job) error {
 	}
 	before := kadm.Offsets{}
 	before.AddOffset(records, 0, 3, -1)
-	cut, err := adm.DeleteRecords(ctx, before)
+	deleted, err := adm.DeleteRecords(ctx, before)
 	if err == nil {
-		err = cut.Error()
+		err = deleted.Error()
 	}
 	if err := j.step("delete-records", err); err != nil {
 		return err

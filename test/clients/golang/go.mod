@@ -1,5 +1,5 @@
-// Clients that aren't ours, for test/e2e. A module of its own keeps what they need
-// out of the server's.
+// This is a separate module so that the third-party clients used by test/e2e do not
+// become dependencies of the server.
 module kagami/test/clients/golang
 
 go 1.26.0

@@ -11,18 +11,21 @@ import (
 	"sync"
 )
 
-// job is what the command line says. Keys: bootstrap, name (client id), topic, and
+// job holds the key=value arguments. Every job takes bootstrap, name (the client id) and topic.
 //
-//	produce   count, from, mode=plain|idempotent, codec: writes key k<i mod 7>, value
-//	          v<i>, header n=<i>, and prints "acked PARTITION OFFSET VALUE"
-//	transact  id, group, input: commits c0-c2, aborts a0 and a1, commits c3 and c4; copies
-//	          the first five records of input-0 as p<value> with their offset, and five
-//	          more in a transaction that it aborts; then another producer takes the id,
-//	          and the old one must be refused: "fenced ERROR"
-//	members   group: does "join NAME" and "leave NAME" from standard input, and prints
-//	          "record NAME PARTITION OFFSET VALUE" and "left NAME"
-//	admin     phase=make|remove, topic, records, group: prints "did STEP DETAIL..." for
-//	          each step and "lacks STEP" for one that the library doesn't offer
+// "produce" takes count, from, codec and mode (plain or idempotent). Record i has key k<i mod 7>,
+// value v<i> and header n=<i>. It prints "acked PARTITION OFFSET VALUE" for each record.
+//
+// "transact" takes id, group and input. It commits c0 to c2, aborts a0 and a1, and commits c3 and
+// c4. It then copies five records from partition 0 of input as p<value> and commits their offset,
+// and copies five more in an aborted transaction. Finally a second producer takes over the
+// transactional id, and the first prints "fenced ERROR".
+//
+// "members" takes group and reads "join NAME" and "leave NAME" from standard input. It prints
+// "record NAME PARTITION OFFSET VALUE" and "left NAME".
+//
+// "admin" takes records, group and phase (make or remove). It prints "did STEP DETAIL..." for each
+// step, or "lacks STEP" if the library does not support it.
 type job struct {
 	settings map[string]string
 
@@ -46,38 +49,38 @@ func (j *job) text(key string) string { return j.settings[key] }
 func (j *job) bootstrap() []string { return strings.Split(j.text("bootstrap"), ",") }
 
 func (j *job) number(key string) int {
-	n, _ := strconv.Atoi(j.text(key)) // a test wrote it
+	n, _ := strconv.Atoi(j.text(key)) // The arguments come from a test and are trusted.
 	return n
 }
 
-// say prints one event.
-func (j *job) say(fields ...any) {
+// emit prints one line of output. It is safe for concurrent use.
+func (j *job) emit(fields ...any) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	fmt.Println(fields...)
 }
 
-// written is a record as all clients write it.
-type written struct{ key, value, header string }
+// testRecord is a record in a form that is independent of the client library.
+type testRecord struct{ key, value, header string }
 
-func (j *job) records() []written {
-	var out []written
+func (j *job) records() []testRecord {
+	var out []testRecord
 	for i := j.number("from"); len(out) < j.number("count"); i++ {
-		out = append(out, written{fmt.Sprint("k", i%7), fmt.Sprint("v", i), fmt.Sprint(i)})
+		out = append(out, testRecord{fmt.Sprint("k", i%7), fmt.Sprint("v", i), fmt.Sprint(i)})
 	}
 	return out
 }
 
-// transactions are those of the job transact: values, and whether they are committed.
+// transactions lists the first three transactions of the "transact" job.
 var transactions = []struct {
 	values []string
 	commit bool
 }{{[]string{"c0", "c1", "c2"}, true}, {[]string{"a0", "a1"}, false}, {[]string{"c3", "c4"}, true}}
 
-// copied is how many records a transaction of the job transact copies.
-const copied = 5
+// recordsPerCopy is the number of input records that the "transact" job copies per transaction.
+const recordsPerCopy = 5
 
-// members runs members of a group as standard input says, and ends with it.
+// members starts and stops group members on commands from standard input, until it is closed.
 func members(ctx context.Context, j *job, run func(context.Context, *job, string) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -85,11 +88,11 @@ func members(ctx context.Context, j *job, run func(context.Context, *job, string
 	defer cancel()
 	leave := map[string]func(){}
 	failed := make(chan error, 1)
-	orders := make(chan string)
+	commands := make(chan string)
 	go func() {
-		defer close(orders)
+		defer close(commands)
 		for in := bufio.NewScanner(os.Stdin); in.Scan(); {
-			orders <- in.Text()
+			commands <- in.Text()
 		}
 	}()
 	for {
@@ -98,11 +101,11 @@ func members(ctx context.Context, j *job, run func(context.Context, *job, string
 			return err
 		case <-ctx.Done():
 			return nil
-		case order, ok := <-orders:
+		case command, ok := <-commands:
 			if !ok {
 				return nil
 			}
-			what, name, _ := strings.Cut(order, " ")
+			what, name, _ := strings.Cut(command, " ")
 			if what == "leave" {
 				leave[name]()
 				continue
@@ -117,20 +120,19 @@ func members(ctx context.Context, j *job, run func(context.Context, *job, string
 					}
 					return
 				}
-				j.say("left", name)
+				j.emit("left", name)
 			})
 		}
 	}
 }
 
-// step reports a step of the job admin.
+// step prints the result of one step of the "admin" job, or returns its error.
 func (j *job) step(name string, err error, detail ...any) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	j.say(append([]any{"did", name}, detail...)...)
+	j.emit(append([]any{"did", name}, detail...)...)
 	return nil
 }
 
-// errNotFenced: the job transact must end in a refusal.
-var errNotFenced = errors.New("a producer whose id was taken over could commit")
+var errNotFenced = errors.New("the old producer was not fenced and could commit")

@@ -1,9 +1,10 @@
-// Command golang does one job with a Go client of Kafka, for test/e2e:
+// Command golang runs one job with a third-party Go client for Kafka. The client compatibility
+// tests in test/e2e invoke it as:
 //
 //	golang CLIENT JOB key=value...
 //
-// The jobs and what they print are those of job.go; clients in other languages beside
-// this folder do the same. `golang versions` prints the clients and their versions.
+// job.go specifies the jobs and their output, which the programs in the sibling directories
+// implement too. "golang versions" lists the clients and their versions.
 package main
 
 import (
@@ -15,12 +16,12 @@ import (
 	"syscall"
 )
 
-// client is what one library offers; nil is a job that it can't do.
+// client holds one library's implementation of each job. Unsupported jobs are nil.
 type client struct {
 	module   string
 	produce  func(context.Context, *job) error
 	transact func(context.Context, *job) error
-	member   func(ctx context.Context, j *job, name string) error // until ctx ends; it leaves the group then
+	member   func(ctx context.Context, j *job, name string) error // consumes until ctx ends, then leaves the group
 	admin    func(context.Context, *job) error
 }
 
@@ -59,7 +60,7 @@ func run(ctx context.Context, args []string) error {
 		"members": func(ctx context.Context, j *job) error { return members(ctx, j, c.member) },
 	}[args[1]]
 	if do == nil {
-		return fmt.Errorf("%s has no %s", args[0], args[1])
+		return fmt.Errorf("client %s does not support job %s", args[0], args[1])
 	}
 	return do(ctx, j)
 }
@@ -67,7 +68,7 @@ func run(ctx context.Context, args []string) error {
 func versions() error {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
-		return fmt.Errorf("the program doesn't know what it is made of")
+		return fmt.Errorf("the binary has no build information")
 	}
 	for name, c := range clients {
 		for _, dep := range info.Deps {

@@ -18,8 +18,8 @@ func saramaConfig(j *job) *sarama.Config {
 	return config
 }
 
-// saramaExactly has what the library demands for idempotence.
-func saramaExactly(j *job) *sarama.Config {
+// saramaIdempotentConfig adds the settings that Sarama requires for an idempotent producer.
+func saramaIdempotentConfig(j *job) *sarama.Config {
 	config := saramaConfig(j)
 	config.Producer.Idempotent = true
 	config.Net.MaxOpenRequests = 1
@@ -29,7 +29,7 @@ func saramaExactly(j *job) *sarama.Config {
 func saramaProduce(_ context.Context, j *job) error {
 	config := saramaConfig(j)
 	if j.text("mode") == "idempotent" {
-		config = saramaExactly(j)
+		config = saramaIdempotentConfig(j)
 	}
 	config.Producer.Compression = map[string]sarama.CompressionCodec{
 		"none": sarama.CompressionNone, "gzip": sarama.CompressionGZIP, "snappy": sarama.CompressionSnappy,
@@ -50,13 +50,13 @@ func saramaProduce(_ context.Context, j *job) error {
 		return errors.Join(err, p.Close())
 	}
 	for _, m := range messages {
-		j.say("acked", m.Partition, m.Offset, m.Metadata)
+		j.emit("acked", m.Partition, m.Offset, m.Metadata)
 	}
 	return p.Close()
 }
 
 func saramaTransact(_ context.Context, j *job) error {
-	config := saramaExactly(j)
+	config := saramaIdempotentConfig(j)
 	config.Producer.Transaction.ID = j.text("id")
 	p, err := sarama.NewSyncProducer(j.bootstrap(), config)
 	if err != nil {
@@ -68,7 +68,7 @@ func saramaTransact(_ context.Context, j *job) error {
 			if err != nil {
 				return err
 			}
-			j.say("acked", partition, offset, v)
+			j.emit("acked", partition, offset, v)
 		}
 		return nil
 	}
@@ -84,12 +84,12 @@ func saramaTransact(_ context.Context, j *job) error {
 		}
 	}
 	for i, commit := range []bool{true, false} {
-		from := int64(i * copied)
+		from := int64(i * recordsPerCopy)
 		values, err := saramaRead(j, from)
 		if err != nil {
 			return err
 		}
-		to := map[string][]*sarama.PartitionOffsetMetadata{j.text("input"): {{Partition: 0, Offset: from + copied}}}
+		to := map[string][]*sarama.PartitionOffsetMetadata{j.text("input"): {{Partition: 0, Offset: from + recordsPerCopy}}}
 		if err := errors.Join(p.BeginTxn(), write(p, values...), p.AddOffsetsToTxn(to, j.text("group")), end(commit)); err != nil {
 			return fmt.Errorf("copy: %w", err)
 		}
@@ -110,12 +110,12 @@ func saramaTransact(_ context.Context, j *job) error {
 	if err == nil {
 		return errNotFenced
 	}
-	j.say("fenced", err)
-	_ = p.Close() // it tells of the same
+	j.emit("fenced", err)
+	_ = p.Close() // Close would report the fencing error again.
 	return nil
 }
 
-// saramaRead reads what a transaction copies.
+// saramaRead reads the input records for one transaction and returns the values to produce.
 func saramaRead(j *job, from int64) ([]string, error) {
 	c, err := sarama.NewConsumer(j.bootstrap(), saramaConfig(j))
 	if err != nil {
@@ -128,12 +128,12 @@ func saramaRead(j *job, from int64) ([]string, error) {
 	}
 	defer part.Close()
 	var values []string
-	for len(values) < copied {
+	for len(values) < recordsPerCopy {
 		select {
 		case m := <-part.Messages():
 			values = append(values, "p"+string(m.Value))
 		case <-time.After(time.Minute):
-			return nil, fmt.Errorf("read %d of %d records", len(values), copied)
+			return nil, fmt.Errorf("read %d of %d records", len(values), recordsPerCopy)
 		}
 	}
 	return values, nil
@@ -148,7 +148,7 @@ func saramaMember(ctx context.Context, j *job, name string) error {
 	config.Consumer.Offsets.AutoCommit.Enable = false
 	group, err := sarama.NewConsumerGroup(j.bootstrap(), j.text("group"), config)
 	if err != nil {
-		return fmt.Errorf("make consumer group: %w", err)
+		return fmt.Errorf("create consumer group: %w", err)
 	}
 	for ctx.Err() == nil {
 		if err := group.Consume(ctx, []string{j.text("topic")}, saramaHandler{j, name}); err != nil && !errors.Is(err, sarama.ErrClosedConsumerGroup) {
@@ -166,10 +166,10 @@ type saramaHandler struct {
 	name string
 }
 
-// Setup begins a generation.
+// Setup implements sarama.ConsumerGroupHandler.
 func (saramaHandler) Setup(sarama.ConsumerGroupSession) error { return nil }
 
-// Cleanup ends a generation.
+// Cleanup commits offsets before a rebalance.
 func (saramaHandler) Cleanup(s sarama.ConsumerGroupSession) error {
 	s.Commit()
 	return nil
@@ -183,7 +183,7 @@ func (h saramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, claim sarama.
 			if !ok {
 				return nil
 			}
-			h.job.say("record", h.name, m.Partition, m.Offset, string(m.Value)) // first: nobody else may have what comes after it before
+			h.job.emit("record", h.name, m.Partition, m.Offset, string(m.Value)) // Print before committing, to keep the output in offset order.
 			s.MarkMessage(m, "")
 			s.Commit()
 		case <-s.Context().Done():

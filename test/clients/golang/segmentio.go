@@ -18,7 +18,7 @@ func segmentioProduce(ctx context.Context, j *job) error {
 		Completion: func(messages []kafka.Message, err error) {
 			for _, m := range messages {
 				if err == nil {
-					j.say("acked", m.Partition, m.Offset, string(m.Value))
+					j.emit("acked", m.Partition, m.Offset, string(m.Value))
 				}
 			}
 		},
@@ -44,7 +44,7 @@ func segmentioMember(ctx context.Context, j *job, name string) error {
 		case err != nil:
 			return errors.Join(fmt.Errorf("fetch: %w", err), r.Close())
 		}
-		j.say("record", name, m.Partition, m.Offset, string(m.Value)) // first: nobody else may have what comes after it before
+		j.emit("record", name, m.Partition, m.Offset, string(m.Value)) // Print before committing, to keep the output in offset order.
 		if err := r.CommitMessages(context.WithoutCancel(ctx), m); err != nil {
 			return errors.Join(fmt.Errorf("commit: %w", err), r.Close())
 		}

@@ -19,9 +19,9 @@ func segmentioAdmin(ctx context.Context, j *job) error {
 		if err := j.step("delete-group", err); err != nil {
 			return err
 		}
-		gone, err := c.DeleteTopics(ctx, &kafka.DeleteTopicsRequest{Topics: []string{topic}})
+		deletedTopics, err := c.DeleteTopics(ctx, &kafka.DeleteTopicsRequest{Topics: []string{topic}})
 		if err == nil {
-			err = gone.Errors[topic]
+			err = deletedTopics.Errors[topic]
 		}
 		return j.step("delete-topic", err)
 	}
@@ -60,14 +60,14 @@ func segmentioAdmin(ctx context.Context, j *job) error {
 			_ = j.step("describe-config", configs.Resources[0].Error, e.ConfigValue)
 		}
 	}
-	// What a transport knows of topics is up to six seconds old.
+	// A transport caches metadata for up to six seconds, so use a new one.
 	fresh := &kafka.Client{Addr: c.Addr, Transport: &kafka.Transport{ClientID: j.text("name")}}
 	meta, err := fresh.Metadata(ctx, &kafka.MetadataRequest{Topics: []string{topic}})
 	if err != nil {
 		return fmt.Errorf("describe-topic: %w", err)
 	}
 	_ = j.step("describe-topic", nil, len(meta.Topics[0].Partitions))
-	j.say("lacks", "delete-records")
+	j.emit("lacks", "delete-records")
 	offsets, err := c.ListOffsets(ctx, &kafka.ListOffsetsRequest{Topics: map[string][]kafka.OffsetRequest{records: {kafka.FirstOffsetOf(0)}}})
 	if err != nil {
 		return fmt.Errorf("list-offsets: %w", err)

@@ -1,14 +1,14 @@
-// Does one job with kafkajs, for test/e2e:
+// Runs one job with kafkajs for the client compatibility tests in test/e2e:
 //
 //     node main.js JOB key=value...
 //
-// The jobs and what they print are those of ../golang/job.go. `node main.js versions` prints the client's version.
+// ../golang/job.go specifies the jobs and their output. `node main.js versions` prints the client's version.
 'use strict'
 
 const readline = require('readline')
 const { Kafka, logLevel, CompressionTypes, ConfigResourceTypes } = require('kafkajs')
 
-// What the job transact does: values, and whether they are committed.
+// The first three transactions of the "transact" job: their values and whether they commit.
 const transactions = [[['c0', 'c1', 'c2'], true], [['a0', 'a1'], false], [['c3', 'c4'], true]]
 const copied = 5
 
@@ -16,7 +16,7 @@ const fail = (err) => {
   console.error(err)
   process.exit(1)
 }
-const say = (...fields) => console.log(fields.join(' '))
+const emit = (...fields) => console.log(fields.join(' '))
 
 function client(job, suffix) {
   return new Kafka({ clientId: job.name + (suffix ? `-${suffix}` : ''), brokers: job.bootstrap.split(','), logLevel: logLevel.ERROR })
@@ -30,10 +30,10 @@ async function produce(job) {
     messages.push({ key: `k${i % 7}`, value: `v${i}`, headers: { n: String(i) } })
   }
   const compression = job.codec === 'gzip' ? CompressionTypes.GZIP : CompressionTypes.None
-  // One send tells the base offset of each partition and not which record went where: one record each.
+  // Send one record at a time, because send() returns only the base offset of each partition.
   for (const message of messages) {
     const [at] = await producer.send({ topic: job.topic, acks: -1, compression, messages: [message] })
-    say('acked', at.partition, at.baseOffset, message.value)
+    emit('acked', at.partition, at.baseOffset, message.value)
   }
   await producer.disconnect()
 }
@@ -46,7 +46,7 @@ async function transact(job) {
   const write = async (transaction, values) => {
     for (const value of values) {
       const [at] = await transaction.send({ topic: job.topic, messages: [{ value }] })
-      say('acked', at.partition, at.baseOffset, value)
+      emit('acked', at.partition, at.baseOffset, value)
     }
   }
   for (const [values, commit] of transactions) {
@@ -77,14 +77,14 @@ async function transact(job) {
     refused = err
   }
   if (!refused) {
-    throw new Error('a producer whose id was taken over could commit')
+    throw new Error('the old producer was not fenced and could commit')
   }
-  say('fenced', refused.message)
+  emit('fenced', refused.message)
   await next.disconnect()
   await producer.disconnect()
 }
 
-// read returns the first values of the input; kafkajs reads as a member of a group only.
+// read returns the first values of the input topic. kafkajs can consume only as a group member.
 async function read(kafka, job, count) {
   const consumer = kafka.consumer({ groupId: `${job.group}-reader` })
   await consumer.connect()
@@ -119,7 +119,7 @@ async function members(job) {
     await consumer.run({
       autoCommit: false,
       eachMessage: async ({ partition, message }) => {
-        say('record', name, partition, message.offset, message.value)
+        emit('record', name, partition, message.offset, message.value)
         await consumer.commitOffsets([{ topic: job.topic, partition, offset: (BigInt(message.offset) + 1n).toString() }])
       }
     })
@@ -127,7 +127,7 @@ async function members(job) {
   const leave = async (name) => {
     await consumers.get(name).disconnect()
     consumers.delete(name)
-    say('left', name)
+    emit('left', name)
   }
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const [what, name] = line.split(' ')
@@ -142,44 +142,44 @@ async function admin(job) {
   await adm.connect()
   if (job.phase === 'remove') {
     await adm.deleteGroups([job.group])
-    say('did', 'delete-group')
+    emit('did', 'delete-group')
     await adm.deleteTopics({ topics: [job.topic] })
-    say('did', 'delete-topic')
+    emit('did', 'delete-topic')
     await adm.disconnect()
     return
   }
   const configEntries = [{ name: 'retention.ms', value: '3600000' }]
   await adm.createTopics({ topics: [{ topic: job.topic, numPartitions: 2, replicationFactor: 1, configEntries }] })
-  say('did', 'create-topic')
+  emit('did', 'create-topic')
   await adm.createPartitions({ topicPartitions: [{ topic: job.topic, count: 3 }] })
-  say('did', 'create-partitions')
+  emit('did', 'create-partitions')
   const resource = { type: ConfigResourceTypes.TOPIC, name: job.topic }
   await adm.alterConfigs({ resources: [{ ...resource, configEntries: [{ name: 'retention.ms', value: '7200000' }] }] })
-  say('did', 'alter-config')
+  emit('did', 'alter-config')
   const { resources } = await adm.describeConfigs({ resources: [{ ...resource, configNames: ['retention.ms'] }], includeSynonyms: true })
-  say('did', 'describe-config', resources[0].configEntries[0].configValue)
+  emit('did', 'describe-config', resources[0].configEntries[0].configValue)
   const meta = await adm.fetchTopicMetadata({ topics: [job.topic] })
-  say('did', 'describe-topic', meta.topics[0].partitions.length)
-  await adm.fetchTopicOffsets(job.records) // the library finds no leader of a topic that it hasn't looked up
+  emit('did', 'describe-topic', meta.topics[0].partitions.length)
+  await adm.fetchTopicOffsets(job.records) // kafkajs needs the topic's metadata cached to find its leader.
   await adm.deleteTopicRecords({ topic: job.records, partitions: [{ partition: 0, offset: '3' }] })
-  say('did', 'delete-records')
+  emit('did', 'delete-records')
   const offsets = await adm.fetchTopicOffsets(job.records)
-  say('did', 'list-offsets', offsets.find((o) => o.partition === 0).low)
+  emit('did', 'list-offsets', offsets.find((o) => o.partition === 0).low)
   const { groups } = await adm.listGroups()
-  say('did', 'list-groups', groups.some((g) => g.groupId === job.group))
+  emit('did', 'list-groups', groups.some((g) => g.groupId === job.group))
   const described = await adm.describeGroups([job.group])
-  say('did', 'describe-group', described.groups[0].state)
+  emit('did', 'describe-group', described.groups[0].state)
   await adm.setOffsets({ groupId: job.group, topic: job.records, partitions: [{ partition: 0, offset: '4' }] })
-  say('did', 'alter-offsets')
+  emit('did', 'alter-offsets')
   const at = await adm.fetchOffsets({ groupId: job.group, topics: [job.records] })
-  say('did', 'fetch-offsets', at[0].partitions.find((p) => p.partition === 0).offset)
+  emit('did', 'fetch-offsets', at[0].partitions.find((p) => p.partition === 0).offset)
   await adm.disconnect()
 }
 
 async function main() {
   const [kind, ...args] = process.argv.slice(2)
   if (kind === 'versions') {
-    say('kafkajs', require('kafkajs/package.json').version)
+    emit('kafkajs', require('kafkajs/package.json').version)
     return
   }
   const job = Object.fromEntries(args.map((arg) => [arg.slice(0, arg.indexOf('=')), arg.slice(arg.indexOf('=') + 1)]))

@@ -13,50 +13,49 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Produced is one measured producer of small records with acks=all.
-type Produced struct {
-	Who        string
+// ProduceResult is the result of producing small records with acks=all.
+type ProduceResult struct {
+	Setup      string
 	Partitions int
-	P50, P99   time.Duration // of a record on its own, one after the other
-	PerSecond  float64       // records of a producer that gathers
-	CPU        time.Duration // of the nodes, while it gathers
-	Records    int           // that it wrote
+	P50, P99   time.Duration // latency with one record in flight
+	PerSecond  float64       // records per second with batching
+	CPU        time.Duration // CPU time of the nodes during the throughput phase
+	Records    int           // records written during the throughput phase
 }
 
-// ProducedTable is all of them; Write prints it.
-type ProducedTable []Produced
+// ProduceResults holds the results of all runs.
+type ProduceResults []ProduceResult
 
-// Write prints the table in Markdown; ratios are to one node.
-func (all ProducedTable) Write(w io.Writer) {
+// Write prints a Markdown table, with throughput relative to a single node.
+func (all ProduceResults) Write(w io.Writer) {
 	if len(all) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\n| partitions | who | p50 ms | p99 ms | records/s | to one node | CPU us a record |")
+	fmt.Fprintln(w, "\n| partitions | setup | p50 ms | p99 ms | records/s | vs one node | CPU us per record |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
 	for _, p := range all {
 		ratio := "-"
 		for _, o := range all {
-			if o.Partitions == p.Partitions && o.Who == oneNode && p.Who != oneNode {
+			if o.Partitions == p.Partitions && o.Setup == oneNode && p.Setup != oneNode {
 				ratio = fmt.Sprintf("%.2f", p.PerSecond/o.PerSecond)
 			}
 		}
-		fmt.Fprintf(w, "| %d | %s | %.2f | %.2f | %.0f | %s | %.1f |\n", p.Partitions, p.Who,
+		fmt.Fprintf(w, "| %d | %s | %.2f | %.2f | %.0f | %s | %.1f |\n", p.Partitions, p.Setup,
 			p.P50.Seconds()*1e3, p.P99.Seconds()*1e3, p.PerSecond, ratio, p.CPU.Seconds()*1e6/float64(max(p.Records, 1)))
 	}
 	fmt.Fprintln(w)
 }
 
-// Sizes of a produce measurement.
 const (
-	smallRecordBytes = 100
-	latencyRecords   = 1000
-	gatherTime       = 4 * time.Second
+	smallRecordBytes   = 100
+	latencyRecords     = 1000
+	throughputDuration = 4 * time.Second
 )
 
-// ProduceSmall measures a topic that is there; cpu tells the processor time of its
-// nodes so far.
-func ProduceSmall(ctx context.Context, bootstrap, topic string, cpu func() time.Duration) (p Produced, err error) {
-	if p.P50, p.P99, err = oneByOne(ctx, bootstrap, topic); err != nil {
+// ProduceSmall measures produce latency and then throughput on an existing topic. cpu must return
+// the servers' cumulative CPU time.
+func ProduceSmall(ctx context.Context, bootstrap, topic string, cpu func() time.Duration) (p ProduceResult, err error) {
+	if p.P50, p.P99, err = produceLatency(ctx, bootstrap, topic); err != nil {
 		return p, err
 	}
 	cl, err := smallProducer(bootstrap, topic, kgo.ProducerLinger(time.Millisecond), kgo.MaxBufferedRecords(50_000))
@@ -67,8 +66,8 @@ func ProduceSmall(ctx context.Context, bootstrap, topic string, cpu func() time.
 	var stored atomic.Int64
 	var failed atomic.Pointer[error]
 	value := make([]byte, smallRecordBytes)
-	before, begun := cpu(), time.Now()
-	for time.Since(begun) < gatherTime {
+	before, start := cpu(), time.Now()
+	for time.Since(start) < throughputDuration {
 		cl.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) {
 			if err != nil {
 				failed.CompareAndSwap(nil, &err)
@@ -80,7 +79,7 @@ func ProduceSmall(ctx context.Context, bootstrap, topic string, cpu func() time.
 	if err := cl.Flush(ctx); err != nil {
 		return p, fmt.Errorf("flush: %w", err)
 	}
-	p.PerSecond = float64(stored.Load()) / time.Since(begun).Seconds()
+	p.PerSecond = float64(stored.Load()) / time.Since(start).Seconds()
 	p.CPU, p.Records = cpu()-before, int(stored.Load())
 	if err := failed.Load(); err != nil {
 		return p, fmt.Errorf("produce: %w", *err)
@@ -94,13 +93,13 @@ func smallProducer(bootstrap, topic string, opts ...kgo.Opt) (*kgo.Client, error
 		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.UnknownTopicRetries(20),
 	}, opts...)...)
 	if err != nil {
-		return nil, fmt.Errorf("make producer: %w", err)
+		return nil, fmt.Errorf("create producer: %w", err)
 	}
 	return cl, nil
 }
 
-// oneByOne writes records each of which waits for the one before.
-func oneByOne(ctx context.Context, bootstrap, topic string) (p50, p99 time.Duration, err error) {
+// produceLatency measures the latency of producing one record at a time.
+func produceLatency(ctx context.Context, bootstrap, topic string) (p50, p99 time.Duration, err error) {
 	cl, err := smallProducer(bootstrap, topic, kgo.ProducerLinger(0))
 	if err != nil {
 		return 0, 0, err
@@ -109,12 +108,12 @@ func oneByOne(ctx context.Context, bootstrap, topic string) (p50, p99 time.Durat
 	value := make([]byte, smallRecordBytes)
 	took := make([]time.Duration, 0, latencyRecords)
 	for i := range latencyRecords + 100 {
-		begun := time.Now()
+		start := time.Now()
 		if err := cl.ProduceSync(ctx, &kgo.Record{Value: value}).FirstErr(); err != nil {
 			return 0, 0, fmt.Errorf("produce: %w", err)
 		}
-		if i >= 100 { // connections, producer ids
-			took = append(took, time.Since(begun))
+		if i >= 100 { // The first records pay for connections and the producer id.
+			took = append(took, time.Since(start))
 		}
 	}
 	if len(took) == 0 {

@@ -11,9 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// partitionJSON is one object of --describe --json. The fields after
-// LastMirrorEpoch appear only with --failed, or only when there is a fact to
-// tell (OP-37).
+// partitionJSON is one element of the output of --describe --json. The fields after
+// LastMirrorEpoch extend KIP-1279 and are omitted when they do not apply.
 type partitionJSON struct {
 	Mirror            string        `json:"mirror"`
 	Topic             string        `json:"topic"`
@@ -28,13 +27,13 @@ type partitionJSON struct {
 	Hold              messages.Hold `json:"hold,omitempty"`
 	Resolution        string        `json:"resolution,omitempty"`
 
-	CutRecords *int64 `json:"cutRecords,omitempty"` // removed by truncation so far
-	CutBytes   *int64 `json:"cutBytes,omitempty"`
-	CutFrom    *int64 `json:"cutFrom,omitempty"` // last cut, [from, to)
-	CutTo      *int64 `json:"cutTo,omitempty"`
-	GapFrom    *int64 `json:"gapFrom,omitempty"` // never copied, [from, to)
-	GapTo      *int64 `json:"gapTo,omitempty"`
-	GapTime    string `json:"gapTime,omitempty"`
+	TruncatedRecords *int64 `json:"cutRecords,omitempty"` // total removed by truncations
+	TruncatedBytes   *int64 `json:"cutBytes,omitempty"`
+	TruncatedFrom    *int64 `json:"cutFrom,omitempty"` // the last truncation removed offsets [from, to)
+	TruncatedTo      *int64 `json:"cutTo,omitempty"`
+	GapFrom          *int64 `json:"gapFrom,omitempty"` // offsets [from, to) were never mirrored
+	GapTo            *int64 `json:"gapTo,omitempty"`
+	GapTime          string `json:"gapTime,omitempty"`
 
 	healthJSON
 }
@@ -49,10 +48,10 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 		return err
 	}
 	for _, n := range d.Unanswered {
-		t.errf("Warning: node %d (%s) did not answer: %v. Its partitions are shown with state %s.\n", n.Node, n.Addr, n.Err, client.StateNotAnswered)
+		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are shown with state %s.\n", n.Node, n.Addr, n.Err, client.StateNotAnswered)
 	}
 	if *t.mirror != "" && d.Mirrors[*t.mirror] != nil && d.Mirrors[*t.mirror].Err != nil {
-		return t.named(d.Mirrors[*t.mirror].Err)
+		return t.withMirrorName(d.Mirrors[*t.mirror].Err)
 	}
 	var rows []partitionRow
 	for _, name := range d.Names() {
@@ -79,7 +78,7 @@ type partitionRow struct {
 	client.DescribedPartition
 }
 
-// failure is the last error and, for a held partition, the commands that resolve it.
+// failure returns the last error and, for a held partition, the commands that resolve the hold.
 func (r partitionRow) failure() string {
 	if r.Hold == "" {
 		return r.ErrorText
@@ -98,7 +97,7 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	}
 	columns := describeColumns()
 	if *t.failed {
-		columns = append(columns, column{title: "RETRY", width: 8}, column{title: "ERROR", whole: true})
+		columns = append(columns, column{title: "RETRY", width: 8}, column{title: "ERROR", overflow: true})
 	}
 	printHeader(t.Out, columns)
 	for _, r := range rows {
@@ -118,11 +117,11 @@ func describeColumns() []column {
 		{title: "SOURCE-OFFSET", width: 15},
 		{title: "DESTINATION-OFFSET", width: 18},
 		{title: "LAG", width: 8},
-		{title: "STATE", width: 12, whole: true},
+		{title: "STATE", width: 12, overflow: true},
 	}
 }
 
-// oneLine keeps an error text from breaking the table.
+// oneLine replaces control characters with spaces, so that the text fits in a table row.
 func oneLine(s string) string {
 	out := []rune(s)
 	for i, r := range out {
@@ -148,7 +147,7 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 			p.Error = &r.ErrorText
 		}
 		if r.CutRecords > 0 || r.CutBytes > 0 || r.CutFrom >= 0 {
-			p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo
+			p.TruncatedRecords, p.TruncatedBytes, p.TruncatedFrom, p.TruncatedTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo
 		}
 		if r.GapFrom >= 0 {
 			p.GapFrom, p.GapTo = &r.GapFrom, &r.GapTo

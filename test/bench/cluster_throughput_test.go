@@ -15,25 +15,23 @@ import (
 	"kagami/test/e2e"
 )
 
-// TestClusterThroughput measures a mirror of three nodes, with three replicas of
-// everything and with one, against one node and against the journal alone, and producers.
-// The source is another Kagami. Settings: KAGAMI_BENCH_CLUSTER_MB (per topic, default 512),
-// KAGAMI_BENCH_CLUSTER_PARTITIONS (of the mirrored topic, default 1,16,64; "none"),
-// KAGAMI_BENCH_CLUSTER_PRODUCE (partitions, default 1,64; "none"),
-// KAGAMI_BENCH_CLUSTER_WHO (of one node, three nodes, one replica, raw journal, by name;
-// default all), KAGAMI_BENCH_CLUSTER_SETTINGS, KAGAMI_BENCH_PROFILE.
+// TestClusterThroughput compares the mirroring throughput of three nodes, at replication factors 3
+// and 1, with that of one node and of JetStream alone. It also measures producers. The source is
+// another Kagami node.
+//
+//	KAGAMI_BENCH_CLUSTER_MB          MiB per topic (512)
+//	KAGAMI_BENCH_CLUSTER_PARTITIONS  partition counts for mirroring (1,16,64)
+//	KAGAMI_BENCH_CLUSTER_PRODUCE     partition counts for producing (1,64)
+//	KAGAMI_BENCH_CLUSTER_WHO         setups (one node,three nodes,one replica,raw journal)
 func TestClusterThroughput(t *testing.T) {
-	if os.Getenv("KAGAMI_BENCH") == "" {
-		t.Skip("KAGAMI_BENCH=1 measures; it takes minutes")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	b := &clusterBench{ctx: ctx}
 	defer func() { b.runs.Write(os.Stdout); b.produced.Write(os.Stdout) }()
-	if sizes := list(t, "KAGAMI_BENCH_CLUSTER_PARTITIONS", "1,16,64"); len(sizes) > 0 {
-		t.Run("mirror", func(t *testing.T) { b.mirror(t, sizes, int64(number(t, "KAGAMI_BENCH_CLUSTER_MB", 512))<<20) })
+	if sizes := envInts(t, "KAGAMI_BENCH_CLUSTER_PARTITIONS", "1,16,64"); len(sizes) > 0 {
+		t.Run("mirror", func(t *testing.T) { b.mirror(t, sizes, int64(envInt(t, "KAGAMI_BENCH_CLUSTER_MB", 512))<<20) })
 	}
-	if sizes := list(t, "KAGAMI_BENCH_CLUSTER_PRODUCE", "1,64"); len(sizes) > 0 {
+	if sizes := envInts(t, "KAGAMI_BENCH_CLUSTER_PRODUCE", "1,64"); len(sizes) > 0 {
 		t.Run("produce", func(t *testing.T) { b.produce(t, sizes) })
 	}
 }
@@ -41,12 +39,12 @@ func TestClusterThroughput(t *testing.T) {
 type clusterBench struct {
 	ctx      context.Context
 	runs     ClusterRuns
-	produced ProducedTable
+	produced ProduceResults
 }
 
-func wants(who string) bool {
+func setupSelected(setup string) bool {
 	only := os.Getenv("KAGAMI_BENCH_CLUSTER_WHO")
-	return only == "" || strings.Contains(only, who)
+	return only == "" || strings.Contains(only, setup)
 }
 
 func (b *clusterBench) mirror(t *testing.T, sizes []int, bytes int64) {
@@ -61,17 +59,17 @@ func (b *clusterBench) mirror(t *testing.T, sizes []int, bytes int64) {
 		require.NoError(t, err)
 		records := e2e.Records{Count: int(bytes / recordBytes), Size: recordBytes, PerFlush: 20_000}
 		require.NoError(t, e2e.Produce(b.ctx, source.Bootstrap(), topic, records, kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))
-		for _, who := range []string{oneNode, threeNodes, oneReplica, rawJournal} {
-			if wants(who) {
-				t.Run(fmt.Sprintf("%s/%d", strings.ReplaceAll(who, " ", "-"), n), func(t *testing.T) {
-					run := Run{Who: who, Partitions: n, Bytes: bytes}
-					if who == rawJournal {
+		for _, setup := range []string{oneNode, threeNodes, oneReplica, rawJournal} {
+			if setupSelected(setup) {
+				t.Run(fmt.Sprintf("%s/%d", strings.ReplaceAll(setup, " ", "-"), n), func(t *testing.T) {
+					run := Run{Setup: setup, Partitions: n, Bytes: bytes}
+					if setup == rawJournal {
 						b.raw(t, &run)
 					} else {
 						b.copy(t, &run, a, source, topic)
 					}
 					b.runs = append(b.runs, run)
-					t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", n, who, run.MBps(), run.CPUPerGB(), run.Note)
+					t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", n, setup, run.MBps(), run.CPUPerGB(), run.Note)
 				})
 			}
 		}
@@ -80,28 +78,24 @@ func (b *clusterBench) mirror(t *testing.T, sizes []int, bytes int64) {
 
 func (b *clusterBench) raw(t *testing.T, run *Run) {
 	t.Helper()
-	const message, inFlight = 256 << 10, 8 // as the proposer gathers and sends ahead
+	const message, inFlight = 256 << 10, 8 // These match the journal proposer's batching.
 	var err error
 	run.Time, run.CPU, err = RawJournal(b.ctx, RawOptions{Dir: t.TempDir(), Streams: min(run.Partitions, 16), Bytes: run.Bytes, Message: message, InFlight: inFlight})
 	require.NoError(t, err)
 }
 
-// nodesOf starts one node or three.
-func nodesOf(t *testing.T, who string) []*e2e.Node {
+// startNodes starts the nodes for the given setup.
+func startNodes(t *testing.T, setup string) []*e2e.Node {
 	t.Helper()
-	if who == oneNode {
+	if setup == oneNode {
 		return []*e2e.Node{e2e.StartNode(t, e2e.NodeOptions{Properties: clusterProperties(nil)})}
 	}
 	more := map[string]string{}
-	if who == oneReplica {
+	if setup == oneReplica {
 		more["default.replication.factor"] = "1"
 	}
 	c := e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(more)})
-	var nodes []*e2e.Node
-	for _, id := range c.IDs() {
-		nodes = append(nodes, c.Node(id))
-	}
-	return nodes
+	return allNodes(c)
 }
 
 func bootstrapOf(nodes []*e2e.Node) string {
@@ -114,7 +108,7 @@ func bootstrapOf(nodes []*e2e.Node) string {
 
 func (b *clusterBench) copy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Node, topic string) {
 	t.Helper()
-	nodes := nodesOf(t, run.Who)
+	nodes := startNodes(t, run.Setup)
 	adm, err := client.New(kgo.SeedBrokers(strings.Split(bootstrapOf(nodes), ",")...))
 	require.NoError(t, err)
 	defer adm.Close()
@@ -127,16 +121,16 @@ func (b *clusterBench) copy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Nod
 	require.NoError(t, err)
 	before := cpuOf(t, nodes)
 	for i, n := range nodes {
-		defer profileNode(b.ctx, t, n, fmt.Sprintf("copy-%d-%d-of-%d", run.Partitions, i+1, len(nodes)))()
+		defer profile(b.ctx, t, fmt.Sprintf("copy-%d-%d-of-%d", run.Partitions, i+1, len(nodes)), "profile?seconds=8", n)()
 	}
-	begun := time.Now()
+	start := time.Now()
 	res, err := adm.StartMirrorTopics(b.ctx, "m", []string{topic}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
 		topic: {ID: [16]byte(detail.ID), Partitions: int32(len(detail.Partitions))},
 	}})
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
 	require.NoError(t, e2e.AwaitEnds(b.ctx, a, side, topic))
-	run.Time, run.CPU = time.Since(begun), cpuOf(t, nodes)-before
+	run.Time, run.CPU = time.Since(start), cpuOf(t, nodes)-before
 	var peak int64
 	for _, n := range nodes {
 		p, err := n.Process().MemoryPeak()
@@ -144,19 +138,19 @@ func (b *clusterBench) copy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Nod
 		peak = max(peak, p)
 	}
 	for i, n := range nodes {
-		keepLog(t, n, fmt.Sprintf("copy-%d-%d-of-%d", run.Partitions, i+1, len(nodes)))
+		saveLog(t, n, fmt.Sprintf("copy-%d-%d-of-%d", run.Partitions, i+1, len(nodes)))
 	}
 	run.Note = fmt.Sprintf("peak %d MiB", peak>>20)
 }
 
 func (b *clusterBench) produce(t *testing.T, sizes []int) {
 	t.Helper()
-	for _, who := range []string{oneNode, threeNodes} {
-		if !wants(who) {
+	for _, setup := range []string{oneNode, threeNodes} {
+		if !setupSelected(setup) {
 			continue
 		}
-		t.Run(strings.ReplaceAll(who, " ", "-"), func(t *testing.T) {
-			nodes := nodesOf(t, who)
+		t.Run(strings.ReplaceAll(setup, " ", "-"), func(t *testing.T) {
+			nodes := startNodes(t, setup)
 			side, err := e2e.NewSide("B", bootstrapOf(nodes))
 			require.NoError(t, err)
 			defer side.Close()
@@ -164,11 +158,11 @@ func (b *clusterBench) produce(t *testing.T, sizes []int) {
 				topic := fmt.Sprintf("produce-%d", n)
 				_, err := side.Admin.CreateTopic(b.ctx, int32(n), int16(len(nodes)), nil, topic)
 				require.NoError(t, err)
-				profiled := profileNode(b.ctx, t, nodes[0], fmt.Sprintf("produce-%d-of-%d", n, len(nodes)))
+				profiled := profile(b.ctx, t, fmt.Sprintf("produce-%d-of-%d", n, len(nodes)), "profile?seconds=8", nodes[0])
 				p, err := ProduceSmall(b.ctx, bootstrapOf(nodes), topic, func() time.Duration { return cpuOf(t, nodes) })
 				require.NoError(t, err)
 				profiled()
-				p.Who, p.Partitions = who, n
+				p.Setup, p.Partitions = setup, n
 				b.produced = append(b.produced, p)
 				t.Logf("%+v", p)
 			}

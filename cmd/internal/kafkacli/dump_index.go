@@ -12,26 +12,26 @@ import (
 	"kagami/messages/batch"
 )
 
-// Entry sizes of Kafka's index files, bytes.
+// These are the entry sizes of Kafka's index files, in bytes.
 const (
 	indexEntry     = 8  // relative offset int32 | position int32
 	timeIndexEntry = 12 // timestamp int64 | relative offset int32
 	txnIndexEntry  = 34 // version int16 | producer id, first, last, last stable offset int64
 )
 
-// baseOffset is the offset in the name of a segment's file.
+// baseOffset parses the offset in a segment's file name.
 func baseOffset(file string) (int64, error) {
 	name, _, _ := strings.Cut(filepath.Base(file), ".")
 	base, err := strconv.ParseInt(name, 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("the name of %s is no offset", file)
+		return 0, fmt.Errorf("the file name of %s is not a base offset", file)
 	}
 	return base, nil
 }
 
-// entries reads a file of entries of one size. Kafka preallocates indexes of
-// the active segment: entries of zeros at the end are none.
-func entries(file string, entrySize int) ([][]byte, int, error) {
+// readEntries splits a file into fixed-size entries and also returns the number of leftover bytes.
+// Trailing entries may be zero, because Kafka preallocates the indexes of the active segment.
+func readEntries(file string, entrySize int) ([][]byte, int, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return nil, 0, err
@@ -43,7 +43,7 @@ func entries(file string, entrySize int) ([][]byte, int, error) {
 	return out, len(b) % entrySize, nil
 }
 
-// sanityCheck is the check that Kafka makes at start.
+// sanityCheck performs --index-sanity-check and reports whether that option was given.
 func (t *dumpTool) sanityCheck(file string, rest int, last, base int64) bool {
 	if !*t.sanity {
 		return false
@@ -61,7 +61,7 @@ func (t *dumpTool) dumpIndex(file string) error {
 	if err != nil {
 		return err
 	}
-	list, rest, err := entries(file, indexEntry)
+	list, rest, err := readEntries(file, indexEntry)
 	if err != nil {
 		return err
 	}
@@ -81,23 +81,22 @@ func (t *dumpTool) dumpIndex(file string) error {
 	for i, e := range list {
 		offset, position := base+int64(binary.BigEndian.Uint32(e)), binary.BigEndian.Uint32(e[4:])
 		if offset == base && i > 0 {
-			return nil // preallocated space
+			return nil // The rest of the file is preallocated space.
 		}
-		t.checkIndexed(file, offset, int64(position))
-		if !*t.only {
+		t.checkIndexEntry(file, offset, int64(position))
+		if !*t.verifyOnly {
 			t.outf("offset: %d position: %d\n", offset, position)
 		}
 	}
 	return nil
 }
 
-// checkIndexed complains about an entry that doesn't lead to a batch holding
-// its offset.
-func (t *dumpTool) checkIndexed(file string, offset, position int64) {
+// checkIndexEntry prints an error if the batch at position does not contain offset.
+func (t *dumpTool) checkIndexEntry(file string, offset, position int64) {
 	log := strings.TrimSuffix(file, ".index") + ".log"
 	f, err := os.Open(log)
 	if err != nil {
-		return // no log beside it: nothing to compare with
+		return // The index cannot be checked without its segment.
 	}
 	defer func() { _ = f.Close() }()
 	head := make([]byte, batch.HeaderSize)
@@ -106,7 +105,7 @@ func (t *dumpTool) checkIndexed(file string, offset, position int64) {
 			return
 		}
 	}
-	t.errf("Index position %d of %s doesn't lead to a batch with offset %d\n", position, filepath.Base(file), offset)
+	t.errf("Index position %d of %s does not point to a batch with offset %d\n", position, filepath.Base(file), offset)
 }
 
 func (t *dumpTool) dumpTimeIndex(file string) error {
@@ -114,7 +113,7 @@ func (t *dumpTool) dumpTimeIndex(file string) error {
 	if err != nil {
 		return err
 	}
-	list, rest, err := entries(file, timeIndexEntry)
+	list, rest, err := readEntries(file, timeIndexEntry)
 	if err != nil {
 		return err
 	}
@@ -126,7 +125,7 @@ func (t *dumpTool) dumpTimeIndex(file string) error {
 		if timestamp == 0 && i > 0 {
 			return nil
 		}
-		if !*t.only {
+		if !*t.verifyOnly {
 			t.outf("timestamp: %d offset: %d\n", timestamp, offset)
 		}
 	}
@@ -134,7 +133,7 @@ func (t *dumpTool) dumpTimeIndex(file string) error {
 }
 
 func (t *dumpTool) dumpTxnIndex(file string) error {
-	list, _, err := entries(file, txnIndexEntry)
+	list, _, err := readEntries(file, txnIndexEntry)
 	if err != nil {
 		return err
 	}
@@ -161,11 +160,11 @@ func (t *dumpTool) dumpProducers(file string) error {
 	}
 	be := binary.BigEndian
 	if len(b) < head || be.Uint16(b) != 1 || (len(b)-head)%entry != 0 || (len(b)-head)/entry != int(be.Uint32(b[6:])) {
-		t.errf("%s is no producer snapshot of version 1\n", file)
+		t.errf("%s is not a version 1 producer snapshot\n", file)
 		return nil
 	}
 	if crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)) != be.Uint32(b[2:]) {
-		t.errf("CRC of %s doesn't match\n", file)
+		t.errf("CRC of %s does not match\n", file)
 		return nil
 	}
 	for e := b[head:]; len(e) > 0; e = e[entry:] {
@@ -176,7 +175,7 @@ func (t *dumpTool) dumpProducers(file string) error {
 		sequence, offset, delta := int32(be.Uint32(e[10:])), int64(be.Uint64(e[14:])), int32(be.Uint32(e[22:]))
 		t.outf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s lastTimestamp: %d",
 			int64(be.Uint64(e)), int16(be.Uint16(e[8:])), int32(be.Uint32(e[34:])), open, int64(be.Uint64(e[26:])))
-		if offset >= 0 { // else it has open transactions or epochs only, no batch
+		if offset >= 0 { // The offset is negative if the producer has no data batch.
 			first := int64(sequence) - int64(delta)
 			if first < 0 {
 				first += 1 << 31 // sequences wrap around at 2147483647

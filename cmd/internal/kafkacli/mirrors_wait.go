@@ -9,60 +9,57 @@ import (
 	"kagami/messages"
 )
 
-// waitPause is between two looks of --wait, and so between two lines of progress.
-// After waitStill looks at which all that is missing is FAILED and nothing moved,
-// it is taken for failed for good.
+// --wait polls every waitPollInterval. It gives up when all unfinished partitions have been FAILED
+// for waitFailedPollsMax consecutive polls.
 const (
-	waitPause = time.Second
-	waitStill = 10
+	waitPollInterval   = time.Second
+	waitFailedPollsMax = 10
 )
 
-// wait looks once a second until every partition of the topics is in the state,
-// and prints on the error stream how many are whenever that changed. It ends with
-// an error when all that is missing has failed for good.
+// wait polls until every partition of the topics is in the given state, and prints progress to
+// standard error. It returns an error if the remaining partitions stay FAILED.
 func (t *mirrorsTool) wait(ctx context.Context, topics []string, state messages.State) error {
 	want := make(map[string]struct{}, len(topics))
 	for _, topic := range topics {
 		want[topic] = struct{}{}
 	}
 	var last waitCount
-	still := 0
-	for looks := 0; ; looks++ {
-		now, err := t.look(ctx, want, state)
+	failedPolls := 0
+	for polls := 0; ; polls++ {
+		now, err := t.poll(ctx, want, state)
 		if err != nil {
 			return err
 		}
-		if looks == 0 || now.done != last.done || now.total != last.total {
+		if polls == 0 || now.done != last.done || now.total != last.total {
 			t.errf("%s %d / %d\n", state, now.done, now.total)
 		}
-		if still++; now != last || now.failed == 0 || now.failed < now.total-now.done {
-			still = 0
+		if failedPolls++; now != last || now.failed == 0 || now.failed < now.total-now.done {
+			failedPolls = 0
 		}
 		switch {
 		case now.done == now.total && now.total > 0:
 			return nil
-		case still == waitStill:
+		case failedPolls == waitFailedPollsMax:
 			return fmt.Errorf("%d partition(s) are FAILED, such as %s; --describe --failed shows why, --recover tries again", now.failed, now.example)
 		}
 		last = now
-		timer := time.NewTimer(t.every)
+		timer := time.NewTimer(t.pollInterval)
 		select {
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
-			return fmt.Errorf("wait for %s: %w; what was asked for goes on", state, context.Cause(ctx))
+			return fmt.Errorf("wait for %s: %w; the operation continues on the cluster", state, context.Cause(ctx))
 		}
 	}
 }
 
-// waitCount is what one look found. It holds no partitions, however many there
-// are.
+// waitCount holds the partition counts from one poll.
 type waitCount struct {
 	done, failed, total int
-	example             string // of those that failed
+	example             string // one of the failed partitions
 }
 
-func (t *mirrorsTool) look(ctx context.Context, topics map[string]struct{}, state messages.State) (waitCount, error) {
+func (t *mirrorsTool) poll(ctx context.Context, topics map[string]struct{}, state messages.State) (waitCount, error) {
 	var n waitCount
 	d, err := t.client.DescribeClusterMirrors(ctx, []string{*t.mirror}, client.DescribeOptions{})
 	if err != nil {
@@ -73,7 +70,7 @@ func (t *mirrorsTool) look(ctx context.Context, topics map[string]struct{}, stat
 		return n, nil
 	}
 	if m.Err != nil {
-		return n, t.named(m.Err)
+		return n, t.withMirrorName(m.Err)
 	}
 	for _, p := range m.Partitions {
 		if _, wanted := topics[p.Topic]; !wanted {

@@ -14,13 +14,13 @@ import (
 	"kagami/messages/wire"
 )
 
-// fetchBytes of one Fetch, bytes; a larger batch comes whole all the same.
+// fetchBytes is the size limit of a Fetch request. A larger first batch is still returned.
 const fetchBytes = 4 << 20
 
-// dumpCluster dumps __mirror_state of a running cluster, each partition from its
-// log start to the high watermark that it has now.
+// dumpCluster prints every __mirror_state partition of a running cluster, up to its current high
+// watermark.
 func (t *dumpTool) dumpCluster(ctx context.Context) error {
-	cl, err := connect(*t.bootstrap, *t.commandConfig)
+	cl, err := Connect(*t.bootstrap, *t.commandConfig)
 	if err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (t *dumpTool) dumpCluster(ctx context.Context) error {
 	adm := kadm.NewClient(cl)
 	meta, err := adm.Metadata(ctx, messages.MirrorStateTopic)
 	if err != nil {
-		return readable(fmt.Errorf("look up %s: %w", messages.MirrorStateTopic, err))
+		return withACLHint(fmt.Errorf("look up %s: %w", messages.MirrorStateTopic, err))
 	}
 	topic := meta.Topics[messages.MirrorStateTopic]
 	if topic.Err != nil {
@@ -47,7 +47,7 @@ func (t *dumpTool) dumpCluster(ctx context.Context) error {
 		end, ok := ends.Lookup(messages.MirrorStateTopic, p.Partition)
 		switch {
 		case !ok || start.Err != nil || end.Err != nil:
-			t.errf("Warning: partition %d of %s can't be read: %v %v\n", p.Partition, messages.MirrorStateTopic, start.Err, end.Err)
+			t.errf("Warning: partition %d of %s cannot be read: %v %v\n", p.Partition, messages.MirrorStateTopic, start.Err, end.Err)
 		case start.Offset < end.Offset:
 			if err := t.dumpPartition(ctx, cl, topic.ID, p, start.Offset, end.Offset); err != nil {
 				return err
@@ -66,25 +66,25 @@ func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.To
 	for offset < end {
 		records, err := fetchAt(ctx, cl.Broker(int(p.Leader)), id, p.Partition, offset)
 		if err != nil {
-			return readable(fmt.Errorf("fetch %s-%d at %d: %w", messages.MirrorStateTopic, p.Partition, offset, err))
+			return withACLHint(fmt.Errorf("fetch %s-%d at %d: %w", messages.MirrorStateTopic, p.Partition, offset, err))
 		}
 		before := offset
 		for len(records) > 0 {
-			h, whole, rest, err := batch.Next(records)
+			h, raw, rest, err := batch.Next(records)
 			if err != nil {
-				break // the last batch of an answer may be cut off
+				break // The last batch of a response may be incomplete.
 			}
 			if h.LastOffset() >= before {
-				if err := pr.batch(slices.Clone(whole), position); err != nil {
+				if err := pr.batch(slices.Clone(raw), position); err != nil {
 					return err
 				}
-				position += int64(len(whole))
+				position += int64(len(raw))
 				offset = h.LastOffset() + 1
 			}
 			records = rest
 		}
 		if offset == before {
-			return nil // nothing more is there, such as after a cut
+			return nil // No batches remain, for example after a truncation.
 		}
 	}
 	return nil

@@ -14,9 +14,8 @@ import (
 
 const dryRunEnd = "Dry run: nothing was changed."
 
-// dryRunStop prints what a failover would lose: lag, and transactions that would
-// be aborted. It needs no source: the lag is by what the source said last, and AGE
-// how long ago that was.
+// dryRunStop prints what a failover would lose: unmirrored records and open transactions. It works
+// while the source is down, by showing the last known lag and its age.
 func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client.DescribedMirror) error {
 	if len(topics) == 0 {
 		t.outf("No matching topics found in mirror %s\n%s\n", *t.mirror, dryRunEnd)
@@ -25,12 +24,12 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 	columns := []column{
 		{title: "TOPIC", width: 40},
 		{title: "PARTITION", width: 10},
-		{title: "STATE", width: 14, whole: true},
+		{title: "STATE", width: 14, overflow: true},
 		{title: "LAG", width: 16},
 		{title: "AGE", width: 10},
 		{title: "OPEN-TRANSACTIONS", width: 18},
 	}
-	open := t.unstable(ctx, topics)
+	open := t.openTransactions(ctx, topics)
 	printHeader(t.Out, columns)
 	var lost int64
 	var oldest time.Duration
@@ -40,10 +39,10 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		if p.OpenTransactions < 0 {
 			txns = open[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
 		}
-		if !contains(topics, p.Topic) {
+		if !slices.Contains(topics, p.Topic) {
 			continue
 		}
-		lag, age := seenLag(p)
+		lag, age := lastKnownLag(p)
 		if lag >= 0 && p.Lag < 0 {
 			stale++
 		}
@@ -55,20 +54,20 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		}
 		printRow(t.Out, columns, p.Topic, number(p.Partition), p.State, number(lag), ageText(age), txns)
 	}
-	t.outf("Would lose %d records by the source's last answers, the oldest %s ago.\n", lost, ageText(oldest))
+	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, ageText(oldest))
 	if stale > 0 {
 		t.errf("Warning: the lag of %d partition(s) is not current. Records that the source accepted since would be lost too.\n", stale)
 	}
 	if unknown > 0 {
-		t.outf("Not known of %d partition(s): the source has never responded.\n", unknown)
+		t.outf("The lag of %d partition(s) is unknown: the source has never responded.\n", unknown)
 	}
 	t.outln(dryRunEnd)
 	return nil
 }
 
-// seenLag is the lag by the source's last answer, and the age of that; -1 where
-// it never answered, or where nothing can be lost any more.
-func seenLag(p client.DescribedPartition) (lag int64, age time.Duration) {
+// lastKnownLag returns the lag as of the source's last response, and the age of that response.
+// Both are -1 if the source never responded or the partition is already stopped.
+func lastKnownLag(p client.DescribedPartition) (lag int64, age time.Duration) {
 	switch {
 	case p.State == messages.StateStopped.String():
 		return -1, -1
@@ -78,7 +77,7 @@ func seenLag(p client.DescribedPartition) (lag int64, age time.Duration) {
 	return p.Lag, -1
 }
 
-// ageText is in whole seconds; "-" is unknown.
+// ageText rounds d to seconds. It returns "-" if d is negative, which means unknown.
 func ageText(d time.Duration) string {
 	if d < 0 {
 		return "-"
@@ -86,20 +85,15 @@ func ageText(d time.Duration) string {
 	return d.Round(time.Second).String()
 }
 
-func contains(list []string, s string) bool {
-	return slices.Contains(list, s)
-}
-
-// unstable says per partition whether a transaction is open in the destination
-// log: its last stable offset is below its high watermark then. Partitions that
-// can't be asked are missing.
-func (t *mirrorsTool) unstable(ctx context.Context, topics []string) map[messages.TopicPartition]string {
+// openTransactions describes each partition's open transactions by comparing its last stable
+// offset with its high watermark. It omits partitions whose offsets cannot be listed.
+func (t *mirrorsTool) openTransactions(ctx context.Context, topics []string) map[messages.TopicPartition]string {
 	adm := kadm.NewClient(t.client.Kgo())
 	stable, err1 := adm.ListCommittedOffsets(ctx, topics...)
 	ends, err2 := adm.ListEndOffsets(ctx, topics...)
 	out := map[messages.TopicPartition]string{}
 	if err1 != nil || err2 != nil {
-		return out // shown as "-"
+		return out // The table shows "-".
 	}
 	ends.Each(func(end kadm.ListedOffset) {
 		lso, ok := stable.Lookup(end.Topic, end.Partition)
@@ -115,15 +109,15 @@ func (t *mirrorsTool) unstable(ctx context.Context, topics []string) map[message
 	return out
 }
 
-// dryRunStart prints what the start would remove from the destination's logs.
-// The cluster asks the source: the tool doesn't have the credentials.
+// dryRunStart prints what a start would truncate on the destination. The destination cluster
+// queries the source, because the tool lacks the credentials.
 func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string) error {
 	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: *t.force})
 	if err != nil {
-		return t.named(err)
+		return t.withMirrorName(err)
 	}
 	for _, n := range plan.Unanswered {
-		t.errf("Warning: node %d (%s) did not answer: %v. Its partitions are missing.\n", n.Node, n.Addr, n.Err)
+		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are missing.\n", n.Node, n.Addr, n.Err)
 	}
 	if len(plan.Partitions) == 0 && len(plan.Unanswered) == 0 {
 		t.outf("No matching topics found yet.\n%s\n", dryRunEnd)
@@ -133,13 +127,13 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		{title: "TOPIC", width: 40},
 		{title: "PARTITION", width: 10},
 		{title: "LOG-END", width: 16},
-		{title: "CUT-TO", width: 16},
+		{title: "TRUNCATE-TO", width: 16},
 		{title: "RECORDS", width: 12},
 		{title: "BYTES", width: 14},
-		{title: "REASON", whole: true},
+		{title: "REASON", overflow: true},
 	}
 	printHeader(t.Out, columns)
-	var sum plannedSum
+	var sum planTotals
 	for _, p := range plan.Partitions {
 		sum.add(p)
 		reason := p.Reason
@@ -151,17 +145,17 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		}
 		printRow(t.Out, columns, p.Topic, number(p.Partition), number(p.LogEnd), number(p.CutTo), number(p.Records), number(p.Bytes), oneLine(reason))
 	}
-	t.outf("Would cut %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.cut, dryRunEnd)
+	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)
 	return sum.failure(len(plan.Unanswered))
 }
 
-// plannedSum adds up a plan.
-type plannedSum struct {
-	records, bytes        int64
-	cut, unknown, refused int
+// planTotals sums the partitions of a start plan.
+type planTotals struct {
+	records, bytes              int64
+	truncated, unknown, refused int
 }
 
-func (s *plannedSum) add(p messages.PlannedStart) {
+func (s *planTotals) add(p messages.PlannedStart) {
 	s.records += max(0, p.Records)
 	s.bytes += max(0, p.Bytes)
 	switch {
@@ -171,15 +165,16 @@ func (s *plannedSum) add(p messages.PlannedStart) {
 		s.refused++
 	}
 	if p.Records > 0 {
-		s.cut++
+		s.truncated++
 	}
 }
 
-// failure is nil when the whole plan is known and nothing is refused.
-func (s *plannedSum) failure(nodes int) error {
+// failure returns an error if the plan is incomplete or the start would be refused. nodes is the
+// number of nodes that did not respond.
+func (s *planTotals) failure(nodes int) error {
 	switch {
 	case s.unknown > 0 || nodes > 0:
-		return fmt.Errorf("what the start would cut isn't known of %d partition(s) and %d node(s)", s.unknown, nodes)
+		return fmt.Errorf("the truncation could not be determined for %d partition(s) and %d node(s)", s.unknown, nodes)
 	case s.refused > 0:
 		return fmt.Errorf("the start would be refused for %d partition(s)", s.refused)
 	}

@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -23,92 +21,45 @@ import (
 const (
 	recordBytes = 1024
 
-	// childTopic makes the test binary a process that only fetches, so that its
-	// processor time can be told from the test's own.
+	// Setting these variables turns the test binary into a child process that only fetches, so
+	// that its CPU time can be measured separately.
 	childTopic, childBootstrap = "KAGAMI_BENCH_FETCH_TOPIC", "KAGAMI_BENCH_FETCH_BOOTSTRAP"
 	childDir                   = "KAGAMI_BENCH_FETCH_DIR"
 )
 
-func TestMain(m *testing.M) {
-	if topic := os.Getenv(childTopic); topic != "" {
-		n, err := FetchAll(context.Background(), os.Getenv(childBootstrap), topic, os.Getenv(childDir))
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		fmt.Println(n)
-		return
-	}
-	code := m.Run()
-	if err := e2e.RemovePrograms(); err != nil {
-		code = 1
-	}
-	os.Exit(code)
-}
-
-// number reads a setting from the environment.
-func number(t *testing.T, key string, def int) int {
-	t.Helper()
-	text := os.Getenv(key)
-	if text == "" {
-		return def
-	}
-	n, err := strconv.Atoi(text)
-	require.NoError(t, err, key)
-	return n
-}
-
-func list(t *testing.T, key, def string) []int {
-	t.Helper()
-	text := os.Getenv(key)
-	if text == "" {
-		text = def
-	}
-	var out []int
-	for item := range strings.SplitSeq(text, ",") {
-		if item == "" || item == "none" {
-			continue
-		}
-		n, err := strconv.Atoi(item)
-		require.NoError(t, err, key)
-		out = append(out, n)
-	}
-	return out
-}
-
-// bench is the state of one whole run.
+// bench holds the state that the subtests of TestBench share.
 type bench struct {
-	t      *testing.T
-	ctx    context.Context
-	source *kafka.Cluster
-	a      *e2e.Side
-	report Report
+	t          *testing.T
+	ctx        context.Context
+	source     *kafka.Cluster
+	sourceSide *e2e.Side
+	report     Report
 }
 
-// TestBench measures everything. Settings: KAGAMI_BENCH_MB (per topic, default
-// 1024), KAGAMI_BENCH_PARTITIONS (default 1,16,64), KAGAMI_BENCH_IDLE (default
-// 1000,10000; "none"), KAGAMI_BENCH_WHO (of Kagami and MirrorMaker 2, by name;
-// default both), KAGAMI_BENCH_PROFILE (an existing folder for CPU profiles).
+// TestBench measures one node that mirrors from Apache Kafka. It compares throughput with a bare
+// fetch loop and with MirrorMaker 2, and measures memory per idle partition.
+//
+//	KAGAMI_BENCH_MB          MiB per topic (1024)
+//	KAGAMI_BENCH_PARTITIONS  partition counts for throughput (1,16,64)
+//	KAGAMI_BENCH_IDLE        partition counts for idle memory (1000,10000)
+//	KAGAMI_BENCH_WHO         "Kagami" or "MirrorMaker 2" (both)
 func TestBench(t *testing.T) {
-	if os.Getenv("KAGAMI_BENCH") == "" {
-		t.Skip("KAGAMI_BENCH=1 measures; it takes minutes")
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	t.Setenv(javaOptions, "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC")
 	b := &bench{t: t, ctx: ctx}
 	defer func() { b.report.Write(os.Stdout) }()
-	sizes, idle := list(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64"), list(t, "KAGAMI_BENCH_IDLE", "1000,10000")
+	sizes, idle := envInts(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64"), envInts(t, "KAGAMI_BENCH_IDLE", "1000,10000")
 	if len(sizes) > 0 {
-		t.Run("throughput", func(t *testing.T) { b.in(t).throughput(sizes, number(t, "KAGAMI_BENCH_MB", 1024)) })
+		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).throughput(sizes, envInt(t, "KAGAMI_BENCH_MB", 1024)) })
 	}
 	for _, n := range idle {
-		t.Run(fmt.Sprintf("idle %d", n), func(t *testing.T) { b.in(t).idle(n) })
+		t.Run(fmt.Sprintf("idle %d", n), func(t *testing.T) { b.forSubtest(t).idle(n) })
 	}
 }
 
-// in makes the subtest the one that fails and cleans up.
-func (b *bench) in(t *testing.T) *bench {
+// forSubtest directs failures and cleanups to t.
+func (b *bench) forSubtest(t *testing.T) *bench {
 	t.Helper()
 	b.t = t
 	return b
@@ -119,31 +70,31 @@ func (b *bench) startSource(opts kafka.Options) {
 	a, err := e2e.NewSide("A", b.source.Bootstrap())
 	require.NoError(b.t, err)
 	b.t.Cleanup(a.Close)
-	b.a = a
+	b.sourceSide = a
 }
 
 func (b *bench) throughput(sizes []int, megabytes int) {
 	b.startSource(kafka.Options{HeapMB: 1024, Properties: map[string]string{"log.retention.ms": "-1"}})
-	who := os.Getenv("KAGAMI_BENCH_WHO")
+	setup := os.Getenv("KAGAMI_BENCH_WHO")
 	for _, n := range sizes {
 		topic := fmt.Sprintf("bench-%d", n)
-		_, err := b.a.Admin.CreateTopic(b.ctx, int32(n), 1, nil, topic)
+		_, err := b.sourceSide.Admin.CreateTopic(b.ctx, int32(n), 1, nil, topic)
 		require.NoError(b.t, err)
 		b.fill(topic, megabytes)
 		bytes := b.fetchOnly(topic, n)
 		b.fetchAndWrite(topic, n, bytes)
-		if who == "" || strings.Contains(who, kagami) {
+		if setup == "" || strings.Contains(setup, kagami) {
 			b.kagami(topic, n, bytes)
 		}
-		if who == "" || strings.Contains(who, mirrorMaker) {
+		if setup == "" || strings.Contains(setup, mirrorMaker) {
 			b.mirrorMaker(topic, n, bytes)
 		}
-		_, err = b.a.Admin.DeleteTopic(b.ctx, topic)
+		_, err = b.sourceSide.Admin.DeleteTopic(b.ctx, topic)
 		require.NoError(b.t, err)
 	}
 }
 
-// fill writes random letters: nothing to gain by compression on the way.
+// fill produces 1 KiB records of random letters, which compress poorly.
 func (b *bench) fill(topic string, megabytes int) {
 	b.t.Helper()
 	records := e2e.Records{Count: megabytes << 20 / recordBytes, Size: recordBytes, PerFlush: 20_000}
@@ -151,7 +102,7 @@ func (b *bench) fill(topic string, megabytes int) {
 		kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))
 }
 
-// fetchOnly measures twice: the first run warms the page cache and is dropped.
+// fetchOnly measures a bare fetch loop. It discards a first run that warms the page cache.
 func (b *bench) fetchOnly(topic string, partitions int) int64 {
 	b.t.Helper()
 	b.fetch(topic, partitions, fetchOnly, "")
@@ -160,8 +111,8 @@ func (b *bench) fetchOnly(topic string, partitions int) int64 {
 	return run.Bytes
 }
 
-// fetchAndWrite is what the machine has to give for a copy without any checks,
-// indexes or syncs: new pages for files cost far more than the fetch on some.
+// fetchAndWrite measures an upper bound for any mirror: fetching into files without validation,
+// indexes or fsync. On some machines, allocating page cache costs far more than fetching.
 func (b *bench) fetchAndWrite(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	dir, err := os.MkdirTemp("", "kagami-bench-")
@@ -171,10 +122,8 @@ func (b *bench) fetchAndWrite(topic string, partitions int, bytes int64) {
 	b.add(b.fetch(topic, partitions, fetchAndWrite, dir))
 }
 
-// warm has the machine hand out memory before the run and not during it: on a
-// virtual machine a page that nobody used of late costs the host more than
-// everything else that is done to its bytes. What was written last is what the
-// next files get.
+// warm writes and deletes a file, so that the run reuses its memory pages. In a virtual machine,
+// the first use of a page causes a host page fault that would dominate the result.
 func (b *bench) warm(bytes int64) {
 	b.t.Helper()
 	f, err := os.CreateTemp("", "kagami-bench-")
@@ -188,7 +137,7 @@ func (b *bench) warm(bytes int64) {
 	}
 }
 
-func (b *bench) fetch(topic string, partitions int, who, dir string) Run {
+func (b *bench) fetch(topic string, partitions int, setup, dir string) Run {
 	b.t.Helper()
 	start := time.Now()
 	p, err := proc.Start(proc.Spec{Name: "fetch", Path: os.Args[0], Log: b.t.TempDir() + "/fetch.log",
@@ -196,7 +145,7 @@ func (b *bench) fetch(topic string, partitions int, who, dir string) Run {
 	require.NoError(b.t, err)
 	<-p.Done()
 	require.NoError(b.t, p.Err(), p.Log())
-	run := Run{Who: who, Partitions: partitions, Time: time.Since(start)}
+	run := Run{Setup: setup, Partitions: partitions, Time: time.Since(start)}
 	run.Bytes, err = strconv.ParseInt(strings.TrimSpace(p.Log()), 10, 64)
 	require.NoError(b.t, err)
 	run.CPU, err = p.CPU()
@@ -206,14 +155,14 @@ func (b *bench) fetch(topic string, partitions int, who, dir string) Run {
 
 func (b *bench) add(run Run) {
 	b.report.Runs = append(b.report.Runs, run)
-	b.t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", run.Partitions, run.Who, run.MBps(), run.CPUPerGB(), run.Note)
+	b.t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", run.Partitions, run.Setup, run.MBps(), run.CPUPerGB(), run.Note)
 }
 
 func (b *bench) kagami(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	node := e2e.StartNode(b.t, e2e.NodeOptions{Properties: map[string]string{"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != "")}})
 	defer func() { require.NoError(b.t, node.Kill9()) }()
-	defer b.profile(node, fmt.Sprintf("kagami-%d", partitions))()
+	defer profile(b.ctx, b.t, fmt.Sprintf("kagami-%d", partitions), "profile?seconds=4", node)()
 	side, err := node.Side()
 	require.NoError(b.t, err)
 	defer side.Close()
@@ -225,8 +174,8 @@ func (b *bench) kagami(topic string, partitions int, bytes int64) {
 	res, err := node.Mirrors(b.ctx, "--start", "--mirror", "m", "--topics", topic)
 	require.NoError(b.t, err)
 	require.Zero(b.t, res.Code, res.Stderr)
-	require.NoError(b.t, e2e.AwaitEnds(b.ctx, b.a, side, topic))
-	run := Run{Who: kagami, Partitions: partitions, Bytes: bytes, Time: time.Since(start), Note: "from the start command on"}
+	require.NoError(b.t, e2e.AwaitEnds(b.ctx, b.sourceSide, side, topic))
+	run := Run{Setup: kagami, Partitions: partitions, Bytes: bytes, Time: time.Since(start), Note: "timed from the start command"}
 	after, err := node.Process().CPU()
 	require.NoError(b.t, err)
 	run.CPU = after - cpu
@@ -234,26 +183,6 @@ func (b *bench) kagami(topic string, partitions int, bytes int64) {
 		run.Note += fmt.Sprintf("; peak %d MiB", peak>>20)
 	}
 	b.add(run)
-}
-
-// profile writes a CPU profile of the node's first seconds into the folder
-// KAGAMI_BENCH_PROFILE, if that is set. The result waits for them.
-func (b *bench) profile(node *e2e.Node, name string) (wait func()) {
-	dir := os.Getenv("KAGAMI_BENCH_PROFILE")
-	if dir == "" {
-		return func() {}
-	}
-	var all sync.WaitGroup
-	all.Go(func() {
-		body, err := node.Get(b.ctx, "/debug/pprof/profile?seconds=4")
-		if err == nil {
-			err = os.WriteFile(filepath.Join(dir, name+".cpu"), body, 0o644)
-		}
-		if err != nil {
-			b.t.Errorf("profile %s: %v", name, err)
-		}
-	})
-	return all.Wait
 }
 
 func (b *bench) createMirror(node *e2e.Node) {
@@ -265,8 +194,8 @@ func (b *bench) createMirror(node *e2e.Node) {
 	require.Zero(b.t, res.Code, res.Stderr)
 }
 
-// mirrorMaker measures from the first record on the destination to the last, so
-// that starting the JVM and Connect's rebalances cost it nothing.
+// mirrorMaker measures MirrorMaker 2 from its first replicated record to its last, which excludes
+// JVM startup and Connect rebalances.
 func (b *bench) mirrorMaker(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	b.t.Run(fmt.Sprintf("mirrormaker %d", partitions), func(t *testing.T) {
@@ -274,7 +203,7 @@ func (b *bench) mirrorMaker(topic string, partitions int, bytes int64) {
 		side, err := e2e.NewSide("B", dest.Bootstrap())
 		require.NoError(t, err)
 		defer side.Close()
-		want := b.records(t, b.a, topic)
+		want := b.records(t, b.sourceSide, topic)
 		b.warm(bytes)
 		mm := kafka.MirrorMaker(t, kafka.MirrorMakerOptions{Source: b.source.Bootstrap(), Destination: dest.Bootstrap(), Topics: topic,
 			Tasks: min(partitions, 4), HeapMB: 1024,
@@ -291,7 +220,7 @@ func (b *bench) mirrorMaker(topic string, partitions int, bytes int64) {
 		var first int64
 		require.NoError(t, kafka.Poll(b.ctx, func() error {
 			if first = b.records(t, side, topic); first == 0 {
-				return errors.New("nothing yet")
+				return errors.New("no records replicated yet")
 			}
 			return nil
 		}))
@@ -303,12 +232,12 @@ func (b *bench) mirrorMaker(topic string, partitions int, bytes int64) {
 			return nil
 		}))
 		copied := int64(float64(bytes) * float64(want-first) / float64(want))
-		b.add(Run{Who: mirrorMaker, Partitions: partitions, Bytes: copied, Time: time.Since(start), CPU: cpuOf() - cpu,
-			Note: "from its first record on; CPU with the destination broker"})
+		b.add(Run{Setup: mirrorMaker, Partitions: partitions, Bytes: copied, Time: time.Since(start), CPU: cpuOf() - cpu,
+			Note: "timed from the first record; CPU includes the destination broker"})
 	})
 }
 
-// records counts the records of a topic; 0 while it isn't there.
+// records returns the number of records in a topic, or 0 if it does not exist yet.
 func (b *bench) records(t *testing.T, side *e2e.Side, topic string) int64 {
 	t.Helper()
 	ends, err := side.TopicEnds(b.ctx, topic)
@@ -333,13 +262,13 @@ func (b *bench) idle(n int) {
 	require.NoError(b.t, err)
 	defer adm.Close()
 	b.createMirror(node)
-	before := b.settled(node)
+	before := b.minResidentMemory(node)
 	var topics []string
-	for made := 0; made < n; made += perTopic {
-		topic := fmt.Sprintf("idle-%03d", made/perTopic)
+	for created := 0; created < n; created += perTopic {
+		topic := fmt.Sprintf("idle-%03d", created/perTopic)
 		topics = append(topics, topic)
-		partitions := min(perTopic, n-made)
-		_, err := b.a.Admin.CreateTopic(b.ctx, int32(partitions), 1, nil, topic)
+		partitions := min(perTopic, n-created)
+		_, err := b.sourceSide.Admin.CreateTopic(b.ctx, int32(partitions), 1, nil, topic)
 		require.NoError(b.t, err)
 		require.NoError(b.t, e2e.Produce(b.ctx, b.source.Bootstrap(), topic, e2e.Records{Count: partitions, PerFlush: partitions},
 			kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.UnknownTopicRetries(1000)))
@@ -353,14 +282,14 @@ func (b *bench) idle(n int) {
 	side, err := node.Side()
 	require.NoError(b.t, err)
 	defer side.Close()
-	require.NoError(b.t, e2e.AwaitEnds(b.ctx, b.a, side, topics...))
-	idle.After = b.settled(node)
+	require.NoError(b.t, e2e.AwaitEnds(b.ctx, b.sourceSide, side, topics...))
+	idle.After = b.minResidentMemory(node)
 	b.report.Idle = append(b.report.Idle, idle)
 	b.t.Logf("%d partitions: %.1f KiB each", n, float64(idle.After-idle.Before)/1024/float64(n))
 }
 
-// memoryDir is a folder in memory where there is one: Kafka syncs the disk several
-// times per new partition, and the source isn't what is measured here.
+// memoryDir returns a directory on tmpfs if possible. Kafka calls fsync several times per new
+// partition, which would only slow down the setup.
 func (b *bench) memoryDir() string {
 	b.t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "kagami-bench-")
@@ -371,19 +300,19 @@ func (b *bench) memoryDir() string {
 	return dir
 }
 
-// settled is the least resident memory within a while: the garbage of the start
-// is no memory of an idle partition.
-func (b *bench) settled(node *e2e.Node) int64 {
+// minResidentMemory returns the node's lowest resident memory over 45 seconds, to exclude garbage
+// from startup.
+func (b *bench) minResidentMemory(node *e2e.Node) int64 {
 	b.t.Helper()
-	const while = 45 * time.Second
+	const period = 45 * time.Second
 	least := int64(1) << 62
-	ctx, cancel := context.WithTimeout(b.ctx, while)
+	ctx, cancel := context.WithTimeout(b.ctx, period)
 	defer cancel()
-	_ = kafka.Poll(ctx, func() error { // ends by the time-out, as it should
+	_ = kafka.Poll(ctx, func() error { // The timeout is the intended way out.
 		if m, err := node.Process().Memory(); err == nil {
 			least = min(least, m)
 		}
-		return errors.New("go on")
+		return errors.New("keep sampling")
 	})
 	require.NoError(b.t, b.ctx.Err())
 	return least

@@ -5,15 +5,15 @@ import (
 	"io"
 )
 
-// Who a Run of several nodes is of.
+// These are the values of Run.Setup in TestClusterThroughput.
 const (
 	oneNode    = "one node"
 	threeNodes = "three nodes"
-	oneReplica = "one replica" // of each partition, on three nodes
+	oneReplica = "one replica" // three nodes with replication factor 1
 	rawJournal = "raw journal"
 )
 
-// ClusterRuns are copies by one node and by three; Write prints them.
+// ClusterRuns holds the mirroring results of TestClusterThroughput.
 type ClusterRuns []Run
 
 // Write prints the table in Markdown.
@@ -21,10 +21,10 @@ func (all ClusterRuns) Write(w io.Writer) {
 	if len(all) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\n| partitions | who | MB/s | to one node | to raw journal | CPU s/GB | note |")
+	fmt.Fprintln(w, "\n| partitions | setup | MB/s | vs one node | vs raw journal | CPU s/GB | note |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
 	for _, run := range all {
-		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %.1f | %s |\n", run.Partitions, run.Who, run.MBps(), all.ratio(run, oneNode), all.ratio(run, rawJournal), run.CPUPerGB(), run.Note)
+		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %.1f | %s |\n", run.Partitions, run.Setup, run.MBps(), all.ratio(run, oneNode), all.ratio(run, rawJournal), run.CPUPerGB(), run.Note)
 	}
 	fmt.Fprintln(w)
 }

@@ -9,7 +9,8 @@ import (
 // notesMax bounds the lines of each kind that --describe prints on standard error.
 const notesMax = 20
 
-// explainRows prints on standard error what the columns of KIP-1279 have no room for.
+// explainRows prints warnings and failover details that have no column in KIP-1279's table. It
+// uses standard error to keep the table unchanged.
 func (t *mirrorsTool) explainRows(rows []partitionRow) {
 	var warnings, stops []string
 	for _, r := range rows {

@@ -14,30 +14,29 @@ import (
 	"kagami/messages/batch"
 )
 
-// Formats of kafka-dump-log.
+// These are the values of --format.
 const (
 	formatText      = "text"
 	formatJSONLines = "json-lines"
 )
 
-// dumpTool is one run of kafka-dump-log.
+// dumpTool holds the options for one invocation of kafka-dump-log.
 type dumpTool struct {
 	Streams
 	*flags
-	files, bootstrap, commandConfig, format                        *string
-	deep, printData, mirrorState, metadata, skipMeta, sanity, only *bool
-	maxBytes                                                       *int
+	files, bootstrap, commandConfig, format                              *string
+	deep, printData, mirrorState, metadata, skipMeta, sanity, verifyOnly *bool
+	maxBytes                                                             *int
 }
 
-// DumpLog is kafka-dump-log: it prints log segments and their indexes as
-// Kafka's tool does, and reads __mirror_state of a running cluster as well. It
-// returns the exit code.
+// DumpLog runs kafka-dump-log and returns its exit code. It prints log segments and indexes like
+// Kafka's tool, and can also read __mirror_state from a running cluster.
 func DumpLog(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-dump-log", "This tool helps to parse a log file and dump its contents to the console, useful for debugging a seemingly corrupt log segment.")
 	t := &dumpTool{Streams: s, flags: f}
-	t.files = f.text("files", "String: file1, file2, ...", "The comma separated list of data and index log files to be dumped. A folder stands for the .log files in it; with --mirror-state-decoder a data folder stands for its "+messages.MirrorStateTopic+" partitions.")
+	t.files = f.text("files", "String: file1, file2, ...", "The comma separated list of data and index log files to be dumped. A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+messages.MirrorStateTopic+" partitions.")
 	t.bootstrap = f.text("bootstrap-server", "server to connect to", "Instead of --files: dump "+messages.MirrorStateTopic+" of a running cluster.")
-	t.commandConfig = f.text("command-config", "property file", "Settings of the client. Only with --bootstrap-server.")
+	t.commandConfig = f.text("command-config", "property file", "Properties file with the client's configs. Only valid with --bootstrap-server.")
 	t.format = f.text("format", "String", "text, or json-lines: one JSON object per record of "+messages.MirrorStateTopic+", as MirrorStateMessageFormatter prints it. (default: text)")
 	t.deep = f.Bool("deep-iteration", false, "If set, uses deep instead of shallow iteration. Automatically set if print-data-log is enabled.")
 	t.printData = f.Bool("print-data-log", false, "If set, printing the messages content when dumping data logs. Automatically set if any decoder option is specified.")
@@ -45,26 +44,20 @@ func DumpLog(ctx context.Context, args []string, s Streams) int {
 	t.metadata = f.Bool("cluster-metadata-decoder", false, "If set, log data will be parsed as cluster metadata records.")
 	t.skipMeta = f.Bool("skip-record-metadata", false, "Whether to skip printing metadata for each record.")
 	t.sanity = f.Bool("index-sanity-check", false, "If set, just checks the index sanity without printing its content.")
-	t.only = f.Bool("verify-index-only", false, "If set, just verify the index log without printing its content.")
+	t.verifyOnly = f.Bool("verify-index-only", false, "If set, just verify the index log without printing its content.")
 	f.args["max-bytes"] = "Integer: size"
 	t.maxBytes = f.Int("max-bytes", 1<<31-1, "Limit the amount of total batches read in bytes avoiding reading the whole .log file(s).")
-	return t.main(ctx, args)
+	return t.execute(ctx, args, s, t.run)
 }
 
-func (t *dumpTool) main(ctx context.Context, args []string) int {
-	if err := t.parse(args); err != nil {
-		return t.finish(err, t.Streams)
-	}
-	if t.infoOnly(t.Streams) {
-		return 0
-	}
+func (t *dumpTool) run(ctx context.Context) error {
 	if err := t.check(); err != nil {
-		return t.finish(err, t.Streams)
+		return err
 	}
 	if *t.bootstrap != "" {
-		return t.finish(t.dumpCluster(ctx), t.Streams)
+		return t.dumpCluster(ctx)
 	}
-	return t.finish(t.dumpFiles(), t.Streams)
+	return t.dumpFiles()
 }
 
 func (t *dumpTool) check() error {
@@ -126,48 +119,48 @@ func (t *dumpTool) dumpFile(file string) error {
 	}
 }
 
-// expandFiles replaces folders by the log files that they stand for, in order.
+// expandFiles replaces each directory in --files with its segment files, in order.
 func (t *dumpTool) expandFiles() ([]string, error) {
 	var out []string
 	for _, name := range messages.ParseList(*t.files) {
 		info, err := os.Stat(name)
-		if err != nil || !info.IsDir() { // a missing file is told when it is its turn
+		if err != nil || !info.IsDir() { // dumpFile reports a missing file later.
 			out = append(out, name)
 			continue
 		}
-		folders := []string{name}
+		dirs := []string{name}
 		if *t.mirrorState {
 			partitions, err := filepath.Glob(filepath.Join(name, messages.MirrorStateTopic+"-*"))
 			if err != nil {
 				return nil, fmt.Errorf("list %s: %w", name, err)
 			}
 			slices.SortFunc(partitions, func(a, b string) int { return partitionOf(a) - partitionOf(b) })
-			folders = append(folders, partitions...)
+			dirs = append(dirs, partitions...)
 		}
-		for _, folder := range folders {
-			logs, err := filepath.Glob(filepath.Join(folder, "*.log"))
+		for _, dir := range dirs {
+			logs, err := filepath.Glob(filepath.Join(dir, "*.log"))
 			if err != nil {
-				return nil, fmt.Errorf("list %s: %w", folder, err)
+				return nil, fmt.Errorf("list %s: %w", dir, err)
 			}
 			slices.Sort(logs)
 			out = append(out, logs...)
 		}
 	}
 	if len(out) == 0 {
-		return nil, fmt.Errorf("no .log file is in %s: --files takes files or the folders of partitions, such as %s", *t.files, filepath.Join(*t.files, "my-topic-0"))
+		return nil, fmt.Errorf("no .log files found in %s: --files accepts files or partition directories, such as %s", *t.files, filepath.Join(*t.files, "my-topic-0"))
 	}
 	return out, nil
 }
 
-func partitionOf(folder string) int {
-	n, err := strconv.Atoi(folder[strings.LastIndexByte(folder, '-')+1:])
+func partitionOf(dir string) int {
+	n, err := strconv.Atoi(dir[strings.LastIndexByte(dir, '-')+1:])
 	if err != nil {
 		return -1
 	}
 	return n
 }
 
-// batchSizeMax bounds what a batch header can make the tool read, bytes.
+// batchSizeMax limits the memory that a corrupt length field can make the tool allocate.
 const batchSizeMax = 1 << 30
 
 func (t *dumpTool) dumpSegment(file string) error {
@@ -175,7 +168,7 @@ func (t *dumpTool) dumpSegment(file string) error {
 	if *t.format == formatText {
 		start, err := strconv.ParseInt(base, 10, 64)
 		if err != nil {
-			return fmt.Errorf("the name of %s is no offset", file)
+			return fmt.Errorf("the file name of %s is not a base offset", file)
 		}
 		t.outf("Log starting offset: %d\n", start)
 	}
@@ -186,14 +179,14 @@ func (t *dumpTool) dumpSegment(file string) error {
 	defer func() { _ = f.Close() }()
 	info, err := f.Stat()
 	if err != nil {
-		return fmt.Errorf("look at %s: %w", file, err)
+		return fmt.Errorf("stat %s: %w", file, err)
 	}
 	p := &printer{tool: t}
 	pos, end := int64(0), min(info.Size(), int64(*t.maxBytes))
 	for pos < end {
-		b, err := readBatch(f, pos, info.Size())
+		b, err := ReadBatch(f, pos, info.Size())
 		if err != nil {
-			break // what follows is reported below, as Kafka's tool does
+			break // The remaining bytes are reported below, as in Kafka's tool.
 		}
 		if err := p.batch(b, pos); err != nil {
 			return err
@@ -206,7 +199,9 @@ func (t *dumpTool) dumpSegment(file string) error {
 	return nil
 }
 
-func readBatch(f io.ReaderAt, pos, size int64) ([]byte, error) {
+// ReadBatch reads the batch at position pos of a segment of size bytes. It fails if no
+// complete batch starts there. It does not verify the CRC.
+func ReadBatch(f io.ReaderAt, pos, size int64) ([]byte, error) {
 	head := make([]byte, batch.HeaderSize)
 	if _, err := f.ReadAt(head, pos); err != nil {
 		return nil, err

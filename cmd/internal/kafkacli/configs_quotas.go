@@ -3,6 +3,8 @@ package kafkacli
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -11,17 +13,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
-	"kagami/messages/wire"
 )
 
 const clientEntity = "client-id"
 
-// knows reports whether some broker serves an API key: without this check the
-// client library would only say that a broker is too old.
-func knows(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
+// supportsAPI reports whether the cluster supports an API key. Without this check, kgo would
+// report only that the broker is too old.
+func supportsAPI(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
 	resp, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, cl)
 	if err != nil {
-		return false, fmt.Errorf("ask for API versions: %w", err)
+		return false, fmt.Errorf("request API versions: %w", err)
 	}
 	for _, k := range resp.ApiKeys {
 		if k.ApiKey == key {
@@ -32,9 +33,9 @@ func knows(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
 }
 
 func (t *configsTool) needQuotas(ctx context.Context, key int16) error {
-	ok, err := knows(ctx, t.client, key)
+	ok, err := supportsAPI(ctx, t.client, key)
 	if err == nil && !ok {
-		err = fmt.Errorf("the server doesn't know client quotas (%s): run this against a cluster that does, such as the source of a mirror", kmsg.NameForKey(key))
+		err = fmt.Errorf("the server does not support client quotas (%s): run this against a cluster that does, such as the source of a mirror", kmsg.NameForKey(key))
 	}
 	return err
 }
@@ -47,11 +48,11 @@ func (t *configsTool) alterClient(ctx context.Context) error {
 	req := kmsg.NewPtrAlterClientQuotasRequest()
 	entry := kmsg.NewAlterClientQuotasRequestEntry()
 	entity := kmsg.AlterClientQuotasRequestEntryEntity{Type: clientEntity}
-	if !t.isDef {
+	if !t.isDefault {
 		entity.Name = &t.name
 	}
 	entry.Entity = append(entry.Entity, entity)
-	for _, key := range sortedKeys(add) {
+	for _, key := range slices.Sorted(maps.Keys(add)) {
 		value, err := strconv.ParseFloat(add[key], 64)
 		if err != nil {
 			return usagef("Cannot parse quota configuration value for %s: %s", key, add[key])
@@ -70,15 +71,11 @@ func (t *configsTool) alterClient(ctx context.Context) error {
 		return fmt.Errorf("alter quotas of client %s: %w", t.name, err)
 	}
 	for _, e := range resp.Entries {
-		text := ""
-		if e.ErrorMessage != nil {
-			text = *e.ErrorMessage
-		}
-		if err := wire.ErrorForCode(e.ErrorCode, text); err != nil {
+		if err := responseError(e.ErrorCode, e.ErrorMessage); err != nil {
 			return err
 		}
 	}
-	t.completed()
+	t.printCompleted()
 	return nil
 }
 
@@ -86,7 +83,7 @@ func (t *configsTool) describeClients(ctx context.Context) error {
 	req := kmsg.NewPtrDescribeClientQuotasRequest()
 	c := kmsg.DescribeClientQuotasRequestComponent{EntityType: clientEntity, MatchType: kmsg.QuotasMatchTypeAny}
 	switch {
-	case t.isDef:
+	case t.isDefault:
 		c.MatchType = kmsg.QuotasMatchTypeDefault
 	case t.name != "":
 		c.MatchType, c.Match = kmsg.QuotasMatchTypeExact, &t.name
@@ -99,11 +96,7 @@ func (t *configsTool) describeClients(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("describe quotas: %w", err)
 	}
-	text := ""
-	if resp.ErrorMessage != nil {
-		text = *resp.ErrorMessage
-	}
-	if err := wire.ErrorForCode(resp.ErrorCode, text); err != nil {
+	if err := responseError(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
 	}
 	for _, e := range resp.Entries {

@@ -11,15 +11,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestACLs: what the mirror copied of ACLs, what went, and by whom; nothing of others.
-func TestACLs(t *testing.T) {
+// The history shows changes to this mirror's ACLs and who made them, and omits all other ACLs.
+func TestACLEvents(t *testing.T) {
 	entry := func(id byte, name string, mirrors ...string) metadata.StoredACL {
 		return metadata.StoredACL{ID: messages.TopicID{15: id}, Mirrors: mirrors, ACL: messages.ACL{
 			Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: name, Principal: "User:alice", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLDeny,
 		}}
 	}
-	f := newTestFolder(t)
-	f.life()
+	f := newTestDataDir(t)
+	f.writeLifecycle()
 	node, ops := messages.Requester{Principal: "User:node-1", ClientID: "mirror-m"}, messages.Requester{Principal: "User:ops"}
 	f.change(node, metadata.ACLRecord(entry(1, "pay", "m")), metadata.ACLRecord(entry(2, "pick", "m")), metadata.ACLRecord(entry(3, "other", "another")))
 	f.change(ops, metadata.ACLRecord(entry(4, "own")), metadata.ACLRecord(entry(1, "pay")))
@@ -30,7 +30,7 @@ func TestACLs(t *testing.T) {
 		many = append(many, metadata.ACLRecord(entry(byte(100+i), fmt.Sprintf("t%02d", i), "m")))
 	}
 	f.change(node, many...)
-	out, _, err := audited(t, f.dir, Options{})
+	out, _, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	var got []string
 	for line := range strings.Lines(out) {

@@ -15,55 +15,54 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// began is when the folder's history begins, ms.
-var began = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC).UnixMilli()
+// startMillis is the timestamp of the first record in a testDataDir.
+var startMillis = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC).UnixMilli()
 
-// testFolder is a data folder that is written record by record; time goes on by
-// one second with each.
-type testFolder struct {
+// testDataDir builds a data directory batch by batch. Timestamps advance by one second per batch.
+type testDataDir struct {
 	t      *testing.T
 	dir    string
 	millis int64
-	next   map[string]int64 // offsets, by partition folder
+	next   map[string]int64 // next offset, by partition directory
 
-	rollAlways bool // a segment for each batch
+	rollAlways bool // start a new segment for every batch
 }
 
-func newTestFolder(t *testing.T) *testFolder {
+func newTestDataDir(t *testing.T) *testDataDir {
 	t.Helper()
-	return &testFolder{t: t, dir: t.TempDir(), millis: began, next: map[string]int64{}}
+	return &testDataDir{t: t, dir: t.TempDir(), millis: startMillis, next: map[string]int64{}}
 }
 
 const (
-	metaFolder  = "__cluster_metadata-0"
-	stateFolder = "__mirror_state-0"
+	metadataDir = "__cluster_metadata-0"
+	stateDir    = "__mirror_state-0"
 )
 
-func (f *testFolder) append(folder string, records ...batch.Record) {
+func (f *testDataDir) append(partitionDir string, records ...batch.Record) {
 	f.t.Helper()
 	for i := range records {
 		records[i].Timestamp = f.millis
 	}
 	f.millis += 1000
 	props := batch.Plain()
-	props.BaseOffset = f.next[folder]
-	if f.rollAlways && f.next[folder] > 0 {
-		f.roll(folder)
+	props.BaseOffset = f.next[partitionDir]
+	if f.rollAlways && f.next[partitionDir] > 0 {
+		f.roll(partitionDir)
 	}
-	f.next[folder] += int64(len(records))
-	f.raw(folder, batch.Append(nil, props, records...))
+	f.next[partitionDir] += int64(len(records))
+	f.raw(partitionDir, batch.Append(nil, props, records...))
 }
 
-func (f *testFolder) raw(folder string, b []byte) {
+func (f *testDataDir) raw(partitionDir string, b []byte) {
 	f.t.Helper()
-	dir := filepath.Join(f.dir, folder)
+	dir := filepath.Join(f.dir, partitionDir)
 	require.NoError(f.t, os.MkdirAll(dir, 0o755))
 	segs, err := segments(dir)
 	require.NoError(f.t, err)
-	path := filepath.Join(dir, fmt.Sprintf("%020d.log", f.next[folder]-1))
+	path := filepath.Join(dir, fmt.Sprintf("%020d.log", f.next[partitionDir]-1))
 	if len(segs) > 0 {
 		path = segs[len(segs)-1].path
-	} else if f.next[folder] > 0 {
+	} else if f.next[partitionDir] > 0 {
 		h, err := batch.ParseHeader(b)
 		require.NoError(f.t, err)
 		path = filepath.Join(dir, fmt.Sprintf("%020d.log", h.BaseOffset))
@@ -75,14 +74,14 @@ func (f *testFolder) raw(folder string, b []byte) {
 	require.NoError(f.t, file.Close())
 }
 
-// roll begins another segment.
-func (f *testFolder) roll(folder string) {
+// roll starts a new segment.
+func (f *testDataDir) roll(partitionDir string) {
 	f.t.Helper()
-	path := filepath.Join(f.dir, folder, fmt.Sprintf("%020d.log", f.next[folder]))
+	path := filepath.Join(f.dir, partitionDir, fmt.Sprintf("%020d.log", f.next[partitionDir]))
 	require.NoError(f.t, os.WriteFile(path, nil, 0o644))
 }
 
-func (f *testFolder) change(by messages.Requester, records ...metadata.Record) {
+func (f *testDataDir) change(by messages.Requester, records ...metadata.Record) {
 	f.t.Helper()
 	out := make([]batch.Record, len(records))
 	for i, r := range records {
@@ -90,7 +89,7 @@ func (f *testFolder) change(by messages.Requester, records ...metadata.Record) {
 		out[i].Value = wire.AppendMetadataRecord(nil, r)
 	}
 	out[0].Headers = headers("claim", "1", "principal", by.Principal, "client-id", by.ClientID, "host", by.Host, "request-id", by.RequestID)
-	f.append(metaFolder, out...)
+	f.append(metadataDir, out...)
 }
 
 func headers(pairs ...string) []batch.RecordHeader {
@@ -155,16 +154,16 @@ func epochsKey(mirror string) []byte {
 	return k.AppendTo(nil)
 }
 
-// state writes a state record; pairs are headers.
-func (f *testFolder) state(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
+// state writes a partition state record. pairs are alternating header keys and values.
+func (f *testDataDir) state(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
 	f.t.Helper()
 	v := wire.NewMirrorPartitionStateValue()
 	v.TopicName, v.Partition, v.State, v.PreviousState, v.RetryAttempt = topic, partition, int8(state), int8(previous), attempt
-	f.append(stateFolder, batch.Record{Key: stateKey(mirror), Value: v.AppendTo(nil), Headers: headers(pairs...)})
+	f.append(stateDir, batch.Record{Key: stateKey(mirror), Value: v.AppendTo(nil), Headers: headers(pairs...)})
 }
 
-// lmes writes the LMEs of all partitions of a topic.
-func (f *testFolder) lmes(mirror, topic string, epochs ...int32) {
+// lastEpochs writes the last mirror epochs of all partitions of a topic.
+func (f *testDataDir) lastEpochs(mirror, topic string, epochs ...int32) {
 	f.t.Helper()
 	v := wire.NewLastMirrorEpochsValue()
 	t := wire.NewLastMirrorEpochsValueTopicEpochs()
@@ -177,11 +176,11 @@ func (f *testFolder) lmes(mirror, topic string, epochs ...int32) {
 	if len(epochs) > 0 {
 		v.Topics = append(v.Topics, t)
 	}
-	f.append(stateFolder, batch.Record{Key: epochsKey(mirror), Value: v.AppendTo(nil), Headers: headers("cause", "stop step 2: last mirror epoch", "principal", "User:node-1")})
+	f.append(stateDir, batch.Record{Key: epochsKey(mirror), Value: v.AppendTo(nil), Headers: headers("cause", "stop step 2: last mirror epoch", "principal", "User:node-1")})
 }
 
-// life writes a whole life of mirror m: everything that an audit can show.
-func (f *testFolder) life() {
+// writeLifecycle writes the history of mirror "m" from its creation to a failover.
+func (f *testDataDir) writeLifecycle() {
 	f.t.Helper()
 	alice := messages.Requester{Principal: "User:alice", ClientID: "kagami-admin", Host: "10.0.0.7", RequestID: "1-a-1"}
 	node := messages.Requester{Principal: "User:node-1"}
@@ -191,55 +190,54 @@ func (f *testFolder) life() {
 	alice.RequestID = "1-a-2"
 	f.change(alice, append(topicRecords("t", 1, 2), config(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
 	f.change(node, topicRecords("unrelated", 2, 1)...)
-	const gone = messages.StateUnknown
+	const unknown = messages.StateUnknown
 	by := []string{"principal", "User:node-1", "writer", "epoch=0 number=1"}
 	with := func(cause string, more ...string) []string {
 		return append(append([]string{"cause", cause}, by...), more...)
 	}
-	f.state("m", "t", 0, messages.StateLogTruncation, gone, 0, with("desired active (start)")...)
-	f.state("m", "t", 1, messages.StateLogTruncation, gone, 0, with("desired active (start)")...)
-	f.state("another", "u", 0, messages.StateMirroring, gone, 0)
+	f.state("m", "t", 0, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
+	f.state("m", "t", 1, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
+	f.state("another", "u", 0, messages.StateMirroring, unknown, 0)
 	f.state("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
 	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
-	cut := []string{"cut", "records=12 bytes=900 from=100 to=112"}
-	f.state("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", cut...)...)
-	f.state("m", "t", 0, messages.StateMirroring, gone, 0, with("healthy", cut...)...)
-	f.state("m", "t", 1, messages.StateMirroring, gone, 0, with("aligned (finish-truncation)")...)
+	truncated := []string{"cut", "records=12 bytes=900 from=100 to=112"}
+	f.state("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", truncated...)...)
+	f.state("m", "t", 0, messages.StateMirroring, unknown, 0, with("healthy", truncated...)...)
+	f.state("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
 	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", f.millis)}
-	f.state("m", "t", 1, messages.StateMirroring, gone, 0, with("cut or gap", gap...)...)
+	f.state("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
 	f.change(node, config(messages.ResourceTopic, "t", "retention.ms", "1000"), config(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
 	f.change(node, bump(1, 0, 10), bump(1, 1, 10))
 	bob := messages.Requester{Principal: "User:bob", ClientID: "ops", Host: "10.0.0.8", RequestID: "2-b-9"}
 	f.change(bob, mirrorConfig("bootstrap.servers", "a3:9092"), unset(mirrorConfig("sasl.jaas.config", "")))
-	for _, wish := range []string{"m.paused", "m", "m.stopped"} {
-		f.change(bob, config(messages.ResourceTopic, "t", messages.MirrorNameConfig, wish))
+	for _, mirrorName := range []string{"m.paused", "m", "m.stopped"} {
+		f.change(bob, config(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
 	}
-	f.roll(stateFolder)
-	f.state("m", "t", 0, messages.StateStopping, gone, 0, with("desired stopped (stop)", cut...)...)
-	f.state("m", "t", 1, messages.StateStopping, gone, 0, with("desired stopped (stop)", gap...)...)
-	f.lmes("m", "t", 5, 7)
-	f.state("m", "t", 0, messages.StateStopped, gone, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
-	f.state("m", "t", 1, messages.StateStopped, gone, 0, with("stop done (finish-stop)", gap...)...)
-	f.append(stateFolder, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
+	f.roll(stateDir)
+	f.state("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
+	f.state("m", "t", 1, messages.StateStopping, unknown, 0, with("desired stopped (stop)", gap...)...)
+	f.lastEpochs("m", "t", 5, 7)
+	f.state("m", "t", 0, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
+	f.state("m", "t", 1, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", gap...)...)
+	f.append(stateDir, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
 }
 
-// death deletes the topic and the mirror.
-func (f *testFolder) death() {
+// writeDeletion deletes the topic and the mirror.
+func (f *testDataDir) writeDeletion() {
 	f.t.Helper()
 	carol := messages.Requester{Principal: "User:carol", RequestID: "3-c-1"}
 	f.change(carol, remove(1))
-	f.lmes("m", "t")
-	f.state("m", "t", 1, 9, 9, 0) // damaged
+	f.lastEpochs("m", "t")
+	f.state("m", "t", 1, 9, 9, 0) // 9 is not a valid state.
 	f.change(carol, unset(mirrorConfig("bootstrap.servers", "")), unset(mirrorConfig("of.a.newer.build", "")))
-	f.append(stateFolder, batch.Record{Key: epochsKey("m"), Headers: headers("cause", "mirror deleted")})
-	f.append(stateFolder, batch.Record{Key: stateKey("m"), Headers: headers("cause", "mirror deleted")})
+	f.append(stateDir, batch.Record{Key: epochsKey("m"), Headers: headers("cause", "mirror deleted")})
+	f.append(stateDir, batch.Record{Key: stateKey("m"), Headers: headers("cause", "mirror deleted")})
 }
 
-// snapshot writes a metadata snapshot that covers the log below offset, which is
-// gone: the log goes on there.
-func (f *testFolder) snapshot(offset int64, records ...metadata.Record) {
+// snapshot writes a metadata snapshot that replaces the log below offset.
+func (f *testDataDir) snapshot(offset int64, records ...metadata.Record) {
 	f.t.Helper()
-	dir := filepath.Join(f.dir, metaFolder)
+	dir := filepath.Join(f.dir, metadataDir)
 	require.NoError(f.t, os.MkdirAll(dir, 0o755))
 	control := batch.Plain()
 	control.Attributes = batch.AttrControl
@@ -250,6 +248,6 @@ func (f *testFolder) snapshot(offset int64, records ...metadata.Record) {
 	}
 	b = batch.Append(b, control, batch.Record{Key: []byte{0, 0, 0, 4}, Value: make([]byte, 3)})
 	require.NoError(f.t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("%020d-%010d.checkpoint", offset, 1)), b, 0o644))
-	f.next[metaFolder] = offset
-	f.roll(metaFolder)
+	f.next[metadataDir] = offset
+	f.roll(metadataDir)
 }

@@ -15,13 +15,12 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/wire"
 )
 
 // sourceTimeout bounds one request to the source.
 const sourceTimeout = 15 * time.Second
 
-// mirrorSource is what start asks the source cluster for; *fetch.Source is one.
+// mirrorSource is the part of *fetch.Source that --start uses.
 type mirrorSource interface {
 	Topics(ctx context.Context, names []string) (fetch.Cluster, error)
 	Close() error
@@ -35,11 +34,11 @@ func openSource(_ context.Context, mirror string, configs map[string]string) (mi
 	return fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
 }
 
-// storedConfigs are the settings of the mirror as the destination tells them:
-// values of passwords are missing, and their keys are in hidden.
+// storedConfigs reads the mirror's configs from the destination. Passwords are not returned;
+// hidden lists their keys.
 func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]string, hidden []string, err error) {
 	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false, config.Mirror().Names()...)
-	if unknownMirror(err) {
+	if isUnknownMirror(err) {
 		return nil, nil, t.notFound()
 	}
 	if err != nil {
@@ -109,7 +108,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		t.outf("No matching topics found yet. Patterns saved to mirror %s for auto-discovery.\n", *t.mirror)
 		if len(excluded) > 0 {
 			slices.Sort(excluded)
-			t.errf("Warning: %d topic(s) match, such as %s, but %s of the mirror leaves them out: %s. Change it with kafka-configs.\n",
+			t.errf("Warning: %d topic(s) match, such as %s, but the mirror's %s excludes them: %s. Change it with kafka-configs.\n",
 				len(excluded), excluded[0], messages.MirrorTopicsExcludeConfig, strings.Join(selector.Exclude.Items(), ","))
 		}
 		return nil
@@ -121,11 +120,11 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n", r.Topic)
 		}
 	}
-	return t.reported(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
+	return t.reportAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
 }
 
-// sourceConfigs puts the settings of --mirror-config over the stored ones. The
-// cluster gives out no passwords, so a source that needs one needs the file.
+// sourceConfigs overlays --mirror-config on the stored configs. It fails if the file does not
+// supply every hidden password.
 func (t *mirrorsTool) sourceConfigs(stored map[string]string, hidden []string) (map[string]string, error) {
 	out := maps.Clone(stored)
 	if *t.mirrorConfig != "" {
@@ -143,14 +142,13 @@ func (t *mirrorsTool) sourceConfigs(stored map[string]string, hidden []string) (
 	}
 	if len(missing) > 0 {
 		slices.Sort(missing)
-		return nil, fmt.Errorf("mirror %s needs %s to reach its source, which the cluster doesn't give out: add --mirror-config with the source settings", *t.mirror, strings.Join(missing, ", "))
+		return nil, fmt.Errorf("mirror %s needs %s to reach its source, but the cluster does not return secrets: add --mirror-config with the source settings", *t.mirror, strings.Join(missing, ", "))
 	}
 	return out, nil
 }
 
-// describeResource asks for the configs of one resource: the given keys, or all
-// but the internal ones. An error code of the
-// answer is a *wire.Error.
+// describeResource returns the given configs of one resource, or all non-internal configs if keys
+// is empty. A Kafka error code is returned as a *wire.Error.
 func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
@@ -163,12 +161,8 @@ func describeResource(ctx context.Context, cl kmsg.Requestor, typ messages.Resou
 		return nil, fmt.Errorf("describe configs of %s: %w", name, err)
 	}
 	if len(resp.Resources) != 1 {
-		return nil, fmt.Errorf("describe configs of %s: %d answers", name, len(resp.Resources))
+		return nil, fmt.Errorf("describe configs of %s: expected 1 result, got %d", name, len(resp.Resources))
 	}
 	r := resp.Resources[0]
-	text := ""
-	if r.ErrorMessage != nil {
-		text = *r.ErrorMessage
-	}
-	return r.Configs, wire.ErrorForCode(r.ErrorCode, text)
+	return r.Configs, responseError(r.ErrorCode, r.ErrorMessage)
 }

@@ -10,12 +10,13 @@ import (
 	"kagami/messages/wire"
 )
 
-// states answers each DescribeClusterMirrors with the next set of states of topic
-// big, the last one for ever; other topics of the mirror don't count.
-func (b *bench) states(looks ...[]string) {
+// serveStates returns the next set of partition states for topic "big" on each
+// DescribeClusterMirrors request, and then repeats the last set. It adds a second topic that
+// --wait must ignore.
+func (b *fakeDestination) serveStates(polls ...[]string) {
 	n := 0
 	b.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
-		now := looks[min(n, len(looks)-1)]
+		now := polls[min(n, len(polls)-1)]
 		n++
 		m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 		m.MirrorName = "m"
@@ -32,31 +33,31 @@ func (b *bench) states(looks ...[]string) {
 }
 
 func TestStopWaits(t *testing.T) {
-	b := newBench(t)
+	b := newFakeDestination(t)
 	b.acceptTopics(nil, nil)
 	const m, g, s, f = "MIRRORING", "STOPPING", "STOPPED", "FAILED"
-	b.states([]string{m, m, f}, []string{m, m, f}, []string{g, s, f}, []string{g, s, f}, []string{s, s, g}, []string{s, s, s})
-	code, out, errs := b.tool(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
+	b.serveStates([]string{m, m, f}, []string{m, m, f}, []string{g, s, f}, []string{g, s, f}, []string{s, s, g}, []string{s, s, s})
+	code, out, errs := b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
 	require.Zero(t, code, errs)
 	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [big]\n", out)
 	require.Equal(t, incompleteWarning(3)+"STOPPED 0 / 3\nSTOPPED 1 / 3\nSTOPPED 2 / 3\nSTOPPED 3 / 3\n", errs)
 
-	b.states([]string{m, m, f}, []string{s, s, f})
-	code, _, errs = b.tool(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
+	b.serveStates([]string{m, m, f}, []string{s, s, f})
+	code, _, errs = b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
 	require.Equal(t, 1, code)
 	require.Contains(t, errs, "STOPPED 2 / 3\n1 partition(s) are FAILED, such as big-2; --describe --failed shows why")
 
-	b.states([]string{m, m, f}) // without --wait nobody looks again
-	code, _, errs = b.tool(t, "--stop", "--mirror", "m", "--topics", "big")
+	b.serveStates([]string{m, m, f}) // Without --wait, the tool does not poll.
+	code, _, errs = b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big")
 	require.Zero(t, code)
 	require.Equal(t, incompleteWarning(3), errs)
 }
 
 func TestStopWaitsForManyPartitions(t *testing.T) {
-	b := newBench(t)
+	b := newFakeDestination(t)
 	b.acceptTopics(nil, nil)
 	const n = 10_000
-	var looks [][]string
+	var polls [][]string
 	for done := 0; done <= n; done += n / 4 {
 		states := make([]string, n)
 		for i := range states {
@@ -65,10 +66,10 @@ func TestStopWaitsForManyPartitions(t *testing.T) {
 				states[i] = "STOPPED"
 			}
 		}
-		looks = append(looks, states, states)
+		polls = append(polls, states, states)
 	}
-	b.states(looks...)
-	code, _, errs := b.tool(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
+	b.serveStates(polls...)
+	code, _, errs := b.runMirrors(t, "--stop", "--mirror", "m", "--topics", "big", "--wait")
 	require.Zero(t, code, errs)
 	want := ""
 	for done := 0; done <= n; done += n / 4 {
@@ -78,20 +79,20 @@ func TestStopWaitsForManyPartitions(t *testing.T) {
 }
 
 func TestStartWaits(t *testing.T) {
-	b := newBench(t)
-	b.hasConfigs(map[string]*string{"bootstrap.servers": new("a:1")})
+	b := newFakeDestination(t)
+	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1")})
 	b.source.topics = sourceTopics("big")
 	b.acceptTopics(nil, nil)
-	b.states([]string{"LOG_TRUNCATION"}, []string{"MIRRORING"})
-	code, out, errs := b.tool(t, "--start", "--mirror", "m", "--topics", "big", "--wait")
+	b.serveStates([]string{"LOG_TRUNCATION"}, []string{"MIRRORING"})
+	code, out, errs := b.runMirrors(t, "--start", "--mirror", "m", "--topics", "big", "--wait")
 	require.Zero(t, code, errs)
 	require.Contains(t, out, "Started 1 mirror topic(s)")
 	require.Equal(t, "MIRRORING 0 / 1\nMIRRORING 1 / 1\n", errs)
 }
 
 func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
-	b := newBench(t)
-	b.describes(sampleMirrors)
+	b := newFakeDestination(t)
+	b.serveDescribe(sampleMirrors)
 	b.Handle(wire.KeyStopMirrorTopics, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStopMirrorTopicsResponse()
 		resp.Topics = []wire.StopMirrorTopicsResponseTopicResult{
@@ -99,7 +100,7 @@ func TestStopReportsTheAgeOfGroupOffsets(t *testing.T) {
 		}
 		return resp
 	})
-	code, _, errs := b.tool(t, "--stop", "--topics", ".*", "--mirror", "my-mirror")
+	code, _, errs := b.runMirrors(t, "--stop", "--topics", ".*", "--mirror", "my-mirror")
 	require.Zero(t, code, errs)
 	require.Contains(t, errs, "Group offsets of 1 topic(s) were copied at the stop; they are 12ms old.")
 	require.Contains(t, errs, "[b] could be copied at the stop; they are 1m30s old.")

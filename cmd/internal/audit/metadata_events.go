@@ -14,12 +14,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// hidden stands for the value of a secret, and of a setting that this build
-// doesn't know: it might be one.
+// hidden replaces the value of a sensitive config. It also replaces that of an unknown config,
+// which may be sensitive in a newer version.
 const hidden = "(hidden)"
 
-// shownConfig is what may be shown of a setting: never a secret.
-func shownConfig(set *config.Set, name string, value *string) string {
+// displayValue returns the text to print for a config value, hiding secrets.
+func displayValue(set *config.Set, name string, value *string) string {
 	def := set.Lookup(name)
 	switch {
 	case value == nil:
@@ -30,26 +30,26 @@ func shownConfig(set *config.Set, name string, value *string) string {
 	return *value
 }
 
-// requests follows the mirror's part of the metadata log.
-type requests struct {
-	mirror string
-	image  *metadata.Image
-	others map[string]struct{} // names of mirrors met, this one too
-	frozen *metadata.Image     // as it was at the time that was asked for
+// metadataReplay replays the metadata log and extracts the events of one mirror.
+type metadataReplay struct {
+	mirror      string
+	image       *metadata.Image
+	seenMirrors map[string]struct{} // names of all mirrors seen
+	frozen      *metadata.Image     // the image at the time given by Options.At
 }
 
-func newRequests(mirror string, base *metadata.Image) *requests {
-	r := &requests{mirror: mirror, image: base, others: map[string]struct{}{}}
+func newMetadataReplay(mirror string, base *metadata.Image) *metadataReplay {
+	r := &metadataReplay{mirror: mirror, image: base, seenMirrors: map[string]struct{}{}}
 	for _, m := range base.Mirrors() {
-		r.others[m.Name] = struct{}{}
+		r.seenMirrors[m.Name] = struct{}{}
 	}
 	return r
 }
 
-func (r *requests) freeze() { r.frozen = r.image }
+func (r *metadataReplay) freeze() { r.frozen = r.image }
 
-// take applies one batch and returns what it tells of the mirror.
-func (r *requests) take(b []byte) ([]Event, error) {
+// apply replays one batch and returns its events for the mirror.
+func (r *metadataReplay) apply(b []byte) ([]Event, error) {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return nil, err
@@ -75,9 +75,9 @@ func (r *requests) take(b []byte) ([]Event, error) {
 	return out, nil
 }
 
-func (r *requests) mirrorEvent(step metadata.Step, e Event) (Event, bool) {
+func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) {
 	for name := range step.Delta.Mirrors {
-		r.others[name] = struct{}{}
+		r.seenMirrors[name] = struct{}{}
 	}
 	if _, touched := step.Delta.Mirrors[r.mirror]; !touched {
 		return e, false
@@ -106,31 +106,31 @@ func changedConfigs(records []metadata.Record, kind messages.ResourceType, name 
 		if def := set.Lookup(c.Name); def != nil && def.Internal || c.Name == messages.MirrorNameConfig || c.Name == config.MirrorConfigsPending {
 			continue
 		}
-		out[c.Name] = shownConfig(set, c.Name, c.Value)
+		out[c.Name] = displayValue(set, c.Name, c.Value)
 	}
 	return out
 }
 
-// topicEvents tells what happened to one topic, if it is or was the mirror's.
-func (r *requests) topicEvents(step metadata.Step, name string, at Event) []Event {
+// topicEvents returns the events for a topic that belongs to the mirror before or after step.
+func (r *metadataReplay) topicEvents(step metadata.Step, name string, at Event) []Event {
 	before, now := step.Delta.Old.Topic(name), step.Delta.New.Topic(name)
-	was, is := before != nil && before.Mirror == r.mirror, now != nil && now.Mirror == r.mirror
-	if !was && !is {
+	wasMember, isMember := before != nil && before.Mirror == r.mirror, now != nil && now.Mirror == r.mirror
+	if !wasMember && !isMember {
 		return nil
 	}
 	at.Topic = name
-	another := before != nil && now != nil && before.CreatedAt != now.CreatedAt
+	recreated := before != nil && now != nil && before.CreatedAt != now.CreatedAt
 	var out []Event
-	if was && (now == nil || another) {
+	if wasMember && (now == nil || recreated) {
 		e := at
-		e.Kind, e.Detail = KindTopicGone, "id "+before.ID.String()
+		e.Kind, e.Detail = KindTopicDeleted, "id "+before.ID.String()
 		out = append(out, e)
-		was, before = false, nil
+		wasMember, before = false, nil
 	}
 	if now == nil {
 		return out
 	}
-	if kind := wishKind(before, now, was, is); kind != "" {
+	if kind := requestKind(before, now, wasMember, isMember); kind != "" {
 		e := at
 		e.Kind = kind
 		if before == nil {
@@ -141,28 +141,29 @@ func (r *requests) topicEvents(step metadata.Step, name string, at Event) []Even
 		}
 		out = append(out, e)
 	}
-	if !was || !is {
+	if !wasMember || !isMember {
 		return out
 	}
 	if set := changedConfigs(step.Records, messages.ResourceTopic, name, config.Topic()); len(set) > 0 {
 		e := at
-		e.Kind, e.Configs = KindTopicSet, set
+		e.Kind, e.Configs = KindTopicConfigs, set
 		out = append(out, e)
 	}
 	return append(out, leaderEvents(before, now, at)...)
 }
 
-// wishKind is what mirror.name asks for now and didn't before; "" if nothing.
-func wishKind(before, now *metadata.Topic, was, is bool) Kind {
-	if !is {
+// requestKind derives the admin request from a change of the topic's mirror.name. It returns an
+// empty Kind if there was no change.
+func requestKind(before, now *metadata.Topic, wasMember, isMember bool) Kind {
+	if !isMember {
 		return KindLeft
 	}
-	if was && before.Desired == now.Desired {
+	if wasMember && before.Desired == now.Desired {
 		return ""
 	}
 	switch now.Desired {
 	case messages.DesiredActive:
-		if was && before.Desired == messages.DesiredPaused {
+		if wasMember && before.Desired == messages.DesiredPaused {
 			return KindResume
 		}
 		return KindStart
@@ -179,7 +180,7 @@ func leaderEvents(before, now *metadata.Topic, at Event) []Event {
 	var out []Event
 	if len(now.Partitions) > len(before.Partitions) {
 		e := at
-		e.Kind, e.Detail = KindGrown, fmt.Sprintf("now %d, were %d", len(now.Partitions), len(before.Partitions))
+		e.Kind, e.Detail = KindPartitionsAdded, fmt.Sprintf("increased to %d from %d", len(now.Partitions), len(before.Partitions))
 		out = append(out, e)
 	}
 	for i, old := range before.Partitions {

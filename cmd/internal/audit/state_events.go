@@ -9,35 +9,35 @@ import (
 	"kagami/messages/batch"
 )
 
-// states folds the mirror's partition of __mirror_state.
-type states struct {
-	mirror string
-	shard  *mirrorstate.Shard
-	since  map[messages.TopicPartition]int64 // when it entered its state, ms
-	others map[string]struct{}               // names of mirrors met, this one too
+// stateReplay replays a partition of __mirror_state and extracts the events of one mirror.
+type stateReplay struct {
+	mirror      string
+	shard       *mirrorstate.Shard
+	since       map[messages.TopicPartition]int64 // when each partition entered its state, in Unix ms
+	seenMirrors map[string]struct{}               // names of all mirrors seen
 
-	unreadable      int // records of which not even the mirror is known
+	unreadable      int // number of records whose key cannot be decoded
 	firstUnreadable error
 
-	frozen *states // as it was at the time that was asked for
+	frozen *stateReplay // the state at the time given by Options.At
 }
 
-func newStates(mirror string) *states {
-	return &states{
-		mirror: mirror, shard: mirrorstate.NewShard(0), since: map[messages.TopicPartition]int64{}, others: map[string]struct{}{},
+func newStateReplay(mirror string) *stateReplay {
+	return &stateReplay{
+		mirror: mirror, shard: mirrorstate.NewShard(0), since: map[messages.TopicPartition]int64{}, seenMirrors: map[string]struct{}{},
 	}
 }
 
-// freeze keeps the state as it is. What follows is folded apart: it only tells
-// when the mirror's history begins.
-func (s *states) freeze() {
-	s.frozen = &states{mirror: s.mirror, shard: s.shard, since: s.since}
+// freeze saves the current state. Later records are applied to an empty state, and serve only to
+// find when the mirror's history begins.
+func (s *stateReplay) freeze() {
+	s.frozen = &stateReplay{mirror: s.mirror, shard: s.shard, since: s.since}
 	s.shard, s.since = mirrorstate.NewShard(0), map[messages.TopicPartition]int64{}
 }
 
-// take folds one batch and returns what it tells of the mirror. Records that
-// can't be read count as unknown, as a coordinator has it.
-func (s *states) take(b []byte) ([]Event, error) {
+// apply replays one batch and returns its events for the mirror. Like the coordinator, it
+// continues past records that cannot be decoded.
+func (s *stateReplay) apply(b []byte) ([]Event, error) {
 	var out []Event
 	for rec, err := range batch.Records(b) {
 		if err != nil {
@@ -48,7 +48,7 @@ func (s *states) take(b []byte) ([]Event, error) {
 			out = append(out, s.damaged(rec, r.Mirror, err)...)
 			continue
 		}
-		s.others[r.Mirror] = struct{}{}
+		s.seenMirrors[r.Mirror] = struct{}{}
 		if r.Mirror != s.mirror {
 			continue
 		}
@@ -60,7 +60,7 @@ func (s *states) take(b []byte) ([]Event, error) {
 		case mirrorstate.RecordEpochs:
 			out = append(out, s.epochs(r, at)...)
 		case mirrorstate.RecordStatesTombstone, mirrorstate.RecordEpochsTombstone:
-			at.Kind, at.Detail = KindForgotten, "all states"
+			at.Kind, at.Detail = KindTombstone, "all states"
 			if r.Kind == mirrorstate.RecordEpochsTombstone {
 				at.Detail = "all last mirror epochs"
 			} else {
@@ -75,9 +75,9 @@ func (s *states) take(b []byte) ([]Event, error) {
 	return out, nil
 }
 
-// damaged is the event of a record that can't be read, if it is known to be of
-// this mirror; where not even that can be read, there is a note at the end.
-func (s *states) damaged(rec batch.Record, mirror string, err error) []Event {
+// damaged returns an event for an undecodable record of this mirror. If even the mirror name is
+// unreadable, it counts the record for a final note.
+func (s *stateReplay) damaged(rec batch.Record, mirror string, err error) []Event {
 	switch mirror {
 	case s.mirror:
 		e := newEvent(KindDamaged, LogStates, s.mirror, rec.Timestamp, rec.Offset)
@@ -91,7 +91,7 @@ func (s *states) damaged(rec batch.Record, mirror string, err error) []Event {
 	return nil
 }
 
-func (s *states) state(r mirrorstate.Record, e Event) Event {
+func (s *stateReplay) state(r mirrorstate.Record, e Event) Event {
 	tp := r.Partition
 	e.Topic, e.Partition, e.LeaderEpoch = tp.Topic, tp.Partition, r.State.LeaderEpoch
 	before := s.shard.Get(s.mirror, tp, r.Created)
@@ -102,8 +102,8 @@ func (s *states) state(r mirrorstate.Record, e Event) Event {
 	}
 	now := s.shard.Get(s.mirror, tp, r.Created)
 	e.Kind, e.From, e.To, e.Attempt = KindTransition, before.State.String(), now.State.String(), now.RetryAttempt
-	again := now.State == messages.StateFailed && now.RetryAttempt > before.RetryAttempt
-	if before.State == now.State && !again {
+	failedAgain := now.State == messages.StateFailed && now.RetryAttempt > before.RetryAttempt
+	if before.State == now.State && !failedAgain {
 		e.Kind = KindNote
 	} else {
 		s.since[tp], e.Stop = e.Millis, now.StopRecord()
@@ -111,8 +111,8 @@ func (s *states) state(r mirrorstate.Record, e Event) Event {
 	if now.State == messages.StateFailed || now.Error != before.Error {
 		e.Error = now.Error
 	}
-	if cut := now.CutRecords > 0 || now.CutFrom != messages.NoOffset; cut && (now.CutRecords != before.CutRecords || now.CutFrom != before.CutFrom || now.CutTo != before.CutTo) {
-		e.Cut = &Cut{
+	if truncated := now.CutRecords > 0 || now.CutFrom != messages.NoOffset; truncated && (now.CutRecords != before.CutRecords || now.CutFrom != before.CutFrom || now.CutTo != before.CutTo) {
+		e.Truncation = &Truncation{
 			Records: now.CutRecords - before.CutRecords, Bytes: now.CutBytes - before.CutBytes, From: now.CutFrom, To: now.CutTo,
 			TotalRecords: now.CutRecords, TotalBytes: now.CutBytes,
 		}
@@ -126,31 +126,32 @@ func (s *states) state(r mirrorstate.Record, e Event) Event {
 	return e
 }
 
-// epochs tells what an LME record, which holds all of the mirror, changes.
-func (s *states) epochs(r mirrorstate.Record, at Event) []Event {
+// epochs returns an event for each last mirror epoch that changed. The record always holds the
+// epochs of the entire mirror.
+func (s *stateReplay) epochs(r mirrorstate.Record, at Event) []Event {
 	before := map[messages.TopicPartition]int32{}
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		before[tp] = s.shard.Get(s.mirror, tp, messages.NoOffset).LME
 	}
-	_ = s.shard.Apply(r) // an LME record that was decoded always applies
+	_ = s.shard.Apply(r) // Applying a decoded epochs record cannot fail.
 	var out []Event
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		e := at
-		e.Kind, e.Topic, e.Partition = KindLME, tp.Topic, tp.Partition
-		e.LME = s.shard.Get(s.mirror, tp, messages.NoOffset).LME
+		e.Kind, e.Topic, e.Partition = KindLastEpoch, tp.Topic, tp.Partition
+		e.LastMirrorEpoch = s.shard.Get(s.mirror, tp, messages.NoOffset).LME
 		old, known := before[tp]
 		delete(before, tp)
 		switch {
-		case known && old == e.LME, !known && e.LME == messages.NoEpoch:
+		case known && old == e.LastMirrorEpoch, !known && e.LastMirrorEpoch == messages.NoEpoch:
 			continue
-		case e.LME == messages.NoEpoch:
-			e.Kind, e.Detail = KindLMEGone, fmt.Sprintf("was %d", old)
+		case e.LastMirrorEpoch == messages.NoEpoch:
+			e.Kind, e.Detail = KindLastEpochDeleted, fmt.Sprintf("was %d", old)
 		}
 		out = append(out, e)
 	}
-	for tp, old := range before { // nothing is left of these
+	for tp, old := range before { // These partitions no longer exist.
 		e := at
-		e.Kind, e.Topic, e.Partition, e.Detail = KindLMEGone, tp.Topic, tp.Partition, fmt.Sprintf("was %d", old)
+		e.Kind, e.Topic, e.Partition, e.Detail = KindLastEpochDeleted, tp.Topic, tp.Partition, fmt.Sprintf("was %d", old)
 		out = append(out, e)
 	}
 	sortByPartition(out)

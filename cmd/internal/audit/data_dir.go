@@ -17,15 +17,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// folder reads the segments of one partition, without a lock and without ever
-// writing: a node may be running on them.
-type folder struct {
+// segmentReader reads the segment files of one partition. It takes no lock and never writes,
+// because a running node may be using the files.
+type segmentReader struct {
 	dir  string
-	next int64 // offset from which nothing has been read yet
+	next int64 // first unread offset
 
-	path string // segment that was read last, and how far, so that following it is cheap
-	pos  int64
-	torn string // what can't be read at the end, "" if nothing
+	path     string // the next read resumes in this segment, at pos
+	pos      int64
+	tailNote string // describes unreadable bytes at the end of the log, if any
 }
 
 // segment is one .log file.
@@ -49,8 +49,8 @@ func segments(dir string) ([]segment, error) {
 	return out, nil
 }
 
-// start is the base offset of the oldest segment.
-func (f *folder) start() (int64, error) {
+// start returns the base offset of the oldest segment.
+func (f *segmentReader) start() (int64, error) {
 	all, err := segments(f.dir)
 	if err != nil {
 		return 0, err
@@ -61,10 +61,10 @@ func (f *folder) start() (int64, error) {
 	return all[0].base, nil
 }
 
-// batches yields what is there and hasn't been yielded yet. A last batch that
-// isn't whole is still being written, or is what a crash left; anywhere else it
-// is damage, which wraps [persistence.ErrCorrupt].
-func (f *folder) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+// batches yields the batches that have not been read yet. An invalid batch in the last segment
+// ends the iteration, because it may be a write in progress or left by a crash. In any other
+// segment it is an error that wraps [persistence.ErrCorrupt].
+func (f *segmentReader) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		all, err := segments(f.dir)
 		if err != nil {
@@ -80,7 +80,7 @@ func (f *folder) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 				yield(nil, context.Cause(ctx))
 				return
 			}
-			if more, err := f.segment(s, last, yield); err != nil {
+			if more, err := f.readSegment(s, last, yield); err != nil {
 				yield(nil, err)
 				return
 			} else if !more {
@@ -90,7 +90,7 @@ func (f *folder) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	}
 }
 
-func (f *folder) segment(s segment, last bool, yield func([]byte, error) bool) (more bool, err error) {
+func (f *segmentReader) readSegment(s segment, last bool, yield func([]byte, error) bool) (more bool, err error) {
 	file, err := os.Open(s.path)
 	if err != nil {
 		return false, err
@@ -98,20 +98,20 @@ func (f *folder) segment(s segment, last bool, yield func([]byte, error) bool) (
 	defer func() { _ = file.Close() }()
 	info, err := file.Stat()
 	if err != nil {
-		return false, fmt.Errorf("look at %s: %w", s.path, err)
+		return false, fmt.Errorf("stat %s: %w", s.path, err)
 	}
 	if f.path != s.path || f.pos > info.Size() {
 		f.path, f.pos = s.path, 0
 	}
-	f.torn = ""
+	f.tailNote = ""
 	for f.pos < info.Size() {
 		b, err := kafkacli.ReadBatch(file, f.pos, info.Size())
 		if err == nil {
 			err = batch.CheckCRC(b)
 		}
 		if err != nil && last {
-			f.torn = fmt.Sprintf("the last %d bytes of %s hold no whole batch: it is being written, or a crash left it so", info.Size()-f.pos, s.path)
-			f.path = "" // the next look begins at the front: the file may have been cut meanwhile
+			f.tailNote = fmt.Sprintf("the last %d bytes of %s are not a complete batch: a write is in progress or was interrupted by a crash", info.Size()-f.pos, s.path)
+			f.path = "" // Rescan the segment next time, because recovery may truncate it.
 			return false, nil
 		}
 		if err != nil {
@@ -133,40 +133,40 @@ func (f *folder) segment(s segment, last bool, yield func([]byte, error) bool) (
 	return true, nil
 }
 
-// openFolder opens a data folder: the metadata log and, if the mirror is known
-// there or was, its states.
-func openFolder(ctx context.Context, data, mirror string) (*history, error) {
-	meta := &folder{dir: filepath.Join(data, messages.ClusterMetadataTopic+"-0")}
+// openDataDir opens the metadata log in a data directory and, if __mirror_state exists, the
+// mirror's partition of it.
+func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
+	meta := &segmentReader{dir: filepath.Join(data, messages.ClusterMetadataTopic+"-0")}
 	start, err := meta.start()
 	if err != nil {
-		return nil, fmt.Errorf("%s is not the data folder of a node: %w", data, err)
+		return nil, fmt.Errorf("%s is not the data directory of a node: %w", data, err)
 	}
 	base, err := metadata.ImageBefore(persistence.OSFS{}, meta.dir, start)
 	if err != nil {
 		return nil, err
 	}
-	shards, err := shardsOf(ctx, &folder{dir: meta.dir}, base)
+	shards, err := stateShardCount(ctx, &segmentReader{dir: meta.dir}, base)
 	if err != nil {
 		return nil, err
 	}
 	meta.next = base.Offset() + 1
 	h := newHistory(mirror)
-	h.readRequests(base, meta.batches)
-	h.torn = append(h.torn, meta)
+	h.addMetadataLog(base, meta.batches)
+	h.readers = append(h.readers, meta)
 	if shards > 0 {
 		tp := messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: messages.CoordinatorShard(mirror, shards)}
-		states := &folder{dir: filepath.Join(data, tp.String())}
+		states := &segmentReader{dir: filepath.Join(data, tp.String())}
 		if _, err := states.start(); err != nil {
-			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this folder: %w", tp, mirror, err)
+			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this directory: %w", tp, mirror, err)
 		}
 		h.states.batches = states.batches
-		h.torn = append(h.torn, states)
+		h.readers = append(h.readers, states)
 	}
 	return h, nil
 }
 
-// shardsOf is the number of partitions of __mirror_state; 0 if it was never made.
-func shardsOf(ctx context.Context, log *folder, base *metadata.Image) (int32, error) {
+// stateShardCount returns the number of partitions of __mirror_state, or 0 if it does not exist.
+func stateShardCount(ctx context.Context, log *segmentReader, base *metadata.Image) (int32, error) {
 	image := base
 	log.next = base.Offset() + 1
 	for b, err := range log.batches(ctx) {

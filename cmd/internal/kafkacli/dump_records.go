@@ -10,7 +10,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// decompressedMax bounds the records of one batch in memory, bytes.
+// decompressedMax limits the decompressed size of one batch, in bytes.
 const decompressedMax = 1 << 30
 
 // printer prints batches and records as Kafka's DumpLogSegments does.
@@ -68,7 +68,7 @@ func timeKind(h batch.Header) string {
 func (p *printer) record(h batch.Header, r batch.Record) {
 	var line strings.Builder
 	if *p.tool.skipMeta && h.IsControl() {
-		p.tool.outln() // so does Kafka's tool
+		p.tool.outln() // Kafka's tool prints an empty line here too.
 		return
 	}
 	line.WriteString("|")
@@ -82,7 +82,7 @@ func (p *printer) record(h batch.Header, r batch.Record) {
 	}
 	switch {
 	case h.IsControl():
-		line.WriteString(control(r))
+		line.WriteString(controlText(r))
 	case *p.tool.mirrorState:
 		key, payload := mirrorStateText(r)
 		line.WriteString(key + payload)
@@ -106,8 +106,8 @@ func size(b []byte) int {
 	return len(b)
 }
 
-// control is what a control record says.
-func control(r batch.Record) string {
+// controlText formats the contents of a control record.
+func controlText(r batch.Record) string {
 	one := batch.Plain()
 	one.Attributes = batch.AttrControl
 	c, err := batch.ParseControl(batch.Append(nil, one, r))
@@ -141,7 +141,7 @@ type mirrorStateRecord struct {
 	typ     int16
 	key     any
 	version int16
-	value   any // nil: tombstone
+	value   any // nil for a tombstone
 }
 
 func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
@@ -175,8 +175,8 @@ func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
 	return out, nil
 }
 
-// mirrorStateText is key and payload of a decoded line; type and version are
-// JSON strings there (records.md, Dump output).
+// mirrorStateText formats a record for --mirror-state-decoder. As in Kafka's tool, type and
+// version are JSON strings in this format.
 func mirrorStateText(r batch.Record) (key, payload string) {
 	m, err := decodeMirrorState(r)
 	if errors.Is(err, wire.ErrUnknownType) {
@@ -192,8 +192,8 @@ func mirrorStateText(r batch.Record) (key, payload string) {
 	return key, fmt.Sprintf(` payload: {"version":"%d","data":%s}`, m.version, toJSON(m.value))
 }
 
-// jsonLine is the line of MirrorStateMessageFormatter; type and version are
-// numbers there. Records of unknown types are left out, as the formatter does.
+// jsonLine prints a record like MirrorStateMessageFormatter, which writes type and version as
+// numbers and skips unknown record types.
 func (p *printer) jsonLine(r batch.Record) {
 	m, err := decodeMirrorState(r)
 	if err != nil {
@@ -206,7 +206,7 @@ func (p *printer) jsonLine(r batch.Record) {
 	p.tool.outf(`{"key":{"type":%d,"data":%s},"value":%s}`+"\n", m.typ, toJSON(m.key), value)
 }
 
-// metadataText is the decoded form of a record of the metadata log.
+// metadataText formats a record for --cluster-metadata-decoder.
 func metadataText(r batch.Record) string {
 	rec, err := wire.ReadMetadataRecord(r.Value)
 	if err != nil {

@@ -11,30 +11,28 @@ import (
 	"kagami/messages/wire"
 )
 
-// metadataPageBytes is what a page of the metadata log may have.
+// metadataPageBytes is the size limit of a ReadMetadataLog response.
 const metadataPageBytes = 4 << 20
 
-// ErrMetadataRefused means that this cluster doesn't show its metadata log to the caller,
-// who lacks the rights.
-var ErrMetadataRefused = errors.New("the cluster doesn't show its metadata log")
+// ErrMetadataRefused means that the caller is not authorized to read the metadata log.
+var ErrMetadataRefused = errors.New("not authorized to read the metadata log")
 
-// MetadataLog is the metadata log of a running cluster, without the values of
-// secrets. Any node answers from its own copy, so a page may come from another
-// node than the one before.
+// MetadataLog reads the metadata log of a running cluster, with secrets redacted. Every node has a
+// replica, so consecutive pages may come from different nodes.
 type MetadataLog struct{ cl kmsg.Requestor }
 
-// NewMetadataLog reads with an existing client.
+// NewMetadataLog returns a MetadataLog that sends its requests through cl.
 func NewMetadataLog(cl kmsg.Requestor) MetadataLog { return MetadataLog{cl} }
 
-// Snapshot returns what stands for the beginning of the log: the batches of a
-// snapshot of everything below offset. Both are empty while the log is whole.
+// Snapshot returns the snapshot that replaces the log below offset. It returns no batches and
+// offset 0 if the log is still complete.
 func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64, err error) {
 	const snapshotGone = 98
 	req := wire.NewPtrReadMetadataLogRequest()
 	for tries := 0; ; {
 		resp, err := l.page(ctx, req)
 		if e, ok := errors.AsType[*wire.Error](err); ok && e.Code == snapshotGone && tries < 3 {
-			tries++ // a newer one took its place meanwhile
+			tries++ // A newer snapshot replaced this one, so start over.
 			req, batches = wire.NewPtrReadMetadataLogRequest(), nil
 			continue
 		}
@@ -52,8 +50,8 @@ func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64
 	}
 }
 
-// Read returns whole batches from the one with offset on, none at the end. What
-// is below the first offset kept is an error.
+// Read returns complete batches starting with the one that contains offset, or none at the end of
+// the log. It fails if a snapshot has replaced that offset.
 func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 	req := wire.NewPtrReadMetadataLogRequest()
 	req.Offset = offset
@@ -62,7 +60,7 @@ func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 		return nil, err
 	}
 	if resp.SnapshotOffset >= 0 {
-		return nil, fmt.Errorf("read metadata log at %d: a snapshot replaced everything below %d meanwhile, begin again", offset, resp.SnapshotOffset)
+		return nil, fmt.Errorf("read metadata log at %d: a snapshot has since replaced all records below %d; run the command again", offset, resp.SnapshotOffset)
 	}
 	return resp.Batches, nil
 }
@@ -73,13 +71,9 @@ func (l MetadataLog) page(ctx context.Context, req *wire.ReadMetadataLogRequest)
 	if err != nil {
 		return nil, fmt.Errorf("read metadata log: %w", err)
 	}
-	text := ""
-	if resp.ErrorMessage != nil {
-		text = *resp.ErrorMessage
-	}
-	err = wire.ErrorForCode(resp.ErrorCode, text)
+	err = responseError(resp.ErrorCode, resp.ErrorMessage)
 	if errors.Is(err, kerr.ClusterAuthorizationFailed) {
-		return nil, fmt.Errorf("%w: it takes DESCRIBE and DESCRIBE_CONFIGS on the cluster: %w", ErrMetadataRefused, err)
+		return nil, fmt.Errorf("%w: this requires DESCRIBE and DESCRIBE_CONFIGS on the cluster: %w", ErrMetadataRefused, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read metadata log: %w", err)

@@ -17,18 +17,18 @@ import (
 	"kagami/messages"
 )
 
-// RawOptions of RawJournal.
+// RawOptions configures [RawJournal].
 type RawOptions struct {
 	Dir      string
 	Streams  int
-	Bytes    int64 // in all
-	Message  int   // bytes of one
-	InFlight int   // messages of a stream at a time
+	Bytes    int64 // total over all streams
+	Message  int   // message size in bytes
+	InFlight int   // maximum messages in flight per stream
 }
 
-// RawJournal is what the journal has to give without anything above it: three
-// servers in this process, every one of which follows all streams, while messages go
-// in through the first and come back there. Its processor time is this process's.
+// RawJournal measures JetStream replication alone, as an upper bound for a three-node cluster.
+// Three servers in this process consume every stream, and the first one publishes. It returns the
+// elapsed time and the process's CPU time.
 func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err error) {
 	servers, err := rawServers(ctx, o.Dir)
 	defer func() {
@@ -44,7 +44,7 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 	defer following.Wait()
 	defer cancel()
 	perStream := int(o.Bytes) / o.Message / o.Streams
-	come := make([]chan struct{}, o.Streams)
+	delivered := make([]chan struct{}, o.Streams)
 	var streams []*stream.Stream
 	for at, srv := range servers {
 		all, err := stream.OpenStreams(ctx, srv, stream.StreamsOptions{Logger: zap.NewNop()})
@@ -57,29 +57,29 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 			if err != nil {
 				return 0, 0, err
 			}
-			tell := func() {}
+			visit := func() {}
 			if at == 0 {
 				streams = append(streams, st)
-				come[i] = make(chan struct{}, o.InFlight)
-				tell = func() { come[i] <- struct{}{} }
+				delivered[i] = make(chan struct{}, o.InFlight)
+				visit = func() { delivered[i] <- struct{}{} }
 			}
 			following.Go(func() {
-				_ = st.Follow(ctx, 1, func(uint64, []byte) error { tell(); return nil })
+				_ = st.Follow(ctx, 1, func(uint64, []byte) error { visit(); return nil })
 			})
 		}
 	}
-	for i, st := range streams { // finds interest on its way
+	for i, st := range streams { // A first message confirms that the subscription is active.
 		st.Publish(fmt.Sprintf("first-%d", i), []byte{0}, func(uint64, error) {})
-		<-come[i]
+		<-delivered[i]
 	}
-	begun, before := time.Now(), ownCPU()
+	start, before := time.Now(), ownCPU()
 	var publishing sync.WaitGroup
 	payload := make([]byte, o.Message)
 	for i, st := range streams {
 		publishing.Go(func() {
 			for n := range perStream + o.InFlight {
 				if n >= o.InFlight {
-					<-come[i]
+					<-delivered[i]
 				}
 				if n < perStream {
 					st.Publish(fmt.Sprintf("%d-%d", i, n), payload, func(uint64, error) {})
@@ -88,7 +88,7 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 		})
 	}
 	publishing.Wait()
-	return time.Since(begun), ownCPU() - before, nil
+	return time.Since(start), ownCPU() - before, nil
 }
 
 func rawServers(ctx context.Context, dir string) (servers []*bus.Server, err error) {
@@ -101,7 +101,7 @@ func rawServers(ctx context.Context, dir string) (servers []*bus.Server, err err
 	for id := messages.NodeID(1); id <= 3; id++ {
 		store := filepath.Join(dir, fmt.Sprint(id))
 		if err := os.MkdirAll(store, 0o755); err != nil {
-			return servers, fmt.Errorf("make folder: %w", err)
+			return servers, fmt.Errorf("create store directory: %w", err)
 		}
 		s, err := bus.OpenServer(ctx, bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.Options{Listen: peers[id], Peers: peers, StoreDir: store}})
 		if err != nil {

@@ -1,0 +1,276 @@
+package bench
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/e2e"
+)
+
+// NodeLoss is the result of killing one of three nodes. Durations are measured from the kill.
+type NodeLoss struct {
+	Partitions int
+	Victim     string // the killed node's role in the journal
+	Led        int    // number of partitions that the killed node led
+
+	Detected time.Duration // until a surviving node declares it dead
+	Assigned time.Duration // until all survivors report a live leader for every partition
+	Serving  time.Duration // until every leader serves requests
+	Fetching time.Duration // until every partition has mirrored a new record
+	Half     time.Duration // until half of the affected partitions have done so
+	CPU      time.Duration // CPU time of the two survivors
+}
+
+// NodeLosses holds the results of all runs.
+type NodeLosses []NodeLoss
+
+// Write prints the medians as a Markdown table.
+func (all NodeLosses) Write(w io.Writer) {
+	if len(all) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "\n| partitions | led by killed node | killed node | runs | failure detected | leaders assigned | leaders serving | half mirroring | all mirroring | slowest run | CPU s |")
+	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
+	groups := map[string]NodeLosses{}
+	for _, l := range all {
+		k := fmt.Sprintf("%06d %s", l.Partitions, l.Victim)
+		groups[k] = append(groups[k], l)
+	}
+	for _, k := range slices.Sorted(maps.Keys(groups)) {
+		g := groups[k]
+		m := func(of func(NodeLoss) time.Duration) string { return seconds(median(g, of)) }
+		slowest := slices.MaxFunc(g, func(a, b NodeLoss) int { return cmp.Compare(a.Fetching, b.Fetching) })
+		fmt.Fprintf(w, "| %d | %d | %s | %d | %s | %s | %s | %s | %s | %s | %s |\n", g[0].Partitions, g[0].Led, g[0].Victim, len(g),
+			m(func(l NodeLoss) time.Duration { return l.Detected }), m(func(l NodeLoss) time.Duration { return l.Assigned }),
+			m(func(l NodeLoss) time.Duration { return l.Serving }), m(func(l NodeLoss) time.Duration { return l.Half }),
+			m(func(l NodeLoss) time.Duration { return l.Fetching }), seconds(slowest.Fetching), m(func(l NodeLoss) time.Duration { return l.CPU }))
+	}
+	fmt.Fprintln(w)
+}
+
+// recoveryWatcher polls the surviving nodes and records the stages of their recovery.
+type recoveryWatcher struct {
+	start   time.Time
+	dead    int32
+	topics  []string
+	clients []*kgo.Client // one per surviving node
+	want    map[string]map[int32]int64
+
+	mu   sync.Mutex
+	loss *NodeLoss
+}
+
+// watchInterval is the polling interval. It trades resolution against load on the nodes.
+const watchInterval = 25 * time.Millisecond
+
+// newRecoveryWatcher returns a watcher that waits for the log end offsets in want.
+func newRecoveryWatcher(survivors []*e2e.Node, dead int, topics []string, want map[string]map[int32]int64, l *NodeLoss) (*recoveryWatcher, error) {
+	w := &recoveryWatcher{dead: int32(dead), topics: topics, want: want, loss: l}
+	for _, n := range survivors {
+		cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
+		if err != nil {
+			w.close()
+			return nil, fmt.Errorf("create client: %w", err)
+		}
+		w.clients = append(w.clients, cl)
+	}
+	return w, nil
+}
+
+func (w *recoveryWatcher) close() {
+	for _, cl := range w.clients {
+		cl.Close()
+	}
+}
+
+// run returns when every partition is mirroring again.
+func (w *recoveryWatcher) run(ctx context.Context, start time.Time) error {
+	w.start = start
+	errs := make([]error, 2)
+	var both sync.WaitGroup
+	both.Go(func() { errs[0] = w.awaitLeaders(ctx) })
+	both.Go(func() { errs[1] = w.awaitEndOffsets(ctx) })
+	both.Wait()
+	return errors.Join(errs...)
+}
+
+func (w *recoveryWatcher) note(f func(l *NodeLoss, since time.Duration)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f(w.loss, time.Since(w.start))
+}
+
+// awaitLeaders waits until every survivor reports a live leader for every partition.
+func (w *recoveryWatcher) awaitLeaders(ctx context.Context) error {
+	for _, cl := range w.clients {
+		for {
+			left, err := w.ledByDead(ctx, cl)
+			if err != nil {
+				return err
+			}
+			if left == 0 {
+				break
+			}
+			if err := pause(ctx, watchInterval); err != nil {
+				return err
+			}
+		}
+	}
+	w.note(func(l *NodeLoss, since time.Duration) { l.Assigned = since })
+	return nil
+}
+
+func (w *recoveryWatcher) ledByDead(ctx context.Context, cl *kgo.Client) (int, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	for _, topic := range w.topics {
+		t := kmsg.NewMetadataRequestTopic()
+		t.Topic = &topic
+		req.Topics = append(req.Topics, t)
+	}
+	resp, err := cl.SeedBrokers()[0].RetriableRequest(ctx, req)
+	if err != nil {
+		return 0, fmt.Errorf("request metadata: %w", err)
+	}
+	left := 0
+	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
+		for _, p := range t.Partitions {
+			if p.Leader == w.dead || p.Leader < 0 {
+				left++
+			}
+		}
+	}
+	return left, nil
+}
+
+// awaitEndOffsets waits until every partition has reached its expected log end offset.
+func (w *recoveryWatcher) awaitEndOffsets(ctx context.Context) error {
+	type partition struct {
+		topic string
+		n     int32
+	}
+	unserved, behind := map[partition]bool{}, map[partition]bool{}
+	for topic, ps := range w.want {
+		for n := range ps {
+			unserved[partition{topic, n}], behind[partition{topic, n}] = true, true
+		}
+	}
+	for len(behind) > 0 {
+		for _, cl := range w.clients {
+			requested := map[string][]int32{}
+			for p := range behind {
+				requested[p.topic] = append(requested[p.topic], p.n)
+			}
+			err := listEndOffsets(ctx, cl, requested, func(topic string, n int32, end int64) {
+				p := partition{topic, n}
+				delete(unserved, p)
+				if end >= w.want[topic][n] {
+					delete(behind, p)
+				}
+			})
+			if err != nil {
+				return err
+			}
+		}
+		w.note(func(l *NodeLoss, since time.Duration) {
+			if len(unserved) == 0 && l.Serving == 0 {
+				l.Serving = since
+			}
+			if len(behind) <= l.Led/2 && l.Half == 0 {
+				l.Half = since
+			}
+			l.Fetching = since
+		})
+		if err := pause(ctx, watchInterval); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// listEndOffsets calls visit for each of the requested partitions that cl's seed broker leads.
+func listEndOffsets(ctx context.Context, cl *kgo.Client, requested map[string][]int32, visit func(topic string, n int32, end int64)) error {
+	if len(requested) == 0 {
+		return nil
+	}
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.ReplicaID = -1
+	for topic, ps := range requested {
+		t := kmsg.NewListOffsetsRequestTopic()
+		t.Topic = topic
+		for _, n := range ps {
+			p := kmsg.NewListOffsetsRequestTopicPartition()
+			p.Partition, p.Timestamp, p.CurrentLeaderEpoch = n, -1, -1
+			t.Partitions = append(t.Partitions, p)
+		}
+		req.Topics = append(req.Topics, t)
+	}
+	resp, err := cl.SeedBrokers()[0].RetriableRequest(ctx, req)
+	if err != nil {
+		return fmt.Errorf("list end offsets: %w", err)
+	}
+	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, p := range t.Partitions {
+			if p.ErrorCode == 0 {
+				visit(t.Topic, p.Partition, p.Offset)
+			}
+		}
+	}
+	return nil
+}
+
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// firstLogged returns the time of the first log line after the given time that contains all the
+// words, or the zero time.
+func firstLogged(log string, after time.Time, words ...string) time.Time {
+	const layout = "2006-01-02T15:04:05.000Z0700"
+	for line := range strings.Lines(log) {
+		stamp, rest, _ := strings.Cut(line, "\t")
+		at, err := time.Parse(layout, stamp)
+		if err != nil || at.Before(after) {
+			continue
+		}
+		has := true
+		for _, word := range words {
+			has = has && strings.Contains(rest, word)
+		}
+		if has {
+			return at
+		}
+	}
+	return time.Time{}
+}
+
+// sourceEndOffsets returns the source's log end offsets by topic and partition.
+func sourceEndOffsets(ctx context.Context, source *e2e.Node, topics []kadm.TopicDetail) (map[string]map[int32]int64, error) {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(source.Bootstrap()))
+	if err != nil {
+		return nil, fmt.Errorf("create client: %w", err)
+	}
+	defer cl.Close()
+	want, requested := map[string]map[int32]int64{}, map[string][]int32{}
+	for _, t := range topics {
+		want[t.Topic], requested[t.Topic] = map[int32]int64{}, t.Partitions.Numbers()
+	}
+	err = listEndOffsets(ctx, cl, requested, func(topic string, n int32, end int64) { want[topic][n] = end })
+	return want, err
+}

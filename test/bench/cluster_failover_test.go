@@ -1,0 +1,234 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/client"
+	"kagami/test/e2e"
+	"kagami/test/kafka"
+)
+
+// clusterTimeout bounds one measurement with three nodes.
+const clusterTimeout = 10 * time.Minute
+
+// TestClusterFailover kills one of three nodes and measures how long it takes until every
+// partition is mirroring again. It kills either a node that leads no journal stream or the node
+// that leads the metadata stream.
+//
+//	KAGAMI_BENCH_CLUSTER_FAILOVER  partition counts (1000)
+//	KAGAMI_BENCH_CLUSTER_RUNS      runs per case (3)
+//	KAGAMI_BENCH_CLUSTER_VICTIM    "leads no" or "leads journal" (both)
+func TestClusterFailover(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
+	defer cancel()
+	var all NodeLosses
+	defer func() { all.Write(os.Stdout) }()
+	for _, n := range envInts(t, "KAGAMI_BENCH_CLUSTER_FAILOVER", "1000") {
+		t.Run(fmt.Sprintf("partitions=%d", n), func(t *testing.T) {
+			w := newMirrorCluster(ctx, t, newFailoverSource(ctx, t, n), nil)
+			for run := range envInt(t, "KAGAMI_BENCH_CLUSTER_RUNS", 3) {
+				for _, victim := range []string{victimFollower, victimLeader} {
+					if strings.Contains(victim, os.Getenv("KAGAMI_BENCH_CLUSTER_VICTIM")) {
+						t.Run(fmt.Sprintf("%s/%d", strings.ReplaceAll(victim, " ", "-"), run), func(t *testing.T) {
+							l := w.killAndMeasure(ctx, t, victim)
+							all = append(all, l)
+							t.Logf("%+v", l)
+						})
+					}
+				}
+			}
+		})
+	}
+}
+
+// These constants describe the node that is killed.
+const (
+	victimFollower = "leads no journal stream"
+	victimLeader   = "leads journal streams"
+)
+
+// mirrorCluster is a cluster of three nodes that mirrors a source.
+type mirrorCluster struct {
+	source *failoverSource
+	nodes  *e2e.Cluster
+	adm    *client.Client
+	topics []string
+	n      int
+}
+
+// clusterProperties returns the node settings, including those in KAGAMI_BENCH_CLUSTER_SETTINGS.
+func clusterProperties(more map[string]string) map[string]string {
+	props := map[string]string{"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != "")}
+	maps.Copy(props, more)
+	for pair := range strings.SplitSeq(os.Getenv("KAGAMI_BENCH_CLUSTER_SETTINGS"), ",") {
+		if k, v, ok := strings.Cut(pair, "="); ok {
+			props[k] = v
+		}
+	}
+	return props
+}
+
+func newMirrorCluster(ctx context.Context, t *testing.T, source *failoverSource, props map[string]string) *mirrorCluster {
+	t.Helper()
+	return mirrorWith(ctx, t, source, e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(props)}))
+}
+
+// mirrorWith starts mirroring all source topics and waits until the nodes have caught up.
+func mirrorWith(ctx context.Context, t *testing.T, source *failoverSource, nodes *e2e.Cluster) *mirrorCluster {
+	t.Helper()
+	w := &mirrorCluster{source: source, topics: source.topics, n: source.n, nodes: nodes}
+	var err error
+	w.adm, err = w.nodes.Admin()
+	require.NoError(t, err)
+	t.Cleanup(w.adm.Close)
+	bootstrap := source.node.Bootstrap()
+	require.NoError(t, w.adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
+	from := map[string]client.TopicMetadata{}
+	for _, d := range topicDetails(ctx, t, source.side, w.topics) {
+		from[d.Topic] = client.TopicMetadata{ID: [16]byte(d.ID), Partitions: int32(len(d.Partitions))}
+	}
+	start := time.Now()
+	for chunk := range slices.Chunk(w.topics, 100) {
+		res, err := w.adm.StartMirrorTopics(ctx, failoverMirror, chunk, client.StartOptions{TopicMetadata: from})
+		require.NoError(t, err)
+		require.NoError(t, res.Err())
+	}
+	t.Logf("start request completed after %s", seconds(time.Since(start)))
+	w.awaitCaughtUp(ctx, t)
+	t.Logf("caught up after %s", seconds(time.Since(start)))
+	return w
+}
+
+// awaitCaughtUp waits until the nodes have reached the source's log end offsets.
+func (w *mirrorCluster) awaitCaughtUp(ctx context.Context, t *testing.T) {
+	t.Helper()
+	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the mirror to catch up"))
+	defer cancel()
+	want, err := sourceEndOffsets(ctx, w.source.node, topicDetails(ctx, t, w.source.side, w.topics))
+	require.NoError(t, err)
+	watch, err := newRecoveryWatcher(w.running(), -2, w.topics, want, &NodeLoss{})
+	require.NoError(t, err)
+	defer watch.close()
+	require.NoError(t, watch.run(ctx, time.Now()))
+}
+
+func (w *mirrorCluster) running() []*e2e.Node {
+	var out []*e2e.Node
+	for _, id := range w.nodes.Running() {
+		out = append(out, w.nodes.Node(id))
+	}
+	return out
+}
+
+// leaderCounts returns the number of partitions that each node leads.
+func (w *mirrorCluster) leaderCounts(ctx context.Context, t *testing.T) map[int]int {
+	t.Helper()
+	side, err := w.nodes.Side()
+	require.NoError(t, err)
+	defer side.Close()
+	led := map[int]int{}
+	for _, d := range topicDetails(ctx, t, side, w.topics) {
+		for _, p := range d.Partitions {
+			led[int(p.Leader)]++
+		}
+	}
+	return led
+}
+
+// awaitBalanced waits until the node leads at least a quarter of the partitions, and returns their
+// number.
+func (w *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int) int {
+	t.Helper()
+	led := 0
+	require.NoError(t, kafka.Poll(ctx, func() error {
+		if led = w.leaderCounts(ctx, t)[id]; led < w.n/4 {
+			return fmt.Errorf("node %d leads %d of %d partitions", id, led, w.n)
+		}
+		return nil
+	}))
+	return led
+}
+
+// busiestStreamLeader returns the node that leads the most journal streams. The metadata stream
+// outweighs all others.
+func (w *mirrorCluster) busiestStreamLeader(ctx context.Context, t *testing.T) int {
+	t.Helper()
+	rows, err := w.running()[0].Query(ctx, "journal")
+	require.NoError(t, err)
+	leads, most := map[int]int{}, 0
+	for _, row := range rows {
+		node, ok := row["streamLeader"].(float64)
+		require.True(t, ok, "%v", row)
+		if leads[int(node)]++; row["shard"] == "meta" {
+			leads[int(node)] += len(rows)
+		}
+	}
+	for node, n := range leads {
+		if most == 0 || n > leads[most] {
+			most = node
+		}
+	}
+	t.Logf("streams led per node, counting the metadata stream as %d: %v", len(rows), leads)
+	return most
+}
+
+// killAndMeasure kills a node, measures the recovery and then restarts the node.
+func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim string) NodeLoss {
+	t.Helper()
+	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("the run timed out"))
+	defer cancel()
+	const restarted = 3
+	// A clean restart moves the node's stream leaderships away, and they do not move back.
+	require.NoError(t, w.nodes.Node(restarted).Stop())
+	require.NoError(t, w.nodes.Start(ctx, restarted))
+	w.awaitCaughtUp(ctx, t)
+	dead := restarted
+	if victim == victimLeader {
+		dead = w.busiestStreamLeader(ctx, t)
+	}
+	l := NodeLoss{Partitions: w.n, Victim: victim, Led: w.awaitBalanced(ctx, t, dead)}
+	settle(ctx, t, w.nodes)
+	survivors := slices.DeleteFunc(w.running(), func(n *e2e.Node) bool { return n == w.nodes.Node(dead) })
+	topics := topicDetails(ctx, t, w.source.side, w.topics)
+	want, err := sourceEndOffsets(ctx, w.source.node, topics)
+	require.NoError(t, err)
+	for _, ps := range want {
+		for n := range ps {
+			ps[n]++
+		}
+	}
+	watch, err := newRecoveryWatcher(survivors, dead, w.topics, want, &l)
+	require.NoError(t, err)
+	defer watch.close()
+	before := cpuOf(t, survivors)
+	profiled := profile(ctx, t, fmt.Sprintf("loss-%d", w.n), "profile?seconds=8", survivors[0])
+	start := time.Now()
+	require.NoError(t, w.nodes.Node(dead).Kill9())
+	_, err = Probe(ctx, ProbeOptions{Bootstrap: w.source.node.Bootstrap(), Topics: topics, Start: start})
+	require.NoError(t, err)
+	require.NoError(t, watch.run(ctx, start))
+	l.CPU = cpuOf(t, survivors) - before
+	for _, n := range survivors {
+		if at := firstLogged(n.Process().Log(), start, "live nodes"); !at.IsZero() && (l.Detected == 0 || at.Sub(start) < l.Detected) {
+			l.Detected = at.Sub(start)
+		}
+	}
+	profiled()
+	for i, n := range survivors {
+		saveLog(t, n, fmt.Sprintf("loss-%d", i))
+	}
+	require.NoError(t, w.nodes.Start(ctx, dead))
+	w.awaitCaughtUp(ctx, t)
+	return l
+}
