@@ -231,12 +231,12 @@ func TestAuditRejectsInvalidArguments(t *testing.T) {
 		want string
 	}{
 		{"no mirror", nil, "--mirror must be specified"},
-		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.Dst.Kafka()}, "nothing is recorded of x (there are: m)"},
-		{"unknown mirror in files", []string{"--mirror", "x", "--data", dir}, "nothing is recorded of x (there are: m)"},
+		{"unknown mirror", []string{"--mirror", "x", "--bootstrap-server", p.Dst.Kafka()}, "no history found for x (known mirrors: m)"},
+		{"unknown mirror in files", []string{"--mirror", "x", "--data", dir}, "no history found for x (known mirrors: m)"},
 		{"both --data and --bootstrap-server", []string{"--mirror", "m", "--data", dir, "--bootstrap-server", p.Dst.Kafka()}, "exactly one of"},
 		{"not a data directory", []string{"--mirror", "m", "--data", t.TempDir()}, "is not the data folder of a node"},
 		{"unreachable cluster", []string{"--mirror", "m", "--bootstrap-server", "127.0.0.1:1"}, "127.0.0.1:1"},
-		{"invalid time", []string{"--mirror", "m", "--data", dir, "--at", "yesterday"}, "want RFC 3339"},
+		{"invalid time", []string{"--mirror", "m", "--data", dir, "--at", "yesterday"}, "expected RFC 3339"},
 		{"too early", []string{"--mirror", "m", "--data", dir, "--at", "1000"}, "the history of mirror m begins at"},
 		{"too early by protocol", []string{"--mirror", "m", "--bootstrap-server", p.Dst.Kafka(), "--at", "1970-01-01T00:00:00Z"}, "begins at"},
 		{"future", []string{"--mirror", "m", "--data", dir, "--at", future}, "is in the future"},
@@ -336,7 +336,7 @@ func TestAuditShowsTruncations(t *testing.T) {
 	})
 	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
 	_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
-	require.Contains(t, out, `cut="7 records, `)
+	require.Contains(t, out, `truncated="7 records, `)
 }
 
 func TestAuditFollowsAcrossRestart(t *testing.T) {

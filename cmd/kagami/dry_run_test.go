@@ -189,9 +189,9 @@ func TestDryRunWithoutASource(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.Equal(t, 2, strings.Count(out, "unknown: "), out)
 	require.Contains(t, out, p.Src.Kafka(), "why")
-	require.Contains(t, errs, "isn't known of 2 partition(s)")
+	require.Contains(t, errs, "could not be determined for 2 partition(s)")
 	code, out, errs = mirrorTool(t, p.Dst, "--stop", "--topics", "c", "--dry-run")
 	require.Equal(t, exitOK, code, errs)
-	require.Contains(t, out, "Would lose 0 records by the source's last answers, the oldest ")
+	require.Contains(t, out, "Would lose 0 records, based on source offsets that are up to ")
 	require.Regexp(t, `(?m)^c +0 +MIRRORING +0 +\d+m?s +0 *$`, out)
 }

@@ -376,7 +376,7 @@ func sourceRights(t *testing.T, w *rightsWorld) {
 	missed = w.data()
 	w.refreshed()
 	for _, topic := range []string{rightsTopic, "sr-gone"} {
-		w.told(topic, "answered by the source with") // and isn't STOPPED
+		w.told(topic, "failed on the source with") // and isn't STOPPED
 	}
 	got, err := w.b.TopicEnds(w.ctx, rightsTopic)
 	require.NoError(t, err)

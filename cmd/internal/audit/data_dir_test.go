@@ -102,7 +102,7 @@ func headers(pairs ...string) []batch.RecordHeader {
 	return out
 }
 
-func config(kind messages.ResourceType, name, key, value string) *wire.ConfigRecord {
+func configRecord(kind messages.ResourceType, name, key, value string) *wire.ConfigRecord {
 	r := wire.NewPtrConfigRecord()
 	r.ResourceType, r.ResourceName, r.Name, r.Value = int8(kind), name, key, &value
 	return r
@@ -114,7 +114,7 @@ func unset(r *wire.ConfigRecord) *wire.ConfigRecord {
 }
 
 func mirrorConfig(key, value string) *wire.ConfigRecord {
-	return config(messages.ResourceClusterMirror, "m", key, value)
+	return configRecord(messages.ResourceClusterMirror, "m", key, value)
 }
 
 func topicRecords(name string, id byte, partitions int32) []metadata.Record {
@@ -186,9 +186,9 @@ func (f *testDataDir) writeLifecycle() {
 	node := messages.Requester{Principal: "User:node-1"}
 	f.change(node, topicRecords(messages.MirrorStateTopic, 9, 1)...)
 	f.change(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"), mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
-	f.change(node, config(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
+	f.change(node, configRecord(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
 	alice.RequestID = "1-a-2"
-	f.change(alice, append(topicRecords("t", 1, 2), config(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
+	f.change(alice, append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
 	f.change(node, topicRecords("unrelated", 2, 1)...)
 	const unknown = messages.StateUnknown
 	by := []string{"principal", "User:node-1", "writer", "epoch=0 number=1"}
@@ -206,12 +206,12 @@ func (f *testDataDir) writeLifecycle() {
 	f.state("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
 	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", f.millis)}
 	f.state("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
-	f.change(node, config(messages.ResourceTopic, "t", "retention.ms", "1000"), config(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
+	f.change(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), configRecord(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
 	f.change(node, bump(1, 0, 10), bump(1, 1, 10))
 	bob := messages.Requester{Principal: "User:bob", ClientID: "ops", Host: "10.0.0.8", RequestID: "2-b-9"}
 	f.change(bob, mirrorConfig("bootstrap.servers", "a3:9092"), unset(mirrorConfig("sasl.jaas.config", "")))
 	for _, mirrorName := range []string{"m.paused", "m", "m.stopped"} {
-		f.change(bob, config(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
+		f.change(bob, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
 	}
 	f.roll(stateDir)
 	f.state("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
