@@ -122,6 +122,7 @@ func TestCommonPrefixNeedsFewRequests(t *testing.T) {
 }
 
 func TestSourceDataLossIsHeldUntilForced(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		source history
 		at     int64
@@ -175,6 +176,7 @@ func TestReelectedLeaderIsCompared(t *testing.T) {
 }
 
 func TestHealthySourceCausesNoHold(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		change      func(*stub.Partition)
 		empty       bool

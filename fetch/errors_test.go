@@ -54,6 +54,7 @@ func TestRetriable(t *testing.T) {
 }
 
 func TestPartitionRecoversFromErrorCodes(t *testing.T) {
+	t.Parallel()
 	for _, code := range []int16{2, 3, 5, 9, 29, 35, 56, 75, 87, 100, 103, 109, 42} {
 		t.Run(strconv.Itoa(int(code)), func(t *testing.T) {
 			c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5); topic.Partitions[0].Code = code })

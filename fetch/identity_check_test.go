@@ -16,6 +16,7 @@ import (
 // name and id, as a mirror would. The worker must neither append nor truncate, and must resume
 // when the original cluster is back.
 func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]struct {
 		id     messages.TopicID
 		change func(*stub.Partition)
@@ -76,6 +77,7 @@ func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 
 // The cluster id is verified once per connection, not once per fetch.
 func TestClusterCheckIsPerConnection(t *testing.T) {
+	t.Parallel()
 	c := oneTopic(t, 1, func(s *stub.State, topic *stub.Topic) {
 		s.ClusterID = "right"
 		topic.ID = topicID
@@ -97,6 +99,7 @@ func TestClusterCheckIsPerConnection(t *testing.T) {
 }
 
 func TestRecreatedTopicFailsPartition(t *testing.T) {
+	t.Parallel()
 	for name, records := range map[string]int{"longer than the copy": 15, "shorter than the copy": 5} {
 		for version, max := range map[string]int16{"by id": 18, "by name": 12} {
 			t.Run(name+" "+version, func(t *testing.T) {
@@ -132,6 +135,7 @@ func TestRecreatedTopicFailsPartition(t *testing.T) {
 // While a topic is being recreated, Kafka 3.0 can report a diverging epoch that ends at offset 0
 // before its metadata shows the new topic id. The local log must not be truncated.
 func TestRecreatedTopicCausesNoTruncation(t *testing.T) {
+	t.Parallel()
 	c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(10)
 		st.Versions[keyFetch] = stub.Range{Min: 4, Max: 12}

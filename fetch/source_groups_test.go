@@ -11,6 +11,7 @@ import (
 )
 
 func TestSourceGroups(t *testing.T) {
+	t.Parallel()
 	for name, versions := range map[string]map[int16]stub.Range{"newest": stub.NewestVersions(), "2.1": stub.Versions21()} {
 		t.Run(name, func(t *testing.T) {
 			c := startStub(t, 2)

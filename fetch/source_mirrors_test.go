@@ -76,6 +76,7 @@ func requireLastMirrorEpoch(t *testing.T, want int32, m fetch.Mirrors, tp messag
 }
 
 func TestLastMirrorEpochs(t *testing.T) {
+	t.Parallel()
 	c := startStub(t, 2)
 	s := newSource(t, c.Address())
 	m, err := s.AllMirrors(t.Context())

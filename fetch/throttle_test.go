@@ -18,6 +18,7 @@ import (
 // A throttled response contains no topics. The worker must wait, and must treat it neither as an
 // error nor as being caught up.
 func TestSourceThrottleTimeIsHonoured(t *testing.T) {
+	t.Parallel()
 	const pause = 60 * time.Millisecond
 	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 	left := 10
@@ -45,6 +46,7 @@ func TestSourceThrottleTimeIsHonoured(t *testing.T) {
 // A batch larger than the throttle rate is still mirrored, and unthrottled partitions are not
 // delayed.
 func TestThrottleDelaysOnlyThrottledPartitions(t *testing.T) {
+	t.Parallel()
 	c := oneTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Put(stub.Build(stub.Spec{Records: recordOfSize(50000)}))
 	})

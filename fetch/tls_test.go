@@ -68,6 +68,7 @@ func javaStores(t *testing.T, ca *authority, typ string) (key, trust string) {
 
 // JKS and PKCS12 stores work with a source that requires mutual TLS.
 func TestJavaStores(t *testing.T) {
+	t.Parallel()
 	ca := newAuthority(t)
 	source := tlsStub(t, ca, true, "127.0.0.1")
 	for _, typ := range []string{"JKS", "PKCS12"} {
@@ -180,6 +181,7 @@ func clusterIDWith(t *testing.T, configs map[string]string) error {
 }
 
 func TestTLS(t *testing.T) {
+	t.Parallel()
 	ca, otherCA := newAuthority(t), newAuthority(t)
 	right := tlsStub(t, ca, false, "127.0.0.1")
 	misnamed := tlsStub(t, ca, false, "other.example")

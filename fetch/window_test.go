@@ -15,6 +15,7 @@ import (
 // The fetch size grows on a high-latency link, unless the partition is throttled or the window is
 // disabled.
 func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
+	t.Parallel()
 	const roundTrip = 40 * time.Millisecond
 	for _, row := range []struct {
 		name      string

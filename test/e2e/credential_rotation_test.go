@@ -161,7 +161,7 @@ func faultyEndpoint(t *testing.T, target string) (string, *atomic.Value) {
 		case "HTTP status 307":
 			http.Redirect(rw, r, target, http.StatusTemporaryRedirect)
 			return
-		case "no answer within":
+		case "no response within":
 			select {
 			case <-r.Context().Done():
 			case <-ended:
@@ -258,7 +258,7 @@ func TestSecurityLiveChange(t *testing.T) {
 	w.flows("OAUTHBEARER")
 	faults := []string{"HTTP status 500"}
 	if long {
-		faults = append(faults, "not a token", "HTTP status 307", "no answer within")
+		faults = append(faults, "not a token", "HTTP status 307", "no response within")
 	}
 	for _, fault := range faults {
 		mode.Store(fault)
