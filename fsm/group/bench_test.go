@@ -41,7 +41,7 @@ func BenchmarkConsumer(b *testing.B) {
 				epochs[i] = m.epoch
 			}
 		}
-		b.Run(fmt.Sprintf("beat/members=%d", members), func(b *testing.B) {
+		b.Run(fmt.Sprintf("heartbeat/members=%d", members), func(b *testing.B) {
 			b.ReportAllocs()
 			i := 0
 			for b.Loop() {

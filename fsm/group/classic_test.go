@@ -133,19 +133,19 @@ func TestMemberThatNeverSyncsIsRemoved(t *testing.T) {
 func TestSyncRefusals(t *testing.T) {
 	w := newFixture(t)
 	m := w.stable(1)[0]
-	ask := func(change func(*groups.Sync)) error {
+	syncWith := func(change func(*groups.Sync)) error {
 		s := groups.Sync{Who: who(m)}
 		change(&s)
 		return responseTo[*groups.Synced](w, w.send(s)).Err
 	}
-	require.NoError(t, ask(func(*groups.Sync) {}))
-	require.ErrorIs(t, ask(func(s *groups.Sync) { s.Generation = 7 }), messages.ErrIllegalGeneration)
-	require.ErrorIs(t, ask(func(s *groups.Sync) { s.Member = "x" }), messages.ErrUnknownMember)
-	require.ErrorIs(t, ask(func(s *groups.Sync) { s.Group = "other" }), messages.ErrUnknownMember)
-	require.ErrorIs(t, ask(func(s *groups.Sync) { s.Protocol = new("sticky") }), messages.ErrInconsistentProtocol)
-	require.ErrorIs(t, ask(func(s *groups.Sync) { s.ProtocolType = new("connect") }), messages.ErrInconsistentProtocol)
+	require.NoError(t, syncWith(func(*groups.Sync) {}))
+	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Generation = 7 }), messages.ErrIllegalGeneration)
+	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Member = "x" }), messages.ErrUnknownMember)
+	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Group = "other" }), messages.ErrUnknownMember)
+	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.Protocol = new("sticky") }), messages.ErrInconsistentProtocol)
+	require.ErrorIs(t, syncWith(func(s *groups.Sync) { s.ProtocolType = new("connect") }), messages.ErrInconsistentProtocol)
 	w.send(joinRequest("", ""))
-	require.ErrorIs(t, ask(func(*groups.Sync) {}), messages.ErrRebalanceInProgress)
+	require.ErrorIs(t, syncWith(func(*groups.Sync) {}), messages.ErrRebalanceInProgress)
 }
 
 // SyncGroup responses wait until the assignment is durable, and fail if another rebalance begins

@@ -7,48 +7,56 @@ import (
 	"kagami/messages"
 )
 
-// link is how a cluster is connected to its source.
+// link is the state of a cluster's connection to its source.
 type link int8
 
 const (
 	linkUp link = iota + 1
 	linkDown
-	linkForeign // the addresses lead to another cluster (row 23)
+	linkForeign // The bootstrap servers belong to a different cluster.
 )
 
-// topicImage is what the metadata says of one partition (a topic of its own).
+// lookupMode is the outcome of a cluster's last mirror epoch lookups.
+type lookupMode string
+
+const (
+	lookupOK    lookupMode = "ok"
+	lookupEmpty lookupMode = "blind"  // The source has lost its state.
+	lookupFails lookupMode = "silent" // The source does not respond.
+)
+
+// topicImage is the metadata of one single-partition topic.
 type topicImage struct {
 	desired messages.Desired
 	leader  int
 	epoch   int32
 }
 
-// cluster is one side. What is durable: log, replicas, the image.
+// cluster is one simulated cluster. Its image, replicas and log survive crashes.
 type cluster struct {
-	w        *world
+	w        *simulation
 	name     string
 	source   *cluster
-	image    []topicImage // by partition; the controller's truth
+	image    []topicImage // The controller's metadata, by partition.
 	version  int
 	replicas []*replica
 	nodes    []*node
 	coord    coordinator
-	log      []mirrorstate.Record // __mirror_state
-	known    *mirrorstate.Shard   // the fold over log: what any coordinator would know
+	log      []mirrorstate.Record // The records of __mirror_state.
+	replayed *mirrorstate.Shard   // A replay of log, used as the reference state.
 	audits   []audit
 
 	link   link
-	blind  bool // look-ups of LMEs find nothing: the source's state is lost
-	silent bool // look-ups of LMEs fail
-	hints  bool // it names leaders in its errors (Fetch v16+)
+	lookup lookupMode
+	hints  bool // Fetch errors include the current leader (KIP-951).
 
-	follower follower
-	behind   map[int]bool // partitions that the follower has to cut yet
-	support  bool
+	follower       follower
+	behind         map[int]bool // The partitions that the follower has not truncated yet.
+	uncleanSupport bool
 }
 
-func newCluster(w *world, name string) *cluster {
-	c := &cluster{w: w, name: name, link: linkUp, hints: true, follower: followerUp, behind: map[int]bool{}, known: mirrorstate.NewShard(0)}
+func newCluster(w *simulation, name string) *cluster {
+	c := &cluster{w: w, name: name, link: linkUp, lookup: lookupOK, hints: true, follower: followerUp, behind: map[int]bool{}, replayed: mirrorstate.NewShard(0)}
 	for p := range simPartitions {
 		c.image = append(c.image, topicImage{desired: messages.DesiredNone, leader: p % simNodes})
 		c.replicas = append(c.replicas, newReplica())
@@ -60,52 +68,51 @@ func newCluster(w *world, name string) *cluster {
 	return c
 }
 
-// publish sends the image to every node; each applies the newest it has seen.
+// publish sends the current metadata image to every node.
 func (c *cluster) publish() {
 	c.version++
 	version, image := c.version, slices.Clone(c.image)
 	for _, n := range c.nodes {
-		n.local("image", func(bool) { n.see(version, image) })
+		n.local("image", func(bool) { n.applyImage(version, image) })
 	}
 }
 
-// bump is the controller's rule.
-func (c *cluster) bump(p int, least int32) {
-	c.image[p].epoch = max(least, c.image[p].epoch) + 1
+// bump raises the leader epoch above both its current value and minEpoch.
+func (c *cluster) bump(p int, minEpoch int32) {
+	c.image[p].epoch = max(minEpoch, c.image[p].epoch) + 1
 	c.publish()
 }
 
 func (c *cluster) stored(p int) messages.PartitionState {
-	return c.known.Get(simMirror, topicOf(p), messages.NoOffset)
+	return c.replayed.Get(simMirror, topicOf(p), messages.NoOffset)
 }
 
-// append stores one record of __mirror_state and checks what it claims.
+// append stores one __mirror_state record and checks the invariants on it.
 func (c *cluster) append(r mirrorstate.Record) {
 	before := make([]messages.PartitionState, simPartitions)
 	for p := range before {
 		before[p] = c.stored(p)
 	}
 	c.log = append(c.log, r)
-	if err := c.known.Apply(r); err != nil {
+	if err := c.replayed.Apply(r); err != nil {
 		c.w.fail(invRecord, "%s: %v", c.name, err)
 	}
 	for p := range before {
-		c.recorded(p, r, before[p], c.stored(p))
+		c.checkRecord(p, r, before[p], c.stored(p))
 	}
 }
 
-// described is what DescribeClusterMirrors says of a partition.
+// described is a partition's entry in a DescribeClusterMirrors response.
 type described struct {
-	listed bool // it is in a mirror here
-	known  bool // somebody leads it, and so reports it
+	listed bool // The topic belongs to a mirror on this cluster.
+	known  bool // A leader reported the partition.
 	state  messages.State
 	lme    int32
 }
 
-// describe merges the answers of all nodes: who leads a partition reports it. One
-// that is in a mirror and led by nobody at this moment isn't reported at all;
-// whoever takes that for "in no mirror" cuts an original to zero while it is being
-// copied (found by seed 4743 of an earlier generator).
+// describe merges the responses of all nodes. A mirror partition without a leader is listed but
+// not known. Treating it as not mirrored would miss a mirror loop and truncate the original log to
+// zero.
 func (c *cluster) describe(p int) described {
 	d := described{listed: c.image[p].desired != messages.DesiredNone, lme: messages.NoEpoch}
 	for _, n := range c.nodes {
@@ -113,17 +120,17 @@ func (c *cluster) describe(p int) described {
 		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LME >= d.lme) {
 			d.known, d.state, d.lme = true, v.State, v.LME
 			if v.State == messages.StateStopped && !n.gates[p].open() {
-				d.state = messages.StateStopping // stored, not opened yet
+				d.state = messages.StateStopping // STOPPED is stored, but clients cannot write yet.
 			}
 		}
 	}
 	return d
 }
 
-// loops: a start or an alignment with this cluster as the source must not go on.
+// loops reports whether mirroring from this partition would create a mirror loop.
 func (d described) loops() bool { return d.listed && d.state != messages.StateStopped }
 
-// writable: clients may write by what the metadata and the log say.
+// writable reports whether the metadata and the stored state allow client writes.
 func (c *cluster) writable(p int) bool {
 	d := c.image[p].desired
 	return d == messages.DesiredNone || d == messages.DesiredStopped && c.stored(p).State == messages.StateStopped

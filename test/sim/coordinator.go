@@ -5,22 +5,22 @@ import (
 	"kagami/fsm/mirrorstate"
 )
 
-// coordinator is the one shard of a cluster. Requests wait and become a group; it
-// may crash before, within and after the append.
+// coordinator is a cluster's only mirror coordinator shard. It batches writes and may crash
+// before, during or after an append.
 type coordinator struct {
-	shard *mirrorstate.Shard // nil: down or loading
-	queue []waitingWrite
-	life  int64
+	shard       *mirrorstate.Shard // Nil while the coordinator is down or loading.
+	queue       []waitingWrite
+	incarnation int64
 }
 
 type waitingWrite struct {
-	write  fsm.Write
-	answer func(mirrorstate.Answer)
+	write   fsm.Write
+	respond func(mirrorstate.Answer)
 }
 
 func (k *coordinator) crash(c *cluster) {
 	k.shard, k.queue = nil, nil
-	k.life++
+	k.incarnation++
 	c.w.later(&action{name: c.name + ":load", run: func(bool) {
 		if k.shard == nil {
 			k.load(c)
@@ -29,8 +29,8 @@ func (k *coordinator) crash(c *cluster) {
 }
 
 func (k *coordinator) load(c *cluster) {
-	k.life++
-	k.shard = mirrorstate.NewShard(k.life)
+	k.incarnation++
+	k.shard = mirrorstate.NewShard(k.incarnation)
 	for _, r := range c.log {
 		if err := k.shard.Apply(r); err != nil {
 			c.w.fail(invRecord, "replay on %s: %v", c.name, err)
@@ -40,21 +40,21 @@ func (k *coordinator) load(c *cluster) {
 
 func (k *coordinator) write(c *cluster, ww waitingWrite) {
 	if k.shard == nil {
-		return // no answer; the sender repeats
+		return // The sender gets no response and retries.
 	}
 	k.queue = append(k.queue, ww)
 	if len(k.queue) == 1 {
-		life := k.life
+		incarnation := k.incarnation
 		c.w.later(&action{name: c.name + ":store", run: func(fault bool) {
-			if k.life == life && k.shard != nil {
+			if k.incarnation == incarnation && k.shard != nil {
 				k.store(c, fault)
 			}
 		}})
 	}
 }
 
-// store appends what a group comes to; with a fault it dies when half of the
-// records are there.
+// store appends the records of the queued writes. With a fault, the coordinator crashes after half
+// of them.
 func (k *coordinator) store(c *cluster, fault bool) {
 	group := k.queue
 	k.queue = nil
@@ -74,14 +74,13 @@ func (k *coordinator) store(c *cluster, fault bool) {
 		return
 	}
 	k.shard.Commit(plan)
-	k.matches(c)
+	k.checkReplayMatches(c)
 	for i, g := range group {
-		g.answer(plan.Answers[i])
+		g.respond(plan.Answers[i])
 	}
 }
 
-// matches: what the coordinator believes is what a replay gives.
-func (k *coordinator) matches(c *cluster) {
+func (k *coordinator) checkReplayMatches(c *cluster) {
 	for p := range simPartitions {
 		live, again := k.shard.Get(simMirror, topicOf(p), -1), c.stored(p)
 		if live != again {

@@ -12,26 +12,26 @@ import (
 	"kagami/messages"
 )
 
-// coverage counts what seeds went through: a simulation that never comes to the
-// interesting places finds nothing there.
+// coverage counts the seeds that reached each situation, to show that the simulation exercises
+// what it is meant to test.
 type coverage struct{ seeds map[string]int }
 
 func newCoverage() *coverage { return &coverage{seeds: map[string]int{}} }
 
-func (v *coverage) add(w *world) {
-	met := map[string]bool{}
+func (v *coverage) add(w *simulation) {
+	reached := map[string]bool{}
 	for _, c := range w.clusters {
 		for p := range simPartitions {
-			v.history(c, p, met)
+			v.history(c, p, reached)
 		}
 	}
-	for what := range met {
+	for what := range reached {
 		v.seeds[what]++
 	}
 }
 
-// history reads what happened off the records of __mirror_state.
-func (v *coverage) history(c *cluster, p int, met map[string]bool) {
+// history derives the situations that a partition reached from __mirror_state.
+func (v *coverage) history(c *cluster, p int, reached map[string]bool) {
 	was, stops := messages.StateUnknown, 0
 	for _, r := range c.log {
 		if r.Kind != mirrorstate.RecordState || r.Partition != topicOf(p) {
@@ -39,26 +39,26 @@ func (v *coverage) history(c *cluster, p int, met map[string]bool) {
 		}
 		to := r.State.State
 		if to != was {
-			met[was.String()+" -> "+to.String()] = true
+			reached[was.String()+" -> "+to.String()] = true
 		}
 		if to == messages.StateStopped && was != to {
 			stops++
-			met[fmt.Sprintf("%s stopped %d times", c.name, min(stops, 3))] = true
+			reached[fmt.Sprintf("%s stopped %d times", c.name, min(stops, 3))] = true
 		}
 		if r.State.CutRecords > 0 {
-			met["cut on "+c.name] = true
+			reached["truncation on "+c.name] = true
 		}
 		if r.State.GapTo > 0 {
-			met["gap on "+c.name] = true
+			reached["gap on "+c.name] = true
 		}
 		was = to
 	}
 	if c.image[p].desired == messages.DesiredActive && c.source.image[p].desired == messages.DesiredStopped {
-		met["failback to "+c.name] = true
+		reached["failback to "+c.name] = true
 	}
 }
 
-// String lists what was met, and in how many seeds.
+// String lists each situation with its number of seeds.
 func (v *coverage) String() string {
 	var b strings.Builder
 	for _, what := range slices.Sorted(maps.Keys(v.seeds)) {
@@ -67,8 +67,8 @@ func (v *coverage) String() string {
 	return b.String()
 }
 
-// require: every stored transition of the table, failbacks both ways, cuts and
-// gaps must be met in a run of many seeds.
+// require checks that a run of at least 1000 seeds covered every persisted transition, failbacks
+// in both directions, truncations and gaps.
 func (v *coverage) require(t *testing.T, seeds int) {
 	t.Helper()
 	if seeds < 1000 {
@@ -81,7 +81,7 @@ func (v *coverage) require(t *testing.T, seeds int) {
 			}
 		}
 	}
-	for _, what := range []string{"a stopped 2 times", "b stopped 3 times", "failback to a", "failback to b", "cut on a", "cut on b", "gap on b"} {
+	for _, what := range []string{"a stopped 2 times", "b stopped 3 times", "failback to a", "failback to b", "truncation on a", "truncation on b", "gap on b"} {
 		if v.seeds[what] == 0 {
 			t.Errorf("no seed: %s", what)
 		}

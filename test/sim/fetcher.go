@@ -8,27 +8,25 @@ import (
 )
 
 const (
-	fetchMax   = 3       // records in an answer
-	batchLimit = 1 << 20 // bytes; none of the model's comes near
-	codeRange  = 1       // OFFSET_OUT_OF_RANGE
-	codeLeader = 6       // NOT_LEADER_OR_FOLLOWER
-	codeFenced = 74      // FENCED_LEADER_EPOCH
-	codeAhead  = 75      // UNKNOWN_LEADER_EPOCH
+	fetchMax               = 3       // Records per fetch response.
+	batchLimit             = 1 << 20 // In bytes. No simulated batch comes close.
+	codeOffsetOutOfRange   = 1
+	codeNotLeader          = 6
+	codeFencedLeaderEpoch  = 74
+	codeUnknownLeaderEpoch = 75
 )
 
-// fetcher is what package fetch keeps of a partition. Its decisions are those of
-// [fetch.Decide].
+// fetcher is the fetch state of one partition. [fetch.Decide] makes its decisions.
 type fetcher struct {
-	work      uint32
-	sle       int32
-	broker    int
-	succeeded bool
-	asking    bool // a request is on its way, or its answer is being appended
-	gone      bool
+	work        uint32
+	sourceEpoch int32
+	broker      int
+	succeeded   bool
+	inFlight    bool // A request or the append of its response is in flight.
+	removed     bool
 }
 
-// fetched is an answer of the source.
-type fetched struct {
+type fetchResponse struct {
 	offset  int
 	reply   fetch.Reply
 	records []record
@@ -36,7 +34,7 @@ type fetched struct {
 
 func (n *node) fetch(p int, o fsm.Fetch, fault bool) fsm.Input {
 	switch {
-	case !n.holds(p) || fault:
+	case !n.holdsClaim(p) || fault:
 		return fsm.Failed{Work: o.Work, Cause: fsm.CauseInternal, Text: "not leader"}
 	case n.c.link != linkUp:
 		return fsm.Failed{Work: o.Work, Cause: fsm.CauseConnection, Text: "leader unknown"}
@@ -44,40 +42,40 @@ func (n *node) fetch(p int, o fsm.Fetch, fault bool) fsm.Input {
 	n.unfetch(p)
 	n.c.replicas[p].setMode(messages.ModeMirroring)
 	t := n.c.source.image[p]
-	n.parts[p].fetcher = &fetcher{work: o.Work, sle: t.epoch, broker: t.leader}
+	n.parts[p].fetcher = &fetcher{work: o.Work, sourceEpoch: t.epoch, broker: t.leader}
 	return nil
 }
 
-// unfetch returns when no append runs or can start.
+// unfetch removes the fetcher, which also discards its pending append.
 func (n *node) unfetch(p int) {
 	if f := n.parts[p].fetcher; f != nil {
-		f.gone = true
+		f.removed = true
 		n.parts[p].fetcher = nil
 	}
 }
 
-// ask sends one request.
-func (n *node) ask(p int) bool {
+// sendFetch sends a fetch request and reports whether it could.
+func (n *node) sendFetch(p int) bool {
 	f := n.parts[p].fetcher
-	if f == nil || f.asking || n.c.link != linkUp {
+	if f == nil || f.inFlight || n.c.link != linkUp {
 		return false
 	}
-	f.asking = true
+	f.inFlight = true
 	rep := n.c.replicas[p]
 	got := n.c.source.serve(p, f, rep.end(), rep.latestEpoch())
-	n.c.matching(n, p, got)
+	n.c.checkLogsMatch(n, p, got)
 	n.c.w.later(&action{
 		name: n.name + ":reply:" + topics[p], node: n, net: true,
-		lost: func() { f.asking = false },
-		run:  func(fault bool) { n.reply(p, f, got, fault) },
+		lost: func() { f.inFlight = false },
+		run:  func(fault bool) { n.onFetchResponse(p, f, got, fault) },
 	})
 	return true
 }
 
-// serve answers a Fetch as a broker of this cluster would.
-func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetched {
+// serve handles a fetch request as a source broker would.
+func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetchResponse {
 	rep, t := c.replicas[p], c.image[p]
-	got := fetched{offset: offset, reply: fetch.Reply{
+	got := fetchResponse{offset: offset, reply: fetch.Reply{
 		HighWatermark: int64(rep.end()), LogStart: int64(rep.start), DivergingEpoch: -1, DivergingEnd: -1, Leader: fetch.Leader{ID: messages.NoNode},
 	}}
 	r := &got.reply
@@ -86,13 +84,13 @@ func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetched 
 	}
 	switch {
 	case f.broker != t.leader || rep.node != t.leader:
-		r.Code = codeLeader
+		r.Code = codeNotLeader
 		return got
-	case f.sle < t.epoch:
-		r.Code = codeFenced
+	case f.sourceEpoch < t.epoch:
+		r.Code = codeFencedLeaderEpoch
 		return got
-	case f.sle > t.epoch:
-		r.Code = codeAhead
+	case f.sourceEpoch > t.epoch:
+		r.Code = codeUnknownLeaderEpoch
 		return got
 	}
 	if epoch, end, differs := rep.diverging(lastEpoch, offset); differs {
@@ -100,7 +98,7 @@ func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetched 
 		return got
 	}
 	if offset < rep.start || offset > rep.end() {
-		r.Code = codeRange
+		r.Code = codeOffsetOutOfRange
 		return got
 	}
 	for i := offset; i < min(rep.end(), offset+fetchMax); i++ {
@@ -113,7 +111,7 @@ func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetched 
 	return got
 }
 
-// diverging compares the epoch of the asker's last record with this log (KIP-595).
+// diverging checks the fetcher's last epoch against this log (KIP-595).
 func (r *replica) diverging(lastEpoch int32, offset int) (epoch int32, end int64, differs bool) {
 	if lastEpoch < 0 || len(r.log) == 0 {
 		return -1, -1, false
@@ -125,19 +123,18 @@ func (r *replica) diverging(lastEpoch int32, offset int) (epoch int32, end int64
 	return epoch, end, epoch < lastEpoch || end < int64(offset)
 }
 
-// reply is what a worker does with an answer.
-func (n *node) reply(p int, f *fetcher, got fetched, fault bool) {
-	f.asking = false
-	if f.gone {
+func (n *node) onFetchResponse(p int, f *fetcher, got fetchResponse, fault bool) {
+	f.inFlight = false
+	if f.removed {
 		return
 	}
 	rep := n.c.replicas[p]
 	if fault {
-		n.depart(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "injected"})
+		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "injected"})
 		return
 	}
 	v := fetch.View{
-		TopicPartition: topicOf(p), FetchOffset: int64(got.offset), SourceEpoch: f.sle, SourceBroker: messages.NodeID(f.broker),
+		TopicPartition: topicOf(p), FetchOffset: int64(got.offset), SourceEpoch: f.sourceEpoch, SourceBroker: messages.NodeID(f.broker),
 		Local: fetch.LocalState{
 			LogStart: int64(rep.start), HighWatermark: int64(rep.end()), End: int64(rep.end()),
 			LeaderEpoch: rep.claimed, LatestEpoch: rep.latestEpoch(),
@@ -148,54 +145,55 @@ func (n *node) reply(p int, f *fetcher, got fetched, fault bool) {
 	switch d.Verdict {
 	case fetch.VerdictDrop:
 	case fetch.VerdictCode:
-		n.errorCode(p, f, got)
+		n.onFetchError(p, f, got)
 	case fetch.VerdictNewEpoch:
-		f.sle = got.reply.Leader.Epoch
+		f.sourceEpoch = got.reply.Leader.Epoch
 	case fetch.VerdictMoved:
 		n.unfetch(p)
 		if pt := n.parts[p]; pt.core.State() == messages.StateMirroring {
 			n.enqueue(p, fsm.Fetch{Work: f.work}, true)
 		}
 	case fetch.VerdictLeaderUnknown:
-		n.depart(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseConnection, Text: "source leader unknown"})
+		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseConnection, Text: "source leader unknown"})
 	case fetch.VerdictTruncate:
 		n.truncate(p, int(d.Offset))
 	case fetch.VerdictAboveDLE:
-		n.depart(p, f, fsm.EpochAhead{Work: f.work, BatchEpoch: d.Scan.MaxEpoch})
+		n.stopFetcher(p, f, fsm.EpochAhead{Work: f.work, BatchEpoch: d.Scan.MaxEpoch})
 	case fetch.VerdictAboveSLE:
-		n.depart(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "batch epoch above the source's"})
+		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "batch epoch above the source's"})
 	case fetch.VerdictAppend:
-		f.asking = true
+		f.inFlight = true
 		generation := rep.generation
 		n.local("append:"+topics[p], func(fault bool) { n.append(p, f, got, d, generation, fault) })
 	}
 }
 
-// depart ends the fetcher and says why.
-func (n *node) depart(p int, f *fetcher, in fsm.Input) {
-	f.gone = true
+// stopFetcher removes the fetcher and reports the reason to the partition.
+func (n *node) stopFetcher(p int, f *fetcher, in fsm.Input) {
+	f.removed = true
 	if n.parts[p].fetcher == f {
 		n.parts[p].fetcher = nil
 	}
-	n.tell(p, in)
+	n.notify(p, in)
 }
 
-// append is steps 6 to 11 of fetcher.md.
-func (n *node) append(p int, f *fetcher, got fetched, d fetch.Decision, generation int64, fault bool) {
-	f.asking = false
+// append stores fetched batches, follows the source's log start offset and bumps the leader epoch
+// if the batches come close to it.
+func (n *node) append(p int, f *fetcher, got fetchResponse, d fetch.Decision, generation int64, fault bool) {
+	f.inFlight = false
 	rep := n.c.replicas[p]
-	if f.gone {
-		return // the removal waited for it
-	}
-	if fault {
-		n.depart(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "disk"})
+	if f.removed {
 		return
 	}
-	if !n.holds(p) || rep.generation != generation || rep.end() != got.offset || rep.mode != messages.ModeMirroring {
-		return // the journal refuses; fetched again
+	if fault {
+		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "disk"})
+		return
+	}
+	if !n.holdsClaim(p) || rep.generation != generation || rep.end() != got.offset || rep.mode != messages.ModeMirroring {
+		return // The journal rejects the append, so the batches are fetched again.
 	}
 	if d.Scan.Batches > 0 {
-		n.c.landing(n, p)
+		n.c.checkAppend(n, p)
 		for _, b := range got.records[:d.Scan.Batches] {
 			rep.append(b)
 		}
@@ -208,46 +206,46 @@ func (n *node) append(p int, f *fetcher, got fetched, d fetch.Decision, generati
 	}
 	if !f.succeeded {
 		f.succeeded = true
-		n.tell(p, fsm.Healthy{Work: f.work})
+		n.notify(p, fsm.Healthy{Work: f.work})
 	}
 }
 
-// bumpAhead is the proactive bump, in the background.
+// bumpAhead raises the leader epoch before the source's epoch can overtake it.
 func (n *node) bumpAhead(p int) {
-	sle := n.c.source.image[p].epoch
-	if sle <= n.c.replicas[p].claimed-fsm.BumpThreshold {
+	sourceEpoch := n.c.source.image[p].epoch
+	if sourceEpoch <= n.c.replicas[p].claimed-fsm.BumpThreshold {
 		return
 	}
-	if least, err := fsm.BumpTarget(sle); err == nil && n.c.image[p].epoch <= least {
-		n.c.bump(p, least)
+	if minEpoch, err := fsm.BumpTarget(sourceEpoch); err == nil && n.c.image[p].epoch <= minEpoch {
+		n.c.bump(p, minEpoch)
 	}
 }
 
 func (n *node) truncate(p, offset int) {
-	if n.holds(p) && n.c.replicas[p].mode != messages.ModeWritable {
-		if cut := n.c.cut(p, offset); cut.To > cut.From {
-			n.tell(p, fsm.Noted{Cut: cut})
+	if n.holdsClaim(p) && n.c.replicas[p].mode != messages.ModeWritable {
+		if truncation := n.c.truncate(p, offset); truncation.To > truncation.From {
+			n.notify(p, fsm.Noted{Cut: truncation})
 		}
 	}
 }
 
-// errorCode: workflows.md, "Retention on the source"; the rest backs off.
-func (n *node) errorCode(p int, f *fetcher, got fetched) {
+// onFetchError handles OFFSET_OUT_OF_RANGE. Other errors are simply retried.
+func (n *node) onFetchError(p int, f *fetcher, got fetchResponse) {
 	rep, src := n.c.replicas[p], n.c.source.replicas[p]
-	if got.reply.Code != codeRange || n.c.link != linkUp || got.offset != rep.end() {
+	if got.reply.Code != codeOffsetOutOfRange || n.c.link != linkUp || got.offset != rep.end() {
 		return
 	}
 	switch {
 	case got.offset < src.start:
-		if !n.holds(p) || rep.mode == messages.ModeWritable {
+		if !n.holdsClaim(p) || rep.mode == messages.ModeWritable {
 			return
 		}
 		fresh := rep.end() == 0 && rep.start == 0
-		n.c.landing(n, p)
+		n.c.checkAppend(n, p)
 		rep.restartAt(src.start)
-		n.c.w.event("%s %s: begins anew at %d", n.c.name, topics[p], src.start)
+		n.c.w.event("%s %s: log restarts at %d", n.c.name, topics[p], src.start)
 		if !fresh {
-			n.tell(p, fsm.Noted{Gap: fsm.Gap{From: int64(got.offset), To: int64(src.start), AtMillis: 1}})
+			n.notify(p, fsm.Noted{Gap: fsm.Gap{From: int64(got.offset), To: int64(src.start), AtMillis: 1}})
 			n.c.audits[p].gaps++
 		}
 	case got.offset > src.end():

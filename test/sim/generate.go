@@ -8,30 +8,30 @@ import (
 	"kagami/messages"
 )
 
-// generator makes the commands of a seed. Each seed has its own taste: some
-// things happen often in it, some never, so that rare histories come about.
+// generator produces the commands of one seed. Each seed uses different command weights and fault
+// rates, which makes rare histories more likely.
 type generator struct {
-	w          *world
+	w          *simulation
 	rng        *rand.Rand
 	partitions int
 	weights    []int
 	sum        int
-	outside    int // in 100 commands
-	fail       int // one of so many actions; 0 = none
+	external   int // The percentage of commands that are external.
+	fail       int // One in this many actions fails; 0 means none.
 	lose       int
 	twice      int
-	inOrder    int // in 100 actions: the oldest one
+	inOrder    int // The percentage of actions that run oldest first.
 }
 
-// wish is a kind of command that the generator draws. often is its weight.
-type wish struct {
-	often  int
-	always bool // in every seed
-	storm  bool // very often in a stormy seed
+// commandKind is a kind of external command that the generator can draw.
+type commandKind struct {
+	weight int
+	always bool // The weight is never zero.
+	storm  bool // The weight is raised in seeds that simulate a fault storm.
 	make   func(g *generator) string
 }
 
-var wishes = []wish{
+var commandKinds = []commandKind{
 	{12, true, false, func(g *generator) string { return "write " + g.partition(g.producing) }},
 	{3, false, false, func(g *generator) string { return "begin " + g.partition(g.producing) }},
 	{3, false, false, func(g *generator) string { return "commit " + g.partition(g.producing) }},
@@ -71,22 +71,22 @@ var wishes = []wish{
 	{1, false, false, func(g *generator) string { return "reconn " + g.cluster().name }},
 }
 
-func newGenerator(w *world, seed uint64) *generator {
+func newGenerator(w *simulation, seed uint64) *generator {
 	g := &generator{w: w, rng: rand.New(rand.NewPCG(seed, 78))}
 	g.partitions = 1 + g.rng.IntN(simPartitions)
 	stormy := g.rng.IntN(3) == 0
-	for _, k := range wishes {
-		weight := k.often * []int{0, 1, 2, 4}[g.rng.IntN(4)]
+	for _, k := range commandKinds {
+		weight := k.weight * []int{0, 1, 2, 4}[g.rng.IntN(4)]
 		if k.always {
-			weight = max(weight, k.often)
+			weight = max(weight, k.weight)
 		}
 		if k.storm && stormy {
-			weight = 4 * k.often
+			weight = 4 * k.weight
 		}
 		g.weights = append(g.weights, weight)
 		g.sum += weight
 	}
-	g.outside = 8 + g.rng.IntN(20)
+	g.external = 8 + g.rng.IntN(20)
 	g.fail = []int{0, 60, 20}[g.rng.IntN(3)]
 	g.lose = []int{0, 30, 10}[g.rng.IntN(3)]
 	g.twice = []int{0, 30, 10}[g.rng.IntN(3)]
@@ -97,10 +97,9 @@ func newGenerator(w *world, seed uint64) *generator {
 	return g
 }
 
-// next is the next command.
 func (g *generator) next() string {
-	if len(g.w.actions) == 0 || g.rng.IntN(100) < g.outside {
-		return g.fromOutside()
+	if len(g.w.actions) == 0 || g.rng.IntN(100) < g.external {
+		return g.nextExternal()
 	}
 	i := g.rng.IntN(len(g.w.actions))
 	if g.rng.IntN(100) < g.inOrder {
@@ -120,11 +119,11 @@ func (g *generator) next() string {
 
 func (g *generator) oneIn(n int) bool { return n > 0 && g.rng.IntN(n) == 0 }
 
-func (g *generator) fromOutside() string {
+func (g *generator) nextExternal() string {
 	at := g.rng.IntN(g.sum)
 	for i, weight := range g.weights {
 		if at -= weight; at < 0 {
-			return wishes[i].make(g)
+			return commandKinds[i].make(g)
 		}
 	}
 	return ""
@@ -136,7 +135,7 @@ func (g *generator) node() *node { return g.cluster().nodes[g.rng.IntN(simNodes)
 
 func (g *generator) onOff() string { return []string{"on", "on", "off"}[g.rng.IntN(3)] }
 
-// partition is "CLUSTER TOPIC", of a cluster that fits if there is one.
+// partition returns "CLUSTER TOPIC", preferring a cluster for which fits is true.
 func (g *generator) partition(fits func(c *cluster, p int) bool) string {
 	p, i := g.rng.IntN(g.partitions), g.rng.IntN(2)
 	if fits != nil && !fits(g.w.clusters[i], p) {
@@ -145,12 +144,13 @@ func (g *generator) partition(fits func(c *cluster, p int) bool) string {
 	return g.w.clusters[i].name + " " + topics[p]
 }
 
-// producing: clients write here, and have before: cluster a owns the topics first.
+// producing reports whether clients should write to c. They start on cluster a and use b only
+// after a failover.
 func (g *generator) producing(c *cluster, p int) bool {
 	return c.writable(p) && (c.name == "a" || c.image[p].desired != messages.DesiredNone)
 }
 
-// leader is "NODE TOPIC" of a node that leads, mostly one that fetches.
+// leader returns "NODE TOPIC" for a partition leader, preferring one with a fetcher.
 func (g *generator) leader() string {
 	p, c := g.rng.IntN(g.partitions), g.cluster()
 	i := c.image[p].leader
@@ -160,7 +160,8 @@ func (g *generator) leader() string {
 	return c.nodes[i].name + " " + topics[p]
 }
 
-// want is an operator's next wish. Cluster a is mirrored to b first.
+// want returns a command that changes a desired state. A topic is always mirrored from a to b
+// first.
 func (g *generator) want() string {
 	p, c := g.rng.IntN(g.partitions), g.cluster()
 	to := []string{"active", "active", "paused", "stopped", "stopped"}[g.rng.IntN(5)]

@@ -7,19 +7,19 @@ import (
 	"kagami/messages"
 )
 
-// drain lets everything happen that is on its way, oldest first.
-func (w *world) drain(limit int) {
+// drain runs up to limit pending actions, oldest first.
+func (w *simulation) drain(limit int) {
 	for range limit {
-		if len(w.actions) == 0 || w.broken != "" {
+		if len(w.actions) == 0 || w.violation != "" {
 			return
 		}
 		w.exec("run " + w.actions[0].name)
 	}
 }
 
-// round is a while without faults: what waits is sent again, fetchers fetch,
-// timers fire, and what comes of it happens.
-func (w *world) round(timers bool) {
+// round retries requests, fetches, optionally fires timers, and then runs the resulting actions
+// without faults.
+func (w *simulation) round(timers bool) {
 	for _, c := range w.clusters {
 		if c.coord.shard == nil {
 			c.coord.load(c)
@@ -27,7 +27,7 @@ func (w *world) round(timers bool) {
 		for _, n := range c.nodes {
 			n.resend()
 			for p := range simPartitions {
-				n.ask(p)
+				n.sendFetch(p)
 				if timers {
 					n.timerDue(p)
 				}
@@ -43,30 +43,31 @@ const (
 	recoverEach = 12
 )
 
-// heal ends all faults. While sources are still out of reach every stop must come
-// to its end; then every wish must come true and every copy equal its source.
-func (w *world) heal() {
+// heal ends all faults and checks liveness. First every stop must finish while the sources are
+// unreachable. Then every partition must reach its desired state and every mirror must match its
+// source.
+func (w *simulation) heal() {
 	for _, c := range w.clusters {
 		if c.link == linkUp {
 			c.link = linkDown
 		}
-		c.follower, c.blind, c.silent = followerUp, false, false
+		c.follower, c.lookup = followerUp, lookupOK
 		clear(c.behind)
 	}
-	if !w.calm(w.stopsDone) {
+	if !w.runUntil(w.stopsDone) {
 		w.fail(invNoSource, "%s", w.unsettled(true))
 		return
 	}
 	for p := range simPartitions {
 		a, b := w.clusters[0], w.clusters[1]
-		if a.mirrors(p) && b.mirrors(p) { // a loop, found out: an operator ends it
-			a.want(p, "stopped")
+		if a.mirrors(p) && b.mirrors(p) { // Resolve a mirror loop as an operator would.
+			a.setDesired(p, "stopped")
 		}
 	}
 	for _, c := range w.clusters {
 		c.link = linkUp
 	}
-	if !w.calm(func() bool { return w.unsettled(false) == "" }) {
+	if !w.runUntil(func() bool { return w.unsettled(false) == "" }) {
 		w.fail(invHeal, "%s", w.unsettled(false))
 	}
 }
@@ -76,10 +77,11 @@ func (c *cluster) mirrors(p int) bool {
 	return d == messages.DesiredActive || d == messages.DesiredPaused
 }
 
-// calm lets rounds go by until done; an operator looks at what has failed for good.
-func (w *world) calm(done func() bool) bool {
+// runUntil runs rounds until done returns true, periodically recovering failed partitions. It
+// returns false if it runs out of rounds.
+func (w *simulation) runUntil(done func() bool) bool {
 	for i := range healRounds {
-		if w.broken != "" {
+		if w.violation != "" {
 			return true
 		}
 		if done() {
@@ -91,8 +93,8 @@ func (w *world) calm(done func() bool) bool {
 			}
 			for p := range simPartitions {
 				if i%recoverEach == recoverEach-1 {
-					c.tellLeaders(p, fsm.FaultOver{})
-					c.tellLeaders(p, fsm.Recover{})
+					c.notifyLeaders(p, fsm.FaultOver{})
+					c.notifyLeaders(p, fsm.Recover{})
 				}
 			}
 		}
@@ -101,10 +103,10 @@ func (w *world) calm(done func() bool) bool {
 	return false
 }
 
-func (w *world) stopsDone() bool { return w.unsettled(true) == "" }
+func (w *simulation) stopsDone() bool { return w.unsettled(true) == "" }
 
-// unsettled says what is not yet as its wish has it, "" if all is.
-func (w *world) unsettled(stopsOnly bool) string {
+// unsettled describes the first partition or action that has not settled, or returns "".
+func (w *simulation) unsettled(stopsOnly bool) string {
 	for _, c := range w.clusters {
 		for p := range simPartitions {
 			if c.image[p].desired == messages.DesiredNone || stopsOnly && c.image[p].desired != messages.DesiredStopped {
@@ -116,7 +118,7 @@ func (w *world) unsettled(stopsOnly bool) string {
 		}
 	}
 	if len(w.actions) > 0 {
-		return "something is on its way: " + w.actions[0].name
+		return "an action is still pending: " + w.actions[0].name
 	}
 	return ""
 }
@@ -132,7 +134,7 @@ func (c *cluster) unsettled(p int) string {
 	case pt.core.State() != want || pt.core.View().Writing || pt.running != nil:
 		return fmt.Sprintf("its leader is in %s, wanted %s", pt.core.State(), want)
 	case want == messages.StateMirroring && pt.fetcher == nil:
-		return "nobody fetches"
+		return "no fetcher is running"
 	case want == messages.StateStopped && !c.nodes[c.image[p].leader].gates[p].open():
 		return "clients may not write"
 	case stored.CutRecords != c.audits[p].removed:
@@ -145,7 +147,7 @@ func (c *cluster) unsettled(p int) string {
 	return ""
 }
 
-// differs says how a copy differs from its source, "" if it doesn't.
+// differs describes how a mirror differs from its source, or returns "".
 func (c *cluster) differs(p int) string {
 	rep, src := c.replicas[p], c.source.replicas[p]
 	if rep.end() != src.end() {

@@ -8,57 +8,56 @@ import (
 	"kagami/messages"
 )
 
-// The invariants, by the names that a broken one is reported under. Numbers in
-// brackets are those of design.md, "What must never happen".
+// The invariants. A violation is reported with the text given here.
 const (
-	invTable    = "a stored transition is one of the table's, and leader epochs of records never fall"
-	invRecord   = "every record of __mirror_state can be applied"
-	invReplay   = "what a coordinator believes is what a replay gives [10]"
-	invRising   = "batch epochs never fall in a log, and offsets hold one record each"
-	invDLE      = "no batch in a log is above the leader epoch (DLE >= SLE)"
-	invGate     = "only a STOPPED partition takes client writes [2]"
-	invAcked    = "an acknowledged record leaves a log by a counted cut, retention or the source's own loss, never else [1]"
-	invOnce     = "a record is stored once [1]"
-	invLanding  = "a fetched batch lands in MIRRORING, never after STOPPED, PAUSED or LOG_TRUNCATION [5]"
-	invMatching = "a log that is fetched into equals the source's below the fetch offset"
-	invCut      = "a log is cut in LOG_TRUNCATION or MIRRORING, and by nobody but its leader [4]"
-	invView     = "what a leader believes is what is stored, unless it is writing"
-	invRetry    = "a failed partition waits for its timer, unless the failure is permanent or held"
-	invLoop     = "a log is never cut to be aligned with a source that is copying it (OP-35)"
-	invCounted  = "cuts counted are records removed [4]"
-	invGap      = "a gap is counted [4]"
-	invConverge = "MIRRORING begins when the replicas have converged"
-	invLME      = "an LME is written once per stop, is the epoch of the last mirrored batch, and goes with the next stop only"
-	invStopped  = "STOPPED has a sealed log, no open transaction, and ends in the stop's own batches under a raised epoch"
-	invReset    = "a stop writes MIRROR_PID_RESET once"
-	invLost     = "a partition without a stored state opens only if its log is empty (OP-44)"
-	invNoSource = "a stop needs no source [9]"
-	invHeal     = "when the world is healed every wish comes true and copies equal their source"
+	invTable       = "stored transitions are in the table, and their leader epochs never decrease"
+	invRecord      = "every record of __mirror_state can be applied"
+	invReplay      = "a coordinator's state equals a replay of its log"
+	invRising      = "batch epochs never decrease within a log"
+	invLeaderEpoch = "no batch epoch exceeds the local leader epoch"
+	invGate        = "only a STOPPED mirror partition accepts client writes"
+	invAcked       = "only a counted truncation, retention or an unclean election removes an acknowledged record"
+	invOnce        = "a record is stored only once"
+	invAppend      = "no fetched batch is appended in STOPPED, PAUSED or LOG_TRUNCATION"
+	invMatching    = "a mirror's log equals the source's below the fetch offset"
+	invTruncation  = "only the leader of an active mirror partition truncates its log"
+	invView        = "a leader's state equals the stored state unless a write is in flight"
+	invRetry       = "a failed partition waits for its timer, unless the failure is permanent or held"
+	invLoop        = "a log is never truncated to match a cluster that is mirroring it"
+	invCounted     = "the truncation count equals the number of records removed"
+	invGap         = "every gap is recorded"
+	invConverge    = "MIRRORING begins when the replicas have converged"
+	invLME         = "the last mirror epoch matches the log, is written once per stop, and is removed only by the next stop"
+	invStopped     = "a STOPPED log is sealed, has no open transaction, and ends with the stop's batches in a higher epoch"
+	invReset       = "a stop writes MIRROR_PID_RESET once"
+	invLost        = "a partition without a stored state skips the stop sequence only if its log is empty"
+	invNoSource    = "a stop finishes without the source"
+	invHeal        = "after faults end, partitions reach their desired state and mirrors equal their source"
 )
 
-// audit is what the invariants remember of one partition of a cluster.
+// audit is the history of one partition that the invariant checks need.
 type audit struct {
-	stopping  bool // from STOPPING to STOPPED, failures in between included
+	stopping  bool // A stop has begun and not finished, even if it failed.
 	stopEpoch int32
-	lmes      int // written in this stop
-	resets    int // written in this stop
+	lmes      int // Last mirror epochs stored during this stop.
+	resets    int // MIRROR_PID_RESET batches appended during this stop.
 	converged bool
-	removed   int64 // records, by cuts of ours
+	removed   int64 // Records that the mirror truncated.
 	gaps      int
-	disturbed bool // the leader crashed or changed in this stop
+	disturbed bool // The leader crashed or changed during this stop.
 }
 
 func newAudit() audit { return audit{stopEpoch: messages.NoEpoch} }
 
 // fail records the first broken invariant.
-func (w *world) fail(invariant, format string, args ...any) {
-	if w.broken == "" {
-		w.broken = invariant + ": " + fmt.Sprintf(format, args...)
+func (w *simulation) fail(invariant, format string, args ...any) {
+	if w.violation == "" {
+		w.violation = invariant + ": " + fmt.Sprintf(format, args...)
 	}
 }
 
-// check is every invariant that can be seen from outside at any time.
-func (w *world) check() {
+// check verifies the invariants that must hold after every command.
+func (w *simulation) check() {
 	for _, c := range w.clusters {
 		for p, r := range c.replicas {
 			if r.dirty {
@@ -72,11 +71,11 @@ func (w *world) check() {
 	}
 }
 
-func (w *world) checkNode(n *node, p int, stored messages.State) {
-	if n.gates[p].open() && n.writes(p) && !n.mayWrite(p, stored) {
+func (w *simulation) checkNode(n *node, p int, stored messages.State) {
+	if n.gates[p].open() && n.logAcceptsWrites(p) && !n.mayWrite(p, stored) {
 		w.fail(invGate, "%s %s: the gate is open in %s", n.name, topics[p], stored)
 	}
-	if !n.holds(p) {
+	if !n.holdsClaim(p) {
 		return
 	}
 	v := n.parts[p].core.View()
@@ -84,12 +83,12 @@ func (w *world) checkNode(n *node, p int, stored messages.State) {
 	case !v.Loaded || v.Writing:
 	case v.State != stored:
 		w.fail(invView, "%s %s: %s, stored is %s", n.name, topics[p], v.State, stored)
-	case stored == messages.StateFailed && !v.Permanent && !n.parts[p].timing:
+	case stored == messages.StateFailed && !v.Permanent && !n.parts[p].timerSet:
 		w.fail(invRetry, "%s %s: attempt %d", n.name, topics[p], v.RetryAttempt)
 	}
 }
 
-func (w *world) checkLog(c *cluster, p int, r *replica) {
+func (w *simulation) checkLog(c *cluster, p int, r *replica) {
 	top, seen := int32(-1), map[uint32]bool{}
 	for i, b := range r.log {
 		switch {
@@ -101,7 +100,7 @@ func (w *world) checkLog(c *cluster, p int, r *replica) {
 		top, seen[b.id] = b.epoch, true
 	}
 	if top > r.claimed {
-		w.fail(invDLE, "%s %s: batch epoch %d above leader epoch %d", c.name, topics[p], top, r.claimed)
+		w.fail(invLeaderEpoch, "%s %s: batch epoch %d above leader epoch %d", c.name, topics[p], top, r.claimed)
 	}
 	for id, offset := range r.acked {
 		if offset < r.start || offset >= r.end() || r.at(offset).id != id {
@@ -110,54 +109,54 @@ func (w *world) checkLog(c *cluster, p int, r *replica) {
 	}
 }
 
-// writes: this node's journal would take a client's batch.
-func (n *node) writes(p int) bool {
+// logAcceptsWrites reports whether the journal would accept a client batch from this node.
+func (n *node) logAcceptsWrites(p int) bool {
 	rep := n.c.replicas[p]
 	return rep.mode == messages.ModeWritable && rep.node == n.id && n.image != nil && n.image[p].epoch == rep.claimed
 }
 
-// mayWrite: by what is stored; before the first start for as long as the node
-// hasn't heard of it (appends accepted until then may be cut by it).
+// mayWrite reports whether accepting client writes is correct: the partition is STOPPED, or the
+// node has not yet seen the topic's first start.
 func (n *node) mayWrite(p int, stored messages.State) bool {
 	return stored == messages.StateStopped || stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone
 }
 
-// cut removes records and checks that it may be done now.
-func (c *cluster) cut(p, offset int) fsm.Cut {
+// truncate removes the records from offset on, and checks that the state allows it.
+func (c *cluster) truncate(p, offset int) fsm.Cut {
 	rep, a := c.replicas[p], &c.audits[p]
 	if offset >= rep.end() {
 		return fsm.Cut{}
 	}
 	s := c.stored(p).State
 	if rep.mode == messages.ModeWritable || s == messages.StateStopped || s == messages.StatePaused || s == messages.StateUnknown {
-		c.w.fail(invCut, "%s %s: cut to %d in %s, %s", c.name, topics[p], offset, s, rep.mode)
+		c.w.fail(invTruncation, "%s %s: truncated to %d in %s, %s", c.name, topics[p], offset, s, rep.mode)
 	}
 	before := len(rep.log)
-	cut := rep.cut(offset)
-	c.w.event("%s %s: cut to %d, %d records gone", c.name, topics[p], offset, cut.Records)
+	truncation := rep.truncate(offset)
+	c.w.event("%s %s: truncated to %d, %d records removed", c.name, topics[p], offset, truncation.Records)
 	a.removed += int64(before - len(rep.log))
 	a.converged = false
-	c.cutFollower(p)
-	return cut
+	c.truncateFollower(p)
+	return truncation
 }
 
-// landing: a fetched batch is about to be appended by n.
-func (c *cluster) landing(n *node, p int) {
+// checkAppend verifies that n may append a fetched batch now.
+func (c *cluster) checkAppend(n *node, p int) {
 	s := c.stored(p).State
 	switch s {
 	case messages.StateStopped, messages.StatePaused, messages.StateLogTruncation, messages.StateUnknown:
-		c.w.fail(invLanding, "%s %s: a fetched batch lands in %s", n.name, topics[p], s)
+		c.w.fail(invAppend, "%s %s: a fetched batch is appended in %s", n.name, topics[p], s)
 	case messages.StateMirroring, messages.StateEpochFencing, messages.StatePausing, messages.StateStopping, messages.StateFailed:
 	}
-	if !n.holds(p) {
-		c.w.fail(invLanding, "%s %s: a fetched batch lands without the claim", n.name, topics[p])
+	if !n.holdsClaim(p) {
+		c.w.fail(invAppend, "%s %s: a fetched batch is appended by a non-leader", n.name, topics[p])
 	}
 }
 
-// matching: the source found no divergence, so there must be none.
-func (c *cluster) matching(n *node, p int, got fetched) {
+// checkLogsMatch verifies that the logs agree if the source reported no divergence.
+func (c *cluster) checkLogsMatch(n *node, p int, got fetchResponse) {
 	rep, src := c.replicas[p], c.source.replicas[p]
-	if got.reply.Code != 0 || got.reply.DivergingEpoch >= 0 || !n.holds(p) || rep.mode != messages.ModeMirroring {
+	if got.reply.Code != 0 || got.reply.DivergingEpoch >= 0 || !n.holdsClaim(p) || rep.mode != messages.ModeMirroring {
 		return
 	}
 	for i := max(rep.start, src.start); i < min(got.offset, src.end()); i++ {
@@ -180,13 +179,13 @@ func (c *cluster) reset(p int, b record) {
 	c.replicas[p].append(b)
 }
 
-// recorded checks a record of __mirror_state at the moment it becomes true.
-func (c *cluster) recorded(p int, r mirrorstate.Record, before, after messages.PartitionState) {
-	mine := r.Kind == mirrorstate.RecordState && r.Partition == topicOf(p)
+// checkRecord verifies a __mirror_state record as it is stored.
+func (c *cluster) checkRecord(p int, r mirrorstate.Record, before, after messages.PartitionState) {
+	isStateRecord := r.Kind == mirrorstate.RecordState && r.Partition == topicOf(p)
 	if before.LME != after.LME {
-		c.lmeChanged(p, r, mine, before, after)
+		c.lmeChanged(p, r, isStateRecord, before, after)
 	}
-	if !mine {
+	if !isStateRecord {
 		return
 	}
 	to := r.State.State
@@ -194,17 +193,17 @@ func (c *cluster) recorded(p int, r mirrorstate.Record, before, after messages.P
 		c.w.event("%s %s: %s -> %s", c.name, topics[p], before.State, to)
 	}
 	if before.State != to && !fsm.CanTransition(before.State, to) {
-		c.w.fail(invTable, "%s %s: %s over %s", c.name, topics[p], to, before.State)
+		c.w.fail(invTable, "%s %s: %s follows %s", c.name, topics[p], to, before.State)
 	}
 	if r.State.LeaderEpoch < before.LeaderEpoch {
 		c.w.fail(invTable, "%s %s: a record of epoch %d after one of %d", c.name, topics[p], r.State.LeaderEpoch, before.LeaderEpoch)
 	}
 	if before.State != to {
-		c.transition(p, before, to)
+		c.checkTransition(p, before, to)
 	}
 }
 
-func (c *cluster) transition(p int, before messages.PartitionState, to messages.State) {
+func (c *cluster) checkTransition(p int, before messages.PartitionState, to messages.State) {
 	a, rep := &c.audits[p], c.replicas[p]
 	switch to {
 	case messages.StateStopping:
@@ -218,7 +217,7 @@ func (c *cluster) transition(p int, before messages.PartitionState, to messages.
 			}
 			return
 		}
-		c.stopped(p, before)
+		c.checkStopped(p, before)
 		a.stopping = false
 	case messages.StateLogTruncation:
 		a.converged, a.stopping = false, false
@@ -231,9 +230,9 @@ func (c *cluster) transition(p int, before messages.PartitionState, to messages.
 	}
 }
 
-// stopped: what must be true of the log when STOPPED is stored. A start that was
-// taken back before it did anything finds the seal of the last stop, and its end.
-func (c *cluster) stopped(p int, before messages.PartitionState) {
+// checkStopped verifies the log when STOPPED is stored. If a start was stopped before it changed
+// anything, the log still ends with the previous stop's batches.
+func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
 	reset := rep.resetEpoch(rep.modeOffset)
 	switch {
@@ -263,11 +262,11 @@ func (c *cluster) stopped(p int, before messages.PartitionState) {
 	}
 }
 
-func (c *cluster) lmeChanged(p int, r mirrorstate.Record, mine bool, before, after messages.PartitionState) {
+func (c *cluster) lmeChanged(p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
 	c.w.event("%s %s: LME %d -> %d", c.name, topics[p], before.LME, after.LME)
 	if after.LME == messages.NoEpoch {
-		if !mine || r.State.State != messages.StateStopping || r.State.Previous != messages.StateUnknown {
+		if !isStateRecord || r.State.State != messages.StateStopping || r.State.Previous != messages.StateUnknown {
 			c.w.fail(invLME, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LME, r.Kind)
 		}
 		return

@@ -8,16 +8,16 @@ import (
 	"kagami/messages"
 )
 
-// job is the work of one output. What it finds comes back later, so a crash or a
-// cancel may fall in between.
+// job carries out one fsm.Output. Its result is delivered by a separate action, so a crash or
+// cancellation can come in between.
 type job struct {
 	out       fsm.Output
 	name      string
-	keep      bool // not to be cancelled
+	keep      bool // The job cannot be cancelled.
 	cancelled bool
-	asked     bool  // the first half is done
-	least     int32 // awaited: a claimed epoch above it
-	lme       int32 // what the source answered
+	requested bool  // The job has sent its request and awaits the result.
+	minEpoch  int32 // The job waits for a leader epoch above this one.
+	lme       int32 // The last mirror epoch that the source returned.
 }
 
 func (n *node) enqueue(p int, o fsm.Output, keep bool) {
@@ -53,7 +53,7 @@ func (n *node) runJob(p int, j *job, fault bool) {
 		term := n.parts[p].term
 		n.local(j.name+":done", func(bool) {
 			if n.parts[p].term != term {
-				in = nil // its actor is gone
+				in = nil // The leadership that started the job has ended.
 			}
 			n.finish(p, in)
 		})
@@ -68,7 +68,7 @@ func (n *node) finish(p int, in fsm.Input) {
 	n.next(p)
 }
 
-// cancel gives up what runs and what waits, but for jobs that must be done.
+// cancel abandons all running and queued jobs that can be cancelled.
 func (n *node) cancel(p int) {
 	pt := n.parts[p]
 	if pt.running != nil && !pt.running.keep {
@@ -99,10 +99,13 @@ func jobName(o fsm.Output) string {
 }
 
 func inputName(in fsm.Input) string {
+	if _, ok := in.(fsm.Noted); ok {
+		return "loss"
+	}
 	return strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", in), "fsm."))
 }
 
-// work does a job, or a part of it: again says that there is more.
+// work runs one part of a job. again is true if the job must run once more.
 func (n *node) work(p int, j *job, fault bool) (in fsm.Input, again bool) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	switch o := j.out.(type) {
@@ -110,7 +113,7 @@ func (n *node) work(p int, j *job, fault bool) (in fsm.Input, again bool) {
 		n.unfetch(p)
 		return fsm.FetcherGone(o), false
 	case fsm.OpenPartition:
-		if fault || !n.holds(p) {
+		if fault || !n.holdsClaim(p) {
 			return nil, pt.epoch >= 0
 		}
 		rep.setMode(messages.ModeWritable)
@@ -143,32 +146,33 @@ func failed(work uint32, cause fsm.Cause, text string) (fsm.Input, bool) {
 	return fsm.Failed{Work: work, Cause: cause, Text: text}, false
 }
 
-// align is LOG_TRUNCATION up to the cut: seal and ask, then cut.
+// align seals the log and looks up the last mirror epoch on its first run, and truncates on its
+// second.
 func (n *node) align(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 	rep, src := n.c.replicas[p], n.c.source
-	if !n.holds(p) {
+	if !n.holdsClaim(p) {
 		return failed(o.Work, fsm.CauseInternal, "not leader")
 	}
 	if n.parts[p].fetcher != nil {
-		n.c.w.fail(invCut, "%s %s: is aligned while it is fetched", n.name, topics[p])
+		n.c.w.fail(invTruncation, "%s %s: truncation started while a fetcher is running", n.name, topics[p])
 	}
-	if !j.asked {
+	if !j.requested {
 		if rep.mode == messages.ModeSealed {
-			rep.setMode(messages.ModeMirroring) // a repeated seal would keep the offset of the last stop
+			rep.setMode(messages.ModeMirroring) // Sealing twice would keep the previous stop's offset.
 		}
 		rep.setMode(messages.ModeSealed)
-		if fault || n.c.link != linkUp || n.c.silent {
-			return failed(o.Work, fsm.CauseConnection, "no answer")
+		if fault || n.c.link != linkUp || n.c.lookup == lookupFails {
+			return failed(o.Work, fsm.CauseConnection, "no response")
 		}
 		d := src.describe(p)
 		switch {
 		case d.listed && !d.known:
-			return failed(o.Work, fsm.CauseConnection, "nobody leads it there")
+			return failed(o.Work, fsm.CauseConnection, "the source partition has no leader")
 		case d.loops():
 			return fsm.Failed{Work: o.Work, Hold: messages.HoldMirrorLoop, Text: "a loop"}, false
 		}
-		j.asked, j.lme = true, d.lme
-		if n.c.blind {
+		j.requested, j.lme = true, d.lme
+		if n.c.lookup == lookupEmpty {
 			j.lme = messages.NoEpoch
 		}
 		return nil, true
@@ -180,42 +184,42 @@ func (n *node) align(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 	if theirs := src.replicas[p]; theirs.mode == messages.ModeMirroring && int(offset) < rep.end() {
 		n.c.w.fail(invLoop, "%s %s: to %d, while %s is %s", n.name, topics[p], offset, src.name, src.stored(p).State)
 	}
-	cut := n.c.cut(p, int(offset))
-	return fsm.Truncated{Work: o.Work, Cut: cut}, false
+	truncation := n.c.truncate(p, int(offset))
+	return fsm.Truncated{Work: o.Work, Cut: truncation}, false
 }
 
-// raise is EPOCH_FENCING.
+// raise requests the epoch bump of EPOCH_FENCING and waits for it.
 func (n *node) raise(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.Input, bool) {
 	pt := n.parts[p]
-	if !j.asked {
+	if !j.requested {
 		if fault || n.c.link != linkUp {
-			return failed(o.Work, fsm.CauseConnection, "no answer")
+			return failed(o.Work, fsm.CauseConnection, "no response")
 		}
-		sle := n.c.source.image[p].epoch
-		if o.BatchEpoch == messages.NoEpoch && sle <= pt.epoch-fsm.BumpThreshold {
+		sourceEpoch := n.c.source.image[p].epoch
+		if o.BatchEpoch == messages.NoEpoch && sourceEpoch <= pt.epoch-fsm.BumpThreshold {
 			return fsm.Raised{Work: o.Work, Epoch: pt.epoch, Min: pt.epoch - 1}, false
 		}
-		least, err := fsm.BumpTarget(max(sle, o.BatchEpoch))
+		minEpoch, err := fsm.BumpTarget(max(sourceEpoch, o.BatchEpoch))
 		if err != nil {
 			return failed(o.Work, fsm.CauseInternal, err.Error())
 		}
-		n.c.bump(p, least)
-		j.asked, j.least = true, least
+		n.c.bump(p, minEpoch)
+		j.requested, j.minEpoch = true, minEpoch
 		return nil, true
 	}
 	switch {
 	case fault:
 		return failed(o.Work, fsm.CauseInternal, "timed out")
-	case pt.epoch <= j.least || !n.holds(p):
+	case pt.epoch <= j.minEpoch || !n.holdsClaim(p):
 		return nil, true
 	}
-	return fsm.Raised{Work: o.Work, Epoch: pt.epoch, Min: j.least}, false
+	return fsm.Raised{Work: o.Work, Epoch: pt.epoch, Min: j.minEpoch}, false
 }
 
-// step is one step of the stop. None needs the source.
+// step runs one step of the stop sequence.
 func (n *node) step(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) {
 	pt, rep := n.parts[p], n.c.replicas[p]
-	if !n.holds(p) && !(o.Step == fsm.StepBump && j.asked) {
+	if !n.holdsClaim(p) && !(o.Step == fsm.StepBump && j.requested) {
 		return failed(o.Work, fsm.CauseInternal, "not leader")
 	}
 	switch o.Step {
@@ -227,15 +231,15 @@ func (n *node) step(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) 
 		}
 		return fsm.Sealed{Work: o.Work, LastEpoch: rep.lastBelow(seal), ResetEpoch: rep.resetEpoch(seal)}, false
 	case fsm.StepBump:
-		if !j.asked {
-			j.asked, j.least = true, max(o.Min, pt.epoch)
+		if !j.requested {
+			j.requested, j.minEpoch = true, max(o.Min, pt.epoch)
 			n.c.bump(p, o.Min)
 			return nil, true
 		}
 		switch {
 		case fault:
 			return failed(o.Work, fsm.CauseInternal, "injected")
-		case pt.epoch <= j.least || !n.holds(p):
+		case pt.epoch <= j.minEpoch || !n.holdsClaim(p):
 			return nil, true
 		}
 		return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: pt.epoch}, false
@@ -248,7 +252,7 @@ func (n *node) step(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) 
 		}
 	case fsm.StepReset:
 		if fault && len(rep.log)%2 == 0 {
-			return failed(o.Work, fsm.CauseInternal, "injected") // before the append
+			return failed(o.Work, fsm.CauseInternal, "injected") // Fail before the append.
 		}
 		n.c.reset(p, record{epoch: rep.claimed, kind: kindReset, id: n.c.w.id()})
 		if fault {

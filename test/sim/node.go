@@ -10,37 +10,37 @@ import (
 	"kagami/messages"
 )
 
-// gate is a replica's gate for client writes on one node.
-type gate struct{ admit, forced bool }
+// gate decides whether a node accepts client writes for a partition.
+type gate struct{ admit, forcedClosed bool }
 
-func (g gate) open() bool { return g.admit && !g.forced }
+func (g gate) open() bool { return g.admit && !g.forcedClosed }
 
-// node leads partitions with real cores; everything in it is lost in a crash.
+// node runs a real fsm.Partition for each partition. A crash loses all its state.
 type node struct {
-	c       *cluster
-	id      int
-	name    string // "b0"
-	life    int
-	version int
-	image   []topicImage
-	parts   []*part
-	gates   []gate
+	c           *cluster
+	id          int
+	name        string // For example, "b0".
+	incarnation int
+	version     int
+	image       []topicImage
+	parts       []*partitionActor
+	gates       []gate
 }
 
-// part is the shell of one core.
-type part struct {
-	core    *fsm.Partition
-	epoch   int32 // claimed by this node, -1 if it doesn't lead a mirror partition
-	write   *fsm.Write
-	reading *fsm.ReadState
-	timer   uint32
-	timing  bool
-	jobs    []*job // wait for the one that runs
-	running *job
-	fetcher *fetcher
-	opening uint32
-	opened  fsm.Cut // what the journal had counted when this leadership began
-	term    int     // of the leadership: what an earlier one sends is dropped
+// partitionActor stands in for the actor that owns an fsm.Partition.
+type partitionActor struct {
+	core             *fsm.Partition
+	epoch            int32 // The claimed leader epoch, or -1 if not leading a mirror partition.
+	write            *fsm.Write
+	reading          *fsm.ReadState
+	timer            uint32
+	timerSet         bool
+	jobs             []*job // Queued behind the running job.
+	running          *job
+	fetcher          *fetcher
+	opening          uint32
+	priorTruncations fsm.Cut // The journal's truncation totals when this leadership began.
+	term             int     // Counts leaderships, so that results of earlier ones are dropped.
 }
 
 func newNode(c *cluster, id int) *node {
@@ -53,13 +53,13 @@ func (n *node) reset() {
 	n.parts, n.image, n.version = nil, nil, 0
 	n.gates = make([]gate, simPartitions)
 	for p := range simPartitions {
-		n.parts = append(n.parts, &part{core: fsm.NewPartition(simMirror, topicOf(p), messages.NoOffset), epoch: -1})
-		n.gates[p].forced = true
+		n.parts = append(n.parts, &partitionActor{core: fsm.NewPartition(simMirror, topicOf(p), messages.NoOffset), epoch: -1})
+		n.gates[p].forcedClosed = true
 	}
 }
 
 func (n *node) restart() {
-	n.life++
+	n.incarnation++
 	n.c.w.drop(n)
 	for p, pt := range n.parts {
 		if pt.epoch >= 0 {
@@ -68,16 +68,16 @@ func (n *node) restart() {
 	}
 	n.reset()
 	version, image := n.c.version, append([]topicImage(nil), n.c.image...)
-	n.local("image", func(bool) { n.see(version, image) })
+	n.local("image", func(bool) { n.applyImage(version, image) })
 }
 
-// local runs something of this incarnation later.
+// local schedules an action that is lost if the node crashes first.
 func (n *node) local(name string, run func(fault bool)) {
 	n.c.w.later(&action{name: n.name + ":" + name, node: n, run: run})
 }
 
-// see applies an image: claim, gates, wishes. An older one is history.
-func (n *node) see(version int, image []topicImage) {
+// applyImage applies a metadata image unless the node already has a newer one.
+func (n *node) applyImage(version int, image []topicImage) {
 	if version <= n.version {
 		return
 	}
@@ -89,15 +89,15 @@ func (n *node) see(version int, image []topicImage) {
 
 func (n *node) lead(p int, t topicImage) {
 	pt, rep, g := n.parts[p], n.c.replicas[p], &n.gates[p]
-	g.forced = t.desired != messages.DesiredStopped && t.desired != messages.DesiredNone
-	if g.forced {
+	g.forcedClosed = t.desired != messages.DesiredStopped && t.desired != messages.DesiredNone
+	if g.forcedClosed {
 		g.admit = false
 	}
 	other := rep.node != n.id
 	leads := t.leader == n.id && rep.claim(t.epoch, n.id)
 	if pt.epoch >= 0 && (!leads || other) {
-		// Another node's claim in between ends a leadership, also when the image that
-		// said so was never seen here (seed 9105 of an earlier generator).
+		// A claim by another node ends this leadership, even if this node never saw the image that
+		// named the other leader.
 		pt.epoch = -1
 		pt.term++
 		n.c.audits[p].disturbed = true
@@ -112,32 +112,32 @@ func (n *node) lead(p int, t topicImage) {
 	}
 	pt.epoch = t.epoch
 	if pt.core.View().LeaderEpoch == messages.NoEpoch {
-		pt.opened = rep.cuts
+		pt.priorTruncations = rep.truncations
 		pt.term++
 	}
-	n.feed(p, fsm.Lead{Epoch: t.epoch, Desired: t.desired, NowMillis: int64(n.life)})
+	n.feed(p, fsm.Lead{Epoch: t.epoch, Desired: t.desired, NowMillis: int64(n.incarnation)})
 	n.admit(p)
 }
 
-// holds: the journal would take what this node proposes.
-func (n *node) holds(p int) bool {
+// holdsClaim reports whether the journal would accept this node's operations.
+func (n *node) holdsClaim(p int) bool {
 	rep := n.c.replicas[p]
 	return n.parts[p].epoch >= 0 && n.parts[p].epoch == rep.claimed && rep.node == n.id
 }
 
-// admit opens the gate of a partition that has been opened.
+// admit opens the gate once the log is writable and the partition is meant to stay STOPPED.
 func (n *node) admit(p int) {
 	if pt := n.parts[p]; pt.opening == opened && pt.core.State() == messages.StateStopped && pt.core.View().Desired == messages.DesiredStopped {
 		n.gates[p].admit = true
 	}
 }
 
-// opened stands in part.opening for: the journal is writable.
+// opened is the value of partitionActor.opening once the log is writable.
 const opened = ^uint32(0)
 
-func (n *node) tell(p int, in fsm.Input) {
+func (n *node) notify(p int, in fsm.Input) {
 	pt, term := n.parts[p], n.parts[p].term
-	n.local("told:"+topics[p]+":"+inputName(in), func(bool) {
+	n.local("notify:"+topics[p]+":"+inputName(in), func(bool) {
 		if pt.term == term {
 			n.feed(p, in)
 		}
@@ -166,9 +166,9 @@ func (n *node) perform(p int, o fsm.Output) {
 	case fsm.Cancel:
 		n.cancel(p)
 	case fsm.SetTimer:
-		pt.timer, pt.timing = o.Timer, true
+		pt.timer, pt.timerSet = o.Timer, true
 	case fsm.StopTimer:
-		pt.timing = false
+		pt.timerSet = false
 	case fsm.OpenPartition:
 		pt.opening = o.Work
 		n.enqueue(p, o, false)
@@ -187,15 +187,15 @@ func (n *node) perform(p int, o fsm.Output) {
 
 func (n *node) timerDue(p int) bool {
 	pt := n.parts[p]
-	if !pt.timing {
+	if !pt.timerSet {
 		return false
 	}
-	pt.timing = false
+	pt.timerSet = false
 	n.feed(p, fsm.RetryDue{Timer: pt.timer})
 	return true
 }
 
-// resend repeats what has no answer yet, as the keeper does.
+// resend retries the coordinator requests that have no response yet.
 func (n *node) resend() {
 	for p, pt := range n.parts {
 		switch {
@@ -209,20 +209,20 @@ func (n *node) resend() {
 }
 
 func (n *node) sendWrite(p int, w fsm.Write) {
-	life, c := n.life, n.c
+	incarnation, c := n.incarnation, n.c
 	name := n.name + ":write:" + topics[p] + ":" + strings.ToLower(w.State.String())
 	c.w.later(&action{name: name, net: true, run: func(bool) {
-		c.coord.write(c, waitingWrite{write: w, answer: func(a mirrorstate.Answer) {
-			c.w.later(&action{name: name + ":answer", net: true, run: func(bool) {
-				if n.life == life {
-					n.answered(p, w, a)
+		c.coord.write(c, waitingWrite{write: w, respond: func(a mirrorstate.Answer) {
+			c.w.later(&action{name: name + ":response", net: true, run: func(bool) {
+				if n.incarnation == incarnation {
+					n.onWriteResponse(p, w, a)
 				}
 			}})
 		}})
 	}})
 }
 
-func (n *node) answered(p int, w fsm.Write, a mirrorstate.Answer) {
+func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Answer) {
 	if pt := n.parts[p]; pt.write != nil && pt.write.Number == w.Number {
 		pt.write = nil
 	}
@@ -234,16 +234,16 @@ func (n *node) answered(p int, w fsm.Write, a mirrorstate.Answer) {
 }
 
 func (n *node) sendRead(p int, r fsm.ReadState) {
-	life, c, name := n.life, n.c, n.name+":read:"+topics[p]
+	incarnation, c, name := n.incarnation, n.c, n.name+":read:"+topics[p]
 	c.w.later(&action{name: name, net: true, run: func(bool) {
 		shard := c.coord.shard
 		if shard == nil {
 			return
 		}
 		state, ticket := shard.Read(simMirror, topicOf(p), messages.NoOffset, r.Epoch, r.Number), shard.Ticket()
-		c.w.later(&action{name: name + ":answer", net: true, run: func(bool) {
+		c.w.later(&action{name: name + ":response", net: true, run: func(bool) {
 			pt := n.parts[p]
-			if n.life == life && pt.reading != nil && *pt.reading == r {
+			if n.incarnation == incarnation && pt.reading != nil && *pt.reading == r {
 				pt.reading = nil
 				n.loaded(p, state, ticket)
 			}
@@ -251,13 +251,13 @@ func (n *node) sendRead(p int, r fsm.ReadState) {
 	}})
 }
 
-// loaded hands over what is stored, and cuts that an earlier process made and
-// nobody has stored.
+// loaded passes the stored state to the partition, with any truncations that an earlier leader
+// failed to report.
 func (n *node) loaded(p int, state messages.PartitionState, ticket int64) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	in := fsm.Loaded{State: state, LogEmpty: rep.end() == 0, Ticket: ticket}
-	if pt.opened.Records > state.CutRecords {
-		in.Cuts = pt.opened
+	if pt.priorTruncations.Records > state.CutRecords {
+		in.Cuts = pt.priorTruncations
 	}
 	n.feed(p, in)
 }

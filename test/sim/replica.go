@@ -13,52 +13,51 @@ type kind int8
 
 const (
 	kindData   kind = iota + 1
-	kindTxn         // data of a transaction
-	kindCommit      // ends one
-	kindAbort       // ends one
-	kindReset       // MIRROR_PID_RESET
+	kindTxn         // Transactional data.
+	kindCommit      // A COMMIT marker.
+	kindAbort       // An ABORT marker.
+	kindReset       // A MIRROR_PID_RESET batch.
 )
 
-// String is the kind as scripts show it.
+// String returns the name used in script output.
 func (k kind) String() string { return [...]string{"?", "data", "txn", "commit", "abort", "reset"}[k] }
 
 // record is a batch of one record.
 type record struct {
 	epoch int32
 	kind  kind
-	id    uint32 // one of its own for each append by a client or a stop
-	txn   uint32 // transaction that it belongs to or ends
+	id    uint32 // Unique per original append, and preserved by mirroring.
+	txn   uint32 // The transaction that the record belongs to or ends.
 }
 
-// replica is a partition's log and journal (design.md, "Journal"). It is what
-// every replica agrees on, so both nodes share it; who acts on it must hold the
-// claim.
+// replica is a partition's replicated log and journal state. Both nodes share it, and only the one
+// that holds the leadership claim may change it.
 type replica struct {
-	start int // log start: offset of log[0]
+	start int // The offset of log[0].
 	log   []record
 
 	claimed    int32
 	node       int
 	mode       messages.Mode
-	modeOffset int // log end when the mode last changed
+	modeOffset int // The log end offset at the last mode change.
 	modeEpoch  int32
 	generation int64
 
-	// cuts is what the journal counts, durable together with each cut.
-	cuts  fsm.Cut
-	acked map[uint32]int // client records acknowledged here and not lost since, by id
-	tail  tail
-	dirty bool // changed since the last check
+	// truncations holds the totals that the journal stores atomically with each truncation.
+	truncations fsm.Cut
+	acked       map[uint32]int // The offsets of acknowledged client records, by record ID.
+	tail        tail
+	dirty       bool // The log changed since the last invariant check.
 }
 
-// tail is what an unclean election lost: another replica may have it still.
+// tail holds the records that an unclean election lost. Another replica may still have them.
 type tail struct {
 	offset int
-	below  uint32 // record right below it
+	below  uint32 // The ID of the preceding record.
 	log    []record
 }
 
-// lose removes the last n records, and remembers them.
+// lose moves the last n records to r.tail.
 func (r *replica) lose(n int) {
 	t := tail{offset: r.end() - n, log: slices.Clone(r.log[len(r.log)-n:])}
 	if t.offset > r.start {
@@ -68,8 +67,8 @@ func (r *replica) lose(n int) {
 	r.tail = t
 }
 
-// revive puts the tail back in place of what came since; false if there is none
-// that fits.
+// revive replaces the records written since the last loss with r.tail. It returns false if the
+// tail no longer fits the log.
 func (r *replica) revive() bool {
 	t := r.tail
 	if len(t.log) == 0 || t.offset <= r.start || t.offset > r.end() || r.at(t.offset-1).id != t.below {
@@ -98,7 +97,8 @@ func (r *replica) claim(epoch int32, node int) bool {
 	return true
 }
 
-// setMode returns the seal's offset. A repeated seal keeps the first one's.
+// setMode returns the offset at which the mode began. Setting the same mode again keeps that
+// offset.
 func (r *replica) setMode(m messages.Mode) int {
 	if m != r.mode {
 		r.mode, r.modeOffset, r.modeEpoch = m, r.end(), r.claimed
@@ -113,8 +113,8 @@ func (r *replica) append(b record) int {
 	return r.end() - 1
 }
 
-// cut removes [offset, end) and counts it.
-func (r *replica) cut(offset int) fsm.Cut {
+// truncate removes the records from offset on and adds them to the totals.
+func (r *replica) truncate(offset int) fsm.Cut {
 	offset = max(offset, 0)
 	c := fsm.Cut{From: int64(offset), To: int64(r.end())}
 	if offset >= r.end() {
@@ -122,12 +122,12 @@ func (r *replica) cut(offset int) fsm.Cut {
 	}
 	c.Records = int64(r.end() - max(offset, r.start))
 	r.drop(offset)
-	r.cuts = fsm.Cut{From: c.From, To: c.To, Records: r.cuts.Records + c.Records}
+	r.truncations = fsm.Cut{From: c.From, To: c.To, Records: r.truncations.Records + c.Records}
 	r.generation++
 	return c
 }
 
-// drop removes [offset, end) without a word.
+// drop removes the records from offset on without counting them.
 func (r *replica) drop(offset int) {
 	for i := max(offset, r.start); i < r.end(); i++ {
 		delete(r.acked, r.at(i).id)
@@ -141,7 +141,8 @@ func (r *replica) drop(offset int) {
 	r.dirty = true
 }
 
-// restartAt begins anew at offset: retention on the source overtook the copy.
+// restartAt empties the log and continues at offset, after source retention has overtaken the
+// mirror.
 func (r *replica) restartAt(offset int) {
 	r.drop(r.start)
 	r.start, r.modeOffset = offset, offset
@@ -160,7 +161,7 @@ func (r *replica) raiseStart(offset int) {
 	r.start, r.dirty = offset, true
 }
 
-// epochEnd is the largest epoch <= epoch in the log and where it ends.
+// epochEnd returns the largest epoch in the log that is at most epoch, and its end offset.
 func (r *replica) epochEnd(epoch int32) (e int32, end int64, found bool) {
 	for i, b := range r.log {
 		if b.epoch > epoch {
@@ -178,8 +179,7 @@ func (r *replica) latestEpoch() int32 {
 	return r.log[len(r.log)-1].epoch
 }
 
-// openTransactions lists those without an end, oldest first. A reset doesn't end
-// one: it may only come when none is open.
+// openTransactions returns the transactions that have no marker, oldest first.
 func (r *replica) openTransactions() (open []uint32) {
 	for _, b := range r.log {
 		switch b.kind {
@@ -195,7 +195,7 @@ func (r *replica) openTransactions() (open []uint32) {
 	return open
 }
 
-// lastBelow is the epoch of the last record below the seal.
+// lastBelow returns the epoch of the last record before the seal offset, or NoEpoch.
 func (r *replica) lastBelow(seal int) int32 {
 	if seal <= r.start || seal > r.end() {
 		return messages.NoEpoch
@@ -203,7 +203,8 @@ func (r *replica) lastBelow(seal int) int32 {
 	return r.at(seal - 1).epoch
 }
 
-// resetEpoch is that of a reset at or above the seal which ends the log.
+// resetEpoch returns the epoch of a final MIRROR_PID_RESET at or after the seal offset, or
+// NoEpoch.
 func (r *replica) resetEpoch(seal int) int32 {
 	last := r.end() - 1
 	if last >= max(seal, r.start) && len(r.log) > 0 && r.at(last).kind == kindReset {
@@ -212,7 +213,7 @@ func (r *replica) resetEpoch(seal int) int32 {
 	return messages.NoEpoch
 }
 
-// String is the log as runs of equal epoch: "0-7@3 reset:8@14 9-10@14".
+// String formats the log as offset ranges with their epochs: "0-7@3 reset:8@14 9-10@14".
 func (r *replica) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "[%d,%d)", r.start, r.end())

@@ -13,11 +13,9 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the expected output of scripts in testdata")
 
-// TestScripts plays testdata/*.txt: histories that are worth keeping, each named
-// by its case, scenario or fault. A file is blocks of commands, a line "----", and
-// what came of them: commands that had no meaning, what was stored and cut, and
-// the world at the end of the block. "go test ./test/sim -run Scripts -update"
-// rewrites the output; read its diff like code.
+// TestScripts runs the scenarios in testdata. Each block has commands, a "----" line and the
+// expected output, which lists the events and the resulting state. Run "go test ./test/sim -run
+// Scripts -update" to rewrite the output, and review the diff.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -43,28 +41,27 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// TestScriptsAreDocumented: every command of a script is one that the model has.
-func TestScriptsAreDocumented(t *testing.T) {
-	for name, o := range outside {
+func TestCommandsAreUniqueAndDocumented(t *testing.T) {
+	for name, o := range externalCommands {
 		if _, ok := scripted[name]; ok || o.usage == "" {
 			t.Errorf("command %s has no usage or is there twice", name)
 		}
 	}
 }
 
-// scripted are commands that only scripts have.
-var scripted = map[string]func(w *world, arg string){
-	healCommand: func(w *world, _ string) { w.heal() },
-	// settle lets everything happen that can without time going by.
-	"settle": func(w *world, _ string) { w.settle(false) },
-	// time does the same, and retry timers fire, once.
-	"time": func(w *world, _ string) { w.round(true); w.settle(false) },
-	// until lets things happen, oldest first, up to just before the named one.
-	"until": func(w *world, name string) {
+// scripted lists the commands that only scripts can use.
+var scripted = map[string]func(w *simulation, arg string){
+	healCommand: func(w *simulation, _ string) { w.heal() },
+	// settle runs everything that does not need a timer.
+	"settle": func(w *simulation, _ string) { w.settle(false) },
+	// time fires the retry timers once and then settles.
+	"time": func(w *simulation, _ string) { w.round(true); w.settle(false) },
+	// until runs pending actions, oldest first, and stops before the named one.
+	"until": func(w *simulation, name string) {
 		for range 2000 {
 			switch {
 			case len(w.actions) == 0:
-				w.event("never came: %s", name)
+				w.event("action never became pending: %s", name)
 				return
 			case w.actions[0].name == name:
 				return
@@ -74,8 +71,8 @@ var scripted = map[string]func(w *world, arg string){
 	},
 }
 
-// settle ends when a round changes nothing.
-func (w *world) settle(timers bool) {
+// settle runs rounds until one changes nothing.
+func (w *simulation) settle(timers bool) {
 	for range 60 {
 		before := w.show()
 		w.round(timers)
@@ -88,8 +85,8 @@ func (w *world) settle(timers bool) {
 
 func playScript(text string) string {
 	var out strings.Builder
-	w := newWorld()
-	w.telling = true
+	w := newSimulation()
+	w.recordEvents = true
 	w.drain(100)
 	inOutput := false
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
@@ -98,8 +95,8 @@ func playScript(text string) string {
 			inOutput = true
 			out.WriteString("----\n" + strings.Join(w.events, ""))
 			w.events = nil
-			if w.broken != "" {
-				fmt.Fprintf(&out, "BROKEN %s\n", w.broken)
+			if w.violation != "" {
+				fmt.Fprintf(&out, "BROKEN %s\n", w.violation)
 			}
 			out.WriteString(w.show())
 		case line == "":
@@ -114,7 +111,7 @@ func playScript(text string) string {
 	return out.String()
 }
 
-func playLine(w *world, line string) {
+func playLine(w *simulation, line string) {
 	command, arg, _ := strings.Cut(line, " ")
 	if strings.HasPrefix(line, "#") {
 		return
@@ -124,6 +121,6 @@ func playLine(w *world, line string) {
 		return
 	}
 	if !w.exec(line) {
-		w.event("nothing: %s", line)
+		w.event("no effect: %s", line)
 	}
 }

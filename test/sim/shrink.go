@@ -5,41 +5,40 @@ import (
 	"strings"
 )
 
-// healCommand ends a run: [world.heal].
+// healCommand ends a run by calling [simulation.heal].
 const healCommand = "heal"
 
-// play runs commands in a new world. It returns the world and the commands that
-// had any meaning, up to the one that broke an invariant.
-func play(commands []string, tracing bool) (*world, []string) {
-	w := newWorld()
+// play runs commands in a new simulation until an invariant is violated. It also returns the
+// commands that had an effect.
+func play(commands []string, tracing bool) (*simulation, []string) {
+	w := newSimulation()
 	w.tracing = tracing
 	var done []string
 	for _, c := range commands {
 		if c == healCommand {
-			w.note("%s", c)
+			w.tracef("%s", c)
 			w.heal()
 			done = append(done, c)
 		} else if w.exec(c) {
 			done = append(done, c)
 		}
-		if w.broken != "" {
+		if w.violation != "" {
 			break
 		}
 	}
 	return w, done
 }
 
-// breaks plays commands and reports whether they break the invariant of this name,
-// and the commands that had any meaning.
+// breaks returns a predicate for shrink that tests whether commands violate the given invariant.
 func breaks(invariant string) func(commands []string) (done []string, broke bool) {
 	return func(commands []string) ([]string, bool) {
 		w, done := play(commands, false)
-		return done, strings.HasPrefix(w.broken, invariant+": ")
+		return done, strings.HasPrefix(w.violation, invariant+": ")
 	}
 }
 
-// shrink drops commands for as long as a run still fails (delta debugging): first
-// large pieces of the list, then single ones. tries bounds the number of runs.
+// shrink minimizes a failing command list by delta debugging: it removes ever smaller ranges while
+// the run still fails. tries limits the number of runs.
 func shrink(commands []string, tries int, fails func([]string) ([]string, bool)) []string {
 	best, failed := fails(commands)
 	if !failed {

@@ -13,21 +13,21 @@ import (
 )
 
 var (
-	simSeed  = flag.String("seed", os.Getenv("KAGAMI_SIM_SEED"), "run this seed, or as many as -seeds says from it on")
-	simSeeds = flag.String("seeds", os.Getenv("KAGAMI_SIM_SEEDS"), "number of seeds; default 1000")
-	simSteps = flag.Int("steps", 1000, "commands before the world heals")
-	simTries = flag.Int("shrink", 4000, "runs to shorten a failing seed; 0 = leave it")
+	simSeed  = flag.String("seed", os.Getenv("KAGAMI_SIM_SEED"), "first seed to run; the only one unless -seeds is set")
+	simSeeds = flag.String("seeds", os.Getenv("KAGAMI_SIM_SEEDS"), "number of seeds to run")
+	simSteps = flag.Int("steps", 1000, "number of commands before faults end")
+	simTries = flag.Int("shrink", 4000, "maximum runs to shorten a failing seed; 0 disables shrinking")
 )
 
-// runSeed plays one seed. It returns its commands and the world they led to.
-func runSeed(seed uint64, steps int) (*world, []string) {
-	w := newWorld()
+// runSeed simulates one seed and returns the final state and the commands.
+func runSeed(seed uint64, steps int) (*simulation, []string) {
+	w := newSimulation()
 	g := newGenerator(w, seed)
 	commands := make([]string, 0, steps+1)
 	for range steps {
 		c := g.next()
 		commands = append(commands, c)
-		if w.exec(c); w.broken != "" {
+		if w.exec(c); w.violation != "" {
 			return w, commands
 		}
 	}
@@ -35,25 +35,24 @@ func runSeed(seed uint64, steps int) (*world, []string) {
 	return w, append(commands, healCommand)
 }
 
-// report says how to repeat a seed that broke something, what broke, and the
-// shortest way there that was found: a script for testdata.
-func report(seed uint64, w *world, commands []string) string {
+// report describes a violation, how to reproduce it, and a minimized command list that can be
+// saved in testdata.
+func report(seed uint64, w *simulation, commands []string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "repeat: make sim SEED=%d\n%s\n%s", seed, w.broken, w.show())
+	fmt.Fprintf(&b, "repeat: make sim SEED=%d\n%s\n%s", seed, w.violation, w.show())
 	if *simTries > 0 {
-		invariant, _, _ := strings.Cut(w.broken, ": ")
+		invariant, _, _ := strings.Cut(w.violation, ": ")
 		short := shrink(commands, *simTries, breaks(invariant))
 		again, _ := play(short, true)
-		fmt.Fprintf(&b, "shortened from %d to %d commands, %s\n%s\n%strace:\n%s", len(commands), len(short), again.broken,
+		fmt.Fprintf(&b, "shortened from %d to %d commands, %s\n%s\n%strace:\n%s", len(commands), len(short), again.violation,
 			strings.Join(short, "\n"), again.show(), strings.Join(again.trace[max(0, len(again.trace)-150):], "\n"))
 	}
 	return b.String()
 }
 
-// seedRange is one seed, the first N, or N from a seed on.
-func seedRange(t *testing.T) (from, to uint64) {
+// seedRange returns the seeds that the flags select, by default the first count.
+func seedRange(t *testing.T, count uint64) (from, to uint64) {
 	t.Helper()
-	count := uint64(1000)
 	var err error
 	if *simSeed != "" {
 		count = 1
@@ -69,14 +68,17 @@ func seedRange(t *testing.T) (from, to uint64) {
 	return from, from + count
 }
 
-// TestSim: seeds of crashes, losses, races, failovers and failbacks keep every
-// invariant. A failing seed is repeated by make sim SEED=N, and says so.
-func TestSim(t *testing.T) {
-	from, to := seedRange(t)
+// TestSim checks the invariants on a sample of seeds. TestSimCoversEveryTransition in the
+// integration tier runs many more.
+func TestSim(t *testing.T) { runSeeds(t, 100) }
+
+func runSeeds(t *testing.T, count uint64) {
+	t.Helper()
+	from, to := seedRange(t, count)
 	seen := newCoverage()
 	for seed := from; seed < to; seed++ {
 		w, commands := runSeed(seed, *simSteps)
-		if w.broken != "" {
+		if w.violation != "" {
 			t.Fatal(report(seed, w, commands))
 		}
 		seen.add(w)
@@ -85,7 +87,7 @@ func TestSim(t *testing.T) {
 	seen.require(t, int(to-from))
 }
 
-// TestSimIsRepeatable: a seed is its commands and nothing else.
+// Replaying a seed's commands must produce the same state.
 func TestSimIsRepeatable(t *testing.T) {
 	for seed := range uint64(5) {
 		w, commands := runSeed(seed, 300)
@@ -96,8 +98,7 @@ func TestSimIsRepeatable(t *testing.T) {
 	}
 }
 
-// TestShrink: what a failure needs is left, in its order, and nothing else.
-func TestShrink(t *testing.T) {
+func TestShrinkKeepsOnlyNecessaryCommands(t *testing.T) {
 	_, commands := runSeed(1, 200)
 	commands[40], commands[150] = "first", "second"
 	fails := func(list []string) ([]string, bool) {
@@ -108,12 +109,12 @@ func TestShrink(t *testing.T) {
 		t.Fatal(short)
 	}
 	if _, broke := breaks(invHeal)(commands); broke {
-		t.Fatal("a good run breaks nothing")
+		t.Fatal("a passing run must not report a violation")
 	}
 }
 
-// show is the world in a few lines.
-func (w *world) show() string {
+// show summarizes each partition in one line.
+func (w *simulation) show() string {
 	var b strings.Builder
 	for p := range simPartitions {
 		for _, c := range w.clusters {
@@ -137,7 +138,7 @@ func (c *cluster) show(p int) string {
 		fmt.Fprintf(&b, ", LME %d", s.LME)
 	}
 	if s.CutRecords > 0 {
-		fmt.Fprintf(&b, ", cut %d", s.CutRecords)
+		fmt.Fprintf(&b, ", truncated %d", s.CutRecords)
 	}
 	if s.GapTo > 0 {
 		fmt.Fprintf(&b, ", gap %d-%d", s.GapFrom, s.GapTo-1)

@@ -1,42 +1,34 @@
 package simjournal
 
-// Defaults of FollowerOptions.
 const (
 	followerMessagesMax = 4096
 	followerBytesMax    = 16 << 20
 )
 
-// FollowerOptions are the limits of what is kept while an older message is missing;
-// zero means the default.
+// FollowerOptions limits the messages buffered behind a missing one.
 type FollowerOptions struct {
-	MessagesMax int // default 4096
-	BytesMax    int // default 16 MiB
+	MessagesMax int // 0 means 4096.
+	BytesMax    int // 0 means 16 MiB.
 }
 
-// Follower is the model of package cluster's: it puts what comes from a stream in order, without a gap. The feed may skip,
-// repeat and jump: whatever is above the next message waits for the hole below it to
-// be filled (Hole says what to get), within limits; what doesn't fit is dropped and
-// becomes part of a hole.
-//
-// Messages come in by Deliver, whether they are live or were got to fill a hole, and
-// go out by Next. Payloads are kept and not changed. Not safe for use by several
-// goroutines.
+// Follower models the stream consumer of a node. It takes messages in any order through Deliver
+// and returns them in order, exactly once, through Next. Messages that do not fit its buffer are
+// dropped, and Hole reports which to fetch again. It is not safe for concurrent use.
 type Follower struct {
 	opts FollowerOptions
-	next uint64 // the sequence that goes out next
-	// first and last are what is known of the stream: the lowest sequence that it
-	// still has, and the highest.
+	next uint64 // The sequence that Next returns next.
+	// first and last are the known bounds of the stream.
 	first, last uint64
 	rewound     bool
 
-	// ring has the message with sequence s at s % len(ring), for next <= s < top.
-	ring  [][]byte
-	top   uint64 // above the highest that is kept; next if none is
-	kept  int
-	bytes int
+	// ring holds sequence s at index s % len(ring), for next <= s < top.
+	ring     [][]byte
+	top      uint64 // One past the highest buffered sequence, or next.
+	buffered int
+	bytes    int
 }
 
-// NewFollower expects next first.
+// NewFollower returns a Follower that starts at sequence next.
 func NewFollower(next uint64, o FollowerOptions) *Follower {
 	if o.MessagesMax <= 0 {
 		o.MessagesMax = followerMessagesMax
@@ -49,40 +41,35 @@ func NewFollower(next uint64, o FollowerOptions) *Follower {
 	return f
 }
 
-// Resume goes on at next and forgets what is kept: after a copy, or when the feed is
-// another one.
+// Resume discards the buffer and continues at sequence next.
 func (f *Follower) Resume(next uint64) {
 	next = max(next, 1)
-	f.next, f.top, f.kept, f.bytes = next, next, 0, 0
+	f.next, f.top, f.buffered, f.bytes = next, next, 0, 0
 	f.ring, f.rewound = nil, false
 	f.last = max(f.last, next-1)
 }
 
-// Expected is the sequence that goes out next.
+// Expected returns the sequence that Next is waiting for.
 func (f *Follower) Expected() uint64 { return f.next }
 
-// Last is the highest sequence that the stream is known to have.
-func (f *Follower) Last() uint64 { return f.last }
-
-// Available says what the stream has: its first sequence (one above the last when
-// it is empty) and its last. It may come late or out of order.
+// Available reports the stream's first and last sequence. An empty stream has first = last+1.
+// Reports may arrive late or out of order.
 func (f *Follower) Available(first, last uint64) {
 	f.first, f.last = max(f.first, first), max(f.last, last)
 	f.rewound = last+1 < f.next
 }
 
-// Rewound reports that the newest word of the stream is that it ends below what has
-// gone out already. Either the word is old, or the stream was put back to an older
-// copy: then ask again, and stop if it stays so.
+// Rewound reports whether the latest bounds end before messages that were already consumed. Either
+// the report is stale or the stream was restored from an older copy.
 func (f *Follower) Rewound() bool { return f.rewound }
 
-// NeedCopy reports that the next message can't be had any more: the stream begins
-// above it. What comes after it must not be applied before a copy.
+// NeedCopy reports whether the next message was purged from the stream, so that replicas must be
+// copied from another node.
 func (f *Follower) NeedCopy() bool {
 	return f.first > f.next && f.at(f.next) == nil
 }
 
-// at is the kept message, nil if there is none.
+// at returns a buffered message, or nil.
 func (f *Follower) at(sequence uint64) []byte {
 	if sequence < f.next || sequence >= f.top {
 		return nil
@@ -90,8 +77,8 @@ func (f *Follower) at(sequence uint64) []byte {
 	return f.ring[sequence%uint64(len(f.ring))]
 }
 
-// Deliver takes a message from anywhere. One that went out already, is kept already,
-// or has no room is dropped; the next one always has room.
+// Deliver buffers a message unless it is a duplicate or does not fit. The expected message is
+// always accepted.
 func (f *Follower) Deliver(sequence uint64, payload []byte) {
 	f.last = max(f.last, sequence)
 	if sequence < f.next || len(payload) == 0 || f.at(sequence) != nil {
@@ -111,15 +98,15 @@ func (f *Follower) Deliver(sequence uint64, payload []byte) {
 	}
 	f.ring[sequence%uint64(len(f.ring))] = payload
 	f.top = max(f.top, sequence+1)
-	f.kept++
+	f.buffered++
 	f.bytes += len(payload)
 }
 
-// dropHighest makes room: what is higher is needed later.
+// dropHighest evicts the message that will be needed last.
 func (f *Follower) dropHighest() {
 	at := &f.ring[(f.top-1)%uint64(len(f.ring))]
 	f.bytes -= len(*at)
-	f.kept--
+	f.buffered--
 	*at = nil
 	f.top--
 	for f.top > f.next && f.at(f.top-1) == nil {
@@ -127,7 +114,7 @@ func (f *Follower) dropHighest() {
 	}
 }
 
-// Next gives out the next message, once. ok is false while it is missing.
+// Next consumes the next message. It returns false if that message is missing.
 func (f *Follower) Next() (sequence uint64, payload []byte, ok bool) {
 	payload = f.at(f.next)
 	if payload == nil {
@@ -135,16 +122,15 @@ func (f *Follower) Next() (sequence uint64, payload []byte, ok bool) {
 	}
 	sequence = f.next
 	f.ring[sequence%uint64(len(f.ring))] = nil
-	f.kept--
+	f.buffered--
 	f.bytes -= len(payload)
 	f.next++
 	f.top = max(f.top, f.next)
 	return sequence, payload, true
 }
 
-// Hole is the first range of messages that the stream has and this node doesn't: from
-// and to are both missing, and everything between them. At most limit of them. ok is
-// false when nothing is known to be missing, or when only a copy helps.
+// Hole returns the first inclusive range of missing messages, at most limit long. It returns false
+// if none are missing or they were purged.
 func (f *Follower) Hole(limit int) (from, to uint64, ok bool) {
 	if f.first > f.next && f.at(f.next) == nil {
 		return 0, 0, false
@@ -163,5 +149,5 @@ func (f *Follower) Hole(limit int) (from, to uint64, ok bool) {
 	return from, to, true
 }
 
-// Kept is the number of messages that wait, and their bytes.
-func (f *Follower) Kept() (messages, bytes int) { return f.kept, f.bytes }
+// Buffered returns the number and total size of the buffered messages.
+func (f *Follower) Buffered() (messages, bytes int) { return f.buffered, f.bytes }

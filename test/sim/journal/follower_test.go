@@ -40,7 +40,7 @@ func mustNoHole(t *testing.T, f *Follower) {
 func TestFollowerFillsHoles(t *testing.T) {
 	f := NewFollower(5, FollowerOptions{MessagesMax: 10})
 	mustNoHole(t, f)
-	f.Deliver(4, payloadOf(4, 8)) // old
+	f.Deliver(4, payloadOf(4, 8)) // This one precedes the start.
 	f.Deliver(5, payloadOf(5, 8))
 	require.Equal(t, []uint64{5}, drain(t, f))
 	f.Deliver(8, payloadOf(8, 8))
@@ -53,13 +53,13 @@ func TestFollowerFillsHoles(t *testing.T) {
 	f.Deliver(6, payloadOf(6, 8))
 	require.Equal(t, []uint64{6, 7, 8}, drain(t, f))
 	mustHole(t, f, 100, 9, 9)
-	f.Available(1, 30) // the feed is silent, but the stream has more
+	f.Available(1, 30) // The stream has undelivered messages.
 	f.Deliver(9, payloadOf(9, 8))
 	require.Equal(t, []uint64{9, 10}, drain(t, f))
-	mustHole(t, f, 100, 11, 20) // what there is room for
+	mustHole(t, f, 100, 11, 20) // The range is limited by the buffer size.
 	f.Deliver(21, payloadOf(21, 8))
-	kept, size := f.Kept()
-	require.Zero(t, kept+size, "kept beyond its room")
+	buffered, size := f.Buffered()
+	require.Zero(t, buffered+size, "a message beyond the buffer must be dropped")
 }
 
 func TestFollowerNeedsCopy(t *testing.T) {
@@ -71,7 +71,7 @@ func TestFollowerNeedsCopy(t *testing.T) {
 	mustNoHole(t, f)
 	f.Deliver(6, payloadOf(6, 8))
 	require.Empty(t, drain(t, f))
-	f.Deliver(5, payloadOf(5, 8)) // it was on its way
+	f.Deliver(5, payloadOf(5, 8)) // It was in flight when it was purged.
 	require.False(t, f.NeedCopy())
 	require.Equal(t, []uint64{5, 6}, drain(t, f))
 	require.False(t, f.NeedCopy())
@@ -93,23 +93,21 @@ func TestFollowerRewound(t *testing.T) {
 	require.False(t, f.Rewound())
 }
 
-// TestFollowerBytes: when there is no room the lower message has it.
-func TestFollowerBytes(t *testing.T) {
+func TestFollowerEvictsHighestSequenceFirst(t *testing.T) {
 	f := NewFollower(1, FollowerOptions{MessagesMax: 100, BytesMax: 1000})
 	for _, sequence := range []uint64{9, 7, 5, 3} {
 		f.Deliver(sequence, payloadOf(sequence, 300))
 	}
-	kept, size := f.Kept()
-	require.Equal(t, []int{3, 900}, []int{kept, size})
+	buffered, size := f.Buffered()
+	require.Equal(t, []int{3, 900}, []int{buffered, size})
 	mustHole(t, f, 100, 1, 2)
-	f.Deliver(8, payloadOf(8, 300)) // no room, and nothing higher to drop
+	f.Deliver(8, payloadOf(8, 300)) // The buffer is full, and no higher message can be evicted.
 	f.Deliver(1, payloadOf(1, 5000))
 	require.Equal(t, []uint64{1}, drain(t, f))
 	mustHole(t, f, 100, 2, 9)
 }
 
-// TestFollowerRandom: whatever the feed does, everything goes out once, in order.
-func TestFollowerRandom(t *testing.T) {
+func TestFollowerReturnsEachMessageOnceInOrder(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd := rand.New(rand.NewPCG(seed, 9))
 		const last = 200
@@ -146,12 +144,12 @@ func TestFollowerRandom(t *testing.T) {
 					want++
 				}
 			}
-			kept, size := f.Kept()
-			if kept > f.opts.MessagesMax || kept > 1 && size > f.opts.BytesMax+58 {
-				t.Fatalf("seed %d: keeps %d messages, %d bytes", seed, kept, size)
+			buffered, size := f.Buffered()
+			if buffered > f.opts.MessagesMax || buffered > 1 && size > f.opts.BytesMax+58 {
+				t.Fatalf("seed %d: keeps %d messages, %d bytes", seed, buffered, size)
 			}
 		}
-		kept, size := f.Kept()
-		require.Zero(t, kept+size)
+		buffered, size := f.Buffered()
+		require.Zero(t, buffered+size)
 	}
 }

@@ -6,18 +6,18 @@ import (
 	"slices"
 )
 
-// batch is one append: id is whose.
+// batch is one append. id identifies its proposal.
 type batch struct {
 	base, end int64
 	id        uint64
 }
 
-// modelLog is a log on a disk, or the one that the truth has.
+// modelLog is the partition log of a replica or of the oracle.
 type modelLog struct {
 	start, end int64
-	batches    []batch // those above start; never written to in place
-	sum        uint64  // of batches
-	synced     int64   // what a power cut leaves
+	batches    []batch // Never modified in place, because snapshots share it.
+	sum        uint64  // A checksum of batches.
+	synced     int64   // The offset up to which the log survives a power failure.
 }
 
 func mix(b batch) uint64 {
@@ -36,7 +36,7 @@ func (l *modelLog) append(b batch) error {
 	return nil
 }
 
-// truncate cuts whole batches.
+// truncate removes every batch that ends after offset.
 func (l *modelLog) truncate(offset int64) {
 	if offset >= l.end {
 		return
@@ -46,7 +46,7 @@ func (l *modelLog) truncate(offset int64) {
 		n--
 		l.sum -= mix(l.batches[n])
 	}
-	l.batches = slices.Clip(l.batches[:n]) // snapshots share the array
+	l.batches = slices.Clip(l.batches[:n]) // Snapshots share the array.
 	l.end = offset
 	l.start, l.synced = min(l.start, offset), min(l.synced, offset)
 }
@@ -74,7 +74,7 @@ func (l *modelLog) last() uint64 {
 	return l.batches[len(l.batches)-1].id
 }
 
-// from are at most n batches from offset on.
+// from returns up to n batches, starting at offset.
 func (l *modelLog) from(offset int64, n int) []batch {
 	i, _ := slices.BinarySearchFunc(l.batches, offset, func(b batch, at int64) int { return int(b.base - at) })
 	return l.batches[i:min(len(l.batches), i+n)]
@@ -86,7 +86,7 @@ func (l *modelLog) clone() *modelLog {
 	return &c
 }
 
-// boundary is where a batch begins, or the end: what a truncation may name.
+// boundary returns the first offset of batch i, or the log end if there is no such batch.
 func (l *modelLog) boundary(i int) int64 {
 	if i >= len(l.batches) {
 		return l.end
@@ -94,7 +94,7 @@ func (l *modelLog) boundary(i int) int64 {
 	return max(l.batches[i].base, l.start)
 }
 
-// bytesOf is what an append carries.
+// bytesOf encodes a proposal ID as the payload of an append.
 func bytesOf(id uint64) []byte { return binary.BigEndian.AppendUint64(nil, id) }
 
 func idOf(b []byte) uint64 { return binary.BigEndian.Uint64(b) }

@@ -7,18 +7,18 @@ import (
 	"kagami/messages"
 )
 
-// record is one metadata record: what a partition is from then on.
+// record is a metadata record that sets a partition's leader and replicas.
 type record struct {
 	part     int
-	created  bool // a new life; its creation is the record's offset
+	created  bool // The record creates or recreates the partition.
 	leader   messages.NodeID
 	epoch    int32
 	replicas []messages.NodeID
 }
 
-// image is the metadata as one node has it.
+// image is one node's view of the metadata.
 type image struct {
-	end   int64 // offset behind the last record
+	end   int64 // The offset after the last applied record.
 	parts []imagePart
 }
 
@@ -29,16 +29,16 @@ type imagePart struct {
 	replicas []messages.NodeID
 }
 
-func (w *world) imageOf(l *modelLog) image {
+func (w *simulation) imageOf(l *modelLog) image {
 	img := image{end: l.end}
 	for _, b := range l.batches {
 		rec, ok := w.records[b.id]
 		if !ok {
-			continue // what a claim of the controller wrote
+			continue // The batch is not a partition record.
 		}
 		part := imagePart{leader: rec.leader, epoch: rec.epoch, replicas: rec.replicas}
 		if rec.part > len(img.parts) || rec.part == len(img.parts) && !rec.created {
-			continue // the author saw another log: only without the rules
+			continue // This happens only when an injected fault disables a rule.
 		}
 		if rec.created {
 			part.key = keyOf(rec.part, b.base)
@@ -53,8 +53,8 @@ func (w *world) imageOf(l *modelLog) image {
 	return img
 }
 
-// gone: the partition has had its life by then.
-func (i image) gone(key messages.PartitionKey) bool {
+// deleted reports whether the image shows that the partition was deleted.
+func (i image) deleted(key messages.PartitionKey) bool {
 	if key == metaKey || key.CreatedAt >= i.end {
 		return false
 	}
@@ -62,12 +62,12 @@ func (i image) gone(key messages.PartitionKey) bool {
 	return part >= len(i.parts) || i.parts[part].key != key
 }
 
-func (w *world) gone(key messages.PartitionKey) bool {
-	return w.imageOf(&w.truthOf(metaKey).log).gone(key)
+func (w *simulation) deleted(key messages.PartitionKey) bool {
+	return w.imageOf(&w.oracleOf(metaKey).log).deleted(key)
 }
 
-// seeImage takes over the metadata as of now.
-func (n *node) seeImage() {
+// applyMetadata rebuilds the node's image and opens or removes replicas to match it.
+func (n *node) applyMetadata() {
 	meta := n.replicas[metaKey]
 	if meta.behind || meta.log.end <= n.image.end {
 		return
@@ -79,43 +79,43 @@ func (n *node) seeImage() {
 		}
 	}
 	if !n.current {
-		return // a state that is long over must not remove what was given back since
+		return // An outdated image must not remove a replica that was since reassigned here.
 	}
 	for _, r := range slices.Clone(n.list) {
 		if r.key == metaKey {
 			continue
 		}
-		if n.image.gone(r.key) || !slices.Contains(n.image.parts[r.key.TopicID[0]].replicas, n.id) {
+		if n.image.deleted(r.key) || !slices.Contains(n.image.parts[r.key.TopicID[0]].replicas, n.id) {
 			n.removeReplica(r)
 		}
 	}
 }
 
 func (n *node) removeReplica(r *replica) {
-	n.w.note("node %d removes its replica of %s", n.id, r.key)
-	if r.own != nil {
-		n.settle(r.own, unknown)
+	n.w.tracef("node %d removes its replica of %s", n.id, r.key)
+	if r.pending != nil {
+		n.settle(r.pending, unknown)
 	}
-	// Before the log goes, and for a partition that is gone too: after a crash this
-	// node's metadata may be older, and know it again.
-	n.disk.cps[r.key] = nothing
+	// Write the checkpoint before deleting the log, even for a deleted partition. After a crash
+	// the node may have older metadata that still contains it.
+	n.disk.checkpoints[r.key] = absentReplica
 	n.maybeCrash()
 	delete(n.disk.logs, r.key)
 	delete(n.replicas, r.key)
 	n.list = slices.DeleteFunc(n.list, func(o *replica) bool { return o == r })
 }
 
-// reconcile makes the node do what its image says: replicas, claims, baselines.
+// reconcile proposes the leadership claims and baselines that the node's image requires.
 func (n *node) reconcile() {
-	n.seeImage()
-	all := true // every partition is in the journal
+	n.applyMetadata()
+	allJournaled := true
 	for _, p := range n.image.parts {
 		r := n.replicas[p.key]
 		if r == nil {
 			continue
 		}
 		if r.baseline {
-			all = false
+			allJournaled = false
 			n.proposeBaseline(r)
 			continue
 		}
@@ -123,40 +123,40 @@ func (n *node) reconcile() {
 			r.claimed = false
 			continue
 		}
-		if !r.behind && r.own == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
+		if !r.behind && r.pending == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
 			n.propose(r, journal.Operation{Kind: journal.OpClaim, Epoch: p.epoch, Node: n.id}, nil)
 		}
 	}
-	if meta := n.replicas[metaKey]; meta.baseline && all {
+	if meta := n.replicas[metaKey]; meta.baseline && allJournaled {
 		n.proposeBaseline(meta)
 	}
 }
 
-// proposeBaseline puts a partition of a cluster of one into the journal.
+// proposeBaseline adds a partition from a former single-node cluster to the journal.
 func (n *node) proposeBaseline(r *replica) {
-	if r.own != nil || n.shards[shardOf(r.key)].stopped {
+	if r.pending != nil || n.shards[shardOf(r.key)].stopped {
 		return
 	}
 	s := r.state
 	n.propose(r, journal.Operation{Kind: journal.OpBaseline, Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Offset: s.LogStart, End: s.LogEnd}, nil)
 }
 
-// claimMetadata: the node believes that the controller is dead. An empty node never
-// does, but for the one that forms the cluster.
+// claimMetadata makes the node try to become the controller. A node without metadata does so only
+// if it bootstraps the cluster.
 func (n *node) claimMetadata() {
 	if !n.running() {
 		return
 	}
 	meta := n.replicas[metaKey]
-	founds := n.id == 0 && !n.w.grown
-	if meta.behind || meta.baseline || meta.own != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !founds {
+	bootstraps := n.id == 0 && !n.w.grown
+	if meta.behind || meta.baseline || meta.pending != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !bootstraps {
 		return
 	}
 	n.propose(meta, journal.Operation{Kind: journal.OpClaim, Epoch: meta.state.Epoch + 1, Node: n.id}, nil)
 }
 
-// control is a controller that changes something, going by its own image.
-func (n *node) control() {
+// changeMetadata makes a controller create, recreate or reassign a random partition.
+func (n *node) changeMetadata() {
 	if !n.running() {
 		return
 	}
@@ -170,28 +170,28 @@ func (n *node) control() {
 	case rec.part >= len(img.parts):
 		rec.part = len(img.parts)
 		rec.created = true
-		rec.replicas = n.someNodes(rec.part)
+		rec.replicas = n.pickReplicas(rec.part)
 		rec.leader = rec.replicas[0]
 	case w.chance(15):
-		rec.created, rec.replicas = true, n.someNodes(rec.part) // deleted and made again
+		rec.created, rec.replicas = true, n.pickReplicas(rec.part) // Delete and recreate it.
 		rec.leader = rec.replicas[0]
 	default:
 		p := img.parts[rec.part]
 		rec.epoch = p.epoch + 1
-		rec.replicas = n.otherReplicas(p)
+		rec.replicas = n.reassign(p)
 		rec.leader = rec.replicas[w.rng.IntN(len(rec.replicas))]
 	}
-	id := uint64(len(w.wishes) + 1)
+	id := uint64(len(w.proposals) + 1)
 	w.records[id] = rec
-	w.note("controller %d: record %d: %+v", n.id, id, rec)
+	w.tracef("controller %d: record %d: %+v", n.id, id, rec)
 	n.propose(meta, journal.Operation{
 		Kind: journal.OpAppend, Generation: meta.state.Generation, Class: messages.ClassInternal, Base: meta.state.LogEnd, End: meta.state.LogEnd + 1,
 	}, nil)
 }
 
-// someNodes are for a new partition, those first that are in sync: one that is far
-// behind may find a hole below its first operation, and be alone with it.
-func (n *node) someNodes(part int) []messages.NodeID {
+// pickReplicas chooses the replicas of a new partition, preferring nodes that are in sync. A
+// lagging node may need to copy the partition and have no replica to copy from.
+func (n *node) pickReplicas(part int) []messages.NodeID {
 	shard := shardOf(keyOf(part, 0))
 	var ids, late []messages.NodeID
 	for _, i := range n.w.rng.Perm(len(n.w.nodes)) {
@@ -209,16 +209,15 @@ func (n *node) someNodes(part int) []messages.NodeID {
 	return ids[:most]
 }
 
-// inSync: the node has applied what the stream has, and its record is one that it
-// could go on from, as it reported: one that was given up isn't, until it says so.
+// inSync reports whether the node has applied the entire stream and its reported checkpoint is
+// still within the stream.
 func (n *node) inSync(shard int) bool {
 	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped && n.shards[shard].applied.Sequence == n.w.streams[shard].last()
 }
 
-// otherReplicas adds one, or removes one as long as a live node that stays has the
-// partition whole and in sync (as it reported). Whole isn't enough: what is still to
-// come may be a baseline, which has no bytes.
-func (n *node) otherReplicas(p imagePart) []messages.NodeID {
+// reassign may add or remove one replica. It removes one only if a remaining replica is both
+// complete and in sync, because a lagging node might still meet a baseline, which carries no data.
+func (n *node) reassign(p imagePart) []messages.NodeID {
 	w := n.w
 	id := messages.NodeID(w.rng.IntN(len(w.nodes)))
 	i := slices.Index(p.replicas, id)
@@ -231,37 +230,36 @@ func (n *node) otherReplicas(p imagePart) []messages.NodeID {
 	left := slices.Delete(slices.Clone(p.replicas), i, i+1)
 	for _, id := range left {
 		shard := shardOf(p.key)
-		if o := w.nodes[id]; o.whole(p.key) && o.inSync(shard) {
+		if o := w.nodes[id]; o.hasCompleteReplica(p.key) && o.inSync(shard) {
 			return left
 		}
 	}
 	return p.replicas
 }
 
-// whole: the node has everything of the partition, in memory or, when it is down, on
-// its disk, and is beyond a baseline.
-func (n *node) whole(key messages.PartitionKey) bool {
-	began := len(n.w.truthOf(key).positions) > 0
+// hasCompleteReplica reports whether the node has all of a journaled partition's data. For a node
+// that is down, it checks the disk.
+func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
+	began := len(n.w.oracleOf(key).positions) > 0
 	if r := n.replicas[key]; n.up && r != nil {
 		return !n.shards[shardOf(key)].stopped && !r.behind && !r.baseline && (r.state.Generation > 0 || !began)
 	}
 	if n.current && n.up {
-		return false // not opened: it isn't to be there
+		return false // The partition is not assigned to this node.
 	}
-	cp, ok := n.disk.cps[key]
+	cp, ok := n.disk.checkpoints[key]
 	return ok && !cp.behind && !cp.direct && cp.state.Generation > 0
 }
 
-// any replica of the node.
-func (n *node) any() *replica {
+func (n *node) randomReplica() *replica {
 	if len(n.list) == 0 {
 		return nil
 	}
 	return n.list[n.w.rng.IntN(len(n.list))]
 }
 
-// grow makes node 0 a cluster of one that has some data, whose journal was its own.
-func (w *world) grow() {
+// seedSingleNode gives node 0 the data of a single-node cluster that is being expanded.
+func (w *simulation) seedSingleNode() {
 	w.grown = true
 	d := w.nodes[0].disk
 	var id uint64 = 1 << 40
@@ -269,7 +267,7 @@ func (w *world) grow() {
 		s.Epoch, s.Node, s.LogStart, s.LogEnd = 0, 0, l.start, l.end
 		s.ModeOffset = min(s.ModeOffset, l.end)
 		l.synced = l.end
-		d.logs[key], d.cps[key] = l, checkpoint{state: s, direct: true}
+		d.logs[key], d.checkpoints[key] = l, checkpoint{state: s, direct: true}
 	}
 	meta := &modelLog{}
 	for part := range 1 + w.rng.IntN(3) {

@@ -10,97 +10,96 @@ import (
 	"kagami/messages"
 )
 
-// disk is what outlives a process. cps and records are one file, each write of which
-// is durable.
+// disk is the state that survives a crash. Writes to checkpoints and records are durable
+// immediately.
 type disk struct {
-	logs    map[messages.PartitionKey]*modelLog
-	cps     map[messages.PartitionKey]checkpoint
-	records [shards]journal.ShardRecord
-	// highest is the newest message that any checkpoint knows of: a cut's is written
-	// before the shard's record is there.
+	logs        map[messages.PartitionKey]*modelLog
+	checkpoints map[messages.PartitionKey]checkpoint
+	records     [shards]journal.ShardRecord
+	// highest is the newest message that any checkpoint refers to. It can be ahead of records,
+	// because a truncation writes its checkpoint first.
 	highest [shards]journal.ShardRecord
 }
 
 type checkpoint struct {
 	state         journal.State
-	behind        bool // operations were passed that aren't in
-	direct        bool // of a cluster of one
+	behind        bool // The replica has missed operations.
+	direct        bool // A single-node cluster wrote the checkpoint.
 	pending       journal.OpKind
 	pendingOffset int64
 }
 
-// nothing is the checkpoint of a partition that isn't here, and has had operations.
-var nothing = checkpoint{state: journal.NewState(), behind: true}
+// absentReplica is the checkpoint of a partition that has operations but no local data.
+var absentReplica = checkpoint{state: journal.NewState(), behind: true}
 
 func newDisk() *disk {
-	return &disk{logs: make(map[messages.PartitionKey]*modelLog), cps: make(map[messages.PartitionKey]checkpoint)}
+	return &disk{logs: make(map[messages.PartitionKey]*modelLog), checkpoints: make(map[messages.PartitionKey]checkpoint)}
 }
 
-// passOver says that operations of a partition were passed without a replica. What a
-// checkpoint from earlier says isn't enough any more. Without one it is a checkpoint
-// of a new partition, as of before the first of them.
-func (d *disk) passOver(key messages.PartitionKey, before int64) {
-	cp, known := d.cps[key]
+// markSkipped records that the node skipped operations of a partition for which it had no open
+// replica. before is the position up to which the partition had no operations.
+func (d *disk) markSkipped(key messages.PartitionKey, before int64) {
+	cp, known := d.checkpoints[key]
 	if !known {
-		cp = nothing
+		cp = absentReplica
 		cp.state.Sequence = before
 	}
 	cp.behind, cp.pending = true, 0
-	d.cps[key] = cp
+	d.checkpoints[key] = cp
 }
 
 func (d *disk) clone() *disk {
-	c := &disk{logs: make(map[messages.PartitionKey]*modelLog), cps: maps.Clone(d.cps), records: d.records, highest: d.highest}
+	c := &disk{logs: make(map[messages.PartitionKey]*modelLog), checkpoints: maps.Clone(d.checkpoints), records: d.records, highest: d.highest}
 	for key, l := range d.logs {
 		c.logs[key] = l.clone()
 	}
 	return c
 }
 
-// node is one server; everything but the disk is lost in a crash.
+// node is one server. A crash loses everything except its disk.
 type node struct {
-	w          *world
-	id         messages.NodeID
-	life       int
-	up, paused bool
-	disk, kept *disk        // kept: an older copy of the disk
-	unreported bool         // given up, or its last report isn't true any more: until the next
-	holed      [shards]bool // a purge took what it needed, and was right to
-	author     journal.Author
+	w            *simulation
+	id           messages.NodeID
+	incarnation  int
+	up, paused   bool
+	disk, backup *disk
+	unreported   bool         // The node was abandoned or its last progress report is no longer valid.
+	holeExpected [shards]bool // A purge legitimately removed messages that the node needed.
+	author       journal.Author
 
-	shards   []*nodeShard
-	replicas map[messages.PartitionKey]*replica
-	list     []*replica // in order
-	image    image
-	current  bool   // the image is as new as it was when this process started
-	beat     uint64 // the last one sent through the metadata's shard
+	shards    []*nodeShard
+	replicas  map[messages.PartitionKey]*replica
+	list      []*replica // The replicas in a deterministic order.
+	image     image
+	current   bool   // The image has caught up since the process started.
+	heartbeat uint64 // The number of the last heartbeat sent on the metadata shard.
 }
 
-// nodeShard is a node's side of one shard.
+// nodeShard is a node's in-memory state for one shard.
 type nodeShard struct {
-	proposer *journal.Proposer
-	follower *Follower
-	waiting  map[journal.Ticket]*wish
-	applied  journal.ShardRecord // what is applied, as a record
-	stopped  bool                // put back or unknown: not followed until it is compared
-	round    bool
-	// passed has the place before the first operation that was passed without a
-	// replica, 0 if there may have been earlier ones. Not yet durable.
-	passed   map[messages.PartitionKey]int64
-	skipBeat uint64 // Covered is infinite until that beat is back
+	proposer      *journal.Proposer
+	follower      *Follower
+	waiting       map[journal.Ticket]*proposal
+	applied       journal.ShardRecord
+	stopped       bool // The node must compare its checkpoint with the stream first.
+	checkpointing bool
+	// skipped holds the position before the first skipped operation of each partition, or 0 if
+	// unknown. It is not durable until the next checkpoint.
+	skipped       map[messages.PartitionKey]int64
+	skipHeartbeat uint64 // applied.Covered stays unbounded until this heartbeat returns.
 }
 
 func (n *node) running() bool { return n.up && !n.paused }
 
-// later has something happen in this process.
-func (n *node) later(name string, run func()) { n.laterIn(n.life, name, run) }
+// later schedules an action in the node's current process.
+func (n *node) later(name string, run func()) { n.laterIn(n.incarnation, name, run) }
 
-// laterIn is for what another process of the node isn't to see.
-func (n *node) laterIn(life int, name string, run func()) {
-	n.w.actions = append(n.w.actions, action{name: name, node: n, life: life, run: run})
+// laterIn schedules an action that runs only if the given incarnation is still alive.
+func (n *node) laterIn(incarnation int, name string, run func()) {
+	n.w.actions = append(n.w.actions, action{name: name, node: n, incarnation: incarnation, run: run})
 }
 
-// maybeCrash is a point between two effects.
+// maybeCrash marks a point at which the node may crash.
 func (n *node) maybeCrash() {
 	if n.w.chance(200) {
 		panic(crashed{node: n, power: n.w.rng.IntN(2) == 0})
@@ -108,13 +107,13 @@ func (n *node) maybeCrash() {
 }
 
 func (n *node) crash(power bool) {
-	n.w.note("node %d crashes (power: %v)", n.id, power)
+	n.w.tracef("node %d crashes (power: %v)", n.id, power)
 	n.w.count.crashes++
 	n.up, n.paused = false, false
-	n.life++
+	n.incarnation++
 	for _, r := range n.list {
-		if x := r.own; x != nil {
-			x.answer = unknown // its author hears nothing any more
+		if x := r.pending; x != nil {
+			x.result = unknown // The proposer never learns the outcome.
 		}
 		if power && r.log.synced < r.log.end {
 			i := 0
@@ -127,41 +126,41 @@ func (n *node) crash(power bool) {
 	n.list, n.replicas, n.shards = nil, nil, nil
 }
 
-// keepCopy remembers the disk, putBack goes back to it.
-func (n *node) keepCopy() {
+// backUpDisk saves a copy of the disk for restoreDisk.
+func (n *node) backUpDisk() {
 	if n.up {
-		return // a copy of a running node's disk isn't one moment's
+		return // A backup of a running node would be inconsistent.
 	}
-	for _, cp := range n.disk.cps {
+	for _, cp := range n.disk.checkpoints {
 		if cp.direct {
-			return // of before it was one of several: nobody could say what it is worth
+			return // Restoring a backup from before the cluster was expanded is not supported.
 		}
 	}
-	n.kept = n.disk.clone()
+	n.backup = n.disk.clone()
 }
 
-func (n *node) putBack() {
-	if n.up || n.kept == nil {
+func (n *node) restoreDisk() {
+	if n.up || n.backup == nil {
 		return
 	}
 	for shard := range shards {
-		if n.sole(shard) {
+		if n.indispensable(shard) {
 			return
 		}
 	}
-	n.w.note("disk of node %d is put back", n.id)
-	n.disk, n.kept, n.unreported = n.kept, nil, true
+	n.w.tracef("disk of node %d is restored from a backup", n.id)
+	n.disk, n.backup, n.unreported = n.backup, nil, true
 	for shard, s := range n.w.streams {
-		n.holed[shard] = n.disk.records[shard].Needs() < s.first
+		n.holeExpected[shard] = n.disk.records[shard].Needs() < s.first
 	}
 }
 
-// start is a new process.
+// start boots a new process from the node's disk.
 func (n *node) start() {
-	n.w.note("node %d starts", n.id)
-	n.up, n.life, n.beat, n.current = true, n.life+1, 0, false
+	n.w.tracef("node %d starts", n.id)
+	n.up, n.incarnation, n.heartbeat, n.current = true, n.incarnation+1, 0, false
 	n.author = journal.Author{Node: n.id}
-	binary.BigEndian.PutUint64(n.author.Incarnation[:], uint64(n.id)<<32|uint64(n.life))
+	binary.BigEndian.PutUint64(n.author.Incarnation[:], uint64(n.id)<<32|uint64(n.incarnation))
 	n.replicas, n.list, n.image = make(map[messages.PartitionKey]*replica), nil, image{}
 	n.shards = nil
 	for shard := range shards {
@@ -169,21 +168,21 @@ func (n *node) start() {
 		n.shards = append(n.shards, &nodeShard{
 			proposer: journal.NewProposer(n.author, journal.ProposerOptions{GatherBytesMax: 400, InFlightBytesMax: 1200}),
 			follower: NewFollower(record.Sequence+1, FollowerOptions{MessagesMax: 16, BytesMax: 4000}),
-			waiting:  make(map[journal.Ticket]*wish), passed: make(map[messages.PartitionKey]int64),
+			waiting:  make(map[journal.Ticket]*proposal), skipped: make(map[messages.PartitionKey]int64),
 			applied: record, stopped: true,
 		})
 		if record.Covered == math.MaxInt64 {
-			n.shards[shard].skipBeat = 1
+			n.shards[shard].skipHeartbeat = 1
 		}
 	}
 	n.openReplica(metaKey)
-	n.seeImage()
+	n.applyMetadata()
 	for shard := range shards {
 		n.later("compares its record", func() { n.compare(shard) })
 	}
 }
 
-// compare decides how the node goes on with a shard.
+// compare checks the node's checkpoint against the stream and decides where to resume.
 func (n *node) compare(shard int) {
 	s, sh := n.w.streams[shard], n.shards[shard]
 	if !sh.stopped {
@@ -197,7 +196,7 @@ func (n *node) compare(shard int) {
 	if high := n.disk.highest[shard]; high.Sequence > sh.applied.Sequence && high.Compare(s.first, s.last(), s.get(high.Sequence)) == journal.StartRewound {
 		how = journal.StartRewound
 	}
-	n.w.note("node %d: shard %d: %s at %d (stream %d to %d)", n.id, shard, how, sh.applied.Sequence, s.first, s.last())
+	n.w.tracef("node %d: shard %d: %s at %d (stream %d to %d)", n.id, shard, how, sh.applied.Sequence, s.first, s.last())
 	switch how {
 	case journal.StartCopy:
 		n.skip(shard, max(s.first, 1)-1, false)
@@ -208,27 +207,28 @@ func (n *node) compare(shard int) {
 	sh.stopped = false
 }
 
-// skip goes on behind sequence, with a hole: every replica of the shard has to copy.
+// skip resumes after sequence without applying the messages up to it. Every replica of the shard
+// must then be copied from another node.
 func (n *node) skip(shard int, sequence uint64, rewound bool) {
 	sh := n.shards[shard]
 	n.w.count.holes++
-	if !rewound && !n.holed[shard] {
-		n.w.fail("node %d finds a hole in shard %d above %d, and was not given up", n.id, shard, n.disk.records[shard].Sequence)
+	if !rewound && !n.holeExpected[shard] {
+		n.w.fail("node %d finds a hole in shard %d above %d, but was not abandoned", n.id, shard, n.disk.records[shard].Sequence)
 	}
-	n.holed[shard] = false
-	n.w.note("node %d skips shard %d to %d", n.id, shard, sequence)
+	n.holeExpected[shard] = false
+	n.w.tracef("node %d skips shard %d to %d", n.id, shard, sequence)
 	for _, r := range n.list {
 		if shardOf(r.key) == shard {
 			r.miss(journal.At(sequence+1, 0)-1, rewound)
 		}
 	}
-	for key, cp := range n.disk.cps { // of replicas that aren't open yet
+	for key, cp := range n.disk.checkpoints { // Also mark the replicas that are not open yet.
 		if shardOf(key) == shard && n.replicas[key] == nil {
 			cp.behind, cp.pending = true, 0
 			if rewound {
 				cp.state.Sequence = 0
 			}
-			n.disk.cps[key] = cp
+			n.disk.checkpoints[key] = cp
 		}
 	}
 	record := journal.AfterHole(sequence)
@@ -238,18 +238,18 @@ func (n *node) skip(shard int, sequence uint64, rewound bool) {
 	if rewound {
 		n.disk.highest[shard] = journal.ShardRecord{}
 	}
-	sh.skipBeat = n.beat + 1
+	sh.skipHeartbeat = n.heartbeat + 1
 	sh.follower.Resume(sequence + 1)
-	n.answerAll(shard, sh.proposer.Passed(sequence), unknown)
-	for _, r := range n.list { // nobody can tell any more what became of them
-		if shardOf(r.key) == shard && r.own != nil {
-			n.settle(r.own, unknown)
+	n.settleAll(shard, sh.proposer.Passed(sequence), unknown)
+	for _, r := range n.list { // The outcome of pending proposals can no longer be determined.
+		if shardOf(r.key) == shard && r.pending != nil {
+			n.settle(r.pending, unknown)
 		}
 	}
 }
 
-// pump publishes what there is to send.
-func (n *node) pump(shard int) {
+// publish sends all messages that the proposer has ready.
+func (n *node) publish(shard int) {
 	for {
 		number, payload, ok := n.shards[shard].proposer.Next()
 		if !ok {
@@ -259,34 +259,34 @@ func (n *node) pump(shard int) {
 	}
 }
 
-// tick is a little of everything that a process does by itself.
+// tick performs a random part of the node's background work.
 func (n *node) tick() {
 	if !n.running() {
 		return
 	}
 	w, shard := n.w, n.w.rng.IntN(shards)
 	sh, s := n.shards[shard], n.w.streams[shard]
-	n.pump(shard)
+	n.publish(shard)
 	if s.up && !sh.stopped && w.rng.IntN(2) == 0 {
-		n.look(shard)
+		n.fetchMissing(shard)
 	}
 	n.apply(shard)
 	switch w.rng.IntN(6) {
 	case 0:
-		n.beginRound(shard)
+		n.beginCheckpoint(shard)
 	case 1:
 		n.reconcile()
 	case 2:
-		if n.needsBeat() {
-			n.sendBeat()
+		if n.needsHeartbeat() {
+			n.sendHeartbeat()
 		}
 	case 3, 4:
 		n.repair()
 	}
 }
 
-// look asks the stream what it has, and gets what is missing.
-func (n *node) look(shard int) {
+// fetchMissing reads the stream's bounds and requests missing messages.
+func (n *node) fetchMissing(shard int) {
 	sh, s := n.shards[shard], n.w.streams[shard]
 	sh.follower.Available(s.first, s.last())
 	if sh.follower.NeedCopy() {
@@ -294,7 +294,7 @@ func (n *node) look(shard int) {
 		return
 	}
 	if from, to, ok := sh.follower.Hole(5); ok {
-		n.later("gets what it misses", func() {
+		n.later("receives missing messages", func() {
 			for sequence := from; sequence <= to && !sh.stopped; sequence++ {
 				if payload := s.get(sequence); payload != nil && s.up {
 					sh.follower.Deliver(sequence, payload)
@@ -305,7 +305,7 @@ func (n *node) look(shard int) {
 	}
 }
 
-// apply carries out what has come, in order, as far as it can.
+// apply applies the available messages in order.
 func (n *node) apply(shard int) {
 	sh := n.shards[shard]
 	for !sh.stopped {
@@ -322,7 +322,7 @@ func (n *node) apply(shard int) {
 		if string(payload) != string(n.w.streams[shard].history[sequence-1]) {
 			n.w.fail("node %d applies something else as %d of shard %d", n.id, sequence, shard)
 		}
-		n.carryOut(shard, sequence, payload)
+		n.execute(shard, sequence, payload)
 		sh.applied.Sequence, sh.applied.Print = sequence, journal.Fingerprint(payload)
 		n.maybeCrash()
 		if n.w.chance(4) {
@@ -331,9 +331,8 @@ func (n *node) apply(shard int) {
 	}
 }
 
-// blocked: the next message is about a partition that the node's metadata doesn't
-// know yet, or the metadata may be older than it was before a crash: it would pass
-// over operations of replicas that it doesn't know it has.
+// blocked reports whether the next message must wait for newer metadata. Otherwise the node could
+// skip operations of a replica that it does not know about yet.
 func (n *node) blocked(shard int) bool {
 	sh := n.shards[shard]
 	next := sh.follower.Expected()
@@ -355,7 +354,7 @@ func (n *node) blocked(shard int) bool {
 	return false
 }
 
-func (n *node) carryOut(shard int, sequence uint64, payload []byte) {
+func (n *node) execute(shard int, sequence uint64, payload []byte) {
 	sh := n.shards[shard]
 	m, err := journal.Parse(payload)
 	if err != nil {
@@ -364,13 +363,13 @@ func (n *node) carryOut(shard int, sequence uint64, payload []byte) {
 	}
 	if len(m.Entries) == 0 {
 		if m.Author == n.author {
-			n.beatReturned(m.Number)
+			n.onHeartbeat(m.Number)
 		}
 		return
 	}
 	tickets, ok := sh.proposer.Applied(m)
 	for i, e := range m.Entries {
-		var x *wish
+		var x *proposal
 		if ok && tickets[i] != 0 {
 			x = sh.waiting[tickets[i]]
 			delete(sh.waiting, tickets[i])
@@ -378,16 +377,16 @@ func (n *node) carryOut(shard int, sequence uint64, payload []byte) {
 		r, a := n.replicas[e.Key], unknown
 		if r != nil {
 			a = r.apply(journal.At(sequence, i), e.Op, x)
-		} else if !n.image.gone(e.Key) {
-			if !n.current && n.whole(e.Key) && n.w.assigned(e.Key, n.id) {
-				n.w.fail("node %d passes over an operation of %s, of which it has a whole replica", n.id, e.Key)
+		} else if !n.image.deleted(e.Key) {
+			if !n.current && n.hasCompleteReplica(e.Key) && n.w.assigned(e.Key, n.id) {
+				n.w.fail("node %d skips an operation of %s although it has a complete replica", n.id, e.Key)
 			}
-			if _, again := sh.passed[e.Key]; !again {
+			if _, again := sh.skipped[e.Key]; !again {
 				before := int64(0)
-				if n.newborn(e.Key) {
+				if n.isNewPartition(e.Key) {
 					before = journal.At(sequence, i) - 1
 				}
-				sh.passed[e.Key] = before
+				sh.skipped[e.Key] = before
 			}
 		}
 		if x != nil {
@@ -396,7 +395,7 @@ func (n *node) carryOut(shard int, sequence uint64, payload []byte) {
 	}
 }
 
-func (n *node) needsBeat() bool {
+func (n *node) needsHeartbeat() bool {
 	for _, sh := range n.shards {
 		if sh.applied.Covered == math.MaxInt64 {
 			return true
@@ -405,42 +404,45 @@ func (n *node) needsBeat() bool {
 	return !n.current
 }
 
-func (n *node) sendBeat() {
+func (n *node) sendHeartbeat() {
 	number, payload := n.shards[metaShard].proposer.Beat()
-	n.beat = number
+	n.heartbeat = number
 	n.w.send(n, metaShard, 0, payload)
 }
 
-// beatReturned: the metadata is as new as it was when the beat was sent.
-func (n *node) beatReturned(number uint64) {
+// onHeartbeat handles the return of the node's heartbeat, which proves that its metadata includes
+// everything written before the heartbeat was sent.
+func (n *node) onHeartbeat(number uint64) {
 	meta := n.replicas[metaKey]
 	if meta.behind {
 		return
 	}
 	if !n.current {
-		n.current, n.image.end = true, 0 // looked at again, now to remove too
+		n.current, n.image.end = true, 0 // Reapply the image, this time with removals.
 	}
-	n.seeImage()
+	n.applyMetadata()
 	for shard, sh := range n.shards {
-		if sh.applied.Covered == math.MaxInt64 && number >= sh.skipBeat {
-			// Durable before a replica begins as new by it: after a crash it would be higher.
+		if sh.applied.Covered == math.MaxInt64 && number >= sh.skipHeartbeat {
+			// Persist Covered before a replica is treated as new because of it. After a crash it
+			// would be computed again with a higher value.
 			sh.applied.Covered = meta.state.LogEnd
 			n.disk.records[shard].Covered = meta.state.LogEnd
 		}
 	}
 }
 
-// beginRound makes a checkpoint round, in steps, while the node goes on.
-func (n *node) beginRound(shard int) {
+// beginCheckpoint flushes logs and writes checkpoints in separate actions, so that other work can
+// interleave.
+func (n *node) beginCheckpoint(shard int) {
 	sh := n.shards[shard]
-	if sh.round || sh.stopped || sh.applied == n.disk.records[shard] {
+	if sh.checkpointing || sh.stopped || sh.applied == n.disk.records[shard] {
 		return
 	}
-	sh.round = true
-	record, passed := sh.applied, maps.Clone(sh.passed)
+	sh.checkpointing = true
+	record, skipped := sh.applied, maps.Clone(sh.skipped)
 	var taken []*replica
 	var cps []checkpoint
-	n.later(fmt.Sprintf("flushes for a round of shard %d at %d", shard, record.Sequence), func() {
+	n.later(fmt.Sprintf("flushes for a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 		for _, r := range n.list {
 			if shardOf(r.key) == shard && r.dirty && !r.baseline {
 				r.log.synced = r.log.end
@@ -449,23 +451,23 @@ func (n *node) beginRound(shard int) {
 				n.maybeCrash()
 			}
 		}
-		n.later(fmt.Sprintf("writes a round of shard %d at %d", shard, record.Sequence), func() {
-			sh.round = false
+		n.later(fmt.Sprintf("writes a checkpoint of shard %d at %d", shard, record.Sequence), func() {
+			sh.checkpointing = false
 			for i, r := range taken {
 				if n.replicas[r.key] != r {
 					continue
 				}
 				if r.behind {
-					cps[i] = r.checkpoint() // or it would follow again after a crash
+					cps[i] = r.checkpoint() // Otherwise it would appear complete after a crash.
 				}
-				if n.w.fault.staleRound || journal.Newer(cps[i].state, n.disk.cps[r.key].state) {
-					n.put(r.key, cps[i])
+				if n.w.fault.staleCheckpoint || journal.Newer(cps[i].state, n.disk.checkpoints[r.key].state) {
+					n.writeCheckpoint(r.key, cps[i])
 				}
 				n.maybeCrash()
 			}
-			for key, before := range passed {
-				if n.replicas[key] == nil { // or it has said so itself
-					n.disk.passOver(key, before)
+			for key, before := range skipped {
+				if n.replicas[key] == nil { // An open replica writes its checkpoint itself.
+					n.disk.markSkipped(key, before)
 				}
 			}
 			if n.disk.records[shard].Sequence < record.Sequence {
@@ -479,10 +481,9 @@ func (n *node) beginRound(shard int) {
 	})
 }
 
-// put makes a checkpoint durable.
-func (n *node) put(key messages.PartitionKey, cp checkpoint) {
+func (n *node) writeCheckpoint(key messages.PartitionKey, cp checkpoint) {
 	shard := shardOf(key)
-	n.disk.cps[key] = cp
+	n.disk.checkpoints[key] = cp
 	if at := journal.SequenceOf(cp.state.Sequence); at > n.disk.highest[shard].Sequence && at <= n.w.streams[shard].last() {
 		n.disk.highest[shard] = journal.ShardRecord{Sequence: at, Print: journal.Fingerprint(n.w.streams[shard].history[at-1])}
 	}

@@ -7,42 +7,42 @@ import (
 	"kagami/messages"
 )
 
-// keptMax is how many operations a replica that is behind keeps. Few, so that they are
-// dropped now and then; what was dropped only a whole replica has.
-const keptMax = 20
+// bufferedMax limits the operations that a replica buffers while it is behind. It is small so that
+// overflows are exercised.
+const bufferedMax = 20
 
 // replica is a node's copy of one partition.
 type replica struct {
 	n        *node
 	key      messages.PartitionKey
 	state    journal.State
-	log      *modelLog // on the disk
-	claimed  bool      // by this process
-	baseline bool      // of a cluster of one, not in the journal yet
+	log      *modelLog // Shared with the node's disk.
+	claimed  bool      // This process has claimed the leadership.
+	baseline bool      // The data is from a single-node cluster and not yet in the journal.
 	dirty    bool
-	own      *wish
+	pending  *proposal
 
-	behind bool // it can't apply: it keeps operations, until a copy
-	kept   []keptOperation
-	keptAt int64 // every operation above that position is in kept
-	copy   *copying
-	// replaying: what was kept is being applied; a crash makes it behind again.
+	behind        bool // The replica buffers operations until it has been copied.
+	buffer        []bufferedOperation
+	bufferedAfter int64 // The buffer holds every operation after this position.
+	copy          *copySession
+	// replaying is set while the buffer is applied. After a crash the replica is behind again.
 	replaying bool
 
-	changed bool // since it was compared with the truth
+	changed bool // The replica must be compared with the oracle again.
 }
 
-type keptOperation struct {
+type bufferedOperation struct {
 	position int64
 	op       journal.Operation
 }
 
-// openReplica starts from the disk, as after a crash.
+// openReplica recovers a replica from the disk.
 func (n *node) openReplica(key messages.PartitionKey) {
 	shard := shardOf(key)
 	log, cp := n.disk.logs[key], checkpoint{}
-	cp, known := n.disk.cps[key]
-	before, passed := n.shards[shard].passed[key]
+	cp, known := n.disk.checkpoints[key]
+	before, skipped := n.shards[shard].skipped[key]
 	if log == nil {
 		log = &modelLog{}
 		n.disk.logs[key] = log
@@ -50,38 +50,38 @@ func (n *node) openReplica(key messages.PartitionKey) {
 	r := &replica{n: n, key: key, log: log, state: journal.NewState(), changed: true}
 	n.replicas[key] = r
 	n.list = append(n.list, r)
-	r.keptAt = journal.At(n.shards[shard].applied.Sequence+1, 0) - 1
+	r.bufferedAfter = journal.At(n.shards[shard].applied.Sequence+1, 0) - 1
 	switch {
 	case known && cp.direct:
 		r.state, r.baseline = cp.state, true
-	case known && passed:
-		n.disk.passOver(key, before)
-		r.restore(n.disk.cps[key])
+	case known && skipped:
+		n.disk.markSkipped(key, before)
+		r.restore(n.disk.checkpoints[key])
 	case known:
 		r.restore(cp)
-	case n.w.fault.blindBirth || n.newborn(key):
+	case n.w.fault.alwaysNew || n.isNewPartition(key):
 		log.restartAt(0)
 	default:
 		log.restartAt(0)
 		r.fallBehind()
-		n.disk.passOver(key, before)
+		n.disk.markSkipped(key, before)
 	}
-	n.w.note("node %d opens %s: %+v, log %d to %d, behind %v, baseline %v", n.id, key, r.state, log.start, log.end, r.behind, r.baseline)
+	n.w.tracef("node %d opens %s: %+v, log %d to %d, behind %v, baseline %v", n.id, key, r.state, log.start, log.end, r.behind, r.baseline)
 }
 
-func (n *node) newborn(key messages.PartitionKey) bool {
+func (n *node) isNewPartition(key messages.PartitionKey) bool {
 	sh := n.shards[shardOf(key)]
-	_, known := n.disk.cps[key]
-	_, passed := sh.passed[key]
-	return journal.Newborn(key, sh.applied.Covered, known || passed)
+	_, known := n.disk.checkpoints[key]
+	_, skipped := sh.skipped[key]
+	return journal.Newborn(key, sh.applied.Covered, known || skipped)
 }
 
-// restore brings the log to where the checkpoint is.
+// restore brings the log in line with its checkpoint.
 func (r *replica) restore(cp checkpoint) {
 	r.state = cp.state
 	if cp.pending != 0 {
-		r.cut(cp.pending, cp.pendingOffset)
-		r.n.put(r.key, checkpoint{state: cp.state, behind: cp.behind})
+		r.truncate(cp.pending, cp.pendingOffset)
+		r.n.writeCheckpoint(r.key, checkpoint{state: cp.state, behind: cp.behind})
 	}
 	if cp.behind {
 		r.fallBehind()
@@ -89,7 +89,7 @@ func (r *replica) restore(cp checkpoint) {
 	}
 	r.log.truncate(cp.state.LogEnd)
 	if r.log.end != cp.state.LogEnd {
-		if r.n.w.fault != (faults{}) { // what comes of it is to show by itself
+		if r.n.w.fault != (faults{}) { // Let the injected fault surface as a divergence later.
 			r.fallBehind()
 			return
 		}
@@ -99,7 +99,7 @@ func (r *replica) restore(cp checkpoint) {
 	r.state.LogStart = r.log.start
 }
 
-func (r *replica) cut(kind journal.OpKind, offset int64) {
+func (r *replica) truncate(kind journal.OpKind, offset int64) {
 	if kind == journal.OpRestartAt {
 		r.log.restartAt(offset)
 	} else {
@@ -110,49 +110,49 @@ func (r *replica) cut(kind journal.OpKind, offset int64) {
 func (r *replica) checkpoint() checkpoint { return checkpoint{state: r.state, behind: r.behind} }
 
 func (r *replica) leads() bool {
-	return r.claimed && !r.behind && r.state.Node == r.n.id && r.own == nil && !r.n.shards[shardOf(r.key)].stopped
+	return r.claimed && !r.behind && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
 }
 
 func (r *replica) fallBehind() {
 	r.n.w.count.behind++
-	r.behind, r.claimed, r.kept, r.copy = true, false, nil, nil
+	r.behind, r.claimed, r.buffer, r.copy = true, false, nil, nil
 }
 
-// miss: operations up to position are gone. Durable at once. rewound: what the log has
-// is of another history.
+// miss durably records that the operations up to position were missed. rewound means that the log
+// may contain operations that the stream no longer has.
 func (r *replica) miss(position int64, rewound bool) {
 	if r.baseline {
-		return // not in the journal yet
+		return // The journal has no operations for it yet.
 	}
 	r.fallBehind()
-	r.keptAt = position
+	r.bufferedAfter = position
 	if rewound {
 		r.state.Sequence = 0
 	}
-	r.n.disk.cps[r.key] = r.checkpoint()
+	r.n.disk.checkpoints[r.key] = r.checkpoint()
 }
 
-// apply carries out an operation that the stream brought, and says what to answer its
-// author if he waits here.
-func (r *replica) apply(position int64, op journal.Operation, x *wish) result {
+// apply handles an operation from the stream and returns the result for its proposer. x is nil
+// unless this node is waiting for the operation.
+func (r *replica) apply(position int64, op journal.Operation, x *proposal) result {
 	w := r.n.w
 	switch {
-	case r.behind && w.fault.keptBelow && position <= r.state.Sequence:
+	case r.behind && w.fault.dropOldOperations && position <= r.state.Sequence:
 		return unknown
-	case r.behind: // whatever its state says: that of the copy may be older
-		if len(r.kept) >= keptMax {
-			r.kept, r.keptAt = nil, position
+	case r.behind: // Buffer even old operations, because the copy may be older still.
+		if len(r.buffer) >= bufferedMax {
+			r.buffer, r.bufferedAfter = nil, position
 		} else {
-			r.kept = append(r.kept, keptOperation{position, op})
+			r.buffer = append(r.buffer, bufferedOperation{position, op})
 		}
 		return unknown
 	case position <= r.state.Sequence && !r.baseline:
-		return unknown // in a copy that was installed
+		return unknown // The installed copy already contains it.
 	}
 	before := r.state.Generation
-	a := r.carryOut(position, op)
-	if x == nil && r.own != nil && r.state.Generation != before && r.own.op.Kind != journal.OpClaim && !r.behind {
-		r.n.settle(r.own, refused) // its generation ended: wherever it lands, it is refused
+	a := r.execute(position, op)
+	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim && !r.behind {
+		r.n.settle(r.pending, refused) // Its generation has ended, so it can never be accepted.
 	}
 	if x != nil && a == done && op.Kind == journal.OpClaim {
 		r.claimed = true
@@ -161,12 +161,12 @@ func (r *replica) apply(position int64, op journal.Operation, x *wish) result {
 	return a
 }
 
-// carryOut decides and applies.
-func (r *replica) carryOut(position int64, op journal.Operation) result {
+// execute validates an operation and applies it if it is accepted.
+func (r *replica) execute(position int64, op journal.Operation) result {
 	w := r.n.w
 	state := r.state
 	if r.baseline {
-		state = journal.NewState() // what the journal knows
+		state = journal.NewState() // To the journal, the partition is still empty.
 	}
 	next, verdict := w.decide(state, position, op)
 	r.dirty, r.changed = true, true
@@ -175,7 +175,7 @@ func (r *replica) carryOut(position int64, op journal.Operation) result {
 			w.fail("node %d: %s of %s before its baseline: %s", r.n.id, op.Kind, r.key, verdict)
 		}
 		r.state = next
-		r.settleStart()
+		r.adoptLogStart()
 		return refused
 	}
 	switch op.Kind {
@@ -184,7 +184,7 @@ func (r *replica) carryOut(position int64, op journal.Operation) result {
 			w.fail("node %d: %s: %v", r.n.id, r.key, err)
 		}
 	case journal.OpTruncate, journal.OpRestartAt:
-		r.applyCut(next, op)
+		r.applyTruncation(next, op)
 	case journal.OpRaiseLogStart:
 		r.log.raise(next.LogStart)
 		r.n.maybeCrash()
@@ -192,73 +192,73 @@ func (r *replica) carryOut(position int64, op journal.Operation) result {
 		if !r.baseline {
 			r.state = next
 			r.fallBehind()
-			r.keptAt = position
+			r.bufferedAfter = position
 			return done
 		}
-		// Durable at once: a crash after the next append would leave a log that is longer
-		// than the baseline, which comes again, and nothing that says so.
+		// Checkpoint immediately. Otherwise a crash after the next append would replay the
+		// baseline onto a log that is already longer.
 		r.baseline, r.log.synced = false, r.log.end
 		if !w.fault.lateBaseline {
-			r.n.put(r.key, checkpoint{state: next})
+			r.n.writeCheckpoint(r.key, checkpoint{state: next})
 		}
 		r.n.maybeCrash()
 	case journal.OpClaim, journal.OpMode:
 	}
 	r.state = next
-	r.settleStart()
+	r.adoptLogStart()
 	return done
 }
 
-// settleStart takes over a log start that was raised before a crash.
-func (r *replica) settleStart() {
+// adoptLogStart keeps a log start offset that was raised before a crash.
+func (r *replica) adoptLogStart() {
 	if r.log.start > r.state.LogStart {
 		r.state.LogStart = r.log.start
 	}
 }
 
-// applyCut makes a cut that a crash can't leave half done, and behind which an older
-// checkpoint doesn't count.
-func (r *replica) applyCut(next journal.State, op journal.Operation) {
+// applyTruncation checkpoints the intent before truncating, so that recovery finishes an
+// interrupted truncation and never uses an older checkpoint.
+func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	w, n := r.n.w, r.n
-	behind := r.replaying && !w.fault.replayWhole
-	nothing := op.Kind == journal.OpTruncate && op.Offset >= r.log.end || op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset
-	if nothing {
+	behind := r.replaying && !w.fault.completeTooEarly
+	noOp := op.Kind == journal.OpTruncate && op.Offset >= r.log.end || op.Kind == journal.OpRestartAt && r.log.start == op.Offset && r.log.end == op.Offset
+	if noOp {
 		return
 	}
-	w.count.cuts++
+	w.count.truncations++
 	if w.fault.noCheckpoint {
-		r.cut(op.Kind, op.Offset)
+		r.truncate(op.Kind, op.Offset)
 		return
 	}
 	r.log.synced = r.log.end
 	n.maybeCrash()
-	n.put(r.key, checkpoint{state: next, behind: behind, pending: op.Kind, pendingOffset: op.Offset})
+	n.writeCheckpoint(r.key, checkpoint{state: next, behind: behind, pending: op.Kind, pendingOffset: op.Offset})
 	n.maybeCrash()
-	r.cut(op.Kind, op.Offset)
+	r.truncate(op.Kind, op.Offset)
 	n.maybeCrash()
-	n.put(r.key, checkpoint{state: next, behind: behind})
+	n.writeCheckpoint(r.key, checkpoint{state: next, behind: behind})
 	n.maybeCrash()
-	if r.replaying && w.chance(4) { // rare enough to come here
+	if r.replaying && w.chance(4) { // This path is rare, so crash here more often.
 		panic(crashed{node: n})
 	}
 }
 
-// copying is a copy from another node.
-type copying struct {
-	from  *node
-	life  int
-	cutAt int64
-	begun bool
+// copySession tracks the copy of a replica from another node.
+type copySession struct {
+	from        *node
+	incarnation int
+	truncatedAt int64
+	begun       bool
 }
 
-// piece is an answer of the node that is copied from.
-type piece struct {
+// chunk is one response in a copySession.
+type chunk struct {
 	state    journal.State
 	position int64
 	batches  []batch
 }
 
-// repair has a replica that is behind ask another node for a piece.
+// repair requests the next chunk for a random replica that is behind.
 func (n *node) repair() {
 	var behind []*replica
 	for _, r := range n.list {
@@ -270,16 +270,16 @@ func (n *node) repair() {
 		return
 	}
 	r := behind[n.w.rng.IntN(len(behind))]
-	if c := r.copy; c == nil || !c.from.running() || c.from.life != c.life || n.w.chance(10) {
+	if c := r.copy; c == nil || !c.from.running() || c.from.incarnation != c.incarnation || n.w.chance(10) {
 		from := n.w.nodes[n.w.rng.IntN(len(n.w.nodes))]
 		if from == n || !from.running() {
 			return
 		}
-		r.copy = &copying{from: from, life: from.life}
+		r.copy = &copySession{from: from, incarnation: from.incarnation}
 	}
-	c, offset, least := r.copy, r.log.end, r.keptAt
-	c.from.later("is asked for a piece", func() {
-		p, ok := c.from.offer(r.key, offset, least)
+	c, offset, minPosition := r.copy, r.log.end, r.bufferedAfter
+	c.from.later("receives a chunk request", func() {
+		p, ok := c.from.serveChunk(r.key, offset, minPosition)
 		if !ok || n.w.chance(10) {
 			if r.copy == c {
 				r.copy = nil
@@ -289,44 +289,44 @@ func (n *node) repair() {
 		if !n.up {
 			return
 		}
-		n.later("gets a piece", func() {
+		n.later("receives a chunk", func() {
 			if n.replicas[r.key] == r && r.behind && r.copy == c && offset == r.log.end {
-				r.take(p)
+				r.applyChunk(p)
 			}
 		})
 	})
 }
 
-// unborn is up to where this node, which has no replica of it, knows that the
-// partition had no operation.
-func (n *node) unborn(key messages.PartitionKey) (position int64, ok bool) {
+// emptyUntil returns the position up to which this node knows that a partition had no operations,
+// although it holds no replica.
+func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 	sh := n.shards[shardOf(key)]
-	if n.newborn(key) {
+	if n.isNewPartition(key) {
 		return journal.At(sh.applied.Sequence+1, 0) - 1, true
 	}
-	position = sh.passed[key]
-	if cp, known := n.disk.cps[key]; known && cp.behind && cp.state.Generation == 0 {
+	position = sh.skipped[key]
+	if cp, known := n.disk.checkpoints[key]; known && cp.behind && cp.state.Generation == 0 {
 		position = cp.state.Sequence
 	}
 	return position, position > 0
 }
 
-// offer is the other side: a piece of a whole log, and what it belongs to. A node
-// without a replica can say up to where there was no operation: or nobody might, after
-// each replica's node had a hole.
-func (n *node) offer(key messages.PartitionKey, offset, least int64) (piece, bool) {
+// serveChunk returns part of a complete replica and its state. A node without a replica can still
+// confirm that the partition was empty, which is the only way to recover if all replicas missed
+// messages.
+func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) (chunk, bool) {
 	r, sh := n.replicas[key], n.shards[shardOf(key)]
-	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.gone(key) && !sh.stopped {
-		if position, ok := n.unborn(key); ok && position >= least {
-			return piece{state: journal.NewState(), position: position}, true
+	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.deleted(key) && !sh.stopped {
+		if position, ok := n.emptyUntil(key); ok && position >= minPosition {
+			return chunk{state: journal.NewState(), position: position}, true
 		}
 	}
 	if r == nil || r.behind || r.baseline || sh.stopped {
-		return piece{}, false
+		return chunk{}, false
 	}
-	p := piece{state: r.state, position: max(r.state.Sequence, journal.At(sh.applied.Sequence+1, 0)-1)}
-	if p.position < least {
-		return piece{}, false
+	p := chunk{state: r.state, position: max(r.state.Sequence, journal.At(sh.applied.Sequence+1, 0)-1)}
+	if p.position < minPosition {
+		return chunk{}, false
 	}
 	if offset >= r.log.start && offset < r.log.end {
 		p.batches = slices.Clone(r.log.from(offset, 3))
@@ -334,10 +334,11 @@ func (n *node) offer(key messages.PartitionKey, offset, least int64) (piece, boo
 	return p, true
 }
 
-// take appends a piece, and at the end of their log goes on with their state.
-func (r *replica) take(p piece) {
+// applyChunk appends a chunk. After the last one it installs the sender's state and applies the
+// buffered operations.
+func (r *replica) applyChunk(p chunk) {
 	c, w := r.copy, r.n.w
-	if !c.begun || p.state.CutAt != c.cutAt || r.log.end < p.state.LogStart {
+	if !c.begun || p.state.CutAt != c.truncatedAt || r.log.end < p.state.LogStart {
 		theirs := p.state
 		theirs.Sequence = max(theirs.Sequence, p.position)
 		if !journal.Extends(r.state, r.log.end, theirs) {
@@ -346,8 +347,8 @@ func (r *replica) take(p piece) {
 		} else {
 			r.log.raise(p.state.LogStart)
 		}
-		c.begun, c.cutAt = true, p.state.CutAt
-		r.n.put(r.key, r.checkpoint())
+		c.begun, c.truncatedAt = true, p.state.CutAt
+		r.n.writeCheckpoint(r.key, r.checkpoint())
 		r.n.maybeCrash()
 	}
 	for _, b := range p.batches {
@@ -363,12 +364,12 @@ func (r *replica) take(p piece) {
 		return
 	}
 	if r.log.end > p.state.LogEnd {
-		r.copy = nil // it answered from an older state than before
+		r.copy = nil // The response is older than an earlier one.
 		return
 	}
-	state, ok := journal.Install(p.state, p.position, r.keptAt)
+	state, ok := journal.Install(p.state, p.position, r.bufferedAfter)
 	if !ok {
-		r.copy = nil // another time, from a node that is further
+		r.copy = nil // Retry with a node that is further ahead.
 		return
 	}
 	if w.fault.wrongCopy {
@@ -378,19 +379,19 @@ func (r *replica) take(p piece) {
 	r.log.synced = r.log.end
 	r.n.maybeCrash()
 	w.count.copies++
-	w.note("node %d has copied %s from node %d: %+v", r.n.id, r.key, c.from.id, state)
-	kept := r.kept
-	r.state, r.behind, r.kept, r.copy, r.dirty, r.changed = state, false, nil, nil, true, true
-	r.settleStart() // an earlier piece may have come from a node with a higher one
-	// The shard's record may be above the copy: until what was kept is in too, and
-	// flushed, the replica is behind for whoever reads its checkpoint.
+	w.tracef("node %d has copied %s from node %d: %+v", r.n.id, r.key, c.from.id, state)
+	buffered := r.buffer
+	r.state, r.behind, r.buffer, r.copy, r.dirty, r.changed = state, false, nil, nil, true, true
+	r.adoptLogStart() // An earlier chunk may have had a higher log start.
+	// The shard's checkpoint may be ahead of the copy, so the replica stays marked as behind on
+	// disk until the buffered operations are applied and flushed.
 	r.replaying = true
-	for _, k := range kept {
+	for _, k := range buffered {
 		r.apply(k.position, k.op, nil)
 	}
 	r.replaying = false
 	r.log.synced = r.log.end
 	r.n.maybeCrash()
-	r.n.put(r.key, r.checkpoint())
+	r.n.writeCheckpoint(r.key, r.checkpoint())
 	r.n.maybeCrash()
 }

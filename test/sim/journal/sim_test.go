@@ -8,18 +8,13 @@ import (
 	"testing"
 )
 
-const (
-	simSeeds = 800
-	simSteps = 5000
-	// faultSeeds is how many may be needed to find a fault.
-	faultSeeds = 1000
-)
+const simSteps = 5000
 
-// run plays one seed and returns what broke.
-func run(seed uint64, f faults, steps int, tracing bool) *world {
-	w := newWorld(seed, f, tracing)
+// run simulates one seed and stops at the first violation.
+func run(seed uint64, f faults, steps int, tracing bool) *simulation {
+	w := newSimulation(seed, f, tracing)
 	for range steps {
-		if w.step(); w.broken != "" {
+		if w.step(); w.violation != "" {
 			return w
 		}
 	}
@@ -27,12 +22,12 @@ func run(seed uint64, f faults, steps int, tracing bool) *world {
 	return w
 }
 
-// seeds to play: KAGAMI_SIM_SEEDS=N digs longer.
-func seeds(t *testing.T) uint64 {
+// seeds returns KAGAMI_SIM_SEEDS, or count if it is not set.
+func seeds(t *testing.T, count uint64) uint64 {
 	t.Helper()
 	s := os.Getenv("KAGAMI_SIM_SEEDS")
 	if s == "" {
-		return simSeeds
+		return count
 	}
 	n, err := strconv.ParseUint(s, 10, 64)
 	if err != nil {
@@ -41,36 +36,38 @@ func seeds(t *testing.T) uint64 {
 	return n
 }
 
-func report(w *world) string {
-	return w.broken + "\n" + strings.Join(w.trace, "\n")
+func report(w *simulation) string {
+	return w.violation + "\n" + strings.Join(w.trace, "\n")
 }
 
-// TestJournalSim: seeds of crashes, losses, races and changes keep every invariant. A
-// failing seed prints the command that repeats it.
-func TestJournalSim(t *testing.T) {
+// TestJournalSim checks the invariants on a sample of seeds. TestJournalSimManySeeds in
+// the integration tier runs many more.
+func TestJournalSim(t *testing.T) { runSeeds(t, 80) }
+
+func runSeeds(t *testing.T, count uint64) {
+	t.Helper()
 	if s := os.Getenv("KAGAMI_SIM_SEED"); s != "" {
 		seed, err := strconv.ParseUint(s, 10, 64)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if w := run(seed, faults{}, simSteps, true); w.broken != "" {
+		if w := run(seed, faults{}, simSteps, true); w.violation != "" {
 			t.Fatal(report(w))
 		}
 		return
 	}
 	var sum counters
-	for seed := range seeds(t) {
+	for seed := range seeds(t, count) {
 		w := run(seed, faults{}, simSteps, false)
-		if w.broken != "" {
-			t.Fatalf("KAGAMI_SIM_SEED=%d go test -run TestJournalSim$ ./test/sim/journal\n%s", seed, w.broken)
+		if w.violation != "" {
+			t.Fatalf("KAGAMI_SIM_SEED=%d go test -run TestJournalSim$ ./test/sim/journal\n%s", seed, w.violation)
 		}
 		sum.add(w.count)
 	}
 	t.Logf("%+v", sum)
 }
 
-// TestJournalSimRepeats: a seed is one history, or the command that repeats a failure
-// wouldn't.
+// A seed must always produce the same trace, so that failures can be reproduced.
 func TestJournalSimRepeats(t *testing.T) {
 	for seed := range uint64(20) {
 		a, b := run(seed, faults{}, simSteps, true).trace, run(seed, faults{}, simSteps, true).trace
@@ -85,67 +82,26 @@ func TestJournalSimRepeats(t *testing.T) {
 	}
 }
 
-// TestJournalSimFindsFaults: what the rules are for. A model without one of them must
-// break in some seed, or the simulation proves nothing.
-func TestJournalSimFindsFaults(t *testing.T) {
-	for _, tc := range []struct {
-		name  string
-		fault faults
-		shows string // in what breaks
-		from  uint64 // the first seed to try, of what is rare: look again when the model changes
-	}{
-		{"no generation", faults{noGeneration: true}, "took effect after its author was told", 0},
-		{"no base", faults{noBase: true}, "built on a log that", 0},
-		{"no base of a cut", faults{noCutBase: true}, "given up, removed an append", 0},
-		{"no checkpoint before a cut", faults{noCheckpoint: true}, "\n not ", 0},
-		{"trim one too far", faults{trimTooFar: true}, "finds a hole", 0},
-		{"copy at the wrong position", faults{wrongCopy: true}, "\n not ", 0},
-		{"every fresh replica is new", faults{blindBirth: true}, "\n not ", 0},
-		{"round over newer checkpoints", faults{staleRound: true}, "\n not ", 0},
-		{"shards before the metadata", faults{oldMetadata: true}, "passes over", 0},
-		{"kept above the own state only", faults{keptBelow: true}, "\n not ", 0},
-		{"whole before all that was kept is in", faults{replayWhole: true}, "\n not ", 5500},
-		{"baseline durable too late", faults{lateBaseline: true}, "to a log that ends at", 0},
-		{"the only replica is given up", faults{soleGivenUp: true}, "doesn't settle", 0},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			broken := 0
-			for seed := tc.from; seed < tc.from+faultSeeds; seed++ {
-				w := run(seed, tc.fault, simSteps, false)
-				if w.broken == "" {
-					continue
-				}
-				broken++
-				if strings.Contains(w.broken, tc.shows) {
-					t.Logf("seed %d (%d before it broke otherwise): %s", seed, broken-1, w.broken)
-					return
-				}
-			}
-			t.Fatalf("not found in %d seeds from %d on, %d of which broke otherwise", faultSeeds, tc.from, broken)
-		})
-	}
-}
-
 func (c *counters) add(o counters) {
-	c.landed += o.landed
+	c.appended += o.appended
 	c.accepted += o.accepted
 	c.acked += o.acked
 	c.crashes += o.crashes
 	c.holes += o.holes
 	c.copies += o.copies
 	c.rewinds += o.rewinds
-	c.givenUp += o.givenUp
-	c.cuts += o.cuts
+	c.abandoned += o.abandoned
+	c.truncations += o.truncations
 	c.claims += o.claims
 	c.behind += o.behind
 	c.unknown += o.unknown
 }
 
-// heal ends all trouble; then everybody must agree, every wish have its answer, and
-// every partition take appends.
-func (w *world) heal() {
-	w.note("the world heals")
-	w.calm = true
+// heal ends all faults and checks that the nodes converge, every proposal has a result and every
+// partition has a leader.
+func (w *simulation) heal() {
+	w.tracef("all faults end")
+	w.healing = true
 	for _, s := range w.streams {
 		s.up = true
 	}
@@ -157,7 +113,7 @@ func (w *world) heal() {
 	}
 	why := ""
 	for round := range 60_000 {
-		if w.step(); w.broken != "" {
+		if w.step(); w.violation != "" {
 			return
 		}
 		if round%200 == 199 {
@@ -167,19 +123,19 @@ func (w *world) heal() {
 		}
 	}
 	if why != "" {
-		w.fail("the world doesn't settle: %s", why)
+		w.fail("the cluster doesn't settle: %s", why)
 		return
 	}
-	for _, x := range w.wishes {
+	for _, x := range w.proposals {
 		if !x.settled() {
-			w.fail("wish %d has no answer", x.id)
+			w.fail("proposal %d has no result", x.id)
 		}
 	}
 }
 
-// unsettled says what isn't as it should be.
-func (w *world) unsettled() string {
-	img := w.imageOf(&w.truthOf(metaKey).log)
+// unsettled describes the first thing that has not converged, or returns "".
+func (w *simulation) unsettled() string {
+	img := w.imageOf(&w.oracleOf(metaKey).log)
 	for _, n := range w.nodes {
 		for shard, sh := range n.shards {
 			entries, _ := sh.proposer.Len()
@@ -191,8 +147,8 @@ func (w *world) unsettled() string {
 			return fmt.Sprintf("node %d has image %d of %d", n.id, n.image.end, img.end)
 		}
 		for _, r := range n.list {
-			if r.behind || r.baseline || r.own != nil {
-				return fmt.Sprintf("node %d: %s is behind (%v), not in the journal (%v), or waits for %+v", n.id, r.key, r.behind, r.baseline, r.own)
+			if r.behind || r.baseline || r.pending != nil {
+				return fmt.Sprintf("node %d: %s is behind (%v), not in the journal (%v), or waits for %+v", n.id, r.key, r.behind, r.baseline, r.pending)
 			}
 		}
 	}

@@ -8,22 +8,22 @@ import (
 	"kagami/messages"
 )
 
-// stream is one shard: all that ever landed in order, of which what is below first is
-// purged.
+// stream is the message log of one shard. history also keeps the messages below first, which nodes
+// see as purged.
 type stream struct {
 	history [][]byte
 	first   uint64
-	size    int64 // bytes from first on
+	size    int64 // The bytes that are not purged.
 	up      bool
-	ids     map[string]uint64 // what a repeat is known by
-	// wasPutBack: once is enough; after a second time there may be nobody who can say
-	// of an empty partition that it is.
-	wasPutBack bool
+	ids     map[string]uint64 // Sequences by message ID, for deduplication.
+	// rewound limits a stream to one rewind. After a second one, no node might be able to confirm
+	// that an empty partition is empty.
+	rewound bool
 }
 
 func (s *stream) last() uint64 { return uint64(len(s.history)) }
 
-// get is the payload at sequence, nil if it is purged or not there.
+// get returns a message, or nil if it was purged or does not exist.
 func (s *stream) get(sequence uint64) []byte {
 	if sequence < s.first || sequence > s.last() {
 		return nil
@@ -31,25 +31,25 @@ func (s *stream) get(sequence uint64) []byte {
 	return s.history[sequence-1]
 }
 
-// purge removes what is below keep.
+// purge removes the messages below sequence keep.
 func (s *stream) purge(keep uint64) {
 	for ; s.first < keep && s.first <= s.last(); s.first++ {
 		s.size -= int64(len(s.history[s.first-1]))
 	}
 }
 
-// send is a publish on its way: it may get lost, land, land twice, land late, and its
-// acknowledgement may get lost.
-func (w *world) send(n *node, shard int, number uint64, payload []byte) {
-	id, life := "", n.life
+// send publishes a message. It may be lost, duplicated or delayed, and its acknowledgement may be
+// lost.
+func (w *simulation) send(n *node, shard int, number uint64, payload []byte) {
+	id, incarnation := "", n.incarnation
 	if number > 0 {
 		id = n.author.MessageID(number)
 	}
 	lost := func() {
 		if number > 0 {
-			n.laterIn(life, fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
+			n.laterIn(incarnation, fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
 				n.shards[shard].proposer.Lost(number)
-				n.pump(shard)
+				n.publish(shard)
 			})
 		}
 	}
@@ -61,35 +61,35 @@ func (w *world) send(n *node, shard int, number uint64, payload []byte) {
 	if w.chance(15) {
 		times = 2
 	}
-	given := w.chance(12) // up before it lands
-	if given {
+	timedOut := w.chance(12) // The publish times out but still arrives.
+	if timedOut {
 		lost()
 	}
 	for range times {
-		w.later(fmt.Sprintf("message %d of node %d lands in shard %d", number, n.id, shard), func() {
-			sequence, ok := w.land(shard, id, payload)
+		w.later(fmt.Sprintf("message %d of node %d arrives in shard %d", number, n.id, shard), func() {
+			sequence, ok := w.appendToStream(shard, id, payload)
 			switch {
-			case given:
+			case timedOut:
 			case !ok || w.chance(10):
 				lost()
 			case number > 0:
-				n.laterIn(life, fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
-					n.answerAll(shard, n.shards[shard].proposer.Acked(number, sequence), unknown)
-					n.pump(shard)
+				n.laterIn(incarnation, fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
+					n.settleAll(shard, n.shards[shard].proposer.Acked(number, sequence), unknown)
+					n.publish(shard)
 				})
 			}
 		})
 	}
 }
 
-// land appends to the stream, and to the truth.
-func (w *world) land(shard int, id string, payload []byte) (uint64, bool) {
+// appendToStream stores a message and applies it to the oracles.
+func (w *simulation) appendToStream(shard int, id string, payload []byte) (uint64, bool) {
 	s := w.streams[shard]
 	if !s.up {
 		return 0, false
 	}
 	if w.chance(8) {
-		delete(s.ids, id) // outside the window in which repeats are known
+		delete(s.ids, id) // The deduplication window has expired.
 	}
 	if at, again := s.ids[id]; again && id != "" {
 		return at, true
@@ -98,14 +98,14 @@ func (w *world) land(shard int, id string, payload []byte) (uint64, bool) {
 	s.size += int64(len(payload))
 	sequence := s.last()
 	s.ids[id] = sequence
-	w.count.landed++
+	w.count.appended++
 	m, err := journal.Parse(payload)
 	if err != nil {
 		w.fail("%v", err)
 		return sequence, true
 	}
 	for i, e := range m.Entries {
-		w.truthOf(e.Key).take(w, journal.At(sequence, i), e.Op, m.Author.Node)
+		w.oracleOf(e.Key).apply(w, journal.At(sequence, i), e.Op, m.Author.Node)
 	}
 	for _, n := range w.nodes {
 		if n.up && w.rng.IntN(10) < 7 {
@@ -115,94 +115,94 @@ func (w *world) land(shard int, id string, payload []byte) (uint64, bool) {
 	return sequence, true
 }
 
-// deliver brings a message to a node some time later.
+// deliver schedules the delivery of a message to the node.
 func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 	n.later("gets a message", func() {
 		sh := n.shards[shard]
 		if sh.stopped || string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil {
-			return // of a stream that was put back since
+			return // The stream may have been rewound since.
 		}
 		sh.follower.Deliver(sequence, payload)
 		n.apply(shard)
 	})
 }
 
-// trim purges what nobody needs, as far as the reports say.
-func (w *world) trim(shard int) {
+// trim purges the messages that no node needs according to its progress report.
+func (w *simulation) trim(shard int) {
 	s := w.streams[shard]
 	if !s.up {
 		return
 	}
 	var nodes []journal.Progress
 	for _, n := range w.nodes {
-		p := journal.Progress{Node: n.id, Needs: w.reports[n.id][shard], Live: n.running(), Sole: n.sole(shard) && !w.fault.soleGivenUp}
+		p := journal.Progress{Node: n.id, Needs: w.reports[n.id][shard], Live: n.running(), Sole: n.indispensable(shard) && !w.fault.abandonOnlyReplica}
 		nodes = append(nodes, p)
 	}
-	keep, givenUp := journal.Trim(s.first, s.size, limitBytes, nodes)
+	keep, abandoned := journal.Trim(s.first, s.size, limitBytes, nodes)
 	if w.fault.trimTooFar {
 		keep++
 	}
-	w.count.givenUp += len(givenUp)
-	for _, id := range givenUp {
+	w.count.abandoned += len(abandoned)
+	for _, id := range abandoned {
 		w.nodes[id].unreported = true
 	}
 	for _, n := range w.nodes {
 		if need := n.disk.records[shard].Needs(); need >= s.first && need < keep {
-			n.holed[shard] = n.unreported || w.reports[n.id][shard] < s.first
+			n.holeExpected[shard] = n.unreported || w.reports[n.id][shard] < s.first
 		}
 	}
 	if keep > s.first {
-		w.note("shard %d is purged below %d (given up: %v)", shard, keep, givenUp)
+		w.tracef("shard %d is purged below %d (abandoned nodes: %v)", shard, keep, abandoned)
 	}
 	s.purge(keep)
 }
 
-// sole: n has, or is to have, a replica that no other live node has whole, or one whose
-// place is being changed.
-func (n *node) sole(shard int) bool {
-	for key, cp := range n.disk.cps {
+// indispensable reports whether n is assigned a replica that no other live node has in full, or
+// assignments are changing.
+func (n *node) indispensable(shard int) bool {
+	for key, cp := range n.disk.checkpoints {
 		if shardOf(key) == shard && cp.direct {
 			return true
 		}
 	}
-	if shard == metaShard && !n.w.held(metaKey, n) {
+	if shard == metaShard && !n.w.hasOtherReplica(metaKey, n) {
 		return true
 	}
-	for _, p := range n.w.imageOf(&n.w.truthOf(metaKey).log).parts {
-		if shardOf(p.key) == shard && slices.Contains(p.replicas, n.id) && !n.w.held(p.key, n) {
+	for _, p := range n.w.imageOf(&n.w.oracleOf(metaKey).log).parts {
+		if shardOf(p.key) == shard && slices.Contains(p.replicas, n.id) && !n.w.hasOtherReplica(p.key, n) {
 			return true
 		}
 	}
-	return n.w.changing()
+	return n.w.metadataPending()
 }
 
-// held: a live node other than but has the partition whole.
-func (w *world) held(key messages.PartitionKey, but *node) bool {
+// hasOtherReplica reports whether a live node other than except has a complete replica.
+func (w *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bool {
 	for _, n := range w.nodes {
 		safe := n.running() && w.reports[n.id][shardOf(key)] >= w.streams[shardOf(key)].first
-		if n != but && safe && n.whole(key) && w.assigned(key, n.id) {
+		if n != except && safe && n.hasCompleteReplica(key) && w.assigned(key, n.id) {
 			return true
 		}
 	}
 	return false
 }
 
-// changing: a metadata record is on its way.
-func (w *world) changing() bool {
-	for i := len(w.wishes) - 1; i >= 0 && i > len(w.wishes)-200; i-- {
-		if x := w.wishes[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.settled() {
+// metadataPending reports whether a metadata record is in flight.
+func (w *simulation) metadataPending() bool {
+	for i := len(w.proposals) - 1; i >= 0 && i > len(w.proposals)-200; i-- {
+		if x := w.proposals[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.settled() {
 			return true
 		}
 	}
 	return false
 }
 
-// assigned: the metadata says that the node has a replica.
-func (w *world) assigned(key messages.PartitionKey, id messages.NodeID) bool {
+// assigned reports whether the latest metadata assigns the partition to the node.
+func (w *simulation) assigned(key messages.PartitionKey, id messages.NodeID) bool {
 	if key == metaKey {
 		return true
 	}
-	for _, p := range w.imageOf(&w.truthOf(metaKey).log).parts {
+	for _, p := range w.imageOf(&w.oracleOf(metaKey).log).parts {
 		if p.key == key {
 			return slices.Contains(p.replicas, id)
 		}
@@ -210,10 +210,10 @@ func (w *world) assigned(key messages.PartitionKey, id messages.NodeID) bool {
 	return false
 }
 
-// always: no metadata that a node may still have to see takes its replica away.
-func (w *world) always(key messages.PartitionKey, id messages.NodeID) bool {
+// alwaysAssigned reports whether every metadata record of the partition includes the node.
+func (w *simulation) alwaysAssigned(key messages.PartitionKey, id messages.NodeID) bool {
 	in := false
-	for _, b := range w.truthOf(metaKey).log.batches {
+	for _, b := range w.oracleOf(metaKey).log.batches {
 		rec := w.records[b.id]
 		if len(rec.replicas) == 0 || keyOf(rec.part, key.CreatedAt) != key || b.base < key.CreatedAt {
 			continue
@@ -225,8 +225,9 @@ func (w *world) always(key messages.PartitionKey, id messages.NodeID) bool {
 	return in
 }
 
-// fits: what the node's disk has is of this stream, and of nothing above that sequence.
-func (n *node) fits(shard int, to uint64) bool {
+// survivesRewind reports whether the node's disk would match the stream after a rewind to the
+// given sequence.
+func (n *node) survivesRewind(shard int, to uint64) bool {
 	s := n.w.streams[shard]
 	for _, r := range []journal.ShardRecord{n.disk.records[shard], n.disk.highest[shard]} {
 		if r.Sequence > to || r.Compare(s.first, s.last(), s.get(r.Sequence)) == journal.StartRewound {
@@ -236,59 +237,59 @@ func (n *node) fits(shard int, to uint64) bool {
 	return n.disk.records[shard].Needs() >= s.first
 }
 
-// rewind puts a stream back to an older copy, and everybody dies with it. Only when
-// some node with each partition whole was not so far: otherwise data is lost for
-// good and an operator has to choose.
-func (w *world) rewind(shard int) {
+// rewind restores a stream from an older copy and crashes all nodes. It does nothing unless every
+// partition has a complete replica that survives, because recovery would otherwise need an
+// operator.
+func (w *simulation) rewind(shard int) {
 	s := w.streams[shard]
-	if s.last() <= s.first || s.wasPutBack {
+	if s.last() <= s.first || s.rewound {
 		return
 	}
 	for _, n := range w.nodes {
 		if max(n.disk.records[shard].Sequence, n.disk.highest[shard].Sequence) < s.first {
-			return // a hole as well: nothing could show this node that its logs are of another history
+			return // This node also missed messages, so it could not detect the rewind.
 		}
 	}
 	to := s.first + w.rng.Uint64N(s.last()-s.first)
-	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.fits(shard, to) }) {
+	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.survivesRewind(shard, to) }) {
 		return
 	}
 	for _, key := range w.keys {
-		if shardOf(key) != shard || w.gone(key) {
+		if shardOf(key) != shard || w.deleted(key) {
 			continue
 		}
 		ok := false
 		for _, n := range w.nodes {
-			cp, has := n.disk.cps[key]
-			ok = ok || has && w.always(key, n.id) && !cp.behind && !cp.direct && n.fits(shard, to)
+			cp, has := n.disk.checkpoints[key]
+			ok = ok || has && w.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && n.survivesRewind(shard, to)
 		}
 		if !ok {
 			return
 		}
 	}
-	w.note("shard %d is put back to %d, from %d", shard, to, s.last())
+	w.tracef("shard %d is rewound to %d from %d", shard, to, s.last())
 	w.count.rewinds++
-	s.wasPutBack = true
+	s.rewound = true
 	for _, n := range w.nodes {
 		if n.up {
 			n.crash(false)
 		}
-		n.kept = nil // of another history
+		n.backup = nil // The backup predates the rewind.
 	}
-	w.actions = nil // nothing of before is on its way any more
+	w.actions = nil // All messages in flight are lost.
 	for _, dropped := range s.history[to:] {
 		s.size -= int64(len(dropped))
 	}
 	s.history = slices.Clip(s.history[:to])
 	s.ids = make(map[string]uint64)
-	for _, x := range w.wishes {
-		x.forget(shard, to)
+	for _, x := range w.proposals {
+		x.rewind(shard, to)
 	}
 	for _, key := range w.keys {
 		if shardOf(key) == shard {
-			old := w.truths[key]
-			w.truths[key] = newTruth(key)
-			w.truths[key].maxStart = old.maxStart // what was removed stays removed
+			old := w.oracles[key]
+			w.oracles[key] = newOracle(key)
+			w.oracles[key].maxStart = old.maxStart // Deleted records do not come back.
 		}
 	}
 	for i, payload := range s.history {
@@ -297,7 +298,7 @@ func (w *world) rewind(shard int) {
 			w.fail("%v", err)
 		}
 		for k, e := range m.Entries {
-			w.truthOf(e.Key).take(w, journal.At(uint64(i+1), k), e.Op, m.Author.Node)
+			w.oracleOf(e.Key).apply(w, journal.At(uint64(i+1), k), e.Op, m.Author.Node)
 		}
 	}
 }

@@ -10,75 +10,75 @@ import (
 	"kagami/messages"
 )
 
-// truth is what the journal says of one partition, folded at the moment things land.
-type truth struct {
+// oracle is the reference state of one partition. It applies each operation as soon as the
+// operation enters the stream.
+type oracle struct {
 	key       messages.PartitionKey
 	state     journal.State
 	log       modelLog
-	positions []int64 // of its operations, rising
-	shots     []shot  // after each of them
-	// The rest is kept without the rules, to judge them.
+	positions []int64    // The positions of its operations, ascending.
+	snapshots []snapshot // The state after each operation.
+	// The remaining fields are tracked independently of the journal rules, to check them.
 	generation int64
 	owners     map[int32]messages.NodeID
-	landed     map[uint64]int64 // accepted appends that are in the log: id to position
+	appended   map[uint64]int64 // The positions of accepted appends, by proposal ID.
 	maxStart   int64
 }
 
-type shot struct {
+type snapshot struct {
 	state journal.State
 	log   modelLog
 }
 
-func newTruth(key messages.PartitionKey) *truth {
-	return &truth{key: key, state: journal.NewState(), owners: make(map[int32]messages.NodeID), landed: make(map[uint64]int64)}
+func newOracle(key messages.PartitionKey) *oracle {
+	return &oracle{key: key, state: journal.NewState(), owners: make(map[int32]messages.NodeID), appended: make(map[uint64]int64)}
 }
 
-func (w *world) truthOf(key messages.PartitionKey) *truth {
-	t := w.truths[key]
+func (w *simulation) oracleOf(key messages.PartitionKey) *oracle {
+	t := w.oracles[key]
 	if t == nil {
-		t = newTruth(key)
-		w.truths[key] = t
+		t = newOracle(key)
+		w.oracles[key] = t
 		w.keys = append(w.keys, key)
 	}
 	return t
 }
 
-// at is what a replica at that position has to be.
-func (t *truth) at(position int64) shot {
+// at returns the state that a replica must have at a position.
+func (t *oracle) at(position int64) snapshot {
 	i := sort.Search(len(t.positions), func(i int) bool { return t.positions[i] > position })
 	if i == 0 {
-		return shot{state: journal.NewState()}
+		return snapshot{state: journal.NewState()}
 	}
-	return t.shots[i-1]
+	return t.snapshots[i-1]
 }
 
-// take decides one operation where it has landed.
-func (t *truth) take(w *world, position int64, op journal.Operation, author messages.NodeID) {
+func (t *oracle) apply(w *simulation, position int64, op journal.Operation, author messages.NodeID) {
 	before := t.state
 	next, verdict := w.decide(t.state, position, op)
 	t.state = next
-	x := w.wishOf(op)
+	x := w.proposalOf(op)
 	if verdict == journal.Accepted {
 		w.count.accepted++
-		t.judge(w, x, before, op, author)
-		t.carryOut(w, x, position, op, next)
+		t.checkAccepted(w, x, before, op, author)
+		t.execute(w, x, position, op, next)
 	}
 	t.positions = append(t.positions, position)
-	t.shots = append(t.shots, shot{state: t.state, log: t.log})
+	t.snapshots = append(t.snapshots, snapshot{state: t.state, log: t.log})
 }
 
-func (t *truth) carryOut(w *world, x *wish, position int64, op journal.Operation, next journal.State) {
+func (t *oracle) execute(w *simulation, x *proposal, position int64, op journal.Operation, next journal.State) {
 	switch op.Kind {
 	case journal.OpAppend:
 		id := idOf(op.Batches)
 		if err := t.log.append(batch{base: t.log.end, end: next.LogEnd, id: id}); err != nil {
 			w.fail("%s: %v", t.key, err)
 		}
-		t.landed[id] = position
+		t.appended[id] = position
 	case journal.OpTruncate:
 		for _, b := range t.log.batches {
-			if later := w.wishes[(b.id-1)%uint64(len(w.wishes))]; b.end > op.Offset && later.id == b.id && later.id > x.id && later.node == x.node && later.answer == done {
-				w.fail("%s: %s of node %d, given up, removed an append that was proposed after it and acknowledged", t.key, op.Kind, x.node.id)
+			if later := w.proposals[(b.id-1)%uint64(len(w.proposals))]; b.end > op.Offset && later.id == b.id && later.id > x.id && later.node == x.node && later.result == done {
+				w.fail("%s: %s of node %d timed out and then removed an append that was proposed later and acknowledged", t.key, op.Kind, x.node.id)
 			}
 		}
 		t.log.truncate(op.Offset)
@@ -98,13 +98,14 @@ func (t *truth) carryOut(w *world, x *wish, position int64, op journal.Operation
 	x.position = position
 }
 
-// judge says whether an operation may be accepted at all, by what its author knew.
-func (t *truth) judge(w *world, x *wish, before journal.State, op journal.Operation, author messages.NodeID) {
+// checkAccepted verifies that accepting an operation is safe, given the state that its proposer
+// saw.
+func (t *oracle) checkAccepted(w *simulation, x *proposal, before journal.State, op journal.Operation, author messages.NodeID) {
 	switch {
-	case op.Kind == journal.OpAppend && (x.end != t.log.end || x.last != t.log.last() && x.last != 0 && t.log.last() != 0): // 0: all of it was removed from the front
+	case op.Kind == journal.OpAppend && (x.end != t.log.end || x.last != t.log.last() && x.last != 0 && t.log.last() != 0): // An ID of 0 means that the log had no batches.
 		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d", t.key, author, x.end, x.last, t.log.end, t.log.last())
-	case x.sure:
-		w.fail("%s: %s of node %d took effect after its author was told that it is refused", t.key, op.Kind, author)
+	case x.reportedRefused:
+		w.fail("%s: %s of node %d took effect after it was reported as refused", t.key, op.Kind, author)
 	case op.Kind != journal.OpClaim && x.generation != t.generation && !w.fault.noGeneration:
 		w.fail("%s: %s of node %d, proposed in generation %d, took effect in %d", t.key, op.Kind, author, x.generation, t.generation)
 	case op.Kind == journal.OpAppend && x.accepted > 0:
@@ -132,8 +133,8 @@ func (t *truth) judge(w *world, x *wish, before journal.State, op journal.Operat
 	}
 }
 
-// check compares every replica that changed, and every log with its state.
-func (w *world) check() {
+// check compares every changed replica with its oracle.
+func (w *simulation) check() {
 	for _, n := range w.nodes {
 		for _, r := range n.list {
 			if r.changed && !n.shards[shardOf(r.key)].stopped {
@@ -144,16 +145,16 @@ func (w *world) check() {
 	}
 }
 
-func (w *world) compare(n *node, r *replica) {
-	if r.behind || r.baseline || w.broken != "" {
+func (w *simulation) compare(n *node, r *replica) {
+	if r.behind || r.baseline || w.violation != "" {
 		return
 	}
-	want := w.truthOf(r.key).at(r.state.Sequence)
+	want := w.oracleOf(r.key).at(r.state.Sequence)
 	got := r.state
 	got.Sequence = want.state.Sequence
 	sum, start := want.log.sum, want.log.start
-	if r.log.start > start && r.log.start <= w.truths[r.key].maxStart && got.LogStart == r.log.start {
-		// Raised before a crash, and not yet again after it.
+	if r.log.start > start && r.log.start <= w.oracles[r.key].maxStart && got.LogStart == r.log.start {
+		// The log start was raised before a crash, and that operation is not replayed yet.
 		raised := want.log
 		raised.raise(r.log.start)
 		sum, start = raised.sum, raised.start
@@ -163,12 +164,12 @@ func (w *world) compare(n *node, r *replica) {
 		}
 	}
 	if got != want.state || r.log.sum != sum || r.log.start != start || r.log.end != want.log.end {
-		w.fail("node %d: %s at %s\n is     %+v, log %d to %d %s\n not    %+v, log %d to %d %s", n.id, r.key, place(r.state.Sequence),
+		w.fail("node %d: %s at %s\n is     %+v, log %d to %d %s\n not    %+v, log %d to %d %s", n.id, r.key, formatPosition(r.state.Sequence),
 			got, r.log.start, r.log.end, show(r.log), want.state, start, want.log.end, show(&want.log))
 	}
 }
 
-func place(position int64) string {
+func formatPosition(position int64) string {
 	return fmt.Sprintf("%d/%d", journal.SequenceOf(position), position&(journal.MessageEntriesMax-1))
 }
 

@@ -7,18 +7,17 @@ import (
 	"kagami/messages"
 )
 
-// result is the answer to a wish.
+// result is the outcome of a proposal, as reported to its proposer.
 type result int8
 
 const (
 	done    result = iota + 1
-	refused        // by the rules, or certain to be: it never takes effect
-	unknown        // may have taken effect, or may yet
+	refused        // The operation will never take effect.
+	unknown        // The operation may have taken effect, or still may.
 )
 
-// wish is one operation that somebody waits for on one node, with what its author
-// knew when it was proposed.
-type wish struct {
+// proposal is an operation together with the state that its proposer saw.
+type proposal struct {
 	id         uint64
 	node       *node
 	key        messages.PartitionKey
@@ -31,16 +30,16 @@ type wish struct {
 	baseline   *modelLog
 	then       func(result)
 
-	answer   result
-	sure     bool // told that it never takes effect
-	accepted int
-	position int64 // where it was accepted
+	result          result
+	reportedRefused bool
+	accepted        int
+	position        int64 // The journal position at which it was accepted.
 }
 
-func (x *wish) settled() bool { return x.answer != 0 }
+func (x *proposal) settled() bool { return x.result != 0 }
 
-// forget: the stream was put back; what landed above sequence is lost.
-func (x *wish) forget(shard int, to uint64) {
+// rewind resets the proposal's bookkeeping before a rewound stream is replayed.
+func (x *proposal) rewind(shard int, to uint64) {
 	if shardOf(x.key) == shard {
 		x.accepted = 0
 		if journal.SequenceOf(x.position) > to {
@@ -49,20 +48,20 @@ func (x *wish) forget(shard int, to uint64) {
 	}
 }
 
-// wishOf finds whose operation it is: the reason carries its number.
-func (w *world) wishOf(op journal.Operation) *wish {
+// proposalOf finds an operation's proposal by the ID stored in op.Reason.
+func (w *simulation) proposalOf(op journal.Operation) *proposal {
 	i, err := strconv.Atoi(op.Reason)
-	if err != nil || i <= 0 || i > len(w.wishes) {
-		w.fail("an operation of nobody: %+v", op)
-		return &wish{}
+	if err != nil || i <= 0 || i > len(w.proposals) {
+		w.fail("operation without a proposal: %+v", op)
+		return &proposal{}
 	}
-	return w.wishes[i-1]
+	return w.proposals[i-1]
 }
 
-// propose sends an operation of a replica on its way, one at a time.
-func (n *node) propose(r *replica, op journal.Operation, then func(result)) *wish {
+// propose submits an operation. A replica has at most one pending proposal.
+func (n *node) propose(r *replica, op journal.Operation, then func(result)) *proposal {
 	w := n.w
-	x := &wish{id: uint64(len(w.wishes) + 1), node: n, key: r.key, generation: op.Generation, end: r.state.LogEnd, last: r.log.last(), mode: r.state.Mode, then: then}
+	x := &proposal{id: uint64(len(w.proposals) + 1), node: n, key: r.key, generation: op.Generation, end: r.state.LogEnd, last: r.log.last(), mode: r.state.Mode, then: then}
 	op.Reason = strconv.FormatUint(x.id, 10)
 	if op.Kind == journal.OpAppend {
 		op.Batches = bytesOf(x.id)
@@ -71,23 +70,23 @@ func (n *node) propose(r *replica, op journal.Operation, then func(result)) *wis
 		x.baseline = r.log.clone()
 	}
 	x.op = op
-	w.wishes = append(w.wishes, x)
+	w.proposals = append(w.proposals, x)
 	shard := shardOf(r.key)
 	sh := n.shards[shard]
 	x.ticket = sh.proposer.Add(journal.Entry{Key: r.key, Op: op})
 	sh.waiting[x.ticket] = x
-	r.own = x
-	w.note("node %d: wish %d: %s of %s, generation %s, base %d, offset %d", n.id, x.id, op.Kind, r.key, place(op.Generation), op.Base, op.Offset)
+	r.pending = x
+	w.tracef("node %d: proposal %d: %s of %s, generation %s, base %d, offset %d", n.id, x.id, op.Kind, r.key, formatPosition(op.Generation), op.Base, op.Offset)
 	if w.rng.IntN(3) > 0 {
-		n.pump(shard)
+		n.publish(shard)
 	}
 	return x
 }
 
-// settle answers a wish, once.
-func (n *node) settle(x *wish, a result) {
+// settle reports a proposal's result and checks it against the oracle.
+func (n *node) settle(x *proposal, a result) {
 	if x.settled() {
-		n.w.fail("wish %d is answered twice", x.id)
+		n.w.fail("proposal %d got two results", x.id)
 		return
 	}
 	sh := n.shards[shardOf(x.key)]
@@ -95,10 +94,10 @@ func (n *node) settle(x *wish, a result) {
 		delete(sh.waiting, x.ticket)
 		sh.proposer.Abandon(x.ticket)
 	}
-	x.answer = a
-	n.w.note("node %d: wish %d is answered %d", n.id, x.id, a)
-	if r := n.replicas[x.key]; r != nil && r.own == x {
-		r.own = nil
+	x.result = a
+	n.w.tracef("node %d: proposal %d has result %d", n.id, x.id, a)
+	if r := n.replicas[x.key]; r != nil && r.pending == x {
+		r.pending = nil
 	}
 	switch a {
 	case done:
@@ -106,11 +105,11 @@ func (n *node) settle(x *wish, a result) {
 		if x.accepted == 0 {
 			n.w.fail("node %d acknowledged %s of %s, which the journal refused", n.id, x.op.Kind, x.key)
 		}
-		if _, there := n.w.truths[x.key].landed[x.id]; x.op.Kind == journal.OpAppend && !there {
+		if _, there := n.w.oracles[x.key].appended[x.id]; x.op.Kind == journal.OpAppend && !there {
 			n.w.fail("node %d acknowledged an append of %s that isn't in its log", n.id, x.key)
 		}
 	case refused:
-		x.sure = true
+		x.reportedRefused = true
 		if x.accepted > 0 {
 			n.w.fail("node %d refused %s of %s, which the journal accepted", n.id, x.op.Kind, x.key)
 		}
@@ -122,8 +121,8 @@ func (n *node) settle(x *wish, a result) {
 	}
 }
 
-// answerAll ends tickets that came without a verdict.
-func (n *node) answerAll(shard int, tickets []journal.Ticket, a result) {
+// settleAll reports the same result for the proposals with the given tickets.
+func (n *node) settleAll(shard int, tickets []journal.Ticket, a result) {
 	for _, t := range tickets {
 		if x := n.shards[shard].waiting[t]; x != nil {
 			n.settle(x, a)
@@ -131,20 +130,19 @@ func (n *node) answerAll(shard int, tickets []journal.Ticket, a result) {
 	}
 }
 
-// timeout gives up one wish of the node.
+// timeout makes a random pending proposal time out.
 func (n *node) timeout() {
 	if !n.running() {
 		return
 	}
-	if r := n.any(); r != nil && r.own != nil {
-		n.settle(r.own, unknown)
+	if r := n.randomReplica(); r != nil && r.pending != nil {
+		n.settle(r.pending, unknown)
 	}
 }
 
-// wish has a client, a mirror, an operator or the node itself want something, if
-// the node leads anything.
-func (n *node) wish() bool {
-	r := n.led()
+// proposeRandom proposes a random operation. It returns false if the node leads no partition.
+func (n *node) proposeRandom() bool {
+	r := n.randomLedReplica()
 	if !n.running() || r == nil {
 		return false
 	}
@@ -167,18 +165,18 @@ func (n *node) wish() bool {
 	case s.Mode != messages.ModeWritable:
 		op.Kind, op.Base, op.Offset = journal.OpTruncate, s.LogEnd, r.log.boundary(rng.IntN(len(r.log.batches)+1))
 	default:
-		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id // the same epoch again
+		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id // Claim the current epoch again.
 	}
 	x := n.propose(r, op, nil)
-	if op.Kind == journal.OpTruncate && n.w.chance(3) { // its author gives up and goes on
+	if op.Kind == journal.OpTruncate && n.w.chance(3) { // Time out, and race the truncation with an append.
 		n.settle(x, unknown)
 		n.appendTo(r, nil)
 	}
 	return true
 }
 
-// led is a replica that this node may propose for, nil if there is none.
-func (n *node) led() *replica {
+// randomLedReplica returns a replica for which the node may propose, or nil.
+func (n *node) randomLedReplica() *replica {
 	if len(n.list) == 0 {
 		return nil
 	}
@@ -191,7 +189,8 @@ func (n *node) led() *replica {
 	return nil
 }
 
-// appendTo appends what the mode takes, now and then what it doesn't.
+// appendTo proposes an append of the class that fits the replica's mode, or occasionally an
+// internal one.
 func (n *node) appendTo(r *replica, then func(result)) {
 	rng, s := n.w.rng, r.state
 	class := map[messages.Mode]messages.Class{
@@ -205,14 +204,15 @@ func (n *node) appendTo(r *replica, then func(result)) {
 	}, then)
 }
 
-// after goes on with a sequence when its last step is done and the node still leads.
+// after returns a callback that schedules next if the proposal succeeded and the node is still the
+// leader.
 func (n *node) after(r *replica, next func()) func(result) {
 	return func(a result) {
-		if a != done || !r.leads() || r.own != nil {
+		if a != done || !r.leads() || r.pending != nil {
 			return
 		}
-		n.later("goes on with a sequence", func() {
-			if r.leads() && r.own == nil && n.replicas[r.key] == r {
+		n.later("proposes the next step", func() {
+			if r.leads() && r.pending == nil && n.replicas[r.key] == r {
 				next()
 			}
 		})
@@ -223,17 +223,17 @@ func (n *node) mode(r *replica, m messages.Mode, then func(result)) {
 	n.propose(r, journal.Operation{Kind: journal.OpMode, Generation: r.state.Generation, Mode: m}, then)
 }
 
-// startMirroring: sealed, cut, mirroring.
+// startMirroring seals the log, truncates it and switches to mirroring mode.
 func (n *node) startMirroring(r *replica) {
 	n.mode(r, messages.ModeSealed, n.after(r, func() {
-		cut := r.log.boundary(n.w.rng.IntN(len(r.log.batches) + 1))
-		n.propose(r, journal.Operation{Kind: journal.OpTruncate, Generation: r.state.Generation, Base: r.state.LogEnd, Offset: cut}, n.after(r, func() {
+		offset := r.log.boundary(n.w.rng.IntN(len(r.log.batches) + 1))
+		n.propose(r, journal.Operation{Kind: journal.OpTruncate, Generation: r.state.Generation, Base: r.state.LogEnd, Offset: offset}, n.after(r, func() {
 			n.mode(r, messages.ModeMirroring, nil)
 		}))
 	}))
 }
 
-// stopMirroring: sealed, markers, writable.
+// stopMirroring seals the log, appends markers and makes it writable.
 func (n *node) stopMirroring(r *replica) {
 	n.mode(r, messages.ModeSealed, n.after(r, func() {
 		if r.state.Mode != messages.ModeSealed {

@@ -8,15 +8,15 @@ import (
 	"kagami/messages"
 )
 
-// outsideCommand is something that the outside world does.
-type outsideCommand struct {
+// externalCommand is an action of a client, an operator or the environment.
+type externalCommand struct {
 	usage string
-	run   func(w *world, args []string) bool
+	run   func(w *simulation, args []string) bool
 }
 
-// outside is every command but run, fail, lose and twice, which let something
-// happen that is on its way ([world.act]).
-var outside = map[string]outsideCommand{
+// externalCommands lists all commands except run, fail, lose and twice, which act on a pending
+// action (see [simulation.act]).
+var externalCommands = map[string]externalCommand{
 	"write":    {"CLUSTER TOPIC [N]: a client writes", onPartition(func(c *cluster, p int, arg string) bool { return c.writeMany(p, arg) })},
 	"begin":    {"CLUSTER TOPIC: a client writes in a new transaction", onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindTxn) >= 0 })},
 	"commit":   {"CLUSTER TOPIC: the oldest transaction is committed", onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindCommit) >= 0 })},
@@ -24,29 +24,29 @@ var outside = map[string]outsideCommand{
 	"unclean":  {"CLUSTER TOPIC N: an unclean election that loses N records", onPartition((*cluster).unclean)},
 	"revive":   {"CLUSTER TOPIC: an unclean election that brings back what the last one lost", onPartition((*cluster).revive)},
 	"retain":   {"CLUSTER TOPIC N: retention or DeleteRecords removes the oldest N", onPartition((*cluster).retain)},
-	"want":     {"CLUSTER TOPIC active|paused|stopped: an operator", onPartition((*cluster).want)},
-	"all":      {"CLUSTER active|paused|stopped: the same for all topics, as with the pattern .*", onCluster((*cluster).wantAll)},
+	"want":     {"CLUSTER TOPIC active|paused|stopped: an operator sets the desired state", onPartition((*cluster).setDesired)},
+	"all":      {"CLUSTER active|paused|stopped: an operator sets the desired state of all topics", onCluster((*cluster).setAllDesired)},
 	"recover":  {"CLUSTER TOPIC: RecoverMirrorTopics", toLeader(fsm.Recover{})},
-	"fault":    {"CLUSTER TOPIC: something only people can end", toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"})},
-	"over":     {"CLUSTER TOPIC: it has ended", toLeader(fsm.FaultOver{})},
+	"fault":    {"CLUSTER TOPIC: a refresh finds a topic mismatch", toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"})},
+	"over":     {"CLUSTER TOPIC: a refresh finds the mismatch resolved", toLeader(fsm.FaultOver{})},
 	"policy":   {"CLUSTER TOPIC: the retry limits change", toLeader(fsm.PolicyChanged{})},
 	"refresh":  {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refresh)},
-	"reconn":   {"CLUSTER: connection settings change (OP-8)", onCluster((*cluster).reconnect)},
-	"link":     {"CLUSTER up|down|foreign: the way to its source", onCluster((*cluster).setLink)},
-	"lookup":   {"CLUSTER ok|blind|silent: what its look-ups of LMEs find: all, nothing, an error", onCluster((*cluster).setLookup)},
+	"reconn":   {"CLUSTER: connection settings change", onCluster((*cluster).reconnect)},
+	"link":     {"CLUSTER up|down|foreign: the connection to its source", onCluster((*cluster).setLink)},
+	"lookup":   {"CLUSTER ok|blind|silent: last mirror epoch lookups succeed, find nothing or fail", onCluster((*cluster).setLookup)},
 	"hints":    {"CLUSTER on|off: whether it names leaders in its errors", onCluster((*cluster).setHints)},
 	"follower": {"CLUSTER up|lagging|down: the second replica of its partitions", onCluster((*cluster).setFollower)},
 	"support":  {"CLUSTER on|off: mirror.support.unclean.leader.election", onCluster((*cluster).setSupport)},
 	"crash":    {"NODE|CLUSTER: a node, or a cluster's coordinator", crash},
-	"resend":   {"NODE: what has no answer is sent again", onNode(func(n *node, _ int) bool { n.resend(); return true })},
-	"fetch":    {"NODE TOPIC: a fetcher asks", onNode((*node).ask)},
+	"resend":   {"NODE: pending coordinator requests are retried", onNode(func(n *node, _ int) bool { n.resend(); return true })},
+	"fetch":    {"NODE TOPIC: a fetcher sends a request", onNode((*node).sendFetch)},
 	"timer":    {"NODE TOPIC: a retry timer fires", onNode((*node).timerDue)},
 }
 
 func partitionOf(topic string) int { return slices.Index(topics, topic) }
 
-func onCluster(f func(*cluster, string) bool) func(*world, []string) bool {
-	return func(w *world, args []string) bool {
+func onCluster(f func(*cluster, string) bool) func(*simulation, []string) bool {
+	return func(w *simulation, args []string) bool {
 		if len(args) == 0 || w.cluster(args[0]) == nil {
 			return false
 		}
@@ -54,8 +54,8 @@ func onCluster(f func(*cluster, string) bool) func(*world, []string) bool {
 	}
 }
 
-func onPartition(f func(*cluster, int, string) bool) func(*world, []string) bool {
-	return func(w *world, args []string) bool {
+func onPartition(f func(*cluster, int, string) bool) func(*simulation, []string) bool {
+	return func(w *simulation, args []string) bool {
 		if len(args) < 2 || w.cluster(args[0]) == nil || partitionOf(args[1]) < 0 {
 			return false
 		}
@@ -63,8 +63,8 @@ func onPartition(f func(*cluster, int, string) bool) func(*world, []string) bool
 	}
 }
 
-func onNode(f func(*node, int) bool) func(*world, []string) bool {
-	return func(w *world, args []string) bool {
+func onNode(f func(*node, int) bool) func(*simulation, []string) bool {
+	return func(w *simulation, args []string) bool {
 		if len(args) == 0 || w.node(args[0]) == nil {
 			return false
 		}
@@ -76,22 +76,22 @@ func onNode(f func(*node, int) bool) func(*world, []string) bool {
 	}
 }
 
-// toLeader tells every node that thinks it leads.
-func toLeader(in fsm.Input) func(*world, []string) bool {
-	return onPartition(func(c *cluster, p int, _ string) bool { return c.tellLeaders(p, in) })
+// toLeader returns a command that sends an input to every node that considers itself the leader.
+func toLeader(in fsm.Input) func(*simulation, []string) bool {
+	return onPartition(func(c *cluster, p int, _ string) bool { return c.notifyLeaders(p, in) })
 }
 
-func (c *cluster) tellLeaders(p int, in fsm.Input) (told bool) {
+func (c *cluster) notifyLeaders(p int, in fsm.Input) (notified bool) {
 	for _, n := range c.nodes {
 		if n.parts[p].epoch >= 0 {
-			n.tell(p, in)
-			told = true
+			n.notify(p, in)
+			notified = true
 		}
 	}
-	return told
+	return notified
 }
 
-func (w *world) node(name string) *node {
+func (w *simulation) node(name string) *node {
 	for _, c := range w.clusters {
 		for _, n := range c.nodes {
 			if n.name == name {
@@ -102,7 +102,7 @@ func (w *world) node(name string) *node {
 	return nil
 }
 
-func crash(w *world, args []string) bool {
+func crash(w *simulation, args []string) bool {
 	if len(args) != 1 {
 		return false
 	}
@@ -118,11 +118,12 @@ func crash(w *world, args []string) bool {
 	return true
 }
 
-// produce is a client that writes where it is let; the offset, -1 if nowhere.
+// produce writes one record through any node that accepts it. It returns the offset, or -1 if none
+// does.
 func (c *cluster) produce(p int, k kind) int {
 	for _, n := range c.nodes {
 		r := c.replicas[p]
-		if !n.gates[p].open() || !n.writes(p) {
+		if !n.gates[p].open() || !n.logAcceptsWrites(p) {
 			continue
 		}
 		if s := c.stored(p).State; !n.mayWrite(p, s) {
@@ -175,8 +176,7 @@ func (c *cluster) elect(p int, arg string) bool {
 	return true
 }
 
-// unclean is for a cluster that behaves like an ordinary source: its partition
-// is written by clients. Its new leader takes over at once.
+// unclean holds an unclean election that loses the last records of a writable partition.
 func (c *cluster) unclean(p int, arg string) bool {
 	rep := c.replicas[p]
 	n := min(number(arg), len(rep.log))
@@ -189,8 +189,8 @@ func (c *cluster) unclean(p int, arg string) bool {
 	return true
 }
 
-// revive is another one: the replica that wins has what the last one lost, and
-// nothing of what came since (C13).
+// revive holds an unclean election whose winner has the records that the previous one lost, and
+// none written since.
 func (c *cluster) revive(p int, _ string) bool {
 	rep := c.replicas[p]
 	if rep.mode != messages.ModeWritable || !c.writable(p) || !rep.revive() {
@@ -211,9 +211,9 @@ func (c *cluster) retain(p int, arg string) bool {
 	return true
 }
 
-// want is what the public API allows: a start needs UNKNOWN or STOPPED here, and
-// a source that doesn't mirror the topic itself (OP-35).
-func (c *cluster) want(p int, arg string) bool {
+// setDesired changes the desired state if the admin API would allow it. A start requires UNKNOWN
+// or STOPPED, and a source that is not itself mirroring the topic.
+func (c *cluster) setDesired(p int, arg string) bool {
 	t := &c.image[p]
 	from, stored := t.desired, c.stored(p).State
 	to := map[string]messages.Desired{"active": messages.DesiredActive, "paused": messages.DesiredPaused, "stopped": messages.DesiredStopped}[arg]
@@ -237,30 +237,29 @@ func (c *cluster) want(p int, arg string) bool {
 	return ok
 }
 
-func (c *cluster) wantAll(arg string) (did bool) {
+func (c *cluster) setAllDesired(arg string) (did bool) {
 	for p := range c.image {
-		did = c.want(p, arg) || did
+		did = c.setDesired(p, arg) || did
 	}
 	return did
 }
 
-// refresh is the mirror's periodic look at its source: the cluster id, whether it
-// answers, and leader epochs that come near ours.
+// refresh simulates the periodic refresh of source metadata, including early epoch bumps.
 func (c *cluster) refresh(string) bool {
 	for p := range c.image {
 		switch c.link {
 		case linkUp:
-			c.tellLeaders(p, fsm.Refreshed{OK: true})
-			c.tellLeaders(p, fsm.Refreshed{OK: true})
+			c.notifyLeaders(p, fsm.Refreshed{OK: true})
+			c.notifyLeaders(p, fsm.Refreshed{OK: true})
 			for _, n := range c.nodes {
-				if s := c.stored(p).State; n.holds(p) && s != messages.StateStopped && s != messages.StateStopping {
+				if s := c.stored(p).State; n.holdsClaim(p) && s != messages.StateStopped && s != messages.StateStopping {
 					n.bumpAhead(p)
 				}
 			}
 		case linkDown:
-			c.tellLeaders(p, fsm.Refreshed{OK: false})
+			c.notifyLeaders(p, fsm.Refreshed{OK: false})
 		case linkForeign:
-			c.tellLeaders(p, fsm.Fault{Hold: messages.HoldSourceChanged, Text: "another cluster"})
+			c.notifyLeaders(p, fsm.Fault{Hold: messages.HoldSourceChanged, Text: "another cluster"})
 		}
 	}
 	return true
@@ -268,8 +267,8 @@ func (c *cluster) refresh(string) bool {
 
 func (c *cluster) reconnect(string) bool {
 	for p := range c.image {
-		c.tellLeaders(p, fsm.Reconnect{})
-		c.tellLeaders(p, fsm.Refreshed{OK: true})
+		c.notifyLeaders(p, fsm.Reconnect{})
+		c.notifyLeaders(p, fsm.Refreshed{OK: true})
 	}
 	return true
 }
@@ -284,21 +283,21 @@ func (c *cluster) setLink(arg string) bool {
 }
 
 func (c *cluster) setLookup(arg string) bool {
-	c.blind, c.silent = arg == "blind", arg == "silent"
+	c.lookup = lookupMode(arg)
 	return true
 }
 
 func (c *cluster) setHints(arg string) bool { c.hints = arg == "on"; return true }
 
-func (c *cluster) setSupport(arg string) bool { c.support = arg == "on"; return true }
+func (c *cluster) setSupport(arg string) bool { c.uncleanSupport = arg == "on"; return true }
 
-// follower is what the second replica of a cluster's partitions does.
+// follower is the condition of the second replica of a cluster's partitions.
 type follower int8
 
 const (
 	followerUp      follower = iota + 1
-	followerLagging          // in the ISR, applies nothing
-	followerDown             // out of the ISR
+	followerLagging          // In the ISR, but not applying operations.
+	followerDown             // Out of the ISR.
 )
 
 func (c *cluster) setFollower(arg string) bool {
@@ -313,14 +312,14 @@ func (c *cluster) setFollower(arg string) bool {
 	return true
 }
 
-func (c *cluster) cutFollower(p int) {
+func (c *cluster) truncateFollower(p int) {
 	if c.follower != followerUp {
 		c.behind[p] = true
 	}
 }
 
 func (c *cluster) convergence(p int) fsm.Convergence {
-	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 1, Unclean: c.support}
+	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 1, Unclean: c.uncleanSupport}
 	if c.behind[p] {
 		out.InSyncCut, out.AssignedCut = 1, 1
 	}

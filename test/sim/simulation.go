@@ -11,38 +11,38 @@ import (
 
 const (
 	simMirror     = "m"
-	simNodes      = 2 // of a cluster
+	simNodes      = 2 // Per cluster.
 	simPartitions = 2
 )
 
-// topics has one partition each.
+// Each topic has one partition.
 var topics = []string{"t0", "t1"}
 
 func topicOf(p int) messages.TopicPartition { return messages.TopicPartition{Topic: topics[p]} }
 
-// world is the whole simulation: two clusters, a and b, each the other's source.
-type world struct {
-	clusters [2]*cluster
-	actions  []*action // what may happen next, oldest first
-	ids      uint32
-	tracing  bool // keep every command
-	trace    []string
-	telling  bool // keep what scripts show
-	events   []string
-	broken   string // the first invariant that was broken, and how
+// simulation holds two clusters, a and b, each of which is the other's source.
+type simulation struct {
+	clusters     [2]*cluster
+	actions      []*action // Pending actions, oldest first.
+	ids          uint32
+	tracing      bool
+	trace        []string
+	recordEvents bool
+	events       []string
+	violation    string // The first invariant violation, or empty.
 }
 
-// action is something that is on its way and can happen now.
+// action is a pending event, such as a message delivery or a step of a job.
 type action struct {
 	name string
-	node *node // whose crash ends it; nil: a message, or no node's
-	net  bool  // the network may lose or repeat it
+	node *node // If set, a crash of this node drops the action.
+	net  bool  // The network may lose or duplicate it.
 	lost func()
-	run  func(fault bool) // fault: it goes wrong, if it can
+	run  func(fault bool) // fault makes the action fail, if it can.
 }
 
-func newWorld() *world {
-	w := &world{}
+func newSimulation() *simulation {
+	w := &simulation{}
 	w.clusters[0], w.clusters[1] = newCluster(w, "a"), newCluster(w, "b")
 	w.clusters[0].source, w.clusters[1].source = w.clusters[1], w.clusters[0]
 	for _, c := range w.clusters {
@@ -52,28 +52,27 @@ func newWorld() *world {
 	return w
 }
 
-func (w *world) note(format string, args ...any) {
+func (w *simulation) tracef(format string, args ...any) {
 	if w.tracing {
 		w.trace = append(w.trace, fmt.Sprintf(format, args...))
 	}
 }
 
-// event is what scripts show.
-func (w *world) event(format string, args ...any) {
-	if w.tracing || w.telling {
+// event records a line of script output.
+func (w *simulation) event(format string, args ...any) {
+	if w.tracing || w.recordEvents {
 		line := fmt.Sprintf(format, args...)
-		w.note("    %s", line)
+		w.tracef("    %s", line)
 		w.events = append(w.events, line+"\n")
 	}
 }
 
-func (w *world) later(a *action) { w.actions = append(w.actions, a) }
+func (w *simulation) later(a *action) { w.actions = append(w.actions, a) }
 
-func (w *world) id() uint32 { w.ids++; return w.ids }
+func (w *simulation) id() uint32 { w.ids++; return w.ids }
 
-// nameOf is what commands call the i-th action: its name, and a number where
-// older ones have the same.
-func (w *world) nameOf(i int) string {
+// nameOf returns the name by which commands refer to action i. Duplicate names get a "#N" suffix.
+func (w *simulation) nameOf(i int) string {
 	nth := 1
 	for _, a := range w.actions[:i] {
 		if a.name == w.actions[i].name {
@@ -86,7 +85,7 @@ func (w *world) nameOf(i int) string {
 	return w.actions[i].name + "#" + strconv.Itoa(nth)
 }
 
-func (w *world) find(name string) int {
+func (w *simulation) find(name string) int {
 	nth := 1
 	if base, n, ok := strings.Cut(name, "#"); ok {
 		name = base
@@ -103,21 +102,20 @@ func (w *world) find(name string) int {
 	return -1
 }
 
-// exec makes a command happen and checks every invariant. It reports whether the
-// command had any meaning here and now; the rest of a shortened run goes on
-// without it.
-func (w *world) exec(command string) bool {
+// exec runs a command and checks the invariants. It returns false if the command does not apply in
+// the current state, which is common in shortened runs.
+func (w *simulation) exec(command string) bool {
 	f := strings.Fields(command)
 	if len(f) == 0 {
 		return false
 	}
-	w.note("%s", command)
+	w.tracef("%s", command)
 	did := false
 	switch f[0] {
 	case "run", "fail", "lose", "twice":
 		did = len(f) == 2 && w.act(f[0], f[1])
 	default:
-		if o, ok := outside[f[0]]; ok {
+		if o, ok := externalCommands[f[0]]; ok {
 			did = o.run(w, f[1:])
 		}
 	}
@@ -125,8 +123,8 @@ func (w *world) exec(command string) bool {
 	return did
 }
 
-// act lets something happen that is on its way.
-func (w *world) act(how, name string) bool {
+// act runs, fails, loses or duplicates a pending action.
+func (w *simulation) act(how, name string) bool {
 	i := w.find(name)
 	if i < 0 {
 		return false
@@ -148,12 +146,12 @@ func (w *world) act(how, name string) bool {
 	return true
 }
 
-// drop forgets what a crashed node had begun.
-func (w *world) drop(n *node) {
+// drop discards the pending actions of a crashed node.
+func (w *simulation) drop(n *node) {
 	w.actions = slices.DeleteFunc(w.actions, func(a *action) bool { return a.node == n })
 }
 
-func (w *world) cluster(name string) *cluster {
+func (w *simulation) cluster(name string) *cluster {
 	for _, c := range w.clusters {
 		if c.name == name {
 			return c

@@ -1,0 +1,249 @@
+package simjournal
+
+import (
+	"fmt"
+	"math/rand/v2"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+)
+
+const (
+	metaShard = 0
+	shards    = 3
+	// limitBytes is the stream size above which trimming stops waiting for dead nodes.
+	limitBytes = 4000
+)
+
+// faults selects deliberate bugs, each of which the simulation must be able to detect.
+type faults struct {
+	noGeneration       bool // Accept operations from an ended generation.
+	noTruncationBase   bool // Accept a truncation despite later appends.
+	noBase             bool // Append at the log end, ignoring the proposed offset.
+	noCheckpoint       bool // Truncate without writing a checkpoint first.
+	trimTooFar         bool // Purge one message that a node still needs.
+	wrongCopy          bool // Install a copy at the receiver's position.
+	alwaysNew          bool // Treat every replica without a checkpoint as new.
+	staleCheckpoint    bool // Overwrite newer checkpoints with older ones.
+	oldMetadata        bool // Apply shards before the metadata has caught up.
+	dropOldOperations  bool // Do not buffer operations older than the replica's state.
+	completeTooEarly   bool // Checkpoint a replica as complete during buffer replay.
+	lateBaseline       bool // Do not checkpoint a baseline immediately.
+	abandonOnlyReplica bool // Let trimming abandon the only complete replica.
+}
+
+// simulation holds all state of one run.
+type simulation struct {
+	rng       *rand.Rand
+	fault     faults
+	nodes     []*node
+	streams   []*stream
+	oracles   map[messages.PartitionKey]*oracle
+	keys      []messages.PartitionKey // The keys of oracles, in a deterministic order.
+	records   map[uint64]record       // Metadata records by batch ID.
+	proposals []*proposal
+	actions   []action
+	reports   [][shards]uint64 // The oldest sequence that each node reported it needs.
+	healing   bool             // Random faults are disabled.
+	grown     bool             // The cluster started as a single node.
+	tracing   bool
+	trace     []string
+	violation string
+	count     counters
+}
+
+// counters records how often each situation occurred.
+type counters struct {
+	appended, accepted, acked, crashes, holes, copies, rewinds, abandoned, truncations, claims, behind, unknown int
+}
+
+// action is a pending event. If node is set, the action waits while that node is paused and is
+// dropped when it crashes.
+type action struct {
+	name        string
+	node        *node
+	incarnation int
+	run         func()
+}
+
+// crashed is the panic value that interrupts a node at a crash point.
+type crashed struct {
+	node  *node
+	power bool
+}
+
+func newSimulation(seed uint64, f faults, tracing bool) *simulation {
+	w := &simulation{
+		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing,
+		oracles: make(map[messages.PartitionKey]*oracle), records: make(map[uint64]record),
+	}
+	for range shards {
+		w.streams = append(w.streams, &stream{first: 1, up: true, ids: make(map[string]uint64)})
+	}
+	n := 3 + w.rng.IntN(3)
+	w.reports = make([][shards]uint64, n)
+	for id := range n {
+		w.nodes = append(w.nodes, &node{w: w, id: messages.NodeID(id), disk: newDisk()})
+	}
+	if w.rng.IntN(2) == 0 {
+		w.seedSingleNode()
+	}
+	for _, n := range w.nodes {
+		n.start()
+	}
+	return w
+}
+
+func (w *simulation) tracef(format string, args ...any) {
+	if w.tracing {
+		w.trace = append(w.trace, fmt.Sprintf(format, args...))
+	}
+}
+
+// fail records the first broken invariant.
+func (w *simulation) fail(format string, args ...any) {
+	if w.violation == "" {
+		w.violation = fmt.Sprintf(format, args...)
+		w.tracef("BROKEN: %s", w.violation)
+	}
+}
+
+// chance returns true with probability 1/n, and never while healing.
+func (w *simulation) chance(n int) bool { return !w.healing && w.rng.IntN(n) == 0 }
+
+func (w *simulation) later(name string, run func()) {
+	w.actions = append(w.actions, action{name: name, run: run})
+}
+
+// step runs one pending action or random event and checks the replicas.
+func (w *simulation) step() {
+	if len(w.actions) == 0 || w.rng.IntN(3) == 0 {
+		w.catchCrash(w.randomEvent)
+	} else {
+		i := w.rng.IntN(len(w.actions))
+		a := w.actions[i]
+		w.actions[i] = w.actions[len(w.actions)-1]
+		w.actions = w.actions[:len(w.actions)-1]
+		switch {
+		case a.node == nil:
+			w.tracef("%s", a.name)
+			a.run()
+		case a.node.incarnation != a.incarnation || !a.node.up:
+		case a.node.paused:
+			w.actions = append(w.actions, a)
+		default:
+			w.tracef("node %d: %s", a.node.id, a.name)
+			w.catchCrash(a.run)
+		}
+	}
+	w.check()
+}
+
+// catchCrash calls run and turns a crashed panic into a node crash.
+func (w *simulation) catchCrash(run func()) {
+	defer func() {
+		switch c := recover().(type) {
+		case nil:
+		case crashed:
+			c.node.crash(c.power)
+		default:
+			panic(c)
+		}
+	}()
+	run()
+}
+
+// randomEvent triggers background work, a proposal or a fault.
+func (w *simulation) randomEvent() {
+	n := w.nodes[w.rng.IntN(len(w.nodes))]
+	if w.healing {
+		n.tick()
+		return
+	}
+	switch p := w.rng.IntN(1000); {
+	case p < 380:
+		n.tick()
+	case p < 680:
+		for i := range w.nodes { // Use the first node that leads a partition.
+			if w.nodes[(int(n.id)+i)%len(w.nodes)].proposeRandom() {
+				break
+			}
+		}
+	case p < 720:
+		n.timeout()
+	case p < 724:
+		if n.running() {
+			n.crash(w.rng.IntN(3) == 0)
+		}
+	case p < 760:
+		if n.up && w.rng.IntN(3) == 0 {
+			w.tracef("node %d pauses", n.id)
+			n.paused = true
+		}
+	case p < 800:
+		if n.paused {
+			w.tracef("node %d resumes", n.id)
+			n.paused = false
+		}
+	case p < 830:
+		if !n.up {
+			n.start()
+		}
+	case p < 840:
+		s := w.streams[w.rng.IntN(shards)]
+		s.up = false
+	case p < 870:
+		for _, s := range w.streams {
+			s.up = true
+		}
+	case p < 880:
+		n.claimMetadata()
+	case p < 930:
+		n.changeMetadata()
+	case p < 980:
+		w.trim(w.rng.IntN(shards))
+	case p < 985:
+		n.restoreDisk()
+	case p < 990:
+		n.backUpDisk()
+	case p < 993:
+		w.rewind(1 + w.rng.IntN(shards-1))
+	default:
+		w.report(n)
+	}
+}
+
+func (w *simulation) report(n *node) {
+	n.unreported = false
+	for s := range shards {
+		w.reports[n.id][s] = n.disk.records[s].Needs()
+	}
+}
+
+// shardOf returns the shard that carries a partition's operations.
+func shardOf(key messages.PartitionKey) int {
+	if key.TopicID[0] == 0xff {
+		return metaShard
+	}
+	return 1 + int(key.TopicID[0])%(shards-1)
+}
+
+var metaKey = messages.PartitionKey{TopicID: messages.TopicID{0xff}}
+
+func keyOf(p int, createdAt int64) messages.PartitionKey {
+	return messages.PartitionKey{TopicID: messages.TopicID{byte(p)}, CreatedAt: createdAt}
+}
+
+// decide calls journal.Decide, bypassing the checks that injected faults disable.
+func (w *simulation) decide(s journal.State, position int64, op journal.Operation) (journal.State, journal.Refusal) {
+	if w.fault.noGeneration {
+		op.Generation = s.Generation
+	}
+	if w.fault.noBase && op.Kind == journal.OpAppend {
+		op.Base, op.End = s.LogEnd, s.LogEnd+op.End-op.Base
+	}
+	if w.fault.noTruncationBase && journal.RemovesBytes(op) {
+		op.Base = s.LogEnd
+	}
+	return journal.Decide(s, position, op)
+}

@@ -1,0 +1,7 @@
+//go:build integration
+
+package sim
+
+import "testing"
+
+func TestSimCoversEveryTransition(t *testing.T) { runSeeds(t, 1000) }
