@@ -350,6 +350,13 @@ func TestAuditFollowsAcrossRestart(t *testing.T) {
 		ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
 	}()
 	lines.wait(t, "LOG_TRUNCATION -> MIRRORING")
+	// An outage is fatal until audit has printed the existing history. A request made after it
+	// reached the end of the metadata log shows that it is following.
+	changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
+	lines.wait(t, "PAUSING -> PAUSED")
+	changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")
+	lines.wait(t, "resume requested")
+	requireAuditEqual(t, p, p.Mirrors, "MIRRORING", "MIRRORING", "MIRRORING")
 	nodetest.Stop(t, p.Dst)
 	notes.wait(t, "waiting for the cluster")
 	p.Dst = nodetest.Start(t, dir, "listeners=PLAINTEXT://"+addr)

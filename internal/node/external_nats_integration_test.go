@@ -176,7 +176,7 @@ func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 func TestNodeSurvivesNATSAuthenticationOutage(t *testing.T) {
 	t.Parallel()
 	dir, right := t.TempDir(), `authorization { token: "right-4711" }`
-	s := startNATS(t, dir, "127.0.0.1:-1", right)
+	s := startNATS(t, dir, nodetest.FreeAddr(t), right)
 	address := s.Addr().String()
 	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+address, "nats.token=right-4711", "nats.journal.replicas=1", "default.replication.factor=1",
 		"mirror.state.topic.replication.factor=1", "kagami.journal.max.bytes=67108864")

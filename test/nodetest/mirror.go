@@ -27,7 +27,9 @@ type Pair struct {
 // (two partitions) and of the compacted topic c. The settings apply to the destination.
 func StartPair(t *testing.T, settings ...string) *Pair {
 	t.Helper()
-	p := &Pair{T: t, Src: Start(t, t.TempDir()), Dst: Start(t, t.TempDir(), settings...)}
+	// Tests restart these nodes on the same ports. A parallel test could take an ephemeral one.
+	listener := func() string { return "listeners=PLAINTEXT://" + FreeAddr(t) }
+	p := &Pair{T: t, Src: Start(t, t.TempDir(), listener()), Dst: Start(t, t.TempDir(), append(settings, listener())...)}
 	_, p.SrcClient, _ = Connect(t, p.Src.Kafka())
 	p.Mirrors, p.DstClient, _ = Connect(t, p.Dst.Kafka())
 	CreateTopic(t, p.SrcClient, "t", 2, 30, nil)
