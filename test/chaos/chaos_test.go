@@ -6,26 +6,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/e2e"
+	"kagami/test/kafka/proxy"
 )
-
-func setting(t *testing.T, name string, normal int) int {
-	t.Helper()
-	text := os.Getenv(name)
-	if text == "" {
-		return normal
-	}
-	n, err := strconv.Atoi(text)
-	require.NoError(t, err, name)
-	return n
-}
 
 // TestChaos runs seeded rounds of requests and faults on two nodes that mirror each
 // other in turn, under one mirror name, and judges after each.
@@ -33,8 +21,9 @@ func setting(t *testing.T, name string, normal int) int {
 // KAGAMI_CHAOS_SEEDS is how many seeds, from KAGAMI_CHAOS_SEED on; each goes
 // KAGAMI_CHAOS_ROUNDS rounds of KAGAMI_CHAOS_OPS things that happen.
 func TestChaos(t *testing.T) {
-	seeds, first := setting(t, "KAGAMI_CHAOS_SEEDS", 1), setting(t, "KAGAMI_CHAOS_SEED", 1)
-	rounds, steps := setting(t, "KAGAMI_CHAOS_ROUNDS", 2), setting(t, "KAGAMI_CHAOS_OPS", 5)
+	t.Parallel()
+	seeds, first := e2e.EnvInt(t, "KAGAMI_CHAOS_SEEDS", 1), e2e.EnvInt(t, "KAGAMI_CHAOS_SEED", 1)
+	rounds, steps := e2e.EnvInt(t, "KAGAMI_CHAOS_ROUNDS", 2), e2e.EnvInt(t, "KAGAMI_CHAOS_OPS", 5)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -count=1 -run TestChaos ./test/chaos", seed, rounds, steps)
@@ -111,7 +100,7 @@ func (w *world) restartKeepsStates() {
 		}
 		return errors.Join(append(errs, err)...)
 	}
-	w.poll(20*time.Second, "states before a restart", check)
+	w.poll(settleWithin, "states before a restart", check)
 	before, err := w.partitions(ctx)
 	require.NoError(w.t, err)
 	if w.rng.IntN(2) == 0 {
@@ -120,8 +109,8 @@ func (w *world) restartKeepsStates() {
 		w.terminate(w.dest())
 	}
 	w.revive(w.dest())
-	w.poll(20*time.Second, "states after a restart", check)
-	w.poll(20*time.Second, "the same epochs and ends after a restart", func(ctx context.Context) error {
+	w.poll(settleWithin, "states after a restart", check)
+	w.poll(settleWithin, "the same epochs and ends after a restart", func(ctx context.Context) error {
 		after, err := w.partitions(ctx)
 		if err != nil {
 			return err
@@ -152,7 +141,7 @@ func (w *world) failover() {
 	}
 	loss := w.rng.IntN(3)
 	if loss > 0 { // records that only the source has
-		w.fault(BlackHole)
+		w.fault(proxy.BlackHole)
 		for _, name := range names {
 			w.writer(name)
 		}
@@ -169,7 +158,7 @@ func (w *world) failover() {
 	case 1:
 		w.freeze(w.source())
 	case 2:
-		w.fault(BlackHole)
+		w.fault(proxy.BlackHole)
 	default:
 	}
 	w.stopAll(names)

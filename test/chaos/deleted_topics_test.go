@@ -99,12 +99,10 @@ func (w *world) victimSettled(ctx context.Context, name string) error {
 	there, here := theirs[name], ours[name]
 	want := []string{"MIRRORING"}
 	switch {
-	case there.Err != nil: // gone
-		want = []string{"STOPPED"}
-	case there.ID != here.ID:
-		want = []string{"STOPPED", "FAILED"} // whether the deletion was noticed or not
 	case m.Desired == messages.DesiredStopped:
 		want = []string{"STOPPED"}
+	case there.Err != nil, there.ID != here.ID:
+		want = []string{"FAILED"}
 	}
 	for _, p := range ps[name] {
 		if !slices.Contains(want, p.State) {

@@ -25,6 +25,7 @@ import (
 	"kagami/test/e2e"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/kafka/proxy"
 )
 
 const (
@@ -33,13 +34,14 @@ const (
 	// settleWithin bounds the way back to health once every fault is gone: the
 	// longest retry delay, some refreshes, and a machine with a race detector.
 	settleWithin = 90 * time.Second
-	stopWithin   = 10 * time.Second // from a stop to STOPPED, whatever the source does
-	opWithin     = 8 * time.Second
+	stopWithin   = 30 * time.Second // from a stop to STOPPED, whatever the source does
+	opWithin     = 30 * time.Second
 )
 
 func TestMain(m *testing.M) {
 	if os.Getenv("KAGAMI_CHAOS_NORACE") == "" {
 		os.Setenv("KAGAMI_E2E_RACE", "1")
+		os.Setenv("GORACE", "atexit_sleep_ms=0") // By default every node sleeps for a second at exit.
 	}
 	code := m.Run()
 	if err := e2e.RemovePrograms(); err != nil {
@@ -53,7 +55,7 @@ func TestMain(m *testing.M) {
 type cluster struct {
 	name   string
 	node   *e2e.Node
-	proxy  *Proxy
+	proxy  *proxy.Faulty
 	side   *e2e.Side
 	adm    *client.Client
 	up     bool // the process runs
@@ -75,8 +77,9 @@ func startCluster(t *testing.T, name string, props map[string]string) *cluster {
 
 func startClusterIn(t *testing.T, name, dir string, props map[string]string) *cluster {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
+	ports, err := proc.Ports(2)
+	require.NoError(t, err)
+	peers, front := proc.Addr(ports[0]), proc.Addr(ports[1])
 	all := map[string]string{
 		"kagami.pprof.enable":                "true",
 		"mirror.failed.retry.max.backoff.ms": "2000",
@@ -85,7 +88,7 @@ func startClusterIn(t *testing.T, name, dir string, props map[string]string) *cl
 		"log.retention.check.interval.ms":    "1000",
 	}
 	maps.Copy(all, props)
-	n, err := e2e.NewNode(ctx, e2e.NodeOptions{Dir: dir, Properties: all})
+	n, err := e2e.PrepareNode(e2e.NodeOptions{Listeners: []string{"PEERS://" + peers}, Dir: dir, Properties: all})
 	require.NoError(t, err)
 	c := &cluster{name: name, node: n, up: true}
 	t.Cleanup(func() {
@@ -96,19 +99,14 @@ func startClusterIn(t *testing.T, name, dir string, props map[string]string) *cl
 		}
 		_ = n.Close()
 	})
-	require.NoError(t, n.Stop())
-	ports, err := proc.Ports(2)
-	require.NoError(t, err)
-	peers, front := proc.Addr(ports[0]), proc.Addr(ports[1])
-	file := filepath.Join(dir, "server.properties")
-	text, err := os.ReadFile(file)
-	require.NoError(t, err)
-	lines := string(text)
-	lines = strings.Replace(lines, "listeners=PLAINTEXT://"+n.Bootstrap(), "listeners=PLAINTEXT://"+n.Bootstrap()+",PEERS://"+peers, 1)
-	lines += "advertised.listeners=PLAINTEXT://" + n.Bootstrap() + ",PEERS://" + front + "\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,PEERS:PLAINTEXT\n"
-	require.NoError(t, os.WriteFile(file, []byte(lines), 0o644))
+	require.NoError(t, n.Configure(map[string]string{
+		"advertised.listeners":           "PLAINTEXT://" + n.Bootstrap() + ",PEERS://" + front,
+		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,PEERS:PLAINTEXT",
+	}))
+	ctx, cancel := context.WithTimeout(t.Context(), settleWithin)
+	defer cancel()
 	require.NoError(t, n.Start(ctx))
-	c.proxy, err = NewProxy(front, peers)
+	c.proxy, err = proxy.NewFaulty(front, peers)
 	require.NoError(t, err)
 	t.Cleanup(c.proxy.Close)
 	c.side, err = e2e.NewSide(name, n.Bootstrap())
@@ -359,7 +357,7 @@ func (w *world) heal() {
 	w.t.Helper()
 	for _, c := range w.nodes {
 		w.revive(c)
-		c.proxy.Set(Open)
+		c.proxy.Set(proxy.Open)
 	}
 	w.note("healed")
 }

@@ -48,7 +48,7 @@ func TestSlowReadersAndGarbage(t *testing.T) {
 	require.NoError(t, w.topics["t-0"].end())
 	peak, err := b.node.Process().Memory()
 	require.NoError(t, err)
-	w.poll(15*time.Second, "the mirror goes on", w.mirroring)
+	w.poll(settleWithin, "the mirror goes on", w.mirroring)
 	require.NoError(t, e2e.AwaitEqual(t.Context(), a.side, b.side, "t-0"))
 	close(stop)
 	all.Wait()

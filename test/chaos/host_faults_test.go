@@ -35,6 +35,7 @@ func single(t *testing.T, b, a *cluster) *world {
 // and nothing that was acknowledged; when there is room again, everything goes on
 // by itself.
 func TestDiskFull(t *testing.T) {
+	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("1 test skipped: mounting a small file system needs root")
 	}
@@ -63,13 +64,13 @@ func TestDiskFull(t *testing.T) {
 		fill(t, ballast)
 		w.note("full")
 		w.writer("t-0")
-		w.poll(20*time.Second, "KAFKA_STORAGE_ERROR", func(context.Context) error {
+		w.poll(settleWithin, "KAFKA_STORAGE_ERROR", func(context.Context) error {
 			if err := w.produceOnce(b, "own-0", -1); !errors.Is(err, kerr.KafkaStorageError) {
 				return fmt.Errorf("produce on a full disk: %w", err)
 			}
 			return nil
 		})
-		w.poll(20*time.Second, "a mirror partition FAILED", func(ctx context.Context) error {
+		w.poll(settleWithin, "a mirror partition FAILED", func(ctx context.Context) error {
 			ps, err := w.partitions(ctx)
 			for _, p := range ps["t-0"] {
 				if p.State == "FAILED" && p.ErrorText != "" {
@@ -115,6 +116,7 @@ func fill(t *testing.T, file string) {
 // TestTwoProcessesOneFolder: the second one says why it won't, and the first one
 // doesn't notice.
 func TestTwoProcessesOneFolder(t *testing.T) {
+	t.Parallel()
 	a := startCluster(t, "A", nil)
 	w := single(t, a, a)
 	require.NoError(t, w.newTopic("t", 2))
@@ -137,6 +139,7 @@ func TestTwoProcessesOneFolder(t *testing.T) {
 // TestCopiedFolder: a data folder copied while the node runs is as good as one after
 // a crash: what was acknowledged before the copy is in it.
 func TestCopiedFolder(t *testing.T) {
+	t.Parallel()
 	a := startCluster(t, "A", nil)
 	w := single(t, a, a)
 	require.NoError(t, w.newTopic("t", 3))
@@ -148,8 +151,7 @@ func TestCopiedFolder(t *testing.T) {
 		before := maps.Clone(tp.acked)
 		tp.mu.Unlock()
 		dir := t.TempDir()
-		out, err := exec.CommandContext(t.Context(), "cp", "-a", a.node.DataDir(), filepath.Join(dir, "data")).CombinedOutput()
-		require.NoError(t, err, string(out))
+		w.copyDir(a.node.DataDir(), filepath.Join(dir, "data"))
 		require.NoError(t, tp.end())
 		c := startClusterIn(t, fmt.Sprintf("copy %d", round), dir, nil)
 		got, _, err := w.stored(c, "t-0")
@@ -177,7 +179,7 @@ func TestKill9UnderProduce(t *testing.T) {
 	for _, name := range w.names("t") {
 		require.NoError(t, w.topics[name].write(a.node.Bootstrap(), time.Millisecond))
 	}
-	for range setting(t, "KAGAMI_CHAOS_KILLS", 4) {
+	for range e2e.EnvInt(t, "KAGAMI_CHAOS_KILLS", 4) {
 		w.pause(50, 900)
 		w.kill(a)
 		w.revive(a)
@@ -193,7 +195,7 @@ func TestKill9UnderProduce(t *testing.T) {
 // TestStartManyAndKill: kill -9 while hundreds of partitions start; afterwards all
 // of them mirror.
 func TestStartManyAndKill(t *testing.T) {
-	topics, partitions := setting(t, "KAGAMI_CHAOS_TOPICS", 30), setting(t, "KAGAMI_CHAOS_PARTITIONS", 5)
+	topics, partitions := e2e.EnvInt(t, "KAGAMI_CHAOS_TOPICS", 30), e2e.EnvInt(t, "KAGAMI_CHAOS_PARTITIONS", 5)
 	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
 	w := single(t, b, a)
 	for range topics {
@@ -212,7 +214,7 @@ func TestStartManyAndKill(t *testing.T) {
 		w.kill(b)
 		w.note("round %d: start: %v", round, <-done)
 		w.revive(b)
-		w.poll(60*time.Second, "started", func(ctx context.Context) error { return w.startMissing(ctx, names) })
+		w.poll(settleWithin, "started", func(ctx context.Context) error { return w.startMissing(ctx, names) })
 		w.poll(settleWithin, "mirroring", w.mirroring)
 		w.stopAndForget(names)
 	}
@@ -253,7 +255,7 @@ func (w *world) stopAndForget(names []string) {
 		return errors.Join(err, res.Err())
 	})
 	begun := time.Now()
-	w.poll(time.Minute, "STOPPED", func(ctx context.Context) error {
+	w.poll(settleWithin, "STOPPED", func(ctx context.Context) error {
 		return e2e.AwaitStates(ctx, w.dest().adm, mirror, names, 0, "STOPPED")
 	})
 	w.note("%d topics stopped in %s", len(names), time.Since(begun).Round(time.Millisecond))
@@ -277,7 +279,7 @@ func TestBrokenSnapshots(t *testing.T) {
 	for name, damage := range broken {
 		require.NoError(t, w.newTopic("t", 1))
 		w.manyRecords()
-		w.poll(20*time.Second, "a snapshot", func(context.Context) error {
+		w.poll(settleWithin, "a snapshot", func(context.Context) error {
 			snaps, err := filepath.Glob(filepath.Join(a.node.DataDir(), "__cluster_metadata-0", "*.checkpoint"))
 			if len(snaps) == 0 {
 				return errors.Join(err, errors.New("no snapshot"))
@@ -294,7 +296,7 @@ func TestBrokenSnapshots(t *testing.T) {
 		require.NoError(t, os.WriteFile(newest, damage(text), 0o644))
 		w.revive(a)
 		w.note("%s: %s", name, newest)
-		w.poll(10*time.Second, "all topics are there", func(ctx context.Context) error { // the client may remember a list
+		w.poll(settleWithin, "all topics are there", func(ctx context.Context) error { // the client may remember a list
 			list, err := a.side.Admin.ListTopics(ctx)
 			for _, topic := range w.names("t") {
 				if !list.Has(topic) {

@@ -273,7 +273,7 @@ func (w *world) judgeUsage(c *cluster) {
 		return u, err
 	}
 	var now usage
-	w.poll(20*time.Second, "goroutines and files of "+c.name+" as before", func(ctx context.Context) (err error) {
+	w.poll(settleWithin, "goroutines and files of "+c.name+" as before", func(ctx context.Context) (err error) {
 		if now, err = measure(ctx); err != nil {
 			return err
 		}

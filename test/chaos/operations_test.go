@@ -18,6 +18,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/e2e"
+	"kagami/test/kafka/proxy"
 )
 
 // op is one thing that may happen. Requests may fail: a node may be dead or cut
@@ -46,10 +47,10 @@ func ops() []op {
 		{"retention", 3, (*world).retain},
 		{"doors", 4, (*world).doors},
 		{"bootstrap", 3, (*world).moveBootstrap},
-		{"black hole", 4, func(w *world) { w.fault(BlackHole) }},
-		{"reset", 4, func(w *world) { w.fault(Reset) }},
-		{"slow", 2, func(w *world) { w.fault(Slow) }},
-		{"open", 5, func(w *world) { w.fault(Open) }},
+		{"black hole", 4, func(w *world) { w.fault(proxy.BlackHole) }},
+		{"reset", 4, func(w *world) { w.fault(proxy.Reset) }},
+		{"slow", 2, func(w *world) { w.fault(proxy.Slow) }},
+		{"open", 5, func(w *world) { w.fault(proxy.Open) }},
 		{"kill source", 3, func(w *world) { w.crash(w.source(), true) }},
 		{"kill destination", 4, func(w *world) { w.crash(w.dest(), true) }},
 		{"end source", 1, func(w *world) { w.crash(w.source(), false) }},
@@ -73,7 +74,7 @@ func pick(w *world, all []op) op {
 	return all[0]
 }
 
-func (w *world) fault(f Fault) {
+func (w *world) fault(f proxy.Fault) {
 	w.note("network to %s: %s", w.source().name, f)
 	w.source().proxy.Set(f)
 }

@@ -15,6 +15,7 @@ import (
 
 	"kagami/messages"
 	"kagami/test/e2e"
+	"kagami/test/kafka/proxy"
 )
 
 // TestPowerCutOfSource: a power cut takes the last, unsynced second of the source,
@@ -22,6 +23,7 @@ import (
 // to other records. The destination must hold the partition, and end with the source's bytes
 // after a forced recover.
 func TestPowerCutOfSource(t *testing.T) {
+	t.Parallel()
 	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {
 		t.Run(name, func(t *testing.T) {
 			a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
@@ -37,16 +39,16 @@ func TestPowerCutOfSource(t *testing.T) {
 			w.settle()
 
 			old := filepath.Join(t.TempDir(), "old")
-			copyDir(t, a.node.DataDir(), old)
+			w.copyDir(a.node.DataDir(), old)
 			put(1000, 30)
 			w.settle()
-			w.fault(BlackHole)
+			w.fault(proxy.BlackHole)
 			w.kill(a)
 			require.NoError(t, os.RemoveAll(a.node.DataDir()))
-			copyDir(t, old, a.node.DataDir())
+			w.copyDir(old, a.node.DataDir())
 			w.revive(a)
 			put(2000, more)
-			w.fault(Open)
+			w.fault(proxy.Open)
 			w.poll(settleWithin, "held", func(ctx context.Context) error {
 				ps, err := w.partitions(ctx)
 				if p := ps["t-0"][0]; err == nil && (p.Hold != messages.HoldSourceDiverged || p.LogEnd != 50) {
@@ -64,8 +66,11 @@ func TestPowerCutOfSource(t *testing.T) {
 	}
 }
 
-func copyDir(t *testing.T, from, to string) {
-	t.Helper()
-	out, err := exec.CommandContext(t.Context(), "cp", "-a", from, to).CombinedOutput()
-	require.NoError(t, err, string(out))
+// copyDir copies a data directory. It retries because cp fails if a running node
+// renames or deletes a file during the copy.
+func (w *world) copyDir(from, to string) {
+	w.t.Helper()
+	w.poll(settleWithin, "copy "+from, func(ctx context.Context) error {
+		return errors.Join(os.RemoveAll(to), exec.CommandContext(ctx, "cp", "-a", from, to).Run())
+	})
 }

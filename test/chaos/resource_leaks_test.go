@@ -9,11 +9,11 @@ import (
 	"regexp"
 	"strconv"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/e2e"
+	"kagami/test/kafka/proxy"
 )
 
 var heapObjects = regexp.MustCompile(`(?m)^# HeapInuse = (\d+)`)
@@ -48,8 +48,8 @@ func TestNothingGrows(t *testing.T) {
 			require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), name, e2e.Records{Count: 20}, wholeInSegment))
 		}
 		w.poll(settleWithin, "mirroring", w.mirroring)
-		w.fault(Reset)
-		w.fault(Open)
+		w.fault(proxy.Reset)
+		w.fault(proxy.Open)
 		for _, what := range []string{"pause", "resume"} {
 			for _, name := range names {
 				ctx, cancel := w.short()
@@ -74,13 +74,13 @@ func TestNothingGrows(t *testing.T) {
 	}
 	w.judgeUsage(b)
 	before := w.heap(b)
-	cycles := setting(t, "KAGAMI_CHAOS_CYCLES", 6)
+	cycles := e2e.EnvInt(t, "KAGAMI_CHAOS_CYCLES", 6)
 	for range cycles {
 		cycle()
 	}
 	w.judgeUsage(b)
 	w.judgeUsage(a)
-	w.poll(20*time.Second, "heap as before", func(context.Context) error {
+	w.poll(settleWithin, "heap as before", func(context.Context) error {
 		if now := w.heap(b); now > before+heapSlack {
 			return fmt.Errorf("%d KB before %d cycles, %d KB after", before>>10, cycles, now>>10)
 		}

@@ -106,6 +106,7 @@ func sameACLs(ctx context.Context, a, b *Side) error {
 // TestK6D30D53C35ACLs: ACLs of a real Kafka appear here, field by field, mean the same to
 // clients, and go with the source's; those that were made here stay.
 func TestK6D30D53C35ACLs(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	source := kafka.Start(t, kafka.Options{Properties: map[string]string{"authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS"}})
 	ports, err := proc.Ports(1)
@@ -145,15 +146,13 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 			all = append(all, b.String())
 		}
 		slices.Sort(all)
-		ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-		defer cancel()
-		require.NoError(t, kafka.Poll(ctx, func() error {
+		w.eventually(convergeTimeout, func(ctx context.Context) error {
 			got, err := listACLs(ctx, w.b)
 			if err == nil && !slices.Equal(got, all) {
 				err = fmt.Errorf("%q, want %q", got, all)
 			}
 			return err
-		}))
+		})
 	}
 	for _, name := range []string{"pay1", "payroll", "foo"} {
 		w.topic(name, 1, 1)

@@ -18,6 +18,7 @@ import (
 // TestAdminJavaTools: Kafka's own administration tools, with nothing changed but the
 // address.
 func TestAdminJavaTools(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()

@@ -37,7 +37,8 @@ type auditedState struct {
 // resumed, stopped and started all the time. After the last kill the audit of the
 // files is what the node says, and so is the one over the protocol, to the letter.
 func TestKill9AuditAgrees(t *testing.T) {
-	n, seed := kills(t), killSeed(t)
+	t.Parallel()
+	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -run TestKill9AuditAgrees ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 2))
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -83,6 +84,7 @@ func TestKill9AuditAgrees(t *testing.T) {
 					_, _ = adm.StartMirrorTopics(asking, "m", one, opts)
 				}
 				done()
+				wait(loading, 5*time.Millisecond) // Do not spin while the node is down.
 			}
 		})
 	}

@@ -16,6 +16,7 @@ import (
 // TestAutoCreate: with auto.create.topics.enable a client's first write makes the topic, at
 // once and without a warning.
 func TestAutoCreate(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	kafka.RequireProgram(t, "javac")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

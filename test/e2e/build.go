@@ -1,97 +1,55 @@
 package e2e
 
 import (
-	"bytes"
-	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
-	"time"
 )
 
-// buildTimeout bounds compiling every command, with a cold cache on two cores.
-const buildTimeout = 8 * time.Minute
+// builds maps the path of a binary to a function that compiles it once.
+var builds sync.Map
 
-var (
-	buildOnce sync.Once
-	buildDir  string
-	errBuild  error
+var binDir = sync.OnceValues(func() (string, error) { return os.MkdirTemp("", "kagami-bin-") })
 
-	faultOnce sync.Once
-	faultDir  string
-	errFault  error
-)
+// FaultServer returns the path of a server binary built with the faultpoints tag (see
+// package invariant). The first call compiles it.
+func FaultServer() (string, error) { return build("kagami", "faultpoints") }
 
-// FaultServer returns the path of the server with fault points in it (build tag
-// faultpoints, see package invariant). The first call compiles it.
-func FaultServer() (string, error) {
-	faultOnce.Do(func() { faultDir, errFault = compile("./cmd/kagami", "-tags", "faultpoints") })
-	return filepath.Join(faultDir, "kagami"), errFault
-}
-
-// Program returns the path of one of the commands in cmd/. The first call
-// compiles all of them, with -race if KAGAMI_E2E_RACE is set. KAGAMI_E2E_BIN
-// names a folder of finished programs instead.
+// Program returns the path of a command in cmd/ and compiles it on first use. If
+// KAGAMI_E2E_RACE is set, it compiles with -race. KAGAMI_E2E_BIN names a directory of
+// prebuilt binaries to use instead.
 func Program(name string) (string, error) {
 	if dir := os.Getenv("KAGAMI_E2E_BIN"); dir != "" {
 		return filepath.Join(dir, name), nil
 	}
-	buildOnce.Do(func() { buildDir, errBuild = compile("./cmd/...") })
-	if errBuild != nil {
-		return "", errBuild
-	}
-	path := filepath.Join(buildDir, name)
-	if _, err := os.Stat(path); err != nil {
-		return "", fmt.Errorf("find program: %w", err)
-	}
-	return path, nil
+	return build(name, "")
 }
 
-// compile builds commands into a new folder.
-func compile(what string, flags ...string) (dir string, err error) {
-	dir, err = os.MkdirTemp("", "kagami-bin-")
+func build(name, tags string) (string, error) {
+	dir, err := binDir()
 	if err != nil {
-		return "", fmt.Errorf("make folder of the programs: %w", err)
+		return "", err
 	}
-	ctx, cancel := context.WithTimeoutCause(context.Background(), buildTimeout, errors.New("building takes too long"))
-	defer cancel()
-	root, err := moduleRoot(ctx)
-	if err != nil {
-		return dir, err
-	}
-	args := append([]string{"build", "-o", dir + string(os.PathSeparator)}, flags...)
-	if os.Getenv("KAGAMI_E2E_RACE") != "" {
-		args = append(args, "-race")
-	}
-	cmd := exec.CommandContext(ctx, "go", append(args, what)...)
-	cmd.Dir = root
-	var said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
-	if err := cmd.Run(); err != nil {
-		return dir, fmt.Errorf("build %s: %w\n%s", what, err, said.String())
-	}
-	return dir, nil
-}
-
-func moduleRoot(ctx context.Context) (string, error) {
-	out, err := exec.CommandContext(ctx, "go", "env", "GOMOD").Output()
-	if err != nil {
-		return "", fmt.Errorf("find module: %w", err)
-	}
-	return filepath.Dir(strings.TrimSpace(string(out))), nil
-}
-
-// RemovePrograms removes what Program and FaultServer compiled. For TestMain.
-func RemovePrograms() error {
-	var errs []error
-	for _, dir := range []string{buildDir, faultDir} {
-		if dir != "" {
-			errs = append(errs, os.RemoveAll(dir))
+	path := filepath.Join(dir, "tags-"+tags, name)
+	once, _ := builds.LoadOrStore(path, sync.OnceValue(func() error {
+		race := fmt.Sprint("-race=", os.Getenv("KAGAMI_E2E_RACE") != "")
+		// Omitting debug information makes linking faster and does not affect stack traces.
+		out, err := exec.Command("go", "build", race, "-tags="+tags, "-ldflags=-s -w", "-o", path, "kagami/cmd/"+name).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("build %s: %w\n%s", name, err, out)
 		}
+		return nil
+	}))
+	return path, once.(func() error)()
+}
+
+// RemovePrograms deletes the compiled binaries. Call it from TestMain.
+func RemovePrograms() error {
+	dir, err := binDir()
+	if err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	return os.RemoveAll(dir)
 }

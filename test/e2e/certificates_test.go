@@ -197,6 +197,7 @@ func (w *tlsWorld) expire() {
 // place; then the clients' CA is replaced. Open connections lose nothing, nothing is
 // restarted, and each record is there once.
 func TestCertificatesReplacedUnderLoad(t *testing.T) {
+	t.Parallel()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)

@@ -18,11 +18,13 @@ import (
 // the stop, with nothing changed but the address: idempotent and transactional
 // producers, and a group.
 func TestClientFailover(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
+	clients := append(javaClients(t, ""), goClients(t, t.TempDir())...)
 	w := newWorld(t, NodeOptions{Properties: quickGroups(map[string]string{"transaction.state.log.num.partitions": "5"})})
 	m := &clientMatrix{node: w.node, side: w.b}
 	uses := []*failoverUse{}
-	for _, c := range append(javaClients(t, ""), goClients(t, t.TempDir())...) {
+	for _, c := range clients {
 		if c.version == string(kafka.V44) || c.name == "franz-go" {
 			uses = append(uses, &failoverUse{matrixUse: matrixUse{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + plainName(c)}, w: w})
 		}

@@ -32,13 +32,18 @@ var allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 // classicOnly is why a client has no group of the consumer protocol.
 const classicOnly = "the client has the classic protocol only"
 
+// goClientsBuild serializes builds, so that the second one hits the build cache.
+var goClientsBuild sync.Mutex
+
 // goClients builds the Go ones, a module of their own.
 func goClients(t *testing.T, dir string) []matrixClient {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	goClientsBuild.Lock()
+	defer goClientsBuild.Unlock()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
 	defer cancel()
 	file := filepath.Join(dir, "clients")
-	runIn(ctx, t, clientFolder(t, "golang"), "go", "build", "-o", file, ".")
+	runIn(ctx, t, clientFolder(t, "golang"), "go", "build", "-ldflags=-s -w", "-o", file, ".")
 	versions := map[string]string{}
 	for _, line := range lines(runIn(ctx, t, ".", file, "versions")) {
 		name, version, _ := strings.Cut(line, " ")
@@ -120,24 +125,13 @@ func javaClients(t *testing.T, _ string) []matrixClient {
 	return out
 }
 
-// toolHost is a JVM with a release's tools. TestMain ends it.
+// toolHost starts a dedicated JVM for a test that inspects the tools' log output. The
+// JVM outlives the calling subtest and exits with the test process.
 func toolHost(t *testing.T, v kafka.Version) *kafka.Host {
 	t.Helper()
-	if toolHosts[v] == nil {
-		h, err := kafka.StartHost(t.Context(), v)
-		require.NoError(t, err)
-		toolHosts[v] = h
-	}
-	return toolHosts[v]
-}
-
-var toolHosts = map[kafka.Version]*kafka.Host{}
-
-// endToolHosts is for TestMain.
-func endToolHosts() {
-	for _, h := range toolHosts {
-		h.Close()
-	}
+	h, err := kafka.StartHost(t.Context(), v)
+	require.NoError(t, err)
+	return h
 }
 
 // kcatClients is librdkafka by kcat, which has its own command line.

@@ -68,7 +68,7 @@ func newClientMatrix(t *testing.T) *clientMatrix {
 	t.Helper()
 	m := &clientMatrix{proxy: newAnswerProxy(t), report: newClientReport(), complete: true}
 	m.node = StartNode(t, NodeOptions{Properties: quickGroups(map[string]string{
-		"transaction.state.log.num.partitions": "5", "quota.window.num": "2", "advertised.listeners": "PLAINTEXT://" + m.proxy.addr(),
+		"transaction.state.log.num.partitions": "5", "quota.window.num": "2", "advertised.listeners": "PLAINTEXT://" + m.proxy.Addr(),
 	})})
 	m.proxy.serve(m.node.Bootstrap())
 	var err error
@@ -83,7 +83,7 @@ func (m *clientMatrix) address() string {
 	if m.proxy == nil {
 		return m.node.Bootstrap()
 	}
-	return m.proxy.addr()
+	return m.proxy.Addr()
 }
 
 func (m *clientMatrix) topic(ctx context.Context, t *testing.T, name string, partitions int32) {
@@ -109,6 +109,7 @@ func (m *clientMatrix) fill(ctx context.Context, t *testing.T, topic string, cou
 // TestClientMatrix: each client does what it offers, on one node, with nothing changed
 // but the address; docs/clients.md is what this test has seen.
 func TestClientMatrix(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "kcat") // reads back
 	m := newClientMatrix(t)
 	makers := []func(*testing.T, string) []matrixClient{javaClients, kcatClients, nodeClients, goClients}

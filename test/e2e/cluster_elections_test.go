@@ -3,8 +3,6 @@
 package e2e
 
 import (
-	"os"
-	"strconv"
 	"testing"
 	"time"
 
@@ -17,12 +15,8 @@ import (
 // replica holds what A holds, with A's epochs, and B's leader epochs are never below A's
 // and never fall. KAGAMI_CLUSTER_ELECTIONS says how often, default once.
 func TestK8K9ClusterElections(t *testing.T) {
-	times := 1
-	if text := os.Getenv("KAGAMI_CLUSTER_ELECTIONS"); text != "" {
-		var err error
-		times, err = strconv.Atoi(text)
-		require.NoError(t, err, "KAGAMI_CLUSTER_ELECTIONS")
-	}
+	t.Parallel()
+	times := EnvInt(t, "KAGAMI_CLUSTER_ELECTIONS", 1)
 	w := newClusterWorld(t, ClusterOptions{})
 	const topic, partitions = "k9", 3
 	w.topic(topic, partitions, 2, "segment.bytes=1048576")

@@ -7,9 +7,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -26,16 +24,7 @@ import (
 // kill -9 and a SIGSTOP.
 func clusterRounds(t *testing.T) (first, rounds int) {
 	t.Helper()
-	number := func(name string, otherwise int) int {
-		text := os.Getenv(name)
-		if text == "" {
-			return otherwise
-		}
-		n, err := strconv.Atoi(text)
-		require.NoError(t, err, name)
-		return n
-	}
-	return number("KAGAMI_CLUSTER_FIRST", 1), number("KAGAMI_CLUSTER_ROUNDS", 2)
+	return EnvInt(t, "KAGAMI_CLUSTER_FIRST", 1), EnvInt(t, "KAGAMI_CLUSTER_ROUNDS", 2)
 }
 
 // Roles that a node can be hit in, and what hits it.
@@ -102,19 +91,7 @@ func (w *world) askHolder(ctx context.Context, role, mirror, topic string) (int,
 func (w *world) hit(fault string, id int, mirror string, mirrored, written []string) healed {
 	w.t.Helper()
 	began := time.Now()
-	node := w.nodes.Node(id)
-	undo := func() {}
-	switch fault {
-	case "kill -9":
-		require.NoError(w.t, node.Kill9())
-		undo = func() { require.NoError(w.t, w.nodes.Start(w.ctx, id)) }
-	case "SIGSTOP":
-		require.NoError(w.t, w.nodes.Pause(id))
-		undo = func() { require.NoError(w.t, w.nodes.Continue(id)) }
-	case "cut":
-		require.NoError(w.t, w.nodes.Cut(id))
-		undo = func() { require.NoError(w.t, w.nodes.Heal(id)) }
-	}
+	undo := w.strike(fault, id)
 	all := slices.Concat([]string{messages.MirrorStateTopic}, mirrored, written)
 	alive := w.nodes.Others(id)
 	w.ledAt(alive, all...)
@@ -167,10 +144,8 @@ func (w *world) ledAt(ids []int, topics ...string) {
 // which must be under load, as one of the nodes knows it.
 func (w *world) growing(mirror string, ids []int, topics ...string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
 	first := map[string]int64{}
-	require.NoError(w.t, w.poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		rows, err := w.nodes.Node(ids[0]).MirrorRows(ctx, mirror)
 		if err != nil {
 			return err
@@ -193,7 +168,7 @@ func (w *world) growing(mirror string, ids []int, topics ...string) {
 			}
 		}
 		return behind
-	}))
+	})
 }
 
 // through runs f with clients that know only some nodes: those that are cut off or
@@ -214,9 +189,7 @@ func (w *world) through(ids []int, f func(w *world)) {
 // inSync waits until the ISR of every partition of the topics is these nodes.
 func (w *world) inSync(topics []string, ids ...int) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		for _, topic := range topics {
 			d, err := w.b.Topic(ctx, topic)
 			if err != nil {
@@ -229,7 +202,7 @@ func (w *world) inSync(topics []string, ids ...int) {
 			}
 		}
 		return nil
-	}))
+	})
 }
 
 // TestClusterFaults is K8 and K9 with a history: a mirror of real Kafka under load, read
@@ -238,6 +211,7 @@ func (w *world) inSync(topics []string, ids ...int) {
 // in every role; in the middle each is restarted twice, in turn. In the end everything is
 // equal and nothing that anybody was told is untrue.
 func TestClusterFaults(t *testing.T) {
+	t.Parallel()
 	first, rounds := clusterRounds(t)
 	seed := killSeed(t)
 	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -run TestClusterFaults ./test/e2e", first, rounds, seed)

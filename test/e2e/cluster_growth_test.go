@@ -19,6 +19,7 @@ import (
 // whose folder is wiped copies everything; one with another cluster's data is refused
 // and changes nothing.
 func TestD51ClusterGrows(t *testing.T) {
+	t.Parallel()
 	nodes := StartCluster(t, ClusterOptions{Alone: true, Properties: map[string]string{"segment.bytes": "1048576"}})
 	require.NoError(t, nodes.Start(t.Context(), 1))
 	w := clusterWorldOf(t, sourceOf(t), nodes)
@@ -30,8 +31,7 @@ func TestD51ClusterGrows(t *testing.T) {
 	w.create("m")
 	w.start("m", topics...)
 	w.equal(topics...)
-	w.run("--stop", "--mirror", "m", "--topics", topics[1])
-	w.await("m", "STOPPED", topics[1])
+	w.stop("m", topics[1])
 	require.NoError(t, Produce(w.ctx, nodes.Node(1).Bootstrap(), topics[1], Records{Count: 100, Seed: 1}))
 	before := w.allEnds(topics)
 

@@ -25,11 +25,7 @@ func TestClusterNamespaces(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, network.Close()) })
 	nodes := StartCluster(t, ClusterOptions{Net: network})
-	s := &scripted{world: clusterWorldOf(t, nil, nodes)}
-	s.script, err = stub.Start(stub.Options{ClusterID: "the-source", Host: network.Host()})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, s.script.Close()) })
-
+	s := withStubSource(t, nodes, network.Host())
 	mirrored, written := []string{"ns-a", "ns-b"}, []string{"ns-stopped"}
 	s.topics(5, map[string]int{"ns-a": 3, "ns-b": 3})
 	s.topics(0, map[string]int{"ns-stopped": 3}) // what is there is the history's alone
@@ -90,9 +86,7 @@ func (s *scripted) fill(topics ...string) (stop func()) {
 // the loss of another node leaves no quorum.
 func (w *world) journalWhole() {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, w.poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "journal")
 		if err != nil {
 			return err
@@ -103,5 +97,5 @@ func (w *world) journalWhole() {
 			}
 		}
 		return nil
-	}))
+	})
 }

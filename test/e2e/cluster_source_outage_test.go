@@ -17,7 +17,7 @@ import (
 // other, and one is killed. Every partition gives up, and goes on by itself, without a cut,
 // when the source is back.
 func TestD45ClusterOutage(t *testing.T) {
-	t.Parallel() // has a world of its own
+	t.Parallel()
 	const limit = 10
 	source := kafka.Start(t, kafka.Options{Version: kafka.V44})
 	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{
@@ -42,9 +42,7 @@ func TestD45ClusterOutage(t *testing.T) {
 	}
 	every := func(what string, is func(p client.DescribedPartition) bool) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-		defer cancel()
-		require.NoError(t, kafka.Poll(ctx, func() error {
+		w.eventually(healTimeout, func(ctx context.Context) error {
 			ps, err := w.partitionsOf(ctx, "m")
 			if err != nil {
 				return err
@@ -58,7 +56,7 @@ func TestD45ClusterOutage(t *testing.T) {
 				return fmt.Errorf("%d partitions are shown", len(ps))
 			}
 			return nil
-		}))
+		})
 	}
 	every("given up", func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt == limit })
 

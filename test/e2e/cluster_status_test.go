@@ -12,15 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/test/kafka/stub"
 )
 
 func TestClusterStatusWhenSourceHangs(t *testing.T) {
-	s := &scripted{world: clusterWorldOf(t, nil, StartCluster(t, ClusterOptions{}))}
-	var err error
-	s.script, err = stub.Start(stub.Options{ClusterID: "the-source"})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, s.script.Close()) })
+	t.Parallel()
+	s := withStubSource(t, StartCluster(t, ClusterOptions{}), "")
 	s.topics(20, map[string]int{"t": 3})
 	s.createScripted("m")
 	s.start("m", "t")

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -49,14 +48,20 @@ func newScripted(t *testing.T) *scripted {
 			return []string{"KAGAMI_FAULT_HOLD=journal.data.Truncate.before=" + fifo(dir)}
 		},
 	})
-	s := &scripted{world: clusterWorldOf(t, nil, nodes), fifos: map[int]string{}}
+	s := withStubSource(t, nodes, "")
 	for _, id := range nodes.IDs() {
 		s.fifos[id] = fifo(filepath.Dir(nodes.Node(id).DataDir()))
 	}
-	s.script, err = stub.Start(stub.Options{ClusterID: "the-source"})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, s.script.Close()) })
 	return s
+}
+
+// withStubSource starts a stub source for nodes. An empty host means 127.0.0.1.
+func withStubSource(t *testing.T, nodes *Cluster, host string) *scripted {
+	t.Helper()
+	source, err := stub.Start(stub.Options{ClusterID: "the-source", Host: host})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, source.Close()) })
+	return &scripted{world: clusterWorldOf(t, nil, nodes), script: source, fifos: map[int]string{}}
 }
 
 // topics makes topics on the source: name, then number of partitions. Each partition
@@ -90,10 +95,8 @@ func (s *scripted) createScripted(mirror string) {
 // rows waits until what a node knows of a topic's partitions is right, and returns it.
 func (s *scripted) rows(by int, mirror, topic string, right func(r MirrorRow) bool) []MirrorRow {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, healTimeout)
-	defer cancel()
 	var of []MirrorRow
-	require.NoError(s.t, kafka.Poll(ctx, func() error {
+	s.eventually(healTimeout, func(ctx context.Context) error {
 		all, err := s.nodes.Node(by).MirrorRows(ctx, mirror)
 		if err != nil {
 			return err
@@ -106,7 +109,7 @@ func (s *scripted) rows(by int, mirror, topic string, right func(r MirrorRow) bo
 			return fmt.Errorf("no partition of %s", topic)
 		}
 		return nil
-	}))
+	})
 	return of
 }
 
@@ -174,16 +177,6 @@ func (s *scripted) asSource(topics ...string) {
 	}
 }
 
-// setTopic changes a config of a topic of the cluster.
-func (s *scripted) setTopic(topic, key, value string) {
-	s.t.Helper()
-	res, err := s.b.Admin.AlterTopicConfigs(s.ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: key, Value: &value}}, topic)
-	require.NoError(s.t, err)
-	_, err = res.On(topic, nil)
-	require.NoError(s.t, err)
-	require.NoError(s.t, res[0].Err)
-}
-
 // restart starts a node that was killed, and waits until it is in sync.
 func (s *scripted) restart(id int, topics ...string) {
 	s.t.Helper()
@@ -194,6 +187,7 @@ func (s *scripted) restart(id int, topics ...string) {
 // TestClusterScripted: what mirrors do when their leader, their coordinator or a replica
 // is lost in the middle of it.
 func TestClusterScripted(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t)
 	s.topics(5, map[string]int{"d20": 1, "d21": 1, "u5": 1, "plain": 1, "d17": 12, "unclean": 6, "d3": 1})
 	s.knows(map[messages.TopicPartition]int32{{Topic: "d20"}: 0}, 0)
@@ -210,9 +204,9 @@ func TestClusterScripted(t *testing.T) {
 	s.await(scriptMirror, "STOPPED", stopped...)
 	s.run("--stop", "--mirror", failMirror, "--topics", "d3")
 	s.await(failMirror, "STOPPED", "d3")
-	s.setTopic("d21", "min.insync.replicas", "3")
-	s.setTopic("u5", "mirror.support.unclean.leader.election", "true")
-	s.setTopic("unclean", "mirror.support.unclean.leader.election", "true")
+	s.alterTopic(s.b, "d21", map[string]*string{"min.insync.replicas": new("3")})
+	s.alterTopic(s.b, "u5", map[string]*string{"mirror.support.unclean.leader.election": new("true")})
+	s.alterTopic(s.b, "unclean", map[string]*string{"mirror.support.unclean.leader.election": new("true")})
 
 	for _, step := range []struct {
 		name string

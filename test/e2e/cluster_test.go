@@ -22,7 +22,7 @@ import (
 
 // healTimeout bounds the wait until a cluster works again after a loss; Raft alone
 // takes up to 9 s where a journal's leader is lost, and the machine may be busy.
-const healTimeout = 90 * time.Second
+const healTimeout = 2 * time.Minute
 
 // newClusterWorld is a world with a cluster instead of one node.
 func newClusterWorld(t *testing.T, opts ClusterOptions) *world {
@@ -32,21 +32,8 @@ func newClusterWorld(t *testing.T, opts ClusterOptions) *world {
 
 func clusterWorldOf(t *testing.T, source *kafka.Cluster, nodes *Cluster) *world {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), clusterTestTimeout)
-	t.Cleanup(cancel)
-	w := &world{t: t, ctx: ctx, source: source, nodes: nodes}
-	var err error
-	w.adm, err = nodes.Admin()
-	require.NoError(t, err)
-	t.Cleanup(w.adm.Close)
-	if source != nil {
-		w.a, err = NewSide("A", source.Bootstrap())
-		require.NoError(t, err)
-		t.Cleanup(w.a.Close)
-	}
-	w.b, err = nodes.Side()
-	require.NoError(t, err)
-	t.Cleanup(w.b.Close)
+	w := &world{t: t, source: source, nodes: nodes}
+	w.connect(clusterTestTimeout)
 	return w
 }
 
@@ -65,10 +52,8 @@ func (w *world) replicas(want int, topics ...string) {
 // returns the leaders, by topic and partition.
 func (w *world) led(topics []string, by ...int) map[string][]int32 {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
 	out := map[string][]int32{}
-	require.NoError(w.t, w.poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		for _, topic := range topics {
 			d, err := w.b.Topic(ctx, topic)
 			if err != nil {
@@ -84,7 +69,7 @@ func (w *world) led(topics []string, by ...int) map[string][]int32 {
 			out[topic] = leaders
 		}
 		return nil
-	}))
+	})
 	return out
 }
 
@@ -92,9 +77,7 @@ func (w *world) led(topics []string, by ...int) map[string][]int32 {
 // within a number of records of its source.
 func (w *world) describes(mirror, state string, lagMax int64, topics ...string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		ps, err := w.partitionsOf(ctx, mirror)
 		if err != nil {
 			return err
@@ -113,7 +96,7 @@ func (w *world) describes(mirror, state string, lagMax int64, topics ...string) 
 			return fmt.Errorf("the mirror shows %v of %v", slices.Collect(maps.Keys(seen)), topics)
 		}
 		return nil
-	}))
+	})
 }
 
 // partitionsOf describes a mirror; nobody waits longer than for a busy machine.
@@ -212,6 +195,7 @@ func (w *world) fetching(mirror string, topics ...string) {
 // two that are left too; after the failover producers write, and every replica is
 // equal in the end.
 func TestClusterMirror(t *testing.T) {
+	t.Parallel()
 	w := newClusterWorld(t, ClusterOptions{})
 	topics := []string{"cm-a", "cm-b"}
 	for _, topic := range topics {

@@ -5,7 +5,6 @@ package e2e
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -15,6 +14,7 @@ import (
 // TestVerifyAndQuery: kagami verify agrees with the judge, and finds a record that
 // only one side has; kagami query shows what runs.
 func TestVerifyAndQuery(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("verified", 3, 1)
 	w.load("verified", Records{Count: 300, Headers: 1})
@@ -33,8 +33,7 @@ func TestVerifyAndQuery(t *testing.T) {
 		require.Zero(t, res.Code, res.Stderr)
 		require.Contains(t, res.Stdout, want, what)
 	}
-	w.run("--stop", "--mirror", "m", "--topics", "verified")
-	w.await("m", "STOPPED", "verified")
+	w.stop("m", "verified")
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), "verified", Records{Count: 30, From: 1000}))
 	w.load("verified", Records{Count: 60, From: 2000})
 	res, err := Run(w.ctx, "kagami", "verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m")
@@ -44,8 +43,8 @@ func TestVerifyAndQuery(t *testing.T) {
 
 // TestDemo: the demo ends well by itself, with Kagami and with real Kafka as the source.
 func TestDemo(t *testing.T) {
-	t.Parallel() // has a world of its own
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout)
 	defer cancel()
 	t.Run("kagami", func(t *testing.T) {
 		res, err := Run(ctx, "kagami", "demo", "--phase", "2s")

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -29,15 +30,17 @@ func TestLifecycleCompactionAsKafka(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, kafka.Poll(w.ctx, func() error { _, err := side.Topic(w.ctx, topic); return err }))
 	}
+	w.awaitSourceTopic(topic, 1)
 	a, b := newLifecycleWriter(t, w.source.Bootstrap(), topic), newLifecycleWriter(t, w.node.Bootstrap(), topic)
 	require.NoError(t, a.write(w.ctx, 400))
 	require.NoError(t, b.write(w.ctx, 400))
 	require.Equal(t, a.want, b.want)
+	w.waitFor("the last transaction markers", func() error { return errors.Join(w.a.lsoAtEnd(w.ctx, topic), w.b.lsoAtEnd(w.ctx, topic)) })
 	end := w.end(w.a, topic, 0)
 	require.Equal(t, end, w.end(w.b, topic, 0))
 
 	var ours []survivor
-	ctx, cancel := context.WithTimeout(w.ctx, 40*time.Second)
+	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(t, kafka.Poll(ctx, func() error {
 		theirs, err := survivors(ctx, w.source.Bootstrap(), topic, end)
@@ -62,7 +65,7 @@ func TestLifecycleCompactionAsKafka(t *testing.T) {
 	require.Equal(t, b.want, lastValues(committed))
 	dumpIsSound(t, w.ctx, w.node, topic+"-0", 2)
 
-	out, err := kafka.Tool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", w.node.Bootstrap(), "--topic", topic, "--partition", "0", "--offset", "0",
+	out, err := JavaTool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", w.node.Bootstrap(), "--topic", topic, "--partition", "0", "--offset", "0",
 		"--max-messages", strconv.Itoa(data(committed)), "--isolation-level", "read_committed", "--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
 	require.NoError(t, err)
 	var keys []string
@@ -121,7 +124,7 @@ func dumpIsSound(t *testing.T, ctx context.Context, node *Node, folder string, l
 	left, err := filepath.Glob(filepath.Join(node.DataDir(), folder, "*.cleaned"))
 	require.NoError(t, err)
 	require.Empty(t, left)
-	out, err := kafka.Tool(ctx, kafka.DumpLog, "--deep-iteration", "--files", strings.Join(files, ","))
+	out, err := JavaTool(ctx, kafka.DumpLog, "--deep-iteration", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	require.Contains(t, out.Stdout, "isvalid: true")
 	require.NotContains(t, out.Stdout, "isvalid: false")
@@ -131,7 +134,7 @@ func dumpIsSound(t *testing.T, ctx context.Context, node *Node, folder string, l
 	indexes = slices.DeleteFunc(indexes, func(f string) bool {
 		return !slices.Contains(files[:len(files)-1], strings.TrimSuffix(f, filepath.Ext(f))+".log") // the active one is being written
 	})
-	out, err = kafka.Tool(ctx, kafka.DumpLog, "--deep-iteration", "--index-sanity-check", "--files", strings.Join(indexes, ","))
+	out, err = JavaTool(ctx, kafka.DumpLog, "--deep-iteration", "--index-sanity-check", "--files", strings.Join(indexes, ","))
 	require.NoError(t, err)
 	require.NotContains(t, strings.ToLower(out.Stdout+out.Stderr), "mismatch", out.Stdout+out.Stderr)
 }

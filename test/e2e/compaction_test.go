@@ -164,6 +164,7 @@ var lifecyclePoints = []string{
 // the node comes back with every last value, in order, and cleans on. With
 // KAGAMI_CRASHPOINTS set every place is tried, else half of them.
 func TestLifecycleKilledWhileCleaning(t *testing.T) {
+	t.Parallel()
 	server, err := FaultServer()
 	require.NoError(t, err)
 	points := lifecyclePoints

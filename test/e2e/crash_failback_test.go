@@ -64,7 +64,7 @@ func TestCrashPair(t *testing.T) {
 // runPair runs the scenario once.
 func runPair(t *testing.T, envsA, envsB [][]string) (p *crashPair, err error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeoutCause(context.Background(), crashRunTimeout, errors.New("the run takes too long"))
+	ctx, cancel := crashContext(t)
 	defer cancel()
 	a, err := newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), envs: envsA})
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -464,4 +465,11 @@ func (n *crashNode) auditAgrees() error {
 		}
 		return nil
 	})
+}
+
+// crashContext bounds one run. The time to compile the server does not count.
+func crashContext(t *testing.T) (context.Context, context.CancelFunc) {
+	t.Helper()
+	_, _ = FaultServer() // newCrashNode reports a build error.
+	return context.WithTimeout(t.Context(), crashRunTimeout)
 }

@@ -50,7 +50,7 @@ type crashWorld struct {
 // runCrash runs a scenario once.
 func runCrash(t *testing.T, s *crashScenario, envs ...[]string) (w *crashWorld, err error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeoutCause(context.Background(), crashRunTimeout, errors.New("the run takes too long"))
+	ctx, cancel := crashContext(t)
 	defer cancel()
 	w = &crashWorld{id: messages.NewTopicID(), audit: s.audit}
 	if w.source, err = stub.Start(stub.Options{ClusterID: "the-source"}); err != nil {

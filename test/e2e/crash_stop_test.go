@@ -62,7 +62,7 @@ func TestD56StopOutOfTruncationKilled(t *testing.T) {
 // stopped, and the node is killed when the LME of one is stored. Both LMEs are
 // then this stop's.
 func TestD55LMEsOfOneStopKilled(t *testing.T) {
-	ctx, cancel := context.WithTimeoutCause(t.Context(), crashRunTimeout, errors.New("the run takes too long"))
+	ctx, cancel := crashContext(t)
 	defer cancel()
 	source, err := stub.Start(stub.Options{ClusterID: "the-source"})
 	require.NoError(t, err)

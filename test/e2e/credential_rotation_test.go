@@ -24,6 +24,7 @@ import (
 	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/kafka/pki"
 	"kagami/test/kafka/proc"
 )
 
@@ -82,9 +83,7 @@ func (w *liveWorld) flows(what string) {
 // node's own query; the other mirror goes on and tells nothing.
 func (w *liveWorld) stands(want string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		ps, err := Partitions(ctx, w.adm, "live")
 		if err != nil {
 			return err
@@ -99,8 +98,8 @@ func (w *liveWorld) stands(want string) {
 			return fmt.Errorf("%d of %d tell %s: %+v", told, livePartitions, want, ps)
 		}
 		return nil
-	}))
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	})
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "mirrors")
 		if err != nil {
 			return err
@@ -112,11 +111,11 @@ func (w *liveWorld) stands(want string) {
 			}
 		}
 		return fmt.Errorf("query mirrors: %v", rows)
-	}))
-	before := w.liveEnds()
+	})
+	before := w.endsHere(liveTopic)
 	w.growing("calm", w.nodes.Running(), calmTopic)
-	require.Equal(w.t, before, w.liveEnds(), "nothing is copied by wrong credentials")
-	ps, err := Partitions(ctx, w.adm, "calm")
+	require.Equal(w.t, before, w.endsHere(liveTopic), "nothing is copied by wrong credentials")
+	ps, err := Partitions(w.ctx, w.adm, "calm")
 	require.NoError(w.t, err)
 	for _, p := range ps {
 		require.Equal(w.t, "MIRRORING", p.State)
@@ -125,13 +124,6 @@ func (w *liveWorld) stands(want string) {
 	for _, args := range [][]string{{"--describe", "--mirror", "live"}, {"--describe", "--mirror", "live", "--failed"}, {"--describe", "--json"}} {
 		w.noSecret(w.run(args...))
 	}
-}
-
-func (w *liveWorld) liveEnds() map[int32]Ends {
-	w.t.Helper()
-	ends, err := w.b.TopicEnds(w.ctx, liveTopic)
-	require.NoError(w.t, err)
-	return ends
 }
 
 func (w *liveWorld) noSecret(text string) {
@@ -193,14 +185,8 @@ func swapped(t *testing.T, file string, change func(string) string) (undo func()
 	t.Helper()
 	was, err := os.ReadFile(file)
 	require.NoError(t, err)
-	put := func(text string) {
-		t.Helper()
-		next := file + ".next"
-		require.NoError(t, os.WriteFile(next, []byte(text), 0o600))
-		require.NoError(t, os.Rename(next, file))
-	}
-	put(change(string(was)))
-	return func() { put(string(was)) }
+	pki.Put(t, file, []byte(change(string(was))))
+	return func() { pki.Put(t, file, was) }
 }
 
 // TestSecurityLiveChange: under load, on three nodes, a mirror of a real Kafka goes from one
@@ -210,6 +196,7 @@ func swapped(t *testing.T, file string, change func(string) string) (undo func()
 // KAGAMI_SECURITY_LIVE=all has more: a wrong one of each kind, an endpoint that answers
 // something else or hangs, another keytab, a controller that dies.
 func TestSecurityLiveChange(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	kafka.RequireProgram(t, "keytool")
 	source := startSecuredKafka(t)

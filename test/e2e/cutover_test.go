@@ -110,6 +110,7 @@ func (g *cutGroup) goOn(ctx context.Context, bootstrap string, ends map[int32]in
 // the stop they go on on B, at or before their last commit, and never behind what they
 // had read: nothing is left out.
 func TestCutOver(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	source := kafka.Start(t, kafka.Options{})
 	w := newWorldOf(t, source, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
@@ -153,8 +154,7 @@ func TestCutOver(t *testing.T) {
 	running.Wait()
 	t.Log("the groups have ended there")
 	_ = load.Stop() // what wasn't acknowledged is lost with A
-	w.run("--stop", "--mirror", "m", "--topics", "cut")
-	w.await("m", "STOPPED", "cut")
+	w.stop("m", "cut")
 	topicEnds, err := w.b.TopicEnds(w.ctx, "cut")
 	require.NoError(t, err)
 	ends, written := map[int32]int64{}, int64(0)

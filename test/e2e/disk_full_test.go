@@ -65,6 +65,7 @@ func put(ctx context.Context, bootstrap, topic string) error {
 // go on, and all goes on by itself when there is room, topics included that were made
 // meanwhile.
 func TestDiskFull(t *testing.T) {
+	t.Parallel()
 	dir := smallDisk(t, filepath.Join(t.TempDir(), "disk"), 48<<20)
 	node := StartNode(t, NodeOptions{Dir: dir})
 	side, err := NewSide("B", node.Bootstrap())
@@ -110,6 +111,7 @@ func TestDiskFull(t *testing.T) {
 // TestClusterDiskFull: one of three nodes has no room any more, its part of the journal
 // included. The others go on, and it catches up by itself when it has.
 func TestClusterDiskFull(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	const small = 3
 	disk := smallDisk(t, filepath.Join(dir, fmt.Sprintf("node-%d", small)), 96<<20)

@@ -16,6 +16,7 @@ import (
 // prefix, and needs --force only if clients wrote to the copy. An unrelated topic of the same
 // name is refused and left untouched.
 func TestOneWayFromKafka(t *testing.T) {
+	t.Parallel()
 	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 	w := newWorld(t, NodeOptions{})
 	const topic, foreign = "oneway", "oneway-foreign"
@@ -34,8 +35,7 @@ func TestOneWayFromKafka(t *testing.T) {
 	w.equal(topic)
 	shared, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(t, err)
-	w.run("--stop", "--mirror", "m", "--topics", topic)
-	w.await("m", "STOPPED", topic)
+	w.stop("m", topic)
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 20, From: 1000}))
 	w.load(topic, Records{Count: 30, From: 60})
 	had, err := w.b.TopicEnds(w.ctx, topic)

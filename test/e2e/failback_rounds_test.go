@@ -56,6 +56,7 @@ type failback struct {
 // of them took over from a source with open transactions, which a cluster without
 // a transaction coordinator can't have of its own.
 func TestFailbackRounds(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	f := &failback{t: t, ctx: ctx, created: map[*cluster]bool{}}

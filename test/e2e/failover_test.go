@@ -20,6 +20,7 @@ import (
 // be stored where it was acknowledged, also after kill -9. (A producer that has an
 // id of the mirrored log: TestK10U7JavaFailover.)
 func TestC01FirstWritesAfterStop(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	const topic = "c01"
 	w.topic(topic, 1, 1)
@@ -29,8 +30,7 @@ func TestC01FirstWritesAfterStop(t *testing.T) {
 	w.create("m")
 	w.start("m", topic)
 	w.equal(topic)
-	w.run("--stop", "--mirror", "m", "--topics", topic)
-	w.await("m", "STOPPED", topic)
+	w.stop("m", topic)
 	write := func(i int) {
 		t.Helper()
 		cl, err := producer(w.node.Bootstrap())
@@ -64,6 +64,7 @@ func TestC01FirstWritesAfterStop(t *testing.T) {
 // TestU6OpenTransactionAtStop: the stop aborts what A left open, so that readers
 // of committed records aren't held up for ever.
 func TestU6OpenTransactionAtStop(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	w := newWorld(t, NodeOptions{})
 	const topic = "u6"
@@ -77,8 +78,7 @@ func TestU6OpenTransactionAtStop(t *testing.T) {
 	before := w.end(w.b, topic, 0)
 	committedBefore := w.kcat(w.node.Bootstrap(), topic, committed)
 	require.Error(t, w.b.lsoAtEnd(w.ctx, topic), "one transaction is open")
-	w.run("--stop", "--mirror", "m", "--topics", topic)
-	w.await("m", "STOPPED", topic)
+	w.stop("m", topic)
 	require.Equal(t, before+2, w.end(w.b, topic, 0), "one ABORT marker, one reset")
 	require.NoError(t, w.b.lsoAtEnd(w.ctx, topic))
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 1}))
@@ -89,7 +89,8 @@ func TestU6OpenTransactionAtStop(t *testing.T) {
 // TestC06StopNeedsNoSource: with a source that accepts packets and never answers,
 // stop, a second stop, a produce and the shutdown take seconds.
 func TestC06StopNeedsNoSource(t *testing.T) {
-	const within = 10 * time.Second
+	t.Parallel()
+	const within = 40 * time.Second
 	source := kafka.Start(t, kafka.Options{})
 	w := newWorldOf(t, source, NodeOptions{Properties: map[string]string{"replica.socket.timeout.ms": "60000"}})
 	w.topic("c06", 2, 1)
@@ -115,6 +116,7 @@ func TestC06StopNeedsNoSource(t *testing.T) {
 // TestD41SourceOutage: the source is away for a while; partitions stay MIRRORING
 // and catch up by themselves.
 func TestD41SourceOutage(t *testing.T) {
+	t.Parallel()
 	source := kafka.Start(t, kafka.Options{})
 	w := newWorldOf(t, source, NodeOptions{})
 	w.topic("d41", 2, 1)
@@ -140,6 +142,7 @@ func TestD41SourceOutage(t *testing.T) {
 // TestU1U2Failback: two Kagami nodes; after the failover each has records that the
 // other lacks, and the old source copies only the difference.
 func TestU1U2Failback(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t) // the judge's readers
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()

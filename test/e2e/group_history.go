@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -61,7 +60,11 @@ func StartGroupHistory(bootstrap string, partitions int32, cleaned bool) (*Group
 		cancel()
 		return nil, err
 	}
-	h.running.Go(func() { h.feed(ctx, feeder, partitions) })
+	h.running.Go(func() {
+		if err := feed(ctx, feeder, groupIn, partitions, func(*kgo.Record) {}); err != nil {
+			h.fault("produce input: %v", err)
+		}
+	})
 	for i := range groupMembers {
 		for group, opts := range map[string][]kgo.Opt{
 			groupClassic: {kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(500 * time.Millisecond)},
@@ -81,30 +84,6 @@ func (h *GroupHistory) fault(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.faults = append(h.faults, fmt.Sprintf(format, args...))
-}
-
-func (h *GroupHistory) feed(ctx context.Context, cl *kgo.Client, partitions int32) {
-	defer cl.Close()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for ctx.Err() == nil {
-		for p := range partitions {
-			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: groupIn, Partition: p, Value: []byte("x")}, func(r *kgo.Record, err error) {
-				if err != nil {
-					h.fault("the input of groups wasn't acknowledged: %v", err)
-				}
-			})
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-		}
-	}
-	flush, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), 2*time.Minute, errors.New("the last input isn't acknowledged"))
-	defer cancel()
-	if err := cl.Flush(flush); err != nil {
-		h.fault("%v: %v", err, context.Cause(flush))
-	}
 }
 
 // member is one stay of a member.

@@ -49,6 +49,7 @@ func quickGroups(more map[string]string) map[string]string {
 
 // TestGroupsJavaTools: Kafka's own tools, with nothing changed but the address.
 func TestGroupsJavaTools(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	ctx, n := groupNode(t)
 	read := func(count int) []string {
@@ -82,7 +83,7 @@ func TestGroupsJavaTools(t *testing.T) {
 	shard := messages.CoordinatorShard("java", 5)
 	files := partitionFiles(t, n.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
 	require.NotEmpty(t, files)
-	res, err := kafka.Tool(ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
+	res, err := JavaTool(ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, `"group":"java"`, filepath.Base(files[0]))
 	require.Contains(t, res.Stdout, `"protocolType":"consumer"`)
@@ -95,6 +96,7 @@ func TestGroupsJavaTools(t *testing.T) {
 // TestGroupsConsumerProtocolTools: Kafka's tools on a group of the consumer protocol that
 // its members have left, and its records in Kafka's own words.
 func TestGroupsConsumerProtocolTools(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	ctx, n := groupNode(t)
 	member := func(opts ...kgo.Opt) *kgo.Client {
@@ -130,7 +132,7 @@ func TestGroupsConsumerProtocolTools(t *testing.T) {
 
 	shard := messages.CoordinatorShard("java", 5)
 	files := partitionFiles(t, n.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
-	res, err := kafka.Tool(ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
+	res, err := JavaTool(ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	for _, field := range []string{"metadataHash", "subscribedTopicRegex", "assignmentEpoch", "partitionsPendingRevocation", "topicPartitions", "regularExpression", "assignmentEpochs"} {
 		require.Contains(t, res.Stdout, `"`+field+`"`)
@@ -157,6 +159,7 @@ func described(out string) []string {
 
 // TestGroupsKcat: librdkafka's consumer goes on where it was.
 func TestGroupsKcat(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	ctx, n := groupNode(t)
 	read := func(count int) []string {

@@ -14,6 +14,7 @@ import (
 // TestJudge: the comparison finds a topic equal to itself, reads every record,
 // and sees differences of every kind, between two real clusters.
 func TestJudge(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	ctx := t.Context()
 	first := sourceOf(t)
@@ -27,6 +28,10 @@ func TestJudge(t *testing.T) {
 	const topic = "judge"
 	for _, s := range []*Side{a, b} {
 		_, err := s.Admin.CreateTopic(ctx, 2, 1, nil, topic)
+		require.NoError(t, err)
+	}
+	for _, c := range []*kafka.Cluster{first, second} {
+		_, _, err := c.Leader(ctx, topic, 1)
 		require.NoError(t, err)
 	}
 	records := Records{Count: 50, Headers: 2, NullKeys: true, NullValues: true}
@@ -53,6 +58,7 @@ func TestJudge(t *testing.T) {
 }
 
 func TestTransactionsInterleave(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	source := sourceOf(t)
 	a, err := NewSide("A", source.Bootstrap())

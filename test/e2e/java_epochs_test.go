@@ -39,7 +39,7 @@ func (w *world) watchEpochs(topic string) *epochWatch {
 	go func() {
 		defer close(e.done)
 		var last int32
-		for ctx.Err() == nil {
+		for ; ctx.Err() == nil; wait(ctx, 2*time.Millisecond) {
 			sle, err := w.a.epoch(ctx, topic)
 			if err != nil {
 				continue // it is asked again
@@ -157,7 +157,7 @@ func TestC16JavaConsumersAndEpochs(t *testing.T) {
 	}
 	committed := fmt.Sprintf("0:40:%d", epoch)
 	j := w.java(job("classic", "classic", committed), job("async", "consumer", committed),
-		job("control", "consumer", "0:40:1000", "millis=5000"))
+		job("control", "consumer", "0:40:1000", "millis=15000"))
 	readers := []string{"classic", "async"}
 	next := int64(50) // the end of the log
 	all := func() {
@@ -213,8 +213,7 @@ func TestC16JavaConsumersAndEpochs(t *testing.T) {
 		all()
 	}
 	mirrored := next
-	w.run("--stop", "--mirror", "m", "--topics", topic)
-	w.await("m", "STOPPED", topic)
+	w.stop("m", topic)
 	own()
 	require.Equal(t, mirrored+4, next, "the reset and three records")
 

@@ -142,9 +142,7 @@ func (f *javaFailover) consumed(w *world, j *kafka.Java, count int) []kafka.Java
 	mine := func() []kafka.JavaEvent {
 		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool { return !strings.HasPrefix(e.Fields[0], "k10-b-") })
 	}
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(convergeTimeout, func(context.Context) error {
 		if broken := j.Events("reader-b", "error"); len(broken) > 0 {
 			w.t.Fatalf("the consumer broke: %v", broken[0].Fields)
 		}
@@ -152,7 +150,7 @@ func (f *javaFailover) consumed(w *world, j *kafka.Java, count int) []kafka.Java
 			return fmt.Errorf("the consumer has read %d of %d records: %v", n, count, j.ClientLog("reader-b", shaken))
 		}
 		return nil
-	}))
+	})
 	seen := map[string]bool{}
 	last := map[int64]int64{}
 	for _, e := range mine() {

@@ -21,8 +21,7 @@ import (
 
 // groupWorld is members of one group, a JVM each, so that one can be killed.
 type groupWorld struct {
-	t         *testing.T
-	ctx       context.Context
+	*world
 	bootstrap string
 	group     string
 	cl        *kgo.Client
@@ -39,7 +38,7 @@ func newGroupWorld(t *testing.T, bootstrap string) *groupWorld {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
-	return &groupWorld{t: t, ctx: ctx, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
+	return &groupWorld{world: &world{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
 }
 
 func (w *groupWorld) topic(name string, partitions int32) {
@@ -109,7 +108,7 @@ func (w *groupWorld) owns(name string) []string {
 // and each as many as want says, in any order.
 func (w *groupWorld) shared(want []int, names ...string) {
 	w.t.Helper()
-	w.await("partitions are shared", func() error {
+	w.waitFor("partitions are shared", func() error {
 		var all []string
 		var counts []int
 		for _, name := range names {
@@ -131,18 +130,11 @@ func (w *groupWorld) shared(want []int, names ...string) {
 	})
 }
 
-func (w *groupWorld) await(what string, f func() error) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, f), what)
-}
-
 // leave has a member go in order.
 func (w *groupWorld) leave(name string) {
 	w.t.Helper()
 	require.NoError(w.t, w.members[name].Signal(syscall.SIGTERM))
-	w.await("member "+name+" ends", func() error {
+	w.waitFor("member "+name+" ends", func() error {
 		if w.members[name].Running() {
 			return fmt.Errorf("it runs")
 		}
@@ -160,7 +152,7 @@ func (w *groupWorld) crash(name string) {
 // committed.
 func (w *groupWorld) allRead(topics ...string) {
 	w.t.Helper()
-	w.await("everything is read", func() error {
+	w.waitFor("everything is read", func() error {
 		got := map[string]bool{}
 		for name, j := range w.members {
 			for _, e := range j.Events(name, "record") {
@@ -172,7 +164,7 @@ func (w *groupWorld) allRead(topics ...string) {
 		}
 		return nil
 	})
-	w.await("everything is committed", func() error {
+	w.waitFor("everything is committed", func() error {
 		ends, err := w.adm.ListEndOffsets(w.ctx, topics...)
 		if err != nil {
 			return err
@@ -231,7 +223,7 @@ func (w *groupWorld) neverTwice(dead ...string) {
 // tool is kafka-consumer-groups.sh.
 func (w *groupWorld) tool(args ...string) string {
 	w.t.Helper()
-	res, err := kafka.Tool(w.ctx, kafka.ConsumerGroups, append([]string{"--bootstrap-server", w.bootstrap}, args...)...)
+	res, err := JavaTool(w.ctx, kafka.ConsumerGroups, append([]string{"--bootstrap-server", w.bootstrap}, args...)...)
 	require.NoError(w.t, err)
 	require.Zero(w.t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	return res.Stdout
@@ -243,6 +235,7 @@ const newProtocol = "set.group.protocol=consumer"
 // (KIP-848): members come, leave and are killed, one subscribes by a regular
 // expression; everything is read and committed, and Kafka's tool shows the group.
 func TestGroupsConsumerProtocol(t *testing.T) {
+	t.Parallel()
 	n := StartNode(t, NodeOptions{Properties: quickGroups(nil)})
 	w := newGroupWorld(t, n.Bootstrap())
 	w.topic("g", 6)
@@ -265,7 +258,7 @@ func TestGroupsConsumerProtocol(t *testing.T) {
 
 	w.topic("g2", 2) // the regular expression has it, the names haven't
 	w.produce("g2", 2, 20)
-	w.await("the new topic is c's", func() error {
+	w.waitFor("the new topic is c's", func() error {
 		if owns := w.owns("c"); !slices.Contains(owns, "g2-0") || !slices.Contains(owns, "g2-1") {
 			return fmt.Errorf("it has %v", owns)
 		}
@@ -295,11 +288,12 @@ func longGroups() bool { return os.Getenv("KAGAMI_GROUPS_LONG") != "" }
 // TestGroupsClassicAssignors: Kafka's Java consumer of the classic protocol, with each
 // of its assignors in the long run; members come, leave, are killed, and come back as static ones.
 func TestGroupsClassicAssignors(t *testing.T) {
+	t.Parallel()
 	n := StartNode(t, NodeOptions{Properties: quickGroups(map[string]string{"group.min.session.timeout.ms": "3000"})})
 	w := newGroupWorld(t, n.Bootstrap())
 	w.topic("g", 6)
 	const assignors = "org.apache.kafka.clients.consumer."
-	classic := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=3000", "set.heartbeat.interval.ms=200"}
+	classic := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200"}
 	names := []string{"CooperativeStickyAssignor"}
 	if longGroups() {
 		names = append(names, "RangeAssignor", "StickyAssignor")
@@ -339,6 +333,7 @@ func TestGroupsClassicAssignors(t *testing.T) {
 // consumer protocol one by one, and back again, while records come; nothing is read
 // by two at once, and what was committed counts throughout.
 func TestGroupsUpgrade(t *testing.T) {
+	t.Parallel()
 	n := StartNode(t, NodeOptions{Properties: quickGroups(nil)})
 	w := newGroupWorld(t, n.Bootstrap())
 	w.topic("g", 4)
@@ -350,7 +345,7 @@ func TestGroupsUpgrade(t *testing.T) {
 		}
 		return ""
 	}
-	old := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=6000", "set.heartbeat.interval.ms=200", "set.partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor"}
+	old := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200", "set.partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor"}
 	next := []string{"topics=g", newProtocol}
 	w.join("old1", old...)
 	w.join("old2", old...)
@@ -383,6 +378,7 @@ func TestGroupsUpgrade(t *testing.T) {
 // TestGroupsConsumerProtocolOverNodes: on three nodes the one that coordinates the group
 // is killed while members read; they go on, and a further one joins.
 func TestGroupsConsumerProtocolOverNodes(t *testing.T) {
+	t.Parallel()
 	if !longGroups() {
 		t.Skip("long: set KAGAMI_GROUPS_LONG=1; TestConsumerGroupOverNodes of cmd/kagami is the short one")
 	}
@@ -399,7 +395,7 @@ func TestGroupsConsumerProtocolOverNodes(t *testing.T) {
 	require.NoError(t, coordinators.Error())
 	dead := int(coordinators[w.group].NodeID)
 	require.NoError(t, c.Node(dead).Kill9())
-	w.await("another coordinator", func() error {
+	w.waitFor("another coordinator", func() error {
 		now := w.adm.FindGroupCoordinators(w.ctx, w.group)
 		if err := now.Error(); err != nil {
 			return err

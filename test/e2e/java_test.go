@@ -63,10 +63,8 @@ func (w *world) finished(j *kafka.Java, job string) []kafka.JavaEvent {
 // what it has read as partition 0's offsets and values.
 func (w *world) reads(j *kafka.Java, job string, offset int64) []placed {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
 	var got []placed
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(convergeTimeout, func(context.Context) error {
 		if broken := j.Events(job, "error"); len(broken) > 0 {
 			return errors.New(strings.Join(broken[0].Fields, " "))
 		}
@@ -78,7 +76,7 @@ func (w *world) reads(j *kafka.Java, job string, offset int64) []placed {
 			return fmt.Errorf("job %s has read %d records, not the one at %d", job, len(got), offset)
 		}
 		return nil
-	}))
+	})
 	return got
 }
 
@@ -168,6 +166,7 @@ func (w *world) resetAt(topic string, partition int32) int64 {
 // TestJavaHarness: the events of a job are told apart, and a job that breaks is
 // seen as such.
 func TestJavaHarness(t *testing.T) {
+	t.Parallel()
 	kafka.RequireJava(t)
 	source := sourceOf(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)

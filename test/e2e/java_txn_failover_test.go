@@ -19,6 +19,7 @@ import (
 // kill -9, and never sees what was aborted. Then Kafka's own tools write, read and
 // dump the stopped topic.
 func TestC04U6JavaTransactions(t *testing.T) {
+	t.Parallel()
 	kafka.RequireJava(t)
 	w := newWorld(t, NodeOptions{})
 	const topic = "u6j"
@@ -53,8 +54,7 @@ func TestC04U6JavaTransactions(t *testing.T) {
 		w.equalPlaced(name, want, w.reads(readers, name, 4))
 	}
 
-	w.run("--stop", "--mirror", "m", "--topics", topic)
-	w.await("m", "STOPPED", topic)
+	w.stop("m", topic)
 	require.Equal(t, int64(mirrored+2), w.end(w.b, topic, 0), "one ABORT marker, one reset")
 	require.NoError(t, w.b.lsoAtEnd(w.ctx, topic))
 	stopBatches := w.producedBatches(w.b, topic, 0, mirrored)

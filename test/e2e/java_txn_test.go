@@ -21,6 +21,7 @@ import (
 // committed records, on one node, with a kill -9 in between; then Kafka's own tools
 // read our files.
 func TestTxnJavaProducer(t *testing.T) {
+	t.Parallel()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -63,7 +64,7 @@ func TestTxnJavaProducer(t *testing.T) {
 	shard := messages.CoordinatorShard("one", 5)
 	files := partitionFiles(t, n.DataDir(), fmt.Sprintf("%s-%d", messages.TransactionStateTopic, shard), ".log")
 	require.NotEmpty(t, files)
-	res, err := kafka.Tool(ctx, kafka.DumpLog, "--transaction-log-decoder", "--files", strings.Join(files, ","))
+	res, err := JavaTool(ctx, kafka.DumpLog, "--transaction-log-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	for _, text := range []string{`"transactionalId":"one"`, `"clientTransactionVersion":2`, `"transactionStatus":"CompleteCommit"`} {
 		require.Contains(t, res.Stdout, text, res.Stderr)
@@ -73,6 +74,7 @@ func TestTxnJavaProducer(t *testing.T) {
 
 // TestTxnJavaTools: kafka-transactions lists, describes, finds and aborts.
 func TestTxnJavaTools(t *testing.T) {
+	t.Parallel()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()

@@ -5,8 +5,6 @@ package e2e
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"testing"
 	"time"
 
@@ -15,35 +13,19 @@ import (
 	"kagami/test/kafka"
 )
 
-// kills is how often the node is killed: 5 times, or as KAGAMI_KILLS says.
-func kills(t *testing.T) int {
-	t.Helper()
-	text := os.Getenv("KAGAMI_KILLS")
-	if text == "" {
-		return 5
-	}
-	n, err := strconv.Atoi(text)
-	require.NoError(t, err, "KAGAMI_KILLS")
-	return n
-}
-
 // killSeed makes the moments of the kills; KAGAMI_KILL_SEED repeats a run's, as
 // far as moments of a real machine can be repeated.
 func killSeed(t *testing.T) uint64 {
 	t.Helper()
-	if text := os.Getenv("KAGAMI_KILL_SEED"); text != "" {
-		n, err := strconv.ParseUint(text, 10, 64)
-		require.NoError(t, err, "KAGAMI_KILL_SEED")
-		return n
-	}
-	return uint64(time.Now().UnixNano())
+	return uint64(EnvInt(t, "KAGAMI_KILL_SEED", int(time.Now().UnixNano())))
 }
 
 // TestKill9 kills the node at random moments while it mirrors loaded topics. After
 // it all: equal bytes, nothing that a reader could see is gone, and every
 // partition is in the state it was in.
 func TestKill9(t *testing.T) {
-	n, seed := kills(t), killSeed(t)
+	t.Parallel()
+	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -run TestKill9 ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newWorld(t, NodeOptions{})
@@ -90,7 +72,8 @@ func TestKill9(t *testing.T) {
 // producer writes to a topic of its own. No acknowledged record is missing,
 // elsewhere, or there twice.
 func TestKill9AcknowledgedWrites(t *testing.T) {
-	n, seed := kills(t), killSeed(t)
+	t.Parallel()
+	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
 	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -run TestKill9AcknowledgedWrites ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	w := newWorld(t, NodeOptions{})

@@ -28,14 +28,6 @@ func productDefaults() map[string]string {
 	return out
 }
 
-// eventually polls until f succeeds, for at most testTimeout.
-func (w *world) eventually(f func(ctx context.Context) error) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, testTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error { return f(ctx) }))
-}
-
 // recordsOnB is the sum of a topic's log end offsets on the destination.
 func (w *world) recordsOnB(ctx context.Context, topic string) (n int64, err error) {
 	ends, err := w.b.TopicEnds(ctx, topic)
@@ -48,12 +40,11 @@ func (w *world) recordsOnB(ctx context.Context, topic string) (n int64, err erro
 // failOverAndWrite stops a topic and writes one record to each of its partitions.
 func (w *world) failOverAndWrite(mirror, topic string, partitions int32) {
 	w.t.Helper()
-	w.run("--stop", "--mirror", mirror, "--topics", topic)
-	w.await(mirror, "STOPPED", topic)
+	w.stop(mirror, topic)
 	cl, err := producer(w.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(w.t, err)
 	defer cl.Close()
-	w.eventually(func(ctx context.Context) error {
+	w.eventually(testTimeout, func(ctx context.Context) error {
 		records := make([]*kgo.Record, partitions)
 		for p := range partitions {
 			records[p] = &kgo.Record{Topic: topic, Partition: p, Value: []byte("after the failover")}
@@ -72,7 +63,7 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	w.load(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
 	w.create("m")
 	awaitRecords := func(least int64) (n int64) {
-		w.eventually(func(ctx context.Context) (err error) {
+		w.eventually(testTimeout, func(ctx context.Context) (err error) {
 			if n, err = w.recordsOnB(ctx, topic); err == nil && n < least {
 				err = fmt.Errorf("%d of %d records are copied", n, least)
 			}
@@ -87,7 +78,7 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	t.Logf("stopped at %d of %d records", awaitRecords(0), records)
 	_, err := w.b.Admin.DeleteTopic(w.ctx, topic)
 	require.NoError(t, err)
-	w.eventually(func(context.Context) error {
+	w.eventually(testTimeout, func(context.Context) error {
 		for _, id := range w.nodes.IDs() {
 			if _, err := os.Stat(filepath.Join(w.nodes.Node(id).DataDir(), topic+"-0")); err == nil {
 				return fmt.Errorf("node %d still has the topic", id)
@@ -129,7 +120,7 @@ func TestClusterBatchSizeLimit(t *testing.T) {
 	w.create("m")
 	w.start("m", fits, exceeds)
 	require.NoError(t, write(w.source.Bootstrap(), exceeds, limit+1<<20))
-	w.eventually(func(ctx context.Context) error {
+	w.eventually(testTimeout, func(ctx context.Context) error {
 		ps, err := w.partitionsOf(ctx, "m")
 		for _, p := range ps {
 			if p.Topic == exceeds && p.State == "FAILED" && strings.Contains(p.ErrorText, "too large") {
@@ -173,7 +164,7 @@ func TestMorePartitionsThanOpenFiles(t *testing.T) {
 			}
 			w.run("--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+source.Bootstrap()))
 			w.start("m", topic)
-			w.eventually(func(ctx context.Context) error { return AwaitEnds(ctx, a, w.b, topic) })
+			w.eventually(testTimeout, func(ctx context.Context) error { return AwaitEnds(ctx, a, w.b, topic) })
 			w.failOverAndWrite("m", topic, partitions)
 			logs := []string{source.Process().Log()}
 			for _, id := range w.nodes.IDs() {

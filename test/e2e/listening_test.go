@@ -66,6 +66,7 @@ func socketAddress(t *testing.T, text string) string {
 // TestListeningSockets: a node listens where its settings say, and nowhere else, not for
 // profiles either.
 func TestListeningSockets(t *testing.T) {
+	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("reads /proc of Linux")
 	}

@@ -11,7 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/kafka"
 )
 
 // Records says what Produce writes. The zero value with Count set is plain
@@ -164,6 +167,11 @@ func Transactions(ctx context.Context, bootstrap, topic string, count int, open 
 				return nil, fmt.Errorf("end transaction: %w", err)
 			}
 		}
+	}
+	// Kafka acknowledges EndTxn before it writes the markers.
+	side := &Side{Name: bootstrap, Admin: kadm.NewClient(cls[0]), cl: cls[0]}
+	if err := kafka.Poll(ctx, func() error { return side.lsoAtEnd(ctx, topic) }); err != nil {
+		return nil, err
 	}
 	if !open {
 		return func() {}, nil

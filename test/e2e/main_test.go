@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
 	"kagami/test/kafka"
@@ -25,14 +26,14 @@ import (
 const testTimeout = 5 * time.Minute
 
 // convergeTimeout bounds one wait for a state or for equal logs.
-const convergeTimeout = time.Minute
+const convergeTimeout = 2 * time.Minute
 
 // sharedSource is the one real Kafka of all tests: two brokers, so that every
 // mirror has two source brokers and leaders can move. Topics carry the test's name.
 var sharedSource = sync.OnceValues(func() (*kafka.Cluster, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	c, err := kafka.New(ctx, kafka.Options{Brokers: 2})
+	c, err := kafka.New(ctx, kafka.Options{Brokers: 2, Properties: settings("broker.session.timeout.ms=60000")})
 	started = c
 	return c, err
 })
@@ -47,7 +48,6 @@ func TestMain(m *testing.M) {
 			code = 1
 		}
 	}
-	endToolHosts()
 	if err := RemovePrograms(); err != nil {
 		fmt.Fprintln(os.Stderr, "remove programs:", err)
 		code = 1
@@ -83,21 +83,53 @@ func newWorld(t *testing.T, opts NodeOptions) *world {
 // newWorldOf is a world with a source of its own.
 func newWorldOf(t *testing.T, source *kafka.Cluster, opts NodeOptions) *world {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	t.Cleanup(cancel)
-	w := &world{t: t, ctx: ctx, source: source}
-	w.node = StartNode(t, opts)
-	var err error
-	w.adm, err = w.node.Admin()
-	require.NoError(t, err)
-	t.Cleanup(w.adm.Close)
-	w.a, err = NewSide("A", w.source.Bootstrap())
-	require.NoError(t, err)
-	t.Cleanup(w.a.Close)
-	w.b, err = w.node.Side()
-	require.NoError(t, err)
-	t.Cleanup(w.b.Close)
+	w := &world{t: t, source: source, node: StartNode(t, opts)}
+	w.connect(testTimeout)
 	return w
+}
+
+// connect creates the clients and starts the test's deadline.
+func (w *world) connect(timeout time.Duration) {
+	w.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	w.t.Cleanup(cancel)
+	adm, err := client.New(kgo.SeedBrokers(strings.Split(w.bootstrap(), ",")...))
+	require.NoError(w.t, err)
+	w.t.Cleanup(adm.Close)
+	w.ctx, w.adm, w.b = ctx, adm, connectSide(w.t, "B", w.bootstrap())
+	if w.source != nil {
+		w.a = connectSide(w.t, "A", w.source.Bootstrap())
+	}
+}
+
+func connectSide(t *testing.T, name, bootstrap string) *Side {
+	t.Helper()
+	s, err := NewSide(name, bootstrap)
+	require.NoError(t, err)
+	t.Cleanup(s.Close)
+	return s
+}
+
+// bootstrap returns the destination's bootstrap servers.
+func (w *world) bootstrap() string {
+	if w.nodes != nil {
+		return w.nodes.Bootstrap()
+	}
+	return w.node.Bootstrap()
+}
+
+// eventually polls check until it succeeds, and fails the test after timeout.
+func (w *world) eventually(timeout time.Duration, check func(context.Context) error, msgAndArgs ...any) {
+	w.t.Helper()
+	ctx, cancel := context.WithTimeout(w.ctx, timeout)
+	defer cancel()
+	require.NoError(w.t, w.poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
+}
+
+// waitFor is eventually with the default timeout.
+func (w *world) waitFor(what string, check func() error) {
+	w.t.Helper()
+	w.eventually(convergeTimeout, func(context.Context) error { return check() }, what)
 }
 
 // topic makes a topic on A. Configs are key=value.
@@ -110,11 +142,16 @@ func (w *world) topic(name string, partitions int32, replicas int16, configs ...
 	}
 	_, err := w.a.Admin.CreateTopic(w.ctx, partitions, replicas, m, name)
 	require.NoError(w.t, err)
-	// The controller answers before the brokers know the topic.
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
-		_, err := w.a.Topic(w.ctx, name)
-		return err
-	}))
+	w.awaitSourceTopic(name, partitions)
+}
+
+// awaitSourceTopic waits until every source broker knows a topic and its leaders serve
+// it. Kafka acknowledges the creation before that.
+func (w *world) awaitSourceTopic(name string, partitions int32) {
+	w.t.Helper()
+	_, _, err := w.source.Leader(w.ctx, name, partitions-1)
+	require.NoError(w.t, err)
+	w.waitFor("leaders of "+name, func() error { _, err := w.a.TopicEnds(w.ctx, name); return err })
 }
 
 // load writes records to a topic of A.
@@ -125,10 +162,7 @@ func (w *world) load(topic string, records Records) {
 
 // mirrors runs kafka-cluster-mirrors against the node, or the cluster.
 func (w *world) mirrors(args ...string) (kafka.Result, error) {
-	if w.nodes == nil {
-		return w.node.Mirrors(w.ctx, args...)
-	}
-	return Run(w.ctx, "kafka-cluster-mirrors", append([]string{"--bootstrap-server", w.nodes.Bootstrap()}, args...)...)
+	return Run(w.ctx, "kafka-cluster-mirrors", append([]string{"--bootstrap-server", w.bootstrap()}, args...)...)
 }
 
 // run runs kafka-cluster-mirrors, wants exit code 0, and returns its output.
@@ -172,6 +206,13 @@ func (w *world) start(mirror string, topics ...string) {
 	w.await(mirror, "MIRRORING", topics...)
 }
 
+// stop fails a topic over and waits until all its partitions are STOPPED.
+func (w *world) stop(mirror, topic string) {
+	w.t.Helper()
+	w.run("--stop", "--mirror", mirror, "--topics", topic)
+	w.await(mirror, "STOPPED", topic)
+}
+
 func (w *world) await(mirror, state string, topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
@@ -187,7 +228,7 @@ func (w *world) equal(topics ...string) {
 	defer cancel()
 	for {
 		err := AwaitEqual(ctx, w.a, w.b, topics...)
-		if moved := (*kerr.Error)(nil); w.nodes != nil && errors.As(err, &moved) && moved.Retriable && ctx.Err() == nil {
+		if moved := (*kerr.Error)(nil); errors.As(err, &moved) && moved.Retriable && ctx.Err() == nil {
 			w.runFor(100 * time.Millisecond)
 			continue
 		}

@@ -120,6 +120,7 @@ func fillCutFront(w *world, topic string) {
 // and compares every byte, what every reader sees, and what Kafka's own tools say
 // of both clusters and of the files.
 func TestK1MirrorMatrix(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	w := newWorld(t, NodeOptions{})
 	rows := matrix()
@@ -190,6 +191,7 @@ func TestK1MirrorMatrix(t *testing.T) {
 // TestK2ReadOnly creates and starts by the admin API; clients can read the mirror
 // topic and write to it by no door.
 func TestK2ReadOnly(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("k2", 2, 1)
 	w.load("k2", Records{Count: 100})

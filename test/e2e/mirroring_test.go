@@ -27,6 +27,7 @@ func startByAPI(w *world, mirror, topic string) {
 
 // TestK1CLIWorkflow: create, start, list, describe, stop, delete by the tool.
 func TestK1CLIWorkflow(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("k1-orders", 3, 1)
 	w.topic("k1-payments", 1, 1)
@@ -68,6 +69,7 @@ func TestK1CLIWorkflow(t *testing.T) {
 }
 
 func TestK4PartitionsGrow(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("k4", 2, 1)
 	w.load("k4", Records{Count: 100})
@@ -83,6 +85,7 @@ func TestK4PartitionsGrow(t *testing.T) {
 }
 
 func TestK7SourceLeaderMoves(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("k7", 2, 2)
 	w.create("m")
@@ -113,6 +116,7 @@ func TestK7SourceLeaderMoves(t *testing.T) {
 }
 
 func TestU10NewTopicByPattern(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.create("m")
 	require.Equal(t, "No matching topics found yet. Patterns saved to mirror m for auto-discovery.",
@@ -127,6 +131,7 @@ func TestU10NewTopicByPattern(t *testing.T) {
 }
 
 func TestU11SourceTopicDeleted(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("u11", 2, 1)
 	w.topic("u11-stays", 1, 1)
@@ -142,8 +147,7 @@ func TestU11SourceTopicDeleted(t *testing.T) {
 	_, err = w.a.Admin.DeleteTopic(w.ctx, "u11")
 	require.NoError(t, err)
 	w.await("m", "FAILED", "u11")
-	w.run("--stop", "--mirror", "m", "--topics", "u11")
-	w.await("m", "STOPPED", "u11")
+	w.stop("m", "u11")
 	w.load("u11-stays", Records{Count: 20})
 	w.equal("u11-stays")
 	after, err := w.b.TopicEnds(w.ctx, "u11")
@@ -157,6 +161,7 @@ func TestU11SourceTopicDeleted(t *testing.T) {
 }
 
 func TestU13RetentionOvertakesPause(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("u13", 1, 1)
 	w.load("u13", Records{Count: 50})
@@ -184,6 +189,7 @@ func TestU13RetentionOvertakesPause(t *testing.T) {
 }
 
 func TestU14MirrorAltered(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("u14", 2, 1)
 	w.load("u14", Records{Count: 50})

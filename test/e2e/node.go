@@ -29,8 +29,8 @@ import (
 const (
 	// nodeStartTimeout: a node is up in well under a second; the rest is for a busy
 	// machine and for recovery after a kill.
-	nodeStartTimeout = time.Minute
-	nodeStopGrace    = 20 * time.Second
+	nodeStartTimeout = 2 * time.Minute
+	nodeStopGrace    = 45 * time.Second
 )
 
 // NodeOptions of one Kagami node. The zero value is a good one.
@@ -63,9 +63,7 @@ func StartNode(tb testing.TB, opts NodeOptions) *Node {
 	if opts.Dir == "" {
 		opts.Dir = tb.TempDir()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), nodeStartTimeout)
-	defer cancel()
-	n, err := NewNode(ctx, opts)
+	n, err := NewNode(context.Background(), opts)
 	if err != nil {
 		tb.Fatalf("start Kagami: %v", err)
 	}
@@ -86,6 +84,8 @@ func NewNode(ctx context.Context, opts NodeOptions) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, nodeStartTimeout)
+	defer cancel()
 	if err := n.Start(ctx); err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
@@ -99,6 +99,11 @@ func PrepareNode(opts NodeOptions) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{dir: opts.Dir, host: opts.Host, port: ports[0], admin: ports[1], program: opts.Program, env: opts.Env, adminTLS: opts.AdminTLS}
+	if n.program == "" {
+		if n.program, err = Program("kagami"); err != nil {
+			return nil, err
+		}
+	}
 	if n.host == "" {
 		n.host = "127.0.0.1"
 	}
@@ -145,16 +150,9 @@ func (n *Node) Process() *proc.Process { return n.process }
 
 // Start starts a stopped or killed node on the same data and waits until it answers.
 func (n *Node) Start(ctx context.Context) error {
-	path := n.program
-	if path == "" {
-		var err error
-		if path, err = Program("kagami"); err != nil {
-			return err
-		}
-	}
 	var err error
 	n.process, err = proc.Start(proc.Spec{
-		Name: "kagami", Path: path, Args: []string{"server", "--config", n.file()}, Env: n.env,
+		Name: "kagami", Path: n.program, Args: []string{"server", "--config", n.file()}, Env: n.env,
 		Log: filepath.Join(n.dir, "kagami.log"),
 	})
 	if err != nil {

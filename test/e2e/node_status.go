@@ -13,7 +13,7 @@ import (
 )
 
 // askTimeout bounds one question to one node that isn't known to be dead.
-const askTimeout = 3 * time.Second
+const askTimeout = 5 * time.Second
 
 // Leaders are the leaders of topics as one node tells them to clients. Nobody else is
 // asked: an ordinary client may go to a node that is stopped and wait for its own

@@ -16,6 +16,7 @@ import (
 // without topic ids (2.1), without Fetch by id (up to 3.0), without share groups (all).
 // Configs and offsets of groups follow from all of them.
 func TestU9OldSources(t *testing.T) {
+	t.Parallel()
 	rows := []struct {
 		version kafka.Version
 		ids     bool
@@ -42,8 +43,7 @@ func TestU9OldSources(t *testing.T) {
 			require.NoError(t, w.node.Restart(w.ctx))
 			w.load("old", Records{Count: 10, From: 300})
 			require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, "old"))
-			w.run("--stop", "--mirror", "m", "--topics", "old")
-			w.await("m", "STOPPED", "old")
+			w.stop("m", "old")
 			require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), "old", Records{Count: 10}))
 		})
 	}

@@ -3,12 +3,14 @@ package e2e
 import (
 	"bytes"
 	"errors"
-	"fmt"
+	"io"
 	"net"
 	"regexp"
 	"strconv"
 	"sync"
-	"time"
+	"sync/atomic"
+
+	"kagami/test/kafka/proxy"
 )
 
 // Cuts is a network between nodes that can be cut: one proxy in front of each
@@ -19,20 +21,11 @@ import (
 // was sent, as long routes do that lose their packets for a while: after the cut
 // all of it arrives, late.
 type Cuts struct {
-	proxies map[int]*cutProxy
+	proxies map[int]*proxy.Server
 
 	mu      sync.Mutex
 	cut     map[int]bool
-	changed chan struct{} // closed at the next change
-	closed  bool
-	conns   map[net.Conn]struct{}
-	wg      sync.WaitGroup
-}
-
-type cutProxy struct {
-	node     int
-	listener net.Listener
-	target   string
+	changed chan struct{} // closed and replaced when a node is isolated or reconnected
 }
 
 // serverName is how a node introduces itself to another: kagami-<id>.
@@ -44,22 +37,21 @@ var errNoName = errors.New("the other side doesn't say its name")
 
 // NewCuts listens once per node, for the given targets. The caller closes it.
 func NewCuts(targets map[int]string) (*Cuts, error) {
-	c := &Cuts{proxies: map[int]*cutProxy{}, cut: map[int]bool{}, changed: make(chan struct{}), conns: map[net.Conn]struct{}{}}
+	c := &Cuts{proxies: map[int]*proxy.Server{}, cut: map[int]bool{}, changed: make(chan struct{})}
 	for id, target := range targets {
-		l, err := net.Listen("tcp4", "127.0.0.1:0")
+		p, err := proxy.Listen(proxy.AnyPort)
 		if err != nil {
 			c.Close()
-			return nil, fmt.Errorf("listen for node %d: %w", id, err)
+			return nil, err
 		}
-		p := &cutProxy{node: id, listener: l, target: target}
 		c.proxies[id] = p
-		c.wg.Go(func() { c.accept(p) })
+		p.Serve(func(client net.Conn) { c.serve(p, client, id, target) })
 	}
 	return c, nil
 }
 
 // Addr is where other nodes connect to.
-func (c *Cuts) Addr(node int) string { return c.proxies[node].listener.Addr().String() }
+func (c *Cuts) Addr(node int) string { return c.proxies[node].Addr() }
 
 // Cut cuts a node off from the others.
 func (c *Cuts) Cut(node int) { c.set(node, true) }
@@ -77,117 +69,52 @@ func (c *Cuts) set(node int, cut bool) {
 
 // Close ends everything and waits. It may be called twice.
 func (c *Cuts) Close() {
-	c.mu.Lock()
-	if !c.closed {
-		c.closed = true
-		for _, p := range c.proxies {
-			p.listener.Close()
-		}
-		for conn := range c.conns {
-			conn.Close()
-		}
-		close(c.changed)
-		c.changed = make(chan struct{})
+	for id := range c.proxies {
+		c.Heal(id)
 	}
-	c.mu.Unlock()
-	c.wg.Wait()
-}
-
-func (c *Cuts) track(conn net.Conn) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		conn.Close()
-		return false
-	}
-	c.conns[conn] = struct{}{}
-	return true
-}
-
-func (c *Cuts) forget(conn net.Conn) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.conns, conn)
-	conn.Close()
-}
-
-func (c *Cuts) accept(p *cutProxy) {
-	for {
-		conn, err := p.listener.Accept()
-		if err != nil {
-			return
-		}
-		c.wg.Go(func() { c.serve(p, conn) })
+	for _, p := range c.proxies {
+		p.Close()
 	}
 }
 
-// open waits until none of the nodes is cut off; false if all ends.
-func (c *Cuts) open(a, b int) bool {
+// awaitLink blocks while either node is isolated.
+func (c *Cuts) awaitLink(a, b int) {
 	for {
 		c.mu.Lock()
-		held, closed, changed := c.cut[a] || c.cut[b], c.closed, c.changed
+		blocked, changed := c.cut[a] || c.cut[b], c.changed
 		c.mu.Unlock()
-		if closed {
-			return false
-		}
-		if !held {
-			return true
+		if !blocked {
+			return
 		}
 		<-changed
 	}
 }
 
-func (c *Cuts) serve(p *cutProxy, in net.Conn) {
-	if !c.track(in) {
-		return
-	}
-	defer c.forget(in)
-	if !c.open(p.node, p.node) {
-		return
-	}
-	out, err := net.DialTimeout("tcp4", p.target, 5*time.Second)
-	if err != nil {
-		return
-	}
-	if !c.track(out) {
-		return
-	}
-	defer c.forget(out)
-	from := make(chan int, 1) // the other end, once it has said its name
-	var both sync.WaitGroup
-	both.Go(func() { // the target speaks first, and tells only its own name
-		defer in.Close()
-		defer out.Close()
+func (c *Cuts) serve(p *proxy.Server, client net.Conn, node int, target string) {
+	c.awaitLink(node, node)
+	var peer atomic.Int64 // zero until the connecting node has identified itself
+	copyStream := func(dst net.Conn, src io.Reader) {
+		defer dst.Close()
 		buf := make([]byte, 64<<10)
-		n, err := out.Read(buf)
-		if err != nil || !c.open(p.node, p.node) {
-			return
+		for {
+			n, readErr := src.Read(buf)
+			if n > 0 {
+				c.awaitLink(node, int(peer.Load()))
+			}
+			if _, err := dst.Write(buf[:n]); err != nil || readErr != nil {
+				return
+			}
 		}
-		if _, err := in.Write(buf[:n]); err != nil {
-			return
-		}
-		if other, ok := <-from; ok {
-			c.pump(in, out, buf, p.node, other)
-		}
-	})
-	both.Go(func() {
-		defer in.Close()
-		defer out.Close()
-		defer close(from)
-		said, other, err := hello(in)
+	}
+	p.Forward(client, target, func(dst, src net.Conn) {
+		greeting, id, err := hello(src)
 		if err != nil {
+			dst.Close()
 			return
 		}
-		from <- other
-		if !c.open(p.node, other) {
-			return
-		}
-		if _, err := out.Write(said); err != nil {
-			return
-		}
-		c.pump(out, in, make([]byte, 64<<10), p.node, other)
-	})
-	both.Wait()
+		peer.Store(int64(id))
+		copyStream(dst, io.MultiReader(bytes.NewReader(greeting), src))
+	}, func(dst, src net.Conn) { copyStream(dst, src) })
 }
 
 // hello reads until the connecting node has said its name.
@@ -205,22 +132,4 @@ func hello(in net.Conn) (said []byte, node int, err error) {
 		}
 	}
 	return said, 0, errNoName
-}
-
-// pump moves bytes one way while both ends are connected.
-func (c *Cuts) pump(dst, src net.Conn, buf []byte, a, b int) {
-	for {
-		n, err := src.Read(buf)
-		if n > 0 {
-			if !c.open(a, b) {
-				return
-			}
-			if _, err := dst.Write(buf[:n]); err != nil {
-				return
-			}
-		}
-		if err != nil {
-			return
-		}
-	}
 }

@@ -54,6 +54,7 @@ func (w *world) committedContent(bootstrap, topic string, count int) (out []kgo.
 }
 
 func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
+	t.Parallel()
 	const topic, committed = "quarantine-mistake", 3000 + 26
 	w := newWorld(t, NodeOptions{})
 	b := w.node.Bootstrap()
@@ -102,6 +103,7 @@ func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
 }
 
 func TestQuarantineOutlivesANode(t *testing.T) {
+	t.Parallel()
 	const topic = "quarantine-deleted"
 	w := newClusterWorld(t, ClusterOptions{})
 	w.topic(topic, 1, 1, "retention.ms=-1")

@@ -42,7 +42,7 @@ func (w *world) console(bootstrap, topic string, partition int32, isolation stri
 	if count == 0 {
 		return nil
 	}
-	res, err := kafka.Tool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", bootstrap,
+	res, err := JavaTool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", bootstrap,
 		"--topic", topic, "--partition", fmt.Sprint(partition), "--offset", "earliest", "--max-messages", fmt.Sprint(count), "--timeout-ms", "20000",
 		"--isolation-level", isolation,
 		"--formatter-property", "print.offset=true", "--formatter-property", "print.timestamp=true", "--formatter-property", "print.key=true",
@@ -81,7 +81,7 @@ func (w *world) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) m
 	// A tail that holds nothing but an aborted transaction shows no record: then
 	// silence for a while is the end.
 	for len(left) > 0 {
-		quiet, cancel := context.WithTimeout(w.ctx, 2*time.Second)
+		quiet, cancel := context.WithTimeout(w.ctx, 20*time.Second)
 		fetches := cl.PollFetches(quiet)
 		cancel()
 		if errors.Is(fetches.Err0(), context.DeadlineExceeded) {
@@ -134,7 +134,7 @@ func (w *world) offsetsAgree(topics string) {
 	w.t.Helper()
 	for _, at := range []string{"earliest", "latest", "max-timestamp", fmt.Sprint(loadStart.UnixMilli() + 7)} {
 		args := []string{"--topic-partitions", topics, "--time", at}
-		a, err := w.source.Tool(w.ctx, kafka.GetOffsets, args...)
+		a, err := JavaTool(w.ctx, kafka.GetOffsets, append(args, "--bootstrap-server", w.source.Bootstrap())...)
 		require.NoError(w.t, err)
 		b, err := w.node.JavaTool(w.ctx, kafka.GetOffsets, args...)
 		require.NoError(w.t, err)
@@ -173,7 +173,7 @@ var position = regexp.MustCompile(` position: \d+`)
 func (w *world) dumpBatches(files []string) []string {
 	w.t.Helper()
 	require.NotEmpty(w.t, files)
-	res, err := kafka.Tool(w.ctx, kafka.DumpLog, "--deep-iteration", "--files", strings.Join(files, ","))
+	res, err := JavaTool(w.ctx, kafka.DumpLog, "--deep-iteration", "--files", strings.Join(files, ","))
 	require.NoError(w.t, err)
 	var lines []string
 	for _, line := range res.Lines() {
@@ -230,7 +230,7 @@ func (w *world) dumpSideFiles(folder string) {
 			continue // small segments need none
 		}
 		list := strings.Join(files, ",")
-		res, err := kafka.Tool(w.ctx, kafka.DumpLog, "--index-sanity-check", "--files", list)
+		res, err := JavaTool(w.ctx, kafka.DumpLog, "--index-sanity-check", "--files", list)
 		require.NoError(w.t, err)
 		require.Equal(w.t, len(files), strings.Count(res.Stdout, "passed sanity check")+strings.Count(res.Stdout, "is empty"), "%s", res.Stdout)
 		for _, file := range files {
@@ -246,7 +246,7 @@ func (w *world) dumpSideFiles(folder string) {
 		if len(files) == 0 {
 			continue
 		}
-		res, err = kafka.Tool(w.ctx, kafka.DumpLog, "--verify-index-only", "--files", strings.Join(files, ","))
+		res, err = JavaTool(w.ctx, kafka.DumpLog, "--verify-index-only", "--files", strings.Join(files, ","))
 		require.NoError(w.t, err)
 		for _, bad := range []string{"Mismatches in", "Non-consecutive", "Found timestamp mismatch", "Found out of order"} {
 			require.NotContains(w.t, res.Stdout, bad)
@@ -254,7 +254,7 @@ func (w *world) dumpSideFiles(folder string) {
 	}
 	for _, ext := range []string{".txnindex", ".snapshot"} {
 		if files := partitionFiles(w.t, w.node.DataDir(), folder, ext); len(files) > 0 {
-			_, err := kafka.Tool(w.ctx, kafka.DumpLog, "--files", strings.Join(files, ","))
+			_, err := JavaTool(w.ctx, kafka.DumpLog, "--files", strings.Join(files, ","))
 			require.NoError(w.t, err)
 		}
 	}

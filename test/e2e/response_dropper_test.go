@@ -10,20 +10,21 @@ import (
 	"net"
 	"sync"
 	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/test/kafka/proxy"
 )
 
 // answerProxy stands between clients and a node, whose advertised address it is. It can
 // lose an answer: the request has been carried out, and its connection ends in place of
 // the answer, as when a route goes away at the wrong moment.
 type answerProxy struct {
-	listener net.Listener
-	target   string
-	wg       sync.WaitGroup
+	*proxy.Server
 
 	mu    sync.Mutex
 	armed map[lostAnswer]int // how many to lose still
 	lost  map[lostAnswer]int
-	conns map[net.Conn]struct{}
 }
 
 // lostAnswer names requests: those of one client id and API key.
@@ -34,30 +35,11 @@ type lostAnswer struct {
 
 func newAnswerProxy(tb testing.TB) *answerProxy {
 	tb.Helper()
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatalf("listen for proxy: %v", err)
-	}
-	p := &answerProxy{listener: l, armed: map[lostAnswer]int{}, lost: map[lostAnswer]int{}, conns: map[net.Conn]struct{}{}}
-	tb.Cleanup(p.close)
-	return p
+	s, err := proxy.Listen(proxy.AnyPort)
+	require.NoError(tb, err)
+	tb.Cleanup(s.Close)
+	return &answerProxy{Server: s, armed: map[lostAnswer]int{}, lost: map[lostAnswer]int{}}
 }
-
-// serve begins to forward.
-func (p *answerProxy) serve(target string) {
-	p.target = target
-	p.wg.Go(func() {
-		for {
-			c, err := p.listener.Accept()
-			if err != nil {
-				return
-			}
-			p.wg.Go(func() { p.forward(c) })
-		}
-	})
-}
-
-func (p *answerProxy) addr() string { return p.listener.Addr().String() }
 
 // lose loses the next answers to requests of a client.
 func (p *answerProxy) lose(client string, key int16, count int) {
@@ -84,78 +66,34 @@ func (p *answerProxy) take(a lostAnswer) bool {
 	return true
 }
 
-func (p *answerProxy) track(c net.Conn, on bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if on {
-		p.conns[c] = struct{}{}
-	} else {
-		delete(p.conns, c)
-	}
-}
-
-func (p *answerProxy) close() {
-	_ = p.listener.Close()
-	p.mu.Lock()
-	for c := range p.conns {
-		_ = c.Close()
-	}
-	p.mu.Unlock()
-	p.wg.Wait()
-}
-
-// forward copies frames both ways. Answers come in the order of the requests.
-func (p *answerProxy) forward(client net.Conn) {
-	node, err := net.Dial("tcp4", p.target)
-	if err != nil {
-		_ = client.Close()
-		return
-	}
-	for _, c := range []net.Conn{client, node} {
-		p.track(c, true)
-		defer p.track(c, false)
-	}
-	end := func() { _, _ = client.Close(), node.Close() }
-	defer end()
-	var mu sync.Mutex
-	asked := map[uint32]lostAnswer{} // by correlation id
-	var requests sync.WaitGroup
-	defer requests.Wait()
-	requests.Go(func() {
-		defer end()
-		for {
-			frame, err := readFrame(client)
-			if err != nil {
-				return
+func (p *answerProxy) serve(target string) {
+	p.Serve(func(client net.Conn) {
+		var inFlight sync.Map // request kinds by correlation id
+		p.Forward(client, target, copyFrames(func(request []byte) bool {
+			if correlation, kind, ok := asks(request); ok {
+				inFlight.Store(correlation, kind)
 			}
-			if correlation, a, ok := asks(frame); ok {
-				mu.Lock()
-				asked[correlation] = a
-				mu.Unlock()
-			}
-			if _, err := node.Write(frame); err != nil {
-				return
-			}
-		}
+			return true
+		}), copyFrames(func(response []byte) bool {
+			kind, ok := inFlight.LoadAndDelete(binary.BigEndian.Uint32(response[4:]))
+			return !ok || !p.take(kind.(lostAnswer))
+		}))
 	})
-	for {
-		frame, err := readFrame(node)
-		if err != nil || len(frame) < 8 {
-			end()
-			return
-		}
-		correlation := binary.BigEndian.Uint32(frame[4:])
-		mu.Lock()
-		a, ok := asked[correlation]
-		delete(asked, correlation)
-		mu.Unlock()
-		if ok && p.take(a) {
-			end()
-			return
-		}
-		if _, err := client.Write(frame); err != nil {
-			end()
-			return
+}
+
+// copyFrames forwards Kafka frames and disconnects at the first one that allow rejects.
+func copyFrames(allow func(frame []byte) bool) func(dst, src net.Conn) {
+	return func(dst, src net.Conn) {
+		defer dst.Close()
+		defer src.Close()
+		for {
+			frame, err := readFrame(src)
+			if err != nil || len(frame) < 8 || !allow(frame) {
+				return
+			}
+			if _, err := dst.Write(frame); err != nil {
+				return
+			}
 		}
 	}
 }

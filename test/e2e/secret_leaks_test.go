@@ -156,6 +156,7 @@ func startLeakWorld(t *testing.T) *leakWorld {
 // their places, all tools and pages, a crash with all stacks: nothing that anybody says has
 // a secret in any form.
 func TestNoSecretIsTold(t *testing.T) {
+	t.Parallel()
 	w := startLeakWorld(t)
 	w.logins()
 	w.mirrors()

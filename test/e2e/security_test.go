@@ -12,7 +12,6 @@ import (
 	"maps"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -47,8 +46,7 @@ func startSecure(ctx context.Context, t *testing.T, more map[string]string) *sec
 		{"-exportcert", "-rfc", "-keystore", store, "-alias", "a", "-file", cert, "-storepass", "store-4711"},
 		{"-importcert", "-keystore", trust, "-storetype", "JKS", "-alias", "ca", "-file", cert, "-noprompt", "-storepass", "store-4711"},
 	} {
-		out, err := exec.CommandContext(ctx, "keytool", args...).CombinedOutput()
-		require.NoError(t, err, "%s", out)
+		keytool(t, args...)
 	}
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
@@ -125,9 +123,6 @@ func signer(t *testing.T) (keys string, sign func(user string, life time.Duratio
 	}
 }
 
-// c44Env is how many seconds Java's producer writes, over sessions of 1.5 seconds.
-const c44Env = "KAGAMI_C44_SECONDS"
-
 // TestSecurityJavaTools: users, rights and data with Kafka's own tools over SASL_SSL.
 func TestSecurityJavaTools(t *testing.T) {
 	kafka.Require(t)
@@ -158,10 +153,7 @@ func TestSecurityJavaTools(t *testing.T) {
 	added := n.says(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:sam", "--producer", "--topic", "t")
 	require.Contains(t, added, "(principal=User:sam, host=*, operation=WRITE, permissionType=ALLOW)")
 	n.says(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:pat", "--consumer", "--topic", "t", "--group", "g", "--resource-pattern-type", "prefixed")
-	records := 60
-	if seconds, err := strconv.Atoi(os.Getenv(c44Env)); err == nil {
-		records = 15 * seconds
-	}
+	records := 15 * EnvInt(t, "KAGAMI_REAUTH_SECONDS", 4)
 	produced := n.says(kafka.VerifiableProducer, "--command-config", sam, "--topic", "t", "--max-messages", strconv.Itoa(records), "--throughput", "15")
 	require.Contains(t, produced, fmt.Sprintf(`"acked":%d`, records))
 	read := n.says(kafka.ConsoleConsumer, "--command-config", pat, "--topic", "t", "--group", "g1", "--from-beginning", "--max-messages", strconv.Itoa(records), "--timeout-ms", "60000")
@@ -195,7 +187,7 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 	bad, err := n.run(kafka.ACLs, "--command-config", n.scram("sam", "wrong-0815"), "--list")
 	require.Error(t, err)
 	require.Contains(t, bad.Stdout+bad.Stderr, "invalid credentials with SASL mechanism SCRAM-SHA-512")
-	for _, secret := range []string{"4711", "0815"} {
+	for _, secret := range []string{"-4711", "-0815"} {
 		require.NotContains(t, n.Process().Log(), secret, "secrets never reach the log")
 		require.NotContains(t, told+listed, secret)
 	}

@@ -45,33 +45,30 @@ func (w *world) setShare(side *Side, group, topic string, starts ...int64) {
 	for p, o := range starts {
 		offsets.AddOffset(topic, int32(p), o, -1)
 	}
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		res, err := side.Admin.AlterShareGroupOffsets(ctx, group, offsets)
 		if err == nil {
 			err = res.Error()
 		}
 		return err
-	}))
+	})
 }
 
 func (w *world) awaitShare(group string, want map[string]int64) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		got, err := shareStarts(ctx, w.b, group)
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("share group %s begins at %v, want %v", group, got, want)
 		}
 		return err
-	}))
+	})
 }
 
 // TestU8ShareGroups: start offsets of share groups of real Kafka follow; Kafka's tools
 // read them here, from the node and from its files; they survive a crash.
 func TestU8ShareGroups(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{Properties: quickGroups(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "1000", "share.coordinator.state.topic.num.partitions": "3",
 	})})
@@ -102,8 +99,7 @@ func TestU8ShareGroups(t *testing.T) {
 	require.NoError(t, w.node.Start(w.ctx))
 	w.awaitShare("u8-shares", want)
 
-	w.run("--stop", "--mirror", "m", "--topics", "u8")
-	w.await("m", "STOPPED", "u8")
+	w.stop("m", "u8")
 	w.setShare(w.b, "u8-shares", "u8", 20, 21)
 	want = map[string]int64{"u8-0": 20, "u8-1": 21}
 	w.awaitShare("u8-shares", want)
@@ -111,14 +107,14 @@ func TestU8ShareGroups(t *testing.T) {
 	for p := range 3 {
 		files = append(files, partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ShareGroupStateTopic, p), ".log")...)
 	}
-	res, err := kafka.Tool(w.ctx, kafka.DumpLog, "--share-group-state-decoder", "--files", strings.Join(files, ","))
+	res, err := JavaTool(w.ctx, kafka.DumpLog, "--share-group-state-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, `"groupId":"u8-shares"`)
 	require.Contains(t, res.Stdout, `"startOffset":21`)
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")
 	shard := messages.CoordinatorShard("u8-shares", 5)
 	files = partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
-	res, err = kafka.Tool(w.ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
+	res, err = JavaTool(w.ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, "initializedTopics")
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")

@@ -223,15 +223,8 @@ func Different(ctx context.Context, a, b *Side, topic string, ids bool) error {
 		if err != nil {
 			return err
 		}
-		for i := range max(len(ba), len(bb)) {
-			switch {
-			case i >= len(ba):
-				return fmt.Errorf("%s-%d: only on %s: %v", topic, p, b.Name, bb[i])
-			case i >= len(bb):
-				return fmt.Errorf("%s-%d: only on %s: %v", topic, p, a.Name, ba[i])
-			case ba[i] != bb[i]:
-				return fmt.Errorf("%s-%d: batch %d: %v on %s, %v on %s", topic, p, i, ba[i], a.Name, bb[i], b.Name)
-			}
+		if err := sameBatches(ba, bb); err != nil {
+			return fmt.Errorf("%s-%d: %w (comparing %s with %s)", topic, p, err, a.Name, b.Name)
 		}
 	}
 	return nil

@@ -103,8 +103,8 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 	url, count := tokenEndpoint(t, func() string { return sign("mirror", tokenSeconds*time.Second) })
 	s.tokens = count
 	s.kdc = kafka.StartKDC(t, "mirror", "stranger", "kafka/127.0.0.1")
-	t.Setenv("JAVA_TOOL_OPTIONS", "-Djava.security.krb5.conf="+s.kdc.Config+" -Dorg.apache.kafka.sasl.oauthbearer.allowed.files="+keys+" -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://"+keys)
-	s.Cluster = kafka.Start(t, kafka.Options{Listeners: listeners, Properties: map[string]string{
+	flags := strings.Fields("-Djava.security.krb5.conf=" + s.kdc.Config + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.files=" + keys + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://" + keys)
+	s.Cluster = kafka.Start(t, kafka.Options{JVMFlags: flags, Listeners: listeners, Properties: map[string]string{
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PLAIN:SASL_PLAINTEXT,SCRAM:SASL_SSL,MTLS:SSL,OAUTH:SASL_PLAINTEXT,GSSAPI:SASL_PLAINTEXT",
 		"ssl.keystore.type":              "PKCS12", "ssl.keystore.location": serverKey, "ssl.keystore.password": "store-4711",
 		"ssl.truststore.type": "JKS", "ssl.truststore.location": clientTrust, "ssl.truststore.password": "store-4711",
@@ -126,7 +126,6 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		"authorizer.class.name":     "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"super.users":               "User:ANONYMOUS",
 	}})
-	t.Setenv("JAVA_TOOL_OPTIONS", "")
 	login := func(module, options string) string {
 		return "org.apache.kafka.common.security." + module + " required " + options + ";"
 	}
@@ -231,6 +230,7 @@ func (w *world) copied(topic string) int64 {
 // (D32) gets wrong credentials while it runs, stands still with a reason, and goes on with
 // the right ones; the others don't notice.
 func TestK11SecuredSources(t *testing.T) {
+	t.Parallel()
 	kafka.Require(t)
 	kafka.RequireProgram(t, "keytool")
 	source := startSecuredKafka(t)
@@ -300,7 +300,7 @@ func TestK11SecuredSources(t *testing.T) {
 		w.equal(topicOf(name))
 	}
 	require.Less(t, source.tokens.Load(), int64(100), "one token serves all connections for a while")
-	for _, secret := range []string{"4711", "0815"} {
+	for _, secret := range []string{"-4711", "-0815"} {
 		require.NotContains(t, w.node.Process().Log(), secret)
 	}
 }

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -19,18 +18,10 @@ import (
 	"kagami/test/kafka"
 )
 
-// converges waits until check passes.
-func (w *world) converges(check func() error) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, check))
-}
-
 // awaitFailure waits until mirror m has a failed partition whose error contains text.
 func (w *world) awaitFailure(text string) {
 	w.t.Helper()
-	w.converges(func() error {
+	w.waitFor("a failed partition", func() error {
 		if out := w.run("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
 			return fmt.Errorf("no %q in %s", text, out)
 		}
@@ -102,10 +93,11 @@ func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
 	require.EqualValues(t, 25, w.end(w.b, "t", 0))
 
 	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
-	w.converges(func() error { return Different(w.ctx, w.a, w.b, "t", false) })
+	w.waitFor("equal logs", func() error { return Different(w.ctx, w.a, w.b, "t", false) })
 }
 
 func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
+	t.Parallel()
 	const topic = "missed-compaction"
 	w := newWorld(t, NodeOptions{})
 	w.topic(topic, 1, 1, "cleanup.policy=compact", "delete.retention.ms=100", "segment.ms=100", "min.cleanable.dirty.ratio=0")
@@ -126,7 +118,7 @@ func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
 
 	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
 	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
-	w.converges(func() error { // The cleaner needs new segments for each of its passes.
+	w.waitFor("compaction on the source", func() error { // The cleaner needs new segments for each of its passes.
 		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.sourceRemoved(topic, 4))
 	})
 	require.NoError(t, w.node.Restart(w.ctx))
@@ -135,11 +127,12 @@ func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
 	require.EqualValues(t, 2, w.end(w.b, topic, 0))
 
 	w.run("--recover", "--force", "--mirror", "m", "--topics", topic)
-	w.converges(w.verified)
+	w.waitFor("kagami verify", w.verified)
 }
 
 // A hold ends only by an operator's request, so a copy that catches up was never held.
 func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
+	t.Parallel()
 	w := newWorldOf(t, kafka.Start(t, kafka.Options{Brokers: 3}), NodeOptions{})
 	topics := []string{"busy", "idle", "expiring", "compacted"}
 	w.topic("busy", 3, 3)
@@ -166,11 +159,11 @@ func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
 	w.run("--pause", "--mirror", "m", "--topics", "compacted")
 	w.await("m", "PAUSED", "compacted")
 	w.load("compacted", Records{Count: 200, From: 1000, Keys: 7})
-	w.converges(func() error { return w.sourceRemoved("compacted", 640) })
+	w.waitFor("compaction on the source", func() error { return w.sourceRemoved("compacted", 640) })
 	w.run("--resume", "--mirror", "m", "--topics", "compacted")
 
 	w.load("idle", Records{Count: 30, From: 30})
-	w.converges(w.verified)
+	w.waitFor("kagami verify", w.verified)
 	w.await("m", "MIRRORING", topics...)
 	ends, err := w.b.TopicEnds(w.ctx, "expiring")
 	require.NoError(t, err)

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -206,13 +205,6 @@ func (w *rightsWorld) change(but ...string) (come func()) {
 	}
 }
 
-func (w *rightsWorld) waitFor(what string, f func() error) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, f), what)
-}
-
 // told waits until the partition of a topic has the text as its error, "" for none.
 func (w *rightsWorld) told(topic, want string) {
 	w.t.Helper()
@@ -286,7 +278,7 @@ func (w *rightsWorld) refreshed() {
 // where the page says; nothing is cut, stopped or removed meanwhile; given back, what was
 // missed comes. KAGAMI_SOURCE_RIGHTS=old has Kafka 3.9 and 2.8 as well.
 func TestSourceRightsKafka(t *testing.T) {
-	t.Parallel() // has a world of its own
+	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
 	if os.Getenv("KAGAMI_SOURCE_RIGHTS") != "" {
 		versions = append(versions, kafka.V39, kafka.V28)

@@ -6,10 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"os"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -19,94 +16,17 @@ import (
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
+	"kagami/test/kafka/proxy"
 )
 
-// switched is an address that leads to one of several clusters, as a name in DNS does.
-type switched struct {
-	listener net.Listener
-	wg       sync.WaitGroup
-
-	mu     sync.Mutex
-	target string
-	conns  map[net.Conn]struct{}
-}
-
-func newSwitched(t *testing.T) *switched {
-	t.Helper()
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	require.NoError(t, err)
-	s := &switched{listener: l, conns: map[net.Conn]struct{}{}}
-	s.wg.Go(func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			s.wg.Go(func() { s.serve(c) })
-		}
-	})
-	t.Cleanup(func() {
-		require.NoError(t, l.Close())
-		s.to("")
-		s.wg.Wait()
-	})
-	return s
-}
-
-func (s *switched) addr() string { return s.listener.Addr().String() }
-
-// to leads to another cluster from here on; connections end.
-func (s *switched) to(target string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.target = target
-	for c := range s.conns {
-		_ = c.Close()
-	}
-	clear(s.conns)
-}
-
-// add reports whether the connections lead where new ones do.
-func (s *switched) add(target string, conns ...net.Conn) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range conns {
-		s.conns[c] = struct{}{}
-	}
-	return target == s.target
-}
-
-func (s *switched) serve(in net.Conn) {
-	defer func() { _ = in.Close() }()
-	s.mu.Lock()
-	target := s.target
-	s.mu.Unlock()
-	out, err := net.Dial("tcp", target)
-	if err != nil {
-		return
-	}
-	defer func() { _ = out.Close() }()
-	if !s.add(target, in, out) {
-		return
-	}
-	var half sync.WaitGroup
-	half.Go(func() {
-		_, _ = io.Copy(out, in)
-		_ = out.Close()
-	})
-	_, _ = io.Copy(in, out)
-	_ = in.Close()
-	half.Wait()
-}
-
 // startBehind starts a Kafka whose listener MIRROR is known by the switched address only.
-func startBehind(t *testing.T, s *switched, version kafka.Version, id string) (*kafka.Cluster, string) {
+func startBehind(t *testing.T, s *proxy.Faulty, version kafka.Version, id string) (*kafka.Cluster, string) {
 	t.Helper()
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
 	own := proc.Addr(ports[0])
 	return kafka.Start(t, kafka.Options{
-		Version: version, ClusterID: id, Listeners: []string{"MIRROR://" + own}, Advertised: map[string]string{"MIRROR": s.addr()},
+		Version: version, ClusterID: id, Listeners: []string{"MIRROR://" + own}, Advertised: map[string]string{"MIRROR": s.Addr()},
 		Properties: map[string]string{"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,MIRROR:PLAINTEXT"},
 	}), own
 }
@@ -116,7 +36,7 @@ func startBehind(t *testing.T, s *switched, version kafka.Version, id string) (*
 // goes on by itself, and the paused topic is paused. KAGAMI_OTHER_CLUSTER=old has Kafka 2.8,
 // where topics are fetched by name, and 2.1, where they have no ids.
 func TestU12D49KafkaSwitched(t *testing.T) {
-	t.Parallel() // has a world of its own
+	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
 	if os.Getenv("KAGAMI_OTHER_CLUSTER") != "" {
 		versions = append(versions, kafka.V28, kafka.V21)
@@ -129,13 +49,14 @@ func TestU12D49KafkaSwitched(t *testing.T) {
 func clusterSwitched(t *testing.T, version kafka.Version) {
 	t.Helper()
 	kafka.Require(t, version)
-	s := newSwitched(t)
+	s, err := proxy.NewFaulty(proxy.AnyPort, "")
+	require.NoError(t, err)
+	t.Cleanup(s.Close)
 	right, rightAddr := startBehind(t, s, version, "")
 	other, otherAddr := startBehind(t, s, version, "anotherTestCluster000w")
-	s.to(rightAddr)
+	s.SetTarget(rightAddr)
 	w := newWorldOf(t, right, NodeOptions{Properties: quickGroups(nil)})
 	o := &world{t: t, ctx: w.ctx, source: other}
-	var err error
 	o.a, err = NewSide("other", other.Bootstrap())
 	require.NoError(t, err)
 	t.Cleanup(o.a.Close)
@@ -146,14 +67,14 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 		o.load(topic, Records{Count: 300, Seed: 7})
 	}
 	o.topic("u12-foreign", 1, 1)
-	w.create("m", "bootstrap.servers="+s.addr(), "mirror.topics.include=u12.*")
+	w.create("m", "bootstrap.servers="+s.Addr(), "mirror.topics.include=u12.*")
 	require.NoError(t, AwaitStates(w.ctx, w.adm, "m", []string{"u12", "u12-paused"}, 4, "MIRRORING"))
 	w.equalOf(version, "u12", "u12-paused")
 	w.run("--pause", "--mirror", "m", "--topics", "u12-paused")
 	w.await("m", "PAUSED", "u12-paused")
 	ends, pausedEnds := w.endsHere("u12"), w.endsHere("u12-paused")
 
-	s.to(otherAddr)
+	s.SetTarget(otherAddr)
 	var offsets kadm.Offsets
 	offsets.AddOffset("u12", 0, 3, -1)
 	require.NoError(t, kafka.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "u12-foreign", offsets) }))
@@ -191,7 +112,7 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 	ids("u12", "u12-paused")
 	same()
 
-	s.to(rightAddr)
+	s.SetTarget(rightAddr)
 	w.await("m", "MIRRORING", "u12")
 	w.await("m", "PAUSED", "u12-paused")
 	w.equalOf(version, "u12")
@@ -223,12 +144,7 @@ func (w *world) endsHere(topic string) map[int32]Ends {
 // KAGAMI_SOURCE_GROUPS is how many.
 func (w *world) manyGroups(topic string) {
 	w.t.Helper()
-	count := 200
-	if text := os.Getenv("KAGAMI_SOURCE_GROUPS"); text != "" {
-		var err error
-		count, err = strconv.Atoi(text)
-		require.NoError(w.t, err)
-	}
+	count := EnvInt(w.t, "KAGAMI_SOURCE_GROUPS", 200)
 	names := make([]string, count)
 	for i := range names {
 		names[i] = fmt.Sprintf("many-%05d", i)

@@ -28,6 +28,7 @@ func mirrored(t *testing.T, topic string) *world {
 // TestD7D8D9D10PauseResumeStop walks one topic through its states by the tool;
 // each refusal has its code and leaves everything as it was.
 func TestD7D8D9D10PauseResumeStop(t *testing.T) {
+	t.Parallel()
 	const topic = "d7"
 	w := mirrored(t, topic)
 	only := []string{topic}
@@ -79,14 +80,14 @@ func TestD7D8D9D10PauseResumeStop(t *testing.T) {
 }
 
 func TestD11TopicInTwoMirrors(t *testing.T) {
+	t.Parallel()
 	w := mirrored(t, "d11")
 	w.create("m2")
 	w.fails("d11: ", "--start", "--mirror", "m2", "--topics", "d11")
 	detail, err := w.a.Topic(w.ctx, "d11")
 	require.NoError(t, err)
 	require.NotZero(t, detail.ID)
-	w.run("--stop", "--mirror", "m", "--topics", "d11")
-	w.await("m", "STOPPED", "d11")
+	w.stop("m", "d11")
 	w.start("m2", "d11")
 	w.equal("d11")
 	name, _ := w.config(w.b, "d11", "mirror.name")
@@ -94,6 +95,7 @@ func TestD11TopicInTwoMirrors(t *testing.T) {
 }
 
 func TestD12D13DeleteMirror(t *testing.T) {
+	t.Parallel()
 	const topic = "d13"
 	w := mirrored(t, topic)
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, "m"), messages.ErrMirrorNotEmpty)
@@ -102,8 +104,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	name, _ := w.config(w.b, topic, "mirror.name")
 	require.Equal(t, "m", name)
 
-	w.run("--stop", "--mirror", "m", "--topics", topic)
-	w.await("m", "STOPPED", topic)
+	w.stop("m", topic)
 	name, _ = w.config(w.b, topic, "mirror.name")
 	require.Equal(t, "m.stopped", name)
 	require.Equal(t, "Deleted mirror m", w.run("--delete", "--mirror", "m"))
@@ -132,6 +133,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 }
 
 func TestD14InvalidNames(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	boot := w.source.Bootstrap()
 	file := w.mirrorFile("bootstrap.servers=" + boot)
@@ -152,6 +154,7 @@ func TestD14InvalidNames(t *testing.T) {
 }
 
 func TestD15CreateTwice(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.create("m")
 	boot := w.source.Bootstrap()

@@ -61,9 +61,7 @@ func overrides(ctx context.Context, side *Side, topic string) (map[string]string
 // are copied from the source's broker defaults.
 func (w *world) awaitOverrides(topic string, want map[string]string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		got, err := overrides(ctx, w.b, topic)
 		maps.DeleteFunc(got, func(key, _ string) bool {
 			return want[key] == "" && (config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
@@ -72,12 +70,13 @@ func (w *world) awaitOverrides(topic string, want map[string]string) {
 			err = fmt.Errorf("%s has %v, want %v", topic, got, want)
 		}
 		return err
-	}))
+	})
 }
 
 // TestK3TopicConfigs: configs of real Kafka's topic appear on B; excluded ones don't
 // (D31); one that A drops goes, and B's own stay (D52); a paused topic keeps what it has.
 func TestK3D31D52TopicConfigs(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}})
 	w.topic("k3", 1, 1, "retention.ms=3600000000", "cleanup.policy=compact", "min.insync.replicas=2", "compression.type=zstd")
 	w.load("k3", Records{Count: 20})
@@ -143,10 +142,8 @@ func committedOn(ctx context.Context, side *Side, group string) (map[string]kadm
 // awaitGroup waits until B has A's offsets of a group.
 func (w *world) awaitGroup(group string) map[string]kadm.Offset {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
-	defer cancel()
 	var want map[string]kadm.Offset
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		var err error
 		want, err = committedOn(ctx, w.a, group)
 		if err != nil {
@@ -157,7 +154,7 @@ func (w *world) awaitGroup(group string) map[string]kadm.Offset {
 			err = fmt.Errorf("group %s: %v, want %v", group, got, want)
 		}
 		return err
-	}))
+	})
 	return want
 }
 
@@ -165,6 +162,7 @@ func (w *world) awaitGroup(group string) map[string]kadm.Offset {
 // a consumer of either protocol goes on on B; groups by pattern; a group that works on B
 // is left alone.
 func TestK5D27D29Groups(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
 	w.topic("k5", 2, 1)
 	w.load("k5", Records{Count: 100})
@@ -256,6 +254,7 @@ func (w *world) streamsGroup(group, topic string) {
 
 // Whichever node receives a stop, B has A's latest offsets before the command returns.
 func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
+	t.Parallel()
 	w := newClusterWorld(t, ClusterOptions{})
 	topics, groups := []string{"final-0", "final-1", "final-2"}, []string{"final-streams", "final-a", "final-b", "final-c"}
 	for _, topic := range topics {

@@ -38,6 +38,7 @@ func (w *world) brokerConfig(key string, value *string) {
 // TestD33Throttle: what is listed obeys the rate, what isn't doesn't notice. The rate is
 // one of all mirrors, and a change counts at once.
 func TestD33Throttle(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("d33-slow", 1, 1)
 	w.topic("d33-free", 1, 1)
@@ -61,11 +62,10 @@ func TestD33Throttle(t *testing.T) {
 // TestD34QuotaOfTheSource: the source's quota on the client id of a mirror's worker is
 // obeyed; another mirror has another client id.
 func TestD34QuotaOfTheSource(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t, NodeOptions{})
 	w.topic("d34-slow", 1, 1)
 	w.topic("d34-free", 1, 1)
-	w.load("d34-slow", slowRecords)
-	w.load("d34-free", slowRecords)
 	quota := func(remove bool) {
 		t.Helper()
 		id := "broker-1-fetcher-0-mirror-d34q"
@@ -80,6 +80,8 @@ func TestD34QuotaOfTheSource(t *testing.T) {
 	}
 	quota(false)
 	t.Cleanup(func() { quota(true) })
+	w.load("d34-slow", slowRecords)
+	w.load("d34-free", slowRecords)
 	w.create("d34q")
 	w.create("d34p")
 	startByAPI(w, "d34q", "d34-slow")

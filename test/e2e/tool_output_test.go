@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
@@ -178,6 +179,8 @@ var unlike = []struct {
 	{regexp.MustCompile(`(?m)^ (mirror\.|flush\.ms=).*\n`), ""},
 }
 
+var readOnlyCall = regexp.MustCompile(`describe|--list|GetOffset`)
+
 func alike(c toolCall, r kafka.Result) string {
 	text := fmt.Sprintf("exit %d\n%s--- errors\n%s", r.Code, r.Stdout, r.Stderr)
 	for _, u := range unlike {
@@ -200,6 +203,7 @@ func alike(c toolCall, r kafka.Result) string {
 // TestToolsAsKafka: Kafka's own tools say the same of a Kagami node as of Kafka, also
 // when they are given nonsense, warnings included.
 func TestToolsAsKafka(t *testing.T) {
+	t.Parallel()
 	kafka.RequireProgram(t, "javac")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -226,6 +230,14 @@ func TestToolsAsKafka(t *testing.T) {
 	for _, c := range toolScript {
 		name := c.class[strings.LastIndex(c.class, ".")+1:] + " " + c.args
 		theirs, ours := say(real.Bootstrap(), c), say(n.Bootstrap(), c)
+		if readOnlyCall.MatchString(name) {
+			// Kafka's broker may not have applied the previous command yet.
+			settle, cancel := context.WithTimeout(ctx, 10*time.Second)
+			for theirs != ours && settle.Err() == nil {
+				theirs = say(real.Bootstrap(), c)
+			}
+			cancel()
+		}
 		if theirs != ours {
 			t.Errorf("%s: Kafka (-), Kagami (+):\n%s\n--- Kafka:\n%s\n--- Kagami:\n%s", name, cmp.Diff(strings.Split(theirs, "\n"), strings.Split(ours, "\n")), theirs, ours)
 		}

@@ -2,10 +2,14 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"strconv"
+	"testing"
 
 	"kagami/test/kafka"
 )
@@ -39,5 +43,40 @@ func (n *Node) Mirrors(ctx context.Context, args ...string) (kafka.Result, error
 
 // JavaTool runs one of Kafka's Java tools against the node.
 func (n *Node) JavaTool(ctx context.Context, class string, args ...string) (kafka.Result, error) {
-	return kafka.Tool(ctx, class, append([]string{"--bootstrap-server", n.Bootstrap()}, args...)...)
+	return JavaTool(ctx, class, append([]string{"--bootstrap-server", n.Bootstrap()}, args...)...)
+}
+
+// idleHosts holds the JVMs that JavaTool reuses. They exit with the test process.
+var idleHosts = make(chan *kafka.Host, 4)
+
+// JavaTool is like [kafka.Tool] but reuses a running JVM, which is much faster.
+func JavaTool(ctx context.Context, class string, args ...string) (res kafka.Result, err error) {
+	var host *kafka.Host
+	select {
+	case host = <-idleHosts:
+	default:
+		if host, err = kafka.StartHost(ctx, kafka.Latest); err != nil {
+			return res, err
+		}
+	}
+	if res, err = host.Run(ctx, "", class, args...); err != nil || res.Code != 0 {
+		host.Close()
+		return res, errors.Join(err, fmt.Errorf("run %s %v: exit code %d\n%s\n%s", class, args, res.Code, res.Stdout, res.Stderr))
+	}
+	select {
+	case idleHosts <- host:
+	default:
+		host.Close()
+	}
+	return res, nil
+}
+
+// EnvInt returns the integer in an environment variable, or fallback if it is unset.
+func EnvInt(tb testing.TB, name string, fallback int) int {
+	tb.Helper()
+	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(fallback)))
+	if err != nil {
+		tb.Fatalf("parse %s: %v", name, err)
+	}
+	return n
 }

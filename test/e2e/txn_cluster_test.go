@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -18,7 +17,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"kagami/messages"
-	"kagami/test/kafka"
 )
 
 // txnClusterFaults are what three nodes live through under transactions, in order of
@@ -56,15 +54,7 @@ var txnClusterFaults = []string{
 // on (from 1). Not set: one of them, drawn.
 func txnRounds(t *testing.T, seed uint64) (first, rounds int) {
 	t.Helper()
-	number := func(name string, otherwise int) int {
-		if text := os.Getenv(name); text != "" {
-			n, err := strconv.Atoi(text)
-			require.NoError(t, err, name)
-			return n
-		}
-		return otherwise
-	}
-	return number("KAGAMI_TXN_CLUSTER_FIRST", 1+int(seed%uint64(len(txnClusterFaults)))), number("KAGAMI_TXN_CLUSTER_ROUNDS", 1)
+	return EnvInt(t, "KAGAMI_TXN_CLUSTER_FIRST", 1+int(seed%uint64(len(txnClusterFaults)))), EnvInt(t, "KAGAMI_TXN_CLUSTER_ROUNDS", 1)
 }
 
 // txnWorld is three nodes under transactions.
@@ -129,9 +119,7 @@ func (w *world) createTopics(partitions int32, topics ...string) {
 func (w *txnWorld) working() {
 	w.t.Helper()
 	at, acked := w.history.Committed(), w.groups.Acked()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(healTimeout, func(context.Context) error {
 		if n := w.history.Committed(); n < at+10 {
 			return fmt.Errorf("%d transactions are committed, %d were: %s", n, at, w.history.Counts())
 		}
@@ -139,7 +127,7 @@ func (w *txnWorld) working() {
 			return fmt.Errorf("%d offsets of groups are committed, %d were", n, acked)
 		}
 		return nil
-	}))
+	})
 }
 
 // hitTxns carries out a fault, waits until transactions go on without what it took, and
@@ -212,9 +200,7 @@ func (w *txnWorld) txnHolder(role string) int {
 		topic, partition = messages.ConsumerOffsetsTopic, messages.CoordinatorShard(txnGroup, 3)
 	}
 	var leader int
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(healTimeout, func(ctx context.Context) error {
 		d, err := w.b.Topic(ctx, topic)
 		if err == nil {
 			if leader = int(d.Partitions[partition].Leader); leader < 1 {
@@ -222,7 +208,7 @@ func (w *txnWorld) txnHolder(role string) int {
 			}
 		}
 		return err
-	}))
+	})
 	return leader
 }
 
@@ -254,15 +240,13 @@ func (w *txnWorld) dieAt(point string, n int) string {
 	if err := w.nodes.Start(w.ctx, id); err != nil && node.process.Running() {
 		require.NoError(w.t, err)
 	}
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
-	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, func() error {
+	w.eventually(healTimeout, func(context.Context) error {
 		if node.process.Running() {
 			w.elect() // it has to lead again
 			return fmt.Errorf("node %d hasn't reached %s", id, point)
 		}
 		return nil
-	}))
+	})
 	w.ledAt(w.nodes.Others(id), w.topics...)
 	w.working()
 	node.SetEnv()

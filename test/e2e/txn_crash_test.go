@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -20,18 +19,6 @@ import (
 	"kagami/test/kafka"
 )
 
-// txnCrashes is how often TestTxnCrashPoints has the node end.
-func txnCrashes(t *testing.T) int {
-	t.Helper()
-	text := os.Getenv("KAGAMI_TXN_CRASHES")
-	if text == "" {
-		return 3
-	}
-	n, err := strconv.Atoi(text)
-	require.NoError(t, err, "KAGAMI_TXN_CRASHES")
-	return n
-}
-
 // txnPoints are fault points that transactions and groups pass.
 var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal.", "file.data.", "journal.internal.", "journal.data."}
 
@@ -39,8 +26,8 @@ var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal."
 // transaction or of a group and in the middle of its files, under the clients of
 // TestClusterTransactions. KAGAMI_TXN_CRASHES says how often, points and times are drawn.
 func TestTxnCrashPoints(t *testing.T) {
-	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -run TestTxnCrashPoints ./test/e2e", txnCrashes(t), seed)
+	seed, crashes := killSeed(t), EnvInt(t, "KAGAMI_TXN_CRASHES", 3)
+	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -run TestTxnCrashPoints ./test/e2e", crashes, seed)
 	rng := rand.New(rand.NewPCG(seed, 12))
 	program, err := FaultServer()
 	require.NoError(t, err)
@@ -70,7 +57,7 @@ func TestTxnCrashPoints(t *testing.T) {
 	require.NoError(t, node.Kill9())
 	points, times := readPoints(t, list)
 	missed := 0
-	for range txnCrashes(t) {
+	for range crashes {
 		point := points[rng.IntN(len(points))]
 		node.SetEnv(fmt.Sprintf("KAGAMI_FAULT_POINT=%s:%d", point, 1+rng.IntN(min(times[point], 20))))
 		if err := node.Start(ctx); err != nil && node.process.Running() {
@@ -95,7 +82,7 @@ func TestTxnCrashPoints(t *testing.T) {
 	awaitTxns(ctx, t, history, 10)
 	require.NoError(t, groups.Check(ctx, side))
 	require.NoError(t, history.Check(ctx, side))
-	t.Logf("%s; %d offsets of groups; %d points of %d weren't reached", history.Counts(), groups.Acked(), missed, txnCrashes(t))
+	t.Logf("%s; %d offsets of groups; %d points of %d weren't reached", history.Counts(), groups.Acked(), missed, crashes)
 }
 
 // awaitTxns waits until so many more transactions are committed.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -98,7 +99,16 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 	if err != nil {
 		return nil, err
 	}
-	h.feeders.Go(func() { h.feed(feeding, feeder) })
+	h.feeders.Go(func() {
+		err := feed(feeding, feeder, txnIn, opts.Partitions, func(r *kgo.Record) {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			h.fed[r.Partition]++
+		})
+		if err != nil {
+			h.fault("produce input: %v", err)
+		}
+	})
 	for i := range opts.Transformers {
 		h.workers.Go(func() { h.transform(working, fmt.Sprintf("transformer-%d", i)) })
 	}
@@ -131,33 +141,30 @@ func (h *TxnHistory) fault(format string, args ...any) {
 	h.faults = append(h.faults, fmt.Sprintf(format, args...))
 }
 
-// feed writes the input until ctx ends.
-func (h *TxnHistory) feed(ctx context.Context, cl *kgo.Client) {
+// feed writes one record to each partition at a fixed interval until ctx ends. It then
+// flushes and closes cl. It calls acked for every acknowledged record.
+func feed(ctx context.Context, cl *kgo.Client, topic string, partitions int32, acked func(*kgo.Record)) error {
 	defer cl.Close()
 	tick := time.NewTicker(40 * time.Millisecond)
 	defer tick.Stop()
-	for ctx.Err() == nil {
-		for p := range h.opts.Partitions {
-			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: txnIn, Partition: p, Value: []byte("x")}, func(r *kgo.Record, err error) {
+	var failed atomic.Pointer[error]
+	for ; ctx.Err() == nil; <-tick.C {
+		for p := range partitions {
+			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: topic, Partition: p, Value: []byte("x")}, func(r *kgo.Record, err error) {
 				if err != nil {
-					h.fault("the input wasn't acknowledged: %v", err)
+					failed.Store(&err)
 					return
 				}
-				h.mu.Lock()
-				defer h.mu.Unlock()
-				h.fed[r.Partition]++
+				acked(r)
 			})
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-		}
 	}
-	flush, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), 2*time.Minute, errors.New("the last input isn't acknowledged"))
+	flush, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
 	defer cancel()
-	if err := cl.Flush(flush); err != nil {
-		h.fault("%v: %v", err, context.Cause(flush))
+	if err := cl.Flush(flush); err != nil || failed.Load() == nil {
+		return err
 	}
+	return *failed.Load()
 }
 
 // begin notes a new transaction; its outcome isn't known.

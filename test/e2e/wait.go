@@ -91,7 +91,7 @@ func AwaitEnds(ctx context.Context, a, b *Side, topics ...string) error {
 
 // cutWait is how long a start may still have to cut what only B has, after both logs
 // happen to end at the same offset.
-const cutWait = 30 * time.Second
+const cutWait = time.Minute
 
 // AwaitCut waits until the topics are equal, for B which has records of its own that a
 // start takes away: it may be MIRRORING at the right end already before its first fetch

@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // pollInterval is the pause between two looks at something that changes by itself.
@@ -90,7 +90,7 @@ func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32
 	}
 	defer cl.Close()
 	adm := kadm.NewClient(cl)
-	now, err := c.known(ctx, adm, topic, partition)
+	now, err := c.awaitPartition(ctx, topic, partition)
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32
 		if r := res[topic][partition]; r.Err != nil && !errors.Is(r.Err, kerr.ElectionNotNeeded) {
 			return r.Err
 		}
-		now, err := c.partition(ctx, adm, topic, partition)
+		now, err := c.awaitPartition(ctx, topic, partition)
 		if err == nil && now.Leader != int32(to) {
 			err = fmt.Errorf("leader of %s-%d is %d, not %d", topic, partition, now.Leader, to)
 		}
@@ -128,43 +128,51 @@ func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32
 	})
 }
 
-// Leader is the leader and leader epoch of a partition.
+// Leader returns the leader and leader epoch of a partition once all running brokers
+// agree on them.
 func (c *Cluster) Leader(ctx context.Context, topic string, partition int32) (id int, epoch int32, err error) {
-	cl, err := c.Client()
-	if err != nil {
-		return 0, 0, err
-	}
-	defer cl.Close()
-	p, err := c.known(ctx, kadm.NewClient(cl), topic, partition)
+	p, err := c.awaitPartition(ctx, topic, partition)
 	return int(p.Leader), p.LeaderEpoch, err
 }
 
-// newTopicWait: the controller answers before every broker knows a new topic.
-const newTopicWait = 30 * time.Second
-
-// known is partition once the broker that answers has heard of it.
-func (c *Cluster) known(ctx context.Context, adm *kadm.Client, topic string, partition int32) (p kadm.PartitionDetail, err error) {
-	ctx, cancel := context.WithTimeout(ctx, newTopicWait)
+// awaitPartition waits until all running brokers report the same leadership for a
+// partition. Kafka's controller acknowledges a change before the brokers have applied it.
+func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition int32) (agreed kmsg.MetadataResponseTopicPartition, err error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	var other error // one that waiting doesn't mend
 	err = Poll(ctx, func() error {
-		p, err = c.partition(ctx, adm, topic, partition)
-		if err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.LeaderNotAvailable) {
-			other, err = err, nil
+		running := slices.DeleteFunc(c.IDs(), func(id int) bool { return !c.Process(id).Running() })
+		for i, id := range running {
+			p, err := partitionMetadata(ctx, c.Addr(id), topic, partition)
+			if err != nil {
+				return fmt.Errorf("look up %s-%d on broker %d: %w", topic, partition, id, err)
+			}
+			if i > 0 && (p.Leader != agreed.Leader || p.LeaderEpoch != agreed.LeaderEpoch) {
+				return fmt.Errorf("brokers disagree about %s: %+v and %+v", topic, agreed, p)
+			}
+			agreed = p
 		}
-		return err
+		return nil
 	})
-	return p, cmp.Or(other, err)
+	return agreed, err
 }
 
-func (c *Cluster) partition(ctx context.Context, adm *kadm.Client, topic string, partition int32) (kadm.PartitionDetail, error) {
-	details, err := adm.ListTopics(ctx, topic)
+func partitionMetadata(ctx context.Context, addr, topic string, partition int32) (none kmsg.MetadataResponseTopicPartition, err error) {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
 	if err != nil {
-		return kadm.PartitionDetail{}, fmt.Errorf("look up %s: %w", topic, err)
+		return none, err
 	}
-	p, ok := details[topic].Partitions[partition]
-	if !ok {
-		return p, fmt.Errorf("look up %s-%d: not there: %w", topic, partition, errors.Join(details[topic].Err, kerr.UnknownTopicOrPartition))
+	defer cl.Close()
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
+	resp, err := req.RequestWith(ctx, cl.SeedBrokers()[0])
+	if err != nil {
+		return none, err
 	}
-	return p, p.Err
+	for _, p := range resp.Topics[0].Partitions {
+		if p.Partition == partition {
+			return p, kerr.ErrorForCode(p.ErrorCode)
+		}
+	}
+	return none, kerr.UnknownTopicOrPartition
 }

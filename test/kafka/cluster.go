@@ -19,9 +19,9 @@ import (
 const (
 	// startTimeout is how long brokers may take until they answer: JVMs on two
 	// busy cores are slow.
-	startTimeout = 2 * time.Minute
+	startTimeout = 4 * time.Minute
 	// stopGrace is the time for a clean shutdown before the process is killed.
-	stopGrace = 30 * time.Second
+	stopGrace = time.Minute
 )
 
 // Options say what cluster to start. The zero value is one broker of [Latest].
@@ -37,8 +37,9 @@ type Options struct {
 	ClusterID  string // default the same for all; with ZooKeeper a random one
 	// BrokerProperties are added for one broker; may be nil.
 	BrokerProperties func(id int) map[string]string
-	HeapMB           int    // largest heap of a broker; default 384
-	Dir              string // existing folder for data and logs; default a temporary one, removed at Close
+	JVMFlags         []string // extra options for the java command
+	HeapMB           int      // largest heap of a broker; default 384
+	Dir              string   // existing folder for data and logs; default a temporary one, removed at Close
 }
 
 func (o Options) withDefaults() Options {
@@ -65,8 +66,9 @@ type Cluster struct {
 	ownDir    bool
 	classPath string
 
-	zkPort int
-	zk     *proc.Process
+	classList string // if set, broker 1 records its loaded classes here for the CDS archive
+	zkPort    int
+	zk        *proc.Process
 
 	mu      sync.Mutex
 	brokers map[int]*broker
@@ -120,6 +122,9 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 			err = errors.Join(fmt.Errorf("%w\n%s", err, c.LogTail(30)), c.Close())
 		}
 	}()
+	if opts.Version == Latest && !isFile(classArchive(c.classPath)) && !archiveClaimed.Swap(true) {
+		c.classList = c.path("classes.list")
+	}
 	if err := c.layout(); err != nil {
 		return nil, err
 	}
@@ -135,7 +140,14 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 			return nil, err
 		}
 	}
-	return c, c.ready(ctx, c.IDs(), opts.Brokers)
+	if err := c.ready(ctx, c.IDs(), opts.Brokers); err != nil {
+		return nil, err
+	}
+	if c.classList != "" {
+		_ = buildClassArchive(ctx, c.classPath, c.classList) // Without the archive, JVMs only start more slowly.
+		c.classList = ""
+	}
+	return c, nil
 }
 
 // layout chooses ports and writes the files.
@@ -167,12 +179,15 @@ func (c *Cluster) layout() error {
 func (c *Cluster) path(name string) string { return filepath.Join(c.dir, name) }
 
 func (c *Cluster) java(name, class string, heapMB int, args ...string) (*proc.Process, error) {
-	all := []string{
-		fmt.Sprintf("-Xmx%dm", heapMB), "-Xms64m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto",
-		"-Djava.awt.headless=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
-		"-Dlog4j.configuration=file:" + c.path("log4j.properties"), "-Dzookeeper.admin.enableServer=false",
-		"-cp", c.classPath, class,
+	all := jvmFlags(c.classPath, c.opts.JVMFlags...)
+	if name == "broker-1" && c.classList != "" {
+		all = append(all, "-XX:DumpLoadedClassList="+c.classList)
 	}
+	all = append(all,
+		fmt.Sprintf("-Xmx%dm", heapMB), "-Xms64m", "-Djava.awt.headless=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
+		"-Dlog4j.configuration=file:"+c.path("log4j.properties"), "-Dzookeeper.admin.enableServer=false",
+		"-cp", c.classPath, class,
+	)
 	return proc.Start(proc.Spec{Name: name, Path: "java", Args: append(all, args...), Log: c.path(name + ".log")})
 }
 

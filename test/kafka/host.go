@@ -78,7 +78,7 @@ log4j.appender.err.layout.ConversionPattern=%p %m (%c)%n
 `
 
 // javaFlags are for a JVM of ours with the release's logging.
-func javaFlags(v Version) ([]string, error) {
+func javaFlags() ([]string, error) {
 	dir, err := cacheDir()
 	if err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func javaFlags(v Version) ([]string, error) {
 			return nil, fmt.Errorf("write settings of the log: %w", err)
 		}
 	}
-	return append(append([]string{}, toolFlags...), "-Dlog4j.configuration=file:"+file), nil
+	return append(jvmFlags("", toolFlags...), "-Dlog4j.configuration=file:"+file), nil
 }
 
 // StartHost starts a JVM with the tools of a release; the caller closes it.
@@ -98,7 +98,7 @@ func StartHost(ctx context.Context, v Version) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	flags, err := javaFlags(v)
+	flags, err := javaFlags()
 	if err != nil {
 		return nil, err
 	}
@@ -161,7 +161,7 @@ func MatrixCommand(ctx context.Context, v Version, args ...string) ([]string, er
 	if err != nil {
 		return nil, err
 	}
-	flags, err := javaFlags(v)
+	flags, err := javaFlags()
 	if err != nil {
 		return nil, err
 	}

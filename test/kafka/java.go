@@ -109,11 +109,11 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 	j := &Java{out: filepath.Join(dir, "events"), log: filepath.Join(dir, "clients.log")}
 	const simple = "-Dorg.slf4j.simpleLogger."
 	args := []string{
-		"-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Xmx192m",
+		"-Xmx192m",
 		simple + "logFile=" + j.log, simple + "showDateTime=true", simple + "defaultLogLevel=info",
 		simple + "log.org.apache.kafka.clients.Metadata=debug", // counts refreshes
 		simple + "log.org.apache.kafka.common=warn",            // not every setting
-		"-cp", classes + ":" + jars, "Client",
+		"-cp", jars + ":" + classes, "Client",
 	}
 	for i, job := range jobs {
 		if i > 0 {
@@ -121,7 +121,7 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 		}
 		args = append(args, job.args()...)
 	}
-	if j.Process, err = proc.Start(proc.Spec{Name: "java clients", Path: "java", Args: args, Log: j.out}); err != nil {
+	if j.Process, err = proc.Start(proc.Spec{Name: "java clients", Path: "java", Args: jvmFlags(jars, args...), Log: j.out}); err != nil {
 		return nil, err
 	}
 	return j, nil

@@ -52,6 +52,7 @@ func create(ctx context.Context, t *testing.T, c *Cluster, partitions int32, rep
 }
 
 func TestEveryVersionServesClients(t *testing.T) {
+	t.Parallel()
 	for _, v := range Versions() {
 		t.Run(string(v), func(t *testing.T) {
 			if testing.Short() && v != Latest {
@@ -71,6 +72,7 @@ func TestEveryVersionServesClients(t *testing.T) {
 }
 
 func TestToolsOfLatest(t *testing.T) {
+	t.Parallel()
 	ctx := deadline(t)
 	c := Start(t, Options{Properties: map[string]string{"message.max.bytes": "2000000"}})
 
@@ -106,6 +108,7 @@ func TestToolsOfLatest(t *testing.T) {
 }
 
 func TestKillRestartAndElection(t *testing.T) {
+	t.Parallel()
 	ctx := deadline(t)
 	c := Start(t, Options{Brokers: 2})
 	create(ctx, t, c, 1, 2, "t")
@@ -137,6 +140,7 @@ func TestKillRestartAndElection(t *testing.T) {
 }
 
 func TestMirrorMakerCopies(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("three JVMs")
 	}

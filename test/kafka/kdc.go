@@ -50,7 +50,7 @@ func StartKDC(tb testing.TB, principals ...string) *KDC {
 			tb.Fatal(err)
 		}
 	}
-	args := append([]string{"-Xmx128m", "-XX:+UseSerialGC", "-cp", cp, program, dir, fmt.Sprint(ports[0])}, principals...)
+	args := append(jvmFlags(cp, "-Xmx128m", "-cp", cp, program, dir, fmt.Sprint(ports[0])), principals...)
 	p, err := proc.Start(proc.Spec{Name: "kdc", Path: "java", Args: args, Log: log})
 	if err != nil {
 		tb.Fatal(err)

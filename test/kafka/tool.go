@@ -20,7 +20,6 @@ const (
 	DumpLog             = "org.apache.kafka.tools.DumpLogSegments"                     // kafka-dump-log
 	DeleteRecords       = "org.apache.kafka.tools.DeleteRecordsCommand"                // kafka-delete-records
 	ProducerPerf        = "org.apache.kafka.tools.ProducerPerformance"                 // kafka-producer-perf-test
-	ConsumerPerf        = "org.apache.kafka.tools.ConsumerPerformance"                 // kafka-consumer-perf-test
 	VerifiableProducer  = "org.apache.kafka.tools.VerifiableProducer"                  // kafka-verifiable-producer
 	VerifiableConsumer  = "org.apache.kafka.tools.VerifiableConsumer"                  // kafka-verifiable-consumer
 	BrokerAPIVersions   = "org.apache.kafka.tools.BrokerApiVersionsCommand"            // kafka-broker-api-versions
@@ -38,7 +37,7 @@ const (
 )
 
 // toolFlags keep a tool's start short: no optimizing compiler, no parallel collector.
-var toolFlags = []string{"-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"}
+var toolFlags = []string{"-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"}
 
 // Result is what a tool printed.
 type Result struct {
@@ -69,7 +68,7 @@ func ToolInput(ctx context.Context, in io.Reader, class string, args ...string) 
 	if err != nil {
 		return Result{}, err
 	}
-	all := append(append(append([]string{}, toolFlags...), "-cp", cp, class), args...)
+	all := append(append(jvmFlags(cp, toolFlags...), "-cp", cp, class), args...)
 	return run(exec.CommandContext(ctx, "java", all...), in, class, args)
 }
 

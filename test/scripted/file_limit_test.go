@@ -4,11 +4,9 @@ package scripted
 
 import (
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -36,25 +34,13 @@ const (
 func limited(t *testing.T, properties ...string) *world {
 	t.Helper()
 	t.Parallel()
-	all := nodeProperties()
-	maps.Copy(all, map[string]string{
-		"mirror.state.topic.num.partitions": "1",
-		"mirror.num.replica.fetchers":       "1",
-		"kagami.log.level":                  "info",
-	})
-	for _, p := range properties {
-		k, v, _ := strings.Cut(p, "=")
-		all[k] = v
-	}
+	all := nodeProperties(append(properties, "mirror.state.topic.num.partitions=1", "mirror.num.replica.fetchers=1", "kagami.log.level=info")...)
 	path, err := e2e.Program("kagami")
 	require.NoError(t, err)
 	script := filepath.Join(t.TempDir(), "limited")
 	text := fmt.Sprintf("#!/bin/sh\nulimit -S -f %d && exec '%s' \"$@\"\n", fileBytesMax/512, path)
 	require.NoError(t, os.WriteFile(script, []byte(text), 0o755))
-	n := e2e.StartNode(t, e2e.NodeOptions{Properties: all, Program: script})
-	t.Cleanup(func() { require.NoError(t, sane(n)) })
-	w := newWorld(t, n)
-	w.own = true
+	w := startNode(t, e2e.NodeOptions{Properties: all, Program: script})
 	require.Equal(t, uint64(fileBytesMax), w.limit(nil))
 	return w
 }

@@ -28,9 +28,9 @@ import (
 )
 
 const (
-	testTimeout = 2 * time.Minute
+	testTimeout = 4 * time.Minute
 	// waitTimeout is generous for a busy machine; the usual wait takes a second.
-	waitTimeout = 30 * time.Second
+	waitTimeout = 45 * time.Second
 )
 
 // world is one node, one scripted source and one mirror named after the test.
@@ -58,12 +58,12 @@ func shared(t *testing.T) *world {
 func owned(t *testing.T, properties ...string) *world {
 	t.Helper()
 	t.Parallel()
-	all := nodeProperties()
-	for _, p := range properties {
-		k, v, _ := strings.Cut(p, "=")
-		all[k] = v
-	}
-	n := e2e.StartNode(t, e2e.NodeOptions{Properties: all})
+	return startNode(t, e2e.NodeOptions{Properties: nodeProperties(properties...)})
+}
+
+func startNode(t *testing.T, opts e2e.NodeOptions) *world {
+	t.Helper()
+	n := e2e.StartNode(t, opts)
 	t.Cleanup(func() { require.NoError(t, sane(n)) })
 	w := newWorld(t, n)
 	w.own = true

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"kagami/test/e2e"
 )
@@ -30,8 +29,8 @@ func TestMain(m *testing.M) {
 }
 
 // nodeProperties are quick: nothing waits longer than it must to be seen.
-func nodeProperties() map[string]string {
-	return map[string]string{
+func nodeProperties(overrides ...string) map[string]string {
+	all := map[string]string{
 		"mirror.metadata.refresh.interval.ms":    "1000",
 		"mirror.fetch.backoff.ms":                "100",
 		"mirror.failed.retry.initial.backoff.ms": "50",
@@ -39,6 +38,11 @@ func nodeProperties() map[string]string {
 		"mirror.failed.retry.max.attempts":       "0",
 		"kagami.log.level":                       "debug",
 	}
+	for _, p := range overrides {
+		k, v, _ := strings.Cut(p, "=")
+		all[k] = v
+	}
+	return all
 }
 
 var (
@@ -49,9 +53,7 @@ var (
 		if err != nil {
 			return nil, err
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		defer cancel()
-		n, err := e2e.NewNode(ctx, e2e.NodeOptions{Dir: dir, Properties: nodeProperties()})
+		n, err := e2e.NewNode(context.Background(), e2e.NodeOptions{Dir: dir, Properties: nodeProperties()})
 		sharedMu.Lock()
 		defer sharedMu.Unlock()
 		sharedDir, sharedStarted = dir, n

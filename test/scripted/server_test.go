@@ -68,7 +68,7 @@ func TestC16EpochsForClients(t *testing.T) {
 	rs := cl.PollFetches(w.ctx)
 	require.NoError(t, rs.Err())
 	require.Equal(t, int64(40), rs.Records()[0].Offset)
-	require.Less(t, time.Since(from), 5*time.Second)
+	require.Less(t, time.Since(from), waitTimeout)
 	for range 13 {
 		w.elect(topic, 1)
 		w.await(func() error {

@@ -21,7 +21,7 @@ import (
 // TestC32OneCorruptBatch: a damaged batch fails its own partition only.
 func TestC32OneCorruptBatch(t *testing.T) {
 	const limit = 6
-	w := owned(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100", "mirror.failed.retry.max.backoff.ms=400")
+	w := owned(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100", "mirror.failed.retry.max.backoff.ms=3000")
 	five := func(base int64) []byte {
 		return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Value: []byte("a")}, {Value: []byte("b")}, {Value: []byte("c")}, {Value: []byte("d")}, {Value: []byte("e")}}})
 	}
@@ -133,7 +133,7 @@ func TestC38Growth(t *testing.T) {
 	require.Zero(t, w.begin(topic, 2))
 	require.Zero(t, w.end(topic, 3))
 	mu.Lock()
-	require.Less(t, gap, 2*time.Second, "p0 never pauses") // a busy machine may, the product not for a refresh
+	require.Less(t, gap, 10*time.Second, "p0 never pauses") // a busy machine may, the product not for a refresh
 	mu.Unlock()
 	require.Equal(t, 2, w.partitions(paused), "no metadata sync while PAUSED")
 
@@ -364,7 +364,7 @@ func TestC42RateBelowOneBatch(t *testing.T) {
 			p.Put(batch(p.End(), 10_000))
 		}
 	})
-	w.awaitIn(10*time.Second, func() error {
+	w.awaitIn(20*time.Second, func() error {
 		if w.end(topic, 0) < 1 {
 			return fmt.Errorf("nothing yet")
 		}

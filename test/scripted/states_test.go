@@ -363,9 +363,9 @@ func TestD43List(t *testing.T) {
 // corrupt makes the source serve a broken batch at the end of p0.
 func (w *world) corrupt(topic string) {
 	w.part(topic, 0, func(p *stub.Partition) {
-		b := stub.Build(stub.Spec{Base: p.End(), Records: []stub.Record{{Value: []byte("good")}}})
+		b := stub.Build(stub.Spec{Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: []byte("good")}}})
 		b[len(b)-1] ^= 1
-		p.PutRaw(p.End(), p.End(), 0, b)
+		p.PutRaw(p.End(), p.End(), p.Epoch, b)
 	})
 }
 
@@ -542,7 +542,7 @@ func TestC06StopWithBlackHole(t *testing.T) {
 		t.Helper()
 		from := time.Now()
 		f()
-		require.Less(t, time.Since(from), 10*time.Second, what)
+		require.Less(t, time.Since(from), waitTimeout, what)
 	}
 	step("stop", func() { w.stop(topic, late) })
 	require.Equal(t, int64(4), w.end(topic, 0))

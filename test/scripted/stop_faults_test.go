@@ -16,19 +16,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
-	"kagami/test/chaos"
 	"kagami/test/e2e"
+	"kagami/test/kafka/proxy"
 	"kagami/test/kafka/stub"
 )
 
-// spoil makes the source serve a broken batch.
-func spoil(c *stopCell) {
-	c.part(c.name, 0, func(p *stub.Partition) {
-		b := stub.Build(stub.Spec{Base: p.End(), Epoch: stopEpoch, Records: []stub.Record{{Value: []byte("good")}}})
-		b[len(b)-1] ^= 1
-		p.PutRaw(p.End(), p.End(), stopEpoch, b)
-	})
-}
+func spoil(c *stopCell) { c.corrupt(c.name) }
 
 const (
 	stopEpoch  int32 = 3  // of what the source wrote
@@ -42,7 +35,7 @@ const (
 // stopCell is one partition in one state behind one source that fails.
 type stopCell struct {
 	*world
-	proxy *chaos.Proxy
+	proxy *proxy.Faulty
 	name  string // topic
 	hang  map[int16]*hangs
 }
@@ -78,28 +71,28 @@ type sourceFault struct {
 }
 
 func sourceFaults() []sourceFault {
-	fault := func(f chaos.Fault) func(*stopCell) { return func(c *stopCell) { c.proxy.Set(f) } }
+	fault := func(f proxy.Fault) func(*stopCell) { return func(c *stopCell) { c.proxy.Set(f) } }
 	return []sourceFault{
 		{"refused", false, func(c *stopCell) {
 			c.proxy.StopListening()
-			c.proxy.Set(chaos.Reset)
+			c.proxy.Set(proxy.Reset)
 		}},
-		{"black hole", false, fault(chaos.BlackHole)},
+		{"black hole", false, fault(proxy.BlackHole)},
 		{"SYN dropped", false, func(c *stopCell) {
 			c.proxy.StopListening()
-			c.proxy.Set(chaos.BlackHole)
+			c.proxy.Set(proxy.BlackHole)
 			fullBacklog(c.t, c.proxy.Addr())
 		}},
-		{"half an answer", false, fault(chaos.HalfAnswer)},
-		{"drip", false, fault(chaos.Drip)},
+		{"half an answer", false, fault(proxy.HalfAnswer)},
+		{"drip", false, fault(proxy.Drip)},
 		{"TLS handshake hangs", true, func(c *stopCell) {
-			c.proxy.Set(chaos.Reset)
-			c.proxy.Set(chaos.BlackHole)
+			c.proxy.Set(proxy.Reset)
+			c.proxy.Set(proxy.BlackHole)
 		}},
 		{"silent after TLS handshake", true, func(c *stopCell) {
 			c.src.Broker(0).BlackHole(true)
-			c.proxy.Set(chaos.Reset)
-			c.proxy.Set(chaos.Open)
+			c.proxy.Set(proxy.Reset)
+			c.proxy.Set(proxy.Open)
 		}},
 	}
 }
@@ -214,16 +207,20 @@ func TestC06StopOfAStart(t *testing.T) {
 		all.Go(func() { errs[i] = c.tryStart(c.name) }) // it looks for loops a few seconds long
 	}
 	all.Wait()
+	var stops sync.WaitGroup
 	for i, f := range faults {
-		t.Run(f.name, func(t *testing.T) {
-			require.NoError(t, errs[i])
-			c := *cells[i]
-			c.world = c.sub(t)
-			c.stopAndWrite(1, func(client.DescribedPartition) {
-				require.Equal(t, int64(1), c.end(c.name, 0), "the reset record")
+		stops.Go(func() {
+			t.Run(f.name, func(t *testing.T) {
+				require.NoError(t, errs[i])
+				c := *cells[i]
+				c.world = c.sub(t)
+				c.stopAndWrite(1, func(client.DescribedPartition) {
+					require.Equal(t, int64(1), c.end(c.name, 0), "the reset record")
+				})
 			})
 		})
 	}
+	stops.Wait()
 	noClients(t, n)
 }
 
@@ -247,16 +244,20 @@ func TestC06StopAfterRestart(t *testing.T) {
 	require.NoError(t, n.Stop(), "it ends by itself")
 	t.Logf("shut down after %v", time.Since(begun).Round(time.Millisecond))
 	require.NoError(t, n.Start(cells[0].ctx))
+	var stops sync.WaitGroup
 	for i, f := range faults {
-		t.Run(f.name, func(t *testing.T) {
-			c := *cells[i]
-			c.world = c.sub(t)
-			c.stopAndWrite(1, func(p client.DescribedPartition) {
-				require.Equal(t, stopEpoch, p.LastMirrorEpoch)
-				require.Equal(t, int64(6), c.end(c.name, 0), "five records and the reset")
+		stops.Go(func() {
+			t.Run(f.name, func(t *testing.T) {
+				c := *cells[i]
+				c.world = c.sub(t)
+				c.stopAndWrite(1, func(p client.DescribedPartition) {
+					require.Equal(t, stopEpoch, p.LastMirrorEpoch)
+					require.Equal(t, int64(6), c.end(c.name, 0), "five records and the reset")
+				})
 			})
 		})
 	}
+	stops.Wait()
 	noClients(t, n)
 }
 
@@ -298,13 +299,17 @@ func stopAll(t *testing.T, f sourceFault, patient, strict *e2e.Node) {
 	for i, s := range states {
 		cells[i].awaitState(s.state, cells[i].name)
 	}
+	var stops sync.WaitGroup
 	for i, s := range states {
-		t.Run(s.name, func(t *testing.T) {
-			c := *cells[i]
-			c.world = c.sub(t)
-			c.check(f, s)
+		stops.Go(func() {
+			t.Run(s.name, func(t *testing.T) {
+				c := *cells[i]
+				c.world = c.sub(t)
+				c.check(f, s)
+			})
 		})
 	}
+	stops.Wait()
 }
 
 func newStopCell(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCell {
@@ -319,7 +324,7 @@ func newStopCell(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCel
 		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM", "ssl.truststore.certificates="+trust)
 	}
 	var err error
-	c.proxy, err = chaos.NewProxy("127.0.0.1:0", c.src.Address())
+	c.proxy, err = proxy.NewFaulty("127.0.0.1:0", c.src.Address())
 	require.NoError(t, err)
 	t.Cleanup(c.proxy.Close)
 	c.src.Broker(0).Advertise(c.proxy.Addr())

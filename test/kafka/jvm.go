@@ -1,0 +1,60 @@
+package kafka
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync/atomic"
+)
+
+// jvmFlags returns options that minimize startup time, which dominates the cost of a
+// JVM in these tests, followed by extra. The JVM's class path must begin with classPath.
+func jvmFlags(classPath string, extra ...string) []string {
+	flags := []string{
+		"-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xshare:auto", "-Xlog:disable",
+		"-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote",
+	}
+	if archive := classArchive(classPath); isFile(archive) {
+		flags = append(flags, "-XX:SharedArchiveFile="+archive)
+	}
+	return append(flags, extra...)
+}
+
+// classArchive returns the path of the class data sharing (CDS) archive for a class
+// path. The JVM ignores an archive that does not match its version or the jars.
+func classArchive(classPath string) string {
+	dir, err := cacheDir()
+	if err != nil {
+		return ""
+	}
+	return filepath.Join(dir, fmt.Sprintf("%.6x.jsa", sha256.Sum256([]byte(classPath))))
+}
+
+// archiveClaimed ensures that only one cluster per process builds the archive.
+var archiveClaimed atomic.Bool
+
+// buildClassArchive archives the classes that a broker has recorded in classList.
+func buildClassArchive(ctx context.Context, classPath, classList string) error {
+	list, err := os.ReadFile(classList)
+	if err != nil {
+		return err
+	}
+	// The broker is still writing the list, so its last line may be incomplete.
+	snapshot := classList + ".snapshot"
+	if err := os.WriteFile(snapshot, list[:bytes.LastIndexByte(list, '\n')+1], 0o600); err != nil {
+		return err
+	}
+	archive := classArchive(classPath)
+	tmp := fmt.Sprint(archive, ".", os.Getpid())
+	defer os.Remove(tmp)
+	err = exec.CommandContext(ctx, "java", "-Xshare:dump", "-Xmx512m", "-XX:SharedClassListFile="+snapshot,
+		"-XX:SharedArchiveFile="+tmp, "-cp", classPath).Run()
+	if err != nil {
+		return err
+	}
+	return os.Rename(tmp, archive)
+}
