@@ -15,19 +15,19 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// TestChaos runs seeded rounds of requests and faults on two nodes that mirror each
-// other in turn, under one mirror name, and judges after each.
+// TestChaos runs random admin requests and faults on two nodes that alternate as each other's
+// source, and checks invariants after every round.
 //
-// KAGAMI_CHAOS_SEEDS is how many seeds, from KAGAMI_CHAOS_SEED on; each goes
-// KAGAMI_CHAOS_ROUNDS rounds of KAGAMI_CHAOS_OPS things that happen.
+// It runs KAGAMI_CHAOS_SEEDS seeds starting at KAGAMI_CHAOS_SEED. Each has KAGAMI_CHAOS_ROUNDS
+// rounds of KAGAMI_CHAOS_OPS operations.
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	seeds, first := e2e.EnvInt(t, "KAGAMI_CHAOS_SEEDS", 1), e2e.EnvInt(t, "KAGAMI_CHAOS_SEED", 1)
 	rounds, steps := e2e.EnvInt(t, "KAGAMI_CHAOS_ROUNDS", 2), e2e.EnvInt(t, "KAGAMI_CHAOS_OPS", 5)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -count=1 -run TestChaos ./test/chaos", seed, rounds, steps)
-			w := newWorld(t, uint64(seed))
+			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -tags integration -count=1 -run TestChaos ./test/chaos", seed, rounds, steps)
+			w := newFixture(t, uint64(seed))
 			for range 2 {
 				require.NoError(t, w.newTopic("t", 1+w.rng.Int32N(2)))
 			}
@@ -37,7 +37,7 @@ func TestChaos(t *testing.T) {
 				w.restartKeepsStates()
 				w.failover()
 			}
-			w.end()
+			w.shutDown()
 			if testing.Verbose() {
 				t.Logf("%d rounds in %s", rounds, time.Since(w.begun).Round(time.Second))
 			}
@@ -45,30 +45,30 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-func (w *world) round(steps int) {
+func (w *fixture) round(steps int) {
 	w.t.Helper()
-	w.poll(settleWithin, "mirror made and started", func(ctx context.Context) error {
+	w.poll(settleWithin, "create the mirror", func(ctx context.Context) error {
 		if err := w.create(ctx); err != nil {
 			return err
 		}
 		return w.alterBootstrap(ctx, false)
 	})
-	w.normalise()
+	w.mirrorAll()
 	for _, name := range w.names("t") {
 		w.writer(name)
 	}
 	all := ops()
 	for range steps {
-		w.pause(20, 700)
+		w.runFor(20, 700)
 		o := pick(w, all)
 		o.run(w)
 	}
 	w.settle()
 }
 
-// restartKeepsStates restarts the destination, softly or not, with topics of
-// several wishes: every partition is in the state that it was in.
-func (w *world) restartKeepsStates() {
+// restartKeepsStates puts topics in different states and checks that they survive a restart or
+// crash of the destination.
+func (w *fixture) restartKeepsStates() {
 	w.t.Helper()
 	names := w.names("t")
 	paused, stopped := names[w.rng.IntN(len(names))], ""
@@ -76,7 +76,7 @@ func (w *world) restartKeepsStates() {
 	for _, name := range names {
 		want[name] = "MIRRORING"
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	require.NoError(w.t, w.request(ctx, "pause", paused))
 	want[paused] = "PAUSED"
@@ -125,27 +125,27 @@ func (w *world) restartKeepsStates() {
 		}
 		return nil
 	})
-	w.normalise()
+	w.mirrorAll()
 	w.poll(settleWithin, "every partition MIRRORING again", w.mirroring)
 }
 
-// failover stops everything on the destination while the source is dead, cut off
-// or well; then both swap their parts.
-func (w *world) failover() {
+// failover stops all topics while the source is dead, unreachable or healthy, and then swaps
+// the nodes' roles.
+func (w *fixture) failover() {
 	w.t.Helper()
 	names := w.names("t")
 	for _, name := range names {
 		w.poll(settleWithin, name+" equal before the failover", func(ctx context.Context) error {
-			return e2e.Different(ctx, w.source().side, w.dest().side, name, true)
+			return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
 		})
 	}
 	loss := w.rng.IntN(3)
-	if loss > 0 { // records that only the source has
+	if loss > 0 { // Write records that the destination never receives.
 		w.fault(proxy.BlackHole)
 		for _, name := range names {
 			w.writer(name)
 		}
-		w.pause(100, 400)
+		w.runFor(100, 400)
 		for _, name := range names {
 			if err := w.topics[name].end(); err != nil {
 				w.t.Fatalf("the producer of %s: %v", name, err)
@@ -162,38 +162,39 @@ func (w *world) failover() {
 	default:
 	}
 	w.stopAll(names)
-	lme := w.judgeStopped(names)
+	lastMirrorEpochs := w.checkStopped(names)
 	w.heal()
-	w.note("LMEs %v", lme)
-	cut := w.judgePrefix(names)
+	w.note("last mirror epochs %v", lastMirrorEpochs)
+	mirroredTo := w.checkPrefix(names)
 	for _, name := range names {
-		n := w.topics[name].forget(func(p place) bool { return p.offset < cut[name][p.partition] })
+		n := w.topics[name].forget(func(p place) bool { return p.offset < mirroredTo[name][p.partition] })
 		if n > 0 {
 			w.note("%d records of %s were on %s only", n, name, w.source().name)
 		}
 	}
-	w.judgeStored(w.dest(), "t")
+	w.checkStored(w.dest(), "t")
 	if w.force = w.rng.IntN(5) == 0; w.force {
 		w.deleteMirror()
 	}
 	w.src = 1 - w.src
 }
 
-// stopAll stops by pattern, now and then with a crash in the middle, and waits.
-func (w *world) stopAll(names []string) {
+// stopAll stops the topics, sometimes with crashes in between, and waits until they are
+// STOPPED.
+func (w *fixture) stopAll(names []string) {
 	w.t.Helper()
 	crash := w.rng.IntN(3) == 0
 	stop := func(ctx context.Context) error {
 		res, err := w.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
 		return errors.Join(err, res.Err())
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	begun := time.Now()
 	if crash {
 		go func() { _ = stop(ctx) }()
-		for range 1 + w.rng.IntN(4) { // also while the restarted one goes on with it
-			w.pause(0, 60)
+		for range 1 + w.rng.IntN(4) { // Later crashes interrupt the resumed stop.
+			w.runFor(0, 60)
 			w.kill(w.dest())
 			w.revive(w.dest())
 		}
@@ -208,12 +209,12 @@ func (w *world) stopAll(names []string) {
 	w.note("stopped in %s", time.Since(begun).Round(time.Millisecond))
 }
 
-// judgeStopped: the last batch is the reset, above the LME, which is the epoch of
-// what stands before it.
-func (w *world) judgeStopped(names []string) map[string]map[int32]int32 {
+// checkStopped verifies that each log ends with a control batch above the last mirror epoch,
+// which must be the epoch of the preceding batch. It returns the last mirror epochs.
+func (w *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 	w.t.Helper()
 	const controlBit = 1 << 5
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	ps, err := w.partitions(ctx)
 	require.NoError(w.t, err)
@@ -228,11 +229,11 @@ func (w *world) judgeStopped(names []string) map[string]map[int32]int32 {
 			}
 			reset := batches[len(batches)-1]
 			if reset.Epoch <= p.LastMirrorEpoch || p.LeaderEpoch < reset.Epoch {
-				w.t.Fatalf("%s-%d: reset of epoch %d, LME %d, leader epoch %d", name, n, reset.Epoch, p.LastMirrorEpoch, p.LeaderEpoch)
+				w.t.Fatalf("%s-%d: MIRROR_PID_RESET has epoch %d, last mirror epoch %d, leader epoch %d", name, n, reset.Epoch, p.LastMirrorEpoch, p.LeaderEpoch)
 			}
 			if len(batches) > 1 {
 				if last := batches[len(batches)-2]; last.Epoch != p.LastMirrorEpoch {
-					w.t.Fatalf("%s-%d: LME %d, last mirrored batch %v", name, n, p.LastMirrorEpoch, last)
+					w.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v", name, n, p.LastMirrorEpoch, last)
 				}
 			}
 		}
@@ -240,9 +241,9 @@ func (w *world) judgeStopped(names []string) map[string]map[int32]int32 {
 	return out
 }
 
-// judgePrefix: what the destination mirrored is a piece of the source's log, byte
-// for byte. It returns where each partition's own records begin.
-func (w *world) judgePrefix(names []string) map[string]map[int32]int64 {
+// checkPrefix verifies that the mirrored batches are identical to the source's. It returns the
+// offset at which each partition's local records begin.
+func (w *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 	w.t.Helper()
 	out := map[string]map[int32]int64{}
 	for _, name := range names {
@@ -256,7 +257,7 @@ func (w *world) judgePrefix(names []string) map[string]map[int32]int64 {
 				theirs[b.Base] = b
 			}
 			for _, b := range batches[:len(batches)-1] {
-				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b { // retention goes on
+				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b { // Retention may have deleted the source's batch.
 					w.t.Fatalf("%s-%d: %v on %s, %v on %s", name, n, b, w.dest().name, theirs[b.Base], w.source().name)
 				}
 			}
@@ -265,10 +266,11 @@ func (w *world) judgePrefix(names []string) map[string]map[int32]int64 {
 	return out
 }
 
-// deleteMirror forgets the LMEs: the way back is a whole copy.
-func (w *world) deleteMirror() {
+// deleteMirror deletes the mirror and its last mirror epochs, so the next failback must be
+// forced.
+func (w *fixture) deleteMirror() {
 	w.t.Helper()
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	require.NoError(w.t, w.dest().adm.DeleteClusterMirror(ctx, mirror))
 	w.note("deleted the mirror on %s", w.dest().name)
@@ -281,8 +283,8 @@ func (w *world) deleteMirror() {
 	}
 }
 
-// end stops both nodes cleanly, which also tells of races.
-func (w *world) end() {
+// shutDown shuts both nodes down gracefully. A detected data race makes the exit code nonzero.
+func (w *fixture) shutDown() {
 	w.t.Helper()
 	w.heal()
 	for _, c := range w.nodes {

@@ -15,29 +15,28 @@ import (
 	"kagami/test/e2e"
 )
 
-// A victim is a topic that the source deletes, and may make again, while it is
-// mirrored. It is started by name, so that discovery doesn't find it.
-
-func (w *world) newVictim() {
+// newDisposableTopic mirrors a topic that the source may later delete or recreate. Its name
+// does not match the discovery pattern.
+func (w *fixture) newDisposableTopic() {
 	if !w.source().usable() || !w.dest().usable() || len(w.names("v")) >= 3 {
 		return
 	}
 	if w.newTopic("v", 1+w.rng.Int32N(2)) != nil {
 		return
 	}
-	name := fmt.Sprintf("v-%d", w.made-1)
-	ctx, cancel := w.short()
+	name := fmt.Sprintf("v-%d", w.created-1)
+	ctx, cancel := w.requestContext()
 	defer cancel()
-	err := e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 20}, wholeInSegment)
-	w.note("victim %s: %v, start: %v", name, err, w.start(ctx, []string{name}))
+	err := e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment)
+	w.note("disposable topic %s: %v, start: %v", name, err, w.start(ctx, []string{name}))
 }
 
-func (w *world) deleteVictim(again bool) {
-	name := w.some("v")
+func (w *fixture) deleteSourceTopic(again bool) {
+	name := w.randomTopic("v")
 	if name == "" || !w.source().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	adm := w.source().side.Admin
 	_, err := adm.DeleteTopic(ctx, name)
@@ -45,21 +44,21 @@ func (w *world) deleteVictim(again bool) {
 	if err != nil || !again {
 		return
 	}
-	w.pause(0, 1500)
+	w.runFor(0, 1500)
 	_, err = adm.CreateTopic(ctx, 1+w.rng.Int32N(3), 1, nil, name)
-	w.note("%s made anew: %v", name, err)
+	w.note("recreated %s: %v", name, err)
 	if err == nil {
-		_ = e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 30, From: 5000}, wholeInSegment)
+		_ = e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 30, From: 5000}, batchFitsSegment)
 	}
 }
 
-// judgeVictims: what the source deleted is STOPPED with its data, what it made anew
-// is never copied over the old one, and the rest mirrors. Then victims go.
-func (w *world) judgeVictims() {
+// checkDisposableTopics verifies that topics deleted or recreated on the source are FAILED and
+// that the others are mirroring. It then deletes all disposable topics.
+func (w *fixture) checkDisposableTopics() {
 	w.t.Helper()
 	for _, name := range w.names("v") {
-		w.poll(settleWithin, name+" in the state that it belongs in", func(ctx context.Context) error { return w.victimSettled(ctx, name) })
-		ctx, cancel := w.short()
+		w.poll(settleWithin, name+" in its expected state", func(ctx context.Context) error { return w.checkDisposableState(ctx, name) })
+		ctx, cancel := w.requestContext()
 		for _, c := range []*cluster{w.dest(), w.source()} {
 			_, _ = c.side.Admin.DeleteTopic(ctx, name)
 		}
@@ -75,7 +74,7 @@ func (w *world) judgeVictims() {
 	}
 }
 
-func (w *world) victimSettled(ctx context.Context, name string) error {
+func (w *fixture) checkDisposableState(ctx context.Context, name string) error {
 	members, err := w.dest().adm.MirrorTopics(ctx)
 	if err != nil {
 		return err
@@ -110,12 +109,12 @@ func (w *world) victimSettled(ctx context.Context, name string) error {
 		}
 	}
 	if want[0] == "MIRRORING" {
-		return e2e.Different(ctx, w.source().side, w.dest().side, name, true)
+		return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
 	}
 	return nil
 }
 
-// freshTopics asks by a client that remembers nothing.
+// freshTopics looks up a topic with a new client to avoid cached metadata.
 func freshTopics(ctx context.Context, c *cluster, name string) (kadm.TopicDetails, error) {
 	s, err := e2e.NewSide(c.name, c.node.Bootstrap())
 	if err != nil {
@@ -124,16 +123,16 @@ func freshTopics(ctx context.Context, c *cluster, name string) (kadm.TopicDetail
 	defer s.Close()
 	list, err := s.Admin.ListTopics(ctx, name)
 	if err == nil && len(list) != 1 {
-		err = errors.New("no answer for " + name)
+		err = errors.New("no metadata for " + name)
 	}
 	return list, err
 }
 
-// keepAll ends the retention that retain set on the source: behind the destination's
-// back it would remove what comes back by no failback.
-func (w *world) keepAll() {
+// disableRetention disables size-based retention on the source, which could otherwise delete
+// records that a failback cannot restore.
+func (w *fixture) disableRetention() {
 	w.t.Helper()
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	value := "-1"
 	res, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, w.names("t")...)
@@ -145,13 +144,13 @@ func (w *world) keepAll() {
 	}
 }
 
-// retain lets the source delete old segments of a topic.
-func (w *world) retain() {
-	name := w.some("t")
+// retain sets a random retention.bytes on a source topic.
+func (w *fixture) retain() {
+	name := w.randomTopic("t")
 	if name == "" || !w.source().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	value := strconv.Itoa([]int{-1, 1, 70_000, 200_000}[w.rng.IntN(4)])
 	_, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, name)

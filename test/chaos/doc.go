@@ -1,9 +1,8 @@
-// Package chaos tries to break Kagami: seeded sequences of admin requests, crashes
-// and network faults on two nodes that mirror each other in turn, and what machines
-// do to a node (full disks, copied folders, garbage on the wire).
+// Package chaos runs Kagami nodes under the race detector and subjects them to random admin
+// requests, crashes, network faults, full disks and malformed traffic. The tests need the
+// integration build tag.
 //
-// Its main types are [Proxy], a network that misbehaves on demand, and the world of
-// the tests. A world owns its nodes, proxies and writers. What was acknowledged is
-// remembered by the writers alone: the package never asks the product whether the
-// product is right.
+// Start reading at TestChaos. operations_test.go lists the random operations and
+// invariants_test.go the checks. Producers keep their own record of acknowledged writes, so the
+// checks do not rely on what a node reports about itself.
 package chaos

@@ -30,11 +30,11 @@ import (
 
 const (
 	mirror  = "m"
-	pattern = "t-.*" // topics that discovery finds
-	// settleWithin bounds the way back to health once every fault is gone: the
-	// longest retry delay, some refreshes, and a machine with a race detector.
+	pattern = "t-.*" // include pattern for topic discovery
+	// settleWithin bounds recovery after all faults are removed. It allows for retry delays and
+	// the race detector's overhead.
 	settleWithin = 90 * time.Second
-	stopWithin   = 30 * time.Second // from a stop to STOPPED, whatever the source does
+	stopWithin   = 30 * time.Second // bounds the time from a stop request to STOPPED
 	opWithin     = 30 * time.Second
 )
 
@@ -51,25 +51,25 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// cluster is one node with the proxy that its peer reaches it by.
+// cluster is a single-node cluster and the proxy through which the other cluster reaches it.
 type cluster struct {
 	name   string
 	node   *e2e.Node
 	proxy  *proxy.Faulty
 	side   *e2e.Side
 	adm    *client.Client
-	up     bool // the process runs
+	up     bool // whether the process is running
 	frozen bool
 }
 
-// segmentBytes is small, so that logs roll; a client's batch must fit.
+// segmentBytes is small so that segments roll often.
 const segmentBytes = 64 << 10
 
-// wholeInSegment makes a producer send no batch that is refused for its size.
-var wholeInSegment = kgo.ProducerBatchMaxBytes(segmentBytes - 1024)
+// batchFitsSegment keeps batches below the segment size, above which they are rejected.
+var batchFitsSegment = kgo.ProducerBatchMaxBytes(segmentBytes - 1024)
 
-// startCluster starts a node whose clients come in directly and whose peers come
-// in by the proxy, whatever the metadata tells them.
+// startCluster starts a node with a direct listener for clients and a proxied listener for the
+// other cluster.
 func startCluster(t *testing.T, name string, props map[string]string) *cluster {
 	t.Helper()
 	return startClusterIn(t, name, t.TempDir(), props)
@@ -93,9 +93,9 @@ func startClusterIn(t *testing.T, name, dir string, props map[string]string) *cl
 	c := &cluster{name: name, node: n, up: true}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("--- %s:\n%s", name, quiet(n.Process().Tail(400), 60))
-			c.stacks()
-			keep(t, filepath.Join(dir, "kagami.log"), name)
+			t.Logf("--- %s:\n%s", name, logTail(n.Process().Tail(400), 60))
+			c.dumpGoroutines()
+			saveLog(t, filepath.Join(dir, "kagami.log"), name)
 		}
 		_ = n.Close()
 	})
@@ -118,8 +118,8 @@ func startClusterIn(t *testing.T, name, dir string, props map[string]string) *cl
 	return c
 }
 
-// stacks makes a running node write its goroutines to its log, which ends it.
-func (c *cluster) stacks() {
+// dumpGoroutines terminates the node with a goroutine dump if KAGAMI_CHAOS_KEEP is set.
+func (c *cluster) dumpGoroutines() {
 	p := c.node.Process()
 	if os.Getenv("KAGAMI_CHAOS_KEEP") == "" || !p.Running() {
 		return
@@ -132,14 +132,14 @@ func (c *cluster) stacks() {
 	}
 }
 
-// quiet is the last lines of a log without what every start says fifty times.
-func quiet(text string, most int) string {
+// logTail returns the last lines of a log without repetitive startup messages.
+func logTail(text string, most int) string {
 	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.Contains(l, "coordinator is ready") })
 	return strings.Join(lines[max(0, len(lines)-most):], "\n")
 }
 
-// keep copies a log to the folder of KAGAMI_CHAOS_KEEP, for a look at it.
-func keep(t *testing.T, file, name string) {
+// saveLog copies a log to the directory named by KAGAMI_CHAOS_KEEP, if it is set.
+func saveLog(t *testing.T, file, name string) {
 	t.Helper()
 	dir := os.Getenv("KAGAMI_CHAOS_KEEP")
 	if dir == "" {
@@ -153,42 +153,42 @@ func keep(t *testing.T, file, name string) {
 
 func (c *cluster) usable() bool { return c.up && !c.frozen }
 
-// world is two clusters, of which one is the source for now.
-type world struct {
+// fixture holds two clusters. nodes[src] is the current source.
+type fixture struct {
 	// force is set when the last failover's mirror was deleted, so nothing identifies the failback.
 	force bool
 
-	t      *testing.T
-	ctx    context.Context
-	rng    *rand.Rand
-	nodes  [2]*cluster
-	src    int
-	topics map[string]*topic
-	made   int // topics so far, for new names
-	begun  time.Time
-	trace  []string
-	usage  map[int]usage // by process id, of the last settled round
+	t       *testing.T
+	ctx     context.Context
+	rng     *rand.Rand
+	nodes   [2]*cluster
+	src     int
+	topics  map[string]*topic
+	created int // number of topics created, used for unique names
+	begun   time.Time
+	trace   []string
+	usage   map[int]usage // first measurement of each process, by pid
 }
 
-func newWorld(t *testing.T, seed uint64) *world {
+func newFixture(t *testing.T, seed uint64) *fixture {
 	t.Helper()
-	w := newBareWorld(t, seed)
+	w := newEmptyFixture(t, seed)
 	for i, name := range []string{"A", "B"} {
 		w.nodes[i] = startCluster(t, name, nil)
 	}
 	return w
 }
 
-// newBareWorld is a world without nodes.
-func newBareWorld(t *testing.T, seed uint64) *world {
+// newEmptyFixture returns a fixture without nodes.
+func newEmptyFixture(t *testing.T, seed uint64) *fixture {
 	t.Helper()
-	w := &world{
+	w := &fixture{
 		t: t, ctx: t.Context(), rng: rand.New(rand.NewPCG(seed, 1)), topics: map[string]*topic{},
 		begun: time.Now(), usage: map[int]usage{},
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("what was done:\n%s", strings.Join(w.trace, "\n"))
+			t.Logf("operations:\n%s", strings.Join(w.trace, "\n"))
 		}
 	})
 	t.Cleanup(func() {
@@ -199,29 +199,31 @@ func newBareWorld(t *testing.T, seed uint64) *world {
 	return w
 }
 
-func (w *world) source() *cluster { return w.nodes[w.src] }
-func (w *world) dest() *cluster   { return w.nodes[1-w.src] }
+func (w *fixture) source() *cluster { return w.nodes[w.src] }
+func (w *fixture) dest() *cluster   { return w.nodes[1-w.src] }
 
-func (w *world) note(format string, args ...any) {
+func (w *fixture) note(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%7.2fs %s", time.Since(w.begun).Seconds(), fmt.Sprintf(format, args...)))
 }
 
-// short is a context for one request.
-func (w *world) short() (context.Context, context.CancelFunc) {
+// requestContext returns a context for one request.
+func (w *fixture) requestContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(w.ctx, opWithin)
 }
 
-// pause lets things go on for a random time. It is input, not a way to wait.
-func (w *world) pause(least, most int) {
+// runFor lets the workload run for a random number of milliseconds. Do not use it to wait for
+// a condition.
+func (w *fixture) runFor(least, most int) {
 	time.Sleep(time.Duration(least+w.rng.IntN(most-least+1)) * time.Millisecond)
 }
 
-// poll repeats f until it is nil; the error of the last try tells what it waited for.
-func (w *world) poll(within time.Duration, what string, f func(ctx context.Context) error) {
+// poll retries f until it succeeds, and fails the test with its last error after the time
+// limit.
+func (w *fixture) poll(within time.Duration, what string, f func(ctx context.Context) error) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, within)
 	defer cancel()
-	var last error // of a try that had its time
+	var last error // ignores an attempt that the overall deadline interrupted
 	if err := kafka.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, opWithin)
 		defer cancel()
@@ -236,7 +238,7 @@ func (w *world) poll(within time.Duration, what string, f func(ctx context.Conte
 	}
 }
 
-func (w *world) names(prefix string) []string {
+func (w *fixture) names(prefix string) []string {
 	var out []string
 	for name := range w.topics {
 		if strings.HasPrefix(name, prefix) {
@@ -247,7 +249,7 @@ func (w *world) names(prefix string) []string {
 	return out
 }
 
-func (w *world) some(prefix string) string {
+func (w *fixture) randomTopic(prefix string) string {
 	names := w.names(prefix)
 	if len(names) == 0 {
 		return ""
@@ -255,11 +257,11 @@ func (w *world) some(prefix string) string {
 	return names[w.rng.IntN(len(names))]
 }
 
-// newTopic makes a topic on the source, and its writer.
-func (w *world) newTopic(prefix string, partitions int32) error {
-	name := fmt.Sprintf("%s-%d", prefix, w.made)
-	w.made++
-	ctx, cancel := w.short()
+// newTopic creates a source topic and begins tracking it.
+func (w *fixture) newTopic(prefix string, partitions int32) error {
+	name := fmt.Sprintf("%s-%d", prefix, w.created)
+	w.created++
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	if _, err := w.source().side.Admin.CreateTopic(ctx, partitions, 1, nil, name); err != nil {
 		w.note("create %s: %v", name, err)
@@ -273,8 +275,8 @@ func (w *world) newTopic(prefix string, partitions int32) error {
 	return nil
 }
 
-// start starts every topic on the destination, by pattern and by name.
-func (w *world) start(ctx context.Context, topics []string) error {
+// start starts mirroring the given topics and the discovery pattern.
+func (w *fixture) start(ctx context.Context, topics []string) error {
 	list, err := w.source().side.Admin.ListTopics(ctx, topics...)
 	if err != nil {
 		return err
@@ -294,15 +296,15 @@ func (w *world) start(ctx context.Context, topics []string) error {
 	return res.Err()
 }
 
-func (w *world) bootstrap(direct bool) string {
+func (w *fixture) bootstrap(direct bool) string {
 	if direct {
 		return w.source().node.Bootstrap()
 	}
 	return w.source().proxy.Addr()
 }
 
-// create makes the mirror on the destination if it isn't there.
-func (w *world) create(ctx context.Context) error {
+// create creates the mirror on the destination unless it exists.
+func (w *fixture) create(ctx context.Context) error {
 	have, err := w.dest().adm.ListClusterMirrors(ctx)
 	if err != nil {
 		return err
@@ -314,23 +316,23 @@ func (w *world) create(ctx context.Context) error {
 	return w.dest().adm.CreateClusterMirror(ctx, mirror, map[string]*string{"bootstrap.servers": &b})
 }
 
-func (w *world) kill(c *cluster) {
+func (w *fixture) kill(c *cluster) {
 	w.t.Helper()
 	w.note("kill -9 %s", c.name)
 	require.NoError(w.t, c.node.Kill9())
 	c.up, c.frozen = false, false
-	w.judgeLog(c)
+	w.checkLog(c)
 }
 
-func (w *world) terminate(c *cluster) {
+func (w *fixture) terminate(c *cluster) {
 	w.t.Helper()
 	w.note("stop %s", c.name)
 	require.NoError(w.t, c.node.Stop())
 	c.up = false
-	w.judgeLog(c)
+	w.checkLog(c)
 }
 
-func (w *world) revive(c *cluster) {
+func (w *fixture) revive(c *cluster) {
 	w.t.Helper()
 	if c.frozen {
 		w.note("thaw %s", c.name)
@@ -346,14 +348,14 @@ func (w *world) revive(c *cluster) {
 	}
 }
 
-func (w *world) freeze(c *cluster) {
+func (w *fixture) freeze(c *cluster) {
 	w.t.Helper()
 	w.note("freeze %s", c.name)
 	require.NoError(w.t, c.node.Process().Signal(syscall.SIGSTOP))
 	c.frozen = true
 }
 
-func (w *world) heal() {
+func (w *fixture) heal() {
 	w.t.Helper()
 	for _, c := range w.nodes {
 		w.revive(c)
@@ -362,8 +364,8 @@ func (w *world) heal() {
 	w.note("healed")
 }
 
-// partitions of the mirror on the destination, by topic and number.
-func (w *world) partitions(ctx context.Context) (map[string]map[int32]client.DescribedPartition, error) {
+// partitions returns the mirror's partitions by topic and partition number.
+func (w *fixture) partitions(ctx context.Context) (map[string]map[int32]client.DescribedPartition, error) {
 	ps, err := e2e.Partitions(ctx, w.dest().adm, mirror)
 	if err != nil {
 		return nil, err
@@ -378,12 +380,12 @@ func (w *world) partitions(ctx context.Context) (map[string]map[int32]client.Des
 	return out, nil
 }
 
-// writer options of every client that is to survive a node's crash.
-func patient(bootstrap string) []kgo.Opt {
+// retryingProducer returns options for a producer that keeps retrying across node crashes.
+func retryingProducer(bootstrap string) []kgo.Opt {
 	return []kgo.Opt{
 		kgo.SeedBrokers(bootstrap), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(1 << 20), kgo.RetryTimeout(2 * time.Minute),
-		kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(500 * time.Millisecond), wholeInSegment,
+		kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(500 * time.Millisecond), batchFitsSegment,
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }),
 	}
 }

@@ -18,16 +18,15 @@ import (
 	"kagami/test/e2e"
 )
 
-// TestSlowReadersAndGarbage: readers that ask for everything and hardly read, and
-// two hundred connections that send garbage, cost their own connections and nobody
-// else: the mirror goes on, memory is bounded, and everything is given back.
+// Slow consumers with huge fetches and 200 connections that send garbage do not interrupt
+// mirroring. Memory stays bounded and resources are released afterwards.
 func TestSlowReadersAndGarbage(t *testing.T) {
 	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
-	w := single(t, b, a)
+	w := newFixtureFor(t, b, a)
 	require.NoError(t, w.newTopic("t", 2))
-	require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: 3000, Size: 10_000}, wholeInSegment))
+	require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: 3000, Size: 10_000}, batchFitsSegment))
 	w.poll(settleWithin, "mirror", w.create)
-	w.normalise()
+	w.mirrorAll()
 	w.poll(settleWithin, "mirroring", w.mirroring)
 	w.settle()
 	before := w.usage[b.node.Process().Pid()]
@@ -44,21 +43,21 @@ func TestSlowReadersAndGarbage(t *testing.T) {
 		all.Go(func() { sendGarbage(conn, i, stop) })
 	}
 	w.writer("t-0")
-	w.pause(3000, 3000)
+	w.runFor(3000, 3000)
 	require.NoError(t, w.topics["t-0"].end())
 	peak, err := b.node.Process().Memory()
 	require.NoError(t, err)
-	w.poll(settleWithin, "the mirror goes on", w.mirroring)
+	w.poll(settleWithin, "mirroring continues", w.mirroring)
 	require.NoError(t, e2e.AwaitEqual(t.Context(), a.side, b.side, "t-0"))
 	close(stop)
 	all.Wait()
-	w.settle() // files and goroutines are as before
+	w.settle() // This also checks for leaked files and goroutines.
 	after, err := b.node.Process().Memory()
 	require.NoError(t, err)
 	w.note("before %+v, memory %d MB, afterwards %d MB", before, peak>>20, after>>20)
 	t.Logf("memory with the flood %d MB, after it %d MB", peak>>20, after>>20)
 	require.Less(t, peak, int64(1500<<20), "memory")
-	w.end()
+	w.shutDown()
 }
 
 func dial(t *testing.T, addr string) net.Conn {
@@ -69,8 +68,7 @@ func dial(t *testing.T, addr string) net.Conn {
 	return conn
 }
 
-// readSlowly asks for the whole partition in requests that it doesn't wait for,
-// and reads a byte now and then.
+// readSlowly pipelines large Fetch requests and reads the responses one byte at a time.
 func readSlowly(conn net.Conn, partition int32, stop <-chan struct{}) {
 	defer conn.Close()
 	go func() {
@@ -94,7 +92,7 @@ func readSlowly(conn net.Conn, partition int32, stop <-chan struct{}) {
 	}
 }
 
-// fetchAll is a framed Fetch v12 of 50 MB of t-0.
+// fetchAll returns a framed Fetch request for 50 MiB of topic t-0.
 func fetchAll(correlation, partition int32) []byte {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = 11, -1, 100, 1, 50<<20, -1
@@ -107,20 +105,20 @@ func fetchAll(correlation, partition int32) []byte {
 	b := binary.BigEndian.AppendUint16(make([]byte, 4), 1)
 	b = binary.BigEndian.AppendUint16(b, 11)
 	b = binary.BigEndian.AppendUint32(b, uint32(correlation))
-	b = binary.BigEndian.AppendUint16(b, 0xffff) // no client id
+	b = binary.BigEndian.AppendUint16(b, 0xffff) // null client id
 	b = req.AppendTo(b)
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	return b
 }
 
-// sendGarbage sends what no client would, in several ways, and waits to be cut off.
+// sendGarbage sends one kind of malformed input and waits for the node to disconnect.
 func sendGarbage(conn net.Conn, kind int, stop <-chan struct{}) {
 	defer conn.Close()
 	junk := make([]byte, 4096)
 	_, _ = rand.Read(junk)
 	switch kind % 5 {
 	case 0: // random bytes
-	case 1: // a huge frame that never comes
+	case 1: // the start of a huge frame
 		binary.BigEndian.PutUint32(junk, 100<<20)
 		junk = junk[:8]
 	case 2: // a frame of the right length with random content

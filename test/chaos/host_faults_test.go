@@ -23,18 +23,17 @@ import (
 	"kagami/test/e2e"
 )
 
-// single is a world of one node under test and, if two, a source for it.
-func single(t *testing.T, b, a *cluster) *world {
+// newFixtureFor returns a fixture with destination b and source a, which may be the same node.
+func newFixtureFor(t *testing.T, b, a *cluster) *fixture {
 	t.Helper()
-	w := newBareWorld(t, 1)
+	w := newEmptyFixture(t, 1)
 	w.nodes = [2]*cluster{a, b}
 	return w
 }
 
-// TestDiskFull: a full disk costs the writes that need it, with the code for it,
-// and nothing that was acknowledged; when there is room again, everything goes on
-// by itself.
-func TestDiskFull(t *testing.T) {
+// On a full disk, writes fail with KAFKA_STORAGE_ERROR and no acknowledged record is lost.
+// Producing and mirroring resume automatically once space is available.
+func TestMirrorRecoversFromFullDisk(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Skip("1 test skipped: mounting a small file system needs root")
@@ -48,18 +47,18 @@ func TestDiskFull(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, syscall.Unmount(data, syscall.MNT_DETACH)) })
 	a := startCluster(t, "A", nil)
 	b := startClusterIn(t, "B", dir, nil)
-	w := single(t, b, a)
+	w := newFixtureFor(t, b, a)
 	require.NoError(t, w.newTopic("t", 2))
 	_, err := b.side.Admin.CreateTopic(w.ctx, 1, 1, nil, "own-0")
 	require.NoError(t, err)
 	w.topics["own-0"] = newTopic("own-0")
 	w.poll(settleWithin, "mirror", w.create)
-	w.normalise()
+	w.mirrorAll()
 	w.poll(settleWithin, "mirroring", w.mirroring)
 
 	for round := range 2 {
 		require.NoError(t, w.topics["own-0"].write(b.node.Bootstrap(), 5*time.Millisecond))
-		w.pause(300, 300)
+		w.runFor(300, 300)
 		ballast := filepath.Join(data, "ballast")
 		fill(t, ballast)
 		w.note("full")
@@ -79,24 +78,24 @@ func TestDiskFull(t *testing.T) {
 			}
 			return errors.Join(err, fmt.Errorf("%v", ps))
 		})
-		if round == 1 { // and a crash while it is full
+		if round == 1 { // Also crash while the disk is full.
 			w.kill(b)
 			require.NoError(t, os.Remove(ballast))
 			w.revive(b)
 		} else {
-			w.pause(1000, 1000)
+			w.runFor(1000, 1000)
 			require.NoError(t, os.Remove(ballast))
 		}
 		w.note("room")
-		w.pause(500, 500)
+		w.runFor(500, 500)
 		require.NoError(t, w.topics["own-0"].end())
 		w.settle()
-		w.judgeStored(b, "own")
+		w.checkStored(b, "own")
 	}
-	w.end()
+	w.shutDown()
 }
 
-// fill writes until the file system of the file is full to the last byte.
+// fill appends to file until its file system is completely full.
 func fill(t *testing.T, file string) {
 	t.Helper()
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
@@ -113,12 +112,12 @@ func fill(t *testing.T, file string) {
 	}
 }
 
-// TestTwoProcessesOneFolder: the second one says why it won't, and the first one
-// doesn't notice.
-func TestTwoProcessesOneFolder(t *testing.T) {
+// A second process on the same data directory exits with a clear error and does not disturb the
+// first.
+func TestSecondProcessCannotShareDataDir(t *testing.T) {
 	t.Parallel()
 	a := startCluster(t, "A", nil)
-	w := single(t, a, a)
+	w := newFixtureFor(t, a, a)
 	require.NoError(t, w.newTopic("t", 2))
 	w.writer("t-0")
 	path, err := e2e.Program("kagami")
@@ -132,21 +131,21 @@ func TestTwoProcessesOneFolder(t *testing.T) {
 		require.Contains(t, string(out), "in use by another process")
 	}
 	require.NoError(t, w.topics["t-0"].end())
-	w.judgeStored(a, "t")
-	w.end()
+	w.checkStored(a, "t")
+	w.shutDown()
 }
 
-// TestCopiedFolder: a data folder copied while the node runs is as good as one after
-// a crash: what was acknowledged before the copy is in it.
-func TestCopiedFolder(t *testing.T) {
+// A copy of a running node's data directory contains every record acknowledged before the copy
+// began.
+func TestLiveCopyOfDataDirIsUsable(t *testing.T) {
 	t.Parallel()
 	a := startCluster(t, "A", nil)
-	w := single(t, a, a)
+	w := newFixtureFor(t, a, a)
 	require.NoError(t, w.newTopic("t", 3))
 	for round := range 3 {
 		tp := w.topics["t-0"]
 		w.writer("t-0")
-		w.pause(600, 1200)
+		w.runFor(600, 1200)
 		tp.mu.Lock()
 		before := maps.Clone(tp.acked)
 		tp.mu.Unlock()
@@ -164,15 +163,15 @@ func TestCopiedFolder(t *testing.T) {
 		}
 		require.NoError(t, w.produceOnce(c, "t-0", -1))
 		require.NoError(t, c.node.Stop())
-		w.judgeLog(c)
+		w.checkLog(c)
 	}
-	w.judgeStored(a, "t")
+	w.checkStored(a, "t")
 }
 
-// TestKill9UnderProduce kills a node again and again under several producers.
-func TestKill9UnderProduce(t *testing.T) {
+// Repeated crashes under several producers lose or duplicate no records.
+func TestCrashesUnderConcurrentProducers(t *testing.T) {
 	a := startCluster(t, "A", nil)
-	w := single(t, a, a)
+	w := newFixtureFor(t, a, a)
 	for range 3 {
 		require.NoError(t, w.newTopic("t", 2))
 	}
@@ -180,24 +179,23 @@ func TestKill9UnderProduce(t *testing.T) {
 		require.NoError(t, w.topics[name].write(a.node.Bootstrap(), time.Millisecond))
 	}
 	for range e2e.EnvInt(t, "KAGAMI_CHAOS_KILLS", 4) {
-		w.pause(50, 900)
+		w.runFor(50, 900)
 		w.kill(a)
 		w.revive(a)
 	}
-	w.pause(300, 300)
+	w.runFor(300, 300)
 	for _, name := range w.names("t") {
 		require.NoError(t, w.topics[name].end())
 	}
-	w.judgeStored(a, "t")
-	w.end()
+	w.checkStored(a, "t")
+	w.shutDown()
 }
 
-// TestStartManyAndKill: kill -9 while hundreds of partitions start; afterwards all
-// of them mirror.
-func TestStartManyAndKill(t *testing.T) {
+// All partitions reach their desired state after a crash during a large start or stop.
+func TestCrashWhileStartingManyPartitions(t *testing.T) {
 	topics, partitions := e2e.EnvInt(t, "KAGAMI_CHAOS_TOPICS", 30), e2e.EnvInt(t, "KAGAMI_CHAOS_PARTITIONS", 5)
 	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
-	w := single(t, b, a)
+	w := newFixtureFor(t, b, a)
 	for range topics {
 		require.NoError(t, w.newTopic("t", int32(partitions)))
 	}
@@ -206,23 +204,23 @@ func TestStartManyAndKill(t *testing.T) {
 	for round := range 3 {
 		done := make(chan error, 1)
 		go func() {
-			ctx, cancel := w.short()
+			ctx, cancel := w.requestContext()
 			defer cancel()
 			done <- w.start(ctx, names)
 		}()
-		w.pause(0, 40*(1+topics/30))
+		w.runFor(0, 40*(1+topics/30))
 		w.kill(b)
 		w.note("round %d: start: %v", round, <-done)
 		w.revive(b)
 		w.poll(settleWithin, "started", func(ctx context.Context) error { return w.startMissing(ctx, names) })
 		w.poll(settleWithin, "mirroring", w.mirroring)
-		w.stopAndForget(names)
+		w.stopWithCrash(names)
 	}
-	w.end()
+	w.shutDown()
 }
 
-// startMissing starts what isn't wished to mirror yet.
-func (w *world) startMissing(ctx context.Context, names []string) error {
+// startMissing starts the topics whose desired state is not active.
+func (w *fixture) startMissing(ctx context.Context, names []string) error {
 	members, err := w.dest().adm.MirrorTopics(ctx)
 	if err != nil {
 		return err
@@ -239,15 +237,15 @@ func (w *world) startMissing(ctx context.Context, names []string) error {
 	return w.start(ctx, missing)
 }
 
-// stopAndForget stops everything, kills the node meanwhile, and waits for STOPPED.
-func (w *world) stopAndForget(names []string) {
+// stopWithCrash kills the node during a stop, repeats the stop and waits for STOPPED.
+func (w *fixture) stopWithCrash(names []string) {
 	w.t.Helper()
 	go func() {
-		ctx, cancel := w.short()
+		ctx, cancel := w.requestContext()
 		defer cancel()
 		_, _ = w.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
 	}()
-	w.pause(0, 200)
+	w.runFor(0, 200)
 	w.kill(w.dest())
 	w.revive(w.dest())
 	w.poll(settleWithin, "stop again", func(ctx context.Context) error {
@@ -261,24 +259,23 @@ func (w *world) stopAndForget(names []string) {
 	w.note("%d topics stopped in %s", len(names), time.Since(begun).Round(time.Millisecond))
 }
 
-// TestBrokenSnapshots: a metadata snapshot that can't be read is passed over as long
-// as the log or an older one tells the same.
-func TestBrokenSnapshots(t *testing.T) {
+// The node skips a corrupt metadata snapshot and recovers from an older one or from the log.
+func TestNodeSkipsCorruptSnapshots(t *testing.T) {
 	a := startCluster(t, "A", nil)
-	w := single(t, a, a)
+	w := newFixtureFor(t, a, a)
 	for range 25 {
 		require.NoError(t, w.newTopic("t", 1))
 	}
 	broken := map[string]func(b []byte) []byte{
 		"empty":        func([]byte) []byte { return nil },
-		"cut off":      func(b []byte) []byte { return b[:len(b)/2] },
+		"truncated":    func(b []byte) []byte { return b[:len(b)/2] },
 		"flipped byte": func(b []byte) []byte { b[len(b)/2] ^= 1; return b },
 		"garbage":      func(b []byte) []byte { return []byte(strings.Repeat("garbage", len(b)/7)) },
 	}
 	most := 0
 	for name, damage := range broken {
 		require.NoError(t, w.newTopic("t", 1))
-		w.manyRecords()
+		w.triggerSnapshot()
 		w.poll(settleWithin, "a snapshot", func(context.Context) error {
 			snaps, err := filepath.Glob(filepath.Join(a.node.DataDir(), "__cluster_metadata-0", "*.checkpoint"))
 			if len(snaps) == 0 {
@@ -296,7 +293,7 @@ func TestBrokenSnapshots(t *testing.T) {
 		require.NoError(t, os.WriteFile(newest, damage(text), 0o644))
 		w.revive(a)
 		w.note("%s: %s", name, newest)
-		w.poll(settleWithin, "all topics are there", func(ctx context.Context) error { // the client may remember a list
+		w.poll(settleWithin, "all topics are there", func(ctx context.Context) error { // The client may have cached metadata.
 			list, err := a.side.Admin.ListTopics(ctx)
 			for _, topic := range w.names("t") {
 				if !list.Has(topic) {
@@ -305,14 +302,14 @@ func TestBrokenSnapshots(t *testing.T) {
 			}
 			return err
 		})
-		require.NoError(t, w.produceOnce(a, w.some("t"), -1))
+		require.NoError(t, w.produceOnce(a, w.randomTopic("t"), -1))
 	}
 	require.Greater(t, most, 1, "snapshots")
-	w.end()
+	w.shutDown()
 }
 
-// manyRecords writes so many metadata records (10,000) that a snapshot is due.
-func (w *world) manyRecords() {
+// triggerSnapshot writes 10,000 metadata records, enough to trigger a snapshot.
+func (w *fixture) triggerSnapshot() {
 	w.t.Helper()
 	keys := []string{
 		"retention.ms", "retention.bytes", "segment.bytes", "segment.ms", "flush.ms",
@@ -325,7 +322,7 @@ func (w *world) manyRecords() {
 			value := strconv.Itoa(1_000_000 + i)
 			alter = append(alter, kadm.AlterConfig{Op: kadm.SetConfig, Name: key, Value: &value})
 		}
-		ctx, cancel := w.short()
+		ctx, cancel := w.requestContext()
 		res, err := w.source().side.Admin.AlterTopicConfigs(ctx, alter, names...)
 		cancel()
 		require.NoError(w.t, err)

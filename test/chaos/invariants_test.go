@@ -20,8 +20,8 @@ import (
 	"kagami/test/e2e"
 )
 
-// judgeLog finds what must never be in a node's log.
-func (w *world) judgeLog(c *cluster) {
+// checkLog fails the test if a node logged a data race, a panic or an invariant violation.
+func (w *fixture) checkLog(c *cluster) {
 	w.t.Helper()
 	for line := range strings.Lines(c.node.Process().Log()) {
 		for _, bad := range []string{"DATA RACE", "actor panicked", "invariant violated", "panic:", "goroutine 1 [", "fatal error:"} {
@@ -32,41 +32,41 @@ func (w *world) judgeLog(c *cluster) {
 	}
 }
 
-// settle heals everything, brings every wish to "mirror", and judges.
-func (w *world) settle() {
+// settle removes all faults, resumes mirroring of every topic and checks all invariants.
+func (w *fixture) settle() {
 	w.t.Helper()
 	w.heal()
-	w.normalise()
+	w.mirrorAll()
 	for _, name := range w.names("t") {
 		if err := w.topics[name].end(); err != nil {
 			w.note("writer of %s: %v", name, err)
 			w.t.Fatalf("the producer of %s on %s: %v", name, w.source().name, err)
 		}
 	}
-	w.keepAll()
+	w.disableRetention()
 	w.poll(settleWithin, "every partition MIRRORING and healthy", w.mirroring)
 	for _, name := range w.names("t") {
 		w.poll(settleWithin, name+" equal on both sides", func(ctx context.Context) error {
-			return e2e.Different(ctx, w.source().side, w.dest().side, name, true)
+			return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
 		})
 	}
 	w.note("equal")
-	w.judgeVictims()
-	w.judgeStored(w.source(), "t")
-	w.judgeStored(w.dest(), "t")
-	w.judgeEpochs()
+	w.checkDisposableTopics()
+	w.checkStored(w.source(), "t")
+	w.checkStored(w.dest(), "t")
+	w.checkEpochs()
 	for _, c := range w.nodes {
-		w.judgeLog(c)
-		w.judgeUsage(c)
+		w.checkLog(c)
+		w.checkUsage(c)
 	}
 	w.note("settled")
 }
 
-// normalise undoes what the round wished for.
-func (w *world) normalise() {
+// mirrorAll starts or resumes every topic that is not being mirrored.
+func (w *fixture) mirrorAll() {
 	w.t.Helper()
 	adm := w.dest().adm
-	w.poll(settleWithin, "every topic wished for", func(ctx context.Context) error {
+	w.poll(settleWithin, "start or resume every topic", func(ctx context.Context) error {
 		if err := w.create(ctx); err != nil {
 			return err
 		}
@@ -92,7 +92,7 @@ func (w *world) normalise() {
 	})
 }
 
-func (w *world) mirroring(ctx context.Context) error {
+func (w *fixture) mirroring(ctx context.Context) error {
 	ps, err := w.partitions(ctx)
 	if err != nil {
 		return err
@@ -114,9 +114,8 @@ func (w *world) mirroring(ctx context.Context) error {
 	return nil
 }
 
-// stored is where each value stands in a topic; a value that stands there twice is
-// an error.
-func (w *world) stored(c *cluster, name string) (map[string][]place, map[int32]e2e.Ends, error) {
+// stored returns all positions of each value in a topic, and the partitions' offset ranges.
+func (w *fixture) stored(c *cluster, name string) (map[string][]place, map[int32]e2e.Ends, error) {
 	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 	defer cancel()
 	ends, err := c.side.TopicEnds(ctx, name)
@@ -160,9 +159,9 @@ func (w *world) stored(c *cluster, name string) (map[string][]place, map[int32]e
 	return got, ends, nil
 }
 
-// judgeStored: every acknowledged record is where it was acknowledged, and no
-// record, acknowledged or not, is there twice.
-func (w *world) judgeStored(c *cluster, prefix string) {
+// checkStored verifies that every acknowledged record is at its offset and that no record is
+// duplicated.
+func (w *fixture) checkStored(c *cluster, prefix string) {
 	w.t.Helper()
 	total := 0
 	for _, name := range w.names(prefix) {
@@ -194,10 +193,11 @@ func (w *world) judgeStored(c *cluster, prefix string) {
 	}
 }
 
-// judgeEpochs: no batch of the destination is of an epoch above its leader's.
-func (w *world) judgeEpochs() {
+// checkEpochs verifies that batch epochs on the destination never decrease or exceed the
+// leader epoch.
+func (w *fixture) checkEpochs() {
 	w.t.Helper()
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	ps, err := w.partitions(ctx)
 	if err != nil {
@@ -212,8 +212,8 @@ func (w *world) judgeEpochs() {
 				}
 				last = max(last, b.Epoch)
 			}
-			if dle := ps[name][p].LeaderEpoch; dle < last {
-				w.t.Errorf("%s-%d of %s: leader epoch %d, batch epoch %d", name, p, w.dest().name, dle, last)
+			if leaderEpoch := ps[name][p].LeaderEpoch; leaderEpoch < last {
+				w.t.Errorf("%s-%d of %s: leader epoch %d, batch epoch %d", name, p, w.dest().name, leaderEpoch, last)
 			}
 		}
 	}
@@ -222,7 +222,7 @@ func (w *world) judgeEpochs() {
 	}
 }
 
-func (w *world) batches(c *cluster, name string) map[int32][]e2e.Batch {
+func (w *fixture) batches(c *cluster, name string) map[int32][]e2e.Batch {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
 	defer cancel()
@@ -243,16 +243,16 @@ func (w *world) batches(c *cluster, name string) map[int32][]e2e.Batch {
 	return out
 }
 
-// usage of a process.
+// usage is a node's resource usage.
 type usage struct{ partitions, goroutines, files int }
 
 var goroutineCount = regexp.MustCompile(`goroutine profile: total (\d+)`)
 
-// judgeUsage: goroutines and files of a process don't grow from one settled round
-// to the next by more than its new partitions explain.
-func (w *world) judgeUsage(c *cluster) {
+// checkUsage verifies that goroutines and open files have grown no more than new partitions
+// explain.
+func (w *fixture) checkUsage(c *cluster) {
 	w.t.Helper()
-	const slack = 40 // connections of clients, of the tests too
+	const slack = 40 // allows for client connections
 	pid := c.node.Process().Pid()
 	measure := func(ctx context.Context) (usage, error) {
 		var u usage
@@ -291,8 +291,8 @@ func (w *world) judgeUsage(c *cluster) {
 	w.note("%s: %+v", c.name, now)
 }
 
-// openFiles counts what a process holds open, but for files of living logs: a cache
-// with a limit keeps those.
+// openFiles counts a process's file descriptors. It excludes existing data files, which a
+// bounded cache keeps open.
 func openFiles(pid int, data string) (int, error) {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	files, err := os.ReadDir(dir)
@@ -303,7 +303,7 @@ func openFiles(pid int, data string) (int, error) {
 	for _, f := range files {
 		to, err := os.Readlink(filepath.Join(dir, f.Name()))
 		if err != nil {
-			continue // closed meanwhile
+			continue // The descriptor has just been closed.
 		}
 		if !strings.HasPrefix(to, data+"/") || strings.HasSuffix(to, " (deleted)") {
 			n++

@@ -21,46 +21,46 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// op is one thing that may happen. Requests may fail: a node may be dead or cut
-// off. What must hold is judged later.
+// op is a weighted random operation. Its requests may fail, because a node may be down or
+// unreachable. Invariants are checked after the round.
 type op struct {
 	name   string
 	weight int
-	run    func(w *world)
+	run    func(w *fixture)
 }
 
 func ops() []op {
 	return []op{
-		{"pause", 4, func(w *world) { w.mirrorRequest("pause") }},
-		{"resume", 4, func(w *world) { w.mirrorRequest("resume") }},
-		{"recover", 2, func(w *world) { w.mirrorRequest("recover") }},
-		{"start", 3, func(w *world) { w.mirrorRequest("start") }},
-		{"stop", 3, (*world).stopOne},
-		{"request and kill", 5, (*world).requestAndKill},
-		{"new topic", 3, func(w *world) { w.newTopicAndWriter(1 + w.rng.Int32N(3)) }},
-		{"grow", 3, (*world).grow},
-		{"delete records", 4, (*world).deleteRecords},
-		{"delete here", 1, (*world).deleteHere},
-		{"new victim", 3, (*world).newVictim},
-		{"delete victim", 3, func(w *world) { w.deleteVictim(false) }},
-		{"make victim anew", 3, func(w *world) { w.deleteVictim(true) }},
-		{"retention", 3, (*world).retain},
-		{"doors", 4, (*world).doors},
-		{"bootstrap", 3, (*world).moveBootstrap},
-		{"black hole", 4, func(w *world) { w.fault(proxy.BlackHole) }},
-		{"reset", 4, func(w *world) { w.fault(proxy.Reset) }},
-		{"slow", 2, func(w *world) { w.fault(proxy.Slow) }},
-		{"open", 5, func(w *world) { w.fault(proxy.Open) }},
-		{"kill source", 3, func(w *world) { w.crash(w.source(), true) }},
-		{"kill destination", 4, func(w *world) { w.crash(w.dest(), true) }},
-		{"end source", 1, func(w *world) { w.crash(w.source(), false) }},
-		{"end destination", 2, func(w *world) { w.crash(w.dest(), false) }},
-		{"freeze source", 2, func(w *world) { w.nap(w.source()) }},
-		{"freeze destination", 2, func(w *world) { w.nap(w.dest()) }},
+		{"pause", 4, func(w *fixture) { w.mirrorRequest("pause") }},
+		{"resume", 4, func(w *fixture) { w.mirrorRequest("resume") }},
+		{"recover", 2, func(w *fixture) { w.mirrorRequest("recover") }},
+		{"start", 3, func(w *fixture) { w.mirrorRequest("start") }},
+		{"stop", 3, (*fixture).stopOne},
+		{"request and kill", 5, (*fixture).requestAndKill},
+		{"new topic", 3, func(w *fixture) { w.newTopicAndWriter(1 + w.rng.Int32N(3)) }},
+		{"grow", 3, (*fixture).grow},
+		{"delete records", 4, (*fixture).deleteRecords},
+		{"delete mirror topic", 1, (*fixture).deleteMirrorTopic},
+		{"new disposable topic", 3, (*fixture).newDisposableTopic},
+		{"delete source topic", 3, func(w *fixture) { w.deleteSourceTopic(false) }},
+		{"recreate source topic", 3, func(w *fixture) { w.deleteSourceTopic(true) }},
+		{"retention", 3, (*fixture).retain},
+		{"check read-only", 4, (*fixture).checkReadOnly},
+		{"bootstrap", 3, (*fixture).moveBootstrap},
+		{"black hole", 4, func(w *fixture) { w.fault(proxy.BlackHole) }},
+		{"reset", 4, func(w *fixture) { w.fault(proxy.Reset) }},
+		{"slow", 2, func(w *fixture) { w.fault(proxy.Slow) }},
+		{"open", 5, func(w *fixture) { w.fault(proxy.Open) }},
+		{"kill source", 3, func(w *fixture) { w.crash(w.source(), true) }},
+		{"kill destination", 4, func(w *fixture) { w.crash(w.dest(), true) }},
+		{"restart source", 1, func(w *fixture) { w.crash(w.source(), false) }},
+		{"restart destination", 2, func(w *fixture) { w.crash(w.dest(), false) }},
+		{"freeze source", 2, func(w *fixture) { w.freezeBriefly(w.source()) }},
+		{"freeze destination", 2, func(w *fixture) { w.freezeBriefly(w.dest()) }},
 	}
 }
 
-func pick(w *world, all []op) op {
+func pick(w *fixture, all []op) op {
 	total := 0
 	for _, o := range all {
 		total += o.weight
@@ -74,32 +74,32 @@ func pick(w *world, all []op) op {
 	return all[0]
 }
 
-func (w *world) fault(f proxy.Fault) {
+func (w *fixture) fault(f proxy.Fault) {
 	w.note("network to %s: %s", w.source().name, f)
 	w.source().proxy.Set(f)
 }
 
-// crash ends a node, now and then for a while.
-func (w *world) crash(c *cluster, hard bool) {
+// crash kills or gracefully stops a node and restarts it after a random delay.
+func (w *fixture) crash(c *cluster, hard bool) {
 	w.revive(c)
 	if hard {
 		w.kill(c)
 	} else {
 		w.terminate(c)
 	}
-	w.pause(0, 600)
+	w.runFor(0, 600)
 	w.revive(c)
 }
 
-func (w *world) nap(c *cluster) {
+func (w *fixture) freezeBriefly(c *cluster) {
 	w.revive(c)
 	w.freeze(c)
-	w.pause(200, 2500)
+	w.runFor(200, 2500)
 	w.revive(c)
 }
 
 // request sends one request for a topic.
-func (w *world) request(ctx context.Context, what, name string) error {
+func (w *fixture) request(ctx context.Context, what, name string) error {
 	var res client.TopicResults
 	var err error
 	adm, list := w.dest().adm, []string{name}
@@ -121,12 +121,12 @@ func (w *world) request(ctx context.Context, what, name string) error {
 	return errors.Join(err, res.Err())
 }
 
-func (w *world) mirrorRequest(what string) {
-	name := w.some("t")
+func (w *fixture) mirrorRequest(what string) {
+	name := w.randomTopic("t")
 	if name == "" || !w.dest().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	err := w.request(ctx, what, name)
 	w.note("%s %s: %v", what, name, err)
@@ -135,34 +135,35 @@ func (w *world) mirrorRequest(what string) {
 	}
 }
 
-// stopOne stops a topic: it must get there whatever the source does.
-func (w *world) stopOne() {
-	name := w.some("t")
+// stopOne stops a random topic, which must become writable regardless of the source's
+// condition.
+func (w *fixture) stopOne() {
+	name := w.randomTopic("t")
 	if name == "" || !w.dest().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	err := w.request(ctx, "stop", name)
 	w.note("stop %s: %v", name, err)
 	if err != nil {
-		return // not a member, or not there
+		return // The topic does not exist or is not in the mirror.
 	}
 	w.poll(stopWithin, name+" STOPPED", func(ctx context.Context) error {
 		return e2e.AwaitStates(ctx, w.dest().adm, mirror, []string{name}, 1, "STOPPED")
 	})
 	w.note("%s is stopped", name)
 	if err := w.produceOnce(w.dest(), name, -1); err != nil {
-		w.t.Fatalf("%s is STOPPED and takes no write: %v", name, err)
+		w.t.Fatalf("%s is STOPPED but rejects writes: %v", name, err)
 	}
 }
 
-// intruders makes their values differ.
-var intruders atomic.Int64
+// probeCounter makes the values written by produceOnce unique.
+var probeCounter atomic.Int64
 
-// produceOnce writes one record by hand, without retries.
-func (w *world) produceOnce(c *cluster, name string, acks int16) error {
-	o := append(patient(c.node.Bootstrap()), kgo.RecordRetries(0), kgo.UnknownTopicRetries(0), kgo.DisableIdempotentWrite())
+// produceOnce writes one record without retries.
+func (w *fixture) produceOnce(c *cluster, name string, acks int16) error {
+	o := append(retryingProducer(c.node.Bootstrap()), kgo.RecordRetries(0), kgo.UnknownTopicRetries(0), kgo.DisableIdempotentWrite())
 	switch acks {
 	case 0:
 		o = append(o, kgo.RequiredAcks(kgo.NoAck()))
@@ -174,54 +175,54 @@ func (w *world) produceOnce(c *cluster, name string, acks int16) error {
 		return err
 	}
 	defer cl.Close()
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
-	return cl.ProduceSync(ctx, &kgo.Record{Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, intruders.Add(1))}).FirstErr()
+	return cl.ProduceSync(ctx, &kgo.Record{Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, probeCounter.Add(1))}).FirstErr()
 }
 
 // requestAndKill kills the destination in the middle of a request.
-func (w *world) requestAndKill() {
-	name := w.some("t")
+func (w *fixture) requestAndKill() {
+	name := w.randomTopic("t")
 	if name == "" || !w.dest().usable() {
 		return
 	}
 	what := []string{"pause", "resume", "recover", "stop", "start"}[w.rng.IntN(5)]
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { done <- w.request(ctx, what, name) }()
-	w.pause(0, 120)
+	w.runFor(0, 120)
 	w.kill(w.dest())
 	cancel()
 	w.note("%s %s before the kill: %v", what, name, <-done)
-	w.pause(0, 300)
+	w.runFor(0, 300)
 	w.revive(w.dest())
 }
 
-func (w *world) newTopicAndWriter(partitions int32) {
+func (w *fixture) newTopicAndWriter(partitions int32) {
 	if !w.source().usable() || len(w.names("t")) >= 8 {
 		return
 	}
 	if w.newTopic("t", partitions) != nil {
 		return
 	}
-	name := fmt.Sprintf("t-%d", w.made-1)
+	name := fmt.Sprintf("t-%d", w.created-1)
 	w.writer(name)
 }
 
-func (w *world) writer(name string) {
+func (w *fixture) writer(name string) {
 	w.t.Helper()
 	if err := w.topics[name].write(w.source().node.Bootstrap(), time.Duration(10+w.rng.IntN(60))*time.Millisecond); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-func (w *world) grow() {
-	name := w.some("t")
+func (w *fixture) grow() {
+	name := w.randomTopic("t")
 	if name == "" || !w.source().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	res, err := w.source().side.Admin.CreatePartitions(ctx, 1, name)
 	if err == nil {
@@ -230,12 +231,12 @@ func (w *world) grow() {
 	w.note("one more partition of %s: %v", name, err)
 }
 
-func (w *world) deleteRecords() {
-	name := w.some("t")
+func (w *fixture) deleteRecords() {
+	name := w.randomTopic("t")
 	if name == "" || !w.source().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	ends, err := w.source().side.TopicEnds(ctx, name)
 	if err != nil {
@@ -254,24 +255,26 @@ func (w *world) deleteRecords() {
 	w.note("delete records of %s %v: %v", name, offsets[name], err)
 }
 
-// deleteHere deletes a mirror topic: discovery brings it back, from the start.
-func (w *world) deleteHere() {
-	name := w.some("t")
+// deleteMirrorTopic deletes a topic on the destination. Discovery must mirror it again from
+// the beginning.
+func (w *fixture) deleteMirrorTopic() {
+	name := w.randomTopic("t")
 	if name == "" || !w.dest().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	_, err := w.dest().side.Admin.DeleteTopic(ctx, name)
 	w.note("delete %s on %s: %v", name, w.dest().name, err)
 }
 
-// doors tries every way to write to a topic that isn't STOPPED.
-func (w *world) doors() {
+// checkReadOnly tries to modify each topic that is not stopped and fails the test if that
+// succeeds.
+func (w *fixture) checkReadOnly() {
 	if !w.dest().usable() {
 		return
 	}
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	members, err := w.dest().adm.MirrorTopics(ctx)
 	if err != nil {
@@ -281,13 +284,13 @@ func (w *world) doors() {
 		if m.Desired == messages.DesiredStopped {
 			continue
 		}
-		// Only a refusal for being read-only is right: the topic is known to be there.
+		// The topic exists, so POLICY_VIOLATION is the only valid error.
 		for _, acks := range []int16{-1, 1} {
 			if err := w.produceOnce(w.dest(), name, acks); !errors.Is(err, kerr.PolicyViolation) {
 				w.t.Fatalf("produce to %s (%s), acks %d: %v", name, m.Desired, acks, err)
 			}
 		}
-		_ = w.produceOnce(w.dest(), name, 0) // judged by what is stored
+		_ = w.produceOnce(w.dest(), name, 0) // acks=0 has no response; the log comparison detects a stored record.
 		res, err := w.dest().side.Admin.CreatePartitions(ctx, 1, name)
 		if err == nil && res.Error() == nil {
 			w.t.Fatalf("%s (%s) can be grown", name, m.Desired)
@@ -307,22 +310,22 @@ func (w *world) doors() {
 		if err == nil && after[name] != m {
 			w.t.Fatalf("%s was %v and is %v", name, m, after[name])
 		}
-		w.note("doors of %s are shut", name)
+		w.note("%s is read-only", name)
 	}
 }
 
-func (w *world) moveBootstrap() {
+func (w *fixture) moveBootstrap() {
 	if !w.dest().usable() {
 		return
 	}
 	direct := w.rng.IntN(2) == 0
-	ctx, cancel := w.short()
+	ctx, cancel := w.requestContext()
 	defer cancel()
 	w.note("bootstrap direct=%t: %v", direct, w.alterBootstrap(ctx, direct))
 }
 
 // alterBootstrap points the mirror at the source itself or at its proxy.
-func (w *world) alterBootstrap(ctx context.Context, direct bool) error {
+func (w *fixture) alterBootstrap(ctx context.Context, direct bool) error {
 	value := w.bootstrap(direct)
 	have, err := w.dest().adm.ListClusterMirrors(ctx)
 	if err != nil {

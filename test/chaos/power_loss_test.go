@@ -18,24 +18,22 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// TestPowerCutOfSource: a power cut takes the last, unsynced second of the source,
-// which the destination has copied already; then the source gives the same offsets
-// to other records. The destination must hold the partition, and end with the source's bytes
-// after a forced recover.
-func TestPowerCutOfSource(t *testing.T) {
+// The source loses unsynced records that were already mirrored, and reuses their offsets. The
+// destination must hold the partition, and must match the source after a forced recovery.
+func TestSourcePowerLossHoldsPartition(t *testing.T) {
 	t.Parallel()
 	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {
 		t.Run(name, func(t *testing.T) {
 			a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
-			w := single(t, b, a)
+			w := newFixtureFor(t, b, a)
 			require.NoError(t, w.newTopic("t", 1))
 			put := func(from, count int) {
 				t.Helper()
-				require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: count, From: from, PerFlush: 1}, wholeInSegment))
+				require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: count, From: from, PerFlush: 1}, batchFitsSegment))
 			}
 			put(0, 20)
 			w.poll(settleWithin, "mirror", w.create)
-			w.normalise()
+			w.mirrorAll()
 			w.settle()
 
 			old := filepath.Join(t.TempDir(), "old")
@@ -59,16 +57,16 @@ func TestPowerCutOfSource(t *testing.T) {
 			res, err := b.adm.ForceRecoverMirrorTopics(t.Context(), mirror, []string{"t-0"})
 			require.NoError(t, errors.Join(err, res.Err()))
 			w.poll(settleWithin, "the source's bytes", func(ctx context.Context) error {
-				return e2e.Different(ctx, a.side, b.side, "t-0", true)
+				return e2e.Compare(ctx, a.side, b.side, "t-0", true)
 			})
-			w.end()
+			w.shutDown()
 		})
 	}
 }
 
 // copyDir copies a data directory. It retries because cp fails if a running node
 // renames or deletes a file during the copy.
-func (w *world) copyDir(from, to string) {
+func (w *fixture) copyDir(from, to string) {
 	w.t.Helper()
 	w.poll(settleWithin, "copy "+from, func(ctx context.Context) error {
 		return errors.Join(os.RemoveAll(to), exec.CommandContext(ctx, "cp", "-a", from, to).Run())

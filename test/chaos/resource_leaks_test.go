@@ -18,8 +18,8 @@ import (
 
 var heapObjects = regexp.MustCompile(`(?m)^# HeapInuse = (\d+)`)
 
-// heap is what a node's heap holds after a collection, in bytes.
-func (w *world) heap(c *cluster) int64 {
+// heap returns a node's heap usage in bytes after a garbage collection.
+func (w *fixture) heap(c *cluster) int64 {
 	w.t.Helper()
 	body, err := c.node.Get(w.ctx, "/debug/pprof/heap?gc=1&debug=1")
 	require.NoError(w.t, err)
@@ -30,34 +30,33 @@ func (w *world) heap(c *cluster) int64 {
 	return n
 }
 
-// TestNothingGrows goes through the life of a mirror again and again in one process:
-// goroutines, files and heap are what they were.
-func TestNothingGrows(t *testing.T) {
-	const heapSlack = 8 << 20                                   // caches, pools, records of __mirror_state
-	big := map[string]string{"log.segment.bytes": "1073741824"} // so that the files of a log stay the same
+// Repeatedly creating, running and deleting a mirror leaks no goroutines, files or memory.
+func TestMirrorLifecycleLeaksNothing(t *testing.T) {
+	const heapSlack = 8 << 20                                   // allows for caches, pools and __mirror_state records
+	big := map[string]string{"log.segment.bytes": "1073741824"} // Large segments keep the number of files constant.
 	a, b := startCluster(t, "A", big), startCluster(t, "B", big)
-	w := single(t, b, a)
+	w := newFixtureFor(t, b, a)
 	for range 4 {
 		require.NoError(t, w.newTopic("t", 5))
 	}
 	names := w.names("t")
 	cycle := func() {
 		w.poll(settleWithin, "mirror", w.create)
-		w.normalise()
+		w.mirrorAll()
 		for _, name := range names {
-			require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), name, e2e.Records{Count: 20}, wholeInSegment))
+			require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment))
 		}
 		w.poll(settleWithin, "mirroring", w.mirroring)
 		w.fault(proxy.Reset)
 		w.fault(proxy.Open)
 		for _, what := range []string{"pause", "resume"} {
 			for _, name := range names {
-				ctx, cancel := w.short()
+				ctx, cancel := w.requestContext()
 				require.NoError(t, w.request(ctx, what, name))
 				cancel()
 			}
 		}
-		ctx, cancel := w.short()
+		ctx, cancel := w.requestContext()
 		defer cancel()
 		require.NoError(t, w.alterBootstrap(ctx, true))
 		w.poll(settleWithin, "mirroring", w.mirroring)
@@ -72,14 +71,14 @@ func TestNothingGrows(t *testing.T) {
 	for range 3 {
 		cycle()
 	}
-	w.judgeUsage(b)
+	w.checkUsage(b)
 	before := w.heap(b)
 	cycles := e2e.EnvInt(t, "KAGAMI_CHAOS_CYCLES", 6)
 	for range cycles {
 		cycle()
 	}
-	w.judgeUsage(b)
-	w.judgeUsage(a)
+	w.checkUsage(b)
+	w.checkUsage(a)
 	w.poll(settleWithin, "heap as before", func(context.Context) error {
 		if now := w.heap(b); now > before+heapSlack {
 			return fmt.Errorf("%d KB before %d cycles, %d KB after", before>>10, cycles, now>>10)
@@ -87,5 +86,5 @@ func TestNothingGrows(t *testing.T) {
 		return nil
 	})
 	t.Logf("heap %d KB before %d cycles, %d KB after", before>>10, cycles, w.heap(b)>>10)
-	w.end()
+	w.shutDown()
 }

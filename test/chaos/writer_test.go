@@ -18,11 +18,10 @@ type place struct {
 	offset    int64
 }
 
-// topic is what the test knows of a topic: every acknowledged record that must
-// still be there.
+// topic tracks a topic's background producer and its acknowledged records.
 type topic struct {
-	name string
-	life int // of the writer, makes values differ
+	name       string
+	generation int // counts producer restarts, to keep values unique
 
 	mu    sync.Mutex
 	acked map[string]place
@@ -37,36 +36,36 @@ func newTopic(name string) *topic { return &topic{name: name, acked: map[string]
 
 // write starts an idempotent producer in the background.
 func (tp *topic) write(bootstrap string, pause time.Duration) error {
-	cl, err := kgo.NewClient(patient(bootstrap)...)
+	cl, err := kgo.NewClient(retryingProducer(bootstrap)...)
 	if err != nil {
 		return err
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	tp.stop, tp.done = stop, make(chan struct{})
-	tp.life++
-	life := tp.life
+	tp.generation++
+	generation := tp.generation
 	go func() {
 		defer close(tp.done)
 		defer cl.Close()
-		tp.run(ctx, cl, life, pause)
+		tp.run(ctx, cl, generation, pause)
 	}()
 	return nil
 }
 
-func (tp *topic) run(ctx context.Context, cl *kgo.Client, life int, pause time.Duration) {
-	rng := rand.New(rand.NewPCG(uint64(life), 5))
+func (tp *topic) run(ctx context.Context, cl *kgo.Client, generation int, pause time.Duration) {
+	rng := rand.New(rand.NewPCG(uint64(generation), 5))
 	tick := time.NewTicker(pause)
 	defer tick.Stop()
 	for i := 0; ; i++ {
 		for j := range 3 {
-			value := fmt.Appendf(nil, "%s/%d/%d/%d ", tp.name, life, i, j)
+			value := fmt.Appendf(nil, "%s/%d/%d/%d ", tp.name, generation, i, j)
 			for range rng.IntN(300) {
 				value = append(value, byte('a'+rng.IntN(26)))
 			}
 			tp.mu.Lock()
 			tp.sent++
 			tp.mu.Unlock()
-			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: tp.name, Key: fmt.Appendf(nil, "%d", rng.IntN(1000)), Value: value}, tp.answered)
+			cl.Produce(context.WithoutCancel(ctx), &kgo.Record{Topic: tp.name, Key: fmt.Appendf(nil, "%d", rng.IntN(1000)), Value: value}, tp.recordResult)
 		}
 		select {
 		case <-ctx.Done():
@@ -83,7 +82,7 @@ func (tp *topic) run(ctx context.Context, cl *kgo.Client, life int, pause time.D
 	}
 }
 
-func (tp *topic) answered(r *kgo.Record, err error) {
+func (tp *topic) recordResult(r *kgo.Record, err error) {
 	tp.mu.Lock()
 	defer tp.mu.Unlock()
 	if err != nil {
@@ -93,7 +92,7 @@ func (tp *topic) answered(r *kgo.Record, err error) {
 	tp.acked[string(r.Value)] = place{r.Partition, r.Offset}
 }
 
-// end waits for what is in flight and returns what went wrong in the producer's life.
+// end flushes and stops the producer and returns its errors.
 func (tp *topic) end() error {
 	if tp.stop == nil {
 		return nil
@@ -108,14 +107,15 @@ func (tp *topic) end() error {
 	return err
 }
 
-// abandon ends a writer whose records nobody waits for.
+// abandon stops the producer without waiting for it.
 func (tp *topic) abandon() {
 	if tp.stop != nil {
 		tp.stop()
 	}
 }
 
-// forget drops records for which keep is false: they were cut, as announced.
+// forget stops tracking the records that keep rejects and returns their number. A failback is
+// expected to truncate them.
 func (tp *topic) forget(keep func(place) bool) int {
 	tp.mu.Lock()
 	defer tp.mu.Unlock()

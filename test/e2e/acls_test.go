@@ -24,7 +24,7 @@ import (
 
 const standardAuthorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
-// binding is one ACL, field by field.
+// binding is an ACL binding.
 type binding struct {
 	kind      kmsg.ACLResourceType
 	pattern   kmsg.ACLResourcePatternType
@@ -72,7 +72,7 @@ func dropACL(ctx context.Context, s *Side, b binding) error {
 	return nil
 }
 
-// listACLs are all entries of a cluster, in order.
+// listACLs returns a cluster's ACLs as sorted strings.
 func listACLs(ctx context.Context, s *Side) ([]string, error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType, req.ResourcePatternType, req.Operation, req.PermissionType = 1, 1, 1, 1
@@ -90,7 +90,7 @@ func listACLs(ctx context.Context, s *Side) ([]string, error) {
 	return out, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// sameACLs tells how the ACLs of B differ from those of A.
+// sameACLs returns an error unless both clusters have the same ACLs.
 func sameACLs(ctx context.Context, a, b *Side) error {
 	want, err := listACLs(ctx, a)
 	if err != nil {
@@ -103,9 +103,9 @@ func sameACLs(ctx context.Context, a, b *Side) error {
 	return err
 }
 
-// TestK6D30D53C35ACLs: ACLs of a real Kafka appear here, field by field, mean the same to
-// clients, and go with the source's; those that were made here stay.
-func TestK6D30D53C35ACLs(t *testing.T) {
+// ACLs on Apache Kafka are copied exactly, enforced on the destination, and deleted when the
+// source deletes them. ACLs created on the destination are kept.
+func TestACLsFollowKafkaSource(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	source := kafka.Start(t, kafka.Options{Properties: map[string]string{"authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS"}})
@@ -116,10 +116,10 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 	for _, u := range []string{"alice", "bob", "carol", "dave", "erin"} {
 		fmt.Fprintf(&users, ` user_%s="%s-4711"`, u, u)
 	}
-	w := newWorldOf(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients}, Properties: map[string]string{
+	w := newFixtureFor(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients}, Properties: map[string]string{
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT", "sasl.enabled.mechanisms": "PLAIN",
 		"listener.name.clients.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required" + users.String() + ";",
-		"authorizer.class.name":                        standardAuthorizer, "super.users": "User:ANONYMOUS", // the plain listener is the test's own
+		"authorizer.class.name":                        standardAuthorizer, "super.users": "User:ANONYMOUS", // The test itself uses the unauthenticated listener.
 	}})
 	const topic, literal, prefixed = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, kmsg.ACLResourcePatternTypePrefixed
 	const read, allow = kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
@@ -135,7 +135,7 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 	}
 	own := []binding{
 		{topic, literal, "own", "User:erin", "*", read, allow},
-		{8, literal, "m", "User:erin", "*", kmsg.ACLOperationAlter, allow}, // CLUSTER_MIRROR
+		{8, literal, "m", "User:erin", "*", kmsg.ACLOperationAlter, allow}, // Resource type 8 is CLUSTER_MIRROR.
 	}
 	require.NoError(t, addACLs(w.ctx, w.a, theirs...))
 	require.NoError(t, addACLs(w.ctx, w.b, own...))
@@ -155,15 +155,15 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 		})
 	}
 	for _, name := range []string{"pay1", "payroll", "foo"} {
-		w.topic(name, 1, 1)
+		w.createTopic(name, 1, 1)
 		w.load(name, Records{Count: 10})
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", "pay1", "payroll", "foo")
-	w.equal("pay1", "payroll", "foo")
+	w.awaitEqual("pay1", "payroll", "foo")
 	await(append(slices.Clone(theirs), own...)...)
 
-	// What they mean here.
+	// The destination enforces the copied ACLs.
 	user := func(name string) *Side {
 		t.Helper()
 		cl, err := kgo.NewClient(kgo.SeedBrokers(clients), kgo.SASL(plain.Auth{User: name, Pass: name + "-4711"}.AsMechanism()), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
@@ -173,7 +173,7 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 	}
 	reads := func(name, topic string) error {
 		u := user(name)
-		detail, err := u.Topic(w.ctx, topic) // all may describe it
+		detail, err := u.Topic(w.ctx, topic) // Every user may describe the topic.
 		if err == nil {
 			_, err = u.fetch(w.ctx, detail, 0, detail.Partitions[0].Leader, 0)
 		}
@@ -188,10 +188,11 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 	require.ErrorIs(t, writes("carol", "pay1"), kerr.TopicAuthorizationFailed, "carol isn't at 10.0.0.5")
 	for _, name := range []string{"alice", "bob", "carol", "dave", "erin"} {
 		_, err := user(name).Topic(w.ctx, "foo")
-		require.NoError(t, err, "who may not even read it may describe it")
+		require.NoError(t, err, "DESCRIBE must not depend on READ")
 	}
 
-	// The source changes: one goes, one comes; a copied one that is removed here comes back.
+	// The source deletes one ACL and adds another. A copied ACL that is deleted on the destination
+	// is restored.
 	require.NoError(t, dropACL(w.ctx, w.a, payroll))
 	require.NoError(t, addACLs(w.ctx, w.a, later))
 	require.NoError(t, dropACL(w.ctx, w.b, theirs[0]))
@@ -199,10 +200,10 @@ func TestK6D30D53C35ACLs(t *testing.T) {
 	await(now...)
 	require.NoError(t, reads("alice", "payroll"))
 
-	// A source that is gone takes nothing away, and after the failover all stays.
+	// All ACLs survive the loss of the source and the failover.
 	require.NoError(t, source.Kill(source.IDs()[0]))
 	w.run("--stop", "--mirror", "m", "--topics", "pay1,payroll,foo")
-	w.await("m", "STOPPED", "pay1", "payroll", "foo")
+	w.awaitState("m", "STOPPED", "pay1", "payroll", "foo")
 	await(now...)
 	require.NoError(t, reads("alice", "pay1"))
 	require.ErrorIs(t, writes("carol", "pay1"), kerr.TopicAuthorizationFailed)

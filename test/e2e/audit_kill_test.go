@@ -23,7 +23,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// auditedState is what describe and audit --at both know of a partition.
+// auditedState holds the partition fields that both DescribeClusterMirrors and `kagami audit
+// --at` report.
 type auditedState struct {
 	Topic           string
 	Partition       int32
@@ -33,13 +34,13 @@ type auditedState struct {
 	CutRecords      int64
 }
 
-// TestKill9AuditAgrees kills the node at random moments while topics are paused,
-// resumed, stopped and started all the time. After the last kill the audit of the
-// files is what the node says, and so is the one over the protocol, to the letter.
-func TestKill9AuditAgrees(t *testing.T) {
+// The node is killed at random times while topics are constantly paused, resumed, stopped and
+// started. Afterwards, an audit of its files, an audit over the Kafka protocol and the live state
+// must agree.
+func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	t.Parallel()
 	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
-	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -run TestKill9AuditAgrees ./test/e2e", n, seed)
+	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAuditMatchesStateAfterCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 2))
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
@@ -64,7 +65,7 @@ func TestKill9AuditAgrees(t *testing.T) {
 	_, err = adm.StartMirrorTopics(ctx, "m", topics, opts)
 	require.NoError(t, err)
 
-	// Refusals are part of the load: what is asked for often can't be.
+	// Errors are expected, because many random commands are invalid in the current state.
 	loading, stop := context.WithCancel(ctx)
 	var load sync.WaitGroup
 	for i, topic := range topics {
@@ -72,16 +73,16 @@ func TestKill9AuditAgrees(t *testing.T) {
 		load.Go(func() {
 			one := []string{topic}
 			for loading.Err() == nil {
-				asking, done := context.WithTimeout(loading, 5*time.Second)
+				requestCtx, done := context.WithTimeout(loading, 5*time.Second)
 				switch rng.IntN(4) {
 				case 0:
-					_, _ = adm.PauseMirrorTopics(asking, "m", one)
+					_, _ = adm.PauseMirrorTopics(requestCtx, "m", one)
 				case 1:
-					_, _ = adm.ResumeMirrorTopics(asking, "m", one)
+					_, _ = adm.ResumeMirrorTopics(requestCtx, "m", one)
 				case 2:
-					_, _ = adm.StopMirrorTopics(asking, "m", one)
+					_, _ = adm.StopMirrorTopics(requestCtx, "m", one)
 				default:
-					_, _ = adm.StartMirrorTopics(asking, "m", one, opts)
+					_, _ = adm.StartMirrorTopics(requestCtx, "m", one, opts)
 				}
 				done()
 				wait(loading, 5*time.Millisecond) // Do not spin while the node is down.
@@ -91,7 +92,7 @@ func TestKill9AuditAgrees(t *testing.T) {
 	halt := sync.OnceFunc(func() { stop(); load.Wait() })
 	defer halt()
 	for kill := range n {
-		timer := time.NewTimer(time.Duration(100+rng.IntN(900)) * time.Millisecond) // an input, no wait for something
+		timer := time.NewTimer(time.Duration(100+rng.IntN(900)) * time.Millisecond) // The delay randomizes the time of the kill.
 		<-timer.C
 		if kill == n-1 {
 			halt()
@@ -102,7 +103,8 @@ func TestKill9AuditAgrees(t *testing.T) {
 	require.NoError(t, kafka.Poll(ctx, func() error { return auditsAgree(ctx, node, adm) }))
 }
 
-// auditsAgree compares what the node says with both audits.
+// auditsAgree compares the live partition states with an audit of the files and an audit over
+// the protocol.
 func auditsAgree(ctx context.Context, node *Node, adm *client.Client) error {
 	live, err := Partitions(ctx, adm, "m")
 	if err != nil {
@@ -115,7 +117,7 @@ func auditsAgree(ctx context.Context, node *Node, adm *client.Client) error {
 	at := strconv.FormatInt(time.Now().UnixMilli(), 10)
 	files, err := Run(ctx, "kagami", "audit", "--mirror", "m", "--data", node.DataDir(), "--at", at, "--json")
 	if err != nil || files.Code != 0 {
-		return errors.Join(err, fmt.Errorf("audit ends with code %d: %s", files.Code, files.Stderr))
+		return errors.Join(err, fmt.Errorf("audit exited with code %d: %s", files.Code, files.Stderr))
 	}
 	for line := range bytes.Lines([]byte(files.Stdout)) {
 		var s auditedState

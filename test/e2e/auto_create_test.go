@@ -13,9 +13,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestAutoCreate: with auto.create.topics.enable a client's first write makes the topic, at
-// once and without a warning.
-func TestAutoCreate(t *testing.T) {
+// With auto.create.topics.enable, the first write creates the topic and the client logs no
+// warning.
+func TestClientsAutoCreateTopics(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	kafka.RequireProgram(t, "javac")
@@ -31,7 +31,7 @@ func TestAutoCreate(t *testing.T) {
 		res, err := host.Run(ctx, in, class, append([]string{"--bootstrap-server", n.Bootstrap()}, args...)...)
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
-		require.Empty(t, complaints.FindAllString(res.Stderr, -1))
+		require.Empty(t, warningLines.FindAllString(res.Stderr, -1))
 		return res.Lines()
 	}
 	java("one\ntwo\n", kafka.ConsoleProducer, "--topic", "by-java")
@@ -44,7 +44,7 @@ func TestAutoCreate(t *testing.T) {
 		require.Len(t, detail.Partitions, 3)
 		require.ElementsMatch(t, []string{"one", "two"}, java("", kafka.ConsoleConsumer, "--topic", topic, "--from-beginning", "--max-messages", "2", "--timeout-ms", "60000"))
 	}
-	// Who says that it only looks makes nothing, and no name makes what can't be.
+	// Neither a lookup that disables auto-creation nor an invalid name creates a topic.
 	_, err = side.Topic(ctx, "looked-at")
 	require.ErrorContains(t, err, "UNKNOWN_TOPIC_OR_PARTITION")
 	_, err = kafka.Kcat(ctx, strings.NewReader("x\n"), "-P", "-b", n.Bootstrap(), "-t", "no/name", "-X", "message.timeout.ms=3000")

@@ -27,22 +27,22 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// tlsWorld is a node whose clients show certificates, and whose admin port has TLS.
-type tlsWorld struct {
+// tlsFixture is a node with a mutual TLS listener and an HTTPS admin port.
+type tlsFixture struct {
 	t       *testing.T
 	ctx     context.Context
 	dir     string
 	servers pki.Authority
-	clients map[string]pki.Authority // old and new
+	clients map[string]pki.Authority // client CAs, keyed "old" and "new"
 	node    *Node
-	address string // of the listener with TLS
+	address string // address of the TLS listener
 }
 
-func (w *tlsWorld) path(name string) string { return filepath.Join(w.dir, name) }
+func (w *tlsFixture) path(name string) string { return filepath.Join(w.dir, name) }
 
-func startTLSWorld(ctx context.Context, t *testing.T) *tlsWorld {
+func newTLSFixture(ctx context.Context, t *testing.T) *tlsFixture {
 	t.Helper()
-	w := &tlsWorld{t: t, ctx: ctx, dir: t.TempDir(), servers: pki.NewAuthority(t), clients: map[string]pki.Authority{"old": pki.NewAuthority(t), "new": pki.NewAuthority(t)}}
+	w := &tlsFixture{t: t, ctx: ctx, dir: t.TempDir(), servers: pki.NewAuthority(t), clients: map[string]pki.Authority{"old": pki.NewAuthority(t), "new": pki.NewAuthority(t)}}
 	pki.Put(t, w.path("server.pem"), w.servers.Issue(t, "first", time.Now().Add(time.Hour)).PEM(t))
 	pki.Put(t, w.path("servers-ca.pem"), w.servers.CA())
 	for name, ca := range w.clients {
@@ -53,7 +53,7 @@ func startTLSWorld(ctx context.Context, t *testing.T) *tlsWorld {
 	require.NoError(t, err)
 	w.address = net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0]))
 	w.node = StartNode(t, NodeOptions{
-		Listeners: []string{"CERTS://" + w.address}, AdminTLS: w.trust(""),
+		Listeners: []string{"CERTS://" + w.address}, AdminTLS: w.clientTLS(""),
 		Properties: map[string]string{
 			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CERTS:SSL", "ssl.client.auth": "required", "kagami.admin.security.protocol": "SSL",
 			"ssl.keystore.type": "PEM", "ssl.keystore.location": w.path("server.pem"), "ssl.truststore.type": "PEM", "ssl.truststore.location": w.path("clients-ca.pem"),
@@ -62,8 +62,9 @@ func startTLSWorld(ctx context.Context, t *testing.T) *tlsWorld {
 	return w
 }
 
-// trust is the TLS side of a client that shows a certificate, "" for none.
-func (w *tlsWorld) trust(certificate string) *tls.Config {
+// clientTLS returns a client TLS config with the named certificate, or with none if the name
+// is empty.
+func (w *tlsFixture) clientTLS(certificate string) *tls.Config {
 	pool := x509.NewCertPool()
 	pool.AddCert(w.servers.Cert)
 	c := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: pool}
@@ -76,17 +77,17 @@ func (w *tlsWorld) trust(certificate string) *tls.Config {
 	return c
 }
 
-// client is a new client of the listener with TLS.
-func (w *tlsWorld) client(certificate string, opts ...kgo.Opt) *kgo.Client {
+// client returns a new client for the TLS listener.
+func (w *tlsFixture) client(certificate string, opts ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.address), kgo.DialTLSConfig(w.trust(certificate))}, opts...)...)
+	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.address), kgo.DialTLSConfig(w.clientTLS(certificate))}, opts...)...)
 	require.NoError(w.t, err)
 	w.t.Cleanup(cl.Close)
 	return cl
 }
 
-// connects is what becomes of a new connection.
-func (w *tlsWorld) connects(certificate string) error {
+// tryConnect opens a new connection and returns the error, if any.
+func (w *tlsFixture) tryConnect(certificate string) error {
 	w.t.Helper()
 	cl := w.client(certificate, kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
 	defer cl.Close()
@@ -95,8 +96,8 @@ func (w *tlsWorld) connects(certificate string) error {
 	return cl.Ping(ctx)
 }
 
-// log waits until the node has written a line.
-func (w *tlsWorld) log(line string) {
+// awaitLog waits until the node's log contains line.
+func (w *tlsFixture) awaitLog(line string) {
 	w.t.Helper()
 	b := func() bool {
 		text, err := os.ReadFile(filepath.Join(w.node.dir, "kagami.log"))
@@ -105,7 +106,7 @@ func (w *tlsWorld) log(line string) {
 	require.Eventually(w.t, b, convergeTimeout, 20*time.Millisecond, line)
 }
 
-// tlsLoad is a producer and a consumer of franz-go on one topic.
+// tlsLoad is a franz-go producer and consumer that run in the background.
 type tlsLoad struct {
 	stop  chan struct{}
 	ended sync.WaitGroup
@@ -116,7 +117,7 @@ type tlsLoad struct {
 	read   map[string]int
 }
 
-func (w *tlsWorld) load(topic string) *tlsLoad {
+func (w *tlsFixture) load(topic string) *tlsLoad {
 	w.t.Helper()
 	l := &tlsLoad{stop: make(chan struct{}), read: map[string]int{}}
 	producer := w.client("old", kgo.DefaultProduceTopic(topic))
@@ -165,8 +166,9 @@ func (l *tlsLoad) count() int {
 	return len(l.read)
 }
 
-// goesOn waits until both loads have got on by some records.
-func (w *tlsWorld) goesOn(l *tlsLoad, j *kafka.Java) {
+// awaitProgress waits until both the Go and the Java clients have produced and consumed more
+// records.
+func (w *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
 	w.t.Helper()
 	acked, read := l.acked.Load(), l.count()
 	javaAcked, javaRead := len(j.Events("p", "acked")), len(j.Events("c", "record"))
@@ -177,31 +179,30 @@ func (w *tlsWorld) goesOn(l *tlsLoad, j *kafka.Java) {
 	require.Empty(w.t, j.Events("c", "error"))
 }
 
-// expire puts a certificate in place that is used, and waits until it has ended.
-func (w *tlsWorld) expire() {
+// expire installs a short-lived server certificate and waits until it expires.
+func (w *tlsFixture) expire() {
 	w.t.Helper()
-	for life := 2 * time.Second; ; life *= 2 { // longer, if the machine is slow
+	for life := 2 * time.Second; ; life *= 2 { // Retry with a longer lifetime on a slow machine.
 		pki.Put(w.t, w.path("server.pem"), w.servers.Issue(w.t, "short", time.Now().Add(life)).PEM(w.t))
-		if w.connects("old") == nil {
+		if w.tryConnect("old") == nil {
 			break
 		}
 		require.Less(w.t, life, time.Minute)
 	}
 	var err error
-	require.Eventually(w.t, func() bool { err = w.connects("old"); return err != nil }, convergeTimeout, 200*time.Millisecond)
+	require.Eventually(w.t, func() bool { err = w.tryConnect("old"); return err != nil }, convergeTimeout, 200*time.Millisecond)
 	require.ErrorContains(w.t, err, "certificate has expired")
 }
 
-// TestCertificatesReplacedUnderLoad: the server's certificate ends while clients are at
-// work; new connections are refused, with a reason on both sides, until a good one is in
-// place; then the clients' CA is replaced. Open connections lose nothing, nothing is
-// restarted, and each record is there once.
+// The server certificate expires under load. New connections fail with a clear error until it is
+// replaced. The client CA is then rotated too. Neither change needs a restart, and existing
+// connections lose or duplicate no records.
 func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
-	w := startTLSWorld(ctx, t)
+	w := newTLSFixture(ctx, t)
 	plain, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()))
 	require.NoError(t, err)
 	defer plain.Close()
@@ -222,33 +223,33 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, j.Kill()) })
 	l := w.load("go")
-	w.goesOn(l, j)
+	w.awaitProgress(l, j)
 
 	w.expire()
-	w.log("certificate_expired_at")
+	w.awaitLog("certificate_expired_at")
 	_, err = w.node.Get(ctx, "/healthz")
-	require.ErrorContains(t, err, "certificate has expired", "the admin port shows the same")
+	require.ErrorContains(t, err, "certificate has expired", "the admin port must use the same certificate")
 	late, err := kafka.StartJava(ctx, t.TempDir(), kafka.JavaJob{Kind: kafka.JavaProduce, Name: "late", Bootstrap: w.address, Topic: "java", Settings: settings("count=1"), Client: java})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, late.Kill()) })
 	failed, err := late.Await(ctx, "late", "failed", 1)
 	require.NoError(t, err)
 	require.Contains(t, strings.Join(failed[0].Fields, " "), "SslAuthenticationException")
-	w.goesOn(l, j)
+	w.awaitProgress(l, j)
 
-	// A file that is half written, and one with the new key and the old certificate, change nothing.
+	// The node ignores a partially written file, and a key that does not match its certificate.
 	next := w.servers.Issue(t, "next", time.Now().Add(time.Hour))
 	half := next.PEM(t)
 	require.NoError(t, os.WriteFile(w.path("server.pem"), half[:len(half)/2], 0o600))
-	require.ErrorContains(t, w.connects("old"), "certificate has expired")
+	require.ErrorContains(t, w.tryConnect("old"), "certificate has expired")
 	swapped := next
 	swapped.Cert = w.servers.Issue(t, "another", time.Now().Add(time.Hour)).Cert
 	require.NoError(t, os.WriteFile(w.path("server.pem"), swapped.PEM(t), 0o600))
-	require.ErrorContains(t, w.connects("old"), "certificate has expired")
-	w.log("cannot reload TLS stores")
+	require.ErrorContains(t, w.tryConnect("old"), "certificate has expired")
+	w.awaitLog("cannot reload TLS stores")
 	pki.Put(t, w.path("server.pem"), half)
-	require.NoError(t, w.connects("old"))
-	w.goesOn(l, j)
+	require.NoError(t, w.tryConnect("old"))
+	w.awaitProgress(l, j)
 	metrics, err := w.node.Get(ctx, "/metrics")
 	require.NoError(t, err)
 	for _, listener := range []string{"CERTS", "admin"} {
@@ -257,12 +258,12 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	}
 	require.NotContains(t, string(metrics), `kafka_server_socket_server_metrics_failed_authentication_total{listener="CERTS"} 0`)
 
-	// The clients' CA is another one from now on, for new connections.
-	require.Error(t, w.connects("new"))
+	// A new client CA applies to new connections only.
+	require.Error(t, w.tryConnect("new"))
 	pki.Put(t, w.path("clients-ca.pem"), w.clients["new"].CA())
-	require.NoError(t, w.connects("new"))
-	require.Error(t, w.connects("old"))
-	w.goesOn(l, j)
+	require.NoError(t, w.tryConnect("new"))
+	require.Error(t, w.tryConnect("old"))
+	w.awaitProgress(l, j)
 
 	close(l.stop)
 	l.ended.Wait()
@@ -284,6 +285,6 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	require.NoError(t, err)
 	goEnd, _ := ends.Lookup("go", 0)
 	javaEnd, _ := ends.Lookup("java", 0)
-	require.Equal(t, l.acked.Load(), goEnd.Offset, "as many as were acknowledged")
+	require.Equal(t, l.acked.Load(), goEnd.Offset, "the log must hold exactly the acknowledged records")
 	require.Equal(t, done[0].Int(0), javaEnd.Offset)
 }

@@ -14,19 +14,18 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestClientFailover: clients that wrote and read on a cluster go on at its mirror after
-// the stop, with nothing changed but the address: idempotent and transactional
-// producers, and a group.
+// Idempotent producers, transactional producers and consumer groups continue on the destination
+// after a failover. Only their bootstrap address changes.
 func TestClientFailover(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	clients := append(javaClients(t, ""), goClients(t, t.TempDir())...)
-	w := newWorld(t, NodeOptions{Properties: quickGroups(map[string]string{"transaction.state.log.num.partitions": "5"})})
+	w := newFixture(t, NodeOptions{Properties: quickGroups(map[string]string{"transaction.state.log.num.partitions": "5"})})
 	m := &clientMatrix{node: w.node, side: w.b}
-	uses := []*failoverUse{}
+	uses := []*clientFailover{}
 	for _, c := range clients {
 		if c.version == string(kafka.V44) || c.name == "franz-go" {
-			uses = append(uses, &failoverUse{matrixUse: matrixUse{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + plainName(c)}, w: w})
+			uses = append(uses, &clientFailover{clientRun: clientRun{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + plainName(c)}, w: w})
 		}
 	}
 	require.Len(t, uses, 2)
@@ -34,37 +33,36 @@ func TestClientFailover(t *testing.T) {
 	for _, u := range uses {
 		topics = append(topics, u.before(t)...)
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topics...)
-	w.equal(topics...)
+	w.awaitEqual(topics...)
 	w.run("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
-	w.await("m", "STOPPED", topics...)
+	w.awaitState("m", "STOPPED", topics...)
 	for _, u := range uses {
 		t.Run(u.c.name, u.after)
 	}
 }
 
-// failoverUse is one client before and after the failover.
-type failoverUse struct {
-	matrixUse
-	w    *world
-	told map[string]seenRecord // by A
+// clientFailover tracks one client library across the failover.
+type clientFailover struct {
+	clientRun
+	w     *fixture
+	acked map[string]seenRecord // records acknowledged by the source
 }
 
-// groupParts is how many partitions the topic of the group has.
 const groupParts = 4
 
-func (u *failoverUse) names() (produce, transact, input, group string) {
+func (u *clientFailover) names() (produce, transact, input, group string) {
 	return u.prefix + "-produce", u.prefix + "-transact", u.prefix + "-input", u.prefix + "-group"
 }
 
-// before is what the client does on A; it returns its topics.
-func (u *failoverUse) before(t *testing.T) []string {
+// before runs the client against the source and returns the topics it used.
+func (u *clientFailover) before(t *testing.T) []string {
 	t.Helper()
 	produce, transact, input, group := u.names()
 	a := u.w.source.Bootstrap()
 	for topic, partitions := range map[string]int32{produce: 2, transact: 1, input: 1, group: groupParts} {
-		u.w.topic(topic, partitions, 1)
+		u.w.createTopic(topic, partitions, 1)
 	}
 	cl, err := u.w.source.Client(kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(t, err)
@@ -76,26 +74,26 @@ func (u *failoverUse) before(t *testing.T) []string {
 		}
 		require.NoError(t, cl.ProduceSync(u.ctx, &kgo.Record{Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i)}).FirstErr())
 	}
-	u.told = acked(t, u.c.job(u.ctx, t, "produce", u.args("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
+	u.acked = parseAcks(t, u.c.job(u.ctx, t, "produce", u.args("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
 	u.transactions(t, a, "a")
 	return []string{produce, transact, input, group}
 }
 
-// transactions runs them on one side. The group is that side's: offsets of a transaction
-// aren't a topic's.
-func (u *failoverUse) transactions(t *testing.T, bootstrap, side string) {
+// transactions runs the transactional job against one cluster. Each cluster has a separate
+// group, so that the job reads its input from the beginning.
+func (u *clientFailover) transactions(t *testing.T, bootstrap, side string) {
 	t.Helper()
 	_, transact, input, _ := u.names()
 	out := u.c.job(u.ctx, t, "transact", u.args("bootstrap="+bootstrap, "topic="+transact, "input="+input, "group="+u.prefix+"-copy-"+side, "id="+u.prefix)...)
 	require.Contains(t, strings.Join(out, "\n"), "\nfenced ")
 }
 
-// after is what the client does on B.
-func (u *failoverUse) after(t *testing.T) {
+// after runs the client against the destination after the failover.
+func (u *clientFailover) after(t *testing.T) {
 	produce, transact, _, group := u.names()
-	told := acked(t, u.c.job(u.ctx, t, "produce", u.args("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
-	maps.Copy(told, u.told)
-	u.produced(t, produce, 80, told)
+	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.args("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
+	maps.Copy(acks, u.acked)
+	u.checkProduced(t, produce, 80, acks)
 
 	u.transactions(t, u.address(), "b")
 	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.lsoAtEnd(u.ctx, transact) }))
@@ -106,7 +104,7 @@ func (u *failoverUse) after(t *testing.T) {
 	once := []string{"c0", "c1", "c2", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "c5"}
 	require.Equal(t, append(append([]string{}, once...), once...), seen)
 
-	m, _ := u.comeAndGo(t, group, u.prefix+"-members", "classic", groupParts)
+	m, _ := u.joinAndLeave(t, group, u.prefix+"-members", "classic", groupParts)
 	records, _, err := m.since(0)
 	require.NoError(t, err)
 	read := map[seenRecord]bool{}
@@ -115,7 +113,7 @@ func (u *failoverUse) after(t *testing.T) {
 	}
 	stored := u.readBack(t, group, uncommitted)
 	for _, r := range stored {
-		require.True(t, read[seenRecord{partition: r.partition, offset: r.offset, value: r.value}], "left out: %v", r)
+		require.True(t, read[seenRecord{partition: r.partition, offset: r.offset, value: r.value}], "skipped record: %v", r)
 	}
 	require.Len(t, read, len(stored))
 }

@@ -19,20 +19,20 @@ import (
 	"kagami/test/kafka"
 )
 
-// matrixUse is one client at work; topics and groups begin with its prefix.
-type matrixUse struct {
+// clientRun tests one client library. The names of its topics and groups start with prefix.
+type clientRun struct {
 	*clientMatrix
 	ctx    context.Context
 	c      matrixClient
 	prefix string
 }
 
-// args are those of a job.
-func (u matrixUse) args(pairs ...string) []string {
+// args prepends the common job arguments to pairs.
+func (u clientRun) args(pairs ...string) []string {
 	return append([]string{"bootstrap=" + u.address(), "name=" + u.prefix}, pairs...)
 }
 
-// seenRecord is a record as readers see it.
+// seenRecord is a consumed record.
 type seenRecord struct {
 	partition  int32
 	offset     int64
@@ -40,8 +40,8 @@ type seenRecord struct {
 	header     string
 }
 
-// readBack reads a whole topic by franz-go and by kcat, which must see the same.
-func (u matrixUse) readBack(t *testing.T, topic, isolation string) []seenRecord {
+// readBack consumes a topic with both franz-go and kcat and requires identical results.
+func (u clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord {
 	t.Helper()
 	res, err := kafka.Kcat(u.ctx, nil, "-C", "-b", u.node.Bootstrap(), "-t", topic, "-o", "beginning", "-e", "-q",
 		"-f", `%p %o %k %h %s\n`, "-X", "isolation.level="+isolation, "-X", "check.crcs=true")
@@ -90,8 +90,8 @@ func (u matrixUse) readBack(t *testing.T, topic, isolation string) []seenRecord 
 	return out
 }
 
-// acked are the records that a client was told of.
-func acked(t *testing.T, out []string) map[string]seenRecord {
+// parseAcks parses a job's acknowledgements and returns them keyed by record value.
+func parseAcks(t *testing.T, out []string) map[string]seenRecord {
 	t.Helper()
 	all := map[string]seenRecord{}
 	for _, line := range out {
@@ -110,9 +110,9 @@ func acked(t *testing.T, out []string) map[string]seenRecord {
 	return all
 }
 
-// produced checks count records v0, v1, ... of a topic: each once, where the client was
-// told, in order within its partition, all of a key in one partition.
-func (u matrixUse) produced(t *testing.T, topic string, count int, told map[string]seenRecord) {
+// checkProduced checks that records v0, v1, ... are each stored once at the acknowledged
+// offset, are ordered within partitions, and are partitioned by key.
+func (u clientRun) checkProduced(t *testing.T, topic string, count int, acks map[string]seenRecord) {
 	t.Helper()
 	stored := u.readBack(t, topic, uncommitted)
 	require.Len(t, stored, count)
@@ -129,20 +129,19 @@ func (u matrixUse) produced(t *testing.T, topic string, count int, told map[stri
 			keys[r.key] = r.partition
 		}
 		require.Equal(t, keys[r.key], r.partition, "one partition for key %s", r.key)
-		if told == nil {
+		if acks == nil {
 			require.Equal(t, kcatHeader, r.header)
 		} else {
 			require.Equal(t, fmt.Sprint("n=", i), r.header)
-			require.Equal(t, seenRecord{partition: r.partition, offset: r.offset}, told[r.value], "%s is where its writer was told", r.value)
+			require.Equal(t, seenRecord{partition: r.partition, offset: r.offset}, acks[r.value], "%s must be at its acknowledged offset", r.value)
 		}
 	}
 	require.GreaterOrEqual(t, len(last), 2, "both partitions have records")
 }
 
-// perCodec is how many records are written in each codec.
 const perCodec = 20
 
-func (u matrixUse) produce(t *testing.T) string {
+func (u clientRun) produce(t *testing.T) string {
 	t.Helper()
 	topic := u.prefix + "-produce"
 	u.topic(u.ctx, t, topic, 2)
@@ -151,63 +150,63 @@ func (u matrixUse) produce(t *testing.T) string {
 		out = append(out, u.c.job(u.ctx, t, "produce", u.args("topic="+topic, "mode=plain", "codec="+codec,
 			fmt.Sprintf("from=%d", i*perCodec), fmt.Sprintf("count=%d", perCodec))...)...)
 	}
-	told := acked(t, out)
-	if u.c.name == "kcat" { // it doesn't tell
-		told = nil
+	acks := parseAcks(t, out)
+	if u.c.name == "kcat" { // kcat does not print acknowledgements.
+		acks = nil
 	}
-	u.produced(t, topic, perCodec*len(u.c.codecs), told)
+	u.checkProduced(t, topic, perCodec*len(u.c.codecs), acks)
 	return works + ": " + strings.Join(u.c.codecs, ", ")
 }
 
-func (u matrixUse) idempotent(t *testing.T) string {
+func (u clientRun) idempotent(t *testing.T) string {
 	t.Helper()
 	topic := u.prefix + "-idempotent"
 	u.topic(u.ctx, t, topic, 2)
 	const count = 40
-	u.proxy.lose(u.prefix, produceKey, 2)
-	told := acked(t, u.c.job(u.ctx, t, "produce", u.args("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
-	require.Equal(t, 2, u.proxy.hasLost(u.prefix, produceKey), "answers were lost")
+	u.proxy.dropNext(u.prefix, produceKey, 2)
+	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.args("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
+	require.Equal(t, 2, u.proxy.dropped(u.prefix, produceKey), "dropped responses")
 	if u.c.name == "kcat" {
-		told = nil
+		acks = nil
 	}
-	u.produced(t, topic, count, told)
-	w := &world{t: t, ctx: u.ctx}
+	u.checkProduced(t, topic, count, acks)
+	w := &fixture{t: t, ctx: u.ctx}
 	for p := range int32(2) {
-		next := map[int64]int32{} // by producer id
+		next := map[int64]int32{} // next sequence number by producer id
 		for _, b := range w.producedBatches(u.side, topic, p, 0) {
 			require.GreaterOrEqual(t, b.pid, int64(0), "it has a producer id")
-			require.Equal(t, next[b.pid], b.sequence, "sequence numbers of partition %d have no hole", p)
+			require.Equal(t, next[b.pid], b.sequence, "gap in the sequence numbers of partition %d", p)
 			next[b.pid] += b.records
 		}
 	}
 	return works
 }
 
-func (u matrixUse) transact(t *testing.T) string {
+func (u clientRun) transact(t *testing.T) string {
 	t.Helper()
 	topic, input, group := u.prefix+"-transact", u.prefix+"-input", u.prefix+"-copy"
 	u.topic(u.ctx, t, topic, 1)
 	u.topic(u.ctx, t, input, 1)
 	u.fill(u.ctx, t, input, 20)
-	before := u.proxy.hasLost(u.prefix, produceKey)
-	for _, key := range u.c.survives {
-		u.proxy.lose(u.prefix, key, 1)
+	before := u.proxy.dropped(u.prefix, produceKey)
+	for _, key := range u.c.retriedKeys {
+		u.proxy.dropNext(u.prefix, key, 1)
 	}
 	out := u.c.job(u.ctx, t, "transact", u.args("topic="+topic, "input="+input, "group="+group, "id="+u.prefix)...)
-	told := acked(t, out)
-	if len(u.c.survives) > 0 {
-		require.Equal(t, before+1, u.proxy.hasLost(u.prefix, produceKey), "an answer was lost")
+	acks := parseAcks(t, out)
+	if len(u.c.retriedKeys) > 0 {
+		require.Equal(t, before+1, u.proxy.dropped(u.prefix, produceKey), "dropped Produce responses")
 	}
-	if slices.Contains(u.c.survives, endTxnKey) {
-		require.Equal(t, 1, u.proxy.hasLost(u.prefix, endTxnKey), "an answer was lost")
+	if slices.Contains(u.c.retriedKeys, endTxnKey) {
+		require.Equal(t, 1, u.proxy.dropped(u.prefix, endTxnKey), "dropped EndTxn responses")
 	}
 	require.True(t, slices.ContainsFunc(out, func(line string) bool { return strings.HasPrefix(line, "fenced ") }), "%v", out)
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.lsoAtEnd(u.ctx, topic) }), "nothing stays open")
+	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.lsoAtEnd(u.ctx, topic) }), "a transaction is still open")
 	values := func(records []seenRecord) []string {
 		var all []string
 		for _, r := range records {
 			all = append(all, r.value)
-			require.Equal(t, told[r.value], seenRecord{partition: r.partition, offset: r.offset}, r.value)
+			require.Equal(t, acks[r.value], seenRecord{partition: r.partition, offset: r.offset}, r.value)
 		}
 		return all
 	}
@@ -215,15 +214,15 @@ func (u matrixUse) transact(t *testing.T) string {
 	require.Equal(t, []string{"c0", "c1", "c2", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "c5"}, seen)
 	all := values(u.readBack(t, topic, uncommitted))
 	require.Equal(t, []string{"c0", "c1", "c2", "a0", "a1", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "pv5", "pv6", "pv7", "pv8", "pv9", "f0", "c5"}, all)
-	require.Equal(t, map[int32]int64{0: 5}, u.committed(u.ctx, t, group, input), "the offset of the copies that are committed")
-	if u.c.gives != "" {
-		return works + "; " + u.c.gives
+	require.Equal(t, map[int32]int64{0: 5}, u.committed(u.ctx, t, group, input), "only the committed transaction may advance the group")
+	if u.c.retryNote != "" {
+		return works + "; " + u.c.retryNote
 	}
 	return works
 }
 
-// Requests of a transaction whose answers get lost, as long as the client tries each again:
-// Produce, AddOffsetsToTxn, EndTxn, TxnOffsetCommit; InitProducerId and AddPartitionsToTxn.
+// The API keys whose responses are dropped: Produce, AddOffsetsToTxn, EndTxn and TxnOffsetCommit.
+// The longer list adds InitProducerId and AddPartitionsToTxn.
 var (
 	transactKeys    = []int16{produceKey, 25, endTxnKey, 28}
 	transactAllKeys = append([]int16{22, 24}, transactKeys...)
@@ -231,7 +230,7 @@ var (
 
 const endTxnKey = int16(26)
 
-func (u matrixUse) admin(t *testing.T) string {
+func (u clientRun) admin(t *testing.T) string {
 	t.Helper()
 	topic, records, group := u.prefix+"-admin", u.prefix+"-produce", u.prefix+"-classic"
 	settings := u.args("topic="+topic, "records="+records, "group="+group)
@@ -261,7 +260,7 @@ func (u matrixUse) admin(t *testing.T) string {
 	detail, err := u.side.Topic(u.ctx, topic)
 	require.NoError(t, err)
 	require.Len(t, detail.Partitions, 3)
-	w := &world{t: t, ctx: u.ctx}
+	w := &fixture{t: t, ctx: u.ctx}
 	retention, _ := w.config(u.side, topic, "retention.ms")
 	require.Equal(t, "7200000", retention)
 	ends, err := u.side.TopicEnds(u.ctx, records)
@@ -270,7 +269,7 @@ func (u matrixUse) admin(t *testing.T) string {
 	require.Equal(t, int64(4), u.committed(u.ctx, t, group, records)[0])
 
 	u.c.job(u.ctx, t, "admin", append(settings, "phase=remove")...)
-	require.NoError(t, kafka.Poll(u.ctx, func() error { // what the reader knows of topics may be some milliseconds old
+	require.NoError(t, kafka.Poll(u.ctx, func() error { // The client's metadata cache may be slightly stale.
 		if _, err := u.side.Topic(u.ctx, topic); !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return errors.Join(fmt.Errorf("topic %s isn't removed", topic), err)
 		}
@@ -285,8 +284,8 @@ func (u matrixUse) admin(t *testing.T) string {
 	return works
 }
 
-// emptied waits until a group has no members.
-func (u matrixUse) emptied(t *testing.T, group string) {
+// awaitEmptyGroup waits until a group has no members.
+func (u clientRun) awaitEmptyGroup(t *testing.T, group string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(u.ctx, convergeTimeout)
 	defer cancel()

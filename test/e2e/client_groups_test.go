@@ -20,7 +20,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// memberRecord is a record that a member of a group has read.
+// memberRecord is a record consumed by a group member.
 type memberRecord struct {
 	member    string
 	partition int32
@@ -28,7 +28,7 @@ type memberRecord struct {
 	value     string
 }
 
-// membership is members of one group, and what they have said so far.
+// membership controls the members of a consumer group and collects their output.
 type membership struct {
 	join, leave func(name string) error
 	close       func() error
@@ -36,11 +36,12 @@ type membership struct {
 	mu      sync.Mutex
 	records []memberRecord
 	left    map[string]bool
-	broken  error
+	err     error
 }
 
-// told takes in a line of a client: "record NAME PARTITION OFFSET VALUE" or "left NAME".
-func (m *membership) told(line string) {
+// parseLine parses a line of client output: "record NAME PARTITION OFFSET VALUE" or "left
+// NAME".
+func (m *membership) parseLine(line string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f := strings.Fields(line)
@@ -51,35 +52,34 @@ func (m *membership) told(line string) {
 		p, errP := strconv.ParseInt(f[2], 10, 32)
 		o, errO := strconv.ParseInt(f[3], 10, 64)
 		m.records = append(m.records, memberRecord{f[1], int32(p), o, f[4]})
-		m.broken = errors.Join(m.broken, errP, errO)
+		m.err = errors.Join(m.err, errP, errO)
 	default:
-		m.broken = errors.Join(m.broken, fmt.Errorf("the client said %q", line))
+		m.err = errors.Join(m.err, fmt.Errorf("unexpected client output %q", line))
 	}
 }
 
-// since are the records from the n-th on, and how many there are in all.
+// since returns the consumed records after the first n, and the total count.
 func (m *membership) since(n int) ([]memberRecord, int, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return append([]memberRecord(nil), m.records[n:]...), len(m.records), m.broken
+	return append([]memberRecord(nil), m.records[n:]...), len(m.records), m.err
 }
 
 func (m *membership) hasLeft(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.left[name] {
-		return errors.Join(fmt.Errorf("member %s has not left", name), m.broken)
+		return errors.Join(fmt.Errorf("member %s has not left", name), m.err)
 	}
-	return m.broken
+	return m.err
 }
 
-// lineWriter gives whole lines to a function.
+// lineWriter is an io.Writer that calls a function for each complete line.
 type lineWriter struct {
 	rest string
 	each func(string)
 }
 
-// Write takes in a part of the output.
 func (w *lineWriter) Write(b []byte) (int, error) {
 	w.rest += string(b)
 	for {
@@ -94,14 +94,14 @@ func (w *lineWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// programMembers is members in one process that takes orders on its standard input. It
-// ends with the test at the latest, by the end of that input.
+// programMembers starts a process that hosts group members and reads join and leave commands
+// from standard input. The process exits when its input is closed.
 func programMembers(t *testing.T, command ...string) *membership {
 	t.Helper()
 	m := &membership{left: map[string]bool{}}
 	cmd := exec.Command(command[0], command[1:]...)
 	var errs strings.Builder
-	cmd.Stdout, cmd.Stderr = &lineWriter{each: m.told}, &errs
+	cmd.Stdout, cmd.Stderr = &lineWriter{each: m.parseLine}, &errs
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
@@ -120,7 +120,7 @@ func programMembers(t *testing.T, command ...string) *membership {
 	})
 	t.Cleanup(func() {
 		if t.Failed() {
-			_ = cmd.Process.Kill() // it may be stuck
+			_ = cmd.Process.Kill() // The process may be stuck.
 			_ = m.close()
 			t.Logf("--- members:\n%s", errs.String())
 		}
@@ -128,34 +128,34 @@ func programMembers(t *testing.T, command ...string) *membership {
 	return m
 }
 
-func (u matrixUse) classicGroup(t *testing.T) string {
+func (u clientRun) classicGroup(t *testing.T) string {
 	t.Helper()
 	return u.group(t, "classic")
 }
 
-func (u matrixUse) consumerGroup(t *testing.T) string {
+func (u clientRun) consumerGroup(t *testing.T) string {
 	t.Helper()
 	return u.group(t, "consumer")
 }
 
-// group: a joins, b joins, a leaves, b leaves, while records come.
-func (u matrixUse) group(t *testing.T, protocol string) string {
+// group checks that a consumer group skips no records during rebalances.
+func (u clientRun) group(t *testing.T, protocol string) string {
 	t.Helper()
 	const partitions = 4
 	topic, group := u.prefix+"-group-"+protocol, u.prefix+"-"+protocol
 	u.topic(u.ctx, t, topic, partitions)
-	m, ends := u.comeAndGo(t, topic, group, protocol, partitions)
-	u.wholeGroup(t, m, ends)
+	m, ends := u.joinAndLeave(t, topic, group, protocol, partitions)
+	u.checkAllConsumed(t, m, ends)
 	return works
 }
 
-// comeAndGo has members come and go while records come to a topic. It returns what they
-// have read and the ends of the topic, where the group stands now.
-func (u matrixUse) comeAndGo(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
+// joinAndLeave produces continuously while members a and b join and then leave in that order.
+// It returns their output and the log end offsets, which the group must have committed.
+func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
 	t.Helper()
 	quiet, stop := u.feed(t, topic, partitions)
 	m := u.c.members(t, u.args("topic="+topic, "group="+group, "protocol="+protocol)...)
-	// read waits until the members have read what counts of what came after the last wait.
+	// read waits until the records consumed since its previous call satisfy enough.
 	at := 0
 	read := func(what string, enough func([]memberRecord) bool) {
 		t.Helper()
@@ -168,7 +168,7 @@ func (u matrixUse) comeAndGo(t *testing.T, topic, group, protocol string, partit
 				return err
 			}
 			if all = n; !enough(records) {
-				return fmt.Errorf("%d records since", len(records))
+				return fmt.Errorf("only %d new records", len(records))
 			}
 			return nil
 		}), what)
@@ -190,9 +190,9 @@ func (u matrixUse) comeAndGo(t *testing.T, topic, group, protocol string, partit
 	require.NoError(t, m.join("b"))
 	read("b has some", owns("b", 1))
 	read("both have some", func(records []memberRecord) bool { return owns("a", 1)(records) && owns("b", 1)(records) })
-	if u.c.name == "kcat" { // ended by a signal it drops the record in its hands, which counts as read
+	if u.c.name == "kcat" { // On SIGTERM, kcat can commit a record that it has not printed, so pause the producer.
 		quiet.Lock()
-		u.caughtUp(t, m, topic)
+		u.awaitCaughtUp(t, m, topic)
 	}
 	require.NoError(t, m.leave("a"))
 	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.hasLeft("a") }))
@@ -202,19 +202,19 @@ func (u matrixUse) comeAndGo(t *testing.T, topic, group, protocol string, partit
 	_, at, _ = m.since(0)
 	read("b has all partitions", owns("b", partitions))
 	ends := stop()
-	u.caughtUp(t, m, topic)
+	u.awaitCaughtUp(t, m, topic)
 	require.NoError(t, m.leave("b"))
 	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.hasLeft("b") }))
 	require.NoError(t, m.close())
-	u.emptied(t, group)
-	require.Equal(t, ends, u.committed(u.ctx, t, group, topic), "the group stands at the end")
+	u.awaitEmptyGroup(t, group)
+	require.Equal(t, ends, u.committed(u.ctx, t, group, topic), "the group must have committed the log end offsets")
 	return m, ends
 }
 
-// wholeGroup: nothing was left out. A record may come again when a partition has changed
-// hands before it was committed; members are processes of their own, so what two of them
-// say has no order.
-func (u matrixUse) wholeGroup(t *testing.T, m *membership, ends map[int32]int64) {
+// checkAllConsumed verifies that every record was consumed. A rebalance before a commit may
+// cause duplicates. Order is checked per member only, because members can be separate
+// processes.
+func (u clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]int64) {
 	t.Helper()
 	records, _, err := m.since(0)
 	require.NoError(t, err)
@@ -243,7 +243,7 @@ func (u matrixUse) wholeGroup(t *testing.T, m *membership, ends map[int32]int64)
 		total += int(end)
 		for o := range end {
 			if _, ok := read[place{p, o}]; !ok {
-				t.Fatalf("record %d of partition %d was left out", o, p)
+				t.Fatalf("record %d of partition %d was skipped", o, p)
 			}
 			var number int32
 			var index int64
@@ -254,13 +254,13 @@ func (u matrixUse) wholeGroup(t *testing.T, m *membership, ends map[int32]int64)
 	}
 	require.Len(t, read, total)
 	again := len(records) - total
-	t.Logf("%d records, %d of them again after a partition had changed hands", total, again)
-	require.Less(t, again, total/2, "most records come once")
-	require.LessOrEqual(t, back, 2*len(ends), "a member goes back only when it gets a partition again")
+	t.Logf("%d records, %d of them redelivered after a rebalance", total, again)
+	require.Less(t, again, total/2, "too many duplicates")
+	require.LessOrEqual(t, back, 2*len(ends), "a member may rewind only when a partition is reassigned to it")
 }
 
-// caughtUp waits until the members have read what a topic holds.
-func (u matrixUse) caughtUp(t *testing.T, m *membership, topic string) {
+// awaitCaughtUp waits until the members have consumed the entire topic.
+func (u clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(u.ctx, convergeTimeout)
 	defer cancel()
@@ -280,8 +280,8 @@ func (u matrixUse) caughtUp(t *testing.T, m *membership, topic string) {
 	}))
 }
 
-// ends are the ends of a topic's partitions.
-func (u matrixUse) ends(t *testing.T, topic string) map[int32]int64 {
+// ends returns the log end offset of each partition.
+func (u clientRun) ends(t *testing.T, topic string) map[int32]int64 {
 	t.Helper()
 	bounds, err := u.side.TopicEnds(u.ctx, topic)
 	require.NoError(t, err)
@@ -292,9 +292,9 @@ func (u matrixUse) ends(t *testing.T, topic string) map[int32]int64 {
 	return ends
 }
 
-// feed writes records to all partitions of a topic until it is stopped, which returns
-// their ends then. It pauses while somebody holds quiet.
-func (u matrixUse) feed(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
+// feed produces to all partitions in the background. Locking quiet pauses it. Calling stop
+// ends it and returns the log end offsets.
+func (u clientRun) feed(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
 	t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(u.node.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
@@ -314,8 +314,7 @@ func (u matrixUse) feed(t *testing.T, topic string, partitions int) (quiet *sync
 	}
 }
 
-// feedLoop writes a record to each partition, again and again, with a pause in which
-// readers keep up.
+// feedLoop produces one record to each partition every feedPause until ctx ends.
 func feedLoop(ctx context.Context, cl *kgo.Client, quiet *sync.Mutex, topic string, partitions int) error {
 	tick := time.NewTicker(feedPause)
 	defer tick.Stop()

@@ -18,24 +18,23 @@ import (
 	"kagami/test/kafka"
 )
 
-// clientFolder is a folder of clients that aren't ours.
-func clientFolder(t *testing.T, name string) string {
+// clientDir returns the absolute path of a directory in test/clients.
+func clientDir(t *testing.T, name string) string {
 	t.Helper()
 	dir, err := filepath.Abs(filepath.Join("..", "clients", name))
 	require.NoError(t, err)
 	return dir
 }
 
-// allCodecs are Kafka's.
 var allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 
-// classicOnly is why a client has no group of the consumer protocol.
+// classicOnly is the report entry for clients that lack KIP-848.
 const classicOnly = "the client has the classic protocol only"
 
 // goClientsBuild serializes builds, so that the second one hits the build cache.
 var goClientsBuild sync.Mutex
 
-// goClients builds the Go ones, a module of their own.
+// goClients builds the Go clients, which are a separate module.
 func goClients(t *testing.T, dir string) []matrixClient {
 	t.Helper()
 	goClientsBuild.Lock()
@@ -43,28 +42,28 @@ func goClients(t *testing.T, dir string) []matrixClient {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
 	defer cancel()
 	file := filepath.Join(dir, "clients")
-	runIn(ctx, t, clientFolder(t, "golang"), "go", "build", "-ldflags=-s -w", "-o", file, ".")
+	runIn(ctx, t, clientDir(t, "golang"), "go", "build", "-ldflags=-s -w", "-o", file, ".")
 	versions := map[string]string{}
 	for _, line := range lines(runIn(ctx, t, ".", file, "versions")) {
 		name, version, _ := strings.Cut(line, " ")
 		versions[name] = version
 	}
-	make := func(name, shown string, survives []int16, lacks map[string]string) matrixClient {
+	newClients := func(name, shown string, survives []int16, lacks map[string]string) matrixClient {
 		require.NotEmpty(t, versions[name], name)
 		return matrixClient{
-			name: shown, version: versions[name], codecs: allCodecs, lacks: lacks, survives: survives, job: program(file, name),
+			name: shown, version: versions[name], codecs: allCodecs, lacks: lacks, retriedKeys: survives, job: program(file, name),
 			members: func(t *testing.T, args ...string) *membership {
 				t.Helper()
 				return programMembers(t, append([]string{file, name, "members"}, args...)...)
 			},
 		}
 	}
-	franz := make("franz-go", "franz-go", transactKeys, nil)
-	franz.gives = "it gives up when an answer to InitProducerId is lost"
+	franz := newClients("franz-go", "franz-go", transactKeys, nil)
+	franz.retryNote = "the client does not retry after a lost InitProducerId response"
 	return []matrixClient{
 		franz,
-		make("sarama", "sarama", transactAllKeys, map[string]string{featConsumer: classicOnly}),
-		make("segmentio", "segmentio/kafka-go", nil, map[string]string{
+		newClients("sarama", "sarama", transactAllKeys, map[string]string{featConsumer: classicOnly}),
+		newClients("segmentio", "segmentio/kafka-go", nil, map[string]string{
 			featIdempotent: "its Writer has no idempotence",
 			featTransact:   "its Writer has no transactions (only single requests)",
 			featConsumer:   classicOnly,
@@ -72,7 +71,7 @@ func goClients(t *testing.T, dir string) []matrixClient {
 	}
 }
 
-// nodeClients installs kafkajs beside a copy of the program.
+// nodeClients copies the Node.js client to dir and installs kafkajs there.
 func nodeClients(t *testing.T, dir string) []matrixClient {
 	t.Helper()
 	kafka.RequireProgram(t, "node")
@@ -80,7 +79,7 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for _, name := range []string{"package.json", "package-lock.json", "main.js"} {
-		b, err := os.ReadFile(filepath.Join(clientFolder(t, "js"), name))
+		b, err := os.ReadFile(filepath.Join(clientDir(t, "js"), name))
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), b, 0o600))
 	}
@@ -89,7 +88,7 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	_, version, _ := strings.Cut(strings.TrimSpace(runIn(ctx, t, ".", "node", file, "versions")), " ")
 	return []matrixClient{{
 		name: "kafkajs", version: version, codecs: []string{"none", "gzip"}, lacks: map[string]string{featConsumer: classicOnly},
-		survives: []int16{produceKey}, gives: "it gives up when an answer to anything but Produce is lost", job: program("node", file),
+		retriedKeys: []int16{produceKey}, retryNote: "the client retries only lost Produce responses", job: program("node", file),
 		members: func(t *testing.T, args ...string) *membership {
 			t.Helper()
 			return programMembers(t, append([]string{"node", file, "members"}, args...)...)
@@ -97,7 +96,7 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	}}
 }
 
-// javaClients are Kafka's own, of the newest release and of an old 3.x, a JVM each.
+// javaClients returns the Java clients of Kafka 4.4 and 3.9.
 func javaClients(t *testing.T, _ string) []matrixClient {
 	t.Helper()
 	kafka.RequireProgram(t, "javac")
@@ -106,7 +105,7 @@ func javaClients(t *testing.T, _ string) []matrixClient {
 	for _, v := range []kafka.Version{kafka.V44, kafka.V39} {
 		host := toolHost(t, v)
 		out = append(out, matrixClient{
-			name: "Java kafka-clients", version: string(v), codecs: allCodecs, host: host, throttled: true, survives: transactAllKeys,
+			name: "Java kafka-clients", version: string(v), codecs: allCodecs, host: host, throttled: true, retriedKeys: transactAllKeys,
 			job: func(ctx context.Context, t *testing.T, job string, args ...string) []string {
 				t.Helper()
 				res, err := host.Run(ctx, "", kafka.Matrix, append([]string{job}, args...)...)
@@ -134,7 +133,7 @@ func toolHost(t *testing.T, v kafka.Version) *kafka.Host {
 	return h
 }
 
-// kcatClients is librdkafka by kcat, which has its own command line.
+// kcatClients returns kcat, which stands in for librdkafka.
 func kcatClients(t *testing.T, _ string) []matrixClient {
 	t.Helper()
 	res, err := kafka.Kcat(t.Context(), nil, "-V")
@@ -155,10 +154,10 @@ func kcatClients(t *testing.T, _ string) []matrixClient {
 	}}
 }
 
-// kcatHeader is the one header that kcat can give the records of a call.
+// kcatHeader is the header of all records, because kcat cannot set headers per record.
 const kcatHeader = "n=all"
 
-// kcatJob writes what the job produce says.
+// kcatJob implements the produce job with kcat.
 func kcatJob(ctx context.Context, t *testing.T, job string, args ...string) []string {
 	t.Helper()
 	require.Equal(t, "produce", job)
@@ -166,19 +165,19 @@ func kcatJob(ctx context.Context, t *testing.T, job string, args ...string) []st
 	from, count := 0, 0
 	_, err := fmt.Sscan(s["count"], &count)
 	require.NoError(t, err)
-	_, _ = fmt.Sscan(s["from"], &from) // or 0
+	_, _ = fmt.Sscan(s["from"], &from) // The setting is optional.
 	var in strings.Builder
 	for i := from; i < from+count; i++ {
 		fmt.Fprintf(&in, "k%d:v%d\n", i%7, i)
 	}
-	// -E: without it kcat ends when it has lost its connections to all brokers for a moment.
+	// Without -E, kcat exits as soon as all broker connections are down.
 	_, err = kafka.Kcat(ctx, strings.NewReader(in.String()), "-P", "-E", "-b", s["bootstrap"], "-t", s["topic"], "-K", ":", "-H", kcatHeader, "-z", s["codec"],
 		"-X", "client.id="+s["name"], "-X", fmt.Sprintf("enable.idempotence=%v", s["mode"] == "idempotent"), "-X", "partitioner=murmur2")
 	require.NoError(t, err)
 	return nil
 }
 
-// kcatMembers is a process for each member. kcat commits by itself, and when it leaves.
+// kcatMembers runs one kcat process per member. kcat commits periodically and on exit.
 func kcatMembers(t *testing.T, args ...string) *membership {
 	t.Helper()
 	s := settings(args...)
@@ -188,14 +187,14 @@ func kcatMembers(t *testing.T, args ...string) *membership {
 	m.join = func(name string) error {
 		cmd := exec.Command("kcat", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+name+` %p %o %s\n`, "-X", "client.id="+s["name"]+"-"+name,
 			"-X", "auto.offset.reset=earliest", "-X", "heartbeat.interval.ms=200", "-G", s["group"], s["topic"])
-		cmd.Stdout = &lineWriter{each: m.told}
+		cmd.Stdout = &lineWriter{each: m.parseLine}
 		if err := cmd.Start(); err != nil {
 			return err
 		}
 		running[name] = cmd
 		all.Go(func() {
-			_ = cmd.Wait() // its exit code after a signal tells nothing
-			m.told("left " + name)
+			_ = cmd.Wait() // The exit code after a signal is meaningless.
+			m.parseLine("left " + name)
 		})
 		return nil
 	}

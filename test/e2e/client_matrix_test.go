@@ -19,7 +19,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// Features of the table.
+// The feature names in the compatibility table.
 const (
 	featProduce    = "produce"
 	featIdempotent = "idempotent produce"
@@ -30,43 +30,44 @@ const (
 	featThrottled  = "client quota"
 )
 
-// works is the result of what has been checked.
+// works is the table entry for a feature that passed.
 const works = "works"
 
-// matrixClient is one client of the matrix: how to have it do the jobs that
-// test/clients/golang/job.go describes.
+// matrixClient is a client library that can run the jobs described in
+// test/clients/golang/job.go.
 type matrixClient struct {
 	name, version string
 	codecs        []string
-	lacks         map[string]string // feature -> why it isn't there; the row says so
+	lacks         map[string]string // reason for each feature that the library lacks
 	job           func(ctx context.Context, t *testing.T, job string, args ...string) []string
 	members       func(t *testing.T, args ...string) *membership
-	host          *kafka.Host // of command line tools; nil: none
-	survives      []int16     // requests of a transaction that it sends again when their answers get lost
-	gives         string      // which lost answers are too much for it, for the row
-	throttled     bool        // it can tell how long it was throttled
+	host          *kafka.Host // runs the release's command-line tools; nil for non-Java clients
+	retriedKeys   []int16     // transactional API keys that the client retries after a lost response
+	retryNote     string      // note for the table about requests that the client does not retry
+	throttled     bool        // whether the client reports its throttle time
 }
 
-// clientFeature is a line of the table: do checks it and returns the result.
+// clientFeature is a row of the compatibility table. Its function tests the feature and
+// returns the result text.
 type clientFeature struct {
 	name string
 	do   func(*testing.T) string
 }
 
-// clientMatrix is the node that all clients use, behind a proxy that can lose answers.
+// clientMatrix is the node that all clients share, behind a proxy that can drop responses.
 type clientMatrix struct {
 	node   *Node
-	proxy  *answerProxy
-	side   *Side // not by the proxy
+	proxy  *responseDropper
+	side   *Side // bootstraps directly from the node
 	report *clientReport
 
 	mu       sync.Mutex
-	complete bool // no client was left out
+	complete bool // false if any client was skipped
 }
 
 func newClientMatrix(t *testing.T) *clientMatrix {
 	t.Helper()
-	m := &clientMatrix{proxy: newAnswerProxy(t), report: newClientReport(), complete: true}
+	m := &clientMatrix{proxy: newResponseDropper(t), report: newClientReport(), complete: true}
 	m.node = StartNode(t, NodeOptions{Properties: quickGroups(map[string]string{
 		"transaction.state.log.num.partitions": "5", "quota.window.num": "2", "advertised.listeners": "PLAINTEXT://" + m.proxy.Addr(),
 	})})
@@ -78,7 +79,7 @@ func newClientMatrix(t *testing.T) *clientMatrix {
 	return m
 }
 
-// address is what clients are given.
+// address returns the bootstrap address for the clients under test.
 func (m *clientMatrix) address() string {
 	if m.proxy == nil {
 		return m.node.Bootstrap()
@@ -106,16 +107,16 @@ func (m *clientMatrix) fill(ctx context.Context, t *testing.T, topic string, cou
 	require.NoError(t, cl.ProduceSync(ctx, records...).FirstErr())
 }
 
-// TestClientMatrix: each client does what it offers, on one node, with nothing changed
-// but the address; docs/clients.md is what this test has seen.
+// TestClientMatrix tests the features of each client library against one node and compares the
+// results with the published compatibility table.
 func TestClientMatrix(t *testing.T) {
 	t.Parallel()
-	kafka.RequireProgram(t, "kcat") // reads back
+	kafka.RequireProgram(t, "kcat") // kcat is the independent reader.
 	m := newClientMatrix(t)
 	makers := []func(*testing.T, string) []matrixClient{javaClients, kcatClients, nodeClients, goClients}
 	ok := t.Run("clients", func(t *testing.T) {
-		for _, make := range makers {
-			m.clients(t, make)
+		for _, newClients := range makers {
+			m.clients(t, newClients)
 		}
 	})
 	if ok {
@@ -123,18 +124,18 @@ func TestClientMatrix(t *testing.T) {
 	}
 }
 
-// clients runs the clients of one maker. One that the machine lacks is skipped, and its
-// rows aren't compared.
-func (m *clientMatrix) clients(t *testing.T, make func(*testing.T, string) []matrixClient) {
+// clients tests one family of clients. If its toolchain is missing, it is skipped and its rows
+// are not compared.
+func (m *clientMatrix) clients(t *testing.T, newClients func(*testing.T, string) []matrixClient) {
 	t.Helper()
 	var made []matrixClient
-	dir := t.TempDir() // lives longer than the next subtest
-	t.Run("made", func(t *testing.T) {
+	dir := t.TempDir() // The directory must outlive the setup subtest.
+	t.Run("setup", func(t *testing.T) {
 		m.mu.Lock()
 		was := m.complete
 		m.complete = false
 		m.mu.Unlock()
-		made = make(t, dir) // may skip
+		made = newClients(t, dir) // This call may skip the subtest.
 		m.mu.Lock()
 		m.complete = was
 		m.mu.Unlock()
@@ -150,16 +151,17 @@ func (m *clientMatrix) clients(t *testing.T, make func(*testing.T, string) []mat
 	}
 }
 
-// plainName is a client's name for topics, groups and tests.
+// plainName returns the client's name in a form that is valid in topic, group and test names.
 func plainName(c matrixClient) string {
 	return regexp.MustCompile(`[^a-zA-Z0-9.]+`).ReplaceAllString(strings.TrimRight(c.name+"-"+c.version, ")"), "-")
 }
 
-// client does all features of one client. What later ones need is there from earlier ones.
+// client tests all features of one client. The order matters, because later features reuse
+// topics and groups.
 func (m *clientMatrix) client(ctx context.Context, t *testing.T, c matrixClient) {
 	t.Helper()
 	prefix := plainName(c)
-	use := matrixUse{clientMatrix: m, ctx: ctx, c: c, prefix: prefix}
+	use := clientRun{clientMatrix: m, ctx: ctx, c: c, prefix: prefix}
 	var rows []clientRow
 	features := []clientFeature{
 		{featProduce, use.produce}, {featIdempotent, use.idempotent}, {featTransact, use.transact},
@@ -176,7 +178,7 @@ func (m *clientMatrix) client(ctx context.Context, t *testing.T, c matrixClient)
 		} else if !t.Run(f.name, func(t *testing.T) { result = f.do(t) }) {
 			return
 		}
-		if result == "" { // -run left it out: the client isn't compared
+		if result == "" { // The -run flag excluded this feature, so the client's rows are incomplete.
 			return
 		}
 		rows = append(rows, clientRow{c.name, c.version, f.name, result})
@@ -184,15 +186,15 @@ func (m *clientMatrix) client(ctx context.Context, t *testing.T, c matrixClient)
 	m.report.add(rows)
 }
 
-// lines are what a program has printed, without empty lines.
+// lines splits output into nonempty lines.
 func lines(out string) []string {
 	return kafka.Result{Stdout: out}.Lines()
 }
 
-// jobTimeout bounds one job of a client; the usual one takes a second.
+// jobTimeout bounds one client job, which normally takes about a second.
 const jobTimeout = 90 * time.Second
 
-// program is a client that is a program with the jobs as its first argument.
+// program returns a job runner that appends the job name and its arguments to command.
 func program(command ...string) func(context.Context, *testing.T, string, ...string) []string {
 	return func(ctx context.Context, t *testing.T, job string, args ...string) []string {
 		t.Helper()
@@ -202,7 +204,7 @@ func program(command ...string) func(context.Context, *testing.T, string, ...str
 	}
 }
 
-// runIn runs a program in a folder and returns what it printed.
+// runIn runs a program in dir and returns its standard output.
 func runIn(ctx context.Context, t *testing.T, dir, name string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(ctx, name, args...)
@@ -213,7 +215,7 @@ func runIn(ctx context.Context, t *testing.T, dir, name string, args ...string) 
 	return out.String()
 }
 
-// committed is where a group stands.
+// committed returns a group's committed offsets for a topic.
 func (m *clientMatrix) committed(ctx context.Context, t *testing.T, group, topic string) map[int32]int64 {
 	t.Helper()
 	offsets, err := m.side.Admin.FetchOffsets(ctx, group)
@@ -228,5 +230,5 @@ func (m *clientMatrix) committed(ctx context.Context, t *testing.T, group, topic
 	return out
 }
 
-// produceKey is the request whose answers get lost.
+// produceKey is the API key of Produce.
 const produceKey = int16(0)

@@ -12,77 +12,74 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// clientsPage is docs/clients.md.
 var clientsPage = filepath.Join("..", "..", "docs", "reference", "clients.md")
 
-// clientsHead begins the page.
-const clientsHead = `# Clients
+// clientsHead is the introduction of the generated page.
+const clientsHead = `# Client compatibility
 
-<!-- Made by TestClientMatrix of test/e2e with KAGAMI_CLIENTS_WRITE=1. Without it the test compares. -->
+<!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 go test -tags integration ./test/e2e -run TestClientMatrix -->
 
-What each client does against a Kagami node, with nothing changed but the address. The table is what a run of
-` + "`go test ./test/e2e -run TestClientMatrix`" + ` saw, part of the ordinary tests: the test fails if it sees anything else. In each
-line content counts, not exit codes: what a client writes is read by two others and compared with what it was told (partition,
-offset, order, each record once), what it commits is looked up by another.
+The clients below run unmodified against Kagami. The integration test TestClientMatrix generates this table and fails if its
+results change. It reads produced records back with both franz-go and kcat, and checks their partitions, offsets and order.
 
-- **produce**: 20 records with keys and headers in each codec that the client has.
-- **idempotent produce**: the answer to a Produce request is lost with its connection after the records have been stored; the
-  client sends them again, and each is stored once, in order, with sequence numbers without a hole.
-- **transactions**: committed and aborted ones, copies of records together with their offsets in a group, and a producer whose
-  id another takes over, while an answer to each kind of request is lost once; committed readers see the right records, and the
-  group stands where the last committed one says.
-- **group**: a member joins, another joins, the first leaves, the other leaves, while records come: nothing is left out, each
-  member has its share, the group stands at the end afterwards.
-- **admin**: topics, partitions, configs, records, offsets and groups made, changed, described and removed; the state is
-  compared with another client's view.
-- **client quota**: a client that writes and reads more than its quota is told to wait, its own metrics show that, and it gets
-  no more than twice the quota over some seconds.
-- **kafka-...**: Kafka's command line tools of that release; what they write, read, show and change is compared likewise, and
-  none of them may log a warning.
+Each feature is tested as follows:
+
+- **produce**: The client writes 20 records with keys and headers in each compression codec that it supports.
+- **idempotent produce**: A proxy drops Produce responses after the records are stored. The client's retries must not duplicate
+  or reorder records.
+- **transactions**: The client commits and aborts transactions, commits offsets within them, and is fenced by a second producer.
+  The proxy drops one response of each type that the client retries.
+- **group**: Two members join and leave while records arrive. The group must consume and commit every record.
+- **admin**: The client creates, alters, describes and deletes topics, configs, records, offsets and groups. A second client
+  verifies the results.
+- **client quota**: The client exceeds its produce and fetch quotas. Its metrics must show throttling, and its throughput must
+  stay below twice the quota.
+- **kafka-...**: The command-line tool from that Kafka release must produce correct results and log no warnings.
+
+"Not offered" means that the client lacks the feature.
 
 `
 
-// clientsTable begins the table.
 const clientsTable = "| Client | Version | Feature | Result |\n| --- | --- | --- | --- |\n"
 
-// clientRow is one line of the table.
+// clientRow is one row of the compatibility table.
 type clientRow struct{ client, version, feature, result string }
 
 func (r clientRow) String() string {
 	return fmt.Sprintf("| %s | %s | %s | %s |", r.client, r.version, r.feature, r.result)
 }
 
-// clientReport gathers what a run has seen.
+// clientReport collects the results of a run.
 type clientReport struct {
 	mu   sync.Mutex
-	rows map[string][]clientRow // by client and version
-	keys []string               // in the page's order
+	rows map[string][]clientRow // keyed by client and version
+	keys []string               // keys of rows, in table order
 }
 
 func newClientReport() *clientReport { return &clientReport{rows: map[string][]clientRow{}} }
 
-// expect gives a client its place in the page.
+// expect reserves a client's position in the table.
 func (r *clientReport) expect(client, version string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.keys = append(r.keys, client+" "+version)
 }
 
-// add takes in all rows of a client.
+// add records all rows of one client.
 func (r *clientReport) add(rows []clientRow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.rows[rows[0].client+" "+rows[0].version] = rows
 }
 
-// whole: every client that was expected has its rows.
-func (r *clientReport) whole() bool {
+// complete reports whether every expected client has results.
+func (r *clientReport) complete() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.rows) == len(r.keys)
 }
 
-// seen are all rows in the page's order.
+// seen returns all rows in table order.
 func (r *clientReport) seen() []clientRow {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -93,7 +90,7 @@ func (r *clientReport) seen() []clientRow {
 	return out
 }
 
-// parseClients reads the table of a page.
+// parseClients parses the table in the page.
 func parseClients(page string) []clientRow {
 	_, table, _ := strings.Cut(page, clientsTable)
 	var rows []clientRow
@@ -110,11 +107,11 @@ func parseClients(page string) []clientRow {
 	return rows
 }
 
-// installed are clients whose version is the machine's, not this repository's.
+// installed reports whether a client's version depends on the machine instead of being pinned.
 func installed(client string) bool { return client == "kcat" }
 
-// differences of the page's rows from those seen: rows of clients that this run has done
-// whole. complete says that it has done all of them.
+// differences compares the page with the results. Unless complete is set, it ignores clients
+// that did not run.
 func differences(page, seen []clientRow, complete bool) []string {
 	same := func(rows []clientRow) []string {
 		var out []string
@@ -135,25 +132,25 @@ func differences(page, seen []clientRow, complete bool) []string {
 	have, want := same(seen), same(page)
 	for _, r := range have {
 		if !slices.Contains(want, r) {
-			out = append(out, "the run saw what the page doesn't say: "+r)
+			out = append(out, "missing from the page: "+r)
 		}
 	}
 	for _, r := range want {
 		cells := strings.Split(r, "|")
 		if !slices.Contains(have, r) && (complete || did[cells[1]+cells[2]]) {
-			out = append(out, "the page says what the run didn't see: "+r)
+			out = append(out, "missing from the results: "+r)
 		}
 	}
 	return out
 }
 
-// check compares the page with the run, or writes it.
+// check compares the page with the results, or rewrites it if KAGAMI_CLIENTS_WRITE is set.
 func (r *clientReport) check(t *testing.T, complete bool) {
 	t.Helper()
 	seen := r.seen()
-	complete = complete && r.whole()
+	complete = complete && r.complete()
 	if os.Getenv("KAGAMI_CLIENTS_WRITE") != "" {
-		require.True(t, complete, "the page is written of whole runs only")
+		require.True(t, complete, "writing the page requires results from all clients")
 		var out strings.Builder
 		out.WriteString(clientsHead + clientsTable)
 		for _, row := range seen {
@@ -164,12 +161,11 @@ func (r *clientReport) check(t *testing.T, complete bool) {
 	}
 	b, err := os.ReadFile(clientsPage)
 	require.NoError(t, err)
-	require.True(t, strings.HasPrefix(string(b), clientsHead+clientsTable), "the head of %s isn't that of this test: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
+	require.True(t, strings.HasPrefix(string(b), clientsHead+clientsTable), "the introduction of %s is out of date: regenerate it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
 	require.Empty(t, differences(parseClients(string(b)), seen, complete), "%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
 }
 
-// TestClientReport: a page that says other than the run is found, whichever is wrong.
-func TestClientReport(t *testing.T) {
+func TestClientReportDetectsStalePage(t *testing.T) {
 	rows := []clientRow{{"sarama", "v1", "produce", "works"}, {"kcat", "1.7.1", "group", "works"}, {"kcat", "1.7.1", "admin", "not offered"}}
 	var page strings.Builder
 	page.WriteString(clientsHead + clientsTable)
@@ -179,12 +175,12 @@ func TestClientReport(t *testing.T) {
 	parsed := parseClients(page.String())
 	require.Equal(t, rows, parsed)
 	require.Empty(t, differences(parsed, rows, true))
-	require.Empty(t, differences(parsed, rows[:1], false), "a part was run")
+	require.Empty(t, differences(parsed, rows[:1], false), "partial run")
 	require.Len(t, differences(parsed, rows[:1], true), 2)
 	require.Len(t, differences(parsed, rows[:2], false), 1, "kcat's admin wasn't run")
 	newer := slices.Clone(rows)
 	newer[1].version, newer[2].version = "1.8", "1.8"
-	require.Empty(t, differences(parsed, newer, true), "kcat is the machine's")
+	require.Empty(t, differences(parsed, newer, true), "the version of kcat is ignored")
 	newer[0].version = "v2"
 	require.Len(t, differences(parsed, newer, true), 2)
 	newer[0] = clientRow{"sarama", "v1", "produce", "not offered"}

@@ -15,19 +15,20 @@ import (
 	"kagami/test/kafka"
 )
 
-// toolsUse is Kafka's command line tools of one release at work on one topic.
-type toolsUse struct {
-	matrixUse
+// toolsRun tests the command-line tools of one Kafka release.
+type toolsRun struct {
+	clientRun
 	host         *kafka.Host
 	topic, group string
 }
 
-// features are the tools' rows, in the order in which they need one another.
-func (u matrixUse) toolFeatures() []clientFeature {
+// toolFeatures returns one feature per tool. Later tools depend on the effects of earlier
+// ones.
+func (u clientRun) toolFeatures() []clientFeature {
 	if u.c.host == nil {
 		return nil
 	}
-	x := toolsUse{u, u.c.host, u.prefix + "-tools", u.prefix + "-tools-group"}
+	x := toolsRun{u, u.c.host, u.prefix + "-tools", u.prefix + "-tools-group"}
 	return []clientFeature{
 		{"kafka-topics", x.topics}, {"kafka-configs", x.configs}, {"kafka-console-producer", x.consoleProducer}, {"kafka-console-consumer", x.consoleConsumer},
 		{"kafka-consumer-groups", x.consumerGroups}, {"kafka-verifiable-producer", x.verifiableProducer}, {"kafka-verifiable-consumer", x.verifiableConsumer},
@@ -35,26 +36,26 @@ func (u matrixUse) toolFeatures() []clientFeature {
 	}
 }
 
-// complaints are lines of a tool's log that a user would wonder about.
-var complaints = regexp.MustCompile(`(?m)^(\[[^\]]*\] )?(WARN|ERROR)\b.*$`)
+// warningLines matches warnings and errors in a tool's log.
+var warningLines = regexp.MustCompile(`(?m)^(\[[^\]]*\] )?(WARN|ERROR)\b.*$`)
 
-// run runs a tool, which must end well and complain of nothing.
-func (x toolsUse) run(t *testing.T, in, class string, args ...string) string {
+// run runs a tool and requires that it succeeds without warnings.
+func (x toolsRun) run(t *testing.T, in, class string, args ...string) string {
 	t.Helper()
 	res, err := x.host.Run(x.ctx, in, class, args...)
 	require.NoError(t, err)
 	require.Zero(t, res.Code, "%s %v: %s%s", class, args, res.Stdout, res.Stderr)
-	require.Empty(t, complaints.FindAllString(res.Stderr, -1), "%s %v complains", class, args)
+	require.Empty(t, warningLines.FindAllString(res.Stderr, -1), "%s %v complains", class, args)
 	return res.Stdout
 }
 
-// tool is run with the address of the node.
-func (x toolsUse) tool(t *testing.T, in, class string, args ...string) string {
+// tool is like run but adds --bootstrap-server.
+func (x toolsRun) tool(t *testing.T, in, class string, args ...string) string {
 	t.Helper()
 	return x.run(t, in, class, append([]string{"--bootstrap-server", x.address()}, args...)...)
 }
 
-func (x toolsUse) topics(t *testing.T) string {
+func (x toolsRun) topics(t *testing.T) string {
 	t.Helper()
 	other := x.topic + "-gone"
 	for _, topic := range []string{x.topic, other} {
@@ -72,13 +73,13 @@ func (x toolsUse) topics(t *testing.T) string {
 	return works
 }
 
-func (x toolsUse) configs(t *testing.T) string {
+func (x toolsRun) configs(t *testing.T) string {
 	t.Helper()
 	entity := []string{"--entity-type", "topics", "--entity-name", x.topic}
 	x.tool(t, "", kafka.Configs, append(entity, "--alter", "--add-config", "retention.ms=7200000,segment.bytes=2097152")...)
 	x.tool(t, "", kafka.Configs, append(entity, "--alter", "--delete-config", "segment.bytes")...)
 	require.Contains(t, x.tool(t, "", kafka.Configs, append(entity, "--describe")...), "retention.ms=7200000")
-	w := &world{t: t, ctx: x.ctx}
+	w := &fixture{t: t, ctx: x.ctx}
 	retention, _ := w.config(x.side, x.topic, "retention.ms")
 	require.Equal(t, "7200000", retention)
 	segment, _ := w.config(x.side, x.topic, "segment.bytes")
@@ -89,10 +90,9 @@ func (x toolsUse) configs(t *testing.T) string {
 	return works
 }
 
-// consoleRecords is how many records the console producer writes.
 const consoleRecords = 30
 
-func (x toolsUse) consoleProducer(t *testing.T) string {
+func (x toolsRun) consoleProducer(t *testing.T) string {
 	t.Helper()
 	property := "--reader-property"
 	if x.c.version < "4" {
@@ -114,11 +114,11 @@ func (x toolsUse) consoleProducer(t *testing.T) string {
 		}
 		partitions[r.key] = r.partition
 	}
-	require.Equal(t, want, got, "each line once, those of a key in order")
+	require.Equal(t, want, got, "each line must be stored once, in order per key")
 	return works
 }
 
-func (x toolsUse) consoleConsumer(t *testing.T) string {
+func (x toolsRun) consoleConsumer(t *testing.T) string {
 	t.Helper()
 	out := x.tool(t, "", kafka.ConsoleConsumer, "--topic", x.topic, "--group", x.group, "--from-beginning", "--max-messages", fmt.Sprint(consoleRecords), "--timeout-ms", "60000")
 	var want []string
@@ -126,7 +126,7 @@ func (x toolsUse) consoleConsumer(t *testing.T) string {
 		want = append(want, fmt.Sprint("line ", i))
 	}
 	require.ElementsMatch(t, want, lines(out))
-	x.emptied(t, x.group)
+	x.awaitEmptyGroup(t, x.group)
 	require.Equal(t, int64(consoleRecords), sum(x.committed(x.ctx, t, x.group, x.topic)), "it has committed what it read")
 	return works
 }
@@ -139,7 +139,7 @@ func sum(offsets map[int32]int64) int64 {
 	return all
 }
 
-func (x toolsUse) consumerGroups(t *testing.T) string {
+func (x toolsRun) consumerGroups(t *testing.T) string {
 	t.Helper()
 	groups := func(args ...string) string {
 		t.Helper()
@@ -169,8 +169,8 @@ func (x toolsUse) consumerGroups(t *testing.T) string {
 	return works
 }
 
-// verified is a line of the verifiable clients.
-type verified struct {
+// verifiableEvent is a JSON event printed by the verifiable producer or consumer.
+type verifiableEvent struct {
 	Name      string `json:"name"`
 	Value     string `json:"value"`
 	Partition int32  `json:"partition"`
@@ -179,11 +179,11 @@ type verified struct {
 	Success   bool   `json:"success"`
 }
 
-func verifiedLines(t *testing.T, out, name string) []verified {
+func verifiedLines(t *testing.T, out, name string) []verifiableEvent {
 	t.Helper()
-	var all []verified
+	var all []verifiableEvent
 	for _, line := range lines(out) {
-		var v verified
+		var v verifiableEvent
 		require.NoError(t, json.Unmarshal([]byte(line), &v), line)
 		if v.Name == name {
 			all = append(all, v)
@@ -192,27 +192,26 @@ func verifiedLines(t *testing.T, out, name string) []verified {
 	return all
 }
 
-// verifiableRecords is how many records the verifiable clients move.
 const verifiableRecords = 100
 
-func (x toolsUse) verifiableProducer(t *testing.T) string {
+func (x toolsRun) verifiableProducer(t *testing.T) string {
 	t.Helper()
 	topic := x.topic + "-verifiable"
 	x.clientMatrix.topic(x.ctx, t, topic, 2)
 	out := x.tool(t, "", kafka.VerifiableProducer, "--topic", topic, "--max-messages", fmt.Sprint(verifiableRecords), "--acks", "-1")
-	var told, stored []verified
+	var acks, stored []verifiableEvent
 	for _, v := range verifiedLines(t, out, "producer_send_success") {
-		told = append(told, verified{Value: v.Value, Partition: v.Partition, Offset: v.Offset})
+		acks = append(acks, verifiableEvent{Value: v.Value, Partition: v.Partition, Offset: v.Offset})
 	}
-	require.Len(t, told, verifiableRecords)
+	require.Len(t, acks, verifiableRecords)
 	for _, r := range x.readBack(t, topic, uncommitted) {
-		stored = append(stored, verified{Value: r.value, Partition: r.partition, Offset: r.offset})
+		stored = append(stored, verifiableEvent{Value: r.value, Partition: r.partition, Offset: r.offset})
 	}
-	require.ElementsMatch(t, told, stored)
+	require.ElementsMatch(t, acks, stored)
 	return works
 }
 
-func (x toolsUse) verifiableConsumer(t *testing.T) string {
+func (x toolsRun) verifiableConsumer(t *testing.T) string {
 	t.Helper()
 	topic := x.topic + "-verifiable"
 	out := x.tool(t, "", kafka.VerifiableConsumer, "--topic", topic, "--group-id", x.group+"-v", "--max-messages", fmt.Sprint(verifiableRecords), "--reset-policy", "earliest")
@@ -221,12 +220,12 @@ func (x toolsUse) verifiableConsumer(t *testing.T) string {
 		read += v.Count
 	}
 	require.Equal(t, int64(verifiableRecords), read)
-	require.False(t, slices.ContainsFunc(verifiedLines(t, out, "offsets_committed"), func(v verified) bool { return !v.Success }), out)
+	require.False(t, slices.ContainsFunc(verifiedLines(t, out, "offsets_committed"), func(v verifiableEvent) bool { return !v.Success }), out)
 	require.Equal(t, int64(verifiableRecords), sum(x.committed(x.ctx, t, x.group+"-v", topic)))
 	return works
 }
 
-func (x toolsUse) producerPerf(t *testing.T) string {
+func (x toolsRun) producerPerf(t *testing.T) string {
 	t.Helper()
 	topic := x.topic + "-perf"
 	x.clientMatrix.topic(x.ctx, t, topic, 2)
@@ -245,7 +244,7 @@ func (x toolsUse) producerPerf(t *testing.T) string {
 	return works
 }
 
-func (x toolsUse) transactions(t *testing.T) string {
+func (x toolsRun) transactions(t *testing.T) string {
 	t.Helper()
 	require.Regexp(t, regexp.QuoteMeta(x.topic)+`\s+\d+\s+\d+\s+CompleteCommit`, x.tool(t, "", kafka.TransactionsCommand, "list"))
 	require.Regexp(t, regexp.QuoteMeta(x.topic)+`\s+\d+\s+\d+\s+CompleteCommit\s+\d+`, x.tool(t, "", kafka.TransactionsCommand, "describe", "--transactional-id", x.topic))

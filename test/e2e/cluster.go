@@ -21,35 +21,34 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// ClusterOptions of a Kagami cluster. The zero value is three nodes.
+// ClusterOptions configures a Kagami cluster.
 type ClusterOptions struct {
 	Nodes      int               // default 3
-	Properties map[string]string // of every node
-	Dir        string            // folder of all; required
-	Program    string            // path of the server; default the one that Program builds
-	// Net has the nodes in namespaces of their own; nil: proxies between them.
+	Properties map[string]string // applied to every node
+	Dir        string            // parent of the nodes' directories; required by PrepareCluster
+	Program    string            // server binary; built from source by default
+	// Net, if set, puts each node in a network namespace. Otherwise nodes connect through proxies.
 	Net *Namespaces
-	// Env of the nodes' processes, given the node's own folder; may be nil.
+	// Env, if set, returns extra environment variables for the node in dir.
 	Env func(dir string) []string
-	// Alone makes nodes that have no peers yet, see Cluster.Join.
+	// Alone configures the nodes without peers and does not start them. See [Cluster.Join].
 	Alone bool
 }
 
-// Cluster is several Kagami nodes on 127.0.0.1, with ids from one on. Connections
-// between them pass a proxy in front of each, so that a node can be cut off from
-// the others; clients reach it all the same, as they do in the worst of cases.
+// Cluster is a set of Kagami nodes with ids starting at 1. Traffic between nodes passes
+// through proxies, so a test can isolate a node from its peers while clients still reach it.
 type Cluster struct {
-	nodes  map[int]*Node
-	routes map[int]int // node -> port of its own listener for other nodes
-	cuts   *Cuts       // nil with net
-	net    *Namespaces // of ClusterOptions
+	nodes   map[int]*Node
+	routes  map[int]int  // port of cluster.listen by node id
+	proxies *PeerNetwork // nil if the nodes run in namespaces
+	net     *Namespaces  // nil if the nodes use proxies
 }
 
-// clusterSettings are those of a cluster in tests: all topics have three replicas.
-// Losses of journal leaders take long enough without a long node timeout.
+// clusterSettings holds the default properties of test clusters.
 var clusterSettings = map[string]string{"default.replication.factor": "3"}
 
-// PrepareCluster makes nodes without starting them. The caller closes the cluster.
+// PrepareCluster configures the nodes without starting them. The caller must close the
+// cluster.
 func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 	if opts.Nodes == 0 {
 		opts.Nodes = 3
@@ -64,19 +63,19 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 		c.routes[i+1], targets[i+1] = port, proc.Addr(port)
 	}
 	if c.net == nil {
-		if c.cuts, err = NewCuts(targets); err != nil {
+		if c.proxies, err = NewPeerNetwork(targets); err != nil {
 			return nil, err
 		}
 	}
 	for id := range targets {
 		dir := filepath.Join(opts.Dir, fmt.Sprintf("node-%d", id))
 		if err := os.MkdirAll(dir, 0o755); err != nil {
-			return nil, fmt.Errorf("make folder of node %d: %w", id, err)
+			return nil, fmt.Errorf("create directory of node %d: %w", id, err)
 		}
 		props := map[string]string{"node.id": fmt.Sprint(id)}
 		maps.Copy(props, clusterSettings)
 		maps.Copy(props, opts.Properties)
-		maps.Copy(props, propertiesByHand())
+		maps.Copy(props, propertiesFromEnv())
 		if !opts.Alone {
 			maps.Copy(props, c.peers(id))
 		}
@@ -88,16 +87,16 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 			return nil, err
 		}
 		if c.nodes[id], err = PrepareNode(node); err != nil {
-			c.closeCuts()
+			c.closeProxies()
 			return nil, err
 		}
 	}
 	return c, nil
 }
 
-// propertiesByHand are settings that a run by hand gives to every node of every
-// cluster, KAGAMI_CLUSTER_PROPERTIES=key=value,key=value.
-func propertiesByHand() map[string]string {
+// propertiesFromEnv parses KAGAMI_CLUSTER_PROPERTIES=key=value,key=value, which overrides
+// properties on all nodes.
+func propertiesFromEnv() map[string]string {
 	out := map[string]string{}
 	for pair := range strings.SplitSeq(os.Getenv("KAGAMI_CLUSTER_PROPERTIES"), ",") {
 		if key, value, ok := strings.Cut(pair, "="); ok {
@@ -107,7 +106,7 @@ func propertiesByHand() map[string]string {
 	return out
 }
 
-// placeIn puts a node into its namespace, if it has one.
+// placeIn configures a node for its network namespace, if it has one.
 func (c *Cluster) placeIn(node *NodeOptions, id int) (err error) {
 	if c.net == nil {
 		return nil
@@ -118,7 +117,8 @@ func (c *Cluster) placeIn(node *NodeOptions, id int) (err error) {
 		}
 	}
 	node.Host = c.net.Addr(id)
-	// Whoever is to be reached from elsewhere needs a password, and leave to do without TLS.
+	// Listening on a non-loopback address requires a password and explicit permission to run
+	// without TLS.
 	maps.Copy(node.Properties, map[string]string{
 		"cluster.user": "nodes", "cluster.password": "secret-of-the-nodes", "cluster.allow.clear": "true",
 		"kagami.admin.allow.clear": "true", "kagami.admin.allow.anonymous": "true",
@@ -127,40 +127,40 @@ func (c *Cluster) placeIn(node *NodeOptions, id int) (err error) {
 	return err
 }
 
-// Cut cuts a node off from the others, and with namespaces from clients too.
-func (c *Cluster) Cut(id int) error {
+// Isolate disconnects a node from its peers. With namespaces, clients lose access to it too.
+func (c *Cluster) Isolate(id int) error {
 	if c.net != nil {
-		return c.net.Cut(id)
+		return c.net.Isolate(id)
 	}
-	c.cuts.Cut(id)
+	c.proxies.Isolate(id)
 	return nil
 }
 
-// Heal ends the cut.
-func (c *Cluster) Heal(id int) error {
+// Reconnect restores an isolated node's connectivity.
+func (c *Cluster) Reconnect(id int) error {
 	if c.net != nil {
-		return c.net.Heal(id)
+		return c.net.Reconnect(id)
 	}
-	c.cuts.Heal(id)
+	c.proxies.Reconnect(id)
 	return nil
 }
 
-func (c *Cluster) closeCuts() {
-	if c.cuts != nil {
-		c.cuts.Close()
+func (c *Cluster) closeProxies() {
+	if c.proxies != nil {
+		c.proxies.Close()
 	}
 }
 
-// route is where a node listens for others, and what they are told of that.
+// route returns a node's listen address and advertised address for peer traffic.
 func (c *Cluster) route(id int) (listen, advertised string) {
 	if c.net != nil {
 		at := net.JoinHostPort(c.net.Addr(id), strconv.Itoa(c.routes[id]))
 		return at, at
 	}
-	return proc.Addr(c.routes[id]), c.cuts.Addr(id)
+	return proc.Addr(c.routes[id]), c.proxies.Addr(id)
 }
 
-// peers are the settings that make a node one of several.
+// peers returns the properties that make a node a cluster member.
 func (c *Cluster) peers(id int) map[string]string {
 	var peers []string
 	for _, other := range slices.Sorted(maps.Keys(c.routes)) {
@@ -173,11 +173,11 @@ func (c *Cluster) peers(id int) map[string]string {
 	}
 }
 
-// Join gives a node that was alone, or is new, its peers from the next start on.
+// Join adds the peer list to a standalone node's configuration. It takes effect at the next
+// start.
 func (c *Cluster) Join(id int) error { return c.nodes[id].Configure(c.peers(id)) }
 
-// StartCluster starts a cluster that ends with the test, waits until every node
-// answers, and shows the ends of their logs if the test fails.
+// StartCluster runs a cluster for the duration of a test and waits until all nodes are ready.
 func StartCluster(tb testing.TB, opts ClusterOptions) *Cluster {
 	tb.Helper()
 	if opts.Dir == "" {
@@ -190,7 +190,7 @@ func StartCluster(tb testing.TB, opts ClusterOptions) *Cluster {
 	tb.Cleanup(func() {
 		c.showLogs(tb)
 		if err := c.Close(); err != nil {
-			tb.Errorf("end cluster: %v", err)
+			tb.Errorf("stop cluster: %v", err)
 		}
 	})
 	if opts.Alone {
@@ -204,8 +204,8 @@ func StartCluster(tb testing.TB, opts ClusterOptions) *Cluster {
 	return c
 }
 
-// showLogs prints the ends of the nodes' logs if the test has failed.
-// KAGAMI_CLUSTER_LOGS names a folder that gets them whole in any case.
+// showLogs prints the last log lines of each node if the test failed. If KAGAMI_CLUSTER_LOGS
+// names a directory, it always saves the full logs there.
 func (c *Cluster) showLogs(tb testing.TB) {
 	tb.Helper()
 	for _, id := range c.IDs() {
@@ -218,27 +218,27 @@ func (c *Cluster) showLogs(tb testing.TB) {
 		if dir := os.Getenv("KAGAMI_CLUSTER_LOGS"); dir != "" {
 			name := filepath.Join(dir, fmt.Sprintf("%s-node-%d.log", strings.ReplaceAll(tb.Name(), "/", "_"), id))
 			if err := os.WriteFile(name, []byte(c.nodes[id].process.Log()), 0o644); err != nil {
-				tb.Logf("keep log: %v", err)
+				tb.Logf("save log: %v", err)
 			}
 		}
 	}
 }
 
-// IDs are the nodes' ids, sorted.
+// IDs returns the node ids in order.
 func (c *Cluster) IDs() []int { return slices.Sorted(maps.Keys(c.nodes)) }
 
-// Others are all ids but one.
+// Others returns all node ids except id.
 func (c *Cluster) Others(id int) []int {
 	return slices.DeleteFunc(c.IDs(), func(other int) bool { return other == id })
 }
 
-// Node is one of the nodes.
+// Node returns the node with the given id.
 func (c *Cluster) Node(id int) *Node { return c.nodes[id] }
 
-// Bootstrap names the Kafka addresses of all nodes, dead ones too.
+// Bootstrap returns the Kafka addresses of all nodes, including stopped ones.
 func (c *Cluster) Bootstrap() string { return c.BootstrapOf(c.IDs()...) }
 
-// BootstrapOf names the Kafka addresses of some nodes.
+// BootstrapOf returns the Kafka addresses of the given nodes.
 func (c *Cluster) BootstrapOf(ids ...int) string {
 	var all []string
 	for _, id := range ids {
@@ -247,7 +247,7 @@ func (c *Cluster) BootstrapOf(ids ...int) string {
 	return strings.Join(all, ",")
 }
 
-// Start starts nodes side by side and waits until each of them answers.
+// Start starts nodes concurrently and waits until they are ready.
 func (c *Cluster) Start(ctx context.Context, ids ...int) error {
 	var g errgroup.Group
 	for _, id := range ids {
@@ -261,34 +261,34 @@ func (c *Cluster) Start(ctx context.Context, ids ...int) error {
 	return g.Wait()
 }
 
-// Pause stops a node's process in its tracks (SIGSTOP).
+// Pause suspends a node with SIGSTOP.
 func (c *Cluster) Pause(id int) error { return c.nodes[id].process.Signal(syscall.SIGSTOP) }
 
-// Continue lets a paused node go on (SIGCONT).
+// Continue resumes a paused node with SIGCONT.
 func (c *Cluster) Continue(id int) error { return c.nodes[id].process.Signal(syscall.SIGCONT) }
 
-// Close ends every node. It may be called twice.
+// Close kills all nodes. It is idempotent.
 func (c *Cluster) Close() error {
 	var errs []error
 	for _, id := range c.IDs() {
 		errs = append(errs, c.nodes[id].Close())
 	}
-	c.closeCuts()
+	c.closeProxies()
 	return errors.Join(errs...)
 }
 
-// Running are the nodes whose process runs, paused ones too.
+// Running returns the ids of the nodes that have a live process, including paused ones.
 func (c *Cluster) Running() []int {
 	return slices.DeleteFunc(c.IDs(), func(id int) bool { p := c.nodes[id].process; return p == nil || !p.Running() })
 }
 
-// Admin is a client for the KIP's requests at any node; the caller closes it.
+// Admin returns a client for the KIP-1279 APIs. The caller must close it.
 func (c *Cluster) Admin() (*client.Client, error) { return c.AdminOf(c.IDs()...) }
 
-// AdminOf is a client that knows only some nodes at first.
+// AdminOf is like Admin but bootstraps from the given nodes only.
 func (c *Cluster) AdminOf(ids ...int) (*client.Client, error) {
 	return client.New(kgo.SeedBrokers(strings.Split(c.BootstrapOf(ids...), ",")...))
 }
 
-// Side is the cluster as the comparison sees it.
+// Side connects to the cluster for log comparisons. The caller must close the result.
 func (c *Cluster) Side() (*Side, error) { return NewSide("B", c.Bootstrap()) }

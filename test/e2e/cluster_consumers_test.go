@@ -17,23 +17,22 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// mirrorReaders are groups of two clients, Java's and librdkafka's, that read a mirror
-// while its nodes die, and commit.
+// mirrorReaders runs a Java consumer group and a librdkafka consumer group on mirror topics.
 type mirrorReaders struct {
-	w      *world
+	w      *fixture
 	topics []string
 	java   *kafka.Java
 	kcat   *proc.Process
 }
 
-// Groups of the readers; that of Java is the name of its job too.
+// The group ids. The Java group's id is also its job name.
 const (
 	javaReaders = "cf-java"
 	kcatReaders = "cf-kcat"
 )
 
 // startReaders starts both groups on topics of the cluster.
-func (w *world) startReaders(topics ...string) *mirrorReaders {
+func (w *fixture) startReaders(topics ...string) *mirrorReaders {
 	w.t.Helper()
 	kafka.RequireJava(w.t)
 	kafka.RequireProgram(w.t, "kcat")
@@ -70,7 +69,7 @@ func last(n int, lines []string) []string { return lines[max(0, len(lines)-n):] 
 
 var kcatLine = regexp.MustCompile(`(?m)^@(\S+) (\d+)$`)
 
-// seen are the offsets that each group has got, by partition.
+// seen returns the consumed offsets by group and partition.
 func (r *mirrorReaders) seen() map[string]map[string]map[int64]bool {
 	out := map[string]map[string]map[int64]bool{javaReaders: {}, kcatReaders: {}}
 	add := func(group, partition string, offset int64) {
@@ -90,9 +89,9 @@ func (r *mirrorReaders) seen() map[string]map[string]map[int64]bool {
 	return out
 }
 
-// committed: no group has committed beyond the end of a log. The ends are asked for
-// later, and only grow.
-func (r *mirrorReaders) committed() {
+// checkCommits verifies that no group has committed past a log end offset. It reads the
+// commits first, because end offsets only grow.
+func (r *mirrorReaders) checkCommits() {
 	r.w.t.Helper()
 	offsets := map[string]map[string]int64{}
 	require.NoError(r.w.t, kafka.Poll(r.w.ctx, func() error {
@@ -123,17 +122,17 @@ func (r *mirrorReaders) committed() {
 	}
 }
 
-// everything waits until both groups have got all records of the topics, which have no
-// gaps, and none that isn't there. It ends the readers.
-func (r *mirrorReaders) everything() {
+// awaitAllConsumed waits until both groups have consumed exactly the records in the topics,
+// then stops them. The topics must have no offset gaps.
+func (r *mirrorReaders) awaitAllConsumed() {
 	r.w.t.Helper()
 	ends := r.w.allEnds(r.topics)
 	require.NoError(r.w.t, kafka.Poll(r.w.ctx, func() error {
 		if broken := r.java.Events(javaReaders, "error"); len(broken) > 0 {
-			require.Empty(r.w.t, broken[0].Fields, "Java broke")
+			require.Empty(r.w.t, broken[0].Fields, "the Java consumer failed")
 		}
 		if !r.kcat.Running() {
-			require.True(r.w.t, r.kcat.Running(), "kcat has ended: %s", r.kcat.Tail(3))
+			require.True(r.w.t, r.kcat.Running(), "kcat exited: %s", r.kcat.Tail(3))
 		}
 		seen := r.seen()
 		for group, of := range seen {
@@ -141,17 +140,17 @@ func (r *mirrorReaders) everything() {
 				for p, e := range es {
 					got := of[fmt.Sprintf("%s-%d", topic, p)]
 					if int64(len(got)) < e.End {
-						return fmt.Errorf("%s has got %d of %d records of %s-%d", group, len(got), e.End, topic, p)
+						return fmt.Errorf("%s consumed %d of %d records of %s-%d", group, len(got), e.End, topic, p)
 					}
 					if most := slices.Max(slices.Collect(maps.Keys(got))); most >= e.End {
-						require.Less(r.w.t, most, e.End, "%s has got a record of %s-%d beyond its end", group, topic, p)
+						require.Less(r.w.t, most, e.End, "%s consumed a record past the end of %s-%d", group, topic, p)
 					}
 				}
 			}
 		}
 		return nil
 	}))
-	r.committed()
+	r.checkCommits()
 	require.NoError(r.w.t, r.java.Stop(nodeStopGrace))
 	require.NoError(r.w.t, r.kcat.Stop(nodeStopGrace))
 }

@@ -18,39 +18,37 @@ import (
 	"kagami/test/kafka"
 )
 
-// clusterRounds are the faults that a cluster lives through: as many as
-// KAGAMI_CLUSTER_ROUNDS says, from the one with number KAGAMI_CLUSTER_FIRST on (from
-// 1, the default). 4 have every role, 12 every fault of every role. Not set: 2, a
-// kill -9 and a SIGSTOP.
+// clusterRounds returns the number of the first fault and how many to inject. Four rounds
+// cover every role, and twelve cover every combination of role and fault.
 func clusterRounds(t *testing.T) (first, rounds int) {
 	t.Helper()
 	return EnvInt(t, "KAGAMI_CLUSTER_FIRST", 1), EnvInt(t, "KAGAMI_CLUSTER_ROUNDS", 2)
 }
 
-// Roles that a node can be hit in, and what hits it.
+// The roles that a fault can target, and the kinds of fault.
 var (
 	clusterRoles  = []string{"leader", "coordinator", "controller", "journal"}
-	clusterFaults = []string{"kill -9", "SIGSTOP", "cut"}
+	clusterFaults = []string{"kill -9", "SIGSTOP", "isolation"}
 )
 
-// holder finds the node that has a role now. The leader is that of the topic's
-// partition 0, the journal one that of the stream of that partition's shard.
-func (w *world) holder(role, mirror, topic string) int {
+// nodeWithRole returns the node that currently has a role. "leader" is the leader of the
+// topic's partition 0, and "journal" is the node that leads the most journal streams.
+func (w *fixture) nodeWithRole(role, mirror, topic string) int {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
 	defer cancel()
 	var node int
 	require.NoError(w.t, kafka.Poll(ctx, func() (err error) {
-		node, err = w.askHolder(ctx, role, mirror, topic)
+		node, err = w.findRole(ctx, role, mirror, topic)
 		if err == nil && node < 1 {
-			err = fmt.Errorf("nobody is the %s", role)
+			err = fmt.Errorf("no node is the %s", role)
 		}
 		return err
 	}))
 	return node
 }
 
-func (w *world) askHolder(ctx context.Context, role, mirror, topic string) (int, error) {
+func (w *fixture) findRole(ctx context.Context, role, mirror, topic string) (int, error) {
 	switch role {
 	case "leader":
 		d, err := w.b.Topic(ctx, topic)
@@ -86,41 +84,41 @@ func (w *world) askHolder(ctx context.Context, role, mirror, topic string) (int,
 	}
 }
 
-// hit carries out a fault, waits until the two nodes that are left lead everything
-// and fetch, undoes the fault, and waits until the node is in sync everywhere.
-func (w *world) hit(fault string, id int, mirror string, mirrored, written []string) healed {
+// surviveFault injects a fault and waits until the remaining nodes mirror all partitions. It
+// then undoes the fault and waits until the node is back in every ISR.
+func (w *fixture) surviveFault(fault string, id int, mirror string, mirrored, written []string) recoveryTimes {
 	w.t.Helper()
 	began := time.Now()
-	undo := w.strike(fault, id)
+	undo := w.injectFault(fault, id)
 	all := slices.Concat([]string{messages.MirrorStateTopic}, mirrored, written)
 	alive := w.nodes.Others(id)
-	w.ledAt(alive, all...)
-	out := healed{led: time.Since(began)}
-	w.growing(mirror, alive, mirrored...)
+	w.awaitLeadersAmong(alive, all...)
+	out := recoveryTimes{led: time.Since(began)}
+	w.awaitFetchingOn(mirror, alive, mirrored...)
 	out.fetching = time.Since(began)
-	w.through(alive, func(w *world) { w.describes(mirror, "MIRRORING", math.MaxInt64, mirrored...) })
+	w.viaNodes(alive, func(w *fixture) { w.awaitStateAndLag(mirror, "MIRRORING", math.MaxInt64, mirrored...) })
 	out.described = time.Since(began)
 	undone := time.Now()
 	undo()
-	w.inSync(all, w.nodes.IDs()...)
+	w.awaitISR(all, w.nodes.IDs()...)
 	out.inSync = time.Since(undone)
 	return out
 }
 
-// healed tells how long a fault lasted for the nodes that were left: until all
-// partitions were led, fetching again, and described as such to clients; and how long
-// the node took to be in sync after the fault.
-type healed struct{ led, fetching, described, inSync time.Duration }
+// recoveryTimes holds the time from a fault until partitions had leaders, fetched again and
+// were described as MIRRORING, and the time from its end until the node was in sync.
+type recoveryTimes struct{ led, fetching, described, inSync time.Duration }
 
-func (h healed) String() string {
+func (h recoveryTimes) String() string {
 	ms := func(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
-	return fmt.Sprintf("led after %v, fetching %v, described %v; in sync %v after the fault", ms(h.led), ms(h.fetching), ms(h.described), ms(h.inSync))
+	return fmt.Sprintf("new leaders after %v, fetching after %v, MIRRORING after %v; in sync %v after the fault ended", ms(h.led), ms(h.fetching), ms(h.described), ms(h.inSync))
 }
 
-// ledAt waits until each of the nodes tells that one of them leads each partition.
-func (w *world) ledAt(ids []int, topics ...string) {
+// awaitLeadersAmong waits until each of the nodes reports that all partitions have leaders
+// among ids.
+func (w *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
 	defer cancel()
 	for _, id := range ids {
 		require.NoError(w.t, w.poll(ctx, func() error {
@@ -140,12 +138,12 @@ func (w *world) ledAt(ids []int, topics ...string) {
 	}
 }
 
-// growing waits until every partition of the topics has got more from its source,
-// which must be under load, as one of the nodes knows it.
-func (w *world) growing(mirror string, ids []int, topics ...string) {
+// awaitFetchingOn waits until every partition has a leader among ids and its log end offset
+// advances. The source must be under load.
+func (w *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) {
 	w.t.Helper()
 	first := map[string]int64{}
-	w.eventually(healTimeout, func(ctx context.Context) error {
+	w.eventually(recoveryTimeout, func(ctx context.Context) error {
 		rows, err := w.nodes.Node(ids[0]).MirrorRows(ctx, mirror)
 		if err != nil {
 			return err
@@ -171,9 +169,9 @@ func (w *world) growing(mirror string, ids []int, topics ...string) {
 	})
 }
 
-// through runs f with clients that know only some nodes: those that are cut off or
-// paused answer with what they knew, or not at all.
-func (w *world) through(ids []int, f func(w *world)) {
+// viaNodes runs f with clients that bootstrap from the given nodes only. An isolated or paused
+// node would return stale data or not respond.
+func (w *fixture) viaNodes(ids []int, f func(w *fixture)) {
 	w.t.Helper()
 	some := *w
 	var err error
@@ -186,10 +184,10 @@ func (w *world) through(ids []int, f func(w *world)) {
 	f(&some)
 }
 
-// inSync waits until the ISR of every partition of the topics is these nodes.
-func (w *world) inSync(topics []string, ids ...int) {
+// awaitISR waits until the ISR of every partition has as many members as ids.
+func (w *fixture) awaitISR(topics []string, ids ...int) {
 	w.t.Helper()
-	w.eventually(healTimeout, func(ctx context.Context) error {
+	w.eventually(recoveryTimeout, func(ctx context.Context) error {
 		for _, topic := range topics {
 			d, err := w.b.Topic(ctx, topic)
 			if err != nil {
@@ -197,7 +195,7 @@ func (w *world) inSync(topics []string, ids ...int) {
 			}
 			for p, detail := range d.Partitions {
 				if len(detail.ISR) != len(ids) {
-					return fmt.Errorf("%s-%d: in sync are %v, want %v", topic, p, detail.ISR, ids)
+					return fmt.Errorf("%s-%d: ISR is %v, want %v", topic, p, detail.ISR, ids)
 				}
 			}
 		}
@@ -205,26 +203,25 @@ func (w *world) inSync(topics []string, ids ...int) {
 	})
 }
 
-// TestClusterFaults is K8 and K9 with a history: a mirror of real Kafka under load, read
-// by groups of Java's and librdkafka's clients, producers and readers on a STOPPED topic;
-// node after node is killed, paused for longer than the cluster waits for it, or cut off,
-// in every role; in the middle each is restarted twice, in turn. In the end everything is
-// equal and nothing that anybody was told is untrue.
+// TestClusterFaults kills, pauses and isolates nodes in each role, with two rolling restarts
+// halfway through. Meanwhile Java and librdkafka groups consume mirror topics, and other
+// clients produce to a STOPPED topic. Afterwards all replicas must be identical and consistent
+// with everything that clients observed.
 func TestClusterFaults(t *testing.T) {
 	t.Parallel()
 	first, rounds := clusterRounds(t)
 	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -run TestClusterFaults ./test/e2e", first, rounds, seed)
+	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestClusterFaults ./test/e2e", first, rounds, seed)
 	rng := rand.New(rand.NewPCG(seed, 9))
-	w := newClusterWorld(t, ClusterOptions{})
+	w := newClusterFixture(t, ClusterOptions{})
 	mirrored, written := []string{"cf-a", "cf-b"}, []string{"cf-stopped"}
 	for _, topic := range slices.Concat(mirrored, written) {
-		w.topic(topic, 3, 2, "segment.bytes=1048576")
+		w.createTopic(topic, 3, 2, "segment.bytes=1048576")
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", slices.Concat(mirrored, written)...)
 	w.run("--stop", "--mirror", "m", "--topics", written[0])
-	w.await("m", "STOPPED", written...)
+	w.awaitState("m", "STOPPED", written...)
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: mirrored, Size: 300, Pause: 20 * time.Millisecond, Burst: 6})
 	require.NoError(t, err)
 	readers := w.startReaders(mirrored...)
@@ -237,34 +234,34 @@ func TestClusterFaults(t *testing.T) {
 	defer history.Stop()
 	for i := first - 1; i < first-1+rounds; i++ {
 		if i == first-1+rounds/2 {
-			w.rolling(2, history, slices.Concat(mirrored, written)...)
+			w.rollingRestart(2, history, slices.Concat(mirrored, written)...)
 		}
-		w.fetching("m", mirrored...)
+		w.awaitFetching("m", mirrored...)
 		w.runFor(time.Duration(rng.IntN(500)) * time.Millisecond)
 		role, fault := clusterRoles[i%len(clusterRoles)], clusterFaults[(i+i/len(clusterRoles))%len(clusterFaults)]
-		id := w.holder(role, "m", mirrored[0])
+		id := w.nodeWithRole(role, "m", mirrored[0])
 		t.Logf("round %d: %s of the %s, node %d", i+1, fault, role, id)
 		history.Gap()
-		t.Logf("round %d: %v, a producer waited for %v; %s", i+1, w.hit(fault, id, "m", mirrored, written), history.Gap(), history.Counts())
-		w.owners()
-		readers.committed()
+		t.Logf("round %d: %v, a producer waited for %v; %s", i+1, w.surviveFault(fault, id, "m", mirrored, written), history.Gap(), history.Counts())
+		w.checkLeadership()
+		readers.checkCommits()
 	}
-	w.fetching("m", mirrored...)
+	w.awaitFetching("m", mirrored...)
 	require.NoError(t, load.Stop())
-	w.describes("m", "MIRRORING", 0, mirrored...)
-	w.equal(mirrored...)
-	readers.everything()
+	w.awaitStateAndLag("m", "MIRRORING", 0, mirrored...)
+	w.awaitEqual(mirrored...)
+	readers.awaitAllConsumed()
 	epochs.check(t)
 	require.NoError(t, history.Check(w.ctx, w.b))
 	t.Log(history.Counts())
-	w.replicas(3, slices.Concat([]string{messages.MirrorStateTopic}, mirrored, written)...)
-	w.owners()
+	w.awaitReplicas(3, slices.Concat([]string{messages.MirrorStateTopic}, mirrored, written)...)
+	w.checkLeadership()
 	w.run("--stop", "--mirror", "m", "--topics", strings.Join(mirrored, ","))
-	w.await("m", "STOPPED", mirrored...)
+	w.awaitState("m", "STOPPED", mirrored...)
 }
 
-// rolling restarts every node, one after the other, so many times.
-func (w *world) rolling(times int, history *History, topics ...string) {
+// rollingRestart performs the given number of rolling restarts.
+func (w *fixture) rollingRestart(times int, history *History, topics ...string) {
 	w.t.Helper()
 	for range times {
 		for _, id := range w.nodes.IDs() {
@@ -274,8 +271,8 @@ func (w *world) rolling(times int, history *History, topics ...string) {
 			stopped := time.Since(began)
 			require.NoError(w.t, w.nodes.Start(w.ctx, id))
 			serves := time.Since(began)
-			w.inSync(topics, w.nodes.IDs()...)
-			w.t.Logf("rolling restart of node %d: ended after %v, served after %v, in sync after %v, a producer waited for %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.Gap())
+			w.awaitISR(topics, w.nodes.IDs()...)
+			w.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.Gap())
 		}
 	}
 }

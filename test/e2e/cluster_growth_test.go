@@ -13,24 +13,22 @@ import (
 	"kagami/messages"
 )
 
-// TestD51ClusterGrows: one node, replication factor 3 configured, with an active
-// mirror and a STOPPED topic that clients write; it goes on as one of three, and two
-// empty nodes join. Nothing is lost and everything has three replicas then. A node
-// whose folder is wiped copies everything; one with another cluster's data is refused
-// and changes nothing.
-func TestD51ClusterGrows(t *testing.T) {
+// A single node with a mirroring topic and a STOPPED topic grows into a three-node cluster without
+// losing data, and all topics gain three replicas. A node with a wiped data directory recovers
+// from its peers. A node with another cluster's data is rejected.
+func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	t.Parallel()
 	nodes := StartCluster(t, ClusterOptions{Alone: true, Properties: map[string]string{"segment.bytes": "1048576"}})
 	require.NoError(t, nodes.Start(t.Context(), 1))
-	w := clusterWorldOf(t, sourceOf(t), nodes)
+	w := newClusterFixtureFor(t, sharedKafka(t), nodes)
 	topics := []string{"grow-active", "grow-stopped"}
 	for _, topic := range topics {
-		w.topic(topic, 3, 1)
+		w.createTopic(topic, 3, 1)
 		w.load(topic, Records{Count: 200})
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topics...)
-	w.equal(topics...)
+	w.awaitEqual(topics...)
 	w.stop("m", topics[1])
 	require.NoError(t, Produce(w.ctx, nodes.Node(1).Bootstrap(), topics[1], Records{Count: 100, Seed: 1}))
 	before := w.allEnds(topics)
@@ -40,15 +38,15 @@ func TestD51ClusterGrows(t *testing.T) {
 		require.NoError(t, nodes.Join(id))
 	}
 	require.NoError(t, nodes.Start(w.ctx, nodes.IDs()...))
-	w.await("m", "MIRRORING", topics[0])
-	w.await("m", "STOPPED", topics[1])
-	require.Equal(t, before, w.allEnds(topics), "nothing is lost, nothing is new")
+	w.awaitState("m", "MIRRORING", topics[0])
+	w.awaitState("m", "STOPPED", topics[1])
+	require.Equal(t, before, w.allEnds(topics), "growing the cluster must not change the logs")
 	w.load(topics[0], Records{Count: 100, From: 200, Seed: 2})
-	w.equal(topics[0])
+	w.awaitEqual(topics[0])
 	require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), topics[1], Records{Count: 100, Seed: 3}))
 	all := append([]string{messages.MirrorStateTopic}, topics...)
-	w.replicas(3, all...)
-	w.owners()
+	w.awaitReplicas(3, all...)
+	w.checkLeadership()
 
 	t.Run("wiped", func(t *testing.T) {
 		const id = 3
@@ -56,9 +54,9 @@ func TestD51ClusterGrows(t *testing.T) {
 		require.NoError(t, os.RemoveAll(nodes.Node(id).DataDir()))
 		require.NoError(t, Produce(w.ctx, nodes.BootstrapOf(nodes.Others(id)...), topics[1], Records{Count: 50, Seed: 4}))
 		require.NoError(t, nodes.Start(w.ctx, id))
-		w.replicas(3, all...)
+		w.awaitReplicas(3, all...)
 	})
-	t.Run("another cluster's", func(t *testing.T) {
+	t.Run("data of another cluster", func(t *testing.T) {
 		const id = 2
 		other := StartNode(t, NodeOptions{Properties: map[string]string{"node.id": "2"}})
 		require.NoError(t, other.Stop())
@@ -73,7 +71,7 @@ func TestD51ClusterGrows(t *testing.T) {
 		require.NoError(t, os.RemoveAll(data))
 		require.NoError(t, os.Rename(kept, data))
 		require.NoError(t, nodes.Start(w.ctx, id))
-		w.replicas(3, all...)
+		w.awaitReplicas(3, all...)
 	})
-	w.owners()
+	w.checkLeadership()
 }

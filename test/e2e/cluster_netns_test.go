@@ -15,11 +15,11 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// TestClusterNamespaces: TestClusterFaults' cuts with a network that loses packets, to
-// clients as well, in every role in turn. KAGAMI_CLUSTER_NAMESPACES=1 runs it, as root.
+// The node in each role is isolated in turn by dropping its packets, including those of clients.
+// The test needs root and KAGAMI_CLUSTER_NAMESPACES=1.
 func TestClusterNamespaces(t *testing.T) {
 	if os.Getenv("KAGAMI_CLUSTER_NAMESPACES") == "" {
-		t.Skip("set KAGAMI_CLUSTER_NAMESPACES=1 to cut the network of three namespaces; it needs root and ip(8)")
+		t.Skip("set KAGAMI_CLUSTER_NAMESPACES=1 to run; requires root and ip(8)")
 	}
 	network, err := NewNamespaces(t.TempDir(), 1, 2, 3)
 	require.NoError(t, err)
@@ -28,11 +28,11 @@ func TestClusterNamespaces(t *testing.T) {
 	s := withStubSource(t, nodes, network.Host())
 	mirrored, written := []string{"ns-a", "ns-b"}, []string{"ns-stopped"}
 	s.topics(5, map[string]int{"ns-a": 3, "ns-b": 3})
-	s.topics(0, map[string]int{"ns-stopped": 3}) // what is there is the history's alone
-	s.createScripted(scriptMirror)
+	s.topics(0, map[string]int{"ns-stopped": 3}) // The history check expects an initially empty topic.
+	s.createStubMirror(scriptMirror)
 	s.start(scriptMirror, "ns-a", "ns-b", "ns-stopped")
 	s.run("--stop", "--mirror", scriptMirror, "--topics", written[0])
-	s.await(scriptMirror, "STOPPED", written...)
+	s.awaitState(scriptMirror, "STOPPED", written...)
 	load := s.fill(mirrored...)
 	detail, err := s.b.Topic(s.ctx, written[0])
 	require.NoError(t, err)
@@ -40,25 +40,25 @@ func TestClusterNamespaces(t *testing.T) {
 	require.NoError(t, err)
 	defer history.Stop()
 	for i, role := range clusterRoles {
-		id := s.holder(role, scriptMirror, mirrored[0])
-		t.Logf("round %d: cut of the %s, node %d", i+1, role, id)
+		id := s.nodeWithRole(role, scriptMirror, mirrored[0])
+		t.Logf("round %d: isolating the %s, node %d", i+1, role, id)
 		history.Gap()
-		t.Logf("round %d: %v, a producer waited for %v; %s", i+1, s.hit("cut", id, scriptMirror, mirrored, written), history.Gap(), history.Counts())
-		s.owners()
+		t.Logf("round %d: %v, a producer waited for %v; %s", i+1, s.surviveFault("isolation", id, scriptMirror, mirrored, written), history.Gap(), history.Counts())
+		s.checkLeadership()
 		healing := time.Now()
-		s.journalWhole()
-		t.Logf("round %d: every copy of the journal is whole %v later", i+1, time.Since(healing).Round(time.Millisecond))
+		s.awaitJournalCaughtUp()
+		t.Logf("round %d: all journal replicas caught up after %v", i+1, time.Since(healing).Round(time.Millisecond))
 	}
 	load()
-	s.describes(scriptMirror, "MIRRORING", 0, mirrored...)
-	s.asSource(mirrored...)
+	s.awaitStateAndLag(scriptMirror, "MIRRORING", 0, mirrored...)
+	s.awaitMatchesSource(mirrored...)
 	require.NoError(t, history.Check(s.ctx, s.b))
-	s.replicas(3, messages.MirrorStateTopic, written[0])
-	s.owners()
+	s.awaitReplicas(3, messages.MirrorStateTopic, written[0])
+	s.checkLeadership()
 }
 
-// fill adds records to topics of the source until it is stopped.
-func (s *scripted) fill(topics ...string) (stop func()) {
+// fill appends records to source topics until stop is called.
+func (s *stubFixture) fill(topics ...string) (stop func()) {
 	end, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -82,18 +82,18 @@ func (s *scripted) fill(topics ...string) (stop func()) {
 	return func() { close(end); <-ended }
 }
 
-// journalWhole waits until every copy of every journal stream has all of it: until then
-// the loss of another node leaves no quorum.
-func (w *world) journalWhole() {
+// awaitJournalCaughtUp waits until all replicas of every journal stream have caught up. Until
+// then, losing another node would break the quorum.
+func (w *fixture) awaitJournalCaughtUp() {
 	w.t.Helper()
-	w.eventually(healTimeout, func(ctx context.Context) error {
+	w.eventually(recoveryTimeout, func(ctx context.Context) error {
 		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "journal")
 		if err != nil {
 			return err
 		}
 		for _, row := range rows {
-			if whole, _ := row["current"].([]any); len(whole) != len(w.nodes.IDs()) {
-				return fmt.Errorf("journal %v is whole on nodes %v: %v", row["shard"], whole, row["error"])
+			if raw, _ := row["current"].([]any); len(raw) != len(w.nodes.IDs()) {
+				return fmt.Errorf("journal %v is current on nodes %v: %v", row["shard"], raw, row["error"])
 			}
 		}
 		return nil

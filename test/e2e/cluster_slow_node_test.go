@@ -20,11 +20,11 @@ const (
 	slowMirror     = "slow"
 	slowTopic      = "slow"
 	slowPartitions = 24
-	slowStep       = 200 // records of a partition in each part of the test
+	slowStep       = 200 // records per partition in each phase
 )
 
-// TestClusterSlowNode: a node that hardly runs, and then not at all, doesn't slow the
-// others: what they lead is mirrored, and takes records of clients, before it runs again.
+// A node that is first starved of CPU and then suspended does not block mirroring or producing on
+// the other nodes.
 func TestClusterSlowNode(t *testing.T) {
 	t.Parallel()
 	w := startSlowNodeMirror(t)
@@ -32,7 +32,7 @@ func TestClusterSlowNode(t *testing.T) {
 	slow := w.nodes.IDs()[len(w.nodes.IDs())-1]
 	others := w.nodes.Others(slow)
 
-	stop := w.pulses(slow)
+	stop := w.starve(slow)
 	w.script.Update(appendSlowStep)
 	w.awaitEnd(others, 2*slowStep, func(r MirrorRow) bool { return r.Leader != slow })
 	stop()
@@ -45,14 +45,14 @@ func TestClusterSlowNode(t *testing.T) {
 	}
 	require.NoError(t, w.nodes.Continue(slow))
 	w.awaitEnd(w.nodes.IDs(), 3*slowStep, func(MirrorRow) bool { return true })
-	w.replicas(3, slowTopic, "plain")
+	w.awaitReplicas(3, slowTopic, "plain")
 }
 
-func startSlowNodeMirror(t *testing.T) *scripted {
+func startSlowNodeMirror(t *testing.T) *stubFixture {
 	t.Helper()
 	w := withStubSource(t, StartCluster(t, ClusterOptions{}), "")
 	w.topics(slowStep, map[string]int{slowTopic: slowPartitions})
-	w.createScripted(slowMirror)
+	w.createStubMirror(slowMirror)
 	w.start(slowMirror, slowTopic)
 	_, err := w.b.Admin.CreateTopic(w.ctx, slowPartitions, 3, nil, "plain")
 	require.NoError(t, err)
@@ -67,15 +67,16 @@ func startSlowNodeMirror(t *testing.T) *scripted {
 	return w
 }
 
-// more gives every partition of the source slowStep records.
+// appendSlowStep appends slowStep records to every source partition.
 func appendSlowStep(s *stub.State) {
 	for _, p := range s.Topics[slowTopic].Partitions {
 		p.Fill(slowStep)
 	}
 }
 
-// await waits until some nodes show that those partitions are mirrored up to end.
-func (w *scripted) awaitEnd(nodes []int, end int64, which func(MirrorRow) bool) {
+// awaitEnd waits until the given nodes report end as the log end offset of the selected
+// partitions.
+func (w *stubFixture) awaitEnd(nodes []int, end int64, which func(MirrorRow) bool) {
 	w.t.Helper()
 	defer func(begun time.Time) { w.t.Logf("mirrored up to %d after %v", end, time.Since(begun)) }(time.Now())
 	for _, id := range nodes {
@@ -102,9 +103,9 @@ func (w *scripted) awaitEnd(nodes []int, end int64, which func(MirrorRow) bool) 
 	}
 }
 
-// pulses has a node run for a tenth of the time, in breaks shorter than those after which
-// it counts as dead, until stop. It runs then.
-func (w *scripted) pulses(id int) (stop func()) {
+// starve lets a node run only a tenth of the time until stop is called. Each pause is shorter
+// than the node timeout.
+func (w *stubFixture) starve(id int) (stop func()) {
 	ctx, cancel := context.WithCancel(w.ctx)
 	var work sync.WaitGroup
 	var failed error

@@ -15,37 +15,36 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestClusterSmallJournal: a node stands still while more is written, to the metadata and
-// to partitions, than the journal keeps for it. It is given up, everything goes on, and it
-// copies what it missed when it is back.
+// A node is suspended while more metadata and records are written than the journal retains. The
+// other nodes continue without it, and it copies the missing data when it resumes.
 func TestClusterSmallJournal(t *testing.T) {
 	t.Parallel()
 	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{
 		"kagami.journal.max.bytes": "1048576", "kagami.journal.checkpoint.interval.ms": "1000",
 	}})
 	listensOnly(t, nodes)
-	w := clusterWorldOf(t, nil, nodes)
+	w := newClusterFixtureFor(t, nil, nodes)
 	_, err := w.b.Admin.CreateTopic(w.ctx, 6, 3, nil, "small")
 	require.NoError(t, err)
-	w.led([]string{"small"}, nodes.IDs()...)
-	stopped := w.holder("controller", "", "small")
+	w.awaitLeaders([]string{"small"}, nodes.IDs()...)
+	stopped := w.nodeWithRole("controller", "", "small")
 	require.NoError(t, nodes.Pause(stopped))
 	alive := nodes.Others(stopped)
-	w.ledAt(alive, "small")
-	// A client that is told of the one that stands still asks it, and waits.
+	w.awaitLeadersAmong(alive, "small")
+	// Wait for a new controller, because requests to the suspended one would hang.
 	require.NoError(t, kafka.Poll(w.ctx, func() (err error) {
-		w.through(alive, func(w *world) {
-			m, asked := w.b.Admin.BrokerMetadata(w.ctx)
-			if err = asked; err == nil && int(m.Controller) == stopped {
-				err = fmt.Errorf("node %d is the controller yet", stopped)
+		w.viaNodes(alive, func(w *fixture) {
+			m, requested := w.b.Admin.BrokerMetadata(w.ctx)
+			if err = requested; err == nil && int(m.Controller) == stopped {
+				err = fmt.Errorf("node %d is still the controller", stopped)
 			}
 		})
 		return err
 	}))
-	w.through(alive, func(w *world) {
+	w.viaNodes(alive, func(w *fixture) {
 		for n := range 50 {
 			began := time.Now()
-			require.NoError(t, w.changeTopic("small", strings.TrimSuffix(strings.Repeat(fmt.Sprintf("%d:1,", 10+n), 6_000), ",")), "change %d", n)
+			require.NoError(t, w.setLargeConfig("small", strings.TrimSuffix(strings.Repeat(fmt.Sprintf("%d:1,", 10+n), 6_000), ",")), "change %d", n)
 			t.Logf("metadata change %d took %v", n, time.Since(began).Round(time.Millisecond))
 		}
 		for n := range 30 {
@@ -53,19 +52,20 @@ func TestClusterSmallJournal(t *testing.T) {
 		}
 	})
 	require.NoError(t, nodes.Continue(stopped))
-	w.inSync([]string{"small"}, nodes.IDs()...)
-	w.replicas(3, "small")
-	w.owners()
+	w.awaitISR([]string{"small"}, nodes.IDs()...)
+	w.awaitReplicas(3, "small")
+	w.checkLeadership()
 }
 
-// changeTopic sets a config of a topic whose value may be of any size, until that works.
-func (w *world) changeTopic(topic, value string) error {
-	ctx, cancel := context.WithTimeout(w.ctx, healTimeout)
+// setLargeConfig writes a large metadata record by setting a topic config that has no length
+// limit.
+func (w *fixture) setLargeConfig(topic, value string) error {
+	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error {
-		ask, cancel := context.WithTimeout(ctx, 15*time.Second)
+		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
-		res, err := w.b.Admin.AlterTopicConfigs(ask, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value}}, topic)
+		res, err := w.b.Admin.AlterTopicConfigs(attempt, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value}}, topic)
 		if err != nil {
 			return err
 		}

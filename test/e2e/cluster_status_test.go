@@ -18,7 +18,7 @@ func TestClusterStatusWhenSourceHangs(t *testing.T) {
 	t.Parallel()
 	s := withStubSource(t, StartCluster(t, ClusterOptions{}), "")
 	s.topics(20, map[string]int{"t": 3})
-	s.createScripted("m")
+	s.createStubMirror("m")
 	s.start("m", "t")
 	awaitAll := func(ok func(client.DescribedPartition) bool) {
 		require.NoError(t, s.poll(s.ctx, func() error {
@@ -30,7 +30,7 @@ func TestClusterStatusWhenSourceHangs(t *testing.T) {
 		}))
 	}
 	awaitAll(func(p client.DescribedPartition) bool { return p.Lag == 0 })
-	leader := int(s.led([]string{"t"}, s.nodes.IDs()...)["t"][0])
+	leader := int(s.awaitLeaders([]string{"t"}, s.nodes.IDs()...)["t"][0])
 	get := func(path string) string {
 		body, err := s.nodes.Node(leader).Get(s.ctx, path)
 		require.NoError(t, err)
@@ -62,7 +62,7 @@ func TestClusterStatusWhenSourceHangs(t *testing.T) {
 	// The next leader of t-0 never hears from the source, yet records the lag.
 	require.NoError(t, s.nodes.Node(leader).Kill9())
 	rest := s.nodes.Others(leader)
-	s.led([]string{"t"}, rest...)
+	s.awaitLeaders([]string{"t"}, rest...)
 	s.run("--stop", "--mirror", "m", "--topics", "t")
 	awaitAll(func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
 	const recorded = `t-0 .*last known lag 0 \(.+ old\), local writes begin at offset 21`

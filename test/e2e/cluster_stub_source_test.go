@@ -23,21 +23,21 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// scripted is a cluster of three nodes whose source is scripted, so that it fails, and
-// loses what it had, when a test says so.
-type scripted struct {
-	*world
+// stubFixture is a three-node cluster with a stub source, which can fail or lose data on
+// demand.
+type stubFixture struct {
+	*fixture
 	script *stub.Cluster
-	fifos  map[int]string // node -> pipe that holds its cuts of data while it exists
+	fifos  map[int]string // by node id, the path of a FIFO that blocks log truncation while it exists
 }
 
-// Mirrors of scripted: the second's source doesn't tell where to cut.
+// The mirror names. The last mirror epoch lookup for failMirror can be made to fail.
 const (
 	scriptMirror = "m"
 	failMirror   = "failing"
 )
 
-func newScripted(t *testing.T) *scripted {
+func newStubFixture(t *testing.T) *stubFixture {
 	t.Helper()
 	program, err := FaultServer()
 	require.NoError(t, err)
@@ -56,17 +56,17 @@ func newScripted(t *testing.T) *scripted {
 }
 
 // withStubSource starts a stub source for nodes. An empty host means 127.0.0.1.
-func withStubSource(t *testing.T, nodes *Cluster, host string) *scripted {
+func withStubSource(t *testing.T, nodes *Cluster, host string) *stubFixture {
 	t.Helper()
 	source, err := stub.Start(stub.Options{ClusterID: "the-source", Host: host})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, source.Close()) })
-	return &scripted{world: clusterWorldOf(t, nil, nodes), script: source, fifos: map[int]string{}}
+	return &stubFixture{fixture: newClusterFixtureFor(t, nil, nodes), script: source, fifos: map[int]string{}}
 }
 
-// topics makes topics on the source: name, then number of partitions. Each partition
-// has batches of one record of epoch 0.
-func (s *scripted) topics(records int, partitions map[string]int) {
+// topics creates source topics from a map of partition counts, and fills each partition with
+// records.
+func (s *stubFixture) topics(records int, partitions map[string]int) {
 	s.script.Update(func(st *stub.State) {
 		for name, n := range partitions {
 			for _, p := range st.NewTopic(name, messages.NewTopicID(), n).Partitions {
@@ -76,33 +76,34 @@ func (s *scripted) topics(records int, partitions map[string]int) {
 	})
 }
 
-// knows has the source know the mirrors: the epochs to cut to, and an error in place
-// of those of failMirror.
-func (s *scripted) knows(lmes map[messages.TopicPartition]int32, failing int16) {
+// setSourceMirrors sets the source's DescribeClusterMirrors response: last mirror epochs for
+// scriptMirror and an error code for failMirror.
+func (s *stubFixture) setSourceMirrors(lastMirrorEpochs map[messages.TopicPartition]int32, failing int16) {
 	s.script.Update(func(st *stub.State) {
 		failed := stub.Mirror(failMirror, messages.StateStopped, nil)
 		failed.ErrorCode = failing
 		st.Versions = stub.VersionsWithMirrors()
-		st.Mirrors = map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror{0: {stub.Mirror(scriptMirror, messages.StateStopped, lmes), failed}}
+		st.Mirrors = map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror{0: {stub.Mirror(scriptMirror, messages.StateStopped, lastMirrorEpochs), failed}}
 	})
 }
 
-func (s *scripted) createScripted(mirror string) {
+func (s *stubFixture) createStubMirror(mirror string) {
 	s.t.Helper()
 	s.run("--create", "--mirror", mirror, "--mirror-config", s.mirrorFile("bootstrap.servers="+s.script.Address()))
 }
 
-// rows waits until what a node knows of a topic's partitions is right, and returns it.
-func (s *scripted) rows(by int, mirror, topic string, right func(r MirrorRow) bool) []MirrorRow {
+// awaitRows polls one node until all partitions of a topic satisfy a condition, and returns
+// them.
+func (s *stubFixture) awaitRows(by int, mirror, topic string, ok func(r MirrorRow) bool) []MirrorRow {
 	s.t.Helper()
 	var of []MirrorRow
-	s.eventually(healTimeout, func(ctx context.Context) error {
+	s.eventually(recoveryTimeout, func(ctx context.Context) error {
 		all, err := s.nodes.Node(by).MirrorRows(ctx, mirror)
 		if err != nil {
 			return err
 		}
 		of = slices.DeleteFunc(all, func(r MirrorRow) bool { return r.Topic != topic })
-		if i := slices.IndexFunc(of, func(r MirrorRow) bool { return !right(r) }); i >= 0 {
+		if i := slices.IndexFunc(of, func(r MirrorRow) bool { return !ok(r) }); i >= 0 {
 			return fmt.Errorf("%+v", of[i])
 		}
 		if len(of) == 0 {
@@ -117,8 +118,8 @@ func inState(state messages.State) func(r MirrorRow) bool {
 	return func(r MirrorRow) bool { return r.State == state.String() }
 }
 
-// stays looks for a second whether a topic's partitions leave a state.
-func (s *scripted) stays(by int, mirror, topic string, state messages.State) {
+// checkStaysIn verifies that a topic's partitions remain in a state for one second.
+func (s *stubFixture) checkStaysIn(by int, mirror, topic string, state messages.State) {
 	s.t.Helper()
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		rows, err := s.nodes.Node(by).MirrorRows(s.ctx, mirror)
@@ -130,15 +131,15 @@ func (s *scripted) stays(by int, mirror, topic string, state messages.State) {
 	}
 }
 
-// hold has a node wait in its next cut of data. It returns what waits until the node is
-// there, and what lets it go on.
-func (s *scripted) hold(id int) (held, release func()) {
+// hold makes a node block at its next log truncation. held waits until the node is blocked,
+// and release unblocks it.
+func (s *stubFixture) hold(id int) (held, release func()) {
 	s.t.Helper()
 	require.NoError(s.t, syscall.Mkfifo(s.fifos[id], 0o600))
 	var pipe *os.File
 	held = func() {
 		s.t.Helper()
-		require.NoError(s.t, kafka.Poll(s.ctx, func() (err error) { // ENXIO while nobody reads
+		require.NoError(s.t, kafka.Poll(s.ctx, func() (err error) { // Opening fails with ENXIO until the node reads the FIFO.
 			pipe, err = os.OpenFile(s.fifos[id], os.O_WRONLY|syscall.O_NONBLOCK, 0)
 			return err
 		}))
@@ -146,10 +147,11 @@ func (s *scripted) hold(id int) (held, release func()) {
 	return held, func() { require.NoError(s.t, errors.Join(os.Remove(s.fifos[id]), pipe.Close())) }
 }
 
-// asSource: every replica of the topics has the source's batches and nothing else.
-func (s *scripted) asSource(topics ...string) {
+// awaitMatchesSource waits until every replica of the topics holds exactly the source's
+// batches.
+func (s *stubFixture) awaitMatchesSource(topics ...string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, healTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
 	defer cancel()
 	for _, topic := range topics {
 		var want [][]Batch
@@ -178,128 +180,128 @@ func (s *scripted) asSource(topics ...string) {
 }
 
 // restart starts a node that was killed, and waits until it is in sync.
-func (s *scripted) restart(id int, topics ...string) {
+func (s *stubFixture) restart(id int, topics ...string) {
 	s.t.Helper()
 	require.NoError(s.t, s.nodes.Start(s.ctx, id))
-	s.inSync(topics, s.nodes.IDs()...)
+	s.awaitISR(topics, s.nodes.IDs()...)
 }
 
-// TestClusterScripted: what mirrors do when their leader, their coordinator or a replica
-// is lost in the middle of it.
-func TestClusterScripted(t *testing.T) {
+// Mirror state transitions complete correctly when a leader, a coordinator or a follower fails
+// partway through.
+func TestTransitionsSurviveNodeLoss(t *testing.T) {
 	t.Parallel()
-	s := newScripted(t)
-	s.topics(5, map[string]int{"d20": 1, "d21": 1, "u5": 1, "plain": 1, "d17": 12, "unclean": 6, "d3": 1})
-	s.knows(map[messages.TopicPartition]int32{{Topic: "d20"}: 0}, 0)
-	topics := []string{"d20", "d21", "u5", "plain", "d17", "unclean"}
-	s.createScripted(scriptMirror)
+	s := newStubFixture(t)
+	s.topics(5, map[string]int{"lagging": 1, "min-isr": 1, "all-replicas": 1, "plain": 1, "failover": 12, "unclean": 6, "retrying": 1})
+	s.setSourceMirrors(map[messages.TopicPartition]int32{{Topic: "lagging"}: 0}, 0)
+	topics := []string{"lagging", "min-isr", "all-replicas", "plain", "failover", "unclean"}
+	s.createStubMirror(scriptMirror)
 	s.start(scriptMirror, topics...)
-	s.createScripted(failMirror)
-	s.start(failMirror, "d3")
+	s.createStubMirror(failMirror)
+	s.start(failMirror, "retrying")
 	for _, topic := range topics {
-		s.rows(1, scriptMirror, topic, func(r MirrorRow) bool { return r.End == 5 })
+		s.awaitRows(1, scriptMirror, topic, func(r MirrorRow) bool { return r.End == 5 })
 	}
-	stopped := []string{"d20", "d21", "u5", "plain"}
+	stopped := []string{"lagging", "min-isr", "all-replicas", "plain"}
 	s.run("--stop", "--mirror", scriptMirror, "--topics", strings.Join(stopped, ","))
-	s.await(scriptMirror, "STOPPED", stopped...)
-	s.run("--stop", "--mirror", failMirror, "--topics", "d3")
-	s.await(failMirror, "STOPPED", "d3")
-	s.alterTopic(s.b, "d21", map[string]*string{"min.insync.replicas": new("3")})
-	s.alterTopic(s.b, "u5", map[string]*string{"mirror.support.unclean.leader.election": new("true")})
+	s.awaitState(scriptMirror, "STOPPED", stopped...)
+	s.run("--stop", "--mirror", failMirror, "--topics", "retrying")
+	s.awaitState(failMirror, "STOPPED", "retrying")
+	s.alterTopic(s.b, "min-isr", map[string]*string{"min.insync.replicas": new("3")})
+	s.alterTopic(s.b, "all-replicas", map[string]*string{"mirror.support.unclean.leader.election": new("true")})
 	s.alterTopic(s.b, "unclean", map[string]*string{"mirror.support.unclean.leader.election": new("true")})
 
 	for _, step := range []struct {
 		name string
-		f    func(s *scripted)
+		f    func(s *stubFixture)
 	}{
-		{"D20", (*scripted).laggingFollower},
-		{"D3_D21_U5", (*scripted).leaderOfAFailed},
-		{"D17_U4", (*scripted).coordinatorInFailover},
+		{"lagging follower", (*stubFixture).laggingFollower},
+		{"leader dies while FAILED", (*stubFixture).killLeaderWhileFailed},
+		{"coordinator dies during stop", (*stubFixture).killCoordinatorDuringStop},
 	} {
 		ok := t.Run(step.name, func(t *testing.T) {
-			of := *s.world
+			of := *s.fixture
 			of.t = t
-			step.f(&scripted{world: &of, script: s.script, fifos: s.fifos})
+			step.f(&stubFixture{fixture: &of, script: s.script, fifos: s.fifos})
 		})
 		if !ok {
-			return // a node may be missing
+			return // The failed step may have left a node down.
 		}
 	}
-	s.replicas(3, slices.Concat([]string{messages.MirrorStateTopic}, topics, []string{"d3"})...)
-	s.owners()
+	s.awaitReplicas(3, slices.Concat([]string{messages.MirrorStateTopic}, topics, []string{"retrying"})...)
+	s.checkLeadership()
 }
 
-// laggingFollower (D20): a follower that hasn't cut its log yet keeps the partition in
-// LOG_TRUNCATION, though the leader has.
-func (s *scripted) laggingFollower() {
-	require.NoError(s.t, Produce(s.ctx, s.nodes.Bootstrap(), "d20", Records{Count: 20}))
-	leader := s.rows(1, scriptMirror, "d20", inState(messages.StateStopped))[0].Leader
+// laggingFollower checks that a partition stays in LOG_TRUNCATION until its followers have
+// truncated too.
+func (s *stubFixture) laggingFollower() {
+	require.NoError(s.t, Produce(s.ctx, s.nodes.Bootstrap(), "lagging", Records{Count: 20}))
+	leader := s.awaitRows(1, scriptMirror, "lagging", inState(messages.StateStopped))[0].Leader
 	follower := s.nodes.Others(leader)[0]
 	held, release := s.hold(follower)
-	s.run("--start", "--mirror", scriptMirror, "--topics", "d20", "--force")
+	s.run("--start", "--mirror", scriptMirror, "--topics", "lagging", "--force")
 	held()
-	cut := func(r MirrorRow) bool { return r.State == messages.StateLogTruncation.String() && r.End == 5 }
-	s.rows(leader, scriptMirror, "d20", cut)
-	s.stays(leader, scriptMirror, "d20", messages.StateLogTruncation)
-	log, err := s.nodes.Node(follower).FileBatches("d20-0")
+	truncated := func(r MirrorRow) bool { return r.State == messages.StateLogTruncation.String() && r.End == 5 }
+	s.awaitRows(leader, scriptMirror, "lagging", truncated)
+	s.checkStaysIn(leader, scriptMirror, "lagging", messages.StateLogTruncation)
+	log, err := s.nodes.Node(follower).FileBatches("lagging-0")
 	require.NoError(s.t, err)
-	require.Greater(s.t, log[len(log)-1].Last, int64(5), "the follower has cut already")
+	require.Greater(s.t, log[len(log)-1].Last, int64(5), "the follower has already truncated")
 	release()
-	s.rows(leader, scriptMirror, "d20", inState(messages.StateMirroring))
-	log, err = s.nodes.Node(follower).FileBatches("d20-0")
+	s.awaitRows(leader, scriptMirror, "lagging", inState(messages.StateMirroring))
+	log, err = s.nodes.Node(follower).FileBatches("lagging-0")
 	require.NoError(s.t, err)
-	require.EqualValues(s.t, 4, log[len(log)-1].Last, "MIRRORING before the follower had cut")
-	s.asSource("d20")
+	require.EqualValues(s.t, 4, log[len(log)-1].Last, "MIRRORING before the follower truncated")
+	s.awaitMatchesSource("lagging")
 }
 
-// leaderOfAFailed kills the leader of a partition that fails again and again. The next
-// one goes on with the number of attempts (D3). While the node is away, a topic whose min
-// ISR counts it stays in LOG_TRUNCATION (D21), and so does one that supports unclean
-// elections on its source (U5); others don't.
-func (s *scripted) leaderOfAFailed() {
+// killLeaderWhileFailed kills the leader of a repeatedly failing partition and checks that the
+// new leader continues the retry count. While that node is down, a topic must stay in
+// LOG_TRUNCATION if it has min.insync.replicas=3 or
+// mirror.support.unclean.leader.election=true.
+func (s *stubFixture) killLeaderWhileFailed() {
 	const unknownServerError = -1
-	s.knows(nil, unknownServerError)
-	s.run("--start", "--mirror", failMirror, "--topics", "d3", "--force")
-	s.rows(1, failMirror, "d3", inState(messages.StateFailed))
-	fourth := s.rows(1, failMirror, "d3", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt == 4 })[0]
+	s.setSourceMirrors(nil, unknownServerError)
+	s.run("--start", "--mirror", failMirror, "--topics", "retrying", "--force")
+	s.awaitRows(1, failMirror, "retrying", inState(messages.StateFailed))
+	fourth := s.awaitRows(1, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt == 4 })[0]
 	require.NoError(s.t, s.nodes.Node(fourth.Leader).Kill9())
 	began := time.Now()
 	alive := s.nodes.Others(fourth.Leader)
 	by := alive[0]
-	s.ledAt(alive, "d3", "d21", "u5", "plain", messages.MirrorStateTopic)
-	fifth := s.rows(by, failMirror, "d3", func(r MirrorRow) bool {
-		require.False(s.t, r.State == messages.StateFailed.String() && r.Attempt < 4, "the count began anew: %+v", r)
+	s.awaitLeadersAmong(alive, "retrying", "min-isr", "all-replicas", "plain", messages.MirrorStateTopic)
+	fifth := s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool {
+		require.False(s.t, r.State == messages.StateFailed.String() && r.Attempt < 4, "the retry count was reset: %+v", r)
 		return r.State == messages.StateFailed.String() && r.Attempt == 5
 	})[0]
 	s.t.Logf("attempt 4 on node %d, 5 on node %d, %v later", fourth.Leader, fifth.Leader, time.Since(began).Round(time.Millisecond))
 	require.NotEqual(s.t, fourth.Leader, fifth.Leader)
-	s.knows(nil, 0)
-	s.rows(by, failMirror, "d3", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.Attempt <= 0 })
+	s.setSourceMirrors(nil, 0)
+	s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.Attempt <= 0 })
 
-	s.run("--start", "--mirror", scriptMirror, "--topics", "d21,u5,plain")
-	s.rows(by, scriptMirror, "plain", inState(messages.StateMirroring))
-	for _, topic := range []string{"d21", "u5"} {
-		s.rows(by, scriptMirror, topic, inState(messages.StateLogTruncation))
-		s.stays(by, scriptMirror, topic, messages.StateLogTruncation)
+	s.run("--start", "--mirror", scriptMirror, "--topics", "min-isr,all-replicas,plain")
+	s.awaitRows(by, scriptMirror, "plain", inState(messages.StateMirroring))
+	for _, topic := range []string{"min-isr", "all-replicas"} {
+		s.awaitRows(by, scriptMirror, topic, inState(messages.StateLogTruncation))
+		s.checkStaysIn(by, scriptMirror, topic, messages.StateLogTruncation)
 	}
-	s.restart(fourth.Leader, "d21", "u5", "plain", "d3")
-	for _, topic := range []string{"d21", "u5", "plain"} {
-		s.rows(by, scriptMirror, topic, inState(messages.StateMirroring))
+	s.restart(fourth.Leader, "min-isr", "all-replicas", "plain", "retrying")
+	for _, topic := range []string{"min-isr", "all-replicas", "plain"} {
+		s.awaitRows(by, scriptMirror, topic, inState(messages.StateMirroring))
 	}
-	s.asSource("d3", "d21", "u5", "plain")
+	s.awaitMatchesSource("retrying", "min-isr", "all-replicas", "plain")
 }
 
-// coordinatorInFailover kills the mirror's coordinator and stops topics at once: every
-// partition gets to STOPPED with its LME, as the next coordinator knows, and takes writes
-// (D17). In the same moment the source has an unclean election of which no record that the
-// mirror has survives: leaders and followers cut, whoever leads (U4 with node moves).
-func (s *scripted) coordinatorInFailover() {
+// killCoordinatorDuringStop kills the mirror's coordinator and immediately stops a topic.
+// Every partition must become STOPPED and writable, and keep its last mirror epoch. At the
+// same time an unclean election on the source forces all replicas of another topic to
+// truncate.
+func (s *stubFixture) killCoordinatorDuringStop() {
 	detail, err := s.b.Topic(s.ctx, messages.MirrorStateTopic)
 	require.NoError(s.t, err)
 	dead := int(detail.Partitions[messages.CoordinatorShard(scriptMirror, int32(len(detail.Partitions)))].Leader)
 	alive := s.nodes.Others(dead)
 	by := alive[0]
-	s.rows(by, scriptMirror, "unclean", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.End == 5 })
+	s.awaitRows(by, scriptMirror, "unclean", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.End == 5 })
 	require.NoError(s.t, s.nodes.Node(dead).Kill9())
 	s.script.Update(func(st *stub.State) {
 		for _, p := range st.Topics["unclean"].Partitions {
@@ -308,35 +310,35 @@ func (s *scripted) coordinatorInFailover() {
 			p.Fill(2)
 		}
 	})
-	s.through(alive, func(w *world) {
-		require.NoError(s.t, kafka.Poll(s.ctx, func() error { // a controller may have to be found first
-			ctx, cancel := context.WithTimeout(s.ctx, askTimeout)
+	s.viaNodes(alive, func(w *fixture) {
+		require.NoError(s.t, kafka.Poll(s.ctx, func() error { // A new controller may have to be elected first.
+			ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 			defer cancel()
-			res, err := w.adm.StopMirrorTopics(ctx, scriptMirror, []string{"d17"})
+			res, err := w.adm.StopMirrorTopics(ctx, scriptMirror, []string{"failover"})
 			return errors.Join(err, res.Err())
 		}))
 	})
-	for _, r := range s.rows(by, scriptMirror, "d17", inState(messages.StateStopped)) {
-		require.Zero(s.t, r.LME, "%+v", r)
+	for _, r := range s.awaitRows(by, scriptMirror, "failover", inState(messages.StateStopped)) {
+		require.Zero(s.t, r.LastMirrorEpoch, "%+v", r)
 		require.NotEqual(s.t, dead, r.Leader)
 	}
-	require.NoError(s.t, Produce(s.ctx, s.nodes.BootstrapOf(alive...), "d17", Records{Count: 60}))
-	s.rows(by, scriptMirror, "unclean", func(r MirrorRow) bool {
+	require.NoError(s.t, Produce(s.ctx, s.nodes.BootstrapOf(alive...), "failover", Records{Count: 60}))
+	s.awaitRows(by, scriptMirror, "unclean", func(r MirrorRow) bool {
 		return r.State == messages.StateMirroring.String() && r.End == 4 && r.Leader != dead
 	})
-	s.restart(dead, "d17", "unclean")
-	s.asSource("unclean")
-	for _, id := range s.nodes.IDs() { // whoever coordinates now
-		for _, r := range s.rows(id, scriptMirror, "d17", inState(messages.StateStopped)) {
-			require.Zero(s.t, r.LME, "%+v", r)
+	s.restart(dead, "failover", "unclean")
+	s.awaitMatchesSource("unclean")
+	for _, id := range s.nodes.IDs() { // Every node must report the same epochs.
+		for _, r := range s.awaitRows(id, scriptMirror, "failover", inState(messages.StateStopped)) {
+			require.Zero(s.t, r.LastMirrorEpoch, "%+v", r)
 		}
 	}
-	s.lmeOnce(scriptMirror, "d17")
+	s.checkStoppedOnce(scriptMirror, "failover")
 }
 
-// lmeOnce: the stored history of each partition of a topic is that of one life: started,
-// mirrored, stopped, with one LME.
-func (s *scripted) lmeOnce(mirror, topic string) {
+// checkStoppedOnce verifies that __mirror_state records exactly one start and one stop for
+// each partition of a topic.
+func (s *stubFixture) checkStoppedOnce(mirror, topic string) {
 	s.t.Helper()
 	detail, err := s.b.Topic(s.ctx, messages.MirrorStateTopic)
 	require.NoError(s.t, err)
@@ -352,11 +354,11 @@ func (s *scripted) lmeOnce(mirror, topic string) {
 	}
 }
 
-// StateHistory are the states of a topic's partitions as a node's replica of a partition
-// of __mirror_state has them, in order.
-func (n *Node) StateHistory(folder, topic string) (map[int32][]string, error) {
+// StateHistory returns the successive states of a topic's partitions, read from a
+// __mirror_state partition directory.
+func (n *Node) StateHistory(dirName, topic string) (map[int32][]string, error) {
 	out := map[int32][]string{}
-	err := n.eachBatch(folder, func(_ Batch, raw []byte) error {
+	err := n.eachBatch(dirName, func(_ Batch, raw []byte) error {
 		for r, err := range batch.Records(raw) {
 			if err != nil {
 				return err

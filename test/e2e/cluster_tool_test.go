@@ -10,9 +10,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestKafkaClusterTool: kafka-cluster as docs/cluster.md has it. A node that was
-// never there and one that is alive are refused; taking a dead one out needs several
-// nodes and is shown with the plain request in cmd/kagami.
+// kafka-cluster prints the cluster id and cannot unregister an unknown or live node.
 func TestKafkaClusterTool(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)

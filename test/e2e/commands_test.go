@@ -11,16 +11,16 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestVerifyAndQuery: kagami verify agrees with the judge, and finds a record that
-// only one side has; kagami query shows what runs.
+// `kagami verify` accepts identical logs and detects diverged ones. `kagami query` lists
+// partitions, mirrors and actors.
 func TestVerifyAndQuery(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
-	w.topic("verified", 3, 1)
+	w := newFixture(t, NodeOptions{})
+	w.createTopic("verified", 3, 1)
 	w.load("verified", Records{Count: 300, Headers: 1})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", "verified")
-	w.equal("verified")
+	w.awaitEqual("verified")
 	for _, extra := range [][]string{nil, {"--deep"}} {
 		res, err := Run(w.ctx, "kagami", append([]string{"verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m"}, extra...)...)
 		require.NoError(t, err)
@@ -41,8 +41,8 @@ func TestVerifyAndQuery(t *testing.T) {
 	require.Equal(t, 1, res.Code, "%s%s", res.Stdout, res.Stderr)
 }
 
-// TestDemo: the demo ends well by itself, with Kagami and with real Kafka as the source.
-func TestDemo(t *testing.T) {
+// The demo succeeds with either Kagami or Apache Kafka as the source.
+func TestDemoBinarySucceeds(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout)
 	defer cancel()

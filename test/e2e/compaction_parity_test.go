@@ -19,19 +19,18 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestLifecycleCompactionAsKafka: of the same records real Kafka's cleaner and ours keep
-// the same ones, markers included; Kafka's tool finds our segments and indexes in order,
-// and Kafka's console consumer reads them from 0.
-func TestLifecycleCompactionAsKafka(t *testing.T) {
-	w := newWorld(t, NodeOptions{Properties: map[string]string{"log.cleaner.backoff.ms": "200"}})
+// Given the same input, Kagami's log cleaner keeps the same records and markers as Kafka's.
+// Kafka's tools can read the compacted segments and indexes.
+func TestCompactionMatchesKafka(t *testing.T) {
+	w := newFixture(t, NodeOptions{Properties: map[string]string{"log.cleaner.backoff.ms": "200"}})
 	topic := "lifecycle-" + strconv.Itoa(int(time.Now().UnixNano()%1e9))
 	for _, side := range []*Side{w.a, w.b} {
-		_, err := side.Admin.CreateTopic(w.ctx, 1, 1, lifecycleConfigs(), topic)
+		_, err := side.Admin.CreateTopic(w.ctx, 1, 1, compactionConfigs(), topic)
 		require.NoError(t, err)
 		require.NoError(t, kafka.Poll(w.ctx, func() error { _, err := side.Topic(w.ctx, topic); return err }))
 	}
 	w.awaitSourceTopic(topic, 1)
-	a, b := newLifecycleWriter(t, w.source.Bootstrap(), topic), newLifecycleWriter(t, w.node.Bootstrap(), topic)
+	a, b := newCompactionWriter(t, w.source.Bootstrap(), topic), newCompactionWriter(t, w.node.Bootstrap(), topic)
 	require.NoError(t, a.write(w.ctx, 400))
 	require.NoError(t, b.write(w.ctx, 400))
 	require.Equal(t, a.want, b.want)
@@ -51,11 +50,11 @@ func TestLifecycleCompactionAsKafka(t *testing.T) {
 		case err != nil:
 			return err
 		case len(theirs) > int(end)*3/4 || len(ours) > int(end)*3/4:
-			return fmt.Errorf("Kafka has %d of %d records left, we %d", len(theirs), end, len(ours))
-		case !slices.Equal(unplaced(theirs), unplaced(ours)):
-			return fmt.Errorf("Kafka has %d of %d records left, we %d: %s", len(theirs), end, len(ours), firstDifference(unplaced(theirs), unplaced(ours)))
-		case data(theirs) != data(ours) || len(theirs) != len(ours):
-			return fmt.Errorf("Kafka has %d markers left, we %d", len(theirs)-data(theirs), len(ours)-data(ours))
+			return fmt.Errorf("Kafka kept %d of %d records, Kagami %d", len(theirs), end, len(ours))
+		case !slices.Equal(withoutOffsets(theirs), withoutOffsets(ours)):
+			return fmt.Errorf("Kafka kept %d of %d records, Kagami %d: %s", len(theirs), end, len(ours), firstDifference(withoutOffsets(theirs), withoutOffsets(ours)))
+		case countDataRecords(theirs) != countDataRecords(ours) || len(theirs) != len(ours):
+			return fmt.Errorf("Kafka kept %d markers, Kagami %d", len(theirs)-countDataRecords(theirs), len(ours)-countDataRecords(ours))
 		}
 		return nil
 	}))
@@ -63,10 +62,10 @@ func TestLifecycleCompactionAsKafka(t *testing.T) {
 	committed, err := survivors(w.ctx, w.node.Bootstrap(), topic, end, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	require.NoError(t, err)
 	require.Equal(t, b.want, lastValues(committed))
-	dumpIsSound(t, w.ctx, w.node, topic+"-0", 2)
+	checkDump(t, w.ctx, w.node, topic+"-0", 2)
 
 	out, err := JavaTool(w.ctx, kafka.ConsoleConsumer, "--bootstrap-server", w.node.Bootstrap(), "--topic", topic, "--partition", "0", "--offset", "0",
-		"--max-messages", strconv.Itoa(data(committed)), "--isolation-level", "read_committed", "--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
+		"--max-messages", strconv.Itoa(countDataRecords(committed)), "--isolation-level", "read_committed", "--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
 	require.NoError(t, err)
 	var keys []string
 	for _, s := range committed {
@@ -84,9 +83,9 @@ func TestLifecycleCompactionAsKafka(t *testing.T) {
 	require.Equal(t, ours, again)
 }
 
-// unplaced are the records without the markers and without their offsets: Kafka writes
-// a marker some time after it has answered, between other records.
-func unplaced(all []survivor) []survivor {
+// withoutOffsets strips markers and offsets. Kafka writes markers asynchronously, so offsets
+// differ between runs.
+func withoutOffsets(all []survivor) []survivor {
 	var out []survivor
 	for _, s := range all {
 		if !s.control {
@@ -96,7 +95,7 @@ func unplaced(all []survivor) []survivor {
 	return out
 }
 
-func data(all []survivor) (n int) {
+func countDataRecords(all []survivor) (n int) {
 	for _, s := range all {
 		if !s.control {
 			n++
@@ -111,17 +110,17 @@ func firstDifference(a, b []survivor) string {
 			return fmt.Sprintf("at %d %s %.20s, and %s %.20s", i, a[i].key, a[i].value, b[i].key, b[i].value)
 		}
 	}
-	return "one goes on"
+	return "the lengths differ"
 }
 
-// dumpIsSound has Kafka's own tool read a partition's files record by record, and check
-// the indexes of those segments that are at least so many.
-func dumpIsSound(t *testing.T, ctx context.Context, node *Node, folder string, least int) {
+// checkDump validates a partition's segments and indexes with kafka-dump-log. least is the
+// minimum number of segments.
+func checkDump(t *testing.T, ctx context.Context, node *Node, dirName string, least int) {
 	t.Helper()
-	files, err := node.segmentFiles(folder)
+	files, err := node.segmentFiles(dirName)
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(files), least)
-	left, err := filepath.Glob(filepath.Join(node.DataDir(), folder, "*.cleaned"))
+	left, err := filepath.Glob(filepath.Join(node.DataDir(), dirName, "*.cleaned"))
 	require.NoError(t, err)
 	require.Empty(t, left)
 	out, err := JavaTool(ctx, kafka.DumpLog, "--deep-iteration", "--files", strings.Join(files, ","))
@@ -129,10 +128,10 @@ func dumpIsSound(t *testing.T, ctx context.Context, node *Node, folder string, l
 	require.Contains(t, out.Stdout, "isvalid: true")
 	require.NotContains(t, out.Stdout, "isvalid: false")
 	require.NotContains(t, out.Stdout+out.Stderr, "ound invalid")
-	indexes, err := filepath.Glob(filepath.Join(node.DataDir(), folder, "*index"))
+	indexes, err := filepath.Glob(filepath.Join(node.DataDir(), dirName, "*index"))
 	require.NoError(t, err)
 	indexes = slices.DeleteFunc(indexes, func(f string) bool {
-		return !slices.Contains(files[:len(files)-1], strings.TrimSuffix(f, filepath.Ext(f))+".log") // the active one is being written
+		return !slices.Contains(files[:len(files)-1], strings.TrimSuffix(f, filepath.Ext(f))+".log") // Skip the active segment.
 	})
 	out, err = JavaTool(ctx, kafka.DumpLog, "--deep-iteration", "--index-sanity-check", "--files", strings.Join(indexes, ","))
 	require.NoError(t, err)

@@ -18,17 +18,17 @@ import (
 	"kagami/test/kafka"
 )
 
-// lifecycleConfigs make a topic that is cleaned soon, whose segments hold about 130
-// records of lifecycleRecords.
-func lifecycleConfigs() map[string]*string {
+// compactionConfigs returns configs for an eagerly compacted topic with about 130 test records
+// per segment.
+func compactionConfigs() map[string]*string {
 	return map[string]*string{
 		"cleanup.policy": new("compact"), "segment.bytes": new("1048576"), "min.cleanable.dirty.ratio": new("0.01"), "retention.ms": new("-1"),
 	}
 }
 
-// lifecycleWriter writes the same records, batch for batch, to whatever cluster it is
-// given: a few keys again and again, tombstones, two codecs, transactions both ways.
-type lifecycleWriter struct {
+// compactionWriter produces a deterministic workload of repeated keys, tombstones, two codecs,
+// and committed and aborted transactions.
+type compactionWriter struct {
 	plain, txn *kgo.Client
 	topic      string
 	rng        *rand.Rand
@@ -36,9 +36,9 @@ type lifecycleWriter struct {
 	want       map[string]string // last committed value of each key
 }
 
-func newLifecycleWriter(tb testing.TB, bootstrap, topic string) *lifecycleWriter {
+func newCompactionWriter(tb testing.TB, bootstrap, topic string) *compactionWriter {
 	tb.Helper()
-	w := &lifecycleWriter{topic: topic, rng: rand.New(rand.NewPCG(1, 2)), want: map[string]string{}}
+	w := &compactionWriter{topic: topic, rng: rand.New(rand.NewPCG(1, 2)), want: map[string]string{}}
 	var err error
 	w.plain, err = kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(tb, err)
@@ -49,7 +49,7 @@ func newLifecycleWriter(tb testing.TB, bootstrap, topic string) *lifecycleWriter
 	return w
 }
 
-func (w *lifecycleWriter) record() *kgo.Record {
+func (w *compactionWriter) record() *kgo.Record {
 	r := &kgo.Record{Topic: w.topic, Key: fmt.Appendf(nil, "key-%d", w.rng.IntN(23)), Timestamp: loadStart.Add(time.Duration(w.next) * time.Millisecond)}
 	if w.rng.IntN(9) > 0 {
 		r.Value = make([]byte, 8000)
@@ -62,15 +62,15 @@ func (w *lifecycleWriter) record() *kgo.Record {
 	return r
 }
 
-func (w *lifecycleWriter) stored(r *kgo.Record) {
+func (w *compactionWriter) stored(r *kgo.Record) {
 	w.want[string(r.Key)] = string(r.Value)
 	if r.Value == nil {
 		delete(w.want, string(r.Key))
 	}
 }
 
-// write stores n records one by one, and after every tenth a transaction.
-func (w *lifecycleWriter) write(ctx context.Context, n int) error {
+// write produces n records individually, with a transaction after every tenth.
+func (w *compactionWriter) write(ctx context.Context, n int) error {
 	for i := range n {
 		r := w.record()
 		if err := w.plain.ProduceSync(ctx, r).FirstErr(); err != nil {
@@ -86,7 +86,7 @@ func (w *lifecycleWriter) write(ctx context.Context, n int) error {
 	return nil
 }
 
-func (w *lifecycleWriter) transact(ctx context.Context, commit bool) error {
+func (w *compactionWriter) transact(ctx context.Context, commit bool) error {
 	if err := w.txn.BeginTransaction(); err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
@@ -105,7 +105,7 @@ func (w *lifecycleWriter) transact(ctx context.Context, commit bool) error {
 	return nil
 }
 
-// survivor is a record that is still there, control records included.
+// survivor is a data or control record that compaction has kept.
 type survivor struct {
 	offset  int64
 	key     string
@@ -113,7 +113,7 @@ type survivor struct {
 	control bool
 }
 
-// survivors reads partition 0 from its start to end.
+// survivors reads partition 0 up to offset end.
 func survivors(ctx context.Context, bootstrap, topic string, end int64, opts ...kgo.Opt) ([]survivor, error) {
 	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.KeepControlRecords(), kgo.FetchMaxPartitionBytes(64<<20), kgo.FetchMaxBytes(64<<20),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))...)
@@ -140,7 +140,7 @@ func survivors(ctx context.Context, bootstrap, topic string, end int64, opts ...
 	return out, nil
 }
 
-// lastValues is what a reader of committed records comes to. Tombstones take keys away.
+// lastValues returns the latest value of each key, with tombstones applied.
 func lastValues(all []survivor) map[string]string {
 	out := map[string]string{}
 	for _, s := range all {
@@ -154,20 +154,19 @@ func lastValues(all []survivor) map[string]string {
 	return out
 }
 
-// lifecyclePoints are places in a swap of segments where a node is killed.
-var lifecyclePoints = []string{
+// compactionPoints lists the fault points in the log cleaner's segment swap.
+var compactionPoints = []string{
 	"file.data.cleaned.write.half", "file.data.cleaned.sync.before", "file.data.swap.rename.before", "file.data.swap.rename.after",
 	"file.data.index.rename.after", "file.data.timeindex.rename.before", "file.data.log.rename.before", "file.data.log.rename.after",
 }
 
-// TestLifecycleKilledWhileCleaning: kill -9 at a place in the middle of a cleaning, and
-// the node comes back with every last value, in order, and cleans on. With
-// KAGAMI_CRASHPOINTS set every place is tried, else half of them.
-func TestLifecycleKilledWhileCleaning(t *testing.T) {
+// After a crash during compaction, the node still has the latest value of every key and finishes
+// compacting. The test uses half of the fault points unless KAGAMI_CRASHPOINTS is set.
+func TestCrashDuringCompaction(t *testing.T) {
 	t.Parallel()
 	server, err := FaultServer()
 	require.NoError(t, err)
-	points := lifecyclePoints
+	points := compactionPoints
 	if os.Getenv("KAGAMI_CRASHPOINTS") == "" {
 		points = spread(points, len(points)/2)
 	}
@@ -178,9 +177,9 @@ func TestLifecycleKilledWhileCleaning(t *testing.T) {
 			node := StartNode(t, NodeOptions{Program: server, Properties: map[string]string{"log.cleaner.backoff.ms": "100", "log.cleaner.enable": "false"}})
 			side, err := node.Side()
 			require.NoError(t, err)
-			_, err = side.Admin.CreateTopic(ctx, 1, 1, lifecycleConfigs(), "t")
+			_, err = side.Admin.CreateTopic(ctx, 1, 1, compactionConfigs(), "t")
 			require.NoError(t, err)
-			w := newLifecycleWriter(t, node.Bootstrap(), "t")
+			w := newCompactionWriter(t, node.Bootstrap(), "t")
 			require.NoError(t, w.write(ctx, 220))
 			ends, err := side.TopicEnds(ctx, "t")
 			require.NoError(t, err)
@@ -188,7 +187,7 @@ func TestLifecycleKilledWhileCleaning(t *testing.T) {
 			require.NoError(t, node.Stop())
 			require.NoError(t, node.Configure(map[string]string{"log.cleaner.enable": "true"}))
 			node.SetEnv("KAGAMI_FAULT_POINT=" + point + ":1")
-			_ = node.Start(ctx) // it may die before it is ready
+			_ = node.Start(ctx) // The node may crash before it is ready.
 			select {
 			case <-node.Process().Done():
 			case <-ctx.Done():

@@ -21,18 +21,16 @@ import (
 	"kagami/messages/batch"
 )
 
-// crashPair is two clusters of one node each. A owns the topic, B mirrors it and
-// takes over, A catches up from B (U1), takes over again, and B follows (U2).
-// One of them is killed; the other goes on.
+// crashPair is two single-node clusters that fail a topic over from A to B and back while one
+// of them crashes.
 type crashPair struct {
-	a, b  *crashNode
-	looks []crashLook
+	a, b      *crashNode
+	snapshots []crashSnapshot
 }
 
-// TestCrashPair: failover and failback between two nodes of Kagami, kill -9 on
-// either side. Nothing acknowledged before a stop is missing, what was never
-// mirrored is gone on both sides, and both logs are equal byte for byte.
-func TestCrashPair(t *testing.T) {
+// Failover and failback survive a crash of either cluster. Mirrored records are kept, records that
+// were never mirrored are truncated, and both logs end up identical.
+func TestCrashDuringFailoverAndFailback(t *testing.T) {
 	for i, side := range []string{"A", "B"} {
 		t.Run(side, func(t *testing.T) {
 			list := filepath.Join(t.TempDir(), "points")
@@ -40,7 +38,7 @@ func TestCrashPair(t *testing.T) {
 			envs[i] = [][]string{{"KAGAMI_FAULT_LIST=" + list}}
 			base, err := runPair(t, envs[0], envs[1])
 			require.NoError(t, err)
-			require.NoError(t, base.judge(base))
+			require.NoError(t, base.verify(base))
 			b, err := os.ReadFile(list)
 			require.NoError(t, err)
 			cases := chooseCases(strings.Fields(string(b)), 6, os.Getenv("KAGAMI_CRASHPOINTS"))
@@ -49,14 +47,14 @@ func TestCrashPair(t *testing.T) {
 				envs[i] = c.envs()
 				p, err := runPair(t, envs[0], envs[1])
 				if err == nil {
-					err = p.judge(base)
+					err = p.verify(base)
 				}
 				if p == nil {
 					return 0, err
 				}
 				return p.a.crashes + p.b.crashes, err
 			})
-			require.LessOrEqual(t, len(missed), max(2, len(cases)/3), "points that were reached before aren't now")
+			require.LessOrEqual(t, len(missed), max(2, len(cases)/3), "too many fault points of the baseline were not reached")
 		})
 	}
 }
@@ -85,7 +83,7 @@ func runPair(t *testing.T, envsA, envsB [][]string) (p *crashPair, err error) {
 
 func (p *crashPair) run() error {
 	a, b := p.a, p.b
-	id, err := a.ownTopic()
+	id, err := a.createTopic()
 	if err != nil {
 		return err
 	}
@@ -95,17 +93,17 @@ func (p *crashPair) run() error {
 	for _, s := range []crashStep{
 		{"first writes", func() error { return a.write("a 1", "a 2", "a 3") }},
 		{"B mirrors", func() error { return errors.Join(b.createMirror(a.node.Bootstrap()), follow(b, a)()) }},
-		{"a write that B gets", func() error { return errors.Join(a.write("a 4"), p.level(b, a)) }},
+		{"a write that B gets", func() error { return errors.Join(a.write("a 4"), p.awaitCaughtUp(b, a)) }},
 		{"failover to B", func() error { return p.stop("failover to B", b) }},
 		{"writes on both sides", func() error { return errors.Join(b.write("b 1", "b 2"), a.write("lost 1", "lost 2")) }},
 		{"failback to A", func() error { return errors.Join(a.createMirror(b.node.Bootstrap()), follow(a, b)()) }},
-		{"A is refused", a.refused},
-		{"a write that A gets", func() error { return errors.Join(b.write("b 3"), p.level(a, b)) }},
+		{"A is read-only", a.checkReadOnly},
+		{"a write that A gets", func() error { return errors.Join(b.write("b 3"), p.awaitCaughtUp(a, b)) }},
 		{"failover to A", func() error { return p.stop("failover to A", a) }},
 		{"write on A", func() error { return a.write("a 5") }},
 		{"B mirrors again", follow(b, a)},
-		{"a last write", func() error { return errors.Join(a.write("a 6"), p.level(b, a)) }},
-		{"B is refused", b.refused},
+		{"a last write", func() error { return errors.Join(a.write("a 6"), p.awaitCaughtUp(b, a)) }},
+		{"B is read-only", b.checkReadOnly},
 		{"epochs", p.epochs},
 		{"audit of A", a.auditAgrees},
 		{"audit of B", b.auditAgrees},
@@ -117,8 +115,8 @@ func (p *crashPair) run() error {
 	return nil
 }
 
-// ownTopic makes the topic as an ordinary one and returns its id.
-func (n *crashNode) ownTopic() (id messages.TopicID, err error) {
+// createTopic creates the topic as a regular topic and returns its id.
+func (n *crashNode) createTopic() (id messages.TopicID, err error) {
 	err = n.try("create topic", func(ctx context.Context) error {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		req.TimeoutMillis = int32(crashTryTimeout.Milliseconds())
@@ -149,7 +147,7 @@ func (n *crashNode) ownTopic() (id messages.TopicID, err error) {
 	return id, err
 }
 
-// write stores records, each of a producer of its own.
+// write produces each value with a producer id derived from its last character.
 func (n *crashNode) write(values ...string) error {
 	for _, v := range values {
 		if err := n.produce(v, int64(v[len(v)-1]), 0); err != nil {
@@ -159,21 +157,21 @@ func (n *crashNode) write(values ...string) error {
 	return nil
 }
 
-// follow starts the topic on n and waits until it has all of the other side.
+// follow starts mirroring on n and waits until it has caught up.
 func (p *crashPair) follow(n, from *crashNode, id messages.TopicID) error {
 	if err := n.startTopic(id, 1, false); err != nil {
 		return err
 	}
-	if err := p.level(n, from); err != nil {
+	if err := p.awaitCaughtUp(n, from); err != nil {
 		return err
 	}
 	d, err := n.await("MIRRORING")
-	p.looks = append(p.looks, crashLook{"start", d})
+	p.snapshots = append(p.snapshots, crashSnapshot{"start", d})
 	return err
 }
 
-// level waits until n has what the other side has.
-func (p *crashPair) level(n, from *crashNode) error {
+// awaitCaughtUp waits until n has caught up with its source.
+func (p *crashPair) awaitCaughtUp(n, from *crashNode) error {
 	return n.try("catch up", func(ctx context.Context) error {
 		end, err := from.listOffset(ctx, -1)
 		if err != nil {
@@ -189,18 +187,18 @@ func (p *crashPair) level(n, from *crashNode) error {
 
 func (p *crashPair) stop(name string, n *crashNode) error {
 	d, err := n.stopTopic()
-	p.looks = append(p.looks, crashLook{name, d})
+	p.snapshots = append(p.snapshots, crashSnapshot{name, d})
 	return err
 }
 
-// epochs: DLE >= SLE.
+// epochs checks that the destination's leader epoch is not below the source's.
 func (p *crashPair) epochs() error {
 	return p.b.try("epochs", func(context.Context) error {
-		a, err := p.a.dle()
+		a, err := p.a.leaderEpoch()
 		if err != nil {
 			return err
 		}
-		b, err := p.b.dle()
+		b, err := p.b.leaderEpoch()
 		if err == nil && b < a {
 			err = fmt.Errorf("B's leader epoch %d is below A's %d", b, a)
 		}
@@ -208,12 +206,12 @@ func (p *crashPair) epochs() error {
 	})
 }
 
-// pairLog is what both logs hold in the end.
+// pairLog is the expected final content of both logs.
 var pairLog = []string{"a 1", "a 2", "a 3", "a 4", "MIRROR_PID_RESET", "b 1", "b 2", "b 3", "MIRROR_PID_RESET", "a 5", "a 6"}
 
-// judge compares a run with the undisturbed one. Leader epochs rise with each
-// crash, so LMEs may.
-func (p *crashPair) judge(base *crashPair) error {
+// verify compares a run with the crash-free baseline. Last mirror epochs may be higher,
+// because every crash bumps the leader epoch.
+func (p *crashPair) verify(base *crashPair) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -221,22 +219,22 @@ func (p *crashPair) judge(base *crashPair) error {
 		}
 	}
 	crashes := int32(p.a.crashes + p.b.crashes)
-	check(len(p.looks) == len(base.looks), "%d looks, want %d", len(p.looks), len(base.looks))
-	for i := range min(len(p.looks), len(base.looks)) {
-		want, got := base.looks[i], p.looks[i]
+	check(len(p.snapshots) == len(base.snapshots), "%d snapshots, want %d", len(p.snapshots), len(base.snapshots))
+	for i := range min(len(p.snapshots), len(base.snapshots)) {
+		want, got := base.snapshots[i], p.snapshots[i]
 		low, high := want.LastMirrorEpoch, want.LastMirrorEpoch
 		if low >= 0 {
 			low, high = low-1, high+2*crashes+20
 		}
-		check(got.LastMirrorEpoch >= low && got.LastMirrorEpoch <= high, "%d. LME %d, undisturbed %d", i, got.LastMirrorEpoch, want.LastMirrorEpoch)
+		check(got.LastMirrorEpoch >= low && got.LastMirrorEpoch <= high, "snapshot %d: last mirror epoch %d, baseline %d", i, got.LastMirrorEpoch, want.LastMirrorEpoch)
 		want.LastMirrorEpoch, got.LastMirrorEpoch = 0, 0
-		check(want.same() == got.same(), "look %d\nundisturbed: %s\ncrashed:     %s", i, want.same(), got.same())
+		check(want.summary() == got.summary(), "snapshot %d\nbaseline: %s\ncrashed:  %s", i, want.summary(), got.summary())
 	}
 	var logs [2][]byte
 	for i, n := range []*crashNode{p.a, p.b} {
-		name, lmes := [...]string{"A", "B"}[i], [...][]int{{1}, {1}}[i]
+		name, lastMirrorEpochs := [...]string{"A", "B"}[i], [...][]int{{1}, {1}}[i]
 		states, _, err := mirrorStates(n.node.DataDir())
-		check(err == nil && slices.Equal(lmes, lmesPerStop(states)), "LME records per stop of %s: %v, states %v, %v", name, lmesPerStop(states), states, err)
+		check(err == nil && slices.Equal(lastMirrorEpochs, epochRecordsPerStop(states)), "last mirror epoch records per stop of %s: %v, states %v, %v", name, epochRecordsPerStop(states), states, err)
 		if logs[i], err = readLog(filepath.Join(n.node.DataDir(), crashTopic+"-0")); err != nil {
 			return errors.Join(append(errs, err)...)
 		}
@@ -255,27 +253,28 @@ func (p *crashPair) judge(base *crashPair) error {
 	return errors.Join(errs...)
 }
 
-// logValues lists values and kinds of control records, and where values are.
+// logValues returns a log's record values and control record types in order, and the offset of
+// each value.
 func logValues(log []byte) (values []string, offsets map[string]int64, err error) {
 	offsets = map[string]int64{}
 	for len(log) > 0 {
-		h, whole, rest, err := batch.Next(log)
+		h, raw, rest, err := batch.Next(log)
 		if err == nil {
-			err = batch.CheckCRC(whole)
+			err = batch.CheckCRC(raw)
 		}
 		if err != nil {
 			return values, offsets, err
 		}
 		log = rest
 		if h.IsControl() {
-			c, err := batch.ParseControl(whole)
+			c, err := batch.ParseControl(raw)
 			if err != nil {
 				return values, offsets, err
 			}
 			values = append(values, c.Type.String())
 			continue
 		}
-		for r, err := range batch.Records(whole) {
+		for r, err := range batch.Records(raw) {
 			if err != nil {
 				return values, offsets, err
 			}

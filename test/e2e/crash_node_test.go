@@ -34,46 +34,45 @@ import (
 const (
 	crashMirror = "m"
 	crashTopic  = "t"
-	// crashTryTimeout bounds one attempt at a request: a node that is killed in the
-	// middle closes the connection, so it is rarely used up.
+	// crashTryTimeout bounds one attempt at a request. A crash normally fails the request much
+	// sooner.
 	crashTryTimeout = 5 * time.Second
-	// crashRunTimeout bounds one run; an undisturbed one takes three seconds.
+	// crashRunTimeout bounds one run, which takes about three seconds without a crash.
 	crashRunTimeout = 2 * time.Minute
-	// lateWait is how long a stopped partition is watched for batches that come
-	// from the source, which has new ones. A fetcher would take milliseconds.
+	// lateWait gives a fetcher that should have stopped enough time to expose itself by appending
+	// new source records.
 	lateWait = 100 * time.Millisecond
 )
 
-// crashNode is a node that kills itself at fault points and is started again,
-// and clients that repeat a request until it is answered.
+// crashNode is a node that kills itself at fault points and is restarted automatically. Its
+// request methods retry until they succeed.
 type crashNode struct {
 	ctx  context.Context
 	node *Node
 	adm  *client.Client
 	cl   *kgo.Client
-	fifo string // see hold
+	fifo string // path of the FIFO that hold uses to block the node
 
-	always  []string   // environment of the next process and of those that follow
-	again   []string   // the same from the second one on
-	envs    [][]string // of the starts after the first, added; then none
-	crashes int        // written by watch until it has ended
-	failed  error      // of a start that wasn't a crash
-	stop    context.CancelFunc
-	ended   chan struct{}
+	baseEnv    []string   // base environment of the next process
+	restartEnv []string   // base environment after the first process
+	envs       [][]string // additional variables for each remaining start
+	crashes    int        // owned by watch until ended is closed
+	failed     error      // a failure other than an injected crash
+	stop       context.CancelFunc
+	ended      chan struct{}
 
 	acked []ackedRecord
 }
 
-// ackedRecord is a record that a producer was told is stored.
+// ackedRecord is a record that the node acknowledged.
 type ackedRecord struct {
 	value  string
 	offset int64
 }
 
-// crashNodeOptions of a node. hold names the fault points that crashNode.hold
-// holds, see invariant.Reached; holdAgain those of the processes after the first,
-// if others. A process that starts may not be held where its replica is locked: it
-// waits for the replica before it serves anyone.
+// crashNodeOptions configures a crashNode. hold lists the fault points at which the node can
+// be blocked (see package invariant). holdAgain overrides them after a restart, because a
+// starting node that blocks with a replica locked never becomes ready.
 type crashNodeOptions struct {
 	dir             string
 	hold, holdAgain string
@@ -81,8 +80,7 @@ type crashNodeOptions struct {
 	envs            [][]string
 }
 
-// newCrashNode starts the node with the first of envs, and again with the next
-// one whenever it dies.
+// newCrashNode starts a node. Each successive process uses the next entry of o.envs.
 func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 	path, err := FaultServer()
 	if err != nil {
@@ -90,8 +88,8 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 	}
 	n := &crashNode{ctx: ctx, ended: make(chan struct{}), envs: o.envs, fifo: filepath.Join(o.dir, "fifo")}
 	if o.hold != "" {
-		n.always = []string{"KAGAMI_FAULT_HOLD=" + o.hold + "=" + n.fifo}
-		n.again = []string{"KAGAMI_FAULT_HOLD=" + gocmp.Or(o.holdAgain, o.hold) + "=" + n.fifo}
+		n.baseEnv = []string{"KAGAMI_FAULT_HOLD=" + o.hold + "=" + n.fifo}
+		n.restartEnv = []string{"KAGAMI_FAULT_HOLD=" + gocmp.Or(o.holdAgain, o.hold) + "=" + n.fifo}
 	}
 	props := map[string]string{"mirror.state.topic.num.partitions": "1", "mirror.metadata.refresh.interval.ms": "300"}
 	maps.Copy(props, o.props)
@@ -117,15 +115,15 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 
 // nextEnv sets the environment of the next process.
 func (n *crashNode) nextEnv() {
-	env := n.always
+	env := n.baseEnv
 	if len(n.envs) > 0 {
 		env, n.envs = append(slices.Clone(env), n.envs[0]...), n.envs[1:]
 	}
 	n.node.SetEnv(env...)
-	n.always = n.again
+	n.baseEnv = n.restartEnv
 }
 
-// watch keeps the node running.
+// watch restarts the node after every crash.
 func (n *crashNode) watch(ctx context.Context) {
 	defer close(n.ended)
 	for {
@@ -143,14 +141,14 @@ func (n *crashNode) watch(ctx context.Context) {
 		}
 		n.crashes++
 		if !strings.Contains(fmt.Sprint(n.node.process.Err()), "killed") {
-			n.failed = fmt.Errorf("the node ended by itself: %w\n%s", n.node.process.Err(), n.node.process.Tail(40))
+			n.failed = fmt.Errorf("the node exited unexpectedly: %w\n%s", n.node.process.Err(), n.node.process.Tail(40))
 			return
 		}
 		n.nextEnv()
 	}
 }
 
-// close ends the run; the node shuts down cleanly.
+// close stops restarting the node and shuts it down.
 func (n *crashNode) close() error {
 	n.stop()
 	<-n.ended
@@ -159,8 +157,8 @@ func (n *crashNode) close() error {
 	return errors.Join(n.failed, n.shutDown(), n.node.Close())
 }
 
-// shutDown stops the node cleanly. A point that is reached only now is a crash as
-// well; the process after it stops cleanly.
+// shutDown stops the node gracefully. If it crashes during shutdown, it is restarted and
+// stopped again.
 func (n *crashNode) shutDown() error {
 	if n.node.process == nil || n.failed != nil {
 		return nil
@@ -179,10 +177,10 @@ func (n *crashNode) shutDown() error {
 	return n.node.Stop()
 }
 
-// try repeats a request until it is answered. done says which errors of a repeated
-// request mean that the one without an answer was carried out.
+// try retries f until it succeeds. On a retry, the errors in done also count as success,
+// because they show that an earlier attempt took effect.
 func (n *crashNode) try(what string, f func(ctx context.Context) error, done ...error) error {
-	unanswered := false
+	retried := false
 	var last error
 	for {
 		ctx, cancel := context.WithTimeout(n.ctx, crashTryTimeout)
@@ -191,10 +189,10 @@ func (n *crashNode) try(what string, f func(ctx context.Context) error, done ...
 		if err == nil {
 			return nil
 		}
-		if unanswered && slices.ContainsFunc(done, func(d error) bool { return errors.Is(err, d) }) {
+		if retried && slices.ContainsFunc(done, func(d error) bool { return errors.Is(err, d) }) {
 			return nil
 		}
-		last, unanswered = err, true
+		last, retried = err, true
 		select {
 		case <-n.ctx.Done():
 			return fmt.Errorf("%s: %w, last: %w", what, context.Cause(n.ctx), last)
@@ -205,12 +203,11 @@ func (n *crashNode) try(what string, f func(ctx context.Context) error, done ...
 	}
 }
 
-// hold lets the node run until it is held at a point of its options, where it
-// stays while f runs; begin brings it there. A process that dies meanwhile is
-// followed by one that is held again.
+// hold calls begin, waits until the node blocks at a configured fault point, and runs f before
+// releasing it. A restarted node blocks again.
 func (n *crashNode) hold(begin, f func() error) error {
 	if err := syscall.Mkfifo(n.fifo, 0o600); err != nil {
-		return fmt.Errorf("make pipe: %w", err)
+		return fmt.Errorf("create FIFO: %w", err)
 	}
 	if err := begin(); err != nil {
 		return err
@@ -227,7 +224,7 @@ func (n *crashNode) hold(begin, f func() error) error {
 	return errors.Join(err, os.Remove(n.fifo), pipe.Close())
 }
 
-// topics is try for a request about topics.
+// topics is like try for requests that return per-topic results.
 func (n *crashNode) topics(what string, f func(context.Context, string, []string) (client.TopicResults, error), done ...error) error {
 	return n.try(what, func(ctx context.Context) error {
 		res, err := f(ctx, crashMirror, []string{crashTopic})
@@ -249,18 +246,19 @@ func (n *crashNode) startTopic(id messages.TopicID, partitions int32, force bool
 	}, messages.ErrTopicInMirror)
 }
 
-func (n *crashNode) askStop() error {
+func (n *crashNode) requestStop() error {
 	return n.topics("stop", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
 		return n.adm.StopMirrorTopics(ctx, m, t)
 	})
 }
 
-// askStopSeen is askStop, and returns when the partition has seen it.
-func (n *crashNode) askStopSeen() error {
-	if err := n.askStop(); err != nil {
+// requestStopAndConfirm requests a stop and waits until the partition's desired state reflects
+// it.
+func (n *crashNode) requestStopAndConfirm() error {
+	if err := n.requestStop(); err != nil {
 		return err
 	}
-	return n.try("see the stop", func(ctx context.Context) error {
+	return n.try("wait for desired state stopped", func(ctx context.Context) error {
 		rows, err := n.node.Query(ctx, "partitions")
 		if err == nil && (len(rows) == 0 || rows[0]["desired"] != "stopped") {
 			err = fmt.Errorf("partitions are %v", rows)
@@ -270,18 +268,18 @@ func (n *crashNode) askStopSeen() error {
 }
 
 func (n *crashNode) stopTopic() (client.DescribedPartition, error) {
-	if err := n.askStop(); err != nil {
+	if err := n.requestStop(); err != nil {
 		return client.DescribedPartition{}, err
 	}
 	return n.await("STOPPED")
 }
 
-func (n *crashNode) askPause() error {
+func (n *crashNode) requestPause() error {
 	return n.topics("pause", n.adm.PauseMirrorTopics, messages.ErrAlreadyPaused)
 }
 
 func (n *crashNode) pauseTopic() error {
-	if err := n.askPause(); err != nil {
+	if err := n.requestPause(); err != nil {
 		return err
 	}
 	_, err := n.await("PAUSED")
@@ -292,8 +290,8 @@ func (n *crashNode) resumeTopic() error {
 	return n.topics("resume", n.adm.ResumeMirrorTopics, messages.ErrNotPaused)
 }
 
-// look waits until the description of partition 0 is right.
-func (n *crashNode) look(ok func(client.DescribedPartition) error) (found client.DescribedPartition, err error) {
+// awaitPartition waits until ok accepts the description of partition 0.
+func (n *crashNode) awaitPartition(ok func(client.DescribedPartition) error) (found client.DescribedPartition, err error) {
 	err = n.try("describe", func(ctx context.Context) error {
 		ps, err := Partitions(ctx, n.adm, crashMirror)
 		if err != nil {
@@ -311,7 +309,7 @@ func (n *crashNode) look(ok func(client.DescribedPartition) error) (found client
 }
 
 func (n *crashNode) await(states ...string) (client.DescribedPartition, error) {
-	return n.look(func(p client.DescribedPartition) error {
+	return n.awaitPartition(func(p client.DescribedPartition) error {
 		if !slices.Contains(states, p.State) {
 			return fmt.Errorf("it is %s (%s), want %v", p.State, p.ErrorText, states)
 		}
@@ -319,9 +317,9 @@ func (n *crashNode) await(states ...string) (client.DescribedPartition, error) {
 	})
 }
 
-// awaitEnd waits until all up to end is here, healthy.
+// awaitEnd waits until the partition is MIRRORING at offset end with no failed attempts.
 func (n *crashNode) awaitEnd(end int64) (client.DescribedPartition, error) {
-	return n.look(func(p client.DescribedPartition) error {
+	return n.awaitPartition(func(p client.DescribedPartition) error {
 		if p.State != "MIRRORING" || p.DestinationOffset != end || p.RetryAttempt != 0 {
 			return fmt.Errorf("it is %s (%s) at %d after %d failures, the source at %d", p.State, p.ErrorText, p.DestinationOffset, p.RetryAttempt, end)
 		}
@@ -340,16 +338,15 @@ func (n *crashNode) produceOnce(ctx context.Context, spec stub.Spec) (int64, err
 	p.Records = stub.Build(spec)
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := req.RequestWith(ctx, n.cl) // a kgo producer waits for ten seconds after a lost connection
+	resp, err := req.RequestWith(ctx, n.cl) // A kgo producer would wait ten seconds after a lost connection.
 	if err != nil {
 		return 0, err
 	}
-	answer := resp.Topics[0].Partitions[0]
-	return answer.BaseOffset, kerr.ErrorForCode(answer.ErrorCode)
+	result := resp.Topics[0].Partitions[0]
+	return result.BaseOffset, kerr.ErrorForCode(result.ErrorCode)
 }
 
-// produce stores one record of an idempotent producer. Repeats carry the same
-// sequence number, so that they are stored once.
+// produce writes one record idempotently, so retries cannot duplicate it.
 func (n *crashNode) produce(value string, pid int64, sequence int32) error {
 	return n.try("produce "+value, func(ctx context.Context) error {
 		offset, err := n.produceOnce(ctx, stub.Spec{
@@ -362,8 +359,8 @@ func (n *crashNode) produce(value string, pid int64, sequence int32) error {
 	})
 }
 
-// refused says that a plain write isn't taken.
-func (n *crashNode) refused() error {
+// checkReadOnly checks that the topic rejects writes.
+func (n *crashNode) checkReadOnly() error {
 	return n.try("a write that must be refused", func(ctx context.Context) error {
 		_, err := n.produceOnce(ctx, stub.Spec{Records: []stub.Record{{Value: []byte("refused")}}})
 		if !errors.Is(err, kerr.PolicyViolation) {
@@ -373,7 +370,7 @@ func (n *crashNode) refused() error {
 	})
 }
 
-// listOffset asks for the earliest (-2) or latest (-1) offset.
+// listOffset returns the earliest (-2) or latest (-1) offset.
 func (n *crashNode) listOffset(ctx context.Context, timestamp int64) (int64, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	t := kmsg.NewListOffsetsRequestTopic()
@@ -390,7 +387,7 @@ func (n *crashNode) listOffset(ctx context.Context, timestamp int64) (int64, err
 	return got.Offset, kerr.ErrorForCode(got.ErrorCode)
 }
 
-// logStart waits until the topic begins at an offset.
+// logStart waits until the log start offset equals want.
 func (n *crashNode) logStart(want int64) error {
 	return n.try("log start", func(ctx context.Context) error {
 		got, err := n.listOffset(ctx, -2)
@@ -401,14 +398,14 @@ func (n *crashNode) logStart(want int64) error {
 	})
 }
 
-// dle is the topic's leader epoch by the node's metadata.
-func (n *crashNode) dle() (epoch int32, err error) {
+// leaderEpoch returns the partition's leader epoch from Metadata.
+func (n *crashNode) leaderEpoch() (epoch int32, err error) {
 	err = n.try("metadata", func(ctx context.Context) error {
 		req := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
 		t.Topic = new(crashTopic)
 		req.Topics = append(req.Topics, t)
-		resp, err := req.RequestWith(ctx, n.cl) // kadm's answer may be a cached one
+		resp, err := req.RequestWith(ctx, n.cl) // kadm could return cached metadata.
 		if err != nil {
 			return err
 		}
@@ -422,8 +419,8 @@ func (n *crashNode) dle() (epoch int32, err error) {
 	return epoch, err
 }
 
-// auditAgrees says that a replay of the node's files, as `kagami audit --at`
-// prints it, is what the node describes.
+// auditAgrees checks that `kagami audit --at` on the node's files matches the live
+// description.
 func (n *crashNode) auditAgrees() error {
 	type row struct {
 		Topic           string
@@ -447,11 +444,11 @@ func (n *crashNode) auditAgrees() error {
 		}
 		at := strconv.FormatInt(time.Now().UnixMilli()+1, 10)
 		cmd := exec.CommandContext(ctx, n.node.program, "audit", "--mirror", crashMirror, "--data", n.node.DataDir(), "--at", at, "--json")
-		var said bytes.Buffer
-		cmd.Stderr = &said
+		var output bytes.Buffer
+		cmd.Stderr = &output
 		out, err := cmd.Output()
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, said.String())
+			return fmt.Errorf("%w: %s", err, output.String())
 		}
 		for line := range bytes.Lines(out) {
 			r := row{CutFrom: -1, CutTo: -1, GapFrom: -1, GapTo: -1}
@@ -460,8 +457,8 @@ func (n *crashNode) auditAgrees() error {
 			}
 			got = append(got, r)
 		}
-		if d := cmp.Diff(want, got); d != "" || said.Len() > 0 {
-			return fmt.Errorf("the replay differs (-live +replay): %s%s", said.String(), d)
+		if d := cmp.Diff(want, got); d != "" || output.Len() > 0 {
+			return fmt.Errorf("the replay differs (-live +replay): %s%s", output.String(), d)
 		}
 		return nil
 	})

@@ -20,58 +20,58 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// crashEnd is what a run comes to.
-type crashEnd struct {
-	Looks      []crashLook
-	Copied     []Batch  // below mirroredTo
-	Tail       []string // what follows: kinds, with pid or value
-	TailEpochs []int32
-	States     []string           // of __mirror_state, in order
-	DLE        int32              // at the end
-	Stored     map[string][]int64 // value -> offsets, of the tail
+// crashOutcome is the final state of a scenario run.
+type crashOutcome struct {
+	Snapshots   []crashSnapshot
+	Copied      []Batch  // mirrored batches, which precede mirroredTo
+	Tail        []string // local records after them, as values or control record types
+	TailEpochs  []int32
+	States      []string           // contents of __mirror_state, in order
+	LeaderEpoch int32              // the destination's final leader epoch
+	Stored      map[string][]int64 // offsets of the local records, by value
 }
 
-// crashLook is the partition's description after a step.
-type crashLook struct {
+// crashSnapshot is the partition's description after a named step.
+type crashSnapshot struct {
 	Name string
 	client.DescribedPartition
 }
 
-// same is what of a look must not differ between runs.
-func (l crashLook) same() string {
-	return fmt.Sprintf("%s: %s, LME %d, %d failures, %d open transactions, %d records cut, the last %d to %d, gap %d to %d", l.Name, l.State,
+// summary formats the fields that must be equal with and without a crash.
+func (l crashSnapshot) summary() string {
+	return fmt.Sprintf("%s: %s, last mirror epoch %d, %d failures, %d open transactions, %d records truncated, last truncation %d to %d, gap %d to %d", l.Name, l.State,
 		l.LastMirrorEpoch, l.RetryAttempt, l.OpenTransactions, l.CutRecords, l.CutFrom, l.CutTo, l.GapFrom, l.GapTo)
 }
 
-// read adds what the stopped node's files say.
-func (w *crashWorld) read() error {
+// read completes the outcome from the stopped node's files.
+func (w *crashRun) read() error {
 	var start int64
 	w.source.Read(func(s *stub.State) { start = s.Topics[crashTopic].Partitions[0].LogStart })
 	log, err := readLog(filepath.Join(w.node.DataDir(), crashTopic+"-0"))
 	if err != nil {
 		return err
 	}
-	end := &w.end
+	end := &w.outcome
 	end.Stored = map[string][]int64{}
 	for rest := log; len(rest) > 0; {
-		h, whole, next, err := batch.Next(rest)
+		h, raw, next, err := batch.Next(rest)
 		if err == nil {
-			err = batch.CheckCRC(whole)
+			err = batch.CheckCRC(raw)
 		}
 		if err != nil {
 			return fmt.Errorf("log at byte %d: %w", len(log)-len(rest), err)
 		}
 		rest = next
 		switch {
-		case h.BaseOffset < start: // below the log start, not yet deleted
+		case h.BaseOffset < start: // The batch is below the log start offset but not yet deleted.
 		case h.BaseOffset < w.mirroredTo:
-			one, err := splitBatches(whole)
+			one, err := splitBatches(raw)
 			if err != nil {
 				return err
 			}
 			end.Copied = append(end.Copied, one...)
 		default:
-			if err := end.addOurs(h, whole); err != nil {
+			if err := end.addLocalBatch(h, raw); err != nil {
 				return err
 			}
 		}
@@ -80,17 +80,17 @@ func (w *crashWorld) read() error {
 	return err
 }
 
-func (end *crashEnd) addOurs(h batch.Header, whole []byte) error {
+func (end *crashOutcome) addLocalBatch(h batch.Header, raw []byte) error {
 	end.TailEpochs = append(end.TailEpochs, h.LeaderEpoch)
 	if h.IsControl() {
-		c, err := batch.ParseControl(whole)
+		c, err := batch.ParseControl(raw)
 		if err != nil {
 			return err
 		}
 		end.Tail = append(end.Tail, strings.TrimSuffix(fmt.Sprintf("%s of %d", c.Type, h.ProducerID), " of -1"))
 		return nil
 	}
-	for r, err := range batch.Records(whole) {
+	for r, err := range batch.Records(raw) {
 		if err != nil {
 			return err
 		}
@@ -100,16 +100,16 @@ func (end *crashEnd) addOurs(h batch.Header, whole []byte) error {
 	return nil
 }
 
-// sourceBatches is the source's log up to the last stop.
-func (w *crashWorld) sourceBatches() ([]Batch, error) {
+// sourceBatches returns the source's batches up to the last stop.
+func (w *crashRun) sourceBatches() ([]Batch, error) {
 	var b []byte
 	w.source.Read(func(s *stub.State) { b = s.Topics[crashTopic].Partitions[0].Bytes() })
 	all, err := splitBatches(b)
 	return slices.DeleteFunc(all, func(b Batch) bool { return b.Base >= w.mirroredTo }), err
 }
 
-func readLog(folder string) ([]byte, error) {
-	names, err := filepath.Glob(filepath.Join(folder, "*.log"))
+func readLog(dirName string) ([]byte, error) {
+	names, err := filepath.Glob(filepath.Join(dirName, "*.log"))
 	if err != nil {
 		return nil, err
 	}
@@ -125,8 +125,8 @@ func readLog(folder string) ([]byte, error) {
 	return out, nil
 }
 
-// mirrorStates lists what was ever stored of the mirror, states by name and
-// last mirror epochs as "LME n", and counts the keys that have a value.
+// mirrorStates lists the records of __mirror_state, with states by name and last mirror epochs
+// as "LME n". It also counts the keys that are not deleted.
 func mirrorStates(data string) (list []string, live int, err error) {
 	log, err := readLog(filepath.Join(data, messages.MirrorStateTopic+"-0"))
 	if err != nil {
@@ -134,12 +134,12 @@ func mirrorStates(data string) (list []string, live int, err error) {
 	}
 	keys := map[string]bool{}
 	for len(log) > 0 {
-		_, whole, rest, err := batch.Next(log)
+		_, raw, rest, err := batch.Next(log)
 		if err != nil {
-			return list, 0, err // or the node is writing there
+			return list, 0, err // A running node may be writing this batch.
 		}
 		log = rest
-		for r, err := range batch.Records(whole) {
+		for r, err := range batch.Records(raw) {
 			if err != nil {
 				return list, 0, err
 			}
@@ -191,9 +191,9 @@ func stateText(r batch.Record) (string, error) {
 	}
 }
 
-// lmesPerStop counts the LME records between each STOPPING and its STOPPED: it is
-// to be written once, however often the stop was run again.
-func lmesPerStop(states []string) (counts []int) {
+// epochRecordsPerStop counts the last mirror epoch records that each stop wrote. A stop that
+// resumes after a crash must not write another.
+func epochRecordsPerStop(states []string) (counts []int) {
 	stopping := false
 	for _, s := range states {
 		switch {
@@ -209,34 +209,33 @@ func lmesPerStop(states []string) (counts []int) {
 	return counts
 }
 
-// judge compares a run with the undisturbed one. A crash may cost an epoch more,
-// or spare one (where a batch was refused and the refresh had asked already);
-// nothing else may be different.
-func (w *crashWorld) judge(s *crashScenario, base crashEnd) error {
+// verify compares a run with the crash-free baseline. Only the leader epoch may differ,
+// because a crash can add or avoid an epoch bump.
+func (w *crashRun) verify(s *crashScenario, base crashOutcome) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	got := w.end
-	check(len(base.Looks) == len(got.Looks), "%d looks, want %d", len(got.Looks), len(base.Looks))
+	got := w.outcome
+	check(len(base.Snapshots) == len(got.Snapshots), "%d snapshots, want %d", len(got.Snapshots), len(base.Snapshots))
 	last := messages.NoEpoch
-	for i := range min(len(base.Looks), len(got.Looks)) {
-		check(base.Looks[i].same() == got.Looks[i].same(), "after %s\nundisturbed: %s\ncrashed:     %s", base.Looks[i].Name, base.Looks[i].same(), got.Looks[i].same())
-		last = got.Looks[i].LastMirrorEpoch
+	for i := range min(len(base.Snapshots), len(got.Snapshots)) {
+		check(base.Snapshots[i].summary() == got.Snapshots[i].summary(), "after %s\nbaseline: %s\ncrashed:  %s", base.Snapshots[i].Name, base.Snapshots[i].summary(), got.Snapshots[i].summary())
+		last = got.Snapshots[i].LastMirrorEpoch
 	}
-	check(cmp.Equal(withoutRetries(base.States), withoutRetries(got.States)), "states (-undisturbed +crashed):\n%s",
+	check(cmp.Equal(withoutRetries(base.States), withoutRetries(got.States)), "states (-baseline +crashed):\n%s",
 		cmp.Diff(withoutRetries(base.States), withoutRetries(got.States)))
-	check(cmp.Equal(s.lmes, lmesPerStop(got.States)), "LME records per stop: %v, want %v", lmesPerStop(got.States), s.lmes)
+	check(cmp.Equal(s.epochRecords, epochRecordsPerStop(got.States)), "last mirror epoch records per stop: %v, want %v", epochRecordsPerStop(got.States), s.epochRecords)
 	check(cmp.Equal(s.tail, got.Tail), "tail (-want +got):\n%s", cmp.Diff(s.tail, got.Tail))
 	want, err := w.sourceBatches()
 	check(err == nil && cmp.Equal(want, got.Copied), "copied batches differ (-source +node): %v\n%s", err, cmp.Diff(want, got.Copied))
-	check(slices.IsSorted(got.TailEpochs), "epochs go back: %v", got.TailEpochs)
+	check(slices.IsSorted(got.TailEpochs), "epochs decrease: %v", got.TailEpochs)
 	for _, e := range got.TailEpochs {
-		check(e > last && e <= got.DLE, "epoch %d of ours, LME %d, DLE %d", e, last, got.DLE)
+		check(e > last && e <= got.LeaderEpoch, "local batch has epoch %d, last mirror epoch %d, leader epoch %d", e, last, got.LeaderEpoch)
 	}
-	check(got.DLE >= base.DLE-1-s.spare && got.DLE <= base.DLE+int32(w.crashes)+s.spare, "DLE %d after %d crashes, undisturbed %d", got.DLE, w.crashes, base.DLE)
+	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+int32(w.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, w.crashes, base.LeaderEpoch)
 	for _, a := range w.acked {
 		if slices.Contains(s.tail, a.value) {
 			check(slices.Equal(got.Stored[a.value], []int64{a.offset}), "%q is at %v, acknowledged at %d", a.value, got.Stored[a.value], a.offset)
@@ -248,9 +247,8 @@ func (w *crashWorld) judge(s *crashScenario, base crashEnd) error {
 	return errors.Join(errs...)
 }
 
-// withoutRetries leaves out what a crash may add, a state that is written again
-// or a failure that is retried, and what it may spare: the metadata refresh of the
-// new process may raise the epoch before a batch needs it.
+// withoutRetries removes the states that depend on crash timing: repeats, FAILED and
+// EPOCH_FENCING. A restarted node may bump the epoch before any batch requires it.
 func withoutRetries(states []string) []string {
 	return slices.Compact(slices.DeleteFunc(slices.Clone(states), func(s string) bool {
 		return s == messages.StateEpochFencing.String() || strings.HasPrefix(s, messages.StateFailed.String())

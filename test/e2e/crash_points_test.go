@@ -16,14 +16,13 @@ import (
 	"kagami/messages"
 )
 
-// crashParallel is the number of runs at a time: they wait more than they work.
+// crashParallel is the number of concurrent runs. Runs spend most of their time waiting.
 const crashParallel = 6
 
-// crashCase is one disturbed run: kill -9 at a fault point, and perhaps again
-// where the process that follows reaches the same or another one.
+// crashCase selects the fault point at which the node is killed, and optionally a second one.
 type crashCase struct {
-	point string // name:n
-	then  string // name:n of the second process, "" = none
+	point string // formatted as name:occurrence
+	then  string // fault point of the restarted process, if any
 }
 
 func (c crashCase) String() string {
@@ -41,67 +40,66 @@ func (c crashCase) envs() [][]string {
 	return envs
 }
 
-// TestCrashPoints: kill -9 between any two effects, and the end is that of a run
-// without it. KAGAMI_CRASHPOINTS=all tries every point that the undisturbed run
-// reaches, and those of stops twice in a row as well; a list with commas tries the
-// points whose name contains one of them; without it a sample of all is tried.
+// TestCrashPoints kills the node between two side effects and requires the same outcome as
+// without a crash. By default it samples the fault points. Set KAGAMI_CRASHPOINTS to "all" or
+// to a comma-separated list of name substrings to choose them.
 func TestCrashPoints(t *testing.T) {
 	for _, row := range []struct {
 		crashScenario
-		sample int // points tried without KAGAMI_CRASHPOINTS; two thirds of them once, the others twice
+		sample int // default number of cases, a third of which crash twice
 	}{
 		{scenarioLife, 18},
 		{scenarioFencing, 6},
 		{scenarioPausing, 6},
-		{scenarioAligning, 6},
-		{scenarioCutting, 6},
-		{scenarioCuts, 9},
+		{scenarioEpochLookup, 6},
+		{scenarioMidTruncation, 6},
+		{scenarioTruncations, 9},
 		{scenarioOtherCluster, 5},
 		{scenarioFiles, 12},
 		{scenarioAudit, 5},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			base, points := undisturbed(t, &row.crashScenario)
+			base, points := baseline(t, &row.crashScenario)
 			tryAll(t, &row.crashScenario, base, chooseCases(points, row.sample, os.Getenv("KAGAMI_CRASHPOINTS")))
 		})
 	}
 }
 
-// undisturbedRuns are kept by the name of their scenario: several tests begin
-// with the same.
-var undisturbedRuns = map[string]undisturbedRun{}
+// baselineRuns caches the baseline of each scenario. The tests that use it are not parallel.
+var baselineRuns = map[string]baselineRun{}
 
-type undisturbedRun struct {
-	end    crashEnd
+type baselineRun struct {
+	end    crashOutcome
 	points []string
 }
 
-// undisturbed is a run without a crash, and the points that it reaches in order.
-func undisturbed(t *testing.T, s *crashScenario) (end crashEnd, points []string) {
+// baseline runs a scenario without crashes and returns its outcome and the fault points it
+// passed.
+func baseline(t *testing.T, s *crashScenario) (end crashOutcome, points []string) {
 	t.Helper()
-	if r, ok := undisturbedRuns[s.name]; ok {
+	if r, ok := baselineRuns[s.name]; ok {
 		return r.end, slices.Clone(r.points)
 	}
 	list := filepath.Join(t.TempDir(), "points")
 	w, err := runCrash(t, s, []string{"KAGAMI_FAULT_LIST=" + list})
 	require.NoError(t, err)
 	require.Zero(t, w.crashes)
-	require.NoError(t, w.judge(s, w.end))
-	require.Contains(t, strings.Join(slices.Compact(slices.Clone(w.end.States)), " "), strings.Join(s.through, " "))
+	require.NoError(t, w.verify(s, w.outcome))
+	require.Contains(t, strings.Join(slices.Compact(slices.Clone(w.outcome.States)), " "), strings.Join(s.through, " "))
 	b, err := os.ReadFile(list)
 	require.NoError(t, err)
 	points = strings.Split(strings.TrimSpace(string(b)), "\n")
-	undisturbedRuns[s.name] = undisturbedRun{w.end, points}
-	return w.end, slices.Clone(points)
+	baselineRuns[s.name] = baselineRun{w.outcome, points}
+	return w.outcome, slices.Clone(points)
 }
 
-// tryAll runs the cases, some at a time.
-func tryAll(t *testing.T, s *crashScenario, base crashEnd, cases []crashCase) {
+// tryAll runs the cases and compares each with the baseline.
+func tryAll(t *testing.T, s *crashScenario, base crashOutcome, cases []crashCase) {
 	t.Helper()
 	missed := runCases(t, cases, func(c crashCase) (int, error) {
 		w, err := runCrash(t, s, c.envs()...)
 		if err == nil {
-			err = w.judge(s, base)
+			err = w.verify(s, base)
 		}
 		if w == nil {
 			return 0, err
@@ -109,12 +107,12 @@ func tryAll(t *testing.T, s *crashScenario, base crashEnd, cases []crashCase) {
 		return w.crashes, err
 	})
 	if len(cases) >= 8 {
-		// How requests are gathered into appends differs from run to run.
-		require.LessOrEqual(t, len(missed), len(cases)/3, "points that were reached before aren't now")
+		// Batching varies between runs, so some points are not reached every time.
+		require.LessOrEqual(t, len(missed), len(cases)/3, "too many fault points of the baseline were not reached")
 	}
 }
 
-// runCases runs the cases, some at a time, and returns those that didn't crash.
+// runCases runs the cases concurrently and returns those that never reached their fault point.
 func runCases(t *testing.T, cases []crashCase, run func(c crashCase) (crashes int, err error)) (missed []string) {
 	t.Helper()
 	var work sync.WaitGroup
@@ -145,8 +143,8 @@ func runCases(t *testing.T, cases []crashCase, run func(c crashCase) (crashes in
 	return missed
 }
 
-// chooseCases picks what to try of the points of the undisturbed run, which come
-// in its order, see TestCrashPoints.
+// chooseCases selects cases from the baseline's fault points. which is the value of
+// KAGAMI_CRASHPOINTS.
 func chooseCases(points []string, sample int, which string) []crashCase {
 	stops := stopPoints(points)
 	var cases []crashCase
@@ -172,7 +170,7 @@ func chooseCases(points []string, sample int, which string) []crashCase {
 	return cases
 }
 
-// wanted reports whether KAGAMI_CRASHPOINTS asks for a point.
+// wanted reports whether KAGAMI_CRASHPOINTS selects a point.
 func wanted(point, which string) bool {
 	return which == "all" || slices.ContainsFunc(strings.Split(which, ","), func(part string) bool { return strings.Contains(point, part) })
 }
@@ -182,7 +180,7 @@ func nameOf(point string) string {
 	return name
 }
 
-// spread picks n of the points, evenly.
+// spread returns n evenly spaced points.
 func spread(points []string, n int) (some []string) {
 	n = min(n, len(points))
 	for i := range n {
@@ -191,8 +189,8 @@ func spread(points []string, n int) (some []string) {
 	return some
 }
 
-// stopPoints are the points of the partition, its journal and the coordinator
-// between each STOPPING and the STOPPED that follows, without those of files.
+// stopPoints returns the partition, journal and coordinator fault points between each STOPPING
+// and the following STOPPED.
 func stopPoints(points []string) (out []string) {
 	begin := "partition.PersistWrite(" + messages.StateStopping.String() + ").before"
 	end := "partition.PersistWrite(" + messages.StateStopped.String() + ").after"

@@ -19,9 +19,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// chosen is TestCrashPoints' choice of points that a test has already narrowed
-// down: all of them, or a sample.
-func chosen(points []string, sample int) (cases []crashCase) {
+// sampleCases returns cases for a sample of points, or for all of them if KAGAMI_CRASHPOINTS
+// is set.
+func sampleCases(points []string, sample int) (cases []crashCase) {
 	if os.Getenv("KAGAMI_CRASHPOINTS") == "" {
 		points = spread(points, sample)
 	}
@@ -31,37 +31,35 @@ func chosen(points []string, sample int) (cases []crashCase) {
 	return cases
 }
 
-// TestD16StopKilledAfterEachStep: the sequence completes and the LME is that of
-// before the kill, written once.
-func TestD16StopKilledAfterEachStep(t *testing.T) {
-	base, points := undisturbed(t, &scenarioLife)
+// A stop that is interrupted after any step completes after the restart and writes the original
+// last mirror epoch once.
+func TestCrashAfterEachStopStep(t *testing.T) {
+	base, points := baseline(t, &scenarioLife)
 	after := slices.DeleteFunc(stopPoints(points), func(p string) bool {
 		step := strings.HasPrefix(p, "partition.RunStep(") || strings.HasPrefix(p, "partition.PersistWrite(")
 		return !step || !strings.HasSuffix(nameOf(p), ".after")
 	})
-	require.GreaterOrEqual(t, len(after), 3*5, "three stops of detach, bump, abort, reset, STOPPED")
-	tryAll(t, &scenarioLife, base, chosen(after, 6))
+	require.GreaterOrEqual(t, len(after), 3*5, "expected three stops with five steps each")
+	tryAll(t, &scenarioLife, base, sampleCases(after, 6))
 }
 
-// TestD56StopOutOfTruncationKilled: STOPPED, no LME is computed, the older one
-// stays.
-func TestD56StopOutOfTruncationKilled(t *testing.T) {
-	for _, s := range []crashScenario{scenarioAligning, scenarioCutting} {
+// A stop from LOG_TRUNCATION keeps the previous last mirror epoch, even if the node crashes.
+func TestCrashWhileStoppingFromTruncation(t *testing.T) {
+	for _, s := range []crashScenario{scenarioEpochLookup, scenarioMidTruncation} {
 		t.Run(s.name, func(t *testing.T) {
-			base, points := undisturbed(t, &s)
-			require.Equal(t, base.Looks[0].LastMirrorEpoch, base.Looks[1].LastMirrorEpoch)
+			base, points := baseline(t, &s)
+			require.Equal(t, base.Snapshots[0].LastMirrorEpoch, base.Snapshots[1].LastMirrorEpoch)
 			stop := stopPoints(points)
 			second := slices.IndexFunc(stop, func(p string) bool { return strings.HasPrefix(p, "partition.PersistWrite(STOPPING).before:2") })
 			require.Positive(t, second)
-			tryAll(t, &s, base, chosen(stop[second:], 6))
+			tryAll(t, &s, base, sampleCases(stop[second:], 6))
 		})
 	}
 }
 
-// TestD55LMEsOfOneStopKilled: two partitions with LMEs of an earlier stop are
-// stopped, and the node is killed when the LME of one is stored. Both LMEs are
-// then this stop's.
-func TestD55LMEsOfOneStopKilled(t *testing.T) {
+// Two partitions are stopped for the second time, and the node is killed after storing the last
+// mirror epoch of only one. Epochs from the two stops must never be mixed.
+func TestCrashBetweenLastMirrorEpochWrites(t *testing.T) {
 	ctx, cancel := crashContext(t)
 	defer cancel()
 	source, err := stub.Start(stub.Options{ClusterID: "the-source"})
@@ -82,7 +80,7 @@ func TestD55LMEsOfOneStopKilled(t *testing.T) {
 			map[messages.TopicPartition]int32{{Topic: crashTopic}: 1, {Topic: crashTopic, Partition: 1}: 1}))
 	})
 	fill(1)
-	// The second stop's second LME: the first stop has written two.
+	// The first stop writes two epochs, so the fourth write is the last one of the second stop.
 	n, err := newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), hold: "partition.PersistWrite(LME).before:4"})
 	require.NoError(t, err)
 	both := func(what string, ok func(p client.DescribedPartition) bool) {
@@ -98,38 +96,40 @@ func TestD55LMEsOfOneStopKilled(t *testing.T) {
 	copied := func(end int64) func(p client.DescribedPartition) bool {
 		return func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.DestinationOffset == end }
 	}
-	stopped := func(lme int32) func(p client.DescribedPartition) bool {
-		return func(p client.DescribedPartition) bool { return p.State == "STOPPED" && p.LastMirrorEpoch == lme }
+	stopped := func(lastMirrorEpoch int32) func(p client.DescribedPartition) bool {
+		return func(p client.DescribedPartition) bool {
+			return p.State == "STOPPED" && p.LastMirrorEpoch == lastMirrorEpoch
+		}
 	}
 
 	require.NoError(t, n.createMirror(source.Address()))
 	require.NoError(t, n.startTopic(id, 2, false))
 	both("first copy", copied(3))
-	require.NoError(t, n.askStop())
+	require.NoError(t, n.requestStop())
 	both("first stop", stopped(1))
 	require.NoError(t, n.startTopic(id, 2, false))
 	fill(7)
 	both("second copy", copied(6))
 
-	lmes := func() (found []string) {
+	lastMirrorEpochs := func() (found []string) {
 		states, _, err := mirrorStates(n.node.DataDir())
 		require.NoError(t, err)
 		return slices.DeleteFunc(states, func(s string) bool { return !strings.HasPrefix(s, "LME") })
 	}
-	before := len(lmes())
-	require.NoError(t, n.hold(n.askStop, func() error {
-		err := n.try("the first LME of the second stop", func(context.Context) error {
-			if got := lmes(); len(got) == before {
-				return fmt.Errorf("LMEs are %v", got)
+	before := len(lastMirrorEpochs())
+	require.NoError(t, n.hold(n.requestStop, func() error {
+		err := n.try("the first epoch record of the second stop", func(context.Context) error {
+			if got := lastMirrorEpochs(); len(got) == before {
+				return fmt.Errorf("last mirror epochs are %v", got)
 			}
 			return nil
 		})
 		return errors.Join(err, os.Remove(n.fifo), n.node.Kill9(), os.WriteFile(n.fifo, nil, 0o600))
 	}))
 	both("second stop", stopped(7))
-	got := lmes()[before:]
-	require.Len(t, got, 2, "each LME of the second stop is written once: %v", got)
-	require.NotContains(t, got[0], " 1", "the second partition's older LME must not stand beside the new one")
+	got := lastMirrorEpochs()[before:]
+	require.Len(t, got, 2, "the second stop must write each epoch once: %v", got)
+	require.NotContains(t, got[0], " 1", "a stale epoch must not be stored with the new one")
 	require.Equal(t, "LME 7 7", got[1])
 	require.NoError(t, n.auditAgrees())
 	require.NoError(t, n.close())
@@ -137,12 +137,11 @@ func TestD55LMEsOfOneStopKilled(t *testing.T) {
 	require.NoError(t, source.Close())
 }
 
-// TestCrashInRecovery: the process that follows a crash is killed as well, at the
-// points that it reaches first: while it repairs, repeats cuts, opens and claims.
+// The node crashes a second time while it recovers from the first crash.
 func TestCrashInRecovery(t *testing.T) {
-	const reached = 40 // points of the second process
+	const reached = 40 // how many initial fault points count as recovery
 	s := &scenarioFiles
-	base, points := undisturbed(t, s)
+	base, points := baseline(t, s)
 	firsts, seconds := 2, 5
 	which := os.Getenv("KAGAMI_CRASHPOINTS")
 	if which != "" {
@@ -154,10 +153,10 @@ func TestCrashInRecovery(t *testing.T) {
 		list := filepath.Join(t.TempDir(), "points")
 		w, err := runCrash(t, s, []string{"KAGAMI_FAULT_POINT=" + first}, []string{"KAGAMI_FAULT_LIST=" + list})
 		require.NoError(t, err)
-		require.NoError(t, w.judge(s, base))
+		require.NoError(t, w.verify(s, base))
 		b, err := os.ReadFile(list)
 		if errors.Is(err, os.ErrNotExist) {
-			continue // it wasn't reached this time
+			continue // This run did not reach the first fault point.
 		}
 		require.NoError(t, err)
 		then := strings.Fields(string(b))

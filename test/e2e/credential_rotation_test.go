@@ -28,21 +28,21 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// liveWorld is a cluster of three nodes with two mirrors of a secured Kafka: one is changed
-// all the time, the other must not notice.
-type liveWorld struct {
-	*world
+// rotationFixture is a three-node cluster with two mirrors of a secured source. The
+// credentials of mirror "live" keep changing, and mirror "calm" must be unaffected.
+type rotationFixture struct {
+	*fixture
 	secured *securedKafka
-	now     map[string]string // configs of mirror live
+	now     map[string]string // current configs of mirror "live"
 }
 
 const (
-	liveTopic, calmTopic = "k11-live", "k11-calm"
+	liveTopic, calmTopic = "secured-live", "secured-calm"
 	livePartitions       = 3
 )
 
-// change gives mirror live other configs, all in one request; what isn't named goes.
-func (w *liveWorld) change(configs map[string]string) {
+// change replaces all configs of mirror "live" in one request.
+func (w *rotationFixture) change(configs map[string]string) {
 	w.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(w.nodes.Bootstrap(), ",")...), client.MaxVersions())
 	require.NoError(w.t, err)
@@ -69,52 +69,52 @@ func (w *liveWorld) change(configs map[string]string) {
 	}))
 }
 
-// flows waits until all partitions of both mirrors have got more.
-func (w *liveWorld) flows(what string) {
+// awaitProgress waits until all partitions of both mirrors receive new records.
+func (w *rotationFixture) awaitProgress(what string) {
 	w.t.Helper()
 	began := time.Now()
 	ids := w.nodes.Running()
-	w.growing("live", ids, liveTopic)
-	w.growing("calm", ids, calmTopic)
-	w.t.Logf("%s: flows after %s", what, time.Since(began).Round(time.Millisecond))
+	w.awaitFetchingOn("live", ids, liveTopic)
+	w.awaitFetchingOn("calm", ids, calmTopic)
+	w.t.Logf("%s: mirroring after %s", what, time.Since(began).Round(time.Millisecond))
 }
 
-// stands waits until each partition of mirror live tells the text, by describe and by the
-// node's own query; the other mirror goes on and tells nothing.
-func (w *liveWorld) stands(want string) {
+// awaitAuthFailure waits until mirror "live" reports an error that contains want. It checks
+// that this mirror copies nothing while the other one stays healthy.
+func (w *rotationFixture) awaitAuthFailure(want string) {
 	w.t.Helper()
-	w.eventually(healTimeout, func(ctx context.Context) error {
+	w.eventually(recoveryTimeout, func(ctx context.Context) error {
 		ps, err := Partitions(ctx, w.adm, "live")
 		if err != nil {
 			return err
 		}
-		told := 0
+		reported := 0
 		for _, p := range ps {
 			if strings.Contains(strings.ToUpper(p.ErrorText), strings.ToUpper(want)) {
-				told++
+				reported++
 			}
 		}
-		if told != livePartitions {
-			return fmt.Errorf("%d of %d tell %s: %+v", told, livePartitions, want, ps)
+		if reported != livePartitions {
+			return fmt.Errorf("%d of %d partitions report %s: %+v", reported, livePartitions, want, ps)
 		}
 		return nil
 	})
-	w.eventually(healTimeout, func(ctx context.Context) error {
+	w.eventually(recoveryTimeout, func(ctx context.Context) error {
 		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "mirrors")
 		if err != nil {
 			return err
 		}
 		for _, row := range rows {
 			if row["mirror"] == "live" && row["error"] != nil && strings.Contains(strings.ToUpper(fmt.Sprint(row["error"])), strings.ToUpper(want)) {
-				w.t.Logf("told: %v", row["error"])
+				w.t.Logf("reported error: %v", row["error"])
 				return nil
 			}
 		}
 		return fmt.Errorf("query mirrors: %v", rows)
 	})
-	before := w.endsHere(liveTopic)
-	w.growing("calm", w.nodes.Running(), calmTopic)
-	require.Equal(w.t, before, w.endsHere(liveTopic), "nothing is copied by wrong credentials")
+	before := w.destinationEnds(liveTopic)
+	w.awaitFetchingOn("calm", w.nodes.Running(), calmTopic)
+	require.Equal(w.t, before, w.destinationEnds(liveTopic), "nothing may be copied with wrong credentials")
 	ps, err := Partitions(w.ctx, w.adm, "calm")
 	require.NoError(w.t, err)
 	for _, p := range ps {
@@ -126,15 +126,16 @@ func (w *liveWorld) stands(want string) {
 	}
 }
 
-func (w *liveWorld) noSecret(text string) {
+func (w *rotationFixture) noSecret(text string) {
 	w.t.Helper()
-	// With what stands before them in every password and page: a duration or a port may have the digits.
+	// Include the preceding character, because a port or a duration can contain the same digits.
 	for _, secret := range []string{"-4711", ">4711", "-0815"} {
 		require.NotContains(w.t, text, secret)
 	}
 }
 
-// faultyEndpoint stands in front of a token endpoint, and does what the mode says.
+// faultyEndpoint proxies an OAuth token endpoint. Storing an expected error text in the
+// returned value injects the matching fault.
 func faultyEndpoint(t *testing.T, target string) (string, *atomic.Value) {
 	t.Helper()
 	mode := new(atomic.Value)
@@ -180,8 +181,8 @@ func faultyEndpoint(t *testing.T, target string) (string, *atomic.Value) {
 	return server.URL, mode
 }
 
-// swapped is a file with other contents, until undone.
-func swapped(t *testing.T, file string, change func(string) string) (undo func()) {
+// rewriteFile atomically rewrites a file and returns a function that restores it.
+func rewriteFile(t *testing.T, file string, change func(string) string) (undo func()) {
 	t.Helper()
 	was, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -189,13 +190,10 @@ func swapped(t *testing.T, file string, change func(string) string) (undo func()
 	return func() { pki.Put(t, file, was) }
 }
 
-// TestSecurityLiveChange: under load, on three nodes, a mirror of a real Kafka goes from one
-// kind of login to the next, to a wrong one and back, once while its coordinator's node dies;
-// token endpoint and KDC fail and come back. Each time it goes on by itself, tells why while it
-// can't, and another mirror doesn't notice. In the end nothing is missing or double.
-// KAGAMI_SECURITY_LIVE=all has more: a wrong one of each kind, an endpoint that answers
-// something else or hangs, another keytab, a controller that dies.
-func TestSecurityLiveChange(t *testing.T) {
+// A mirror under load switches between authentication mechanisms, gets wrong credentials, and
+// loses its token endpoint, its KDC and its coordinator. It must report each cause, recover
+// automatically, and lose or duplicate nothing. KAGAMI_SECURITY_LIVE=all adds more faults.
+func TestCredentialsRotateUnderLoad(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	kafka.RequireProgram(t, "keytool")
@@ -205,18 +203,18 @@ func TestSecurityLiveChange(t *testing.T) {
 		Properties: map[string]string{"authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS"},
 		Env:        func(string) []string { return []string{"KRB5_CONFIG=" + source.kdc.Config} },
 	})
-	w := &liveWorld{world: clusterWorldOf(t, source.Cluster, nodes), secured: source}
+	w := &rotationFixture{fixture: newClusterFixtureFor(t, source.Cluster, nodes), secured: source}
 	source.allow(w.ctx, t)
-	endpoint, mode := faultyEndpoint(t, source.right["OAUTH"]["sasl.oauthbearer.token.endpoint.url"])
-	source.right["OAUTH"]["sasl.oauthbearer.token.endpoint.url"] = endpoint
-	right := func(name string) map[string]string { return source.right[name] }
+	endpoint, mode := faultyEndpoint(t, source.valid["OAUTH"]["sasl.oauthbearer.token.endpoint.url"])
+	source.valid["OAUTH"]["sasl.oauthbearer.token.endpoint.url"] = endpoint
+	right := func(name string) map[string]string { return source.valid[name] }
 	wrong := func(name string) map[string]string {
-		out := maps.Clone(source.right[name])
+		out := maps.Clone(source.valid[name])
 		maps.Copy(out, source.wrong[name])
 		return out
 	}
 	for _, topic := range []string{liveTopic, calmTopic} {
-		w.topic(topic, livePartitions, 1)
+		w.createTopic(topic, livePartitions, 1)
 	}
 	for mirror, row := range map[string]struct{ login, topic string }{"live": {"PLAIN", liveTopic}, "calm": {"SCRAM", calmTopic}} {
 		configs := map[string]*string{}
@@ -224,80 +222,80 @@ func TestSecurityLiveChange(t *testing.T) {
 			configs[k] = &v
 		}
 		require.NoError(t, w.adm.CreateClusterMirror(w.ctx, mirror, configs))
-		startByAPI(w.world, mirror, row.topic)
+		startByAPI(w.fixture, mirror, row.topic)
 	}
 	w.now = right("PLAIN")
 	load, err := StartLoad(source.Bootstrap(), LoadOptions{Topics: []string{liveTopic, calmTopic}, Pause: 20 * time.Millisecond})
 	require.NoError(t, err)
-	w.flows("PLAIN")
+	w.awaitProgress("PLAIN")
 
 	w.change(right("SCRAM"))
-	w.flows("SCRAM")
+	w.awaitProgress("SCRAM")
 	w.change(wrong("SCRAM"))
-	w.stands("SASL_AUTHENTICATION_FAILED")
+	w.awaitAuthFailure("SASL_AUTHENTICATION_FAILED")
 	w.change(right("MTLS"))
-	w.flows("mTLS")
+	w.awaitProgress("mTLS")
 	if long {
 		w.change(wrong("MTLS"))
-		w.stands("certificate")
+		w.awaitAuthFailure("certificate")
 	}
 	w.change(right("OAUTH"))
-	w.flows("OAUTHBEARER")
+	w.awaitProgress("OAUTHBEARER")
 	faults := []string{"HTTP status 500"}
 	if long {
 		faults = append(faults, "not a token", "HTTP status 307", "no response within")
 	}
 	for _, fault := range faults {
 		mode.Store(fault)
-		w.stands(fault)
+		w.awaitAuthFailure(fault)
 		mode.Store("")
-		w.flows("OAUTHBEARER after " + fault)
+		w.awaitProgress("OAUTHBEARER after " + fault)
 	}
 	if long {
 		w.change(wrong("OAUTH"))
-		w.stands("HTTP status 401")
+		w.awaitAuthFailure("HTTP status 401")
 	}
 
 	w.change(right("GSSAPI"))
-	w.flows("GSSAPI")
+	w.awaitProgress("GSSAPI")
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
-	undo := swapped(t, source.kdc.Config, func(text string) string {
+	undo := rewriteFile(t, source.kdc.Config, func(text string) string {
 		before, after, _ := strings.Cut(text, "  kdc = ")
 		_, after, _ = strings.Cut(after, "\n")
 		return before + "  kdc = " + proc.Addr(ports[0]) + "\n" + after
 	})
-	w.stands("KDC")
+	w.awaitAuthFailure("KDC")
 	undo()
-	w.flows("GSSAPI after the KDC was away")
+	w.awaitProgress("GSSAPI after the KDC outage")
 	if long {
 		other, err := os.ReadFile(source.kdc.Keytabs["stranger"])
 		require.NoError(t, err)
-		undo = swapped(t, source.kdc.Keytabs["mirror"], func(string) string { return string(other) })
-		w.stands("keytab")
+		undo = rewriteFile(t, source.kdc.Keytabs["mirror"], func(string) string { return string(other) })
+		w.awaitAuthFailure("keytab")
 		undo()
-		w.flows("GSSAPI after another keytab")
+		w.awaitProgress("GSSAPI after another keytab")
 	}
 
-	// A change that lands while the coordinator moves, and one while the controller does.
+	// Change credentials while the coordinator or the controller fails over.
 	deaths := []struct{ role, login string }{{"coordinator", "SCRAM"}, {"controller", "PLAIN"}}
 	if !long {
 		deaths = deaths[:1]
 	}
 	for _, row := range deaths {
-		id := w.holder(row.role, "live", liveTopic)
+		id := w.nodeWithRole(row.role, "live", liveTopic)
 		require.NoError(t, nodes.Node(id).Kill9())
 		w.change(right(row.login))
-		w.ledAt(nodes.Others(id), liveTopic, calmTopic)
-		w.flows(row.login + " while the " + row.role + "'s node died")
+		w.awaitLeadersAmong(nodes.Others(id), liveTopic, calmTopic)
+		w.awaitProgress(row.login + " while the " + row.role + "'s node died")
 		require.NoError(t, nodes.Start(w.ctx, id))
-		w.inSync([]string{liveTopic, calmTopic, messages.MirrorStateTopic}, nodes.IDs()...)
+		w.awaitISR([]string{liveTopic, calmTopic, messages.MirrorStateTopic}, nodes.IDs()...)
 	}
-	w.flows("in the end")
+	w.awaitProgress("in the end")
 	require.NoError(t, load.Stop())
-	w.equal(liveTopic, calmTopic)
-	w.describes("live", "MIRRORING", 0, liveTopic)
-	w.describes("calm", "MIRRORING", 0, calmTopic)
+	w.awaitEqual(liveTopic, calmTopic)
+	w.awaitStateAndLag("live", "MIRRORING", 0, liveTopic)
+	w.awaitStateAndLag("calm", "MIRRORING", 0, calmTopic)
 	require.NoError(t, kafka.Poll(w.ctx, func() error { return sameACLs(w.ctx, w.a, w.b) }))
 	for _, id := range nodes.IDs() {
 		w.noSecret(nodes.Node(id).Process().Log())

@@ -17,24 +17,24 @@ import (
 	"kagami/test/kafka"
 )
 
-// cutGroup is a group of consumers that moves from A to B. Its fields belong to its own
-// goroutine while it runs.
-type cutGroup struct {
+// migratingGroup is a consumer group that moves from the source to the destination. It is not
+// safe for concurrent use.
+type migratingGroup struct {
 	name      string
 	opts      []kgo.Opt
-	read      map[int32]int64 // by partition, the offset behind the last record read
-	committed map[int32]int64 // what A acknowledged
+	read      map[int32]int64 // next offset to consume, by partition
+	committed map[int32]int64 // commits that the source acknowledged
 	seen      map[int32]map[int64]bool
 	err       error
 }
 
-// work reads and commits on A until ctx ends. Every third poll isn't committed, so that
-// what is read runs ahead.
-func (g *cutGroup) work(ctx context.Context, bootstrap string) {
+// consume consumes from the source until ctx ends. It skips every third commit, so that its
+// position runs ahead of the committed offset.
+func (g *migratingGroup) consume(ctx context.Context, bootstrap string) {
 	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cut"), kgo.DisableAutoCommit(),
+		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(50 * time.Millisecond),
-		kgo.RetryTimeout(2 * time.Second), // of saying good-bye to a cluster that is dead
+		kgo.RetryTimeout(2 * time.Second), // This bounds LeaveGroup once the source is dead.
 	}, g.opts...)...)
 	if err != nil {
 		g.err = err
@@ -55,7 +55,7 @@ func (g *cutGroup) work(ctx context.Context, bootstrap string) {
 	}
 }
 
-func (g *cutGroup) note(r *kgo.Record) {
+func (g *migratingGroup) note(r *kgo.Record) {
 	g.read[r.Partition] = max(g.read[r.Partition], r.Offset+1)
 	if g.seen[r.Partition] == nil {
 		g.seen[r.Partition] = map[int64]bool{}
@@ -63,11 +63,11 @@ func (g *cutGroup) note(r *kgo.Record) {
 	g.seen[r.Partition][r.Offset] = true
 }
 
-// goOn reads on B up to the ends. It returns where each partition went on, and how many
-// records were read a second time.
-func (g *cutGroup) goOn(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
+// resume consumes from the destination up to ends. It returns the first offset consumed from
+// each partition and the number of duplicates.
+func (g *migratingGroup) resume(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
 	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cut"), kgo.DisableAutoCommit(),
+		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.KeepControlRecords(),
 	}, g.opts...)...)
 	if err != nil {
@@ -106,32 +106,31 @@ func (g *cutGroup) goOn(ctx context.Context, bootstrap string, ends map[int32]in
 	return first, repeated, nil
 }
 
-// TestCutOver: twenty groups of both protocols work on A under load when it dies. After
-// the stop they go on on B, at or before their last commit, and never behind what they
-// had read: nothing is left out.
-func TestCutOver(t *testing.T) {
+// Twenty groups of both protocols are consuming when the source dies. After the failover, each
+// resumes at or before its last commit and skips no records.
+func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	source := kafka.Start(t, kafka.Options{})
-	w := newWorldOf(t, source, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
-	w.topic("cut", 4, 1)
-	w.create("m")
-	w.start("m", "cut")
-	load, err := StartLoad(source.Bootstrap(), LoadOptions{Topics: []string{"cut"}, Size: 50, Pause: 5 * time.Millisecond, Client: []kgo.Opt{kgo.DisableIdempotentWrite(), kgo.RecordRetries(2)}})
+	w := newFixtureFor(t, source, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
+	w.createTopic("cutover", 4, 1)
+	w.createMirror("m")
+	w.start("m", "cutover")
+	load, err := StartLoad(source.Bootstrap(), LoadOptions{Topics: []string{"cutover"}, Size: 50, Pause: 5 * time.Millisecond, Client: []kgo.Opt{kgo.DisableIdempotentWrite(), kgo.RecordRetries(2)}})
 	require.NoError(t, err)
 	working, dead := context.WithCancel(w.ctx)
 	defer dead()
 	var running sync.WaitGroup
-	var all []*cutGroup
+	var all []*migratingGroup
 	for i := range 20 {
-		g := &cutGroup{name: fmt.Sprintf("cut-%02d", i), read: map[int32]int64{}, committed: map[int32]int64{}, seen: map[int32]map[int64]bool{}}
+		g := &migratingGroup{name: fmt.Sprintf("group-%02d", i), read: map[int32]int64{}, committed: map[int32]int64{}, seen: map[int32]map[int64]bool{}}
 		if i%2 == 1 {
 			g.opts = []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 		}
 		all = append(all, g)
-		running.Go(func() { g.work(working, source.Bootstrap()) })
+		running.Go(func() { g.consume(working, source.Bootstrap()) })
 	}
-	// Every group has offsets on B before A dies, and the load goes on for a while.
+	// Wait until every group's offsets have been synced at least once.
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		for _, g := range all {
 			got, err := committedOn(w.ctx, w.b, g.name)
@@ -149,13 +148,13 @@ func TestCutOver(t *testing.T) {
 		return nil
 	}))
 	require.NoError(t, source.Kill(1))
-	t.Logf("A is dead after %d records", load.Acked())
+	t.Logf("killed the source after %d records", load.Acked())
 	dead()
 	running.Wait()
-	t.Log("the groups have ended there")
-	_ = load.Stop() // what wasn't acknowledged is lost with A
-	w.stop("m", "cut")
-	topicEnds, err := w.b.TopicEnds(w.ctx, "cut")
+	t.Log("stopped the groups on the source")
+	_ = load.Stop() // Unacknowledged writes fail because the source is dead.
+	w.stop("m", "cutover")
+	topicEnds, err := w.b.TopicEnds(w.ctx, "cutover")
 	require.NoError(t, err)
 	ends, written := map[int32]int64{}, int64(0)
 	for p, e := range topicEnds {
@@ -165,15 +164,15 @@ func TestCutOver(t *testing.T) {
 	total, most := 0, 0
 	for _, g := range all {
 		require.NoError(t, g.err)
-		first, repeated, err := g.goOn(w.ctx, w.node.Bootstrap(), ends)
+		first, repeated, err := g.resume(w.ctx, w.node.Bootstrap(), ends)
 		require.NoError(t, err)
 		for p, end := range ends {
 			if c, ok := g.committed[p]; ok {
-				require.LessOrEqual(t, first[p], c, "group %s goes on behind its last commit on partition %d", g.name, p)
+				require.LessOrEqual(t, first[p], c, "group %s resumed past its last commit on partition %d", g.name, p)
 			}
-			require.LessOrEqual(t, first[p], g.read[p], "group %s leaves records of partition %d out", g.name, p)
+			require.LessOrEqual(t, first[p], g.read[p], "group %s skipped records of partition %d", g.name, p)
 			for o := range end {
-				require.True(t, g.seen[p][o] || o == end-1, "group %s never read %d of partition %d", g.name, o, p) // the last one is MIRROR_PID_RESET
+				require.True(t, g.seen[p][o] || o == end-1, "group %s never read %d of partition %d", g.name, o, p) // The last offset holds MIRROR_PID_RESET.
 			}
 		}
 		total, most = total+repeated, max(most, repeated)

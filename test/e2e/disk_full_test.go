@@ -20,8 +20,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// smallDisk mounts a disk of so many bytes at a new folder, in memory. It needs root, so
-// KAGAMI_DISK_FULL=1 has to ask for it.
+// smallDisk mounts a tmpfs of the given size at dir. This needs root, so it skips the test
+// unless KAGAMI_DISK_FULL is set.
 func smallDisk(t *testing.T, dir string, bytes int) string {
 	t.Helper()
 	if os.Getenv("KAGAMI_DISK_FULL") == "" {
@@ -33,23 +33,23 @@ func smallDisk(t *testing.T, dir string, bytes int) string {
 	return dir
 }
 
-// fillDisk takes all room that a disk has, and returns what gives it back.
+// fillDisk uses up all free space and returns a function that releases it.
 func fillDisk(t *testing.T, dir string) (free func()) {
 	t.Helper()
 	name := filepath.Join(dir, "ballast")
 	f, err := os.Create(name)
 	require.NoError(t, err)
-	_, err = io.Copy(f, noughts{})
+	_, err = io.Copy(f, zeroReader{})
 	require.ErrorIs(t, err, syscall.ENOSPC)
 	require.NoError(t, f.Close())
 	return func() { require.NoError(t, os.Remove(name)) }
 }
 
-type noughts struct{}
+type zeroReader struct{}
 
-func (noughts) Read(b []byte) (int, error) { clear(b); return len(b), nil }
+func (zeroReader) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
-// put produces one record of a few KB and returns the server's answer.
+// put produces one 4 KiB record without retries.
 func put(ctx context.Context, bootstrap, topic string) error {
 	cl, err := producer(bootstrap, kgo.RecordRetries(0), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
 	if err != nil {
@@ -61,10 +61,9 @@ func put(ctx context.Context, bootstrap, topic string) error {
 	return cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: make([]byte, 4<<10)}).FirstErr()
 }
 
-// TestDiskFull: producers of a node whose disk is full get KAFKA_STORAGE_ERROR, readers
-// go on, and all goes on by itself when there is room, topics included that were made
-// meanwhile.
-func TestDiskFull(t *testing.T) {
+// On a full disk, producers get KAFKA_STORAGE_ERROR. Writes resume automatically once space is
+// available, also for topics created in the meantime.
+func TestProduceRecoversFromFullDisk(t *testing.T) {
 	t.Parallel()
 	dir := smallDisk(t, filepath.Join(t.TempDir(), "disk"), 48<<20)
 	node := StartNode(t, NodeOptions{Dir: dir})
@@ -79,7 +78,7 @@ func TestDiskFull(t *testing.T) {
 	require.ErrorIs(t, put(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
 	before, err := side.TopicEnds(ctx, "full")
 	require.NoError(t, err)
-	// A small change of the metadata may still fit; the topic's folder doesn't.
+	// The metadata record may still fit, but the partition's files do not.
 	_, made := side.Admin.CreateTopic(ctx, 1, 1, nil, "made-meanwhile")
 	if made == nil {
 		require.Error(t, put(ctx, node.Bootstrap(), "made-meanwhile"))
@@ -92,7 +91,7 @@ func TestDiskFull(t *testing.T) {
 	require.NoError(t, kafka.Poll(ctx, func() error { return put(ctx, node.Bootstrap(), "full") }))
 	after, err := side.TopicEnds(ctx, "full")
 	require.NoError(t, err)
-	require.Equal(t, before[0].End+1, after[0].End, "what was refused isn't there")
+	require.Equal(t, before[0].End+1, after[0].End, "rejected records must not be stored")
 	require.NoError(t, kafka.Poll(ctx, func() error {
 		_, err := side.Admin.CreateTopic(ctx, 1, 1, nil, "made")
 		return err
@@ -108,36 +107,36 @@ func TestDiskFull(t *testing.T) {
 	}))
 }
 
-// TestClusterDiskFull: one of three nodes has no room any more, its part of the journal
-// included. The others go on, and it catches up by itself when it has.
+// When the disk of one node fills up, the other two continue. The node catches up automatically
+// once space is available.
 func TestClusterDiskFull(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	const small = 3
 	disk := smallDisk(t, filepath.Join(dir, fmt.Sprintf("node-%d", small)), 96<<20)
 	nodes := StartCluster(t, ClusterOptions{Dir: dir})
-	w := clusterWorldOf(t, nil, nodes)
+	w := newClusterFixtureFor(t, nil, nodes)
 	_, err := w.b.Admin.CreateTopic(w.ctx, 6, 3, nil, "full")
 	require.NoError(t, err)
-	w.led([]string{"full"}, nodes.IDs()...)
+	w.awaitLeaders([]string{"full"}, nodes.IDs()...)
 	require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), "full", Records{Count: 100}))
-	w.journalWhole()
+	w.awaitJournalCaughtUp()
 	free := fillDisk(t, disk)
 	began := time.Now()
 	for n := range 20 {
 		require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), "full", Records{Count: 100, Size: 10_000, From: 100 * (n + 1), Seed: uint64(n)}))
 	}
 	t.Logf("20 times 1 MB took %v", time.Since(began).Round(time.Millisecond))
-	w.led([]string{"full"}, nodes.Others(small)...)
+	w.awaitLeaders([]string{"full"}, nodes.Others(small)...)
 	_, err = w.b.Admin.CreateTopic(w.ctx, 1, 3, nil, "made-meanwhile")
 	require.NoError(t, err)
 	free()
 	began = time.Now()
-	w.inSync([]string{"full", "made-meanwhile"}, nodes.IDs()...)
-	t.Logf("in sync %v after there was room", time.Since(began).Round(time.Millisecond))
-	w.journalWhole()
-	t.Logf("journal whole %v after there was room", time.Since(began).Round(time.Millisecond))
+	w.awaitISR([]string{"full", "made-meanwhile"}, nodes.IDs()...)
+	t.Logf("in sync %v after space was freed", time.Since(began).Round(time.Millisecond))
+	w.awaitJournalCaughtUp()
+	t.Logf("journal caught up %v after space was freed", time.Since(began).Round(time.Millisecond))
 	require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), "full", Records{Count: 100, From: 9000, Seed: 99}))
-	w.replicas(3, "full")
-	w.owners()
+	w.awaitReplicas(3, "full")
+	w.checkLeadership()
 }

@@ -1,9 +1,12 @@
-// Package e2e runs Kagami as users do: real processes on 127.0.0.1, real Kafka as
-// the source, real clients. Its main types are [Node], one `kagami server`
-// process, and [Side], a cluster of either kind as the comparison sees it. The
-// files that aren't tests are the harness, which test/bench uses too.
+// Package e2e tests Kagami as real processes, against Apache Kafka and third-party clients. The
+// tests need the integration build tag. Throughout, A is the source cluster and B is the
+// destination.
 //
-// A Node owns its process and folder. The harness shares no code with the
-// product's own comparison (kagami verify): it is the judge. It proves wiring,
-// not logic: what a table test can show belongs there.
+// The non-test files are a harness that other test packages use too. [Node] runs one server and
+// [Cluster] runs several. [Side] reads raw batches from any cluster and [Compare] compares two
+// sides, independently of `kagami verify`. Start reading at the fixture in main_test.go, then
+// mirroring_test.go.
+//
+// Most tests run in parallel and share one Kafka cluster, so their topic names must be unique.
+// Tests that saturate the CPU or depend on short intervals run serially.
 package e2e

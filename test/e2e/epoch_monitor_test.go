@@ -13,67 +13,66 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// epochLook is the pause between two looks at all epochs.
-const epochLook = 100 * time.Millisecond
+const epochSampleInterval = 100 * time.Millisecond
 
-// clusterEpochs looks, until it is stopped, whether every partition's leader epoch on B
-// is at least the one on A, and never falls, as each node knows it.
-type clusterEpochs struct {
-	stop   func()
-	faults func() []string
-	looks  func() int
+// epochMonitor continuously checks that the leader epochs on every node never decrease and are
+// never below the source's.
+type epochMonitor struct {
+	stop       func()
+	violations func() []string
+	samples    func() int
 }
 
-func (w *world) watchClusterEpochs(mirror string, topics ...string) *clusterEpochs {
+func (w *fixture) watchClusterEpochs(mirror string, topics ...string) *epochMonitor {
 	w.t.Helper()
-	return newClusterEpochs(w.ctx, w.a, w.nodes, mirror, topics)
+	return startEpochMonitor(w.ctx, w.a, w.nodes, mirror, topics)
 }
 
-func (e *clusterEpochs) check(t *testing.T) {
+func (e *epochMonitor) check(t *testing.T) {
 	t.Helper()
 	e.stop()
-	require.Empty(t, e.faults())
-	require.Positive(t, e.looks())
+	require.Empty(t, e.violations())
+	require.Positive(t, e.samples())
 }
 
-// newClusterEpochs starts to look. First A is asked, then the nodes of B: what B knows then
-// must be enough for what A had.
-func newClusterEpochs(ctx context.Context, a *Side, nodes *Cluster, mirror string, topics []string) *clusterEpochs {
+// startEpochMonitor starts a monitor. Each sample reads the source first, so an election
+// between the two reads cannot cause a false alarm.
+func startEpochMonitor(ctx context.Context, a *Side, nodes *Cluster, mirror string, topics []string) *epochMonitor {
 	ctx, cancel := context.WithCancel(ctx)
 	var mu sync.Mutex
-	var faults []string
-	looks := 0
+	var violations []string
+	samples := 0
 	type at struct {
 		node      int
 		topic     string
 		partition int32
 	}
 	seen := map[at]int32{}
-	look := func(id int, source map[string]map[int32]int32) {
+	sample := func(id int, source map[string]map[int32]int32) {
 		rows, err := nodes.Node(id).MirrorRows(ctx, mirror)
 		if err != nil {
-			return // dead, or paused
+			return // The node is down or paused.
 		}
 		mu.Lock()
 		defer mu.Unlock()
 		for _, row := range rows {
 			if row.Epoch < 0 || row.End < 0 || !slices.Contains(topics, row.Topic) {
-				continue // its leader didn't answer
+				continue // The leader did not respond, or the topic is not monitored.
 			}
-			looks++
+			samples++
 			k := at{id, row.Topic, row.Partition}
 			if row.Epoch < seen[k] {
-				faults = append(faults, fmt.Sprintf("node %d: %s-%d goes from leader epoch %d to %d", id, row.Topic, row.Partition, seen[k], row.Epoch))
+				violations = append(violations, fmt.Sprintf("node %d: %s-%d goes from leader epoch %d to %d", id, row.Topic, row.Partition, seen[k], row.Epoch))
 			}
 			seen[k] = row.Epoch
-			if sle := source[row.Topic][row.Partition]; row.Epoch < max(sle, row.Source) {
-				faults = append(faults, fmt.Sprintf("node %d: %s-%d has leader epoch %d, its source had %d, node %d saw %d", id, row.Topic, row.Partition, row.Epoch, sle, row.Leader, row.Source))
+			if sourceEpoch := source[row.Topic][row.Partition]; row.Epoch < max(sourceEpoch, row.SourceEpoch) {
+				violations = append(violations, fmt.Sprintf("node %d: %s-%d has leader epoch %d, its source had %d, node %d saw %d", id, row.Topic, row.Partition, row.Epoch, sourceEpoch, row.Leader, row.SourceEpoch))
 			}
 		}
 	}
 	var running sync.WaitGroup
 	running.Go(func() {
-		tick := time.NewTicker(epochLook)
+		tick := time.NewTicker(epochSampleInterval)
 		defer tick.Stop()
 		for ctx.Err() == nil {
 			source := map[string]map[int32]int32{}
@@ -85,11 +84,11 @@ func newClusterEpochs(ctx context.Context, a *Side, nodes *Cluster, mirror strin
 					}
 				}
 			}
-			var asking sync.WaitGroup
+			var requests sync.WaitGroup
 			for _, id := range nodes.IDs() {
-				asking.Go(func() { look(id, source) })
+				requests.Go(func() { sample(id, source) })
 			}
-			asking.Wait()
+			requests.Wait()
 			select {
 			case <-tick.C:
 			case <-ctx.Done():
@@ -97,13 +96,13 @@ func newClusterEpochs(ctx context.Context, a *Side, nodes *Cluster, mirror strin
 		}
 	})
 	var once sync.Once
-	return &clusterEpochs{
+	return &epochMonitor{
 		stop: func() { once.Do(func() { cancel(); running.Wait() }) },
-		faults: func() []string {
+		violations: func() []string {
 			mu.Lock()
 			defer mu.Unlock()
-			return slices.Clone(faults[:min(len(faults), 20)])
+			return slices.Clone(violations[:min(len(violations), 20)])
 		},
-		looks: func() int { mu.Lock(); defer mu.Unlock(); return looks },
+		samples: func() int { mu.Lock(); defer mu.Unlock(); return samples },
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"kagami/internal/ports"
 )
 
-// natsOf starts three servers of somebody else's NATS cluster in this process.
-func natsOf(t *testing.T) (urls []string) {
+// startExternalNATS starts a three-server NATS cluster in the test process.
+func startExternalNATS(t *testing.T) (urls []string) {
 	t.Helper()
 	dir := t.TempDir()
 	addresses := make([]string, 3)
@@ -49,8 +49,8 @@ jetstream { store_dir: "%s", max_file_store: 1TB }
 
 func externalNATS() bool { return os.Getenv("KAGAMI_TXN_NATS") == "external" }
 
-// startTxnNodes starts three nodes with fault points; KAGAMI_TXN_NATS=external: on NATS
-// servers of somebody else.
+// startTxnNodes starts three nodes with fault points enabled. With KAGAMI_TXN_NATS=external,
+// they use external NATS servers.
 func startTxnNodes(t *testing.T, props map[string]string) *Cluster {
 	t.Helper()
 	program, err := FaultServer()
@@ -60,7 +60,7 @@ func startTxnNodes(t *testing.T, props map[string]string) *Cluster {
 		return StartCluster(t, opts)
 	}
 	opts.Alone = true
-	props["nats.url"] = strings.Join(natsOf(t), ",")
+	props["nats.url"] = strings.Join(startExternalNATS(t), ",")
 	props["kagami.journal.max.bytes"] = "67108864"
 	nodes := StartCluster(t, opts)
 	ctx, cancel := context.WithTimeout(t.Context(), nodeStartTimeout)

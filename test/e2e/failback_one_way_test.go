@@ -12,27 +12,27 @@ import (
 	"kagami/messages"
 )
 
-// TestOneWayFromKafka: Apache Kafka reports no last mirror epoch. A restart keeps the common
+// Apache Kafka reports no last mirror epoch. A restart keeps the common
 // prefix, and needs --force only if clients wrote to the copy. An unrelated topic of the same
 // name is refused and left untouched.
 func TestOneWayFromKafka(t *testing.T) {
 	t.Parallel()
 	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"
-	w := newWorld(t, NodeOptions{})
+	w := newFixture(t, NodeOptions{})
 	const topic, foreign = "oneway", "oneway-foreign"
-	w.topic(topic, 2, 1)
-	w.topic(foreign, 1, 1)
+	w.createTopic(topic, 2, 1)
+	w.createTopic(foreign, 1, 1)
 	w.load(topic, Records{Count: 60})
 	_, err := w.b.Admin.CreateTopic(w.ctx, 1, 1, nil, foreign)
 	require.NoError(t, err)
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), foreign, Records{Count: 7}))
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	w.run("--stop", "--mirror", "m", "--topics", topic, "--wait")
 	w.load(topic, Records{Count: 10, From: 500})
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	shared, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(t, err)
 	w.stop("m", topic)
@@ -46,7 +46,7 @@ func TestOneWayFromKafka(t *testing.T) {
 	require.Equal(t, 1, refused.Code)
 	require.Contains(t, refused.Stderr, "would remove 20 record(s)")
 	w.run("--start", "--mirror", "m", "--topics", topic, "--force", "--wait")
-	w.equal(topic)
+	w.awaitEqual(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
 	require.Len(t, ps, 2)

@@ -28,33 +28,30 @@ const (
 	rounds           = 5
 )
 
-// cluster is one of two that take over from one another.
+// cluster is one of two single-node clusters that alternate as the source.
 type cluster struct {
 	node *Node
 	side *Side
 	adm  *client.Client
-	seen int // lines of its audit that were judged
+	seen int // number of audit lines already checked
 }
 
-// extent is what a cut took from a partition, or should have.
-type extent struct{ Records, Bytes, From, To int64 }
+// truncation describes the data that a truncation removed.
+type truncation struct{ Records, Bytes, From, To int64 }
 
-// failback is the world of TestFailbackRounds.
+// failback is the state of TestFailbackRounds.
 type failback struct {
 	t       *testing.T
 	ctx     context.Context
 	created map[*cluster]bool
 	written int
 	kept    []string // values that must be on both sides at the end
-	lost    []string // and those that must be on neither
+	lost    []string // values that must have been truncated
 }
 
-// TestFailbackRounds: two clusters take over from one another, again and again,
-// with writes on both sides each time, in the epoch that both have agreed on, and
-// in one that both reached by themselves. Both are equal byte for byte each time,
-// and what a failback cut is told by describe and by audit, to the byte. The first
-// of them took over from a source with open transactions, which a cluster without
-// a transaction coordinator can't have of its own.
+// Two clusters repeatedly fail over to each other and accept conflicting writes each time. After
+// every failback their logs must be identical, and describe and audit must report exactly what was
+// truncated. The initial data includes open transactions from a stub source.
 func TestFailbackRounds(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -70,23 +67,23 @@ func TestFailbackRounds(t *testing.T) {
 		common := f.ends(source)
 		f.stop(dest)
 
-		// Both go on: first in the epoch that both know, then in one and the same that
-		// means something else on each side.
+		// Both clusters accept writes, first in their current epochs and then in an epoch with the
+		// same number but different records.
 		f.lose(f.write(source, 7+round))
 		f.keep(f.write(dest, 11+round))
-		epoch := f.raise(source, dest)
+		epoch := f.bumpEpochs(source, dest)
 		f.lose(f.write(source, 9))
 		f.keep(f.write(dest, 13))
 
-		want := f.above(source, common, epoch)
-		f.above(dest, common, epoch)
+		want := f.divergentSuffix(source, common, epoch)
+		f.divergentSuffix(dest, common, epoch)
 		before := f.described(source)
 		f.mirror(dest, source)
-		f.judge(round, source, before, want)
+		f.verify(round, source, before, want)
 		source, dest = dest, source
 	}
-	f.judgeValues(source)
-	f.judgeValues(dest)
+	f.verifyValues(source)
+	f.verifyValues(dest)
 	f.stop(dest)
 	require.NoError(t, dest.side.lsoAtEnd(ctx, roundsTopic))
 }
@@ -104,8 +101,8 @@ func (f *failback) start(name string) *cluster {
 	return c
 }
 
-// takeOver mirrors a scripted source with a transaction of each kind in each
-// partition, and stops.
+// takeOver seeds c by mirroring and stopping a topic with a committed, an aborted and an open
+// transaction in each partition.
 func (f *failback) takeOver(c *cluster) {
 	f.t.Helper()
 	origin, err := stub.Start(stub.Options{ClusterID: "origin"})
@@ -114,7 +111,7 @@ func (f *failback) takeOver(c *cluster) {
 	id := messages.NewTopicID()
 	origin.Update(func(s *stub.State) {
 		for n, p := range s.NewTopic(roundsTopic, id, roundsPartitions).Partitions {
-			for pid := range int64(3) { // the last one stays open
+			for pid := range int64(3) { // The last transaction stays open.
 				f.written++
 				value := fmt.Sprintf("record %d", f.written)
 				f.keep([]string{value})
@@ -153,7 +150,7 @@ func (f *failback) takeOver(c *cluster) {
 	require.NoError(f.t, c.side.lsoAtEnd(f.ctx, roundsTopic))
 }
 
-// write stores n records with values of their own, spread evenly.
+// write spreads n unique records over the partitions and returns their values.
 func (f *failback) write(c *cluster, n int) []string {
 	f.t.Helper()
 	cl, err := producer(c.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -173,7 +170,7 @@ func (f *failback) write(c *cluster, n int) []string {
 func (f *failback) keep(values []string) { f.kept = append(f.kept, values...) }
 func (f *failback) lose(values []string) { f.lost = append(f.lost, values...) }
 
-// mirror makes to follow from, and waits until both are equal.
+// mirror starts mirroring and waits until both logs are identical.
 func (f *failback) mirror(from, to *cluster) {
 	f.t.Helper()
 	if !f.created[to] {
@@ -195,7 +192,7 @@ func (f *failback) caughtUp(from, to *cluster) {
 	ctx, cancel := context.WithTimeout(f.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(f.t, AwaitStates(ctx, to.adm, "m", []string{roundsTopic}, roundsPartitions, "MIRRORING"))
-	require.NoError(f.t, AwaitCut(ctx, from.side, to.side, roundsTopic))
+	require.NoError(f.t, AwaitConverged(ctx, from.side, to.side, roundsTopic))
 }
 
 func (f *failback) stop(c *cluster) {
@@ -213,8 +210,8 @@ func (f *failback) ends(c *cluster) map[int32]Ends {
 	return ends
 }
 
-// raise takes both to one leader epoch that neither has had.
-func (f *failback) raise(cs ...*cluster) int32 {
+// bumpEpochs bumps all clusters to the same new leader epoch and returns it.
+func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 	f.t.Helper()
 	highest := int32(0)
 	for _, c := range cs {
@@ -252,7 +249,7 @@ func (f *failback) raise(cs ...*cluster) int32 {
 	return highest + 5
 }
 
-// topic is asked for on a connection of its own: a client's answer may be cached.
+// topic looks up the topic with a new client to avoid cached metadata.
 func (f *failback) topic(c *cluster) kadm.TopicDetail {
 	f.t.Helper()
 	s, err := NewSide(c.side.Name, c.node.Bootstrap())
@@ -263,15 +260,16 @@ func (f *failback) topic(c *cluster) kadm.TopicDetail {
 	return d
 }
 
-// above is what a side has above the common part: some of it in the epoch.
-func (f *failback) above(c *cluster, common map[int32]Ends, epoch int32) map[int32]extent {
+// divergentSuffix measures the data after the common prefix and requires some of it to have
+// the given epoch.
+func (f *failback) divergentSuffix(c *cluster, common map[int32]Ends, epoch int32) map[int32]truncation {
 	f.t.Helper()
-	out := map[int32]extent{}
+	out := map[int32]truncation{}
 	ends, detail, some := f.ends(c), f.topic(c), false
 	for p, e := range ends {
 		batches, err := c.side.Batches(f.ctx, detail, p, common[p].End, e.End)
 		require.NoError(f.t, err)
-		x := extent{From: common[p].End, To: e.End}
+		x := truncation{From: common[p].End, To: e.End}
 		for _, b := range batches {
 			x.Records += int64(b.Count)
 			x.Bytes += int64(b.Size)
@@ -283,15 +281,15 @@ func (f *failback) above(c *cluster, common map[int32]Ends, epoch int32) map[int
 	return out
 }
 
-// shown is a row of describe --json.
-type shown struct {
+// describeRow is a row of the output of --describe --json.
+type describeRow struct {
 	Partition int32
 	State     string
-	extent
+	truncation
 }
 
-// UnmarshalJSON reads the fields by their names there.
-func (s *shown) UnmarshalJSON(b []byte) error {
+// UnmarshalJSON maps the output's field names to the embedded struct.
+func (s *describeRow) UnmarshalJSON(b []byte) error {
 	var row struct {
 		Partition                            int32
 		State                                string
@@ -300,14 +298,14 @@ func (s *shown) UnmarshalJSON(b []byte) error {
 	if err := json.Unmarshal(b, &row); err != nil {
 		return err
 	}
-	*s = shown{row.Partition, row.State, extent{row.CutRecords, row.CutBytes, row.CutFrom, row.CutTo}}
+	*s = describeRow{row.Partition, row.State, truncation{row.CutRecords, row.CutBytes, row.CutFrom, row.CutTo}}
 	return nil
 }
 
-// described is what describe --json says, by partition.
-func (f *failback) described(c *cluster) map[int32]shown {
+// described returns the output of --describe --json by partition.
+func (f *failback) described(c *cluster) map[int32]describeRow {
 	f.t.Helper()
-	out := map[int32]shown{}
+	out := map[int32]describeRow{}
 	if !f.created[c] {
 		return out
 	}
@@ -320,24 +318,25 @@ func (f *failback) described(c *cluster) map[int32]shown {
 		require.NoError(f.t, err)
 	}
 	for dec.More() {
-		var row shown
+		var row describeRow
 		require.NoError(f.t, dec.Decode(&row), res.Stdout)
 		out[row.Partition] = row
 	}
 	return out
 }
 
-// audited is what audit tells of cuts since it was asked last, by partition.
-func (f *failback) audited(c *cluster) map[int32][]extent {
+// audited returns the truncations that the audit has gained since the previous call, by
+// partition.
+func (f *failback) audited(c *cluster) map[int32][]truncation {
 	f.t.Helper()
 	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m", "--json")
 	require.NoError(f.t, err)
 	require.Zero(f.t, res.Code, res.Stderr)
-	out, n := map[int32][]extent{}, 0
+	out, n := map[int32][]truncation{}, 0
 	for dec := json.NewDecoder(strings.NewReader(res.Stdout)); dec.More(); n++ {
 		var row struct {
 			Partition int32
-			Cut       *extent
+			Cut       *truncation
 		}
 		require.NoError(f.t, dec.Decode(&row))
 		if row.Cut != nil && n >= c.seen {
@@ -348,37 +347,37 @@ func (f *failback) audited(c *cluster) map[int32][]extent {
 	return out
 }
 
-// judge compares what was cut from c with what must have been.
-func (f *failback) judge(round int, c *cluster, before map[int32]shown, want map[int32]extent) {
+// verify compares the truncations that describe and audit report with want.
+func (f *failback) verify(round int, c *cluster, before map[int32]describeRow, want map[int32]truncation) {
 	f.t.Helper()
 	for p, w := range want {
-		require.NoError(f.t, kafka.Poll(f.ctx, func() error { // the cut is stored after it is made
+		require.NoError(f.t, kafka.Poll(f.ctx, func() error { // A truncation is recorded after it is applied.
 			now := f.described(c)[p]
-			got := extent{now.Records - before[p].Records, now.Bytes - before[p].Bytes, now.From, w.To}
+			got := truncation{now.Records - before[p].Records, now.Bytes - before[p].Bytes, now.From, w.To}
 			if got != w {
-				return fmt.Errorf("round %d: describe of %s-%d: cut %+v, want %+v", round, c.side.Name, p, got, w)
+				return fmt.Errorf("round %d: describe of %s-%d: truncated %+v, want %+v", round, c.side.Name, p, got, w)
 			}
 			return nil
 		}))
 	}
-	told := f.audited(c)
+	reported := f.audited(c)
 	for p, w := range want {
-		var got extent
-		for i, x := range told[p] {
+		var got truncation
+		for i, x := range reported[p] {
 			if i == 0 {
 				got.To = x.To
 			} else {
-				require.Equal(f.t, told[p][i-1].From, x.To, "cuts follow one another")
+				require.Equal(f.t, reported[p][i-1].From, x.To, "truncations must be contiguous")
 			}
 			got.Records, got.Bytes, got.From = got.Records+x.Records, got.Bytes+x.Bytes, x.From
 		}
 		require.Equal(f.t, w, got, "round %d: audit of %s-%d", round, c.side.Name, p)
-		f.t.Logf("round %d: %s-%d lost %d records, %d bytes, offsets %d to %d, in %d cuts", round, c.side.Name, p, w.Records, w.Bytes, w.From, w.To, len(told[p]))
+		f.t.Logf("round %d: %s-%d lost %d records, %d bytes, offsets %d to %d, in %d truncations", round, c.side.Name, p, w.Records, w.Bytes, w.From, w.To, len(reported[p]))
 	}
 }
 
-// judgeValues: what was kept is there once, what was lost isn't.
-func (f *failback) judgeValues(c *cluster) {
+// verifyValues verifies that each kept value is stored once and that no lost value remains.
+func (f *failback) verifyValues(c *cluster) {
 	f.t.Helper()
 	count := map[string]int{}
 	for p, e := range f.ends(c) {

@@ -16,20 +16,19 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestC01FirstWritesAfterStop: every write of a fresh producer after the stop must
-// be stored where it was acknowledged, also after kill -9. (A producer that has an
-// id of the mirrored log: TestK10U7JavaFailover.)
-func TestC01FirstWritesAfterStop(t *testing.T) {
+// After a stop, the first write of each new producer must be stored at its acknowledged offset
+// instead of being treated as a duplicate. This also holds after a crash.
+func TestNewProducersWriteAfterFailover(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
-	const topic = "c01"
-	w.topic(topic, 1, 1)
-	for range 6 { // six producer ids on A
+	w := newFixture(t, NodeOptions{})
+	const topic = "first-writes"
+	w.createTopic(topic, 1, 1)
+	for range 6 { // Each call uses a new producer id.
 		w.load(topic, Records{Count: 2})
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	w.stop("m", topic)
 	write := func(i int) {
 		t.Helper()
@@ -42,7 +41,7 @@ func TestC01FirstWritesAfterStop(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, end, rec.Offset, "acknowledged at the log end")
 		got := w.values(w.node.Bootstrap(), topic, 0, Ends{Start: rec.Offset, End: rec.Offset + 1})
-		require.Equal(t, []placed{{rec.Offset, value}}, got)
+		require.Equal(t, []offsetValue{{rec.Offset, value}}, got)
 	}
 	require.Equal(t, int64(13), w.end(w.b, topic, 0), "twelve records and the reset")
 	for i := range 8 {
@@ -61,20 +60,20 @@ func TestC01FirstWritesAfterStop(t *testing.T) {
 	w.dumpSideFiles(topic + "-0")
 }
 
-// TestU6OpenTransactionAtStop: the stop aborts what A left open, so that readers
-// of committed records aren't held up for ever.
-func TestU6OpenTransactionAtStop(t *testing.T) {
+// A stop aborts the source's open transactions, which would otherwise block read_committed
+// consumers forever.
+func TestStopAbortsOpenKafkaTransaction(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
-	w := newWorld(t, NodeOptions{})
-	const topic = "u6"
-	w.topic(topic, 1, 1)
+	w := newFixture(t, NodeOptions{})
+	const topic = "open-txn"
+	w.createTopic(topic, 1, 1)
 	end, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 3, true)
 	require.NoError(t, err)
 	t.Cleanup(end)
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	before := w.end(w.b, topic, 0)
 	committedBefore := w.kcat(w.node.Bootstrap(), topic, committed)
 	require.Error(t, w.b.lsoAtEnd(w.ctx, topic), "one transaction is open")
@@ -86,26 +85,26 @@ func TestU6OpenTransactionAtStop(t *testing.T) {
 	w.console(w.node.Bootstrap(), topic, 0, committed, len(committedBefore)+1)
 }
 
-// TestC06StopNeedsNoSource: with a source that accepts packets and never answers,
-// stop, a second stop, a produce and the shutdown take seconds.
-func TestC06StopNeedsNoSource(t *testing.T) {
+// Stopping, producing and shutting down do not wait for the socket timeout of an unresponsive
+// source.
+func TestStopWithSuspendedKafka(t *testing.T) {
 	t.Parallel()
 	const within = 40 * time.Second
 	source := kafka.Start(t, kafka.Options{})
-	w := newWorldOf(t, source, NodeOptions{Properties: map[string]string{"replica.socket.timeout.ms": "60000"}})
-	w.topic("c06", 2, 1)
-	w.load("c06", Records{Count: 50})
-	w.create("m")
-	w.start("m", "c06")
-	w.equal("c06")
+	w := newFixtureFor(t, source, NodeOptions{Properties: map[string]string{"replica.socket.timeout.ms": "60000"}})
+	w.createTopic("suspended", 2, 1)
+	w.load("suspended", Records{Count: 50})
+	w.createMirror("m")
+	w.start("m", "suspended")
+	w.awaitEqual("suspended")
 	require.NoError(t, source.Process(1).Signal(syscall.SIGSTOP))
 	for range 2 {
 		ctx, cancel := context.WithTimeout(w.ctx, within)
 		sub := *w
 		sub.ctx = ctx
-		sub.run("--stop", "--mirror", "m", "--topics", "c06")
-		sub.await("m", "STOPPED", "c06")
-		require.NoError(t, Produce(ctx, w.node.Bootstrap(), "c06", Records{Count: 5}))
+		sub.run("--stop", "--mirror", "m", "--topics", "suspended")
+		sub.awaitState("m", "STOPPED", "suspended")
+		require.NoError(t, Produce(ctx, w.node.Bootstrap(), "suspended", Records{Count: 5}))
 		cancel()
 	}
 	begun := time.Now()
@@ -113,17 +112,16 @@ func TestC06StopNeedsNoSource(t *testing.T) {
 	require.Less(t, time.Since(begun), within)
 }
 
-// TestD41SourceOutage: the source is away for a while; partitions stay MIRRORING
-// and catch up by themselves.
-func TestD41SourceOutage(t *testing.T) {
+// During a short source outage, partitions stay MIRRORING and then catch up automatically.
+func TestMirroringSurvivesKafkaCrash(t *testing.T) {
 	t.Parallel()
 	source := kafka.Start(t, kafka.Options{})
-	w := newWorldOf(t, source, NodeOptions{})
-	w.topic("d41", 2, 1)
-	w.load("d41", Records{Count: 50})
-	w.create("m")
-	w.start("m", "d41")
-	w.equal("d41")
+	w := newFixtureFor(t, source, NodeOptions{})
+	w.createTopic("outage", 2, 1)
+	w.load("outage", Records{Count: 50})
+	w.createMirror("m")
+	w.start("m", "outage")
+	w.awaitEqual("outage")
 	require.NoError(t, source.Kill(1))
 	for range 20 {
 		w.runFor(100 * time.Millisecond)
@@ -134,16 +132,16 @@ func TestD41SourceOutage(t *testing.T) {
 		}
 	}
 	require.NoError(t, source.Restart(w.ctx, 1))
-	w.load("d41", Records{Count: 50, From: 50})
-	w.await("m", "MIRRORING", "d41")
-	w.equal("d41")
+	w.load("outage", Records{Count: 50, From: 50})
+	w.awaitState("m", "MIRRORING", "outage")
+	w.awaitEqual("outage")
 }
 
-// TestU1U2Failback: two Kagami nodes; after the failover each has records that the
-// other lacks, and the old source copies only the difference.
-func TestU1U2Failback(t *testing.T) {
+// After a failover, each cluster has records that the other lacks. The failback truncates the old
+// source and copies only the difference.
+func TestFailbackBetweenProcesses(t *testing.T) {
 	t.Parallel()
-	kafka.Require(t) // the judge's readers
+	kafka.Require(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	nodes := map[string]*Node{"A": StartNode(t, NodeOptions{}), "B": StartNode(t, NodeOptions{})}
@@ -154,7 +152,7 @@ func TestU1U2Failback(t *testing.T) {
 		defer s.Close()
 		sides[name] = s
 	}
-	const topic = "u1"
+	const topic = "failback"
 	_, err := sides["A"].Admin.CreateTopic(ctx, 1, 1, nil, topic)
 	require.NoError(t, err)
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 6}))
@@ -174,12 +172,12 @@ func TestU1U2Failback(t *testing.T) {
 	mirror := func(from, to string, create bool) {
 		t.Helper()
 		if create {
-			w := &world{t: t}
+			w := &fixture{t: t}
 			run(to, "--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+nodes[from].Bootstrap()))
 		}
 		run(to, "--start", "--mirror", "m", "--topics", topic)
 		await(to, "MIRRORING")
-		require.NoError(t, AwaitCut(ctx, sides[from], sides[to], topic))
+		require.NoError(t, AwaitConverged(ctx, sides[from], sides[to], topic))
 	}
 	mirror("A", "B", true)
 	run("B", "--stop", "--mirror", "m", "--topics", topic)
@@ -187,12 +185,12 @@ func TestU1U2Failback(t *testing.T) {
 	require.NoError(t, Produce(ctx, nodes["B"].Bootstrap(), topic, Records{Count: 1, From: 100}))
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 2, From: 200}))
 
-	mirror("B", "A", true) // U1: 6 records, the reset, 1 record; the two of A are gone
+	mirror("B", "A", true) // A keeps six records, loses two, and gains MIRROR_PID_RESET and one record.
 	ends, err := sides["A"].TopicEnds(ctx, topic)
 	require.NoError(t, err)
 	require.Equal(t, Ends{0, 8}, ends[0])
 
-	run("A", "--stop", "--mirror", "m", "--topics", topic) // U2: and back again
+	run("A", "--stop", "--mirror", "m", "--topics", topic) // Restore the original direction.
 	await("A", "STOPPED")
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 1, From: 300}))
 	mirror("A", "B", false)

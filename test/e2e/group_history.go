@@ -15,21 +15,20 @@ import (
 	"kagami/messages/wire"
 )
 
-// GroupHistory is what members of groups were told while nodes died: a group of the
-// classic protocol and one of the consumer protocol, whose members come and go, commit
-// what they have read, and begin where somebody before them committed. Check compares it
-// with __consumer_offsets, see judgeGroups.
+// GroupHistory runs a classic group and a KIP-848 group with constantly changing members
+// during faults, and records their commits. Check compares the commits with
+// __consumer_offsets.
 type GroupHistory struct {
 	bootstrap string
-	cleaned   bool
+	compacted bool
 
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu      sync.Mutex
-	commits map[groupPart]int64 // highest that was acknowledged
-	acked   int
-	faults  []string
+	mu         sync.Mutex
+	commits    map[groupPart]int64 // highest acknowledged offset
+	acked      int
+	violations []string
 }
 
 type groupPart struct {
@@ -37,24 +36,25 @@ type groupPart struct {
 	partition int32
 }
 
-// Topic and groups of a GroupHistory.
+// The topic and group ids that a GroupHistory uses.
 const (
-	groupIn      = "group-in"
-	groupClassic = "group-classic"
-	groupNext    = "group-next"
+	groupIn       = "group-in"
+	groupClassic  = "group-classic"
+	groupConsumer = "group-next"
 )
 
-// groupMembers are those of each group; groupStay is how long one of them stays.
+// The number of members per group, and the minimum time before a member is replaced.
 const (
-	groupMembers = 3
-	groupStay    = 4 * time.Second
+	groupMembers   = 3
+	memberLifetime = 4 * time.Second
 )
 
-// StartGroupHistory starts the clients; the topic exists. The caller calls Stop or Check.
-// Cleaned: the logs of coordinators are compacted, and don't tell owners at each moment.
-func StartGroupHistory(bootstrap string, partitions int32, cleaned bool) (*GroupHistory, error) {
+// StartGroupHistory starts the clients on an existing topic. Set compacted if
+// __consumer_offsets is being compacted, which disables the KIP-848 ownership check. The
+// caller must call Stop or Check.
+func StartGroupHistory(bootstrap string, partitions int32, compacted bool) (*GroupHistory, error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	h := &GroupHistory{bootstrap: bootstrap, cleaned: cleaned, cancel: cancel, commits: map[groupPart]int64{}}
+	h := &GroupHistory{bootstrap: bootstrap, compacted: compacted, cancel: cancel, commits: map[groupPart]int64{}}
 	feeder, err := producer(bootstrap, append(slices.Clone(historyClient), kgo.RecordRetries(1<<20))...)
 	if err != nil {
 		cancel()
@@ -62,13 +62,13 @@ func StartGroupHistory(bootstrap string, partitions int32, cleaned bool) (*Group
 	}
 	h.running.Go(func() {
 		if err := feed(ctx, feeder, groupIn, partitions, func(*kgo.Record) {}); err != nil {
-			h.fault("produce input: %v", err)
+			h.violation("produce input: %v", err)
 		}
 	})
 	for i := range groupMembers {
 		for group, opts := range map[string][]kgo.Opt{
-			groupClassic: {kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(500 * time.Millisecond)},
-			groupNext:    {kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())},
+			groupClassic:  {kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(500 * time.Millisecond)},
+			groupConsumer: {kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())},
 		} {
 			h.running.Go(func() {
 				for n := i; ctx.Err() == nil; n++ {
@@ -80,18 +80,18 @@ func StartGroupHistory(bootstrap string, partitions int32, cleaned bool) (*Group
 	return h, nil
 }
 
-func (h *GroupHistory) fault(format string, args ...any) {
+func (h *GroupHistory) violation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.faults = append(h.faults, fmt.Sprintf(format, args...))
+	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
-// member is one stay of a member.
+// member joins a group, consumes for a few seconds and leaves.
 func (h *GroupHistory) member(ctx context.Context, group string, n int, opts []kgo.Opt) {
-	ctx, cancel := context.WithTimeout(ctx, groupStay+time.Duration(n%groupMembers)*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, memberLifetime+time.Duration(n%groupMembers)*time.Second)
 	defer cancel()
 	var mu sync.Mutex
-	begins := map[int32]int64{} // since they were assigned: where it may begin at the earliest
+	begins := map[int32]int64{} // lowest valid first offset of each newly assigned partition
 	cl, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
 		kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
@@ -108,7 +108,7 @@ func (h *GroupHistory) member(ctx context.Context, group string, n int, opts []k
 		}),
 	}, opts...)...)
 	if err != nil {
-		h.fault("make a member of %s: %v", group, err)
+		h.violation("create a member of %s: %v", group, err)
 		return
 	}
 	for ctx.Err() == nil {
@@ -118,7 +118,7 @@ func (h *GroupHistory) member(ctx context.Context, group string, n int, opts []k
 	cl.CloseAllowingRebalance()
 }
 
-// commitOnce reads some and commits it.
+// commitOnce polls once and commits the records.
 func (h *GroupHistory) commitOnce(ctx context.Context, cl *kgo.Client, group string, mu *sync.Mutex, begins map[int32]int64) {
 	fetches := cl.PollRecords(ctx, 50)
 	if fetches.NumRecords() == 0 {
@@ -129,7 +129,7 @@ func (h *GroupHistory) commitOnce(ctx context.Context, cl *kgo.Client, group str
 	fetches.EachRecord(func(r *kgo.Record) {
 		if at, first := begins[r.Partition]; first {
 			if r.Offset < at {
-				h.fault("a member of %s begins %d at %d, committed was %d", group, r.Partition, r.Offset, at)
+				h.violation("a member of %s started partition %d at %d, before committed offset %d", group, r.Partition, r.Offset, at)
 			}
 			delete(begins, r.Partition)
 		}
@@ -150,32 +150,32 @@ func (h *GroupHistory) commitOnce(ctx context.Context, cl *kgo.Client, group str
 	}
 }
 
-// Acked is how many commits were acknowledged.
+// Acked returns the number of acknowledged commits.
 func (h *GroupHistory) Acked() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.acked
 }
 
-// Stop ends all clients. It may be called twice.
+// Stop stops all clients. It is idempotent.
 func (h *GroupHistory) Stop() {
 	h.cancel()
 	h.running.Wait()
 }
 
-// Check ends the clients and returns every fault: those that members saw, and of
-// judgeGroups.
+// Check stops the clients and reports the violations that members observed or that
+// __consumer_offsets contains.
 func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 	h.Stop()
 	reader := &TxnHistory{bootstrap: h.bootstrap}
-	j := newGroupJudge()
+	j := newGroupChecker()
 	err := reader.readAll(ctx, side, func(r *kgo.Record) {
 		rec, err := wire.DecodeGroupRecord(r.Key, r.Value)
 		if err != nil {
-			h.fault("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
+			h.violation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
 			return
 		}
-		if rec.Group == groupClassic || rec.Group == groupNext && !(h.cleaned && rec.Kind == groups.KindCurrent) {
+		if rec.Group == groupClassic || rec.Group == groupConsumer && !(h.compacted && rec.Kind == groups.KindCurrent) {
 			j.record(rec)
 		}
 	}, messages.ConsumerOffsetsTopic)
@@ -184,48 +184,44 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	faults := slices.Concat(h.faults, j.faults, j.lost(h.commits))
-	if len(faults) > 0 {
-		return fmt.Errorf("%d faults:\n%s", len(faults), strings.Join(faults[:min(len(faults), 20)], "\n"))
+	violations := slices.Concat(h.violations, j.violations, j.lost(h.commits))
+	if len(violations) > 0 {
+		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
 	if h.acked == 0 || j.generations == 0 || j.epochs == 0 {
-		return fmt.Errorf("%d commits, %d generations and %d epochs show nothing", h.acked, j.generations, j.epochs)
+		return fmt.Errorf("too little activity: %d commits, %d generations, %d epochs", h.acked, j.generations, j.epochs)
 	}
 	return nil
 }
 
-// groupJudge folds records of __consumer_offsets of groups that read groupIn, in order:
-//
-//   - a committed offset never goes back
-//   - generations and epochs never fall while a group lives
-//   - a partition has one owner: in each generation, and at each moment between members of
-//     the consumer protocol
-//   - the last offset is not below one that was acknowledged
-type groupJudge struct {
-	faults              []string
+// groupChecker replays __consumer_offsets and verifies that offsets, generations and epochs
+// never decrease, that a partition never has two owners, and that no acknowledged commit is
+// lost.
+type groupChecker struct {
+	violations          []string
 	offsets             map[groupPart]int64
-	classic, next       map[string]int32 // generation, epoch
+	classic, next       map[string]int32 // latest generation and group epoch, by group
 	owners              map[string]map[string]*groups.Current
 	generations, epochs int
 }
 
-func newGroupJudge() *groupJudge {
-	return &groupJudge{offsets: map[groupPart]int64{}, classic: map[string]int32{}, next: map[string]int32{}, owners: map[string]map[string]*groups.Current{}}
+func newGroupChecker() *groupChecker {
+	return &groupChecker{offsets: map[groupPart]int64{}, classic: map[string]int32{}, next: map[string]int32{}, owners: map[string]map[string]*groups.Current{}}
 }
 
-func (j *groupJudge) fault(format string, args ...any) {
-	j.faults = append(j.faults, fmt.Sprintf(format, args...))
+func (j *groupChecker) violation(format string, args ...any) {
+	j.violations = append(j.violations, fmt.Sprintf(format, args...))
 }
 
-func (j *groupJudge) record(r groups.Record) {
+func (j *groupChecker) record(r groups.Record) {
 	switch r.Kind {
 	case groups.KindOffset:
 		at := groupPart{r.Group, r.Partition}
 		switch {
 		case r.Gone:
-			j.fault("%s: the offset of %d is gone", r.Group, r.Partition)
+			j.violation("%s: the offset of %d is gone", r.Group, r.Partition)
 		case r.Offset.Offset < j.offsets[at]:
-			j.fault("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, j.offsets[at], r.Offset.Offset)
+			j.violation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, j.offsets[at], r.Offset.Offset)
 		default:
 			j.offsets[at] = r.Offset.Offset
 		}
@@ -237,7 +233,7 @@ func (j *groupJudge) record(r groups.Record) {
 		switch {
 		case r.Gone:
 		case r.Consumer.Epoch < j.next[r.Group]:
-			j.fault("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, j.next[r.Group])
+			j.violation("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, j.next[r.Group])
 		default:
 			j.epochs++
 			j.next[r.Group] = r.Consumer.Epoch
@@ -248,9 +244,9 @@ func (j *groupJudge) record(r groups.Record) {
 	}
 }
 
-func (j *groupJudge) generation(group string, s *groups.State) {
+func (j *groupChecker) generation(group string, s *groups.State) {
 	if s.Generation < j.classic[group] {
-		j.fault("%s: generation %d after %d", group, s.Generation, j.classic[group])
+		j.violation("%s: generation %d after %d", group, s.Generation, j.classic[group])
 	}
 	j.classic[group] = s.Generation
 	j.generations++
@@ -258,12 +254,12 @@ func (j *groupJudge) generation(group string, s *groups.State) {
 	for _, m := range s.Members {
 		assigned, ok := wire.DecodeAssignment(m.Assignment)
 		if !ok {
-			j.fault("%s: member %s has an assignment of %d bytes", group, m.Member, len(m.Assignment))
+			j.violation("%s: member %s has an assignment of %d bytes", group, m.Member, len(m.Assignment))
 		}
 		for _, t := range assigned {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					j.fault("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
+					j.violation("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
 				}
 				owner[p] = m.Member
 			}
@@ -271,7 +267,7 @@ func (j *groupJudge) generation(group string, s *groups.State) {
 	}
 }
 
-func (j *groupJudge) current(r groups.Record) {
+func (j *groupChecker) current(r groups.Record) {
 	of := j.owners[r.Group]
 	if of == nil {
 		of = map[string]*groups.Current{}
@@ -282,7 +278,7 @@ func (j *groupJudge) current(r groups.Record) {
 		return
 	}
 	if before := of[r.Member]; before != nil && r.Current.Epoch < before.Epoch && r.Current.Epoch > 0 {
-		j.fault("%s: member %s has epoch %d after %d", r.Group, r.Member, r.Current.Epoch, before.Epoch)
+		j.violation("%s: member %s has epoch %d after %d", r.Group, r.Member, r.Current.Epoch, before.Epoch)
 	}
 	of[r.Member] = r.Current
 	owner := map[int32]string{}
@@ -290,7 +286,7 @@ func (j *groupJudge) current(r groups.Record) {
 		for _, t := range slices.Concat(c.Assigned, c.Revoking) {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					j.fault("%s: at epoch %d %d belongs to %s and %s", r.Group, j.next[r.Group], p, other, member)
+					j.violation("%s: at epoch %d %d belongs to %s and %s", r.Group, j.next[r.Group], p, other, member)
 				}
 				owner[p] = member
 			}
@@ -298,13 +294,13 @@ func (j *groupJudge) current(r groups.Record) {
 	}
 }
 
-// lost finds offsets that are below what was acknowledged.
-func (j *groupJudge) lost(commits map[groupPart]int64) []string {
-	var faults []string
+// lost reports acknowledged commits that are missing from the log.
+func (j *groupChecker) lost(commits map[groupPart]int64) []string {
+	var violations []string
 	for at, offset := range commits {
 		if j.offsets[at] < offset {
-			faults = append(faults, fmt.Sprintf("%s: %d was acknowledged for %d, the last offset is %d", at.group, offset, at.partition, j.offsets[at]))
+			violations = append(violations, fmt.Sprintf("%s: %d was acknowledged for %d, the last offset is %d", at.group, offset, at.partition, j.offsets[at]))
 		}
 	}
-	return faults
+	return violations
 }

@@ -10,8 +10,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// TestGroupHistoryJudge: the checker finds every kind of fault, and none in a good log.
-func TestGroupHistoryJudge(t *testing.T) {
+func TestGroupHistoryDetectsViolations(t *testing.T) {
 	offset := func(p int32, at int64) groups.Record {
 		return groups.Record{Group: "g", Kind: groups.KindOffset, Topic: groupIn, Partition: p, Offset: &groups.Offset{Offset: at}}
 	}
@@ -47,20 +46,20 @@ func TestGroupHistoryJudge(t *testing.T) {
 		{"two owners", []groups.Record{generation(1, []int32{0}, []int32{0})}, nil, "in generation 1 0 belongs to a and b"},
 		{"epoch falls", []groups.Record{epoch(2), epoch(1)}, nil, "epoch 1 after 2"},
 		{"member epoch falls", []groups.Record{current("a", 2, nil, nil), current("a", 1, nil, nil)}, nil, "member a has epoch 1 after 2"},
-		{"given before it was given up", []groups.Record{current("a", 1, []int32{0}, []int32{1}), current("b", 2, []int32{1}, nil)}, nil, "1 belongs to"},
+		{"assigned before it was revoked", []groups.Record{current("a", 1, []int32{0}, []int32{1}), current("b", 2, []int32{1}, nil)}, nil, "1 belongs to"},
 		{"acknowledged and lost", []groups.Record{offset(0, 5)}, map[groupPart]int64{{"g", 0}: 6}, "6 was acknowledged for 0, the last offset is 5"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			j := newGroupJudge()
+			j := newGroupChecker()
 			for _, r := range row.records {
 				j.record(r)
 			}
-			faults := strings.Join(append(j.faults, j.lost(row.commits)...), "\n")
+			violations := strings.Join(append(j.violations, j.lost(row.commits)...), "\n")
 			if row.want == "" {
-				require.Empty(t, faults)
+				require.Empty(t, violations)
 				return
 			}
-			require.Contains(t, faults, row.want)
+			require.Contains(t, violations, row.want)
 		})
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// groupNode is a node with a topic of two partitions and a hundred records.
+// groupNode starts a node with a two-partition topic "g" that holds 100 records.
 func groupNode(t *testing.T) (context.Context, *Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -37,7 +37,7 @@ func groupNode(t *testing.T) (context.Context, *Node) {
 	return ctx, n
 }
 
-// Settings of nodes under which members of groups hear of changes soon.
+// quickGroups returns node properties for fast rebalances, merged with more.
 func quickGroups(more map[string]string) map[string]string {
 	out := map[string]string{
 		"group.initial.rebalance.delay.ms": "0", "offsets.topic.num.partitions": "5",
@@ -47,7 +47,7 @@ func quickGroups(more map[string]string) map[string]string {
 	return out
 }
 
-// TestGroupsJavaTools: Kafka's own tools, with nothing changed but the address.
+// Kafka's console consumer, kafka-consumer-groups and kafka-dump-log work with a classic group.
 func TestGroupsJavaTools(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
@@ -93,8 +93,7 @@ func TestGroupsJavaTools(t *testing.T) {
 	require.NotContains(t, groups("--list"), "java")
 }
 
-// TestGroupsConsumerProtocolTools: Kafka's tools on a group of the consumer protocol that
-// its members have left, and its records in Kafka's own words.
+// kafka-consumer-groups manages a KIP-848 group, and kafka-dump-log decodes its records.
 func TestGroupsConsumerProtocolTools(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
@@ -143,8 +142,8 @@ func TestGroupsConsumerProtocolTools(t *testing.T) {
 	require.NotContains(t, groups("--list"), "java")
 }
 
-// described is the current offset, log end and lag of each partition of a
-// description, in order.
+// described extracts the current offset, log end offset and lag from each row of
+// kafka-consumer-groups --describe.
 func described(out string) []string {
 	var rows []string
 	for line := range strings.Lines(out) {
@@ -157,7 +156,7 @@ func described(out string) []string {
 	return rows
 }
 
-// TestGroupsKcat: librdkafka's consumer goes on where it was.
+// A librdkafka consumer resumes from its committed offsets.
 func TestGroupsKcat(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")

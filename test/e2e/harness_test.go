@@ -11,13 +11,12 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestJudge: the comparison finds a topic equal to itself, reads every record,
-// and sees differences of every kind, between two real clusters.
-func TestJudge(t *testing.T) {
+// Compare accepts a topic compared with itself, and detects different ids, offsets and bytes.
+func TestCompareDetectsDifferences(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	ctx := t.Context()
-	first := sourceOf(t)
+	first := sharedKafka(t)
 	second := kafka.Start(t, kafka.Options{})
 	a, err := NewSide("A", first.Bootstrap())
 	require.NoError(t, err)
@@ -25,7 +24,7 @@ func TestJudge(t *testing.T) {
 	b, err := NewSide("B", second.Bootstrap())
 	require.NoError(t, err)
 	defer b.Close()
-	const topic = "judge"
+	const topic = "compared"
 	for _, s := range []*Side{a, b} {
 		_, err := s.Admin.CreateTopic(ctx, 2, 1, nil, topic)
 		require.NoError(t, err)
@@ -35,12 +34,12 @@ func TestJudge(t *testing.T) {
 		require.NoError(t, err)
 	}
 	records := Records{Count: 50, Headers: 2, NullKeys: true, NullValues: true}
-	toOne := kgo.RecordPartitioner(kgo.ManualPartitioner()) // partition 0
-	plain := kgo.DisableIdempotentWrite()                   // no producer ids, which differ
+	toOne := kgo.RecordPartitioner(kgo.ManualPartitioner()) // All records go to partition 0.
+	plain := kgo.DisableIdempotentWrite()                   // Producer ids would differ between the clusters.
 	require.NoError(t, Produce(ctx, first.Bootstrap(), topic, records, toOne, plain))
-	require.NoError(t, Different(ctx, a, a, topic, true))
-	require.ErrorContains(t, Different(ctx, a, b, topic, true), "id of judge")
-	require.ErrorContains(t, Different(ctx, a, b, topic, false), "bounds of judge")
+	require.NoError(t, Compare(ctx, a, a, topic, true))
+	require.ErrorContains(t, Compare(ctx, a, b, topic, true), "id of compared")
+	require.ErrorContains(t, Compare(ctx, a, b, topic, false), "bounds of compared")
 
 	detail, err := a.Topic(ctx, topic)
 	require.NoError(t, err)
@@ -54,17 +53,17 @@ func TestJudge(t *testing.T) {
 
 	records.Seed++
 	require.NoError(t, Produce(ctx, second.Bootstrap(), topic, records, toOne, plain))
-	require.ErrorContains(t, Different(ctx, a, b, topic, false), "judge-0: batch 0")
+	require.ErrorContains(t, Compare(ctx, a, b, topic, false), "compared-0: batch 0")
 }
 
 func TestTransactionsInterleave(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	source := sourceOf(t)
+	source := sharedKafka(t)
 	a, err := NewSide("A", source.Bootstrap())
 	require.NoError(t, err)
 	defer a.Close()
-	const topic = "judge-tx"
+	const topic = "compared-tx"
 	_, err = a.Admin.CreateTopic(ctx, 1, 1, nil, topic)
 	require.NoError(t, err)
 	end, err := Transactions(ctx, source.Bootstrap(), topic, 4, true)
@@ -74,7 +73,7 @@ func TestTransactionsInterleave(t *testing.T) {
 	lso, _ := committed.Lookup(topic, 0)
 	ends, err := a.TopicEnds(ctx, topic)
 	require.NoError(t, err)
-	require.Less(t, lso.Offset, ends[0].End, "one is open")
+	require.Less(t, lso.Offset, ends[0].End, "a transaction must be open")
 	end()
 	require.NoError(t, kafka.Poll(ctx, func() error { return a.lsoAtEnd(ctx, topic) }))
 }

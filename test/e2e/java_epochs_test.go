@@ -18,19 +18,20 @@ import (
 	"kagami/test/kafka"
 )
 
-// epochWatch compares the leader epochs of one partition on both sides, all the time.
+// epochWatch continuously compares a partition's leader epochs on the source and the
+// destination.
 type epochWatch struct {
-	looks    atomic.Int64
-	sle, dle atomic.Int32
-	fault    chan string // the first one
-	done     chan struct{}
+	samples                atomic.Int64
+	sourceEpoch, destEpoch atomic.Int32
+	violation              chan string // holds the first violation
+	done                   chan struct{}
 }
 
-// watchEpochs starts an epochWatch of partition 0 that ends with the test. A is
-// asked first: what B says later may not be below.
-func (w *world) watchEpochs(topic string) *epochWatch {
+// watchEpochs monitors partition 0 for the rest of the test. It reads the source first, so the
+// destination's epoch must never be lower.
+func (w *fixture) watchEpochs(topic string) *epochWatch {
 	w.t.Helper()
-	e := &epochWatch{fault: make(chan string, 1), done: make(chan struct{})}
+	e := &epochWatch{violation: make(chan string, 1), done: make(chan struct{})}
 	ctx, cancel := context.WithCancel(w.ctx)
 	w.t.Cleanup(func() {
 		cancel()
@@ -40,30 +41,30 @@ func (w *world) watchEpochs(topic string) *epochWatch {
 		defer close(e.done)
 		var last int32
 		for ; ctx.Err() == nil; wait(ctx, 2*time.Millisecond) {
-			sle, err := w.a.epoch(ctx, topic)
+			sourceEpoch, err := w.a.epoch(ctx, topic)
 			if err != nil {
-				continue // it is asked again
+				continue
 			}
-			dle, err := w.b.epoch(ctx, topic)
+			destEpoch, err := w.b.epoch(ctx, topic)
 			if err != nil {
-				continue // the node is down
+				continue // The node is down.
 			}
-			if dle < sle || dle < last {
+			if destEpoch < sourceEpoch || destEpoch < last {
 				select {
-				case e.fault <- fmt.Sprintf("A showed epoch %d, then B %d, and %d before", sle, dle, last):
+				case e.violation <- fmt.Sprintf("A showed epoch %d, then B %d, and %d before", sourceEpoch, destEpoch, last):
 				default:
 				}
 			}
-			last = max(last, dle)
-			e.sle.Store(sle)
-			e.dle.Store(dle)
-			e.looks.Add(1)
+			last = max(last, destEpoch)
+			e.sourceEpoch.Store(sourceEpoch)
+			e.destEpoch.Store(destEpoch)
+			e.samples.Add(1)
 		}
 	}()
 	return e
 }
 
-// epoch asks for partition 0's leader epoch. kadm would remember an answer.
+// epoch returns the leader epoch of partition 0, bypassing kadm's metadata cache.
 func (s *Side) epoch(ctx context.Context, topic string) (int32, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	rt := kmsg.NewMetadataRequestTopic()
@@ -82,15 +83,15 @@ func (s *Side) epoch(ctx context.Context, topic string) (int32, error) {
 func (e *epochWatch) check(t *testing.T) {
 	t.Helper()
 	select {
-	case fault := <-e.fault:
-		t.Errorf("DLE >= SLE is broken after %d looks: %s", e.looks.Load(), fault)
+	case fault := <-e.violation:
+		t.Errorf("the destination's leader epoch fell behind after %d samples: %s", e.samples.Load(), fault)
 	default:
 	}
 }
 
-// electUntil moves the leader of partition 0 to and fro until its epoch is at
-// least the given one, and calls each after every move.
-func (w *world) electUntil(topic string, least int32, each func()) {
+// electUntil moves the source leader of partition 0 until its epoch reaches least. It calls
+// each after every election.
+func (w *fixture) electUntil(topic string, least int32, each func()) {
 	w.t.Helper()
 	for {
 		id, epoch, err := w.source.Leader(w.ctx, topic, 0)
@@ -103,8 +104,8 @@ func (w *world) electUntil(topic string, least int32, each func()) {
 	}
 }
 
-// epochEnd asks B where an epoch ends (OffsetForLeaderEpoch).
-func (w *world) epochEnd(topic string, epoch int32) (int32, int64) {
+// epochEnd sends OffsetForLeaderEpoch to the destination.
+func (w *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
 	w.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()))
 	require.NoError(w.t, err)
@@ -124,29 +125,28 @@ func (w *world) epochEnd(topic string, epoch int32) (int32, int64) {
 	return p.LeaderEpoch, p.EndOffset
 }
 
-// strict makes a consumer break where it would else start somewhere else.
+// strict returns consumer configs that turn an offset reset into an error.
 func strict(protocol string) map[string]string {
 	return settings("auto.offset.reset=none", "group.protocol="+protocol)
 }
 
-// TestC16JavaConsumersAndEpochs: both of Kafka's consumers, with a position that
-// carries an epoch of A, read a mirror topic while A elects leaders, over the stop,
-// and over a kill -9 of the node before and after it. They get on, they are never reset, and they
-// don't ask for metadata again and again. A consumer with an epoch that nobody has
-// shows how it would look: it holds all metadata for too old and reads nothing.
-func TestC16JavaConsumersAndEpochs(t *testing.T) {
+// Java consumers of both protocols start from a position that carries a source epoch. They must
+// keep consuming through source elections, a failover and crashes, without offset resets or
+// metadata refresh loops. A control consumer with an impossibly high epoch shows the failure mode:
+// it rejects all metadata as stale.
+func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	kafka.RequireJava(t)
-	// The interval that users have: what keeps DLE ahead is what the fetcher hears.
-	w := newWorld(t, NodeOptions{Properties: settings("mirror.metadata.refresh.interval.ms=30000")})
-	const topic, old, killed, young = "c16", 12, 19, 25
-	w.topic(topic, 1, 2)
+	// With the default refresh interval, only the fetcher can keep the destination's epoch ahead.
+	w := newFixture(t, NodeOptions{Properties: settings("mirror.metadata.refresh.interval.ms=30000")})
+	const topic, old, killed, young = "epochs", 12, 19, 25
+	w.createTopic(topic, 1, 2)
 	w.electUntil(topic, old, func() {})
 	_, epoch, err := w.source.Leader(w.ctx, topic, 0)
 	require.NoError(t, err)
 	w.load(topic, Records{Count: 50})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	watch := w.watchEpochs(topic)
 
 	job := func(name, protocol, assign string, more ...string) kafka.JavaJob {
@@ -159,11 +159,11 @@ func TestC16JavaConsumersAndEpochs(t *testing.T) {
 	j := w.java(job("classic", "classic", committed), job("async", "consumer", committed),
 		job("control", "consumer", "0:40:1000", "millis=15000"))
 	readers := []string{"classic", "async"}
-	next := int64(50) // the end of the log
+	next := int64(50) // log end offset
 	all := func() {
 		t.Helper()
 		for _, reader := range readers {
-			w.reads(j, reader, next-1)
+			w.awaitConsumed(j, reader, next-1)
 		}
 	}
 	all()
@@ -179,30 +179,30 @@ func TestC16JavaConsumersAndEpochs(t *testing.T) {
 	}
 	w.electUntil(topic, killed, record)
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
-		if len(j.ClientLog("control", tooOld)) == 0 {
-			return errors.New("the epoch above B's wasn't seen")
+		if len(j.ClientLog("control", staleEpochLog)) == 0 {
+			return errors.New("the control consumer has not rejected any metadata")
 		}
 		return nil
 	}))
-	require.Empty(t, j.Events("control", "record")) // a client that finds no node begins anew, and forgets the epoch
-	require.NoError(t, w.node.Kill9())              // and while it is down the epoch rises, too
+	require.Empty(t, j.Events("control", "record")) // Check now, because the client forgets the epoch when it rebootstraps.
+	require.NoError(t, w.node.Kill9())              // The source's epoch also rises while the node is down.
 	w.electUntil(topic, killed+1, record)
 	require.NoError(t, w.node.Start(w.ctx))
 	w.electUntil(topic, young, record)
 	all()
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
-		if watch.sle.Load() < young {
-			return fmt.Errorf("A shows epoch %d", watch.sle.Load())
+		if watch.sourceEpoch.Load() < young {
+			return fmt.Errorf("A shows epoch %d", watch.sourceEpoch.Load())
 		}
 		return nil
 	}))
-	require.GreaterOrEqual(t, watch.dle.Load(), int32(young))
+	require.GreaterOrEqual(t, watch.destEpoch.Load(), int32(young))
 	end, endOffset = w.epochEnd(topic, epoch)
 	require.Equal(t, []int64{int64(epoch), 50}, []int64{int64(end), endOffset}, "as before")
-	w.equal(topic)
-	// And without records, further than one bump reaches.
+	w.awaitEqual(topic)
+	// Elect without producing, more often than a single epoch bump allows for.
 	w.electUntil(topic, young+13, func() { w.runFor(200 * time.Millisecond) })
-	_, sle, err := w.source.Leader(w.ctx, topic, 0)
+	_, sourceEpoch, err := w.source.Leader(w.ctx, topic, 0)
 	require.NoError(t, err)
 	watch.check(t)
 
@@ -217,36 +217,36 @@ func TestC16JavaConsumersAndEpochs(t *testing.T) {
 	own()
 	require.Equal(t, mirrored+4, next, "the reset and three records")
 
-	// Consumers that come to B only now, with what they committed on A: the last
-	// record's epoch, an old one, and the newest that A had, of no record at all.
+	// These consumers arrive after the failover with the last record's epoch, an old epoch, and
+	// the source's newest epoch, which no record has.
 	late := w.java(job("late-last", "classic", fmt.Sprintf("0:%d:%d", mirrored, young)), job("late-old", "consumer", committed),
-		job("late-newest", "classic", fmt.Sprintf("0:%d:%d", mirrored, sle)))
+		job("late-newest", "classic", fmt.Sprintf("0:%d:%d", mirrored, sourceEpoch)))
 	for _, reader := range []string{"late-last", "late-old", "late-newest"} {
-		w.reads(late, reader, next-1)
+		w.awaitConsumed(late, reader, next-1)
 	}
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
 	own()
 	own()
 	want := w.values(w.node.Bootstrap(), topic, 0, Ends{Start: 40, End: next})
-	looks := watch.looks.Load()
-	require.Positive(t, looks)
+	samples := watch.samples.Load()
+	require.Positive(t, samples)
 	watch.check(t)
-	t.Logf("%d looks at both sides' epochs; at the end A %d, B %d", looks, watch.sle.Load(), watch.dle.Load())
+	t.Logf("%d epoch samples; final epochs: source %d, destination %d", samples, watch.sourceEpoch.Load(), watch.destEpoch.Load())
 	for _, reader := range readers {
 		w.sameOffsets(j, reader, want)
-		w.calm(j, reader, 1, 0)
+		w.checkConsumerStable(j, reader, 1, 0)
 	}
 	for _, reader := range []string{"late-last", "late-old", "late-newest"} {
-		w.reads(late, reader, next-1)
-		w.calm(late, reader, 1, 0)
+		w.awaitConsumed(late, reader, next-1)
+		w.checkConsumerStable(late, reader, 1, 0)
 	}
 }
 
-// sameOffsets: a job has read exactly these records, by offset.
-func (w *world) sameOffsets(j *kafka.Java, job string, want []placed) {
+// sameOffsets requires that a job has consumed exactly the offsets in want.
+func (w *fixture) sameOffsets(j *kafka.Java, job string, want []offsetValue) {
 	w.t.Helper()
-	got := w.reads(j, job, want[len(want)-1].offset)
+	got := w.awaitConsumed(j, job, want[len(want)-1].offset)
 	require.Len(w.t, got, len(want))
 	for i := range want {
 		require.Equal(w.t, want[i].offset, got[i].offset)

@@ -18,51 +18,50 @@ import (
 	"kagami/test/kafka"
 )
 
-// javaFailover is A under load by Java clients, until it is killed.
+// javaFailover holds the state of a source that is killed while Java clients use it.
 type javaFailover struct {
 	source *kafka.Cluster
-	load   *kafka.Java // load and reader on k10, idem on u7
+	load   *kafka.Java // runs the jobs "load", "reader" and "idem"
 	killed time.Time
-	shown  map[string]map[string]client.DescribedPartition // node -> partition, before the kill
+	shown  map[string]map[string]client.DescribedPartition // last status before the failover, by node and partition
 }
 
-// TestK10U7JavaFailover: producers and consumers of Kafka's Java library work on A
-// when it dies. They are switched to one Kagami node that was in step, and to
-// another that had fallen behind and is killed and restarted after the stop.
-func TestK10U7JavaFailover(t *testing.T) {
+// The source dies under Java producers and consumers. They switch to one node that was caught up,
+// and to another that was lagging and also crashes after the stop.
+func TestJavaClientsFailOver(t *testing.T) {
 	kafka.RequireJava(t)
 	f := &javaFailover{source: kafka.Start(t, kafka.Options{}), shown: map[string]map[string]client.DescribedPartition{}}
-	inStep := newWorldOf(t, f.source, NodeOptions{})
-	behind := newWorldOf(t, f.source, NodeOptions{})
-	inStep.topic("k10", 3, 1)
-	inStep.topic("u7", 1, 1)
-	for _, w := range []*world{inStep, behind} {
-		w.create("m")
-		w.start("m", "k10", "u7")
+	inStep := newFixtureFor(t, f.source, NodeOptions{})
+	behind := newFixtureFor(t, f.source, NodeOptions{})
+	inStep.createTopic("orders", 3, 1)
+	inStep.createTopic("payments", 1, 1)
+	for _, w := range []*fixture{inStep, behind} {
+		w.createMirror("m")
+		w.start("m", "orders", "payments")
 	}
 	at := f.source.Bootstrap()
 	f.load = inStep.java(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "load", Bootstrap: at, Topic: "k10", Settings: settings("rate=400")},
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "idem", Bootstrap: at, Topic: "u7", Settings: settings("rate=200")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "k10", Settings: settings("assign=0:0,1:0,2:0")},
+		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "load", Bootstrap: at, Topic: "orders", Settings: settings("rate=400")},
+		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "idem", Bootstrap: at, Topic: "payments", Settings: settings("rate=200")},
+		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "orders", Settings: settings("assign=0:0,1:0,2:0")},
 	)
-	inStep.happens(f.load, "load", "acked", 800)
+	inStep.awaitEvents(f.load, "load", "acked", 800)
 	require.NoError(t, behind.node.Process().Signal(syscall.SIGSTOP))
 	acked := len(f.load.Events("load", "acked"))
-	inStep.happens(f.load, "load", "acked", acked+400)
-	inStep.happens(f.load, "reader", "record", acked+300) // it has read what one node lacks
-	f.shown["in step"] = inStep.described()
+	inStep.awaitEvents(f.load, "load", "acked", acked+400)
+	inStep.awaitEvents(f.load, "reader", "record", acked+300) // The consumer has now read records that the suspended node lacks.
+	f.shown["caught up"] = inStep.described()
 	require.NoError(t, f.source.Kill(1))
 	f.killed = time.Now()
-	require.NoError(t, f.load.Kill()) // the application is switched, not left to time out
+	require.NoError(t, f.load.Kill()) // Switch the application over without waiting for timeouts.
 	require.NoError(t, behind.node.Process().Signal(syscall.SIGCONT))
 	f.shown["behind"] = behind.described()
 
 	for _, row := range []struct {
 		name    string
-		w       *world
+		w       *fixture
 		restart bool
-	}{{"in step", inStep, false}, {"behind", behind, true}} {
+	}{{"caught up", inStep, false}, {"behind", behind, true}} {
 		t.Run(row.name, func(t *testing.T) {
 			w := *row.w
 			w.t = t
@@ -76,7 +75,7 @@ func TestK10U7JavaFailover(t *testing.T) {
 	}
 }
 
-func (w *world) described() map[string]client.DescribedPartition {
+func (w *fixture) described() map[string]client.DescribedPartition {
 	w.t.Helper()
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(w.t, err)
@@ -87,13 +86,13 @@ func (w *world) described() map[string]client.DescribedPartition {
 	return out
 }
 
-// switchOver stops the mirror while a Java producer already tries to write, lets a
-// consumer go on where it was on A, and measures. It returns how many records that
-// A had acknowledged are lost.
-func (f *javaFailover) switchOver(w *world, name string, restart bool) int {
+// switchOver stops the mirror while a Java producer is already retrying writes, and resumes a
+// consumer at its source position. It returns the number of acknowledged source records that
+// were lost.
+func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	w.t.Helper()
 	var assign []string
-	next := map[int64]string{0: "0:0", 1: "1:0", 2: "2:0"} // a partition may have got no record yet
+	next := map[int64]string{0: "0:0", 1: "1:0", 2: "2:0"} // A partition may not have any records yet.
 	for _, e := range f.load.Events("reader", "record") {
 		next[e.Int(1)] = fmt.Sprintf("%d:%d:%d", e.Int(1), e.Int(2)+1, e.Int(3))
 	}
@@ -104,50 +103,50 @@ func (f *javaFailover) switchOver(w *world, name string, restart bool) int {
 	const writes = 600
 	begun := time.Now()
 	j := w.java(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "k10-b", Bootstrap: at, Topic: "k10", Settings: settings("await=true", fmt.Sprintf("count=%d", writes), "rate=1000")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader-b", Bootstrap: at, Topic: "k10", Settings: settings("assign=" + strings.Join(assign, ",")), Client: settings("auto.offset.reset=earliest")},
+		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "orders-b", Bootstrap: at, Topic: "orders", Settings: settings("await=true", fmt.Sprintf("count=%d", writes), "rate=1000")},
+		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader-b", Bootstrap: at, Topic: "orders", Settings: settings("assign=" + strings.Join(assign, ",")), Client: settings("auto.offset.reset=earliest")},
 	)
-	refused := w.happens(j, "k10-b", "refused", 1)
+	refused := w.awaitEvents(j, "orders-b", "refused", 1)
 	require.Contains(w.t, strings.Join(refused[0].Fields, " "), "READ_ONLY_TOPIC: ")
 	stop := time.Now()
-	w.run("--stop", "--mirror", "m", "--topics", "k10,u7")
-	w.await("m", "STOPPED", "k10", "u7")
+	w.run("--stop", "--mirror", "m", "--topics", "orders,payments")
+	w.awaitState("m", "STOPPED", "orders", "payments")
 	stopped := time.Now()
-	acked := w.happens(j, "k10-b", "acked", 1)
+	acked := w.awaitEvents(j, "orders-b", "acked", 1)
 	if restart {
 		require.NoError(w.t, w.node.Kill9())
 		require.NoError(w.t, w.node.Start(w.ctx))
 	}
-	written := w.finished(j, "k10-b")
+	written := w.awaitProducer(j, "orders-b")
 	require.Len(w.t, written, writes)
 	records := f.consumed(w, j, writes)
 	lost := f.lost(w, name)
-	w.t.Logf("K10 %s: from the kill of A: stop called after %v (of it %v for the switched clients to start), STOPPED on 4 partitions after %v more; "+
+	w.t.Logf("%s: stop called %v after the source died (including %v of client startup), STOPPED %v later; "+
 		"first accepted produce %v after the stop was called; the consumer read its first record of B %v after the kill, %v after the stop; "+
 		"lost %d of %d records acknowledged by A",
 		name, stop.Sub(f.killed).Round(time.Millisecond), refused[0].At.Sub(begun).Round(time.Millisecond), stopped.Sub(stop).Round(time.Millisecond),
 		acked[0].At.Sub(stop).Round(time.Millisecond), records[0].At.Sub(f.killed).Round(time.Millisecond), records[0].At.Sub(stop).Round(time.Millisecond),
 		lost, len(f.load.Events("load", "acked"))+len(f.load.Events("idem", "acked")))
-	w.calm(j, "reader-b", 3, 6) // at most one cut and one reset each
+	w.checkConsumerStable(j, "reader-b", 3, 6) // Allow one truncation and one reset per partition.
 	if restart {
-		require.NotEmpty(w.t, j.ClientLog("reader-b", "Truncation detected"), "it had read on A what B doesn't have")
+		require.NotEmpty(w.t, j.ClientLog("reader-b", "Truncation detected"), "the consumer was ahead of the destination")
 	}
 	return lost
 }
 
-// consumed waits until the switched consumer has read every record written on B,
-// each once and in order.
-func (f *javaFailover) consumed(w *world, j *kafka.Java, count int) []kafka.JavaEvent {
+// consumed waits until the consumer has read every record produced after the failover, once
+// and in order.
+func (f *javaFailover) consumed(w *fixture, j *kafka.Java, count int) []kafka.JavaEvent {
 	w.t.Helper()
 	mine := func() []kafka.JavaEvent {
-		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool { return !strings.HasPrefix(e.Fields[0], "k10-b-") })
+		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool { return !strings.HasPrefix(e.Fields[0], "orders-b-") })
 	}
 	w.eventually(convergeTimeout, func(context.Context) error {
 		if broken := j.Events("reader-b", "error"); len(broken) > 0 {
-			w.t.Fatalf("the consumer broke: %v", broken[0].Fields)
+			w.t.Fatalf("the consumer failed: %v", broken[0].Fields)
 		}
 		if n := len(mine()); n < count {
-			return fmt.Errorf("the consumer has read %d of %d records: %v", n, count, j.ClientLog("reader-b", shaken))
+			return fmt.Errorf("the consumer has read %d of %d records: %v", n, count, j.ClientLog("reader-b", offsetResetLog))
 		}
 		return nil
 	})
@@ -162,13 +161,12 @@ func (f *javaFailover) consumed(w *world, j *kafka.Java, count int) []kafka.Java
 	return j.Events("reader-b", "record")
 }
 
-// lost counts what A had acknowledged and B doesn't have. All of it is a tail: B
-// holds the rest where A had it. And it is no more than the lag that B showed and
-// what it had never heard of.
-func (f *javaFailover) lost(w *world, name string) int {
+// lost counts the acknowledged source records that the destination lacks. They must form a
+// suffix no longer than the reported lag plus the records written after the last fetch.
+func (f *javaFailover) lost(w *fixture, name string) int {
 	w.t.Helper()
 	total := 0
-	for topic, job := range map[string]string{"k10": "load", "u7": "idem"} {
+	for topic, job := range map[string]string{"orders": "load", "payments": "idem"} {
 		acked := map[int32]map[int64]string{}
 		for _, e := range f.load.Events(job, "acked") {
 			p := int32(e.Int(1))
@@ -186,7 +184,7 @@ func (f *javaFailover) lost(w *world, name string) int {
 					lost++
 					continue
 				}
-				require.Equal(w.t, placed{offset, value}, held[offset], "%s-%d", topic, p)
+				require.Equal(w.t, offsetValue{offset, value}, held[offset], "%s-%d", topic, p)
 			}
 			shown := f.shown[name][fmt.Sprintf("%s-%d", topic, p)]
 			unheard := max(0, slices.Max(slices.Collect(maps.Keys(values)))+1-shown.SourceOffset)
@@ -197,56 +195,56 @@ func (f *javaFailover) lost(w *world, name string) int {
 	return total
 }
 
-// sameProducerID: U7 and C01. A Java producer on B has the id of the one that wrote
-// on A, and its first write, sequence 0, is stored where it was acknowledged. B
-// hands out ids far away from A's, so the id is forced on it.
-func (w *world) sameProducerID() {
+// sameProducerID checks that sequence 0 from a producer id that occurs in the mirrored log is
+// stored instead of being treated as a duplicate. The test forces the id, because the
+// destination allocates from a different range.
+func (w *fixture) sameProducerID() {
 	w.t.Helper()
-	mirrored := w.producedBatches(w.b, "u7", 0, 0)
+	mirrored := w.producedBatches(w.b, "payments", 0, 0)
 	pid := mirrored[0].pid
 	require.GreaterOrEqual(w.t, pid, int64(0))
-	end := w.end(w.b, "u7", 0)
+	end := w.end(w.b, "payments", 0)
 	at := w.node.Bootstrap()
 	j := w.java(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "first", Bootstrap: at, Topic: "u7", Settings: settings("count=1", "prefix=b", fmt.Sprintf("pid=%d", pid))},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "u7", Settings: settings("count=1", fmt.Sprintf("assign=0:%d", end))},
+		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "first", Bootstrap: at, Topic: "payments", Settings: settings("count=1", "prefix=b", fmt.Sprintf("pid=%d", pid))},
+		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings("count=1", fmt.Sprintf("assign=0:%d", end))},
 	)
-	acked := w.finished(j, "first")
+	acked := w.awaitProducer(j, "first")
 	require.Equal(w.t, end, acked[0].Int(2), "acknowledged at the log end")
-	require.Equal(w.t, end+1, w.end(w.b, "u7", 0))
-	stored := w.producedBatches(w.b, "u7", 0, end)
+	require.Equal(w.t, end+1, w.end(w.b, "payments", 0))
+	stored := w.producedBatches(w.b, "payments", 0, end)
 	require.Len(w.t, stored, 1)
-	require.Equal(w.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0], "the producer of A again, from sequence 0")
+	require.Equal(w.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0], "want the source's producer id with sequence 0")
 	require.Greater(w.t, stored[0].leaderEpoch, mirrored[0].leaderEpoch)
-	require.Equal(w.t, []placed{{end, "b-0"}}, w.reads(j, "reader", end))
+	require.Equal(w.t, []offsetValue{{end, "b-0"}}, w.awaitConsumed(j, "reader", end))
 }
 
-// killedWhileProducing: the same program goes on writing, while the node is killed
-// and restarted three times. Everything is there once and in order.
-func (w *world) killedWhileProducing() {
+// killedWhileProducing crashes the node three times under an idempotent producer. Every record
+// must be stored once and in order.
+func (w *fixture) killedWhileProducing() {
 	w.t.Helper()
 	const count = 6000
-	at, from := w.node.Bootstrap(), w.end(w.b, "u7", 0)
+	at, from := w.node.Bootstrap(), w.end(w.b, "payments", 0)
 	j := w.java(
-		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "u7", Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000")},
-		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "u7", Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none")},
+		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "payments", Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000")},
+		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none")},
 	)
 	for _, killAfter := range []int{500, 2000, 3500} {
-		w.happens(j, "again", "acked", killAfter)
+		w.awaitEvents(j, "again", "acked", killAfter)
 		require.NoError(w.t, w.node.Kill9())
 		require.NoError(w.t, w.node.Start(w.ctx))
 	}
-	var want []placed
+	var want []offsetValue
 	for i := range count {
-		want = append(want, placed{from + int64(i), fmt.Sprintf("b-%d", i+1)})
+		want = append(want, offsetValue{from + int64(i), fmt.Sprintf("b-%d", i+1)})
 	}
-	acked := w.finished(j, "again")
+	acked := w.awaitProducer(j, "again")
 	require.Len(w.t, acked, count)
 	for _, e := range acked {
 		i := e.Int(2) - from
 		require.True(w.t, i >= 0 && i < count && want[i].value == e.Fields[0], "acknowledged %s at %d", e.Fields[0], e.Int(2))
 	}
-	w.equalPlaced("the stored log", want, w.values(at, "u7", 0, Ends{Start: from, End: w.end(w.b, "u7", 0)}))
-	w.equalPlaced("Java's consumer", want, w.reads(j, "reader", from+count-1))
-	w.calm(j, "reader", 1, 0)
+	w.requireRecords("the stored log", want, w.values(at, "payments", 0, Ends{Start: from, End: w.end(w.b, "payments", 0)}))
+	w.requireRecords("Java's consumer", want, w.awaitConsumed(j, "reader", from+count-1))
+	w.checkConsumerStable(j, "reader", 1, 0)
 }

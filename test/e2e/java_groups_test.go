@@ -19,9 +19,10 @@ import (
 	"kagami/test/kafka"
 )
 
-// groupWorld is members of one group, a JVM each, so that one can be killed.
-type groupWorld struct {
-	*world
+// javaGroup runs each member of a group in a separate JVM, so that members can be killed
+// individually.
+type javaGroup struct {
+	*fixture
 	bootstrap string
 	group     string
 	cl        *kgo.Client
@@ -30,7 +31,7 @@ type groupWorld struct {
 	values    int
 }
 
-func newGroupWorld(t *testing.T, bootstrap string) *groupWorld {
+func newJavaGroup(t *testing.T, bootstrap string) *javaGroup {
 	t.Helper()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -38,18 +39,18 @@ func newGroupWorld(t *testing.T, bootstrap string) *groupWorld {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
-	return &groupWorld{world: &world{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
+	return &javaGroup{fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
 }
 
-func (w *groupWorld) topic(name string, partitions int32) {
+func (w *javaGroup) topic(name string, partitions int32) {
 	w.t.Helper()
 	resp, err := w.adm.CreateTopic(w.ctx, partitions, -1, nil, name)
 	require.NoError(w.t, err)
 	require.NoError(w.t, resp.Err)
 }
 
-// produce writes records over a topic's partitions.
-func (w *groupWorld) produce(topic string, partitions, count int) {
+// produce spreads count records over a topic's partitions.
+func (w *javaGroup) produce(topic string, partitions, count int) {
 	w.t.Helper()
 	records := make([]*kgo.Record, 0, count)
 	for range count {
@@ -59,9 +60,9 @@ func (w *groupWorld) produce(topic string, partitions, count int) {
 	require.NoError(w.t, w.cl.ProduceSync(w.ctx, records...).FirstErr())
 }
 
-// join starts a member; settings as for a Java job of kind "group", those that
-// begin with "set." are the client's.
-func (w *groupWorld) join(name string, pairs ...string) {
+// join starts a member with key=value job settings. Keys with the prefix "set." are client
+// configs.
+func (w *javaGroup) join(name string, pairs ...string) {
 	w.t.Helper()
 	job := kafka.JavaJob{
 		Kind: kafka.JavaGroup, Name: name, Bootstrap: w.bootstrap, Settings: map[string]string{},
@@ -86,8 +87,8 @@ func (w *groupWorld) join(name string, pairs ...string) {
 	})
 }
 
-// owns is what a member has by its last events.
-func (w *groupWorld) owns(name string) []string {
+// owns returns the partitions currently assigned to a member.
+func (w *javaGroup) owns(name string) []string {
 	has := map[string]bool{}
 	for _, e := range w.members[name].Events(name, "given", "revoked", "lost") {
 		for _, p := range e.Fields {
@@ -104,16 +105,16 @@ func (w *groupWorld) owns(name string) []string {
 	return out
 }
 
-// shared waits until the members named have so many partitions together, each once,
-// and each as many as want says, in any order.
-func (w *groupWorld) shared(want []int, names ...string) {
+// awaitAssignment waits until the members have disjoint assignments whose sorted sizes equal
+// want.
+func (w *javaGroup) awaitAssignment(want []int, names ...string) {
 	w.t.Helper()
-	w.waitFor("partitions are shared", func() error {
+	w.waitFor("balanced assignment", func() error {
 		var all []string
 		var counts []int
 		for _, name := range names {
 			if broken := w.members[name].Events(name, "error"); len(broken) > 0 {
-				return fmt.Errorf("member %s broke: %v", name, broken[0].Fields)
+				return fmt.Errorf("member %s failed: %v", name, broken[0].Fields)
 			}
 			owns := w.owns(name)
 			all = append(all, owns...)
@@ -121,7 +122,7 @@ func (w *groupWorld) shared(want []int, names ...string) {
 		}
 		slices.Sort(counts)
 		if n := len(all); n != len(slices.Compact(slices.Sorted(slices.Values(all)))) {
-			return fmt.Errorf("a partition twice: %v", all)
+			return fmt.Errorf("a partition is assigned twice: %v", all)
 		}
 		if !slices.Equal(counts, want) {
 			return fmt.Errorf("members have %v, want %v: %v", counts, want, all)
@@ -130,27 +131,25 @@ func (w *groupWorld) shared(want []int, names ...string) {
 	})
 }
 
-// leave has a member go in order.
-func (w *groupWorld) leave(name string) {
+// leave shuts a member down gracefully.
+func (w *javaGroup) leave(name string) {
 	w.t.Helper()
 	require.NoError(w.t, w.members[name].Signal(syscall.SIGTERM))
 	w.waitFor("member "+name+" ends", func() error {
 		if w.members[name].Running() {
-			return fmt.Errorf("it runs")
+			return fmt.Errorf("still running")
 		}
 		return nil
 	})
 }
 
-// crash kills a member.
-func (w *groupWorld) crash(name string) {
+func (w *javaGroup) crash(name string) {
 	w.t.Helper()
 	require.NoError(w.t, w.members[name].Kill())
 }
 
-// allRead waits until every value that was produced has been read, and all of it is
-// committed.
-func (w *groupWorld) allRead(topics ...string) {
+// awaitAllConsumed waits until every produced record has been consumed and committed.
+func (w *javaGroup) awaitAllConsumed(topics ...string) {
 	w.t.Helper()
 	w.waitFor("everything is read", func() error {
 		got := map[string]bool{}
@@ -183,9 +182,9 @@ func (w *groupWorld) allRead(topics ...string) {
 	})
 }
 
-// neverTwice fails where a member was given a partition before another one, which
-// lives, had given it up.
-func (w *groupWorld) neverTwice(dead ...string) {
+// checkExclusiveOwnership fails if a partition was assigned to a member while another live
+// member still owned it.
+func (w *javaGroup) checkExclusiveOwnership(dead ...string) {
 	w.t.Helper()
 	type change struct {
 		kafka.JavaEvent
@@ -203,7 +202,7 @@ func (w *groupWorld) neverTwice(dead ...string) {
 		if c := a.At.Compare(b.At); c != 0 {
 			return c
 		}
-		return strings.Compare(b.Kind, a.Kind) // within a millisecond: revoked before given
+		return strings.Compare(b.Kind, a.Kind) // Within one millisecond, order revocations before assignments.
 	})
 	owner := map[string]string{}
 	for _, c := range all {
@@ -220,8 +219,8 @@ func (w *groupWorld) neverTwice(dead ...string) {
 	}
 }
 
-// tool is kafka-consumer-groups.sh.
-func (w *groupWorld) tool(args ...string) string {
+// tool runs kafka-consumer-groups.
+func (w *javaGroup) tool(args ...string) string {
 	w.t.Helper()
 	res, err := JavaTool(w.ctx, kafka.ConsumerGroups, append([]string{"--bootstrap-server", w.bootstrap}, args...)...)
 	require.NoError(w.t, err)
@@ -231,22 +230,21 @@ func (w *groupWorld) tool(args ...string) string {
 
 const newProtocol = "set.group.protocol=consumer"
 
-// TestGroupsConsumerProtocol: Kafka's Java consumer with group.protocol=consumer
-// (KIP-848): members come, leave and are killed, one subscribes by a regular
-// expression; everything is read and committed, and Kafka's tool shows the group.
+// Java consumers with group.protocol=consumer (KIP-848) join, leave and crash, and one subscribes
+// by regular expression. The group consumes and commits every record.
 func TestGroupsConsumerProtocol(t *testing.T) {
 	t.Parallel()
 	n := StartNode(t, NodeOptions{Properties: quickGroups(nil)})
-	w := newGroupWorld(t, n.Bootstrap())
+	w := newJavaGroup(t, n.Bootstrap())
 	w.topic("g", 6)
 	w.produce("g", 6, 60)
 	w.join("a", "topics=g", newProtocol)
 	w.join("b", "topics=g", newProtocol)
-	w.shared([]int{3, 3}, "a", "b")
+	w.awaitAssignment([]int{3, 3}, "a", "b")
 	w.produce("g", 6, 60)
 	w.join("c", "regex=g.*", newProtocol)
-	w.shared([]int{2, 2, 2}, "a", "b", "c")
-	w.allRead("g")
+	w.awaitAssignment([]int{2, 2, 2}, "a", "b", "c")
+	w.awaitAllConsumed("g")
 
 	require.Contains(t, w.tool("--list", "--type", "consumer"), "java")
 	state := w.tool("--describe", "--group", "java", "--state", "--verbose")
@@ -256,7 +254,7 @@ func TestGroupsConsumerProtocol(t *testing.T) {
 	require.Contains(t, members, "g:")
 	require.Len(t, described(w.tool("--describe", "--group", "java")), 6)
 
-	w.topic("g2", 2) // the regular expression has it, the names haven't
+	w.topic("g2", 2) // Only the regular expression subscription matches this topic.
 	w.produce("g2", 2, 20)
 	w.waitFor("the new topic is c's", func() error {
 		if owns := w.owns("c"); !slices.Contains(owns, "g2-0") || !slices.Contains(owns, "g2-1") {
@@ -266,31 +264,31 @@ func TestGroupsConsumerProtocol(t *testing.T) {
 	})
 	w.crash("a")
 	w.produce("g", 6, 60)
-	w.shared([]int{4, 4}, "b", "c")
-	w.allRead("g", "g2")
+	w.awaitAssignment([]int{4, 4}, "b", "c")
+	w.awaitAllConsumed("g", "g2")
 	require.NoError(t, n.Restart(w.ctx))
 	w.produce("g", 6, 60)
-	w.allRead("g", "g2")
+	w.awaitAllConsumed("g", "g2")
 	w.leave("b")
-	w.shared([]int{8}, "c")
+	w.awaitAssignment([]int{8}, "c")
 	w.produce("g", 6, 60)
-	w.allRead("g", "g2")
-	w.neverTwice("a")
+	w.awaitAllConsumed("g", "g2")
+	w.checkExclusiveOwnership("a")
 	w.leave("c")
 	require.Contains(t, w.tool("--describe", "--group", "java", "--state"), "Empty")
 	require.Contains(t, w.tool("--delete", "--group", "java"), "successful")
 	require.NotContains(t, w.tool("--list"), "java")
 }
 
-// longGroups: KAGAMI_GROUPS_LONG=1 adds the longer tests of groups.
+// longGroups reports whether KAGAMI_GROUPS_LONG enables the slow group tests.
 func longGroups() bool { return os.Getenv("KAGAMI_GROUPS_LONG") != "" }
 
-// TestGroupsClassicAssignors: Kafka's Java consumer of the classic protocol, with each
-// of its assignors in the long run; members come, leave, are killed, and come back as static ones.
+// Java consumers with the classic protocol join, leave, crash and rejoin as static members.
+// KAGAMI_GROUPS_LONG adds more assignors.
 func TestGroupsClassicAssignors(t *testing.T) {
 	t.Parallel()
 	n := StartNode(t, NodeOptions{Properties: quickGroups(map[string]string{"group.min.session.timeout.ms": "3000"})})
-	w := newGroupWorld(t, n.Bootstrap())
+	w := newJavaGroup(t, n.Bootstrap())
 	w.topic("g", 6)
 	const assignors = "org.apache.kafka.clients.consumer."
 	classic := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200"}
@@ -305,37 +303,36 @@ func TestGroupsClassicAssignors(t *testing.T) {
 			name := func(s string) string { return assignor + "-" + s }
 			w.join(name("a"), settings...)
 			w.join(name("b"), append([]string{"set.group.instance.id=i"}, settings...)...)
-			w.shared([]int{3, 3}, name("a"), name("b"))
+			w.awaitAssignment([]int{3, 3}, name("a"), name("b"))
 			w.produce("g", 6, 30)
-			w.allRead("g")
+			w.awaitAllConsumed("g")
 			w.join(name("c"), settings...)
-			w.shared([]int{2, 2, 2}, name("a"), name("b"), name("c"))
+			w.awaitAssignment([]int{2, 2, 2}, name("a"), name("b"), name("c"))
 			before := w.owns(name("b"))
-			w.crash(name("b")) // a static one: it has its session's time to come back
+			w.crash(name("b")) // A static member keeps its assignment until its session expires.
 			w.join(name("b2"), append([]string{"set.group.instance.id=i"}, settings...)...)
-			w.shared([]int{2, 2, 2}, name("a"), name("b2"), name("c"))
-			require.Equal(t, before, w.owns(name("b2")), "what it had")
+			w.awaitAssignment([]int{2, 2, 2}, name("a"), name("b2"), name("c"))
+			require.Equal(t, before, w.owns(name("b2")), "a static member must keep its assignment")
 			w.crash(name("c"))
-			w.shared([]int{3, 3}, name("a"), name("b2"))
+			w.awaitAssignment([]int{3, 3}, name("a"), name("b2"))
 			w.produce("g", 6, 30)
-			w.allRead("g")
+			w.awaitAllConsumed("g")
 			members := w.tool("--describe", "--group", assignor, "--members", "--verbose")
 			require.Contains(t, members, "g:")
 			w.leave(name("a"))
-			w.shared([]int{6}, name("b2"))
-			w.neverTwice(name("b"), name("c"))
+			w.awaitAssignment([]int{6}, name("b2"))
+			w.checkExclusiveOwnership(name("b"), name("c"))
 			w.crash(name("b2"))
 		})
 	}
 }
 
-// TestGroupsUpgrade: members of the classic protocol are replaced by members of the
-// consumer protocol one by one, and back again, while records come; nothing is read
-// by two at once, and what was committed counts throughout.
+// A group migrates member by member from the classic protocol to KIP-848 and back. No partition
+// has two owners, and committed offsets are preserved.
 func TestGroupsUpgrade(t *testing.T) {
 	t.Parallel()
 	n := StartNode(t, NodeOptions{Properties: quickGroups(nil)})
-	w := newGroupWorld(t, n.Bootstrap())
+	w := newJavaGroup(t, n.Bootstrap())
 	w.topic("g", 4)
 	kind := func() string {
 		for line := range strings.Lines(w.tool("--list", "--type")) {
@@ -349,48 +346,47 @@ func TestGroupsUpgrade(t *testing.T) {
 	next := []string{"topics=g", newProtocol}
 	w.join("old1", old...)
 	w.join("old2", old...)
-	w.shared([]int{2, 2}, "old1", "old2")
+	w.awaitAssignment([]int{2, 2}, "old1", "old2")
 	w.produce("g", 4, 40)
 	w.join("new1", next...)
-	w.shared([]int{1, 1, 2}, "old1", "old2", "new1")
+	w.awaitAssignment([]int{1, 1, 2}, "old1", "old2", "new1")
 	require.Equal(t, "Consumer", kind())
 	require.Contains(t, w.tool("--describe", "--group", "java", "--members", "--verbose"), "g:")
 	w.produce("g", 4, 40)
 	w.leave("old1")
 	w.join("new2", next...)
-	w.shared([]int{1, 1, 2}, "old2", "new1", "new2")
-	w.allRead("g")
+	w.awaitAssignment([]int{1, 1, 2}, "old2", "new1", "new2")
+	w.awaitAllConsumed("g")
 	w.leave("old2")
-	w.shared([]int{2, 2}, "new1", "new2")
+	w.awaitAssignment([]int{2, 2}, "new1", "new2")
 	w.produce("g", 4, 40)
 	w.join("old3", old...)
-	w.shared([]int{1, 1, 2}, "new1", "new2", "old3")
+	w.awaitAssignment([]int{1, 1, 2}, "new1", "new2", "old3")
 	w.leave("new1")
 	w.leave("new2")
-	w.shared([]int{4}, "old3")
+	w.awaitAssignment([]int{4}, "old3")
 	require.Equal(t, "Classic", kind())
 	w.produce("g", 4, 40)
-	w.allRead("g")
-	w.neverTwice()
+	w.awaitAllConsumed("g")
+	w.checkExclusiveOwnership()
 	w.leave("old3")
 }
 
-// TestGroupsConsumerProtocolOverNodes: on three nodes the one that coordinates the group
-// is killed while members read; they go on, and a further one joins.
-func TestGroupsConsumerProtocolOverNodes(t *testing.T) {
+// A KIP-848 group keeps consuming and accepts a new member after its coordinator's node is killed.
+func TestJavaGroupSurvivesCoordinatorLoss(t *testing.T) {
 	t.Parallel()
 	if !longGroups() {
-		t.Skip("long: set KAGAMI_GROUPS_LONG=1; TestConsumerGroupOverNodes of cmd/kagami is the short one")
+		t.Skip("set KAGAMI_GROUPS_LONG=1 to run")
 	}
 	kafka.RequireJava(t)
 	c := StartCluster(t, ClusterOptions{Properties: quickGroups(map[string]string{"group.consumer.session.timeout.ms": "20000"})})
-	w := newGroupWorld(t, c.Bootstrap())
+	w := newJavaGroup(t, c.Bootstrap())
 	w.topic("g", 6)
 	w.produce("g", 6, 60)
 	w.join("a", "topics=g", newProtocol)
 	w.join("b", "regex=g", newProtocol)
-	w.shared([]int{3, 3}, "a", "b")
-	w.allRead("g")
+	w.awaitAssignment([]int{3, 3}, "a", "b")
+	w.awaitAllConsumed("g")
 	coordinators := w.adm.FindGroupCoordinators(w.ctx, w.group)
 	require.NoError(t, coordinators.Error())
 	dead := int(coordinators[w.group].NodeID)
@@ -401,19 +397,19 @@ func TestGroupsConsumerProtocolOverNodes(t *testing.T) {
 			return err
 		}
 		if int(now[w.group].NodeID) == dead {
-			return fmt.Errorf("it is %d still", dead)
+			return fmt.Errorf("the coordinator is still node %d", dead)
 		}
 		return nil
 	})
 	w.produce("g", 6, 60)
 	w.join("c", "topics=g", newProtocol)
-	w.shared([]int{2, 2, 2}, "a", "b", "c")
-	w.allRead("g")
+	w.awaitAssignment([]int{2, 2, 2}, "a", "b", "c")
+	w.awaitAllConsumed("g")
 	w.crash("a")
-	w.shared([]int{3, 3}, "b", "c")
-	w.neverTwice("a")
+	w.awaitAssignment([]int{3, 3}, "b", "c")
+	w.checkExclusiveOwnership("a")
 	require.NoError(t, c.Start(w.ctx, dead))
 	w.leave("b")
-	w.shared([]int{6}, "c")
+	w.awaitAssignment([]int{6}, "c")
 	w.leave("c")
 }

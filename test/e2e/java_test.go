@@ -15,7 +15,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// settings is a short way to write the settings of a Java job.
+// settings converts key=value pairs to a map.
 func settings(pairs ...string) map[string]string {
 	m := map[string]string{}
 	for _, pair := range pairs {
@@ -25,8 +25,8 @@ func settings(pairs ...string) map[string]string {
 	return m
 }
 
-// java starts clients of Kafka's Java library that end with the test.
-func (w *world) java(jobs ...kafka.JavaJob) *kafka.Java {
+// java runs Java client jobs for the duration of the test.
+func (w *fixture) java(jobs ...kafka.JavaJob) *kafka.Java {
 	w.t.Helper()
 	kafka.RequireJava(w.t)
 	j, err := kafka.StartJava(w.ctx, w.t.TempDir(), jobs...)
@@ -40,9 +40,9 @@ func (w *world) java(jobs ...kafka.JavaJob) *kafka.Java {
 	return j
 }
 
-// happens waits until a job has had so many events of a kind, and returns all
-// that it has had.
-func (w *world) happens(j *kafka.Java, job, kind string, count int) []kafka.JavaEvent {
+// awaitEvents waits until a job has reported count events of a kind, and returns all such
+// events.
+func (w *fixture) awaitEvents(j *kafka.Java, job, kind string, count int) []kafka.JavaEvent {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
@@ -51,26 +51,27 @@ func (w *world) happens(j *kafka.Java, job, kind string, count int) []kafka.Java
 	return events
 }
 
-// finished waits for the end of a producing job, which must have been refused nothing.
-func (w *world) finished(j *kafka.Java, job string) []kafka.JavaEvent {
+// awaitProducer waits until a producer job completes without errors and returns its
+// acknowledgements.
+func (w *fixture) awaitProducer(j *kafka.Java, job string) []kafka.JavaEvent {
 	w.t.Helper()
-	done := w.happens(j, job, "done", 1)
+	done := w.awaitEvents(j, job, "done", 1)
 	require.Zero(w.t, done[0].Int(1), "job %s: failed writes: %v", job, j.Events(job, "failed"))
 	return j.Events(job, "acked")
 }
 
-// reads waits until a consuming job has read the record at an offset, and returns
-// what it has read as partition 0's offsets and values.
-func (w *world) reads(j *kafka.Java, job string, offset int64) []placed {
+// awaitConsumed waits until a single-partition consumer job reaches offset and returns the
+// records it consumed.
+func (w *fixture) awaitConsumed(j *kafka.Java, job string, offset int64) []offsetValue {
 	w.t.Helper()
-	var got []placed
+	var got []offsetValue
 	w.eventually(convergeTimeout, func(context.Context) error {
 		if broken := j.Events(job, "error"); len(broken) > 0 {
 			return errors.New(strings.Join(broken[0].Fields, " "))
 		}
 		got = nil
 		for _, e := range j.Events(job, "record") {
-			got = append(got, placed{e.Int(2), e.Fields[0]})
+			got = append(got, offsetValue{e.Int(2), e.Fields[0]})
 		}
 		if len(got) == 0 || got[len(got)-1].offset < offset {
 			return fmt.Errorf("job %s has read %d records, not the one at %d", job, len(got), offset)
@@ -80,8 +81,8 @@ func (w *world) reads(j *kafka.Java, job string, offset int64) []placed {
 	return got
 }
 
-// equalPlaced shows the first record that isn't where it should be.
-func (w *world) equalPlaced(what string, want, got []placed) {
+// requireRecords compares two record lists and reports only the first difference.
+func (w *fixture) requireRecords(what string, want, got []offsetValue) {
 	w.t.Helper()
 	for i := range min(len(want), len(got)) {
 		require.Equal(w.t, want[i], got[i], "%s, record %d of %d (want %d)", what, i, len(got), len(want))
@@ -89,19 +90,19 @@ func (w *world) equalPlaced(what string, want, got []placed) {
 	require.Len(w.t, got, len(want), "%s", what)
 }
 
-// calm: a consumer of so many partitions doesn't refresh its metadata in a loop,
-// never holds it for too old, and isn't sent elsewhere more than some times.
-func (w *world) calm(j *kafka.Java, job string, partitions, moved int) {
+// checkConsumerStable checks a consumer's log for metadata refresh loops, stale epoch
+// complaints, and more than moved offset resets or truncations.
+func (w *fixture) checkConsumerStable(j *kafka.Java, job string, partitions, moved int) {
 	w.t.Helper()
-	lines := j.ClientLog(job, refreshed)
+	lines := j.ClientLog(job, metadataRefreshLog)
 	w.t.Logf("job %s has refreshed its metadata %d times", job, len(lines))
-	require.LessOrEqual(w.t, len(lines), calmRefreshes, "job %s refreshes its metadata in a loop", job)
-	require.Empty(w.t, j.ClientLog(job, tooOld))
-	lines = j.ClientLog(job, shaken)
-	require.LessOrEqual(w.t, len(lines), partitions+moved, "job %s: %v", job, lines) // one each at the start
+	require.LessOrEqual(w.t, len(lines), metadataRefreshesMax, "job %s refreshes its metadata in a loop", job)
+	require.Empty(w.t, j.ClientLog(job, staleEpochLog))
+	lines = j.ClientLog(job, offsetResetLog)
+	require.LessOrEqual(w.t, len(lines), partitions+moved, "job %s: %v", job, lines) // Each partition is reset once at startup.
 }
 
-// producedBatch is a batch as the producer state sees it.
+// producedBatch holds the batch header fields that matter for producer state.
 type producedBatch struct {
 	base, pid     int64
 	pidEpoch      int16
@@ -112,7 +113,7 @@ type producedBatch struct {
 	transactional bool
 }
 
-// Positions of more fields of the batch header.
+// Byte positions and attribute bits of the batch header's producer fields.
 const (
 	posProducerID    = 43
 	posProducerEpoch = 51
@@ -121,8 +122,8 @@ const (
 	attrControl      = 0x20
 )
 
-// producedBatches reads the batches of a partition by raw fetches.
-func (w *world) producedBatches(side *Side, topic string, partition int32, from int64) []producedBatch {
+// producedBatches fetches a partition's batch headers, starting at offset from.
+func (w *fixture) producedBatches(side *Side, topic string, partition int32, from int64) []producedBatch {
 	w.t.Helper()
 	detail, err := side.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
@@ -150,9 +151,9 @@ func (w *world) producedBatches(side *Side, topic string, partition int32, from 
 	return out
 }
 
-// resetAt is the offset of the reset record that the stop wrote, which is where
-// the mirrored part ends when no transaction was open.
-func (w *world) resetAt(topic string, partition int32) int64 {
+// resetAt returns the offset of the first control record. In a log without transactions, that
+// is the stop's MIRROR_PID_RESET.
+func (w *fixture) resetAt(topic string, partition int32) int64 {
 	w.t.Helper()
 	for _, b := range w.producedBatches(w.b, topic, partition, 0) {
 		if b.control {
@@ -163,41 +164,40 @@ func (w *world) resetAt(topic string, partition int32) int64 {
 	return -1
 }
 
-// TestJavaHarness: the events of a job are told apart, and a job that breaks is
-// seen as such.
+// The harness attributes events to the right job and reports a failed job.
 func TestJavaHarness(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
-	source := sourceOf(t)
+	source := sharedKafka(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	w := &world{t: t, ctx: ctx, source: source}
+	w := &fixture{t: t, ctx: ctx, source: source}
 	var err error
 	w.a, err = NewSide("A", source.Bootstrap())
 	require.NoError(t, err)
 	defer w.a.Close()
-	w.topic("harness", 1, 1)
+	w.createTopic("harness", 1, 1)
 	j := w.java(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "p", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("count=3", "prefix=v")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "c", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("count=3")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "broken", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("assign=0:99"), Client: settings("auto.offset.reset=none")},
 	)
-	require.Len(t, w.finished(j, "p"), 3)
-	require.Equal(t, []placed{{0, "v-0"}, {1, "v-1"}, {2, "v-2"}}, w.reads(j, "c", 2))
+	require.Len(t, w.awaitProducer(j, "p"), 3)
+	require.Equal(t, []offsetValue{{0, "v-0"}, {1, "v-1"}, {2, "v-2"}}, w.awaitConsumed(j, "c", 2))
 	_, err = j.Await(ctx, "broken", "record", 1)
-	require.ErrorContains(t, err, "job broken broke")
-	require.NotEmpty(t, j.ClientLog("c", refreshed), "refreshes of metadata are counted")
+	require.ErrorContains(t, err, "job broken failed")
+	require.NotEmpty(t, j.ClientLog("c", metadataRefreshLog), "refreshes of metadata are counted")
 	<-j.Done()
-	require.Error(t, j.Err(), "a job broke")
+	require.Error(t, j.Err(), "a failed job must fail the JVM")
 }
 
-// calmRefreshes is how often a consumer may refresh its metadata in one of these
-// tests, restarts of the node included. A loop does it ten times a second.
-const calmRefreshes = 25
+// metadataRefreshesMax is the most metadata refreshes that a healthy consumer needs in one
+// test. A refresh loop does ten per second.
+const metadataRefreshesMax = 25
 
-// Lines of Kafka's consumer that would come again and again if it didn't get on.
+// Patterns for the log lines that a stuck Java consumer repeats.
 const (
-	refreshed = `Updated cluster metadata updateVersion`
-	tooOld    = `Got metadata for an older epoch`
-	shaken    = `Resetting offset for|Truncation detected|out of range`
+	metadataRefreshLog = `Updated cluster metadata updateVersion`
+	staleEpochLog      = `Got metadata for an older epoch`
+	offsetResetLog     = `Resetting offset for|Truncation detected|out of range`
 )

@@ -13,18 +13,16 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestC04U6JavaTransactions: a Java producer has a transaction open on A when the
-// mirror is stopped, after it had committed one and aborted one. A Java consumer of
-// committed records stands at the open one, goes on by the stop, also after a
-// kill -9, and never sees what was aborted. Then Kafka's own tools write, read and
-// dump the stopped topic.
-func TestC04U6JavaTransactions(t *testing.T) {
+// A Java transaction is open on the source at the failover. read_committed consumers block at it
+// until the stop aborts it, and never see aborted records, even after a crash. Kafka's tools can
+// then write, read and dump the topic.
+func TestJavaTransactionOpenAtFailover(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
-	w := newWorld(t, NodeOptions{})
-	const topic = "u6j"
-	w.topic(topic, 1, 1)
-	w.create("m")
+	w := newFixture(t, NodeOptions{})
+	const topic = "java-txn"
+	w.createTopic(topic, 1, 1)
+	w.createMirror("m")
 	w.start("m", topic)
 	at := w.node.Bootstrap()
 	reader := func(name, protocol, isolation string) kafka.JavaJob {
@@ -38,20 +36,20 @@ func TestC04U6JavaTransactions(t *testing.T) {
 		Settings: settings("steps=commit:5,abort:5,open:5"), Client: settings("transactional.id="+topic, "transaction.timeout.ms=600000"),
 	})
 	readers := w.java(reader("classic", "classic", committed), reader("async", "consumer", committed), reader("all", "classic", uncommitted))
-	stable := []string{"classic", "async"} // the readers of committed records
-	w.happens(source, "tx", "open", 1)
-	w.equal(topic)
-	const mirrored = 17 // 5 and COMMIT, 5 and ABORT, 5
+	stable := []string{"classic", "async"} // the read_committed consumers
+	w.awaitEvents(source, "tx", "open", 1)
+	w.awaitEqual(topic)
+	const mirrored = 17 // three transactions of five records, and two markers
 	require.Equal(t, int64(mirrored), w.end(w.b, topic, 0))
-	var want []placed
+	var want []offsetValue
 	for i := range 5 {
-		want = append(want, placed{int64(i), fmt.Sprintf("commit-0-%d", i)})
+		want = append(want, offsetValue{int64(i), fmt.Sprintf("commit-0-%d", i)})
 	}
-	w.reads(readers, "all", mirrored-1)
+	w.awaitConsumed(readers, "all", mirrored-1)
 	for _, name := range stable {
-		w.equalPlaced(name, want, w.reads(readers, name, 4))
-		w.position(readers, name, 12) // the first record of the open transaction
-		w.equalPlaced(name, want, w.reads(readers, name, 4))
+		w.requireRecords(name, want, w.awaitConsumed(readers, name, 4))
+		w.awaitPosition(readers, name, 12) // The open transaction starts at offset 12.
+		w.requireRecords(name, want, w.awaitConsumed(readers, name, 4))
 	}
 
 	w.stop("m", topic)
@@ -60,19 +58,19 @@ func TestC04U6JavaTransactions(t *testing.T) {
 	stopBatches := w.producedBatches(w.b, topic, 0, mirrored)
 	open := w.producedBatches(w.b, topic, 0, 12)[0]
 	require.Equal(t, []bool{true, true}, []bool{stopBatches[0].control, stopBatches[0].transactional})
-	require.Equal(t, []int64{open.pid, int64(open.pidEpoch)}, []int64{stopBatches[0].pid, int64(stopBatches[0].pidEpoch)}, "of the open transaction")
+	require.Equal(t, []int64{open.pid, int64(open.pidEpoch)}, []int64{stopBatches[0].pid, int64(stopBatches[0].pidEpoch)}, "the marker must belong to the open transaction")
 	require.Greater(t, stopBatches[0].leaderEpoch, open.leaderEpoch)
 	for _, name := range stable {
-		w.position(readers, name, mirrored+2)
+		w.awaitPosition(readers, name, mirrored+2)
 	}
 	own := func(job string, count int, more ...kafka.JavaJob) *kafka.Java {
 		t.Helper()
 		j := w.java(append(more, kafka.JavaJob{Kind: kafka.JavaProduce, Name: job, Bootstrap: at, Topic: topic, Settings: settings(fmt.Sprintf("count=%d", count))})...)
-		for _, e := range w.finished(j, job) {
-			want = append(want, placed{e.Int(2), e.Fields[0]})
+		for _, e := range w.awaitProducer(j, job) {
+			want = append(want, offsetValue{e.Int(2), e.Fields[0]})
 		}
 		for _, name := range stable {
-			w.equalPlaced(name, want, w.reads(readers, name, want[len(want)-1].offset))
+			w.requireRecords(name, want, w.awaitConsumed(readers, name, want[len(want)-1].offset))
 		}
 		return j
 	}
@@ -80,29 +78,28 @@ func TestC04U6JavaTransactions(t *testing.T) {
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
 	fresh := own("restarted", 20, reader("fresh", "classic", committed))
-	w.equalPlaced("a consumer that starts now", want, w.reads(fresh, "fresh", want[len(want)-1].offset))
+	w.requireRecords("a consumer that starts now", want, w.awaitConsumed(fresh, "fresh", want[len(want)-1].offset))
 	for _, name := range append(stable, "all") {
-		w.calm(readers, name, 1, 0)
+		w.checkConsumerStable(readers, name, 1, 0)
 	}
 	w.toolsOnStopped(topic, len(want))
 }
 
-// position waits until a consuming job stands at an offset.
-func (w *world) position(j *kafka.Java, job string, offset int64) {
+// awaitPosition waits until a consumer job's position equals offset.
+func (w *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
 	w.t.Helper()
 	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
 		events := j.Events(job, "position")
 		if len(events) == 0 || events[len(events)-1].Int(1) != offset {
-			return fmt.Errorf("job %s doesn't stand at %d: %v", job, offset, events)
+			return fmt.Errorf("job %s is not at offset %d: %v", job, offset, events)
 		}
 		return nil
 	}))
 }
 
-// toolsOnStopped: Kafka's own tools, with the settings that users give them, on a
-// topic whose log has an ABORT marker and a reset record of the stop. count records
-// are committed. The node is down at the end.
-func (w *world) toolsOnStopped(topic string, count int) {
+// toolsOnStopped runs Kafka's tools on a stopped topic that holds count committed records and
+// the stop's control records. It leaves the node shut down.
+func (w *fixture) toolsOnStopped(topic string, count int) {
 	w.t.Helper()
 	at := w.node.Bootstrap()
 	_, err := kafka.ToolInput(w.ctx, strings.NewReader("key-a:console-1\nkey-b:console-2\n"), kafka.ConsoleProducer,

@@ -17,9 +17,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestTxnJavaProducer: a transactional producer of Java and the console consumer of
-// committed records, on one node, with a kill -9 in between; then Kafka's own tools
-// read our files.
+// Java transactions survive a crash of the node, and kafka-dump-log can decode the transaction
+// log.
 func TestTxnJavaProducer(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
@@ -72,7 +71,7 @@ func TestTxnJavaProducer(t *testing.T) {
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")
 }
 
-// TestTxnJavaTools: kafka-transactions lists, describes, finds and aborts.
+// The list, describe, find-hanging and abort commands of kafka-transactions work.
 func TestTxnJavaTools(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
@@ -107,7 +106,7 @@ func TestTxnJavaTools(t *testing.T) {
 	require.Regexp(t, `one\s+\d+\s+1\s+Ongoing\s+600000\s+\S+\s+\d+\s+x-0`, describe, "epoch 1: one transaction has ended")
 	producers := tool("describe-producers", "--topic", "x", "--partition", "0")
 	require.Regexp(t, `\d+\s+1\s+\d+\s+1\s+\d+\s+2`, producers, "epoch 1, coordinator epoch, sequence 1, open since offset 2")
-	require.NotContains(t, tool("find-hanging", "--broker-id", "1"), "x ", "its coordinator knows of it")
+	require.NotContains(t, tool("find-hanging", "--broker-id", "1"), "x ", "a transaction known to its coordinator is not hanging")
 	tool("abort", "--topic", "x", "--partition", "0", "--start-offset", "2")
 	require.NoError(t, kafka.Poll(ctx, func() error {
 		stable, err := adm.ListCommittedOffsets(ctx, "x")

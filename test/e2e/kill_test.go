@@ -13,33 +13,31 @@ import (
 	"kagami/test/kafka"
 )
 
-// killSeed makes the moments of the kills; KAGAMI_KILL_SEED repeats a run's, as
-// far as moments of a real machine can be repeated.
+// killSeed returns the random seed for fault timing. KAGAMI_KILL_SEED overrides it.
 func killSeed(t *testing.T) uint64 {
 	t.Helper()
 	return uint64(EnvInt(t, "KAGAMI_KILL_SEED", int(time.Now().UnixNano())))
 }
 
-// TestKill9 kills the node at random moments while it mirrors loaded topics. After
-// it all: equal bytes, nothing that a reader could see is gone, and every
-// partition is in the state it was in.
-func TestKill9(t *testing.T) {
+// The node is killed at random times while it mirrors. It must never lose records that were
+// visible to consumers, must keep its partition states, and must end up identical to the source.
+func TestMirroringSurvivesCrashes(t *testing.T) {
 	t.Parallel()
 	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
-	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -run TestKill9 ./test/e2e", n, seed)
+	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestMirroringSurvivesCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	w := newWorld(t, NodeOptions{})
+	w := newFixture(t, NodeOptions{})
 	topics := []string{"kill-a", "kill-b"}
 	for _, topic := range topics {
-		w.topic(topic, 3, 1, "segment.bytes=1048576")
+		w.createTopic(topic, 3, 1, "segment.bytes=1048576")
 	}
-	w.topic("kill-paused", 1, 1)
+	w.createTopic("kill-paused", 1, 1)
 	w.load("kill-paused", Records{Count: 20})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", append(topics, "kill-paused")...)
-	w.equal("kill-paused")
+	w.awaitEqual("kill-paused")
 	w.run("--pause", "--mirror", "m", "--topics", "kill-paused")
-	w.await("m", "PAUSED", "kill-paused")
+	w.awaitState("m", "PAUSED", "kill-paused")
 
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: topics, Size: 500, Pause: 6 * time.Millisecond})
 	require.NoError(t, err)
@@ -55,28 +53,27 @@ func TestKill9(t *testing.T) {
 		}
 	}
 	require.NoError(t, load.Stop())
-	w.await("m", "MIRRORING", topics...)
-	w.equal(topics...)
-	w.await("m", "PAUSED", "kill-paused")
+	w.awaitState("m", "MIRRORING", topics...)
+	w.awaitEqual(topics...)
+	w.awaitState("m", "PAUSED", "kill-paused")
 	w.load("kill-paused", Records{Count: 20, Seed: 1})
 	require.Equal(t, int64(20), w.end(w.b, "kill-paused", 0), "still paused")
 	w.run("--resume", "--mirror", "m", "--topics", "kill-paused")
-	w.equal("kill-paused")
+	w.awaitEqual("kill-paused")
 	require.NoError(t, w.node.Stop())
 	for _, topic := range topics {
 		w.dumpAgrees(topic, 0)
 	}
 }
 
-// TestKill9AcknowledgedWrites kills the node at random moments while an idempotent
-// producer writes to a topic of its own. No acknowledged record is missing,
-// elsewhere, or there twice.
-func TestKill9AcknowledgedWrites(t *testing.T) {
+// The node is killed at random times under an idempotent producer. No acknowledged record may be
+// lost, moved or duplicated.
+func TestAcknowledgedWritesSurviveCrashes(t *testing.T) {
 	t.Parallel()
 	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
-	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -run TestKill9AcknowledgedWrites ./test/e2e", n, seed)
+	t.Logf("repeat with KAGAMI_KILLS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestAcknowledgedWritesSurviveCrashes ./test/e2e", n, seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
-	w := newWorld(t, NodeOptions{})
+	w := newFixture(t, NodeOptions{})
 	_, err := w.b.Admin.CreateTopic(w.ctx, 3, 1, nil, "own")
 	require.NoError(t, err)
 	load, err := StartLoad(w.node.Bootstrap(), LoadOptions{Topics: []string{"own"}, KeepOffsets: true})
@@ -87,29 +84,28 @@ func TestKill9AcknowledgedWrites(t *testing.T) {
 		require.NoError(t, w.node.Start(w.ctx), "after kill %d", kill+1)
 	}
 	require.NoError(t, load.Stop())
-	w.storedOnce("own", load)
+	w.checkStoredOnce("own", load)
 	require.NoError(t, w.node.Stop())
 	for p := range 3 {
-		folder := fmt.Sprintf("own-%d", p)
-		w.dumpBatches(partitionFiles(t, w.node.DataDir(), folder, ".log"))
-		w.dumpSideFiles(folder)
+		dirName := fmt.Sprintf("own-%d", p)
+		w.dumpBatches(partitionFiles(t, w.node.DataDir(), dirName, ".log"))
+		w.dumpSideFiles(dirName)
 	}
 }
 
-// runFor lets the processes run for a random time. It is the input of the test,
-// not a way to wait for something.
-func (w *world) runFor(d time.Duration) {
+// runFor lets the workload run for d. Do not use it to wait for a condition.
+func (w *fixture) runFor(d time.Duration) {
 	w.t.Helper()
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 	case <-w.ctx.Done():
-		w.t.Fatal("out of time")
+		w.t.Fatal("test timed out")
 	}
 }
 
-func (w *world) allEnds(topics []string) map[string]map[int32]Ends {
+func (w *fixture) allEnds(topics []string) map[string]map[int32]Ends {
 	w.t.Helper()
 	out := map[string]map[int32]Ends{}
 	for _, topic := range topics {
@@ -121,9 +117,9 @@ func (w *world) allEnds(topics []string) map[string]map[int32]Ends {
 	return out
 }
 
-// storedOnce: every acknowledged record of the load is in the topic once, at the
-// offset that was acknowledged.
-func (w *world) storedOnce(topic string, load *Load) {
+// checkStoredOnce verifies that every acknowledged record is stored exactly once, at its
+// acknowledged offset.
+func (w *fixture) checkStoredOnce(topic string, load *Load) {
 	w.t.Helper()
 	places := map[string][]string{}
 	ends, err := w.b.TopicEnds(w.ctx, topic)

@@ -29,7 +29,7 @@ func productDefaults() map[string]string {
 }
 
 // recordsOnB is the sum of a topic's log end offsets on the destination.
-func (w *world) recordsOnB(ctx context.Context, topic string) (n int64, err error) {
+func (w *fixture) recordsOnB(ctx context.Context, topic string) (n int64, err error) {
 	ends, err := w.b.TopicEnds(ctx, topic)
 	for _, e := range ends {
 		n += e.End
@@ -38,7 +38,7 @@ func (w *world) recordsOnB(ctx context.Context, topic string) (n int64, err erro
 }
 
 // failOverAndWrite stops a topic and writes one record to each of its partitions.
-func (w *world) failOverAndWrite(mirror, topic string, partitions int32) {
+func (w *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
 	w.t.Helper()
 	w.stop(mirror, topic)
 	cl, err := producer(w.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -58,10 +58,10 @@ func (w *world) failOverAndWrite(mirror, topic string, partitions int32) {
 func TestClusterCopiesOneGiB(t *testing.T) {
 	const topic, partitions, records = "backlog", 16, 1 << 20
 	kafka.Require(t)
-	w := clusterWorldOf(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{Properties: productDefaults()}))
-	w.topic(topic, partitions, 1)
+	w := newClusterFixtureFor(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{Properties: productDefaults()}))
+	w.createTopic(topic, partitions, 1)
 	w.load(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
-	w.create("m")
+	w.createMirror("m")
 	awaitRecords := func(least int64) (n int64) {
 		w.eventually(testTimeout, func(ctx context.Context) (err error) {
 			if n, err = w.recordsOnB(ctx, topic); err == nil && n < least {
@@ -95,7 +95,7 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	w.failOverAndWrite("m", topic, partitions)
 	awaitRecords(records + 2*partitions) // MIRROR_PID_RESET and the new record
-	w.replicas(3, topic)
+	w.awaitReplicas(3, topic)
 	for _, id := range w.nodes.IDs() {
 		peak, err := w.nodes.Node(id).Process().MemoryPeak()
 		if err != nil || os.Getenv("KAGAMI_E2E_RACE") != "" {
@@ -106,18 +106,18 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	}
 }
 
-// TestClusterBatchSizeLimit: a batch at the limit is replicated, also to a node that was
+// A batch at the limit is replicated, also to a node that was
 // down. A larger one fails its partition with the cause and blocks nothing else.
 func TestClusterBatchSizeLimit(t *testing.T) {
 	const fits, exceeds, limit = "batch-fits", "batch-exceeds", 20 << 20
-	w := newClusterWorld(t, ClusterOptions{})
+	w := newClusterFixture(t, ClusterOptions{})
 	write := func(bootstrap, topic string, size int) error {
 		return Produce(w.ctx, bootstrap, topic, Records{Count: 1, Size: size, Random: true}, kgo.ProducerBatchMaxBytes(2*limit))
 	}
 	for _, topic := range []string{fits, exceeds} {
-		w.topic(topic, 1, 1, fmt.Sprint("max.message.bytes=", 2*limit))
+		w.createTopic(topic, 1, 1, fmt.Sprint("max.message.bytes=", 2*limit))
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", fits, exceeds)
 	require.NoError(t, write(w.source.Bootstrap(), exceeds, limit+1<<20))
 	w.eventually(testTimeout, func(ctx context.Context) error {
@@ -134,9 +134,9 @@ func TestClusterBatchSizeLimit(t *testing.T) {
 
 	require.NoError(t, w.nodes.Node(3).Stop())
 	require.NoError(t, write(w.source.Bootstrap(), fits, limit))
-	w.through([]int{1, 2}, func(w *world) { w.equal(fits) })
+	w.viaNodes([]int{1, 2}, func(w *fixture) { w.awaitEqual(fits) })
 	require.NoError(t, w.nodes.Start(w.ctx, 3))
-	w.replicas(3, fits)
+	w.awaitReplicas(3, fits)
 }
 
 func TestMorePartitionsThanOpenFiles(t *testing.T) {
@@ -156,7 +156,7 @@ func TestMorePartitionsThanOpenFiles(t *testing.T) {
 
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint("nodes=", nodes), func(t *testing.T) {
-			w := clusterWorldOf(t, nil, StartCluster(t, ClusterOptions{
+			w := newClusterFixtureFor(t, nil, StartCluster(t, ClusterOptions{
 				Nodes: nodes, Alone: nodes == 1, Program: limited, Properties: map[string]string{"default.replication.factor": fmt.Sprint(nodes)},
 			}))
 			if nodes == 1 {

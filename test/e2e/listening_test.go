@@ -18,10 +18,10 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// listening are the TCP addresses that a process listens on, as the kernel tells it.
+// listening returns the TCP addresses that a process listens on, according to /proc.
 func listening(t *testing.T, pid int) []string {
 	t.Helper()
-	own := map[string]bool{} // inodes of its sockets
+	own := map[string]bool{} // inodes of the process's sockets
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
@@ -35,7 +35,7 @@ func listening(t *testing.T, pid int) []string {
 	for _, table := range []string{"tcp", "tcp6"} {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/%s", pid, table))
 		if os.IsNotExist(err) {
-			continue // no IPv6
+			continue // IPv6 is disabled.
 		}
 		require.NoError(t, err)
 		for _, line := range strings.Split(strings.TrimSpace(string(text)), "\n")[1:] {
@@ -49,7 +49,8 @@ func listening(t *testing.T, pid int) []string {
 	return out
 }
 
-// socketAddress reads 0100007F:1F90: words of four bytes in the machine's order.
+// socketAddress parses a /proc/net/tcp address such as 0100007F:1F90, whose host consists of
+// little-endian 32-bit words.
 func socketAddress(t *testing.T, text string) string {
 	t.Helper()
 	host, port, _ := strings.Cut(text, ":")
@@ -63,8 +64,7 @@ func socketAddress(t *testing.T, text string) string {
 	return net.JoinHostPort(net.IP(raw).String(), fmt.Sprint(n))
 }
 
-// TestListeningSockets: a node listens where its settings say, and nowhere else, not for
-// profiles either.
+// A node listens only on its configured addresses, even with pprof enabled.
 func TestListeningSockets(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
@@ -80,8 +80,8 @@ func TestListeningSockets(t *testing.T) {
 	require.Equal(t, want, listening(t, alone.Process().Pid()))
 }
 
-// listensOnly is the same for the nodes of a cluster: no ports for NATS clients nor for
-// NATS' monitoring.
+// listensOnly verifies that cluster nodes open no extra ports, such as NATS client or
+// monitoring ports.
 func listensOnly(t *testing.T, c *Cluster) {
 	t.Helper()
 	if runtime.GOOS != "linux" {

@@ -17,26 +17,25 @@ import (
 	"kagami/test/kafka"
 )
 
-// Records says what Produce writes. The zero value with Count set is plain
-// records with keys, spread over the partitions.
+// Records describes the records that [Produce] generates. Only Count is required.
 type Records struct {
 	Count      int
-	From       int  // number of the first record; keys, values and timestamps follow from it
-	Size       int  // bytes of a value; default 100
+	From       int  // index of the first record, which determines keys, values and timestamps
+	Size       int  // value size in bytes; defaults to 100
 	Headers    int  // headers per record, one of them with an empty value
 	NullKeys   bool // every second record has no key
 	NullValues bool // every third record has no value
-	Keys       int  // number of different keys; default: all differ
+	Keys       int  // number of distinct keys; by default all keys are unique
 	Random     bool // values are incompressible
 	Seed       uint64
-	PerFlush   int // records between two flushes, each of which ends the batches; default 40
+	PerFlush   int // records per flush, which limits the batch size; defaults to 40
 }
 
-// loadStart is the timestamp of record 0, recent enough for any retention. It is
-// one moment per process, so that the same records are the same bytes.
+// loadStart is the timestamp of record 0. It is fixed per process so that generated records
+// are reproducible.
 var loadStart = time.Now().Add(-time.Hour)
 
-// record makes the i-th record. Values can be compressed, but not to nothing.
+// record generates record i. Values are moderately compressible unless Random is set.
 func (r Records) record(topic string, i int, rng *rand.Rand) *kgo.Record {
 	rec := &kgo.Record{Topic: topic, Timestamp: loadStart.Add(time.Duration(i) * time.Millisecond)}
 	key := i
@@ -92,7 +91,7 @@ func producer(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
 	}
 	cl, err := kgo.NewClient(append(all, opts...)...)
 	if err != nil {
-		return nil, fmt.Errorf("make producer: %w", err)
+		return nil, fmt.Errorf("create producer: %w", err)
 	}
 	return cl, nil
 }
@@ -101,7 +100,7 @@ func produce(ctx context.Context, cl *kgo.Client, topic string, records Records)
 	rng := rand.New(rand.NewPCG(records.Seed, 1))
 	perFlush := records.PerFlush
 	if perFlush == 0 {
-		perFlush = 40 // several batches, not one
+		perFlush = 40
 	}
 	var first error
 	var once sync.Once
@@ -126,9 +125,9 @@ func produce(ctx context.Context, cl *kgo.Client, topic string, records Records)
 	return nil
 }
 
-// Transactions writes count transactions by two producers in turn, with plain
-// records in between; every third one is aborted. With open, one more is left
-// open until the caller aborts it by the returned function.
+// Transactions writes count pairs of interleaved transactions, mixed with plain records, and
+// aborts every third one. If open is set, it leaves a final transaction open until the caller
+// calls end.
 func Transactions(ctx context.Context, bootstrap, topic string, count int, open bool, opts ...kgo.Opt) (end func(), err error) {
 	var cls [2]*kgo.Client
 	closeAll := func() {
@@ -150,7 +149,7 @@ func Transactions(ctx context.Context, bootstrap, topic string, count int, open 
 		}
 	}
 	for i := range count {
-		for j, cl := range cls { // both open at once: their batches interleave
+		for j, cl := range cls { // Both transactions are open at once.
 			if err := cl.BeginTransaction(); err != nil {
 				return nil, fmt.Errorf("begin transaction: %w", err)
 			}
@@ -180,14 +179,14 @@ func Transactions(ctx context.Context, bootstrap, topic string, count int, open 
 		return nil, fmt.Errorf("begin transaction: %w", err)
 	}
 	end = func() {
-		// The outcome shows in the log: an error here leaves it open, for a while.
+		// If the abort fails, the transaction eventually times out.
 		_ = cls[0].EndTransaction(context.WithoutCancel(ctx), kgo.TryAbort)
 		closeAll()
 	}
 	return end, produce(ctx, cls[0], topic, Records{Count: 5, Seed: 99})
 }
 
-// Load writes to a topic until it is stopped.
+// Load is a background producer.
 type Load struct {
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -195,21 +194,20 @@ type Load struct {
 	acked  atomic.Int64
 
 	mu     sync.Mutex
-	stored map[string][]string // value -> partition:offset that was acknowledged, with KeepOffsets
+	stored map[string][]string // acknowledged "partition:offset" by value, if KeepOffsets is set
 }
 
-// LoadOptions of StartLoad.
+// LoadOptions configures [StartLoad].
 type LoadOptions struct {
 	Topics      []string
-	Size        int           // bytes of a value; default 200
-	Pause       time.Duration // between two rounds of one record per topic and partition hint; default 2 ms
-	Burst       int           // records per topic and round; default 5
-	KeepOffsets bool          // remember where each record was acknowledged
+	Size        int           // value size in bytes; defaults to 200
+	Pause       time.Duration // interval between bursts; defaults to 2 ms
+	Burst       int           // records per topic in each burst; defaults to 5
+	KeepOffsets bool          // record acknowledged offsets for Load.Stored
 	Client      []kgo.Opt
 }
 
-// StartLoad starts an idempotent producer in the background. Records that aren't
-// acknowledged when it is stopped are waited for.
+// StartLoad starts an idempotent producer in the background. The caller must stop it.
 func StartLoad(bootstrap string, opts LoadOptions) (*Load, error) {
 	cl, err := producer(bootstrap, append([]kgo.Opt{kgo.RecordRetries(1 << 20)}, opts.Client...)...)
 	if err != nil {
@@ -243,7 +241,7 @@ func (l *Load) run(ctx context.Context, cl *kgo.Client, opts LoadOptions) error 
 	for i := 0; ; i++ {
 		select {
 		case <-ctx.Done():
-			flush, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), time.Minute, errors.New("flush of the load takes too long"))
+			flush, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), time.Minute, errors.New("flush timed out"))
 			defer cancel()
 			if err := cl.Flush(flush); err != nil {
 				return fmt.Errorf("flush load: %w", context.Cause(flush))
@@ -273,16 +271,15 @@ func (l *Load) run(ctx context.Context, cl *kgo.Client, opts LoadOptions) error 
 	}
 }
 
-// Acked is the number of records acknowledged so far.
+// Acked returns the number of records acknowledged so far.
 func (l *Load) Acked() int64 { return l.acked.Load() }
 
-// Stop ends the load, waits for what is in flight, and returns the first error.
-// It may be called twice.
+// Stop flushes and stops the producer and returns its first error. It is idempotent.
 func (l *Load) Stop() error {
 	l.cancel()
 	<-l.done
 	return l.err
 }
 
-// Stored tells where each record was acknowledged, by its value. After Stop.
+// Stored returns the acknowledged "partition:offset" of each value. Call it only after Stop.
 func (l *Load) Stored() map[string][]string { return l.stored }

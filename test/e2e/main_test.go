@@ -22,14 +22,14 @@ import (
 	"kagami/test/kafka"
 )
 
-// testTimeout bounds one test; the usual one takes seconds.
+// testTimeout bounds one test. Most take seconds.
 const testTimeout = 5 * time.Minute
 
 // convergeTimeout bounds one wait for a state or for equal logs.
 const convergeTimeout = 2 * time.Minute
 
-// sharedSource is the one real Kafka of all tests: two brokers, so that every
-// mirror has two source brokers and leaders can move. Topics carry the test's name.
+// sharedSource starts the Kafka cluster that most tests use. It has two brokers so that
+// leaders can move, and a long session timeout so that CPU load does not fence them.
 var sharedSource = sync.OnceValues(func() (*kafka.Cluster, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
@@ -44,7 +44,7 @@ func TestMain(m *testing.M) {
 	code := m.Run()
 	if started != nil {
 		if err := started.Close(); err != nil {
-			fmt.Fprintln(os.Stderr, "end Kafka:", err)
+			fmt.Fprintln(os.Stderr, "stop Kafka:", err)
 			code = 1
 		}
 	}
@@ -56,18 +56,18 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// world is one source, one node and the clients of both.
-type world struct {
+// fixture is a Kafka source (a), a Kagami destination (b) and clients for both.
+type fixture struct {
 	t      *testing.T
 	ctx    context.Context
 	source *kafka.Cluster
 	node   *Node
-	nodes  *Cluster       // instead of the node
-	adm    *client.Client // of the node
+	nodes  *Cluster       // set instead of node for a multi-node destination
+	adm    *client.Client // connected to the destination
 	a, b   *Side
 }
 
-func sourceOf(t *testing.T) *kafka.Cluster {
+func sharedKafka(t *testing.T) *kafka.Cluster {
 	t.Helper()
 	kafka.Require(t)
 	c, err := sharedSource()
@@ -75,21 +75,21 @@ func sourceOf(t *testing.T) *kafka.Cluster {
 	return c
 }
 
-func newWorld(t *testing.T, opts NodeOptions) *world {
+func newFixture(t *testing.T, opts NodeOptions) *fixture {
 	t.Helper()
-	return newWorldOf(t, sourceOf(t), opts)
+	return newFixtureFor(t, sharedKafka(t), opts)
 }
 
-// newWorldOf is a world with a source of its own.
-func newWorldOf(t *testing.T, source *kafka.Cluster, opts NodeOptions) *world {
+// newFixtureFor returns a single-node fixture for the given source.
+func newFixtureFor(t *testing.T, source *kafka.Cluster, opts NodeOptions) *fixture {
 	t.Helper()
-	w := &world{t: t, source: source, node: StartNode(t, opts)}
+	w := &fixture{t: t, source: source, node: StartNode(t, opts)}
 	w.connect(testTimeout)
 	return w
 }
 
 // connect creates the clients and starts the test's deadline.
-func (w *world) connect(timeout time.Duration) {
+func (w *fixture) connect(timeout time.Duration) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	w.t.Cleanup(cancel)
@@ -111,7 +111,7 @@ func connectSide(t *testing.T, name, bootstrap string) *Side {
 }
 
 // bootstrap returns the destination's bootstrap servers.
-func (w *world) bootstrap() string {
+func (w *fixture) bootstrap() string {
 	if w.nodes != nil {
 		return w.nodes.Bootstrap()
 	}
@@ -119,7 +119,7 @@ func (w *world) bootstrap() string {
 }
 
 // eventually polls check until it succeeds, and fails the test after timeout.
-func (w *world) eventually(timeout time.Duration, check func(context.Context) error, msgAndArgs ...any) {
+func (w *fixture) eventually(timeout time.Duration, check func(context.Context) error, msgAndArgs ...any) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, timeout)
 	defer cancel()
@@ -127,13 +127,13 @@ func (w *world) eventually(timeout time.Duration, check func(context.Context) er
 }
 
 // waitFor is eventually with the default timeout.
-func (w *world) waitFor(what string, check func() error) {
+func (w *fixture) waitFor(what string, check func() error) {
 	w.t.Helper()
 	w.eventually(convergeTimeout, func(context.Context) error { return check() }, what)
 }
 
-// topic makes a topic on A. Configs are key=value.
-func (w *world) topic(name string, partitions int32, replicas int16, configs ...string) {
+// createTopic creates a source topic with key=value configs.
+func (w *fixture) createTopic(name string, partitions int32, replicas int16, configs ...string) {
 	w.t.Helper()
 	m := map[string]*string{}
 	for _, c := range configs {
@@ -147,26 +147,26 @@ func (w *world) topic(name string, partitions int32, replicas int16, configs ...
 
 // awaitSourceTopic waits until every source broker knows a topic and its leaders serve
 // it. Kafka acknowledges the creation before that.
-func (w *world) awaitSourceTopic(name string, partitions int32) {
+func (w *fixture) awaitSourceTopic(name string, partitions int32) {
 	w.t.Helper()
 	_, _, err := w.source.Leader(w.ctx, name, partitions-1)
 	require.NoError(w.t, err)
 	w.waitFor("leaders of "+name, func() error { _, err := w.a.TopicEnds(w.ctx, name); return err })
 }
 
-// load writes records to a topic of A.
-func (w *world) load(topic string, records Records) {
+// load produces records to a source topic.
+func (w *fixture) load(topic string, records Records) {
 	w.t.Helper()
 	require.NoError(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, records))
 }
 
-// mirrors runs kafka-cluster-mirrors against the node, or the cluster.
-func (w *world) mirrors(args ...string) (kafka.Result, error) {
+// mirrors runs kafka-cluster-mirrors against the destination.
+func (w *fixture) mirrors(args ...string) (kafka.Result, error) {
 	return Run(w.ctx, "kafka-cluster-mirrors", append([]string{"--bootstrap-server", w.bootstrap()}, args...)...)
 }
 
-// run runs kafka-cluster-mirrors, wants exit code 0, and returns its output.
-func (w *world) run(args ...string) string {
+// run runs kafka-cluster-mirrors, requires success and returns its output.
+func (w *fixture) run(args ...string) string {
 	w.t.Helper()
 	res, err := w.mirrors(args...)
 	require.NoError(w.t, err)
@@ -174,8 +174,9 @@ func (w *world) run(args ...string) string {
 	return strings.TrimRight(res.Stdout, "\n")
 }
 
-// fails runs kafka-cluster-mirrors, wants exit code 1 and the text on stderr.
-func (w *world) fails(text string, args ...string) {
+// runExpectingError runs kafka-cluster-mirrors and requires exit code 1 with text on standard
+// error.
+func (w *fixture) runExpectingError(text string, args ...string) {
 	w.t.Helper()
 	res, err := w.mirrors(args...)
 	require.NoError(w.t, err)
@@ -183,46 +184,46 @@ func (w *world) fails(text string, args ...string) {
 	require.Contains(w.t, res.Stderr, text, "%v", args)
 }
 
-// mirrorFile writes the property file of a mirror whose source is bootstrap.
-func (w *world) mirrorFile(lines ...string) string {
+// mirrorFile writes a mirror's properties file and returns its path.
+func (w *fixture) mirrorFile(lines ...string) string {
 	w.t.Helper()
 	file := filepath.Join(w.t.TempDir(), "mirror.properties")
 	require.NoError(w.t, os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o644))
 	return file
 }
 
-// create makes a mirror of A.
-func (w *world) create(mirror string, lines ...string) {
+// createMirror creates a mirror of the source with additional key=value configs.
+func (w *fixture) createMirror(mirror string, lines ...string) {
 	w.t.Helper()
 	file := w.mirrorFile(append([]string{"bootstrap.servers=" + w.source.Bootstrap()}, lines...)...)
 	require.Equal(w.t, "Created mirror "+mirror, w.run("--create", "--mirror", mirror, "--mirror-config", file))
 }
 
 // start starts topics and waits until all their partitions are MIRRORING.
-func (w *world) start(mirror string, topics ...string) {
+func (w *fixture) start(mirror string, topics ...string) {
 	w.t.Helper()
 	out := w.run("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))
 	require.Contains(w.t, out, fmt.Sprintf("Started %d mirror topic(s) in mirror %s: [", len(topics), mirror))
-	w.await(mirror, "MIRRORING", topics...)
+	w.awaitState(mirror, "MIRRORING", topics...)
 }
 
 // stop fails a topic over and waits until all its partitions are STOPPED.
-func (w *world) stop(mirror, topic string) {
+func (w *fixture) stop(mirror, topic string) {
 	w.t.Helper()
 	w.run("--stop", "--mirror", mirror, "--topics", topic)
-	w.await(mirror, "STOPPED", topic)
+	w.awaitState(mirror, "STOPPED", topic)
 }
 
-func (w *world) await(mirror, state string, topics ...string) {
+func (w *fixture) awaitState(mirror, state string, topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(w.t, AwaitStates(ctx, w.adm, mirror, topics, 0, state))
 }
 
-// equal waits until B holds the topics as A does. Leaderships of a cluster may move while
-// that is looked at.
-func (w *world) equal(topics ...string) {
+// awaitEqual waits until the topics are identical on both clusters. It retries if a leader
+// moves during the comparison.
+func (w *fixture) awaitEqual(topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
@@ -237,8 +238,8 @@ func (w *world) equal(topics ...string) {
 	}
 }
 
-// config is a topic config on one side; empty if it isn't set.
-func (w *world) config(side *Side, topic, key string) (string, bool) {
+// config returns a topic's effective config value and whether it has one.
+func (w *fixture) config(side *Side, topic, key string) (string, bool) {
 	w.t.Helper()
 	rc, err := side.Admin.DescribeTopicConfigs(w.ctx, topic)
 	require.NoError(w.t, err)
@@ -253,15 +254,15 @@ func (w *world) config(side *Side, topic, key string) (string, bool) {
 	return "", false
 }
 
-func (w *world) end(side *Side, topic string, partition int32) int64 {
+func (w *fixture) end(side *Side, topic string, partition int32) int64 {
 	w.t.Helper()
 	ends, err := side.TopicEnds(w.ctx, topic)
 	require.NoError(w.t, err)
 	return ends[partition].End
 }
 
-// deleteRecords raises the log start of a partition on A.
-func (w *world) deleteRecords(topic string, partition int32, before int64) {
+// deleteRecords advances the log start offset of a source partition.
+func (w *fixture) deleteRecords(topic string, partition int32, before int64) {
 	w.t.Helper()
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, partition, before, -1)

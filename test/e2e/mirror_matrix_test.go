@@ -18,23 +18,23 @@ const (
 	committed   = "read_committed"
 )
 
-// matrixRow is one topic of the mirror matrix.
+// matrixRow describes one kind of topic to mirror.
 type matrixRow struct {
-	name       string // of the topic, behind mx-
+	name       string // topic name without the "mx-" prefix
 	partitions int32
 	configs    []string
-	fill       func(w *world, topic string)
-	java       bool // read it by Java's console consumer too
-	txn        bool // read it with both isolation levels
+	fill       func(w *fixture, topic string)
+	java       bool // also read with the Java console consumer
+	txn        bool // read with both isolation levels
 }
 
-func filled(records Records, opts ...kgo.Opt) func(*world, string) {
-	return func(w *world, topic string) {
+func filled(records Records, opts ...kgo.Opt) func(*fixture, string) {
+	return func(w *fixture, topic string) {
 		require.NoError(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, records, opts...))
 	}
 }
 
-func codec(c kgo.CompressionCodec) func(*world, string) {
+func codec(c kgo.CompressionCodec) func(*fixture, string) {
 	return filled(Records{Count: 400, Headers: 2}, kgo.ProducerBatchCompression(c))
 }
 
@@ -49,27 +49,27 @@ func matrix() []matrixRow {
 		{name: "big", partitions: 1, configs: []string{"segment.bytes=2097152"}, fill: filled(Records{Count: 8, Size: 900_000})},
 		{name: "txn", partitions: 1, fill: fillTransactions, java: true, txn: true},
 		{name: "compacted", partitions: 1, configs: []string{"cleanup.policy=compact", "segment.ms=50", "min.cleanable.dirty.ratio=0.01", "min.compaction.lag.ms=0", "max.compaction.lag.ms=1000", "delete.retention.ms=0"}, fill: fillCompacted, java: true},
-		{name: "cutfront", partitions: 1, configs: []string{"segment.ms=100"}, fill: fillCutFront, java: true},
-		{name: "allcut", partitions: 1, fill: func(w *world, topic string) {
+		{name: "prefix-deleted", partitions: 1, configs: []string{"segment.ms=100"}, fill: fillAndDeletePrefix, java: true},
+		{name: "all-deleted", partitions: 1, fill: func(w *fixture, topic string) {
 			w.load(topic, Records{Count: 50})
 			w.deleteRecords(topic, 0, -1)
 		}},
 		{name: "appendtime", partitions: 1, configs: []string{"message.timestamp.type=LogAppendTime"}, fill: filled(Records{Count: 200}), java: true},
 		{name: "twelve", partitions: 12, fill: filled(Records{Count: 1200, Headers: 1}, kgo.ProducerBatchCompression(kgo.Lz4Compression()))},
-		{name: "empty", partitions: 2, fill: func(*world, string) {}},
+		{name: "empty", partitions: 2, fill: func(*fixture, string) {}},
 		{name: "grows", partitions: 3, fill: filled(Records{Count: 100})},
 	}
 }
 
-func fillTransactions(w *world, topic string) {
+func fillTransactions(w *fixture, topic string) {
 	end, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 6, true)
 	require.NoError(w.t, err)
-	w.t.Cleanup(end) // still open while it is mirrored and compared
+	w.t.Cleanup(end) // The last transaction stays open during the test.
 }
 
-// fillCompacted writes few keys often and waits until the cleaner has made holes;
-// then it ends compaction, so that both sides hold still.
-func fillCompacted(w *world, topic string) {
+// fillCompacted writes repeated keys and waits until compaction has left offset gaps. It then
+// disables compaction to keep both logs stable.
+func fillCompacted(w *fixture, topic string) {
 	for round := range 3 {
 		w.load(topic, Records{Count: 400, From: 400 * round, Keys: 30, NullValues: true})
 	}
@@ -100,8 +100,8 @@ func fillCompacted(w *world, topic string) {
 	}))
 }
 
-// fillCutFront raises the log start into the middle of a batch.
-func fillCutFront(w *world, topic string) {
+// fillAndDeletePrefix moves the log start offset into the middle of a batch.
+func fillAndDeletePrefix(w *fixture, topic string) {
 	w.load(topic, Records{Count: 400})
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
@@ -116,32 +116,31 @@ func fillCutFront(w *world, topic string) {
 	w.t.Fatal("no batch of several records")
 }
 
-// TestK1MirrorMatrix mirrors topics of every kind from real Kafka by one pattern
-// and compares every byte, what every reader sees, and what Kafka's own tools say
-// of both clusters and of the files.
-func TestK1MirrorMatrix(t *testing.T) {
+// Many kinds of topics are mirrored from Apache Kafka by pattern. The test compares raw bytes, the
+// output of three consumers, kafka-get-offsets and kafka-dump-log.
+func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
-	w := newWorld(t, NodeOptions{})
+	w := newFixture(t, NodeOptions{})
 	rows := matrix()
 	var topics []string
 	for _, row := range rows {
 		topic := "mx-" + row.name
 		topics = append(topics, topic)
-		w.topic(topic, row.partitions, 1, row.configs...)
+		w.createTopic(topic, row.partitions, 1, row.configs...)
 		row.fill(w, topic)
 	}
-	w.create("m")
+	w.createMirror("m")
 	w.run("--start", "--mirror", "m", "--topics", "mx-.*")
-	w.await("m", "MIRRORING", topics...)
+	w.awaitState("m", "MIRRORING", topics...)
 
-	// More while it is mirrored: one grows, one is new and matches the pattern.
+	// While mirroring, one topic grows and a new matching topic appears.
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"mx-grows"}})
 	require.NoError(t, err)
-	w.topic("mx-late", 2, 1)
+	w.createTopic("mx-late", 2, 1)
 	w.load("mx-late", Records{Count: 100})
 	rows, topics = append(rows, matrixRow{name: "late"}), append(topics, "mx-late")
-	w.await("m", "MIRRORING", "mx-late")
+	w.awaitState("m", "MIRRORING", "mx-late")
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		if n := load.Acked(); n < 2000 {
 			return fmt.Errorf("%d records written", n)
@@ -154,7 +153,7 @@ func TestK1MirrorMatrix(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			sub := *w
 			sub.t = t
-			sub.equal("mx-" + row.name)
+			sub.awaitEqual("mx-" + row.name)
 			isolations := []string{committed}
 			if row.txn {
 				isolations = append(isolations, uncommitted)
@@ -170,7 +169,7 @@ func TestK1MirrorMatrix(t *testing.T) {
 	require.NoError(t, w.node.Stop())
 	for _, row := range rows {
 		t.Run("dump "+row.name, func(t *testing.T) {
-			if row.name == "allcut" || row.name == "empty" {
+			if row.name == "all-deleted" || row.name == "empty" {
 				t.Skip("no batches")
 			}
 			sub := *w
@@ -182,36 +181,35 @@ func TestK1MirrorMatrix(t *testing.T) {
 		sub := *w
 		sub.t = t
 		require.NoError(t, sub.node.Start(sub.ctx))
-		sub.await("m", "MIRRORING", topics...)
+		sub.awaitState("m", "MIRRORING", topics...)
 		sub.load("mx-none", Records{Count: 10})
-		sub.equal(topics...)
+		sub.awaitEqual(topics...)
 	})
 }
 
-// TestK2ReadOnly creates and starts by the admin API; clients can read the mirror
-// topic and write to it by no door.
-func TestK2ReadOnly(t *testing.T) {
+// A mirror topic rejects Produce, DeleteRecords and CreatePartitions.
+func TestMirrorOfKafkaIsReadOnly(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
-	w.topic("k2", 2, 1)
-	w.load("k2", Records{Count: 100})
+	w := newFixture(t, NodeOptions{})
+	w.createTopic("readonly", 2, 1)
+	w.load("readonly", Records{Count: 100})
 	boot := w.source.Bootstrap()
 	require.NoError(t, w.adm.CreateClusterMirror(w.ctx, "m", map[string]*string{"bootstrap.servers": &boot}))
-	startByAPI(w, "m", "k2")
-	w.await("m", "MIRRORING", "k2")
-	w.equal("k2")
+	startByAPI(w, "m", "readonly")
+	w.awaitState("m", "MIRRORING", "readonly")
+	w.awaitEqual("readonly")
 
 	for name, opt := range map[string]kgo.Opt{"idempotent": kgo.ProducerLinger(0), "plain": kgo.DisableIdempotentWrite()} {
-		err := Produce(w.ctx, w.node.Bootstrap(), "k2", Records{Count: 1}, opt, kgo.RecordRetries(2))
+		err := Produce(w.ctx, w.node.Bootstrap(), "readonly", Records{Count: 1}, opt, kgo.RecordRetries(2))
 		require.ErrorContains(t, err, "POLICY_VIOLATION", name)
 	}
 	var offsets kadm.Offsets
-	offsets.AddOffset("k2", 0, 1, -1)
+	offsets.AddOffset("readonly", 0, 1, -1)
 	deleted, err := w.b.Admin.DeleteRecords(w.ctx, offsets)
 	require.NoError(t, err)
 	require.ErrorContains(t, deleted.Error(), "POLICY_VIOLATION")
-	grown, err := w.b.Admin.CreatePartitions(w.ctx, 1, "k2")
+	grown, err := w.b.Admin.CreatePartitions(w.ctx, 1, "readonly")
 	require.NoError(t, err)
 	require.ErrorContains(t, grown.Error(), "POLICY_VIOLATION")
-	w.equal("k2")
+	w.awaitEqual("readonly")
 }

@@ -12,20 +12,20 @@ import (
 	"time"
 )
 
-// Namespaces are network namespaces of Linux, one per node, on a bridge of their own:
-// the network of a cluster whose links can be cut. Unlike [Cuts] a node that is cut off
-// is so for clients too, and packets are lost, not late. It needs root and ip(8).
+// Namespaces connects nodes through Linux network namespaces on a private bridge. Unlike with
+// [PeerNetwork], an isolated node is also unreachable for clients, and packets are dropped
+// instead of delayed. It requires root and ip(8).
 type Namespaces struct {
-	name   string // of the bridge, and what all names begin with
-	prefix string // of addresses
-	wrap   string // folder of scripts that start a program in a namespace
+	name   string // bridge name, also the prefix of the namespace and link names
+	prefix string // first three octets of all addresses
+	wrap   string // directory for wrapper scripts
 	ids    []int
 }
 
 const ipTimeout = 10 * time.Second
 
-// NewNamespaces makes the namespaces of nodes. dir is an existing folder; the caller
-// closes them.
+// NewNamespaces creates a namespace per node id. The directory must exist. The caller must
+// close the result.
 func NewNamespaces(dir string, ids ...int) (*Namespaces, error) {
 	n := &Namespaces{name: fmt.Sprintf("kg%04x", rand.IntN(1<<16)), prefix: fmt.Sprintf("10.%d.%d.", 100+rand.IntN(100), rand.IntN(250)), wrap: dir, ids: ids}
 	commands := []string{
@@ -55,13 +55,13 @@ func NewNamespaces(dir string, ids ...int) (*Namespaces, error) {
 func (n *Namespaces) of(id int) string   { return fmt.Sprintf("%s-%d", n.name, id) }
 func (n *Namespaces) link(id int) string { return fmt.Sprintf("%sv%d", n.name, id) }
 
-// Host is the address of this side, which nodes reach.
+// Host returns the address at which nodes reach the test process.
 func (n *Namespaces) Host() string { return n.prefix + "254" }
 
-// Addr is a node's address.
+// Addr returns a node's IP address.
 func (n *Namespaces) Addr(id int) string { return fmt.Sprintf("%s%d", n.prefix, id) }
 
-// Program is a script that runs a program in the node's namespace, as the same process.
+// Program writes a script that executes program in a node's namespace, and returns its path.
 func (n *Namespaces) Program(id int, program string) (string, error) {
 	path := filepath.Join(n.wrap, fmt.Sprintf("in-%d.sh", id))
 	text := fmt.Sprintf("#!/bin/sh\nexec ip netns exec %s %s \"$@\"\n", n.of(id), program)
@@ -71,13 +71,13 @@ func (n *Namespaces) Program(id int, program string) (string, error) {
 	return path, nil
 }
 
-// Cut takes a node's link away.
-func (n *Namespaces) Cut(id int) error { return ip("link set " + n.link(id) + " down") }
+// Isolate takes a node's link down.
+func (n *Namespaces) Isolate(id int) error { return ip("link set " + n.link(id) + " down") }
 
-// Heal gives it back.
-func (n *Namespaces) Heal(id int) error { return ip("link set " + n.link(id) + " up") }
+// Reconnect brings a node's link up.
+func (n *Namespaces) Reconnect(id int) error { return ip("link set " + n.link(id) + " up") }
 
-// Close removes everything. It may be called twice.
+// Close deletes the namespaces and the bridge. It is idempotent.
 func (n *Namespaces) Close() error {
 	var errs []error
 	for _, id := range n.ids {

@@ -27,25 +27,25 @@ import (
 )
 
 const (
-	// nodeStartTimeout: a node is up in well under a second; the rest is for a busy
-	// machine and for recovery after a kill.
+	// nodeStartTimeout allows for crash recovery on a loaded machine. A normal start takes under a
+	// second.
 	nodeStartTimeout = 2 * time.Minute
 	nodeStopGrace    = 45 * time.Second
 )
 
-// NodeOptions of one Kagami node. The zero value is a good one.
+// NodeOptions configures a Kagami node. The zero value is valid for [StartNode].
 type NodeOptions struct {
-	Properties map[string]string // added to the file, and stronger than the harness' own
-	Dir        string            // existing folder for settings, data and log; default a temporary one
-	Program    string            // path of the server; default the one that Program builds
-	Env        []string          // KEY=VALUE for the first process, see Node.SetEnv
+	Properties map[string]string // overrides for the harness's default properties
+	Dir        string            // existing directory for config, data and log; defaults to a temporary one
+	Program    string            // server binary; built from source by default
+	Env        []string          // additional KEY=VALUE variables; see Node.SetEnv
 	Host       string            // address of the listeners; default 127.0.0.1
-	Listeners  []string          // NAME://host:port, beside the plain one
-	AdminTLS   *tls.Config       // of clients of the admin port, if the properties make that https
+	Listeners  []string          // additional listeners as NAME://host:port
+	AdminTLS   *tls.Config       // client config for the admin port, if it uses HTTPS
 }
 
-// Node is one `kagami server` process and its folder. Its methods may be called
-// from any goroutine, the life-cycle ones one at a time.
+// Node is a `kagami server` process and its directory. Calls that start or stop it must not
+// overlap.
 type Node struct {
 	dir, host   string
 	port, admin int
@@ -56,8 +56,8 @@ type Node struct {
 	process     *proc.Process
 }
 
-// StartNode starts a node that ends with the test, waits until it answers, and
-// shows the end of its log if the test fails.
+// StartNode runs a node for the duration of a test and waits until it is ready. If the test
+// fails, it prints the last lines of the node's log.
 func StartNode(tb testing.TB, opts NodeOptions) *Node {
 	tb.Helper()
 	if opts.Dir == "" {
@@ -72,13 +72,13 @@ func StartNode(tb testing.TB, opts NodeOptions) *Node {
 			tb.Logf("--- kagami:\n%s", n.process.Tail(60))
 		}
 		if err := n.Close(); err != nil {
-			tb.Errorf("end Kagami: %v", err)
+			tb.Errorf("stop Kagami: %v", err)
 		}
 	})
 	return n
 }
 
-// NewNode starts a node for a caller who calls Close. opts.Dir is required.
+// NewNode starts a node in opts.Dir, which is required. The caller must close it.
 func NewNode(ctx context.Context, opts NodeOptions) (*Node, error) {
 	n, err := PrepareNode(opts)
 	if err != nil {
@@ -92,7 +92,7 @@ func NewNode(ctx context.Context, opts NodeOptions) (*Node, error) {
 	return n, nil
 }
 
-// PrepareNode is NewNode without the start.
+// PrepareNode is like [NewNode] but does not start the process.
 func PrepareNode(opts NodeOptions) (*Node, error) {
 	ports, err := proc.Ports(2)
 	if err != nil {
@@ -121,7 +121,7 @@ func PrepareNode(opts NodeOptions) (*Node, error) {
 	return n, n.Configure(nil)
 }
 
-// Configure adds settings to the file, for the next start.
+// Configure sets properties that take effect at the next start.
 func (n *Node) Configure(more map[string]string) error {
 	maps.Copy(n.settings, more)
 	var text strings.Builder
@@ -129,26 +129,26 @@ func (n *Node) Configure(more map[string]string) error {
 		fmt.Fprintf(&text, "%s=%s\n", k, n.settings[k])
 	}
 	if err := os.WriteFile(n.file(), []byte(text.String()), 0o600); err != nil {
-		return fmt.Errorf("write settings of the node: %w", err)
+		return fmt.Errorf("write node properties: %w", err)
 	}
 	return nil
 }
 
 func (n *Node) file() string { return filepath.Join(n.dir, "server.properties") }
 
-// DataDir is the node's log.dirs.
+// DataDir returns the node's log.dirs.
 func (n *Node) DataDir() string { return filepath.Join(n.dir, "data") }
 
-// Bootstrap is the Kafka address.
+// Bootstrap returns the address of the Kafka listener.
 func (n *Node) Bootstrap() string { return net.JoinHostPort(n.host, strconv.Itoa(n.port)) }
 
-// AdminAddr is the address of the admin listener.
+// AdminAddr returns the address of the admin listener.
 func (n *Node) AdminAddr() string { return net.JoinHostPort(n.host, strconv.Itoa(n.admin)) }
 
-// Process is the running or last process.
+// Process returns the most recently started process.
 func (n *Node) Process() *proc.Process { return n.process }
 
-// Start starts a stopped or killed node on the same data and waits until it answers.
+// Start starts the node on its existing data and waits until it is ready.
 func (n *Node) Start(ctx context.Context) error {
 	var err error
 	n.process, err = proc.Start(proc.Spec{
@@ -161,15 +161,14 @@ func (n *Node) Start(ctx context.Context) error {
 	return n.Ready(ctx)
 }
 
-// SetEnv sets the environment of the processes that Start starts from now on,
-// KEY=VALUE added to the test's own.
+// SetEnv replaces the additional KEY=VALUE environment variables for future starts.
 func (n *Node) SetEnv(env ...string) { n.env = env }
 
 // Ready waits until the node is alive and serves Kafka clients.
 func (n *Node) Ready(ctx context.Context) error {
 	err := kafka.Poll(ctx, func() error {
 		if !n.process.Running() {
-			return nil // told apart below
+			return nil // The exit is reported below.
 		}
 		if _, err := n.Get(ctx, "/healthz"); err != nil {
 			return err
@@ -185,7 +184,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		return err
 	})
 	if err == nil && !n.process.Running() {
-		err = fmt.Errorf("it has ended: %w\n%s", errors.Join(n.process.Err(), errors.New("see its log")), n.process.Tail(30))
+		err = fmt.Errorf("process exited: %w\n%s", errors.Join(n.process.Err(), errors.New("see its log")), n.process.Tail(30))
 	}
 	if err != nil {
 		return fmt.Errorf("wait for node: %w", err)
@@ -193,10 +192,10 @@ func (n *Node) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Kill9 ends the node as a crash would and waits for its end.
+// Kill9 sends SIGKILL and waits for the node to exit.
 func (n *Node) Kill9() error { return n.process.Kill() }
 
-// Stop shuts the node down cleanly and waits for its end.
+// Stop shuts the node down gracefully and returns an error unless it exits successfully.
 func (n *Node) Stop() error {
 	if err := n.process.Stop(nodeStopGrace); err != nil {
 		return err
@@ -207,7 +206,7 @@ func (n *Node) Stop() error {
 	return nil
 }
 
-// Restart is Stop and Start.
+// Restart calls Stop and then Start.
 func (n *Node) Restart(ctx context.Context) error {
 	if err := n.Stop(); err != nil {
 		return err
@@ -215,7 +214,7 @@ func (n *Node) Restart(ctx context.Context) error {
 	return n.Start(ctx)
 }
 
-// Close ends the process. It may be called twice.
+// Close kills the process. It is idempotent.
 func (n *Node) Close() error {
 	if n.process == nil {
 		return nil
@@ -223,7 +222,7 @@ func (n *Node) Close() error {
 	return n.process.Kill()
 }
 
-// Get asks the admin listener.
+// Get returns the body of an admin endpoint. Any status other than 200 is an error.
 func (n *Node) Get(ctx context.Context, path string) ([]byte, error) {
 	scheme, client := "http", http.DefaultClient
 	if n.adminTLS != nil {
@@ -231,24 +230,24 @@ func (n *Node) Get(ctx context.Context, path string) ([]byte, error) {
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+"://"+n.AdminAddr()+path, nil)
 	if err != nil {
-		return nil, fmt.Errorf("ask %s: %w", path, err)
+		return nil, fmt.Errorf("get %s: %w", path, err)
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("ask %s: %w", path, err)
+		return nil, fmt.Errorf("get %s: %w", path, err)
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return nil, fmt.Errorf("read answer to %s: %w", path, err)
+		return nil, fmt.Errorf("read response from %s: %w", path, err)
 	}
 	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("ask %s: %s: %s", path, resp.Status, strings.TrimSpace(string(body)))
+		return nil, fmt.Errorf("get %s: %s: %s", path, resp.Status, strings.TrimSpace(string(body)))
 	}
 	return body, nil
 }
 
-// Query is `kagami query`: partitions, mirrors or actors, as rows of named fields.
+// Query returns the rows of an /api endpoint, such as "partitions" or "mirrors".
 func (n *Node) Query(ctx context.Context, what string) ([]map[string]any, error) {
 	body, err := n.Get(ctx, "/api/"+what)
 	if err != nil {
@@ -261,8 +260,8 @@ func (n *Node) Query(ctx context.Context, what string) ([]map[string]any, error)
 	return rows, nil
 }
 
-// Admin is a client for the KIP's requests; the caller closes it.
+// Admin returns a client for the KIP-1279 APIs. The caller must close it.
 func (n *Node) Admin() (*client.Client, error) { return client.New(kgo.SeedBrokers(n.Bootstrap())) }
 
-// Side is the node as the comparison sees it.
+// Side connects to the node for log comparisons. The caller must close the result.
 func (n *Node) Side() (*Side, error) { return NewSide("B", n.Bootstrap()) }

@@ -12,14 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// askTimeout bounds one question to one node that isn't known to be dead.
-const askTimeout = 5 * time.Second
+// requestTimeout bounds a request to a node that is expected to be alive.
+const requestTimeout = 5 * time.Second
 
-// Leaders are the leaders of topics as one node tells them to clients. Nobody else is
-// asked: an ordinary client may go to a node that is stopped and wait for its own
-// time-out there, 20 s with kgo's defaults.
+// Leaders returns the partition leaders according to this node's Metadata response. An
+// ordinary client could send the request to a suspended node and block until it times out.
 func (n *Node) Leaders(ctx context.Context, topics ...string) (map[string][]int32, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Bootstrap()))
 	if err != nil {
@@ -34,12 +33,12 @@ func (n *Node) Leaders(ctx context.Context, topics ...string) (map[string][]int3
 	}
 	raw, err := cl.SeedBrokers()[0].Request(ctx, req)
 	if err != nil {
-		return nil, fmt.Errorf("ask for leaders: %w", err)
+		return nil, fmt.Errorf("request metadata: %w", err)
 	}
 	out := map[string][]int32{}
 	for _, t := range raw.(*kmsg.MetadataResponse).Topics {
 		if err := kerr.ErrorForCode(t.ErrorCode); err != nil {
-			return nil, fmt.Errorf("ask for leaders of %s: %w", *t.Topic, err)
+			return nil, fmt.Errorf("request metadata of %s: %w", *t.Topic, err)
 		}
 		leaders := make([]int32, len(t.Partitions))
 		for _, p := range t.Partitions {
@@ -52,21 +51,21 @@ func (n *Node) Leaders(ctx context.Context, topics ...string) (map[string][]int3
 
 // MirrorRow is one partition of a mirror as `kagami query partitions` shows it.
 type MirrorRow struct {
-	Topic     string
-	Partition int32
-	Leader    int
-	State     string
-	Attempt   int
-	Epoch     int32 // leader epoch here, the source's
-	Source    int32
-	LME       int32
-	End       int64 // -1: its leader doesn't answer
-	Error     string
+	Topic           string
+	Partition       int32
+	Leader          int
+	State           string
+	Attempt         int
+	Epoch           int32 // the destination's leader epoch
+	SourceEpoch     int32
+	LastMirrorEpoch int32
+	End             int64 // log end offset, or -1 if the leader did not respond
+	Error           string
 }
 
-// MirrorRows are the partitions of a mirror as one node knows them.
+// MirrorRows returns this node's view of a mirror's partitions.
 func (n *Node) MirrorRows(ctx context.Context, mirror string) ([]MirrorRow, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 	rows, err := n.Query(ctx, "partitions?mirror="+url.QueryEscape(mirror))
 	if err != nil {
@@ -84,7 +83,7 @@ func (n *Node) MirrorRows(ctx context.Context, mirror string) ([]MirrorRow, erro
 		text := func(key string) string { s, _ := row[key].(string); return s }
 		out = append(out, MirrorRow{
 			Topic: text("topic"), Partition: int32(number("partition")), Leader: int(number("node")), State: text("state"), Attempt: int(number("attempt")),
-			Epoch: int32(number("leaderEpoch")), Source: int32(number("sourceLeaderEpoch")), LME: int32(number("lme")), End: number("end"), Error: text("error"),
+			Epoch: int32(number("leaderEpoch")), SourceEpoch: int32(number("sourceLeaderEpoch")), LastMirrorEpoch: int32(number("lme")), End: number("end"), Error: text("error"),
 		})
 	}
 	if len(out) == 0 {

@@ -12,10 +12,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// TestU9OldSources mirrors from every older release of the fixture, and fails over (K12):
-// without topic ids (2.1), without Fetch by id (up to 3.0), without share groups (all).
-// Configs and offsets of groups follow from all of them.
-func TestU9OldSources(t *testing.T) {
+// Records, configs and group offsets are mirrored from older Kafka releases, and failover works.
+// These releases lack share groups, Fetch by topic id (up to 3.0) and topic ids (2.1).
+func TestMirrorFromOldKafkaReleases(t *testing.T) {
 	t.Parallel()
 	rows := []struct {
 		version kafka.Version
@@ -23,22 +22,22 @@ func TestU9OldSources(t *testing.T) {
 	}{{kafka.V39, true}, {kafka.V30, true}, {kafka.V28, true}, {kafka.V21, false}}
 	for _, row := range rows {
 		t.Run(string(row.version), func(t *testing.T) {
-			w := newWorldOf(t, kafka.Start(t, kafka.Options{Version: row.version}), NodeOptions{})
-			w.topic("old", 3, 1, "retention.ms=3600000000")
+			w := newFixtureFor(t, kafka.Start(t, kafka.Options{Version: row.version}), NodeOptions{})
+			w.createTopic("old", 3, 1, "retention.ms=3600000000")
 			opts := []kgo.Opt{kgo.ProducerBatchCompression(kgo.Lz4Compression())}
 			require.NoError(t, Produce(w.ctx, w.source.Bootstrap(), "old", Records{Count: 200, Headers: 1}, opts...))
 			_, err := Transactions(w.ctx, w.source.Bootstrap(), "old", 3, false)
 			require.NoError(t, err)
-			w.create("m")
+			w.createMirror("m")
 			w.start("m", "old")
 			w.load("old", Records{Count: 100, From: 200})
 			require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, "old"))
-			require.NoError(t, Different(w.ctx, w.a, w.b, "old", row.ids))
+			require.NoError(t, Compare(w.ctx, w.a, w.b, "old", row.ids))
 			var offsets kadm.Offsets
 			offsets.AddOffset("old", 0, 5, -1)
 			offsets.AddOffset("old", 1, 0, -1)
-			require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, "u9", offsets))
-			w.awaitGroup("u9")
+			require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, "old-group", offsets))
+			w.awaitGroup("old-group")
 			w.awaitOverrides("old", map[string]string{"retention.ms": "3600000000"})
 			require.NoError(t, w.node.Restart(w.ctx))
 			w.load("old", Records{Count: 10, From: 300})

@@ -13,31 +13,30 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// Cuts is a network between nodes that can be cut: one proxy in front of each
-// node's listener for others. It knows both ends of a connection: whoever connects
-// says its name at once, in clear (these clusters have no TLS between nodes).
+// PeerNetwork simulates network partitions with a proxy in front of each node's peer listener.
+// It identifies the connecting node from the NATS handshake, so peers must not use TLS.
 //
-// A cut node hears nothing and isn't heard. Its connections stay open and keep what
-// was sent, as long routes do that lose their packets for a while: after the cut
-// all of it arrives, late.
-type Cuts struct {
+// The connections of an isolated node stay open. Their data is held back and delivered late when
+// the node is reconnected.
+type PeerNetwork struct {
 	proxies map[int]*proxy.Server
 
-	mu      sync.Mutex
-	cut     map[int]bool
-	changed chan struct{} // closed and replaced when a node is isolated or reconnected
+	mu       sync.Mutex
+	isolated map[int]bool
+	changed  chan struct{} // closed and replaced when a node is isolated or reconnected
 }
 
-// serverName is how a node introduces itself to another: kagami-<id>.
+// serverName extracts the node id from a NATS handshake.
 var serverName = regexp.MustCompile(`"server_name":"kagami-(\d+)"`)
 
-const helloMax = 64 << 10
+const handshakeBytesMax = 64 << 10
 
-var errNoName = errors.New("the other side doesn't say its name")
+var errNoName = errors.New("no server name in the NATS handshake")
 
-// NewCuts listens once per node, for the given targets. The caller closes it.
-func NewCuts(targets map[int]string) (*Cuts, error) {
-	c := &Cuts{proxies: map[int]*proxy.Server{}, cut: map[int]bool{}, changed: make(chan struct{})}
+// NewPeerNetwork starts a proxy for each target, keyed by node id. The caller must close the
+// network.
+func NewPeerNetwork(targets map[int]string) (*PeerNetwork, error) {
+	c := &PeerNetwork{proxies: map[int]*proxy.Server{}, isolated: map[int]bool{}, changed: make(chan struct{})}
 	for id, target := range targets {
 		p, err := proxy.Listen(proxy.AnyPort)
 		if err != nil {
@@ -50,27 +49,27 @@ func NewCuts(targets map[int]string) (*Cuts, error) {
 	return c, nil
 }
 
-// Addr is where other nodes connect to.
-func (c *Cuts) Addr(node int) string { return c.proxies[node].Addr() }
+// Addr returns the address at which peers reach a node.
+func (c *PeerNetwork) Addr(node int) string { return c.proxies[node].Addr() }
 
-// Cut cuts a node off from the others.
-func (c *Cuts) Cut(node int) { c.set(node, true) }
+// Isolate blocks all traffic between a node and its peers.
+func (c *PeerNetwork) Isolate(node int) { c.set(node, true) }
 
-// Heal ends the cut.
-func (c *Cuts) Heal(node int) { c.set(node, false) }
+// Reconnect unblocks a node's traffic.
+func (c *PeerNetwork) Reconnect(node int) { c.set(node, false) }
 
-func (c *Cuts) set(node int, cut bool) {
+func (c *PeerNetwork) set(node int, isolated bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cut[node] = cut
+	c.isolated[node] = isolated
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
-// Close ends everything and waits. It may be called twice.
-func (c *Cuts) Close() {
+// Close stops all proxies. It is idempotent.
+func (c *PeerNetwork) Close() {
 	for id := range c.proxies {
-		c.Heal(id)
+		c.Reconnect(id)
 	}
 	for _, p := range c.proxies {
 		p.Close()
@@ -78,10 +77,10 @@ func (c *Cuts) Close() {
 }
 
 // awaitLink blocks while either node is isolated.
-func (c *Cuts) awaitLink(a, b int) {
+func (c *PeerNetwork) awaitLink(a, b int) {
 	for {
 		c.mu.Lock()
-		blocked, changed := c.cut[a] || c.cut[b], c.changed
+		blocked, changed := c.isolated[a] || c.isolated[b], c.changed
 		c.mu.Unlock()
 		if !blocked {
 			return
@@ -90,7 +89,7 @@ func (c *Cuts) awaitLink(a, b int) {
 	}
 }
 
-func (c *Cuts) serve(p *proxy.Server, client net.Conn, node int, target string) {
+func (c *PeerNetwork) serve(p *proxy.Server, client net.Conn, node int, target string) {
 	c.awaitLink(node, node)
 	var peer atomic.Int64 // zero until the connecting node has identified itself
 	copyStream := func(dst net.Conn, src io.Reader) {
@@ -107,7 +106,7 @@ func (c *Cuts) serve(p *proxy.Server, client net.Conn, node int, target string) 
 		}
 	}
 	p.Forward(client, target, func(dst, src net.Conn) {
-		greeting, id, err := hello(src)
+		greeting, id, err := readHandshake(src)
 		if err != nil {
 			dst.Close()
 			return
@@ -117,19 +116,20 @@ func (c *Cuts) serve(p *proxy.Server, client net.Conn, node int, target string) 
 	}, func(dst, src net.Conn) { copyStream(dst, src) })
 }
 
-// hello reads until the connecting node has said its name.
-func hello(in net.Conn) (said []byte, node int, err error) {
+// readHandshake reads until the connecting node has identified itself, and returns the bytes
+// read and its id.
+func readHandshake(in net.Conn) (output []byte, node int, err error) {
 	buf := make([]byte, 4<<10)
-	for len(said) < helloMax {
+	for len(output) < handshakeBytesMax {
 		n, err := in.Read(buf)
-		said = append(said, buf[:n]...)
-		if m := serverName.FindSubmatch(said); m != nil && bytes.HasSuffix(said, []byte("\n")) {
+		output = append(output, buf[:n]...)
+		if m := serverName.FindSubmatch(output); m != nil && bytes.HasSuffix(output, []byte("\n")) {
 			node, err := strconv.Atoi(string(m[1]))
-			return said, node, err
+			return output, node, err
 		}
 		if err != nil {
-			return said, 0, err
+			return output, 0, err
 		}
 	}
-	return said, 0, errNoName
+	return output, 0, errNoName
 }

@@ -19,9 +19,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// History is what clients of a cluster were told while nodes of it died: producers
-// that are idempotent, plain ones, ones that talk to one node each whatever the
-// metadata says, and readers. Check compares it with the log that is left.
+// History runs producers and consumers during faults and records what they observe. It uses
+// idempotent producers, a non-idempotent one, and one pinned to each node. Check compares the
+// observations with the final log.
 type History struct {
 	cluster    *Cluster
 	topic      string
@@ -31,45 +31,45 @@ type History struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu     sync.Mutex
-	acked  map[string]place // value -> where it was acknowledged
-	read   map[place]string // what readers saw where
-	faults []string         // what must never happen, seen at once
-	counts map[string]int   // acknowledged, by kind of producer
+	mu         sync.Mutex
+	acked      map[string]recordPosition // acknowledged position by value
+	read       map[recordPosition]string // consumed value by position
+	violations []string                  // violations detected while running
+	counts     map[string]int            // acknowledgements by producer kind
 
-	lastAck map[int32]time.Time // of idempotent producers, by partition
-	gap     time.Duration       // longest between two of these since Gap was called
+	lastAck map[int32]time.Time // latest acknowledgement to an idempotent producer, by partition
+	gap     time.Duration       // longest time between such acknowledgements since the last call to Gap
 }
 
-type place struct {
+type recordPosition struct {
 	partition int32
 	offset    int64
 }
 
-// Kinds of producers: the first part of each value.
+// The producer kinds. Each record value starts with one.
 const (
 	kindIdempotent = "idempotent"
 	kindPlain      = "plain"
 	kindPinned     = "pinned"
 )
 
-// historyClient has time-outs that are short against the time a test may last: a
-// node that is stopped by SIGSTOP keeps its connections open and says nothing.
+// historyClient sets short timeouts, because a node suspended by SIGSTOP keeps its connections
+// open without responding.
 var historyClient = []kgo.Opt{
 	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
 	kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20),
 	kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConnIdleTimeout(time.Minute), kgo.DialTimeout(2 * time.Second),
 }
 
-// historyPause is the pause of a producer between two records of each partition.
+// historyPause is the interval at which a producer writes to each partition.
 const historyPause = 15 * time.Millisecond
 
-// StartHistory starts the clients of a topic that takes writes. The caller calls Check.
+// StartHistory starts the clients on a writable topic. The caller must call Stop or Check.
 func StartHistory(c *Cluster, topic kadm.TopicDetail) (*History, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	h := &History{
-		cluster: c, topic: topic.Topic, id: topic.ID, partitions: int32(len(topic.Partitions)), cancel: cancel, acked: map[string]place{},
-		read: map[place]string{}, counts: map[string]int{}, lastAck: map[int32]time.Time{},
+		cluster: c, topic: topic.Topic, id: topic.ID, partitions: int32(len(topic.Partitions)), cancel: cancel, acked: map[string]recordPosition{},
+		read: map[recordPosition]string{}, counts: map[string]int{}, lastAck: map[int32]time.Time{},
 	}
 	var clients []*kgo.Client
 	start := func(opts ...kgo.Opt) (*kgo.Client, error) {
@@ -111,18 +111,18 @@ func (h *History) abandon(err error, clients []*kgo.Client) error {
 	return err
 }
 
-func (h *History) fault(format string, args ...any) {
+func (h *History) violation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.faults = append(h.faults, fmt.Sprintf(format, args...))
+	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
-// acknowledge notes an acknowledgement; the first of a value counts.
-func (h *History) acknowledge(kind, value string, at place) {
+// acknowledge records an acknowledgement. A second one for the same value is a violation.
+func (h *History) acknowledge(kind, value string, at recordPosition) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if before, twice := h.acked[value]; twice {
-		h.faults = append(h.faults, fmt.Sprintf("%s acknowledged at %v and at %v", value, before, at))
+		h.violations = append(h.violations, fmt.Sprintf("%s acknowledged at %v and at %v", value, before, at))
 	}
 	h.acked[value] = at
 	h.counts[kind]++
@@ -136,8 +136,7 @@ func (h *History) acknowledge(kind, value string, at place) {
 	h.lastAck[at.partition] = now
 }
 
-// produce writes numbered values to every partition until ctx ends, and then waits
-// for all answers.
+// produce writes numbered values to every partition until ctx ends, then flushes.
 func (h *History) produce(ctx context.Context, cl *kgo.Client, kind string, number int) {
 	defer cl.Close()
 	tick := time.NewTicker(historyPause)
@@ -146,13 +145,13 @@ func (h *History) produce(ctx context.Context, cl *kgo.Client, kind string, numb
 	for n := 0; ctx.Err() == nil; n++ {
 		for p := range h.partitions {
 			value := fmt.Sprintf("%s-%d-%d-%d", kind, number, p, n)
-			// A full buffer blocks: what waits is bounded.
+			// Produce blocks when the buffer is full, which bounds the backlog.
 			cl.Produce(all, &kgo.Record{Topic: h.topic, Partition: p, Value: []byte(value)}, func(r *kgo.Record, err error) {
 				if err != nil {
-					h.fault("%s wasn't acknowledged: %v", value, err)
+					h.violation("%s wasn't acknowledged: %v", value, err)
 					return
 				}
-				h.acknowledge(kind, value, place{r.Partition, r.Offset})
+				h.acknowledge(kind, value, recordPosition{r.Partition, r.Offset})
 			})
 		}
 		select {
@@ -160,20 +159,20 @@ func (h *History) produce(ctx context.Context, cl *kgo.Client, kind string, numb
 		case <-ctx.Done():
 		}
 	}
-	flush, cancel := context.WithTimeoutCause(all, 2*time.Minute, errors.New("the last records aren't acknowledged"))
+	flush, cancel := context.WithTimeoutCause(all, 2*time.Minute, errors.New("flush timed out"))
 	defer cancel()
 	if err := cl.Flush(flush); err != nil {
-		h.fault("%s-%d: %v: %v", kind, number, err, context.Cause(flush))
+		h.violation("%s-%d: %v: %v", kind, number, err, context.Cause(flush))
 	}
 }
 
 func (h *History) readFromStart() []kgo.Opt {
-	// A reader that is told that its offset isn't there must not start anew unseen.
+	// An automatic offset reset would hide data loss.
 	return []kgo.Opt{kgo.ConsumeTopics(h.topic), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchMaxWait(200 * time.Millisecond)}
 }
 
-// consume reads until ctx ends. Offsets rise, and two readers never see different
-// values in one place.
+// consume reads until ctx ends. It checks that offsets increase and that all consumers see the
+// same value at an offset.
 func (h *History) consume(ctx context.Context, cl *kgo.Client) {
 	defer cl.Close()
 	next := map[int32]int64{}
@@ -181,31 +180,31 @@ func (h *History) consume(ctx context.Context, cl *kgo.Client) {
 		fetches := cl.PollFetches(ctx)
 		fetches.EachError(func(_ string, p int32, err error) {
 			if lost := (*kgo.ErrDataLoss)(nil); errors.As(err, &lost) || errors.Is(err, kerr.OffsetOutOfRange) {
-				h.fault("a reader of partition %d: %v", p, err)
+				h.violation("a reader of partition %d: %v", p, err)
 			}
 		})
 		fetches.EachRecord(func(r *kgo.Record) {
 			if r.Offset < next[r.Partition] {
-				h.fault("a reader of partition %d goes back from %d to %d", r.Partition, next[r.Partition], r.Offset)
+				h.violation("a reader of partition %d goes back from %d to %d", r.Partition, next[r.Partition], r.Offset)
 			}
 			next[r.Partition] = r.Offset + 1
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			at := place{r.Partition, r.Offset}
+			at := recordPosition{r.Partition, r.Offset}
 			if before, known := h.read[at]; known && before != string(r.Value) {
-				h.faults = append(h.faults, fmt.Sprintf("readers see %q and %q at %v", before, r.Value, at))
+				h.violations = append(h.violations, fmt.Sprintf("readers see %q and %q at %v", before, r.Value, at))
 			}
 			h.read[at] = string(r.Value)
 		})
 	}
 }
 
-// pin produces to one node, whichever node leads. Each value is sent once; if it is
-// acknowledged, it is in the log, once, wherever the leadership was.
+// pin produces to one node regardless of leadership, to catch a deposed leader that still
+// acknowledges writes. It never retries.
 func (h *History) pin(ctx context.Context, id int) {
 	cl, err := producer(h.cluster.Node(id).Bootstrap(), historyClient...)
 	if err != nil {
-		h.fault("pin to node %d: %v", id, err)
+		h.violation("pin to node %d: %v", id, err)
 		return
 	}
 	defer cl.Close()
@@ -218,7 +217,7 @@ func (h *History) pin(ctx context.Context, id int) {
 		offset, err := h.produceRaw(one, cl.Broker(id), p, value)
 		cancel()
 		if err == nil {
-			h.acknowledge(kindPinned, value, place{p, offset})
+			h.acknowledge(kindPinned, value, recordPosition{p, offset})
 		}
 		select {
 		case <-tick.C:
@@ -231,7 +230,7 @@ func (h *History) produceRaw(ctx context.Context, b *kgo.Broker, partition int32
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, 3000
 	t, p := kmsg.NewProduceRequestTopic(), kmsg.NewProduceRequestTopicPartition()
-	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // by name or by id, as the version has it
+	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // The request version decides between name and id.
 	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(value)})
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
@@ -241,19 +240,19 @@ func (h *History) produceRaw(ctx context.Context, b *kgo.Broker, partition int32
 	}
 	resp := raw.(*kmsg.ProduceResponse)
 	if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return 0, errors.New("the answer names other partitions")
+		return 0, errors.New("the response has unexpected partitions")
 	}
 	got := resp.Topics[0].Partitions[0]
 	return got.BaseOffset, kerr.ErrorForCode(got.ErrorCode)
 }
 
-// Stop ends the producers, waits for what they sent, and ends the readers.
+// Stop flushes the producers and stops all clients.
 func (h *History) Stop() {
 	h.cancel()
 	h.running.Wait()
 }
 
-// Counts are the acknowledged records by kind of producer, and those read.
+// Counts summarizes how many records were acknowledged and consumed.
 func (h *History) Counts() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -264,8 +263,8 @@ func (h *History) Counts() string {
 	return fmt.Sprintf("acknowledged: %s; read: %d", strings.Join(out, ", "), len(h.read))
 }
 
-// Gap is the longest time since the last call in which no record of some partition was
-// acknowledged to an idempotent producer.
+// Gap returns the longest time since the previous call that a partition acknowledged nothing
+// to the idempotent producers.
 func (h *History) Gap() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -274,15 +273,9 @@ func (h *History) Gap() time.Duration {
 	return gap.Round(time.Millisecond)
 }
 
-// Check stops the clients and compares what they were told with the log. It returns
-// every fault; what is checked:
-//
-//   - an acknowledged record is in the log where it was acknowledged, and only there
-//     if its producer is idempotent or sent it once
-//   - records of one producer are in their order in each partition (of a plain one,
-//     which may repeat a record, by their first places)
-//   - a record that was read is in the log in that place
-//   - readers never went back, and each place had one value
+// Check stops the clients and verifies that every acknowledged or consumed record is still at
+// its offset, that each producer's records are in order, and that only the non-idempotent
+// producer wrote duplicates.
 func (h *History) Check(ctx context.Context, side *Side) error {
 	h.Stop()
 	log, err := h.finalLog(ctx, side)
@@ -291,9 +284,9 @@ func (h *History) Check(ctx context.Context, side *Side) error {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	faults := append(slices.Clone(h.faults), checkHistory(h.acked, h.read, log)...)
-	if len(faults) > 0 {
-		return fmt.Errorf("%d faults:\n%s", len(faults), strings.Join(faults[:min(len(faults), 20)], "\n"))
+	violations := append(slices.Clone(h.violations), checkHistory(h.acked, h.read, log)...)
+	if len(violations) > 0 {
+		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
 	for _, kind := range []string{kindIdempotent, kindPlain, kindPinned} {
 		if h.counts[kind] == 0 {
@@ -307,7 +300,7 @@ func (h *History) Check(ctx context.Context, side *Side) error {
 }
 
 // finalLog reads all values of the topic.
-func (h *History) finalLog(ctx context.Context, side *Side) (map[place]string, error) {
+func (h *History) finalLog(ctx context.Context, side *Side) (map[recordPosition]string, error) {
 	var ends map[int32]Ends
 	err := kafka.Poll(ctx, func() (err error) {
 		ends, err = side.TopicEnds(ctx, h.topic)
@@ -326,14 +319,14 @@ func (h *History) finalLog(ctx context.Context, side *Side) (map[place]string, e
 		left[p] = e.End > 0
 	}
 	maps.DeleteFunc(left, func(_ int32, some bool) bool { return !some })
-	log := map[place]string{}
+	log := map[recordPosition]string{}
 	for len(left) > 0 {
 		fetches := cl.PollFetches(ctx)
 		if err := fetches.Err0(); err != nil {
 			return nil, err
 		}
 		fetches.EachRecord(func(r *kgo.Record) {
-			log[place{r.Partition, r.Offset}] = string(r.Value)
+			log[recordPosition{r.Partition, r.Offset}] = string(r.Value)
 			if r.Offset+1 >= ends[r.Partition].End {
 				delete(left, r.Partition)
 			}
@@ -343,20 +336,20 @@ func (h *History) finalLog(ctx context.Context, side *Side) (map[place]string, e
 }
 
 // checkHistory compares acknowledgements and reads with a log.
-func checkHistory(acked map[string]place, read, log map[place]string) []string {
-	var faults []string
-	places := map[string][]place{}
+func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]string) []string {
+	var violations []string
+	places := map[string][]recordPosition{}
 	for at, value := range log {
 		places[value] = append(places[value], at)
 	}
 	for value, at := range acked {
 		if log[at] != value {
-			faults = append(faults, fmt.Sprintf("%s was acknowledged at %v, there is %q", value, at, log[at]))
+			violations = append(violations, fmt.Sprintf("%s was acknowledged at %v, there is %q", value, at, log[at]))
 		}
 	}
 	for at, value := range read {
 		if log[at] != value {
-			faults = append(faults, fmt.Sprintf("%q was read at %v, there is %q", value, at, log[at]))
+			violations = append(violations, fmt.Sprintf("%q was read at %v, there is %q", value, at, log[at]))
 		}
 	}
 	type series struct {
@@ -368,24 +361,24 @@ func checkHistory(acked map[string]place, read, log map[place]string) []string {
 	for value, at := range places {
 		kind, _, _ := strings.Cut(value, "-")
 		if len(at) > 1 && kind != kindPlain {
-			faults = append(faults, fmt.Sprintf("%s is in the log %d times: %v", value, len(at), at))
+			violations = append(violations, fmt.Sprintf("%s is in the log %d times: %v", value, len(at), at))
 		}
 		i := strings.LastIndex(value, "-")
 		var number int
 		if _, err := fmt.Sscan(value[i+1:], &number); err != nil || kind == kindPinned {
-			continue // of others, or of a producer that doesn't wait for its answers
+			continue // Skip foreign records, and pinned producers, whose timed-out writes may be reordered.
 		}
-		first := slices.MinFunc(at, func(a, b place) int { return int(a.offset - b.offset) })
+		first := slices.MinFunc(at, func(a, b recordPosition) int { return int(a.offset - b.offset) })
 		byProducer[value[:i]] = append(byProducer[value[:i]], series{value[:i], number, first.offset})
 	}
 	for producer, all := range byProducer {
 		slices.SortFunc(all, func(a, b series) int { return a.number - b.number })
 		for i := 1; i < len(all); i++ {
 			if all[i].first < all[i-1].first {
-				faults = append(faults, fmt.Sprintf("%s: number %d at %d, number %d at %d", producer, all[i-1].number, all[i-1].first, all[i].number, all[i].first))
+				violations = append(violations, fmt.Sprintf("%s: number %d at %d, number %d at %d", producer, all[i-1].number, all[i-1].first, all[i].number, all[i].first))
 			}
 		}
 	}
-	slices.Sort(faults)
-	return faults
+	slices.Sort(violations)
+	return violations
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // quarantine runs kagami quarantine and requires an exit code.
-func (w *world) quarantine(bootstrap string, code int, args ...string) kafka.Result {
+func (w *fixture) quarantine(bootstrap string, code int, args ...string) kafka.Result {
 	w.t.Helper()
 	res, err := Run(w.ctx, "kagami", append([]string{"quarantine", "--bootstrap-server", bootstrap}, args...)...)
 	require.NoError(w.t, err)
@@ -26,7 +26,7 @@ func (w *world) quarantine(bootstrap string, code int, args ...string) kafka.Res
 }
 
 // awaitLogStart waits until the log start of partition 0 on B is at least offset.
-func (w *world) awaitLogStart(topic string, offset int64) {
+func (w *fixture) awaitLogStart(topic string, offset int64) {
 	w.t.Helper()
 	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
 		ends, err := w.b.TopicEnds(w.ctx, topic)
@@ -38,7 +38,7 @@ func (w *world) awaitLogStart(topic string, offset int64) {
 }
 
 // committedContent reads count committed records, without their offsets.
-func (w *world) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
+func (w *fixture) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
 	w.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	require.NoError(w.t, err)
@@ -56,16 +56,16 @@ func (w *world) committedContent(bootstrap, topic string, count int) (out []kgo.
 func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	t.Parallel()
 	const topic, committed = "quarantine-mistake", 3000 + 26
-	w := newWorld(t, NodeOptions{})
+	w := newFixture(t, NodeOptions{})
 	b := w.node.Bootstrap()
-	w.topic(topic, 1, 1, "retention.ms=-1")
+	w.createTopic(topic, 1, 1, "retention.ms=-1")
 	w.load(topic, Records{Count: 3000, Size: 1500, Random: true, Headers: 2, NullKeys: true, NullValues: true})
 	_, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 3, false)
 	require.NoError(t, err)
 	want := w.committedContent(w.source.Bootstrap(), topic, committed)
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 
 	_, err = w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: new("1")}}, topic)
 	require.NoError(t, err)
@@ -87,13 +87,13 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 
 func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
 	const byTime, bySize = "quarantine-by-time", "quarantine-by-size"
-	w := newWorld(t, NodeOptions{})
-	w.topic(byTime, 1, 1, "retention.ms=4000", "message.timestamp.type=LogAppendTime")
-	w.topic(bySize, 1, 1, "retention.ms=-1", "retention.bytes=2000000", "segment.bytes=1048576")
-	w.create("m")
+	w := newFixture(t, NodeOptions{})
+	w.createTopic(byTime, 1, 1, "retention.ms=4000", "message.timestamp.type=LogAppendTime")
+	w.createTopic(bySize, 1, 1, "retention.ms=-1", "retention.bytes=2000000", "segment.bytes=1048576")
+	w.createMirror("m")
 	w.start("m", byTime, bySize)
 	w.load(byTime, Records{Count: 100})
-	for range 3 { // in steps, so that retention cannot overtake the copy
+	for range 3 { // Produce in steps, so that retention cannot overtake the mirror.
 		w.load(bySize, Records{Count: 1500, Size: 1000, Random: true})
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, bySize))
 	}
@@ -105,13 +105,13 @@ func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
 func TestQuarantineOutlivesANode(t *testing.T) {
 	t.Parallel()
 	const topic = "quarantine-deleted"
-	w := newClusterWorld(t, ClusterOptions{})
-	w.topic(topic, 1, 1, "retention.ms=-1")
+	w := newClusterFixture(t, ClusterOptions{})
+	w.createTopic(topic, 1, 1, "retention.ms=-1")
 	w.load(topic, Records{Count: 100})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
-	w.deleteRecords(topic, 0, 57) // inside a batch
+	w.awaitEqual(topic)
+	w.deleteRecords(topic, 0, 57) // Offset 57 is inside a batch.
 	var entry client.QuarantineEntry
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		q, err := w.adm.ListQuarantine(w.ctx, topic)

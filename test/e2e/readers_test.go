@@ -21,12 +21,12 @@ import (
 	"kagami/test/kafka"
 )
 
-// kcatFormat shows all that a reader can see of a record: partition, offset,
-// timestamp, key, value length, headers, and the start of the value.
+// kcatFormat prints a record's partition, offset, timestamp, key, headers and value, with
+// lengths.
 const kcatFormat = `%p %o %T %K %k %S %h %s\n`
 
-// kcat reads whole topics and returns one line per record, sorted.
-func (w *world) kcat(bootstrap, topic, isolation string) []string {
+// kcat consumes an entire topic and returns one line per record, sorted.
+func (w *fixture) kcat(bootstrap, topic, isolation string) []string {
 	w.t.Helper()
 	res, err := kafka.Kcat(w.ctx, nil, "-C", "-b", bootstrap, "-t", topic, "-o", "beginning", "-e", "-q",
 		"-f", kcatFormat, "-X", "isolation.level="+isolation, "-X", "check.crcs=true")
@@ -36,8 +36,8 @@ func (w *world) kcat(bootstrap, topic, isolation string) []string {
 	return lines
 }
 
-// console reads a partition by Java's console consumer: as many records as kgo saw on A.
-func (w *world) console(bootstrap, topic string, partition int32, isolation string, count int) []string {
+// console reads count records of a partition with the Java console consumer.
+func (w *fixture) console(bootstrap, topic string, partition int32, isolation string, count int) []string {
 	w.t.Helper()
 	if count == 0 {
 		return nil
@@ -52,8 +52,9 @@ func (w *world) console(bootstrap, topic string, partition int32, isolation stri
 	return res.Lines()
 }
 
-// kgoRead reads the partitions of a topic up to the given ends by kgo.
-func (w *world) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) map[int32][]string {
+// kgoRead consumes an entire topic with franz-go and returns one line per record, by
+// partition.
+func (w *fixture) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) map[int32][]string {
 	w.t.Helper()
 	side, err := NewSide("reader", bootstrap)
 	require.NoError(w.t, err)
@@ -67,7 +68,7 @@ func (w *world) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) m
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	require.NoError(w.t, err)
 	defer cl.Close()
-	left := map[int32]int64{} // partition -> offset to be reached
+	left := map[int32]int64{} // target offset of each unfinished partition
 	for p, e := range ends {
 		until := e.End
 		if lso, _ := stable.Lookup(topic, p); isolation == kgo.ReadCommitted() {
@@ -78,8 +79,8 @@ func (w *world) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) m
 		}
 	}
 	out := map[int32][]string{}
-	// A tail that holds nothing but an aborted transaction shows no record: then
-	// silence for a while is the end.
+	// A log that ends in aborted records yields nothing for them, so a long idle poll also ends
+	// the loop.
 	for len(left) > 0 {
 		quiet, cancel := context.WithTimeout(w.ctx, 20*time.Second)
 		fetches := cl.PollFetches(quiet)
@@ -100,8 +101,9 @@ func (w *world) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) m
 	return out
 }
 
-// readersAgree: kgo, kcat and Java's console consumer read the same from A and B.
-func (w *world) readersAgree(topic string, java bool, isolations ...string) {
+// readersAgree checks that franz-go, kcat and optionally the Java console consumer read the
+// same records from both clusters.
+func (w *fixture) readersAgree(topic string, java bool, isolations ...string) {
 	w.t.Helper()
 	for _, isolation := range isolations {
 		level := kgo.ReadUncommitted()
@@ -109,28 +111,28 @@ func (w *world) readersAgree(topic string, java bool, isolations ...string) {
 			level = kgo.ReadCommitted()
 		}
 		ga, gb := w.kgoRead(w.source.Bootstrap(), topic, level), w.kgoRead(w.node.Bootstrap(), topic, level)
-		w.same("kgo "+isolation, ga, gb)
+		w.checkSame("kgo "+isolation, ga, gb)
 		ka, kb := w.kcat(w.source.Bootstrap(), topic, isolation), w.kcat(w.node.Bootstrap(), topic, isolation)
-		w.same("kcat "+isolation, ka, kb)
+		w.checkSame("kcat "+isolation, ka, kb)
 		if total := len(slices.Concat(slices.Collect(maps.Values(ga))...)); total != len(ka) {
 			w.t.Errorf("%s: kgo sees %d records, kcat %d", isolation, total, len(ka))
 		}
 		if java {
-			w.same("console "+isolation, w.console(w.source.Bootstrap(), topic, 0, isolation, len(ga[0])), w.console(w.node.Bootstrap(), topic, 0, isolation, len(ga[0])))
+			w.checkSame("console "+isolation, w.console(w.source.Bootstrap(), topic, 0, isolation, len(ga[0])), w.console(w.node.Bootstrap(), topic, 0, isolation, len(ga[0])))
 		}
 	}
 }
 
-// same reports the first lines that differ.
-func (w *world) same(what string, a, b any) {
+// checkSame fails the test with a shortened diff if a and b differ.
+func (w *fixture) checkSame(what string, a, b any) {
 	w.t.Helper()
 	if diff := cmp.Diff(a, b); diff != "" {
 		w.t.Errorf("%s reads differently from A (-) and B (+):\n%.3000s", what, diff)
 	}
 }
 
-// offsetsAgree: kafka-get-offsets says the same of both clusters, for every special time.
-func (w *world) offsetsAgree(topics string) {
+// offsetsAgree checks that kafka-get-offsets prints the same for both clusters.
+func (w *fixture) offsetsAgree(topics string) {
 	w.t.Helper()
 	for _, at := range []string{"earliest", "latest", "max-timestamp", fmt.Sprint(loadStart.UnixMilli() + 7)} {
 		args := []string{"--topic-partitions", topics, "--time", at}
@@ -141,22 +143,23 @@ func (w *world) offsetsAgree(topics string) {
 		la, lb := a.Lines(), b.Lines()
 		require.NotEmpty(w.t, la)
 		if at == "max-timestamp" {
-			// Real Kafka also counts records below the log start whose segment it
-			// still has; the mirror never had them.
-			below := func(line string) bool { return strings.HasPrefix(line, "mx-allcut:") }
+			// Kafka also considers records below the log start offset in undeleted segments. The
+			// mirror never received those.
+			below := func(line string) bool { return strings.HasPrefix(line, "mx-all-deleted:") }
 			la, lb = slices.DeleteFunc(la, below), slices.DeleteFunc(lb, below)
 		}
 		slices.Sort(la)
 		slices.Sort(lb)
-		w.same("kafka-get-offsets --time "+at, la, lb)
+		w.checkSame("kafka-get-offsets --time "+at, la, lb)
 	}
 }
 
-// partitionFiles are the files of a partition in a data folder, by extension.
-func partitionFiles(t require.TestingT, dataDir, folder, ext string) []string {
+// partitionFiles returns the sorted files of a partition directory that have the given
+// extension.
+func partitionFiles(t require.TestingT, dataDir, dirName, ext string) []string {
 	var files []string
 	err := filepath.WalkDir(dataDir, func(path string, d os.DirEntry, err error) error {
-		if err == nil && !d.IsDir() && filepath.Base(filepath.Dir(path)) == folder && filepath.Ext(path) == ext {
+		if err == nil && !d.IsDir() && filepath.Base(filepath.Dir(path)) == dirName && filepath.Ext(path) == ext {
 			files = append(files, path)
 		}
 		return err
@@ -166,11 +169,11 @@ func partitionFiles(t require.TestingT, dataDir, folder, ext string) []string {
 	return files
 }
 
-// position is the one field of a dumped batch that depends on where segments end.
-var position = regexp.MustCompile(` position: \d+`)
+// positionField matches the only field in a batch dump that depends on segment boundaries.
+var positionField = regexp.MustCompile(` position: \d+`)
 
-// dumpBatches is what kafka-dump-log says of every batch of the files.
-func (w *world) dumpBatches(files []string) []string {
+// dumpBatches returns the batch and record lines that kafka-dump-log prints for the files.
+func (w *fixture) dumpBatches(files []string) []string {
 	w.t.Helper()
 	require.NotEmpty(w.t, files)
 	res, err := JavaTool(w.ctx, kafka.DumpLog, "--deep-iteration", "--files", strings.Join(files, ","))
@@ -178,7 +181,7 @@ func (w *world) dumpBatches(files []string) []string {
 	var lines []string
 	for _, line := range res.Lines() {
 		if strings.HasPrefix(line, "baseOffset:") || strings.HasPrefix(line, "| offset:") {
-			lines = append(lines, position.ReplaceAllString(line, ""))
+			lines = append(lines, positionField.ReplaceAllString(line, ""))
 		}
 		if strings.Contains(line, "isvalid: false") {
 			w.t.Errorf("kafka-dump-log: %s", line)
@@ -187,26 +190,26 @@ func (w *world) dumpBatches(files []string) []string {
 	return lines
 }
 
-// dumpAgrees: kafka-dump-log reads every file of the node's partitions, finds its
-// indexes sane, and sees the same batches as in the source's files. The node is down.
-func (w *world) dumpAgrees(topic string, partition int32) {
+// dumpAgrees checks with kafka-dump-log that a partition has valid indexes and the same
+// batches as on the source. The node must be stopped.
+func (w *fixture) dumpAgrees(topic string, partition int32) {
 	w.t.Helper()
-	folder := fmt.Sprintf("%s-%d", topic, partition)
+	dirName := fmt.Sprintf("%s-%d", topic, partition)
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
 	leader := int(detail.Partitions[partition].Leader)
-	theirs := w.dumpBatches(partitionFiles(w.t, w.source.LogDir(leader), folder, ".log"))
-	ours := w.dumpBatches(partitionFiles(w.t, w.node.DataDir(), folder, ".log"))
-	// The source may still hold batches below the log start, in the segment that has it.
+	theirs := w.dumpBatches(partitionFiles(w.t, w.source.LogDir(leader), dirName, ".log"))
+	ours := w.dumpBatches(partitionFiles(w.t, w.node.DataDir(), dirName, ".log"))
+	// The source's first segment may still contain batches below the log start offset.
 	if extra := len(theirs) - len(ours); extra > 0 {
 		theirs = theirs[extra:]
 	}
-	w.same("kafka-dump-log "+folder, theirs, ours)
-	w.dumpSideFiles(folder)
+	w.checkSame("kafka-dump-log "+dirName, theirs, ours)
+	w.dumpSideFiles(dirName)
 }
 
-// manyBatches: the segment is so long that its indexes must have entries.
-func (w *world) manyBatches(file string) bool {
+// needsIndex reports whether a segment is large enough to require index entries.
+func (w *fixture) needsIndex(file string) bool {
 	w.t.Helper()
 	const sparse = 4096 // index.interval.bytes
 	b, err := os.ReadFile(file)
@@ -216,29 +219,29 @@ func (w *world) manyBatches(file string) bool {
 	return len(batches) > 4 && len(b)-batches[len(batches)-1].Size > 4*sparse
 }
 
-// dumpSideFiles: the other files of a partition, and the checks of its indexes.
-func (w *world) dumpSideFiles(folder string) {
+// dumpSideFiles validates a partition's indexes and producer snapshots with kafka-dump-log.
+func (w *fixture) dumpSideFiles(dirName string) {
 	w.t.Helper()
 	for _, ext := range []string{".index", ".timeindex"} {
-		files := partitionFiles(w.t, w.node.DataDir(), folder, ext)
-		for _, log := range partitionFiles(w.t, w.node.DataDir(), folder, ".log") {
-			if !slices.Contains(files, strings.TrimSuffix(log, ".log")+ext) && w.manyBatches(log) {
+		files := partitionFiles(w.t, w.node.DataDir(), dirName, ext)
+		for _, log := range partitionFiles(w.t, w.node.DataDir(), dirName, ".log") {
+			if !slices.Contains(files, strings.TrimSuffix(log, ".log")+ext) && w.needsIndex(log) {
 				w.t.Errorf("%s has no %s", log, ext)
 			}
 		}
 		if len(files) == 0 {
-			continue // small segments need none
+			continue // Small segments need no index.
 		}
 		list := strings.Join(files, ",")
 		res, err := JavaTool(w.ctx, kafka.DumpLog, "--index-sanity-check", "--files", list)
 		require.NoError(w.t, err)
 		require.Equal(w.t, len(files), strings.Count(res.Stdout, "passed sanity check")+strings.Count(res.Stdout, "is empty"), "%s", res.Stdout)
 		for _, file := range files {
-			if strings.Contains(res.Stdout, file+" is empty") && w.manyBatches(strings.TrimSuffix(file, ext)+".log") {
+			if strings.Contains(res.Stdout, file+" is empty") && w.needsIndex(strings.TrimSuffix(file, ext)+".log") {
 				w.t.Errorf("%s is empty", file)
 			}
 		}
-		// The tool reads the log once per entry of a time index: only short ones.
+		// Skip large segments, because the tool rereads the log for every time index entry.
 		files = slices.DeleteFunc(files, func(file string) bool {
 			st, err := os.Stat(strings.TrimSuffix(file, ext) + ".log")
 			return ext == ".timeindex" && err == nil && st.Size() > 4<<20
@@ -253,20 +256,20 @@ func (w *world) dumpSideFiles(folder string) {
 		}
 	}
 	for _, ext := range []string{".txnindex", ".snapshot"} {
-		if files := partitionFiles(w.t, w.node.DataDir(), folder, ext); len(files) > 0 {
+		if files := partitionFiles(w.t, w.node.DataDir(), dirName, ext); len(files) > 0 {
 			_, err := JavaTool(w.ctx, kafka.DumpLog, "--files", strings.Join(files, ","))
 			require.NoError(w.t, err)
 		}
 	}
 }
 
-type placed struct {
+type offsetValue struct {
 	offset int64
 	value  string
 }
 
-// values reads a partition's values by kgo.
-func (w *world) values(bootstrap, topic string, partition int32, ends Ends) []placed {
+// values consumes an offset range of a partition.
+func (w *fixture) values(bootstrap, topic string, partition int32, ends Ends) []offsetValue {
 	w.t.Helper()
 	if ends.Start >= ends.End {
 		return nil
@@ -274,11 +277,11 @@ func (w *world) values(bootstrap, topic string, partition int32, ends Ends) []pl
 	cl, err := kgo.NewClient(kgo.SeedBrokers(bootstrap), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(ends.Start)}}))
 	require.NoError(w.t, err)
 	defer cl.Close()
-	var out []placed
+	var out []offsetValue
 	for len(out) == 0 || out[len(out)-1].offset+1 < ends.End {
 		fetches := cl.PollFetches(w.ctx)
 		require.NoError(w.t, fetches.Err())
-		fetches.EachRecord(func(r *kgo.Record) { out = append(out, placed{r.Offset, string(r.Value)}) })
+		fetches.EachRecord(func(r *kgo.Record) { out = append(out, offsetValue{r.Offset, string(r.Value)}) })
 	}
 	return out
 }

@@ -16,46 +16,45 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// answerProxy stands between clients and a node, whose advertised address it is. It can
-// lose an answer: the request has been carried out, and its connection ends in place of
-// the answer, as when a route goes away at the wrong moment.
-type answerProxy struct {
+// responseDropper is a proxy that can close a connection instead of delivering a response. The
+// node has processed the request, but the client cannot know that.
+type responseDropper struct {
 	*proxy.Server
 
 	mu    sync.Mutex
-	armed map[lostAnswer]int // how many to lose still
-	lost  map[lostAnswer]int
+	armed map[requestKind]int // responses still to be dropped
+	lost  map[requestKind]int
 }
 
-// lostAnswer names requests: those of one client id and API key.
-type lostAnswer struct {
+// requestKind identifies requests by client id and API key.
+type requestKind struct {
 	client string
 	key    int16
 }
 
-func newAnswerProxy(tb testing.TB) *answerProxy {
+func newResponseDropper(tb testing.TB) *responseDropper {
 	tb.Helper()
 	s, err := proxy.Listen(proxy.AnyPort)
 	require.NoError(tb, err)
 	tb.Cleanup(s.Close)
-	return &answerProxy{Server: s, armed: map[lostAnswer]int{}, lost: map[lostAnswer]int{}}
+	return &responseDropper{Server: s, armed: map[requestKind]int{}, lost: map[requestKind]int{}}
 }
 
-// lose loses the next answers to requests of a client.
-func (p *answerProxy) lose(client string, key int16, count int) {
+// dropNext drops the next count responses for a client and API key.
+func (p *responseDropper) dropNext(client string, key int16, count int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.armed[lostAnswer{client, key}] = count
+	p.armed[requestKind{client, key}] = count
 }
 
-// hasLost is how many answers have been lost.
-func (p *answerProxy) hasLost(client string, key int16) int {
+// dropped returns how many responses have been dropped.
+func (p *responseDropper) dropped(client string, key int16) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.lost[lostAnswer{client, key}]
+	return p.lost[requestKind{client, key}]
 }
 
-func (p *answerProxy) take(a lostAnswer) bool {
+func (p *responseDropper) take(a requestKind) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.armed[a] == 0 {
@@ -66,17 +65,17 @@ func (p *answerProxy) take(a lostAnswer) bool {
 	return true
 }
 
-func (p *answerProxy) serve(target string) {
+func (p *responseDropper) serve(target string) {
 	p.Serve(func(client net.Conn) {
 		var inFlight sync.Map // request kinds by correlation id
 		p.Forward(client, target, copyFrames(func(request []byte) bool {
-			if correlation, kind, ok := asks(request); ok {
+			if correlation, kind, ok := parseRequestHeader(request); ok {
 				inFlight.Store(correlation, kind)
 			}
 			return true
 		}), copyFrames(func(response []byte) bool {
 			kind, ok := inFlight.LoadAndDelete(binary.BigEndian.Uint32(response[4:]))
-			return !ok || !p.take(kind.(lostAnswer))
+			return !ok || !p.take(kind.(requestKind))
 		}))
 	})
 }
@@ -98,20 +97,20 @@ func copyFrames(allow func(frame []byte) bool) func(dst, src net.Conn) {
 	}
 }
 
-// asks reads a request's header: key, version, correlation id, client id.
-func asks(frame []byte) (uint32, lostAnswer, bool) {
+// parseRequestHeader extracts the correlation id, client id and API key from a request frame.
+func parseRequestHeader(frame []byte) (uint32, requestKind, bool) {
 	const fixed = 4 + 2 + 2 + 4 + 2
 	if len(frame) < fixed {
-		return 0, lostAnswer{}, false
+		return 0, requestKind{}, false
 	}
 	size := int(int16(binary.BigEndian.Uint16(frame[12:])))
 	if size < 0 || len(frame) < fixed+size {
-		return 0, lostAnswer{}, false
+		return 0, requestKind{}, false
 	}
-	return binary.BigEndian.Uint32(frame[8:]), lostAnswer{string(frame[fixed : fixed+size]), int16(binary.BigEndian.Uint16(frame[4:]))}, true
+	return binary.BigEndian.Uint32(frame[8:]), requestKind{string(frame[fixed : fixed+size]), int16(binary.BigEndian.Uint16(frame[4:]))}, true
 }
 
-// readFrame reads a frame with its size in front.
+// readFrame reads one frame, including its size prefix.
 func readFrame(r io.Reader) ([]byte, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
@@ -119,7 +118,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 	}
 	n := binary.BigEndian.Uint32(size[:])
 	if n > 128<<20 {
-		return nil, errors.New("a frame too large for a test")
+		return nil, errors.New("frame too large")
 	}
 	frame := make([]byte, 4+n)
 	copy(frame, size[:])

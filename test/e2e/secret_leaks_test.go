@@ -46,48 +46,50 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// leakMarker is meant to be seen everywhere: the name of a mirror.
+// leakMarker is a mirror name that must appear in every kind of captured output, which proves
+// that the capture works.
 const leakMarker = "marker-that-must-be-seen"
 
-// leakWorld is two nodes with every kind of login, and everything they say.
-type leakWorld struct {
+// leakFixture runs two nodes with every authentication mechanism and captures all their
+// output.
+type leakFixture struct {
 	*recorder
 	ctx      context.Context
 	dir      string
 	src, dst *Node
-	clear    string // address of dst's listener with SASL in the clear
-	secure   string // and over TLS
+	clear    string // address of the destination's SASL_PLAINTEXT listener
+	secure   string // address of the destination's SASL_SSL listener
 	srcClear string
 	tls      *tls.Config
 	sign     func(user string, life time.Duration) string
-	secrets  map[string]string // what must never be said
-	// misplaced are secrets that a client wrote where a name or a plain value belongs. Its
-	// own answers tell it what is wrong with them, nothing else may.
+	secrets  map[string]string // values that must never appear in output
+	// misplaced holds secrets that a client sent in place of a name or an ordinary value. Only the
+	// error responses to that client may echo them.
 	misplaced map[string]string
 }
 
-// secret is a fresh one, which is looked for from now on. It has what encodings change,
-// and is ASCII, as settings files are Latin-1.
-func (w *leakWorld) secret(name string) string {
+// secret generates and registers a secret. It contains characters that encodings escape, and
+// is ASCII because properties files are Latin-1.
+func (w *leakFixture) secret(name string) string {
 	s := fmt.Sprintf("%s&s3cret/%d+x=~", strings.ReplaceAll(name, " ", "-"), 1000+len(w.secrets))
 	w.secrets[name] = s
 	return s
 }
 
-func (w *leakWorld) path(name string) string { return filepath.Join(w.dir, name) }
+func (w *leakFixture) path(name string) string { return filepath.Join(w.dir, name) }
 
-func (w *leakWorld) write(name, text string) string {
+func (w *leakFixture) write(name, text string) string {
 	w.t.Helper()
 	require.NoError(w.t, os.WriteFile(w.path(name), []byte(text), 0o600))
 	return w.path(name)
 }
 
-// hide has the key of a PEM text looked for, as bytes and as its lines.
-func (w *leakWorld) hide(name string, text []byte) {
+// registerKey registers a PEM private key as a secret, both as raw bytes and line by line.
+func (w *leakFixture) registerKey(name string, text []byte) {
 	block, _ := pem.Decode(text)
 	require.NotNil(w.t, block)
 	w.secrets[name] = string(block.Bytes[len(block.Bytes)-60:])
-	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] { // the first one says what kind of key it is
+	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] { // The first base64 line mostly encodes the key type.
 		if len(line) > 20 && !strings.HasPrefix(line, "-") {
 			w.secrets[fmt.Sprint(name, ", line ", i)] = line
 		}
@@ -96,18 +98,18 @@ func (w *leakWorld) hide(name string, text []byte) {
 
 const plainModule, scramModule, oauthModule = "org.apache.kafka.common.security.plain.PlainLoginModule", "org.apache.kafka.common.security.scram.ScramLoginModule", "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"
 
-func startLeakWorld(t *testing.T) *leakWorld {
+func newLeakFixture(t *testing.T) *leakFixture {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	w := &leakWorld{recorder: newRecorder(t), ctx: ctx, dir: t.TempDir(), secrets: map[string]string{}, misplaced: map[string]string{}}
+	w := &leakFixture{recorder: newRecorder(t), ctx: ctx, dir: t.TempDir(), secrets: map[string]string{}, misplaced: map[string]string{}}
 	ports, err := proc.Ports(3)
 	require.NoError(t, err)
 	at := func(i int) string { return net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[i])) }
 	w.clear, w.secure, w.srcClear = at(0), at(1), at(2)
 	ca := pki.NewAuthority(t)
 	pair := ca.Issue(t, "node", time.Now().Add(time.Hour)).PEM(t)
-	w.hide("key of the node", pair)
+	w.registerKey("key of the node", pair)
 	w.tls = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
 	w.tls.RootCAs.AddCert(ca.Cert)
 	var keys string
@@ -151,63 +153,62 @@ func startLeakWorld(t *testing.T) *leakWorld {
 	return w
 }
 
-// TestNoSecretIsTold: two nodes at log level debug, with every kind of login, right and
-// wrong ones, mirrors with right and wrong secrets, changes of passwords and nonsense in
-// their places, all tools and pages, a crash with all stacks: nothing that anybody says has
-// a secret in any form.
-func TestNoSecretIsTold(t *testing.T) {
+// Two nodes at log level debug go through valid and invalid authentication, mirror configs and
+// config changes, all tools and admin pages, and a crash with a goroutine dump. No output or data
+// file may contain a secret in any encoding.
+func TestNoOutputContainsSecrets(t *testing.T) {
 	t.Parallel()
-	w := startLeakWorld(t)
-	w.logins()
+	w := newLeakFixture(t)
+	w.authenticate()
 	w.mirrors()
 	w.alterations()
 	w.scramUsers()
 	w.tools()
 	w.pages()
-	w.ends()
+	w.crashAndMisconfigure()
 	for who, node := range map[string]*Node{"src": w.src, "dst": w.dst} {
 		w.add("log of "+who, []byte(node.Process().Log()))
 	}
-	w.judge()
+	w.verify()
 }
 
-// judge looks through everything that was said.
-func (w *leakWorld) judge() {
+// verify scans all captured output and the data directories for secrets.
+func (w *leakFixture) verify() {
 	w.t.Helper()
 	everywhere := maps.Clone(w.secrets)
 	maps.Copy(everywhere, w.misplaced)
-	hunter, own := leak.New(w.t, everywhere), leak.New(w.t, w.secrets)
-	said := w.all()
-	require.Subset(w.t, slices.Collect(maps.Keys(said)), []string{"answers", "pages", "tools", "log of src", "log of dst"})
-	for who, b := range said {
-		h := hunter
-		if who == "answers" {
+	scanner, own := leak.New(w.t, everywhere), leak.New(w.t, w.secrets)
+	output := w.all()
+	require.Subset(w.t, slices.Collect(maps.Keys(output)), []string{"responses", "pages", "tools", "log of src", "log of dst"})
+	for who, b := range output {
+		h := scanner
+		if who == "responses" {
 			h = own
 		}
 		for _, found := range h.Find(b) {
 			w.t.Errorf("%s: %s", who, found)
 		}
-		require.Contains(w.t, string(b), leakMarker, "%s: what is meant to be seen isn't, so that nothing is known of the rest", who)
+		require.Contains(w.t, string(b), leakMarker, "%s: the marker is missing, so the output was not captured", who)
 		w.t.Logf("%s: %d bytes", who, len(b))
 	}
-	for path, found := range hunter.Folder(w.t, w.dst.DataDir()) {
+	for path, found := range scanner.Folder(w.t, w.dst.DataDir()) {
 		w.t.Errorf("%s: %s", path, found)
 	}
-	for path, found := range hunter.Folder(w.t, w.src.DataDir()) {
+	for path, found := range scanner.Folder(w.t, w.src.DataDir()) {
 		w.t.Errorf("%s: %s", path, found)
 	}
-	require.NotEmpty(w.t, own.Folder(w.t, w.dir), "it finds nothing where secrets are")
+	require.NotEmpty(w.t, own.Folder(w.t, w.dir), "the scanner must find the secrets in the config files")
 }
 
-// logins are right and wrong ones, by every mechanism.
-func (w *leakWorld) logins() {
+// authenticate authenticates with valid and invalid credentials for every mechanism.
+func (w *leakFixture) authenticate() {
 	w.t.Helper()
 	wrong := w.secret("a wrong password")
 	good, ended := w.sign("svc", time.Hour), w.sign("svc", -time.Hour)
 	forged := good[:len(good)-12] + "AAAAAAAAAAAA"
-	w.secrets["token"], w.secrets["token that has ended"] = good[len(good)-40:], ended[len(ended)-40:]
+	w.secrets["token"], w.secrets["expired token"] = good[len(good)-40:], ended[len(ended)-40:]
 	w.secrets["forged token"] = forged[len(forged)-40:]
-	junk := w.secret("text that is no token")
+	junk := w.secret("malformed token")
 	admin, first := w.secrets["password of admin"], w.secrets["password of first"]
 	token := func(t string) kgo.Opt { return kgo.SASL(oauth.Auth{Token: t}.AsMechanism()) }
 	for name, c := range map[string]struct {
@@ -231,36 +232,36 @@ func (w *leakWorld) logins() {
 			require.Equal(w.t, c.ok, err == nil, "%s: %v", name, err)
 		}
 	}
-	w.strays(wrong)
+	w.sendMalformed(wrong)
 }
 
-// strays speak to listeners in other languages, with secrets.
-func (w *leakWorld) strays(wrong string) {
+// sendMalformed sends HTTP and malformed frames that contain a secret to the Kafka listeners.
+func (w *leakFixture) sendMalformed(wrong string) {
 	w.t.Helper()
 	for _, text := range []string{
 		"GET /?password=" + url.QueryEscape(wrong) + " HTTP/1.1\r\nHost: x\r\nAuthorization: Basic " + base64.StdEncoding.EncodeToString([]byte("u:"+wrong)) + "\r\n\r\n",
 		"\x00\x00\x00\x40" + wrong, "\x00\x11\x00\x00\x00\x00\x00\x01" + wrong,
 	} {
 		for _, address := range []string{w.dst.Bootstrap(), w.clear, w.secure} {
-			c, err := w.dial("answers", nil)(w.ctx, "tcp", address)
+			c, err := w.dial("responses", nil)(w.ctx, "tcp", address)
 			require.NoError(w.t, err)
 			_, err = io.WriteString(c, text)
 			require.NoError(w.t, errors.Join(err, c.SetReadDeadline(time.Now().Add(300*time.Millisecond))))
-			_, _ = io.ReadAll(c) // the end of the connection or of the patience
+			_, _ = io.ReadAll(c) // Read until EOF or the deadline.
 			require.NoError(w.t, c.Close())
 		}
 	}
 }
 
-// mirrors are some with right and with wrong secrets.
-func (w *leakWorld) mirrors() {
+// mirrors creates mirrors with valid and invalid credentials.
+func (w *leakFixture) mirrors() {
 	w.t.Helper()
 	source := kadm.NewClient(w.client(w.src.Bootstrap(), nil))
 	_, err := source.CreateTopic(w.ctx, 1, 1, nil, leakMarker)
 	require.NoError(w.t, err)
 	adm := client.Wrap(w.client(w.dst.Bootstrap(), nil))
 	clientSecret := w.secret("client secret")
-	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // says what it was asked
+	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // The endpoint echoes the credentials.
 		user, password, _ := r.BasicAuth()
 		body, _ := io.ReadAll(r.Body)
 		if user == "talkative" {
@@ -270,19 +271,19 @@ func (w *leakWorld) mirrors() {
 	}))
 	defer endpoint.Close()
 	base := map[string]string{"bootstrap.servers": w.srcClear, "security.protocol": "SASL_PLAINTEXT"}
-	login := func(module, options string) string { return module + " required " + options + ";" }
+	credentials := func(module, options string) string { return module + " required " + options + ";" }
 	keyPair := pki.SelfSigned(w.t, pki.NewAuthority(w.t).Cert.Subject).PEM(w.t)
-	w.hide("key of the mirror", keyPair)
+	w.registerKey("key of the mirror", keyPair)
 	key, chain, _ := strings.Cut(string(keyPair), "-----BEGIN CERTIFICATE")
 	storePassword := w.secret("password of a store")
 	store := w.write("broken.jks", "this is no store")
 	for name, more := range map[string]map[string]string{
-		leakMarker:    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": login(plainModule, `username="mirror" password="`+w.secrets["password of mirror"]+`"`)},
-		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": login(plainModule, `username="mirror" password="`+w.secret("wrong password of a mirror")+`"`)},
-		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": login(scramModule, `username="mirror" password="`+w.secret("wrong scram of a mirror")+`"`)},
-		"oauth":       {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": login(oauthModule, `clientId="quiet" clientSecret="`+clientSecret+`"`)},
-		"talkative":   {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": login(oauthModule, `clientId="talkative" clientSecret="`+clientSecret+`"`)},
-		"no login":    {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "http://127.0.0.1:1/token", "sasl.jaas.config": login(oauthModule, `clientId="c" clientSecret="`+clientSecret+`"`)},
+		leakMarker:    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.secrets["password of mirror"]+`"`)},
+		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.secret("wrong password of a mirror")+`"`)},
+		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials(scramModule, `username="mirror" password="`+w.secret("wrong scram of a mirror")+`"`)},
+		"oauth":       {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="quiet" clientSecret="`+clientSecret+`"`)},
+		"talkative":   {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="talkative" clientSecret="`+clientSecret+`"`)},
+		"no login":    {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "http://127.0.0.1:1/token", "sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+clientSecret+`"`)},
 		"store":       {"security.protocol": "SSL", "ssl.truststore.location": store, "ssl.truststore.password": storePassword},
 		"certificate": {"security.protocol": "SSL", "ssl.keystore.type": "PEM", "ssl.keystore.key": strings.TrimSpace(key), "ssl.keystore.certificate.chain": "-----BEGIN CERTIFICATE" + chain},
 	} {
@@ -295,16 +296,16 @@ func (w *leakWorld) mirrors() {
 		}
 		require.NoError(w.t, adm.CreateClusterMirror(w.ctx, strings.ReplaceAll(name, " ", "-"), configs), name)
 	}
-	// what is refused says why without it
+	// Validation errors must not quote the secret.
 	bad := w.secret("password of a bad login")
 	for name, more := range map[string]map[string]string{
 		"unfinished": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` required username="u" password="` + bad},
 		"no module":  {"sasl.mechanism": "PLAIN", "sasl.jaas.config": bad},
-		"no user":    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": login(plainModule, `password="`+bad+`"`)},
+		"no user":    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `password="`+bad+`"`)},
 		"flag":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` "` + bad + `" username="u" password="x";`},
-		"url":        {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "https://u:" + url.QueryEscape(bad) + "@idp/token", "sasl.jaas.config": login(oauthModule, `clientId="c" clientSecret="`+bad+`"`)},
-		"unknown":    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": login(plainModule, `username="u" password="`+bad+`"`), "no.such.setting": "x"},
-		"bad number": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": login(plainModule, `username="u" password="`+bad+`"`), "metadata.max.age.ms": "x"},
+		"url":        {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "https://u:" + url.QueryEscape(bad) + "@idp/token", "sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+bad+`"`)},
+		"unknown":    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="u" password="`+bad+`"`), "no.such.setting": "x"},
+		"bad number": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="u" password="`+bad+`"`), "metadata.max.age.ms": "x"},
 		"key":        {"security.protocol": "SSL", "ssl.keystore.type": "PEM", "ssl.keystore.key": bad, "ssl.keystore.certificate.chain": bad},
 		"trust":      {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.certificates": bad},
 		"pem":        {"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": store, "ssl.truststore.password": bad},
@@ -323,7 +324,7 @@ func (w *leakWorld) mirrors() {
 	opts := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{leakMarker: {ID: messages.TopicID(details[leakMarker].ID), Partitions: 1}}}
 	res, err := adm.StartMirrorTopics(w.ctx, leakMarker, []string{leakMarker}, opts)
 	require.NoError(w.t, errors.Join(err, res.Err()))
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error { // the right one works, the wrong ones have failed
+	require.NoError(w.t, kafka.Poll(w.ctx, func() error { // Wait until the valid mirror runs and the others have failed.
 		log := w.dst.Process().Log()
 		for _, mirror := range []string{"wrong", "scram", "oauth", "talkative", "no-login", "store", "certificate"} {
 			if !slices.ContainsFunc(strings.Split(log, "\n"), func(line string) bool {
@@ -340,8 +341,8 @@ func (w *leakWorld) mirrors() {
 	}))
 }
 
-// alterations are changes with passwords, good ones and nonsense.
-func (w *leakWorld) alterations() {
+// alterations sends valid and invalid config changes that contain passwords.
+func (w *leakFixture) alterations() {
 	w.t.Helper()
 	cl := w.client(w.secure, w.tls, kgo.SASL(plain.Auth{User: "admin", Pass: w.secrets["password of admin"]}.AsMechanism()))
 	secret, misplaced := w.secret("password of a change"), "misplaced-s3cret/4711"
@@ -371,10 +372,10 @@ func (w *leakWorld) alterations() {
 			_, err := one.RequestWith(w.ctx, cl)
 			require.NoError(w.t, err)
 		}
-		whole := kmsg.NewPtrAlterConfigsRequest()
-		whole.ValidateOnly = c.name == leakMarker
-		whole.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: c.kind, ResourceName: c.name, Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: c.key, Value: &c.value}}}}
-		_, err := whole.RequestWith(w.ctx, cl)
+		replace := kmsg.NewPtrAlterConfigsRequest()
+		replace.ValidateOnly = c.name == leakMarker
+		replace.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: c.kind, ResourceName: c.name, Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: c.key, Value: &c.value}}}}
+		_, err := replace.RequestWith(w.ctx, cl)
 		require.NoError(w.t, err)
 	}
 	for _, kind := range []kmsg.ConfigResourceType{mirror, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeTopic} {
@@ -388,8 +389,8 @@ func (w *leakWorld) alterations() {
 	}
 }
 
-// scramUsers are some whose keys are known here, so that they can be looked for.
-func (w *leakWorld) scramUsers() {
+// scramUsers creates SCRAM users and registers their derived keys as secrets.
+func (w *leakFixture) scramUsers() {
 	w.t.Helper()
 	cl := w.client(w.clear, nil, kgo.SASL(scram.Auth{User: "first", Pass: w.secrets["password of first"]}.AsSha512Mechanism()))
 	password, salt := w.secret("password of a scram user"), []byte("salt-for-the-test")
@@ -426,8 +427,8 @@ func (w *leakWorld) scramUsers() {
 	require.NoError(w.t, err)
 }
 
-// tools are all of ours that look.
-func (w *leakWorld) tools() {
+// tools runs Kagami's command-line tools with valid, wrong and malformed credentials.
+func (w *leakFixture) tools() {
 	w.t.Helper()
 	plainConfig := func(name, password string) string {
 		return w.write(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
@@ -453,35 +454,35 @@ func (w *leakWorld) tools() {
 		w.tool(w.ctx, "kagami", "verify", "--bootstrap-server", w.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
 	}
 	for name, password := range map[string]string{"right": w.secrets["password of the admin port"], "wrong": w.secrets["a wrong password"]} {
-		login := w.write(name+".login", "boss:"+password)
+		credentials := w.write(name+".login", "boss:"+password)
 		for _, what := range []string{"mirrors", "partitions", "actors", "nodes", "groups", "journal"} {
-			w.tool(w.ctx, "kagami", "query", what, "--admin", w.dst.AdminAddr(), "--credentials", login)
+			w.tool(w.ctx, "kagami", "query", what, "--admin", w.dst.AdminAddr(), "--credentials", credentials)
 		}
 	}
 	w.tool(w.ctx, "kagami", "query", "mirrors", "--admin", w.dst.AdminAddr(), "--credentials", w.write("no.login", w.secrets["a wrong password"]))
 }
 
-// pages are those of the admin port, with and without a password.
-func (w *leakWorld) pages() {
+// pages requests every admin endpoint with a valid, a wrong and no password.
+func (w *leakFixture) pages() {
 	w.t.Helper()
-	for _, login := range [][2]string{{"boss", w.secrets["password of the admin port"]}, {"boss", w.secrets["a wrong password"]}, {"", ""}} {
+	for _, credentials := range [][2]string{{"boss", w.secrets["password of the admin port"]}, {"boss", w.secrets["a wrong password"]}, {"", ""}} {
 		for _, path := range []string{
 			"/", "/metrics", "/loglevel", "/healthz", "/healthz/mirrors", "/readyz", "/api/mirrors", "/api/partitions", "/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
 			"/debug/pprof/", "/debug/pprof/heap?debug=1", "/debug/pprof/goroutine?debug=2", "/debug/pprof/cmdline", "/debug/pprof/heap", "/debug/pprof/trace?seconds=0.1", "/debug/vars",
 		} {
-			w.page(w.ctx, http.MethodGet, "http://"+w.dst.AdminAddr()+path, login[0], login[1])
+			w.page(w.ctx, http.MethodGet, "http://"+w.dst.AdminAddr()+path, credentials[0], credentials[1])
 		}
 	}
 }
 
-// ends are a start without the key, with nonsense in the settings, a crash with all stacks,
-// and what is in the folder then.
-func (w *leakWorld) ends() {
+// crashAndMisconfigure captures a goroutine dump, startup failures from invalid secret
+// settings, and dumps of the data directory.
+func (w *leakFixture) crashAndMisconfigure() {
 	w.t.Helper()
 	require.NoError(w.t, w.dst.Restart(w.ctx))
 	require.NoError(w.t, w.dst.Process().Signal(syscall.SIGQUIT))
 	<-w.dst.Process().Done()
-	require.Contains(w.t, w.dst.Process().Log(), "goroutine 1 ", "it tells all stacks")
+	require.Contains(w.t, w.dst.Process().Log(), "goroutine 1 ", "SIGQUIT must dump the goroutines")
 	wrong := w.secrets["a wrong password"]
 	for _, more := range [][]string{
 		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + w.write("other keys", wrong)}, {"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},

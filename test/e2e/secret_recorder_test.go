@@ -22,52 +22,51 @@ import (
 	"kagami/client"
 )
 
-// recorder keeps everything that nodes and tools say, by who said it.
+// recorder captures the output of nodes and tools, grouped by origin.
 type recorder struct {
-	t    *testing.T
-	mu   sync.Mutex
-	said map[string]*bytes.Buffer
+	t      *testing.T
+	mu     sync.Mutex
+	output map[string]*bytes.Buffer
 }
 
 func newRecorder(t *testing.T) *recorder {
 	t.Helper()
-	return &recorder{t: t, said: map[string]*bytes.Buffer{}}
+	return &recorder{t: t, output: map[string]*bytes.Buffer{}}
 }
 
-// add keeps what one said.
 func (r *recorder) add(who string, b []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.said[who] == nil {
-		r.said[who] = &bytes.Buffer{}
+	if r.output[who] == nil {
+		r.output[who] = &bytes.Buffer{}
 	}
-	r.said[who].Write(b)
+	r.output[who].Write(b)
 }
 
-// all is a copy of what was kept.
+// all returns a copy of the captured output.
 func (r *recorder) all() map[string][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	out := make(map[string][]byte, len(r.said))
-	for who, b := range r.said {
+	out := make(map[string][]byte, len(r.output))
+	for who, b := range r.output {
 		out[who] = bytes.Clone(b.Bytes())
 	}
 	return out
 }
 
-// heard is a connection whose answers are kept, as they are behind TLS.
-type heard struct {
+// recordingConn is a connection that records all bytes read.
+type recordingConn struct {
 	net.Conn
 	keep func([]byte)
 }
 
-func (h heard) Read(b []byte) (int, error) {
+func (h recordingConn) Read(b []byte) (int, error) {
 	n, err := h.Conn.Read(b)
 	h.keep(b[:n])
 	return n, err
 }
 
-// dial connects to a node; TLS is undone before the answers are kept.
+// dial returns a dialer that records responses after TLS decryption.
 func (r *recorder) dial(who string, config *tls.Config) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		var c net.Conn
@@ -80,22 +79,22 @@ func (r *recorder) dial(who string, config *tls.Config) func(context.Context, st
 		if err != nil {
 			return nil, err
 		}
-		return heard{c, func(b []byte) { r.add(who, b) }}, nil
+		return recordingConn{c, func(b []byte) { r.add(who, b) }}, nil
 	}
 }
 
-// client is one whose answers are kept.
+// client returns a Kafka client whose responses are recorded.
 func (r *recorder) client(address string, config *tls.Config, opts ...kgo.Opt) *kgo.Client {
 	r.t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(address), client.MaxVersions(), kgo.RequestRetries(0), kgo.Dialer(r.dial("answers", config)), kgo.MetadataMinAge(10 * time.Millisecond),
+		kgo.SeedBrokers(address), client.MaxVersions(), kgo.RequestRetries(0), kgo.Dialer(r.dial("responses", config)), kgo.MetadataMinAge(10 * time.Millisecond),
 	}, opts...)...)
 	require.NoError(r.t, err)
 	r.t.Cleanup(cl.Close)
 	return cl
 }
 
-// tool runs a tool, whatever comes of it.
+// tool runs a tool and records its output, whether or not it succeeds.
 func (r *recorder) tool(ctx context.Context, name string, args ...string) string {
 	r.t.Helper()
 	path, err := Program(name)
@@ -108,7 +107,7 @@ func (r *recorder) tool(ctx context.Context, name string, args ...string) string
 	return text
 }
 
-// page asks the admin server, as somebody or nobody.
+// page records an admin server response. An empty user sends no credentials.
 func (r *recorder) page(ctx context.Context, method, url, user, password string) {
 	r.t.Helper()
 	req, err := http.NewRequestWithContext(ctx, method, url, nil)

@@ -28,13 +28,13 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// secureNode is a node whose clients come over SASL_SSL, with stores that keytool made.
+// secureNode is a node with a SASL_SSL listener and JKS stores created by keytool.
 type secureNode struct {
 	*Node
 	t       *testing.T
 	ctx     context.Context
 	dir     string
-	address string // of the listener with SASL and TLS
+	address string // address of the SASL_SSL listener
 }
 
 func startSecure(ctx context.Context, t *testing.T, more map[string]string) *secureNode {
@@ -59,7 +59,7 @@ func startSecure(ctx context.Context, t *testing.T, more map[string]string) *sec
 		"sasl.enabled.mechanisms":                      "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
 		"listener.name.clients.plain.sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule required user_admin="admin-4711" user_pat="pat-4711";`,
 		"authorizer.class.name":                        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-		"super.users":                                  "User:admin;User:svc;User:ANONYMOUS", // the plain listener is the test's own
+		"super.users":                                  "User:admin;User:svc;User:ANONYMOUS", // The test itself uses the unauthenticated listener.
 	}
 	maps.Copy(set, more)
 	n.Node = StartNode(t, NodeOptions{Properties: set, Listeners: []string{"CLIENTS://" + n.address}})
@@ -68,8 +68,8 @@ func startSecure(ctx context.Context, t *testing.T, more map[string]string) *sec
 
 func (n *secureNode) path(name string) string { return filepath.Join(n.dir, name) }
 
-// as writes the settings of a client.
-func (n *secureNode) as(mechanism, module, user, password string) string {
+// clientConfig writes a client properties file and returns its path.
+func (n *secureNode) clientConfig(mechanism, module, user, password string) string {
 	n.t.Helper()
 	file := n.path(mechanism + "-" + user + "-" + password)
 	text := fmt.Sprintf(`security.protocol=SASL_SSL
@@ -83,11 +83,11 @@ sasl.jaas.config=org.apache.kafka.common.security.%s required username="%s" pass
 }
 
 func (n *secureNode) plain(user, password string) string {
-	return n.as("PLAIN", "plain.PlainLoginModule", user, password)
+	return n.clientConfig("PLAIN", "plain.PlainLoginModule", user, password)
 }
 
 func (n *secureNode) scram(user, password string) string {
-	return n.as("SCRAM-SHA-512", "scram.ScramLoginModule", user, password)
+	return n.clientConfig("SCRAM-SHA-512", "scram.ScramLoginModule", user, password)
 }
 
 func (n *secureNode) run(class string, args ...string) (kafka.Result, error) {
@@ -95,14 +95,14 @@ func (n *secureNode) run(class string, args ...string) (kafka.Result, error) {
 	return kafka.Tool(n.ctx, class, append([]string{"--bootstrap-server", n.address}, args...)...)
 }
 
-func (n *secureNode) says(class string, args ...string) string {
+func (n *secureNode) mustRun(class string, args ...string) string {
 	n.t.Helper()
 	res, err := n.run(class, args...)
 	require.NoError(n.t, err)
 	return res.Stdout
 }
 
-// signer is the file of a key set, and makes tokens of a user that a key of it has signed.
+// signer returns the path of a JWKS file and a function that signs tokens with its key.
 func signer(t *testing.T) (keys string, sign func(user string, life time.Duration) string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -123,7 +123,8 @@ func signer(t *testing.T) (keys string, sign func(user string, life time.Duratio
 	}
 }
 
-// TestSecurityJavaTools: users, rights and data with Kafka's own tools over SASL_SSL.
+// Kafka's tools manage users and ACLs, produce and consume over SASL_SSL. KAGAMI_REAUTH_SECONDS
+// sets how long the producer runs.
 func TestSecurityJavaTools(t *testing.T) {
 	kafka.Require(t)
 	kafka.RequireProgram(t, "keytool")
@@ -134,12 +135,12 @@ func TestSecurityJavaTools(t *testing.T) {
 	require.NoError(t, os.WriteFile(token, []byte(sign("svc", time.Hour)), 0o600))
 	n := startSecure(ctx, t, map[string]string{
 		"sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-512,OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url": "file://" + keys,
-		"connections.max.reauth.ms": "1500", // shorter than what the producer takes (C44)
+		"connections.max.reauth.ms": "1500", // The producer must reauthenticate several times.
 	})
 	admin := n.plain("admin", "admin-4711")
-	require.Contains(t, n.says(kafka.Configs, "--command-config", admin, "--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=sam-4711]", "--entity-type", "users", "--entity-name", "sam"), "Completed updating config for user sam")
-	told := n.says(kafka.Configs, "--command-config", admin, "--describe", "--entity-type", "users", "--entity-name", "sam")
-	require.Contains(t, told, "SCRAM-SHA-512=iterations=8192")
+	require.Contains(t, n.mustRun(kafka.Configs, "--command-config", admin, "--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=sam-4711]", "--entity-type", "users", "--entity-name", "sam"), "Completed updating config for user sam")
+	reported := n.mustRun(kafka.Configs, "--command-config", admin, "--describe", "--entity-type", "users", "--entity-name", "sam")
+	require.Contains(t, reported, "SCRAM-SHA-512=iterations=8192")
 	sam, pat := n.scram("sam", "sam-4711"), n.plain("pat", "pat-4711")
 	refused, err := n.run(kafka.Topics, "--command-config", sam, "--create", "--topic", "t", "--partitions", "1")
 	require.Error(t, err)
@@ -150,13 +151,13 @@ func TestSecurityJavaTools(t *testing.T) {
 	_, err = kadm.NewClient(cl).CreateTopic(ctx, 1, 1, nil, "t")
 	require.NoError(t, err)
 
-	added := n.says(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:sam", "--producer", "--topic", "t")
+	added := n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:sam", "--producer", "--topic", "t")
 	require.Contains(t, added, "(principal=User:sam, host=*, operation=WRITE, permissionType=ALLOW)")
-	n.says(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:pat", "--consumer", "--topic", "t", "--group", "g", "--resource-pattern-type", "prefixed")
+	n.mustRun(kafka.ACLs, "--command-config", admin, "--add", "--allow-principal", "User:pat", "--consumer", "--topic", "t", "--group", "g", "--resource-pattern-type", "prefixed")
 	records := 15 * EnvInt(t, "KAGAMI_REAUTH_SECONDS", 4)
-	produced := n.says(kafka.VerifiableProducer, "--command-config", sam, "--topic", "t", "--max-messages", strconv.Itoa(records), "--throughput", "15")
+	produced := n.mustRun(kafka.VerifiableProducer, "--command-config", sam, "--topic", "t", "--max-messages", strconv.Itoa(records), "--throughput", "15")
 	require.Contains(t, produced, fmt.Sprintf(`"acked":%d`, records))
-	read := n.says(kafka.ConsoleConsumer, "--command-config", pat, "--topic", "t", "--group", "g1", "--from-beginning", "--max-messages", strconv.Itoa(records), "--timeout-ms", "60000")
+	read := n.mustRun(kafka.ConsoleConsumer, "--command-config", pat, "--topic", "t", "--group", "g1", "--from-beginning", "--max-messages", strconv.Itoa(records), "--timeout-ms", "60000")
 	want := make([]string, records)
 	for i := range want {
 		want[i] = strconv.Itoa(i)
@@ -173,15 +174,15 @@ sasl.login.callback.handler.class=org.apache.kafka.common.security.oauthbearer.O
 sasl.oauthbearer.token.endpoint.url=file://%s
 sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;
 `, n.path("trust.jks"), token)), 0o600))
-	n.says(kafka.Topics, "--command-config", svc, "--create", "--topic", "by-svc", "--partitions", "1")
+	n.mustRun(kafka.Topics, "--command-config", svc, "--create", "--topic", "by-svc", "--partitions", "1")
 	t.Setenv("JAVA_TOOL_OPTIONS", "")
 	wrong, _ := n.run(kafka.ConsoleConsumer, "--command-config", sam, "--topic", "t", "--group", "g1", "--from-beginning", "--max-messages", "2", "--timeout-ms", "60000")
 	require.Empty(t, wrong.Stdout, "sam may write, not read")
 	require.Contains(t, wrong.Stderr, "GroupAuthorizationException")
 
-	removed := n.says(kafka.ACLs, "--command-config", admin, "--remove", "--force", "--allow-principal", "User:sam", "--producer", "--topic", "t")
+	removed := n.mustRun(kafka.ACLs, "--command-config", admin, "--remove", "--force", "--allow-principal", "User:sam", "--producer", "--topic", "t")
 	require.NotContains(t, removed, "User:sam")
-	listed := n.says(kafka.ACLs, "--command-config", admin, "--list")
+	listed := n.mustRun(kafka.ACLs, "--command-config", admin, "--list")
 	require.Contains(t, listed, "resourceType=GROUP, name=g, patternType=PREFIXED")
 	require.NotContains(t, listed, "User:sam")
 	bad, err := n.run(kafka.ACLs, "--command-config", n.scram("sam", "wrong-0815"), "--list")
@@ -189,6 +190,6 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 	require.Contains(t, bad.Stdout+bad.Stderr, "invalid credentials with SASL mechanism SCRAM-SHA-512")
 	for _, secret := range []string{"-4711", "-0815"} {
 		require.NotContains(t, n.Process().Log(), secret, "secrets never reach the log")
-		require.NotContains(t, told+listed, secret)
+		require.NotContains(t, reported+listed, secret)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// shareStarts is where a share group begins on one side.
+// shareStarts returns a share group's start offsets by partition.
 func shareStarts(ctx context.Context, side *Side, group string) (map[string]int64, error) {
 	described, err := side.Admin.DescribeShareGroupOffsets(ctx, group)
 	if err != nil {
@@ -38,8 +38,8 @@ func shareStarts(ctx context.Context, side *Side, group string) (map[string]int6
 	return out, nil
 }
 
-// setShare moves a share group; a coordinator of Kafka's takes a while to be there.
-func (w *world) setShare(side *Side, group, topic string, starts ...int64) {
+// setShare sets a share group's start offsets. It retries while the coordinator loads.
+func (w *fixture) setShare(side *Side, group, topic string, starts ...int64) {
 	w.t.Helper()
 	var offsets kadm.Offsets
 	for p, o := range starts {
@@ -54,7 +54,7 @@ func (w *world) setShare(side *Side, group, topic string, starts ...int64) {
 	})
 }
 
-func (w *world) awaitShare(group string, want map[string]int64) {
+func (w *fixture) awaitShare(group string, want map[string]int64) {
 	w.t.Helper()
 	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		got, err := shareStarts(ctx, w.b, group)
@@ -65,25 +65,25 @@ func (w *world) awaitShare(group string, want map[string]int64) {
 	})
 }
 
-// TestU8ShareGroups: start offsets of share groups of real Kafka follow; Kafka's tools
-// read them here, from the node and from its files; they survive a crash.
-func TestU8ShareGroups(t *testing.T) {
+// Share group start offsets are synced from Apache Kafka and survive a crash. Kafka's tools can
+// read them from the node and from its files.
+func TestShareGroupOffsetsFollowKafka(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{Properties: quickGroups(map[string]string{
+	w := newFixture(t, NodeOptions{Properties: quickGroups(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "1000", "share.coordinator.state.topic.num.partitions": "3",
 	})})
-	w.topic("u8", 2, 1)
-	w.load("u8", Records{Count: 100})
-	w.create("m", "mirror.groups.include=u8-.*")
-	w.start("m", "u8")
-	w.equal("u8")
-	end := w.end(w.a, "u8", 1)
-	w.setShare(w.a, "u8-shares", "u8", 7, 0)
-	w.setShare(w.a, "other", "u8", 1, 1)
-	w.awaitShare("u8-shares", map[string]int64{"u8-0": 7, "u8-1": 0})
-	w.setShare(w.a, "u8-shares", "u8", 3, end)
-	want := map[string]int64{"u8-0": 3, "u8-1": end}
-	w.awaitShare("u8-shares", want)
+	w.createTopic("queue", 2, 1)
+	w.load("queue", Records{Count: 100})
+	w.createMirror("m", "mirror.groups.include=queue-.*")
+	w.start("m", "queue")
+	w.awaitEqual("queue")
+	end := w.end(w.a, "queue", 1)
+	w.setShare(w.a, "queue-shares", "queue", 7, 0)
+	w.setShare(w.a, "other", "queue", 1, 1)
+	w.awaitShare("queue-shares", map[string]int64{"queue-0": 7, "queue-1": 0})
+	w.setShare(w.a, "queue-shares", "queue", 3, end)
+	want := map[string]int64{"queue-0": 3, "queue-1": end}
+	w.awaitShare("queue-shares", want)
 
 	shares := func(args ...string) string {
 		res, err := w.node.JavaTool(w.ctx, kafka.ShareGroups, args...)
@@ -91,34 +91,34 @@ func TestU8ShareGroups(t *testing.T) {
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 		return res.Stdout
 	}
-	require.Equal(t, "u8-shares", strings.TrimSpace(shares("--list")))
-	require.Contains(t, shares("--describe", "--group", "u8-shares", "--state"), "Empty")
-	offsets := strings.Fields(shares("--describe", "--group", "u8-shares", "--offsets"))
-	require.Contains(t, strings.Join(offsets, " "), "u8-shares u8 0 3")
+	require.Equal(t, "queue-shares", strings.TrimSpace(shares("--list")))
+	require.Contains(t, shares("--describe", "--group", "queue-shares", "--state"), "Empty")
+	offsets := strings.Fields(shares("--describe", "--group", "queue-shares", "--offsets"))
+	require.Contains(t, strings.Join(offsets, " "), "queue-shares queue 0 3")
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
-	w.awaitShare("u8-shares", want)
+	w.awaitShare("queue-shares", want)
 
-	w.stop("m", "u8")
-	w.setShare(w.b, "u8-shares", "u8", 20, 21)
-	want = map[string]int64{"u8-0": 20, "u8-1": 21}
-	w.awaitShare("u8-shares", want)
+	w.stop("m", "queue")
+	w.setShare(w.b, "queue-shares", "queue", 20, 21)
+	want = map[string]int64{"queue-0": 20, "queue-1": 21}
+	w.awaitShare("queue-shares", want)
 	var files []string
 	for p := range 3 {
 		files = append(files, partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ShareGroupStateTopic, p), ".log")...)
 	}
 	res, err := JavaTool(w.ctx, kafka.DumpLog, "--share-group-state-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
-	require.Contains(t, res.Stdout, `"groupId":"u8-shares"`)
+	require.Contains(t, res.Stdout, `"groupId":"queue-shares"`)
 	require.Contains(t, res.Stdout, `"startOffset":21`)
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")
-	shard := messages.CoordinatorShard("u8-shares", 5)
+	shard := messages.CoordinatorShard("queue-shares", 5)
 	files = partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
 	res, err = JavaTool(w.ctx, kafka.DumpLog, "--offsets-decoder", "--files", strings.Join(files, ","))
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, "initializedTopics")
 	require.NotContains(t, strings.ToLower(res.Stdout+res.Stderr), "could not be decoded")
 
-	shares("--delete", "--group", "u8-shares")
+	shares("--delete", "--group", "queue-shares")
 	require.Empty(t, strings.TrimSpace(shares("--list")))
 }

@@ -17,16 +17,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Side is one cluster of a comparison.
+// Side is a client for one of the two clusters in a comparison. It works with both Kagami and
+// Apache Kafka.
 type Side struct {
-	Name  string // A, B: for messages
+	Name  string // label for error messages
 	Admin *kadm.Client
 	cl    *kgo.Client
 }
 
-// NewSide connects to a cluster; the caller closes it.
+// NewSide connects to a cluster. The caller must close the result.
 func NewSide(name, bootstrap string) (*Side, error) {
-	// By default what kadm says of topics is up to 5 s old.
+	// By default, kadm caches topic metadata for 5 s.
 	const metadataMinAge = 10 * time.Millisecond
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(metadataMinAge))
 	if err != nil {
@@ -35,11 +36,11 @@ func NewSide(name, bootstrap string) (*Side, error) {
 	return &Side{Name: name, Admin: kadm.NewClient(cl), cl: cl}, nil
 }
 
-// Close ends the connections.
+// Close closes the connections.
 func (s *Side) Close() { s.cl.Close() }
 
-// Batch is one record batch as it came over the wire. Two batches are equal if
-// all fields are: Sum covers every byte, base offset and leader epoch included.
+// Batch is a comparable summary of a record batch. Sum covers all bytes, including the base
+// offset and leader epoch.
 type Batch struct {
 	Base, Last int64
 	Epoch      int32
@@ -49,7 +50,7 @@ type Batch struct {
 	Sum        [sha256.Size]byte
 }
 
-// Positions of the batch header's fields, as in Kafka's protocol guide.
+// Byte positions and sizes in the record batch header.
 const (
 	posLength     = 8
 	posEpoch      = 12
@@ -60,7 +61,7 @@ const (
 	headerSize    = 61
 )
 
-// splitBatches cuts a fetch answer into whole batches; a cut-off last one is dropped.
+// splitBatches parses concatenated batches and ignores a partial batch at the end.
 func splitBatches(b []byte) ([]Batch, error) {
 	var out []Batch
 	for len(b) >= batchOverhead {
@@ -86,10 +87,10 @@ func splitBatches(b []byte) ([]Batch, error) {
 	return out, nil
 }
 
-// Ends are the bounds of one partition.
+// Ends holds a partition's log start offset and log end offset.
 type Ends struct{ Start, End int64 }
 
-// TopicEnds returns the bounds of every partition of a topic.
+// TopicEnds returns the start and end offsets of each partition of a topic.
 func (s *Side) TopicEnds(ctx context.Context, topic string) (map[int32]Ends, error) {
 	starts, err := s.Admin.ListStartOffsets(ctx, topic)
 	if err == nil {
@@ -116,7 +117,7 @@ func (s *Side) TopicEnds(ctx context.Context, topic string) (map[int32]Ends, err
 	return out, nil
 }
 
-// Topic is a topic's id and leaders.
+// Topic returns a topic's metadata.
 func (s *Side) Topic(ctx context.Context, topic string) (kadm.TopicDetail, error) {
 	list, err := s.Admin.ListTopics(ctx, topic)
 	if err != nil {
@@ -129,7 +130,7 @@ func (s *Side) Topic(ctx context.Context, topic string) (kadm.TopicDetail, error
 	return d, nil
 }
 
-// Batches reads a partition from offset on to end, raw and uncommitted.
+// Batches fetches the batches in the offset range [from, end) with read_uncommitted.
 func (s *Side) Batches(ctx context.Context, topic kadm.TopicDetail, partition int32, from, end int64) ([]Batch, error) {
 	leader := topic.Partitions[partition].Leader
 	var all []Batch
@@ -147,7 +148,7 @@ func (s *Side) Batches(ctx context.Context, topic kadm.TopicDetail, partition in
 			if b.Base >= end {
 				return all, nil
 			}
-			if b.Last < from { // a server may start below what was asked for
+			if b.Last < from { // A response may begin before the requested offset.
 				continue
 			}
 			all, from, progress = append(all, b), b.Last+1, true
@@ -163,7 +164,7 @@ func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, lea
 	const most = 8 << 20
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, 1000, 1, most
-	req.SessionEpoch = -1 // no session
+	req.SessionEpoch = -1 // Do not create a fetch session.
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic, t.TopicID = topic.Topic, topic.ID
 	p := kmsg.NewFetchRequestTopicPartition()
@@ -177,7 +178,7 @@ func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, lea
 	resp := raw.(*kmsg.FetchResponse)
 	err = kerr.ErrorForCode(resp.ErrorCode)
 	if err == nil && (len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1) {
-		err = errors.New("the answer names other partitions")
+		err = errors.New("the response has unexpected partitions")
 	}
 	if err == nil {
 		err = kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
@@ -188,10 +189,9 @@ func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, lea
 	return resp.Topics[0].Partitions[0].RecordBatches, nil
 }
 
-// Different returns nil if both sides hold the topic alike: partition count, log
-// start, log end, and every byte of every batch; with ids also the topic id. Else
-// the first difference.
-func Different(ctx context.Context, a, b *Side, topic string, ids bool) error {
+// Compare returns the first difference between two copies of a topic as an error. It compares
+// partition counts, start and end offsets, all bytes and, if ids is set, the topic ids.
+func Compare(ctx context.Context, a, b *Side, topic string, ids bool) error {
 	ta, err := a.Topic(ctx, topic)
 	if err != nil {
 		return err
@@ -230,12 +230,12 @@ func Different(ctx context.Context, a, b *Side, topic string, ids bool) error {
 	return nil
 }
 
-// String names the parts of a batch that tell two apart.
+// String formats the batch for failure messages.
 func (b Batch) String() string {
 	return fmt.Sprintf("[%d..%d epoch %d attributes %#x records %d size %d sum %x]", b.Base, b.Last, b.Epoch, b.Attributes, b.Count, b.Size, b.Sum[:4])
 }
 
-// lsoAtEnd is nil when no transaction of the topic is open.
+// lsoAtEnd returns an error if the topic has an open transaction.
 func (s *Side) lsoAtEnd(ctx context.Context, topic string) error {
 	committed, err := s.Admin.ListCommittedOffsets(ctx, topic)
 	if err == nil {

@@ -27,8 +27,8 @@ func TestSplitBatches(t *testing.T) {
 	}{
 		{name: "nothing"},
 		{name: "two", in: two, want: []int64{5, 8}},
-		{name: "last cut off", in: two[:len(two)-1], want: []int64{5}},
-		{name: "last cut in its header", in: two[:len(two)/2+8], want: []int64{5}},
+		{name: "partial last batch", in: two[:len(two)-1], want: []int64{5}},
+		{name: "partial last header", in: two[:len(two)/2+8], want: []int64{5}},
 		{name: "too small", in: make([]byte, 100), err: "batch of 12 bytes"},
 	}
 	for _, row := range rows {

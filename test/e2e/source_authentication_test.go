@@ -28,14 +28,13 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// keytool makes stores as an operator of Kafka has them.
 func keytool(t *testing.T, args ...string) {
 	t.Helper()
 	out, err := exec.CommandContext(t.Context(), "keytool", args...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 }
 
-// keyStore holds a key, with a certificate that it has signed itself.
+// keyStore creates a key store with a self-signed certificate.
 func keyStore(t *testing.T, typ, dname string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "key")
@@ -43,7 +42,7 @@ func keyStore(t *testing.T, typ, dname string) string {
 	return file
 }
 
-// storePair is a key store, and a trust store of its certificate.
+// storePair creates a key store and a trust store that contains its certificate.
 func storePair(t *testing.T, typ, dname string) (key, trust string) {
 	t.Helper()
 	key = keyStore(t, typ, dname)
@@ -53,7 +52,7 @@ func storePair(t *testing.T, typ, dname string) (key, trust string) {
 	return key, trust
 }
 
-// tokenEndpoint gives tokens of a few seconds to one client; count is how many it gave.
+// tokenEndpoint starts an OAuth endpoint that issues short-lived tokens and counts them.
 func tokenEndpoint(t *testing.T, token func() string) (url string, count *atomic.Int64) {
 	t.Helper()
 	count = new(atomic.Int64)
@@ -71,16 +70,17 @@ func tokenEndpoint(t *testing.T, token func() string) (url string, count *atomic
 	return server.URL, count
 }
 
-// tokenSeconds is long enough for a slow machine, and short enough to end within the test.
+// tokenSeconds is the token lifetime. Tokens must expire during the test but remain usable on
+// a slow machine.
 const tokenSeconds = 6
 
-// securedKafka is a Kafka whose listeners want one kind of login each, of user mirror, who
-// has the rights that docs/security.md names.
+// securedKafka is a Kafka broker with an authorizer and one listener per authentication
+// mechanism.
 type securedKafka struct {
 	*kafka.Cluster
-	address map[string]string            // by listener
-	right   map[string]map[string]string // configs of a mirror, by listener
-	wrong   map[string]map[string]string // what makes them wrong
+	address map[string]string            // keyed by listener name
+	valid   map[string]map[string]string // valid mirror configs for each listener
+	wrong   map[string]map[string]string // overrides that make the credentials invalid
 	tokens  *atomic.Int64
 	kdc     *kafka.KDC
 }
@@ -126,44 +126,45 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		"authorizer.class.name":     "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"super.users":               "User:ANONYMOUS",
 	}})
-	login := func(module, options string) string {
+	credentials := func(module, options string) string {
 		return "org.apache.kafka.common.security." + module + " required " + options + ";"
 	}
 	trust := map[string]string{"ssl.truststore.type": "PKCS12", "ssl.truststore.location": serverTrust, "ssl.truststore.password": "store-4711"}
-	s.right = map[string]map[string]string{
-		"PLAIN": {"security.protocol": "SASL_PLAINTEXT", "sasl.jaas.config": login("plain.PlainLoginModule", `username="mirror" password="mirror-4711"`)},
-		"SCRAM": {"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": login("scram.ScramLoginModule", `username="mirror" password="mirror-4711"`)},
+	s.valid = map[string]map[string]string{
+		"PLAIN": {"security.protocol": "SASL_PLAINTEXT", "sasl.jaas.config": credentials("plain.PlainLoginModule", `username="mirror" password="mirror-4711"`)},
+		"SCRAM": {"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="mirror-4711"`)},
 		"MTLS":  {"security.protocol": "SSL", "ssl.keystore.location": clientKey, "ssl.keystore.password": "store-4711"},
 		"OAUTH": {
 			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": url,
-			"sasl.jaas.config": login("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="mirror-4711" scope="all"`),
+			"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="mirror-4711" scope="all"`),
 		},
 		"GSSAPI": {
 			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka", "sasl.jaas.config": s.krb5("mirror", "mirror"),
 		},
 	}
-	for name, configs := range s.right {
+	for name, configs := range s.valid {
 		configs["bootstrap.servers"] = s.address[name]
 		if name == "SCRAM" || name == "MTLS" {
 			maps.Copy(configs, trust)
 		}
 	}
 	s.wrong = map[string]map[string]string{
-		"PLAIN":  {"sasl.jaas.config": login("plain.PlainLoginModule", `username="mirror" password="wrong-0815"`)},
-		"SCRAM":  {"sasl.jaas.config": login("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`)},
+		"PLAIN":  {"sasl.jaas.config": credentials("plain.PlainLoginModule", `username="mirror" password="wrong-0815"`)},
+		"SCRAM":  {"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`)},
 		"MTLS":   {"ssl.keystore.location": strangerKey},
-		"OAUTH":  {"sasl.jaas.config": login("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="wrong-0815"`)},
+		"OAUTH":  {"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="wrong-0815"`)},
 		"GSSAPI": {"sasl.jaas.config": s.krb5("nobody", "stranger")},
 	}
 	return s
 }
 
-// krb5 is a login entry by the keytab of another, or the same, principal.
+// krb5 returns a JAAS entry for principal that uses the keytab of keytabOf.
 func (s *securedKafka) krb5(principal, keytabOf string) string {
 	return `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="` + s.kdc.Keytabs[keytabOf] + `" principal="` + principal + "@" + kafka.Realm + `";`
 }
 
-// allow gives the rights that docs/security.md names.
+// allow creates the SCRAM credentials of user "mirror" and grants it the minimum ACLs for
+// mirroring.
 func (s *securedKafka) allow(ctx context.Context, t *testing.T) {
 	t.Helper()
 	cl, err := s.Client()
@@ -173,7 +174,7 @@ func (s *securedKafka) allow(ctx context.Context, t *testing.T) {
 	scrams, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "mirror", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "mirror-4711"}})
 	require.NoError(t, errors.Join(err, scrams.Error()))
 	for _, b := range []*kadm.ACLBuilder{
-		kadm.NewACLs().Allow("User:mirror").Topics("k11-").ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpRead, kadm.OpDescribeConfigs),
+		kadm.NewACLs().Allow("User:mirror").Topics("secured-").ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpRead, kadm.OpDescribeConfigs),
 		kadm.NewACLs().Allow("User:mirror").Groups("*").Operations(kadm.OpDescribe),
 		kadm.NewACLs().Allow("User:mirror").Clusters().Operations(kadm.OpDescribe),
 	} {
@@ -185,8 +186,8 @@ func (s *securedKafka) allow(ctx context.Context, t *testing.T) {
 	}
 }
 
-// alterMirror changes configs of a mirror while it runs.
-func (w *world) alterMirror(mirror string, configs map[string]string) {
+// alterMirror changes the configs of a running mirror.
+func (w *fixture) alterMirror(mirror string, configs map[string]string) {
 	w.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()), client.MaxVersions())
 	require.NoError(w.t, err)
@@ -203,8 +204,8 @@ func (w *world) alterMirror(mirror string, configs map[string]string) {
 	require.NoError(w.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode), "%v", resp.Resources[0].ErrorMessage)
 }
 
-// errorOf is what is told of the mirror's only partition.
-func (w *world) errorOf(mirror string) (string, error) {
+// errorOf returns the error text of a mirror's only partition.
+func (w *fixture) errorOf(mirror string) (string, error) {
 	ps, err := Partitions(w.ctx, w.adm, mirror)
 	if err != nil {
 		return "", err
@@ -215,8 +216,9 @@ func (w *world) errorOf(mirror string) (string, error) {
 	return ps[0].ErrorText, nil
 }
 
-// copied is how many records a topic of one partition has here, 0 if it isn't here yet.
-func (w *world) copied(topic string) int64 {
+// copied returns the destination's log end offset of partition 0, or zero if the topic does
+// not exist yet.
+func (w *fixture) copied(topic string) int64 {
 	w.t.Helper()
 	ends, err := w.b.TopicEnds(w.ctx, topic)
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {
@@ -226,24 +228,23 @@ func (w *world) copied(topic string) int64 {
 	return ends[0].End
 }
 
-// TestK11SecuredSources: one mirror for each kind of login, to a Kafka with rights. Then each
-// (D32) gets wrong credentials while it runs, stands still with a reason, and goes on with
-// the right ones; the others don't notice.
-func TestK11SecuredSources(t *testing.T) {
+// One mirror runs per authentication mechanism. Each in turn gets wrong credentials, reports the
+// cause, and recovers when they are corrected. The other mirrors are unaffected.
+func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	kafka.RequireProgram(t, "keytool")
 	source := startSecuredKafka(t)
-	w := newWorldOf(t, source.Cluster, NodeOptions{Env: []string{"KRB5_CONFIG=" + source.kdc.Config}})
+	w := newFixtureFor(t, source.Cluster, NodeOptions{Env: []string{"KRB5_CONFIG=" + source.kdc.Config}})
 	source.allow(w.ctx, t)
 	wants := map[string]string{
 		"PLAIN": "SASL_AUTHENTICATION_FAILED", "SCRAM": "SASL_AUTHENTICATION_FAILED", "MTLS": "certificate",
 		"OAUTH": "HTTP status 401, invalid_client", "GSSAPI": "KRB",
 	}
-	topicOf := func(name string) string { return "k11-" + strings.ToLower(name) }
+	topicOf := func(name string) string { return "secured-" + strings.ToLower(name) }
 	loaded := 0
 	loadAll := func() {
-		for name := range source.right {
+		for name := range source.valid {
 			w.load(topicOf(name), Records{Count: 20, From: loaded})
 		}
 		loaded += 20
@@ -257,11 +258,11 @@ func TestK11SecuredSources(t *testing.T) {
 		}
 		return out
 	}
-	for name, configs := range source.right {
-		w.topic(topicOf(name), 1, 1)
+	for name, configs := range source.valid {
+		w.createTopic(topicOf(name), 1, 1)
 		all := pointers(configs)
 		if name == "SCRAM" {
-			all = pointers(configs, source.wrong[name]) // wrong from the first
+			all = pointers(configs, source.wrong[name]) // This mirror starts with wrong credentials.
 		}
 		require.NoError(t, w.adm.CreateClusterMirror(w.ctx, name, all))
 		startByAPI(w, name, topicOf(name))
@@ -269,37 +270,37 @@ func TestK11SecuredSources(t *testing.T) {
 	loadAll()
 	for _, broken := range []string{"SCRAM", "PLAIN", "MTLS", "OAUTH", "GSSAPI"} {
 		w.alterMirror(broken, source.wrong[broken])
-		var told string
+		var reported string
 		require.NoError(t, kafka.Poll(w.ctx, func() (err error) {
-			if told, err = w.errorOf(broken); err == nil && !strings.Contains(strings.ToUpper(told), strings.ToUpper(wants[broken])) {
-				err = fmt.Errorf("%s tells %q, want %q", broken, told, wants[broken])
+			if reported, err = w.errorOf(broken); err == nil && !strings.Contains(strings.ToUpper(reported), strings.ToUpper(wants[broken])) {
+				err = fmt.Errorf("%s reports %q, want %q", broken, reported, wants[broken])
 			}
 			return err
 		}))
 		before := w.copied(topicOf(broken))
 		loadAll()
-		for name := range source.right {
+		for name := range source.valid {
 			if name != broken {
-				w.equal(topicOf(name))
+				w.awaitEqual(topicOf(name))
 			}
 		}
-		require.Equal(t, before, w.copied(topicOf(broken)), "no data of %s by wrong credentials", broken)
-		w.alterMirror(broken, source.right[broken])
-		w.equal(topicOf(broken))
-		t.Logf("%s: %s", broken, told)
+		require.Equal(t, before, w.copied(topicOf(broken)), "%s must copy nothing with wrong credentials", broken)
+		w.alterMirror(broken, source.valid[broken])
+		w.awaitEqual(topicOf(broken))
+		t.Logf("%s: %s", broken, reported)
 	}
-	// Tokens end, and what they were good for goes on.
+	// Mirroring continues across a token renewal.
 	for given, until := source.tokens.Load(), time.Now().Add(time.Minute); source.tokens.Load() == given; {
 		require.True(t, time.Now().Before(until), "tokens are renewed")
 		w.load(topicOf("OAUTH"), Records{Count: 1, From: loaded})
 		loaded++
-		w.equal(topicOf("OAUTH"))
+		w.awaitEqual(topicOf("OAUTH"))
 	}
-	loadAll() // over sessions that have ended meanwhile
-	for name := range source.right {
-		w.equal(topicOf(name))
+	loadAll() // The original SASL sessions have expired by now.
+	for name := range source.valid {
+		w.awaitEqual(topicOf(name))
 	}
-	require.Less(t, source.tokens.Load(), int64(100), "one token serves all connections for a while")
+	require.Less(t, source.tokens.Load(), int64(100), "connections must share a cached token")
 	for _, secret := range []string{"-4711", "-0815"} {
 		require.NotContains(t, w.node.Process().Log(), secret)
 	}

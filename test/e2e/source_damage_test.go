@@ -19,7 +19,7 @@ import (
 )
 
 // awaitFailure waits until mirror m has a failed partition whose error contains text.
-func (w *world) awaitFailure(text string) {
+func (w *fixture) awaitFailure(text string) {
 	w.t.Helper()
 	w.waitFor("a failed partition", func() error {
 		if out := w.run("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
@@ -30,7 +30,7 @@ func (w *world) awaitFailure(text string) {
 }
 
 // verified runs kagami verify on mirror m.
-func (w *world) verified() error {
+func (w *fixture) verified() error {
 	res, err := Run(w.ctx, "kagami", "verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m", "--deep")
 	if err == nil && res.Code != 0 {
 		err = errors.New(res.Stdout + res.Stderr)
@@ -39,7 +39,7 @@ func (w *world) verified() error {
 }
 
 // sourceRemoved reports whether the source's partition 0 has no record left below offset.
-func (w *world) sourceRemoved(topic string, offset int64) error {
+func (w *fixture) sourceRemoved(topic string, offset int64) error {
 	detail, err := w.a.Topic(w.ctx, topic)
 	if err != nil {
 		return err
@@ -53,12 +53,12 @@ func (w *world) sourceRemoved(topic string, offset int64) error {
 
 func TestCopySurvivesLossOfSourceDirectory(t *testing.T) {
 	t.Parallel()
-	w := newWorldOf(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
-	w.topic("t", 1, 1)
+	w := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
+	w.createTopic("t", 1, 1)
 	w.load("t", Records{Count: 20})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", "t")
-	w.equal("t")
+	w.awaitEqual("t")
 
 	require.NoError(t, w.source.Stop(1))
 	require.NoError(t, os.RemoveAll(filepath.Join(w.source.LogDir(1), "t-0")))
@@ -68,22 +68,22 @@ func TestCopySurvivesLossOfSourceDirectory(t *testing.T) {
 
 	w.load("t", Records{Count: 30, From: 100})
 	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
-	w.equal("t")
+	w.awaitEqual("t")
 }
 
 // Before Kafka 2.7, a fetch response does not report a diverging epoch.
 func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
 	t.Parallel()
-	w := newWorldOf(t, kafka.Start(t, kafka.Options{Version: kafka.V26, Brokers: 2}), NodeOptions{})
-	w.topic("t", 1, 2, "unclean.leader.election.enable=true")
+	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Version: kafka.V26, Brokers: 2}), NodeOptions{})
+	w.createTopic("t", 1, 2, "unclean.leader.election.enable=true")
 	w.load("t", Records{Count: 20})
 	require.NoError(t, w.source.Stop(2))
 	w.load("t", Records{Count: 5, From: 20, PerFlush: 1})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", "t")
 	require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, "t"))
 	w.run("--pause", "--mirror", "m", "--topics", "t")
-	w.await("m", "PAUSED", "t")
+	w.awaitState("m", "PAUSED", "t")
 
 	require.NoError(t, w.source.Stop(1))
 	require.NoError(t, w.source.Restart(w.ctx, 2))
@@ -93,14 +93,14 @@ func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
 	require.EqualValues(t, 25, w.end(w.b, "t", 0))
 
 	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
-	w.waitFor("equal logs", func() error { return Different(w.ctx, w.a, w.b, "t", false) })
+	w.waitFor("equal logs", func() error { return Compare(w.ctx, w.a, w.b, "t", false) })
 }
 
 func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
 	t.Parallel()
 	const topic = "missed-compaction"
-	w := newWorld(t, NodeOptions{})
-	w.topic(topic, 1, 1, "cleanup.policy=compact", "delete.retention.ms=100", "segment.ms=100", "min.cleanable.dirty.ratio=0")
+	w := newFixture(t, NodeOptions{})
+	w.createTopic(topic, 1, 1, "cleanup.policy=compact", "delete.retention.ms=100", "segment.ms=100", "min.cleanable.dirty.ratio=0")
 	plain, err := w.source.Client(kgo.DefaultProduceTopic(topic))
 	require.NoError(t, err)
 	defer plain.Close()
@@ -110,11 +110,11 @@ func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
 	require.NoError(t, plain.ProduceSync(w.ctx, kgo.KeyStringRecord("deleted", "v")).FirstErr())
 	require.NoError(t, txn.BeginTransaction())
 	require.NoError(t, txn.ProduceSync(w.ctx, kgo.KeyStringRecord("aborted", "v")).FirstErr())
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	w.run("--pause", "--mirror", "m", "--topics", topic)
-	w.await("m", "PAUSED", topic)
+	w.awaitState("m", "PAUSED", topic)
 
 	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
 	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
@@ -133,14 +133,14 @@ func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
 // A hold ends only by an operator's request, so a copy that catches up was never held.
 func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
 	t.Parallel()
-	w := newWorldOf(t, kafka.Start(t, kafka.Options{Brokers: 3}), NodeOptions{})
+	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Brokers: 3}), NodeOptions{})
 	topics := []string{"busy", "idle", "expiring", "compacted"}
-	w.topic("busy", 3, 3)
-	w.topic("idle", 3, 3)
-	w.topic("expiring", 3, 3, "retention.ms=2000", "segment.ms=500", "message.timestamp.type=LogAppendTime")
-	w.topic("compacted", 1, 3, "cleanup.policy=compact", "segment.ms=10", "min.cleanable.dirty.ratio=0")
+	w.createTopic("busy", 3, 3)
+	w.createTopic("idle", 3, 3)
+	w.createTopic("expiring", 3, 3, "retention.ms=2000", "segment.ms=500", "message.timestamp.type=LogAppendTime")
+	w.createTopic("compacted", 1, 3, "cleanup.policy=compact", "segment.ms=10", "min.cleanable.dirty.ratio=0")
 	w.load("idle", Records{Count: 30})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topics...)
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"busy", "expiring"}, Pause: 50 * time.Millisecond})
 	require.NoError(t, err)
@@ -157,14 +157,14 @@ func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
 
 	// The source compacts the last mirrored batch away before it can be compared.
 	w.run("--pause", "--mirror", "m", "--topics", "compacted")
-	w.await("m", "PAUSED", "compacted")
+	w.awaitState("m", "PAUSED", "compacted")
 	w.load("compacted", Records{Count: 200, From: 1000, Keys: 7})
 	w.waitFor("compaction on the source", func() error { return w.sourceRemoved("compacted", 640) })
 	w.run("--resume", "--mirror", "m", "--topics", "compacted")
 
 	w.load("idle", Records{Count: 30, From: 30})
 	w.waitFor("kagami verify", w.verified)
-	w.await("m", "MIRRORING", topics...)
+	w.awaitState("m", "MIRRORING", topics...)
 	ends, err := w.b.TopicEnds(w.ctx, "expiring")
 	require.NoError(t, err)
 	require.Positive(t, ends[0].Start, "retention has run")

@@ -19,23 +19,21 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// rightsWorld is a mirror of a real Kafka with an authorizer, whose user has the rights of
-// docs/security.md, each as an entry of its own.
-type rightsWorld struct {
-	*world
-	value  int64               // of the last thing that was changed on the source
-	acls   map[string]struct{} // entries about others that the source has
-	shares bool                // the source knows share groups
+// permissionsFixture mirrors a Kafka cluster as a user whose ACLs can be revoked individually.
+type permissionsFixture struct {
+	*fixture
+	value  int64 // counter that makes each source change unique
+	shares bool  // whether the source supports share groups
 }
 
 const (
-	rightsTopic  = "sr-t"
-	rightsGroup  = "sr-g"
-	rightsShares = "sr-s"
+	permissionsTopic      = "sr-t"
+	permissionsGroup      = "sr-g"
+	permissionsShareGroup = "sr-s"
 )
 
-// mirrorRight is an entry of user mirror, for all topics of the test, or for one group.
-func mirrorRight(kind kmsg.ACLResourceType, name string, op kmsg.ACLOperation) binding {
+// mirrorACL returns an ALLOW binding for user "mirror". Topic names are treated as prefixes.
+func mirrorACL(kind kmsg.ACLResourceType, name string, op kmsg.ACLOperation) binding {
 	b := binding{kind, kmsg.ACLResourcePatternTypeLiteral, name, "User:mirror", "*", op, kmsg.ACLPermissionTypeAllow}
 	if kind == kmsg.ACLResourceTypeTopic {
 		b.pattern = kmsg.ACLResourcePatternTypePrefixed
@@ -43,7 +41,7 @@ func mirrorRight(kind kmsg.ACLResourceType, name string, op kmsg.ACLOperation) b
 	return b
 }
 
-func startRights(t *testing.T, version kafka.Version) *rightsWorld {
+func newPermissionsFixture(t *testing.T, version kafka.Version) *permissionsFixture {
 	t.Helper()
 	kafka.Require(t, version)
 	ports, err := proc.Ports(1)
@@ -60,31 +58,31 @@ func startRights(t *testing.T, version kafka.Version) *rightsWorld {
 		"authorizer.class.name":                       authorizer, "super.users": "User:ANONYMOUS",
 	}
 	source := kafka.Start(t, kafka.Options{Version: version, Listeners: []string{"USERS://" + address}, Properties: set})
-	w := &rightsWorld{world: newWorldOf(t, source, NodeOptions{Properties: quickGroups(map[string]string{
+	w := &permissionsFixture{fixture: newFixtureFor(t, source, NodeOptions{Properties: quickGroups(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "1000", "authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS",
-	})}), acls: map[string]struct{}{}, shares: version == kafka.V44}
-	w.topic(rightsTopic, 1, 1)
-	w.topic("sr-gone", 1, 1)
+	})}), shares: version == kafka.V44}
+	w.createTopic(permissionsTopic, 1, 1)
+	w.createTopic("sr-gone", 1, 1)
 	w.load("sr-gone", Records{Count: 10})
-	w.load(rightsTopic, Records{Count: 200}) // more than there will be values
-	w.create("m", "bootstrap.servers="+address, "security.protocol=SASL_PLAINTEXT", "mirror.topics.include=sr-.*",
+	w.load(permissionsTopic, Records{Count: 200}) // Enough records to keep all committed offsets in range.
+	w.createMirror("m", "bootstrap.servers="+address, "security.protocol=SASL_PLAINTEXT", "mirror.topics.include=sr-.*",
 		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror" password="mirror-4711";`)
 	return w
 }
 
-func (w *rightsWorld) give(rights ...binding) {
+func (w *permissionsFixture) grant(bindings ...binding) {
 	w.t.Helper()
-	require.NoError(w.t, addACLs(w.ctx, w.a, rights...))
+	require.NoError(w.t, addACLs(w.ctx, w.a, bindings...))
 }
 
-func (w *rightsWorld) take(rights ...binding) {
+func (w *permissionsFixture) revoke(bindings ...binding) {
 	w.t.Helper()
-	for _, r := range rights {
+	for _, r := range bindings {
 		require.NoError(w.t, dropACL(w.ctx, w.a, r))
 	}
-	w.waitFor("the broker has heard of it", func() error {
+	w.waitFor("ACL deletion on the source", func() error {
 		now, err := listACLs(w.ctx, w.a)
-		for _, r := range rights {
+		for _, r := range bindings {
 			if err == nil && slices.Contains(now, r.String()) {
 				err = fmt.Errorf("%s is still there", r)
 			}
@@ -93,9 +91,9 @@ func (w *rightsWorld) take(rights ...binding) {
 	})
 }
 
-// parts are what a mirror copies: each changes something on the source, and the result says
-// whether that has come.
-func (w *rightsWorld) parts() map[string]func() func() error {
+// syncKinds returns a function for each kind of synced data. It changes that data on the
+// source and returns a check that succeeds once the destination has the change.
+func (w *permissionsFixture) syncKinds() map[string]func() func() error {
 	out := map[string]func() func() error{
 		"data": w.data, "configs": w.configs, "group": w.group, "ACLs": w.entries, "discovery": w.discovery,
 	}
@@ -105,15 +103,15 @@ func (w *rightsWorld) parts() map[string]func() func() error {
 	return out
 }
 
-func (w *rightsWorld) data() func() error {
+func (w *permissionsFixture) data() func() error {
 	w.t.Helper()
-	w.load(rightsTopic, Records{Count: 5})
+	w.load(permissionsTopic, Records{Count: 5})
 	return func() error {
-		want, err := w.a.TopicEnds(w.ctx, rightsTopic)
+		want, err := w.a.TopicEnds(w.ctx, permissionsTopic)
 		if err != nil {
 			return err
 		}
-		got, err := w.b.TopicEnds(w.ctx, rightsTopic)
+		got, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 		if err == nil && got[0] != want[0] {
 			err = fmt.Errorf("%v, want %v", got[0], want[0])
 		}
@@ -121,13 +119,13 @@ func (w *rightsWorld) data() func() error {
 	}
 }
 
-func (w *rightsWorld) configs() func() error {
+func (w *permissionsFixture) configs() func() error {
 	w.t.Helper()
 	w.value++
 	want := strconv.FormatInt(3_600_000_000+w.value, 10)
-	w.alterTopic(w.a, rightsTopic, map[string]*string{"retention.ms": &want})
+	w.alterTopic(w.a, permissionsTopic, map[string]*string{"retention.ms": &want})
 	return func() error {
-		got, err := overrides(w.ctx, w.b, rightsTopic)
+		got, err := overrides(w.ctx, w.b, permissionsTopic)
 		if err == nil && got["retention.ms"] != want {
 			err = fmt.Errorf("%v, want %s", got, want)
 		}
@@ -135,64 +133,65 @@ func (w *rightsWorld) configs() func() error {
 	}
 }
 
-func (w *rightsWorld) group() func() error {
+func (w *permissionsFixture) group() func() error {
 	w.t.Helper()
 	w.value++
 	want := w.value
 	var offsets kadm.Offsets
-	offsets.AddOffset(rightsTopic, 0, want, -1)
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error { return w.a.Admin.CommitAllOffsets(w.ctx, rightsGroup, offsets) }))
+	offsets.AddOffset(permissionsTopic, 0, want, -1)
+	require.NoError(w.t, kafka.Poll(w.ctx, func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) }))
 	return func() error {
-		got, err := committedOn(w.ctx, w.b, rightsGroup)
-		if err == nil && got[rightsTopic+"-0"].At != want {
+		got, err := committedOn(w.ctx, w.b, permissionsGroup)
+		if err == nil && got[permissionsTopic+"-0"].At != want {
 			err = fmt.Errorf("%v, want %d", got, want)
 		}
 		return err
 	}
 }
 
-func (w *rightsWorld) share() func() error {
+func (w *permissionsFixture) share() func() error {
 	w.t.Helper()
 	w.value++
 	want := w.value
-	w.setShare(w.a, rightsShares, rightsTopic, want)
+	w.setShare(w.a, permissionsShareGroup, permissionsTopic, want)
 	return func() error {
-		got, err := shareStarts(w.ctx, w.b, rightsShares)
-		if err == nil && got[rightsTopic+"-0"] != want {
+		got, err := shareStarts(w.ctx, w.b, permissionsShareGroup)
+		if err == nil && got[permissionsTopic+"-0"] != want {
 			err = fmt.Errorf("%v, want %d", got, want)
 		}
 		return err
 	}
 }
 
-// entries adds an ACL about somebody else, and takes the one before away.
-func (w *rightsWorld) entries() func() error {
+// entries adds an unrelated ACL on the source, and deletes it again if the counter is even.
+func (w *permissionsFixture) entries() func() error {
 	w.t.Helper()
 	w.value++
 	other := binding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other", fmt.Sprint("10.0.0.", w.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny}
-	w.give(other)
+	w.grant(other)
 	if w.value%2 == 0 {
-		w.take(other)
+		w.revoke(other)
 	}
 	return func() error { return sameACLs(w.ctx, w.a, w.b) }
 }
 
-func (w *rightsWorld) discovery() func() error {
+func (w *permissionsFixture) discovery() func() error {
 	w.t.Helper()
 	w.value++
 	name := fmt.Sprint("sr-new-", w.value)
-	w.topic(name, 1, 1)
+	w.createTopic(name, 1, 1)
 	return func() error {
 		_, err := w.b.Topic(w.ctx, name)
 		return err
 	}
 }
 
-// change changes every part but some; what comes back waits until all that has come.
-func (w *rightsWorld) change(but ...string) (come func()) {
+// change changes every kind of synced data except the named ones, and returns a function that
+// waits for the changes to arrive.
+func (w *permissionsFixture) change(but ...string) (come func()) {
 	w.t.Helper()
 	waits := map[string]func() error{}
-	for name, change := range w.parts() {
+	for name, change := range w.syncKinds() {
 		if !slices.Contains(but, name) {
 			waits[name] = change()
 		}
@@ -205,10 +204,11 @@ func (w *rightsWorld) change(but ...string) (come func()) {
 	}
 }
 
-// told waits until the partition of a topic has the text as its error, "" for none.
-func (w *rightsWorld) told(topic, want string) {
+// awaitError waits until a topic's partition is not STOPPED and its error contains want. An
+// empty want requires no error.
+func (w *permissionsFixture) awaitError(topic, want string) {
 	w.t.Helper()
-	w.waitFor(topic+" tells "+want, func() error {
+	w.waitFor(topic+" reports "+want, func() error {
 		ps, err := Partitions(w.ctx, w.adm, "m")
 		if err != nil {
 			return err
@@ -222,12 +222,12 @@ func (w *rightsWorld) told(topic, want string) {
 			}
 			return nil
 		}
-		return errors.New("it isn't there")
+		return errors.New("the topic is not in the mirror")
 	})
 }
 
-// counter is a counter of failed syncs.
-func (w *rightsWorld) counter(of string) (int64, error) {
+// counter returns the value of a sync error metric.
+func (w *permissionsFixture) counter(of string) (int64, error) {
 	text, err := w.node.Get(w.ctx, "/metrics")
 	if err != nil {
 		return 0, err
@@ -240,8 +240,8 @@ func (w *rightsWorld) counter(of string) (int64, error) {
 	return strconv.ParseInt(first, 10, 64)
 }
 
-// grows waits until a counter has grown from here on.
-func (w *rightsWorld) grows(of string) {
+// awaitSyncError waits until a sync error metric increases.
+func (w *permissionsFixture) awaitSyncError(of string) {
 	w.t.Helper()
 	before, err := w.counter(of)
 	require.NoError(w.t, err)
@@ -254,8 +254,8 @@ func (w *rightsWorld) grows(of string) {
 	})
 }
 
-// refreshed waits until two refreshes that ended from here on have had an answer.
-func (w *rightsWorld) refreshed() {
+// awaitRefreshes waits for two more successful metadata refreshes.
+func (w *permissionsFixture) awaitRefreshes() {
 	w.t.Helper()
 	seen := map[string]struct{}{}
 	w.waitFor("refreshes", func() error {
@@ -267,84 +267,82 @@ func (w *rightsWorld) refreshed() {
 			seen[fmt.Sprint(r["lastRefresh"])] = struct{}{}
 		}
 		if len(seen) < 3 {
-			return fmt.Errorf("%d times are told: %v", len(seen), rows)
+			return fmt.Errorf("saw %d refresh times: %v", len(seen), rows)
 		}
 		return nil
 	})
 }
 
-// TestSourceRightsKafka: what a mirror's user needs on a real Kafka, as docs/security.md has
-// it. Each right that is taken away while the mirror runs stops its own part, which is told
-// where the page says; nothing is cut, stopped or removed meanwhile; given back, what was
-// missed comes. KAGAMI_SOURCE_RIGHTS=old has Kafka 3.9 and 2.8 as well.
-func TestSourceRightsKafka(t *testing.T) {
+// Revoking one of the mirror user's ACLs on the source interrupts only the corresponding sync and
+// is reported. Nothing is truncated, stopped or deleted, and the sync catches up when the ACL is
+// restored. KAGAMI_SOURCE_PERMISSIONS=old adds Kafka 3.9 and 2.8.
+func TestRevokedSourcePermissions(t *testing.T) {
 	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
-	if os.Getenv("KAGAMI_SOURCE_RIGHTS") != "" {
+	if os.Getenv("KAGAMI_SOURCE_PERMISSIONS") != "" {
 		versions = append(versions, kafka.V39, kafka.V28)
 	}
 	for _, v := range versions {
-		t.Run(string(v), func(t *testing.T) { sourceRights(t, startRights(t, v)) })
+		t.Run(string(v), func(t *testing.T) { revokeEachPermission(t, newPermissionsFixture(t, v)) })
 	}
 }
 
-func sourceRights(t *testing.T, w *rightsWorld) {
+func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	t.Helper()
-	read := mirrorRight(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)
-	describe := mirrorRight(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe)
-	configs := mirrorRight(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)
-	group := mirrorRight(kmsg.ACLResourceTypeGroup, rightsGroup, kmsg.ACLOperationDescribe)
-	shares := mirrorRight(kmsg.ACLResourceTypeGroup, rightsShares, kmsg.ACLOperationDescribe)
-	cluster := mirrorRight(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)
-	w.give(read, configs, group, shares, cluster)
+	read := mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)
+	describe := mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe)
+	configs := mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)
+	group := mirrorACL(kmsg.ACLResourceTypeGroup, permissionsGroup, kmsg.ACLOperationDescribe)
+	shares := mirrorACL(kmsg.ACLResourceTypeGroup, permissionsShareGroup, kmsg.ACLOperationDescribe)
+	cluster := mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)
+	w.grant(read, configs, group, shares, cluster)
 	w.waitFor("discovered", func() error {
 		_, err := w.b.Topic(w.ctx, "sr-gone")
 		return err
 	})
 	w.change()()
 
-	// READ: the partitions stand still, the rest goes on.
-	w.give(describe)
-	w.take(read)
+	// Without READ, fetching stops and the other syncs continue.
+	w.grant(describe)
+	w.revoke(read)
 	others := w.change("data")
-	w.told(rightsTopic, "TOPIC_AUTHORIZATION_FAILED") // a fetch that was on its way may still bring something
+	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED") // Wait first, because a fetch in flight could still return data.
 	missed := w.data()
 	others()
 	require.Error(t, missed(), "no data without READ")
-	w.give(read)
+	w.grant(read)
 	w.waitFor("data again", missed)
-	w.told(rightsTopic, "")
+	w.awaitError(permissionsTopic, "")
 
-	// The other rights, each alone. A group that DESCRIBE on the cluster shows, and that
-	// can't be described, is counted.
+	// Revoke the other permissions one at a time. A group that can be listed but not described
+	// counts as a sync error.
 	for _, row := range []struct {
 		part, counter string
 		right         binding
 	}{{"configs", "topic_config", configs}, {"group", "consumer_group_offset", group}, {"share group", "share_group_offset", shares}} {
-		change := w.parts()[row.part]
+		change := w.syncKinds()[row.part]
 		if change == nil {
 			continue
 		}
-		w.take(row.right)
+		w.revoke(row.right)
 		missed, others := change(), w.change(row.part)
-		w.grows(row.counter)
+		w.awaitSyncError(row.counter)
 		others()
 		require.Error(t, missed(), row.part)
-		w.give(row.right)
+		w.grant(row.right)
 		w.waitFor(row.part+" again", missed)
 	}
 
-	// DESCRIBE on the cluster: no ACL comes or goes. A group that can't be seen now looks
-	// like none.
-	w.take(cluster, group)
+	// Without DESCRIBE on the cluster, ACL sync stops and unauthorized groups are not even listed.
+	w.revoke(cluster, group)
 	missed, missedGroup, others := w.entries(), w.group(), w.change("ACLs", "group")
 	before, err := listACLs(w.ctx, w.b)
 	require.NoError(t, err)
-	w.grows("acl")
+	w.awaitSyncError("acl")
 	failed, err := w.counter("consumer_group_offset")
 	require.NoError(t, err)
 	others()
-	w.grows("acl")
+	w.awaitSyncError("acl")
 	now, err := listACLs(w.ctx, w.b)
 	require.NoError(t, err)
 	require.Equal(t, before, now, "nothing is removed")
@@ -352,33 +350,33 @@ func sourceRights(t *testing.T, w *rightsWorld) {
 	require.Error(t, missedGroup())
 	after, err := w.counter("consumer_group_offset")
 	require.NoError(t, err)
-	require.Equal(t, failed, after, "nobody is told of groups that can't be seen")
-	w.give(cluster, group)
+	require.Equal(t, failed, after, "invisible groups must not count as errors")
+	w.grant(cluster, group)
 	w.waitFor("ACLs again", missed)
 	w.waitFor("offsets again", missedGroup)
 
-	// No right at all: topics that can't be seen aren't taken for deleted, and nothing is
-	// cut; one that has been deleted meanwhile is held when that can be seen.
-	had, err := w.b.TopicEnds(w.ctx, rightsTopic)
+	// Without any permission, invisible topics must not be treated as deleted. A topic that really
+	// was deleted fails once the permissions are restored.
+	had, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 	require.NoError(t, err)
-	w.take(read, describe, configs, group, shares, cluster)
-	w.told(rightsTopic, "TOPIC_AUTHORIZATION_FAILED")
+	w.revoke(read, describe, configs, group, shares, cluster)
+	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED")
 	_, err = w.a.Admin.DeleteTopic(w.ctx, "sr-gone")
 	require.NoError(t, err)
 	missed = w.data()
-	w.refreshed()
-	for _, topic := range []string{rightsTopic, "sr-gone"} {
-		w.told(topic, "failed on the source with") // and isn't STOPPED
+	w.awaitRefreshes()
+	for _, topic := range []string{permissionsTopic, "sr-gone"} {
+		w.awaitError(topic, "failed on the source with")
 	}
-	got, err := w.b.TopicEnds(w.ctx, rightsTopic)
+	got, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 	require.NoError(t, err)
 	require.Equal(t, had, got)
 	now, err = listACLs(w.ctx, w.b)
 	require.NoError(t, err)
-	require.Contains(t, now, read.String(), "copied, and still here")
-	w.give(read, configs, group, shares, cluster)
+	require.Contains(t, now, read.String(), "the copied ACL must be kept")
+	w.grant(read, configs, group, shares, cluster)
 	w.waitFor("data again", missed)
-	w.await("m", "FAILED", "sr-gone")
+	w.awaitState("m", "FAILED", "sr-gone")
 	ends, err := w.b.TopicEnds(w.ctx, "sr-gone")
 	require.NoError(t, err)
 	require.Zero(t, ends[0].Start)

@@ -19,7 +19,8 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// startBehind starts a Kafka whose listener MIRROR is known by the switched address only.
+// startBehind starts a Kafka broker whose MIRROR listener advertises the proxy's address. It
+// also returns the listener's real address.
 func startBehind(t *testing.T, s *proxy.Faulty, version kafka.Version, id string) (*kafka.Cluster, string) {
 	t.Helper()
 	ports, err := proc.Ports(1)
@@ -31,11 +32,10 @@ func startBehind(t *testing.T, s *proxy.Faulty, version kafka.Version, id string
 	}), own
 }
 
-// TestU12D49KafkaSwitched: the source's address leads to another real Kafka, with topics of
-// the same names and more. Nothing of it comes, also after a crash; back at the first one all
-// goes on by itself, and the paused topic is paused. KAGAMI_OTHER_CLUSTER=old has Kafka 2.8,
-// where topics are fetched by name, and 2.1, where they have no ids.
-func TestU12D49KafkaSwitched(t *testing.T) {
+// The source address is redirected to a different Kafka cluster with the same topic names. Nothing
+// may be copied from it, even after a crash. When the address is restored, each topic returns to
+// its previous state. KAGAMI_OTHER_CLUSTER=old adds Kafka 2.8 and 2.1, which fetch by topic name.
+func TestSourceAddressSwitchesToOtherKafka(t *testing.T) {
 	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
 	if os.Getenv("KAGAMI_OTHER_CLUSTER") != "" {
@@ -55,34 +55,34 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 	right, rightAddr := startBehind(t, s, version, "")
 	other, otherAddr := startBehind(t, s, version, "anotherTestCluster000w")
 	s.SetTarget(rightAddr)
-	w := newWorldOf(t, right, NodeOptions{Properties: quickGroups(nil)})
-	o := &world{t: t, ctx: w.ctx, source: other}
+	w := newFixtureFor(t, right, NodeOptions{Properties: quickGroups(nil)})
+	o := &fixture{t: t, ctx: w.ctx, source: other}
 	o.a, err = NewSide("other", other.Bootstrap())
 	require.NoError(t, err)
 	t.Cleanup(o.a.Close)
-	for _, topic := range []string{"u12", "u12-paused"} {
-		w.topic(topic, 2, 1)
-		o.topic(topic, 2, 1)
+	for _, topic := range []string{"switched", "switched-paused"} {
+		w.createTopic(topic, 2, 1)
+		o.createTopic(topic, 2, 1)
 		w.load(topic, Records{Count: 100})
 		o.load(topic, Records{Count: 300, Seed: 7})
 	}
-	o.topic("u12-foreign", 1, 1)
-	w.create("m", "bootstrap.servers="+s.Addr(), "mirror.topics.include=u12.*")
-	require.NoError(t, AwaitStates(w.ctx, w.adm, "m", []string{"u12", "u12-paused"}, 4, "MIRRORING"))
-	w.equalOf(version, "u12", "u12-paused")
-	w.run("--pause", "--mirror", "m", "--topics", "u12-paused")
-	w.await("m", "PAUSED", "u12-paused")
-	ends, pausedEnds := w.endsHere("u12"), w.endsHere("u12-paused")
+	o.createTopic("switched-foreign", 1, 1)
+	w.createMirror("m", "bootstrap.servers="+s.Addr(), "mirror.topics.include=switched.*")
+	require.NoError(t, AwaitStates(w.ctx, w.adm, "m", []string{"switched", "switched-paused"}, 4, "MIRRORING"))
+	w.awaitEqualFor(version, "switched", "switched-paused")
+	w.run("--pause", "--mirror", "m", "--topics", "switched-paused")
+	w.awaitState("m", "PAUSED", "switched-paused")
+	ends, pausedEnds := w.destinationEnds("switched"), w.destinationEnds("switched-paused")
 
 	s.SetTarget(otherAddr)
 	var offsets kadm.Offsets
-	offsets.AddOffset("u12", 0, 3, -1)
-	require.NoError(t, kafka.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "u12-foreign", offsets) }))
-	w.load("u12", Records{Count: 50, From: 100})
-	w.load("u12-paused", Records{Count: 50, From: 100})
+	offsets.AddOffset("switched", 0, 3, -1)
+	require.NoError(t, kafka.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "switched-foreign", offsets) }))
+	w.load("switched", Records{Count: 50, From: 100})
+	w.load("switched-paused", Records{Count: 50, From: 100})
 	ids := func(topics ...string) {
 		t.Helper()
-		w.await("m", "FAILED", topics...)
+		w.awaitState("m", "FAILED", topics...)
 		ps, err := Partitions(w.ctx, w.adm, "m")
 		require.NoError(t, err)
 		for _, side := range []*Side{w.a, o.a} {
@@ -95,54 +95,55 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 	}
 	same := func() {
 		t.Helper()
-		require.Equal(t, ends, w.endsHere("u12"))
-		require.Equal(t, pausedEnds, w.endsHere("u12-paused"))
-		_, err := w.b.Topic(w.ctx, "u12-foreign")
-		require.Error(t, err, "nothing is discovered there")
-		require.NoError(t, kafka.Poll(w.ctx, func() error { // a coordinator takes a while to be there
-			got, err := committedOn(w.ctx, w.b, "u12-foreign")
+		require.Equal(t, ends, w.destinationEnds("switched"))
+		require.Equal(t, pausedEnds, w.destinationEnds("switched-paused"))
+		_, err := w.b.Topic(w.ctx, "switched-foreign")
+		require.Error(t, err, "topics of the wrong cluster must not be discovered")
+		require.NoError(t, kafka.Poll(w.ctx, func() error { // The group coordinator may still be loading.
+			got, err := committedOn(w.ctx, w.b, "switched-foreign")
 			require.Empty(t, got)
 			return err
 		}))
 	}
-	ids("u12", "u12-paused")
+	ids("switched", "switched-paused")
 	same()
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
-	ids("u12", "u12-paused")
+	ids("switched", "switched-paused")
 	same()
 
 	s.SetTarget(rightAddr)
-	w.await("m", "MIRRORING", "u12")
-	w.await("m", "PAUSED", "u12-paused")
-	w.equalOf(version, "u12")
-	require.Equal(t, pausedEnds, w.endsHere("u12-paused"))
-	w.run("--resume", "--mirror", "m", "--topics", "u12-paused")
-	w.equalOf(version, "u12-paused")
-	w.manyGroups("u12")
+	w.awaitState("m", "MIRRORING", "switched")
+	w.awaitState("m", "PAUSED", "switched-paused")
+	w.awaitEqualFor(version, "switched")
+	require.Equal(t, pausedEnds, w.destinationEnds("switched-paused"))
+	w.run("--resume", "--mirror", "m", "--topics", "switched-paused")
+	w.awaitEqualFor(version, "switched-paused")
+	w.checkManyGroupsSync("switched")
 }
 
-// equalOf is equal; old releases have no topic ids to compare.
-func (w *world) equalOf(version kafka.Version, topics ...string) {
+// awaitEqualFor waits until the topics are identical. It ignores topic ids for releases that
+// have none.
+func (w *fixture) awaitEqualFor(version kafka.Version, topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(w.t, AwaitEnds(ctx, w.a, w.b, topics...))
 	for _, topic := range topics {
-		require.NoError(w.t, Different(ctx, w.a, w.b, topic, version != kafka.V21))
+		require.NoError(w.t, Compare(ctx, w.a, w.b, topic, version != kafka.V21))
 	}
 }
 
-func (w *world) endsHere(topic string) map[int32]Ends {
+func (w *fixture) destinationEnds(topic string) map[int32]Ends {
 	w.t.Helper()
 	ends, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(w.t, err)
 	return ends
 }
 
-// manyGroups: offsets of many groups of a real Kafka follow within some cycles.
-// KAGAMI_SOURCE_GROUPS is how many.
-func (w *world) manyGroups(topic string) {
+// checkManyGroupsSync checks that the offsets of many groups are synced. KAGAMI_SOURCE_GROUPS
+// sets their number.
+func (w *fixture) checkManyGroupsSync(topic string) {
 	w.t.Helper()
 	count := EnvInt(w.t, "KAGAMI_SOURCE_GROUPS", 200)
 	names := make([]string, count)
@@ -179,6 +180,6 @@ func (w *world) manyGroups(topic string) {
 			return nil
 		}))
 		cancel()
-		w.t.Logf("%d groups committed within %s, all here %s later", count, committed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
+		w.t.Logf("%d groups committed in %s and were synced %s later", count, committed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
 	}
 }

@@ -13,93 +13,93 @@ import (
 	"kagami/test/kafka"
 )
 
-// mirrored is a world with a mirror m and one topic in state MIRRORING.
-func mirrored(t *testing.T, topic string) *world {
+// mirrored returns a fixture in which mirror "m" has caught up on one topic.
+func mirrored(t *testing.T, topic string) *fixture {
 	t.Helper()
-	w := newWorld(t, NodeOptions{})
-	w.topic(topic, 2, 1)
+	w := newFixture(t, NodeOptions{})
+	w.createTopic(topic, 2, 1)
 	w.load(topic, Records{Count: 100})
-	w.create("m")
+	w.createMirror("m")
 	w.start("m", topic)
-	w.equal(topic)
+	w.awaitEqual(topic)
 	return w
 }
 
-// TestD7D8D9D10PauseResumeStop walks one topic through its states by the tool;
-// each refusal has its code and leaves everything as it was.
-func TestD7D8D9D10PauseResumeStop(t *testing.T) {
+// The tool moves a topic through its states. Invalid commands return specific errors and change
+// nothing.
+func TestCLIPauseResumeStop(t *testing.T) {
 	t.Parallel()
-	const topic = "d7"
+	const topic = "states"
 	w := mirrored(t, topic)
 	only := []string{topic}
 
-	// D9: resume of an active topic.
+	// Resuming an active topic fails.
 	res, err := w.adm.ResumeMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), messages.ErrNotPaused)
-	w.fails(topic+": ", "--resume", "--mirror", "m", "--topics", topic)
+	w.runExpectingError(topic+": ", "--resume", "--mirror", "m", "--topics", topic)
 
-	// D7: pause, and again.
-	require.Equal(t, "Paused mirroring for 1 topic(s) in mirror m: [d7]", w.run("--pause", "--mirror", "m", "--topics", topic))
-	w.await("m", "PAUSED", topic)
+	// Pausing succeeds once and fails the second time.
+	require.Equal(t, "Paused mirroring for 1 topic(s) in mirror m: [states]", w.run("--pause", "--mirror", "m", "--topics", topic))
+	w.awaitState("m", "PAUSED", topic)
 	res, err = w.adm.PauseMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), messages.ErrAlreadyPaused)
-	w.fails(topic+": ", "--pause", "--mirror", "m", "--topics", topic)
-	w.await("m", "PAUSED", topic)
+	w.runExpectingError(topic+": ", "--pause", "--mirror", "m", "--topics", topic)
+	w.awaitState("m", "PAUSED", topic)
 	require.Error(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 1}), "a paused topic is read-only")
 
-	// D8: resume goes on from the log end: nothing is cut, nothing is missing.
+	// Resuming continues from the log end offset without truncation.
 	before := w.end(w.b, topic, 0)
 	w.load(topic, Records{Count: 100})
 	require.Equal(t, before, w.end(w.b, topic, 0))
-	require.Equal(t, "Resumed mirroring for 1 topic(s) in mirror m: [d7]", w.run("--resume", "--mirror", "m", "--topics", topic))
-	w.await("m", "MIRRORING", topic)
-	w.equal(topic)
+	require.Equal(t, "Resumed mirroring for 1 topic(s) in mirror m: [states]", w.run("--resume", "--mirror", "m", "--topics", topic))
+	w.awaitState("m", "MIRRORING", topic)
+	w.awaitEqual(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
 	for _, p := range ps {
 		require.Zero(t, p.CutRecords)
 	}
 
-	// D10: after a stop, pause is refused and stop is a success.
-	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [d7]", w.run("--stop", "--mirror", "m", "--topics", topic))
-	w.await("m", "STOPPED", topic)
+	// After a stop, pausing fails and another stop succeeds.
+	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.run("--stop", "--mirror", "m", "--topics", topic))
+	w.awaitState("m", "STOPPED", topic)
 	res, err = w.adm.PauseMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), messages.ErrBeingStopped)
 	end := w.end(w.b, topic, 0)
-	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [d7]", w.run("--stop", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.run("--stop", "--mirror", "m", "--topics", topic))
 	require.Equal(t, end, w.end(w.b, topic, 0), "the second stop changes nothing")
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 5}))
 	ps, err = Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
 	for _, p := range ps {
-		require.GreaterOrEqual(t, p.LastMirrorEpoch, int32(0), "%s-%d has an LME", p.Topic, p.Partition)
+		require.GreaterOrEqual(t, p.LastMirrorEpoch, int32(0), "%s-%d must have a last mirror epoch", p.Topic, p.Partition)
 	}
 }
 
-func TestD11TopicInTwoMirrors(t *testing.T) {
+func TestCLIRejectsTopicInTwoMirrors(t *testing.T) {
 	t.Parallel()
-	w := mirrored(t, "d11")
-	w.create("m2")
-	w.fails("d11: ", "--start", "--mirror", "m2", "--topics", "d11")
-	detail, err := w.a.Topic(w.ctx, "d11")
+	w := mirrored(t, "claimed")
+	w.createMirror("m2")
+	w.runExpectingError("claimed: ", "--start", "--mirror", "m2", "--topics", "claimed")
+	detail, err := w.a.Topic(w.ctx, "claimed")
 	require.NoError(t, err)
 	require.NotZero(t, detail.ID)
-	w.stop("m", "d11")
-	w.start("m2", "d11")
-	w.equal("d11")
-	name, _ := w.config(w.b, "d11", "mirror.name")
+	w.stop("m", "claimed")
+	w.start("m2", "claimed")
+	w.awaitEqual("claimed")
+	name, _ := w.config(w.b, "claimed", "mirror.name")
 	require.Equal(t, "m2", name)
 }
 
-func TestD12D13DeleteMirror(t *testing.T) {
+func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 	t.Parallel()
-	const topic = "d13"
+	const topic = "released"
 	w := mirrored(t, topic)
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, "m"), messages.ErrMirrorNotEmpty)
-	w.fails("", "--delete", "--mirror", "m")
+	w.runExpectingError("", "--delete", "--mirror", "m")
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, "none"), messages.ErrUnknownMirror)
 	name, _ := w.config(w.b, topic, "mirror.name")
 	require.Equal(t, "m", name)
@@ -114,7 +114,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 		}
 		return nil
 	}))
-	// Tombstones for both record types are the last word in __mirror_state.
+	// Deletion writes tombstones for both record types to __mirror_state.
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		res, err := w.node.Tool(w.ctx, "kafka-dump-log", "--mirror-state-decoder")
 		if err != nil {
@@ -128,13 +128,13 @@ func TestD12D13DeleteMirror(t *testing.T) {
 		}
 		return nil
 	}))
-	w.create("m") // the name is free again
+	w.createMirror("m") // The name can be reused.
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 5}), "an ordinary topic now")
 }
 
-func TestD14InvalidNames(t *testing.T) {
+func TestCLIRejectsInvalidMirrorNames(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
+	w := newFixture(t, NodeOptions{})
 	boot := w.source.Bootstrap()
 	file := w.mirrorFile("bootstrap.servers=" + boot)
 	for _, row := range []struct{ what, name string }{
@@ -146,19 +146,19 @@ func TestD14InvalidNames(t *testing.T) {
 			if row.name != "" {
 				sub := *w
 				sub.t = t
-				sub.fails("", "--create", "--mirror", row.name, "--mirror-config", file)
+				sub.runExpectingError("", "--create", "--mirror", row.name, "--mirror-config", file)
 			}
 		})
 	}
 	require.Equal(t, "No mirrors found", w.run("--list"))
 }
 
-func TestD15CreateTwice(t *testing.T) {
+func TestCLIRejectsDuplicateMirror(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
-	w.create("m")
+	w := newFixture(t, NodeOptions{})
+	w.createMirror("m")
 	boot := w.source.Bootstrap()
 	require.ErrorIs(t, w.adm.CreateClusterMirror(w.ctx, "m", map[string]*string{"bootstrap.servers": &boot}), messages.ErrMirrorExists)
-	w.fails("", "--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+boot))
+	w.runExpectingError("", "--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+boot))
 	require.Len(t, strings.Split(w.run("--list"), "\n"), 2)
 }

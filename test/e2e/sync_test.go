@@ -21,7 +21,7 @@ import (
 )
 
 // alterTopic sets topic configs on one side; a nil value removes a key.
-func (w *world) alterTopic(side *Side, topic string, configs map[string]*string) {
+func (w *fixture) alterTopic(side *Side, topic string, configs map[string]*string) {
 	w.t.Helper()
 	var changes []kadm.AlterConfig
 	for k, v := range configs {
@@ -38,7 +38,7 @@ func (w *world) alterTopic(side *Side, topic string, configs map[string]*string)
 	}
 }
 
-// overrides are the configs set on a topic.
+// overrides returns a topic's dynamic configs, except mirror.name.
 func overrides(ctx context.Context, side *Side, topic string) (map[string]string, error) {
 	rc, err := side.Admin.DescribeTopicConfigs(ctx, topic)
 	if err != nil {
@@ -57,9 +57,9 @@ func overrides(ctx context.Context, side *Side, topic string) (map[string]string
 	return out, nil
 }
 
-// awaitOverrides waits until B has these overrides, and others only for the settings that
-// are copied from the source's broker defaults.
-func (w *world) awaitOverrides(topic string, want map[string]string) {
+// awaitOverrides waits until the destination's dynamic topic configs equal want, ignoring
+// those copied from the source's broker defaults.
+func (w *fixture) awaitOverrides(topic string, want map[string]string) {
 	w.t.Helper()
 	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		got, err := overrides(ctx, w.b, topic)
@@ -73,31 +73,30 @@ func (w *world) awaitOverrides(topic string, want map[string]string) {
 	})
 }
 
-// TestK3TopicConfigs: configs of real Kafka's topic appear on B; excluded ones don't
-// (D31); one that A drops goes, and B's own stay (D52); a paused topic keeps what it has.
-func TestK3D31D52TopicConfigs(t *testing.T) {
+// Topic configs follow the source, including deletions. Excluded configs are not copied, local
+// overrides are kept, and paused topics are not synced.
+func TestTopicConfigsFollowKafka(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}})
-	w.topic("k3", 1, 1, "retention.ms=3600000000", "cleanup.policy=compact", "min.insync.replicas=2", "compression.type=zstd")
-	w.load("k3", Records{Count: 20})
-	w.create("m")
-	w.start("m", "k3")
-	w.awaitOverrides("k3", map[string]string{"retention.ms": "3600000000", "cleanup.policy": "compact", "compression.type": "zstd"})
-	w.alterTopic(w.b, "k3", map[string]*string{"segment.bytes": new("2097152")})
-	w.alterTopic(w.a, "k3", map[string]*string{"retention.ms": new("7200000000"), "min.insync.replicas": new("1"), "compression.type": nil, "max.message.bytes": new("2000000")})
-	w.awaitOverrides("k3", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
-	w.equal("k3")
-	w.run("--pause", "--mirror", "m", "--topics", "k3")
-	w.await("m", "PAUSED", "k3")
-	w.alterTopic(w.a, "k3", map[string]*string{"retention.ms": new("1")})
-	w.topic("k3-later", 1, 1, "retention.ms=5000000000")
-	w.start("m", "k3-later")
-	w.awaitOverrides("k3-later", map[string]string{"retention.ms": "5000000000"}) // a cycle has passed
-	w.awaitOverrides("k3", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
+	w := newFixture(t, NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}})
+	w.createTopic("configs", 1, 1, "retention.ms=3600000000", "cleanup.policy=compact", "min.insync.replicas=2", "compression.type=zstd")
+	w.load("configs", Records{Count: 20})
+	w.createMirror("m")
+	w.start("m", "configs")
+	w.awaitOverrides("configs", map[string]string{"retention.ms": "3600000000", "cleanup.policy": "compact", "compression.type": "zstd"})
+	w.alterTopic(w.b, "configs", map[string]*string{"segment.bytes": new("2097152")})
+	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("7200000000"), "min.insync.replicas": new("1"), "compression.type": nil, "max.message.bytes": new("2000000")})
+	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
+	w.awaitEqual("configs")
+	w.run("--pause", "--mirror", "m", "--topics", "configs")
+	w.awaitState("m", "PAUSED", "configs")
+	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("1")})
+	w.createTopic("configs-later", 1, 1, "retention.ms=5000000000")
+	w.start("m", "configs-later")
+	w.awaitOverrides("configs-later", map[string]string{"retention.ms": "5000000000"}) // This proves that a sync cycle has run.
+	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
 }
 
-// consumeGroup reads n records of a topic as a member of a group, commits each poll, and
-// leaves. The values come back.
+// consumeGroup joins a group, consumes and commits n records, and returns their values.
 func consumeGroup(ctx context.Context, bootstrap, group, topic string, n int, opts ...kgo.Opt) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
@@ -123,7 +122,7 @@ func consumeGroup(ctx context.Context, bootstrap, group, topic string, n int, op
 	return out, nil
 }
 
-// committedOn is what a group has committed.
+// committedOn returns a group's committed offsets by partition.
 func committedOn(ctx context.Context, side *Side, group string) (map[string]kadm.Offset, error) {
 	fetched, err := side.Admin.FetchOffsets(ctx, group)
 	if err != nil {
@@ -132,15 +131,15 @@ func committedOn(ctx context.Context, side *Side, group string) (map[string]kadm
 	out := map[string]kadm.Offset{}
 	fetched.Each(func(o kadm.OffsetResponse) {
 		if o.Err == nil && o.At >= 0 {
-			o.TopicID = kadm.TopicID{} // old sources have none
+			o.TopicID = kadm.TopicID{} // Old sources report no topic ids.
 			out[fmt.Sprintf("%s-%d", o.Topic, o.Partition)] = o.Offset
 		}
 	})
 	return out, nil
 }
 
-// awaitGroup waits until B has A's offsets of a group.
-func (w *world) awaitGroup(group string) map[string]kadm.Offset {
+// awaitGroup waits until a group has the same committed offsets on both clusters.
+func (w *fixture) awaitGroup(group string) map[string]kadm.Offset {
 	w.t.Helper()
 	var want map[string]kadm.Offset
 	w.eventually(convergeTimeout, func(ctx context.Context) error {
@@ -158,31 +157,30 @@ func (w *world) awaitGroup(group string) map[string]kadm.Offset {
 	return want
 }
 
-// TestK5D27D29Groups: offsets of groups of both protocols follow those of real Kafka, and
-// a consumer of either protocol goes on on B; groups by pattern; a group that works on B
-// is left alone.
-func TestK5D27D29Groups(t *testing.T) {
+// Committed offsets are synced for groups that match the patterns, and consumers of either
+// protocol can resume from them. A group with members on the destination is not overwritten.
+func TestGroupOffsetsFollowKafka(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
-	w.topic("k5", 2, 1)
-	w.load("k5", Records{Count: 100})
-	w.create("m", "mirror.groups.include=k5-.*", "mirror.groups.exclude=k5-not.*")
-	w.start("m", "k5")
-	w.equal("k5")
+	w := newFixture(t, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
+	w.createTopic("offsets", 2, 1)
+	w.load("offsets", Records{Count: 100})
+	w.createMirror("m", "mirror.groups.include=offsets-.*", "mirror.groups.exclude=offsets-not.*")
+	w.start("m", "offsets")
+	w.awaitEqual("offsets")
 	byServer := []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 	seen := map[string][]string{}
 	for _, g := range []struct {
 		name string
 		opts []kgo.Opt
-	}{{name: "k5-classic"}, {name: "k5-consumer", opts: byServer}, {name: "k5-not"}, {name: "other-k5"}} {
-		values, err := consumeGroup(w.ctx, w.source.Bootstrap(), g.name, "k5", 40, g.opts...)
+	}{{name: "offsets-classic"}, {name: "offsets-consumer", opts: byServer}, {name: "offsets-not"}, {name: "other-offsets"}} {
+		values, err := consumeGroup(w.ctx, w.source.Bootstrap(), g.name, "offsets", 40, g.opts...)
 		require.NoError(t, err)
 		seen[g.name] = values
 	}
-	for group, opts := range map[string][]kgo.Opt{"k5-classic": byServer, "k5-consumer": nil} {
+	for group, opts := range map[string][]kgo.Opt{"offsets-classic": byServer, "offsets-consumer": nil} {
 		w.awaitGroup(group)
-		rest, err := consumeGroup(w.ctx, w.node.Bootstrap(), group, "k5", 60, opts...)
-		require.NoError(t, err, "of the other protocol, which a group without members allows")
+		rest, err := consumeGroup(w.ctx, w.node.Bootstrap(), group, "offsets", 60, opts...)
+		require.NoError(t, err, "an empty group must accept either protocol")
 		all := map[string]bool{}
 		for _, v := range append(seen[group], rest...) {
 			require.False(t, all[v], "%s was read twice", v)
@@ -190,14 +188,14 @@ func TestK5D27D29Groups(t *testing.T) {
 		}
 		require.Len(t, all, 100)
 	}
-	for _, group := range []string{"k5-not", "other-k5"} {
+	for _, group := range []string{"offsets-not", "other-offsets"} {
 		got, err := committedOn(w.ctx, w.b, group)
 		require.NoError(t, err)
 		require.Empty(t, got)
 	}
 
-	// A member on B, and the source's group moves: B's offsets stay.
-	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()), kgo.ConsumerGroup("k5-live"), kgo.ConsumeTopics("k5"), kgo.DisableAutoCommit(),
+	// While the group has a member on the destination, source commits are ignored.
+	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()), kgo.ConsumerGroup("offsets-live"), kgo.ConsumeTopics("offsets"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	require.NoError(t, err)
 	defer cl.CloseAllowingRebalance()
@@ -208,21 +206,21 @@ func TestK5D27D29Groups(t *testing.T) {
 		some = append(some, f.Records()...)
 	}
 	require.NoError(t, cl.CommitRecords(w.ctx, some...))
-	before, err := committedOn(w.ctx, w.b, "k5-live")
+	before, err := committedOn(w.ctx, w.b, "offsets-live")
 	require.NoError(t, err)
-	for _, group := range []string{"k5-live", "k5-marker"} {
+	for _, group := range []string{"offsets-live", "offsets-marker"} {
 		var offsets kadm.Offsets
-		offsets.AddOffset("k5", 0, 7, -1)
+		offsets.AddOffset("offsets", 0, 7, -1)
 		require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, group, offsets))
 	}
-	w.awaitGroup("k5-marker") // a cycle has passed
-	after, err := committedOn(w.ctx, w.b, "k5-live")
+	w.awaitGroup("offsets-marker") // This proves that a sync cycle has run.
+	after, err := committedOn(w.ctx, w.b, "offsets-live")
 	require.NoError(t, err)
 	require.Equal(t, before, after)
 }
 
-// streamsGroup creates an empty streams group (KIP-1071) on A.
-func (w *world) streamsGroup(group, topic string) {
+// streamsGroup creates an empty streams group (KIP-1071) on the source.
+func (w *fixture) streamsGroup(group, topic string) {
 	w.t.Helper()
 	join := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	join.Group, join.MemberID, join.ProcessID, join.RebalanceTimeoutMillis = group, "member", new("process"), 60_000
@@ -252,13 +250,14 @@ func (w *world) streamsGroup(group, topic string) {
 	require.Equal(w.t, "streams", listed[group].GroupType)
 }
 
-// Whichever node receives a stop, B has A's latest offsets before the command returns.
+// Whichever node receives a stop, the destination has the source's latest group offsets before the
+// command returns.
 func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 	t.Parallel()
-	w := newClusterWorld(t, ClusterOptions{})
+	w := newClusterFixture(t, ClusterOptions{})
 	topics, groups := []string{"final-0", "final-1", "final-2"}, []string{"final-streams", "final-a", "final-b", "final-c"}
 	for _, topic := range topics {
-		w.topic(topic, 1, 1)
+		w.createTopic(topic, 1, 1)
 		w.load(topic, Records{Count: 20})
 	}
 	w.streamsGroup(groups[0], topics[0])
@@ -270,9 +269,9 @@ func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 		}
 	}
 	commit(topics[0], 5)
-	w.create("m", "mirror.groups.include=final-.*")
+	w.createMirror("m", "mirror.groups.include=final-.*")
 	w.start("m", topics...)
-	w.equal(topics...)
+	w.awaitEqual(topics...)
 	for _, group := range groups {
 		w.awaitGroup(group)
 	}
@@ -293,14 +292,14 @@ func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 	}
 
 	// A restart truncates the stop's marker; local groups that read past it must not skip a record.
-	w.await("m", "STOPPED", topics[0])
+	w.awaitState("m", "STOPPED", topics[0])
 	var past kadm.Offsets
 	past.AddOffset(topics[0], 0, 21, -1)
 	for _, group := range groups {
 		require.NoError(t, w.b.Admin.CommitAllOffsets(w.ctx, "local-"+group, past))
 	}
 	w.start("m", topics[0])
-	w.await("m", "MIRRORING", topics[0])
+	w.awaitState("m", "MIRRORING", topics[0])
 	for _, group := range groups {
 		got, err := committedOn(w.ctx, w.b, "local-"+group)
 		require.NoError(t, err)

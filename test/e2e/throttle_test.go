@@ -10,19 +10,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// slowRate would need most of a minute for slowRecords: what isn't held is long done.
+// slowRate is in bytes per second. Copying slowRecords at this rate takes about a minute.
 const slowRate = 100_000
 
 var slowRecords = Records{Count: 6000, Size: 1000}
 
-// behind fails if the topic is copied whole already.
-func (w *world) behind(topic string) {
+// requireLagging fails if the topic has already caught up.
+func (w *fixture) requireLagging(topic string) {
 	w.t.Helper()
-	require.Less(w.t, w.end(w.b, topic, 0), w.end(w.a, topic, 0), "%s isn't slowed down", topic)
+	require.Less(w.t, w.end(w.b, topic, 0), w.end(w.a, topic, 0), "%s is not throttled", topic)
 }
 
-// brokerConfig sets a dynamic config of all nodes, and takes it away if value is nil.
-func (w *world) brokerConfig(key string, value *string) {
+// brokerConfig sets a cluster-wide dynamic config, or deletes it if value is nil.
+func (w *fixture) brokerConfig(key string, value *string) {
 	w.t.Helper()
 	op := kadm.SetConfig
 	if value == nil {
@@ -35,40 +35,39 @@ func (w *world) brokerConfig(key string, value *string) {
 	}
 }
 
-// TestD33Throttle: what is listed obeys the rate, what isn't doesn't notice. The rate is
-// one of all mirrors, and a change counts at once.
-func TestD33Throttle(t *testing.T) {
+// The replication throttle limits only the topics that opt in, and removing it takes effect
+// immediately.
+func TestThrottleLimitsOnlyListedTopics(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
-	w.topic("d33-slow", 1, 1)
-	w.topic("d33-free", 1, 1)
+	w := newFixture(t, NodeOptions{})
+	w.createTopic("throttle-slow", 1, 1)
+	w.createTopic("throttle-free", 1, 1)
 	w.brokerConfig("mirror.replication.throttled.rate", new(fmt.Sprint(slowRate)))
-	w.create("m")
-	w.start("m", "d33-slow", "d33-free")
-	res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "d33-slow")
+	w.createMirror("m")
+	w.start("m", "throttle-slow", "throttle-free")
+	res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "throttle-slow")
 	require.NoError(t, err)
 	for _, r := range res {
 		require.NoError(t, r.Err)
 	}
-	w.load("d33-slow", slowRecords)
-	w.load("d33-free", slowRecords)
-	w.equal("d33-free")
-	w.behind("d33-slow")
-	w.await("m", "MIRRORING", "d33-slow")
+	w.load("throttle-slow", slowRecords)
+	w.load("throttle-free", slowRecords)
+	w.awaitEqual("throttle-free")
+	w.requireLagging("throttle-slow")
+	w.awaitState("m", "MIRRORING", "throttle-slow")
 	w.brokerConfig("mirror.replication.throttled.rate", nil)
-	w.equal("d33-slow")
+	w.awaitEqual("throttle-slow")
 }
 
-// TestD34QuotaOfTheSource: the source's quota on the client id of a mirror's worker is
-// obeyed; another mirror has another client id.
-func TestD34QuotaOfTheSource(t *testing.T) {
+// A mirror honors the source's quota for its client id, and another mirror is unaffected.
+func TestMirrorHonorsKafkaQuota(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, NodeOptions{})
-	w.topic("d34-slow", 1, 1)
-	w.topic("d34-free", 1, 1)
+	w := newFixture(t, NodeOptions{})
+	w.createTopic("quota-slow", 1, 1)
+	w.createTopic("quota-free", 1, 1)
 	quota := func(remove bool) {
 		t.Helper()
-		id := "broker-1-fetcher-0-mirror-d34q"
+		id := "broker-1-fetcher-0-mirror-limited"
 		res, err := w.a.Admin.AlterClientQuotas(w.ctx, []kadm.AlterClientQuotaEntry{{
 			Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: &id}},
 			Ops:    []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: slowRate, Remove: remove}},
@@ -80,15 +79,15 @@ func TestD34QuotaOfTheSource(t *testing.T) {
 	}
 	quota(false)
 	t.Cleanup(func() { quota(true) })
-	w.load("d34-slow", slowRecords)
-	w.load("d34-free", slowRecords)
-	w.create("d34q")
-	w.create("d34p")
-	startByAPI(w, "d34q", "d34-slow")
-	w.start("d34p", "d34-free")
-	w.equal("d34-free")
-	w.behind("d34-slow")
-	w.await("d34q", "MIRRORING", "d34-slow")
+	w.load("quota-slow", slowRecords)
+	w.load("quota-free", slowRecords)
+	w.createMirror("limited")
+	w.createMirror("unlimited")
+	startByAPI(w, "limited", "quota-slow")
+	w.start("unlimited", "quota-free")
+	w.awaitEqual("quota-free")
+	w.requireLagging("quota-slow")
+	w.awaitState("limited", "MIRRORING", "quota-slow")
 	quota(true)
-	w.equal("d34-slow")
+	w.awaitEqual("quota-slow")
 }

@@ -19,14 +19,14 @@ import (
 	"kagami/test/kafka"
 )
 
-// toolCall is one call of one of Kafka's tools.
+// toolCall is one invocation of a Kafka tool.
 type toolCall struct {
 	in, class string
-	args      string // cut at spaces; DIR is a folder with the files of toolFiles
-	sorted    bool   // the order of the lines means nothing
+	args      string // split at spaces; DIR stands for the directory that holds toolFiles
+	sorted    bool   // ignore the order of output lines
 }
 
-// toolFiles are what some calls read.
+// toolFiles holds the input files of the calls.
 var toolFiles = map[string]string{
 	"cut.json":    `{"version":1,"partitions":[{"topic":"t","partition":0,"offset":-1},{"topic":"t","partition":1,"offset":-1},{"topic":"t","partition":2,"offset":-1}]}`,
 	"beyond.json": `{"version":1,"partitions":[{"topic":"t","partition":0,"offset":9999}]}`,
@@ -35,7 +35,7 @@ var toolFiles = map[string]string{
 	"elect.json":  `{"partitions":[{"topic":"t","partition":0},{"topic":"nope","partition":0}]}`,
 }
 
-// toolScript is what an administrator does in a first hour, good calls and bad ones.
+// toolScript is a sequence of typical admin commands, both valid and invalid.
 var toolScript = []toolCall{
 	{class: kafka.Topics, args: "--create --topic t --partitions 2 --config retention.ms=3600000"},
 	{class: kafka.Topics, args: "--create --topic c --config cleanup.policy=compact"},
@@ -147,8 +147,9 @@ var toolScript = []toolCall{
 	{class: kafka.Topics, args: "--list --exclude-internal"},
 }
 
-// unlike are parts of a text that differ by themselves: addresses, folders, ids, times.
-var unlike = []struct {
+// outputMasks masks output that is expected to differ, such as addresses, paths, ids and
+// times.
+var outputMasks = []struct {
 	re *regexp.Regexp
 	by string
 }{
@@ -163,32 +164,32 @@ var unlike = []struct {
 	{regexp.MustCompile(`console-consumer-\d+`), "console-consumer-N"},
 	{regexp.MustCompile(`adminclient-\d+`), "adminclient-N"},
 	{regexp.MustCompile(`(ProducerId\s.*\n)\d+`), "${1}PID"},
-	// The text of an error is in our own words; the class says what it is.
+	// Compare only exception classes, because Kagami words its messages differently.
 	{regexp.MustCompile(`(\w+Exception: |Error while executing topic command : )[^\n]*`), "${1}WORDS"},
 	{regexp.MustCompile(`(Could not upgrade no.such to 1\.|for broker ID 77 failed:).*`), "${1} WORDS"},
-	// A producer cuts its batches by the clock.
+	// Log sizes depend on the timing of producer batching.
 	{regexp.MustCompile(`"size":[1-9]\d*`), `"size":SIZE`},
-	// A setting of the fixture's brokers.
+	// The Kafka fixture sets this config explicitly.
 	{regexp.MustCompile(`,?file\.delete\.delay\.ms=60000\n`), "\n"},
 	{regexp.MustCompile(`STATIC_BROKER_CONFIG:log\.segment\.delete\.delay\.ms=60000, `), ""},
-	// What Kafka sets for the whole cluster when it turns eligible leader replicas on.
+	// Kafka sets this config cluster-wide when it enables eligible leader replicas.
 	{regexp.MustCompile(`Configs: min\.insync\.replicas=1,?`), "Configs: "},
 	{regexp.MustCompile(`DYNAMIC_DEFAULT_BROKER_CONFIG:min\.insync\.replicas=1, `), ""},
 	{regexp.MustCompile(`(?m)^ min\.insync\.replicas=1 sensitive=false synonyms=\{DYNAMIC_DEFAULT_BROKER_CONFIG.*\n`), ""},
-	// See docs/compatibility.md: configs that only one of both has, or that have another default.
+	// Only Kagami has the mirror configs, and its flush.ms has a different default.
 	{regexp.MustCompile(`(?m)^ (mirror\.|flush\.ms=).*\n`), ""},
 }
 
 var readOnlyCall = regexp.MustCompile(`describe|--list|GetOffset`)
 
-func alike(c toolCall, r kafka.Result) string {
+func normalizeOutput(c toolCall, r kafka.Result) string {
 	text := fmt.Sprintf("exit %d\n%s--- errors\n%s", r.Code, r.Stdout, r.Stderr)
-	for _, u := range unlike {
+	for _, u := range outputMasks {
 		text = u.re.ReplaceAllString(text, u.by)
 	}
 	var out []string
 	for line := range strings.Lines(text) {
-		// Of a stack trace; and a first connection fails now and then on a busy machine.
+		// Skip stack frames, and connection warnings that occur sporadically under load.
 		if strings.HasPrefix(line, "\tat ") || strings.Contains(line, "could not be established. Node may not be available") {
 			continue
 		}
@@ -197,12 +198,12 @@ func alike(c toolCall, r kafka.Result) string {
 	if c.sorted {
 		slices.Sort(out)
 	}
-	return strings.Join(slices.Compact(out), "\n") // how often a client tries again means nothing
+	return strings.Join(slices.Compact(out), "\n") // Ignore lines repeated by client retries.
 }
 
-// TestToolsAsKafka: Kafka's own tools say the same of a Kagami node as of Kafka, also
-// when they are given nonsense, warnings included.
-func TestToolsAsKafka(t *testing.T) {
+// Kafka's tools print the same output and warnings for Kagami as for Apache Kafka, including for
+// invalid input.
+func TestToolOutputMatchesKafka(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "javac")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -214,10 +215,10 @@ func TestToolsAsKafka(t *testing.T) {
 	for name, text := range toolFiles {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
-	say := func(bootstrap string, c toolCall) string {
+	run := func(bootstrap string, c toolCall) string {
 		t.Helper()
 		args := append(strings.Fields(strings.ReplaceAll(c.args, "DIR", dir)), "--bootstrap-server", bootstrap)
-		if !strings.HasPrefix(c.args, "--") { // a subcommand comes first, the server before it where the tool wants it so
+		if !strings.HasPrefix(c.args, "--") { // Tools with subcommands differ in where they expect --bootstrap-server.
 			args = append([]string{"--bootstrap-server", bootstrap}, strings.Fields(c.args)...)
 			if c.class == kafka.ClusterTool {
 				args = append(strings.Fields(c.args), "--bootstrap-server", bootstrap)
@@ -225,16 +226,16 @@ func TestToolsAsKafka(t *testing.T) {
 		}
 		res, err := host.Run(ctx, c.in, c.class, args...)
 		require.NoError(t, err)
-		return alike(c, res)
+		return normalizeOutput(c, res)
 	}
 	for _, c := range toolScript {
 		name := c.class[strings.LastIndex(c.class, ".")+1:] + " " + c.args
-		theirs, ours := say(real.Bootstrap(), c), say(n.Bootstrap(), c)
+		theirs, ours := run(real.Bootstrap(), c), run(n.Bootstrap(), c)
 		if readOnlyCall.MatchString(name) {
 			// Kafka's broker may not have applied the previous command yet.
 			settle, cancel := context.WithTimeout(ctx, 10*time.Second)
 			for theirs != ours && settle.Err() == nil {
-				theirs = say(real.Bootstrap(), c)
+				theirs = run(real.Bootstrap(), c)
 			}
 			cancel()
 		}

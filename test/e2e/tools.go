@@ -14,8 +14,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// Run runs one of Kagami's own tools. An exit code other than 0 is no error: it
-// is in the result, for the caller to judge.
+// Run runs a command from cmd/. A nonzero exit code is reported in the result, not as an
+// error.
 func Run(ctx context.Context, name string, args ...string) (kafka.Result, error) {
 	path, err := Program(name)
 	if err != nil {

@@ -19,23 +19,22 @@ import (
 	"kagami/test/kafka"
 )
 
-// txnPoints are fault points that transactions and groups pass.
+// txnPoints lists the prefixes of the fault points that transactions and groups pass.
 var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal.", "file.data.", "journal.internal.", "journal.data."}
 
-// TestTxnCrashPoints: one node ends at one point after the other, between two effects of a
-// transaction or of a group and in the middle of its files, under the clients of
-// TestClusterTransactions. KAGAMI_TXN_CRASHES says how often, points and times are drawn.
+// A single node crashes at random fault points under transactional and consumer group workloads.
+// KAGAMI_TXN_CRASHES sets the number of crashes.
 func TestTxnCrashPoints(t *testing.T) {
 	seed, crashes := killSeed(t), EnvInt(t, "KAGAMI_TXN_CRASHES", 3)
-	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -run TestTxnCrashPoints ./test/e2e", crashes, seed)
+	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTxnCrashPoints ./test/e2e", crashes, seed)
 	rng := rand.New(rand.NewPCG(seed, 12))
 	program, err := FaultServer()
 	require.NoError(t, err)
 	dir := t.TempDir()
 	list := filepath.Join(dir, "points")
 	props := map[string]string{"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3", "group.initial.rebalance.delay.ms": "100"}
-	cleaned := rng.IntN(2) == 1 // then the logs of the coordinators don't tell all that was
-	if cleaned {
+	compacted := rng.IntN(2) == 1 // Half of the runs also compact the coordinators' logs.
+	if compacted {
 		maps.Copy(props, map[string]string{"offsets.topic.segment.bytes": "65536", "transaction.state.log.segment.bytes": "65536", "log.cleaner.backoff.ms": "500"})
 	}
 	node := StartNode(t, NodeOptions{Dir: dir, Program: program, Env: []string{"KAGAMI_FAULT_LIST=" + list}, Properties: props})
@@ -47,10 +46,10 @@ func TestTxnCrashPoints(t *testing.T) {
 	created, err := side.Admin.CreateTopics(ctx, 3, 1, nil, txnIn, txnOut, txnWide, groupIn)
 	require.NoError(t, err)
 	require.NoError(t, created.Error())
-	history, err := StartTxnHistory(node.Bootstrap(), TxnHistoryOptions{Partitions: 3, Transformers: 2, Writers: 2, Timeout: 6 * time.Second, Cleaned: cleaned})
+	history, err := StartTxnHistory(node.Bootstrap(), TxnHistoryOptions{Partitions: 3, Transformers: 2, Writers: 2, Timeout: 6 * time.Second, Compacted: compacted})
 	require.NoError(t, err)
 	defer history.Stop()
-	groups, err := StartGroupHistory(node.Bootstrap(), 3, cleaned)
+	groups, err := StartGroupHistory(node.Bootstrap(), 3, compacted)
 	require.NoError(t, err)
 	defer groups.Stop()
 	awaitTxns(ctx, t, history, 40)
@@ -85,22 +84,22 @@ func TestTxnCrashPoints(t *testing.T) {
 	t.Logf("%s; %d offsets of groups; %d points of %d weren't reached", history.Counts(), groups.Acked(), missed, crashes)
 }
 
-// awaitTxns waits until so many more transactions are committed.
+// awaitTxns waits until the given number of additional transactions have committed.
 func awaitTxns(ctx context.Context, t *testing.T, h *TxnHistory, more int) {
 	t.Helper()
 	at := h.Committed()
-	ctx, cancel := context.WithTimeout(ctx, txnPatience)
+	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
 	require.NoError(t, kafka.Poll(ctx, func() error {
 		if n := h.Committed(); n < at+more {
-			return fmt.Errorf("%d transactions are committed, %d were: %s", n, at, h.Counts())
+			return fmt.Errorf("%d transactions committed, previously %d: %s", n, at, h.Counts())
 		}
 		return nil
 	}))
 }
 
-// readPoints are the names of the points in a list that transactions pass, and how often
-// each was reached.
+// readPoints reads a KAGAMI_FAULT_LIST file and returns the relevant fault points and their
+// hit counts.
 func readPoints(t *testing.T, list string) (points []string, times map[string]int) {
 	t.Helper()
 	b, err := os.ReadFile(list)

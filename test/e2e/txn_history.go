@@ -15,10 +15,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TxnHistory is what transactional clients were told while nodes died: members of a
-// group that consume, transform and produce in transactions, producers of transactions
-// over several partitions that commit, abort, or are abandoned in the middle, and
-// committed readers. Check compares it with the logs that are left, see judgeTxns.
+// TxnHistory runs transactional clients during faults and records what they observe.
+// Transformers consume, transform and produce in a group. Writers commit, abort or abandon
+// multi-partition transactions. Consumers use read_committed. Check compares the observations
+// with the final logs.
 type TxnHistory struct {
 	bootstrap string
 	opts      TxnHistoryOptions
@@ -26,27 +26,28 @@ type TxnHistory struct {
 	stopFeed, stopWork context.CancelFunc
 	feeders, workers   sync.WaitGroup
 
-	mu       sync.Mutex
-	fed      map[int32]int64 // acknowledged records of the input, by partition
-	attempts map[string]*txnAttempt
-	reads    []map[txnPlace]string // by reader
-	faults   []string
-	next     int
+	mu         sync.Mutex
+	fed        map[int32]int64 // number of acknowledged input records, by partition
+	attempts   map[string]*txnAttempt
+	reads      []map[txnPosition]string // one map per consumer
+	violations []string
+	next       int
 }
 
-// TxnHistoryOptions of the clients. The zero value isn't useful.
+// TxnHistoryOptions configures the workload. The counts and Timeout are required.
 type TxnHistoryOptions struct {
 	Partitions            int32
 	Transformers, Writers int
-	// Next: the group is one of the consumer protocol (KIP-848).
-	Next bool
-	// Cleaned: the logs of coordinators are compacted, and judged by their ends alone.
-	Cleaned bool
-	// Timeout of transactions, at least what a loss of a node lasts.
+	// ConsumerProtocol selects the KIP-848 group protocol.
+	ConsumerProtocol bool
+	// Compacted must be set if __transaction_state is being compacted. It disables counting stored
+	// commits.
+	Compacted bool
+	// Timeout is the transaction timeout. It must exceed the time to recover from a node failure.
 	Timeout time.Duration
 }
 
-// Topics of a TxnHistory, and its group.
+// The topics and group id that a TxnHistory uses.
 const (
 	txnIn    = "txn-in"
 	txnOut   = "txn-out"
@@ -54,32 +55,32 @@ const (
 	txnGroup = "txn-group"
 )
 
-type txnPlace struct {
+type txnPosition struct {
 	topic     string
 	partition int32
 	offset    int64
 }
 
-// What a client knows of an outcome.
+// txnOutcome is a transaction's result as known to its client.
 type txnOutcome int
 
 const (
-	txnUnknown   txnOutcome = iota // its end wasn't answered
-	txnCommitted                   // it was told so
-	txnAborted                     // it was told so, or never asked for a commit
+	txnUnknown   txnOutcome = iota // EndTxn did not return successfully
+	txnCommitted                   // the commit was acknowledged
+	txnAborted                     // the client aborted or abandoned the transaction
 )
 
 // txnAttempt is one transaction of one producer.
 type txnAttempt struct {
 	id      string // transactional id
-	number  int    // rises with the attempts of an id
-	records int    // handed to the client
+	number  int    // increases with each transaction
+	records int    // number of records sent
 	outcome txnOutcome
 }
 
 func (a *txnAttempt) name() string { return fmt.Sprintf("%s|%d", a.id, a.number) }
 
-// txnClient are short time-outs, as in historyClient, for a client of transactions.
+// txnClient returns client options with timeouts short enough to get past a suspended node.
 func (h *TxnHistory) txnClient(opts ...kgo.Opt) []kgo.Opt {
 	all := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
@@ -89,7 +90,7 @@ func (h *TxnHistory) txnClient(opts ...kgo.Opt) []kgo.Opt {
 	return append(all, opts...)
 }
 
-// StartTxnHistory starts the clients; the topics exist. The caller calls Stop or Check.
+// StartTxnHistory starts the clients on existing topics. The caller must call Stop or Check.
 func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, error) {
 	h := &TxnHistory{bootstrap: bootstrap, opts: opts, fed: map[int32]int64{}, attempts: map[string]*txnAttempt{}}
 	feeding, stopFeed := context.WithCancel(context.Background())
@@ -106,7 +107,7 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 			h.fed[r.Partition]++
 		})
 		if err != nil {
-			h.fault("produce input: %v", err)
+			h.violation("produce input: %v", err)
 		}
 	})
 	for i := range opts.Transformers {
@@ -116,12 +117,12 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 		h.workers.Go(func() { h.write(working, fmt.Sprintf("writer-%d", i), i) })
 	}
 	for range 2 {
-		seen := map[txnPlace]string{}
+		seen := map[txnPosition]string{}
 		h.reads = append(h.reads, seen)
 		cl, err := kgo.NewClient(h.txnClient(h.committedReader(txnOut, txnWide)...)...)
 		if err != nil {
 			h.Stop()
-			return nil, fmt.Errorf("make reader: %w", err)
+			return nil, fmt.Errorf("create consumer: %w", err)
 		}
 		h.workers.Go(func() { h.read(working, cl, seen) })
 	}
@@ -135,10 +136,10 @@ func (h *TxnHistory) committedReader(topics ...string) []kgo.Opt {
 	}
 }
 
-func (h *TxnHistory) fault(format string, args ...any) {
+func (h *TxnHistory) violation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.faults = append(h.faults, fmt.Sprintf(format, args...))
+	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
 // feed writes one record to each partition at a fixed interval until ctx ends. It then
@@ -167,7 +168,7 @@ func feed(ctx context.Context, cl *kgo.Client, topic string, partitions int32, a
 	return *failed.Load()
 }
 
-// begin notes a new transaction; its outcome isn't known.
+// begin records a new transaction with an unknown outcome.
 func (h *TxnHistory) begin(id string) *txnAttempt {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -183,18 +184,18 @@ func (h *TxnHistory) ended(a *txnAttempt, outcome txnOutcome) {
 	a.outcome = outcome
 }
 
-// transform copies the input to the output in transactions of the group. What fails is
-// begun anew, as an application does. Every fifth transaction is aborted.
+// transform copies the input to the output transactionally and aborts every fifth transaction.
+// It recreates the session after an error.
 func (h *TxnHistory) transform(ctx context.Context, id string) {
 	protocol := []kgo.Opt{kgo.HeartbeatInterval(500 * time.Millisecond), kgo.SessionTimeout(6 * time.Second)}
-	if h.opts.Next {
+	if h.opts.ConsumerProtocol {
 		protocol = []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 	}
 	for ctx.Err() == nil {
 		s, err := kgo.NewGroupTransactSession(h.txnClient(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup), kgo.ConsumeTopics(txnIn),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.TransactionTimeout(h.opts.Timeout))...)...)
 		if err != nil {
-			h.fault("make %s: %v", id, err)
+			h.violation("create %s: %v", id, err)
 			return
 		}
 		for n := 0; ctx.Err() == nil && h.transformOnce(ctx, s, id, n%5 != 4); n++ {
@@ -203,7 +204,7 @@ func (h *TxnHistory) transform(ctx context.Context, id string) {
 	}
 }
 
-// transformOnce is one transaction; false: the session is of no use any more.
+// transformOnce runs one transaction and reports whether the session is still usable.
 func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSession, id string, commit bool) bool {
 	fetches := s.PollRecords(ctx, 40)
 	if fetches.NumRecords() == 0 {
@@ -236,13 +237,13 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 	return true
 }
 
-// write writes transactions over several partitions. Of eight, one is aborted and one
-// abandoned in the middle, by a client that doesn't come back to it.
+// write runs multi-partition transactions. Out of every eight, it aborts one and abandons
+// another.
 func (h *TxnHistory) write(ctx context.Context, id string, number int) {
 	for n := number; ctx.Err() == nil; {
 		cl, err := kgo.NewClient(h.txnClient(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
 		if err != nil {
-			h.fault("make %s: %v", id, err)
+			h.violation("create %s: %v", id, err)
 			return
 		}
 		for going := true; going && ctx.Err() == nil; n++ {
@@ -279,31 +280,31 @@ func (h *TxnHistory) writeOnce(ctx context.Context, cl *kgo.Client, id string, n
 	return true
 }
 
-// read notes what a committed reader sees; its offsets rise.
-func (h *TxnHistory) read(ctx context.Context, cl *kgo.Client, seen map[txnPlace]string) {
+// read records what a read_committed consumer sees and checks that its offsets increase.
+func (h *TxnHistory) read(ctx context.Context, cl *kgo.Client, seen map[txnPosition]string) {
 	defer cl.Close()
 	next := map[string]int64{}
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)
 		fetches.EachError(func(topic string, p int32, err error) {
 			if lost := (*kgo.ErrDataLoss)(nil); errors.As(err, &lost) || errors.Is(err, kerr.OffsetOutOfRange) {
-				h.fault("a reader of %s-%d: %v", topic, p, err)
+				h.violation("a reader of %s-%d: %v", topic, p, err)
 			}
 		})
 		h.mu.Lock()
 		fetches.EachRecord(func(r *kgo.Record) {
 			at := fmt.Sprintf("%s-%d", r.Topic, r.Partition)
 			if r.Offset < next[at] {
-				h.faults = append(h.faults, fmt.Sprintf("a reader of %s goes back from %d to %d", at, next[at], r.Offset))
+				h.violations = append(h.violations, fmt.Sprintf("a reader of %s goes back from %d to %d", at, next[at], r.Offset))
 			}
 			next[at] = r.Offset + 1
-			seen[txnPlace{r.Topic, r.Partition, r.Offset}] = string(r.Value)
+			seen[txnPosition{r.Topic, r.Partition, r.Offset}] = string(r.Value)
 		})
 		h.mu.Unlock()
 	}
 }
 
-// Committed is how many transactions were acknowledged.
+// Committed returns the number of acknowledged commits.
 func (h *TxnHistory) Committed() int { return h.count()[txnCommitted] }
 
 func (h *TxnHistory) count() map[txnOutcome]int {
@@ -316,13 +317,13 @@ func (h *TxnHistory) count() map[txnOutcome]int {
 	return out
 }
 
-// Counts are the transactions by what clients know of them.
+// Counts summarizes the transactions by outcome.
 func (h *TxnHistory) Counts() string {
 	n := h.count()
 	return fmt.Sprintf("%d committed, %d aborted, %d of unknown outcome", n[txnCommitted], n[txnAborted], n[txnUnknown])
 }
 
-// Stop ends all clients. It may be called twice.
+// Stop stops all clients. It is idempotent.
 func (h *TxnHistory) Stop() {
 	h.stopFeed()
 	h.feeders.Wait()
@@ -330,25 +331,22 @@ func (h *TxnHistory) Stop() {
 	h.workers.Wait()
 }
 
-// judgeTxns compares what clients were told with what committed readers see in the end:
-//
-//   - a transaction that was committed is whole, each record once
-//   - nothing of one that was aborted
-//   - all or nothing of one whose outcome isn't known
-//   - transactions of a producer are in their order in each partition
-//   - readers saw before what is there now, without a hole
-func judgeTxns(attempts map[string]*txnAttempt, log map[txnPlace]string, reads []map[txnPlace]string) []string {
-	var faults []string
+// checkTxns compares the clients' observations with the final read_committed log. A committed
+// transaction must appear exactly once, an aborted one not at all, and one with an unknown
+// outcome entirely or not at all. Each producer's transactions must be in order, and each
+// consumer must have seen a prefix of the log.
+func checkTxns(attempts map[string]*txnAttempt, log map[txnPosition]string, reads []map[txnPosition]string) []string {
+	var violations []string
 	found, times := map[string]int{}, map[string]int{}
-	for _, at := range slices.SortedFunc(maps.Keys(log), compareTxnPlaces) {
+	for _, at := range slices.SortedFunc(maps.Keys(log), compareTxnPositions) {
 		value := log[at]
 		i := strings.LastIndex(value, "|")
 		found[value[:i]]++
 		if times[value]++; times[value] == 2 {
-			faults = append(faults, value+" is there twice")
+			violations = append(violations, value+" is there twice")
 		}
 		if attempts[value[:i]] == nil {
-			faults = append(faults, value+" wasn't sent")
+			violations = append(violations, value+" wasn't sent")
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(attempts)) {
@@ -356,17 +354,17 @@ func judgeTxns(attempts map[string]*txnAttempt, log map[txnPlace]string, reads [
 		switch {
 		case n == a.records && a.outcome != txnAborted, n == 0 && a.outcome != txnCommitted:
 		default:
-			faults = append(faults, fmt.Sprintf("%s: %d of %d records are there, outcome %d", name, n, a.records, a.outcome))
+			violations = append(violations, fmt.Sprintf("%s: %d of %d records are there, outcome %d", name, n, a.records, a.outcome))
 		}
 	}
-	faults = append(faults, txnOrder(attempts, log)...)
+	violations = append(violations, txnOrder(attempts, log)...)
 	for i, seen := range reads {
-		faults = append(faults, txnReads(i, log, seen)...)
+		violations = append(violations, txnReads(i, log, seen)...)
 	}
-	return faults
+	return violations
 }
 
-func compareTxnPlaces(a, b txnPlace) int {
+func compareTxnPositions(a, b txnPosition) int {
 	if c := strings.Compare(a.topic, b.topic); c != 0 {
 		return c
 	}
@@ -376,28 +374,28 @@ func compareTxnPlaces(a, b txnPlace) int {
 	return int(a.offset - b.offset)
 }
 
-// txnOrder finds transactions of a producer that aren't in order in a partition.
-func txnOrder(attempts map[string]*txnAttempt, log map[txnPlace]string) []string {
-	var faults []string
+// txnOrder reports transactions of one producer that are out of order within a partition.
+func txnOrder(attempts map[string]*txnAttempt, log map[txnPosition]string) []string {
+	var violations []string
 	last := map[string]int{}
-	for _, at := range slices.SortedFunc(maps.Keys(log), compareTxnPlaces) {
+	for _, at := range slices.SortedFunc(maps.Keys(log), compareTxnPositions) {
 		a := attempts[log[at][:strings.LastIndex(log[at], "|")]]
 		if a == nil {
 			continue
 		}
 		series := fmt.Sprintf("%s in %s-%d", a.id, at.topic, at.partition)
 		if a.number < last[series] {
-			faults = append(faults, fmt.Sprintf("%s: %d after %d", series, a.number, last[series]))
+			violations = append(violations, fmt.Sprintf("%s: %d after %d", series, a.number, last[series]))
 		}
 		last[series] = a.number
 	}
-	return faults
+	return violations
 }
 
-// txnReads finds what a reader saw that isn't there, and what is there below its
-// position that it didn't see.
-func txnReads(reader int, log, seen map[txnPlace]string) []string {
-	var faults []string
+// txnReads reports records that a consumer skipped, or consumed although they are not in the
+// final log.
+func txnReads(reader int, log, seen map[txnPosition]string) []string {
+	var violations []string
 	type part struct {
 		topic     string
 		partition int32
@@ -405,15 +403,15 @@ func txnReads(reader int, log, seen map[txnPlace]string) []string {
 	upTo := map[part]int64{}
 	for at, value := range seen {
 		if log[at] != value {
-			faults = append(faults, fmt.Sprintf("reader %d saw %q at %v, there is %q", reader, value, at, log[at]))
+			violations = append(violations, fmt.Sprintf("reader %d saw %q at %v, there is %q", reader, value, at, log[at]))
 		}
 		p := part{at.topic, at.partition}
 		upTo[p] = max(upTo[p], at.offset)
 	}
 	for at, value := range log {
 		if _, ok := seen[at]; !ok && at.offset < upTo[part{at.topic, at.partition}] {
-			faults = append(faults, fmt.Sprintf("reader %d didn't see %q at %v", reader, value, at))
+			violations = append(violations, fmt.Sprintf("reader %d didn't see %q at %v", reader, value, at))
 		}
 	}
-	return faults
+	return violations
 }

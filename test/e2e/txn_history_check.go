@@ -16,14 +16,12 @@ import (
 	"kagami/test/kafka"
 )
 
-// txnPatience bounds each wait of a check, on a busy machine.
-const txnPatience = 90 * time.Second
+// txnCheckTimeout bounds each wait during Check.
+const txnCheckTimeout = 90 * time.Second
 
-// Check ends the clients and returns every fault: those of judgeTxns, and
-//
-//   - the group's offsets are those of the input whose output is there, each once
-//   - no transaction is left open: the last stable offset reaches the end
-//   - __transaction_state has the outcome of every transaction that is seen, once
+// Check stops the clients and verifies that transactions were atomic, that each input produced
+// exactly one output, that no transaction remains open, and that __transaction_state matches
+// the visible transactions.
 func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	h.stopFeed()
 	h.feeders.Wait()
@@ -35,8 +33,8 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	if err := h.settled(ctx, side); err != nil {
 		return err
 	}
-	log := map[txnPlace]string{}
-	err := h.readAll(ctx, side, func(r *kgo.Record) { log[txnPlace{r.Topic, r.Partition, r.Offset}] = string(r.Value) }, txnOut, txnWide)
+	log := map[txnPosition]string{}
+	err := h.readAll(ctx, side, func(r *kgo.Record) { log[txnPosition{r.Topic, r.Partition, r.Offset}] = string(r.Value) }, txnOut, txnWide)
 	if err != nil {
 		return err
 	}
@@ -44,7 +42,7 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	err = h.readAll(ctx, side, func(r *kgo.Record) {
 		rec, err := txns.Decode(r.Key, r.Value)
 		if err != nil {
-			h.fault("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
+			h.violation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
 		} else if rec.State != nil {
 			stored[rec.ID] = append(stored[rec.ID], *rec.State)
 		}
@@ -54,16 +52,16 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	faults := slices.Concat(h.faults, judgeTxns(h.attempts, log, h.reads), judgeOutputs(h.fed, log), judgeStored(h.attempts, log, stored, h.opts.Cleaned))
-	if len(faults) > 0 {
-		return fmt.Errorf("%d faults:\n%s", len(faults), strings.Join(faults[:min(len(faults), 20)], "\n"))
+	violations := slices.Concat(h.violations, checkTxns(h.attempts, log, h.reads), checkOutputs(h.fed, log), checkTxnLog(h.attempts, log, stored, h.opts.Compacted))
+	if len(violations) > 0 {
+		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
 	return nil
 }
 
 // drained waits until the group has committed all of the input.
 func (h *TxnHistory) drained(ctx context.Context, side *Side) error {
-	ctx, cancel := context.WithTimeout(ctx, txnPatience)
+	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -85,10 +83,9 @@ func (h *TxnHistory) drained(ctx context.Context, side *Side) error {
 	})
 }
 
-// settled waits until no transaction is open, after the time-out of those that were
-// abandoned.
+// settled waits until no transaction is open. Abandoned ones have to time out first.
 func (h *TxnHistory) settled(ctx context.Context, side *Side) error {
-	ctx, cancel := context.WithTimeout(ctx, txnPatience+h.opts.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout+h.opts.Timeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -98,7 +95,7 @@ func (h *TxnHistory) settled(ctx context.Context, side *Side) error {
 			return fmt.Errorf("list transactions: %w", err)
 		}
 		if ids := list.TransactionalIDs(); len(ids) > 0 {
-			return fmt.Errorf("open or being ended: %v", ids)
+			return fmt.Errorf("unfinished transactions: %v", ids)
 		}
 		stable, err := side.Admin.ListCommittedOffsets(one, txnOut, txnWide, txnIn, messages.ConsumerOffsetsTopic)
 		if err != nil {
@@ -119,9 +116,9 @@ func (h *TxnHistory) settled(ctx context.Context, side *Side) error {
 	})
 }
 
-// readAll reads topics whole, as a committed reader.
+// readAll calls f for every committed record in the topics.
 func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Record), topics ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, txnPatience)
+	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
 	left := map[string]int64{}
 	for _, topic := range topics {
@@ -135,23 +132,23 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 			}
 		}
 	}
-	// Markers at the end aren't records: kgo tells of them when it is asked to keep them.
+	// Keep control records, because a log can end with a transaction marker.
 	cl, err := kgo.NewClient(h.txnClient(append(h.committedReader(topics...), kgo.KeepControlRecords())...)...)
 	if err != nil {
-		return fmt.Errorf("make reader: %w", err)
+		return fmt.Errorf("create consumer: %w", err)
 	}
 	defer cl.Close()
 	for len(left) > 0 {
 		fetches := cl.PollFetches(ctx)
 		if err := fetches.Err0(); err != nil {
-			return fmt.Errorf("%w, left are %v", err, left)
+			return fmt.Errorf("%w; unfinished partitions: %v", err, left)
 		}
 		fetches.EachRecord(func(r *kgo.Record) {
 			if !r.Attrs.IsControl() {
 				f(r)
 			}
 		})
-		// Aborted batches at the end aren't told at all: those are behind a marker.
+		// Aborted records are never returned, but the marker that follows them is.
 		fetches.EachRecord(func(r *kgo.Record) {
 			at := fmt.Sprintf("%s-%d", r.Topic, r.Partition)
 			if end, ok := left[at]; ok && r.Offset+1 >= end {
@@ -162,9 +159,9 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 	return nil
 }
 
-// judgeOutputs: each record of the input has its output, once.
-func judgeOutputs(fed map[int32]int64, log map[txnPlace]string) []string {
-	var faults []string
+// checkOutputs verifies that each input record has exactly one output record.
+func checkOutputs(fed map[int32]int64, log map[txnPosition]string) []string {
+	var violations []string
 	out := map[string]int{}
 	for at, value := range log {
 		if at.topic == txnOut {
@@ -176,20 +173,20 @@ func judgeOutputs(fed map[int32]int64, log map[txnPlace]string) []string {
 		for o := range n {
 			total++
 			if times := out[fmt.Sprintf("%d/%d", p, o)]; times != 1 {
-				faults = append(faults, fmt.Sprintf("input %d/%d came out %d times", p, o, times))
+				violations = append(violations, fmt.Sprintf("input %d/%d came out %d times", p, o, times))
 			}
 		}
 	}
 	if total != len(out) {
-		faults = append(faults, fmt.Sprintf("of %d inputs %d different ones came out", total, len(out)))
+		violations = append(violations, fmt.Sprintf("of %d inputs %d different ones came out", total, len(out)))
 	}
-	return faults
+	return violations
 }
 
-// judgeStored: the log of the coordinators has one commit for each transaction that is
-// seen, and no other, unless the cleaner took some; and every id has ended what it began.
-func judgeStored(attempts map[string]*txnAttempt, log map[txnPlace]string, stored map[string][]txns.State, cleaned bool) []string {
-	var faults []string
+// checkTxnLog verifies that __transaction_state has no unfinished transaction and, unless it
+// was compacted, exactly one commit per visible transaction.
+func checkTxnLog(attempts map[string]*txnAttempt, log map[txnPosition]string, stored map[string][]txns.State, compacted bool) []string {
+	var violations []string
 	seen := map[string]map[string]bool{}
 	for _, value := range log {
 		name := value[:strings.LastIndex(value, "|")]
@@ -202,7 +199,7 @@ func judgeStored(attempts map[string]*txnAttempt, log map[txnPlace]string, store
 	}
 	for id := range seen {
 		if len(stored[id]) == 0 {
-			faults = append(faults, id+" isn't stored")
+			violations = append(violations, id+" isn't stored")
 		}
 	}
 	for id, states := range stored {
@@ -212,15 +209,15 @@ func judgeStored(attempts map[string]*txnAttempt, log map[txnPlace]string, store
 				commits++
 			}
 			if i > 0 && s.ID == states[i-1].ID && s.Epoch < states[i-1].Epoch {
-				faults = append(faults, fmt.Sprintf("%s: epoch %d after %d", id, s.Epoch, states[i-1].Epoch))
+				violations = append(violations, fmt.Sprintf("%s: epoch %d after %d", id, s.Epoch, states[i-1].Epoch))
 			}
 		}
-		if commits != len(seen[id]) && !cleaned {
-			faults = append(faults, fmt.Sprintf("%s: %d commits are stored, %d transactions are seen", id, commits, len(seen[id])))
+		if commits != len(seen[id]) && !compacted {
+			violations = append(violations, fmt.Sprintf("%s: %d commits are stored, %d transactions are seen", id, commits, len(seen[id])))
 		}
 		if last := states[len(states)-1].Status; last == txns.Ongoing || last.Preparing() {
-			faults = append(faults, fmt.Sprintf("%s ends as %s", id, last))
+			violations = append(violations, fmt.Sprintf("%s ends as %s", id, last))
 		}
 	}
-	return faults
+	return violations
 }

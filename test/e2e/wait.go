@@ -11,8 +11,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// AwaitStates waits until every partition of the topics is in one of the states,
-// at least want of them (0: at least one per topic).
+// AwaitStates waits until every partition of the topics is in one of the states. Each topic
+// must have a partition, and there must be at least want in total.
 func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics []string, want int, states ...string) error {
 	return kafka.Poll(ctx, func() error {
 		ps, err := Partitions(ctx, adm, mirror)
@@ -43,7 +43,7 @@ func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics 
 	})
 }
 
-// Partitions are the partitions of a mirror as described by the cluster.
+// Partitions returns a mirror's partitions from DescribeClusterMirrors.
 func Partitions(ctx context.Context, adm *client.Client, mirror string) ([]client.DescribedPartition, error) {
 	d, err := adm.DescribeClusterMirrors(ctx, []string{mirror}, client.DescribeOptions{})
 	if err != nil {
@@ -59,8 +59,7 @@ func Partitions(ctx context.Context, adm *client.Client, mirror string) ([]clien
 	return all, nil
 }
 
-// AwaitEnds waits until B's bounds of the topics equal A's, which is cheap, and
-// AwaitEqual then compares every byte.
+// AwaitEnds waits until the topics have the same start and end offsets on both sides.
 func AwaitEnds(ctx context.Context, a, b *Side, topics ...string) error {
 	for _, topic := range topics {
 		err := kafka.Poll(ctx, func() error {
@@ -89,27 +88,25 @@ func AwaitEnds(ctx context.Context, a, b *Side, topics ...string) error {
 	return nil
 }
 
-// cutWait is how long a start may still have to cut what only B has, after both logs
-// happen to end at the same offset.
-const cutWait = time.Minute
+// truncationTimeout bounds the wait for a diverged destination to truncate and catch up.
+const truncationTimeout = time.Minute
 
-// AwaitCut waits until the topics are equal, for B which has records of its own that a
-// start takes away: it may be MIRRORING at the right end already before its first fetch
-// finds the difference.
-func AwaitCut(ctx context.Context, a, b *Side, topics ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, cutWait)
+// AwaitConverged is like [AwaitEqual] but retries while the contents differ. A diverged
+// destination can have the right end offset before it truncates.
+func AwaitConverged(ctx context.Context, a, b *Side, topics ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, truncationTimeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error { return AwaitEqual(ctx, a, b, topics...) })
 }
 
-// AwaitEqual waits until the bounds of the topics agree, and returns the first
-// difference between the two sides then, ids included.
+// AwaitEqual waits until the start and end offsets match, then runs [Compare] once, including
+// topic ids.
 func AwaitEqual(ctx context.Context, a, b *Side, topics ...string) error {
 	if err := AwaitEnds(ctx, a, b, topics...); err != nil {
 		return err
 	}
 	for _, topic := range topics {
-		if err := Different(ctx, a, b, topic, true); err != nil {
+		if err := Compare(ctx, a, b, topic, true); err != nil {
 			return err
 		}
 	}

@@ -13,10 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// pollInterval is the pause between two looks at something that changes by itself.
 const pollInterval = 50 * time.Millisecond
 
-// Poll calls f until it returns nil or ctx ends; then it returns f's last error.
+// Poll calls f until it returns nil. If ctx ends first, it returns the last error from f.
 func Poll(ctx context.Context, f func() error) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -33,36 +32,36 @@ func Poll(ctx context.Context, f func() error) error {
 	}
 }
 
-// metadataMinAge: kadm's metadata may be so old. By default it is 5 s, which every
-// wait for a change would last.
+// metadataMinAge limits how long kadm caches metadata. The default of 5 s would delay every
+// wait for a change.
 const metadataMinAge = 10 * time.Millisecond
 
-// Client is a new kgo client of the cluster; the caller closes it.
+// Client returns a new franz-go client for the cluster. The caller must close it.
 func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge)}, opts...)...)
 }
 
-// ready waits until each of the brokers answers by itself and names at least
-// want brokers and a controller.
-func (c *Cluster) ready(ctx context.Context, ids []int, want int) error {
+// awaitReady waits until each of the given brokers reports a controller and at least want
+// brokers.
+func (c *Cluster) awaitReady(ctx context.Context, ids []int, want int) error {
 	for _, id := range ids {
 		err := Poll(ctx, func() error {
 			if p := c.Process(id); !p.Running() {
-				return nil // told apart below
+				return nil // The exit is reported below.
 			}
-			return askBroker(ctx, c.Addr(id), want)
+			return probeBroker(ctx, c.Addr(id), want)
 		})
 		if err != nil {
 			return fmt.Errorf("wait for broker %d: %w", id, err)
 		}
 		if p := c.Process(id); !p.Running() {
-			return fmt.Errorf("wait for broker %d: it has ended: %w", id, errors.Join(p.Err(), errors.New("see its log")))
+			return fmt.Errorf("wait for broker %d: process exited: %w", id, errors.Join(p.Err(), errors.New("see its log")))
 		}
 	}
 	return nil
 }
 
-func askBroker(ctx context.Context, addr string, want int) error {
+func probeBroker(ctx context.Context, addr string, want int) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RequestRetries(0), kgo.DialTimeout(time.Second))
 	if err != nil {
 		return err
@@ -80,9 +79,9 @@ func askBroker(ctx context.Context, addr string, want int) error {
 	return nil
 }
 
-// ElectLeader makes a replica the leader of a partition: it puts it first in the
-// replica list and runs a preferred election. It returns when the broker says so
-// itself. For releases from 2.4 on.
+// ElectLeader moves the leadership of a partition to broker to, by reordering the replicas and
+// running a preferred election. It returns once all running brokers report the new leader. It
+// requires Kafka 2.4 or later.
 func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32, to int) error {
 	cl, err := c.Client()
 	if err != nil {

@@ -14,12 +14,12 @@ import (
 	"syscall"
 )
 
-// paths holds the class paths known to this process: Version -> string.
+// paths caches the class path of each Version.
 var paths sync.Map
 
-// ClassPath returns the Java class path of a release. The first call on a machine
-// asks Maven, which may take minutes; later ones read a file in the user's cache
-// folder. Several test processes may call it at once: a lock file admits one.
+// ClassPath returns the Java class path of a release. The first call on a machine runs Maven,
+// which can take minutes, and stores the result in the user's cache directory. A lock file
+// serializes concurrent test processes.
 func ClassPath(ctx context.Context, v Version) (string, error) {
 	if cp, ok := paths.Load(v); ok {
 		return cp.(string), nil
@@ -47,16 +47,16 @@ func ClassPath(ctx context.Context, v Version) (string, error) {
 func cacheDir() (string, error) {
 	base, err := os.UserCacheDir()
 	if err != nil {
-		return "", fmt.Errorf("find cache folder: %w", err)
+		return "", fmt.Errorf("find cache directory: %w", err)
 	}
 	dir := filepath.Join(base, "kagami", "kafka")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("make cache folder: %w", err)
+		return "", fmt.Errorf("create cache directory: %w", err)
 	}
 	return dir, nil
 }
 
-// readClassPath returns the stored class path if every jar in it is still there.
+// readClassPath returns the cached class path if all of its jars still exist.
 func readClassPath(file string) (string, bool) {
 	b, err := os.ReadFile(file)
 	cp := strings.TrimSpace(string(b))
@@ -74,18 +74,18 @@ func readClassPath(file string) (string, bool) {
 func resolve(ctx context.Context, dir, file string, v Version, pom []byte) (string, error) {
 	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
-		return "", fmt.Errorf("open lock of class paths: %w", err)
+		return "", fmt.Errorf("open class path lock: %w", err)
 	}
-	defer lock.Close() // releases the lock
+	defer lock.Close() // Closing the file releases the lock.
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock class paths: %w", err)
 	}
-	if cp, ok := readClassPath(file); ok { // somebody else was faster
+	if cp, ok := readClassPath(file); ok { // Another process resolved it while this one waited for the lock.
 		return cp, nil
 	}
 	tmp, err := os.MkdirTemp(dir, "resolve-")
 	if err != nil {
-		return "", fmt.Errorf("make folder: %w", err)
+		return "", fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
 	pomFile, out := filepath.Join(tmp, "pom.xml"), filepath.Join(tmp, "classpath")
@@ -93,17 +93,17 @@ func resolve(ctx context.Context, dir, file string, v Version, pom []byte) (stri
 		return "", fmt.Errorf("write pom: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, "mvn", "-B", "-q", "-f", pomFile, "dependency:build-classpath", "-Dmdep.outputFile="+out)
-	var said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("resolve Kafka %s: %w\n%s", v, err, said.String())
+		return "", fmt.Errorf("resolve Kafka %s: %w\n%s", v, err, output.String())
 	}
 	cp, ok := readClassPath(out)
 	if !ok {
-		return "", fmt.Errorf("resolve Kafka %s: no usable class path\n%s", v, said.String())
+		return "", fmt.Errorf("resolve Kafka %s: no usable class path\n%s", v, output.String())
 	}
 	if err := os.Rename(out, file); err != nil {
-		return "", fmt.Errorf("keep class path: %w", err)
+		return "", fmt.Errorf("cache class path: %w", err)
 	}
 	return cp, nil
 }

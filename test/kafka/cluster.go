@@ -17,29 +17,28 @@ import (
 )
 
 const (
-	// startTimeout is how long brokers may take until they answer: JVMs on two
-	// busy cores are slow.
+	// startTimeout is generous because JVMs start slowly on a loaded machine.
 	startTimeout = 4 * time.Minute
-	// stopGrace is the time for a clean shutdown before the process is killed.
+	// stopGrace is how long a broker may take to shut down before it is killed.
 	stopGrace = time.Minute
 )
 
-// Options say what cluster to start. The zero value is one broker of [Latest].
+// Options configures a cluster. The zero value selects a single broker of release [Latest].
 type Options struct {
 	Version    Version
-	Brokers    int               // default 1; ids are 1, 2, ...
-	Properties map[string]string // added to every broker's file, and stronger than the fixture's own
-	// Listeners are added to the plain one, of a cluster of one broker: NAME://host:port.
+	Brokers    int               // defaults to 1; broker ids start at 1
+	Properties map[string]string // broker configs that override the fixture's defaults
+	// Listeners lists additional listeners as NAME://host:port. It requires a single-broker
+	// cluster.
 	Listeners []string
-	// Advertised are addresses (host:port) that clients are sent to instead of a listener's
-	// own, by its name.
+	// Advertised overrides the advertised host:port of listeners, keyed by listener name.
 	Advertised map[string]string
-	ClusterID  string // default the same for all; with ZooKeeper a random one
-	// BrokerProperties are added for one broker; may be nil.
+	ClusterID  string // defaults to a fixed id; ZooKeeper clusters ignore it
+	// BrokerProperties, if set, returns additional configs for one broker.
 	BrokerProperties func(id int) map[string]string
 	JVMFlags         []string // extra options for the java command
-	HeapMB           int      // largest heap of a broker; default 384
-	Dir              string   // existing folder for data and logs; default a temporary one, removed at Close
+	HeapMB           int      // maximum heap per broker; defaults to 384
+	Dir              string   // existing directory for data and logs; defaults to a temporary one
 }
 
 func (o Options) withDefaults() Options {
@@ -58,8 +57,8 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Cluster is a running cluster of real Kafka. Its methods may be called from any
-// goroutine, but not two at a time for the same broker.
+// Cluster is a running Apache Kafka cluster. It is safe for concurrent use as long as
+// concurrent calls address different brokers.
 type Cluster struct {
 	opts      Options
 	dir       string
@@ -77,12 +76,12 @@ type Cluster struct {
 type broker struct {
 	id             int
 	port           int
-	controllerPort int // 0 = no controller on this node
+	controllerPort int // zero if the node is not a controller
 	process        *proc.Process
 }
 
-// Start starts a cluster and ends it with the test. The end of every broker's log
-// is shown if the test fails.
+// Start starts a cluster for the duration of a test. If the test fails, it prints the last
+// lines of each broker's log.
 func Start(tb testing.TB, opts Options) *Cluster {
 	tb.Helper()
 	Require(tb, opts.withDefaults().Version)
@@ -97,14 +96,14 @@ func Start(tb testing.TB, opts Options) *Cluster {
 			tb.Log(c.LogTail(40))
 		}
 		if err := c.Close(); err != nil {
-			tb.Errorf("end Kafka: %v", err)
+			tb.Errorf("stop Kafka: %v", err)
 		}
 	})
 	return c
 }
 
-// New starts a cluster for a caller who calls [Cluster.Close]. It returns when
-// every broker answers and knows all others.
+// New starts a cluster and waits until all brokers have registered. The caller must call
+// [Cluster.Close].
 func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	opts = opts.withDefaults()
 	c := &Cluster{opts: opts, dir: opts.Dir, brokers: map[int]*broker{}}
@@ -113,7 +112,7 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	}
 	if c.dir == "" {
 		if c.dir, err = os.MkdirTemp("", "kagami-kafka-"); err != nil {
-			return nil, fmt.Errorf("make folder of the cluster: %w", err)
+			return nil, fmt.Errorf("create cluster directory: %w", err)
 		}
 		c.ownDir = true
 	}
@@ -125,7 +124,7 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	if opts.Version == Latest && !isFile(classArchive(c.classPath)) && !archiveClaimed.Swap(true) {
 		c.classList = c.path("classes.list")
 	}
-	if err := c.layout(); err != nil {
+	if err := c.writeConfigs(); err != nil {
 		return nil, err
 	}
 	if opts.Version.zookeeper() {
@@ -140,7 +139,7 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 			return nil, err
 		}
 	}
-	if err := c.ready(ctx, c.IDs(), opts.Brokers); err != nil {
+	if err := c.awaitReady(ctx, c.IDs(), opts.Brokers); err != nil {
 		return nil, err
 	}
 	if c.classList != "" {
@@ -150,8 +149,8 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	return c, nil
 }
 
-// layout chooses ports and writes the files.
-func (c *Cluster) layout() error {
+// writeConfigs allocates ports and writes the configuration files.
+func (c *Cluster) writeConfigs() error {
 	ports, err := proc.Ports(2*c.opts.Brokers + 1)
 	if err != nil {
 		return err
@@ -159,7 +158,8 @@ func (c *Cluster) layout() error {
 	c.zkPort = ports[0]
 	for i := range c.opts.Brokers {
 		b := &broker{id: i + 1, port: ports[1+2*i]}
-		// With two nodes a quorum of both would die with either: then the first alone has it.
+		// A quorum of two cannot survive the loss of either node, so a two-broker cluster has one
+		// controller.
 		if !c.opts.Version.zookeeper() && (i == 0 || c.opts.Brokers >= 3) {
 			b.controllerPort = ports[2+2*i]
 		}
@@ -197,7 +197,7 @@ func (c *Cluster) startZooKeeper() (err error) {
 	return err
 }
 
-// format prepares the KRaft storage of every node with Kafka's own tool.
+// format runs kafka-storage to format each node's KRaft storage.
 func (c *Cluster) format(ctx context.Context) error {
 	for _, id := range c.IDs() {
 		const heapMB = 128
@@ -229,19 +229,19 @@ func (c *Cluster) launch(id int) error {
 	return nil
 }
 
-// Version is the release that runs.
+// Version returns the cluster's Kafka release.
 func (c *Cluster) Version() Version { return c.opts.Version }
 
-// IDs are the broker ids, running or not.
+// IDs returns all broker ids in order, including those of stopped brokers.
 func (c *Cluster) IDs() []int { return slices.Sorted(maps.Keys(c.brokers)) }
 
-// Addr is host:port of one broker.
+// Addr returns a broker's host:port.
 func (c *Cluster) Addr(id int) string { return proc.Addr(c.brokers[id].port) }
 
-// Bootstrap is the comma separated list of all brokers' addresses.
+// Bootstrap returns the addresses of all brokers, separated by commas.
 func (c *Cluster) Bootstrap() string { return strings.Join(c.Seeds(), ",") }
 
-// Seeds is Bootstrap as a list, for kgo.SeedBrokers.
+// Seeds returns the addresses of all brokers, for kgo.SeedBrokers.
 func (c *Cluster) Seeds() []string {
 	var seeds []string
 	for _, id := range c.IDs() {
@@ -250,24 +250,24 @@ func (c *Cluster) Seeds() []string {
 	return seeds
 }
 
-// LogDir is the folder that holds the partition folders of a broker.
+// LogDir returns a broker's log.dirs.
 func (c *Cluster) LogDir(id int) string { return c.path(fmt.Sprintf("data-%d", id)) }
 
-// Process is the JVM of a broker, for its processor time and memory.
+// Process returns a broker's JVM process.
 func (c *Cluster) Process(id int) *proc.Process {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.brokers[id].process
 }
 
-// Stop shuts a broker down cleanly and waits for its end.
+// Stop shuts a broker down gracefully and waits for it to exit.
 func (c *Cluster) Stop(id int) error { return c.Process(id).Stop(stopGrace) }
 
-// Kill ends a broker as a crash would (kill -9) and waits for its end.
+// Kill sends SIGKILL to a broker and waits for it to exit.
 func (c *Cluster) Kill(id int) error { return c.Process(id).Kill() }
 
-// Restart starts a stopped or killed broker again, on the same port and data, and
-// waits until it answers. A running one is stopped first.
+// Restart starts a broker again with the same port and data, and waits until it serves
+// requests. It stops a running broker first.
 func (c *Cluster) Restart(ctx context.Context, id int) error {
 	if c.Process(id).Running() {
 		if err := c.Stop(id); err != nil {
@@ -277,10 +277,10 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 	if err := c.launch(id); err != nil {
 		return err
 	}
-	return c.ready(ctx, []int{id}, 1)
+	return c.awaitReady(ctx, []int{id}, 1)
 }
 
-// LogTail is the end of every process's log.
+// LogTail returns the last lines of each broker's log.
 func (c *Cluster) LogTail(lines int) string {
 	var out strings.Builder
 	for _, id := range c.IDs() {
@@ -291,7 +291,7 @@ func (c *Cluster) LogTail(lines int) string {
 	return out.String()
 }
 
-// Close ends all processes and removes the cluster's folder. It may be called twice.
+// Close kills all processes and removes the temporary directory. It is idempotent.
 func (c *Cluster) Close() error {
 	var errs []error
 	for _, id := range c.IDs() {

@@ -1,15 +1,10 @@
-// Package kafka runs real Apache Kafka for the tests: one or several brokers as
-// plain JVM processes on 127.0.0.1, Kafka's own command line tools from the same
-// jars, MirrorMaker 2, and Kafka's own producers and consumers, which the small
-// program in java/ drives. Nothing is downloaded by hand: the jars are Maven
-// artifacts named in poms/, resolved once per machine into the local Maven
-// repository, and remembered as a class path file in the user's cache folder.
+// Package kafka runs Apache Kafka for tests: brokers, command-line tools, Java clients and
+// MirrorMaker 2, all as JVM processes on 127.0.0.1. Maven resolves the jars listed in poms/ once
+// per machine.
 //
-// Its main types are [Cluster] and [Options]. [Start] ties a cluster to one test;
-// [New] and [Cluster.Close] serve clusters that several tests share. [StartJava]
-// runs clients. [Require] skips a test where a JDK 17 or Maven are missing, and
-// counts; where CI=true it fails instead.
+// Start reading at [Cluster]. [Start] runs a cluster for one test, and [New] creates one that
+// tests can share. [Tool] and [Host] run Kafka's tools, and [StartJava] runs producers and
+// consumers. [Require] skips a test if JDK 17 or Maven is missing, or fails it if CI=true.
 //
-// Releases from 3.3 on run in KRaft combined mode, older ones with a ZooKeeper
-// of their own. A cluster owns its processes and folders and leaves neither behind.
+// Releases from 3.3 run in KRaft combined mode. Older releases use ZooKeeper.
 package kafka

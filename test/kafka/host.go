@@ -3,7 +3,7 @@ package kafka
 import (
 	"bufio"
 	"context"
-	_ "embed" // the program
+	_ "embed" // for go:embed
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -16,8 +16,7 @@ import (
 	"sync"
 )
 
-// Programs of a [Host]: the one that runs tools, and one that does the jobs of the
-// clients under test/clients with Java's.
+// The Java sources that a [Host] runs.
 var (
 	//go:embed java/Host.java
 	hostSource []byte
@@ -25,28 +24,30 @@ var (
 	matrixSource []byte
 )
 
-// Matrix is the class of the jobs that test/clients/golang/job.go describes.
+// Matrix is the Java class that implements the client jobs described in
+// test/clients/golang/job.go.
 const Matrix = "Matrix"
 
-// Host is a JVM that runs the command line tools of one release one after the other,
-// which saves each the start of a JVM. Run may be called from any goroutine.
+// Host is a long-lived JVM that runs the command-line tools of one release, which avoids a JVM
+// start per command. Concurrent calls are serialized.
 type Host struct {
 	version Version
 	cmd     *exec.Cmd
 	in      io.WriteCloser
 	out     *bufio.Reader
-	log     strings.Builder // what the JVM itself says; read when it has ended
+	log     strings.Builder // the JVM's standard error
 
 	mu sync.Mutex
 }
 
-// renamed are classes that the tools have in releases before 4.0, written in Scala.
-var renamed = map[string]string{
+// legacyClasses maps tools to their class names before Kafka 4.0.
+var legacyClasses = map[string]string{
 	ConsoleProducer: "kafka.tools.ConsoleProducer",
 	Configs:         "kafka.admin.ConfigCommand",
 }
 
-// hostJars are the class path with our programs, and those of its jars that hold tools.
+// hostJars splits a release's jars into the host's class path and the tool jars, which the
+// host reloads for every call.
 func hostJars(ctx context.Context, v Version) (all string, tools []string, err error) {
 	jars, err := ClassPath(ctx, v)
 	if err != nil {
@@ -68,7 +69,7 @@ func hostJars(ctx context.Context, v Version) (all string, tools []string, err e
 	return strings.Join(kept, ":"), tools, nil
 }
 
-// log4jTools: warnings on standard error, as the scripts of the tools have it.
+// log4jTools logs warnings to standard error, like Kafka's shell scripts.
 const log4jTools = `log4j.rootLogger=WARN, err
 log4j.appender.err=org.apache.log4j.ConsoleAppender
 log4j.appender.err.target=System.err
@@ -77,7 +78,7 @@ log4j.appender.err.layout=org.apache.log4j.PatternLayout
 log4j.appender.err.layout.ConversionPattern=%p %m (%c)%n
 `
 
-// javaFlags are for a JVM of ours with the release's logging.
+// javaFlags returns the JVM options for running tools.
 func javaFlags() ([]string, error) {
 	dir, err := cacheDir()
 	if err != nil {
@@ -86,13 +87,13 @@ func javaFlags() ([]string, error) {
 	file := filepath.Join(dir, "log4j-tools.properties")
 	if b, err := os.ReadFile(file); err != nil || string(b) != log4jTools {
 		if err := os.WriteFile(file, []byte(log4jTools), 0o644); err != nil {
-			return nil, fmt.Errorf("write settings of the log: %w", err)
+			return nil, fmt.Errorf("write log4j config: %w", err)
 		}
 	}
 	return append(jvmFlags("", toolFlags...), "-Dlog4j.configuration=file:"+file), nil
 }
 
-// StartHost starts a JVM with the tools of a release; the caller closes it.
+// StartHost starts a Host for a release. The caller must close it.
 func StartHost(ctx context.Context, v Version) (*Host, error) {
 	jars, tools, err := hostJars(ctx, v)
 	if err != nil {
@@ -106,25 +107,25 @@ func StartHost(ctx context.Context, v Version) (*Host, error) {
 	h.cmd = exec.Command("java", append(append(flags, "--add-opens=java.base/java.lang=ALL-UNNAMED", "-cp", jars, "Host"), tools...)...)
 	h.cmd.Stderr = &h.log
 	if h.in, err = h.cmd.StdinPipe(); err != nil {
-		return nil, fmt.Errorf("start host of tools: %w", err)
+		return nil, fmt.Errorf("start tool host: %w", err)
 	}
 	out, err := h.cmd.StdoutPipe()
 	if err != nil {
-		return nil, fmt.Errorf("start host of tools: %w", err)
+		return nil, fmt.Errorf("start tool host: %w", err)
 	}
 	h.out = bufio.NewReader(out)
 	if err := h.cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start host of tools: %w", err)
+		return nil, fmt.Errorf("start tool host: %w", err)
 	}
 	return h, nil
 }
 
-// Run runs a tool, or [Matrix], with a standard input. An exit code other than 0 is no
-// error. When ctx ends before the tool does, the JVM is ended.
+// Run runs a tool or [Matrix] with in as its standard input. A nonzero exit code is reported
+// in the result, not as an error. If ctx ends first, Run kills the JVM.
 func (h *Host) Run(ctx context.Context, in, class string, args ...string) (Result, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if old, ok := renamed[class]; ok && h.version < "4" {
+	if old, ok := legacyClasses[class]; ok && h.version < "4" {
 		class = old
 	}
 	stop := context.AfterFunc(ctx, func() { _ = h.cmd.Process.Kill() })
@@ -136,26 +137,26 @@ func (h *Host) Run(ctx context.Context, in, class string, args ...string) (Resul
 	_, wrote := io.WriteString(h.in, strings.Join(call, " ")+"\n")
 	line, err := h.out.ReadString('\n')
 	if err := errors.Join(wrote, err); err != nil {
-		return Result{}, fmt.Errorf("run %s in the host of tools: %w", class, errors.Join(err, ctx.Err()))
+		return Result{}, fmt.Errorf("run %s in the tool host: %w", class, errors.Join(err, ctx.Err()))
 	}
 	parts := strings.Split(strings.TrimSuffix(line, "\n"), " ")
 	if len(parts) != 3 {
-		return Result{}, fmt.Errorf("run %s in the host of tools: it answered %q", class, line)
+		return Result{}, fmt.Errorf("run %s in the tool host: malformed response %q", class, line)
 	}
 	code, errCode := strconv.Atoi(parts[0])
 	out, errOut := base64.StdEncoding.DecodeString(parts[1])
-	said, errSaid := base64.StdEncoding.DecodeString(parts[2])
-	return Result{Stdout: string(out), Stderr: string(said), Code: code}, errors.Join(errCode, errOut, errSaid)
+	output, errStderr := base64.StdEncoding.DecodeString(parts[2])
+	return Result{Stdout: string(out), Stderr: string(output), Code: code}, errors.Join(errCode, errOut, errStderr)
 }
 
-// Close ends the JVM.
+// Close kills the JVM.
 func (h *Host) Close() {
 	_ = h.in.Close()
 	_ = h.cmd.Process.Kill()
-	_ = h.cmd.Wait() // it was killed
+	_ = h.cmd.Wait()
 }
 
-// MatrixCommand is a command line that runs [Matrix] in a JVM of its own.
+// MatrixCommand returns a command line that runs [Matrix] in a separate JVM.
 func MatrixCommand(ctx context.Context, v Version, args ...string) ([]string, error) {
 	jars, tools, err := hostJars(ctx, v)
 	if err != nil {

@@ -10,9 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHost: tools of two releases in one JVM each say and return what they do alone, one
-// call after the other.
-func TestHost(t *testing.T) {
+func TestHostRunsToolsRepeatedly(t *testing.T) {
 	for _, v := range []Version{V44, V39} {
 		t.Run(string(v), func(t *testing.T) {
 			RequireProgram(t, "javac")

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	_ "embed" // the program
+	_ "embed" // for go:embed
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -24,12 +24,12 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// The program of the jobs below.
+// clientSource implements the jobs.
 //
 //go:embed java/Client.java
 var clientSource []byte
 
-// Kinds of [JavaJob], as java/Client.java describes them.
+// Values for JavaJob.Kind. See java/Client.java for their settings.
 const (
 	JavaProduce  = "produce"
 	JavaTransact = "transact"
@@ -37,14 +37,14 @@ const (
 	JavaGroup    = "group"
 )
 
-// JavaJob is one producer or consumer of Kafka's Java library.
+// JavaJob describes one producer or consumer that uses Kafka's Java client.
 type JavaJob struct {
 	Kind      string
-	Name      string // client.id, and what its events are found by; no spaces
+	Name      string // the client.id, which also identifies the job's events; must not contain spaces
 	Bootstrap string
 	Topic     string
-	Settings  map[string]string // of the job
-	Client    map[string]string // of Kafka's client; else everything has its default
+	Settings  map[string]string // job parameters
+	Client    map[string]string // Kafka client configs
 }
 
 func (j JavaJob) args() []string {
@@ -58,7 +58,7 @@ func (j JavaJob) args() []string {
 	return args
 }
 
-// JavaEvent is something that happened to a job.
+// JavaEvent is a progress report from a job.
 type JavaEvent struct {
 	At     time.Time
 	Job    string
@@ -66,7 +66,7 @@ type JavaEvent struct {
 	Fields []string
 }
 
-// Int is a field as a number, -1 if it is none.
+// Int parses a field as an integer. It returns -1 if the field is missing or malformed.
 func (e JavaEvent) Int(field int) int64 {
 	if field >= len(e.Fields) {
 		return -1
@@ -78,25 +78,25 @@ func (e JavaEvent) Int(field int) int64 {
 	return n
 }
 
-// Java is a JVM that runs jobs. Its methods may be called from any goroutine.
+// Java is a JVM that runs jobs. It is safe for concurrent use.
 type Java struct {
 	*proc.Process
-	out, log string // files
+	out, log string
 
 	mu     sync.Mutex
 	read   int64
 	events []JavaEvent
 }
 
-// RequireJava is Require of [Latest] and of a Java compiler.
+// RequireJava is like [Require] but also requires a Java compiler.
 func RequireJava(tb testing.TB) {
 	tb.Helper()
 	Require(tb)
 	RequireProgram(tb, "javac")
 }
 
-// StartJava starts a JVM with the clients of release [Latest]. Its two logs are
-// in dir, which must exist and serve no other JVM.
+// StartJava runs jobs in a new JVM with the [Latest] clients. It writes logs to dir, which
+// must exist and must not be shared with another JVM.
 func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) {
 	classes, err := javaClasses(ctx)
 	if err != nil {
@@ -111,8 +111,8 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 	args := []string{
 		"-Xmx192m",
 		simple + "logFile=" + j.log, simple + "showDateTime=true", simple + "defaultLogLevel=info",
-		simple + "log.org.apache.kafka.clients.Metadata=debug", // counts refreshes
-		simple + "log.org.apache.kafka.common=warn",            // not every setting
+		simple + "log.org.apache.kafka.clients.Metadata=debug", // Tests count the logged metadata refreshes.
+		simple + "log.org.apache.kafka.common=warn",            // Suppress the config dump.
 		"-cp", jars + ":" + classes, "Client",
 	}
 	for i, job := range jobs {
@@ -127,12 +127,12 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 	return j, nil
 }
 
-// javaClasses compiles the program of the jobs.
 func javaClasses(ctx context.Context) (string, error) {
 	return compileJava(ctx, Latest, map[string][]byte{"Client": clientSource})
 }
 
-// compileJava compiles classes against a release, once per machine and version of them.
+// compileJava compiles sources against a release and returns the class directory. Results are
+// cached by content.
 func compileJava(ctx context.Context, v Version, classes map[string][]byte) (string, error) {
 	jars, err := ClassPath(ctx, v)
 	if err != nil {
@@ -154,10 +154,11 @@ func compileJava(ctx context.Context, v Version, classes map[string][]byte) (str
 	}
 	tmp, err := os.MkdirTemp(base, "compile-")
 	if err != nil {
-		return "", fmt.Errorf("make folder: %w", err)
+		return "", fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
-	// Annotations of libraries that aren't there are no fault of ours.
+	// The classfile lint is off because Kafka's jars use annotations that are not on the class
+	// path.
 	args := []string{"-Xlint:all,-classfile", "-Werror", "-proc:none", "-cp", jars, "-d", tmp}
 	for _, name := range names {
 		source := filepath.Join(tmp, name+".java")
@@ -166,12 +167,12 @@ func compileJava(ctx context.Context, v Version, classes map[string][]byte) (str
 		}
 		args = append(args, source)
 	}
-	said, err := exec.CommandContext(ctx, "javac", args...).CombinedOutput()
+	output, err := exec.CommandContext(ctx, "javac", args...).CombinedOutput()
 	if err != nil {
-		return "", fmt.Errorf("compile Java clients: %w\n%s", err, said)
+		return "", fmt.Errorf("compile Java clients: %w\n%s", err, output)
 	}
-	if err := os.Rename(tmp, dir); err != nil && !isFile(filepath.Join(dir, names[0]+".class")) { // nobody else was faster
-		return "", fmt.Errorf("keep Java clients: %w", err)
+	if err := os.Rename(tmp, dir); err != nil && !isFile(filepath.Join(dir, names[0]+".class")) { // Losing the race to another process is fine.
+		return "", fmt.Errorf("cache Java clients: %w", err)
 	}
 	return dir, nil
 }
@@ -181,10 +182,10 @@ func isFile(path string) bool {
 	return err == nil && st.Mode().IsRegular()
 }
 
-// eventLine: @<milliseconds> <job> <event> <fields...>
+// eventLine matches "@<milliseconds> <job> <event> <fields...>".
 var eventLine = regexp.MustCompile(`^@(\d+) (\S+) (\S+) ?(.*)$`)
 
-// Events are the events of a job so far, those of the given kinds or all.
+// Events returns a job's events so far, optionally filtered by kind.
 func (j *Java) Events(job string, kinds ...string) []JavaEvent {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -198,7 +199,8 @@ func (j *Java) Events(job string, kinds ...string) []JavaEvent {
 	return out
 }
 
-// readEvents takes in whole new lines. What can't be read now is read later.
+// readEvents parses the complete lines written since the last call. After a read error, the
+// next call retries.
 func (j *Java) readEvents() {
 	f, err := os.Open(j.out)
 	if err != nil {
@@ -214,45 +216,44 @@ func (j *Java) readEvents() {
 	for line := range strings.Lines(string(b)) {
 		m := eventLine.FindStringSubmatch(strings.TrimRight(line, "\n"))
 		if m == nil {
-			continue // a stack trace
+			continue // Skip other output, such as stack traces.
 		}
-		ms, _ := strconv.ParseInt(m[1], 10, 64) // it matched
+		ms, _ := strconv.ParseInt(m[1], 10, 64)
 		j.events = append(j.events, JavaEvent{At: time.UnixMilli(ms), Job: m[2], Kind: m[3], Fields: strings.Fields(m[4])})
 	}
 }
 
-// Await waits until a job has had at least count events of a kind. It ends early,
-// with an error, when a job breaks or the JVM ends without them.
+// Await waits until a job has reported count events of a kind. It returns an error as soon as
+// the job fails or the JVM exits.
 func (j *Java) Await(ctx context.Context, job, kind string, count int) ([]JavaEvent, error) {
 	var got []JavaEvent
 	over := false
 	err := Poll(ctx, func() error {
 		ended := !j.Running()
 		got = j.Events(job, kind)
-		over = len(got) < count && j.broken(job, ended) != nil
+		over = len(got) < count && j.failure(job, ended) != nil
 		if over || len(got) >= count {
 			return nil
 		}
 		return fmt.Errorf("job %s: %d of %d events %s", job, len(got), count, kind)
 	})
 	if over {
-		err = j.broken(job, true)
+		err = j.failure(job, true)
 	}
 	return got, err
 }
 
-func (j *Java) broken(job string, ended bool) error {
+func (j *Java) failure(job string, ended bool) error {
 	if broken := j.Events(job, "error"); len(broken) > 0 {
-		return fmt.Errorf("job %s broke: %s", job, strings.Join(broken[0].Fields, " "))
+		return fmt.Errorf("job %s failed: %s", job, strings.Join(broken[0].Fields, " "))
 	}
 	if ended {
-		return fmt.Errorf("the JVM has ended: %w", errors.Join(j.Err(), errors.New(j.Tail(20))))
+		return fmt.Errorf("the JVM exited: %w", errors.Join(j.Err(), errors.New(j.Tail(20))))
 	}
 	return nil
 }
 
-// ClientLog are the lines that Kafka's library has logged for a job: those that
-// match the expression.
+// ClientLog returns the lines of a job's Kafka client log that match a regular expression.
 func (j *Java) ClientLog(job, expression string) []string {
 	b, err := os.ReadFile(j.log)
 	if err != nil {

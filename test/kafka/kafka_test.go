@@ -24,7 +24,7 @@ func deadline(t *testing.T) context.Context {
 	return ctx
 }
 
-// roundTrip writes three records by kgo and reads them back.
+// roundTrip produces three records and consumes them.
 func roundTrip(ctx context.Context, t *testing.T, c *Cluster, topic string) {
 	t.Helper()
 	cl, err := c.Client(kgo.ConsumeTopics(topic))
@@ -71,7 +71,7 @@ func TestEveryVersionServesClients(t *testing.T) {
 	}
 }
 
-func TestToolsOfLatest(t *testing.T) {
+func TestKafkaToolsRun(t *testing.T) {
 	t.Parallel()
 	ctx := deadline(t)
 	c := Start(t, Options{Properties: map[string]string{"message.max.bytes": "2000000"}})
@@ -93,7 +93,7 @@ func TestToolsOfLatest(t *testing.T) {
 	require.ElementsMatch(t, []string{"1", "2"}, res.Lines())
 
 	_, err = c.Tool(ctx, Topics, "--describe", "--topic", "missing")
-	require.Error(t, err, "a tool that fails says so")
+	require.Error(t, err, "a failing tool must return an error")
 
 	RequireProgram(t, "kcat")
 	res, err = Kcat(ctx, nil, "-C", "-b", c.Bootstrap(), "-t", "t", "-e", "-q")
@@ -117,7 +117,7 @@ func TestKillRestartAndElection(t *testing.T) {
 	_, before, err := c.Leader(ctx, "t", 0)
 	require.NoError(t, err)
 	require.NoError(t, c.ElectLeader(ctx, "t", 0, 2))
-	require.NoError(t, Poll(ctx, func() error { // the other broker may hear of it later
+	require.NoError(t, Poll(ctx, func() error {
 		id, epoch, err := c.Leader(ctx, "t", 0)
 		if err == nil && (id != 2 || epoch <= before) {
 			err = fmt.Errorf("leader is %d in epoch %d, was 1 in %d", id, epoch, before)
@@ -162,7 +162,7 @@ func TestMirrorMakerCopies(t *testing.T) {
 	}))
 }
 
-func TestClassPathAtOnce(t *testing.T) {
+func TestClassPathResolvesConcurrently(t *testing.T) {
 	Require(t)
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	pom, err := Latest.pom()

@@ -2,7 +2,7 @@ package kafka
 
 import (
 	"context"
-	_ "embed" // the program
+	_ "embed" // for go:embed
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,19 +15,19 @@ import (
 //go:embed java/Kdc.java
 var kdcSource []byte
 
-// kerby is the class path of the KDC.
+// kerby selects the pom of the KDC.
 const kerby Version = "kerby"
 
-// Realm is the realm of every [KDC].
+// Realm is the Kerberos realm that a [KDC] serves.
 const Realm = "EXAMPLE.COM"
 
-// KDC is a key distribution center of Kerberos, Apache Kerby's.
+// KDC is a Kerberos key distribution center, implemented by Apache Kerby.
 type KDC struct {
 	Config  string            // path of a krb5.conf
-	Keytabs map[string]string // paths, by principal without realm
+	Keytabs map[string]string // keytab paths, keyed by principal without the realm
 }
 
-// StartKDC starts one that knows the principals, and ends it with the test.
+// StartKDC runs a KDC with the given principals for the duration of a test.
 func StartKDC(tb testing.TB, principals ...string) *KDC {
 	tb.Helper()
 	Require(tb, kerby)

@@ -13,18 +13,17 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// MirrorMakerOptions say what MirrorMaker 2 copies.
+// MirrorMakerOptions configures MirrorMaker 2.
 type MirrorMakerOptions struct {
 	Source, Destination string            // bootstrap servers
 	Topics              string            // regular expression of topic names
 	Tasks               int               // tasks.max; default 1
-	Properties          map[string]string // added to mm2.properties, and stronger
+	Properties          map[string]string // overrides for mm2.properties
 	HeapMB              int               // default 512
 }
 
-// MirrorMaker starts MirrorMaker 2 in dedicated mode, a Connect worker that runs
-// nothing else, with topic names kept as they are, and ends it with the test. It
-// returns at once: wait for data on the destination.
+// MirrorMaker runs MirrorMaker 2 in dedicated mode with IdentityReplicationPolicy for the
+// duration of a test. It does not wait for replication to begin.
 func MirrorMaker(tb testing.TB, opts MirrorMakerOptions) *proc.Process {
 	tb.Helper()
 	Require(tb, mirrorMaker)

@@ -9,16 +9,15 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// log4jProperties: to standard output, for the releases that log by log4j 1.
+// log4jProperties directs the logs of releases that use log4j 1 to standard output.
 const log4jProperties = `log4j.rootLogger=INFO, out
 log4j.appender.out=org.apache.log4j.ConsoleAppender
 log4j.appender.out.layout=org.apache.log4j.PatternLayout
 log4j.appender.out.layout.ConversionPattern=%d %p %m (%c)%n
 `
 
-// properties renders the server.properties of one broker: small buffers and
-// threads, short delays, internal topics that one broker can hold. Old releases
-// ignore the keys they don't know.
+// properties renders a broker's server.properties, tuned for a small footprint and short
+// delays. Old releases ignore unknown keys.
 func (c *Cluster) properties(id int) string {
 	b := c.brokers[id]
 	replicas := fmt.Sprint(min(c.opts.Brokers, 3))
@@ -51,7 +50,7 @@ func (c *Cluster) properties(id int) string {
 			"listeners":                       "PLAINTEXT://" + proc.Addr(b.port),
 			"zookeeper.connect":               proc.Addr(c.zkPort),
 			"zookeeper.session.timeout.ms":    "6000",
-			"zookeeper.connection.timeout.ms": "60000", // it starts at the same time as the broker
+			"zookeeper.connection.timeout.ms": "60000", // ZooKeeper starts concurrently with the broker.
 		})
 	} else {
 		maps.Copy(all, c.kraft(b))
@@ -73,8 +72,7 @@ func (c *Cluster) properties(id int) string {
 	return out.String()
 }
 
-// advertised is what clients are told of listeners, but for the controller's, which none
-// may know.
+// advertised builds advertised.listeners, which must not include the controller listener.
 func (c *Cluster) advertised(listeners string) string {
 	var out []string
 	for l := range strings.SplitSeq(listeners, ",") {

@@ -11,14 +11,13 @@ import (
 	"time"
 )
 
-// resolveTimeout bounds the first download of one release.
+// resolveTimeout bounds the initial download of a release.
 const resolveTimeout = 8 * time.Minute
 
 var skipped atomic.Int64
 
-// Require makes sure that the given releases ([Latest] if none are named) can be
-// run. Where Java or Maven are missing the test is skipped and counted, with
-// CI=true it fails.
+// Require resolves the given releases, or [Latest] by default. If Java or Maven is missing, it
+// skips the test, or fails it if CI=true.
 func Require(tb testing.TB, versions ...Version) {
 	tb.Helper()
 	if len(versions) == 0 {
@@ -35,7 +34,7 @@ func Require(tb testing.TB, versions ...Version) {
 	}
 }
 
-// RequireProgram is Require for one program, kcat for example.
+// RequireProgram is like [Require] for an executable in PATH, such as kcat.
 func RequireProgram(tb testing.TB, name string) {
 	tb.Helper()
 	if _, err := exec.LookPath(name); err != nil {
@@ -51,7 +50,7 @@ func missing(tb testing.TB, what string) {
 	tb.Skipf("skip %d for lack of a real Kafka: %s", skipped.Add(1), what)
 }
 
-// PrintSkipped tells how many tests Require has skipped. For TestMain.
+// PrintSkipped reports how many tests Require has skipped. Call it from TestMain.
 func PrintSkipped(w io.Writer) {
 	if n := skipped.Load(); n > 0 {
 		fmt.Fprintf(w, "skipped %d tests that need a JDK 17, Maven and kcat\n", n)

@@ -8,25 +8,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// probe makes TestRequireProbe do something; TestRequireRule sets it.
+// probe is the environment variable that enables TestRequireProbe in a child process.
 const probe = "KAGAMI_REQUIRE_PROBE"
 
 func TestRequireProbe(t *testing.T) {
 	if os.Getenv(probe) == "" {
-		return // TestRequireRule runs it, in processes of their own
+		return
 	}
 	t.Run("one", func(t *testing.T) { RequireJava(t); t.Error("not reached without Java") })
 	t.Run("two", func(t *testing.T) { RequireProgram(t, "javac"); t.Error("not reached without Java") })
 }
 
-// TestRequireRule: where there is no Java the tests are skipped and counted, and
-// the same in CI is a failure.
-func TestRequireRule(t *testing.T) {
+func TestRequireSkipsLocallyAndFailsInCI(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	run := func(ci string) (string, error) {
 		cmd := exec.CommandContext(t.Context(), self, "-test.run=^TestRequireProbe$", "-test.v")
-		// An empty folder as PATH: not even the tools of the machine are found.
+		// An empty directory as PATH hides all installed tools.
 		cmd.Env = []string{"PATH=" + t.TempDir(), "HOME=" + t.TempDir(), probe + "=1", "CI=" + ci}
 		out, err := cmd.CombinedOutput()
 		return string(out), err

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Kafka's command line tools, by the class that the script of that name runs.
+// The main classes of Kafka's command-line tools.
 const (
 	ConsoleConsumer     = "org.apache.kafka.tools.consumer.ConsoleConsumer"            // kafka-console-consumer
 	ConsoleProducer     = "org.apache.kafka.tools.ConsoleProducer"                     // kafka-console-producer
@@ -36,16 +36,16 @@ const (
 	GroupsCommand       = "org.apache.kafka.tools.GroupsCommand"                       // kafka-groups
 )
 
-// toolFlags keep a tool's start short: no optimizing compiler, no parallel collector.
+// toolFlags holds the JVM options that are specific to command-line tools.
 var toolFlags = []string{"-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"}
 
-// Result is what a tool printed.
+// Result is the output of a tool.
 type Result struct {
 	Stdout, Stderr string
 	Code           int // exit code
 }
 
-// Lines is Stdout cut into lines, empty ones left out.
+// Lines returns the nonempty lines of Stdout.
 func (r Result) Lines() []string {
 	var lines []string
 	for line := range strings.Lines(r.Stdout) {
@@ -56,13 +56,13 @@ func (r Result) Lines() []string {
 	return lines
 }
 
-// Tool runs one of Kafka's Java tools (of release [Latest]), against any server
-// named in args. An exit code other than 0 is an error that shows what was said.
+// Tool runs a command-line tool of release [Latest] in a new JVM. A nonzero exit code yields
+// an error that includes the output.
 func Tool(ctx context.Context, class string, args ...string) (Result, error) {
 	return ToolInput(ctx, nil, class, args...)
 }
 
-// ToolInput is Tool with a standard input, for kafka-console-producer.
+// ToolInput is like [Tool] with in as standard input.
 func ToolInput(ctx context.Context, in io.Reader, class string, args ...string) (Result, error) {
 	cp, err := ClassPath(ctx, Latest)
 	if err != nil {
@@ -91,7 +91,7 @@ func run(cmd *exec.Cmd, in io.Reader, name string, args []string) (Result, error
 	return res, nil
 }
 
-// tail keeps an error readable.
+// tail shortens output for use in an error message.
 func tail(s string) string {
 	const most = 4000
 	return s[max(0, len(s)-most):]

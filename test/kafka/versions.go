@@ -5,26 +5,26 @@ import (
 	"fmt"
 )
 
-// The releases of the fixture. Each has a pom in poms/.
+// The supported releases. Each has a pom in poms/.
 const (
-	V44 Version = "4.4.0" // the usual source
+	V44 Version = "4.4.0" // the default release
 	V39 Version = "3.9.2" // KRaft, no share groups
 	V30 Version = "3.0.0" // oldest 3.x; Fetch 12
 	V28 Version = "2.8.2" // topic ids in Metadata, Fetch 12
-	V26 Version = "2.6.3" // the last line whose Fetch does not report divergence
+	V26 Version = "2.6.3" // last release whose Fetch response has no diverging epoch
 	V21 Version = "2.1.1" // oldest source; Fetch 10, no topic ids
 
-	// Latest is what Options.Version defaults to, and whose tools are used
-	// against clusters of every version.
+	// Latest is the default for Options.Version. Its tools are used against clusters of every
+	// release.
 	Latest = V44
 
 	mirrorMaker Version = "mirrormaker"
 )
 
-// Versions are the releases that every compatibility test covers, newest first.
+// Versions returns the releases that compatibility tests cover, newest first.
 func Versions() []Version { return []Version{V44, V39, V30, V28, V21} }
 
-// Version is a release of Apache Kafka, one of those above.
+// Version is a release of Apache Kafka.
 type Version string
 
 //go:embed poms/*.xml
@@ -38,5 +38,5 @@ func (v Version) pom() ([]byte, error) {
 	return b, nil
 }
 
-// zookeeper: the release is run with ZooKeeper.
+// zookeeper reports whether the release runs with ZooKeeper.
 func (v Version) zookeeper() bool { return v == V30 || v == V28 || v == V26 || v == V21 }

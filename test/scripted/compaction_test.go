@@ -17,23 +17,23 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// cleaned are properties of a node that cleans all the time, in small pieces.
-func cleaned(more ...string) []string {
+// compactionProperties returns node properties for frequent compaction of small segments.
+func compactionProperties(more ...string) []string {
 	return append([]string{
 		"log.cleaner.backoff.ms=100", "log.cleaner.min.cleanable.ratio=0.01", "log.segment.bytes=4000", "mirror.state.topic.num.partitions=1",
 	}, more...)
 }
 
-// stateRecords are the times of all records of __mirror_state by offset, and whether a
-// later record about the same thing is there.
-func (w *world) stateRecords() (times map[int64]time.Time, superseded map[int64]bool) {
+// stateRecords returns the timestamp of each __mirror_state record by offset, and which
+// records a later one supersedes.
+func (w *fixture) stateRecords() (times map[int64]time.Time, superseded map[int64]bool) {
 	w.t.Helper()
 	times, superseded = map[int64]time.Time{}, map[int64]bool{}
 	last := map[string]int64{}
 	for b := w.bytes(messages.MirrorStateTopic, 0); len(b) > 0; {
-		_, whole, rest, err := batch.Next(b)
+		_, raw, rest, err := batch.Next(b)
 		require.NoError(w.t, err)
-		for r, err := range batch.Records(whole) {
+		for r, err := range batch.Records(raw) {
 			require.NoError(w.t, err)
 			times[r.Offset] = time.UnixMilli(r.Timestamp)
 			about := string(r.Key)
@@ -52,22 +52,21 @@ func (w *world) stateRecords() (times map[int64]time.Time, superseded map[int64]
 	return times, superseded
 }
 
-// TestD26CompactionOfMirrorStates (OP-1): the states of one mirror's partitions share a
-// key, and the cleaner keeps each; the node knows all of them, and all LMEs, after a
-// restart and after a crash.
-func TestD26CompactionOfMirrorStates(t *testing.T) {
+// All partition states of a mirror share one key in __mirror_state, yet compaction must keep the
+// latest state and last mirror epoch of each partition.
+func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 	const partitions = 100
-	w := owned(t, cleaned("mirror.state.audit.retention.ms=0")...)
+	w := onDedicatedNode(t, compactionProperties("mirror.state.audit.retention.ms=0")...)
 	topic := w.topic("t", partitions, func(tp *stub.Topic) {
 		for _, p := range tp.Partitions {
 			p.Epoch = 5
 			p.Fill(2)
 		}
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	w.stop(topic)
 	w.await(func() error {
-		if times, _ := w.stateRecords(); len(times) > 2*partitions { // of four transitions each, and the LMEs
+		if times, _ := w.stateRecords(); len(times) > 2*partitions { // Before compaction, each partition has four state records.
 			return fmt.Errorf("%d records are left", len(times))
 		}
 		return nil
@@ -90,11 +89,10 @@ func TestD26CompactionOfMirrorStates(t *testing.T) {
 	known()
 }
 
-// TestD50AuditRetention (OP-27): of what is superseded the cleaner removes what is older
-// than the audit retention, and nothing else.
-func TestD50AuditRetention(t *testing.T) {
+// Compaction removes superseded state records only after mirror.state.audit.retention.ms.
+func TestCompactionHonorsAuditRetention(t *testing.T) {
 	const audit = 3 * time.Second
-	w := owned(t, cleaned(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
+	w := onDedicatedNode(t, compactionProperties(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
 	topic := w.topic("t", 20, nil)
 	w.create()
 	w.start(topic)
@@ -118,17 +116,17 @@ func TestD50AuditRetention(t *testing.T) {
 				gone++
 			}
 		}
-		if gone > len(first)/2 { // the newest of them may stand in the active segment still
+		if gone > len(first)/2 { // The rest may still be in the active segment.
 			return
 		}
 		require.NoError(t, w.ctx.Err(), "after %d rounds %d of the first %d records are gone", round, gone, len(first))
 	}
 }
 
-// TestOP40CompactionOfMirrorTopics: local compaction and retention run on mirror topics.
-// Offsets stay equal, and what is left is what the source has there.
-func TestOP40CompactionOfMirrorTopics(t *testing.T) {
-	w := owned(t, cleaned("log.cleanup.policy=compact")...)
+// Local compaction runs on mirror topics and preserves the offsets and values of the remaining
+// records.
+func TestMirrorTopicsAreCompactedLocally(t *testing.T) {
+	w := onDedicatedNode(t, compactionProperties("log.cleanup.policy=compact")...)
 	const n = 400
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
 		for i := range n {
@@ -157,16 +155,16 @@ func TestOP40CompactionOfMirrorTopics(t *testing.T) {
 	})
 	require.Equal(t, int64(n), w.end(topic, 0))
 	require.Equal(t, []int64{395, 396, 397, 398, 399}, rs[len(rs)-5:])
-	require.Equal(t, int64(0), w.begin(topic, 0))
+	require.Equal(t, int64(0), w.logStart(topic, 0))
 	w.kill()
 	w.awaitState("MIRRORING", topic)
 	require.Equal(t, int64(n), w.end(topic, 0))
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(3) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
 	w.awaitEnd(topic, 0, n+3)
 }
 
 func TestSlowInitialCopyLeavesLastingWarning(t *testing.T) {
-	w := owned(t)
+	w := onDedicatedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
 		tp.Configs["delete.retention.ms"] = "0"
 		tp.Partitions[0].Fill(5)
@@ -176,7 +174,7 @@ func TestSlowInitialCopyLeavesLastingWarning(t *testing.T) {
 	w.start(topic)
 	w.awaitEnd(topic, 0, 5)
 	w.restart()
-	w.part(topic, 0, func(p *stub.Partition) { p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)})) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(stub.Build(stub.Spec{Base: 9, Records: make([]stub.Record, 1)})) })
 	w.awaitEnd(topic, 0, 10)
 	w.restart()
 	w.awaitState("MIRRORING", topic)

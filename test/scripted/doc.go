@@ -1,9 +1,8 @@
-// Package cases runs whole Kagami nodes against a scripted source
-// (test/kafka/stub) and shows the right values of the field cases (C..) and of
-// the scenarios (D.., U..) that a real broker can't produce on demand. All of it
-// is tests; its main type is world: one node, one scripted source, one mirror.
+// Package scripted tests a Kagami process against a scripted source (test/kafka/stub). It covers
+// situations that a real broker cannot produce on demand, such as corrupt batches, diverging logs
+// and hanging requests. The tests need the integration build tag. Start reading at
+// fixture_test.go.
 //
-// Tests share one node process unless they restart it or need settings of their
-// own; each has its own source, mirror and topic names, so they run in parallel.
-// It waits by asking again until a condition holds, never for a fixed time.
+// Tests run in parallel with separate sources, mirrors and topics. They share one node unless they
+// restart it or need different properties.
 package scripted

@@ -14,10 +14,10 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// ownData gives the node a topic with data of its own: four mirrored records, the
-// reset record, and one written here. The source is another one afterwards, which
-// has the topic with records that differ.
-func (w *world) ownData(prepare func(*stub.State)) (topic string) {
+// divergedTopic gives the node a stopped topic with four mirrored records, MIRROR_PID_RESET
+// and one local record. It then switches to a new source that has different records in that
+// topic.
+func (w *fixture) divergedTopic(prepare func(*stub.State)) (topic string) {
 	w.t.Helper()
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 	id := messages.NewTopicID()
@@ -25,7 +25,7 @@ func (w *world) ownData(prepare func(*stub.State)) (topic string) {
 		tp.ID = id
 		tp.Partitions[0].Fill(4)
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	w.stop(topic)
 	w.write(topic, "mine", 5)
 	require.NoError(w.t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
@@ -45,7 +45,7 @@ const oneWay = "the source has no mirror API: mirroring is one-way, failback int
 
 // Without a last mirror epoch on the source, replacing an unrelated log needs --force.
 func TestStartWithoutLastMirrorEpoch(t *testing.T) {
-	mirror := func(w *world, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
+	mirror := func(w *fixture, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
 		return func(s *stub.State) {
 			s.Versions = stub.VersionsWithMirrors()
 			m := stub.Mirror(w.mirror, messages.StateStopped, nil)
@@ -55,64 +55,64 @@ func TestStartWithoutLastMirrorEpoch(t *testing.T) {
 	}
 	for _, row := range []struct {
 		name   string
-		peer   func(w *world) func(*stub.State)
+		peer   func(w *fixture) func(*stub.State)
 		oneWay bool
 	}{
-		{"mirror unknown there", func(*world) func(*stub.State) {
+		{"mirror not listed", func(*fixture) func(*stub.State) {
 			return func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() }
 		}, false},
-		{"mirror unknown by its code", func(w *world) func(*stub.State) {
+		{"unknown mirror error", func(w *fixture) func(*stub.State) {
 			return mirror(w, func(m *wire.DescribeClusterMirrorsResponseDescribedMirror) {
 				m.ErrorCode = wire.CodeUnknownClusterMirror
 			})
 		}, false},
-		{"no permission to see the mirror", func(w *world) func(*stub.State) {
+		{"no permission to see the mirror", func(w *fixture) func(*stub.State) {
 			return mirror(w, func(m *wire.DescribeClusterMirrorsResponseDescribedMirror) {
 				m.ErrorCode = wire.CodeClusterMirrorAuthorizationFailed
 			})
 		}, false},
-		{"partition not listed", func(w *world) func(*stub.State) {
+		{"partition not listed", func(w *fixture) func(*stub.State) {
 			return mirror(w, func(*wire.DescribeClusterMirrorsResponseDescribedMirror) {})
 		}, false},
-		{"no mirror API", func(*world) func(*stub.State) { return func(*stub.State) {} }, true},
+		{"no mirror API", func(*fixture) func(*stub.State) { return func(*stub.State) {} }, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			w := shared(t)
-			topic := w.ownData(row.peer(w))
+			w := onSharedNode(t)
+			topic := w.divergedTopic(row.peer(w))
 			require.ErrorContains(t, w.tryStart(topic), "would remove 5 record(s)")
 			w.forceStart(topic)
 			w.awaitEqual(topic)
-			p := w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
+			p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
 			require.Equal(t, []int64{6, 0, 6}, []int64{p.CutRecords, p.CutFrom, p.CutTo})
 			require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
 			want := 0
 			if row.oneWay {
 				want = 1
 			}
-			said := 0
+			warnings := 0
 			for line := range strings.Lines(w.node.Process().Log()) {
 				if strings.Contains(line, `"mirror": "`+w.mirror+`"`) && strings.Contains(line, oneWay) {
-					said++
+					warnings++
 				}
 			}
-			require.Equal(t, want, said, "lines that say it")
+			require.Equal(t, want, warnings, "number of one-way warnings")
 		})
 	}
 }
 
-// TestU4UncleanElectionOnSource: the new leader lacks records that we have. The
-// copy is held, and a forced recovery truncates it to the common prefix, whether the new leader is
-// ahead of us by then, behind us, or empty; what went is counted and logged.
-func TestU4UncleanElectionOnSource(t *testing.T) {
+// After an unclean election, the source lacks records that were mirrored. The partition fails
+// until a forced recovery truncates it to the common prefix, whether the new leader's log is
+// longer, shorter or empty.
+func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 	for _, row := range []struct {
 		name       string
 		lost, more int
-		cut        int64
+		truncated  int64
 	}{
 		{"ahead", 7, 20, 7}, {"behind", 7, 2, 7}, {"nothing new", 7, 0, 7}, {"empty", 25, 0, 25}, {"empty then new records", 25, 3, 25},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			w := shared(t)
+			w := onSharedNode(t)
 			w.src = source(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
 			topic := w.topic("t", 2, func(tp *stub.Topic) {
 				tp.Configs["unclean.leader.election.enable"] = "true"
@@ -120,8 +120,8 @@ func TestU4UncleanElectionOnSource(t *testing.T) {
 				tp.Partitions[0].Fill(25)
 				tp.Partitions[1].Fill(5)
 			})
-			w.mirrored(topic)
-			w.part(topic, 0, func(p *stub.Partition) {
+			w.mirrorAndAwait(topic)
+			w.updateSource(topic, 0, func(p *stub.Partition) {
 				p.Truncate(int64(25 - row.lost))
 				p.Leader, p.Epoch = 1, 2
 				for range row.more {
@@ -130,14 +130,14 @@ func TestU4UncleanElectionOnSource(t *testing.T) {
 			})
 			w.followDivergedSource(topic, 25)
 			w.awaitEqual(topic)
-			p := w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.CutRecords > 0 })
-			require.Equal(t, []int64{row.cut, 25 - row.cut}, []int64{p.CutRecords, p.CutFrom})
-			w.part(topic, 0, func(p *stub.Partition) { p.Fill(3) })
-			w.part(topic, 1, func(p *stub.Partition) { p.Fill(3) })
+			p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.CutRecords > 0 })
+			require.Equal(t, []int64{row.truncated, 25 - row.truncated}, []int64{p.CutRecords, p.CutFrom})
+			w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
+			w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(3) })
 			w.awaitEqual(topic)
-			require.Zero(t, w.look(topic, 1).CutRecords)
+			require.Zero(t, w.describe(topic, 1).CutRecords)
 			w.stop(topic)
-			require.Equal(t, int32(2), w.look(topic, 0).LastMirrorEpoch)
+			require.Equal(t, int32(2), w.describe(topic, 0).LastMirrorEpoch)
 		})
 	}
 }

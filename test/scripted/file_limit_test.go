@@ -23,15 +23,15 @@ import (
 )
 
 const (
-	// fileBytesMax is how far a node with a file limit writes a file: an append
-	// beyond it fails, as on a full disk, but for that file alone.
+	// fileBytesMax is the node's file size limit. An append beyond it fails as on a full disk, but
+	// only for that file.
 	fileBytesMax = 8 << 20
-	bulk         = 1_000_000 // bytes of a value in a log that comes close to it
+	bulk         = 1_000_000 // value size in bytes for filling a log
 )
 
-// limited is a world on a node of its own whose files have a limit, over restarts
-// too, until it is lifted.
-func limited(t *testing.T, properties ...string) *world {
+// withFileLimit returns a fixture with a dedicated node that has a file size limit. Each
+// restart reapplies the limit.
+func withFileLimit(t *testing.T, properties ...string) *fixture {
 	t.Helper()
 	t.Parallel()
 	all := nodeProperties(append(properties, "mirror.state.topic.num.partitions=1", "mirror.num.replica.fetchers=1", "kagami.log.level=info")...)
@@ -41,12 +41,12 @@ func limited(t *testing.T, properties ...string) *world {
 	text := fmt.Sprintf("#!/bin/sh\nulimit -S -f %d && exec '%s' \"$@\"\n", fileBytesMax/512, path)
 	require.NoError(t, os.WriteFile(script, []byte(text), 0o755))
 	w := startNode(t, e2e.NodeOptions{Properties: all, Program: script})
-	require.Equal(t, uint64(fileBytesMax), w.limit(nil))
+	require.Equal(t, uint64(fileBytesMax), w.setFileLimit(nil))
 	return w
 }
 
-// limit sets the node's file limit, and returns the old one.
-func (w *world) limit(bytes *uint64) uint64 {
+// setFileLimit returns the node's file size limit and, if bytes is not nil, replaces it.
+func (w *fixture) setFileLimit(bytes *uint64) uint64 {
 	w.t.Helper()
 	var old unix.Rlimit
 	require.NoError(w.t, unix.Prlimit(w.node.Process().Pid(), unix.RLIMIT_FSIZE, nil, &old))
@@ -57,32 +57,32 @@ func (w *world) limit(bytes *uint64) uint64 {
 	return old.Cur
 }
 
-// lift ends the limit of the running process.
-func (w *world) lift() {
+// removeFileLimit removes the file size limit from the running process.
+func (w *fixture) removeFileLimit() {
 	w.t.Helper()
-	w.limit(new(uint64(unix.RLIM_INFINITY)))
+	w.setFileLimit(new(uint64(unix.RLIM_INFINITY)))
 }
 
-// bulky is a batch of one big record of today: a log begins a new file for one
-// that is much younger than the first.
-func bulky(p *stub.Partition, size int) []byte {
+// largeBatch builds a batch with one large record. Its timestamp is current, so that
+// segment.ms does not roll a new file.
+func largeBatch(p *stub.Partition, size int) []byte {
 	return stub.Build(stub.Spec{
 		Base: p.End(), Epoch: p.Epoch, Timestamp: time.Now().UnixMilli(), Records: []stub.Record{{Value: make([]byte, size)}},
 	})
 }
 
-// nearlyFull fills a partition of the source so that its copy has room for room
-// bytes more.
+// nearlyFull fills a source partition until its mirror is room bytes below the file size
+// limit.
 func nearlyFull(p *stub.Partition, room int) {
 	for len(p.Bytes())+2*bulk < fileBytesMax {
-		p.Put(bulky(p, bulk))
+		p.Put(largeBatch(p, bulk))
 	}
 	left := fileBytesMax - len(p.Bytes()) - room
-	last := bulky(p, left)
-	p.Put(bulky(p, left-(len(last)-left)))
+	last := largeBatch(p, left)
+	p.Put(largeBatch(p, left-(len(last)-left)))
 }
 
-// storedState is one record of __mirror_state about a partition.
+// storedState is a partition state record in __mirror_state.
 type storedState struct {
 	State, Previous messages.State
 	Attempt         int16
@@ -93,14 +93,14 @@ func (s storedState) String() string {
 	return fmt.Sprintf("%s/%s/%d", s.State, s.Previous, s.Attempt)
 }
 
-// storedStates are all records about a partition, in order.
-func (w *world) storedStates(topic string, partition int32) []storedState {
+// storedStates returns all state records of a partition in order.
+func (w *fixture) storedStates(topic string, partition int32) []storedState {
 	w.t.Helper()
 	var out []storedState
 	for b := w.bytes(messages.MirrorStateTopic, 0); len(b) > 0; {
-		h, whole, rest, err := batch.Next(b)
+		h, raw, rest, err := batch.Next(b)
 		require.NoError(w.t, err)
-		for r, err := range batch.Records(whole) {
+		for r, err := range batch.Records(raw) {
 			require.NoError(w.t, err)
 			kind, err := wire.MirrorStateType(r.Key)
 			require.NoError(w.t, err)
@@ -118,25 +118,26 @@ func (w *world) storedStates(topic string, partition int32) []storedState {
 	return out
 }
 
-// awaitStored waits until the newest record about p0 of the topic is as wanted.
-func (w *world) awaitStored(topic, want string) {
+// awaitStored waits until the latest state record of partition 0 equals want, formatted as
+// state/previous/attempt.
+func (w *fixture) awaitStored(topic, want string) {
 	w.t.Helper()
 	w.await(func() error {
 		all := w.storedStates(topic, 0)
 		if len(all) == 0 || all[len(all)-1].String() != want {
-			return fmt.Errorf("stored of %s: %v, want %s at last", topic, all, want)
+			return fmt.Errorf("stored states of %s: %v, want %s last", topic, all, want)
 		}
 		return nil
 	})
 }
 
-// served counts the bytes of records that the source sent, by topic.
+// served counts the record bytes that the source has sent, by topic.
 type served struct {
 	mu    sync.Mutex
 	bytes map[messages.TopicID]int
 }
 
-func (w *world) count() *served {
+func (w *fixture) count() *served {
 	s := &served{bytes: map[messages.TopicID]int{}}
 	w.src.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
 		s.mu.Lock()
@@ -156,8 +157,8 @@ func (s *served) of(id messages.TopicID) int {
 	return s.bytes[id]
 }
 
-// attempts are the stored failures of a partition since the last one that was
-// cleared, each once, and how long each waited for its retry.
+// attempts returns the attempt number of each FAILED record and the delay until the next
+// record.
 func attempts(all []storedState) (counts []int16, waits []time.Duration) {
 	for i, s := range all {
 		if s.State != messages.StateFailed {

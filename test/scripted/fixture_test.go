@@ -29,50 +29,51 @@ import (
 
 const (
 	testTimeout = 4 * time.Minute
-	// waitTimeout is generous for a busy machine; the usual wait takes a second.
+	// waitTimeout allows for a loaded machine but must stay below the 60 s socket timeout that the
+	// stop tests use.
 	waitTimeout = 45 * time.Second
 )
 
-// world is one node, one scripted source and one mirror named after the test.
-type world struct {
-	t      *testing.T
-	ctx    context.Context
-	node   *e2e.Node
-	own    bool // the node is this test's alone
-	adm    *client.Client
-	src    *stub.Cluster
-	mirror string
+// fixture is a node, a stub source and a mirror named after the test.
+type fixture struct {
+	t         *testing.T
+	ctx       context.Context
+	node      *e2e.Node
+	dedicated bool // whether the node is dedicated to this test
+	adm       *client.Client
+	src       *stub.Cluster
+	mirror    string
 }
 
-// shared is a world on the node that tests share. The test runs in parallel.
-func shared(t *testing.T) *world {
+// onSharedNode marks the test as parallel and returns a fixture on the shared node.
+func onSharedNode(t *testing.T) *fixture {
 	t.Helper()
 	t.Parallel()
 	n, err := sharedOnce()
 	require.NoError(t, err)
-	return newWorld(t, n)
+	return newFixture(t, n)
 }
 
-// owned is a world with a node of its own, which it may restart. Properties are
-// key=value.
-func owned(t *testing.T, properties ...string) *world {
+// onDedicatedNode marks the test as parallel and returns a fixture with a dedicated node,
+// configured with key=value properties.
+func onDedicatedNode(t *testing.T, properties ...string) *fixture {
 	t.Helper()
 	t.Parallel()
 	return startNode(t, e2e.NodeOptions{Properties: nodeProperties(properties...)})
 }
 
-func startNode(t *testing.T, opts e2e.NodeOptions) *world {
+func startNode(t *testing.T, opts e2e.NodeOptions) *fixture {
 	t.Helper()
 	n := e2e.StartNode(t, opts)
-	t.Cleanup(func() { require.NoError(t, sane(n)) })
-	w := newWorld(t, n)
-	w.own = true
+	t.Cleanup(func() { require.NoError(t, checkNodeLog(n)) })
+	w := newFixture(t, n)
+	w.dedicated = true
 	return w
 }
 
-func newWorld(t *testing.T, n *e2e.Node) *world {
+func newFixture(t *testing.T, n *e2e.Node) *fixture {
 	t.Helper()
-	w := &world{t: t, node: n, mirror: strings.ReplaceAll(t.Name(), "/", "-")}
+	w := &fixture{t: t, node: n, mirror: strings.ReplaceAll(t.Name(), "/", "-")}
 	var cancel context.CancelFunc
 	w.ctx, cancel = context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
@@ -84,7 +85,7 @@ func newWorld(t *testing.T, n *e2e.Node) *world {
 	return w
 }
 
-// source starts a scripted source that ends with the test.
+// source runs a stub source for the duration of the test.
 func source(t *testing.T, o stub.Options) *stub.Cluster {
 	t.Helper()
 	c, err := stub.Start(o)
@@ -93,23 +94,23 @@ func source(t *testing.T, o stub.Options) *stub.Cluster {
 	return c
 }
 
-// sub is the same world for a subtest.
-func (w *world) sub(t *testing.T) *world {
+// sub returns a copy of the fixture for a subtest.
+func (w *fixture) sub(t *testing.T) *fixture {
 	t.Helper()
 	s := *w
 	s.t = t
 	return &s
 }
 
-// topic makes a topic on the source; the name gets the test's name in front.
-func (w *world) topic(name string, partitions int, fill func(*stub.Topic)) string {
+// topic creates a source topic and returns its name, which is prefixed with the mirror's name.
+func (w *fixture) topic(name string, partitions int, fill func(*stub.Topic)) string {
 	w.t.Helper()
 	name = w.mirror + "-" + name
-	w.named(name, partitions, fill)
+	w.topicNamed(name, partitions, fill)
 	return name
 }
 
-func (w *world) named(name string, partitions int, fill func(*stub.Topic)) {
+func (w *fixture) topicNamed(name string, partitions int, fill func(*stub.Topic)) {
 	w.t.Helper()
 	w.src.Update(func(s *stub.State) {
 		t := s.NewTopic(name, messages.NewTopicID(), partitions)
@@ -119,18 +120,18 @@ func (w *world) named(name string, partitions int, fill func(*stub.Topic)) {
 	})
 }
 
-// part changes a partition of the source.
-func (w *world) part(topic string, partition int32, f func(*stub.Partition)) {
+// updateSource modifies a source partition.
+func (w *fixture) updateSource(topic string, partition int32, f func(*stub.Partition)) {
 	w.src.Update(func(s *stub.State) { f(s.Topics[topic].Partitions[partition]) })
 }
 
-// create makes the mirror. Configs are key=value.
-func (w *world) create(configs ...string) {
+// create creates the mirror with additional key=value configs.
+func (w *fixture) create(configs ...string) {
 	w.t.Helper()
 	require.NoError(w.t, w.tryCreate(w.mirror, configs...))
 }
 
-func (w *world) tryCreate(mirror string, configs ...string) error {
+func (w *fixture) tryCreate(mirror string, configs ...string) error {
 	all := map[string]*string{"bootstrap.servers": new(w.src.Address())}
 	for _, c := range configs {
 		k, v, _ := strings.Cut(c, "=")
@@ -139,16 +140,16 @@ func (w *world) tryCreate(mirror string, configs ...string) error {
 	return w.adm.CreateClusterMirror(w.ctx, mirror, all)
 }
 
-// tryStart asks for topics with what the source says of them.
-func (w *world) tryStart(topics ...string) error { return w.requestStart(false, topics) }
+// tryStart requests a start with the source's topic metadata and returns any error.
+func (w *fixture) tryStart(topics ...string) error { return w.requestStart(false, topics) }
 
 // forceStart requires that a start is accepted with --force.
-func (w *world) forceStart(topics ...string) {
+func (w *fixture) forceStart(topics ...string) {
 	w.t.Helper()
 	require.NoError(w.t, w.requestStart(true, topics))
 }
 
-func (w *world) requestStart(force bool, topics []string) error {
+func (w *fixture) requestStart(force bool, topics []string) error {
 	opts := client.StartOptions{Force: force, TopicMetadata: map[string]client.TopicMetadata{}}
 	w.src.Read(func(s *stub.State) {
 		for _, name := range topics {
@@ -162,14 +163,14 @@ func (w *world) requestStart(force bool, topics []string) error {
 }
 
 // start starts topics and waits until all their partitions are MIRRORING.
-func (w *world) start(topics ...string) {
+func (w *fixture) start(topics ...string) {
 	w.t.Helper()
 	require.NoError(w.t, w.tryStart(topics...))
 	w.awaitState("MIRRORING", topics...)
 }
 
-// mirrored creates the mirror, starts the topics and waits until they are copied.
-func (w *world) mirrored(topics ...string) {
+// mirrorAndAwait creates the mirror, starts the topics and waits until they are copied.
+func (w *fixture) mirrorAndAwait(topics ...string) {
 	w.t.Helper()
 	w.create()
 	w.start(topics...)
@@ -178,60 +179,60 @@ func (w *world) mirrored(topics ...string) {
 	}
 }
 
-func (w *world) stop(topics ...string) {
+func (w *fixture) stop(topics ...string) {
 	w.t.Helper()
-	w.done(w.adm.StopMirrorTopics(w.ctx, w.mirror, topics))
+	w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, topics))
 	w.awaitState("STOPPED", topics...)
 }
 
-func (w *world) pause(topics ...string) {
+func (w *fixture) pause(topics ...string) {
 	w.t.Helper()
-	w.done(w.adm.PauseMirrorTopics(w.ctx, w.mirror, topics))
+	w.requireOK(w.adm.PauseMirrorTopics(w.ctx, w.mirror, topics))
 	w.awaitState("PAUSED", topics...)
 }
 
 // followDivergedSource waits until partition 0 is held with its records, and forces a recovery.
-func (w *world) followDivergedSource(topic string, end int64) {
+func (w *fixture) followDivergedSource(topic string, end int64) {
 	w.t.Helper()
-	w.failed(topic, 0, "diverges from the copy")
+	w.awaitFailed(topic, 0, "diverges from the copy")
 	require.Equal(w.t, end, w.end(topic, 0))
-	w.done(w.adm.ForceRecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
+	w.requireOK(w.adm.ForceRecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
 }
 
-func (w *world) resume(topics ...string) {
+func (w *fixture) resume(topics ...string) {
 	w.t.Helper()
-	w.done(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, topics))
+	w.requireOK(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, topics))
 	w.awaitState("MIRRORING", topics...)
 }
 
-func (w *world) done(res client.TopicResults, err error) {
+func (w *fixture) requireOK(res client.TopicResults, err error) {
 	w.t.Helper()
 	require.NoError(w.t, err)
 	require.NoError(w.t, res.Err())
 }
 
-// await asks again until f returns nil.
-func (w *world) await(f func() error) {
+// await polls until f returns nil.
+func (w *fixture) await(f func() error) {
 	w.t.Helper()
 	w.awaitIn(waitTimeout, f)
 }
 
-func (w *world) awaitIn(limit time.Duration, f func() error) {
+func (w *fixture) awaitIn(limit time.Duration, f func() error) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, limit)
 	defer cancel()
 	require.NoError(w.t, kafka.Poll(ctx, f))
 }
 
-func (w *world) awaitState(state string, topics ...string) {
+func (w *fixture) awaitState(state string, topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, waitTimeout)
 	defer cancel()
 	require.NoError(w.t, e2e.AwaitStates(ctx, w.adm, w.mirror, topics, 0, state))
 }
 
-// look describes one partition.
-func (w *world) look(topic string, partition int32) client.DescribedPartition {
+// describe returns one partition from DescribeClusterMirrors.
+func (w *fixture) describe(topic string, partition int32) client.DescribedPartition {
 	w.t.Helper()
 	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
 	require.NoError(w.t, err)
@@ -244,12 +245,12 @@ func (w *world) look(topic string, partition int32) client.DescribedPartition {
 	return client.DescribedPartition{}
 }
 
-// awaitLook waits until a partition's description is right.
-func (w *world) awaitLook(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
+// awaitPartition waits until a partition's description satisfies ok.
+func (w *fixture) awaitPartition(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
 	w.t.Helper()
 	var p client.DescribedPartition
 	w.await(func() error {
-		if p = w.look(topic, partition); !ok(p) {
+		if p = w.describe(topic, partition); !ok(p) {
 			return fmt.Errorf("%+v", p)
 		}
 		return nil
@@ -257,10 +258,10 @@ func (w *world) awaitLook(topic string, partition int32, ok func(client.Describe
 	return p
 }
 
-// failed waits until a partition is FAILED with all texts in its reason.
-func (w *world) failed(topic string, partition int32, texts ...string) client.DescribedPartition {
+// awaitFailed waits until a partition is FAILED with an error that contains all texts.
+func (w *fixture) awaitFailed(topic string, partition int32, texts ...string) client.DescribedPartition {
 	w.t.Helper()
-	return w.awaitLook(topic, partition, func(p client.DescribedPartition) bool {
+	return w.awaitPartition(topic, partition, func(p client.DescribedPartition) bool {
 		for _, text := range texts {
 			if !strings.Contains(p.ErrorText, text) {
 				return false
@@ -270,8 +271,8 @@ func (w *world) failed(topic string, partition int32, texts ...string) client.De
 	})
 }
 
-// detail is the partition's row of `kagami query partitions`.
-func (w *world) detail(topic string, partition int32) map[string]any {
+// detail returns the partition's row from `kagami query partitions`.
+func (w *fixture) detail(topic string, partition int32) map[string]any {
 	w.t.Helper()
 	body, err := w.node.Get(w.ctx, "/api/partitions?topic="+url.QueryEscape(topic))
 	require.NoError(w.t, err)
@@ -286,8 +287,8 @@ func (w *world) detail(topic string, partition int32) map[string]any {
 	return nil
 }
 
-// listOffset is ListOffsets for one partition.
-func (w *world) listOffset(topic string, partition int32, timestamp int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
+// listOffset sends ListOffsets for one partition.
+func (w *fixture) listOffset(topic string, partition int32, timestamp int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
 	w.t.Helper()
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID, req.IsolationLevel = -1, isolation
@@ -297,7 +298,7 @@ func (w *world) listOffset(topic string, partition int32, timestamp int64, isola
 	p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, timestamp, -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp := ask[*kmsg.ListOffsetsResponse](w, req, 7)
+	resp := roundTrip[*kmsg.ListOffsetsResponse](w, req, 7)
 	return resp.Topics[0].Partitions[0]
 }
 
@@ -307,21 +308,21 @@ const (
 	maxTime  = -3
 )
 
-func (w *world) end(topic string, partition int32) int64 {
+func (w *fixture) end(topic string, partition int32) int64 {
 	w.t.Helper()
 	p := w.listOffset(topic, partition, latest, 0)
 	require.Zero(w.t, p.ErrorCode)
 	return p.Offset
 }
 
-func (w *world) begin(topic string, partition int32) int64 {
+func (w *fixture) logStart(topic string, partition int32) int64 {
 	w.t.Helper()
 	p := w.listOffset(topic, partition, earliest, 0)
 	require.Zero(w.t, p.ErrorCode)
 	return p.Offset
 }
 
-func (w *world) awaitEnd(topic string, partition int32, want int64) {
+func (w *fixture) awaitEnd(topic string, partition int32, want int64) {
 	w.t.Helper()
 	w.await(func() error {
 		p := w.listOffset(topic, partition, latest, 0)
@@ -332,29 +333,29 @@ func (w *world) awaitEnd(topic string, partition int32, want int64) {
 	})
 }
 
-// fetch is one raw Fetch of one partition.
-func (w *world) fetch(topic string, partition int32, offset int64, isolation int8) kmsg.FetchResponseTopicPartition {
+// fetch sends Fetch for one partition.
+func (w *fixture) fetch(topic string, partition int32, offset int64, isolation int8) kmsg.FetchResponseTopicPartition {
 	w.t.Helper()
 	req := fetchRequest(topic, partition, offset)
 	req.IsolationLevel = isolation
-	resp := ask[*kmsg.FetchResponse](w, req, 12)
+	resp := roundTrip[*kmsg.FetchResponse](w, req, 12)
 	require.Zero(w.t, resp.ErrorCode)
 	return resp.Topics[0].Partitions[0]
 }
 
-// bytes is the node's log as served by Fetch, from its start.
-func (w *world) bytes(topic string, partition int32) []byte {
+// bytes fetches the partition's entire log from the node.
+func (w *fixture) bytes(topic string, partition int32) []byte {
 	w.t.Helper()
 	out, err := w.tryBytes(topic, partition)
 	require.NoError(w.t, err)
 	return out
 }
 
-// tryBytes fails where the log is cut meanwhile.
-func (w *world) tryBytes(topic string, partition int32) ([]byte, error) {
+// tryBytes fetches the entire log and returns an error if it is truncated concurrently.
+func (w *fixture) tryBytes(topic string, partition int32) ([]byte, error) {
 	w.t.Helper()
 	var out []byte
-	for at, end := w.begin(topic, partition), w.end(topic, partition); at < end; {
+	for at, end := w.logStart(topic, partition), w.end(topic, partition); at < end; {
 		p := w.fetch(topic, partition, at, 0)
 		if p.ErrorCode != 0 {
 			return nil, fmt.Errorf("fetch at %d: %w", at, kerr.ErrorForCode(p.ErrorCode))
@@ -369,7 +370,7 @@ func (w *world) tryBytes(topic string, partition int32) ([]byte, error) {
 	return out, nil
 }
 
-// header is what a batch says of itself, read here and not by the product.
+// header is a batch header, parsed independently of the code under test.
 type header struct {
 	base  int64
 	delta int32
@@ -389,7 +390,7 @@ func headers(t *testing.T, b []byte) []header {
 	for len(b) > 0 {
 		require.GreaterOrEqual(t, len(b), 61)
 		n := int(binary.BigEndian.Uint32(b[8:])) + 12
-		require.GreaterOrEqual(t, len(b), n, "a cut-off batch")
+		require.GreaterOrEqual(t, len(b), n, "partial batch")
 		out = append(out, header{
 			base: int64(binary.BigEndian.Uint64(b)), epoch: int32(binary.BigEndian.Uint32(b[12:])),
 			attrs: int16(binary.BigEndian.Uint16(b[21:])), delta: int32(binary.BigEndian.Uint32(b[23:])),
@@ -400,8 +401,8 @@ func headers(t *testing.T, b []byte) []header {
 	return out
 }
 
-// equal is nil if the node's partition holds what the source's does.
-func (w *world) equal(topic string, partition int32) error {
+// equal returns an error unless the partition is identical on the node and the source.
+func (w *fixture) equal(topic string, partition int32) error {
 	w.t.Helper()
 	var start, end int64
 	var want []byte
@@ -425,7 +426,7 @@ func (w *world) equal(topic string, partition int32) error {
 }
 
 // awaitEqual waits until all partitions of a topic equal the source's.
-func (w *world) awaitEqual(topic string) {
+func (w *fixture) awaitEqual(topic string) {
 	w.t.Helper()
 	var n int
 	w.src.Read(func(s *stub.State) { n = len(s.Topics[topic].Partitions) })
@@ -439,10 +440,10 @@ func (w *world) awaitEqual(topic string) {
 	})
 }
 
-// produce writes a batch made by stub.Build and returns the partition's answer.
-func (w *world) produce(topic string, b []byte) kmsg.ProduceResponseTopicPartition {
+// produce sends an encoded batch to partition 0 and returns the response.
+func (w *fixture) produce(topic string, b []byte) kmsg.ProduceResponseTopicPartition {
 	w.t.Helper()
-	resp := ask[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: b}), 9)
+	resp := roundTrip[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: b}), 9)
 	return resp.Topics[0].Partitions[0]
 }
 
@@ -455,8 +456,8 @@ func plain(values ...string) []byte {
 	return stub.Build(s)
 }
 
-// write produces one plain record and wants it at an offset; -1 = anywhere.
-func (w *world) write(topic, value string, offset int64) {
+// write produces one record and requires it at offset, unless offset is -1.
+func (w *fixture) write(topic, value string, offset int64) {
 	w.t.Helper()
 	p := w.produce(topic, plain(value))
 	require.Zero(w.t, p.ErrorCode, "produce to %s: %v %v", topic, kerr.ErrorForCode(p.ErrorCode), text(p.ErrorMessage))
@@ -465,8 +466,8 @@ func (w *world) write(topic, value string, offset int64) {
 	}
 }
 
-// kgo is an ordinary client of the node.
-func (w *world) kgo(opts ...kgo.Opt) *kgo.Client {
+// kgo returns a new franz-go client for the node.
+func (w *fixture) kgo(opts ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.node.Bootstrap())}, opts...)...)
 	require.NoError(w.t, err)
@@ -474,10 +475,10 @@ func (w *world) kgo(opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-func (w *world) kadm() *kadm.Client { return kadm.NewClient(w.kgo()) }
+func (w *fixture) kadm() *kadm.Client { return kadm.NewClient(w.kgo()) }
 
-// consume reads n records of partition 0 from an offset on.
-func (w *world) consume(topic string, from int64, n int, opts ...kgo.Opt) []*kgo.Record {
+// consume reads n records of partition 0, starting at offset from.
+func (w *fixture) consume(topic string, from int64, n int, opts ...kgo.Opt) []*kgo.Record {
 	w.t.Helper()
 	cl := w.kgo(append(opts, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(from)}}))...)
 	ctx, cancel := context.WithTimeout(w.ctx, waitTimeout)
@@ -501,23 +502,23 @@ func offsets(rs []*kgo.Record) []int64 {
 
 func committed() kgo.Opt { return kgo.FetchIsolationLevel(kgo.ReadCommitted()) }
 
-// restart stops and starts the world's own node.
-func (w *world) restart() {
+// restart gracefully restarts a dedicated node.
+func (w *fixture) restart() {
 	w.t.Helper()
-	require.True(w.t, w.own, "the shared node isn't restarted")
+	require.True(w.t, w.dedicated, "the shared node must not be restarted")
 	require.NoError(w.t, w.node.Restart(w.ctx))
 }
 
-// kill ends the world's own node as a crash would and starts it again.
-func (w *world) kill() {
+// kill kills a dedicated node and starts it again.
+func (w *fixture) kill() {
 	w.t.Helper()
-	require.True(w.t, w.own, "the shared node isn't killed")
+	require.True(w.t, w.dedicated, "the shared node must not be killed")
 	require.NoError(w.t, w.node.Kill9())
 	require.NoError(w.t, w.node.Start(w.ctx))
 }
 
-// config is a topic's effective config here; false if it has none.
-func (w *world) config(topic, key string) (string, bool) {
+// config returns a topic's effective config value on the node and whether it has one.
+func (w *fixture) config(topic, key string) (string, bool) {
 	w.t.Helper()
 	rc, err := w.kadm().DescribeTopicConfigs(w.ctx, topic)
 	require.NoError(w.t, err)

@@ -9,11 +9,11 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// group is the consumer group of a test.
-func (w *world) group() string { return "group-of-" + w.mirror }
+// group returns the test's consumer group id.
+func (w *fixture) group() string { return "group-of-" + w.mirror }
 
-// groupCommits has the group commit an offset on the source.
-func (w *world) groupCommits(topic string, partition int32, offset int64) {
+// groupCommits commits an offset for the group on the source.
+func (w *fixture) groupCommits(topic string, partition int32, offset int64) {
 	w.src.Update(func(s *stub.State) {
 		g := s.Groups[w.group()]
 		if g == nil {
@@ -24,18 +24,19 @@ func (w *world) groupCommits(topic string, partition int32, offset int64) {
 	})
 }
 
-// groupAt is what the group has committed on the node, -1 for nothing.
-func (w *world) groupAt(topic string, partition int32) (at int64) {
+// groupAt returns the group's committed offset on the node, or -1 if there is none.
+func (w *fixture) groupAt(topic string, partition int32) (at int64) {
 	w.t.Helper()
 	w.await(func() (err error) {
-		at, err = w.askGroup(topic, partition)
+		at, err = w.fetchGroupOffset(topic, partition)
 		return err
 	})
 	return at
 }
 
-// askGroup fails while the group's coordinator is about to begin.
-func (w *world) askGroup(topic string, partition int32) (int64, error) {
+// fetchGroupOffset fetches the committed offset once. It fails while the coordinator is
+// loading.
+func (w *fixture) fetchGroupOffset(topic string, partition int32) (int64, error) {
 	fetched, err := w.kadm().FetchOffsets(w.ctx, w.group())
 	if err != nil {
 		return 0, err
@@ -46,10 +47,10 @@ func (w *world) askGroup(topic string, partition int32) (int64, error) {
 	return -1, nil
 }
 
-func (w *world) awaitGroup(topic string, partition int32, want int64) {
+func (w *fixture) awaitGroup(topic string, partition int32, want int64) {
 	w.t.Helper()
 	w.await(func() error {
-		at, err := w.askGroup(topic, partition)
+		at, err := w.fetchGroupOffset(topic, partition)
 		if err != nil {
 			return err
 		}

@@ -27,10 +27,10 @@ const (
 	keyMetadata = 3
 )
 
-// TestC07CompactionHoles: holes between batches, batches whose last record is
-// gone, and an empty batch that only remembers the end.
-func TestC07CompactionHoles(t *testing.T) {
-	w := owned(t)
+// Mirroring preserves the effects of compaction: gaps between batches, batches without their last
+// record, and empty batches.
+func TestCompactionGapsAreMirrored(t *testing.T) {
+	w := onDedicatedNode(t)
 	one := func(base int64) []byte {
 		return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Key: []byte("k"), Value: fmt.Appendf(nil, "v%d", base)}}})
 	}
@@ -40,7 +40,7 @@ func TestC07CompactionHoles(t *testing.T) {
 		tp.Partitions[0].Put(one(0), one(2),
 			stub.Build(stub.Spec{Base: 4, LastOffsetDelta: 3, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}}}), empty)
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	check := func() {
 		require.Equal(t, int64(13), w.end(topic, 0))
 		p := w.fetch(topic, 0, 0, 0)
@@ -53,23 +53,24 @@ func TestC07CompactionHoles(t *testing.T) {
 	w.restart()
 	w.awaitState("MIRRORING", topic)
 	check()
-	w.part(topic, 0, func(p *stub.Partition) { p.Put(one(13)) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(one(13)) })
 	w.awaitEnd(topic, 0, 14)
 	w.awaitEqual(topic)
 	require.Equal(t, []int64{0, 2, 4, 5, 13}, offsets(w.consume(topic, 0, 5)))
-	w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 && p.DestinationOffset == 14 })
+	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 && p.DestinationOffset == 14 })
 }
 
-// TestC10TrimBelowResumePoint: a small trim after the fetcher was made anew.
-func TestC10TrimBelowResumePoint(t *testing.T) {
-	w := shared(t)
+// The log start offset follows the source even if it stays below the offset at which fetching
+// resumed.
+func TestLogStartFollowsSourceAfterResume(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3382) })
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	w.pause(topic)
-	w.resume(topic) // a new fetcher
-	w.part(topic, 0, func(p *stub.Partition) { p.Trim(1000) })
+	w.resume(topic) // Resuming creates a new fetcher.
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Trim(1000) })
 	w.await(func() error {
-		if s := w.begin(topic, 0); s != 1000 {
+		if s := w.logStart(topic, 0); s != 1000 {
 			return fmt.Errorf("start %d", s)
 		}
 		return nil
@@ -81,18 +82,19 @@ func TestC10TrimBelowResumePoint(t *testing.T) {
 	require.NoError(t, w.equal(topic, 0))
 }
 
-// TestC11TopicMadeAnew: nothing of the new topic comes into ours.
-func TestC11TopicMadeAnew(t *testing.T) {
+// When the source topic is recreated, the partition fails and copies no records or offsets from
+// the new topic.
+func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		n    int
 	}{{"more records", 15}, {"fewer records", 5}} {
 		t.Run(row.name, func(t *testing.T) {
-			w := shared(t)
+			w := onSharedNode(t)
 			topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 			other := w.topic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 			w.groupCommits(topic, 0, 6)
-			w.mirrored(topic, other)
+			w.mirrorAndAwait(topic, other)
 			w.awaitGroup(topic, 0, 6)
 			var oldID, newID messages.TopicID
 			w.src.Update(func(s *stub.State) {
@@ -104,11 +106,11 @@ func TestC11TopicMadeAnew(t *testing.T) {
 			})
 			w.groupCommits(topic, 0, 12)
 			w.groupCommits(other, 0, 2)
-			w.failed(topic, 0, oldID.String(), newID.String())
+			w.awaitFailed(topic, 0, oldID.String(), newID.String())
 			before := len(w.src.Seen())
-			w.refreshes(3)
+			w.awaitRefreshes(3)
 			require.Less(t, len(w.src.Seen())-before, 100, "requests in three refresh intervals")
-			w.failed(topic, 0, oldID.String(), newID.String())
+			w.awaitFailed(topic, 0, oldID.String(), newID.String())
 			require.Equal(t, int64(10), w.end(topic, 0))
 			w.awaitGroup(other, 0, 2)
 			require.Equal(t, int64(6), w.groupAt(topic, 0))
@@ -116,14 +118,14 @@ func TestC11TopicMadeAnew(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, oldID, messages.TopicID(list[topic].ID))
 			require.NotZero(t, w.produce(topic, plain("x")).ErrorCode, "still read-only")
-			w.part(other, 0, func(p *stub.Partition) { p.Fill(4) })
+			w.updateSource(other, 0, func(p *stub.Partition) { p.Fill(4) })
 			w.awaitEnd(other, 0, 7)
 		})
 	}
 }
 
-// refreshes waits for n more whole refresh cycles of the mirror.
-func (w *world) refreshes(n int) {
+// awaitRefreshes waits for n more complete metadata refreshes.
+func (w *fixture) awaitRefreshes(n int) {
 	w.t.Helper()
 	count := func() int {
 		return len(w.src.Seen(keyMetadata))
@@ -137,33 +139,35 @@ func (w *world) refreshes(n int) {
 	})
 }
 
-// TestC12U13RetentionOvertakesPause: the gap is followed, and told.
-func TestC12U13RetentionOvertakesPause(t *testing.T) {
-	w := shared(t)
+// When source retention passes a paused mirror's position, the mirror skips ahead and reports the
+// gap.
+func TestRetentionGapIsSkippedAndReported(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(50) })
 	w.groupCommits(topic, 0, 30)
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	w.awaitGroup(topic, 0, 30)
 	w.pause(topic)
-	w.part(topic, 0, func(p *stub.Partition) {
+	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Fill(100)
 		p.Trim(100)
 	})
 	w.resume(topic)
 	w.awaitEqual(topic)
 	w.awaitGroup(topic, 0, 100)
-	require.Equal(t, int64(100), w.begin(topic, 0))
+	require.Equal(t, int64(100), w.logStart(topic, 0))
 	require.Equal(t, int64(150), w.end(topic, 0))
 	require.Equal(t, codeOffsetOutOfRange, w.fetch(topic, 0, 20, 0).ErrorCode)
 	require.Equal(t, codeOffsetOutOfRange, w.fetch(topic, 0, 70, 0).ErrorCode)
-	p := w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.GapTo >= 0 })
+	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.GapTo >= 0 })
 	require.Equal(t, int64(50), p.GapFrom)
 	require.Contains(t, []int64{99, 100}, p.GapTo)
 }
 
-// TestC13TwoFastElections: KIP-279's naive cut point.
-func TestC13TwoFastElections(t *testing.T) {
-	w := shared(t)
+// After two quick elections, the truncation point must follow KIP-279 instead of the end of the
+// last local epoch.
+func TestTruncationAfterTwoFastElections(t *testing.T) {
+	w := onSharedNode(t)
 	epoch := func(tp *stub.Partition, e int32, n int) {
 		tp.Epoch = e
 		tp.Fill(n)
@@ -173,14 +177,14 @@ func TestC13TwoFastElections(t *testing.T) {
 		epoch(tp.Partitions[0], 1, 20)
 		epoch(tp.Partitions[0], 2, 5)
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	require.Equal(t, int64(25), w.end(topic, 0))
 	w.pause(topic)
-	w.part(topic, 0, func(p *stub.Partition) {
+	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Truncate(18)
 		epoch(p, 3, 12)
 	})
-	w.done(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, []string{topic}))
+	w.requireOK(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	w.followDivergedSource(topic, 25)
 	w.awaitEqual(topic)
 	for _, h := range headers(t, w.bytes(topic, 0)) {
@@ -191,20 +195,20 @@ func TestC13TwoFastElections(t *testing.T) {
 		require.Equal(t, want, h.epoch, "offset %d", h.base)
 	}
 	for _, row := range []struct {
-		ask, epoch int32
-		end        int64
+		query, epoch int32
+		end          int64
 	}{{1, 1, 18}, {2, 1, 18}, {3, 3, 30}} {
-		e, end := w.epochEnd(topic, 0, row.ask)
-		require.Equal(t, row.epoch, e, "epoch %d", row.ask)
-		require.Equal(t, row.end, end, "epoch %d", row.ask)
+		e, end := w.epochEnd(topic, 0, row.query)
+		require.Equal(t, row.epoch, e, "epoch %d", row.query)
+		require.Equal(t, row.end, end, "epoch %d", row.query)
 	}
-	p := w.look(topic, 0)
+	p := w.describe(topic, 0)
 	require.Equal(t, int64(7), p.CutRecords)
 	require.Equal(t, []int64{18, 25}, []int64{p.CutFrom, p.CutTo})
 }
 
-// epochEnd is OffsetForLeaderEpoch.
-func (w *world) epochEnd(topic string, partition, epoch int32) (int32, int64) {
+// epochEnd sends OffsetForLeaderEpoch to the node.
+func (w *fixture) epochEnd(topic string, partition, epoch int32) (int32, int64) {
 	w.t.Helper()
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
@@ -214,14 +218,15 @@ func (w *world) epochEnd(topic string, partition, epoch int32) (int32, int64) {
 	p.Partition, p.LeaderEpoch, p.CurrentLeaderEpoch = partition, epoch, -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	a := ask[*kmsg.OffsetForLeaderEpochResponse](w, req, 4).Topics[0].Partitions[0]
+	a := roundTrip[*kmsg.OffsetForLeaderEpochResponse](w, req, 4).Topics[0].Partitions[0]
 	require.Zero(w.t, a.ErrorCode)
 	return a.LeaderEpoch, a.EndOffset
 }
 
-// TestC15OffsetsReused: cut and refill twice, each followed by a restart.
-func TestC15OffsetsReused(t *testing.T) {
-	w := owned(t)
+// When offsets are truncated and rewritten, no stale index or epoch entries remain, even after a
+// restart.
+func TestRewrittenOffsetsLeaveNoStaleIndexes(t *testing.T) {
+	w := onDedicatedNode(t)
 	fill := func(p *stub.Partition, epoch int32, to int64) {
 		p.Epoch = epoch
 		for p.End() < to {
@@ -232,15 +237,15 @@ func TestC15OffsetsReused(t *testing.T) {
 		}
 	}
 	topic := w.topic("t", 1, func(tp *stub.Topic) { fill(tp.Partitions[0], 1, 25) })
-	w.mirrored(topic)
-	refill := func(cut int64, epoch int32, to int64) {
+	w.mirrorAndAwait(topic)
+	refill := func(truncateTo int64, epoch int32, to int64) {
 		w.pause(topic)
-		w.part(topic, 0, func(p *stub.Partition) {
-			p.Truncate(cut)
+		w.updateSource(topic, 0, func(p *stub.Partition) {
+			p.Truncate(truncateTo)
 			fill(p, epoch, to)
 		})
 		end := w.end(topic, 0)
-		w.done(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, []string{topic}))
+		w.requireOK(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, []string{topic}))
 		w.followDivergedSource(topic, end)
 		w.awaitEqual(topic)
 		w.restart()
@@ -248,9 +253,9 @@ func TestC15OffsetsReused(t *testing.T) {
 		require.NoError(t, w.equal(topic, 0))
 		for _, h := range headers(t, w.bytes(topic, 0)) {
 			p := w.fetch(topic, 0, h.base, 0)
-			require.Equal(t, h.raw, headers(t, p.RecordBatches)[0].raw, "offset %d by itself", h.base)
+			require.Equal(t, h.raw, headers(t, p.RecordBatches)[0].raw, "fetch at offset %d", h.base)
 			o := w.listOffset(topic, 0, int64(h.epoch)*1_000_000+h.base, 0)
-			require.Equal(t, h.base, o.Offset, "by time")
+			require.Equal(t, h.base, o.Offset, "lookup by timestamp")
 		}
 		var want []int64
 		for i := range to {
@@ -260,14 +265,14 @@ func TestC15OffsetsReused(t *testing.T) {
 	}
 	refill(18, 2, 30)
 	refill(5, 3, 12)
-	require.Equal(t, int64(-1), w.listOffset(topic, 0, 2_000_000+29, 0).Offset-w.listOffset(topic, 0, 3_000_000+5, 0).Offset-1, "no old time is reachable")
+	require.Equal(t, int64(-1), w.listOffset(topic, 0, 2_000_000+29, 0).Offset-w.listOffset(topic, 0, 3_000_000+5, 0).Offset-1, "timestamps of truncated records must not be found")
 	e, end := w.epochEnd(topic, 0, 2)
 	require.Equal(t, []int64{1, 5}, []int64{int64(e), end}, "nothing is left of epoch 2")
 }
 
-// TestC25Timestamps: times are the source's, whatever they say.
-func TestC25Timestamps(t *testing.T) {
-	w := shared(t)
+// Source timestamps are preserved even if they are far in the past or future.
+func TestSourceTimestampsArePreserved(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
 		p := tp.Partitions[0]
 		p.Put(brokerTime(),
@@ -275,27 +280,27 @@ func TestC25Timestamps(t *testing.T) {
 			stub.Build(stub.Spec{Base: 4, Timestamp: 4102444800000, Records: []stub.Record{{Value: []byte("2100")}}}),
 			stub.Build(stub.Spec{Base: 5, Timestamp: -1, Records: []stub.Record{{Value: []byte("none")}}}))
 	})
-	// The topic is here already, as a stopped member would be, with limits of its own.
+	// Local timestamp limits must not apply to mirrored records.
 	w.create()
 	w.start(topic)
 	w.alterTopic(topic, "message.timestamp.before.max.ms", "3600000")
 	w.alterTopic(topic, "message.timestamp.after.max.ms", "3600000")
-	w.part(topic, 0, func(p *stub.Partition) {
+	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Put(stub.Build(stub.Spec{Base: 6, Timestamp: 1, Records: []stub.Record{{Value: []byte("1970 again")}}}))
 	})
 	w.awaitEqual(topic)
 	for _, row := range []struct {
-		ask, offset, time int64
+		query, offset, time int64
 	}{{1500, 0, 5000}, {5001, 4, 4102444800000}, {9999999999999, -1, -1}, {maxTime, 4, 4102444800000}} {
-		o := w.listOffset(topic, 0, row.ask, 0)
+		o := w.listOffset(topic, 0, row.query, 0)
 		require.Zero(t, o.ErrorCode)
-		require.Equal(t, []int64{row.offset, row.time}, []int64{o.Offset, o.Timestamp}, "ask %d", row.ask)
+		require.Equal(t, []int64{row.offset, row.time}, []int64{o.Offset, o.Timestamp}, "timestamp %d", row.query)
 	}
-	require.Zero(t, w.begin(topic, 0))
+	require.Zero(t, w.logStart(topic, 0))
 }
 
-// brokerTime is a batch of three records with deltas 0, 1, 2 from base time 1000,
-// whose broker said 5000.
+// brokerTime returns a three-record LogAppendTime batch with base timestamp 1000 and broker
+// timestamp 5000.
 func brokerTime() []byte {
 	payload := []byte{}
 	for i := range byte(3) {
@@ -306,14 +311,14 @@ func brokerTime() []byte {
 	return stub.Seal(b)
 }
 
-func (w *world) alterTopic(topic, key, value string) {
+func (w *fixture) alterTopic(topic, key, value string) {
 	w.t.Helper()
 	_, code, msg := w.alter(kmsg.ConfigResourceTypeTopic, topic, key, value)
 	require.Zero(w.t, code, msg)
 }
 
-// alter sets one config by IncrementalAlterConfigs.
-func (w *world) alter(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
+// alter sets one config with IncrementalAlterConfigs.
+func (w *fixture) alter(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
 	w.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	r := kmsg.NewIncrementalAlterConfigsRequestResource()
@@ -322,7 +327,7 @@ func (w *world) alter(kind kmsg.ConfigResourceType, name, key, value string) (*k
 	c.Name, c.Op, c.Value = key, kmsg.IncrementalAlterConfigOpSet, &value
 	r.Configs = append(r.Configs, c)
 	req.Resources = append(req.Resources, r)
-	resp := ask[*kmsg.IncrementalAlterConfigsResponse](w, req, 1)
+	resp := roundTrip[*kmsg.IncrementalAlterConfigsResponse](w, req, 1)
 	msg := ""
 	if m := resp.Resources[0].ErrorMessage; m != nil {
 		msg = *m
@@ -330,9 +335,9 @@ func (w *world) alter(kind kmsg.ConfigResourceType, name, key, value string) (*k
 	return resp, resp.Resources[0].ErrorCode, msg
 }
 
-// TestC26HugeBatches: larger than every limit on the way.
-func TestC26HugeBatches(t *testing.T) {
-	w := owned(t, "replica.fetch.max.bytes=1048576")
+// Batches that exceed the fetch and message size limits are still mirrored and served.
+func TestHugeBatchesAreMirrored(t *testing.T) {
+	w := onDedicatedNode(t, "replica.fetch.max.bytes=1048576")
 	random := func(n int) []byte {
 		b := make([]byte, n)
 		_, err := rand.Read(b)
@@ -345,7 +350,7 @@ func TestC26HugeBatches(t *testing.T) {
 		}
 	})
 	w.src.Update(func(s *stub.State) { s.CutOffTails = true })
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	require.Equal(t, int64(3), w.end(topic, 0))
 	rs := w.consume(topic, 0, 3, kgo.FetchMaxBytes(1024), kgo.FetchMaxPartitionBytes(1024), kgo.BrokerMaxReadBytes(64<<20))
 	require.Equal(t, []int64{0, 1, 2}, offsets(rs))
@@ -357,21 +362,21 @@ func TestC26HugeBatches(t *testing.T) {
 	require.Zero(t, w.end("ordinary", 0))
 }
 
-// TestC27CollidingNames: every topic has its own records, whatever its name.
-func TestC27CollidingNames(t *testing.T) {
-	w := owned(t)
+// Topics whose names differ only in case, punctuation or the last character keep separate logs.
+func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
+	w := onDedicatedNode(t)
 	long := strings.Repeat("n", 248)
 	counts := map[string]int{"a.b": 2, "a_b": 1, "a-b": 1, "A.B": 1, "a..b": 1, long + "1": 1, long + "2": 1}
 	var names []string
 	for name, n := range counts {
 		names = append(names, name)
-		w.named(name, 1, func(tp *stub.Topic) {
+		w.topicNamed(name, 1, func(tp *stub.Topic) {
 			for i := range n {
 				tp.Partitions[0].Put(stub.Build(stub.Spec{Base: int64(i), Records: []stub.Record{{Value: fmt.Appendf(nil, "%s %d", name, i)}}}))
 			}
 		})
 	}
-	w.mirrored(names...)
+	w.mirrorAndAwait(names...)
 	check := func() {
 		t.Helper()
 		list, err := w.kadm().ListTopics(w.ctx)
@@ -395,7 +400,7 @@ func TestC27CollidingNames(t *testing.T) {
 		ct := kmsg.NewCreateTopicsRequestTopic()
 		ct.Topic, ct.NumPartitions, ct.ReplicationFactor = bad, 1, 1
 		req.Topics = append(req.Topics, ct)
-		require.Equal(t, codeInvalidTopic, ask[*kmsg.CreateTopicsResponse](w, req, 5).Topics[0].ErrorCode, bad)
+		require.Equal(t, codeInvalidTopic, roundTrip[*kmsg.CreateTopicsResponse](w, req, 5).Topics[0].ErrorCode, bad)
 		res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{bad}, client.StartOptions{
 			TopicMetadata: map[string]client.TopicMetadata{bad: {ID: messages.NewTopicID(), Partitions: 1}},
 		})
@@ -404,14 +409,14 @@ func TestC27CollidingNames(t *testing.T) {
 	}
 }
 
-// TestC30ByteIdentity: bytes that nobody here may decode and encode again.
-func TestC30ByteIdentity(t *testing.T) {
-	w := shared(t)
+// Batches are copied verbatim and never re-encoded.
+func TestBatchesAreMirroredVerbatim(t *testing.T) {
+	w := onSharedNode(t)
 	nulls := []stub.Record{
 		{Key: nil, Value: []byte("v")}, {Key: []byte{}, Value: []byte("v")}, {Key: []byte("k"), Value: nil}, {Key: []byte("k"), Value: []byte{}},
 		{Value: []byte("h"), Headers: []stub.Header{{Key: "a", Value: nil}, {Key: "b", Value: []byte{}}, {Key: "a", Value: []byte("2")}}},
 	}
-	// Not even valid compression: what isn't opened can't fail.
+	// The compressed payloads are invalid, which proves that the mirror does not decompress them.
 	xerial := func(order []byte) []byte {
 		b := append([]byte{0x82, 'S', 'N', 'A', 'P', 'P', 'Y', 0}, order...)
 		return append(b, bytes.Repeat([]byte{7}, 40)...)
@@ -431,9 +436,9 @@ func TestC30ByteIdentity(t *testing.T) {
 			add(stub.Spec{Codec: codec, Payload: bytes.Repeat([]byte{byte(codec), 9, 200}, 30), Count: 3, LastOffsetDelta: 2})
 		}
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	for _, h := range headers(t, w.bytes(topic, 0)) {
 		require.Equal(t, int32(9), h.epoch)
 	}
-	require.Equal(t, "MIRRORING", w.look(topic, 0).State)
+	require.Equal(t, "MIRRORING", w.describe(topic, 0).State)
 }

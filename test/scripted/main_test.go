@@ -14,11 +14,10 @@ import (
 	"kagami/test/e2e"
 )
 
-// TestMain ends the shared node and removes the programs.
 func TestMain(m *testing.M) {
 	code := m.Run()
 	if err := closeShared(); err != nil {
-		fmt.Fprintln(os.Stderr, "end shared node:", err)
+		fmt.Fprintln(os.Stderr, "stop shared node:", err)
 		code = 1
 	}
 	if err := e2e.RemovePrograms(); err != nil {
@@ -28,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// nodeProperties are quick: nothing waits longer than it must to be seen.
+// nodeProperties returns properties with short intervals, plus key=value overrides.
 func nodeProperties(overrides ...string) map[string]string {
 	all := map[string]string{
 		"mirror.metadata.refresh.interval.ms":    "1000",
@@ -66,7 +65,7 @@ func closeShared() error {
 	sharedMu.Lock()
 	defer sharedMu.Unlock()
 	if sharedStarted != nil {
-		if err := errors.Join(sharedStarted.Stop(), sane(sharedStarted)); err != nil {
+		if err := errors.Join(sharedStarted.Stop(), checkNodeLog(sharedStarted)); err != nil {
 			return err
 		}
 	}
@@ -76,8 +75,9 @@ func closeShared() error {
 	return os.RemoveAll(sharedDir)
 }
 
-// sane is an error if a node's log tells of something that no input may cause.
-func sane(n *e2e.Node) error {
+// checkNodeLog returns an error if the node logged a data race, a panic or an invariant
+// violation.
+func checkNodeLog(n *e2e.Node) error {
 	for line := range strings.Lines(n.Process().Log()) {
 		for _, bad := range []string{"DATA RACE", "panic", "invariant"} {
 			if strings.Contains(line, bad) {

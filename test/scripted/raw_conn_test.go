@@ -20,7 +20,7 @@ const (
 	keyAPIVersions = 18
 )
 
-// conn is a bare connection: exactly the versions a test asks for, no retries.
+// conn is a raw Kafka connection without version negotiation or retries.
 type conn struct {
 	c    net.Conn
 	corr int32
@@ -34,7 +34,7 @@ func dial(t *testing.T, addr string) *conn {
 	return &conn{c: c}
 }
 
-// send writes a request in the version it carries.
+// send writes a request with the version that is set on it.
 func (c *conn) send(req kmsg.Request) error {
 	c.corr++
 	if err := c.c.SetDeadline(time.Now().Add(rawTimeout)); err != nil {
@@ -60,7 +60,7 @@ func (c *conn) receive() ([]byte, error) {
 	return b[4:], nil
 }
 
-func (c *conn) ask(req kmsg.Request) (kmsg.Response, error) {
+func (c *conn) roundTrip(req kmsg.Request) (kmsg.Response, error) {
 	if err := c.send(req); err != nil {
 		return nil, err
 	}
@@ -78,18 +78,18 @@ func (c *conn) ask(req kmsg.Request) (kmsg.Response, error) {
 	return resp, resp.ReadFrom(b)
 }
 
-// ask sends one request on a connection of its own.
-func ask[R kmsg.Response](w *world, req kmsg.Request, version int16) R {
+// roundTrip sends one request on a new connection and returns the response.
+func roundTrip[R kmsg.Response](w *fixture, req kmsg.Request, version int16) R {
 	w.t.Helper()
 	req.SetVersion(version)
 	c := dial(w.t, w.node.Bootstrap())
 	defer c.c.Close()
-	resp, err := c.ask(req)
+	resp, err := c.roundTrip(req)
 	require.NoError(w.t, err)
 	return resp.(R)
 }
 
-// fetchRequest asks for one partition by name.
+// fetchRequest builds a Fetch request for one partition, addressed by topic name.
 func fetchRequest(topic string, partition int32, offset int64) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version = 12

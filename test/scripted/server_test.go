@@ -32,9 +32,9 @@ const (
 	codeUnsupportedCompress int16 = 76
 )
 
-// TestC16EpochsForClients: our epoch is never below the log's, and never goes down.
-func TestC16EpochsForClients(t *testing.T) {
-	w := shared(t)
+// The leader epoch that clients see never decreases and is never below an epoch in the log.
+func TestAdvertisedEpochCoversLog(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = 12
 		tp.Partitions[0].Fill(50)
@@ -82,26 +82,25 @@ func TestC16EpochsForClients(t *testing.T) {
 	require.Len(t, w.consume(topic, 40, 23), 23)
 }
 
-// TestC33D22D23ReadOnlyDoors: every door into a mirror topic, in every state that
-// can be held; only STOPPED opens it.
-func TestC33D22D23ReadOnlyDoors(t *testing.T) {
+// A mirror topic rejects all modifications until it is STOPPED.
+func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 	for _, row := range []struct {
 		state string
-		enter func(w *world, topic string)
+		enter func(w *fixture, topic string)
 	}{
-		{"MIRRORING", func(*world, string) {}},
-		{"PAUSED", func(w *world, topic string) { w.pause(topic) }},
-		{"FAILED", func(w *world, topic string) {
-			w.part(topic, 0, func(p *stub.Partition) {
+		{"MIRRORING", func(*fixture, string) {}},
+		{"PAUSED", func(w *fixture, topic string) { w.pause(topic) }},
+		{"FAILED", func(w *fixture, topic string) {
+			w.updateSource(topic, 0, func(p *stub.Partition) {
 				p.Code = 6
 				p.NoHint = true
 			})
 			w.src.Update(func(s *stub.State) { s.Topics[topic].Partitions[0].Leader = -1 })
-			w.failed(topic, 0)
+			w.awaitFailed(topic, 0)
 		}},
-		{"EPOCH_FENCING", func(w *world, topic string) {
+		{"EPOCH_FENCING", func(w *fixture, topic string) {
 			w.src.Intercept(keyMetadata, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
-			w.part(topic, 0, func(p *stub.Partition) {
+			w.updateSource(topic, 0, func(p *stub.Partition) {
 				p.Epoch = 100
 				p.Fill(1)
 			})
@@ -109,36 +108,37 @@ func TestC33D22D23ReadOnlyDoors(t *testing.T) {
 		}},
 	} {
 		t.Run(row.state, func(t *testing.T) {
-			w := shared(t)
+			w := onSharedNode(t)
 			topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
-			w.mirrored(topic)
+			w.mirrorAndAwait(topic)
 			row.enter(w, topic)
-			w.doors(topic, 10)
-			w.done(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
+			w.checkReadOnly(topic, 10)
+			w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
 			w.awaitState("STOPPED", topic)
 			w.write(topic, "open", 11)
 		})
 	}
 	t.Run("LOG_TRUNCATION", func(t *testing.T) {
-		w := shared(t)
+		w := onSharedNode(t)
 		var hangs atomic.Bool
 		w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 		w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Hang: hangs.Load()} })
 		topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
-		w.mirrored(topic)
+		w.mirrorAndAwait(topic)
 		w.stop(topic)
 		w.write(topic, "open", 11)
 		hangs.Store(true)
-		w.forceStart(topic) // its loop check times out
+		w.forceStart(topic) // The start's check for mirror loops times out.
 		w.awaitState("LOG_TRUNCATION", topic)
-		w.doors(topic, 12)
+		w.checkReadOnly(topic, 12)
 		w.stop(topic)
 		w.write(topic, "open", -1)
 	})
 }
 
-// doors tries every change of a mirror topic that a client can ask for.
-func (w *world) doors(topic string, end int64) {
+// checkReadOnly tries every request that could modify a mirror topic and checks that the topic
+// is protected.
+func (w *fixture) checkReadOnly(topic string, end int64) {
 	t := w.t
 	t.Helper()
 	plainTopic := topic + "-u"
@@ -151,7 +151,7 @@ func (w *world) doors(topic string, end int64) {
 			if version >= 13 {
 				req.Topics[0].Topic, req.Topics[0].TopicID = "", id
 			}
-			p := ask[*kmsg.ProduceResponse](w, req, version).Topics[0].Partitions[0]
+			p := roundTrip[*kmsg.ProduceResponse](w, req, version).Topics[0].Partitions[0]
 			require.Equal(t, codePolicyViolation, p.ErrorCode, "produce v%d acks %d", version, acks)
 			if version >= 8 {
 				require.True(t, strings.HasPrefix(*p.ErrorMessage, "READ_ONLY_TOPIC: "), *p.ErrorMessage)
@@ -165,7 +165,7 @@ func (w *world) doors(topic string, end int64) {
 	_, err = c.receive()
 	require.True(t, errors.Is(err, io.EOF) || strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
 
-	mixed := ask[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: plain("x"), plainTopic: plain("u")}), 9)
+	mixed := roundTrip[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: plain("x"), plainTopic: plain("u")}), 9)
 	for _, pt := range mixed.Topics {
 		want := codePolicyViolation
 		if pt.Topic == plainTopic {
@@ -180,17 +180,17 @@ func (w *world) doors(topic string, end int64) {
 	dt.Topic = topic
 	dt.Partitions = []kmsg.DeleteRecordsRequestTopicPartition{{Partition: 0, Offset: 5}}
 	del.Topics, del.TimeoutMillis = append(del.Topics, dt), 5000
-	require.Equal(t, codePolicyViolation, ask[*kmsg.DeleteRecordsResponse](w, del, 2).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.DeleteRecordsResponse](w, del, 2).Topics[0].Partitions[0].ErrorCode)
 
 	grow := kmsg.NewPtrCreatePartitionsRequest()
 	gt := kmsg.NewCreatePartitionsRequestTopic()
 	gt.Topic, gt.Count = topic, 3
 	grow.Topics, grow.TimeoutMillis = append(grow.Topics, gt), 5000
-	require.Equal(t, codePolicyViolation, ask[*kmsg.CreatePartitionsResponse](w, grow, 3).Topics[0].ErrorCode)
+	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.CreatePartitionsResponse](w, grow, 3).Topics[0].ErrorCode)
 
 	name, _ := w.config(topic, "mirror.name")
 	w.alterTopic(topic, "retention.ms", "123456789")
-	for _, value := range []string{"other", ""} { // D23
+	for _, value := range []string{"other", ""} {
 		_, code, _ := w.alter(kmsg.ConfigResourceTypeTopic, topic, "mirror.name", value)
 		require.Equal(t, codeInvalidConfig, code)
 	}
@@ -199,31 +199,31 @@ func (w *world) doors(topic string, end int64) {
 	ct.Topic, ct.NumPartitions, ct.ReplicationFactor = topic+"-made", 1, 1
 	ct.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "mirror.name", Value: &w.mirror}}
 	made.Topics = append(made.Topics, ct)
-	require.Equal(t, codeInvalidConfig, ask[*kmsg.CreateTopicsResponse](w, made, 5).Topics[0].ErrorCode)
+	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.CreateTopicsResponse](w, made, 5).Topics[0].ErrorCode)
 
-	whole := kmsg.NewPtrAlterConfigsRequest() // replaces what it doesn't name
+	replace := kmsg.NewPtrAlterConfigsRequest() // This API resets all configs that it does not list.
 	r := kmsg.NewAlterConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
 	r.Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("987654321")}}
-	whole.Resources = append(whole.Resources, r)
-	require.Zero(t, ask[*kmsg.AlterConfigsResponse](w, whole, 2).Resources[0].ErrorCode)
+	replace.Resources = append(replace.Resources, r)
+	require.Zero(t, roundTrip[*kmsg.AlterConfigsResponse](w, replace, 2).Resources[0].ErrorCode)
 	got, _ := w.config(topic, "mirror.name")
 	require.Equal(t, name, got)
-	whole.Resources[0].Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "mirror.name", Value: new("other")}}
-	require.Equal(t, codeInvalidConfig, ask[*kmsg.AlterConfigsResponse](w, whole, 2).Resources[0].ErrorCode)
+	replace.Resources[0].Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "mirror.name", Value: new("other")}}
+	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.AlterConfigsResponse](w, replace, 2).Resources[0].ErrorCode)
 	got, _ = w.config(topic, "mirror.name")
 	require.Equal(t, name, got)
 	got, _ = w.config(topic, "retention.ms")
 	require.Equal(t, "987654321", got)
 
-	require.Equal(t, []int64{0, end}, []int64{w.begin(topic, 0), w.end(topic, 0)})
+	require.Equal(t, []int64{0, end}, []int64{w.logStart(topic, 0), w.end(topic, 0)})
 	require.Equal(t, 1, w.partitions(topic))
 	require.NotEmpty(t, w.consume(topic, 0, 1), "reading works")
 }
 
-// TestC40ServerSession: only what changed comes again.
-func TestC40ServerSession(t *testing.T) {
-	w := shared(t)
+// An incremental fetch session returns only the partitions that changed.
+func TestNodeServesIncrementalFetches(t *testing.T) {
+	w := onSharedNode(t)
 	var topics []string
 	for _, n := range []string{"a", "b", "c"} {
 		topic := w.mirror + "-" + n
@@ -240,7 +240,7 @@ func TestC40ServerSession(t *testing.T) {
 		if change != nil {
 			change(req)
 		}
-		resp, err := c.ask(req)
+		resp, err := c.roundTrip(req)
 		require.NoError(t, err)
 		r := resp.(*kmsg.FetchResponse)
 		var names []string
@@ -256,7 +256,7 @@ func TestC40ServerSession(t *testing.T) {
 	})
 	require.Zero(t, r.ErrorCode)
 	if r.SessionID == 0 {
-		return // no sessions kept: right as well
+		return // A broker may decline to create a session.
 	}
 	id := r.SessionID
 	require.Len(t, names, 3)
@@ -283,9 +283,9 @@ func TestC40ServerSession(t *testing.T) {
 	require.Equal(t, codeSessionNotFound, r.ErrorCode)
 }
 
-// TestC43APIVersionsTooNew: answered in the oldest layout on a live connection.
-func TestC43APIVersionsTooNew(t *testing.T) {
-	w := shared(t)
+// An unsupported ApiVersions version gets a v0 error response, and the connection stays usable.
+func TestNodeRejectsTooNewAPIVersions(t *testing.T) {
+	w := onSharedNode(t)
 	c := dial(t, w.node.Bootstrap())
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 127, "x", "1"
@@ -297,15 +297,15 @@ func TestC43APIVersionsTooNew(t *testing.T) {
 	require.Equal(t, codeUnsupportedVersion, resp.ErrorCode)
 	require.True(t, slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == keyAPIVersions && k.MaxVersion >= 3 }))
 	req.Version = 0
-	again, err := c.ask(req)
+	again, err := c.roundTrip(req)
 	require.NoError(t, err)
 	require.Zero(t, again.(*kmsg.ApiVersionsResponse).ErrorCode)
 }
 
-// TestC43Zstd: a zstd topic refuses old fetchers, a zstd batch in a producer's
-// topic doesn't change.
-func TestC43Zstd(t *testing.T) {
-	w := shared(t)
+// A topic with compression.type=zstd rejects Fetch versions below 10. With
+// compression.type=producer, zstd batches are returned unchanged.
+func TestZstdWithOldFetchVersions(t *testing.T) {
+	w := onSharedNode(t)
 	for _, row := range []struct {
 		compression string
 		old         int16
@@ -316,10 +316,10 @@ func TestC43Zstd(t *testing.T) {
 		require.NoError(t, err)
 		cl := w.kgo(kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.DefaultProduceTopic(topic))
 		require.NoError(t, cl.ProduceSync(w.ctx, kgo.StringRecord(strings.Repeat("value ", 500))).FirstErr())
-		newer := ask[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), 10).Topics[0].Partitions[0]
+		newer := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), 10).Topics[0].Partitions[0]
 		require.Zero(t, newer.ErrorCode)
 		require.Equal(t, int16(4), headers(t, newer.RecordBatches)[0].attrs&7)
-		older := ask[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), row.old).Topics[0].Partitions[0]
+		older := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), row.old).Topics[0].Partitions[0]
 		require.Equal(t, row.want, older.ErrorCode)
 		if row.want == 0 {
 			require.Equal(t, newer.RecordBatches, older.RecordBatches)
@@ -329,10 +329,10 @@ func TestC43Zstd(t *testing.T) {
 	}
 }
 
-// TestC43EveryAdvertisedVersion: none is answered with a closed connection.
-func TestC43EveryAdvertisedVersion(t *testing.T) {
-	w := shared(t)
-	list := ask[*kmsg.ApiVersionsResponse](w, kmsg.NewPtrApiVersionsRequest(), 0)
+// The node responds to every API version that it advertises.
+func TestNodeServesEveryAdvertisedVersion(t *testing.T) {
+	w := onSharedNode(t)
+	list := roundTrip[*kmsg.ApiVersionsResponse](w, kmsg.NewPtrApiVersionsRequest(), 0)
 	require.NotEmpty(t, list.ApiKeys)
 	for _, k := range list.ApiKeys {
 		for v := k.MinVersion; v <= k.MaxVersion; v++ {
@@ -346,16 +346,16 @@ func TestC43EveryAdvertisedVersion(t *testing.T) {
 				p.Acks = -1
 			}
 			c := dial(t, w.node.Bootstrap())
-			_, err := c.ask(req)
+			_, err := c.roundTrip(req)
 			require.NoError(t, err, "%s v%d", kmsg.NameForKey(k.ApiKey), v)
 			_ = c.c.Close()
 		}
 	}
 }
 
-// TestC45aOwnCluster: a mirror of ourselves under another name.
-func TestC45aOwnCluster(t *testing.T) {
-	w := shared(t)
+// A cluster refuses to mirror itself, even through a different host name.
+func TestSelfMirroringIsRejected(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.mirror + "-t"
 	_, err := w.kadm().CreateTopic(w.ctx, 1, 1, nil, topic)
 	require.NoError(t, err)
@@ -369,7 +369,7 @@ func TestC45aOwnCluster(t *testing.T) {
 	require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
 	require.Equal(t, int64(1), w.end(topic, 0))
 	w.write(topic, "still ours", 1)
-	// By a pattern neither.
+	// A pattern must not start the topic either.
 	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
@@ -378,10 +378,10 @@ func TestC45aOwnCluster(t *testing.T) {
 	w.write(topic, "still ours", 3)
 }
 
-// TestC45bLoop: A -> B runs, B -> A is refused for the same topic.
-func TestC45bLoop(t *testing.T) {
-	b := shared(t)
-	a := &world{t: t, ctx: b.ctx, node: e2e.StartNode(t, e2e.NodeOptions{Properties: nodeProperties()}), mirror: b.mirror}
+// While a topic is mirrored from A to B, mirroring it from B to A is rejected.
+func TestLoopBetweenNodesIsRejected(t *testing.T) {
+	b := onSharedNode(t)
+	a := &fixture{t: t, ctx: b.ctx, node: e2e.StartNode(t, e2e.NodeOptions{Properties: nodeProperties()}), mirror: b.mirror}
 	var err error
 	a.adm, err = a.node.Admin()
 	require.NoError(t, err)
@@ -394,7 +394,7 @@ func TestC45bLoop(t *testing.T) {
 
 	require.NoError(t, b.tryCreate(b.mirror, "bootstrap.servers="+a.node.Bootstrap()))
 	res, err := b.adm.StartMirrorTopics(b.ctx, b.mirror, []string{topic}, client.StartOptions{TopicMetadata: meta})
-	b.done(res, err)
+	b.requireOK(res, err)
 	b.awaitState("MIRRORING", topic)
 	b.awaitEnd(topic, 0, 1)
 
@@ -408,58 +408,58 @@ func TestC45bLoop(t *testing.T) {
 	b.stop(topic)
 }
 
-// TestC45cInternalTopics: ".*" takes what isn't the source's own.
-func TestC45cInternalTopics(t *testing.T) {
-	w := owned(t)
+// The pattern ".*" excludes topics whose names start with two underscores.
+func TestWildcardSkipsInternalTopics(t *testing.T) {
+	w := onDedicatedNode(t)
 	for _, n := range []string{"__consumer_offsets", "__transaction_state", "__mirror_state", "__anything", "_schemas", "t"} {
-		w.named(n, 1, func(tp *stub.Topic) {
+		w.topicNamed(n, 1, func(tp *stub.Topic) {
 			tp.Internal = n == "__consumer_offsets" || n == "__transaction_state"
 			tp.Partitions[0].Fill(2)
 		})
 	}
 	w.create()
 	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{".*"}})
-	w.done(res, err)
+	w.requireOK(res, err)
 	w.await(func() error {
-		if here := w.topicsHere(); !slices.Contains(here, "t") || !slices.Contains(here, "_schemas") {
+		if here := w.localTopics(); !slices.Contains(here, "t") || !slices.Contains(here, "_schemas") {
 			return fmt.Errorf("%v", here)
 		}
 		return nil
 	})
 	w.awaitState("MIRRORING", "t", "_schemas")
-	w.refreshes(2)
+	w.awaitRefreshes(2)
 	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
 	require.NoError(t, err)
 	require.Len(t, ps, 2)
 	require.ErrorIs(t, w.tryStart("__anything"), kerr.InvalidRequest)
 }
 
-// TestC45dTwoClaims: the second mirror is refused, by name and by pattern.
-func TestC45dTwoClaims(t *testing.T) {
-	w := shared(t)
+// A second mirror cannot claim an active mirror topic, by name or by pattern.
+func TestSecondMirrorCannotClaimTopic(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	second := w.sub(t)
 	second.mirror = w.mirror + "-second"
 	second.src = source(t, stub.Options{ClusterID: "another"})
-	second.named(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
+	second.topicNamed(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
 	second.create()
 	require.ErrorIs(t, second.tryStart(topic), messages.ErrTopicInMirror)
 	res, err := second.adm.StartMirrorTopics(w.ctx, second.mirror, nil, client.StartOptions{IncludePatterns: []string{topic}})
-	second.done(res, err)
-	second.refreshes(2)
+	second.requireOK(res, err)
+	second.awaitRefreshes(2)
 	name, _ := w.config(topic, "mirror.name")
 	require.Equal(t, w.mirror, name)
 	require.Equal(t, int64(2), w.end(topic, 0))
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 }
 
-// TestC45eBadPatterns: refused at once, existing mirrors untouched.
-func TestC45eBadPatterns(t *testing.T) {
-	w := shared(t)
+// Invalid patterns are rejected and leave existing mirrors unchanged.
+func TestInvalidPatternsChangeNothing(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	long := strings.Repeat("x", 40_000)
 	for _, bad := range []string{"(", long} {
 		require.ErrorIs(t, w.tryCreate(w.mirror+"-bad", "mirror.topics.include="+bad), kerr.InvalidConfig)
@@ -473,7 +473,7 @@ func TestC45eBadPatterns(t *testing.T) {
 	_, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{"("}})
 	require.ErrorIs(t, err, kerr.InvalidRegularExpression)
 	require.Empty(t, w.mirrorConfig("mirror.topics.include"))
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 	list, err := w.adm.ListClusterMirrors(w.ctx)
 	require.NoError(t, err)

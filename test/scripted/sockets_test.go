@@ -25,7 +25,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tlsPeer is a server's certificate for 127.0.0.1, and whom to trust, in PEM.
+// tlsPeer returns a server TLS config for 127.0.0.1 and its PEM certificate.
 func tlsPeer(t *testing.T) (settings *tls.Config, trust string) {
 	t.Helper()
 	s := httptest.NewTLSServer(http.NotFoundHandler())
@@ -33,8 +33,8 @@ func tlsPeer(t *testing.T) (settings *tls.Config, trust string) {
 	return &tls.Config{Certificates: s.TLS.Certificates}, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 }
 
-// fullBacklog listens at addr, accepts nothing, and fills the queue of those who
-// wait, so that the system drops whatever else comes.
+// fullBacklog listens on addr and fills the accept queue, so that the kernel drops further SYN
+// packets.
 func fullBacklog(t *testing.T, addr string) {
 	t.Helper()
 	to, err := net.ResolveTCPAddr("tcp4", addr)
@@ -54,12 +54,12 @@ func fullBacklog(t *testing.T, addr string) {
 		}
 		t.Cleanup(func() { _ = c.Close() })
 	}
-	require.Fail(t, "the queue takes everybody")
+	require.Fail(t, "the accept queue did not fill up")
 }
 
-// links are the states of the connections that the node's process has to the
-// proxy, nil where the system doesn't tell.
-func (c *stopCell) links() []string {
+// connections lists the node's TCP connections to the proxy. It returns nil if /proc is
+// unavailable.
+func (c *stopCase) connections() []string {
 	c.t.Helper()
 	own, err := sockets(c.node.Process().Pid())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -71,7 +71,7 @@ func (c *stopCell) links() []string {
 	f, err := os.Open("/proc/net/tcp")
 	require.NoError(c.t, err)
 	defer f.Close()
-	out := map[string]string{} // by our end: the list may name one twice while it changes
+	out := map[string]string{} // Key by local address, because /proc can list a socket twice.
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		fields := strings.Fields(lines.Text())
 		if len(fields) < 10 || !own[fields[9]] {
@@ -85,7 +85,7 @@ func (c *stopCell) links() []string {
 	return slices.Collect(maps.Values(out))
 }
 
-// sockets are the inodes of a process' sockets.
+// sockets returns the inodes of a process's sockets.
 func sockets(pid int) (map[string]bool, error) {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	files, err := os.ReadDir(dir)
@@ -96,7 +96,7 @@ func sockets(pid int) (map[string]bool, error) {
 	for _, f := range files {
 		to, err := os.Readlink(filepath.Join(dir, f.Name()))
 		if err != nil {
-			continue // closed meanwhile
+			continue // The descriptor has just been closed.
 		}
 		if inode, ok := strings.CutPrefix(to, "socket:["); ok {
 			out[strings.TrimSuffix(inode, "]")] = true

@@ -18,10 +18,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// TestC32OneCorruptBatch: a damaged batch fails its own partition only.
-func TestC32OneCorruptBatch(t *testing.T) {
+func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 	const limit = 6
-	w := owned(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100", "mirror.failed.retry.max.backoff.ms=3000")
+	w := onDedicatedNode(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100", "mirror.failed.retry.max.backoff.ms=3000")
 	five := func(base int64) []byte {
 		return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Value: []byte("a")}, {Value: []byte("b")}, {Value: []byte("c")}, {Value: []byte("d")}, {Value: []byte("e")}}})
 	}
@@ -45,43 +44,43 @@ func TestC32OneCorruptBatch(t *testing.T) {
 	w.create()
 	require.NoError(t, w.tryStart(topic))
 	w.awaitEnd(topic, 0, 5)
-	w.failed(topic, 0, "5")
+	w.awaitFailed(topic, 0, "5")
 	w.awaitEnd(topic, 1, 10)
-	w.part(topic, 0, func(p *stub.Partition) {
+	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Batches = p.Batches[:1]
 		p.Put(five(5))
 	})
 	w.awaitEnd(topic, 0, 10)
 	for p := range int32(5) {
 		if p >= 2 {
-			d := w.awaitLook(topic, p, func(d client.DescribedPartition) bool { return d.State == "FAILED" && d.RetryAttempt == limit })
+			d := w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "FAILED" && d.RetryAttempt == limit })
 			require.NotEmpty(t, d.ErrorText)
 			require.Zero(t, w.end(topic, p))
 			continue
 		}
-		w.awaitLook(topic, p, func(d client.DescribedPartition) bool { return d.State == "MIRRORING" && d.RetryAttempt == 0 })
+		w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "MIRRORING" && d.RetryAttempt == 0 })
 		require.NoError(t, w.equal(topic, p))
 	}
-	moves := len(w.path(topic))
-	w.refreshes(2)
-	require.Len(t, w.path(topic), moves, "retries have stopped")
+	moves := len(w.stateHistory(topic))
+	w.awaitRefreshes(2)
+	require.Len(t, w.stateHistory(topic), moves, "retries have stopped")
 	memory, err := w.node.Process().MemoryPeak()
 	require.NoError(t, err)
 	require.Less(t, memory, int64(512<<20))
 }
 
-// TestC38Growth: partitions that come later are copied from their start, at once
-// or after a pause.
-func TestC38Growth(t *testing.T) {
-	w := shared(t)
+// Partitions added on the source are mirrored from their beginning. A paused topic gains them when
+// it resumes.
+func TestNewSourcePartitionsAreMirrored(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 2, nil)
 	paused := w.topic("paused", 2, nil)
-	w.mirrored(topic, paused)
+	w.mirrorAndAwait(topic, paused)
 	w.pause(paused)
 
 	stop := make(chan struct{})
 	var load sync.WaitGroup
-	load.Go(func() { // about 100 records a second on p0 and p1
+	load.Go(func() { // Append about 100 records per second.
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		for {
@@ -89,8 +88,8 @@ func TestC38Growth(t *testing.T) {
 			case <-stop:
 				return
 			case <-tick.C:
-				w.part(topic, 0, func(p *stub.Partition) { p.Fill(1) })
-				w.part(topic, 1, func(p *stub.Partition) { p.Fill(1) })
+				w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+				w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(1) })
 			}
 		}
 	})
@@ -130,10 +129,10 @@ func TestC38Growth(t *testing.T) {
 	w.awaitState("MIRRORING", topic)
 	w.awaitEqual(topic)
 	w.awaitGroup(topic, 2, 3)
-	require.Zero(t, w.begin(topic, 2))
+	require.Zero(t, w.logStart(topic, 2))
 	require.Zero(t, w.end(topic, 3))
 	mu.Lock()
-	require.Less(t, gap, 10*time.Second, "p0 never pauses") // a busy machine may, the product not for a refresh
+	require.Less(t, gap, 10*time.Second, "existing partitions must keep fetching")
 	mu.Unlock()
 	require.Equal(t, 2, w.partitions(paused), "no metadata sync while PAUSED")
 
@@ -141,7 +140,7 @@ func TestC38Growth(t *testing.T) {
 	for p := range int32(4) {
 		req := produceRequest(-1, map[string][]byte{topic: plain("x")})
 		req.Topics[0].Partitions[0].Partition = p
-		require.Zero(t, ask[*kmsg.ProduceResponse](w, req, 9).Topics[0].Partitions[0].ErrorCode, "p%d", p)
+		require.Zero(t, roundTrip[*kmsg.ProduceResponse](w, req, 9).Topics[0].Partitions[0].ErrorCode, "p%d", p)
 	}
 	w.resume(paused)
 	w.await(func() error {
@@ -154,22 +153,23 @@ func TestC38Growth(t *testing.T) {
 	w.awaitState("MIRRORING", paused)
 }
 
-func (w *world) partitions(topic string) int {
+func (w *fixture) partitions(topic string) int {
 	w.t.Helper()
 	l, err := w.kadm().ListTopics(w.ctx, topic)
 	require.NoError(w.t, err)
 	return len(l[topic].Partitions)
 }
 
-// TestC38FivePartitionsHere: start refuses; found later, FAILED and nothing touched.
-func TestC38FivePartitionsHere(t *testing.T) {
-	w := shared(t)
+// If the local topic has more partitions than the source, a start is rejected and a running mirror
+// fails. The data is left untouched.
+func TestExtraLocalPartitionsAreRejected(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 4, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
 	_, err := w.kadm().CreateTopic(w.ctx, 5, 1, nil, topic)
 	require.NoError(t, err)
 	w.write(topic, "ours", 0)
 	w.create()
-	w.src.Update(func(s *stub.State) { s.Topics[topic].ID = messages.TopicID{} }) // no id: only the count is wrong
+	w.src.Update(func(s *stub.State) { s.Topics[topic].ID = messages.TopicID{} }) // Without a topic id, only the partition count conflicts.
 	require.ErrorIs(t, w.tryStart(topic), kerr.InvalidRequest)
 	require.Equal(t, int64(1), w.end(topic, 0))
 	w.write(topic, "still ours", 1)
@@ -179,15 +179,15 @@ func TestC38FivePartitionsHere(t *testing.T) {
 	w.awaitEqual(later)
 	w.src.Update(func(s *stub.State) { s.Topics[later].Partitions = s.Topics[later].Partitions[:2] })
 	for p := range int32(3) {
-		w.failed(later, p, "3 partitions here, 2 on the source")
+		w.awaitFailed(later, p, "3 partitions here, 2 on the source")
 	}
 	require.Equal(t, int64(5), w.end(later, 0))
 }
 
-// TestC40ClientSession: three partitions in one session; one leaves it, is cut and
-// comes back; a session that is gone or out of step is made anew.
-func TestC40ClientSession(t *testing.T) {
-	w := shared(t)
+// A partition leaves the fetch session, is truncated and rejoins at its new offset. Session errors
+// create a new session without a state change.
+func TestSourceFetchSessionRecovers(t *testing.T) {
+	w := onSharedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 	two := w.topic("two", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
@@ -197,7 +197,7 @@ func TestC40ClientSession(t *testing.T) {
 		p.Epoch = 2
 		p.Fill(10)
 	})
-	w.mirrored(two, topic)
+	w.mirrorAndAwait(two, topic)
 	tp := messages.TopicPartition{Topic: topic}
 	w.await(func() error {
 		for _, s := range w.src.Broker(0).Sessions() {
@@ -208,7 +208,7 @@ func TestC40ClientSession(t *testing.T) {
 		return fmt.Errorf("sessions %v", w.src.Broker(0).Sessions())
 	})
 	w.pause(topic)
-	w.await(func() error { // told to the source
+	w.await(func() error { // The source must see the partition leave the session.
 		for _, s := range w.src.Broker(0).Sessions() {
 			if _, still := s[tp]; still {
 				return fmt.Errorf("not forgotten: %v", s)
@@ -239,9 +239,9 @@ func TestC40ClientSession(t *testing.T) {
 	require.Contains(t, positions, int64(9), "the last batch before the new position")
 	require.NotContains(t, positions, int64(20), "the old position")
 
-	moves := len(w.path(topic)) + len(w.path(two))
-	w.src.Broker(0).DropSessions() // 70
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+	moves := len(w.stateHistory(topic)) + len(w.stateHistory(two))
+	w.src.Broker(0).DropSessions() // This causes FETCH_SESSION_ID_NOT_FOUND.
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 	var once sync.Once
 	w.src.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
@@ -250,36 +250,36 @@ func TestC40ClientSession(t *testing.T) {
 			r.ErrorCode, r.Topics, r.SessionID = 71, nil, 0
 		})
 	})
-	w.part(two, 0, func(p *stub.Partition) { p.Fill(1) })
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+	w.updateSource(two, 0, func(p *stub.Partition) { p.Fill(1) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 	w.awaitEqual(two)
-	require.Equal(t, moves, len(w.path(topic))+len(w.path(two)), "no change of state")
+	require.Equal(t, moves, len(w.stateHistory(topic))+len(w.stateHistory(two)), "no change of state")
 }
 
-// TestC41OldSource: a source of 2.1 is asked only for what it offers.
-func TestC41OldSource(t *testing.T) {
-	w := owned(t)
+// A Kafka 2.1 source receives only requests that it supports.
+func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
+	w := onDedicatedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.Versions21() })
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
 		tp.ID = messages.TopicID{}
 		tp.Partitions[0].Epoch = 2
 		tp.Partitions[0].Fill(100)
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	id := w.topicID(topic)
 	require.NotZero(t, id)
 	w.restart()
 	w.awaitState("MIRRORING", topic)
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(1) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 	require.Equal(t, id, w.topicID(topic))
 	w.stop(topic)
 	w.write(topic, "x", 102)
-	require.Zero(t, w.src.Dropped(), "connections closed for what isn't offered")
+	require.Zero(t, w.src.Dropped(), "connections closed because of unsupported requests")
 	require.Empty(t, w.src.Seen(23), "OffsetForLeaderEpoch")
 
-	// Made anew there: without ids only the log tells.
+	// Without topic ids, a recreated topic can be detected only from its log.
 	again := w.topic("again", 1, func(tp *stub.Topic) {
 		tp.ID = messages.TopicID{}
 		tp.Partitions[0].Epoch = 2
@@ -291,23 +291,23 @@ func TestC41OldSource(t *testing.T) {
 		p := s.NewTopic(again, messages.TopicID{}, 1).Partitions[0]
 		p.Fill(5)
 	})
-	w.failed(again, 0, "the source at 5")
-	w.refreshes(2)
-	w.failed(again, 0, "the source at 5")
-	require.Equal(t, int64(10), w.end(again, 0), "no silent overlay")
+	w.awaitFailed(again, 0, "the source at 5")
+	w.awaitRefreshes(2)
+	w.awaitFailed(again, 0, "the source at 5")
+	require.Equal(t, int64(10), w.end(again, 0), "the mirrored records must be kept")
 }
 
-func (w *world) topicID(topic string) messages.TopicID {
+func (w *fixture) topicID(topic string) messages.TopicID {
 	w.t.Helper()
 	l, err := w.kadm().ListTopics(w.ctx, topic)
 	require.NoError(w.t, err)
 	return messages.TopicID(l[topic].ID)
 }
 
-// TestC42ThrottledReplies: an empty answer with a throttle time is neither an
-// error nor the end of the log.
-func TestC42ThrottledReplies(t *testing.T) {
-	w := shared(t)
+// An empty Fetch response with a throttle time delays the next fetch. It does not count as an
+// error or as zero lag.
+func TestSourceThrottleDelaysFetches(t *testing.T) {
+	w := onSharedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
 	var mu sync.Mutex
 	throttled := 0
@@ -325,7 +325,7 @@ func TestC42ThrottledReplies(t *testing.T) {
 	w.create()
 	w.start(topic)
 	w.await(func() error {
-		p := w.look(topic, 0)
+		p := w.describe(topic, 0)
 		mu.Lock()
 		defer mu.Unlock()
 		if throttled == 10 {
@@ -333,7 +333,7 @@ func TestC42ThrottledReplies(t *testing.T) {
 		}
 		require.Equal(t, "MIRRORING", p.State)
 		require.NotZero(t, p.Lag, "lag isn't known")
-		return fmt.Errorf("%d throttled answers", throttled)
+		return fmt.Errorf("%d throttled responses", throttled)
 	})
 	w.awaitEqual(topic)
 	seen := w.src.Seen(keyFetch)
@@ -341,25 +341,25 @@ func TestC42ThrottledReplies(t *testing.T) {
 	for i := 1; i <= 10; i++ {
 		require.GreaterOrEqual(t, seen[i].At.Sub(seen[i-1].At), 490*time.Millisecond, "fetch %d", i)
 	}
-	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING"}, w.path(topic))
+	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING"}, w.stateHistory(topic))
 }
 
-// TestC42RateBelowOneBatch: the throttle lets a batch through that is larger than
-// a second's budget, and keeps the average.
-func TestC42RateBelowOneBatch(t *testing.T) {
-	w := owned(t)
+// The throttle admits a batch larger than one second's budget and still maintains the average
+// rate.
+func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
+	w := onDedicatedNode(t)
 	batch := func(base int64, size int) []byte {
 		return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Value: make([]byte, size-61-12)}}})
 	}
 	topic := w.topic("slow", 1, nil)
 	free := w.topic("free", 1, nil)
-	w.mirrored(topic, free)
+	w.mirrorAndAwait(topic, free)
 	w.alterTopic(topic, "mirror.replication.throttled.replicas", "*")
 	_, code, msg := w.alter(kmsg.ConfigResourceTypeBroker, "1", "mirror.replication.throttled.rate", "1000")
 	require.Zero(t, code, msg)
 	from := time.Now()
-	w.part(topic, 0, func(p *stub.Partition) { p.Put(batch(0, 5000)) })
-	w.part(free, 0, func(p *stub.Partition) {
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(batch(0, 5000)) })
+	w.updateSource(free, 0, func(p *stub.Partition) {
 		for range 50 {
 			p.Put(batch(p.End(), 10_000))
 		}
@@ -371,10 +371,10 @@ func TestC42RateBelowOneBatch(t *testing.T) {
 		return w.equal(free, 0)
 	})
 	seconds := 0
-	w.awaitIn(40*time.Second, func() error { // 1000 bytes each second, for 20 of them
+	w.awaitIn(40*time.Second, func() error { // Append 1000 bytes per second for 20 seconds.
 		d := time.Since(from)
 		for seconds < 20 && d > time.Duration(seconds)*time.Second {
-			w.part(topic, 0, func(p *stub.Partition) { p.Put(batch(p.End(), 1000)) })
+			w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(batch(p.End(), 1000)) })
 			seconds++
 		}
 		if d < 30*time.Second {
@@ -389,12 +389,13 @@ func TestC42RateBelowOneBatch(t *testing.T) {
 	rate := float64(stored) / time.Since(from).Seconds()
 	require.Less(t, rate, 1500.0)
 	require.Greater(t, rate, 500.0)
-	require.Equal(t, "MIRRORING", w.look(topic, 0).State)
+	require.Equal(t, "MIRRORING", w.describe(topic, 0).State)
 }
 
-// TestC46UnreachableAddress: one broker advertises a name that only insiders know.
-func TestC46UnreachableAddress(t *testing.T) {
-	w := shared(t)
+// An unresolvable advertised address affects only that broker's partitions and appears in their
+// error.
+func TestUnreachableSourceBrokerIsReported(t *testing.T) {
+	w := onSharedNode(t)
 	w.src = source(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
 	topic := w.topic("t", 2, func(tp *stub.Topic) {
 		tp.Partitions[0].Fill(3)
@@ -412,7 +413,7 @@ func TestC46UnreachableAddress(t *testing.T) {
 		}
 		return nil
 	})
-	w.part(topic, 0, func(p *stub.Partition) { p.Fill(3) })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
 	w.awaitEnd(topic, 0, 6)
 	w.src.Broker(1).Advertise("")
 	w.awaitEqual(topic)

@@ -21,39 +21,38 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func spoil(c *stopCell) { c.corrupt(c.name) }
+func corruptSource(c *stopCase) { c.corrupt(c.name) }
 
 const (
-	stopEpoch  int32 = 3  // of what the source wrote
-	aheadEpoch int32 = 40 // of a batch that needs a raised epoch here
-	// linksMax is how many connections one mirror of one topic has to one broker:
-	// those of its metadata, its config and ACL sync, its offset sync and its fetcher,
-	// and one of each that is being replaced.
-	linksMax = 8
+	stopEpoch  int32 = 3  // leader epoch of the source's records
+	aheadEpoch int32 = 40 // high enough to require an epoch bump
+	// connectionsMax limits a mirror's connections to one broker. Metadata, config and ACL sync,
+	// offset sync and the fetcher each have one, and each may be reconnecting.
+	connectionsMax = 8
 )
 
-// stopCell is one partition in one state behind one source that fails.
-type stopCell struct {
-	*world
+// stopCase is one combination of a partition state and a source fault.
+type stopCase struct {
+	*fixture
 	proxy *proxy.Faulty
-	name  string // topic
-	hang  map[int16]*hangs
+	name  string // topic name
+	hang  map[int16]*hangSwitch
 }
 
-// hangs holds answers to one key once it is on.
-type hangs struct {
+// hangSwitch is an interceptor that makes requests hang once it is enabled.
+type hangSwitch struct {
 	mu   sync.Mutex
 	on   bool
-	pass int // requests that are answered before
+	pass int // number of requests to let through first
 }
 
-func (h *hangs) begin(pass int) {
+func (h *hangSwitch) begin(pass int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.on, h.pass = true, pass
 }
 
-func (h *hangs) reply(*stub.Request) stub.Reply {
+func (h *hangSwitch) reply(*stub.Request) stub.Reply {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.on {
@@ -63,33 +62,33 @@ func (h *hangs) reply(*stub.Request) stub.Reply {
 	return stub.Reply{Hang: h.pass < 0}
 }
 
-// sourceFault is what becomes of a source.
+// sourceFault is a way in which the source becomes unreachable.
 type sourceFault struct {
 	name string
 	tls  bool
-	do   func(c *stopCell)
+	do   func(c *stopCase)
 }
 
 func sourceFaults() []sourceFault {
-	fault := func(f proxy.Fault) func(*stopCell) { return func(c *stopCell) { c.proxy.Set(f) } }
+	fault := func(f proxy.Fault) func(*stopCase) { return func(c *stopCase) { c.proxy.Set(f) } }
 	return []sourceFault{
-		{"refused", false, func(c *stopCell) {
+		{"refused", false, func(c *stopCase) {
 			c.proxy.StopListening()
 			c.proxy.Set(proxy.Reset)
 		}},
 		{"black hole", false, fault(proxy.BlackHole)},
-		{"SYN dropped", false, func(c *stopCell) {
+		{"SYN dropped", false, func(c *stopCase) {
 			c.proxy.StopListening()
 			c.proxy.Set(proxy.BlackHole)
 			fullBacklog(c.t, c.proxy.Addr())
 		}},
-		{"half an answer", false, fault(proxy.HalfAnswer)},
+		{"half response", false, fault(proxy.HalfResponse)},
 		{"drip", false, fault(proxy.Drip)},
-		{"TLS handshake hangs", true, func(c *stopCell) {
+		{"TLS handshake hangs", true, func(c *stopCase) {
 			c.proxy.Set(proxy.Reset)
 			c.proxy.Set(proxy.BlackHole)
 		}},
-		{"silent after TLS handshake", true, func(c *stopCell) {
+		{"silent after TLS handshake", true, func(c *stopCase) {
 			c.src.Broker(0).BlackHole(true)
 			c.proxy.Set(proxy.Reset)
 			c.proxy.Set(proxy.Open)
@@ -97,29 +96,29 @@ func sourceFaults() []sourceFault {
 	}
 }
 
-// stopState is a state to stop from.
+// stopState describes a state from which the partition is stopped.
 type stopState struct {
 	name string
-	// state is waited for before the source fails.
+	// state must be reached before the fault is injected.
 	state string
-	// permanent: on the node whose first failure is the last.
+	// permanent selects the node that does not retry failures.
 	permanent bool
-	// reach goes there from MIRRORING, with everything copied; nil = stay.
-	reach func(c *stopCell)
-	// late comes between the fault and the stop.
-	late func(c *stopCell)
-	// twice: several stops at once.
-	twice bool
+	// reach, if set, moves a caught-up MIRRORING partition to state.
+	reach func(c *stopCase)
+	// beforeStop, if set, runs between the fault and the stop.
+	beforeStop func(c *stopCase)
+	// concurrent sends several stop requests at once.
+	concurrent bool
 }
 
-// from lists the states that the stop may be logged from.
+// from returns the states that may directly precede STOPPING.
 func (s stopState) from() []string {
 	switch {
-	case s.late != nil: // a fetcher goes at once, whatever it waits for
+	case s.beforeStop != nil: // The pause may already have completed.
 		return []string{"PAUSING", "PAUSED"}
 	case s.state == "STOPPED":
 		return []string{"MIRRORING"}
-	case s.state == "LOG_TRUNCATION", s.state == "EPOCH_FENCING": // a reset ends its question
+	case s.state == "LOG_TRUNCATION", s.state == "EPOCH_FENCING": // A connection reset fails the pending request.
 		return []string{s.state, "FAILED"}
 	default:
 		return []string{s.state}
@@ -128,57 +127,56 @@ func (s stopState) from() []string {
 
 func stopStates() []stopState {
 	return []stopState{
-		{name: "LOG_TRUNCATION", state: "LOG_TRUNCATION", reach: func(c *stopCell) {
-			c.done(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+		{name: "LOG_TRUNCATION", state: "LOG_TRUNCATION", reach: func(c *stopCase) {
+			c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 			c.awaitState("STOPPED", c.name)
-			c.hang[keyDescribeMirrors].begin(1) // the start itself looks for loops, and would wait
+			c.hang[keyDescribeMirrors].begin(1) // Let the start's check for mirror loops pass.
 			require.NoError(c.t, c.tryStart(c.name))
 		}},
-		{name: "EPOCH_FENCING", state: "EPOCH_FENCING", reach: func(c *stopCell) {
+		{name: "EPOCH_FENCING", state: "EPOCH_FENCING", reach: func(c *stopCase) {
 			c.hang[keyMetadata].begin(0)
-			c.part(c.name, 0, func(p *stub.Partition) {
+			c.updateSource(c.name, 0, func(p *stub.Partition) {
 				p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
 			})
 		}},
 		{name: "MIRRORING", state: "MIRRORING"},
-		{name: "PAUSING", state: "MIRRORING", late: func(c *stopCell) {
-			c.done(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+		{name: "PAUSING", state: "MIRRORING", beforeStop: func(c *stopCase) {
+			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 		}},
-		{name: "PAUSED", state: "PAUSED", reach: func(c *stopCell) {
-			c.done(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+		{name: "PAUSED", state: "PAUSED", reach: func(c *stopCase) {
+			c.requireOK(c.adm.PauseMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 		}},
-		{name: "FAILED, to be retried", state: "FAILED", reach: spoil},
-		{name: "FAILED for good", state: "FAILED", permanent: true, reach: spoil},
-		{name: "STOPPING", state: "MIRRORING", twice: true},
-		{name: "STOPPED", state: "STOPPED", reach: func(c *stopCell) {
-			c.done(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+		{name: "FAILED, to be retried", state: "FAILED", reach: corruptSource},
+		{name: "FAILED permanently", state: "FAILED", permanent: true, reach: corruptSource},
+		{name: "STOPPING", state: "MIRRORING", concurrent: true},
+		{name: "STOPPED", state: "STOPPED", reach: func(c *stopCase) {
+			c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 		}},
 	}
 }
 
-// TestC06StopFromEveryState: from every state, whatever the source does to its
-// connections, a stop ends, the topic takes writes, and nothing is left behind
-// that holds on to the source. Requests to the source may take a minute.
-func TestC06StopFromEveryState(t *testing.T) {
+// For every partition state and network fault, a stop completes before the 60 s socket timeout,
+// makes the topic writable and leaks no source connections.
+func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 	t.Parallel()
-	patient, strict := stopNode(t, "5"), stopNode(t, "1")
+	retrying, nonRetrying := stopNode(t, "5"), stopNode(t, "1")
 	t.Run("faults", func(t *testing.T) {
 		for _, f := range sourceFaults() {
 			t.Run(f.name, func(t *testing.T) {
 				t.Parallel()
-				stopAll(t, f, patient, strict)
+				stopAll(t, f, retrying, nonRetrying)
 			})
 		}
 	})
-	noClients(t, patient)
-	noClients(t, strict)
+	checkNoSourceClients(t, retrying)
+	checkNoSourceClients(t, nonRetrying)
 }
 
-// noClients wants nothing that talks to a source to be left in a node whose
-// mirrors are deleted, and ends it.
-func noClients(t *testing.T, n *e2e.Node) {
+// checkNoSourceClients checks that no source client goroutines remain after all mirrors are
+// deleted, then stops the node.
+func checkNoSourceClients(t *testing.T, n *e2e.Node) {
 	t.Helper()
-	w := newWorld(t, n)
+	w := newFixture(t, n)
 	w.await(func() error {
 		dump, err := n.Get(w.ctx, "/debug/pprof/goroutine?debug=2")
 		if err == nil && bytes.Contains(dump, []byte("franz-go/pkg/kgo")) {
@@ -187,24 +185,24 @@ func noClients(t *testing.T, n *e2e.Node) {
 		return err
 	})
 	require.NoError(t, n.Stop())
-	require.NoError(t, sane(n))
+	require.NoError(t, checkNodeLog(n))
 }
 
-// TestC06StopOfAStart: the source fails before it was ever reached.
-func TestC06StopOfAStart(t *testing.T) {
+// A topic can be stopped even if its source was never reachable.
+func TestStopBeforeSourceWasReached(t *testing.T) {
 	t.Parallel()
 	n := stopNode(t, "0")
 	faults := sourceFaults()
-	cells := make([]*stopCell, len(faults))
+	cases := make([]*stopCase, len(faults))
 	var all sync.WaitGroup
 	for i, f := range faults {
-		c := newStopCell(t, f, stopState{name: "start"}, n)
+		c := newStopCase(t, f, stopState{name: "start"}, n)
 		f.do(c)
-		cells[i] = c
+		cases[i] = c
 	}
 	errs := make([]error, len(faults))
-	for i, c := range cells {
-		all.Go(func() { errs[i] = c.tryStart(c.name) }) // it looks for loops a few seconds long
+	for i, c := range cases {
+		all.Go(func() { errs[i] = c.tryStart(c.name) }) // The check for mirror loops takes seconds to time out.
 	}
 	all.Wait()
 	var stops sync.WaitGroup
@@ -212,8 +210,8 @@ func TestC06StopOfAStart(t *testing.T) {
 		stops.Go(func() {
 			t.Run(f.name, func(t *testing.T) {
 				require.NoError(t, errs[i])
-				c := *cells[i]
-				c.world = c.sub(t)
+				c := *cases[i]
+				c.fixture = c.sub(t)
 				c.stopAndWrite(1, func(client.DescribedPartition) {
 					require.Equal(t, int64(1), c.end(c.name, 0), "the reset record")
 				})
@@ -221,35 +219,34 @@ func TestC06StopOfAStart(t *testing.T) {
 		})
 	}
 	stops.Wait()
-	noClients(t, n)
+	checkNoSourceClients(t, n)
 }
 
-// TestC06StopAfterRestart: the node shuts down while its sources fail in every
-// way, starts again without them, and stops what it mirrored.
-func TestC06StopAfterRestart(t *testing.T) {
+// A node can shut down, restart and stop its topics while their sources are unreachable.
+func TestStopAfterRestartWithoutSource(t *testing.T) {
 	t.Parallel()
 	n := stopNode(t, "0")
 	faults := sourceFaults()
-	cells := make([]*stopCell, len(faults))
+	cases := make([]*stopCase, len(faults))
 	for i, f := range faults {
-		cells[i] = newStopCell(t, f, stopState{name: "restart"}, n)
-		require.NoError(t, cells[i].tryStart(cells[i].name))
+		cases[i] = newStopCase(t, f, stopState{name: "restart"}, n)
+		require.NoError(t, cases[i].tryStart(cases[i].name))
 	}
-	for i, c := range cells {
+	for i, c := range cases {
 		c.awaitState("MIRRORING", c.name)
 		c.awaitEqual(c.name)
 		faults[i].do(c)
 	}
 	begun := time.Now()
-	require.NoError(t, n.Stop(), "it ends by itself")
+	require.NoError(t, n.Stop(), "the node must shut down gracefully")
 	t.Logf("shut down after %v", time.Since(begun).Round(time.Millisecond))
-	require.NoError(t, n.Start(cells[0].ctx))
+	require.NoError(t, n.Start(cases[0].ctx))
 	var stops sync.WaitGroup
 	for i, f := range faults {
 		stops.Go(func() {
 			t.Run(f.name, func(t *testing.T) {
-				c := *cells[i]
-				c.world = c.sub(t)
+				c := *cases[i]
+				c.fixture = c.sub(t)
 				c.stopAndWrite(1, func(p client.DescribedPartition) {
 					require.Equal(t, stopEpoch, p.LastMirrorEpoch)
 					require.Equal(t, int64(6), c.end(c.name, 0), "five records and the reset")
@@ -258,7 +255,7 @@ func TestC06StopAfterRestart(t *testing.T) {
 		})
 	}
 	stops.Wait()
-	noClients(t, n)
+	checkNoSourceClients(t, n)
 }
 
 func stopNode(t *testing.T, attempts string) *e2e.Node {
@@ -274,37 +271,37 @@ func stopNode(t *testing.T, attempts string) *e2e.Node {
 	return e2e.StartNode(t, e2e.NodeOptions{Properties: all})
 }
 
-// stopAll goes through all states with one fault. They are reached together.
-func stopAll(t *testing.T, f sourceFault, patient, strict *e2e.Node) {
+// stopAll tests one fault against all states concurrently.
+func stopAll(t *testing.T, f sourceFault, retrying, nonRetrying *e2e.Node) {
 	t.Helper()
 	states := stopStates()
-	cells := make([]*stopCell, len(states))
+	cases := make([]*stopCase, len(states))
 	for i, s := range states {
-		n := patient
+		n := retrying
 		if s.permanent {
-			n = strict
+			n = nonRetrying
 		}
-		cells[i] = newStopCell(t, f, s, n)
-		require.NoError(t, cells[i].tryStart(cells[i].name))
+		cases[i] = newStopCase(t, f, s, n)
+		require.NoError(t, cases[i].tryStart(cases[i].name))
 	}
-	for _, c := range cells {
+	for _, c := range cases {
 		c.awaitState("MIRRORING", c.name)
 		c.awaitEqual(c.name)
 	}
 	for i, s := range states {
 		if s.reach != nil {
-			s.reach(cells[i])
+			s.reach(cases[i])
 		}
 	}
 	for i, s := range states {
-		cells[i].awaitState(s.state, cells[i].name)
+		cases[i].awaitState(s.state, cases[i].name)
 	}
 	var stops sync.WaitGroup
 	for i, s := range states {
 		stops.Go(func() {
 			t.Run(s.name, func(t *testing.T) {
-				c := *cells[i]
-				c.world = c.sub(t)
+				c := *cases[i]
+				c.fixture = c.sub(t)
 				c.check(f, s)
 			})
 		})
@@ -312,11 +309,11 @@ func stopAll(t *testing.T, f sourceFault, patient, strict *e2e.Node) {
 	stops.Wait()
 }
 
-func newStopCell(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCell {
+func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCase {
 	t.Helper()
-	w := newWorld(t, n)
+	w := newFixture(t, n)
 	w.mirror = strings.NewReplacer("/", "-", " ", "_", ",", "").Replace(f.name + "-" + s.name)
-	c := &stopCell{world: w, hang: map[int16]*hangs{keyDescribeMirrors: {}, keyMetadata: {}}}
+	c := &stopCase{fixture: w, hang: map[int16]*hangSwitch{keyDescribeMirrors: {}, keyMetadata: {}}}
 	var configs []string
 	if f.tls {
 		settings, trust := tlsPeer(t)
@@ -340,32 +337,32 @@ func newStopCell(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCel
 	return c
 }
 
-// check makes the source fail and stops.
-func (c *stopCell) check(f sourceFault, s stopState) {
-	before := c.look(c.name, 0)
+// check injects the fault, stops the topic and verifies the result.
+func (c *stopCase) check(f sourceFault, s stopState) {
+	before := c.describe(c.name, 0)
 	end := c.end(c.name, 0)
 	f.do(c)
-	if s.late != nil {
-		s.late(c)
+	if s.beforeStop != nil {
+		s.beforeStop(c)
 	}
 	times := 1
-	if s.twice {
+	if s.concurrent {
 		times = 4
 	}
-	if s.name == "MIRRORING" { // once per fault, by the tools too
+	if s.name == "MIRRORING" { // Test the command-line tools once per fault.
 		c.tools()
 	}
 	c.stopAndWrite(times, func(p client.DescribedPartition) {
 		require.Equal(c.t, stopEpoch, p.LastMirrorEpoch)
-		path := slices.DeleteFunc(c.path(c.name), func(s string) bool { return s == "" })
-		require.Contains(c.t, s.from(), path[max(0, len(path)-3)], "the stop was out of it: %v", path)
-		c.rightEnd(s, before, p, end)
+		path := slices.DeleteFunc(c.stateHistory(c.name), func(s string) bool { return s == "" })
+		require.Contains(c.t, s.from(), path[max(0, len(path)-3)], "unexpected state before STOPPING: %v", path)
+		c.checkLog(s, before, p, end)
 	})
 }
 
-// stopAndWrite stops several times at once, has the result checked, writes to the
-// topic, and deletes the mirror; nothing that holds on to the source is left.
-func (c *stopCell) stopAndWrite(times int, check func(client.DescribedPartition)) {
+// stopAndWrite sends concurrent stops, calls check, writes to the topic and deletes the
+// mirror. No source connection may remain.
+func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)) {
 	t := c.t
 	t.Helper()
 	begun := time.Now()
@@ -377,12 +374,12 @@ func (c *stopCell) stopAndWrite(times int, check func(client.DescribedPartition)
 			errs[i] = errors.Join(err, res.Err())
 		})
 	}
-	answered := c.answers()
+	queryTime := c.queryStatus()
 	all.Wait()
 	require.NoError(t, errors.Join(errs...))
 	c.awaitState("STOPPED", c.name)
 	stopped := time.Since(begun)
-	p := c.look(c.name, 0)
+	p := c.describe(c.name, 0)
 	require.Zero(t, p.RetryAttempt)
 	check(p)
 	end := c.end(c.name, 0)
@@ -390,23 +387,23 @@ func (c *stopCell) stopAndWrite(times int, check func(client.DescribedPartition)
 	rs := c.consume(c.name, end, 1)
 	require.Equal(t, []int64{end}, offsets(rs))
 	require.Equal(t, "first", string(rs[0].Value))
-	c.done(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
+	c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 	require.Equal(t, end+1, c.end(c.name, 0), "one more stop changes nothing")
-	links := c.links()
-	require.LessOrEqual(t, len(links), linksMax, "connections to the source: %v", links)
+	links := c.connections()
+	require.LessOrEqual(t, len(links), connectionsMax, "connections to the source: %v", links)
 	require.NoError(t, c.adm.DeleteClusterMirror(c.ctx, c.mirror))
 	c.await(func() error {
-		if left := c.links(); len(left) > 0 {
+		if left := c.connections(); len(left) > 0 {
 			return fmt.Errorf("the mirror is deleted, connections to its source are left: %v", left)
 		}
 		return nil
 	})
-	t.Logf("stopped after %v; asked meanwhile, all was answered in %v; written, and the mirror deleted, after %v; %d connections while stopped",
-		stopped.Round(time.Millisecond), answered.Round(time.Millisecond), time.Since(begun).Round(time.Millisecond), len(links))
+	t.Logf("stopped after %v; status requests took %v; mirror deleted after %v; %d connections while stopped",
+		stopped.Round(time.Millisecond), queryTime.Round(time.Millisecond), time.Since(begun).Round(time.Millisecond), len(links))
 }
 
-// rightEnd compares the log with what was copied.
-func (c *stopCell) rightEnd(s stopState, before, after client.DescribedPartition, end int64) {
+// checkLog verifies that the log holds the mirrored batches followed by MIRROR_PID_RESET.
+func (c *stopCase) checkLog(s stopState, before, after client.DescribedPartition, end int64) {
 	t := c.t
 	t.Helper()
 	got := c.bytes(c.name, 0)
@@ -417,7 +414,7 @@ func (c *stopCell) rightEnd(s stopState, before, after client.DescribedPartition
 			copied = append(copied, b.Bytes...)
 		}
 	})
-	require.Equal(t, copied, got[:len(copied)], "what was copied stays")
+	require.Equal(t, copied, got[:len(copied)], "mirrored batches must be kept")
 	last := hs[len(hs)-1]
 	require.True(t, last.control(), "the reset record")
 	require.Greater(t, last.epoch, stopEpoch)
@@ -426,7 +423,7 @@ func (c *stopCell) rightEnd(s stopState, before, after client.DescribedPartition
 		require.Equal(t, before.LeaderEpoch, after.LeaderEpoch)
 		require.Len(t, hs, 6, "a second stop changes nothing")
 		require.Equal(t, end, c.end(c.name, 0))
-	case "LOG_TRUNCATION": // of the second start: the first one's reset is there
+	case "LOG_TRUNCATION": // The log also holds the MIRROR_PID_RESET of the earlier stop.
 		require.GreaterOrEqual(t, after.LeaderEpoch, last.epoch)
 	default:
 		require.Greater(t, after.LeaderEpoch, before.LeaderEpoch)
@@ -435,8 +432,8 @@ func (c *stopCell) rightEnd(s stopState, before, after client.DescribedPartition
 	}
 }
 
-// tools runs the programs that show a mirror.
-func (c *stopCell) tools() {
+// tools checks that the command-line tools can describe the mirror.
+func (c *stopCase) tools() {
 	c.t.Helper()
 	res, err := c.node.Mirrors(c.ctx, "--describe", "--mirror", c.mirror)
 	require.NoError(c.t, err)
@@ -448,12 +445,12 @@ func (c *stopCell) tools() {
 	require.Contains(c.t, res.Stdout, c.name)
 }
 
-// answers asks for everything that must not wait for the source, and returns how
-// long that took.
-func (c *stopCell) answers() time.Duration {
+// queryStatus sends the status requests that must not depend on the source, and returns their
+// duration.
+func (c *stopCase) queryStatus() time.Duration {
 	c.t.Helper()
 	begun := time.Now()
-	c.look(c.name, 0)
+	c.describe(c.name, 0)
 	require.Equal(c.t, c.name, c.detail(c.name, 0)["topic"])
 	rows, err := c.node.Query(c.ctx, "mirrors")
 	require.NoError(c.t, err)

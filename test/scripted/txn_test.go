@@ -15,42 +15,42 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// fromProducer is a one-record batch of an idempotent producer.
+// fromProducer builds a one-record batch from an idempotent producer.
 func fromProducer(base, pid int64, seq int32, value string) []byte {
 	return stub.Build(stub.Spec{Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Timestamp: 1_700_000_000_000, Records: []stub.Record{{Value: []byte(value)}}})
 }
 
-// TestC01FirstWritesAfterFailover: a destination producer with the mirrored
-// producer's id and sequences isn't taken for its retry.
-func TestC01FirstWritesAfterFailover(t *testing.T) {
+// After a failover, a write that reuses a mirrored producer id and sequence number is not treated
+// as a duplicate.
+func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 	for _, row := range []struct {
 		name string
-		prep func(w *world, topic string) // between the copy and the writes
+		prep func(w *fixture, topic string) // runs between mirroring and the writes
 	}{
-		{"plain", func(w *world, topic string) { w.stop(topic) }},
-		{"i killed between stop and produce", func(w *world, topic string) {
+		{"plain", func(w *fixture, topic string) { w.stop(topic) }},
+		{"killed between stop and produce", func(w *fixture, topic string) {
 			w.stop(topic)
 			w.kill()
 		}},
-		{"ii source gone before the node started", func(w *world, topic string) {
+		{"source down before the node started", func(w *fixture, topic string) {
 			w.src.Broker(0).Down()
 			w.restart()
 			w.stop(topic)
 		}},
-		{"iii in the moment of the stop", func(w *world, topic string) {
-			w.done(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
+		{"during the stop", func(w *fixture, topic string) {
+			w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
 		}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			w := owned(t)
+			w := onDedicatedNode(t)
 			topic := w.topic("t", 1, func(tp *stub.Topic) {
 				for i := range int64(4) {
 					tp.Partitions[0].Put(fromProducer(i, 0, int32(i), fmt.Sprint(i)))
 				}
 			})
-			w.mirrored(topic)
+			w.mirrorAndAwait(topic)
 			row.prep(w, topic)
-			w.await(func() error { // refused until STOPPED
+			w.await(func() error { // Writes are rejected until the partition is STOPPED.
 				p := w.produce(topic, fromProducer(0, 0, 0, "new"))
 				if p.ErrorCode == codePolicyViolation {
 					return fmt.Errorf("still read-only")
@@ -72,8 +72,9 @@ func TestC01FirstWritesAfterFailover(t *testing.T) {
 	}
 }
 
-// transactions is the log of C04: 0 pid 1, 1 plain, 2 pid 2, 3 ABORT pid 1,
-// 4 COMMIT pid 2, and with open > 0 a batch of each of pid 3, 4, ... left open.
+// transactions appends a transactional record of producer 1, a plain record, a record of
+// producer 2, an ABORT for producer 1 and a COMMIT for producer 2. It then appends the given
+// number of open transactions.
 func transactions(p *stub.Partition, open int) {
 	in := func(base, pid int64) []byte {
 		return stub.Build(stub.Spec{
@@ -88,19 +89,19 @@ func transactions(p *stub.Partition, open int) {
 	}
 }
 
-// TestC04D44OpenTransactionAtStop: an ABORT for each open transaction, then the
-// reset record, all with an epoch above the LME though DLE was that already.
-func TestC04D44OpenTransactionAtStop(t *testing.T) {
+// A stop bumps the leader epoch, even if it already exceeds the last mirror epoch. In the new
+// epoch it writes an ABORT for each open transaction and then MIRROR_PID_RESET.
+func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 	for open := range 3 {
 		t.Run(fmt.Sprintf("%d open", open), func(t *testing.T) {
-			w := shared(t)
+			w := onSharedNode(t)
 			topic := w.topic("t", 1, func(tp *stub.Topic) { transactions(tp.Partitions[0], open) })
-			w.mirrored(topic)
+			w.mirrorAndAwait(topic)
 			require.Equal(t, int64(5), w.listOffset(topic, 0, latest, 1).Offset, "last stable offset")
-			before := w.look(topic, 0).LeaderEpoch
-			require.Positive(t, before, "DLE is above the LME of 0 already")
+			before := w.describe(topic, 0).LeaderEpoch
+			require.Positive(t, before, "the leader epoch must already exceed the last mirror epoch")
 			w.stop(topic)
-			p := w.look(topic, 0)
+			p := w.describe(topic, 0)
 			require.Zero(t, p.LastMirrorEpoch)
 			require.Greater(t, p.LeaderEpoch, before)
 			mirrored := int64(5 + open)
@@ -128,16 +129,17 @@ func TestC04D44OpenTransactionAtStop(t *testing.T) {
 	}
 }
 
-func (w *world) sourceBytes(topic string, partition int32) (b []byte) {
+func (w *fixture) sourceBytes(topic string, partition int32) (b []byte) {
 	w.src.Read(func(s *stub.State) { b = s.Topics[topic].Partitions[partition].Bytes() })
 	return b
 }
 
-// TestC22CommittedReads: the transaction index is made anew from the bytes.
-func TestC22CommittedReads(t *testing.T) {
-	w := owned(t)
+// The node builds its transaction index from mirrored batches, so read_committed works across
+// restarts and log start offset changes.
+func TestReadCommittedOnMirrorTopic(t *testing.T) {
+	w := onDedicatedNode(t)
 	topic := w.topic("t", 1, func(tp *stub.Topic) { transactions(tp.Partitions[0], 1) })
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	aborted := []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 1, FirstOffset: 0}}
 	check := func(from []int64) {
 		t.Helper()
@@ -169,9 +171,9 @@ func TestC22CommittedReads(t *testing.T) {
 	w.restart()
 	w.awaitState("MIRRORING", topic)
 	check([]int64{0, 1})
-	w.part(topic, 0, func(p *stub.Partition) { p.LogStart = 1 })
+	w.updateSource(topic, 0, func(p *stub.Partition) { p.LogStart = 1 })
 	w.await(func() error {
-		if s := w.begin(topic, 0); s != 1 {
+		if s := w.logStart(topic, 0); s != 1 {
 			return fmt.Errorf("start %d", s)
 		}
 		return nil
@@ -182,24 +184,23 @@ func TestC22CommittedReads(t *testing.T) {
 	check([]int64{1})
 }
 
-// TestC03FailbackWithTail: A's records in the last common epoch that never
-// reached B are truncated before mirroring begins. A is the node, B
-// is scripted, as it is after its failover.
-func TestC03FailbackWithTail(t *testing.T) {
-	w := shared(t)
+// A failback truncates records of the last common epoch that never reached the other cluster. The
+// node plays the old source A, and the stub plays B after its failover.
+func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
+	w := onSharedNode(t)
 	id := messages.NewTopicID()
-	// First the node gets A's log: 0..9 in epoch 3, from somewhere, and is stopped.
+	// Give the node offsets 0 to 9 in epoch 3.
 	topic := w.topic("t", 1, func(tp *stub.Topic) {
 		tp.ID = id
 		tp.Partitions[0].Epoch = 3
 		tp.Partitions[0].Fill(10)
 	})
-	w.mirrored(topic)
+	w.mirrorAndAwait(topic)
 	w.stop(topic)
 	require.Equal(t, int64(11), w.end(topic, 0))
 	require.NoError(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
 
-	// B: 0..7, the reset record at 8, and two records of its own.
+	// B has offsets 0 to 7, MIRROR_PID_RESET at 8, and two new records.
 	b := source(t, stub.Options{ClusterID: "B-of-" + w.mirror})
 	tp0 := messages.TopicPartition{Topic: topic}
 	b.Update(func(s *stub.State) {
@@ -219,12 +220,12 @@ func TestC03FailbackWithTail(t *testing.T) {
 	w.awaitEqual(topic)
 	w.awaitState("MIRRORING", topic)
 	require.Equal(t, int64(11), w.end(topic, 0))
-	p := w.look(topic, 0)
-	require.Equal(t, []int64{8, 11}, []int64{p.CutFrom, p.CutTo}, "the last cut")
+	p := w.describe(topic, 0)
+	require.Equal(t, []int64{8, 11}, []int64{p.CutFrom, p.CutTo}, "the last truncation")
 	require.Equal(t, int64(3), p.CutRecords, "A's own reset record, and 8 and 9")
 	require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
 
-	// The same failback again changes nothing.
+	// Repeating the failback truncates only the new stop's control record.
 	w.stop(topic)
 	end := w.end(topic, 0)
 	b.Update(func(s *stub.State) {
@@ -232,6 +233,6 @@ func TestC03FailbackWithTail(t *testing.T) {
 	})
 	w.start(topic)
 	w.awaitEqual(topic)
-	again := w.awaitLook(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 })
+	again := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 })
 	require.Equal(t, end-11, again.CutRecords-p.CutRecords, "only what the stop itself wrote")
 }

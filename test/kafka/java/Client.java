@@ -34,12 +34,10 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /**
- * Kafka's own clients under the control of a Go test. One JVM runs several jobs, a thread each, named on the command
- * line: {@code produce name=p topic=t count=10 set.acks=all -- consume name=c topic=t assign=0:40:12}. A setting that
- * starts with {@code set.} goes to the client as it is; everything else that a client can be told has its default.
- *
- * <p>Each event is one line on standard output, written by one system call:
- * {@code @<milliseconds> <job> <event> <fields...>}. The jobs end when they have done their count, or at SIGTERM.
+ * Runs Kafka's Java clients for a Go test, with one thread per job: {@code produce name=p topic=t count=10
+ * set.acks=all -- consume name=c topic=t assign=0:40:12}. Settings with the prefix {@code set.} are client
+ * configs. Each event is written atomically to standard output as {@code @<milliseconds> <job> <event>
+ * <fields...>}. A job ends when it reaches its count or on SIGTERM.
  */
 public final class Client {
     private static final FileOutputStream OUT = new FileOutputStream(FileDescriptor.out);
@@ -49,7 +47,7 @@ public final class Client {
     private Client() {
     }
 
-    /** One part of the command line. */
+    /** A job parsed from the command line. */
     private record Job(String kind, Map<String, String> settings) {
         static Job parse(List<String> args) {
             Map<String, String> settings = new LinkedHashMap<>();
@@ -88,7 +86,7 @@ public final class Client {
             try {
                 OUT.write(line.append('\n').toString().getBytes(StandardCharsets.UTF_8));
             } catch (IOException e) {
-                Runtime.getRuntime().halt(2); // nobody can hear us
+                Runtime.getRuntime().halt(2); // Standard output is closed.
             }
         }
 
@@ -146,10 +144,7 @@ public final class Client {
         return producer;
     }
 
-    /**
-     * Gives a new idempotent producer an id of our choice, in place of the one that it fetches by itself at first.
-     * The library can only be told so behind its back.
-     */
+    /** Overrides an idempotent producer's id. This needs reflection, because the client has no API for it. */
     private static void becomeProducer(KafkaProducer<String, String> producer, long id) throws Exception {
         Field manager = KafkaProducer.class.getDeclaredField("transactionManager");
         manager.setAccessible(true);
@@ -169,9 +164,8 @@ public final class Client {
     }
 
     /**
-     * Writes prefix-0, prefix-1 and so on, rate of them per second. With await=true the first record is sent again
-     * for as long as a policy refuses it, which is what a topic that isn't writable yet looks like. With pid=5 the
-     * producer is number 5 of its cluster.
+     * Produces prefix-0, prefix-1, ... at rate records per second. With await=true, it retries the first record
+     * while the topic is read-only. With pid=N, it uses producer id N.
      */
     private static void produce(Job job) throws Exception {
         String prefix = job.text("prefix", job.text("name", "value")) + "-";
@@ -225,7 +219,7 @@ public final class Client {
         return null;
     }
 
-    /** Runs the transactions of steps=commit:5,abort:5,open:5; an open one stays so until the process is killed. */
+    /** Runs the transactions in steps=commit:5,abort:5,open:5. An open one lasts until the process is killed. */
     private static void transact(Job job) throws Exception {
         try (KafkaProducer<String, String> producer = producer(job)) {
             producer.initTransactions();
@@ -244,7 +238,7 @@ public final class Client {
                     case "abort" -> producer.abortTransaction();
                     default -> {
                         job.event("open", i);
-                        Thread.sleep(Long.MAX_VALUE); // closing would abort it
+                        Thread.sleep(Long.MAX_VALUE); // Closing the producer would abort the transaction.
                     }
                 }
                 job.event(end, i);
@@ -253,7 +247,7 @@ public final class Client {
         job.event("done", 0, 0);
     }
 
-    /** Reads on from assign=partition:offset[:epoch],... without a group; count records, or for millis. */
+    /** Consumes from assign=partition:offset[:epoch],... without a group, until count or millis is reached. */
     private static void consume(Job job) {
         String topic = job.text("topic", "");
         long count = job.number("count", Long.MAX_VALUE);
@@ -266,8 +260,8 @@ public final class Client {
                 from.put(new TopicPartition(topic, Integer.parseInt(at[0])), new OffsetAndMetadata(Long.parseLong(at[1]), epoch, ""));
             }
             consumer.assign(from.keySet());
-            // A committed position is looked up when the consumer knows the topic already. Only then is its epoch
-            // compared with that of the metadata.
+            // Load the metadata first, as a consumer does before it fetches committed offsets. Otherwise the
+            // position's epoch is not compared with the metadata's.
             consumer.seekToBeginning(from.keySet());
             from.keySet().forEach(consumer::position);
             from.forEach(consumer::seek);
@@ -286,8 +280,8 @@ public final class Client {
     }
 
     /**
-     * Reads topics as a member of a group, by name (topics=a,b) or by a regular expression for the coordinator
-     * (regex=...), and commits after each poll. At SIGTERM it leaves.
+     * Consumes topics=a,b or a server-side regex=... as a group member. It commits after each poll and leaves the
+     * group on SIGTERM.
      */
     private static void group(Job job) {
         try (KafkaConsumer<String, String> consumer =
@@ -345,7 +339,7 @@ public final class Client {
                 job.event("position", p.partition(), now);
             }
         } catch (TimeoutException e) {
-            // Not known at this moment: while it is checked against the leader's epochs.
+            // The position is unavailable during leader epoch validation.
         }
     }
 }

@@ -20,13 +20,13 @@ import java.util.List;
 import java.util.Map;
 
 /**
- * Runs Kafka's command line tools one after the other in one JVM, which saves each its start:
- * {@code Host JAR...}. A line on standard input is a call: standard input, class and arguments, each in base64. The line
- * that answers is exit code, standard output and standard error. The jars hold the tools: each call loads them anew, as
- * they keep state in static fields.
+ * Runs Kafka's command-line tools sequentially in one JVM: {@code Host JAR...}. Each input line is a request
+ * that holds the tool's standard input, class and arguments in base64. Each output line holds the exit code,
+ * standard output and standard error. The jars are reloaded for every request, because the tools keep state in
+ * static fields.
  */
 public final class Host {
-    private static final PrintStream ANSWERS = System.out;
+    private static final PrintStream RESPONSES = System.out;
     private static volatile OutputStream out = OutputStream.nullOutputStream();
     private static volatile OutputStream err = OutputStream.nullOutputStream();
     private static volatile Integer ended;
@@ -35,7 +35,7 @@ public final class Host {
     private Host() {
     }
 
-    /** What a tool throws instead of ending the JVM. */
+    /** Thrown when a tool tries to exit the JVM. */
     private static final class Ended extends Error {
         private static final long serialVersionUID = 1L;
 
@@ -44,8 +44,8 @@ public final class Host {
         }
     }
 
-    /** Takes the place of what ends the JVM, in Kafka's class for that, which has moved between releases. */
-    private static void takeExits() throws ReflectiveOperationException {
+    /** Intercepts Kafka's Exit class, whose package differs between releases. */
+    private static void interceptExits() throws ReflectiveOperationException {
         Class<?> exit;
         try {
             exit = Class.forName("org.apache.kafka.common.utils.internals.Exit");
@@ -69,7 +69,7 @@ public final class Host {
         }
     }
 
-    /** The first call counts: some tools catch everything, their own end too. */
+    /** Records only the first exit code, because some tools catch the error and exit again. */
     private static void end(int code) {
         if (ended == null) {
             ended = code;
@@ -77,7 +77,7 @@ public final class Host {
         throw new Ended(code);
     }
 
-    /** Writes to the buffer of the call that runs now. */
+    /** Returns a stream that writes to the current request's buffer. */
     private static PrintStream forward(boolean errors) {
         return new PrintStream(new OutputStream() {
             @Override
@@ -99,7 +99,7 @@ public final class Host {
     public static void main(String[] jars) throws Exception {
         System.setOut(forward(false));
         System.setErr(forward(true));
-        takeExits();
+        interceptExits();
         URL[] urls = Arrays.stream(jars).map(Host::url).toArray(URL[]::new);
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
@@ -107,17 +107,17 @@ public final class Host {
             for (String part : line.split(" ", -1)) {
                 call.add(new String(Base64.getDecoder().decode(part), StandardCharsets.UTF_8));
             }
-            ByteArrayOutputStream saidOut = new ByteArrayOutputStream();
-            ByteArrayOutputStream saidErr = new ByteArrayOutputStream();
-            out = saidOut;
-            err = saidErr;
+            ByteArrayOutputStream capturedOut = new ByteArrayOutputStream();
+            ByteArrayOutputStream capturedErr = new ByteArrayOutputStream();
+            out = capturedOut;
+            err = capturedErr;
             ended = null;
             int code = run(urls, call);
             System.out.flush();
             System.err.flush();
             Base64.Encoder encoder = Base64.getEncoder();
-            ANSWERS.println(code + " " + encoder.encodeToString(saidOut.toByteArray()) + " " + encoder.encodeToString(saidErr.toByteArray()));
-            ANSWERS.flush();
+            RESPONSES.println(code + " " + encoder.encodeToString(capturedOut.toByteArray()) + " " + encoder.encodeToString(capturedErr.toByteArray()));
+            RESPONSES.flush();
         }
         Runtime.getRuntime().halt(0);
     }
@@ -158,7 +158,7 @@ public final class Host {
         }
     }
 
-    /** Some tools have the JVM itself call them at its end; nobody else here does. */
+    /** Runs and removes the shutdown hooks that a tool registered directly with the JVM. */
     private static void jvmHooks() throws ReflectiveOperationException {
         Field field = Class.forName("java.lang.ApplicationShutdownHooks").getDeclaredField("hooks");
         field.setAccessible(true);

@@ -1,7 +1,10 @@
 import java.io.File;
 import org.apache.kerby.kerberos.kerb.server.SimpleKdcServer;
 
-/** A KDC of realm EXAMPLE.COM. Arguments: a folder, a port, and names of principals; the keytab of number N is N.keytab there. */
+/**
+ * Runs a KDC for the realm EXAMPLE.COM: {@code Kdc DIR PORT PRINCIPAL...}. The keytab of the Nth principal,
+ * counted from zero, is written to DIR/N.keytab.
+ */
 public final class Kdc {
     public static void main(String[] args) throws Exception {
         File dir = new File(args[0]);

@@ -37,8 +37,8 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /**
- * Does one job with Kafka's Java clients: {@code Matrix JOB key=value...}. The jobs and what they print are those of
- * test/clients/golang/job.go. It compiles with the clients of 3.x and of 4.x.
+ * Runs one job with Kafka's Java clients: {@code Matrix JOB key=value...}. test/clients/golang/job.go describes
+ * the jobs and their output. This file must compile against both Kafka 3.x and 4.x.
  */
 public final class Matrix {
     private static final int COPIED = 5;
@@ -183,8 +183,8 @@ public final class Matrix {
     }
 
     /**
-     * Writes count records of size bytes and reads them, and prints for each how many milliseconds it took and the
-     * longest throttle time that the client's metrics know: "throttled produce|fetch MILLIS LONGEST".
+     * Produces and consumes count records of size bytes. For each phase, it prints the duration and the maximum
+     * throttle time in milliseconds: "throttled produce|fetch MILLIS LONGEST".
      */
     private static void throttle(Map<String, String> job) throws Exception {
         int count = Integer.parseInt(job.get("count"));
@@ -256,7 +256,7 @@ public final class Matrix {
                     try {
                         consumer.commitSync();
                     } catch (CommitFailedException | RebalanceInProgressException e) {
-                        System.err.println("not committed: " + e.getClass().getSimpleName()); // it is read again
+                        System.err.println("not committed: " + e.getClass().getSimpleName()); // The records are redelivered.
                     }
                 }
             }
@@ -267,7 +267,7 @@ public final class Matrix {
         say("left", name);
     }
 
-    @SuppressWarnings("removal") // what takes the place of some of it isn't in 3.x
+    @SuppressWarnings("removal") // The replacement APIs do not exist in 3.x.
     private static void admin(Map<String, String> job) throws Exception {
         String topic = job.get("topic");
         String group = job.get("group");

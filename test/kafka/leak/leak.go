@@ -1,5 +1,5 @@
-// Package leak looks for secrets in whatever a program has written: logs, answers, files.
-// A [Hunter] knows each secret in every form that it could show in; it only reads.
+// Package leak searches logs, responses and files for secrets. A [Scanner] recognizes each secret
+// in many encodings, such as hex, base64 and URL escaping.
 package leak
 
 import (
@@ -22,31 +22,31 @@ import (
 	"unicode/utf16"
 )
 
-// bytesMin is how long a secret must be: a shorter one would be found by chance.
+// bytesMin is the minimum length of a secret. Shorter ones would match by chance.
 const bytesMin = 10
 
-// Hunter looks for secrets.
+// Hunter searches data for a fixed set of secrets.
 type Hunter struct{ forms map[string][]byte }
 
-// New makes one for secrets, by what they are called in a finding.
+// New returns a Scanner. The keys of secrets are the labels used to report matches.
 func New(tb testing.TB, secrets map[string]string) *Hunter {
 	tb.Helper()
 	h := &Hunter{forms: make(map[string][]byte)}
 	for name, secret := range secrets {
 		if len(secret) < bytesMin {
-			tb.Fatalf("the secret %s is too short to be looked for", name)
+			tb.Fatalf("secret %s is too short to search for", name)
 		}
-		for form, b := range forms(secret) {
+		for form, b := range encodings(secret) {
 			h.forms[name+", "+form] = b
 		}
 	}
 	return h
 }
 
-// forms is a secret as logs, protocols and files may have it.
-func forms(secret string) map[string][]byte {
+// encodings returns the encodings of a secret, keyed by a description.
+func encodings(secret string) map[string][]byte {
 	out := map[string][]byte{
-		"as it is": []byte(secret), "hex": []byte(hex.EncodeToString([]byte(secret))), "HEX": []byte(strings.ToUpper(hex.EncodeToString([]byte(secret)))),
+		"plain": []byte(secret), "hex": []byte(hex.EncodeToString([]byte(secret))), "HEX": []byte(strings.ToUpper(hex.EncodeToString([]byte(secret)))),
 		"URL": []byte(url.QueryEscape(secret)), "URL path": []byte(url.PathEscape(secret)), "Go": []byte(strings.Trim(strconv.Quote(secret), `"`)),
 		"HTML": []byte(html.EscapeString(secret)), "a list of bytes": []byte(strings.Trim(fmt.Sprintf("%d", []byte(secret)), "[]")),
 		"a list of bytes, Go": []byte(strings.TrimSuffix(strings.TrimPrefix(fmt.Sprintf("%#v", []byte(secret)), "[]byte{"), "}")),
@@ -55,13 +55,13 @@ func forms(secret string) map[string][]byte {
 	if b, err := json.Marshal(secret); err == nil {
 		out["JSON"] = bytes.Trim(b, `"`)
 	}
-	for shift := range 3 { // base64 of something that the secret is a part of
+	for shift := range 3 { // Inside a longer base64 string, the secret can have one of three alignments.
 		for name, enc := range map[string]*base64.Encoding{"base64": base64.RawStdEncoding, "base64url": base64.RawURLEncoding} {
 			text := enc.EncodeToString(append(make([]byte, shift), secret...))
-			begin := []int{0, 2, 3}[shift] // characters that hold bits of what is in front
+			begin := []int{0, 2, 3}[shift] // Skip characters that depend on the preceding bytes.
 			end := len(text)
 			if (shift+len(secret))%3 != 0 {
-				end-- // and of what is behind
+				end-- // The last character depends on the following byte.
 			}
 			out[fmt.Sprint(name, " from ", shift)] = []byte(text[begin:end])
 		}
@@ -74,7 +74,7 @@ func forms(secret string) map[string][]byte {
 	return out
 }
 
-// Find names the secrets that are in b, in order.
+// Find returns the sorted labels of the secrets that occur in b.
 func (h *Hunter) Find(b []byte) []string {
 	var out []string
 	for name, form := range h.forms {
@@ -86,18 +86,18 @@ func (h *Hunter) Find(b []byte) []string {
 	return out
 }
 
-// Folder names the secrets in the files below dir, their names too, by file. A file that
-// goes meanwhile is passed over.
+// Folder searches the names and contents of all files under dir and returns the matches by
+// path. It skips files that are deleted during the scan.
 func (h *Hunter) Folder(tb testing.TB, dir string) map[string][]string {
 	tb.Helper()
 	out := make(map[string][]string)
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
-			return nil //nolint:nilerr // gone meanwhile
+			return nil //nolint:nilerr // The file was deleted during the scan.
 		}
 		b, err := os.ReadFile(path)
 		if err != nil {
-			return nil //nolint:nilerr // as above
+			return nil //nolint:nilerr // The file was deleted during the scan.
 		}
 		if found := append(h.Find(b), h.Find([]byte(path))...); len(found) > 0 {
 			out[path] = found
@@ -110,7 +110,7 @@ func (h *Hunter) Folder(tb testing.TB, dir string) map[string][]string {
 	return out
 }
 
-// Describe is what Folder found, in order.
+// Describe formats the matches of a directory scan, sorted by path.
 func Describe(found map[string][]string) string {
 	var out strings.Builder
 	for _, path := range slices.Sorted(maps.Keys(found)) {

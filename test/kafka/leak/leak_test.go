@@ -10,11 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFind: each form is found in the middle of something, and nothing in what is like it.
+// Every encoding must match inside other text, and must not match when its first byte is missing.
 func TestFind(t *testing.T) {
 	const secret = `pa"ss=w/ö&rd-4711`
 	h := New(t, map[string]string{"a password": secret})
-	for form, b := range forms(secret) {
+	for form, b := range encodings(secret) {
 		require.NotEmpty(t, h.Find(append(append([]byte("in front "), b...), " behind"...)), form)
 		require.Empty(t, h.Find(append([]byte("in front "), b[1:]...)), form)
 	}

@@ -1,4 +1,4 @@
-// Package pki makes keys and certificates for tests.
+// Package pki generates keys and certificates for tests. [Authority] is a CA that issues a [Pair].
 package pki
 
 import (
@@ -18,13 +18,13 @@ import (
 	"github.com/youmark/pkcs8"
 )
 
-// Pair is a key with its certificate.
+// Pair is a private key and its certificate.
 type Pair struct {
 	Key  *ecdsa.PrivateKey
 	Cert *x509.Certificate
 }
 
-// SelfSigned is a pair that trusts itself, for an hour.
+// SelfSigned returns a self-signed pair that is valid for one hour.
 func SelfSigned(tb testing.TB, subject pkix.Name) Pair {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -37,7 +37,7 @@ func SelfSigned(tb testing.TB, subject pkix.Name) Pair {
 	return Pair{Key: key, Cert: c}
 }
 
-// Secret is the key in PKCS #8.
+// Secret returns the private key in PKCS #8 form.
 func (p Pair) Secret(tb testing.TB) []byte {
 	tb.Helper()
 	der, err := x509.MarshalPKCS8PrivateKey(p.Key)
@@ -45,13 +45,13 @@ func (p Pair) Secret(tb testing.TB) []byte {
 	return der
 }
 
-// PEM is the key and the certificate as text.
+// PEM returns the PEM-encoded key followed by the certificate.
 func (p Pair) PEM(tb testing.TB) []byte {
 	tb.Helper()
 	return append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: p.Secret(tb)}), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Cert.Raw})...)
 }
 
-// EncryptedPEM is the key, encrypted by the password, and the certificate.
+// EncryptedPEM returns the password-encrypted key and the certificate, both PEM-encoded.
 func (p Pair) EncryptedPEM(tb testing.TB, password string) (key, chain []byte) {
 	tb.Helper()
 	der, err := pkcs8.MarshalPrivateKey(p.Key, []byte(password), nil)
@@ -59,10 +59,10 @@ func (p Pair) EncryptedPEM(tb testing.TB, password string) (key, chain []byte) {
 	return pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Cert.Raw})
 }
 
-// Authority signs certificates of the loopback addresses.
+// Authority is a CA that issues certificates for the loopback addresses.
 type Authority struct{ Pair }
 
-// NewAuthority is a CA of its own, for a day.
+// NewAuthority creates a CA that is valid for one day.
 func NewAuthority(tb testing.TB) Authority {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -78,12 +78,12 @@ func NewAuthority(tb testing.TB) Authority {
 	return Authority{Pair{Key: key, Cert: c}}
 }
 
-// CA is the authority's certificate as text.
+// CA returns the authority's PEM-encoded certificate.
 func (a Authority) CA() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.Cert.Raw})
 }
 
-// Issue is a pair for a name that ends then; servers and clients may show it.
+// Issue returns a pair for server and client authentication that expires at until.
 func (a Authority) Issue(tb testing.TB, name string, until time.Time) Pair {
 	tb.Helper()
 	return a.IssueSubject(tb, pkix.Name{CommonName: name}, until)
@@ -105,8 +105,7 @@ func (a Authority) IssueSubject(tb testing.TB, subject pkix.Name, until time.Tim
 	return Pair{Key: key, Cert: c}
 }
 
-// Put replaces a file as a careful operator does: the new one is complete when it takes
-// the old one's name.
+// Put replaces a file atomically.
 func Put(tb testing.TB, file string, content []byte) {
 	tb.Helper()
 	require.NoError(tb, os.WriteFile(file+".new", content, 0o600))

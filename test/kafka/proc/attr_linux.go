@@ -2,7 +2,7 @@ package proc
 
 import "syscall"
 
-// sysProcAttr: a process group of its own, and death with the test process.
+// sysProcAttr gives the child a new process group and kills it when the test process dies.
 func sysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

@@ -4,5 +4,5 @@ package proc
 
 import "syscall"
 
-// sysProcAttr: a process group of its own. Only Linux knows a death signal.
+// sysProcAttr gives the child a new process group. Only Linux supports a parent-death signal.
 func sysProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -1,7 +1,5 @@
-// Package proc starts and ends the processes of whole-process tests: brokers,
-// tools, Kagami itself. Its main type is [Process]. A process belongs to the one
-// who started it; all of them die with the test process, however that ends. The
-// package never looks for processes by name and never signals one it didn't start.
+// Package proc manages the child processes of tests, such as Kafka brokers and Kagami nodes. Its
+// main type is [Process]. On Linux, children die with the test process.
 package proc
 
 import (
@@ -18,27 +16,27 @@ import (
 	"time"
 )
 
-// Spec says what to start.
+// Spec describes a process to start.
 type Spec struct {
 	Name string   // shown in errors
 	Path string   // program, looked up in PATH if it has no slash
-	Args []string // without the program itself
+	Args []string // excludes the program name
 	Env  []string // KEY=VALUE, added to the environment of the test process
-	Dir  string   // working directory; empty = that of the test process
+	Dir  string   // working directory; defaults to the current one
 	Log  string   // file that stdout and stderr are appended to; required
 }
 
-// Process is one running or ended process. All methods may be called from any goroutine.
+// Process is a running or exited child process. It is safe for concurrent use.
 type Process struct {
 	spec Spec
 	cmd  *exec.Cmd
-	done chan struct{} // closed after the process has been waited for
-	err  error         // valid after done
+	done chan struct{} // closed when the process has exited
+	err  error         // valid once done is closed
 
-	stop sync.Mutex // one Stop at a time
+	stop sync.Mutex // serializes calls to Stop
 }
 
-// Start starts the process. It returns as soon as the process exists.
+// Start starts a process and does not wait for it to become ready.
 func Start(spec Spec) (*Process, error) {
 	log, err := os.OpenFile(spec.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -52,8 +50,8 @@ func Start(spec Spec) (*Process, error) {
 	p := &Process{spec: spec, cmd: cmd, done: make(chan struct{})}
 	started := make(chan error, 1)
 	go func() {
-		// The death signal of sysProcAttr is bound to the thread that forks: it
-		// must live as long as the child, so the goroutine keeps it for itself.
+		// The parent-death signal fires when the forking thread exits, so that thread must outlive
+		// the child.
 		runtime.LockOSThread()
 		defer close(p.done)
 		defer log.Close()
@@ -71,16 +69,16 @@ func Start(spec Spec) (*Process, error) {
 	return p, nil
 }
 
-// Name is the name given at start.
+// Name returns Spec.Name.
 func (p *Process) Name() string { return p.spec.Name }
 
-// Pid is the process id.
+// Pid returns the process id.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Done is closed when the process has ended.
+// Done returns a channel that is closed when the process exits.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Err tells how the process ended; nil while it runs or after exit code 0.
+// Err returns the exit error. It is nil while the process runs and after a successful exit.
 func (p *Process) Err() error {
 	select {
 	case <-p.done:
@@ -90,7 +88,7 @@ func (p *Process) Err() error {
 	}
 }
 
-// Running reports whether the process has not ended yet.
+// Running reports whether the process is still running.
 func (p *Process) Running() bool {
 	select {
 	case <-p.done:
@@ -111,7 +109,7 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	return nil
 }
 
-// Kill ends the process at once (kill -9) and waits for its end.
+// Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() error {
 	err := p.Signal(syscall.SIGKILL)
 	if err == nil {
@@ -120,8 +118,8 @@ func (p *Process) Kill() error {
 	return err
 }
 
-// Stop asks the process to end (SIGTERM) and waits; after grace it is killed and
-// an error says so. Stopping an ended process does nothing.
+// Stop sends SIGTERM and waits for the process to exit. After grace, it kills the process and
+// returns an error. It does nothing if the process has already exited.
 func (p *Process) Stop(grace time.Duration) error {
 	p.stop.Lock()
 	defer p.stop.Unlock()
@@ -141,7 +139,7 @@ func (p *Process) Stop(grace time.Duration) error {
 	return fmt.Errorf("%s did not end within %s of SIGTERM: killed", p.spec.Name, grace)
 }
 
-// Log is everything the process has printed so far.
+// Log returns the output of the process so far.
 func (p *Process) Log() string {
 	b, err := os.ReadFile(p.spec.Log)
 	if err != nil {
@@ -150,13 +148,13 @@ func (p *Process) Log() string {
 	return string(b)
 }
 
-// Tail is the last lines of the log.
+// Tail returns the last lines of the output.
 func (p *Process) Tail(lines int) string {
 	all := strings.Split(strings.TrimRight(p.Log(), "\n"), "\n")
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// CPU is the processor time (user and system) used so far. Linux only.
+// CPU returns the user and system CPU time used so far. It requires Linux.
 func (p *Process) CPU() (time.Duration, error) {
 	if !p.Running() {
 		if st := p.cmd.ProcessState; st != nil {
@@ -165,18 +163,18 @@ func (p *Process) CPU() (time.Duration, error) {
 	}
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Pid()))
 	if err != nil {
-		return 0, fmt.Errorf("read processor time of %s: %w", p.spec.Name, err)
+		return 0, fmt.Errorf("read CPU time of %s: %w", p.spec.Name, err)
 	}
-	// The second field is the name in brackets and may hold spaces: count from its end.
+	// The parenthesized command name can contain spaces, so count fields from its end.
 	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 	if len(fields) < 13 {
-		return 0, fmt.Errorf("read processor time of %s: %d fields", p.spec.Name, len(fields))
+		return 0, fmt.Errorf("read CPU time of %s: %d fields", p.spec.Name, len(fields))
 	}
 	var ticks int64
 	for _, f := range fields[11:13] {
 		n, err := strconv.ParseInt(string(f), 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("read processor time of %s: %w", p.spec.Name, err)
+			return 0, fmt.Errorf("read CPU time of %s: %w", p.spec.Name, err)
 		}
 		ticks += n
 	}
@@ -184,10 +182,10 @@ func (p *Process) CPU() (time.Duration, error) {
 	return time.Duration(ticks) * time.Second / ticksPerSecond, nil
 }
 
-// Memory is the resident memory in bytes. Linux only.
+// Memory returns the resident set size in bytes. It requires Linux.
 func (p *Process) Memory() (int64, error) { return p.status("VmRSS:") }
 
-// MemoryPeak is the largest resident memory so far, in bytes. Linux only.
+// MemoryPeak returns the peak resident set size in bytes. It requires Linux.
 func (p *Process) MemoryPeak() (int64, error) { return p.status("VmHWM:") }
 
 func (p *Process) status(key string) (int64, error) {

@@ -15,14 +15,14 @@ func TestProcess(t *testing.T) {
 		name   string
 		script string
 		end    func(*Process) error
-		want   string // in the error of the end, or in how the process ended
+		want   string // substring of the exit error
 		log    string
 	}{
-		{name: "ends by itself", script: "echo one; echo two >&2", log: "two"},
+		{name: "normal exit", script: "echo one; echo two >&2", log: "two"},
 		{name: "exit code", script: "exit 3", want: "exit status 3"},
 		{name: "stop", script: "echo up; exec sleep 60", end: func(p *Process) error { return p.Stop(10 * time.Second) }, want: "terminated"},
 		{name: "kill", script: "exec sleep 60", end: (*Process).Kill, want: "killed"},
-		{name: "kill takes the children along", script: "sleep 60 & wait", end: (*Process).Kill, want: "killed"},
+		{name: "kill includes children", script: "sleep 60 & wait", end: (*Process).Kill, want: "killed"},
 	}
 	for _, row := range rows {
 		t.Run(row.name, func(t *testing.T) {

@@ -7,21 +7,21 @@ import (
 	"time"
 )
 
-// Fault is what a proxy does to the bytes between its clients and its target.
+// Fault is a kind of network failure.
 type Fault int
 
 // The faults that a [Faulty] proxy can inject.
 const (
-	Open       Fault = iota + 1 // Forward normally.
-	BlackHole                   // Keep connections open but forward nothing.
-	Reset                       // Reset existing and new connections.
-	Slow                        // Forward about 40 KB per second.
-	HalfAnswer                  // Stall both directions halfway through the next response.
-	Drip                        // Forward ten bytes per second.
+	Open         Fault = iota + 1 // Forward normally.
+	BlackHole                     // Keep connections open but forward nothing.
+	Reset                         // Reset existing and new connections.
+	Slow                          // Forward about 40 KB per second.
+	HalfResponse                  // Stall both directions halfway through the next response.
+	Drip                          // Forward ten bytes per second.
 )
 
 func (f Fault) String() string {
-	return [...]string{"?", "open", "black hole", "reset", "slow", "half an answer", "drip"}[f]
+	return [...]string{"?", "open", "black hole", "reset", "slow", "half response", "drip"}[f]
 }
 
 const (
@@ -92,10 +92,10 @@ func (p *Faulty) serve(client net.Conn) {
 		func(dst, src net.Conn) { p.pump(dst, src, &stalled, true) })
 }
 
-// pass waits while there is a black hole and returns the fault that ended it.
+// pass blocks while the fault is BlackHole and returns the current fault.
 func (p *Faulty) pass() Fault { return p.passUnless(BlackHole) }
 
-// passUnless waits while there is the fault and returns the next one.
+// passUnless blocks while the fault is hold and returns the current fault.
 func (p *Faulty) passUnless(hold Fault) Fault {
 	for {
 		p.mu.Lock()
@@ -108,8 +108,9 @@ func (p *Faulty) passUnless(hold Fault) Fault {
 	}
 }
 
-// pump moves bytes one way. stalled is set when half an answer was given.
-func (p *Faulty) pump(dst, src net.Conn, stalled *atomic.Bool, answers bool) {
+// pump copies one direction of a connection. It sets stalled after forwarding half a response,
+// which also blocks the other direction.
+func (p *Faulty) pump(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
 	defer func() { _ = dst.Close(); _ = src.Close() }()
 	buf := make([]byte, chunk)
 	for {
@@ -117,7 +118,7 @@ func (p *Faulty) pump(dst, src net.Conn, stalled *atomic.Bool, answers bool) {
 		for b := buf[:n]; len(b) > 0; {
 			part := b
 			if stalled.Load() {
-				p.passUnless(HalfAnswer)
+				p.passUnless(HalfResponse)
 				stalled.Store(false)
 			}
 			switch p.pass() {
@@ -129,8 +130,8 @@ func (p *Faulty) pump(dst, src net.Conn, stalled *atomic.Bool, answers bool) {
 			case Drip:
 				part = b[:1]
 				time.Sleep(dripPause)
-			case HalfAnswer:
-				if answers {
+			case HalfResponse:
+				if responses {
 					part = b[:len(b)/2]
 					stalled.Store(true)
 				}

@@ -7,29 +7,28 @@ import (
 	"kagami/messages/batch"
 )
 
-// Record of a batch that is built. Key and Value nil mean null.
+// Record is a record for [Build]. A nil Key or Value is encoded as null.
 type Record struct {
-	OffsetDelta int32 // 0 in the first record; NextDelta() is not assumed: say it, or leave all zero for 0, 1, 2, ...
+	OffsetDelta int32 // if zero in all records, they are numbered consecutively
 	Key, Value  []byte
 	Headers     []Header
 }
 
-// Header of a record; Value nil means null.
+// Header is a record header. A nil Value is encoded as null.
 type Header struct {
 	Key   string
 	Value []byte
 }
 
-// Spec says what a batch looks like. Zero producer fields are taken as "none"
-// unless Producer is set.
+// Spec describes a record batch. The producer fields are ignored unless Producer is set.
 type Spec struct {
 	Base            int64
 	Epoch           int32
 	Codec           int16  // 0 none, 1 gzip, 2 snappy, 3 lz4, 4 zstd
-	Payload         []byte // record bytes as they are, compressed by the caller; nil = built from Records
+	Payload         []byte // encoded and possibly compressed records; if nil, Records is used
 	Records         []Record
-	Count           int32 // with Payload: the record count
-	LastOffsetDelta int32 // -1 = of the last record (0 with Payload and Count 0)
+	Count           int32 // number of records in Payload
+	LastOffsetDelta int32 // if not positive, it is derived from Records
 	Producer        bool
 	ProducerID      int64
 	ProducerEpoch   int16
@@ -40,8 +39,7 @@ type Spec struct {
 	Timestamp       int64
 }
 
-// Build makes the bytes of a batch with a right CRC, independently of the code
-// under test.
+// Build encodes a batch with a valid CRC, without using the encoder under test.
 func Build(s Spec) []byte {
 	payload, count, last := s.Payload, s.Count, s.LastOffsetDelta
 	if payload == nil {
@@ -92,13 +90,13 @@ func Build(s Spec) []byte {
 	return Seal(b)
 }
 
-// Seal writes the right CRC into a batch, in place.
+// Seal updates the CRC of a batch in place.
 func Seal(b []byte) []byte {
 	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
 	return b
 }
 
-// EndMarker is a COMMIT or ABORT control batch.
+// EndMarker returns a COMMIT or ABORT control batch.
 func EndMarker(base int64, epoch int32, producerID int64, producerEpoch int16, commit bool) []byte {
 	key := []byte{0, 0, 0, 0}
 	if commit {

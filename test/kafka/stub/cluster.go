@@ -16,33 +16,33 @@ import (
 	"kagami/messages/wire"
 )
 
-// Options of [Start].
+// Options configures [Start].
 type Options struct {
-	Brokers   int    // default 1; ids 0, 1, 2, ...
+	Brokers   int    // defaults to 1; broker ids start at 0
 	ClusterID string // default "stub-cluster"
-	Host      string // to listen on; default 127.0.0.1
-	// TLS for all listeners, nil = plain.
+	Host      string // listen address; defaults to 127.0.0.1
+	// TLS, if set, enables TLS on all listeners.
 	TLS *tls.Config
 }
 
-// Cluster is a source cluster. All methods are safe for concurrent use.
+// Cluster is a scripted Kafka cluster. It is safe for concurrent use.
 type Cluster struct {
 	tls  *tls.Config
 	work sync.WaitGroup
 
-	mu       sync.Mutex
-	state    State
-	brokers  []*Broker
-	changed  chan struct{} // closed and replaced by every Update
-	asked    chan struct{} // the same by every request
-	seen     []Seen
-	handlers map[int16][]handler
-	edits    map[int16][]func(*Request, kmsg.Response)
-	closed   bool
-	dropped  int // connections closed for an unknown key or version
+	mu        sync.Mutex
+	state     State
+	brokers   []*Broker
+	changed   chan struct{} // closed and replaced by every Update
+	requested chan struct{} // closed and replaced by every request
+	seen      []Seen
+	handlers  map[int16][]handler
+	edits     map[int16][]func(*Request, kmsg.Response)
+	closed    bool
+	dropped   int // connections closed for an unknown key or version
 }
 
-// Request is one request to the stub.
+// Request is a decoded request that a broker received.
 type Request struct {
 	Broker   int32
 	Key      int16
@@ -51,22 +51,22 @@ type Request struct {
 	Body     kmsg.Request
 }
 
-// Seen is a request with the time it came.
+// Seen is a recorded request and its arrival time.
 type Seen struct {
 	Request
 	At time.Time
 }
 
-// Reply of an interceptor. The zero Reply passes the request on to the stub.
+// Reply is an interceptor's decision. The zero value passes the request to the next handler.
 type Reply struct {
 	Response kmsg.Response
-	Close    bool // close the connection instead
-	Hang     bool // never answer this and what follows on the connection, which stays
+	Close    bool // close the connection without responding
+	Hang     bool // keep the connection open but never respond on it again
 }
 
 type handler func(*Request) Reply
 
-// Start opens the listeners. Close the cluster at the end.
+// Start starts a cluster. The caller must close it.
 func Start(o Options) (*Cluster, error) {
 	if o.Brokers == 0 {
 		o.Brokers = 1
@@ -75,7 +75,7 @@ func Start(o Options) (*Cluster, error) {
 		o.ClusterID = "stub-cluster"
 	}
 	c := &Cluster{
-		tls: o.TLS, changed: make(chan struct{}), asked: make(chan struct{}), handlers: make(map[int16][]handler), edits: make(map[int16][]func(*Request, kmsg.Response)),
+		tls: o.TLS, changed: make(chan struct{}), requested: make(chan struct{}), handlers: make(map[int16][]handler), edits: make(map[int16][]func(*Request, kmsg.Response)),
 		state: State{
 			ClusterID: o.ClusterID, Topics: make(map[string]*Topic), Groups: make(map[string]*Group),
 			Mirrors: make(map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror), Versions: NewestVersions(),
@@ -94,7 +94,7 @@ func Start(o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// Close stops everything and waits. It may be called twice.
+// Close stops all brokers and waits for their goroutines. It is idempotent.
 func (c *Cluster) Close() error {
 	c.mu.Lock()
 	c.closed = true
@@ -108,17 +108,17 @@ func (c *Cluster) Close() error {
 	return nil
 }
 
-// Broker is the broker with an id.
+// Broker returns the broker with the given id.
 func (c *Cluster) Broker(id int32) *Broker {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.brokers[id]
 }
 
-// Address of broker 0.
+// Address returns the address of broker 0.
 func (c *Cluster) Address() string { return c.Broker(0).Address() }
 
-// Update changes the tables and wakes waiting fetches.
+// Update lets f modify the state, then wakes pending fetches.
 func (c *Cluster) Update(f func(*State)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -127,7 +127,7 @@ func (c *Cluster) Update(f func(*State)) {
 	c.touchLocked()
 }
 
-// Read looks at the tables.
+// Read calls f with the state locked. f must not modify the state.
 func (c *Cluster) Read(f func(*State)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -139,23 +139,23 @@ func (c *Cluster) touchLocked() {
 	c.changed = make(chan struct{})
 }
 
-// Intercept asks f about each request with a key before the stub answers. The
-// newest interceptor is asked first; the zero Reply passes on. f runs on the
-// connection's goroutine and may call methods of the cluster.
+// Intercept registers f to handle requests with an API key before the stub does. The most
+// recent interceptor runs first. f runs on the connection's goroutine and may call the
+// cluster's methods.
 func (c *Cluster) Intercept(key int16, f func(*Request) Reply) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.handlers[key] = append([]handler{f}, c.handlers[key]...)
 }
 
-// Edit lets f change the stub's own answers to a key.
+// Edit registers f to modify the stub's responses for an API key.
 func (c *Cluster) Edit(key int16, f func(*Request, kmsg.Response)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.edits[key] = append(c.edits[key], f)
 }
 
-// Seen lists the requests so far with one of the keys, all without keys.
+// Seen returns the requests received so far, optionally filtered by API key.
 func (c *Cluster) Seen(keys ...int16) []Seen {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -181,35 +181,35 @@ func (c *Cluster) Dropped() int {
 	return c.dropped
 }
 
-// Wait waits until ok says so, asked after every Update and every request.
+// Wait blocks until ok returns true. It calls ok after every Update and every request.
 func (c *Cluster) Wait(ctx context.Context, ok func(*State, []Seen) bool) error {
 	for {
 		c.mu.Lock()
 		done := ok(&c.state, c.seen)
-		wake, asked := c.changed, c.asked
+		wake, requested := c.changed, c.requested
 		c.mu.Unlock()
 		if done {
 			return nil
 		}
 		select {
 		case <-wake:
-		case <-asked:
+		case <-requested:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// note remembers a request without waking fetches.
-func (c *Cluster) note(r Request) {
+// record records a request without waking pending fetches.
+func (c *Cluster) record(r Request) {
 	c.mu.Lock()
 	c.seen = append(c.seen, Seen{Request: r, At: clock.Wall{}.Now()})
-	close(c.asked)
-	c.asked = make(chan struct{})
+	close(c.requested)
+	c.requested = make(chan struct{})
 	c.mu.Unlock()
 }
 
-// Broker is one listener.
+// Broker is one broker of a [Cluster].
 type Broker struct {
 	ID int32
 	c  *Cluster
@@ -217,21 +217,22 @@ type Broker struct {
 	mu         sync.Mutex
 	listener   net.Listener
 	address    string
-	advertised string // "" = address
+	advertised string // overrides address in metadata if set
 	blackHole  bool
 	conns      map[net.Conn]struct{}
 	sessions   map[int32]*fetchSession
 	lastID     int32
 }
 
-// Address is where the broker listens (host:port), also while it is down.
+// Address returns the broker's host:port, even while it is down.
 func (b *Broker) Address() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.address
 }
 
-// Advertise makes Metadata name another address; "" = the real one.
+// Advertise overrides the address that Metadata reports. An empty string restores the real
+// one.
 func (b *Broker) Advertise(address string) {
 	b.mu.Lock()
 	b.advertised = address
@@ -256,14 +257,14 @@ func (b *Broker) hostPort() (host string, port int32) {
 	return host, int32(n)
 }
 
-// BlackHole makes the broker read requests and answer nothing.
+// BlackHole controls whether the broker discards requests without responding.
 func (b *Broker) BlackHole(on bool) {
 	b.mu.Lock()
 	b.blackHole = on
 	b.mu.Unlock()
 }
 
-// DropSessions forgets all fetch sessions, as an eviction does.
+// DropSessions evicts all fetch sessions.
 func (b *Broker) DropSessions() {
 	b.mu.Lock()
 	b.sessions = make(map[int32]*fetchSession)
@@ -279,7 +280,7 @@ func (b *Broker) Disconnect() {
 	}
 }
 
-// Down closes listener and connections.
+// Down closes the listener and all connections.
 func (b *Broker) Down() {
 	b.mu.Lock()
 	l := b.listener
@@ -291,7 +292,7 @@ func (b *Broker) Down() {
 	b.Disconnect()
 }
 
-// Up listens again at the old address.
+// Up resumes listening on the same address.
 func (b *Broker) Up() error { return b.listen(b.Address()) }
 
 func (b *Broker) listen(address string) error {

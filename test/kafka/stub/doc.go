@@ -1,12 +1,7 @@
-// Package stub is a scripted source cluster for tests: real listeners on
-// 127.0.0.1 that speak the Kafka protocol and answer from tables which a test
-// changes while it runs.
+// Package stub is a scripted Kafka cluster for tests. It speaks the Kafka protocol on real sockets
+// and serves in-memory state that a test can change at any time.
 //
-// Its two main types are [Cluster], one or several brokers with their topics,
-// and [Broker], one listener. The tables live in [State]; [Cluster.Update]
-// changes them and wakes waiting fetches. What a table can't express is
-// scripted: [Cluster.Intercept] answers a request instead of the stub,
-// [Cluster.Edit] changes the stub's answer. Every request is remembered
-// ([Cluster.Seen]), so that a test can say what was never asked. It never
-// writes to disk and never imports the code under test but messages.
+// Start reading at [Cluster] and [State]. [Cluster.Update] changes the state, [Cluster.Intercept]
+// and [Cluster.Edit] inject arbitrary responses, and [Cluster.Seen] lists the requests received.
+// [Broker] injects connection faults.
 package stub

@@ -10,7 +10,7 @@ import (
 	"kagami/messages"
 )
 
-// Codes that Fetch answers with.
+// Kafka error codes that the stub returns.
 const (
 	codeOffsetOutOfRange   int16 = 1
 	codeUnknownTopic       int16 = 3
@@ -22,7 +22,7 @@ const (
 	codeUnknownTopicID     int16 = 100
 )
 
-// fetchSession is the source's side of KIP-227.
+// fetchSession is the broker's state for an incremental fetch session (KIP-227).
 type fetchSession struct {
 	id, epoch  int32
 	order      []fetchKey
@@ -42,8 +42,7 @@ type sessionPartition struct {
 	sent      bool
 }
 
-// Sessions are the positions that the broker's fetch sessions hold, by session
-// id, for tests.
+// Sessions returns the fetch offsets in each fetch session, keyed by session id.
 func (b *Broker) Sessions() map[int32]map[messages.TopicPartition]int64 {
 	names := make(map[messages.TopicID]string)
 	b.c.Read(func(st *State) {
@@ -97,7 +96,7 @@ func (b *Broker) fetch(req *Request) kmsg.Response {
 	}
 }
 
-// openSession applies the request to its session.
+// openSession finds or creates the request's fetch session and updates its partitions.
 func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, incremental bool, code int16) {
 	var none, sticky bool
 	b.c.Read(func(st *State) { none, sticky = st.NoSessions, st.StickySessions })
@@ -146,8 +145,8 @@ func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, increment
 	return s, incremental, 0
 }
 
-// collectLocked makes an answer from the tables; ready is false when it should
-// wait for more.
+// collectLocked builds a Fetch response and reports whether it is ready to send without
+// waiting for more data.
 func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremental, last bool) (*kmsg.FetchResponse, bool) {
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version, resp.SessionID = req.Version, s.id
@@ -158,7 +157,7 @@ func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremen
 		hw, start int64
 	}
 	var updates []update
-	fed := make(map[fetchKey]bool)
+	hasData := make(map[fetchKey]bool)
 	for _, k := range s.order {
 		sp := s.partitions[k]
 		kp, urgent := b.partitionLocked(resp, k, sp.req, room, total == 0)
@@ -167,7 +166,7 @@ func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremen
 		total += n
 		ready = ready || urgent
 		if n > 0 {
-			fed[k] = true
+			hasData[k] = true
 		}
 		moved := !sp.sent || sp.sentHW != kp.HighWatermark || sp.sentStart != kp.LogStartOffset
 		if incremental && n == 0 && !urgent && !moved {
@@ -190,21 +189,22 @@ func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremen
 		for _, u := range updates {
 			u.sp.sent, u.sp.sentHW, u.sp.sentStart = true, u.hw, u.start
 		}
-		if len(fed) > 0 { // those with data go to the end, as Kafka has it
-			slices.SortStableFunc(s.order, func(x, y fetchKey) int { return rank(fed[x]) - rank(fed[y]) })
+		if len(hasData) > 0 { // Like Kafka, move partitions that returned data to the end for fairness.
+			slices.SortStableFunc(s.order, func(x, y fetchKey) int { return rank(hasData[x]) - rank(hasData[y]) })
 		}
 	}
 	return resp, ready
 }
 
-func rank(fed bool) int {
-	if fed {
+func rank(hasData bool) int {
+	if hasData {
 		return 1
 	}
 	return 0
 }
 
-// partitionLocked answers for one partition; urgent = don't wait.
+// partitionLocked builds one partition's response. If urgent is true, the fetch must complete
+// immediately.
 func (b *Broker) partitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.FetchRequestTopicPartition, room int, first bool) (kp kmsg.FetchResponseTopicPartition, urgent bool) {
 	kp = kmsg.NewFetchResponseTopicPartition()
 	kp.Partition, kp.HighWatermark, kp.LastStableOffset = k.partition, -1, -1
@@ -266,9 +266,9 @@ func (b *Broker) partitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.
 	return kp, false
 }
 
-// read returns batches from the one that holds offset, below the high
-// watermark. The first one of an answer comes whole.
-func (p *Partition) read(offset int64, room int, first, cutOff bool) []byte {
+// read returns the batches from offset up to the high watermark. The first batch of a response
+// is returned in full even if it exceeds the size limit (KIP-74).
+func (p *Partition) read(offset int64, room int, first, partialTail bool) []byte {
 	out := []byte{}
 	for _, b := range p.Batches {
 		if b.Last < offset || b.Base >= p.HighWatermark() {
@@ -278,7 +278,7 @@ func (p *Partition) read(offset int64, room int, first, cutOff bool) []byte {
 			out = append(out, b.Bytes...)
 			continue
 		}
-		if cutOff && len(out) > 0 {
+		if partialTail && len(out) > 0 {
 			out = append(out, b.Bytes[:min(len(b.Bytes)-1, max(17, room-len(out)))]...)
 		}
 		break

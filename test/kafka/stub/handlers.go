@@ -9,7 +9,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// handle answers from the tables.
+// handle builds the response to a request from the cluster's state.
 func (b *Broker) handle(req *Request) kmsg.Response {
 	switch body := req.Body.(type) {
 	case *kmsg.FetchRequest:
@@ -181,7 +181,7 @@ func (b *Broker) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest) kms
 	return resp
 }
 
-// findCoordinator: this broker coordinates every group.
+// findCoordinator reports this broker as the coordinator of every group.
 func (b *Broker) findCoordinator(req *kmsg.FindCoordinatorRequest) kmsg.Response {
 	resp := kmsg.NewPtrFindCoordinatorResponse()
 	resp.Version, resp.NodeID = req.Version, b.ID
@@ -244,8 +244,8 @@ func (g *Group) byTopic() map[string]map[int32]GroupOffset {
 	return out
 }
 
-// describeShares tells offsets of share groups; State.Versions has no key 90 unless a
-// test puts it in.
+// describeShares serves DescribeShareGroupOffsets. A test must add API key 90 to
+// State.Versions to enable it.
 func (b *Broker) describeShares(req *kmsg.DescribeShareGroupOffsetsRequest) kmsg.Response {
 	resp := kmsg.NewPtrDescribeShareGroupOffsetsResponse()
 	resp.Version = req.Version
@@ -269,7 +269,7 @@ func (b *Broker) describeShares(req *kmsg.DescribeShareGroupOffsetsRequest) kmsg
 	return resp
 }
 
-// listGroups: broker 0 knows all groups.
+// listGroups lists all groups on broker 0 and none on other brokers.
 func (b *Broker) listGroups(req *kmsg.ListGroupsRequest) kmsg.Response {
 	resp := kmsg.NewPtrListGroupsResponse()
 	resp.Version = req.Version
@@ -367,12 +367,12 @@ func (b *Broker) describeMirrors(req *wire.DescribeClusterMirrorsRequest) kmsg.R
 	return resp
 }
 
-// Mirror is a table entry for State.Mirrors: a mirror with partitions of one
-// topic, by number, in a state and with an LME.
-func Mirror(name string, state messages.State, lme map[messages.TopicPartition]int32) wire.DescribeClusterMirrorsResponseDescribedMirror {
+// Mirror builds an entry for State.Mirrors from a state and the last mirror epoch of each
+// partition.
+func Mirror(name string, state messages.State, lastMirrorEpochs map[messages.TopicPartition]int32) wire.DescribeClusterMirrorsResponseDescribedMirror {
 	m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()
 	m.MirrorName = name
-	for tp, e := range lme {
+	for tp, e := range lastMirrorEpochs {
 		t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
 		t.TopicName = tp.Topic
 		p := wire.NewDescribeClusterMirrorsResponsePartitionDetail()

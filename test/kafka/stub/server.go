@@ -37,7 +37,6 @@ func (b *Broker) accept(l net.Listener) {
 	}
 }
 
-// serve answers one connection until it ends.
 func (b *Broker) serve(conn net.Conn) {
 	defer func() {
 		_ = conn.Close()
@@ -55,7 +54,7 @@ func (b *Broker) serve(conn net.Conn) {
 			}
 			return
 		}
-		b.c.note(*req)
+		b.c.record(*req)
 		b.mu.Lock()
 		hole := b.blackHole
 		b.mu.Unlock()
@@ -65,9 +64,9 @@ func (b *Broker) serve(conn net.Conn) {
 		if hung {
 			continue
 		}
-		resp, again := b.answer(req)
+		resp, keepOpen := b.respond(req)
 		if resp == nil {
-			if again { // answers come in order: nothing behind it is answered either
+			if keepOpen { // Responses are ordered, so later requests hang too.
 				hung = true
 				continue
 			}
@@ -79,8 +78,8 @@ func (b *Broker) serve(conn net.Conn) {
 	}
 }
 
-// answer makes the response; nil with again = say nothing and go on.
-func (b *Broker) answer(req *Request) (resp kmsg.Response, again bool) {
+// respond returns the response, if any, and whether to keep the connection open.
+func (b *Broker) respond(req *Request) (resp kmsg.Response, keepOpen bool) {
 	b.c.mu.Lock()
 	handlers := b.c.handlers[req.Key]
 	b.c.mu.Unlock()
@@ -125,7 +124,7 @@ func (b *Broker) read(conn net.Conn) (*Request, int32, error) {
 	client := r.NullableString()
 	offered, ok := b.offered(key)
 	if key == keyAPIVersions && ok && (version < offered.Min || version > offered.Max) {
-		// Answered in the oldest layout with UNSUPPORTED_VERSION (KIP-511).
+		// Version -1 selects a v0 response with UNSUPPORTED_VERSION (KIP-511).
 		return &Request{Broker: b.ID, Key: key, Version: -1, Body: kmsg.NewPtrApiVersionsRequest()}, corr, nil
 	}
 	if !ok || version < offered.Min || version > offered.Max {

@@ -8,60 +8,59 @@ import (
 	"kagami/messages/wire"
 )
 
-// State is everything the stub answers from. Change it in Cluster.Update only.
+// State is the data that the stub serves. Modify it only inside [Cluster.Update].
 type State struct {
 	ClusterID string
 	Topics    map[string]*Topic
 	Groups    map[string]*Group
 	ACLs      []kmsg.DescribeACLsResponseResource
-	// TopicDefaults are the topic configs that come from the brokers' settings.
+	// TopicDefaults holds the topic configs inherited from static broker configs.
 	TopicDefaults map[string]string
-	// Mirrors is what each broker says to DescribeClusterMirrors, by broker id.
+	// Mirrors holds the DescribeClusterMirrors results, keyed by broker id.
 	Mirrors map[int32][]wire.DescribeClusterMirrorsResponseDescribedMirror
-	// Versions offered, by API key: lowest and highest. Anything else costs the
-	// connection.
+	// Versions holds the supported versions by API key. Any other request closes the connection.
 	Versions map[int16]Range
-	// NoSessions: Fetch always answers with session id 0.
+	// NoSessions disables fetch sessions.
 	NoSessions bool
-	// StickySessions: a session never moves the position of a partition that it
-	// has seen once (a source that ignores updates, C40).
+	// StickySessions simulates a faulty broker that ignores updates to partitions already in a
+	// fetch session.
 	StickySessions bool
-	// CutOffTails: every Fetch answer with more data behind it ends in a cut-off
-	// batch, as Kafka's do.
+	// CutOffTails ends a Fetch response with a partial batch when more data is available, as Kafka
+	// does.
 	CutOffTails bool
 
-	ids map[messages.TopicID]*Topic // of Topics; nil: look at them again
+	ids map[messages.TopicID]*Topic // lazily built index of Topics
 }
 
-// Range is a range of versions.
+// Range is an inclusive range of API versions.
 type Range struct{ Min, Max int16 }
 
-// Topic of the source.
+// Topic is a topic in the stub.
 type Topic struct {
 	Name       string
-	ID         messages.TopicID // zero = this source has none
+	ID         messages.TopicID // zero simulates a broker without topic ids
 	Internal   bool
-	Configs    map[string]string // overrides
+	Configs    map[string]string // topic-level overrides
 	Partitions []*Partition
-	Code       int16 // of Metadata and DescribeConfigs, 0 = none
+	Code       int16 // error code for Metadata and DescribeConfigs
 }
 
-// Partition of the source.
+// Partition is a partition's leadership and log.
 type Partition struct {
-	Leader   int32 // broker id, -1 = none
+	Leader   int32 // broker id, or -1 if there is no leader
 	Epoch    int32
 	LogStart int64
 	Batches  []Batch
-	// EndAt overrides the log end, which else follows the last batch; 0 = doesn't.
+	// EndAt, if positive, overrides the log end offset.
 	EndAt int64
 	// HWLag is how far the high watermark is below the log end.
 	HWLag int64
-	// Code that Fetch answers with, 0 = none. NoHint leaves out the leader hint.
+	// Code is the error code for Fetch. NoHint omits CurrentLeader from the error response.
 	Code   int16
 	NoHint bool
 }
 
-// End is the log end offset.
+// End returns the log end offset.
 func (p *Partition) End() int64 {
 	if p.EndAt > 0 {
 		return p.EndAt
@@ -72,28 +71,28 @@ func (p *Partition) End() int64 {
 	return p.LogStart
 }
 
-// HighWatermark is End less HWLag.
+// HighWatermark returns the log end offset minus HWLag.
 func (p *Partition) HighWatermark() int64 { return p.End() - p.HWLag }
 
-// Batch is a stored batch: its bytes as sent, right or wrong, and where it stands.
+// Batch is a stored record batch. Bytes is served verbatim and may be corrupt.
 type Batch struct {
 	Base, Last int64
 	Epoch      int32
 	Bytes      []byte
 }
 
-// Put appends batches as they are; offsets and epoch are read from their headers.
+// Put appends batches verbatim and takes their offsets and epochs from the headers.
 func (p *Partition) Put(batches ...[]byte) {
 	for _, b := range batches {
 		h, err := batch.ParseHeader(b)
 		if err != nil {
-			panic("stub: " + err.Error()) // the test built it; use PutRaw for bad bytes
+			panic("stub: " + err.Error()) // Tests must use PutRaw for malformed batches.
 		}
 		p.Batches = append(p.Batches, Batch{Base: h.BaseOffset, Last: h.LastOffset(), Epoch: h.LeaderEpoch, Bytes: b})
 	}
 }
 
-// PutRaw appends bytes that need not be a batch.
+// PutRaw appends arbitrary bytes as a batch without parsing them.
 func (p *Partition) PutRaw(base, last int64, epoch int32, b []byte) {
 	p.Batches = append(p.Batches, Batch{Base: base, Last: last, Epoch: epoch, Bytes: b})
 }
@@ -105,7 +104,7 @@ func (p *Partition) Fill(n int) {
 	}
 }
 
-// Bytes is the log from its start, as one slice.
+// Bytes returns the concatenation of all batches.
 func (p *Partition) Bytes() []byte {
 	var out []byte
 	for _, b := range p.Batches {
@@ -114,7 +113,7 @@ func (p *Partition) Bytes() []byte {
 	return out
 }
 
-// Trim moves the log start, dropping whole batches below it.
+// Trim advances the log start offset and drops the batches entirely below it.
 func (p *Partition) Trim(offset int64) {
 	p.LogStart = offset
 	for len(p.Batches) > 0 && p.Batches[0].Last < offset {
@@ -122,15 +121,16 @@ func (p *Partition) Trim(offset int64) {
 	}
 }
 
-// Truncate cuts the log to offset, whole batches only (an unclean election).
+// Truncate removes every batch that contains offset or a later one, as after an unclean
+// election.
 func (p *Partition) Truncate(offset int64) {
 	for n := len(p.Batches); n > 0 && p.Batches[n-1].Last >= offset; n = len(p.Batches) {
 		p.Batches = p.Batches[:n-1]
 	}
 }
 
-// epochEnd is the largest epoch <= epoch and where it ends. Below all that it has,
-// Kafka answers the epoch itself and where its log begins.
+// epochEnd returns the largest leader epoch that is at most epoch, and its end offset. For an
+// epoch older than the whole log, it returns that epoch and the first offset, like Kafka.
 func (p *Partition) epochEnd(epoch int32) (e int32, end int64) {
 	e, end = -1, -1
 	for _, b := range p.Batches {
@@ -145,7 +145,7 @@ func (p *Partition) epochEnd(epoch int32) (e int32, end int64) {
 	return e, end
 }
 
-// Group is a consumer group of the source.
+// Group is a consumer group or share group.
 type Group struct {
 	Type    string // "classic", "consumer" or "share"
 	State   string
@@ -159,8 +159,7 @@ type GroupOffset struct {
 	Metadata string
 }
 
-// NewTopic makes a topic whose partitions are led by broker 0 with epoch 0, and
-// puts it into the state.
+// NewTopic adds a topic whose partitions are led by broker 0 in epoch 0.
 func (s *State) NewTopic(name string, id messages.TopicID, partitions int) *Topic {
 	t := &Topic{Name: name, ID: id, Configs: make(map[string]string)}
 	for range partitions {
@@ -182,7 +181,7 @@ func (s *State) byID(id messages.TopicID) *Topic {
 	return s.ids[id]
 }
 
-// NewestVersions is what a source of our day offers, without the KIP's keys.
+// NewestVersions returns the API versions of a current broker without the KIP-1279 APIs.
 func NewestVersions() map[int16]Range {
 	return map[int16]Range{
 		1: {4, 18}, 2: {1, 10}, 3: {0, 13}, 9: {1, 8}, 10: {0, 6}, 16: {0, 5}, 18: {0, 4},
@@ -190,15 +189,14 @@ func NewestVersions() map[int16]Range {
 	}
 }
 
-// VersionsWithMirrors adds DescribeClusterMirrors.
+// VersionsWithMirrors returns [NewestVersions] plus DescribeClusterMirrors.
 func VersionsWithMirrors() map[int16]Range {
 	v := NewestVersions()
 	v[wire.KeyDescribeClusterMirrors] = Range{0, 0}
 	return v
 }
 
-// Versions21 is what a 2.1 source offers (C41): no topic ids, no share groups, no
-// incremental configs, and it closes the connection on anything else.
+// Versions21 returns the API versions of Kafka 2.1, which has no topic ids or share groups.
 func Versions21() map[int16]Range {
 	return map[int16]Range{
 		1: {4, 10}, 2: {0, 4}, 3: {0, 7}, 9: {0, 5}, 10: {0, 2}, 16: {0, 2}, 18: {0, 2}, 23: {0, 2}, 29: {0, 1}, 32: {0, 2},

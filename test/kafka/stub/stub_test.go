@@ -15,8 +15,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// A stock client is the judge of the stub: it must read what the tables hold.
-func TestClientReadsTables(t *testing.T) {
+// An unmodified franz-go client must be able to consume from the stub.
+func TestClientConsumesFromStub(t *testing.T) {
 	c, err := stub.Start(stub.Options{Brokers: 2})
 	require.NoError(t, err)
 	defer c.Close()
@@ -44,7 +44,7 @@ func TestClientReadsTables(t *testing.T) {
 	require.Equal(t, 10, got)
 }
 
-func TestUnknownVersionCostsTheConnection(t *testing.T) {
+func TestClientNegotiatesOldVersions(t *testing.T) {
 	c, err := stub.Start(stub.Options{})
 	require.NoError(t, err)
 	defer c.Close()

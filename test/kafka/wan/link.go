@@ -1,5 +1,5 @@
-// Package wan is a long way between a client and a server: bytes take time each
-// way, and only so many pass in a second.
+// Package wan simulates a wide-area network. A [Link] is a TCP proxy that adds latency and limits
+// bandwidth.
 package wan
 
 import (
@@ -10,26 +10,26 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// chunk is the largest piece that travels as one.
+// chunk is the maximum number of bytes delayed as a unit.
 const chunk = 16 << 10
 
-// queued is how many pieces may be on their way in one direction of a connection.
+// queued limits the chunks in flight per connection and direction.
 const queued = 16384
 
 // Link forwards TCP from its address to a target.
 type Link struct{ *proxy.Server }
 
-// pipe is the room of one direction, which all connections share.
+// pipe is one direction of a link. All connections share its bandwidth.
 type pipe struct {
 	delay time.Duration
-	rate  int64 // bytes per second, 0 = without limit
+	rate  int64 // bytes per second; zero means unlimited
 
 	mu   sync.Mutex
-	free time.Time // when what was taken before is through
+	free time.Time // when all queued bytes will have been transmitted
 }
 
-// take is when n bytes that arrived at the pipe are through.
-func (p *pipe) take(arrived time.Time, n int) time.Time {
+// reserve reserves bandwidth for n bytes and returns when their transmission completes.
+func (p *pipe) reserve(arrived time.Time, n int) time.Time {
 	if p.rate == 0 {
 		return arrived
 	}
@@ -42,8 +42,8 @@ func (p *pipe) take(arrived time.Time, n int) time.Time {
 	return p.free
 }
 
-// NewLink listens on 127.0.0.1, on a free port. roundTrip is the time there and back;
-// rate is bytes per second each way, 0 for no limit. The caller closes it.
+// NewLink listens on a free loopback port. The rate is in bytes per second and direction, and
+// zero means unlimited. The caller must close the link.
 func NewLink(target string, roundTrip time.Duration, rate int64) (*Link, error) {
 	s, err := proxy.Listen(proxy.AnyPort)
 	if err != nil {
@@ -52,44 +52,44 @@ func NewLink(target string, roundTrip time.Duration, rate int64) (*Link, error) 
 	up, down := &pipe{rate: rate, delay: roundTrip / 2}, &pipe{rate: rate, delay: roundTrip / 2}
 	s.Serve(func(client net.Conn) {
 		time.Sleep(roundTrip) // Simulate the TCP handshake.
-		s.Forward(client, target, up.carry, down.carry)
+		s.Forward(client, target, up.forward, down.forward)
 	})
 	return &Link{s}, nil
 }
 
 type piece struct {
 	bytes []byte
-	at    time.Time // when it arrives
+	at    time.Time // delivery time
 }
 
-// carry moves bytes one way until src ends.
-func (p *pipe) carry(dst, src net.Conn) {
-	way := make(chan piece, queued)
+// forward copies from src to dst until src is closed.
+func (p *pipe) forward(dst, src net.Conn) {
+	inFlight := make(chan piece, queued)
 	var sender sync.WaitGroup
 	sender.Go(func() {
-		for x := range way {
+		for x := range inFlight {
 			time.Sleep(time.Until(x.at))
 			if _, err := dst.Write(x.bytes); err != nil {
-				_ = src.Close() // ends the reader, and what the other way reads from dst
+				_ = src.Close() // Closing both sockets stops the readers of both directions.
 				_ = dst.Close()
-				for range way { // what is on its way is lost
+				for range inFlight { // Discard the data in flight.
 					continue
 				}
 				return
 			}
 		}
 		if c, ok := dst.(*net.TCPConn); ok {
-			_ = c.CloseWrite() // the other way may go on
+			_ = c.CloseWrite() // The other direction stays open.
 		}
 	})
 	for {
 		buf := make([]byte, chunk)
 		n, err := src.Read(buf)
 		if n > 0 {
-			way <- piece{bytes: buf[:n], at: p.take(time.Now(), n).Add(p.delay)}
+			inFlight <- piece{bytes: buf[:n], at: p.reserve(time.Now(), n).Add(p.delay)}
 		}
 		if err != nil {
-			close(way)
+			close(inFlight)
 			sender.Wait()
 			return
 		}

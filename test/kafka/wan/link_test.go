@@ -43,7 +43,7 @@ func TestLinkCarriesBothWays(t *testing.T) {
 	_, err = io.ReadFull(c, got)
 	require.NoError(t, err)
 	require.Equal(t, sent, got)
-	// A tenth of a second in the pipe, and there and back: never less.
+	// Transmitting 1 MiB at 10 MiB/s takes at least 100 ms in addition to the round trip.
 	require.GreaterOrEqual(t, time.Since(began), roundTrip+100*time.Millisecond)
 	k.Close()
 	k.Close()

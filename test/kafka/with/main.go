@@ -1,7 +1,9 @@
-// Command with starts a real Kafka broker, runs a command beside it, and ends
-// both: go run ./test/kafka/with [-version 3.9.2] [-brokers 1] COMMAND ARGS...
-// Every {} in the arguments becomes the bootstrap servers. The exit code is the
-// command's. It needs Java 17 and Maven, and owns the broker it starts.
+// Command with runs another command against a temporary Apache Kafka cluster:
+//
+//	go run ./test/kafka/with [-version 3.9.2] [-brokers 1] COMMAND ARGS...
+//
+// It replaces each {} in the arguments with the bootstrap servers and exits with the command's
+// exit code. It requires Java 17 and Maven.
 package main
 
 import (
@@ -35,7 +37,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		fmt.Fprintln(stderr, "usage: with [-version V] [-brokers N] COMMAND ARGS..., {} = bootstrap servers")
 		return 1
 	}
-	fmt.Fprintf(stderr, "starting Apache Kafka %s (the first time its jars are fetched) ...\n", *version)
+	fmt.Fprintf(stderr, "starting Apache Kafka %s (the first run downloads its jars) ...\n", *version)
 	c, err := kafka.New(ctx, kafka.Options{Version: kafka.Version(*version), Brokers: *brokers})
 	if err != nil {
 		fmt.Fprintln(stderr, "start Kafka:", err)
@@ -43,7 +45,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	defer func() {
 		if err := c.Close(); err != nil {
-			fmt.Fprintln(stderr, "end Kafka:", err)
+			fmt.Fprintln(stderr, "stop Kafka:", err)
 		}
 	}()
 	fmt.Fprintf(stderr, "Apache Kafka %s is up at %s\n", *version, c.Bootstrap())
