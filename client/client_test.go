@@ -186,20 +186,7 @@ func oneMirrorTopic(cluster *wiretest.Cluster) {
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
 		return describeResponse("m", "t", detail(0, "MIRRORING", 4))
 	})
-	cluster.Handle(32, func(_ int32, req kmsg.Request) kmsg.Response {
-		resp := kmsg.NewPtrDescribeConfigsResponse()
-		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
-			res := kmsg.NewDescribeConfigsResponseResource()
-			res.ResourceType, res.ResourceName = r.ResourceType, r.ResourceName
-			if r.ResourceName == "t" {
-				cfg := kmsg.NewDescribeConfigsResponseResourceConfig()
-				cfg.Name, cfg.Value = "mirror.name", new("m.paused")
-				res.Configs = append(res.Configs, cfg)
-			}
-			resp.Resources = append(resp.Resources, res)
-		}
-		return resp
-	})
+	serveMirrorNames(cluster, map[string]string{"t": "m.paused", "other": ""})
 }
 
 func TestDescribeWithoutAnyNode(t *testing.T) {
@@ -232,6 +219,16 @@ func TestMirrorTopics(t *testing.T) {
 		cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
 	}
 	values := map[string]string{"a": "m", "b": "m.stopped", "c": "n.paused", "__mirror_state": "never requested"}
+	serveMirrorNames(cluster, values)
+	rs, err = cl.MirrorTopics(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, map[string]Membership{
+		"a": {"m", messages.DesiredActive}, "b": {"m", messages.DesiredStopped}, "c": {"n", messages.DesiredPaused},
+	}, rs)
+}
+
+// serveMirrorNames serves each topic's mirror.name. Other topics are unauthorized.
+func serveMirrorNames(cluster *wiretest.Cluster, values map[string]string) {
 	cluster.Handle(32, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := kmsg.NewPtrDescribeConfigsResponse()
 		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
@@ -248,9 +245,4 @@ func TestMirrorTopics(t *testing.T) {
 		}
 		return resp
 	})
-	rs, err = cl.MirrorTopics(t.Context())
-	require.NoError(t, err)
-	require.Equal(t, map[string]Membership{
-		"a": {"m", messages.DesiredActive}, "b": {"m", messages.DesiredStopped}, "c": {"n", messages.DesiredPaused},
-	}, rs)
 }

@@ -47,18 +47,7 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 			for _, name := range []string{"a", "b", "c"} {
 				cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
 			}
-			cluster.Handle(32, func(_ int32, req kmsg.Request) kmsg.Response {
-				resp := kmsg.NewPtrDescribeConfigsResponse()
-				for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
-					res := kmsg.NewDescribeConfigsResponseResource()
-					cfg := kmsg.NewDescribeConfigsResponseResourceConfig()
-					value := tc.now[r.ResourceName]
-					res.ResourceName, cfg.Name, cfg.Value = r.ResourceName, r.ConfigNames[0], &value
-					res.Configs = append(res.Configs, cfg)
-					resp.Resources = append(resp.Resources, res)
-				}
-				return resp
-			})
+			serveMirrorNames(cluster, tc.now)
 			cluster.Handle(tc.key, func(int32, kmsg.Request) kmsg.Response {
 				if len(cluster.Requests(tc.key)) <= tc.lost {
 					return nil

@@ -3,6 +3,7 @@ package group
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"slices"
 
 	"kagami/messages"
@@ -67,12 +68,7 @@ func (s assignmentSpec) subscribers() map[messages.TopicID][]int {
 }
 
 func (s assignmentSpec) sortedTopics() []messages.TopicID {
-	out := make([]messages.TopicID, 0, len(s.topics))
-	for id := range s.topics {
-		out = append(out, id)
-	}
-	slices.SortFunc(out, func(a, b messages.TopicID) int { return bytes.Compare(a[:], b[:]) })
-	return out
+	return slices.SortedFunc(maps.Keys(s.topics), func(a, b messages.TopicID) int { return bytes.Compare(a[:], b[:]) })
 }
 
 // byRange gives each subscriber a contiguous range of a topic's partitions. It orders the members

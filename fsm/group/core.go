@@ -13,6 +13,7 @@
 package group
 
 import (
+	"maps"
 	"slices"
 
 	"kagami/messages"
@@ -370,10 +371,5 @@ func (c *Core) List() []groups.Listed {
 }
 
 func sortedKeys[K int64 | string, V any](m map[K]V) []K {
-	out := make([]K, 0, len(m))
-	for k := range m {
-		out = append(out, k)
-	}
-	slices.Sort(out)
-	return out
+	return slices.Sorted(maps.Keys(m))
 }

@@ -19,10 +19,7 @@ type share struct {
 }
 
 func (s *share) sorted() []groups.ShareTopic {
-	out := make([]groups.ShareTopic, 0, len(s.topics))
-	for _, t := range s.topics {
-		out = append(out, t)
-	}
+	out := slices.AppendSeq([]groups.ShareTopic{}, maps.Values(s.topics))
 	slices.SortFunc(out, func(a, b groups.ShareTopic) int { return bytes.Compare(a.ID[:], b.ID[:]) })
 	return out
 }
@@ -134,15 +131,9 @@ func (c *Core) storeShare(t Ticket, g *group, records []groups.Record) {
 }
 
 func sameShare(a, b map[messages.TopicID]groups.ShareTopic) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for id, t := range a {
-		if u, ok := b[id]; !ok || t.Name != u.Name || !slices.Equal(t.Partitions, u.Partitions) {
-			return false
-		}
-	}
-	return true
+	return maps.EqualFunc(a, b, func(x, y groups.ShareTopic) bool {
+		return x.Name == y.Name && slices.Equal(x.Partitions, y.Partitions)
+	})
 }
 
 func (c *Core) deleteShare(t Ticket, id string) {

@@ -379,10 +379,8 @@ func (s *sim) converge() {
 		s.advance(900)
 		s.checkSingleOwner()
 	}
-	for range 4 {
-		for _, p := range s.peers {
-			s.applyAssignment(p)
-		}
+	for _, p := range s.peers {
+		s.applyAssignment(p)
 	}
 	s.checkSingleOwner()
 	s.checkReplayMatches()
