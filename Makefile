@@ -1,5 +1,4 @@
-# Kagami. `make run`, `make demo` and `make test` need Go alone; the tests use a
-# JDK 17, Maven and kcat where they are there and say what they skipped.
+# `make run`, `make demo` and `make test` need only Go. CONTRIBUTING.md describes the test tiers.
 GO       ?= go
 FUZZTIME ?= 10s
 SEED     ?=
@@ -10,7 +9,7 @@ TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 BIN      := bin
 
-.PHONY: all build run demo test check lint format vet generate fuzz bench sim random e2e clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench sim random clean
 
 all: build
 
@@ -21,8 +20,8 @@ build:
 run: build
 	$(BIN)/kagami server
 
-## demo: two nodes; mirror, lag, failover, failback, comparison (SOURCE=kafka: real Apache Kafka as the source;
-##       NODES=3: the destination is a cluster of three, one of which is killed on the way)
+## demo: mirror, fail over and fail back between two local clusters. SOURCE=kafka uses Apache Kafka
+##       as the source. NODES=3 mirrors into three nodes and kills one of them.
 demo: build
 ifeq ($(SOURCE),kafka)
 	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) --source-bootstrap={}
@@ -30,21 +29,31 @@ else
 	$(BIN)/kagami demo --nodes=$(NODES)
 endif
 
-## test: all tests. Real-Kafka tests are skipped with a count where Java or Maven are missing. Up to three that fail
-##       are run once more, each alone: real brokers, kills and a busy machine miss a time limit now and then. Both
-##       results are printed, and one that fails twice fails the whole
+## test: unit, simulation and in-process end-to-end tests
 test:
-	$(GO) run $(TESTSUM) --format standard-quiet --rerun-fails=1 --rerun-fails-max-failures=3 --packages=./... -- -timeout 40m
+	$(GO) run $(TESTSUM) -- -vet=off -p 3 -parallel 4 $(TESTFLAGS) ./...
 
-## check: format, vet, lint, and all tests with the race detector, in any order
-check: format vet lint
-	$(GO) test -race -shuffle=on -timeout 60m ./...
+## test-race: the same tests under the race detector
+test-race:
+	$(GO) run $(TESTSUM) -- -vet=off -race -parallel 4 -timeout 20m $(TESTFLAGS) ./...
+
+INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integration' .)
+INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|' -)
+
+## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven and kcat.
+##                   test/e2e takes longest, so it starts first.
+test-integration:
+	@$(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 -p 2 -parallel 4 -timeout 60m \
+	  -run '^($(INTEGRATION_TESTS))$$' $(TESTFLAGS) ./test/e2e/ $(sort $(dir $(INTEGRATION_FILES)))
+
+## check: formatting, lint and the race detector
+check: format lint test-race
 
 format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
 vet:
-	$(GO) vet ./...
+	$(GO) vet -tags integration ./...
 
 lint:
 	$(GO) run $(LINT) run
@@ -62,19 +71,16 @@ bench:
 	$(GO) test -run '^$$' -bench . -benchmem ./fetch/... ./persistence/... ./cluster/... ./broker/...
 	KAGAMI_BENCH=1 $(GO) test -count=1 -timeout 120m -v ./test/bench/...
 
-## sim: the simulation: one seed (SEED=7), the first N (SEEDS=20000), N from one on (both), or the first 1,000. A failing seed prints how to repeat it
-##      and the shortest list of commands that was found: a script for test/sim/testdata
+## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
+##      at SEED. A failing seed prints a minimal script for test/sim/testdata.
 sim:
-	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(SEEDS) $(GO) test -count=1 ./test/sim/...
+	KAGAMI_SIM_SEED=$(SEED) KAGAMI_SIM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) $(GO) test -count=1 -timeout 0 ./test/sim/...
 
 ## random: random operator commands and faults on two real clusters: one seed (SEED=7), the first N (SEEDS=200), N from one
 ##         on (both), or the first 50
 random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
 	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
-
-e2e:
-	$(GO) test -count=1 -timeout 40m -v ./test/e2e/...
 
 clean:
 	rm -rf $(BIN)
