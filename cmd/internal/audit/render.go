@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +20,12 @@ const (
 	subjectWidth = 24
 	summaryWidth = 32
 )
+
+// causeTexts rewords stored causes for the text output. JSON output keeps the stored values.
+var causeTexts = map[string]string{
+	"cut or gap":                     "truncation or gap",
+	"stop step 2: last mirror epoch": "stop",
+}
 
 // line formats an event as text, in one of these forms:
 //
@@ -98,7 +105,7 @@ func (e Event) fields() []string {
 		out = append(out, name+"="+quoted(e.Configs[name]))
 	}
 	add("detail", e.Detail)
-	add("cause", e.Cause)
+	add("cause", cmp.Or(causeTexts[e.Cause], e.Cause))
 	out = append(out, requesterFields("", e.By)...)
 	if e.For != nil {
 		out = append(out, requesterFields("for-", *e.For)...)
