@@ -13,6 +13,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// ConnectionConfigs returns the mirror configs whose change requires a new source connection.
 func ConnectionConfigs(all map[string]string) map[string]string {
 	out := map[string]string{}
 	for k, v := range all {
@@ -39,6 +40,7 @@ func Throttled(value string, partition int32, node messages.NodeID) bool {
 	return false
 }
 
+// OutcomeError joins the error of a command and the errors of its items.
 func OutcomeError(out messages.Outcome) error {
 	errs := []error{out.Err}
 	for _, i := range out.Items {

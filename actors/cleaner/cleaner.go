@@ -237,7 +237,7 @@ func (c *Cleaner) clean(ctx context.Context, d dueLog) {
 		look.failures++
 		c.count(func(n *Counts) { n.Failures++ })
 		c.log.Error("log isn't compacted, tried again later", zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
-			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("next_try", look.next), zap.Error(err))
+			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("next_retry_ms", look.next), zap.Error(err))
 	}
 }
 

@@ -51,6 +51,16 @@ type controllerJob struct {
 	changes []metadata.Change
 }
 
+// state is the controller actor's role. A failed claim or append leads back to stateStandby.
+type state int8
+
+const (
+	stateStandby   state = iota + 1 // this node is not the controller
+	stateClaiming                   // a claim of the metadata log is in flight
+	stateActive                     // this node is the controller, and no append is in flight
+	stateAppending                  // this node is the controller, and an append is in flight
+)
+
 // controllerActor decides commands one after the other on an image that looks
 // ahead of the log by what is being written. Only one append is under way; its
 // commands are answered when it is applied. All fields belong to Receive.
@@ -66,10 +76,9 @@ type controllerActor struct {
 	stopTick func() bool
 	workers  chan struct{} // closed when the worker has ended
 
-	job     uint64 // number of the newest job
-	busy    bool   // that job is under way
-	epoch   int32  // our claim, 0 while we aren't controller
-	claimed int32  // epoch of the newest claim that was tried
+	state   state
+	job     uint64 // number of the latest job
+	epoch   int32  // controller epoch that this node holds or is claiming
 	taken   int32  // epoch that another node has claimed in the journal; its record may never come
 	pending []*controllerSubmit
 	flight  []answer
@@ -101,21 +110,21 @@ func (a *controllerActor) Receive(c actor.Context) {
 		a.pending = append(a.pending, m)
 		a.next()
 	case controllerDone:
-		if m.job == a.job && a.busy {
+		if m.job == a.job && (a.state == stateClaiming || a.state == stateAppending) {
 			a.done(m)
 		}
 	case controllerTick:
 		a.tick()
 		a.tickLater()
 	case controllerRetry:
-		if m.job == a.job && !a.busy && a.epoch == 0 {
+		if m.job == a.job && a.state == stateStandby {
 			a.claim()
 		}
 	}
 }
 
 func (a *controllerActor) start(c actor.Context) {
-	a.self = c.Self()
+	a.self, a.state = c.Self(), stateStandby
 	ctx, stop := context.WithCancel(a.base())
 	a.stop = stop
 	a.jobs = make(chan controllerJob, 1)
@@ -156,7 +165,6 @@ func (a *controllerActor) shut() {
 
 func (a *controllerActor) submit(j controllerJob) {
 	a.job = a.c.jobs.Add(1)
-	a.busy = true
 	j.number = a.job
 	a.jobs <- j // has room: only one job is under way
 }
@@ -164,13 +172,12 @@ func (a *controllerActor) submit(j controllerJob) {
 // claim makes this node controller with the next epoch, if it is its turn.
 func (a *controllerActor) claim() {
 	if o := a.c.opts.Others; o != nil && !o.Candidate() {
-		a.epoch = 0
 		a.refuse()
 		return
 	}
 	img := a.c.opts.Store.Image()
 	epoch := max(img.ControllerEpoch(), a.taken) + 1
-	a.epoch, a.claimed = 0, epoch
+	a.state, a.epoch = stateClaiming, epoch
 	a.submit(controllerJob{claim: epoch, changes: []metadata.Change{{
 		Records: claimRecords(img, a.c.opts.Node, a.c.opts.ClusterID, epoch), Claim: epoch,
 		Requester: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node)},
@@ -181,22 +188,20 @@ func (a *controllerActor) claim() {
 // records landed, so nothing may be decided on the image as it is: the next claim
 // stands behind whatever landed, and its image shows it.
 func (a *controllerActor) done(m controllerDone) {
-	a.busy = false
-	claiming := a.epoch == 0
+	claiming := a.state == stateClaiming
 	if m.err != nil {
-		a.epoch = 0
+		a.state = stateStandby
 		a.failFlight(m.err)
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
-			a.taken = a.claimed
+			a.taken = a.epoch
 		}
 		a.log.Warn("metadata log not written, claiming it again", zap.Bool("claim", claiming), zap.Error(m.err))
 		job := a.job
 		a.c.opts.Clock.AfterFunc(a.c.opts.RetryDelay, func() { a.c.root.Send(a.self, controllerRetry{job: job}) })
 		return
 	}
+	a.state = stateActive
 	if claiming {
-		// Not the image's: by now another node may have claimed above it.
-		a.epoch = a.claimed
 		a.log.Info("this node is the controller", zap.Int32(messages.FieldEpoch, a.epoch))
 		select {
 		case <-a.c.claimed:
@@ -239,10 +244,10 @@ func (a *controllerActor) failFlight(err error) {
 
 // next decides the waiting commands and hands their records to the worker.
 func (a *controllerActor) next() {
-	if a.epoch == 0 && !a.busy && a.c.opts.Others != nil {
+	if a.state == stateStandby && a.c.opts.Others != nil {
 		a.refuse()
 	}
-	if a.busy || a.epoch == 0 || len(a.pending) == 0 {
+	if a.state != stateActive || len(a.pending) == 0 {
 		return
 	}
 	img := a.c.opts.Store.Image()
@@ -275,6 +280,7 @@ func (a *controllerActor) next() {
 	}
 	a.pending = append([]*controllerSubmit(nil), a.pending[taken:]...)
 	if len(changes) > 0 {
+		a.state = stateAppending
 		a.submit(controllerJob{changes: changes})
 		return
 	}

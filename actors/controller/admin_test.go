@@ -27,7 +27,7 @@ func TestQuotas(t *testing.T) {
 	both := namedUser("u")
 	both.IP = address.IP
 	for name, cmd := range map[string]messages.AlterClientQuotas{
-		"nobody":            set(messages.QuotaEntity{}, messages.QuotaProduceRate, new(1.0)),
+		"empty":             set(messages.QuotaEntity{}, messages.QuotaProduceRate, new(1.0)),
 		"unknown key":       set(namedUser("u"), "speed", new(1.0)),
 		"zero":              set(namedUser("u"), messages.QuotaProduceRate, new(0.0)),
 		"fraction":          set(namedUser("u"), messages.QuotaProduceRate, new(1.5)),
@@ -109,7 +109,7 @@ func TestElectAndReassign(t *testing.T) {
 
 	all := []messages.NodeID{1, 2}
 	for name, cmd := range map[string]messages.ReassignPartitions{
-		"nobody":                     reassign(all),
+		"empty":                      reassign(all),
 		"twice":                      reassign(all, 1, 1),
 		"unknown node":               reassign(all, 1, 9),
 		"add and take away":          reassign(all, 1, 3),

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
 	"kagami/actors"
@@ -106,9 +107,7 @@ func TestControllerTakesManyCommands(t *testing.T) {
 		o.Claim = func(_ context.Context, epoch int32) error { claims <- epoch; return nil }
 		o.CommandsMax = 50
 	})
-	if err := c.WaitClaimed(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.WaitClaimed(t.Context()))
 	if e := <-claims; e != 1 || s.Image().ClusterID() != "c" || s.Image().ControllerEpoch() != 1 {
 		t.Fatalf("claimed epoch %d, image epoch %d", e, s.Image().ControllerEpoch())
 	}
@@ -137,9 +136,7 @@ func TestControllerGroupsCommands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
-		if err := c.WaitClaimed(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.WaitClaimed(t.Context()))
 		block := make(chan struct{})
 		s.mu.Lock()
 		s.block = block
@@ -171,9 +168,7 @@ func TestControllerClaimsAgainAfterAnUnknownAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
-		if err := c.WaitClaimed(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.WaitClaimed(t.Context()))
 		for _, landed := range []bool{true, false} {
 			name := fmt.Sprintf("landed-%v", landed)
 			epoch := s.Image().ControllerEpoch()
@@ -208,9 +203,7 @@ func TestControllerSaysWhatBecameOfAChange(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := &memoryStore{img: metadata.EmptyImage()}
 				c := startController(t, s, nil)
-				if err := c.WaitClaimed(t.Context()); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, c.WaitClaimed(t.Context()))
 				s.setFault(func([]metadata.Change) (bool, error) { return false, row.fault })
 				if out := c.submitHere(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, row.want) || errors.Is(out.Err, row.never) {
 					t.Fatalf("%v", out.Err)
@@ -228,9 +221,7 @@ func TestControllerLosesItsClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
-		if err := c.WaitClaimed(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.WaitClaimed(t.Context()))
 		s.setFault(func([]metadata.Change) (bool, error) { return false, metadata.ErrStale })
 		if out := c.Submit(t.Context(), alice, newTopic("t")); !errors.Is(out.Err, messages.ErrNotController) {
 			t.Fatal(out.Err)
@@ -244,9 +235,7 @@ func TestControllerDeadlines(t *testing.T) {
 		c := startController(t, s, func(o *Options) {
 			o.CommandsMax, o.SubmitTimeout, o.AppendTimeout = 2, 3*time.Second, time.Minute
 		})
-		if err := c.WaitClaimed(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.WaitClaimed(t.Context()))
 		block := make(chan struct{})
 		s.mu.Lock()
 		s.block = block
@@ -279,9 +268,7 @@ func TestControllerCloseAnswersEverybody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
-		if err := c.WaitClaimed(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.WaitClaimed(t.Context()))
 		s.mu.Lock()
 		s.block = make(chan struct{})
 		s.mu.Unlock()
@@ -290,9 +277,7 @@ func TestControllerCloseAnswersEverybody(t *testing.T) {
 			go func() { outs <- c.Submit(t.Context(), alice, newTopic(fmt.Sprint(i))) }()
 		}
 		synctest.Wait()
-		if err := c.Close(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.Close())
 		for range 3 {
 			if out := <-outs; out.Err == nil {
 				t.Fatalf("%+v", out)
@@ -317,9 +302,7 @@ func TestControllerRestartsAfterAPanic(t *testing.T) {
 				return []messages.NodeID{1}
 			}
 		})
-		if err := c.WaitClaimed(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.WaitClaimed(t.Context()))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_ = c.Submit(ctx, alice, newTopic("poison"))

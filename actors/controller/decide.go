@@ -7,7 +7,6 @@ import (
 	"kagami/internal/invariant"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
-	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -155,20 +154,4 @@ func (p *plan) settings() config.Values {
 
 func (p *plan) setConfig(typ messages.ResourceType, resource, key string, value *string) {
 	p.add(metadata.ConfigRecord(typ, resource, key, value))
-}
-
-// claimRecords are the records of a node that becomes controller; in an empty
-// log they found the cluster, with mirroring on (OP-30).
-func claimRecords(img *metadata.Image, node messages.NodeID, clusterID string, epoch int32) []metadata.Record {
-	var out []metadata.Record
-	if img.ClusterID() == "" {
-		cluster := wire.NewPtrClusterRecord()
-		cluster.ClusterID = clusterID
-		feature := wire.NewPtrFeatureLevelRecord()
-		feature.Name, feature.FeatureLevel = metadata.MirrorVersionFeature, 1
-		out = append(out, cluster, feature)
-	}
-	claim := wire.NewPtrControllerClaimRecord()
-	claim.NodeID, claim.Epoch = int32(node), epoch
-	return append(out, claim)
 }

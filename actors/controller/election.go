@@ -10,6 +10,7 @@ import (
 
 	"kagami/cluster/membership"
 	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -35,20 +36,25 @@ func (a *controllerActor) tick() {
 		return
 	}
 	img := a.c.opts.Store.Image()
-	others := img.ControllerEpoch() > a.epoch || img.Controller() != a.c.opts.Node
-	switch {
-	case a.busy:
-		if a.epoch != 0 && (others || !a.c.opts.Others.Candidate()) {
-			a.refuse() // they needn't wait for what is on its way, which can't but fail
-		}
-	case a.epoch == 0:
+	deposed := func() bool {
+		return img.ControllerEpoch() > a.epoch || img.Controller() != a.c.opts.Node || !a.c.opts.Others.Candidate()
+	}
+	switch a.state {
+	case stateStandby:
 		a.claim()
-	case others, !a.c.opts.Others.Candidate():
+	case stateClaiming:
+	case stateAppending:
+		if deposed() {
+			a.refuse() // the append in flight is bound to fail, so do not keep commands waiting for it
+		}
+	case stateActive:
+		if !deposed() {
+			a.duty(img)
+			return
+		}
 		a.log.Info("this node is the controller no more", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()), zap.Int32("node", int32(img.Controller())))
-		a.epoch = 0
+		a.state = stateStandby
 		a.refuse()
-	default:
-		a.duty(img)
 	}
 }
 
@@ -123,3 +129,19 @@ func (v Candidacy) first() bool {
 
 // controllerRank is an order of all node ids that favours none by its number.
 func controllerRank(id messages.NodeID) uint64 { return mix64(uint64(uint32(id))) }
+
+// claimRecords are the records of a node that becomes controller; in an empty
+// log they found the cluster, with mirroring on (OP-30).
+func claimRecords(img *metadata.Image, node messages.NodeID, clusterID string, epoch int32) []metadata.Record {
+	var out []metadata.Record
+	if img.ClusterID() == "" {
+		cluster := wire.NewPtrClusterRecord()
+		cluster.ClusterID = clusterID
+		feature := wire.NewPtrFeatureLevelRecord()
+		feature.Name, feature.FeatureLevel = metadata.MirrorVersionFeature, 1
+		out = append(out, cluster, feature)
+	}
+	claim := wire.NewPtrControllerClaimRecord()
+	claim.NodeID, claim.Epoch = int32(node), epoch
+	return append(out, claim)
+}

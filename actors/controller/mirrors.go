@@ -42,7 +42,7 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 	p.items = []messages.Item{{Name: c.Name}}
 	if p.img.Topic(messages.MirrorStateTopic) == nil {
 		before := len(p.records)
-		if _, err := p.createTopic(p.mirrorStateTopic()); err != nil {
+		if _, err := p.createTopic(p.internalTopic(messages.MirrorStateTopic)); err != nil {
 			// The mirror exists all the same; creation is tried again (workflows.md).
 			p.records = p.records[:before]
 		}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"slices"
 	"strings"
 	"testing"
 
@@ -14,120 +13,6 @@ import (
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
-
-// world is an image under commands, with ids that count up.
-type world struct {
-	t   *testing.T
-	img *metadata.Image
-	env controllerEnv
-	ids byte
-}
-
-func newWorld(t *testing.T, nodes ...messages.NodeID) *world {
-	t.Helper()
-	if len(nodes) == 0 {
-		nodes = []messages.NodeID{1}
-	}
-	w := &world{t: t, img: metadata.EmptyImage(), env: controllerEnv{node: nodes[0], live: nodes}}
-	w.env.newID = func() messages.TopicID { w.ids++; return messages.TopicID{15: w.ids} }
-	w.apply(claimRecords(w.img, nodes[0], "cluster-a", 1))
-	for _, n := range nodes {
-		w.ok(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
-	}
-	return w
-}
-
-func (w *world) apply(records []metadata.Record) {
-	w.t.Helper()
-	if len(records) == 0 {
-		return
-	}
-	d, err := w.img.Apply(w.img.Offset()+1, records)
-	if err != nil {
-		w.t.Fatalf("records don't fit the image: %v", err)
-	}
-	w.img = d.New
-}
-
-// do decides a command and applies its records.
-func (w *world) do(cmd messages.Command) messages.Outcome {
-	w.t.Helper()
-	d := decide(w.img, cmd, w.env)
-	if d.outcome.Err != nil && len(d.records) > 0 {
-		w.t.Fatalf("%T is refused and has records", cmd)
-	}
-	w.apply(d.records)
-	return d.outcome
-}
-
-// ok is do for a command that must succeed in every item.
-func (w *world) ok(cmd messages.Command) messages.Outcome {
-	w.t.Helper()
-	out := w.do(cmd)
-	if out.Err != nil {
-		w.t.Fatalf("%T: %v", cmd, out.Err)
-	}
-	for _, i := range out.Items {
-		if i.Err != nil {
-			w.t.Fatalf("%T: %s: %v", cmd, i.Name, i.Err)
-		}
-	}
-	return out
-}
-
-func (w *world) topicConfig(topic, key string) string {
-	w.t.Helper()
-	t := w.img.Topic(topic)
-	if t == nil {
-		w.t.Fatalf("no topic %s", topic)
-	}
-	return t.Configs[key]
-}
-
-func (w *world) createMirror(name string) {
-	w.t.Helper()
-	w.ok(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:9092")})
-}
-
-// start starts topics of one partition each, made on the way.
-func (w *world) start(mirror string, topics ...string) {
-	w.t.Helper()
-	w.ok(messages.StartMirrorTopics{Mirror: mirror, Topics: named(1, topics...)})
-}
-
-func named(partitions int32, names ...string) []messages.MirrorTopic {
-	out := make([]messages.MirrorTopic, len(names))
-	for i, n := range names {
-		out[i] = messages.MirrorTopic{Name: n, NumPartitions: partitions}
-	}
-	return out
-}
-
-// set makes changes from key, value pairs.
-func set(kv ...string) []messages.ConfigChange {
-	var out []messages.ConfigChange
-	for i := 0; i < len(kv); i += 2 {
-		out = append(out, messages.ConfigChange{Name: kv[i], Op: messages.ConfigSet, Value: &kv[i+1]})
-	}
-	return out
-}
-
-func alter(typ messages.ResourceType, name string, changes ...messages.ConfigChange) messages.AlterConfigs {
-	return messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: typ, Name: name, Changes: changes}}}
-}
-
-// wantItems compares the items' errors with sentinels, nil = success.
-func wantItems(t *testing.T, out messages.Outcome, want ...error) {
-	t.Helper()
-	if out.Err != nil || len(out.Items) != len(want) {
-		t.Fatalf("%d items and error %v, want %d items", len(out.Items), out.Err, len(want))
-	}
-	for i, w := range want {
-		if err := out.Items[i].Err; !errors.Is(err, w) || (w == nil) != (err == nil) {
-			t.Errorf("item %d (%s): %v, want %v", i, out.Items[i].Name, err, w)
-		}
-	}
-}
 
 func TestD54NewClusterCreatesMirrors(t *testing.T) {
 	w := newWorld(t)
@@ -312,12 +197,6 @@ func TestStartRefusals(t *testing.T) {
 	}
 }
 
-// topic makes an ordinary topic with the id 200.
-func (w *world) topic(name string, partitions int32) {
-	w.t.Helper()
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
-}
-
 func TestStartIsPerTopicAndAtomic(t *testing.T) {
 	w := newWorld(t)
 	w.createMirror("m")
@@ -374,18 +253,6 @@ func TestD36MirroringOff(t *testing.T) {
 	}
 	wantItems(t, w.do(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)), messages.ErrUnsupportedVersion)
 	w.topic("ordinary", 1)
-}
-
-// TestGroupConfigs: groups have configs before they exist; keys and values are checked.
-func TestGroupConfigs(t *testing.T) {
-	w := newWorld(t)
-	wantItems(t, w.do(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "50000")...)), nil)
-	if got := w.img.GroupConfigs()["g"]["consumer.session.timeout.ms"]; got != "50000" {
-		t.Fatalf("%q", got)
-	}
-	wantItems(t, w.do(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "0")...)), messages.ErrInvalidConfig)
-	wantItems(t, w.do(alter(messages.ResourceGroup, "g", set("retention.ms", "1")...)), messages.ErrInvalidConfig)
-	wantItems(t, w.do(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)), messages.ErrInvalidRequest)
 }
 
 func TestD38D39Patterns(t *testing.T) {
@@ -502,7 +369,7 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	internal.Internal = true
 	w.ok(internal)
 	if out := w.do(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
-		t.Fatalf("D12: %v", out.Err)
+		t.Fatalf("active topic: %v", out.Err)
 	}
 	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "a")})
 	w.ok(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "b")})
@@ -556,36 +423,5 @@ func TestD23MirrorNameIsNotForClients(t *testing.T) {
 	w.ok(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceTopic, "t", set("retention.ms", "1")...).Resources})
 	if got := w.topicConfig("t", "mirror.name"); got != "m" {
 		t.Fatalf("mirror.name %q", got)
-	}
-}
-
-func TestPlacementSpreadsAndMovesLittle(t *testing.T) {
-	nodes := []messages.NodeID{1, 2, 3, 4}
-	led, moved := map[messages.NodeID]int{}, 0
-	for topic := range 100 {
-		id := messages.TopicID{byte(topic), 15: byte(topic * 7)}
-		for p := range int32(100) {
-			r := place(id, p, nodes, 3)
-			led[r[0]]++
-			if len(r) != 3 || r[0] == r[1] || r[1] == r[2] || r[0] == r[2] {
-				t.Fatalf("replicas %v", r)
-			}
-			without := place(id, p, nodes[:3], 3)
-			if r[0] != 4 && without[0] != r[0] {
-				moved++
-			}
-		}
-	}
-	for n, count := range led {
-		if count < 2300 || count > 2700 {
-			t.Errorf("node %d leads %d of 10,000", n, count)
-		}
-	}
-	if moved != 0 {
-		t.Errorf("%d leaders moved though their node stayed", moved)
-	}
-	if slices.Equal(place(messages.TopicID{1}, 0, nodes, 4), place(messages.TopicID{1}, 1, nodes, 4)) &&
-		slices.Equal(place(messages.TopicID{1}, 1, nodes, 4), place(messages.TopicID{1}, 2, nodes, 4)) {
-		t.Error("partitions of a topic have the same order")
 	}
 }

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -46,5 +47,25 @@ func TestUnregisterNode(t *testing.T) {
 	w.ok(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
 	for _, part := range w.img.Topic("t").Partitions {
 		require.ElementsMatch(t, []messages.NodeID{1, 2}, part.Replicas)
+	}
+}
+
+func TestRegisterNode(t *testing.T) {
+	w := newWorld(t)
+	n := *w.img.Node(1)
+	before := w.img.Offset()
+	w.ok(messages.RegisterNode{Node: n})
+	if w.img.Offset() != before {
+		t.Fatal("the same registration wrote something")
+	}
+	n.Rack = "r"
+	w.ok(messages.RegisterNode{Node: n})
+	if w.img.Node(1).Rack != "r" {
+		t.Fatal("not replaced")
+	}
+	for _, bad := range []messages.Node{{ID: -1, Endpoints: n.Endpoints}, {ID: 2}, {ID: 2, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h"}}}} {
+		if out := w.do(messages.RegisterNode{Node: bad}); !errors.Is(out.Err, messages.ErrInvalidRequest) {
+			t.Errorf("%+v: %v", bad, out.Err)
+		}
 	}
 }

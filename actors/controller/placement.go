@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 
@@ -69,15 +70,9 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 // client's own topic keeps what it was created with, unless that was when there was one
 // node and nothing to choose.
 func (p *plan) factorOf(t *metadata.Topic, alone int64) int {
-	switch {
-	case t.Name == messages.MirrorStateTopic:
-		return p.settings().Int(config.MirrorStateTopicRF)
-	case t.Name == messages.ConsumerOffsetsTopic:
-		return p.settings().Int(config.OffsetsTopicRF)
-	case t.Name == messages.TransactionStateTopic:
-		return p.settings().Int(config.TransactionTopicRF)
-	case t.Name == messages.ShareGroupStateTopic:
-		return p.settings().Int(config.ShareStateTopicRF)
+	switch spec, internal := internalTopics[t.Name]; {
+	case internal:
+		return p.settings().Int(spec.replicasKey)
 	case t.Mirror != "", t.CreatedAt < alone:
 		return p.settings().Int(config.DefaultReplicationFactor)
 	default:
@@ -177,14 +172,7 @@ func place(id messages.TopicID, partition int32, live []messages.NodeID, replica
 		rank[i] = ranked{n, rendezvous(id, partition, n)}
 	}
 	slices.SortFunc(rank, func(a, b ranked) int {
-		switch {
-		case a.score > b.score:
-			return -1
-		case a.score < b.score:
-			return 1
-		default:
-			return int(a.node) - int(b.node)
-		}
+		return cmp.Or(cmp.Compare(b.score, a.score), cmp.Compare(a.node, b.node))
 	})
 	out := make([]messages.NodeID, 0, replicas)
 	for _, r := range rank[:min(replicas, len(rank))] {

@@ -177,3 +177,34 @@ func TestD51ReplicasGrow(t *testing.T) {
 		}
 	}
 }
+
+func TestPlacementSpreadsAndMovesLittle(t *testing.T) {
+	nodes := []messages.NodeID{1, 2, 3, 4}
+	led, moved := map[messages.NodeID]int{}, 0
+	for topic := range 100 {
+		id := messages.TopicID{byte(topic), 15: byte(topic * 7)}
+		for p := range int32(100) {
+			r := place(id, p, nodes, 3)
+			led[r[0]]++
+			if len(r) != 3 || r[0] == r[1] || r[1] == r[2] || r[0] == r[2] {
+				t.Fatalf("replicas %v", r)
+			}
+			without := place(id, p, nodes[:3], 3)
+			if r[0] != 4 && without[0] != r[0] {
+				moved++
+			}
+		}
+	}
+	for n, count := range led {
+		if count < 2300 || count > 2700 {
+			t.Errorf("node %d leads %d of 10,000", n, count)
+		}
+	}
+	if moved != 0 {
+		t.Errorf("%d leaders moved though their node stayed", moved)
+	}
+	if slices.Equal(place(messages.TopicID{1}, 0, nodes, 4), place(messages.TopicID{1}, 1, nodes, 4)) &&
+		slices.Equal(place(messages.TopicID{1}, 1, nodes, 4), place(messages.TopicID{1}, 2, nodes, 4)) {
+		t.Error("partitions of a topic have the same order")
+	}
+}

@@ -42,7 +42,7 @@ func (a *controllerActor) reseal() {
 	if due == 0 {
 		return
 	}
-	a.log.Info("secrets of the metadata log are written again", zap.Int("records", due), zap.String("key", ring.Primary()), zap.Bool("clear", ring.Primary() == ""))
+	a.log.Info("secrets of the metadata log are written again", zap.Int("records", due), zap.String("key", ring.Primary()), zap.Bool("plaintext", ring.Primary() == ""))
 	a.pending = append([]*controllerSubmit{{
 		cmd: messages.ResealSecrets{}, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "secrets"},
 		reply: make(chan messages.Outcome, 1), // nobody reads it: the next claim tries again

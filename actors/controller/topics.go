@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"kagami/internal/config"
@@ -18,14 +17,8 @@ const partitionsMax = 100_000
 
 func (p *plan) createTopics(c messages.CreateTopics) {
 	for _, t := range c.Topics {
-		if t.Name == messages.MirrorStateTopic {
-			t = p.mirrorStateTopic()
-		} else if t.Name == messages.ConsumerOffsetsTopic {
-			t = p.consumerOffsetsTopic()
-		} else if t.Name == messages.TransactionStateTopic {
-			t = p.transactionStateTopic()
-		} else if t.Name == messages.ShareGroupStateTopic {
-			t = p.shareGroupStateTopic()
+		if _, ok := internalTopics[t.Name]; ok {
+			t = p.internalTopic(t.Name)
 		} else if messages.IsInternalTopic(t.Name) {
 			p.item(t.Name, fmt.Errorf("%w: %s is made by the cluster itself", messages.ErrInvalidTopic, t.Name))
 			continue
@@ -219,61 +212,6 @@ func newTopicConfigs(given map[string]*string) (map[string]string, error) {
 		values[key] = *given[key]
 	}
 	return values, config.Topic().Validate(values)
-}
-
-// mirrorStateTopic is __mirror_state (spec: records.md): as many replicas as
-// there are nodes, at most the configured number (OP-29); large records (OP-45).
-func (p *plan) mirrorStateTopic() messages.NewTopic {
-	v := p.settings()
-	factor := min(v.Int(config.MirrorStateTopicRF), len(p.env.live))
-	return messages.NewTopic{
-		Name: messages.MirrorStateTopic, Partitions: int32(v.Int(config.MirrorStateTopicPartitions)), ReplicationFactor: int16(factor),
-		Configs: map[string]*string{
-			config.CleanupPolicy: new("compact"), config.CompressionType: new("producer"),
-			config.RetentionMs: new("-1"), config.MaxMessageBytes: new(strconv.Itoa(16 << 20)),
-		},
-	}
-}
-
-// consumerOffsetsTopic is __consumer_offsets, as Kafka makes it; with as many
-// replicas as there are nodes, at most the configured number.
-func (p *plan) consumerOffsetsTopic() messages.NewTopic {
-	v := p.settings()
-	factor := min(v.Int(config.OffsetsTopicRF), len(p.env.live))
-	return messages.NewTopic{
-		Name: messages.ConsumerOffsetsTopic, Partitions: int32(v.Int(config.OffsetsTopicPartitions)), ReplicationFactor: int16(factor),
-		Configs: map[string]*string{
-			config.CleanupPolicy: new("compact"), config.CompressionType: new("producer"),
-			config.SegmentBytes: new(strconv.Itoa(v.Int(config.OffsetsTopicSegmentBytes))),
-		},
-	}
-}
-
-// transactionStateTopic is __transaction_state, likewise.
-func (p *plan) transactionStateTopic() messages.NewTopic {
-	v := p.settings()
-	factor := min(v.Int(config.TransactionTopicRF), len(p.env.live))
-	return messages.NewTopic{
-		Name: messages.TransactionStateTopic, Partitions: int32(v.Int(config.TransactionTopicPartitions)), ReplicationFactor: int16(factor),
-		Configs: map[string]*string{
-			config.CleanupPolicy: new("compact"), config.CompressionType: new("uncompressed"),
-			config.SegmentBytes: new(strconv.Itoa(v.Int(config.TransactionTopicSegmentBytes))),
-		},
-	}
-}
-
-// shareGroupStateTopic is __share_group_state, likewise. Kafka's coordinator deletes
-// what is superseded by itself; here the cleaner does, by key.
-func (p *plan) shareGroupStateTopic() messages.NewTopic {
-	v := p.settings()
-	factor := min(v.Int(config.ShareStateTopicRF), len(p.env.live))
-	return messages.NewTopic{
-		Name: messages.ShareGroupStateTopic, Partitions: int32(v.Int(config.ShareStateTopicPartitions)), ReplicationFactor: int16(factor),
-		Configs: map[string]*string{
-			config.CleanupPolicy: new("compact"), config.CompressionType: new("producer"),
-			config.SegmentBytes: new(strconv.Itoa(v.Int(config.ShareStateTopicSegmentBytes))),
-		},
-	}
 }
 
 func (p *plan) deleteTopics(c messages.DeleteTopics) {

@@ -3,12 +3,10 @@ package controller
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"strings"
 	"testing"
 
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -113,7 +111,7 @@ func BenchmarkControllerStartTopics(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		d := decide(img.New, cmd, env)
-		if _, err := img.New.Apply(10, d.records); err != nil || d.outcome.Err != nil || len(d.records) != 102_000 {
+		if _, err := img.New.Apply(10, d.records); err != nil || d.outcome.Err != nil || len(d.records) != 103_000 {
 			b.Fatal(err, d.outcome.Err, len(d.records))
 		}
 	}
@@ -212,156 +210,5 @@ func TestAllocateProducerIDs(t *testing.T) {
 	other.env.newID = func() messages.TopicID { return messages.TopicID{255, 255, 255} }
 	if c := other.ok(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID != 1<<20*producerIDRoom {
 		t.Fatalf("%+v", c)
-	}
-}
-
-func TestRegisterNode(t *testing.T) {
-	w := newWorld(t)
-	n := *w.img.Node(1)
-	before := w.img.Offset()
-	w.ok(messages.RegisterNode{Node: n})
-	if w.img.Offset() != before {
-		t.Fatal("the same registration wrote something")
-	}
-	n.Rack = "r"
-	w.ok(messages.RegisterNode{Node: n})
-	if w.img.Node(1).Rack != "r" {
-		t.Fatal("not replaced")
-	}
-	for _, bad := range []messages.Node{{ID: -1, Endpoints: n.Endpoints}, {ID: 2}, {ID: 2, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h"}}}} {
-		if out := w.do(messages.RegisterNode{Node: bad}); !errors.Is(out.Err, messages.ErrInvalidRequest) {
-			t.Errorf("%+v: %v", bad, out.Err)
-		}
-	}
-}
-
-func TestAlterConfigs(t *testing.T) {
-	const topic, broker, mirror = messages.ResourceTopic, messages.ResourceBroker, messages.ResourceClusterMirror
-	op := func(key string, op messages.ConfigOp, value string) messages.ConfigChange {
-		return messages.ConfigChange{Name: key, Op: op, Value: &value}
-	}
-	del := func(key string) messages.ConfigChange {
-		return messages.ConfigChange{Name: key, Op: messages.ConfigDelete}
-	}
-	tests := []struct {
-		name string
-		cmd  messages.AlterConfigs
-		want error
-		key  string // to look at afterwards, "" = nothing
-		now  string
-	}{
-		{"set", alter(topic, "t", set("retention.ms", "7")...), nil, "retention.ms", "7"},
-		{"delete", alter(topic, "t", del("retention.ms")), nil, "retention.ms", ""},
-		{"delete what isn't set", alter(topic, "t", del("segment.ms")), nil, "segment.ms", ""},
-		{"append to the default", alter(topic, "t", op("cleanup.policy", messages.ConfigAppend, "compact")), nil, "cleanup.policy", "delete,compact"},
-		{"append again", alter(topic, "t", op("cleanup.policy", messages.ConfigAppend, "delete")), nil, "cleanup.policy", "delete"},
-		{"subtract", alter(topic, "t", op("cleanup.policy", messages.ConfigSubtract, "delete")), nil, "cleanup.policy", ""},
-		{"append to no list", alter(topic, "t", op("retention.ms", messages.ConfigAppend, "1")), messages.ErrInvalidConfig, "retention.ms", "5"},
-		{"unknown operation", alter(topic, "t", op("retention.ms", 9, "1")), messages.ErrInvalidRequest, "", ""},
-		{"no value", alter(topic, "t", messages.ConfigChange{Name: "retention.ms"}), messages.ErrInvalidRequest, "", ""},
-		{"unknown key", alter(topic, "t", set("nope", "1")...), messages.ErrInvalidConfig, "", ""},
-		{"all or nothing", alter(topic, "t", set("segment.ms", "9", "retention.ms", "x")...), messages.ErrInvalidConfig, "segment.ms", ""},
-		{"twice", alter(topic, "t", set("retention.ms", "1", "retention.ms", "2")...), messages.ErrInvalidRequest, "", ""},
-		{"unknown topic", alter(topic, "none", set("retention.ms", "1")...), messages.ErrUnknownTopicOrPartition, "", ""},
-		{"tiered storage", alter(topic, "t", set("remote.storage.enable", "true")...), messages.ErrInvalidConfig, "", ""},
-		{"policy of an internal topic", alter(topic, messages.MirrorStateTopic, set("cleanup.policy", "delete")...), messages.ErrPolicyViolation, "", ""},
-		{"min ISR of an internal topic", alter(topic, messages.MirrorStateTopic, set("min.insync.replicas", "2")...), nil, "", ""},
-		{"replace", messages.AlterConfigs{Replace: true, Resources: alter(topic, "t", set("segment.ms", "9")...).Resources}, nil, "retention.ms", ""},
-		{"validate only", messages.AlterConfigs{ValidateOnly: true, Resources: alter(topic, "t", set("retention.ms", "7")...).Resources}, nil, "retention.ms", "5"},
-		{"broker default", alter(broker, "", set("log.retention.ms", "7")...), nil, "", ""},
-		{"broker", alter(broker, "1", set("mirror.replication.throttled.rate", "7")...), nil, "", ""},
-		{"broker read-only", alter(broker, "1", set("node.id", "7")...), messages.ErrInvalidConfig, "", ""},
-		{"unknown node", alter(broker, "7", set("log.retention.ms", "7")...), messages.ErrInvalidRequest, "", ""},
-		{"no node id", alter(broker, "01", set("log.retention.ms", "7")...), messages.ErrInvalidRequest, "", ""},
-		{"unknown mirror", alter(mirror, "none", set("bootstrap.servers", "h:1")...), messages.ErrUnknownMirror, "", ""},
-		{"mirror without bootstrap", alter(mirror, "m", del("bootstrap.servers")), messages.ErrInvalidConfig, "", ""},
-		{"mirror BKS", alter(mirror, "m", set("ssl.keystore.type", "BKS")...), messages.ErrInvalidConfig, "", ""},
-		{"mirror SASL without login", alter(mirror, "m", set("security.protocol", "SASL_PLAINTEXT")...), messages.ErrInvalidConfig, "", ""},
-		{"source id by a client", alter(mirror, "m", set(config.MirrorSourceClusterID, "x")...), messages.ErrInvalidConfig, "", ""},
-		{"other resource", alter(8, "1", set("a", "b")...), messages.ErrInvalidRequest, "", ""},
-	}
-	for _, tt := range tests {
-		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t)
-			w.createMirror("m")
-			w.topic("t", 1)
-			w.ok(alter(topic, "t", set("retention.ms", "5")...))
-			before := w.img.Offset()
-			wantItems(t, w.do(tt.cmd), tt.want)
-			if tt.want != nil && w.img.Offset() != before {
-				t.Fatal("refused, yet something was written")
-			}
-			if tt.key != "" && w.topicConfig("t", tt.key) != tt.now {
-				t.Fatalf("%s is %q, want %q", tt.key, w.topicConfig("t", tt.key), tt.now)
-			}
-		})
-	}
-}
-
-func TestAlterConfigsBrokersAndSeveral(t *testing.T) {
-	w := newWorld(t)
-	w.topic("t", 1)
-	cmd := messages.AlterConfigs{Resources: []messages.ResourceChange{
-		{Type: messages.ResourceBroker, Name: "", Changes: set("log.retention.ms", "1", "mirror.num.replica.fetchers", "2")},
-		{Type: messages.ResourceTopic, Name: "none", Changes: set("retention.ms", "1")},
-		{Type: messages.ResourceBroker, Name: "1", Changes: set("mirror.num.replica.fetchers", "3")},
-		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "1")},
-		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "2")},
-	}}
-	wantItems(t, w.do(cmd), nil, messages.ErrUnknownTopicOrPartition, nil, nil, messages.ErrInvalidRequest)
-	if got := w.img.BrokerConfig(1); !maps.Equal(got, map[string]string{"log.retention.ms": "1", "mirror.num.replica.fetchers": "3"}) {
-		t.Fatalf("node 1: %v", got)
-	}
-	if got := w.img.BrokerConfig(2); got["mirror.num.replica.fetchers"] != "2" {
-		t.Fatalf("node 2: %v", got)
-	}
-	before := w.img.Offset()
-	w.ok(alter(messages.ResourceTopic, "t", set("retention.ms", "1")...))
-	if w.img.Offset() != before {
-		t.Fatal("the same value wrote something")
-	}
-}
-
-func TestMirrorManagerAltersConfigs(t *testing.T) {
-	w := newWorld(t)
-	w.createMirror("m")
-	w.start("m", "t")
-	w.topic("plain", 1)
-	internal := func(typ messages.ResourceType, name string, changes ...messages.ConfigChange) messages.Outcome {
-		c := alter(typ, name, changes...)
-		c.Internal = true
-		return w.do(c)
-	}
-	// OP-28: which keys were copied stays with the topic.
-	w.ok(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
-	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
-	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {
-		t.Fatalf("copied %q", got)
-	}
-	wantItems(t, internal(messages.ResourceTopic, "t", messages.ConfigChange{Name: "cleanup.policy", Op: messages.ConfigDelete}), nil)
-	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "retention.ms" || w.topicConfig("t", "cleanup.policy") != "" || w.topicConfig("t", "flush.ms") != "1" {
-		t.Fatalf("copied %q, configs %v", got, w.img.Topic("t").Configs)
-	}
-	wantItems(t, internal(messages.ResourceTopic, "plain", set("retention.ms", "5")...), messages.ErrInvalidMirrorStates)
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
-	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "6")...), messages.ErrInvalidMirrorStates)
-
-	// OP-36: the source's id stays until a connection setting changes.
-	id := func() string { return w.img.Mirror("m").Configs[config.MirrorSourceClusterID] }
-	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
-	w.ok(alter(messages.ResourceClusterMirror, "m", set("mirror.topics.include", "a", "mirror.topic.properties.exclude", "b")...))
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
-	w.ok(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // the same
-	if id() != "src" {
-		t.Fatalf("source id %q", id())
-	}
-	w.ok(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...))
-	if id() != "" {
-		t.Fatalf("source id %q after the connection changed", id())
-	}
-	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
-	w.ok(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...).Resources})
-	if id() != "src" {
-		t.Fatalf("source id %q after a replacement that leaves the connection", id())
 	}
 }

@@ -27,14 +27,17 @@ func (k Key) String() string { return fmt.Sprintf("%d-%d", k.Broker, k.Number) }
 // is answered by one fetcherDone, unless the fetcher ends first: then by one
 // fetcherGone for all.
 type (
+	// Add starts fetching a partition, or replaces its assignment.
 	Add struct {
 		Assignment fetch.Assignment
 		Number     int64 // of the request, comes back in the answer
 	}
+	// Remove stops fetching a partition. It completes once no append to it is running.
 	Remove struct {
 		Partition messages.TopicPartition
 		Number    int64
 	}
+	// Done is the response to Add and Remove.
 	Done struct {
 		Partition messages.TopicPartition
 		Number    int64
@@ -54,7 +57,7 @@ type (
 // one partition is done in the order in which it was asked.
 type fetcher struct {
 	id      int64           // of this fetcher among all that its mirror ever made
-	ctx     context.Context //nolint:containedctx // bounds the worker's life, ended in Stopping
+	ctx     context.Context //nolint:containedctx // canceled when the actor stops
 	cancel  context.CancelFunc
 	config  fetch.WorkerConfig
 	worker  *fetch.Worker

@@ -123,7 +123,6 @@ type Status struct {
 	ClusterID   string
 	LastRefresh time.Time
 	LastError   string
-	Fetchers    int
 	Fetching    int
 }
 
@@ -148,12 +147,12 @@ type mirror struct {
 	plain    *zap.Logger // without the mirror's name, for those who add it
 	helpers  *sync.WaitGroup
 
-	ctx         context.Context //nolint:containedctx // bounds the actor's helpers, ended in Stopping
+	ctx         context.Context //nolint:containedctx // canceled when the actor stops
 	cancel      context.CancelFunc
 	configs     map[string]string // connection part that source was made with
 	connection  int64             // number of the connection: answers of an older one are dropped
 	numbers     *atomic.Int64     // gives out numbers, over all lives of the actor
-	linked      context.Context   //nolint:containedctx // bounds work on this connection
+	linked      context.Context   //nolint:containedctx // canceled when the mirror reconnects
 	unlink      context.CancelFunc
 	source      *fetch.Source
 	syncSource  *fetch.Source // of syncs: answers on one connection come in order, and refreshes don't wait for slow ones
@@ -161,9 +160,8 @@ type mirror struct {
 	config      fetch.Config
 	fault       error // why there is no connection
 
-	refreshing   bool
-	cycle        int64 // number of the last refresh that began
-	refreshAgain bool
+	refreshState taskState
+	cycle        int64        // number of the last refresh that began
 	refreshWait  []*actor.PID // asked while none was on the way, or for the next
 	refreshNext  []*actor.PID
 	lastRefresh  time.Time
@@ -172,29 +170,26 @@ type mirror struct {
 	suspects     map[string]suspect // topics that may be at fault
 	timerEpoch   int64
 	stopTimer    func() bool
-	lookingUp    bool
 	epochsWait   []*actor.PID
 	epochsNext   []*actor.PID
 	oneWay       bool // the source has no mirror API, and that was said
-	syncing      bool
-	syncWanted   bool      // as soon as possible
+	syncState    taskState
 	syncBegun    time.Time // the last one
 	syncCycle    int64     // cycle of the one on its way
 	told         *onceTold // of syncs
 
-	fetchers  map[fetcher.Key]*fetcherChild // that take partitions
-	children  map[int64]*fetcherChild       // by id, those that are ending included
-	places    map[messages.TopicPartition]*fetchPlace
-	held      map[messages.TopicPartition]*heldFetch
-	holdArmed bool
-	stopHold  func() bool
+	fetchers map[fetcher.Key]*fetcherChild // that take partitions
+	children map[int64]*fetcherChild       // by id, those that are ending included
+	places   map[messages.TopicPartition]*fetchPlace
+	held     map[messages.TopicPartition]*heldFetch
+	stopHold func() bool
 }
 
 // Receive handles one message; it never waits.
 func (m *mirror) Receive(c actor.Context) {
 	switch msg := c.Message().(type) {
 	case *actor.Started:
-		m.syncWanted = true
+		m.syncState.request()
 		m.connect()
 		m.refresh(c, "start")
 		// Partitions that fetched in an earlier life of this actor come back.
@@ -219,7 +214,7 @@ func (m *mirror) Receive(c actor.Context) {
 		m.synced(c, msg)
 	case mirrorAwaitRefresh:
 		m.refreshNext = append(m.refreshNext, c.Sender())
-		m.refresh(c, "asked")
+		m.refresh(c, "requested")
 	case mirrorAwaitEpochs:
 		m.epochsNext = append(m.epochsNext, c.Sender())
 		m.lookUpEpochs(c)
@@ -290,7 +285,7 @@ func (m *mirror) imageChanged(c actor.Context) {
 	if mi == nil {
 		return // the parent stops this actor
 	}
-	m.syncWanted = true
+	m.syncState.request()
 	if now := actors.ConnectionConfigs(mi.Configs); !maps.Equal(now, m.configs) {
 		m.log.Info("mirror settings changed, connecting anew")
 		m.drop(c)
@@ -371,7 +366,7 @@ func (m *mirror) close(c actor.Context) {
 }
 
 func (m *mirror) status() Status {
-	s := Status{Mirror: m.name, LastRefresh: m.lastRefresh, Fetchers: len(m.fetchers), Fetching: len(m.places)}
+	s := Status{Mirror: m.name, LastRefresh: m.lastRefresh, Fetching: len(m.places)}
 	if v := m.view.Load(); v != nil {
 		s.ClusterID = v.ClusterID
 	}

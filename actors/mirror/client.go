@@ -101,7 +101,7 @@ func (l Client) ask(ctx context.Context, mirror string, question any) (any, erro
 	}
 }
 
-// SourceMirrors is described at [PartitionSource].
+// SourceMirrors describes the source's own mirrors, using a lookup that starts after the call.
 func (l Client) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
 	resp, err := call[epochsSeen](ctx, l, mirror, mirrorAwaitEpochs{})
 	return resp.mirrors, cmp.Or(err, resp.err)
@@ -116,12 +116,13 @@ type (
 	}
 )
 
+// Source returns the mirror's connection to its source. The caller must not close it.
 func (l Client) Source(ctx context.Context, mirror string) (*fetch.Source, error) {
 	resp, err := call[sourceLent](ctx, l, mirror, mirrorLend{})
 	return resp.source, cmp.Or(err, resp.err)
 }
 
-// CommonPrefix is described at [PartitionSource].
+// CommonPrefix calls [fetch.Source.CommonPrefix] on the mirror's connection.
 func (l Client) CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error) {
 	source, err := l.Source(ctx, mirror)
 	if err != nil {
@@ -163,7 +164,7 @@ func call[Resp any](ctx context.Context, l Client, mirror string, request any) (
 	return resp, err
 }
 
-// SourceClusterID is described at [PartitionSource].
+// SourceClusterID returns the stored cluster id of the source, or "" if it is unknown.
 func (l Client) SourceClusterID(mirror string) string {
 	if m := l.Image().Mirror(mirror); m != nil {
 		return m.Configs[config.MirrorSourceClusterID]
@@ -171,28 +172,28 @@ func (l Client) SourceClusterID(mirror string) string {
 	return ""
 }
 
-// Refresh is described at [PartitionSource].
+// Refresh requests a metadata refresh without waiting for it.
 func (l Client) Refresh(mirror, reason string) {
 	if to := l.Mirror(mirror); to != nil {
 		l.System.Root.Send(to, mirrorRefreshNow{reason: reason})
 	}
 }
 
-// Suspect is described at [PartitionSource].
+// Suspect makes the next refreshes check a topic for faults, including a loop if loop is set.
 func (l Client) Suspect(mirror, topic string, loop bool) {
 	if to := l.Mirror(mirror); to != nil {
 		l.System.Root.Send(to, mirrorSuspect{topic: topic, loop: loop})
 	}
 }
 
-// Fetch is described at [PartitionFetchers].
+// Fetch assigns a partition to a fetcher. A non-nil leader overrides the cached metadata.
 func (l Client) Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error {
 	return l.change(ctx, mirror, mirrorFetch{
 		tp: a.TopicPartition, sink: a.Sink, lag: a.Lag, notify: a.Notify, leader: leader, throttled: a.Throttled,
 	})
 }
 
-// Unfetch is described at [PartitionFetchers].
+// Unfetch stops fetching a partition and returns once no append to it is running.
 func (l Client) Unfetch(ctx context.Context, mirror string, tp messages.TopicPartition) error {
 	if l.Mirror(mirror) == nil {
 		return nil

@@ -10,7 +10,6 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/fetcher"
-	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -91,16 +90,15 @@ func (m *mirror) wantOf(req mirrorFetch, to *actor.PID) (want, bool) {
 }
 
 func (m *mirror) armHold(c actor.Context) {
-	if m.holdArmed {
+	if m.stopHold != nil {
 		return
 	}
-	m.holdArmed = true
 	m.stopHold = actors.SendAfter(c, m.clock, fetchHoldLimit, mirrorHoldOver{})
 }
 
 // holdOver answers those that have waited long enough.
 func (m *mirror) holdOver(c actor.Context) {
-	m.holdArmed = false
+	m.stopHold = nil
 	now := m.clock.Now()
 	for tp, h := range m.held {
 		if now.Sub(h.since) < fetchHoldLimit/2 { // one timer for all: from half the limit on
@@ -238,11 +236,6 @@ func (m *mirror) throttle(c actor.Context, topic string) {
 		}
 		c.Send(p.child.pid, fetcher.Throttle{Partition: p.want.req.tp, Throttled: now})
 	}
-}
-
-// failing tells a partition that it is on no fetcher any more.
-func failing(req mirrorFetch, err error) {
-	req.notify(fetch.Failed{Err: err})
 }
 
 // fetcherAnswer is what a mirror answers to mirrorFetch and mirrorUnfetch.

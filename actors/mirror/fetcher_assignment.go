@@ -163,7 +163,7 @@ func (m *mirror) lost(c actor.Context, p *fetchPlace, err error) {
 		m.answer(c, w.to, err)
 		return
 	}
-	failing(w.req, err)
+	w.req.notify(fetch.Failed{Err: err})
 }
 
 // left takes a partition out of the books and to its next fetcher.

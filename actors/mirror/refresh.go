@@ -121,7 +121,7 @@ func neutral(t fetch.SourceTopic) sourceTopic {
 		return s
 	}
 	for _, p := range t.Partitions {
-		sp := sourcePartition{leader: int32(p.Leader.ID), epoch: p.Leader.Epoch}
+		sp := sourcePartition{epoch: p.Leader.Epoch}
 		if p.Err != nil {
 			sp.epoch = messages.NoEpoch
 		}

@@ -5,20 +5,14 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
-// Thresholds of the epoch bumps (spec: workflows.md, Bumping leader epochs).
-const (
-	epochBumpThreshold = 3
-	epochBumpIncrement = 10
-)
-
 // sourcePartition is what the source's metadata says of one partition.
 type sourcePartition struct {
-	leader int32 // broker id, -1 if none is known
-	epoch  int32 // source leader epoch (SLE), -1 if the source doesn't tell
+	epoch int32 // source leader epoch (SLE), -1 if the source doesn't tell
 }
 
 // sourceTopic is what the source's metadata says of one topic.
@@ -62,8 +56,6 @@ type refreshPlan struct {
 	bumps      []messages.EpochBump
 	conflicts  []string // see SourceView.Conflicts
 }
-
-type topicNote struct{ topic, text string }
 
 // planRefresh decides what one cycle leads to (spec: workflows.md, Auto-discovery,
 // Partition expansion, Topic deleted or recreated; metadata-sync.md, Cycle).
@@ -115,21 +107,12 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 		plan.grow = append(plan.grow, messages.PartitionCount{Topic: t.Name, Count: int32(len(src.partitions))})
 	}
 	for i, p := range t.Partitions {
-		if sle := src.partitions[i].epoch; sle > p.LeaderEpoch-epochBumpThreshold {
-			if target, err := bumpTarget(sle); err == nil {
+		if sle := src.partitions[i].epoch; sle > p.LeaderEpoch-fsm.BumpThreshold {
+			if target, err := fsm.BumpTarget(sle); err == nil {
 				plan.bumps = append(plan.bumps, messages.EpochBump{TopicID: t.ID, Partition: int32(i), MinLeaderEpoch: target})
 			}
 		}
 	}
-}
-
-// bumpTarget is SLE + 10; an overflow of int32 is an error and the caller's
-// partition goes to FAILED.
-func bumpTarget(sle int32) (int32, error) {
-	if sle > 1<<31-1-epochBumpIncrement-1 {
-		return 0, fmt.Errorf("source leader epoch %d is too high to stay above it", sle)
-	}
-	return sle + epochBumpIncrement, nil
 }
 
 func planDiscovery(in refreshInput, plan *refreshPlan) {

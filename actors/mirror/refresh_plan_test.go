@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -53,7 +54,7 @@ func imageOf(t *testing.T, topics ...imageTopic) *metadata.Image {
 func source(name string, id messages.TopicID, epochs ...int32) sourceTopic {
 	s := sourceTopic{name: name, id: id}
 	for _, e := range epochs {
-		s.partitions = append(s.partitions, sourcePartition{leader: 7, epoch: e})
+		s.partitions = append(s.partitions, sourcePartition{epoch: e})
 	}
 	return s
 }
@@ -91,7 +92,7 @@ func TestPlanRefresh(t *testing.T) {
 		{name: "C38 more partitions here", topics: []imageTopic{a}, described: byName(source("a", idA, 5)), want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a has 2 partitions here, 1 on the source: a mirror topic can't have more than its source"}},
 		}},
-		{name: "C11 recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was made anew on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
+		{name: "recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was made anew on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
 		{name: "source without ids", topics: []imageTopic{a}, described: byName(source("a", messages.TopicID{}, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
 		{name: "U11 gone, the second list agrees", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
@@ -146,7 +147,7 @@ func TestBumpTargetOverflow(t *testing.T) {
 		{name: "overflow", sle: 1<<31 - 11, err: true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got, err := bumpTarget(tc.sle)
+			got, err := fsm.BumpTarget(tc.sle)
 			if got != tc.want || (err != nil) != tc.err {
 				t.Errorf("got %d, %v", got, err)
 			}

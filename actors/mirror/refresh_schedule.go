@@ -34,8 +34,8 @@ const refreshGap = 100 * time.Millisecond
 // refresh begins a cycle, or notes that another one is wanted after the one on
 // its way. A cycle runs in a goroutine that only sends its result back.
 func (m *mirror) refresh(c actor.Context, reason string) {
-	if m.refreshing {
-		m.refreshAgain = true
+	if m.refreshState.running() {
+		m.refreshState.request()
 		return
 	}
 	if m.source == nil {
@@ -50,7 +50,7 @@ func (m *mirror) refresh(c actor.Context, reason string) {
 		m.arm(c)
 		return
 	}
-	m.refreshing, m.refreshAgain = true, false
+	m.refreshState = taskRunning
 	r := m.refresher(reason)
 	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.connection, m.cycle, m.linked
 	m.helpers.Go(func() {
@@ -58,7 +58,7 @@ func (m *mirror) refresh(c actor.Context, reason string) {
 		defer cancel()
 		begun := r.clock.Now()
 		result := r.run(ctx)
-		r.log.Debug("refresh cycle", zap.Duration("took", r.clock.Now().Sub(begun)))
+		r.log.Debug("refresh cycle", zap.Duration("duration", r.clock.Now().Sub(begun)))
 		root.Send(self, refreshDone{connection: connection, cycle: cycle, result: result})
 	})
 }
@@ -85,10 +85,10 @@ func (m *mirror) tickAfter(c actor.Context, d time.Duration) {
 
 // refreshed takes in what a cycle found.
 func (m *mirror) refreshed(c actor.Context, done refreshDone) {
-	if !m.refreshing || done.cycle != m.cycle {
+	if !m.refreshState.running() || done.cycle != m.cycle {
 		return // of an earlier life
 	}
-	m.refreshing = false
+	m.refreshState.finish()
 	if done.connection != m.connection {
 		m.refresh(c, "connection changed")
 		return
@@ -112,7 +112,7 @@ func (m *mirror) refreshed(c actor.Context, done refreshDone) {
 		m.answered(c, r)
 	}
 	m.retryHeld(c, m.lastError)
-	if m.refreshAgain || len(m.refreshNext) > 0 || len(m.held) > 0 {
+	if m.refreshState == taskDue || len(m.refreshNext) > 0 || len(m.held) > 0 {
 		m.tickAfter(c, refreshGap)
 		return
 	}
@@ -146,7 +146,7 @@ func (m *mirror) tellRefresh(c actor.Context, seen refreshSeen) {
 // mirror epoch. Who asks while a look-up is on its way gets the next one's
 // answer: an older one may be from before the source's own stop.
 func (m *mirror) lookUpEpochs(c actor.Context) {
-	if m.lookingUp || len(m.epochsNext) == 0 {
+	if len(m.epochsWait) > 0 || len(m.epochsNext) == 0 {
 		return
 	}
 	m.epochsWait, m.epochsNext = m.epochsNext, nil
@@ -154,7 +154,6 @@ func (m *mirror) lookUpEpochs(c actor.Context) {
 		m.tellEpochs(c, epochsSeen{err: m.fault})
 		return
 	}
-	m.lookingUp = true
 	source, root, self, connection, ctx := m.source, c.ActorSystem().Root, c.Self(), m.connection, m.linked
 	outside, name := m.outside, m.name
 	m.helpers.Go(func() {
@@ -186,7 +185,6 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, outside Host, name
 var ErrWrongCluster = errors.New("not the source of this mirror")
 
 func (m *mirror) epochsKnown(c actor.Context, done epochsDone) {
-	m.lookingUp = false
 	if done.connection != m.connection {
 		m.epochsNext = append(m.epochsWait, m.epochsNext...)
 		m.epochsWait = nil

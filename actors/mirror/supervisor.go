@@ -16,7 +16,7 @@ import (
 // mirrorParent starts and stops mirrors as they come and go in the image.
 type mirrorParent struct {
 	owner    *Manager
-	ctx      context.Context //nolint:containedctx // parent of the mirrors' contexts, ended by Close
+	ctx      context.Context //nolint:containedctx // parent of the mirrors' contexts, canceled by Close
 	image    *metadata.Image
 	children map[string]mirrorChild
 }

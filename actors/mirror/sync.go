@@ -91,11 +91,13 @@ func (m *mirror) sync(c actor.Context, r refreshResult) {
 	}
 	m.offsets.basis.Store(basis)
 	now := m.clock.Now()
-	m.syncWanted = m.syncWanted || now.Sub(m.syncBegun) >= m.settings().Refresh
+	if now.Sub(m.syncBegun) >= m.settings().Refresh {
+		m.syncState.request()
+	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.syncGap() {
 		return // later, or by whoever coordinates
 	}
-	m.syncing, m.syncWanted, m.syncBegun = true, false, now
+	m.syncState, m.syncBegun = taskRunning, now
 	s := *basis
 	s.source = m.syncSource
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.linked
@@ -109,10 +111,10 @@ func (m *mirror) sync(c actor.Context, r refreshResult) {
 // synced: the tasks have ended. If they took longer than the interval, or something
 // changed meanwhile, the next cycle begins.
 func (m *mirror) synced(c actor.Context, done syncDone) {
-	if !m.syncing || done.cycle != m.syncCycle {
+	if !m.syncState.running() || done.cycle != m.syncCycle {
 		return // of an earlier life
 	}
-	m.syncing = false
+	m.syncState.finish()
 	m.syncs.cycles.Add(1)
 	if m.syncDue() {
 		m.tickAfter(c, m.syncGap())
@@ -121,7 +123,7 @@ func (m *mirror) synced(c actor.Context, done syncDone) {
 
 // syncDue reports whether a sync is wanted that none is on its way for.
 func (m *mirror) syncDue() bool {
-	return m.syncWanted && !m.syncing && m.syncSource != nil && m.outside.Coordinates(m.name)
+	return m.syncState == taskDue && m.syncSource != nil && m.outside.Coordinates(m.name)
 }
 
 func (m *mirror) syncGap() time.Duration {

@@ -52,7 +52,7 @@ func (s *syncer) acls(ctx context.Context, _ []*metadata.Topic) error {
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
 	for _, n := range plan.notes {
 		if s.told.first(n) {
-			s.log.Warn("ACL of the source isn't copied", zap.String("why", n))
+			s.log.Warn("ACL of the source isn't copied", zap.String("reason", n))
 		}
 	}
 	errs := []error{s.confirm(ctx, &plan)}

@@ -180,8 +180,8 @@ func TestPlanACLs(t *testing.T) {
 		notes  int
 	}{
 		{name: "nothing"},
-		{name: "K6 missing", source: []messages.ACL{actortest.ReadACL("t"), actortest.ReadACL("t")}, want: []string{"+t"}},
-		{name: "there", here: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")}, source: []messages.ACL{actortest.ReadACL("t")}},
+		{name: "missing", source: []messages.ACL{actortest.ReadACL("t"), actortest.ReadACL("t")}, want: []string{"+t"}},
+		{name: "already copied", here: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")}, source: []messages.ACL{actortest.ReadACL("t")}},
 		{name: "an operator's", here: []metadata.StoredACL{of(actortest.ReadACL("t"))}, source: []messages.ACL{actortest.ReadACL("t")}},
 		{name: "another mirror's", here: []metadata.StoredACL{of(actortest.ReadACL("t"), "m0")}, source: []messages.ACL{actortest.ReadACL("t")}, want: []string{"+t"}},
 		{name: "D53 only what it made goes", want: []string{"-m", "-two"}, here: []metadata.StoredACL{

@@ -39,7 +39,7 @@ func (s *syncer) topicConfigs(ctx context.Context, topics []*metadata.Topic) err
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
 		if s.told.first(n.topic + "\x00" + n.text) {
-			s.log.Warn("topic config isn't copied", zap.String(messages.FieldTopic, n.topic), zap.String("why", n.text))
+			s.log.Warn("topic config isn't copied", zap.String(messages.FieldTopic, n.topic), zap.String("reason", n.text))
 		}
 	}
 	if len(plan.changes) > 0 { // of these topics, not of some that were made meanwhile
@@ -244,3 +244,5 @@ func configNumber(value string) int64 {
 	n, _ := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
 	return n
 }
+
+type topicNote struct{ topic, text string }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -34,6 +35,13 @@ import (
 	"kagami/persistence/metadata"
 	"kagami/test/kafka/stub"
 )
+
+func TestMain(m *testing.M) {
+	// These tests mostly wait for timers, so run more of them at once than there are cores.
+	_ = flag.Set("test.parallel", "6")
+	// protoactor keeps a goroutine alive for a second after each dead letter.
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
+}
 
 // patience is generous for a busy machine; the usual wait takes a second.
 const patience = 30 * time.Second
@@ -271,7 +279,7 @@ func readAll(t *testing.T, r *replica.Replica) []byte {
 		b, err := chunk.ReadAll()
 		require.NoError(t, err)
 		out.Write(b)
-		at = lastOffset(t, b) + 1
+		at = chunk.NextOffset
 		chunk.Release()
 	}
 	return out.Bytes()
@@ -299,18 +307,13 @@ func (n *mirrorNode) awaitIn(state messages.State, tps ...messages.TopicPartitio
 // await asks again until f returns nil.
 func (n *mirrorNode) await(what string, f func() error) {
 	n.t.Helper()
-	awaitNil(n.t, what, f)
-}
-
-func awaitNil(t *testing.T, what string, f func() error) {
-	t.Helper()
 	for until := time.Now().Add(patience); ; time.Sleep(5 * time.Millisecond) {
 		err := f()
 		if err == nil {
 			return
 		}
 		if time.Now().After(until) {
-			t.Fatalf("%s: %v", what, err)
+			n.t.Fatalf("%s: %v", what, err)
 		}
 	}
 }
@@ -382,10 +385,6 @@ func (n *mirrorNode) restart(name string) {
 // stubSource is a source with topic t of n partitions, 20 batches in each.
 func stubSource(t *testing.T, brokers, partitions int) *stub.Cluster {
 	t.Helper()
-	leaks := goleak.IgnoreCurrent()
-	// protoactor counts dead letters for a second.
-	throttle := goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1")
-	t.Cleanup(func() { goleak.VerifyNone(t, leaks, throttle) })
 	return anotherSource(t, stub.Options{Brokers: brokers, ClusterID: "source"}, partitions)
 }
 
@@ -409,4 +408,23 @@ func grow(c *stub.Cluster, batches int) {
 			p.Fill(batches)
 		}
 	})
+}
+
+func (n *mirrorNode) remembers(id string) error {
+	if got := n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID]; got != id {
+		return fmt.Errorf("remembered id is %q, want %q", got, id)
+	}
+	return nil
+}
+
+// oneSession is nil when every partition stands in the session of one worker.
+func (n *mirrorNode) oneSession(partitions int) error {
+	s, err := n.Mirrors.Status(n.t.Context(), "m")
+	if err != nil {
+		return err
+	}
+	if s.Fetching != partitions {
+		return fmt.Errorf("%d partitions in the books, want %d", s.Fetching, partitions)
+	}
+	return nil
 }

@@ -40,6 +40,7 @@ func loopOf(state messages.State) func(*stub.State) {
 // A partition that a loop holds goes on by itself when the loop ends, also if the
 // node ended and began again meanwhile (OP-35).
 func TestOP35LoopEnds(t *testing.T) {
+	t.Parallel()
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprintf("restart=%t", restart), func(t *testing.T) {
 			dir := t.TempDir()
@@ -69,6 +70,7 @@ func TestOP35LoopEnds(t *testing.T) {
 // anew is held at once, whatever the stored counter says, and goes on when the old
 // id is back.
 func TestC11HeldOverARestart(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, dir)
@@ -90,6 +92,7 @@ func TestC11HeldOverARestart(t *testing.T) {
 // itself, none of them lists it. A start that took this for "never mirrored there"
 // would cut the log to nothing.
 func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)

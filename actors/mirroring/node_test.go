@@ -17,22 +17,11 @@ import (
 	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/batch"
 	"kagami/test/kafka/stub"
 )
 
-func lastOffset(t *testing.T, b []byte) int64 {
-	t.Helper()
-	last := int64(-1)
-	for len(b) > 0 {
-		h, _, rest, err := batch.Next(b)
-		require.NoError(t, err)
-		last, b = h.LastOffset(), rest
-	}
-	return last
-}
-
 func TestU10Discovery(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 2)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src, config.MirrorTopicsInclude+"=t.*")
@@ -52,6 +41,7 @@ func TestU10Discovery(t *testing.T) {
 }
 
 func TestK4Growth(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -67,6 +57,7 @@ func TestK4Growth(t *testing.T) {
 }
 
 func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 2)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -90,6 +81,7 @@ func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
 }
 
 func TestC11TopicRecreatedOnSource(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -113,6 +105,7 @@ func TestC11TopicRecreatedOnSource(t *testing.T) {
 
 // Another cluster answers at the same address (U12, D49); then the right one again.
 func TestU12ForeignClusterAnswers(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 2)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src, config.MirrorTopicsInclude+"=t.*")
@@ -150,6 +143,7 @@ func TestU12ForeignClusterAnswers(t *testing.T) {
 // A start that meets a foreign cluster must not take "no LME" for an answer: it
 // would cut the copy to zero.
 func TestOP26ForeignClusterCutsNothing(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
 	n.create(src)
@@ -168,6 +162,7 @@ func TestOP26ForeignClusterCutsNothing(t *testing.T) {
 }
 
 func TestU14AlterBootstrap(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 4)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -187,15 +182,9 @@ func TestU14AlterBootstrap(t *testing.T) {
 	n.neverFailed()
 }
 
-func (n *mirrorNode) remembers(id string) error {
-	if got := n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID]; got != id {
-		return fmt.Errorf("remembered id is %q, want %q", got, id)
-	}
-	return nil
-}
-
 // After an alter of the connection the id is learned anew (OP-36).
 func TestOP36AlterToAnotherCluster(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -210,6 +199,7 @@ func TestOP36AlterToAnotherCluster(t *testing.T) {
 // The number of fetchers changes while data flows: no partition is lost, none is
 // with two.
 func TestRespread(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 8)
 	src.Update(func(s *stub.State) {
 		for i, p := range s.Topics["t"].Partitions {
@@ -233,25 +223,14 @@ func TestRespread(t *testing.T) {
 			if len(got) != len(want) || slices.ContainsFunc(got, func(f string) bool { return !want[f] }) {
 				return fmt.Errorf("fetchers %v, want %v", got, want)
 			}
-			return n.oneSession(src, 8)
+			return n.oneSession(8)
 		})
 	}
 	n.neverFailed()
 }
 
-// oneSession is nil when every partition stands in the session of one worker.
-func (n *mirrorNode) oneSession(src *stub.Cluster, partitions int) error {
-	s, err := n.Mirrors.Status(n.t.Context(), "m")
-	if err != nil {
-		return err
-	}
-	if s.Fetching != partitions {
-		return fmt.Errorf("%d partitions in the books, want %d", s.Fetching, partitions)
-	}
-	return nil
-}
-
 func TestSourceLeaderMoves(t *testing.T) {
+	t.Parallel()
 	for name, noHint := range map[string]bool{"with hint": false, "without hint": true} {
 		t.Run(name, func(t *testing.T) {
 			src := stubSource(t, 2, 3)
@@ -276,6 +255,7 @@ func TestSourceLeaderMoves(t *testing.T) {
 
 // A broker comes back at another address.
 func TestSourceBrokerMoves(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 4)
 	n := startMirrorNode(t, t.TempDir())
 	src.Update(func(s *stub.State) {
@@ -297,11 +277,12 @@ func TestSourceBrokerMoves(t *testing.T) {
 	require.NoError(t, n.in(messages.StateMirroring, actortest.TP("t", 0)))
 	src.Broker(1).Advertise(old)
 	n.await("copied", func() error { return n.equal(src, "t") })
-	n.await("books", func() error { return n.oneSession(src, 4) })
+	n.await("all partitions assigned", func() error { return n.oneSession(4) })
 	n.neverFailed()
 }
 
 func TestSourceDownAndUp(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 2)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -323,6 +304,7 @@ func TestSourceDownAndUp(t *testing.T) {
 // The source takes requests and answers nothing, and a request may take a minute:
 // pause, stop and the end of the node don't wait for it (C06).
 func TestC06HangingSource(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 8)
 	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
 	n.create(src)
@@ -362,6 +344,7 @@ func TestC06HangingSource(t *testing.T) {
 
 // A mirror goes while partitions of it are busy, and comes again.
 func TestMirrorDeletedAndMadeAgain(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 3)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -388,6 +371,7 @@ func TestMirrorDeletedAndMadeAgain(t *testing.T) {
 
 // Actors begin another life: what they had comes back.
 func TestLivesOfActors(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 6)
 	src.Update(func(s *stub.State) {
 		for i, p := range s.Topics["t"].Partitions {
@@ -401,13 +385,14 @@ func TestLivesOfActors(t *testing.T) {
 		n.restart(who)
 		grow(src, 5)
 		n.await("copied after the end of "+who, func() error { return n.equal(src, "t") })
-		n.await("books after the end of "+who, func() error { return n.oneSession(src, 6) })
+		n.await("books after the end of "+who, func() error { return n.oneSession(6) })
 	}
 	n.neverFailed()
 }
 
 // What a mirror is asked while it ends is answered, and soon.
 func TestMirrorAnswersWhenItEnds(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
 	n.create(src)
@@ -433,6 +418,7 @@ func TestMirrorAnswersWhenItEnds(t *testing.T) {
 
 // The node ends and begins again in its folder, without a detour over FAILED.
 func TestNodeRestarts(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	src := stubSource(t, 1, 4)
 	n := startMirrorNode(t, dir)
@@ -447,6 +433,7 @@ func TestNodeRestarts(t *testing.T) {
 }
 
 func TestThrottledReplicasChange(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir(), config.MirrorThrottledRate+"=1")
 	n.create(src)
@@ -467,6 +454,7 @@ func TestThrottledReplicasChange(t *testing.T) {
 // A source without topic ids: a topic that was made anew shows by its lower epoch
 // only, and the copy must not wait for the old one for ever (C41).
 func TestC41RecreatedWithoutIDs(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) {
 		s.Versions = stub.Versions21()
@@ -484,6 +472,7 @@ func TestC41RecreatedWithoutIDs(t *testing.T) {
 }
 
 func TestSourceRestoredWithOlderEpochFailsPartition(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 4 })
 	n := startMirrorNode(t, t.TempDir())

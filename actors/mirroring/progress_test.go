@@ -28,6 +28,7 @@ func completeCopy(t *testing.T) (n *mirrorNode, progress func(*mirrorNode) messa
 }
 
 func TestProgressSurvivesRestartAndStop(t *testing.T) {
+	t.Parallel()
 	n, progress := completeCopy(t)
 	before := progress(n)
 	require.NoError(t, n.stop())

@@ -35,6 +35,7 @@ var (
 )
 
 func TestHandleQuery(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 2)
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[1].Epoch = 6 })
 	n := startMirrorNode(t, t.TempDir())

@@ -14,6 +14,7 @@ import (
 
 // TestOP25RecoverOnOtherNodes: RecoverMirrorTopics goes to the nodes that lead.
 func TestOP25RecoverOnOtherNodes(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)

@@ -53,6 +53,7 @@ const withAuthorizer = config.AuthorizerClass + "=" + config.StandardAuthorizer
 // K6, D30, D53: ACLs follow the source, with what it has; the operator's own stay; a
 // source that can't be read, or not be asked, takes nothing away.
 func TestK6D30D53ACLs(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 1)
 	dir := t.TempDir()
 	n := startMirrorNode(t, dir, withAuthorizer)
@@ -117,6 +118,7 @@ func TestK6D30D53ACLs(t *testing.T) {
 // A broker of the source that lags doesn't know an entry yet, or doesn't answer: nothing
 // goes until all of them say so. What is new is copied meanwhile.
 func TestACLsOfALaggingBroker(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 1)
 	n := startMirrorNode(t, t.TempDir(), withAuthorizer)
 	first, second := actortest.Denied(actortest.ReadACL("t")), actortest.Denied(actortest.ReadACL("u"))
@@ -171,6 +173,7 @@ func TestACLsOfALaggingBroker(t *testing.T) {
 
 // Without an authorizer here ACLs mean nothing, and the source isn't even asked.
 func TestACLsWithoutAuthorizer(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	setACLs(src, actortest.ReadACL("t"))

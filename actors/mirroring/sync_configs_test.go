@@ -22,6 +22,7 @@ import (
 
 // C37: configs of a topic follow the source, and those of the copy alone stay.
 func TestC37D31D52TopicConfigs(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	dir := t.TempDir()
 	n := startMirrorNode(t, dir)
@@ -78,6 +79,7 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 
 // A topic whose configs can't be read doesn't keep the others from theirs, and is counted.
 func TestSyncFailsForOneTopicOnly(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) {
 		s.NewTopic("u", messages.TopicID{8}, 1)
@@ -138,6 +140,7 @@ func (n *mirrorNode) cleanUp() (start int64, compacted bool) {
 
 // The source's 20 records date from 1970, so every finite retention time has passed.
 func TestLocalCleanupOfMirrorTopics(t *testing.T) {
+	t.Parallel()
 	type m = map[string]string
 	const exclude = config.MirrorTopicPropertiesExclude + "="
 	for _, row := range []struct {
@@ -183,6 +186,7 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 }
 
 func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
 	n := startMirrorNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
@@ -198,6 +202,7 @@ func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
 }
 
 func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
+	t.Parallel()
 	src, dir, at := stubSource(t, 1, 1), t.TempDir(), actortest.TP("t", 0)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
 	commitOnSource(src, "synced", at, 18)
@@ -241,6 +246,7 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 }
 
 func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
 	n := startMirrorNode(t, t.TempDir())
@@ -254,6 +260,7 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 // A source that never answers about configs keeps neither refreshes of its own mirror
 // nor the syncs of another one waiting, nor its own group offsets.
 func TestSyncOfAHangingSource(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	other := anotherSource(t, stub.Options{Brokers: 1, ClusterID: "other"}, 1)
 	other.Update(func(s *stub.State) {

@@ -65,6 +65,7 @@ func (n *mirrorNode) commitHere(group string, tp messages.TopicPartition, offset
 // Offsets follow the source, in both directions, within the local log; groups by
 // pattern; what was deleted there stays here (K5, D28, D29, C19).
 func TestK5D28D29C19GroupOffsets(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 2, 2)
 	src.Update(func(s *stub.State) {
 		p := s.Topics["t"].Partitions[0]
@@ -119,6 +120,7 @@ func TestK5D28D29C19GroupOffsets(t *testing.T) {
 // A group that works here is left alone (D27, C21a); after the stop nobody moves it,
 // over a restart too (C21c); only topics that follow the source count (C21d).
 func TestC21D27GroupsThatWorkHere(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	names := []string{"t", "stopped", "paused"}
 	src.Update(func(s *stub.State) {
@@ -175,6 +177,7 @@ func TestC21D27GroupsThatWorkHere(t *testing.T) {
 
 // Groups of a topic made anew are left alone (C11).
 func TestC11GroupOfRecreatedTopic(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 3)
 	n := startMirrorNode(t, t.TempDir())
@@ -190,6 +193,7 @@ func TestC11GroupOfRecreatedTopic(t *testing.T) {
 
 // One group that can't be read is counted, and keeps no other from its offsets.
 func TestSyncFailsForOneGroupOnly(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	for i := range 5 {
 		commitOnSource(src, fmt.Sprint("g", i), actortest.TP("t", 0), 3)
@@ -218,6 +222,7 @@ func TestSyncFailsForOneGroupOnly(t *testing.T) {
 
 // C21e: where nothing is known of a group here, nothing is written in that cycle.
 func TestC21CoordinatorHereIsSilent(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 3)
 	n := startMirrorNode(t, t.TempDir())
@@ -235,6 +240,7 @@ func TestC21CoordinatorHereIsSilent(t *testing.T) {
 
 // Thousands of groups take some requests, not thousands. KAGAMI_SYNC_GROUPS is how many.
 func TestThousandsOfGroups(t *testing.T) {
+	t.Parallel()
 	count := 2000
 	if v, err := strconv.Atoi(os.Getenv("KAGAMI_SYNC_GROUPS")); err == nil {
 		count = v
@@ -264,6 +270,7 @@ func TestThousandsOfGroups(t *testing.T) {
 }
 
 func TestFinalOffsetSync(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) {
 		s.NewTopic("paused", messages.TopicID{8}, 1)

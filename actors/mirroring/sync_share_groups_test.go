@@ -41,6 +41,7 @@ func (n *mirrorNode) startsAt(group string, tp messages.TopicPartition, want int
 // U8: start offsets of share groups follow the source, within the local log, over a
 // restart; a name of another kind is never overwritten.
 func TestU8ShareGroups(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 3)
 	src.Update(func(s *stub.State) { s.NewTopic("not-mirrored", messages.TopicID{9}, 1) })
 	shareOnSource(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7, actortest.TP("t", 1): 0, actortest.TP("t", 2): 500, actortest.TP("not-mirrored", 0): 1})
@@ -78,6 +79,7 @@ func TestU8ShareGroups(t *testing.T) {
 
 // A name that is a consumer group's on one side and a share group's on the other.
 func TestShareGroupOfAnotherKindHere(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startMirrorNode(t, t.TempDir())
 	n.create(src)
@@ -99,6 +101,7 @@ func TestShareGroupOfAnotherKindHere(t *testing.T) {
 
 // A source before 4.0: one line, and nothing is counted.
 func TestShareGroupsOfAnOldSource(t *testing.T) {
+	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 5)
 	n := startMirrorNode(t, t.TempDir())

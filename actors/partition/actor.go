@@ -82,7 +82,7 @@ type partition struct {
 	core   *fsm.Partition
 	life   int64
 	gone   *atomic.Bool    // shared with the keeper: nobody waits any more
-	ctx    context.Context //nolint:containedctx // bounds the jobs, ended in Stopping
+	ctx    context.Context //nolint:containedctx // canceled when the actor stops
 	cancel context.CancelFunc
 
 	jobs      []partitionJob
@@ -109,7 +109,6 @@ type partition struct {
 // partitionJob is something that waits for disk or network. run mustn't touch
 // the actor; a nil answer says nothing.
 type partitionJob struct {
-	name string
 	keep bool // Cancel doesn't end it
 	open uint32
 	read int64 // number of the question that it answers; 0 = none. A newer one makes the answer stale
@@ -223,7 +222,7 @@ func (p *partition) feed(c actor.Context, in fsm.Input) {
 		}
 	}
 	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
-		p.enqueue(c, partitionJob{name: "seal", run: p.worker.sealHeld})
+		p.enqueue(c, partitionJob{run: p.worker.sealHeld})
 	}
 	status := Status{View: v, Since: p.since, NextRetry: p.nextRetry}
 	status.Progress = p.handle.lag.Snapshot().Progress
@@ -284,12 +283,12 @@ func (p *partition) report(o fsm.Output) {
 		v := p.core.View()
 		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("transition", o.Transition.Name)}
 		if v.Hold != "" {
-			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("why", v.Error),
+			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("reason", v.Error),
 				zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)
 			return
 		}
 		if o.To == messages.StateFailed {
-			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("why", v.Error))...)
+			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("reason", v.Error))...)
 			return
 		}
 		p.log.Info("partition moved", fields...)
@@ -297,9 +296,9 @@ func (p *partition) report(o fsm.Output) {
 		p.log.Warn("event has no transition here", zap.Error(o.Err))
 	case fsm.Permanent:
 		p.log.Error("partition failed for good: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
-			zap.String("why", p.core.View().Error))
+			zap.String("reason", p.core.View().Error))
 	case fsm.Fenced:
-		p.log.Warn("the coordinator refused our write", zap.String("why", o.Text))
+		p.log.Warn("the coordinator refused our write", zap.String("reason", o.Text))
 	case fsm.Mismatch:
 		p.log.Error("stored last mirror epoch isn't the log's; the stored one stays", zap.Int32("stored", o.Stored), zap.Int32("log", o.Computed))
 	}
@@ -326,7 +325,7 @@ func (p *partition) loaded(c actor.Context, m partitionRead) {
 	if m.state.State == messages.StateUnknown && w.replica.HasCuts() {
 		// Cuts of another mirror. They are forgotten before a state is stored, for
 		// with a state they would count as cuts of this one.
-		p.enqueue(c, partitionJob{name: "forget cuts", keep: true, read: m.number, run: func(ctx context.Context) fsm.Input {
+		p.enqueue(c, partitionJob{keep: true, read: m.number, run: func(ctx context.Context) fsm.Input {
 			if !w.forgetCuts(ctx) {
 				return nil
 			}
@@ -466,12 +465,12 @@ func (p *partition) event(c actor.Context, work uint32, e fetch.Event) {
 	case fetch.RefreshWanted:
 		p.shared.config.Source.Refresh(p.worker.mirror, "a fetch error says that metadata is old")
 	case fetch.GapSkipped:
-		noted := fsm.Noted{Cut: cutOf(e.Cut)}
+		noted := fsm.Noted{Cut: fsm.Cut(e.Cut)}
 		if !e.Fresh {
 			noted.Gap = fsm.Gap{From: e.From, To: e.To, AtMillis: p.shared.config.Clock.Now().UnixMilli()}
 		}
 		p.feed(c, noted)
 	case fetch.Truncated:
-		p.feed(c, fsm.Noted{Cut: cutOf(e.Cut)})
+		p.feed(c, fsm.Noted{Cut: fsm.Cut(e.Cut)})
 	}
 }

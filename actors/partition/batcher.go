@@ -91,7 +91,7 @@ type keeper struct {
 	log     *zap.Logger
 	helpers *sync.WaitGroup
 
-	ctx     context.Context //nolint:containedctx // bounds the requests, ended in Stopping
+	ctx     context.Context //nolint:containedctx // canceled when the actor stops
 	cancel  context.CancelFunc
 	mirrors map[string]*keeperQueue
 	bumps   []keeperBump
@@ -230,7 +230,7 @@ func keeperDelay(delay time.Duration, why error) time.Duration {
 
 func (k *keeper) repeat(c actor.Context, m keeperAgain, delay time.Duration, n int, why error) {
 	k.log.Warn("mirror states: coordinator is asked again", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
-		zap.Int("partitions", n), zap.Duration("after", delay), zap.Error(why))
+		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(why))
 	actors.SendAfter(c, k.clock, delay, m)
 }
 

@@ -68,9 +68,9 @@ func TestLogTruncationAwaitsReplicas(t *testing.T) {
 		min           int
 		unclean       bool
 	}{
-		"D20": {[]ReplicaReport{cutReplica, laggingReplica, cutReplica}, []ReplicaReport{cutReplica, cutReplica, cutReplica}, 1, false},
-		"D21": {[]ReplicaReport{cutReplica, deadReplica, deadReplica}, []ReplicaReport{cutReplica, cutReplica, deadReplica}, 2, false},
-		"U5":  {[]ReplicaReport{cutReplica, cutReplica, deadReplica}, []ReplicaReport{cutReplica, cutReplica, cutReplica}, 2, true},
+		"a replica lags":                      {[]ReplicaReport{cutReplica, laggingReplica, cutReplica}, []ReplicaReport{cutReplica, cutReplica, cutReplica}, 1, false},
+		"too few in-sync replicas":            {[]ReplicaReport{cutReplica, deadReplica, deadReplica}, []ReplicaReport{cutReplica, cutReplica, deadReplica}, 2, false},
+		"unclean election needs all replicas": {[]ReplicaReport{cutReplica, cutReplica, deadReplica}, []ReplicaReport{cutReplica, cutReplica, cutReplica}, 2, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredNone, 5, 1))

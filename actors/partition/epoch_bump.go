@@ -40,11 +40,7 @@ func (w partitionWorker) bumpAhead(ctx context.Context) error {
 	if err != nil || source <= w.replica.State().LeaderEpoch-fsm.BumpThreshold {
 		return err
 	}
-	least, err := fsm.BumpTarget(source)
-	if err != nil {
-		return err
-	}
-	return w.bump(ctx, least)
+	return w.bumpAbove(ctx, source)
 }
 
 // bump asks the controller, together with whoever asks at the same time.

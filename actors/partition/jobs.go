@@ -44,28 +44,28 @@ func (p *partition) jobFor(c actor.Context, o fsm.Output) partitionJob {
 	switch o := o.(type) {
 	case fsm.Align:
 		grant := p.grant
-		return partitionJob{name: "align", run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work, grant) }}
+		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work, grant) }}
 	case fsm.AwaitReplicas:
-		return partitionJob{name: "await replicas", run: func(ctx context.Context) fsm.Input { return w.await(ctx, o.Work) }}
+		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.await(ctx, o.Work) }}
 	case fsm.Fetch:
 		p.fetchWork = o.Work
 		return p.fetchJob(c, o.Work, nil)
 	case fsm.Unfetch:
-		return partitionJob{name: "unfetch", keep: true, run: func(ctx context.Context) fsm.Input {
+		return partitionJob{keep: true, run: func(ctx context.Context) fsm.Input {
 			if w.unfetch(ctx) != nil {
 				return nil
 			}
 			return fsm.FetcherGone(o)
 		}}
 	case fsm.RaiseEpoch:
-		return partitionJob{name: "raise epoch", run: func(ctx context.Context) fsm.Input { return w.raise(ctx, o) }}
+		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.raise(ctx, o) }}
 	case fsm.RunStep:
-		return partitionJob{name: "stop: " + o.Step.String(), run: func(ctx context.Context) fsm.Input { return w.step(ctx, o) }}
+		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.step(ctx, o) }}
 	case fsm.OpenPartition:
 		p.openWork = o.Work
-		return partitionJob{name: "open", open: o.Work, run: func(ctx context.Context) fsm.Input { w.open(ctx); return nil }}
+		return partitionJob{open: o.Work, run: func(ctx context.Context) fsm.Input { w.open(ctx); return nil }}
 	default:
-		return partitionJob{name: "nothing", run: func(context.Context) fsm.Input { return nil }}
+		return partitionJob{run: func(context.Context) fsm.Input { return nil }}
 	}
 }
 
@@ -77,7 +77,7 @@ func (p *partition) fetchJob(c actor.Context, work uint32, leader *fetch.Leader)
 		Notify: func(e fetch.Event) { root.Send(self, partitionEvent{life: life, work: work, event: e}) },
 	}
 	// Not to be cancelled: an Add that was given up could overtake its Remove.
-	return partitionJob{name: "fetch", keep: true, run: func(ctx context.Context) fsm.Input {
+	return partitionJob{keep: true, run: func(ctx context.Context) fsm.Input {
 		err := w.disk(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
 			w.reconcileProgress(w.replica.State().End)

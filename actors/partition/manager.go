@@ -146,7 +146,7 @@ func (ps *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
 // Get finds a partition that this node leads, nil if there is none.
 func (ps *Manager) Get(tp messages.TopicPartition) *Handle {
 	if h, ok := ps.handles.Load(tp); ok {
-		return h.(*Handle) //nolint:forcetypeassert // nothing else is stored
+		return h.(*Handle) //nolint:forcetypeassert // the map holds only *Handle values
 	}
 	return nil
 }
@@ -154,7 +154,7 @@ func (ps *Manager) Get(tp messages.TopicPartition) *Handle {
 // Range calls f for every partition that this node leads, in no order, until it
 // returns false.
 func (ps *Manager) Range(f func(*Handle) bool) {
-	ps.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // nothing else is stored
+	ps.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
 }
 
 // Recover takes the FAILED partitions of a topic that this node leads through

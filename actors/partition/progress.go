@@ -46,6 +46,7 @@ func (t ProgressTable) put(key messages.PartitionKey, p messages.Progress) {
 	}
 }
 
+// Encode returns the table in the format used on disk and between nodes.
 func (t ProgressTable) Encode() ([]byte, error) {
 	rows := make([]progressRow, 0, len(t))
 	for key, p := range t {
@@ -54,6 +55,7 @@ func (t ProgressTable) Encode() ([]byte, error) {
 	return binary.Append([]byte(progressFormat), binary.BigEndian, rows)
 }
 
+// Merge adds an encoded table, keeping the newer value for each partition.
 func (t ProgressTable) Merge(encoded []byte) error {
 	body, ok := bytes.CutPrefix(encoded, []byte(progressFormat))
 	size := binary.Size(progressRow{})

@@ -135,7 +135,7 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func
 			s.shared.warn(s.tp, "clamp group offsets after a truncation", err)
 		}
 	}
-	return sinkCut(cut), sinkError(err)
+	return fetch.Cut(cut), sinkError(err)
 }
 
 // clampStopGrace is how long clamping group offsets may delay a failover.
@@ -188,12 +188,4 @@ func sinkError(err error) error {
 		return fmt.Errorf("%w: %w", messages.ErrNotLeader, err)
 	}
 	return err
-}
-
-func sinkCut(c persistence.Cut) fetch.Cut {
-	return fetch.Cut{From: c.From, To: c.To, Records: c.Records, Bytes: c.Bytes}
-}
-
-func cutOf(c fetch.Cut) fsm.Cut {
-	return fsm.Cut{From: c.From, To: c.To, Records: c.Records, Bytes: c.Bytes}
 }

@@ -18,7 +18,7 @@ import (
 // that comes back waits until its old actor has ended.
 type partitionParent struct {
 	shared   *Manager
-	ctx      context.Context //nolint:containedctx // parent of the partitions' contexts, ended by Close
+	ctx      context.Context //nolint:containedctx // parent of the partitions' contexts, canceled by Close
 	image    *metadata.Image
 	watches  map[messages.TopicPartition]*partitionWatch // of those that the image says are led here
 	children map[messages.TopicPartition]*Handle

@@ -58,7 +58,7 @@ func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalG
 	if err != nil {
 		return failed(work, "truncate", err)
 	}
-	return fsm.Truncated{Work: work, Cut: cutOf(cut)}
+	return fsm.Truncated{Work: work, Cut: fsm.Cut(cut)}
 }
 
 // sealAnew moves the seal to the log end. A repeated seal keeps its offset, and
@@ -88,7 +88,7 @@ func (w partitionWorker) await(ctx context.Context, work uint32) fsm.Input {
 		}
 		if state != told && waited >= convergeTold {
 			w.shared.config.Log.Info("replicas haven't all applied the cut", zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
-				zap.Int("assigned", state.Assigned), zap.Int("inSync", state.InSync), zap.Int("cut", state.AssignedCut), zap.Int("minInSync", state.MinInSync), zap.Bool("all", state.Unclean))
+				zap.Int("assigned", state.Assigned), zap.Int("in_sync", state.InSync), zap.Int("truncated", state.AssignedCut), zap.Int("min_in_sync", state.MinInSync), zap.Bool("requires_all_replicas", state.Unclean))
 			told = state
 		}
 		if w.shared.config.Clock.Sleep(ctx, convergeDelay) != nil {

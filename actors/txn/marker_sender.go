@@ -167,10 +167,10 @@ func (s *txnShard) marked(c actor.Context, m txnMarked) {
 			done = append(done, mark)
 		case errors.Is(err, persistence.ErrInvalidProducerEpoch):
 			// What this marker would end isn't there any more.
-			s.Log.Warn("the producer has gone on without its marker", zap.String("transactional", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
+			s.Log.Warn("the producer has gone on without its marker", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
 			done = append(done, mark)
 		default:
-			s.Log.Debug("marker is tried again", zap.String("transactional", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
+			s.Log.Debug("marker is tried again", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
 			q.again = append(q.again, mark)
 		}
 	}

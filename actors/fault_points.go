@@ -5,6 +5,7 @@ import (
 	"kagami/messages/txns"
 )
 
+// MarkerName returns "COMMIT" or "ABORT" for use in fault point names.
 func MarkerName(m txns.Marker) string {
 	if m.Commit {
 		return "COMMIT"
