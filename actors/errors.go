@@ -2,8 +2,8 @@ package actors
 
 import "errors"
 
-// ErrLeaderUnknown: the source names no leader for the partition now.
-var ErrLeaderUnknown = errors.New("the source names no leader for the partition")
+// ErrLeaderUnknown means that the source's metadata has no leader for a partition.
+var ErrLeaderUnknown = errors.New("the source reports no leader for the partition")
 
-// ErrSourceTimeout: the source didn't answer a question in time.
-var ErrSourceTimeout = errors.New("the source doesn't answer")
+// ErrSourceTimeout means that a request to the source cluster got no response in time.
+var ErrSourceTimeout = errors.New("the source did not respond")

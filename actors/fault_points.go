@@ -13,8 +13,8 @@ func MarkerName(m txns.Marker) string {
 	return "ABORT"
 }
 
-// FaultPoint names the fault point before or after an effect of a coordinator or of
-// the controller.
+// FaultPoint marks the point "actor.effect.place", at which crash tests can kill or suspend the
+// process. It does nothing without the faultpoints build tag.
 func FaultPoint(actor, effect, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached(actor + "." + effect + "." + place)

@@ -24,8 +24,8 @@ func ConnectionConfigs(all map[string]string) map[string]string {
 	return out
 }
 
-// Throttled reads mirror.replication.throttled.replicas: "*", or items
-// partition:node.
+// Throttled reports whether a value of mirror.replication.throttled.replicas, which is "*" or a
+// list of partition:node pairs, covers a replica.
 func Throttled(value string, partition int32, node messages.NodeID) bool {
 	value = strings.Trim(value, "[] ")
 	if value == "*" {
@@ -56,8 +56,8 @@ type InternalTopics struct {
 	Clock  clock.Clock
 }
 
-// Ensure is one of the cluster's own topics, which is made if it isn't there; the
-// controller knows its settings.
+// Ensure returns the named internal topic. If the topic is missing, Ensure creates it and waits
+// for it to appear in the local image.
 func (it InternalTopics) Ensure(ctx context.Context, who messages.Requester, name string) (*metadata.Topic, error) {
 	if t := it.Image().Topic(name); t != nil {
 		return t, nil
@@ -68,7 +68,7 @@ func (it InternalTopics) Ensure(ctx context.Context, who messages.Requester, nam
 	}
 	err = RetryUntilReady(ctx, it.Clock, func() error {
 		if it.Image().Topic(name) == nil {
-			return fmt.Errorf("%s isn't here yet: %w", name, bus.ErrNotReady)
+			return fmt.Errorf("%s is not in the local metadata yet: %w", name, bus.ErrNotReady)
 		}
 		return nil
 	})

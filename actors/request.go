@@ -11,22 +11,21 @@ import (
 	"kagami/messages"
 )
 
-// RoleCheckInterval is how often a request that waits looks whether the node that it went to
-// still has the role that it was asked in.
+// RoleCheckInterval is how often [RequestWhile] checks whether the target of a request still has
+// its role.
 const RoleCheckInterval = 100 * time.Millisecond
 
-// RequestWhile sends a request and ends it with the error moved when still reports
-// false: whoever was asked has been succeeded. A node that is stopped or cut off keeps
-// its connections, so that nobody tells that it won't answer, and the deadline would be
-// waited for while its successor is there.
-func RequestWhile[T any](ctx context.Context, c clock.Clock, still func() bool, moved error, request func(ctx context.Context) (T, error)) (T, error) {
+// RequestWhile runs request and cancels it with the cause moved as soon as unchanged returns
+// false. A frozen or partitioned node keeps its connections open, so the caller would otherwise
+// wait for its full deadline even though a successor has been elected.
+func RequestWhile[T any](ctx context.Context, c clock.Clock, unchanged func() bool, moved error, request func(ctx context.Context) (T, error)) (T, error) {
 	ctx, end := context.WithCancelCause(ctx)
-	var looking sync.WaitGroup
-	defer looking.Wait()
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
 	defer end(nil)
-	looking.Go(func() {
+	watcher.Go(func() {
 		for c.Sleep(ctx, RoleCheckInterval) == nil {
-			if !still() {
+			if !unchanged() {
 				end(moved)
 				return
 			}
@@ -51,16 +50,17 @@ func Parallel(n, limit int, f func(i int)) {
 
 const (
 	// NotReadyDelay is the delay before retrying a request to a coordinator that is not ready.
-	NotReadyDelay  = 100 * time.Millisecond
-	syncAgainTimes = 50
+	NotReadyDelay      = 100 * time.Millisecond
+	notReadyRetriesMax = 50
 )
 
-// RetryUntilReady repeats what a coordinator that is just coming can't answer yet.
-func RetryUntilReady(ctx context.Context, wall clock.Clock, f func() error) error {
+// RetryUntilReady calls f and retries for about five seconds while its error says that the target
+// is still starting, loading or moving.
+func RetryUntilReady(ctx context.Context, clk clock.Clock, f func() error) error {
 	for n := 0; ; n++ {
 		err := f()
-		soon := errors.Is(err, bus.ErrNotReady) || errors.Is(err, messages.ErrNotLeader) || errors.Is(err, messages.ErrCoordinatorLoading)
-		if !soon || n >= syncAgainTimes || wall.Sleep(ctx, NotReadyDelay) != nil {
+		retriable := errors.Is(err, bus.ErrNotReady) || errors.Is(err, messages.ErrNotLeader) || errors.Is(err, messages.ErrCoordinatorLoading)
+		if !retriable || n >= notReadyRetriesMax || clk.Sleep(ctx, NotReadyDelay) != nil {
 			return err
 		}
 	}

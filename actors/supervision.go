@@ -14,36 +14,34 @@ import (
 	"kagami/internal/clock"
 )
 
-// System is an actor system; a node has one.
+// System is the actor system of one node.
 type System = actor.ActorSystem
 
-// NewSystem makes the actor system of a node, with its log bridged to log. The
-// caller shuts it down. Dead letters aren't logged: a timer or an answer for an
-// actor that has ended is ordinary here.
+// NewSystem creates an actor system that logs to log. The caller must shut it down. Dead letters
+// are not logged, because timers and responses routinely outlive their actors.
 func NewSystem(log *zap.Logger) *System {
 	return actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
 		return slog.New(zapslog.NewHandler(log.Named("protoactor").Core()))
 	}), actor.WithDeadLetterRequestLogging(false))
 }
 
-// Delays between restarts of an actor that panicked. protoactor's own strategy
-// restarts at once and gives up at the 11th time in 10 s; an actor here stands
-// for a partition that must come back by itself.
+// Backoff for restarting an actor after a panic. protoactor's default strategy gives up after ten
+// failures in ten seconds, which would leave a partition without an actor.
 const (
 	restartDelayFirst = 100 * time.Millisecond
 	restartDelayMax   = 30 * time.Second
-	restartsForgotten = time.Minute // failures older than this don't count
+	restartWindow     = time.Minute // the backoff resets after this long without a failure
 )
 
-// backoffStrategy restarts a failed child after a growing delay, for ever.
+// backoffStrategy restarts a failed child with exponential backoff and never gives up.
 type backoffStrategy struct{ clock clock.Clock }
 
 var _ actor.SupervisorStrategy = backoffStrategy{}
 
-// HandleFailure is called by the system. While it waits, the child's mailbox is
-// suspended: senders see their deadline.
+// HandleFailure implements [actor.SupervisorStrategy]. The child's mailbox stays suspended until
+// the restart.
 func (s backoffStrategy) HandleFailure(_ *actor.ActorSystem, sup actor.Supervisor, child *actor.PID, rs *actor.RestartStatistics, _, _ any) {
-	if rs.NumberOfFailures(restartsForgotten) == 0 {
+	if rs.NumberOfFailures(restartWindow) == 0 {
 		rs.Reset()
 	}
 	rs.Fail()
@@ -60,21 +58,19 @@ func restartDelay(failures int) time.Duration {
 	return d
 }
 
-// RequestFailed is sent to who asked for what an actor panicked on: it would wait
-// for ever.
+// RequestFailed is the response to a request whose receiver panicked or was stopping.
 type RequestFailed struct{ Err error }
 
-// errPanicked: the actor panicked on the message and is restarted.
 var errPanicked = errors.New("actor panicked")
 
-// recovering logs a panic with its stack before supervision sees it: protoactor
-// itself would log the reason only.
-func recovering(log *zap.Logger) actor.ReceiverMiddleware {
+// logPanics logs a panic with its stack trace, which protoactor would omit, and fails the request
+// that caused it.
+func logPanics(log *zap.Logger) actor.ReceiverMiddleware {
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, env *actor.MessageEnvelope) {
 			defer func() {
 				if reason := recover(); reason != nil {
-					log.Error("actor panicked, it is restarted",
+					log.Error("actor panicked and will be restarted",
 						zap.String("actor", c.Self().GetId()),
 						zap.String("message", fmt.Sprintf("%T", env.Message)),
 						zap.Any("reason", reason),
@@ -90,27 +86,25 @@ func recovering(log *zap.Logger) actor.ReceiverMiddleware {
 	}
 }
 
-// errEnding: the actor is stopping or restarting.
-var errEnding = errors.New("actor is ending")
+var errStopping = errors.New("the actor is stopping")
 
-// ending drops what comes after Stopping or Restarting. protoactor delivers
-// messages to an actor that waits for its children to stop; one that spawned a
-// child then was never told to stop it, and never ended (measured: the close of a
-// node hung until its limit). Who asked gets an answer.
-func ending() actor.ReceiverMiddleware {
-	over := false // of this actor: props are made for each
+// dropWhileStopping rejects messages that arrive after Stopping or Restarting. protoactor keeps
+// delivering them while an actor waits for its children to stop. A child spawned at that point
+// would never be stopped and would block the node's shutdown.
+func dropWhileStopping() actor.ReceiverMiddleware {
+	stopping := false // per actor, because props are never shared
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, env *actor.MessageEnvelope) {
 			switch env.Message.(type) {
 			case *actor.Started:
-				over = false
+				stopping = false
 			case *actor.Stopping, *actor.Restarting:
-				over = true
+				stopping = true
 			case *actor.Stopped, *actor.Terminated:
 			default:
-				if over {
+				if stopping {
 					if env.Sender != nil {
-						c.ActorSystem().Root.Send(env.Sender, RequestFailed{Err: errEnding})
+						c.ActorSystem().Root.Send(env.Sender, RequestFailed{Err: errStopping})
 					}
 					return
 				}
@@ -120,12 +114,11 @@ func ending() actor.ReceiverMiddleware {
 	}
 }
 
-// Props are the properties that every actor of a node has: an unbounded mailbox
-// (flow control is by credits), a log of panics, and restarts with a backoff. Each
-// actor needs props of its own.
-func Props(c clock.Clock, log *zap.Logger, make actor.Producer) *actor.Props {
-	return actor.PropsFromProducer(make,
-		actor.WithReceiverMiddleware(recovering(log), ending()),
+// Props returns the properties that all actors use: an unbounded mailbox, panic logging, and
+// restarts of children with backoff. The result must not be shared between actors.
+func Props(c clock.Clock, log *zap.Logger, producer actor.Producer) *actor.Props {
+	return actor.PropsFromProducer(producer,
+		actor.WithReceiverMiddleware(logPanics(log), dropWhileStopping()),
 		actor.WithSupervisor(backoffStrategy{clock: c}))
 }
 

@@ -31,8 +31,7 @@ func TestRestartDelay(t *testing.T) {
 	}
 }
 
-// TestPanicIsLoggedAndRestarted: more panics than protoactor's own limit of ten
-// in ten seconds, and the actor is still there.
+// An actor keeps being restarted beyond protoactor's default limit of ten failures.
 func TestPanicIsLoggedAndRestarted(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	synctest.Test(t, func(t *testing.T) {
@@ -78,13 +77,13 @@ func TestPanicIsLoggedAndRestarted(t *testing.T) {
 		}
 		system.Shutdown()
 	})
-	if n := logs.FilterMessage("actor panicked, it is restarted").Len(); n != 15 {
+	if n := logs.FilterMessage("actor panicked and will be restarted").Len(); n != 15 {
 		t.Errorf("%d panics logged, want 15", n)
 	}
 }
 
-// An actor that waits for its children gets messages; it must not spawn another
-// child then, which nobody would stop.
+// An actor still receives messages while its children stop. It must not spawn a child then,
+// because that child would never be stopped.
 func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		system, hold := NewSystem(zap.NewNop()), make(chan struct{})
@@ -108,7 +107,7 @@ func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 		synctest.Wait()
 		stopped := system.Root.StopFuture(pid)
 		synctest.Wait()
-		asked := system.Root.RequestFuture(pid, "spawn", time.Second)
+		requested := system.Root.RequestFuture(pid, "spawn", time.Second)
 		synctest.Wait()
 		close(hold)
 		if err := stopped.Wait(); err != nil {
@@ -117,10 +116,10 @@ func TestNoChildIsSpawnedWhileStopping(t *testing.T) {
 		if spawned != 1 {
 			t.Errorf("%d children, want 1", spawned)
 		}
-		if a, err := asked.Result(); err != nil {
+		if a, err := requested.Result(); err != nil {
 			t.Fatal(err)
 		} else if _, ok := a.(RequestFailed); !ok {
-			t.Errorf("answer %v, want askFailed", a)
+			t.Errorf("got %v, want RequestFailed", a)
 		}
 		system.Shutdown()
 	})

@@ -9,7 +9,7 @@ import (
 	"kagami/messages"
 )
 
-// LocalBus serves subjects in the process.
+// LocalBus delivers requests by calling their handlers directly.
 type LocalBus struct {
 	mu       sync.Mutex
 	handlers map[string]*func(context.Context, []byte) []byte
@@ -49,8 +49,8 @@ func (b *LocalBus) Request(ctx context.Context, subject string, body []byte) ([]
 	return (*h)(ctx, body), nil
 }
 
-// ScriptedBus has subjects that take requests and never answer, as a node that is stopped
-// does, ones that nobody serves, and ones that answer.
+// ScriptedBus simulates failed nodes. Requests to Hanging subjects block, those to Unserved
+// subjects fail, and all others return Response.
 type ScriptedBus struct {
 	LocalBus
 	Hanging, Unserved map[string]bool

@@ -10,8 +10,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// MirrorImage has the topic __mirror_state with one partition, a mirror, and its
-// topic t with partitions led by node 1 under epoch.
+// MirrorImage returns an image with a single-partition __mirror_state, a mirror and its topic "t".
+// Node 1 leads all partitions in the given epoch.
 func MirrorImage(tb testing.TB, mirror string, desired messages.Desired, epoch int32, partitions int) *metadata.Image {
 	tb.Helper()
 	value := messages.FormatMirrorName(mirror, desired)

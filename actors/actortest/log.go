@@ -13,34 +13,34 @@ import (
 	"kagami/persistence"
 )
 
-// logOf shows a stateLog as a log, of which only these are called.
-type logOf struct {
+// logView implements the methods of persistence.Log that a replay uses.
+type logView struct {
 	persistence.Log
 	of *StateLog
 }
 
-func (l logOf) LogStart() int64 { return 0 }
-func (l logOf) End() int64      { return l.of.End() }
-func (l logOf) Read(offset int64, n int, upTo int64, one bool) (persistence.Chunk, error) {
+func (l logView) LogStart() int64 { return 0 }
+func (l logView) End() int64      { return l.of.End() }
+func (l logView) Read(offset int64, n int, upTo int64, one bool) (persistence.Chunk, error) {
 	return l.of.Read(offset, n, upTo, one)
 }
 
-// StateLog is a log of __mirror_state in memory: only what the coordinator uses.
+// StateLog is an in-memory shard.Replica. The zero value is an empty log that this node leads.
 type StateLog struct {
 	mu       sync.Mutex
 	bytes    []byte
 	end      int64
 	appends  int
 	fail     error
-	Gate     chan struct{} // if set, appends wait for it
-	Delay    time.Duration // of the disk
+	Gate     chan struct{} // if set, each append first receives from it
+	Delay    time.Duration // simulated latency of an append
 	Follower atomic.Bool
-	changes  atomic.Uint64 // of the tenure
+	changes  atomic.Uint64 // number of leadership changes
 	watch    func()
 }
 
 // Log returns a read-only view of the log.
-func (l *StateLog) Log() persistence.Log { return logOf{of: l} }
+func (l *StateLog) Log() persistence.Log { return logView{of: l} }
 
 // Leads reports whether this node is the leader.
 func (l *StateLog) Leads() bool { return !l.Follower.Load() }
@@ -56,7 +56,7 @@ func (l *StateLog) Watch(f func()) func() {
 	return func() {}
 }
 
-// ToggleLeadership is that of the leadership, n times.
+// ToggleLeadership loses or regains leadership n times and then notifies the watcher.
 func (l *StateLog) ToggleLeadership(n uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -75,12 +75,12 @@ func (l *StateLog) Read(offset int64, _ int, upTo int64, _ bool) (persistence.Ch
 	defer l.mu.Unlock()
 	rest := l.bytes
 	for len(rest) > 0 {
-		h, whole, next, err := batch.Next(rest)
+		h, raw, next, err := batch.Next(rest)
 		if err != nil {
 			return persistence.Chunk{}, err
 		}
 		if h.LastOffset() >= offset {
-			return persistence.NewChunk(persistence.Chunk{Bytes: whole, Len: len(whole), FirstOffset: h.BaseOffset, NextOffset: h.LastOffset() + 1}, nil), nil
+			return persistence.NewChunk(persistence.Chunk{Bytes: raw, Len: len(raw), FirstOffset: h.BaseOffset, NextOffset: h.LastOffset() + 1}, nil), nil
 		}
 		rest = next
 	}
@@ -109,11 +109,11 @@ func (l *StateLog) AppendInternal(ctx context.Context, batches []byte) (persiste
 	l.appends++
 	info := persistence.AppendInfo{FirstOffset: l.end}
 	for rest := batches; len(rest) > 0; {
-		h, whole, next, err := batch.Next(rest)
+		h, raw, next, err := batch.Next(rest)
 		if err != nil {
 			return persistence.AppendInfo{}, err
 		}
-		batch.SetOffsetAndEpoch(whole, l.end, 1)
+		batch.SetOffsetAndEpoch(raw, l.end, 1)
 		if h.Records != 1 || h.Codec() != batch.CodecNone {
 			return persistence.AppendInfo{}, errors.New("want uncompressed single-record batches")
 		}

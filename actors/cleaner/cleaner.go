@@ -21,7 +21,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Replica is a replica of a topic that is compacted; *cluster.Replica is one.
+// Replica is the local replica of a partition of a compacted topic.
 type Replica interface {
 	Key() messages.PartitionKey
 	TopicPartition() messages.TopicPartition
@@ -29,45 +29,43 @@ type Replica interface {
 	Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error)
 }
 
-// Config of NewCleaner. All fields are required.
+// Config configures a [Cleaner]. All fields are required.
 type Config struct {
 	Node messages.NodeID
-	// Each calls its argument with every replica to clean until that returns false.
+	// Each calls f for every replica of a compacted topic until f returns false.
 	Each   func(f func(Replica, replica.CompactionSettings) bool)
-	Static map[string]string // settings of the node's file
+	Static map[string]string // settings from the node's config file
 	Clock  clock.Clock
 	Log    *zap.Logger
 }
 
-// Cleaner compacts the logs of a node, one after the other, in one goroutine, at most
-// as fast as log.cleaner.io.max.bytes.per.second says. Every log.cleaner.backoff.ms it
-// compares log ends with those of its last look: a log that nothing was appended to,
-// whose configs are what they were, and that isn't due by time costs no more than that
-// and isn't loaded. After a start, logs are looked at for the first time a few at a time.
+// Cleaner compacts a node's logs one at a time, throttled to log.cleaner.io.max.bytes.per.second.
+//
+// Every log.cleaner.backoff.ms it selects the logs that have grown, have changed configs or have
+// reached a compaction deadline. Other logs are not even loaded.
 type Cleaner struct {
 	config  Config
 	log     *zap.Logger
 	current atomic.Pointer[cleanerSettings]
-	wake    chan struct{} // capacity 1
-	looks   map[messages.PartitionKey]*cleanerLook
+	wake    chan struct{}
+	logs    map[messages.PartitionKey]*logState
 	cancel  context.CancelFunc
 	done    sync.WaitGroup
 
-	counts atomic.Pointer[Counts] // written by run alone
+	counts atomic.Pointer[Counts] // written only by the run goroutine
 }
 
-// Counts are what a [Cleaner] has done since its start, and what it found when it
-// looked last.
+// Counts holds a [Cleaner]'s totals since startup and the gauges from its latest round.
 type Counts struct {
-	Cleaned           int64 // logs that were compacted
-	BytesIn, BytesOut int64 // of segments: read, and kept
+	Cleaned           int64 // completed compactions
+	BytesIn, BytesOut int64 // segment bytes read and retained
 	Failures          int64
-	LastMillis        int64   // when it had looked at all logs last, ms since the epoch; 0: never
-	DirtyRatioMax     float64 // of a log whose configs let it be cleaned
-	Uncleanable       int     // logs that failed, and are tried again later
+	LastMillis        int64   // Unix time at which the latest round ended; 0 before the first
+	DirtyRatioMax     float64 // highest dirty ratio of any cleanable log
+	Uncleanable       int     // logs whose last compaction failed
 }
 
-// Counts may be called from any goroutine.
+// Counts returns the current metrics. It is safe for concurrent use.
 func (c *Cleaner) Counts() Counts { return *c.counts.Load() }
 
 type cleanerSettings struct {
@@ -77,28 +75,28 @@ type cleanerSettings struct {
 	rate     float64 // bytes per second
 }
 
-// cleanerLook is what is remembered of a log.
-type cleanerLook struct {
-	round    uint64 // in which it was there
-	looked   bool
-	end      int64
-	settings replica.CompactionSettings
-	next     int64 // ms, when it is due though nothing is appended; 0 = never
-	failures int
-	ratio    float64 // of what was dirty when it was looked at, and isn't clean since
+// logState is what the cleaner remembers about a log between rounds.
+type logState struct {
+	round      uint64 // latest round in which the log existed
+	checked    bool
+	end        int64
+	settings   replica.CompactionSettings
+	dueMillis  int64 // when to check the log even without appends; 0 means never
+	failures   int
+	dirtyRatio float64 // as of the last check; 0 after a compaction
 }
 
 const (
-	// firstLooksMax is how many logs are looked at for the first time in one round:
-	// that loads them, and after a start most have nothing to clean.
-	firstLooksMax = 100
-	cleanRetry    = time.Minute
-	cleanRetryMax = time.Hour
+	// firstChecksMax limits how many logs one round checks for the first time. A check loads the
+	// log, and after a restart most logs have nothing to compact.
+	firstChecksMax = 100
+	cleanRetry     = time.Minute
+	cleanRetryMax  = time.Hour
 )
 
-// New starts it; ctx carries values only, it runs until Close.
+// New starts a cleaner. It runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Cleaner {
-	c := &Cleaner{config: config, log: config.Log.Named("cleaner"), wake: make(chan struct{}, 1), looks: map[messages.PartitionKey]*cleanerLook{}}
+	c := &Cleaner{config: config, log: config.Log.Named("cleaner"), wake: make(chan struct{}, 1), logs: map[messages.PartitionKey]*logState{}}
 	c.counts.Store(&Counts{})
 	c.Settle(metadata.EmptyImage())
 	ctx, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
@@ -106,24 +104,23 @@ func New(ctx context.Context, config Config) *Cleaner {
 	return c
 }
 
-// Settle takes the node's settings from an image. It doesn't block.
+// Settle applies the node's dynamic settings from a metadata image. It does not block.
 func (c *Cleaner) Settle(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(c.config.Node), c.config.Static)
 	c.current.Store(&cleanerSettings{
 		enabled: v.Bool(config.CleanerEnable), backoff: time.Duration(v.Int64(config.CleanerBackoff)) * time.Millisecond,
 		mapBytes: int(min(v.Int64(config.CleanerMapBytes), math.MaxInt)), rate: v.Float(config.CleanerRate),
 	})
-	c.poke()
+	c.wakeUp()
 }
 
-// Close ends the cleaning, in the middle of a log too, and waits for that. It may be
-// called twice.
+// Close interrupts any running compaction and waits for the cleaner to stop. It is idempotent.
 func (c *Cleaner) Close() {
 	c.cancel()
 	c.done.Wait()
 }
 
-func (c *Cleaner) poke() {
+func (c *Cleaner) wakeUp() {
 	select {
 	case c.wake <- struct{}{}:
 	default:
@@ -132,7 +129,7 @@ func (c *Cleaner) poke() {
 
 func (c *Cleaner) run(ctx context.Context) {
 	for round := uint64(1); ; round++ {
-		stop := c.config.Clock.AfterFunc(c.current.Load().backoff, c.poke)
+		stop := c.config.Clock.AfterFunc(c.current.Load().backoff, c.wakeUp)
 		select {
 		case <-ctx.Done():
 			stop()
@@ -148,12 +145,12 @@ func (c *Cleaner) run(ctx context.Context) {
 
 type dueLog struct {
 	log   Replica
-	look  *cleanerLook
+	look  *logState
 	grown int64
 	force bool
 }
 
-// round cleans what is due, what has grown most first.
+// round compacts the logs that are due, starting with the one that has grown most.
 func (c *Cleaner) round(ctx context.Context, round uint64) {
 	due := c.due(round)
 	slices.SortStableFunc(due, func(a, b dueLog) int { return cmp.Compare(b.grown, a.grown) })
@@ -165,9 +162,9 @@ func (c *Cleaner) round(ctx context.Context, round uint64) {
 	}
 	c.count(func(n *Counts) {
 		n.LastMillis, n.DirtyRatioMax, n.Uncleanable = c.config.Clock.Now().UnixMilli(), 0, 0
-		for _, look := range c.looks {
-			n.DirtyRatioMax = max(n.DirtyRatioMax, look.ratio)
-			if look.failures > 0 {
+		for _, state := range c.logs {
+			n.DirtyRatioMax = max(n.DirtyRatioMax, state.dirtyRatio)
+			if state.failures > 0 {
 				n.Uncleanable++
 			}
 		}
@@ -181,32 +178,32 @@ func (c *Cleaner) count(f func(n *Counts)) {
 }
 
 func (c *Cleaner) due(round uint64) (due []dueLog) {
-	now, firsts := c.config.Clock.Now().UnixMilli(), 0
+	now, firstChecks := c.config.Clock.Now().UnixMilli(), 0
 	c.config.Each(func(l Replica, s replica.CompactionSettings) bool {
-		look := c.looks[l.Key()]
-		if look == nil {
-			look = &cleanerLook{settings: s}
-			c.looks[l.Key()] = look
+		state := c.logs[l.Key()]
+		if state == nil {
+			state = &logState{settings: s}
+			c.logs[l.Key()] = state
 		}
-		look.round = round
-		end, byTime := l.Log().End(), look.next > 0 && now >= look.next
-		changed := look.settings != s
-		look.settings = s
+		state.round = round
+		end, byTime := l.Log().End(), state.dueMillis > 0 && now >= state.dueMillis
+		changed := state.settings != s
+		state.settings = s
 		switch {
 		case l.Log().SizeBytes() == 0:
-		case !look.looked && firsts >= firstLooksMax:
-		case look.failures > 0 && !byTime && !changed:
-		case !look.looked, changed, byTime, end != look.end:
-			if !look.looked {
-				firsts++
+		case !state.checked && firstChecks >= firstChecksMax:
+		case state.failures > 0 && !byTime && !changed:
+		case !state.checked, changed, byTime, end != state.end:
+			if !state.checked {
+				firstChecks++
 			}
-			due = append(due, dueLog{log: l, look: look, grown: end - look.end, force: s.MirrorStates && (byTime || changed)})
+			due = append(due, dueLog{log: l, look: state, grown: end - state.end, force: s.MirrorStates && (byTime || changed)})
 		}
 		return true
 	})
-	for key, look := range c.looks {
-		if look.round != round {
-			delete(c.looks, key) // deleted, or no longer compacted
+	for key, state := range c.logs {
+		if state.round != round {
+			delete(c.logs, key) // the topic was deleted or is no longer compacted
 		}
 	}
 	return due
@@ -216,33 +213,33 @@ func (c *Cleaner) clean(ctx context.Context, d dueLog) {
 	now, settings := c.config.Clock.Now(), c.current.Load()
 	end := d.log.Log().End()
 	p := d.look.settings.Policy()
-	p.NowMillis, p.MapBytes, p.Force, p.Pace = now.UnixMilli(), settings.mapBytes, d.force, c.pace
+	p.NowMillis, p.MapBytes, p.Force, p.Pace = now.UnixMilli(), settings.mapBytes, d.force, c.throttle
 	done, err := d.log.Compact(ctx, p)
-	look := d.look
-	look.looked, look.end, look.next = true, end, done.NextDue
+	state := d.look
+	state.checked, state.end, state.dueMillis = true, end, done.NextDue
 	c.count(func(n *Counts) {
 		n.BytesIn, n.BytesOut = n.BytesIn+done.Stats.Bytes, n.BytesOut+done.Stats.BytesKept
 	})
 	switch {
 	case err == nil:
-		look.failures, look.ratio = 0, done.DirtyRatio
+		state.failures, state.dirtyRatio = 0, done.DirtyRatio
 		if done.Passes > 0 {
-			look.ratio = 0
+			state.dirtyRatio = 0
 			c.count(func(n *Counts) { n.Cleaned++ })
 		}
 	case ctx.Err() != nil, errors.Is(err, cluster.ErrClosed), errors.Is(err, persistence.ErrClosed), errors.Is(err, messages.ErrNotLeader):
-		look.looked = false // closed, or behind its journal: later
+		state.checked = false // the replica is closed or still catching up; retry in the next round
 	default:
-		look.next = now.Add(min(cleanRetry<<min(look.failures, 10), cleanRetryMax)).UnixMilli()
-		look.failures++
+		state.dueMillis = now.Add(min(cleanRetry<<min(state.failures, 10), cleanRetryMax)).UnixMilli()
+		state.failures++
 		c.count(func(n *Counts) { n.Failures++ })
-		c.log.Error("log isn't compacted, tried again later", zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
-			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("next_retry_ms", look.next), zap.Error(err))
+		c.log.Error("log compaction failed and will be retried", zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
+			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("next_retry_ms", state.dueMillis), zap.Error(err))
 	}
 }
 
-// pace holds up the work after bytes were read or written.
-func (c *Cleaner) pace(ctx context.Context, bytes int) error {
+// throttle sleeps for as long as reading or writing the given bytes takes at the configured rate.
+func (c *Cleaner) throttle(ctx context.Context, bytes int) error {
 	pause := float64(bytes) / c.current.Load().rate * float64(time.Second)
 	if pause < float64(time.Microsecond) {
 		return context.Cause(ctx)

@@ -24,42 +24,40 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// cleanLog is a log that says when it is asked to compact.
-type cleanLog struct {
+// fakeLog records calls to Compact and returns a preset result.
+type fakeLog struct {
 	persistence.Log
 	key messages.PartitionKey
 
-	work   int // bytes
+	work   int // bytes that each compaction reports to the throttle
 	worked chan time.Time
 
 	mu     sync.Mutex
 	seen   []persistence.CompactionPolicy
-	answer persistence.Compaction
+	result persistence.Compaction
 	err    error
 }
 
-// looks is how it was looked at.
-func (l *cleanLog) looks() []persistence.CompactionPolicy {
+func (l *fakeLog) calls() []persistence.CompactionPolicy {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.seen)
 }
 
-// answers from now on.
-func (l *cleanLog) answers(c persistence.Compaction, err error) {
+func (l *fakeLog) setResult(c persistence.Compaction, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.answer, l.err = c, err
+	l.result, l.err = c, err
 }
 
-func newCleanLog(tb testing.TB, id byte) *cleanLog {
+func newFakeLog(tb testing.TB, id byte) *fakeLog {
 	tb.Helper()
-	l := &cleanLog{Log: logtest.NewLog(tb), key: messages.PartitionKey{TopicID: messages.TopicID{id}}}
+	l := &fakeLog{Log: logtest.NewLog(tb), key: messages.PartitionKey{TopicID: messages.TopicID{id}}}
 	l.grow(tb)
 	return l
 }
 
-func (l *cleanLog) grow(tb testing.TB) {
+func (l *fakeLog) grow(tb testing.TB) {
 	tb.Helper()
 	b := batch.Single(1, []byte("k"), []byte("v"))
 	batch.SetOffsetAndEpoch(b, l.End(), 0)
@@ -67,8 +65,8 @@ func (l *cleanLog) grow(tb testing.TB) {
 	require.NoError(tb, err)
 }
 
-// cleanable is its replica.
-type cleanable struct{ *cleanLog }
+// cleanable adapts a fakeLog to Replica.
+type cleanable struct{ *fakeLog }
 
 func (c cleanable) Key() messages.PartitionKey { return c.key }
 
@@ -76,12 +74,12 @@ func (c cleanable) TopicPartition() messages.TopicPartition {
 	return messages.TopicPartition{Topic: fmt.Sprint("t", c.key.TopicID[0])}
 }
 
-func (c cleanable) Log() persistence.Log { return c.cleanLog.Log }
+func (c cleanable) Log() persistence.Log { return c.fakeLog.Log }
 
-func (l *cleanLog) Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error) {
+func (l *fakeLog) Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error) {
 	l.mu.Lock()
 	l.seen = append(l.seen, p)
-	answer, err := l.answer, l.err
+	response, err := l.result, l.err
 	l.mu.Unlock()
 	if l.work > 0 {
 		if err := p.Pace(ctx, l.work); err != nil {
@@ -89,20 +87,19 @@ func (l *cleanLog) Compact(ctx context.Context, p persistence.CompactionPolicy) 
 		}
 		l.worked <- time.Now()
 	}
-	return answer, err
+	return response, err
 }
 
-// cleanerWorld is a cleaner and its logs.
-type cleanerWorld struct {
+type testCleaner struct {
 	*Cleaner
 	mu       sync.Mutex
 	logs     []Replica
 	settings replica.CompactionSettings
 }
 
-func newCleanerWorld(t *testing.T, static map[string]string, logs ...*cleanLog) *cleanerWorld {
+func newTestCleaner(t *testing.T, static map[string]string, logs ...*fakeLog) *testCleaner {
 	t.Helper()
-	w := &cleanerWorld{}
+	w := &testCleaner{}
 	for _, l := range logs {
 		w.logs = append(w.logs, cleanable{l})
 	}
@@ -111,7 +108,7 @@ func newCleanerWorld(t *testing.T, static map[string]string, logs ...*cleanLog) 
 	return w
 }
 
-func (w *cleanerWorld) each(f func(Replica, replica.CompactionSettings) bool) {
+func (w *testCleaner) each(f func(Replica, replica.CompactionSettings) bool) {
 	w.mu.Lock()
 	logs, s := slices.Clone(w.logs), w.settings
 	w.mu.Unlock()
@@ -122,14 +119,14 @@ func (w *cleanerWorld) each(f func(Replica, replica.CompactionSettings) bool) {
 	}
 }
 
-// TestCleanerLooks: a log is looked at once, and again when it has grown, its configs
-// have changed, or its time has come; an idle one never.
-func TestCleanerLooks(t *testing.T) {
+// A log is checked once at startup, and then only after it grows, its configs change or its
+// deadline passes.
+func TestCleanerChecksOnlyChangedOrDueLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b := newCleanLog(t, 1), newCleanLog(t, 2)
-		w := newCleanerWorld(t, nil, a, b)
+		a, b := newFakeLog(t, 1), newFakeLog(t, 2)
+		w := newTestCleaner(t, nil, a, b)
 		round := func() { time.Sleep(15 * time.Second); synctest.Wait() }
-		counts := func() []int { return []int{len(a.looks()), len(b.looks())} }
+		counts := func() []int { return []int{len(a.calls()), len(b.calls())} }
 		synctest.Wait()
 		require.Equal(t, []int{1, 1}, counts())
 		round()
@@ -142,12 +139,12 @@ func TestCleanerLooks(t *testing.T) {
 		w.mu.Unlock()
 		round()
 		require.Equal(t, []int{3, 2}, counts())
-		require.InDelta(t, 0.1, a.looks()[2].MinDirtyRatio, 0)
+		require.InDelta(t, 0.1, a.calls()[2].MinDirtyRatio, 0)
 		b.grow(t)
-		b.answers(persistence.Compaction{NextDue: time.Now().Add(time.Hour).UnixMilli()}, nil)
+		b.setResult(persistence.Compaction{NextDue: time.Now().Add(time.Hour).UnixMilli()}, nil)
 		round()
 		require.Equal(t, []int{3, 3}, counts())
-		b.answers(persistence.Compaction{}, nil)
+		b.setResult(persistence.Compaction{}, nil)
 		time.Sleep(59 * time.Minute)
 		synctest.Wait()
 		require.Equal(t, []int{3, 3}, counts())
@@ -158,51 +155,49 @@ func TestCleanerLooks(t *testing.T) {
 		w.logs = w.logs[1:]
 		w.mu.Unlock()
 		round()
-		require.Len(t, w.looks, 1, "a log that is gone is forgotten")
+		require.Len(t, w.logs, 1, "the state of a deleted log must be dropped")
 	})
 }
 
-// TestCleanerFailures: a log that fails is tried again later and later, and costs the
-// others nothing.
-func TestCleanerFailures(t *testing.T) {
+// A failing log is retried with growing delays and does not affect the other logs.
+func TestCleanerBacksOffAfterFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		bad, good := newCleanLog(t, 1), newCleanLog(t, 2)
-		bad.answers(persistence.Compaction{}, errors.New("damaged"))
-		newCleanerWorld(t, nil, bad, good)
+		bad, good := newFakeLog(t, 1), newFakeLog(t, 2)
+		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
+		newTestCleaner(t, nil, bad, good)
 		for range 40 { // ten minutes
 			bad.grow(t)
 			good.grow(t)
 			time.Sleep(15 * time.Second)
 			synctest.Wait()
 		}
-		require.InDelta(t, 41, len(good.looks()), 1)
-		require.InDelta(t, 4, len(bad.looks()), 1)
+		require.InDelta(t, 41, len(good.calls()), 1)
+		require.InDelta(t, 4, len(bad.calls()), 1)
 	})
 }
 
-// TestCleanerCounts: what the cleaner tells of itself.
 func TestCleanerCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		bad, dirty, good := newCleanLog(t, 1), newCleanLog(t, 2), newCleanLog(t, 3)
-		bad.answers(persistence.Compaction{}, errors.New("damaged"))
-		dirty.answers(persistence.Compaction{DirtyRatio: 0.25}, nil)
-		good.answers(persistence.Compaction{Passes: 1, DirtyRatio: 0.75, Stats: compact.Stats{Bytes: 100, BytesKept: 30}}, nil)
-		w := newCleanerWorld(t, nil, bad, dirty, good)
+		bad, dirty, good := newFakeLog(t, 1), newFakeLog(t, 2), newFakeLog(t, 3)
+		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
+		dirty.setResult(persistence.Compaction{DirtyRatio: 0.25}, nil)
+		good.setResult(persistence.Compaction{Passes: 1, DirtyRatio: 0.75, Stats: compact.Stats{Bytes: 100, BytesKept: 30}}, nil)
+		w := newTestCleaner(t, nil, bad, dirty, good)
 		synctest.Wait()
 		require.Equal(t, Counts{Cleaned: 1, BytesIn: 100, BytesOut: 30, Failures: 1, LastMillis: time.Now().UnixMilli(), DirtyRatioMax: 0.25, Uncleanable: 1}, w.Counts())
-		bad.answers(persistence.Compaction{}, nil)
+		bad.setResult(persistence.Compaction{}, nil)
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		require.Zero(t, w.Counts().Uncleanable)
 	})
 }
 
-// TestCleanerPace: work goes as fast as the node's config says, and ends with the cleaner.
-func TestCleanerPace(t *testing.T) {
+// Compaction keeps to the configured rate, and Close interrupts it.
+func TestCleanerIsThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newCleanLog(t, 1)
+		l := newFakeLog(t, 1)
 		l.work, l.worked = 10<<20, make(chan time.Time, 2)
-		w := newCleanerWorld(t, map[string]string{config.CleanerRate: "1048576"}, l)
+		w := newTestCleaner(t, map[string]string{config.CleanerRate: "1048576"}, l)
 		began := time.Now()
 		require.Equal(t, 10*time.Second, (<-l.worked).Sub(began))
 		l.grow(t)
@@ -212,35 +207,35 @@ func TestCleanerPace(t *testing.T) {
 	})
 }
 
-// TestCleanerStartsSlowly: after a start idle logs are looked at, and so loaded, a few
-// at a time; log.cleaner.enable=false looks at none.
+// After startup, each round loads a limited number of logs. With log.cleaner.enable=false none is
+// loaded.
 func TestCleanerStartsSlowly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var logs []*cleanLog
+		var logs []*fakeLog
 		for i := range 250 {
-			l := newCleanLog(t, byte(i))
+			l := newFakeLog(t, byte(i))
 			l.key.Partition = int32(i)
 			logs = append(logs, l)
 		}
-		looks := func() (n int) {
+		calls := func() (n int) {
 			for _, l := range logs {
-				n += len(l.looks())
+				n += len(l.calls())
 			}
 			return n
 		}
-		off := newCleanerWorld(t, map[string]string{config.CleanerEnable: "false"}, logs...)
+		off := newTestCleaner(t, map[string]string{config.CleanerEnable: "false"}, logs...)
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		require.Zero(t, looks())
+		require.Zero(t, calls())
 		off.Close()
-		w := newCleanerWorld(t, nil, logs...)
+		w := newTestCleaner(t, nil, logs...)
 		synctest.Wait()
-		require.Equal(t, 100, looks())
+		require.Equal(t, 100, calls())
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		require.Equal(t, 250, looks())
+		require.Equal(t, 250, calls())
 		w.Settle(metadata.EmptyImage())
 		synctest.Wait()
-		require.Equal(t, 250, looks())
+		require.Equal(t, 250, calls())
 	})
 }

@@ -8,8 +8,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// createACLs adds entries that aren't there. What is there stays; an operator who creates
-// what a mirror has copied takes it over, and a mirror leaves an operator's alone (OP-31).
+// createACLs adds the ACLs that do not exist yet. Creating an ACL that a mirror has copied
+// transfers it to the operator, so the mirror will no longer remove it.
 func (p *plan) createACLs(c messages.CreateACLs) {
 	seen := make(map[messages.ACL]bool, len(c.Entries))
 	for _, a := range c.Entries {
@@ -19,26 +19,26 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 			continue
 		}
 		seen[a] = true
-		now := p.img.ACL(a)
+		existing := p.img.ACL(a)
 		switch {
-		case now == nil:
+		case existing == nil:
 			p.add(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: p.env.newID()}))
-		case len(now.Mirrors) > 0:
-			p.ownACL(now, nil)
+		case len(existing.Mirrors) > 0:
+			p.setACLOwners(existing, nil)
 		}
 	}
 }
 
-// ownACL says anew whose an entry is.
-func (p *plan) ownACL(now *metadata.StoredACL, mirrors []string) {
-	s := *now
+// setACLOwners records which mirrors own an ACL. An ACL without any belongs to the operator.
+func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
+	s := *existing
 	s.Mirrors = mirrors
 	p.add(metadata.ACLRecord(s))
 }
 
-// followACLs is metadata-sync.md "ACLs", steps 3 and 4: what is there by now decides, not
-// what was there when the mirror looked. An entry goes when the last mirror that made it
-// sees it no more.
+// followACLs applies a mirror's ACL sync. Ownership is checked against the current image, which
+// may have changed since the mirror planned the sync. An ACL is removed when its last owning
+// mirror no longer finds it on the source.
 func (p *plan) followACLs(c messages.FollowACLs) error {
 	m, err := p.mirror(c.Mirror)
 	if err != nil {
@@ -51,25 +51,25 @@ func (p *plan) followACLs(c messages.FollowACLs) error {
 	for _, ch := range c.Changes {
 		err := ch.Check()
 		if err == nil && ch.Type == messages.ACLClusterMirror {
-			err = fmt.Errorf("%w: ACLs of cluster mirrors aren't copied", messages.ErrInvalidRequest)
+			err = fmt.Errorf("%w: ACLs on cluster mirrors are not copied", messages.ErrInvalidRequest)
 		}
 		p.item(ch.Name, err)
 		if err != nil || seen[ch.ACL] {
 			continue
 		}
 		seen[ch.ACL] = true
-		now := p.img.ACL(ch.ACL)
-		mine := now != nil && slices.Contains(now.Mirrors, c.Mirror)
+		existing := p.img.ACL(ch.ACL)
+		owned := existing != nil && slices.Contains(existing.Mirrors, c.Mirror)
 		switch {
-		case now == nil && !ch.Gone:
+		case existing == nil && !ch.Gone:
 			p.add(metadata.ACLRecord(metadata.StoredACL{ACL: ch.ACL, ID: p.env.newID(), Mirrors: []string{c.Mirror}}))
-		case now == nil || len(now.Mirrors) == 0 || mine != ch.Gone: // nothing to do, or an operator's
+		case existing == nil || len(existing.Mirrors) == 0 || owned != ch.Gone: // already up to date, or owned by the operator
 		case !ch.Gone:
-			p.ownACL(now, append(slices.Clone(now.Mirrors), c.Mirror))
-		case len(now.Mirrors) == 1:
-			p.add(metadata.RemoveACLRecord(now.ID))
+			p.setACLOwners(existing, append(slices.Clone(existing.Mirrors), c.Mirror))
+		case len(existing.Mirrors) == 1:
+			p.add(metadata.RemoveACLRecord(existing.ID))
 		default:
-			p.ownACL(now, without(now.Mirrors, c.Mirror))
+			p.setACLOwners(existing, without(existing.Mirrors, c.Mirror))
 		}
 	}
 	return nil
@@ -79,21 +79,21 @@ func without(mirrors []string, name string) []string {
 	return slices.DeleteFunc(slices.Clone(mirrors), func(m string) bool { return m == name })
 }
 
-// leaveACLs gives what a mirror alone has copied to the operator: another mirror of that
-// name must not take it away.
-func (p *plan) leaveACLs(mirror string) {
+// releaseACLs removes a deleted mirror from the owners of its ACLs, so that a later mirror with
+// the same name cannot delete them.
+func (p *plan) releaseACLs(mirror string) {
 	acls := p.img.ACLs()
 	for i := range acls {
-		if now := &acls[i]; slices.Contains(now.Mirrors, mirror) {
-			p.ownACL(now, without(now.Mirrors, mirror))
+		if existing := &acls[i]; slices.Contains(existing.Mirrors, mirror) {
+			p.setACLOwners(existing, without(existing.Mirrors, mirror))
 		}
 	}
 }
 
-// deleteACLs removes what the filters find. What two of them find is in both answers, and
-// removed once.
+// deleteACLs removes the ACLs that match the filters. An ACL that matches several filters appears
+// in the result of each.
 func (p *plan) deleteACLs(c messages.DeleteACLs) {
-	gone := make(map[messages.TopicID]bool)
+	removed := make(map[messages.TopicID]bool)
 	for _, f := range c.Filters {
 		item := messages.Item{Err: f.Check()}
 		if item.Err == nil {
@@ -102,8 +102,8 @@ func (p *plan) deleteACLs(c messages.DeleteACLs) {
 					continue
 				}
 				item.ACLs = append(item.ACLs, s.ACL)
-				if !gone[s.ID] {
-					gone[s.ID] = true
+				if !removed[s.ID] {
+					removed[s.ID] = true
 					p.add(metadata.RemoveACLRecord(s.ID))
 				}
 			}
@@ -112,8 +112,8 @@ func (p *plan) deleteACLs(c messages.DeleteACLs) {
 	}
 }
 
-// alterScram sets and removes credentials. A user named twice has none of its changes
-// made, as in Kafka.
+// alterScram sets and deletes SCRAM credentials. As in Kafka, all changes to a credential are
+// rejected if the request names it twice.
 func (p *plan) alterScram(c messages.AlterScram) {
 	if c.OnlyFirst && len(p.img.ScramUsers()) > 0 {
 		return

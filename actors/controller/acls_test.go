@@ -16,40 +16,39 @@ func anyOf(kind messages.ACLResourceType) messages.ACLFilter {
 }
 
 func TestACLs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	bad := actortest.ReadACL("t")
 	bad.Principal = "a"
-	out := w.ok(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("t"), actortest.ReadACL("u"), actortest.ReadACL("t")}})
+	out := w.mustRun(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("t"), actortest.ReadACL("u"), actortest.ReadACL("t")}})
 	require.Len(t, out.Items, 3)
 	require.Len(t, w.img.ACLs(), 2)
 	id := w.img.ACL(actortest.ReadACL("t")).ID
 	before := w.img.Offset()
-	w.ok(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("t")}})
-	require.Equal(t, before, w.img.Offset(), "it is there already")
+	w.mustRun(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("t")}})
+	require.Equal(t, before, w.img.Offset(), "an existing ACL must not be rewritten")
 	require.Equal(t, id, w.img.ACL(actortest.ReadACL("t")).ID)
-	require.ErrorIs(t, w.do(messages.CreateACLs{Entries: []messages.ACL{bad}}).Items[0].Err, messages.ErrInvalidRequest)
-	require.ErrorIs(t, w.do(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("no \xff text")}}).Items[0].Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t, w.run(messages.CreateACLs{Entries: []messages.ACL{bad}}).Items[0].Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t, w.run(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("no \xff text")}}).Items[0].Err, messages.ErrInvalidRequest)
 
 	mirror := actortest.MirrorACL("x")
-	w.ok(messages.CreateACLs{Entries: []messages.ACL{mirror, actortest.ReadACL("m")}})
-	out = w.do(messages.DeleteACLs{Filters: []messages.ACLFilter{anyOf(messages.ACLAnyResource), anyOf(messages.ACLTopic), {}}})
+	w.mustRun(messages.CreateACLs{Entries: []messages.ACL{mirror, actortest.ReadACL("m")}})
+	out = w.run(messages.DeleteACLs{Filters: []messages.ACLFilter{anyOf(messages.ACLAnyResource), anyOf(messages.ACLTopic), {}}})
 	require.Len(t, out.Items[0].ACLs, 4)
-	require.Len(t, out.Items[1].ACLs, 3, "what two filters find is in both answers")
+	require.Len(t, out.Items[1].ACLs, 3, "an ACL that matches two filters must appear in both results")
 	require.ErrorIs(t, out.Items[2].Err, messages.ErrInvalidRequest)
 	require.Empty(t, w.img.ACLs())
 }
 
-// Whose an entry is (OP-31): a mirror takes away only what mirrors made, and the last of
-// them only what no other one sees.
+// A mirror removes only ACLs that it copied, and only if no other mirror still owns them.
 func TestFollowACLs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.createMirror("m1")
 	w.createMirror("m2")
 	follow := func(mirror string, changes ...messages.ACLChange) messages.Outcome {
-		return w.do(messages.FollowACLs{Mirror: mirror, Changes: changes})
+		return w.run(messages.FollowACLs{Mirror: mirror, Changes: changes})
 	}
 	has := func(name string) messages.ACLChange { return messages.ACLChange{ACL: actortest.ReadACL(name)} }
-	gone := func(name string) messages.ACLChange {
+	removed := func(name string) messages.ACLChange {
 		return messages.ACLChange{ACL: actortest.ReadACL(name), Gone: true}
 	}
 	owners := func(name string) []string {
@@ -57,55 +56,55 @@ func TestFollowACLs(t *testing.T) {
 		require.NotNil(t, w.img.ACL(actortest.ReadACL(name)), name)
 		return w.img.ACL(actortest.ReadACL(name)).Mirrors
 	}
-	w.ok(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("op"), actortest.MirrorACL("op")}})
+	w.mustRun(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("op"), actortest.MirrorACL("op")}})
 
 	require.NoError(t, follow("m1", has("op"), has("both"), has("both"), has("one")).Err)
 	require.NoError(t, follow("m2", has("both"), has("two")).Err)
-	require.Empty(t, owners("op"), "an operator's stays an operator's")
+	require.Empty(t, owners("op"), "the operator must keep ownership")
 	require.Equal(t, []string{"m1", "m2"}, owners("both"))
 	before := w.img.Offset()
-	require.NoError(t, follow("m2", has("both"), gone("op"), gone("one"), gone("nowhere"), messages.ACLChange{ACL: actortest.MirrorACL("op"), Gone: true}).Err)
-	require.Equal(t, before, w.img.Offset(), "neither an operator's nor another mirror's is touched")
+	require.NoError(t, follow("m2", has("both"), removed("op"), removed("one"), removed("nowhere"), messages.ACLChange{ACL: actortest.MirrorACL("op"), Gone: true}).Err)
+	require.Equal(t, before, w.img.Offset(), "ACLs of the operator and of other mirrors must not change")
 	require.NotNil(t, w.img.ACL(actortest.MirrorACL("op")))
 
-	out := follow("m1", messages.ACLChange{ACL: actortest.MirrorACL("m1")}, messages.ACLChange{}, gone("both"), gone("one"))
+	out := follow("m1", messages.ACLChange{ACL: actortest.MirrorACL("m1")}, messages.ACLChange{}, removed("both"), removed("one"))
 	require.ErrorIs(t, out.Items[0].Err, messages.ErrInvalidRequest)
 	require.ErrorIs(t, out.Items[1].Err, messages.ErrInvalidRequest)
 	require.NoError(t, actors.OutcomeError(messages.Outcome{Items: out.Items[2:]}))
-	require.Equal(t, []string{"m2"}, owners("both"), "another mirror still sees it")
+	require.Equal(t, []string{"m2"}, owners("both"), "the other mirror must still own the ACL")
 	require.Nil(t, w.img.ACL(actortest.ReadACL("one")))
 	require.Nil(t, w.img.ACL(actortest.MirrorACL("m1")))
 
-	w.ok(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("both")}})
-	require.Empty(t, owners("both"), "an operator takes it over")
-	require.NoError(t, follow("m2", gone("both")).Err)
+	w.mustRun(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("both")}})
+	require.Empty(t, owners("both"), "creating the ACL must transfer it to the operator")
+	require.NoError(t, follow("m2", removed("both")).Err)
 	require.Empty(t, owners("both"))
 
-	// What was read with other settings, or for a mirror that is gone, doesn't count.
-	old := messages.FollowACLs{Mirror: "m2", Changes: []messages.ACLChange{gone("two")}, Expect: map[string]string{"bootstrap.servers": "elsewhere:1"}}
-	require.ErrorIs(t, w.do(old).Err, messages.ErrSettingsChanged)
+	// Changes are rejected if the connection settings have changed or the mirror was deleted.
+	old := messages.FollowACLs{Mirror: "m2", Changes: []messages.ACLChange{removed("two")}, Expect: map[string]string{"bootstrap.servers": "elsewhere:1"}}
+	require.ErrorIs(t, w.run(old).Err, messages.ErrSettingsChanged)
 	old.Expect = map[string]string{"bootstrap.servers": "h:9092"}
 	require.NoError(t, follow("m1", has("two")).Err)
-	w.ok(messages.DeleteMirror{Name: "m2"})
-	require.ErrorIs(t, w.do(old).Err, messages.ErrUnknownMirror)
+	w.mustRun(messages.DeleteMirror{Name: "m2"})
+	require.ErrorIs(t, w.run(old).Err, messages.ErrUnknownMirror)
 	require.Equal(t, []string{"m1"}, owners("two"))
-	w.ok(messages.DeleteMirror{Name: "m1"})
-	require.Empty(t, owners("two"), "a mirror that goes leaves them to the operator")
+	w.mustRun(messages.DeleteMirror{Name: "m1"})
+	require.Empty(t, owners("two"), "deleting a mirror must transfer its ACLs to the operator")
 	w.createMirror("m1")
-	require.NoError(t, follow("m1", gone("two")).Err)
-	require.Empty(t, owners("two"), "and another one of its name doesn't take them")
+	require.NoError(t, follow("m1", removed("two")).Err)
+	require.Empty(t, owners("two"), "a new mirror with the same name must not own them")
 }
 
 func TestScram(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	set := func(user string, m messages.ScramMechanism, iterations int32) messages.ScramChange {
 		return messages.ScramChange{User: user, Mechanism: m, Set: messages.ScramCredential{Salt: []byte{1}, StoredKey: make([]byte, m.KeySize()), ServerKey: make([]byte, m.KeySize()), Iterations: iterations}}
 	}
-	out := w.ok(messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{set("first", messages.ScramSHA256, 4096)}})
+	out := w.mustRun(messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{set("first", messages.ScramSHA256, 4096)}})
 	require.NoError(t, out.Items[0].Err)
-	w.ok(messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{set("second", messages.ScramSHA256, 4096)}})
+	w.mustRun(messages.AlterScram{OnlyFirst: true, Changes: []messages.ScramChange{set("second", messages.ScramSHA256, 4096)}})
 	require.Equal(t, []metadata.ScramUser{{Name: "first", Mechanism: messages.ScramSHA256}}, w.img.ScramUsers())
-	out = w.do(messages.AlterScram{Changes: []messages.ScramChange{
+	out = w.run(messages.AlterScram{Changes: []messages.ScramChange{
 		set("a", messages.ScramSHA512, 4095), set("a", messages.ScramSHA256, 16385), set("", messages.ScramSHA256, 4096), set("a", 7, 4096),
 		set("twice", messages.ScramSHA256, 4096), {User: "twice", Mechanism: messages.ScramSHA256, Delete: true}, {User: "first", Mechanism: messages.ScramSHA512, Delete: true},
 	}})
@@ -115,6 +114,6 @@ func TestScram(t *testing.T) {
 	} {
 		require.ErrorIs(t, out.Items[i].Err, want, "change %d", i)
 	}
-	w.ok(messages.AlterScram{Changes: []messages.ScramChange{{User: "first", Mechanism: messages.ScramSHA256, Delete: true}}})
+	w.mustRun(messages.AlterScram{Changes: []messages.ScramChange{{User: "first", Mechanism: messages.ScramSHA256, Delete: true}}})
 	require.Empty(t, w.img.ScramUsers())
 }

@@ -16,38 +16,38 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Limits of one append: commands that wait together are written together, each
-// as a batch of its own.
+// Queued commands share one append, up to these limits. Each command remains a separate batch.
 const (
-	controllerGroupCommands = 64
-	controllerGroupRecords  = 20_000
+	appendCommandsMax = 64
+	appendRecordsMax  = 20_000
 )
 
 // Messages to the controller actor.
 type (
-	// controllerSubmit asks for a command; reply has room for the one answer.
-	controllerSubmit struct {
-		cmd   messages.Command
-		who   messages.Requester
-		gone  <-chan struct{} // closed when nobody waits any more
-		reply chan<- messages.Outcome
+	// submission carries a command. Its reply channel is buffered and receives at most one
+	// outcome.
+	submission struct {
+		cmd       messages.Command
+		who       messages.Requester
+		abandoned <-chan struct{} // closed when the caller stops waiting
+		reply     chan<- messages.Outcome
 	}
-	// controllerDone is the worker's answer to the job of that number.
-	controllerDone struct {
+	// appendResult is the worker's result for the numbered job.
+	appendResult struct {
 		job     uint64
 		offsets []int64
 		err     error
 	}
-	// controllerRetry is a timer: try to claim again, if still needed.
-	controllerRetry struct{ job uint64 }
-	// controllerTick is a timer, among several nodes: whose turn is it, what is due?
-	controllerTick struct{}
+	// retryClaim fires RetryDelay after the numbered job failed.
+	retryClaim struct{ job uint64 }
+	// electionTick periodically triggers election and reconciliation in a multi-node cluster.
+	electionTick struct{}
 )
 
-// controllerJob is one append by the worker. A claim goes to the journal first.
-type controllerJob struct {
+// appendJob is one append to the metadata log.
+type appendJob struct {
 	number  uint64
-	claim   int32 // epoch to claim in the journal; 0 = none
+	claim   int32 // epoch to claim in the journal before appending, or 0
 	changes []metadata.Change
 }
 
@@ -61,62 +61,62 @@ const (
 	stateAppending                  // this node is the controller, and an append is in flight
 )
 
-// controllerActor decides commands one after the other on an image that looks
-// ahead of the log by what is being written. Only one append is under way; its
-// commands are answered when it is applied. All fields belong to Receive.
+// controllerActor decides commands in order, each against an image that includes the records of
+// the previous ones. At most one append is in flight, and its commands get their responses once it
+// has been applied.
 type controllerActor struct {
 	c    *Controller
 	log  *zap.Logger
 	base func() context.Context
 
 	self *actor.PID
-	jobs chan controllerJob // to the worker; room for the one job
+	jobs chan appendJob // read by the worker; capacity 1
 	stop context.CancelFunc
-	// stopTick stops the timer of the next controllerTick; nil among one.
+	// stopTick cancels the next electionTick. It is nil in a single-node cluster.
 	stopTick func() bool
-	workers  chan struct{} // closed when the worker has ended
+	workers  chan struct{} // closed when the worker has exited
 
-	state   state
-	job     uint64 // number of the latest job
-	epoch   int32  // controller epoch that this node holds or is claiming
-	taken   int32  // epoch that another node has claimed in the journal; its record may never come
-	pending []*controllerSubmit
-	flight  []answer
+	state       state
+	job         uint64 // number of the latest job
+	epoch       int32  // controller epoch that this node holds or is claiming
+	fencedEpoch int32  // epoch that another node claimed in the journal, possibly without writing its record
+	pending     []*submission
+	inFlight    []pendingReply
 }
 
-// answer is an outcome that is sent when the change in front of it is applied.
-type answer struct {
-	to      *controllerSubmit
+// pendingReply is an outcome that is withheld until the append in flight has been applied.
+type pendingReply struct {
+	to      *submission
 	outcome messages.Outcome
-	change  int // index of its change in the job, -1 if it changes nothing
+	change  int // index into the job's changes, or -1 if the command wrote nothing
 }
 
-// resealed: a piece of the secrets was written again, and there may be more.
-func (f answer) resealed() bool {
+// resealed reports whether the command re-encrypted secrets, in which case more may remain.
+func (f pendingReply) resealed() bool {
 	_, ok := f.to.cmd.(messages.ResealSecrets)
 	return ok && f.change >= 0
 }
 
-// Receive never blocks: the worker does all that waits.
+// Receive implements [actor.Actor].
 func (a *controllerActor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
 		a.start(c)
 		a.claim()
-		a.tickLater()
+		a.scheduleTick()
 	case *actor.Stopping, *actor.Restarting:
-		a.shut()
-	case *controllerSubmit:
+		a.shutdown()
+	case *submission:
 		a.pending = append(a.pending, m)
-		a.next()
-	case controllerDone:
+		a.processPending()
+	case appendResult:
 		if m.job == a.job && (a.state == stateClaiming || a.state == stateAppending) {
-			a.done(m)
+			a.onAppended(m)
 		}
-	case controllerTick:
+	case electionTick:
 		a.tick()
-		a.tickLater()
-	case controllerRetry:
+		a.scheduleTick()
+	case retryClaim:
 		if m.job == a.job && a.state == stateStandby {
 			a.claim()
 		}
@@ -127,11 +127,11 @@ func (a *controllerActor) start(c actor.Context) {
 	a.self, a.state = c.Self(), stateStandby
 	ctx, stop := context.WithCancel(a.base())
 	a.stop = stop
-	a.jobs = make(chan controllerJob, 1)
+	a.jobs = make(chan appendJob, 1)
 	a.workers = make(chan struct{})
-	w := controllerWorker{
+	w := appendWorker{
 		store: a.c.opts.Store, claim: a.c.opts.Claim, timeout: a.c.opts.AppendTimeout,
-		send: func(m controllerDone) { a.c.root.Send(a.self, m) },
+		send: func(m appendResult) { a.c.root.Send(a.self, m) },
 	}
 	jobs, ended := a.jobs, a.workers
 	go func() {
@@ -140,9 +140,9 @@ func (a *controllerActor) start(c actor.Context) {
 	}()
 }
 
-// shut ends the worker and answers everybody. An append under way may still
-// land: its commands are told that the outcome isn't known.
-func (a *controllerActor) shut() {
+// shutdown stops the worker and fails all commands. Those in flight get a timeout error, because
+// their append may still succeed.
+func (a *controllerActor) shutdown() {
 	if a.stop == nil {
 		return
 	}
@@ -151,53 +151,53 @@ func (a *controllerActor) shut() {
 		a.stopTick()
 	}
 	close(a.jobs)
-	<-a.workers // returns at once: every wait of the worker ends with its context
+	<-a.workers // does not block for long, because the worker's context is canceled
 	a.stop = nil
-	unknown := fmt.Errorf("%w: the controller stopped before the change was known to be stored", messages.ErrTimedOut)
-	for _, f := range a.flight {
+	unknown := fmt.Errorf("%w: the controller stopped before the change was confirmed", messages.ErrTimedOut)
+	for _, f := range a.inFlight {
 		f.to.reply <- messages.Outcome{Err: unknown, Offset: messages.NoOffset}
 	}
 	for _, p := range a.pending {
 		p.reply <- messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
 	}
-	a.flight, a.pending = nil, nil
+	a.inFlight, a.pending = nil, nil
 }
 
-func (a *controllerActor) submit(j controllerJob) {
+func (a *controllerActor) submit(j appendJob) {
 	a.job = a.c.jobs.Add(1)
 	j.number = a.job
-	a.jobs <- j // has room: only one job is under way
+	a.jobs <- j // never blocks, because only one job is in flight
 }
 
-// claim makes this node controller with the next epoch, if it is its turn.
+// claim tries to become the controller in the next epoch, if this node is eligible.
 func (a *controllerActor) claim() {
 	if o := a.c.opts.Others; o != nil && !o.Candidate() {
-		a.refuse()
+		a.rejectPending()
 		return
 	}
 	img := a.c.opts.Store.Image()
-	epoch := max(img.ControllerEpoch(), a.taken) + 1
+	epoch := max(img.ControllerEpoch(), a.fencedEpoch) + 1
 	a.state, a.epoch = stateClaiming, epoch
-	a.submit(controllerJob{claim: epoch, changes: []metadata.Change{{
+	a.submit(appendJob{claim: epoch, changes: []metadata.Change{{
 		Records: claimRecords(img, a.c.opts.Node, a.c.opts.ClusterID, epoch), Claim: epoch,
 		Requester: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node)},
 	}}})
 }
 
-// done takes the worker's answer. After any failure it isn't known whether the
-// records landed, so nothing may be decided on the image as it is: the next claim
-// stands behind whatever landed, and its image shows it.
-func (a *controllerActor) done(m controllerDone) {
+// onAppended handles the worker's result. A failed append may still reach the log, so the image
+// cannot be trusted afterwards. The actor then claims the log again: the claim is ordered after
+// the failed append, which brings the image up to date.
+func (a *controllerActor) onAppended(m appendResult) {
 	claiming := a.state == stateClaiming
 	if m.err != nil {
 		a.state = stateStandby
-		a.failFlight(m.err)
+		a.failInFlight(m.err)
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
-			a.taken = a.epoch
+			a.fencedEpoch = a.epoch
 		}
-		a.log.Warn("metadata log not written, claiming it again", zap.Bool("claim", claiming), zap.Error(m.err))
+		a.log.Warn("cannot write to the metadata log, claiming it again", zap.Bool("claim", claiming), zap.Error(m.err))
 		job := a.job
-		a.c.opts.Clock.AfterFunc(a.c.opts.RetryDelay, func() { a.c.root.Send(a.self, controllerRetry{job: job}) })
+		a.c.opts.Clock.AfterFunc(a.c.opts.RetryDelay, func() { a.c.root.Send(a.self, retryClaim{job: job}) })
 		return
 	}
 	a.state = stateActive
@@ -209,11 +209,11 @@ func (a *controllerActor) done(m controllerDone) {
 			close(a.c.claimed)
 		}
 	}
-	if claiming || slices.ContainsFunc(a.flight, answer.resealed) {
+	if claiming || slices.ContainsFunc(a.inFlight, pendingReply.resealed) {
 		a.reseal()
 	}
 	last := a.c.opts.Store.Image().Offset()
-	for _, f := range a.flight {
+	for _, f := range a.inFlight {
 		f.outcome.Offset = last
 		if f.change >= 0 {
 			f.outcome.Offset = m.offsets[f.change]
@@ -221,99 +221,99 @@ func (a *controllerActor) done(m controllerDone) {
 		f.to.reply <- f.outcome
 		actors.FaultPoint("controller", "answer", "after")
 	}
-	a.flight = nil
-	a.next()
+	a.inFlight = nil
+	a.processPending()
 }
 
-func (a *controllerActor) failFlight(err error) {
+func (a *controllerActor) failInFlight(err error) {
 	switch {
 	case errors.Is(err, metadata.ErrStale):
 		err = fmt.Errorf("%w: another node has claimed the metadata log", messages.ErrNotController)
 	case errors.Is(err, messages.ErrTimedOut), errors.Is(err, metadata.ErrMissed):
-		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // it is nothing else: an error of the metadata log's leadership isn't of a topic's
-	case errors.Is(err, messages.ErrNotLeader): // and nothing of it was or will be applied
+		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // not wrapped: clients would take ErrNotLeader as referring to their topic
+	case errors.Is(err, messages.ErrNotLeader): // the append was rejected, so a retry is safe
 		err = fmt.Errorf("%w: %w", messages.ErrNotController, err)
 	default:
 		err = fmt.Errorf("%w: %w", messages.ErrStorage, err)
 	}
-	for _, f := range a.flight {
+	for _, f := range a.inFlight {
 		f.to.reply <- messages.Outcome{Err: err, Offset: messages.NoOffset}
 	}
-	a.flight = nil
+	a.inFlight = nil
 }
 
-// next decides the waiting commands and hands their records to the worker.
-func (a *controllerActor) next() {
+// processPending decides the queued commands and passes their records to the worker.
+func (a *controllerActor) processPending() {
 	if a.state == stateStandby && a.c.opts.Others != nil {
-		a.refuse()
+		a.rejectPending()
 	}
 	if a.state != stateActive || len(a.pending) == 0 {
 		return
 	}
 	img := a.c.opts.Store.Image()
-	env := controllerEnv{node: a.c.opts.Node, live: a.c.opts.Live(), static: a.c.opts.Static, newID: messages.NewTopicID, secrets: a.c.opts.Secrets}
+	env := environment{node: a.c.opts.Node, live: a.c.opts.Live(), static: a.c.opts.Static, newID: messages.NewTopicID, secrets: a.c.opts.Secrets}
 	var changes []metadata.Change
 	records, taken := 0, 0
 	for _, s := range a.pending {
-		if taken == controllerGroupCommands || records >= controllerGroupRecords {
+		if taken == appendCommandsMax || records >= appendRecordsMax {
 			break
 		}
 		taken++
 		select {
-		case <-s.gone:
-			continue // nobody waits: it must not happen late and unseen
+		case <-s.abandoned:
+			continue // the caller gave up and would not notice a late change
 		default:
 		}
 		d := decide(img, s.cmd, env)
-		f := answer{to: s, outcome: d.outcome, change: -1}
+		f := pendingReply{to: s, outcome: d.outcome, change: -1}
 		if d.records, f.outcome = a.seal(img, d); len(d.records) > 0 {
 			delta, err := img.Apply(img.Offset()+1, d.records)
 			if err != nil {
-				f.outcome = messages.Outcome{Err: invariant.Violated("command %T gives records that don't fit: %v", s.cmd, err)}
+				f.outcome = messages.Outcome{Err: invariant.Violated("command %T produced records that cannot be applied: %v", s.cmd, err)}
 			} else {
 				img, f.change = delta.New, len(changes)
 				records += len(d.records)
 				changes = append(changes, metadata.Change{Records: d.records, Requester: s.who, Claim: a.epoch})
 			}
 		}
-		a.flight = append(a.flight, f)
+		a.inFlight = append(a.inFlight, f)
 	}
-	a.pending = append([]*controllerSubmit(nil), a.pending[taken:]...)
+	a.pending = append([]*submission(nil), a.pending[taken:]...)
 	if len(changes) > 0 {
 		a.state = stateAppending
-		a.submit(controllerJob{changes: changes})
+		a.submit(appendJob{changes: changes})
 		return
 	}
-	for _, f := range a.flight {
+	for _, f := range a.inFlight {
 		f.outcome.Offset = img.Offset()
 		f.to.reply <- f.outcome
 	}
-	a.flight = nil
+	a.inFlight = nil
 	if len(a.pending) > 0 {
-		a.next()
+		a.processPending()
 	}
 }
 
-// controllerWorker waits for the disk in the actor's place.
-type controllerWorker struct {
+// appendWorker performs the actor's blocking appends.
+type appendWorker struct {
 	store   Store
 	claim   func(ctx context.Context, epoch int32) error
 	timeout time.Duration
-	send    func(controllerDone)
+	send    func(appendResult)
 }
 
-// run ends when jobs is closed; each wait in it ends with ctx.
-func (w controllerWorker) run(ctx context.Context, jobs <-chan controllerJob) {
+// run returns when jobs is closed or ctx is canceled.
+func (w appendWorker) run(ctx context.Context, jobs <-chan appendJob) {
 	for j := range jobs {
 		if ctx.Err() != nil {
 			return
 		}
 		offsets, err := w.append(ctx, j)
-		w.send(controllerDone{job: j.number, offsets: offsets, err: err})
+		w.send(appendResult{job: j.number, offsets: offsets, err: err})
 	}
 }
 
-func (w controllerWorker) append(ctx context.Context, j controllerJob) ([]int64, error) {
+func (w appendWorker) append(ctx context.Context, j appendJob) ([]int64, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, w.timeout, fmt.Errorf("%w: metadata log not written within %s", messages.ErrTimedOut, w.timeout))
 	defer cancel()
 	if j.claim > 0 && w.claim != nil {

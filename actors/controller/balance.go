@@ -9,20 +9,19 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Leaderships are spread twice: those of a topic over the nodes, as a busy topic is the
-// load of all of them, and those of all topics of a class, as there may be many small
-// ones. What counts is the preferred leader, the first replica: where a leader is for a
-// while, because its node was away, isn't where it belongs.
+// Leaders are balanced at two levels: within each topic, so that a busy topic loads all nodes, and
+// within each load class, so that many small topics do too. Only preferred leaders (first
+// replicas) are counted, because any other leadership is temporary.
 
-// leaderLoads counts preferred leaders.
+// leaderLoads counts the preferred leaderships of each node, by load class and by topic.
 type leaderLoads struct {
 	class map[string]map[messages.NodeID]int
 	topic map[messages.TopicID]map[messages.NodeID]int
-	total map[string]int // of a class
+	total map[string]int // partitions per class
 }
 
-// loadClass are topics that are the same kind of load: each internal topic for itself,
-// as its leaders are coordinators, and all others.
+// loadClass returns the set of topics within which a topic's leaders are balanced. Each internal
+// topic forms its own class, because its leaders are coordinators. All user topics share one.
 func loadClass(topic string) string {
 	if messages.IsInternalTopic(topic) {
 		return topic
@@ -52,17 +51,16 @@ func (l *leaderLoads) add(class string, id messages.TopicID, node messages.NodeI
 	l.total[class] += n
 }
 
-// less compares nodes by what they lead of the topic, then of its class.
-func (l *leaderLoads) less(class string, id messages.TopicID, a, b messages.NodeID) int {
+// compare orders nodes by their number of leaderships in the topic, then in its class.
+func (l *leaderLoads) compare(class string, id messages.TopicID, a, b messages.NodeID) int {
 	return cmp.Or(cmp.Compare(l.topic[id][a], l.topic[id][b]), cmp.Compare(l.class[class][a], l.class[class][b]))
 }
 
-// spread chooses the replicas of a new partition: its preferred leader is the node that
-// leads least, the best by rendezvous among several; the others are the best by
-// rendezvous. The choice is counted.
+// spread chooses the replicas of a new partition and updates the counts. The least loaded node
+// becomes the preferred leader. Rendezvous hashing breaks ties and picks the followers.
 func (l *leaderLoads) spread(class string, id messages.TopicID, n int32, live []messages.NodeID, replicas int) []messages.NodeID {
 	ranked := place(id, n, live, len(live))
-	leader := slices.MinFunc(ranked, func(a, b messages.NodeID) int { return l.less(class, id, a, b) })
+	leader := slices.MinFunc(ranked, func(a, b messages.NodeID) int { return l.compare(class, id, a, b) })
 	out := append(make([]messages.NodeID, 0, replicas), leader)
 	for _, node := range ranked {
 		if node != leader && len(out) < replicas {
@@ -73,7 +71,8 @@ func (l *leaderLoads) spread(class string, id messages.TopicID, n int32, live []
 	return out
 }
 
-// spread is leaderLoads.spread with what this command has placed so far.
+// spread chooses replicas, taking into account the partitions that this command has already
+// placed.
 func (p *plan) spread(topic string, id messages.TopicID, n int32, replicas int) []messages.NodeID {
 	if p.loads == nil {
 		p.loads = loadsOf(p.img)
@@ -81,35 +80,34 @@ func (p *plan) spread(topic string, id messages.TopicID, n int32, replicas int) 
 	return p.loads.spread(loadClass(topic), id, n, p.env.live, replicas)
 }
 
-// imbalancePercent: how much more than its share of a class a node may lead before
-// leaderships move for it (Kafka's leader.imbalance.per.broker.percentage is the same).
+// imbalancePercent is how far a node may exceed its fair share of a class before leaders move. It
+// equals the default of Kafka's leader.imbalance.per.broker.percentage.
 const imbalancePercent = 10
 
-// balanced gives the lead of a partition, and the preference, to another of its
-// replicas that is in order, if its node leads too much; nil: it doesn't. Each move
-// evens the topic out, or the class without making the topic worse, so it comes to
-// an end.
-func (pl *placement) balanced(t *metadata.Topic, n int32, part metadata.Partition) *wire.PartitionChangeRecord {
-	if pl.loads == nil || pl.back <= 0 || part.Leader != part.Replicas[0] {
+// rebalance makes another healthy replica the leader and preferred leader if the current one is
+// overloaded. Otherwise it returns nil. Rebalancing terminates because every move improves the
+// topic's balance, or improves the class's balance without worsening the topic's.
+func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partition) *wire.PartitionChangeRecord {
+	if pl.loads == nil || pl.rebalancesLeft <= 0 || part.Leader != part.Replicas[0] {
 		return nil
 	}
 	class, from, to := loadClass(t.Name), part.Leader, messages.NoNode
 	topic, all := pl.loads.topic[t.ID], pl.loads.class[class]
 	tooMany := all[from]*len(pl.live)*100 > pl.loads.total[class]*(100+imbalancePercent)
 	for _, node := range part.Replicas[1:] {
-		if !pl.live[node] || pl.lags[node] || pl.behind[node][t.Key(n)] {
+		if !pl.live[node] || pl.lagging[node] || pl.behind[node][t.Key(n)] {
 			continue
 		}
 		evensTopic := topic[from]-topic[node] >= 2
 		evensClass := tooMany && topic[from] > topic[node] && all[from]-all[node] >= 2
-		if (evensTopic || evensClass) && (to == messages.NoNode || pl.loads.less(class, t.ID, node, to) < 0) {
+		if (evensTopic || evensClass) && (to == messages.NoNode || pl.loads.compare(class, t.ID, node, to) < 0) {
 			to = node
 		}
 	}
 	if to == messages.NoNode {
 		return nil
 	}
-	pl.back--
+	pl.rebalancesLeft--
 	pl.loads.add(class, t.ID, from, -1)
 	pl.loads.add(class, t.ID, to, 1)
 	r := wire.NewPtrPartitionChangeRecord()
@@ -123,12 +121,11 @@ func (pl *placement) balanced(t *metadata.Topic, n int32, part metadata.Partitio
 	return r
 }
 
-// evens reports whether leaderships may be moved to spread them: all nodes of the
-// cluster are there and in order, so that none that is away for a moment counts as one
-// that leads nothing.
-func (pl *placement) evens() bool {
-	for node := range pl.known {
-		if !pl.live[node] || pl.lags[node] {
+// canRebalance reports whether all registered nodes are live and caught up. Rebalancing waits for
+// that, so that a brief outage does not change preferred leaders.
+func (pl *placement) canRebalance() bool {
+	for node := range pl.registered {
+		if !pl.live[node] || pl.lagging[node] {
 			return false
 		}
 	}

@@ -12,8 +12,9 @@ import (
 	"kagami/messages"
 )
 
-// preferred counts preferred leaders, of one topic or, with no name, of all.
-func (w *world) preferred(topic string) map[messages.NodeID]int {
+// preferred counts preferred leaderships per node for one topic, or for all user topics if topic
+// is empty.
+func (w *fixture) preferred(topic string) map[messages.NodeID]int {
 	out := map[messages.NodeID]int{}
 	for _, t := range w.img.Topics() {
 		for _, p := range t.Partitions {
@@ -25,14 +26,14 @@ func (w *world) preferred(topic string) map[messages.NodeID]int {
 	return out
 }
 
-// placeAll gives the controller its duty until nothing is left, and returns how many
-// leaderships moved. It fails where a step moves more than it may.
-func (w *world) placeAll(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
+// placeAll repeats a placement command until it changes nothing, and returns the number of leader
+// moves. It fails if a round exceeds the command's limit.
+func (w *fixture) placeAll(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
 	t.Helper()
 	for step := 0; PlacementDue(w.img, cmd, 1, w.env.static); step++ {
-		require.Less(t, step, 10_000, "it doesn't come to an end")
+		require.Less(t, step, 10_000, "placement does not terminate")
 		before := w.img
-		w.ok(cmd)
+		w.mustRun(cmd)
 		changed := 0
 		for _, topic := range w.img.Topics() {
 			for i, p := range topic.Partitions {
@@ -47,21 +48,20 @@ func (w *world) placeAll(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
 	return moved
 }
 
-// New partitions are led by all nodes alike: those of one large topic, and those of
-// many small ones.
+// Leaders of new partitions are spread evenly, both for one large topic and for many small ones.
 func TestNewLeadersAreSpread(t *testing.T) {
 	for _, factor := range []int16{1, 2, 3} {
-		w := newWorld(t, 1, 2, 3)
-		w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "large", Partitions: 60, ReplicationFactor: factor}}})
+		w := newFixture(t, 1, 2, 3)
+		w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "large", Partitions: 60, ReplicationFactor: factor}}})
 		require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.preferred("large"))
 		var small []messages.NewTopic
 		for i := range 30 {
 			small = append(small, messages.NewTopic{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: factor})
 		}
-		w.ok(messages.CreateTopics{Topics: small[:10]})
-		w.ok(messages.CreateTopics{Topics: small[10:]})
+		w.mustRun(messages.CreateTopics{Topics: small[:10]})
+		w.mustRun(messages.CreateTopics{Topics: small[10:]})
 		require.Equal(t, map[messages.NodeID]int{1: 30, 2: 30, 3: 30}, w.preferred(""))
-		w.ok(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "small-3", Count: 7}}})
+		w.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "small-3", Count: 7}}})
 		for node, n := range w.preferred("small-3") {
 			require.Contains(t, []int{2, 3}, n, "node %d", node)
 		}
@@ -69,31 +69,30 @@ func TestNewLeadersAreSpread(t *testing.T) {
 	}
 }
 
-// A cluster of one grows: its topics get the configured replicas, whoever made them,
-// and when those are in order the leaderships are spread in small steps, those of each
-// topic and of the coordinators, too.
+// When a single-node cluster is expanded, its topics get the configured replication factor. Once
+// the new replicas have caught up, leaders are rebalanced in small steps.
 func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newFixture(t, 1)
 	w.env.static = map[string]string{config.DefaultReplicationFactor: "3", config.OffsetsTopicRF: "3"}
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 1}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 1}}})
 	for i := range 12 {
-		w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: 1}}})
+		w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: 1}}})
 	}
-	alone := w.img.Offset() + 1
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "later", Partitions: 3, ReplicationFactor: 1}}})
+	singleNodeEnd := w.img.Offset() + 1
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "later", Partitions: 3, ReplicationFactor: 1}}})
 	for _, n := range []messages.NodeID{2, 3} {
-		w.ok(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
+		w.mustRun(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
 	}
 	w.env.live = []messages.NodeID{1, 2, 3}
-	cmd := messages.PlaceLeaders{Live: w.env.live, Lagging: []messages.NodeID{2, 3}, Alone: alone, Back: 7, Max: 1000}
-	require.Zero(t, w.placeAll(t, cmd), "the new nodes aren't in order yet")
+	cmd := messages.PlaceLeaders{Live: w.env.live, Lagging: []messages.NodeID{2, 3}, Alone: singleNodeEnd, Back: 7, Max: 1000}
+	require.Zero(t, w.placeAll(t, cmd), "the new nodes are still lagging")
 	behind := map[messages.NodeID][]messages.PartitionKey{}
 	for _, topic := range w.img.Topics() {
 		for i, p := range topic.Partitions {
 			require.Equal(t, messages.NodeID(1), p.Leader)
 			if topic.Name == "later" {
-				require.Len(t, p.Replicas, 1, "what was made with a choice stays")
+				require.Len(t, p.Replicas, 1, "a topic created after the expansion must keep its replication factor")
 				continue
 			}
 			require.Len(t, p.Replicas, 3)
@@ -103,7 +102,7 @@ func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
 		}
 	}
 	cmd.Lagging, cmd.Behind = nil, behind
-	require.Zero(t, w.placeAll(t, cmd), "their replicas have holes")
+	require.Zero(t, w.placeAll(t, cmd), "the new replicas are still incomplete")
 	cmd.Behind = nil
 	require.Positive(t, w.placeAll(t, cmd))
 	require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.preferred("t"))
@@ -115,11 +114,10 @@ func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
 	}
 }
 
-// While a node of the cluster is away or not in order, leaderships go to others only
-// from it, and come back to it.
-func TestLeadersAreNotSpreadWhileNodesAreAway(t *testing.T) {
-	w := newWorld(t, 1, 2, 3)
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})
+// During an outage only the failed node's leaderships move, and they return once it has caught up.
+func TestNoRebalancingWhileANodeIsDown(t *testing.T) {
+	w := newFixture(t, 1, 2, 3)
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})
 	before := slices.Clone(w.img.Topic("t").Partitions)
 	away := messages.PlaceLeaders{Live: []messages.NodeID{1, 2}, Back: 60, Max: 1000}
 	require.Equal(t, 20, w.placeAll(t, away))
@@ -133,12 +131,12 @@ func TestLeadersAreNotSpreadWhileNodesAreAway(t *testing.T) {
 	}
 }
 
-// Whatever was there before, spreading comes to an end, no topic is worse off, and only
-// replicas lead.
-func TestSpreadingEnds(t *testing.T) {
+// From any initial assignment, rebalancing terminates, makes no topic less balanced and leaves the
+// preferred replicas as leaders.
+func TestRebalancingTerminates(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 50 {
-		w := newWorld(t, 1, 2, 3, 4)
+		w := newFixture(t, 1, 2, 3, 4)
 		for i := range 1 + random.IntN(12) {
 			assignment := map[int32][]messages.NodeID{}
 			factor := 1 + random.IntN(4)
@@ -146,13 +144,13 @@ func TestSpreadingEnds(t *testing.T) {
 			for p := range int32(1 + random.IntN(9)) {
 				all := []messages.NodeID{1, 2, 3, 4}
 				random.Shuffle(4, func(a, b int) { all[a], all[b] = all[b], all[a] })
-				if random.IntN(2) == 0 { // most of the lead on one node
+				if random.IntN(2) == 0 { // skew the leaders towards one node
 					at := slices.Index(all, messages.NodeID(first+1))
 					all[0], all[at] = all[at], all[0]
 				}
 				assignment[p] = all[:factor]
 			}
-			w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("t", i), Partitions: -1, ReplicationFactor: -1, Assignment: assignment}}})
+			w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: fmt.Sprint("t", i), Partitions: -1, ReplicationFactor: -1, Assignment: assignment}}})
 		}
 		worst := map[string]int{}
 		for _, topic := range w.img.Topics() {

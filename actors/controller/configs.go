@@ -16,8 +16,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// alterConfigs decides IncrementalAlterConfigs (44) and, with Replace,
-// AlterConfigs (33): a resource is changed as a whole or not at all.
+// alterConfigs handles IncrementalAlterConfigs and, if Replace is set, AlterConfigs. Each resource
+// is changed atomically.
 func (p *plan) alterConfigs(c messages.AlterConfigs) {
 	for i, res := range c.Resources {
 		before := len(p.records)
@@ -34,13 +34,13 @@ func (p *plan) alterConfigs(c messages.AlterConfigs) {
 	}
 }
 
-// resource is what is set on a resource and what may be set.
+// resource combines a requested config change with the resource's schema and current values.
 type resource struct {
 	change messages.ResourceChange
 	set    *config.Set
-	old    map[string]string // secrets in clear
-	// shut are the secrets that can't be opened here, as they stand in the log.
-	shut map[string]string
+	old    map[string]string // current values, with secrets decrypted
+	// undecryptable holds the ciphertext of the secrets for which this node has no key.
+	undecryptable map[string]string
 }
 
 func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfigs) error {
@@ -63,7 +63,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		r.set, r.old = config.Broker(), old
 	case messages.ResourceClientMetrics:
 		if c.Name == "" {
-			return fmt.Errorf("%w: a subscription of client metrics needs a name", messages.ErrInvalidRequest)
+			return fmt.Errorf("%w: a client metrics subscription needs a name", messages.ErrInvalidRequest)
 		}
 		r.set, r.old = config.ClientMetrics(), p.img.ClientMetrics()[c.Name]
 	case messages.ResourceClusterMirror:
@@ -78,83 +78,84 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 			return err
 		}
 		r.set = config.Mirror()
-		r.open(p.env.secrets, m.Configs)
+		r.decrypt(p.env.secrets, m.Configs)
 	case messages.ResourceGroup:
 		if c.Name == "" {
-			return fmt.Errorf("%w: groups have no common default; the nodes' settings are it", messages.ErrInvalidRequest)
+			return fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs", messages.ErrInvalidRequest)
 		}
 		r.set, r.old = config.Group(), p.img.GroupConfigs()[c.Name]
 	case messages.ResourceBrokerLogger:
-		return fmt.Errorf("%w: the level of a logger is set on its node", messages.ErrInvalidRequest)
+		return fmt.Errorf("%w: log levels must be set on the node itself", messages.ErrInvalidRequest)
 	default:
 		return fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, c.Type)
 	}
-	now, err := r.apply(cmd)
+	updated, err := r.apply(cmd)
 	if err != nil {
 		return err
 	}
-	if cmd.Internal && len(r.shut) > 0 {
-		maps.Copy(now, r.shut) // what the cluster sets itself has nothing to do with them
-	} else if err := r.check(now); err != nil {
+	if cmd.Internal && len(r.undecryptable) > 0 {
+		maps.Copy(updated, r.undecryptable) // internal changes leave these secrets untouched
+	} else if err := r.check(updated); err != nil {
 		return err
 	}
 	if c.Type == messages.ResourceGroup {
-		if err := config.CheckGroup(now, p.settings()); err != nil {
+		if err := config.CheckGroup(updated, p.settings()); err != nil {
 			return err
 		}
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
-		forgetSource(r.old, now)
-		if _, ok := now[config.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
-			now[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(now).History)
+		forgetSource(r.old, updated)
+		if _, ok := updated[config.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
+			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}
 	if c.Type == messages.ResourceTopic && cmd.Internal {
-		rememberCopied(c.Changes, now)
+		rememberCopied(c.Changes, updated)
 	}
-	p.diff(c.Type, c.Name, r.before(), now)
+	p.diff(c.Type, c.Name, r.before(), updated)
 	return nil
 }
 
-// before is what was set, in clear where it opens.
+// before returns the values before the change, decrypted where possible.
 func (r resource) before() map[string]string {
-	if len(r.shut) == 0 {
+	if len(r.undecryptable) == 0 {
 		return r.old
 	}
 	out := maps.Clone(r.old)
-	maps.Copy(out, r.shut)
+	maps.Copy(out, r.undecryptable)
 	return out
 }
 
-// open takes what is set on the resource.
-func (r *resource) open(ring *secrets.Ring, values map[string]string) {
-	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values) // what doesn't open is in shut
+// decrypt fills old and undecryptable from the stored values.
+func (r *resource) decrypt(ring *secrets.Ring, values map[string]string) {
+	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values) // failures are collected below
 	for name, v := range values {
 		if _, ok := r.old[name]; !ok {
-			if r.shut == nil {
-				r.shut = make(map[string]string)
+			if r.undecryptable == nil {
+				r.undecryptable = make(map[string]string)
 			}
-			r.shut[name] = v
+			r.undecryptable[name] = v
 		}
 	}
 }
 
-// stillShut refuses a change that leaves a secret that can't be opened here: what it comes
-// to can't be checked. One that sets or removes all of them goes.
-func (r *resource) stillShut(cmd messages.AlterConfigs) error {
+// checkUndecryptable rejects a client's change unless it replaces or deletes every secret that
+// this node cannot decrypt. The resulting config could not be validated otherwise.
+func (r *resource) checkUndecryptable(cmd messages.AlterConfigs) error {
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(r.shut)) {
+	for _, name := range slices.Sorted(maps.Keys(r.undecryptable)) {
 		if cmd.Internal || cmd.Replace || slices.ContainsFunc(r.change.Changes, func(ch messages.ConfigChange) bool { return ch.Name == name }) {
 			continue
 		}
-		id, _ := secrets.Sealed(r.shut[name])
-		errs = append(errs, fmt.Errorf("%w: %s is encrypted with key %s, which the controller doesn't have or which doesn't open it: add the key to %s, or set or delete %s in the same request",
+		id, _ := secrets.Sealed(r.undecryptable[name])
+		errs = append(errs, fmt.Errorf("%w: the controller cannot decrypt %s, which is encrypted with key %s: add the key to %s, or set or delete %s in the same request",
 			messages.ErrPolicyViolation, name, id, config.SecretsKeyFile, name))
 	}
 	return errors.Join(errs...)
 }
 
-// brokerConfigs returns what is set on one node, or for "" on all of them.
+// brokerConfigs returns the dynamic configs of a node, or the cluster-wide defaults if name is
+// empty.
 func (p *plan) brokerConfigs(name string) (map[string]string, error) {
 	if name == "" {
 		return p.img.BrokerDefaultConfig(), nil
@@ -166,17 +167,17 @@ func (p *plan) brokerConfigs(name string) (map[string]string, error) {
 	return p.img.BrokerOwnConfig(messages.NodeID(id)), nil
 }
 
-// apply returns what is set after the change, as a fresh map.
+// apply returns a new map with the values after the change.
 func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
-	now := maps.Clone(r.old)
-	if now == nil {
-		now = make(map[string]string)
+	updated := maps.Clone(r.old)
+	if updated == nil {
+		updated = make(map[string]string)
 	}
 	if cmd.Replace {
 		for key := range r.old {
-			// What the cluster itself has set isn't the client's to replace.
+			// A replacement keeps the configs that the cluster manages itself.
 			if r.set.Settable(key) == nil && key != config.MirrorConfigsPending || r.set.Lookup(key) == nil {
-				delete(now, key)
+				delete(updated, key)
 			}
 		}
 	}
@@ -194,20 +195,20 @@ func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
 		if cmd.Replace {
 			ch.Op = messages.ConfigSet
 		}
-		errs = append(errs, r.applyOne(now, ch))
+		errs = append(errs, r.applyOne(updated, ch))
 	}
-	return now, errors.Join(append(errs, r.stillShut(cmd))...)
+	return updated, errors.Join(append(errs, r.checkUndecryptable(cmd))...)
 }
 
-// settable refuses what the asker may not touch. The mirror manager may set the
-// source's cluster id; mirror.name has requests of its own, whoever asks. A key
-// that this build doesn't know may be deleted.
+// settable rejects changes that the requester may not make. Only internal requests may set the
+// source's cluster id, and mirror.name changes only through the mirror APIs. Keys unknown to this
+// build may be deleted.
 func (r resource) settable(ch messages.ConfigChange, internal bool) error {
 	if r.change.Type == messages.ResourceClusterMirror && internal && ch.Name == config.MirrorSourceClusterID {
 		return nil
 	}
 	if ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
-		return nil // what isn't set is gone already
+		return nil
 	}
 	if err := r.set.Settable(ch.Name); err != nil {
 		return err
@@ -215,16 +216,16 @@ func (r resource) settable(ch messages.ConfigChange, internal bool) error {
 	if r.change.Type == messages.ResourceTopic && messages.IsInternalTopic(r.change.Name) {
 		switch ch.Name {
 		case config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.CompressionType:
-			return fmt.Errorf("%w: %s of internal topic %s is the cluster's own", messages.ErrPolicyViolation, ch.Name, r.change.Name)
+			return fmt.Errorf("%w: %s of internal topic %s cannot be changed", messages.ErrPolicyViolation, ch.Name, r.change.Name)
 		}
 	}
 	return nil
 }
 
-func (r resource) applyOne(now map[string]string, ch messages.ConfigChange) error {
+func (r resource) applyOne(updated map[string]string, ch messages.ConfigChange) error {
 	switch ch.Op {
 	case messages.ConfigDelete:
-		delete(now, ch.Name)
+		delete(updated, ch.Name)
 		return nil
 	case messages.ConfigSet, messages.ConfigAppend, messages.ConfigSubtract:
 	default:
@@ -235,17 +236,17 @@ func (r resource) applyOne(now map[string]string, ch messages.ConfigChange) erro
 	}
 	d := r.set.Lookup(ch.Name)
 	if _, sealed := secrets.Sealed(*ch.Value); sealed && d != nil && d.Sensitive() {
-		return fmt.Errorf("%w: %s begins like an encrypted value of the metadata log, which no value may", messages.ErrInvalidConfig, ch.Name)
+		return fmt.Errorf("%w: the value of %s starts with the prefix reserved for encrypted values", messages.ErrInvalidConfig, ch.Name)
 	}
 	if ch.Op == messages.ConfigSet {
-		now[ch.Name] = *ch.Value
+		updated[ch.Name] = *ch.Value
 		return nil
 	}
 	if d.Type != config.TypeList {
-		return fmt.Errorf("%w: %s is no list, nothing can be appended or subtracted", messages.ErrInvalidConfig, ch.Name)
+		return fmt.Errorf("%w: %s is not a list, so APPEND and SUBTRACT are not allowed", messages.ErrInvalidConfig, ch.Name)
 	}
-	// Lists that aren't set start from their default (OP-10).
-	value, ok := now[ch.Name]
+	// APPEND and SUBTRACT on an unset list start from its default value.
+	value, ok := updated[ch.Name]
 	if !ok && d.Default != nil {
 		value = *d.Default
 	}
@@ -255,31 +256,30 @@ func (r resource) applyOne(now map[string]string, ch messages.ConfigChange) erro
 	} else {
 		items = slices.DeleteFunc(items, func(i string) bool { return slices.Contains(given, i) })
 	}
-	now[ch.Name] = messages.FormatList(items)
+	updated[ch.Name] = messages.FormatList(items)
 	return nil
 }
 
-// check validates what is set after the change. Keys of another build that were
-// set before don't stand in the way.
-func (r resource) check(now map[string]string) error {
-	known := make(map[string]string, len(now))
+// check validates the values after the change. It ignores unchanged keys that this build does not
+// know.
+func (r resource) check(updated map[string]string) error {
+	known := make(map[string]string, len(updated))
 	var errs []error
-	for _, key := range slices.Sorted(maps.Keys(now)) {
-		old, was := r.old[key]
-		if r.set.Lookup(key) == nil && was && old == now[key] {
+	for _, key := range slices.Sorted(maps.Keys(updated)) {
+		old, before := r.old[key]
+		if r.set.Lookup(key) == nil && before && old == updated[key] {
 			continue
 		}
-		known[key] = now[key]
+		known[key] = updated[key]
 	}
 	errs = append(errs, r.set.Validate(known))
 	if r.change.Type == messages.ResourceClusterMirror && errors.Join(errs...) == nil {
-		errs = append(errs, checkMirrorConnection(now))
+		errs = append(errs, checkMirrorConnection(updated))
 	}
 	return errors.Join(errs...)
 }
 
-// checkMirrorConnection checks the connection settings against each other, as
-// the fetcher will read them.
+// checkMirrorConnection validates the connection settings with the parser that fetchers use.
 func checkMirrorConnection(values map[string]string) error {
 	if strings.TrimSpace(values[config.BootstrapServers]) == "" {
 		return fmt.Errorf("%w: %s is required", messages.ErrInvalidConfig, config.BootstrapServers)
@@ -288,23 +288,23 @@ func checkMirrorConnection(values map[string]string) error {
 	return err
 }
 
-// forgetSource drops the remembered cluster id of the source when a connection
-// setting changes: the operator may point the mirror at another cluster (OP-36).
-func forgetSource(old, now map[string]string) {
+// forgetSource clears the stored source cluster id when a connection setting changes, because the
+// operator may be pointing the mirror at another cluster.
+func forgetSource(old, updated map[string]string) {
 	for _, key := range config.Mirror().Names() {
-		was, had := old[key]
-		is, has := now[key]
-		if config.ConnectionSetting(key) && (had != has || was != is) {
-			delete(now, config.MirrorSourceClusterID)
+		before, had := old[key]
+		current, has := updated[key]
+		if config.ConnectionSetting(key) && (had != has || before != current) {
+			delete(updated, config.MirrorSourceClusterID)
 			return
 		}
 	}
 }
 
-// rememberCopied keeps the list of keys that the mirror copied to the topic
-// (OP-28): set = copied, deleted = not any more.
-func rememberCopied(changes []messages.ConfigChange, now map[string]string) {
-	copied := messages.ParseList(now[config.MirrorCopiedConfigs])
+// rememberCopied updates the topic's list of configs that were copied from the source. The config
+// sync only ever deletes keys on that list.
+func rememberCopied(changes []messages.ConfigChange, updated map[string]string) {
+	copied := messages.ParseList(updated[config.MirrorCopiedConfigs])
 	for _, ch := range changes {
 		copied = slices.DeleteFunc(copied, func(k string) bool { return k == ch.Name })
 		if ch.Op != messages.ConfigDelete {
@@ -313,35 +313,36 @@ func rememberCopied(changes []messages.ConfigChange, now map[string]string) {
 	}
 	slices.Sort(copied)
 	if len(copied) == 0 {
-		delete(now, config.MirrorCopiedConfigs)
+		delete(updated, config.MirrorCopiedConfigs)
 		return
 	}
-	now[config.MirrorCopiedConfigs] = messages.FormatList(copied)
+	updated[config.MirrorCopiedConfigs] = messages.FormatList(copied)
 }
 
-// diff adds the records that lead from old to now.
-func (p *plan) diff(typ messages.ResourceType, name string, old, now map[string]string) {
+// diff adds a record for every key that differs between the two maps.
+func (p *plan) diff(typ messages.ResourceType, name string, old, updated map[string]string) {
 	keys := maps.Clone(old)
 	if keys == nil {
 		keys = make(map[string]string)
 	}
-	maps.Copy(keys, now)
+	maps.Copy(keys, updated)
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		was, had := old[key]
-		is, has := now[key]
+		before, had := old[key]
+		current, has := updated[key]
 		switch {
-		case has && (!had || was != is):
-			p.setConfig(typ, name, key, &is)
+		case has && (!had || before != current):
+			p.setConfig(typ, name, key, &current)
 		case had && !has:
 			p.setConfig(typ, name, key, nil)
 		}
 	}
 }
 
-// expectConnection refuses what was decided while a mirror had other connection settings.
+// expectConnection rejects a command that was planned under different connection settings, since
+// it may be based on another source cluster.
 func expectConnection(m *metadata.Mirror, expect map[string]string) error {
 	if expect != nil && !maps.Equal(actors.ConnectionConfigs(m.Configs), expect) {
-		return fmt.Errorf("%w: the connection settings of mirror %s are other ones by now", messages.ErrSettingsChanged, m.Name)
+		return fmt.Errorf("%w: the connection settings of mirror %s have changed", messages.ErrSettingsChanged, m.Name)
 	}
 	return nil
 }

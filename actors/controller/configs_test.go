@@ -20,7 +20,7 @@ func TestAlterConfigs(t *testing.T) {
 		name string
 		cmd  messages.AlterConfigs
 		want error
-		key  string // to look at afterwards, "" = nothing
+		key  string // config to check afterwards, if any
 		now  string
 	}{
 		{"set", alter(topic, "t", set("retention.ms", "7")...), nil, "retention.ms", "7"},
@@ -29,7 +29,7 @@ func TestAlterConfigs(t *testing.T) {
 		{"append to the default", alter(topic, "t", op("cleanup.policy", messages.ConfigAppend, "compact")), nil, "cleanup.policy", "delete,compact"},
 		{"append again", alter(topic, "t", op("cleanup.policy", messages.ConfigAppend, "delete")), nil, "cleanup.policy", "delete"},
 		{"subtract", alter(topic, "t", op("cleanup.policy", messages.ConfigSubtract, "delete")), nil, "cleanup.policy", ""},
-		{"append to no list", alter(topic, "t", op("retention.ms", messages.ConfigAppend, "1")), messages.ErrInvalidConfig, "retention.ms", "5"},
+		{"append to a scalar", alter(topic, "t", op("retention.ms", messages.ConfigAppend, "1")), messages.ErrInvalidConfig, "retention.ms", "5"},
 		{"unknown operation", alter(topic, "t", op("retention.ms", 9, "1")), messages.ErrInvalidRequest, "", ""},
 		{"no value", alter(topic, "t", messages.ConfigChange{Name: "retention.ms"}), messages.ErrInvalidRequest, "", ""},
 		{"unknown key", alter(topic, "t", set("nope", "1")...), messages.ErrInvalidConfig, "", ""},
@@ -49,18 +49,18 @@ func TestAlterConfigs(t *testing.T) {
 		{"unknown mirror", alter(mirror, "none", set("bootstrap.servers", "h:1")...), messages.ErrUnknownMirror, "", ""},
 		{"mirror without bootstrap", alter(mirror, "m", del("bootstrap.servers")), messages.ErrInvalidConfig, "", ""},
 		{"mirror BKS", alter(mirror, "m", set("ssl.keystore.type", "BKS")...), messages.ErrInvalidConfig, "", ""},
-		{"mirror SASL without login", alter(mirror, "m", set("security.protocol", "SASL_PLAINTEXT")...), messages.ErrInvalidConfig, "", ""},
+		{"mirror SASL without credentials", alter(mirror, "m", set("security.protocol", "SASL_PLAINTEXT")...), messages.ErrInvalidConfig, "", ""},
 		{"source id by a client", alter(mirror, "m", set(config.MirrorSourceClusterID, "x")...), messages.ErrInvalidConfig, "", ""},
 		{"other resource", alter(8, "1", set("a", "b")...), messages.ErrInvalidRequest, "", ""},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.createMirror("m")
 			w.topic("t", 1)
-			w.ok(alter(topic, "t", set("retention.ms", "5")...))
+			w.mustRun(alter(topic, "t", set("retention.ms", "5")...))
 			before := w.img.Offset()
-			wantItems(t, w.do(tt.cmd), tt.want)
+			wantItems(t, w.run(tt.cmd), tt.want)
 			if tt.want != nil && w.img.Offset() != before {
 				t.Fatal("refused, yet something was written")
 			}
@@ -71,8 +71,8 @@ func TestAlterConfigs(t *testing.T) {
 	}
 }
 
-func TestAlterConfigsBrokersAndSeveral(t *testing.T) {
-	w := newWorld(t)
+func TestAlterConfigsOfSeveralResources(t *testing.T) {
+	w := newFixture(t)
 	w.topic("t", 1)
 	cmd := messages.AlterConfigs{Resources: []messages.ResourceChange{
 		{Type: messages.ResourceBroker, Name: "", Changes: set("log.retention.ms", "1", "mirror.num.replica.fetchers", "2")},
@@ -81,7 +81,7 @@ func TestAlterConfigsBrokersAndSeveral(t *testing.T) {
 		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "1")},
 		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "2")},
 	}}
-	wantItems(t, w.do(cmd), nil, messages.ErrUnknownTopicOrPartition, nil, nil, messages.ErrInvalidRequest)
+	wantItems(t, w.run(cmd), nil, messages.ErrUnknownTopicOrPartition, nil, nil, messages.ErrInvalidRequest)
 	if got := w.img.BrokerConfig(1); !maps.Equal(got, map[string]string{"log.retention.ms": "1", "mirror.num.replica.fetchers": "3"}) {
 		t.Fatalf("node 1: %v", got)
 	}
@@ -89,24 +89,24 @@ func TestAlterConfigsBrokersAndSeveral(t *testing.T) {
 		t.Fatalf("node 2: %v", got)
 	}
 	before := w.img.Offset()
-	w.ok(alter(messages.ResourceTopic, "t", set("retention.ms", "1")...))
+	w.mustRun(alter(messages.ResourceTopic, "t", set("retention.ms", "1")...))
 	if w.img.Offset() != before {
 		t.Fatal("the same value wrote something")
 	}
 }
 
 func TestMirrorManagerAltersConfigs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.createMirror("m")
 	w.start("m", "t")
 	w.topic("plain", 1)
 	internal := func(typ messages.ResourceType, name string, changes ...messages.ConfigChange) messages.Outcome {
 		c := alter(typ, name, changes...)
 		c.Internal = true
-		return w.do(c)
+		return w.run(c)
 	}
-	// OP-28: which keys were copied stays with the topic.
-	w.ok(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
+	// The topic records which configs were copied from the source.
+	w.mustRun(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
 	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
 	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {
 		t.Fatalf("copied %q", got)
@@ -116,37 +116,37 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 		t.Fatalf("copied %q, configs %v", got, w.img.Topic("t").Configs)
 	}
 	wantItems(t, internal(messages.ResourceTopic, "plain", set("retention.ms", "5")...), messages.ErrInvalidMirrorStates)
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
 	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "6")...), messages.ErrInvalidMirrorStates)
 
-	// OP-36: the source's id stays until a connection setting changes.
+	// The source's cluster id is kept until a connection setting changes.
 	id := func() string { return w.img.Mirror("m").Configs[config.MirrorSourceClusterID] }
 	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
-	w.ok(alter(messages.ResourceClusterMirror, "m", set("mirror.topics.include", "a", "mirror.topic.properties.exclude", "b")...))
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
-	w.ok(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // the same
+	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("mirror.topics.include", "a", "mirror.topic.properties.exclude", "b")...))
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
+	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // unchanged value
 	if id() != "src" {
 		t.Fatalf("source id %q", id())
 	}
-	w.ok(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...))
+	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...))
 	if id() != "" {
 		t.Fatalf("source id %q after the connection changed", id())
 	}
 	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
-	w.ok(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...).Resources})
+	w.mustRun(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...).Resources})
 	if id() != "src" {
 		t.Fatalf("source id %q after a replacement that leaves the connection", id())
 	}
 }
 
-// TestGroupConfigs: groups have configs before they exist; keys and values are checked.
+// Group configs are validated and can be set before the group exists.
 func TestGroupConfigs(t *testing.T) {
-	w := newWorld(t)
-	wantItems(t, w.do(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "50000")...)), nil)
+	w := newFixture(t)
+	wantItems(t, w.run(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "50000")...)), nil)
 	if got := w.img.GroupConfigs()["g"]["consumer.session.timeout.ms"]; got != "50000" {
 		t.Fatalf("%q", got)
 	}
-	wantItems(t, w.do(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "0")...)), messages.ErrInvalidConfig)
-	wantItems(t, w.do(alter(messages.ResourceGroup, "g", set("retention.ms", "1")...)), messages.ErrInvalidConfig)
-	wantItems(t, w.do(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)), messages.ErrInvalidRequest)
+	wantItems(t, w.run(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "0")...)), messages.ErrInvalidConfig)
+	wantItems(t, w.run(alter(messages.ResourceGroup, "g", set("retention.ms", "1")...)), messages.ErrInvalidConfig)
+	wantItems(t, w.run(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)), messages.ErrInvalidRequest)
 }

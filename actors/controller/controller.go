@@ -17,36 +17,35 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Store is the metadata log as the controller needs it; *metadata.Store
-// is one.
+// Store is the controller's view of the metadata log. [metadata.Store] implements it.
 type Store interface {
 	Image() *metadata.Image
 	AppendAll(ctx context.Context, changes []metadata.Change) ([]int64, error)
 }
 
-// Options of NewController. Node, ClusterID, Store, Live, Clock and
-// Logger are required.
+// Options configures a [Controller]. Node, ClusterID, Store, Live, Clock and Logger are required.
 type Options struct {
 	Node messages.NodeID
-	// ClusterID founds the cluster when the log is empty; it is not looked at later.
+	// ClusterID is written to an empty metadata log to bootstrap the cluster. Otherwise it is
+	// ignored.
 	ClusterID string
 	Store     Store
-	// Claim makes the node the leader of the metadata partition under an epoch,
-	// before the claim is written; cluster.Replica.Claim is one. nil: nothing to do.
+	// Claim, if set, makes this node the leader of the metadata partition in the given epoch. It
+	// is called before the claim record is written.
 	Claim func(ctx context.Context, epoch int32) error
-	// Live lists the nodes that may get replicas now. It must not block.
+	// Live lists the nodes to which replicas may be assigned. It must not block.
 	Live func() []messages.NodeID
-	// Static is the settings of the node's file.
+	// Static holds the settings from the node's config file.
 	Static map[string]string
-	// Secrets are the keys that secrets are written with; nil: they are written in clear.
+	// Secrets encrypts sensitive values in the metadata log. If nil, they are stored in plaintext.
 	Secrets *secrets.Ring
-	// Others is nil in a cluster of one, whose node is always the controller.
+	// Others is nil in a single-node cluster, where this node is always the controller.
 	Others *Peers
 
-	CommandsMax   int           // commands waiting at a time, more wait in Submit; default 1000
-	SubmitTimeout time.Duration // of Submit without a deadline; default 30 s
-	AppendTimeout time.Duration // of one append to the metadata log; default 30 s
-	RetryDelay    time.Duration // between attempts to become controller; default 1 s
+	CommandsMax   int           // commands in progress before Submit blocks; default 1000
+	SubmitTimeout time.Duration // limit for one Submit call; default 30 s
+	AppendTimeout time.Duration // limit for one append to the metadata log; default 30 s
+	RetryDelay    time.Duration // delay between attempts to become the controller; default 1 s
 
 	Clock  clock.Clock
 	Logger *zap.Logger
@@ -71,23 +70,22 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Peers is what a node of several needs to be controller when it is its
-// turn, and to hand commands to whoever is. All fields are required; none of the
-// functions may block, but Remote.
+// Peers provides controller election and command forwarding in a multi-node cluster. All fields
+// are required. Only Remote and WaitFor may block.
 type Peers struct {
 	// Candidate reports whether this node may claim the metadata log now.
 	Candidate func() bool
-	// Remote has the controller on another node decide a command.
+	// Remote sends a command to the controller on another node.
 	Remote func(ctx context.Context, node messages.NodeID, command messages.ForwardedCommand) messages.Outcome
 	// WaitFor waits until this node's image is at or above an offset.
 	WaitFor func(ctx context.Context, offset int64) error
-	// Duty is a command that the controller gives itself; nil: nothing is to be done.
-	// It is asked every Interval.
+	// Duty returns a command that the active controller should run on its own initiative, such as
+	// moving leaders, or nil. It is called every Interval.
 	Duty     func(*metadata.Image) messages.Command
 	Interval time.Duration
 }
 
-// Validate reports every fault of o.
+// Validate reports all invalid options.
 func (o Options) Validate() error {
 	var errs []error
 	for _, c := range []struct {
@@ -109,25 +107,23 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Controller is the Go face of the controller actor of a node: it claims the
-// metadata log and turns commands into records, one atomic batch per command.
-// All methods may be called from any goroutine.
+// Controller is the handle of a node's controller actor, which claims the metadata log and writes
+// one atomic batch of records per command. It is safe for concurrent use.
 type Controller struct {
 	opts    Options
 	root    *actor.RootContext
 	pid     *actor.PID
-	credits chan struct{} // one per command on its way
+	credits chan struct{} // semaphore with one slot per command in progress
 	closing atomic.Bool
-	closed  chan struct{} // closed at the end of Close
+	closed  chan struct{} // closed when Close has finished
 	claimed chan struct{} // closed after the first claim
-	jobs    atomic.Uint64 // numbers appends across restarts of the actor
+	jobs    atomic.Uint64 // job counter that survives actor restarts
 }
 
-// errControllerClosed: Submit after Close.
 var errControllerClosed = fmt.Errorf("%w: the controller is stopped", messages.ErrNotController)
 
-// New starts the actor, which at once begins to claim the metadata log.
-// ctx carries values only. The caller closes the controller before the store.
+// New starts the controller actor, which immediately tries to claim the metadata log. It runs
+// until Close, even if ctx is canceled. Close the controller before the store.
 func New(ctx context.Context, system *actor.ActorSystem, opts Options) (*Controller, error) {
 	if err := opts.Validate(); err != nil {
 		return nil, err
@@ -161,21 +157,20 @@ func (c *Controller) WaitClaimed(ctx context.Context) error {
 	}
 }
 
-// Submit has a command decided and made durable, by whichever node is controller,
-// and returns its outcome once this node's image shows it. Without an answer in time the outcome's error wraps
-// messages.ErrTimedOut, and whether the change was made is not known. The
-// command must not be changed afterwards.
+// Submit runs a command on the active controller and returns once the result is durable and
+// visible in this node's image. If the outcome's error wraps [messages.ErrTimedOut], the change
+// may or may not have been made. The caller must not modify cmd afterwards.
 func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout, fmt.Errorf("%w: no answer of the controller within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout, fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
 	defer cancel()
 	if c.opts.Others != nil {
-		return c.submitAnywhere(ctx, who, cmd)
+		return c.submitToActive(ctx, who, cmd)
 	}
-	return c.submitHere(ctx, who, cmd)
+	return c.submitLocal(ctx, who, cmd)
 }
 
-// submitHere has this node's actor decide.
-func (c *Controller) submitHere(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+// submitLocal runs a command on this node's actor without forwarding it.
+func (c *Controller) submitLocal(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	refused := func() messages.Outcome {
 		err := context.Cause(ctx)
 		if !errors.Is(err, messages.ErrTimedOut) {
@@ -195,14 +190,14 @@ func (c *Controller) submitHere(ctx context.Context, who messages.Requester, cmd
 	}
 	defer func() { <-c.credits }()
 	reply := make(chan messages.Outcome, 1)
-	c.root.Send(c.pid, &controllerSubmit{cmd: cmd, who: who, gone: ctx.Done(), reply: reply})
+	c.root.Send(c.pid, &submission{cmd: cmd, who: who, abandoned: ctx.Done(), reply: reply})
 	select {
 	case out := <-reply:
 		return out
 	case <-ctx.Done():
 		return refused()
 	case <-c.closed:
-		// The actor answers what it had when it stopped, if it still could.
+		// Prefer the actor's own response if it sent one while stopping.
 		select {
 		case out := <-reply:
 			return out
@@ -212,8 +207,7 @@ func (c *Controller) submitHere(ctx context.Context, who messages.Requester, cmd
 	}
 }
 
-// Close stops the actor and waits for the append that is under way. It may be
-// called twice.
+// Close stops the actor and waits for any append in flight. It is idempotent.
 func (c *Controller) Close() error {
 	if !c.closing.CompareAndSwap(false, true) {
 		<-c.closed

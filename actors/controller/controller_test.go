@@ -18,15 +18,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// memoryStore is a metadata log in memory with faults.
+// memoryStore is an in-memory metadata log with fault injection.
 type memoryStore struct {
 	mu      sync.Mutex
 	img     *metadata.Image
 	appends int
 	who     []messages.Requester
 
-	fail  func(changes []metadata.Change) (landed bool, err error) // asked before each append; nil = no fault
-	block chan struct{}                                            // appends wait for it to close; nil = no
+	fail  func(changes []metadata.Change) (landed bool, err error) // if set, decides whether an append fails
+	block chan struct{}                                            // if set, appends wait until it is closed
 }
 
 func (s *memoryStore) Image() *metadata.Image { s.mu.Lock(); defer s.mu.Unlock(); return s.img }
@@ -100,7 +100,7 @@ func newTopic(name string) messages.CreateTopics {
 
 var alice = messages.Requester{Principal: "User:alice", RequestID: "r"}
 
-func TestControllerTakesManyCommands(t *testing.T) {
+func TestConcurrentCommands(t *testing.T) {
 	s := &memoryStore{img: metadata.EmptyImage()}
 	claims := make(chan int32, 4)
 	c := startController(t, s, func(o *Options) {
@@ -115,7 +115,7 @@ func TestControllerTakesManyCommands(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() {
-			out := c.Submit(t.Context(), alice, newTopic(fmt.Sprintf("t%d", i/2))) // each name twice: one wins
+			out := c.Submit(t.Context(), alice, newTopic(fmt.Sprintf("t%d", i/2))) // two commands race for each name
 			if out.Err != nil || s.Image().Offset() < out.Offset || s.Image().Topic(fmt.Sprintf("t%d", i/2)) == nil {
 				t.Errorf("%+v", out)
 			}
@@ -146,7 +146,7 @@ func TestControllerGroupsCommands(t *testing.T) {
 		for i := range n {
 			go func() { outs <- c.Submit(t.Context(), alice, newTopic(fmt.Sprint(i/2))) }()
 		}
-		synctest.Wait() // one is being written, the others wait
+		synctest.Wait() // one command is in flight and the others are queued
 		close(block)
 		exists := 0
 		for range n {
@@ -158,7 +158,7 @@ func TestControllerGroupsCommands(t *testing.T) {
 				exists++
 			}
 		}
-		if s.appends != 3 || exists != n/2 || len(s.who) != 1+n/2 { // the claim, the first, the rest together
+		if s.appends != 3 || exists != n/2 || len(s.who) != 1+n/2 { // appends: the claim, the first command, and all others together
 			t.Fatalf("%d appends, %d refused, %d changes", s.appends, exists, len(s.who))
 		}
 	})
@@ -176,7 +176,8 @@ func TestControllerClaimsAgainAfterAnUnknownAppend(t *testing.T) {
 			if out := c.Submit(t.Context(), alice, newTopic(name)); !errors.Is(out.Err, messages.ErrStorage) {
 				t.Fatalf("%s: %v", name, out.Err)
 			}
-			// While the log fails, commands wait; afterwards they see what landed.
+			// Commands wait while appends fail. Afterwards they see whether the failed append was
+			// written.
 			done := make(chan messages.Outcome)
 			go func() { done <- c.Submit(t.Context(), alice, newTopic(name)) }()
 			time.Sleep(2500 * time.Millisecond)
@@ -189,15 +190,15 @@ func TestControllerClaimsAgainAfterAnUnknownAppend(t *testing.T) {
 	})
 }
 
-// TestControllerSaysWhatBecameOfAChange: NOT_CONTROLLER only if nothing was done, so that who
-// asks again can't do it twice.
-func TestControllerSaysWhatBecameOfAChange(t *testing.T) {
+// Callers retry on NOT_CONTROLLER, so it must never be returned for a change that may have been
+// applied.
+func TestNotControllerMeansNothingWasWritten(t *testing.T) {
 	for name, row := range map[string]struct{ fault, want, never error }{
-		"refused":    {fmt.Errorf("injected: %w", messages.ErrNotLeader), messages.ErrNotController, messages.ErrStorage},
-		"cut off":    {fmt.Errorf("injected: %w: %w", messages.ErrNotLeader, messages.ErrTimedOut), messages.ErrTimedOut, messages.ErrNotLeader},
-		"not seen":   {fmt.Errorf("injected: %w", metadata.ErrMissed), messages.ErrTimedOut, messages.ErrNotController},
-		"by another": {fmt.Errorf("injected: %w", metadata.ErrStale), messages.ErrNotController, messages.ErrStorage},
-		"disk":       {errors.New("injected"), messages.ErrStorage, messages.ErrNotController},
+		"refused":                 {fmt.Errorf("injected: %w", messages.ErrNotLeader), messages.ErrNotController, messages.ErrStorage},
+		"isolated":                {fmt.Errorf("injected: %w: %w", messages.ErrNotLeader, messages.ErrTimedOut), messages.ErrTimedOut, messages.ErrNotLeader},
+		"result missed":           {fmt.Errorf("injected: %w", metadata.ErrMissed), messages.ErrTimedOut, messages.ErrNotController},
+		"claimed by another node": {fmt.Errorf("injected: %w", metadata.ErrStale), messages.ErrNotController, messages.ErrStorage},
+		"disk":                    {errors.New("injected"), messages.ErrStorage, messages.ErrNotController},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -205,7 +206,7 @@ func TestControllerSaysWhatBecameOfAChange(t *testing.T) {
 				c := startController(t, s, nil)
 				require.NoError(t, c.WaitClaimed(t.Context()))
 				s.setFault(func([]metadata.Change) (bool, error) { return false, row.fault })
-				if out := c.submitHere(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, row.want) || errors.Is(out.Err, row.never) {
+				if out := c.submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, row.want) || errors.Is(out.Err, row.never) {
 					t.Fatalf("%v", out.Err)
 				}
 				s.setFault(nil)
@@ -241,7 +242,7 @@ func TestControllerDeadlines(t *testing.T) {
 		s.block = block
 		s.mu.Unlock()
 		var wg sync.WaitGroup
-		for i := range 4 { // one in flight, one waiting, two without a credit
+		for i := range 4 { // one in flight, one queued, two blocked by CommandsMax
 			wg.Go(func() {
 				start := time.Now()
 				out := c.Submit(t.Context(), alice, newTopic(fmt.Sprint(i)))
@@ -257,14 +258,14 @@ func TestControllerDeadlines(t *testing.T) {
 			t.Errorf("%+v", out)
 		}
 		close(block)
-		// What nobody waits for any more isn't done late: only the one in flight was.
+		// Abandoned commands are dropped. Only the one that was already in flight takes effect.
 		if out := c.Submit(t.Context(), alice, newTopic("last")); out.Err != nil || len(s.Image().Topics()) != 2 {
 			t.Errorf("%+v, %d topics", out, len(s.Image().Topics()))
 		}
 	})
 }
 
-func TestControllerCloseAnswersEverybody(t *testing.T) {
+func TestCloseFailsPendingCommands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
@@ -334,7 +335,7 @@ func TestControllerServesBumps(t *testing.T) {
 		t.Fatalf("%+v", p)
 	}
 	if who := s.who[len(s.who)-1]; who != (messages.Requester{Principal: "User:node-7", RequestID: "bus"}) {
-		t.Fatalf("asked by %+v", who)
+		t.Fatalf("requested by %+v", who)
 	}
 	if _, err := requestBumps(t.Context(), func(ctx context.Context, _ []byte) ([]byte, error) { return c.HandleBump(ctx, []byte{9, 9}), nil }, 7, nil); !errors.Is(err, messages.ErrInvalidRequest) {
 		t.Fatalf("garbage: %v", err)

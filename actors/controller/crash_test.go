@@ -21,25 +21,25 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// controllerNode is a controller on the real metadata log: segments, journal,
-// checkpoints, store and snapshots, on a file system that crashes.
+// controllerNode runs a controller with the real metadata log on a file system that can simulate
+// crashes.
 type controllerNode struct {
-	// claim wraps how the metadata log is claimed; nil: it doesn't.
+	// claim, if set, wraps the function that claims the metadata log.
 	claim   func(func(context.Context, int32) error) func(context.Context, int32) error
 	secrets *secrets.Ring
-	log     *zap.Logger // of the store; nil: nobody reads it
+	log     *zap.Logger // optional logger for the store
 	c       *Controller
 	store   *metadata.Store
 	close   []func()
 }
 
-func (n *controllerNode) shut() {
+func (n *controllerNode) shutdown() {
 	for _, f := range slices.Backward(n.close) {
 		f()
 	}
 }
 
-// openControllerNode returns nil where the file system crashed on the way.
+// openControllerNode returns nil if the file system crashes during startup.
 func openControllerNode(ctx context.Context, t *testing.T, fsys *faultfs.FS) *controllerNode {
 	t.Helper()
 	n := &controllerNode{}
@@ -47,7 +47,7 @@ func openControllerNode(ctx context.Context, t *testing.T, fsys *faultfs.FS) *co
 	if err == nil {
 		return n
 	}
-	n.shut()
+	n.shutdown()
 	if !fsys.Crashed() {
 		t.Fatalf("open: %v", err)
 	}
@@ -62,7 +62,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	if err != nil {
 		return err
 	}
-	n.close = append(n.close, func() { _ = manager.Close() }) // after a crash it can't but fail
+	n.close = append(n.close, func() { _ = manager.Close() }) // always fails after a crash
 	checkpoints, err := replica.OpenCheckpoints(fsys, dir, zap.NewNop())
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	n.close = append(n.close, func() { _ = n.c.Close() })
 	claimed, stop := context.WithCancel(ctx)
 	defer stop()
-	go func() { // nothing comes after a crash: don't wait for it
+	go func() { // stop waiting for the claim after a crash
 		for !fsys.Crashed() && claimed.Err() == nil {
 			_ = clock.Wall{}.Sleep(claimed, 5*time.Millisecond)
 		}
@@ -106,8 +106,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	return n.c.WaitClaimed(claimed)
 }
 
-// TestControllerCrashes: whatever the controller has acknowledged is there after
-// any crash, power cuts included, and nothing is half there.
+// Acknowledged commands survive any crash or power failure, and no command is partially applied.
 func TestControllerCrashes(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -123,12 +122,12 @@ func TestControllerCrashes(t *testing.T) {
 				if n := openControllerNode(t.Context(), t, fsys); n != nil {
 					checkAcked(t, n.store.Image(), acked)
 					next = driveController(t, n, acked, next)
-					n.shut()
+					n.shutdown()
 				}
 				fsys = fsys.Restart([]faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome}[rng.IntN(3)], rng)
 			}
 			if len(acked) == 0 {
-				t.Fatal("nothing was acknowledged: the test tests nothing")
+				t.Fatal("no command was acknowledged, so nothing was verified")
 			}
 		})
 	}
@@ -143,7 +142,7 @@ func checkAcked(t *testing.T, img *metadata.Image, acked map[string]int32) {
 	}
 	for _, topic := range img.Topics() {
 		if len(topic.Partitions) != 3 {
-			t.Fatalf("topic %s is half there", topic.Name)
+			t.Fatalf("topic %s was only partially created", topic.Name)
 		}
 	}
 }
@@ -171,10 +170,9 @@ func driveController(t *testing.T, n *controllerNode, acked map[string]int32, ne
 	return next
 }
 
-// TestControllerClaimsAboveTaken: a node that claimed the metadata log and died, or was
-// cut off, before it wrote its record leaves an epoch behind that the image doesn't
-// show. The next one claims above it, and doesn't try the same again and again.
-func TestControllerClaimsAboveTaken(t *testing.T) {
+// A node that claims the journal and fails before writing its record leaves an epoch that the
+// image does not show. The next controller must claim a higher one.
+func TestClaimSkipsFencedEpochs(t *testing.T) {
 	fsys := faultfs.New()
 	if err := fsys.MkdirAll("/data"); err != nil {
 		t.Fatal(err)
@@ -189,7 +187,7 @@ func TestControllerClaimsAboveTaken(t *testing.T) {
 			return claim(ctx, epoch)
 		}
 	}}
-	defer n.shut()
+	defer n.shutdown()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := n.open(ctx, fsys); err != nil {

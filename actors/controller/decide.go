@@ -10,34 +10,32 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// controllerEnv is what the core knows beside the image and the command.
-type controllerEnv struct {
-	node   messages.NodeID         // the controller's own node
-	live   []messages.NodeID       // nodes that may get replicas
-	static map[string]string       // settings of the node's file
-	newID  func() messages.TopicID // random source
-	// secrets opens what the log has encrypted; records of a decision have it in clear.
+// environment holds the inputs of decide other than the image and the command.
+type environment struct {
+	node   messages.NodeID
+	live   []messages.NodeID       // nodes to which replicas may be assigned
+	static map[string]string       // settings from the node's config file
+	newID  func() messages.TopicID // returns a random id
+	// secrets decrypts values from the image. The records of a decision are still in plaintext.
 	secrets *secrets.Ring
 }
 
-// decision is what a command leads to: records that are written as one atomic
-// batch (none: nothing changes) and the answer, without its offset.
+// decision is the result of a command: the records to write as one atomic batch, if any, and the
+// outcome, whose offset is not set yet.
 type decision struct {
 	records []metadata.Record
 	outcome messages.Outcome
 }
 
-// CommandRecordsMax bounds a command: its records are one batch of the metadata
-// log, and a batch must fit a message of the bus (20 MiB; a partition with three
-// replicas takes 90 bytes).
+// CommandRecordsMax limits the records of one command. They form one batch, which must fit into a
+// 20 MiB bus message; a partition with three replicas takes 90 bytes.
 const CommandRecordsMax = 200_000
 
-// refuse is the decision that refuses the whole command.
 func refuse(err error) decision { return decision{outcome: messages.Outcome{Err: err}} }
 
-// decide is the controller's pure core: the same image, command and environment
-// give the same records. It changes nothing and asks nobody.
-func decide(img *metadata.Image, cmd messages.Command, env controllerEnv) decision {
+// decide validates a command against the image and returns the records that implement it. It is
+// deterministic for a given environment and has no side effects.
+func decide(img *metadata.Image, cmd messages.Command, env environment) decision {
 	p := &plan{img: img, env: env}
 	switch c := cmd.(type) {
 	case messages.CreateTopics:
@@ -61,7 +59,7 @@ func decide(img *metadata.Image, cmd messages.Command, env controllerEnv) decisi
 	case messages.ResumeMirrorTopics:
 		p.mirrorRequest(func() error { return p.resumeTopics(c) })
 	case messages.BumpLeaderEpochs:
-		p.fail(p.bumpEpochs(c)) // also with mirror.version=0: crash recovery and a stop in progress need it
+		p.fail(p.bumpEpochs(c)) // allowed with mirror.version=0, because crash recovery and stops need it
 	case messages.AllocateProducerIDs:
 		p.fail(p.allocateProducerIDs(c))
 	case messages.RegisterNode:
@@ -100,19 +98,19 @@ func decide(img *metadata.Image, cmd messages.Command, env controllerEnv) decisi
 	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}}
 }
 
-// plan gathers records and items while a command is decided.
+// plan accumulates the records and per-item results of one command.
 type plan struct {
 	img     *metadata.Image
-	env     controllerEnv
+	env     environment
 	records []metadata.Record
 	items   []messages.Item
 	err     error
 
-	newTopics map[string]struct{}           // created or named by this command
-	newIDs    map[messages.TopicID]struct{} // used by topics of this command
-	squashed  map[string]string             // names with '.' as '_' -> a topic that has it; built on first use
-	broker    *config.Values
-	loads     *leaderLoads // with what this command has placed; built on first use
+	newTopics     map[string]struct{}           // names of the topics that this command creates
+	newIDs        map[messages.TopicID]struct{} // ids of those topics
+	collisionKeys map[string]string             // topic names by collisionKey; built on first use
+	broker        *config.Values
+	loads         *leaderLoads // includes this command's partitions; built on first use
 }
 
 func (p *plan) fail(err error) {
@@ -127,7 +125,7 @@ func (p *plan) item(name string, err error) {
 	p.items = append(p.items, messages.Item{Name: name, Err: err})
 }
 
-// mirrorRequest is the feature check in front of every mirror request.
+// mirrorRequest runs f if the mirroring feature is enabled.
 func (p *plan) mirrorRequest(f func() error) {
 	if err := p.mirroringOn(); err != nil {
 		p.fail(err)
@@ -143,7 +141,7 @@ func (p *plan) mirroringOn() error {
 	return nil
 }
 
-// settings are the controller node's effective settings.
+// settings returns the effective settings of the controller's node.
 func (p *plan) settings() config.Values {
 	if p.broker == nil {
 		v := config.BrokerValues(p.img.BrokerConfig(p.env.node), p.env.static)

@@ -14,23 +14,22 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// refuse answers what waits while this node isn't the controller.
-func (a *controllerActor) refuse() {
+// rejectPending fails all queued commands with ErrNotController.
+func (a *controllerActor) rejectPending() {
 	for _, s := range a.pending {
-		s.reply <- messages.Outcome{Err: fmt.Errorf("%w: node %d isn't it", messages.ErrNotController, a.c.opts.Node), Offset: messages.NoOffset}
+		s.reply <- messages.Outcome{Err: fmt.Errorf("%w: node %d is not the active controller", messages.ErrNotController, a.c.opts.Node), Offset: messages.NoOffset}
 	}
 	a.pending = nil
 }
 
-func (a *controllerActor) tickLater() {
+func (a *controllerActor) scheduleTick() {
 	if o := a.c.opts.Others; o != nil {
-		a.stopTick = a.c.opts.Clock.AfterFunc(o.Interval, func() { a.c.root.Send(a.self, controllerTick{}) })
+		a.stopTick = a.c.opts.Clock.AfterFunc(o.Interval, func() { a.c.root.Send(a.self, electionTick{}) })
 	}
 }
 
-// tick claims when it is this node's turn, steps down when another one has
-// claimed or the order of the metadata log doesn't reach this node any more, and
-// does what a controller does by itself.
+// tick tries to claim the metadata log while on standby. An active controller steps down if it has
+// been replaced or is no longer eligible, and otherwise reconciles.
 func (a *controllerActor) tick() {
 	if a.stop == nil {
 		return
@@ -45,56 +44,55 @@ func (a *controllerActor) tick() {
 	case stateClaiming:
 	case stateAppending:
 		if deposed() {
-			a.refuse() // the append in flight is bound to fail, so do not keep commands waiting for it
+			a.rejectPending() // the append in flight is bound to fail, so do not keep commands waiting for it
 		}
 	case stateActive:
 		if !deposed() {
-			a.duty(img)
+			a.reconcile(img)
 			return
 		}
-		a.log.Info("this node is the controller no more", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()), zap.Int32("node", int32(img.Controller())))
+		a.log.Info("this node is no longer the controller", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()), zap.Int32("node", int32(img.Controller())))
 		a.state = stateStandby
-		a.refuse()
+		a.rejectPending()
 	}
 }
 
-// duty does what is due.
-func (a *controllerActor) duty(img *metadata.Image) {
+// reconcile queues the controller's own placement command, if one is needed.
+func (a *controllerActor) reconcile(img *metadata.Image) {
 	cmd := a.c.opts.Others.Duty(img)
 	if cmd == nil {
 		return
 	}
-	a.pending = append(a.pending, &controllerSubmit{
+	a.pending = append(a.pending, &submission{
 		cmd: cmd, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "placement"},
-		reply: make(chan messages.Outcome, 1), // nobody reads it: the image tells
+		reply: make(chan messages.Outcome, 1), // never read; the next tick sees the result in the image
 	})
-	a.next()
+	a.processPending()
 }
 
-// Candidacy is what a node knows of who is the controller.
+// Candidacy holds the facts from which a node decides whether it may be the controller.
 type Candidacy struct {
-	Node, Incumbent messages.NodeID // Incumbent by the image, NoNode if there was none
-	Founder         messages.NodeID // who founded the cluster
+	Node, Incumbent messages.NodeID // Incumbent is the controller in the image, or NoNode
+	Founder         messages.NodeID // the node that bootstrapped the cluster
 	On              membership.FoundedOn
-	HasLog          bool // this node's metadata log isn't empty
-	Isolated        bool // the order of the metadata log doesn't reach this node
-	// Silence is how long nothing of the incumbent, of the founder if there is none, came
-	// through that log, DeadAfter how long that may be.
+	HasLog          bool // this node's metadata log is not empty
+	Isolated        bool // this node is cut off from the metadata journal
+	// Silence is the time since the metadata journal last delivered a heartbeat from the incumbent
+	// or, if there is none, from the bootstrap node. That node counts as failed after DeadAfter.
 	Silence, DeadAfter time.Duration
-	Left               bool              // the incumbent has said that it is about to end
-	Live               []messages.NodeID // without those that are about to end
+	Left               bool              // the incumbent has announced its shutdown
+	Live               []messages.NodeID // excludes nodes that are shutting down
 }
 
-// Turn reports whether the node may claim the metadata log, or stay the
-// controller: the incumbent stays while its beats come through the metadata log's
-// journal and it isn't about to end; after it the live node that ranks first follows,
-// and if that one doesn't for long, whoever can.
+// Turn reports whether the node may become or remain the controller. The incumbent keeps the role
+// until it misses its heartbeats or shuts down. The highest-ranked live node then takes over. If
+// that has not happened after three times DeadAfter, any node may.
 func (v Candidacy) Turn() bool {
 	switch {
 	case v.Isolated, len(v.Live) > 0 && !slices.Contains(v.Live, v.Node):
 		return false
 	case v.Incumbent == messages.NoNode:
-		return v.begins()
+		return v.mayBootstrap()
 	case v.Incumbent == v.Node:
 		return true
 	case v.Silence < v.DeadAfter && !v.Left:
@@ -102,14 +100,14 @@ func (v Candidacy) Turn() bool {
 	case v.Silence > 3*v.DeadAfter:
 		return true
 	}
-	return v.first()
+	return v.ranksFirst()
 }
 
-// begins reports whether the node may begin an empty metadata log. Of a cluster of one
-// that grows only the founder may: it has the log to put there, which another one's
-// claim, or its own without that log, would shut out for good. Where all were empty it
-// is the founder's turn first, and that of others when it is away for long.
-func (v Candidacy) begins() bool {
+// mayBootstrap reports whether the node may write the first claim. When a single-node cluster is
+// expanded, only the original node may, and only if it still has its metadata log: any other claim
+// would permanently supersede that log. If all nodes started empty, the others may step in once
+// the bootstrap node has been down for long enough.
+func (v Candidacy) mayBootstrap() bool {
 	switch {
 	case v.On == membership.FoundedOnData:
 		return v.Node == v.Founder && v.HasLog
@@ -118,20 +116,19 @@ func (v Candidacy) begins() bool {
 	case v.On != membership.FoundedOnNothing || slices.Contains(v.Live, v.Founder):
 		return false
 	}
-	return v.Silence > 3*v.DeadAfter && v.first() || v.Silence > 6*v.DeadAfter
+	return v.Silence > 3*v.DeadAfter && v.ranksFirst() || v.Silence > 6*v.DeadAfter
 }
 
-// first reports whether the node ranks first of those that are alive.
-func (v Candidacy) first() bool {
+func (v Candidacy) ranksFirst() bool {
 	return len(v.Live) > 0 &&
 		slices.MinFunc(v.Live, func(a, b messages.NodeID) int { return cmp.Compare(controllerRank(a), controllerRank(b)) }) == v.Node
 }
 
-// controllerRank is an order of all node ids that favours none by its number.
+// controllerRank hashes a node id, so that elections do not favor low or high ids.
 func controllerRank(id messages.NodeID) uint64 { return mix64(uint64(uint32(id))) }
 
-// claimRecords are the records of a node that becomes controller; in an empty
-// log they found the cluster, with mirroring on (OP-30).
+// claimRecords returns the records that make a node the controller. In an empty log they also
+// bootstrap the cluster, with mirroring enabled.
 func claimRecords(img *metadata.Image, node messages.NodeID, clusterID string, epoch int32) []metadata.Record {
 	var out []metadata.Record
 	if img.ClusterID() == "" {

@@ -25,29 +25,29 @@ import (
 type sharedLog struct {
 	mu      sync.Mutex
 	entries []sharedEntry
-	tip     *metadata.Image // as a node that follows all sees it
-	node    messages.NodeID // of the last claim in the journal
+	tip     *metadata.Image // image with all entries applied
+	node    messages.NodeID // node that made the latest claim
 	epoch   int32
 	moved   chan struct{}
 }
 
 type sharedEntry struct {
-	records []metadata.Record // nil: ignored as stale
+	records []metadata.Record // nil if the entry was rejected as stale
 }
 
 func newSharedLog() *sharedLog {
 	return &sharedLog{tip: metadata.EmptyImage(), moved: make(chan struct{})}
 }
 
-// sharedView is the log as one node follows it.
+// sharedView is one node's view of a sharedLog.
 type sharedView struct {
 	log     *sharedLog
 	node    messages.NodeID
 	mu      sync.Mutex
 	img     *metadata.Image
 	applied int
-	paused  bool // what comes isn't applied
-	lost    bool // appends land, and the author never learns it
+	paused  bool // new entries are not applied
+	lost    bool // appends succeed but are never acknowledged
 }
 
 func (l *sharedLog) view(node messages.NodeID) *sharedView {
@@ -74,7 +74,6 @@ func (v *sharedView) Image() *metadata.Image {
 	return v.img
 }
 
-// claim is the journal's Claim.
 func (v *sharedView) claim(_ context.Context, epoch int32) error {
 	v.log.mu.Lock()
 	defer v.log.mu.Unlock()
@@ -157,24 +156,24 @@ func (v *sharedView) wait(ctx context.Context, there func() bool) error {
 
 func (v *sharedView) set(f func(*sharedView)) { v.mu.Lock(); defer v.mu.Unlock(); f(v) }
 
-// controllers are the nodes of one cluster; turn says whose turn it is.
+// controllers is a cluster of controllers in which the test chooses the eligible node.
 type controllers struct {
-	t        *testing.T
-	log      *sharedLog
-	views    map[messages.NodeID]*sharedView
-	nodes    map[messages.NodeID]*Controller
-	mu       sync.Mutex
-	turn     messages.NodeID
-	remote   func(to messages.NodeID, out messages.Outcome) messages.Outcome // nil: as it is
-	silent   messages.NodeID                                                 // takes commands and never answers
-	forwards int
-	duty     func(node messages.NodeID, img *metadata.Image) messages.Command
+	t         *testing.T
+	log       *sharedLog
+	views     map[messages.NodeID]*sharedView
+	nodes     map[messages.NodeID]*Controller
+	mu        sync.Mutex
+	candidate messages.NodeID
+	remote    func(to messages.NodeID, out messages.Outcome) messages.Outcome // if set, rewrites the outcomes of forwarded commands
+	silent    messages.NodeID                                                 // this node accepts commands but never responds
+	forwards  int
+	reconcile func(node messages.NodeID, img *metadata.Image) messages.Command
 }
 
 func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeID) *controllers {
 	t.Helper()
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // last: a letter to an actor that ended counts for some seconds
-	cs := &controllers{t: t, log: newSharedLog(), views: map[messages.NodeID]*sharedView{}, nodes: map[messages.NodeID]*Controller{}, turn: first}
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // runs last, so that protoactor's dead letter timer can expire
+	cs := &controllers{t: t, log: newSharedLog(), views: map[messages.NodeID]*sharedView{}, nodes: map[messages.NodeID]*Controller{}, candidate: first}
 	for _, id := range ids {
 		v := cs.log.view(id)
 		cs.views[id] = v
@@ -182,10 +181,10 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 			o.Node, o.Store, o.Claim, o.RetryDelay, o.AppendTimeout, o.SubmitTimeout = id, v, v.claim, 100*time.Millisecond, 5*time.Second, 10*time.Second
 			o.Live = func() []messages.NodeID { return ids }
 			o.Others = &Peers{
-				Candidate: func() bool { return cs.isTurn(id) }, WaitFor: v.WaitFor, Interval: 50 * time.Millisecond,
+				Candidate: func() bool { return cs.isCandidate(id) }, WaitFor: v.WaitFor, Interval: 50 * time.Millisecond,
 				Duty: func(img *metadata.Image) messages.Command {
 					cs.mu.Lock()
-					duty := cs.duty
+					duty := cs.reconcile
 					cs.mu.Unlock()
 					if duty == nil {
 						return nil
@@ -199,13 +198,17 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 	return cs
 }
 
-func (cs *controllers) isTurn(id messages.NodeID) bool {
+func (cs *controllers) isCandidate(id messages.NodeID) bool {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	return cs.turn == id
+	return cs.candidate == id
 }
 
-func (cs *controllers) give(id messages.NodeID) { cs.mu.Lock(); defer cs.mu.Unlock(); cs.turn = id }
+func (cs *controllers) elect(id messages.NodeID) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	cs.candidate = id
+}
 
 func (cs *controllers) forward(ctx context.Context, to messages.NodeID, f messages.ForwardedCommand) messages.Outcome {
 	cs.mu.Lock()
@@ -228,15 +231,15 @@ func (cs *controllers) forward(ctx context.Context, to messages.NodeID, f messag
 func (cs *controllers) awaitController(id messages.NodeID) {
 	cs.t.Helper()
 	for range 400 {
-		if cs.views[id].Image().Controller() == id && cs.nodes[id].submitHere(cs.t.Context(), alice, messages.AllocateProducerIDs{}).Err == nil {
+		if cs.views[id].Image().Controller() == id && cs.nodes[id].submitLocal(cs.t.Context(), alice, messages.AllocateProducerIDs{}).Err == nil {
 			return
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	cs.t.Fatalf("node %d is no controller; the log's is %d", id, cs.log.tip.Controller())
+	cs.t.Fatalf("node %d did not become the controller; node %d is", id, cs.log.tip.Controller())
 }
 
-func TestControllerTurn(t *testing.T) {
+func TestControllerEligibility(t *testing.T) {
 	live := []messages.NodeID{1, 2, 3}
 	first := slices.MinFunc(live, func(a, b messages.NodeID) int {
 		if controllerRank(a) < controllerRank(b) {
@@ -253,30 +256,30 @@ func TestControllerTurn(t *testing.T) {
 		v    Candidacy
 		want bool
 	}{
-		"nobody yet, the founder":                      {Candidacy{Node: second, Founder: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
-		"nobody yet, another one, ranks first":         {Candidacy{Node: first, Founder: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, false},
-		"nobody yet, the founder is away, unknown why": {Candidacy{Node: first, Founder: second, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"all empty, the founder is away for long":      {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3*dead + 1}, true},
-		"all empty, it is away for a moment":           {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3 * dead}, false},
-		"all empty, it is there and takes long":        {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
-		"all empty, it is away, another ranks first":   {Candidacy{Node: second, Founder: 99, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, false},
-		"all empty, and that one doesn't either":       {Candidacy{Node: second, Founder: 99, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 6*dead + 1}, true},
-		"founded on data, the founder has it":          {Candidacy{Node: second, Founder: second, On: membership.FoundedOnData, HasLog: true, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
-		"founded on data, the founder has lost it":     {Candidacy{Node: second, Founder: second, On: membership.FoundedOnData, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
-		"founded on data, another one":                 {Candidacy{Node: first, Founder: second, On: membership.FoundedOnData, HasLog: true, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"the incumbent stays":                          {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead}, true},
-		"an isolated incumbent doesn't":                {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead, Isolated: true}, false},
-		"the incumbent's beats come":                   {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead - 1}, false},
-		"they don't, ranks first":                      {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead}, true},
-		"they don't, ranks second":                     {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: dead}, false},
-		"the best isn't live":                          {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{second}, DeadAfter: dead, Silence: dead}, true},
-		"who ranks first doesn't take it for long":     {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, true},
-		"isolated, whatever else":                      {Candidacy{Node: first, Founder: first, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Isolated: true}, false},
-		"the incumbent is about to end":                {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, Left: true}, false},
-		"it is, ranks first of the others":             {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, Left: true}, true},
-		"it is, and no other is there: it stays":       {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, Left: true}, true},
-		"about to end itself, the incumbent is dead":   {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"nobody is live":                               {Candidacy{Node: first, Incumbent: second, DeadAfter: dead, Silence: dead}, false},
+		"new cluster: bootstrap node":                           {Candidacy{Node: second, Founder: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
+		"new cluster: other node that ranks first":              {Candidacy{Node: first, Founder: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, false},
+		"new cluster of unknown origin: bootstrap node is down": {Candidacy{Node: first, Founder: second, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
+		"empty cluster: bootstrap node has long been down":      {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3*dead + 1}, true},
+		"empty cluster: bootstrap node is briefly down":         {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3 * dead}, false},
+		"empty cluster: bootstrap node is live but slow":        {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
+		"empty cluster: another node ranks first":               {Candidacy{Node: second, Founder: 99, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, false},
+		"empty cluster: first-ranked node does not claim":       {Candidacy{Node: second, Founder: 99, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 6*dead + 1}, true},
+		"expanded cluster: original node has its log":           {Candidacy{Node: second, Founder: second, On: membership.FoundedOnData, HasLog: true, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
+		"expanded cluster: original node lost its log":          {Candidacy{Node: second, Founder: second, On: membership.FoundedOnData, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
+		"expanded cluster: new node":                            {Candidacy{Node: first, Founder: second, On: membership.FoundedOnData, HasLog: true, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
+		"the incumbent stays":                                   {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead}, true},
+		"an isolated incumbent steps down":                      {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead, Isolated: true}, false},
+		"incumbent sends heartbeats":                            {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead - 1}, false},
+		"incumbent failed: first-ranked node":                   {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead}, true},
+		"incumbent failed: second-ranked node":                  {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: dead}, false},
+		"first-ranked node is down":                             {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{second}, DeadAfter: dead, Silence: dead}, true},
+		"first-ranked node does not claim in time":              {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, true},
+		"isolated bootstrap node":                               {Candidacy{Node: first, Founder: first, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Isolated: true}, false},
+		"incumbent is shutting down":                            {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, Left: true}, false},
+		"successor of an incumbent that is shutting down":       {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, Left: true}, true},
+		"incumbent is shutting down without a successor":        {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, Left: true}, true},
+		"candidate is shutting down":                            {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
+		"no live node":                                          {Candidacy{Node: first, Incumbent: second, DeadAfter: dead, Silence: dead}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := row.v.Turn(); got != row.want {
@@ -286,24 +289,24 @@ func TestControllerTurn(t *testing.T) {
 	}
 }
 
-func TestControllerAmongSeveral(t *testing.T) {
+func TestCommandsAreForwardedToActiveController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
 		if e := cs.log.tip.ControllerEpoch(); e != 1 {
 			t.Fatalf("epoch %d: the other node claimed as well", e)
 		}
-		// A command that the other node is given comes back when its image shows it.
+		// A forwarded command returns only once the forwarding node's image shows the change.
 		out := cs.nodes[2].Submit(t.Context(), alice, newTopic("a"))
 		if out.Err != nil || out.Items[0].Err != nil || cs.views[2].Image().Topic("a") == nil || cs.forwards == 0 {
 			t.Fatalf("%+v, %d forwarded", out, cs.forwards)
 		}
-		// A refusal of an item keeps its meaning on the way.
+		// Per-item errors keep their identity when they are forwarded.
 		if out = cs.nodes[2].Submit(t.Context(), alice, newTopic("a")); out.Err != nil || !errors.Is(out.Items[0].Err, messages.ErrTopicExists) {
 			t.Fatalf("%+v", out)
 		}
-		// The turn goes over: the first one steps down, and forwards from then on.
-		cs.give(2)
+		// When node 2 is elected, node 1 steps down and forwards its commands.
+		cs.elect(2)
 		cs.awaitController(2)
 		if out = cs.nodes[1].Submit(t.Context(), alice, newTopic("b")); out.Err != nil || out.Items[0].Err != nil {
 			t.Fatalf("%+v", out)
@@ -315,26 +318,25 @@ func TestControllerAmongSeveral(t *testing.T) {
 	})
 }
 
-// TestControllerWokenLate: a controller that was stopped (SIGSTOP, or cut off)
-// while another one took over can't write anything, and takes no command.
-func TestControllerWokenLate(t *testing.T) {
+// A controller that was frozen or partitioned while another took over cannot write to the log.
+func TestDeposedControllerIsFenced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
 		cs.views[2].Image()
 		cs.views[1].set(func(v *sharedView) { v.paused = true })
-		cs.give(2)
+		cs.elect(2)
 		cs.awaitController(2)
 		entries := len(cs.log.entries)
-		cs.give(1) // the old one believes that it is in office: its image is old
-		out := cs.nodes[1].submitHere(t.Context(), alice, newTopic("late"))
+		cs.elect(1) // with its stale image, node 1 still considers itself the controller
+		out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("late"))
 		if out.Err == nil || cs.log.tip.Topic("late") != nil {
 			t.Fatalf("%+v", out)
 		}
 		if n := len(cs.log.entries); n != entries {
-			t.Fatalf("%d entries came into the log", n-entries)
+			t.Fatalf("%d entries were appended", n-entries)
 		}
-		cs.give(2)
+		cs.elect(2)
 		cs.views[1].set(func(v *sharedView) { v.paused = false })
 		if out = cs.nodes[1].Submit(t.Context(), alice, newTopic("again")); out.Err != nil || cs.log.tip.Controller() != 2 {
 			t.Fatalf("%+v", out)
@@ -342,37 +344,36 @@ func TestControllerWokenLate(t *testing.T) {
 	})
 }
 
-// TestControllerIsolated: commands don't wait at a controller that the order of
-// the log doesn't reach, neither while it is idle nor behind an append.
+// An isolated controller rejects commands promptly, whether or not an append is in flight.
 func TestControllerIsolated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
-		cs.give(messages.NoNode) // as candidate says of an isolated node
+		cs.elect(messages.NoNode) // an isolated node is not a candidate
 		time.Sleep(200 * time.Millisecond)
 		start := time.Now()
-		if out := cs.nodes[1].submitHere(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > 0 {
+		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > 0 {
 			t.Fatalf("%+v after %s", out, time.Since(start))
 		}
-		cs.give(1)
+		cs.elect(1)
 		cs.awaitController(1)
 		cs.views[1].set(func(v *sharedView) { v.lost = true })
 		first := make(chan messages.Outcome, 1)
-		go func() { first <- cs.nodes[1].submitHere(t.Context(), alice, newTopic("b")) }()
+		go func() { first <- cs.nodes[1].submitLocal(t.Context(), alice, newTopic("b")) }()
 		synctest.Wait()
-		cs.give(messages.NoNode)
+		cs.elect(messages.NoNode)
 		start = time.Now()
-		if out := cs.nodes[1].submitHere(t.Context(), alice, newTopic("c")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > time.Second {
+		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("c")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > time.Second {
 			t.Fatalf("%+v after %s", out, time.Since(start))
 		}
 		if out := <-first; out.Err == nil || errors.Is(out.Err, messages.ErrNotController) {
-			t.Fatalf("the outcome of what is on its way isn't known: %+v", out)
+			t.Fatalf("want an unknown outcome for the command in flight, got %+v", out)
 		}
 	})
 }
 
-// TestForwardedCommandIsRetriedOnlyIfRefused: NOT_CONTROLLER says that nothing was
-// done; an unknown outcome is the client's to judge.
+// Only NOT_CONTROLLER guarantees that nothing was changed. Other errors are returned to the
+// client.
 func TestForwardedCommandIsRetriedOnlyIfRefused(t *testing.T) {
 	for name, row := range map[string]struct {
 		err      error
@@ -407,8 +408,7 @@ func TestForwardedCommandIsRetriedOnlyIfRefused(t *testing.T) {
 	}
 }
 
-// TestForwardedCommandWithoutController ends at the deadline, not before, and says
-// what was missing.
+// Without a controller, a command is retried until its deadline, and the error gives the reason.
 func TestForwardedCommandWithoutController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, messages.NoNode, 1, 2)
@@ -420,7 +420,7 @@ func TestForwardedCommandWithoutController(t *testing.T) {
 		done := make(chan messages.Outcome, 1)
 		go func() { done <- cs.nodes[2].Submit(t.Context(), alice, newTopic("a")) }()
 		time.Sleep(time.Second)
-		cs.give(1)
+		cs.elect(1)
 		if out := <-done; out.Err != nil {
 			t.Fatalf("%+v", out)
 		}
@@ -435,11 +435,11 @@ func TestRequestCommandErrors(t *testing.T) {
 		want   error
 		not    error
 	}{
-		"nobody was there":  {nil, fmt.Errorf("no responders: %w", messages.ErrNotController), messages.ErrNotController, messages.ErrTimedOut},
-		"no answer in time": {nil, messages.ErrTimedOut, messages.ErrTimedOut, messages.ErrNotController},
-		"connection lost":   {nil, errors.New("broken pipe"), messages.ErrTimedOut, messages.ErrNotController},
-		"an answer of mud":  {[]byte("{"), nil, messages.ErrTimedOut, messages.ErrNotController},
-		"an empty answer":   {nil, nil, messages.ErrTimedOut, messages.ErrNotController},
+		"no responders":      {nil, fmt.Errorf("no responders: %w", messages.ErrNotController), messages.ErrNotController, messages.ErrTimedOut},
+		"timeout":            {nil, messages.ErrTimedOut, messages.ErrTimedOut, messages.ErrNotController},
+		"connection lost":    {nil, errors.New("broken pipe"), messages.ErrTimedOut, messages.ErrNotController},
+		"malformed response": {[]byte("{"), nil, messages.ErrTimedOut, messages.ErrNotController},
+		"empty response":     {nil, nil, messages.ErrTimedOut, messages.ErrNotController},
 	} {
 		t.Run(name, func(t *testing.T) {
 			out := RequestCommand(t.Context(), func(context.Context, []byte) ([]byte, error) { return row.answer, row.err }, f)
@@ -450,9 +450,8 @@ func TestRequestCommandErrors(t *testing.T) {
 	}
 }
 
-// TestControllerDuties: what the controller gives itself is done, and asked for
-// again until nothing is left.
-func TestControllerDuties(t *testing.T) {
+// The controller repeats its placement command until nothing is left to change.
+func TestControllerReconcilesPlacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
@@ -467,11 +466,11 @@ func TestControllerDuties(t *testing.T) {
 		}
 		led := leadersOf(cs.views[1].Image())
 		if led[1] == 0 || led[2] == 0 {
-			t.Fatalf("leaders aren't spread: %v", led)
+			t.Fatalf("leaders are not spread: %v", led)
 		}
 		entries := len(cs.log.entries)
 		cs.mu.Lock()
-		cs.duty = func(node messages.NodeID, img *metadata.Image) messages.Command {
+		cs.reconcile = func(node messages.NodeID, img *metadata.Image) messages.Command {
 			cmd := messages.PlaceLeaders{Live: []messages.NodeID{1}, Max: 2}
 			if !PlacementDue(img, cmd, node, nil) {
 				return nil
@@ -502,7 +501,6 @@ func leadersOf(img *metadata.Image) map[messages.NodeID]int {
 	return out
 }
 
-// controlledBy is an image with a controller.
 func controlledBy(t *testing.T, node messages.NodeID, epoch int32) *metadata.Image {
 	t.Helper()
 	r := wire.NewPtrControllerClaimRecord()
@@ -512,9 +510,8 @@ func controlledBy(t *testing.T, node messages.NodeID, epoch int32) *metadata.Ima
 	return d.New
 }
 
-// TestBumpLeavesASilentController: a bump goes to the next controller when the one
-// before is stopped, and waits while there is none.
-func TestBumpLeavesASilentController(t *testing.T) {
+// A bump is retried across controller changes until one controller responds.
+func TestBumpAbandonsUnresponsiveController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var image atomic.Pointer[metadata.Image]
 		image.Store(controlledBy(t, 1, 1))
@@ -525,7 +522,7 @@ func TestBumpLeavesASilentController(t *testing.T) {
 		bus := &actortest.ScriptedBus{Hanging: map[string]bool{"bump.1": true}, Unserved: map[string]bool{"bump.2": true}, Response: resp.AppendTo(nil)}
 		time.AfterFunc(time.Second, func() { image.Store(controlledBy(t, 2, 2)) })
 		time.AfterFunc(2*time.Second, func() { image.Store(controlledBy(t, 3, 3)) })
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the deadline was waited for"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
 		defer cancel()
 		errs, err := BumpEpochs(ctx, bus, image.Load, clock.Wall{}, 9, []messages.EpochBump{{}})
 		require.NoError(t, err)
@@ -535,17 +532,17 @@ func TestBumpLeavesASilentController(t *testing.T) {
 	})
 }
 
-// TestForwardedCommandLeavesASilentController: whoever waits for a controller that is
-// stopped is told so when another one has claimed.
-func TestForwardedCommandLeavesASilentController(t *testing.T) {
+// A command sent to a frozen controller fails with an unknown outcome as soon as a successor is
+// elected.
+func TestForwardedCommandAbandonsUnresponsiveController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2, 3)
 		cs.awaitController(1)
 		cs.mu.Lock()
 		cs.silent = 1
 		cs.mu.Unlock()
-		time.AfterFunc(time.Second, func() { cs.give(2) })
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the deadline was waited for"))
+		time.AfterFunc(time.Second, func() { cs.elect(2) })
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
 		defer cancel()
 		out := cs.nodes[3].Submit(ctx, alice, newTopic("a"))
 		require.ErrorIs(t, out.Err, messages.ErrTimedOut)

@@ -14,7 +14,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Kafka's codes in answers to BumpLeaderEpochs.
+// Kafka error codes used in BumpLeaderEpochs responses.
 const (
 	codeUnknown          int16 = -1
 	codeUnknownPartition int16 = 3
@@ -26,7 +26,7 @@ const (
 	codeUnknownTopicID   int16 = 100
 )
 
-// bumpErrors pairs the codes with what they stand for, both ways.
+// bumpErrors maps between error codes and sentinel errors.
 var bumpErrors = []struct {
 	code int16
 	err  error
@@ -64,9 +64,8 @@ func bumpError(code int16) error {
 	return fmt.Errorf("bump leader epoch: error code %d", code)
 }
 
-// HandleBump serves BumpLeaderEpochs on the bus (subject ControllerBump): the
-// body of a request of version 0 comes in, the body of a response goes out.
-// Entries answer in the order of the request.
+// HandleBump takes the body of a version 0 BumpLeaderEpochs request and returns the response body,
+// with the results in request order.
 func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 	resp := wire.NewPtrBumpLeaderEpochsResponse()
 	req := wire.NewPtrBumpLeaderEpochsRequest()
@@ -81,7 +80,7 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 		}
 	}
 	who := messages.Requester{Principal: "User:node", RequestID: "bus"}
-	if req.NodeID >= 0 { // a node of an older build doesn't say
+	if req.NodeID >= 0 { // older builds do not send their node id
 		who.Principal = fmt.Sprintf("User:node-%d", req.NodeID)
 	}
 	out := c.Submit(ctx, who, cmd)
@@ -104,12 +103,11 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 	return resp.AppendTo(nil)
 }
 
-// bumpServer is the bus as ServeBumps needs it; *cluster.Bus is one.
 type bumpServer interface {
 	Serve(subject string, h func(ctx context.Context, payload []byte) []byte) (stop func(), err error)
 }
 
-// ServeBumps answers on the bus until stop is called.
+// ServeBumps serves BumpLeaderEpochs requests on a bus subject until stop is called.
 func (c *Controller) ServeBumps(requester bumpServer, subject string) (stop func(), err error) {
 	stop, err = requester.Serve(subject, c.HandleBump)
 	if err != nil {
@@ -118,18 +116,17 @@ func (c *Controller) ServeBumps(requester bumpServer, subject string) (stop func
 	return stop, nil
 }
 
-// bumpRequester is what bumpAnywhere needs of the bus. *cluster.Bus is one.
 type bumpRequester interface {
 	ControllerBump(node messages.NodeID) string
 	Request(ctx context.Context, subject string, payload []byte) ([]byte, error)
 }
 
-// errControllerMoved: another node has become the controller, and what the one before
-// it made of a request isn't known.
+// errControllerMoved means that the controller changed during a request, whose outcome is
+// therefore unknown.
 var errControllerMoved = errors.New("another node has become the controller")
 
-// BumpEpochs is RequestBumps to the controller of the image. While nobody is it, or it
-// is succeeded, that is tried again until ctx ends.
+// BumpEpochs sends BumpLeaderEpochs to the active controller on behalf of node and returns one
+// error per bump. While the controller is missing or changing, it retries until ctx ends.
 func BumpEpochs(ctx context.Context, requester bumpRequester, image func() *metadata.Image, c clock.Clock, node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
 	for {
 		to := image().Controller()
@@ -145,13 +142,12 @@ func BumpEpochs(ctx context.Context, requester bumpRequester, image func() *meta
 	}
 }
 
-// requestBumps is the other side: it sends bumps by request (a bus request to
-// the controller's subject) in the name of a node and returns one error per bump,
-// in order, or an error for all of them.
+// requestBumps is the client side of HandleBump. It returns one error per bump, in order, or an
+// error for the entire request.
 func requestBumps(ctx context.Context, request func(ctx context.Context, payload []byte) ([]byte, error), node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
 	req := wire.NewPtrBumpLeaderEpochsRequest()
 	req.NodeID = int32(node)
-	for _, b := range bumps { // one entry per bump: the answer keeps the order
+	for _, b := range bumps { // one topic entry per bump preserves the order in the response
 		t := wire.NewBumpLeaderEpochsRequestTopicBump()
 		t.TopicID = b.TopicID
 		p := wire.NewBumpLeaderEpochsRequestPartitionBump()
@@ -177,13 +173,13 @@ func requestBumps(ctx context.Context, request func(ctx context.Context, payload
 		}
 	}
 	if len(errs) != len(bumps) {
-		return nil, fmt.Errorf("bump leader epochs: %d answers to %d bumps", len(errs), len(bumps))
+		return nil, fmt.Errorf("bump leader epochs: got %d results for %d bumps", len(errs), len(bumps))
 	}
 	return errs, nil
 }
 
-// bumpEpochs is workflows.md "Bumping leader epochs": the record carries
-// max(min, current), so that applying it always raises the epoch.
+// bumpEpochs raises leader epochs. Each record carries the larger of the requested minimum and the
+// current epoch, so applying it always increases the epoch.
 func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 	for _, b := range c.Bumps {
 		item := messages.Item{TopicID: b.TopicID, Partition: b.Partition}
@@ -198,7 +194,7 @@ func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 		lowest := max(b.MinLeaderEpoch, part.LeaderEpoch, 0)
 		switch {
 		case !ok:
-			item.Err = fmt.Errorf("%w: %s has %d partitions, asked for partition %d", messages.ErrUnknownTopicOrPartition, t.Name, len(t.Partitions), b.Partition)
+			item.Err = fmt.Errorf("%w: %s has %d partitions, but partition %d was requested", messages.ErrUnknownTopicOrPartition, t.Name, len(t.Partitions), b.Partition)
 		case lowest == math.MaxInt32:
 			item.Err = fmt.Errorf("%w: no leader epoch is left above %d", messages.ErrInvalidRequest, lowest)
 		default:

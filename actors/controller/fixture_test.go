@@ -8,42 +8,42 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// world is an image under commands, with ids that count up.
-type world struct {
+// fixture applies commands directly to an image, without an actor. Generated ids are sequential.
+type fixture struct {
 	t   *testing.T
 	img *metadata.Image
-	env controllerEnv
+	env environment
 	ids byte
 }
 
-func newWorld(t *testing.T, nodes ...messages.NodeID) *world {
+func newFixture(t *testing.T, nodes ...messages.NodeID) *fixture {
 	t.Helper()
 	if len(nodes) == 0 {
 		nodes = []messages.NodeID{1}
 	}
-	w := &world{t: t, img: metadata.EmptyImage(), env: controllerEnv{node: nodes[0], live: nodes}}
+	w := &fixture{t: t, img: metadata.EmptyImage(), env: environment{node: nodes[0], live: nodes}}
 	w.env.newID = func() messages.TopicID { w.ids++; return messages.TopicID{15: w.ids} }
 	w.apply(claimRecords(w.img, nodes[0], "cluster-a", 1))
 	for _, n := range nodes {
-		w.ok(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
+		w.mustRun(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
 	}
 	return w
 }
 
-func (w *world) apply(records []metadata.Record) {
+func (w *fixture) apply(records []metadata.Record) {
 	w.t.Helper()
 	if len(records) == 0 {
 		return
 	}
 	d, err := w.img.Apply(w.img.Offset()+1, records)
 	if err != nil {
-		w.t.Fatalf("records don't fit the image: %v", err)
+		w.t.Fatalf("apply records: %v", err)
 	}
 	w.img = d.New
 }
 
-// do decides a command and applies its records.
-func (w *world) do(cmd messages.Command) messages.Outcome {
+// run decides a command and applies its records.
+func (w *fixture) run(cmd messages.Command) messages.Outcome {
 	w.t.Helper()
 	d := decide(w.img, cmd, w.env)
 	if d.outcome.Err != nil && len(d.records) > 0 {
@@ -53,10 +53,10 @@ func (w *world) do(cmd messages.Command) messages.Outcome {
 	return d.outcome
 }
 
-// ok is do for a command that must succeed in every item.
-func (w *world) ok(cmd messages.Command) messages.Outcome {
+// mustRun runs a command and fails the test unless every item succeeds.
+func (w *fixture) mustRun(cmd messages.Command) messages.Outcome {
 	w.t.Helper()
-	out := w.do(cmd)
+	out := w.run(cmd)
 	if out.Err != nil {
 		w.t.Fatalf("%T: %v", cmd, out.Err)
 	}
@@ -68,7 +68,7 @@ func (w *world) ok(cmd messages.Command) messages.Outcome {
 	return out
 }
 
-func (w *world) topicConfig(topic, key string) string {
+func (w *fixture) topicConfig(topic, key string) string {
 	w.t.Helper()
 	t := w.img.Topic(topic)
 	if t == nil {
@@ -77,15 +77,15 @@ func (w *world) topicConfig(topic, key string) string {
 	return t.Configs[key]
 }
 
-func (w *world) createMirror(name string) {
+func (w *fixture) createMirror(name string) {
 	w.t.Helper()
-	w.ok(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:9092")})
+	w.mustRun(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:9092")})
 }
 
-// start starts topics of one partition each, made on the way.
-func (w *world) start(mirror string, topics ...string) {
+// start starts mirroring topics, creating them with one partition if necessary.
+func (w *fixture) start(mirror string, topics ...string) {
 	w.t.Helper()
-	w.ok(messages.StartMirrorTopics{Mirror: mirror, Topics: named(1, topics...)})
+	w.mustRun(messages.StartMirrorTopics{Mirror: mirror, Topics: named(1, topics...)})
 }
 
 func named(partitions int32, names ...string) []messages.MirrorTopic {
@@ -96,7 +96,7 @@ func named(partitions int32, names ...string) []messages.MirrorTopic {
 	return out
 }
 
-// set makes changes from key, value pairs.
+// set builds config changes from alternating keys and values.
 func set(kv ...string) []messages.ConfigChange {
 	var out []messages.ConfigChange
 	for i := 0; i < len(kv); i += 2 {
@@ -109,7 +109,7 @@ func alter(typ messages.ResourceType, name string, changes ...messages.ConfigCha
 	return messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: typ, Name: name, Changes: changes}}}
 }
 
-// wantItems compares the items' errors with sentinels, nil = success.
+// wantItems checks the error of each item. A nil entry expects success.
 func wantItems(t *testing.T, out messages.Outcome, want ...error) {
 	t.Helper()
 	if out.Err != nil || len(out.Items) != len(want) {
@@ -122,8 +122,8 @@ func wantItems(t *testing.T, out messages.Outcome, want ...error) {
 	}
 }
 
-// topic makes an ordinary topic with the id 200.
-func (w *world) topic(name string, partitions int32) {
+// topic creates an ordinary topic with the id 200.
+func (w *fixture) topic(name string, partitions int32) {
 	w.t.Helper()
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
 }

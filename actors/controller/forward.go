@@ -10,12 +10,12 @@ import (
 	"kagami/messages"
 )
 
-// forwardRetry is the wait before a command is tried again that found no controller.
+// forwardRetry is the delay before retrying a command that reached no controller.
 const forwardRetry = 50 * time.Millisecond
 
-// submitAnywhere has the controller decide, wherever it is. What isn't the
-// controller refuses without having done anything, so that is tried again.
-func (c *Controller) submitAnywhere(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+// submitToActive runs a command on whichever node is the controller. It retries only on
+// ErrNotController, which guarantees that nothing was changed.
+func (c *Controller) submitToActive(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	for {
 		out := c.submitOnce(ctx, who, cmd)
 		if !errors.Is(out.Err, messages.ErrNotController) || c.closing.Load() {
@@ -30,12 +30,12 @@ func (c *Controller) submitAnywhere(ctx context.Context, who messages.Requester,
 func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	switch target := c.opts.Store.Image().Controller(); target {
 	case messages.NoNode:
-		return messages.Outcome{Err: fmt.Errorf("%w: there is none yet", messages.ErrNotController), Offset: messages.NoOffset}
+		return messages.Outcome{Err: fmt.Errorf("%w: no controller has been elected yet", messages.ErrNotController), Offset: messages.NoOffset}
 	case c.opts.Node:
-		return c.submitHere(ctx, who, cmd)
+		return c.submitLocal(ctx, who, cmd)
 	default:
-		still := func() bool { return c.opts.Store.Image().Controller() == target }
-		out, _ := actors.RequestWhile(ctx, c.opts.Clock, still, errControllerMoved, func(ctx context.Context) (messages.Outcome, error) {
+		unchanged := func() bool { return c.opts.Store.Image().Controller() == target }
+		out, _ := actors.RequestWhile(ctx, c.opts.Clock, unchanged, errControllerMoved, func(ctx context.Context) (messages.Outcome, error) {
 			return c.opts.Others.Remote(ctx, target, messages.ForwardedCommand{From: c.opts.Node, Who: who, Command: cmd}), nil
 		})
 		if out.Err == nil && out.Offset >= 0 {
@@ -47,14 +47,13 @@ func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd
 	}
 }
 
-// HandleCommand serves a command that another node forwards: bytes of a
-// messages.ForwardedCommand come in, those of an outcome go out. It never forwards
-// on.
+// HandleCommand runs an encoded [messages.ForwardedCommand] from another node and returns the
+// encoded outcome. It never forwards the command again.
 func (c *Controller) HandleCommand(ctx context.Context, payload []byte) []byte {
 	f, err := messages.DecodeForwardedCommand(payload)
 	out := messages.Outcome{Err: err, Offset: messages.NoOffset}
 	if err == nil {
-		out = c.submitHere(ctx, f.Who, f.Command)
+		out = c.submitLocal(ctx, f.Who, f.Command)
 	}
 	b, err := messages.EncodeOutcome(out)
 	if err != nil {
@@ -63,21 +62,22 @@ func (c *Controller) HandleCommand(ctx context.Context, payload []byte) []byte {
 	return b
 }
 
-// RequestCommand is the other side of HandleCommand, over request.
+// RequestCommand is the client side of HandleCommand, with request as the transport. If the
+// outcome is unknown, its error wraps [messages.ErrTimedOut].
 func RequestCommand(ctx context.Context, request func(ctx context.Context, payload []byte) ([]byte, error), f messages.ForwardedCommand) messages.Outcome {
 	refuse := func(err error) messages.Outcome { return messages.Outcome{Err: err, Offset: messages.NoOffset} }
 	payload, err := f.Encode()
 	if err != nil {
 		return refuse(fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err))
 	}
-	answer, err := request(ctx, payload)
+	response, err := request(ctx, payload)
 	switch {
 	case errors.Is(err, messages.ErrNotController):
 		return refuse(err)
 	case err != nil:
-		return refuse(fmt.Errorf("%w: whether the change was made isn't known: %w", messages.ErrTimedOut, err))
+		return refuse(fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err))
 	}
-	out, err := messages.DecodeOutcome(answer)
+	out, err := messages.DecodeOutcome(response)
 	if err != nil {
 		return refuse(fmt.Errorf("%w: %w", messages.ErrTimedOut, err))
 	}

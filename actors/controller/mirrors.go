@@ -10,7 +10,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// createMirror is workflows.md "Create mirror", steps 3 to 5.
+// createMirror validates and stores a new mirror's configs. It also creates __mirror_state if that
+// topic is missing.
 func (p *plan) createMirror(c messages.CreateMirror) error {
 	if err := messages.CheckMirrorName(c.Name); err != nil {
 		return err
@@ -31,26 +32,27 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 			return err
 		}
 	}
-	now, err := r.apply(messages.AlterConfigs{})
+	updated, err := r.apply(messages.AlterConfigs{})
 	if err != nil {
 		return err
 	}
-	if err := r.check(now); err != nil {
+	if err := r.check(updated); err != nil {
 		return err
 	}
-	p.diff(messages.ResourceClusterMirror, c.Name, nil, now)
+	p.diff(messages.ResourceClusterMirror, c.Name, nil, updated)
 	p.items = []messages.Item{{Name: c.Name}}
 	if p.img.Topic(messages.MirrorStateTopic) == nil {
 		before := len(p.records)
 		if _, err := p.createTopic(p.internalTopic(messages.MirrorStateTopic)); err != nil {
-			// The mirror exists all the same; creation is tried again (workflows.md).
+			// The mirror is created anyway, and creating the topic is retried later.
 			p.records = p.records[:before]
 		}
 	}
 	return nil
 }
 
-// deleteMirror is workflows.md "Delete mirror", steps 2 and 3.
+// deleteMirror removes a mirror whose topics are all stopped. The topics remain as ordinary topics
+// and keep their last mirror epochs for a later failback.
 func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	m, err := p.mirror(c.Name)
 	if err != nil {
@@ -69,7 +71,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
 		}
 	}
-	p.leaveACLs(c.Name)
+	p.releaseACLs(c.Name)
 	for _, key := range slices.Sorted(maps.Keys(m.Configs)) {
 		p.setConfig(messages.ResourceClusterMirror, c.Name, key, nil)
 	}
@@ -84,27 +86,28 @@ func (p *plan) mirror(name string) (*metadata.Mirror, error) {
 	return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, name)
 }
 
-// startTopics is workflows.md "Start", steps 4 and 5.
+// startTopics updates the mirror's patterns, stops newly excluded topics and starts the listed
+// ones. Each topic succeeds or fails independently.
 func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	m, err := p.mirror(c.Mirror)
 	if err != nil {
 		return err
 	}
-	now := messages.EffectiveTopicPatterns(m.Configs).Start(c.Include, c.Exclude)
-	exclude, err := p.editPatterns(m, now, append(slices.Clone(c.Include), c.Exclude...))
+	updated := messages.EffectiveTopicPatterns(m.Configs).Start(c.Include, c.Exclude)
+	exclude, err := p.editPatterns(m, updated, append(slices.Clone(c.Include), c.Exclude...))
 	if err != nil {
 		return err
 	}
-	wish := wishes{plan: p, mirror: c.Mirror}
+	desired := desiredStates{plan: p, mirror: c.Mirror}
 	if len(c.Exclude) > 0 {
-		wish.stopMatching(exclude, messages.DesiredActive)
+		desired.stopMatching(exclude, messages.DesiredActive)
 	}
 	for _, t := range c.Topics {
 		before := len(p.records)
 		item := messages.Item{Name: t.Name}
 		if c.CreateOnly && p.img.Topic(t.Name) != nil {
 			err = fmt.Errorf("%w: %s", messages.ErrTopicExists, t.Name)
-		} else if item, err = p.startTopic(&wish, t, exclude); err != nil {
+		} else if item, err = p.startTopic(&desired, t, exclude); err != nil {
 			p.records = p.records[:before]
 		} else {
 			p.recordStart(t.Name, c)
@@ -150,13 +153,13 @@ func (p *plan) updateTopicConfig(topic, key, value string) {
 	}
 }
 
-// editPatterns checks the patterns of a request and the lists they lead to,
-// adds the records for lists that changed, and returns the new exclude list.
-func (p *plan) editPatterns(m *metadata.Mirror, now messages.TopicPatterns, given []string) (*messages.Patterns, error) {
+// editPatterns validates a request's patterns, adds records for the pattern lists that changed,
+// and returns the new exclude patterns.
+func (p *plan) editPatterns(m *metadata.Mirror, updated messages.TopicPatterns, given []string) (*messages.Patterns, error) {
 	if _, err := messages.CompilePatterns(given); err != nil {
 		return nil, err
 	}
-	selector, err := now.Compile()
+	selector, err := updated.Compile()
 	if err != nil {
 		return nil, err
 	}
@@ -168,9 +171,9 @@ func (p *plan) editPatterns(m *metadata.Mirror, now messages.TopicPatterns, give
 		key       string
 		old, list []string
 	}{
-		{config.MirrorTopicsInclude, old.Include, now.Include},
-		{config.MirrorTopicsExclude, old.Exclude, now.Exclude},
-		{config.MirrorTopicsHistory, old.History, now.History},
+		{config.MirrorTopicsInclude, old.Include, updated.Include},
+		{config.MirrorTopicsExclude, old.Exclude, updated.Exclude},
+		{config.MirrorTopicsHistory, old.History, updated.History},
 	} {
 		if slices.Equal(l.old, l.list) {
 			continue
@@ -184,31 +187,32 @@ func (p *plan) editPatterns(m *metadata.Mirror, now messages.TopicPatterns, give
 	return selector.Exclude, nil
 }
 
-// wishes sets mirror.name of topics, and knows what the request has already set.
-type wishes struct {
-	plan   *plan
-	mirror string
-	made   map[string]messages.Desired
+// desiredStates changes the desired state of topics, which is stored in their mirror.name config.
+// It tracks the changes made earlier in the same request.
+type desiredStates struct {
+	plan    *plan
+	mirror  string
+	changed map[string]messages.Desired
 }
 
-func (w *wishes) of(t *metadata.Topic) messages.Desired {
-	if d, ok := w.made[t.Name]; ok {
+func (w *desiredStates) of(t *metadata.Topic) messages.Desired {
+	if d, ok := w.changed[t.Name]; ok {
 		return d
 	}
 	return t.Desired
 }
 
-func (w *wishes) set(topic string, d messages.Desired) {
-	if w.made == nil {
-		w.made = make(map[string]messages.Desired)
+func (w *desiredStates) set(topic string, d messages.Desired) {
+	if w.changed == nil {
+		w.changed = make(map[string]messages.Desired)
 	}
-	w.made[topic] = d
+	w.changed[topic] = d
 	value := messages.FormatMirrorName(w.mirror, d)
 	w.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 }
 
 // stopMatching stops the mirror's topics that match and have one of the desired states.
-func (w *wishes) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
+func (w *desiredStates) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
 	for _, t := range w.plan.img.TopicsOfMirror(w.mirror) {
 		if slices.Contains(from, w.of(t)) && patterns.Match(t.Name) {
 			w.set(t.Name, messages.DesiredStopped)
@@ -216,8 +220,8 @@ func (w *wishes) stopMatching(patterns *messages.Patterns, from ...messages.Desi
 	}
 }
 
-// mirrorFactor is how many replicas a mirror topic begins with: what is configured,
-// as far as nodes are live. It grows as they come (OP-24, D51).
+// mirrorFactor returns the initial replication factor of a mirror topic: the configured default,
+// capped at the number of live nodes. Placement adds replicas as nodes join.
 func (p *plan) mirrorFactor() int16 {
 	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.env.live))))
 }
@@ -240,68 +244,68 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 	return nil
 }
 
-// startTopic decides one topic of a start.
-func (p *plan) startTopic(w *wishes, ask messages.MirrorTopic, exclude *messages.Patterns) (messages.Item, error) {
-	item := messages.Item{Name: ask.Name}
-	if _, again := p.newTopics[ask.Name]; again {
-		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, ask.Name)
+// startTopic creates or adopts one topic and makes it active in the mirror.
+func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, exclude *messages.Patterns) (messages.Item, error) {
+	item := messages.Item{Name: requested.Name}
+	if _, again := p.newTopics[requested.Name]; again {
+		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	}
-	t := p.img.Topic(ask.Name)
-	if err := CheckAdoptable(t, ask); err != nil {
+	t := p.img.Topic(requested.Name)
+	if err := CheckAdoptable(t, requested); err != nil {
 		return item, err
 	}
-	if entry, ok := exclude.MatchedBy(ask.Name); ok {
-		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s", messages.ErrInvalidRequest, ask.Name, entry, config.MirrorTopicsExclude)
+	if entry, ok := exclude.MatchedBy(requested.Name); ok {
+		return item, fmt.Errorf("%w: topic %s matches the entry %q of %s", messages.ErrInvalidRequest, requested.Name, entry, config.MirrorTopicsExclude)
 	}
 	switch {
-	case t == nil && ask.NumPartitions <= 0:
-		return item, fmt.Errorf("%w: topic %s does not exist here and the request doesn't say how many partitions it has", messages.ErrUnknownTopicOrPartition, ask.Name)
+	case t == nil && requested.NumPartitions <= 0:
+		return item, fmt.Errorf("%w: topic %s does not exist here and the request has no partition count", messages.ErrUnknownTopicOrPartition, requested.Name)
 	case t == nil:
-		made, err := p.createTopic(messages.NewTopic{Name: ask.Name, ID: ask.ID, Partitions: ask.NumPartitions, ReplicationFactor: p.mirrorFactor()})
+		created, err := p.createTopic(messages.NewTopic{Name: requested.Name, ID: requested.ID, Partitions: requested.NumPartitions, ReplicationFactor: p.mirrorFactor()})
 		if err != nil {
 			return item, err
 		}
-		item = made
-	case w.made[ask.Name] != 0:
-		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, ask.Name)
+		item = created
+	case w.changed[requested.Name] != 0:
+		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	default:
 		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
 	}
-	p.setConfig(messages.ResourceTopic, ask.Name, config.MirrorConfigsPending, new("true"))
-	w.set(ask.Name, messages.DesiredActive)
+	p.setConfig(messages.ResourceTopic, requested.Name, config.MirrorConfigsPending, new("true"))
+	w.set(requested.Name, messages.DesiredActive)
 	return item, nil
 }
 
-// stopTopics is workflows.md "Stop", steps 2 and 3.
+// stopTopics marks the listed topics and those matching the patterns as stopped. Their partition
+// actors then perform the failover.
 func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	m, err := p.mirror(c.Mirror)
 	if err != nil {
 		return err
 	}
-	now := messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)
-	if _, err := p.editPatterns(m, now, c.Patterns); err != nil {
+	updated := messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)
+	if _, err := p.editPatterns(m, updated, c.Patterns); err != nil {
 		return err
 	}
 	stopped, err := messages.CompilePatterns(c.Patterns)
 	if err != nil {
 		return err
 	}
-	wish := wishes{plan: p, mirror: c.Mirror}
-	for _, ask := range c.Topics {
-		t, err := p.member(c.Mirror, ask)
-		if err == nil && wish.of(t) != messages.DesiredStopped { // else success, no change
-			wish.set(t.Name, messages.DesiredStopped)
+	desired := desiredStates{plan: p, mirror: c.Mirror}
+	for _, requested := range c.Topics {
+		t, err := p.member(c.Mirror, requested)
+		if err == nil && desired.of(t) != messages.DesiredStopped { // stopping a stopped topic succeeds without a change
+			desired.set(t.Name, messages.DesiredStopped)
 		}
-		p.item(ask.Name, err)
+		p.item(requested.Name, err)
 	}
-	wish.stopMatching(stopped, messages.DesiredActive, messages.DesiredPaused)
+	desired.stopMatching(stopped, messages.DesiredActive, messages.DesiredPaused)
 	return nil
 }
 
-// pauseTopics and resumeTopics are workflows.md "Pause and resume", step 2.
 func (p *plan) pauseTopics(c messages.PauseMirrorTopics) error {
-	return p.rewish(c.Mirror, c.Topics, messages.DesiredPaused, func(t *metadata.Topic, is messages.Desired) error {
-		switch is {
+	return p.changeDesiredState(c.Mirror, c.Topics, messages.DesiredPaused, func(t *metadata.Topic, current messages.Desired) error {
+		switch current {
 		case messages.DesiredActive:
 			return nil
 		case messages.DesiredPaused:
@@ -315,41 +319,41 @@ func (p *plan) pauseTopics(c messages.PauseMirrorTopics) error {
 }
 
 func (p *plan) resumeTopics(c messages.ResumeMirrorTopics) error {
-	return p.rewish(c.Mirror, c.Topics, messages.DesiredActive, func(t *metadata.Topic, is messages.Desired) error {
-		if is != messages.DesiredPaused {
-			return fmt.Errorf("%w: topic %s is %s", messages.ErrNotPaused, t.Name, is)
+	return p.changeDesiredState(c.Mirror, c.Topics, messages.DesiredActive, func(t *metadata.Topic, current messages.Desired) error {
+		if current != messages.DesiredPaused {
+			return fmt.Errorf("%w: topic %s is %s", messages.ErrNotPaused, t.Name, current)
 		}
 		return nil
 	})
 }
 
-func (p *plan) rewish(mirror string, topics []messages.MirrorTopic, to messages.Desired, check func(*metadata.Topic, messages.Desired) error) error {
+func (p *plan) changeDesiredState(mirror string, topics []messages.MirrorTopic, to messages.Desired, check func(*metadata.Topic, messages.Desired) error) error {
 	if _, err := p.mirror(mirror); err != nil {
 		return err
 	}
-	wish := wishes{plan: p, mirror: mirror}
-	for _, ask := range topics {
-		t, err := p.member(mirror, ask)
+	desired := desiredStates{plan: p, mirror: mirror}
+	for _, requested := range topics {
+		t, err := p.member(mirror, requested)
 		if err == nil {
-			err = check(t, wish.of(t))
+			err = check(t, desired.of(t))
 		}
 		if err == nil {
-			wish.set(t.Name, to)
+			desired.set(t.Name, to)
 		}
-		p.item(ask.Name, err)
+		p.item(requested.Name, err)
 	}
 	return nil
 }
 
-// member finds a topic of the mirror by name (protocol.md: an id that is sent
-// must be the topic's).
-func (p *plan) member(mirror string, ask messages.MirrorTopic) (*metadata.Topic, error) {
-	t := p.img.Topic(ask.Name)
+// member looks up a topic of the mirror by name. If the request includes a topic id, it must
+// match.
+func (p *plan) member(mirror string, requested messages.MirrorTopic) (*metadata.Topic, error) {
+	t := p.img.Topic(requested.Name)
 	switch {
 	case t == nil:
-		return nil, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, ask.Name)
-	case !ask.ID.IsZero() && ask.ID != t.ID:
-		return nil, fmt.Errorf("%w: topic %s has id %s, not %s", messages.ErrInconsistentTopicID, t.Name, t.ID, ask.ID)
+		return nil, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, requested.Name)
+	case !requested.ID.IsZero() && requested.ID != t.ID:
+		return nil, fmt.Errorf("%w: topic %s has id %s, not %s", messages.ErrInconsistentTopicID, t.Name, t.ID, requested.ID)
 	case t.Mirror == "":
 		return nil, fmt.Errorf("%w: topic %s is in no mirror", messages.ErrUnknownMirror, t.Name)
 	case t.Mirror != mirror:

@@ -14,8 +14,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestD54NewClusterCreatesMirrors(t *testing.T) {
-	w := newWorld(t)
+func TestNewClusterHasMirroringEnabled(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	if w.img.ClusterID() != "cluster-a" || w.img.MirrorVersion() != 1 || w.img.Controller() != 1 || w.img.ControllerEpoch() != 1 {
 		t.Fatalf("cluster %q, mirror.version %d, controller %d", w.img.ClusterID(), w.img.MirrorVersion(), w.img.Controller())
@@ -28,7 +28,7 @@ func TestD54NewClusterCreatesMirrors(t *testing.T) {
 
 func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 	for _, nodes := range [][]messages.NodeID{{1}, {1, 2}, {1, 2, 3, 4}} {
-		w := newWorld(t, nodes...)
+		w := newFixture(t, nodes...)
 		w.createMirror("m")
 		s := w.img.Topic(messages.MirrorStateTopic)
 		if s == nil || len(s.Partitions) != 50 || len(s.Partitions[0].Replicas) != min(3, len(nodes)) {
@@ -39,23 +39,23 @@ func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 			t.Fatalf("configs %v", s.Configs)
 		}
 	}
-	w := newWorld(t)
-	w.env.live = nil // no node can take it: the mirror exists all the same
+	w := newFixture(t)
+	w.env.live = nil // the state topic cannot be created without live nodes
 	w.createMirror("m")
 	if w.img.Mirror("m") == nil || w.img.Topic(messages.MirrorStateTopic) != nil {
 		t.Fatal("mirror without state topic expected")
 	}
 	w.env.live = []messages.NodeID{1}
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.MirrorStateTopic, Partitions: 3, ReplicationFactor: -1}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.MirrorStateTopic, Partitions: 3, ReplicationFactor: -1}}})
 	if len(w.img.Topic(messages.MirrorStateTopic).Partitions) != 50 {
 		t.Fatal("the retry must use the cluster's own settings")
 	}
 }
 
-func TestD14InvalidMirrorNames(t *testing.T) {
-	w := newWorld(t)
+func TestInvalidMirrorNames(t *testing.T) {
+	w := newFixture(t)
 	for _, name := range []string{"a.stopped", "a.paused", "", strings.Repeat("a", 250), "a/b", ".", ".."} {
-		out := w.do(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:1")})
+		out := w.run(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:1")})
 		if !errors.Is(out.Err, messages.ErrInvalidMirrorName) {
 			t.Errorf("%q: %v", name, out.Err)
 		}
@@ -63,10 +63,10 @@ func TestD14InvalidMirrorNames(t *testing.T) {
 	w.createMirror(strings.Repeat("a", 249))
 }
 
-func TestD15MirrorExists(t *testing.T) {
-	w := newWorld(t)
+func TestDuplicateMirrorIsRejected(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
-	if out := w.do(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")}); !errors.Is(out.Err, messages.ErrMirrorExists) {
+	if out := w.run(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")}); !errors.Is(out.Err, messages.ErrMirrorExists) {
 		t.Fatal(out.Err)
 	}
 }
@@ -75,7 +75,7 @@ func TestCreateMirrorConfigs(t *testing.T) {
 	tests := []struct {
 		name    string
 		configs []messages.ConfigChange
-		fault   string // "" = accepted
+		fault   string // expected part of the error; empty for success
 	}{
 		{"bootstrap missing", nil, "bootstrap.servers"},
 		{"bootstrap empty", set("bootstrap.servers", ""), "bootstrap.servers"},
@@ -84,8 +84,8 @@ func TestCreateMirrorConfigs(t *testing.T) {
 		{"all faults at once", set("bootstrap.servers", "h", "mirror.topics.include", "("), "mirror.topics.include"},
 		{"read-only key", set("bootstrap.servers", "h:1", "mirror.source.cluster.id", "x"), "mirror.source.cluster.id"},
 		{"BKS", set("bootstrap.servers", "h:1", "ssl.truststore.type", "BKS"), "ssl.truststore.type"},
-		{"default store type with texts", set("bootstrap.servers", "h:1", "security.protocol", "SSL", "ssl.truststore.certificates", "x"), "PEM"},
-		{"SASL without login", set("bootstrap.servers", "h:1", "security.protocol", "SASL_SSL"), "sasl.jaas.config"},
+		{"inline certificates with the default store type", set("bootstrap.servers", "h:1", "security.protocol", "SSL", "ssl.truststore.certificates", "x"), "PEM"},
+		{"SASL without credentials", set("bootstrap.servers", "h:1", "security.protocol", "SASL_SSL"), "sasl.jaas.config"},
 		{"twice", set("bootstrap.servers", "h:1", "bootstrap.servers", "h:2"), "named twice"},
 		{"null is the default", append(set("bootstrap.servers", "h:1"), messages.ConfigChange{Name: "security.protocol"}), ""},
 		{"null for an unknown key", append(set("bootstrap.servers", "h:1"), messages.ConfigChange{Name: "nope"}), `"nope"`},
@@ -93,8 +93,8 @@ func TestCreateMirrorConfigs(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t)
-			out := w.do(messages.CreateMirror{Name: "m", Configs: tt.configs})
+			w := newFixture(t)
+			out := w.run(messages.CreateMirror{Name: "m", Configs: tt.configs})
 			switch {
 			case tt.fault == "":
 				if out.Err != nil || w.img.Mirror("m") == nil {
@@ -113,10 +113,10 @@ func TestCreateMirrorConfigs(t *testing.T) {
 }
 
 func TestStartCreatesTopics(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.createMirror("m")
 	id := messages.TopicID{7}
-	out := w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1}}})
+	out := w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "a", ID: id, NumPartitions: 3}, {Name: "b", NumPartitions: 1}}})
 	a, b := w.img.Topic("a"), w.img.Topic("b")
 	if a.ID != id || len(a.Partitions) != 3 || a.Partitions[2].LeaderEpoch != 0 || a.Partitions[2].Leader != 1 ||
 		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}) || a.Desired != messages.DesiredActive {
@@ -130,7 +130,7 @@ func TestStartCreatesTopics(t *testing.T) {
 func TestStartRefusals(t *testing.T) {
 	tests := []struct {
 		name string
-		prep func(*world)
+		prep func(*fixture)
 		ask  messages.MirrorTopic
 		want error
 		text string
@@ -138,48 +138,48 @@ func TestStartRefusals(t *testing.T) {
 		{"new", nil, messages.MirrorTopic{Name: "n", NumPartitions: 1}, nil, ""},
 		{"no count", nil, messages.MirrorTopic{Name: "n"}, messages.ErrUnknownTopicOrPartition, ""},
 		{"negative count", nil, messages.MirrorTopic{Name: "n", NumPartitions: -1}, messages.ErrUnknownTopicOrPartition, ""},
-		{"active", func(w *world) { w.start("m", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, ""},
-		{"D11 active in another mirror", func(w *world) { w.start("m2", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "m2"},
+		{"active", func(w *fixture) { w.start("m", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, ""},
+		{"active in another mirror", func(w *fixture) { w.start("m2", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "m2"},
 		{
-			"paused", func(w *world) {
+			"paused", func(w *fixture) {
 				w.start("m", "t")
-				w.ok(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "t")})
+				w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "",
 		},
 		{
-			"stopped in the same mirror", func(w *world) {
+			"stopped in the same mirror", func(w *fixture) {
 				w.start("m", "t")
-				w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
+				w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, nil, "",
 		},
 		{
-			"D11 stopped in another mirror", func(w *world) {
+			"stopped in another mirror", func(w *fixture) {
 				w.start("m2", "t")
-				w.ok(messages.StopMirrorTopics{Mirror: "m2", Topics: named(0, "t")})
+				w.mustRun(messages.StopMirrorTopics{Mirror: "m2", Topics: named(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, nil, "",
 		},
-		{"ordinary topic", func(w *world) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, nil, ""},
-		{"ordinary topic, count not known", func(w *world) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t"}, nil, ""},
-		{"other id", func(w *world) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID, "delete the topic"},
-		{"OP-41 more partitions here", func(w *world) { w.topic("t", 3) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2"},
-		{"id used by another topic", func(w *world) { w.topic("t", 1) }, messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1}, messages.ErrTopicExists, "topic t"},
+		{"ordinary topic", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, nil, ""},
+		{"ordinary topic, count not known", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t"}, nil, ""},
+		{"other id", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID, "delete the topic"},
+		{"more partitions than the source", func(w *fixture) { w.topic("t", 3) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2"},
+		{"id used by another topic", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1}, messages.ErrTopicExists, "topic t"},
 		{"internal", nil, messages.MirrorTopic{Name: "__consumer_offsets", NumPartitions: 1}, messages.ErrInvalidRequest, "internal"},
-		{"OP-16 default exclude", nil, messages.MirrorTopic{Name: "__x", NumPartitions: 1}, messages.ErrInvalidRequest, `"__.*"`},
-		{"no node for it", func(w *world) { w.env.live = nil }, messages.MirrorTopic{Name: "n", NumPartitions: 1}, messages.ErrInvalidReplication, ""},
+		{"excluded by default", nil, messages.MirrorTopic{Name: "__x", NumPartitions: 1}, messages.ErrInvalidRequest, `"__.*"`},
+		{"no live node", func(w *fixture) { w.env.live = nil }, messages.MirrorTopic{Name: "n", NumPartitions: 1}, messages.ErrInvalidReplication, ""},
 		{"bad name", nil, messages.MirrorTopic{Name: "a/b", NumPartitions: 1}, messages.ErrInvalidTopic, ""},
-		{"C27 names that a client's topics may not have side by side", func(w *world) { w.topic("a.b", 1) }, messages.MirrorTopic{Name: "a_b", NumPartitions: 1}, nil, ""},
+		{"colliding names are allowed", func(w *fixture) { w.topic("a.b", 1) }, messages.MirrorTopic{Name: "a_b", NumPartitions: 1}, nil, ""},
 		{"too many partitions", nil, messages.MirrorTopic{Name: "n", NumPartitions: math.MaxInt32}, messages.ErrInvalidPartitions, ""},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.createMirror("m")
 			w.createMirror("m2")
 			if tt.prep != nil {
 				tt.prep(w)
 			}
 			before := w.img.Offset()
-			out := w.do(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{tt.ask}})
+			out := w.run(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{tt.ask}})
 			wantItems(t, out, tt.want)
 			if tt.want != nil {
 				if w.img.Offset() != before {
@@ -198,18 +198,18 @@ func TestStartRefusals(t *testing.T) {
 }
 
 func TestStartIsPerTopicAndAtomic(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.createMirror("m")
 	w.start("m", "busy")
-	out := w.do(messages.StartMirrorTopics{Mirror: "m", Topics: append(named(1, "a", "busy", "b", "a"), messages.MirrorTopic{Name: "none"})})
+	out := w.run(messages.StartMirrorTopics{Mirror: "m", Topics: append(named(1, "a", "busy", "b", "a"), messages.MirrorTopic{Name: "none"})})
 	wantItems(t, out, nil, messages.ErrTopicInMirror, nil, messages.ErrInvalidRequest, messages.ErrUnknownTopicOrPartition)
 	if w.topicConfig("a", "mirror.name") != "m" || w.topicConfig("b", "mirror.name") != "m" {
-		t.Fatal("the others must go on (OP-33)")
+		t.Fatal("the valid topics must still be started")
 	}
 }
 
 func TestRequestLevelRefusals(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.createMirror("m")
 	half := strings.Repeat("a", 16<<10)
 	tests := []struct {
@@ -231,14 +231,14 @@ func TestRequestLevelRefusals(t *testing.T) {
 	}
 	for _, tt := range tests {
 		before := w.img.Offset()
-		if out := w.do(tt.cmd); !errors.Is(out.Err, tt.want) || w.img.Offset() != before {
+		if out := w.run(tt.cmd); !errors.Is(out.Err, tt.want) || w.img.Offset() != before {
 			t.Errorf("%s: %v, want %v", tt.name, out.Err, tt.want)
 		}
 	}
 }
 
-func TestD36MirroringOff(t *testing.T) {
-	w := newWorld(t)
+func TestMirrorCommandsFailWhenFeatureIsDisabled(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	off := wire.NewPtrFeatureLevelRecord()
 	off.Name = metadata.MirrorVersionFeature
@@ -247,23 +247,23 @@ func TestD36MirroringOff(t *testing.T) {
 		messages.CreateMirror{Name: "n"}, messages.DeleteMirror{Name: "m"}, messages.StartMirrorTopics{Mirror: "m"},
 		messages.StopMirrorTopics{Mirror: "m"}, messages.PauseMirrorTopics{Mirror: "m"}, messages.ResumeMirrorTopics{Mirror: "m"},
 	} {
-		if out := w.do(cmd); !errors.Is(out.Err, messages.ErrUnsupportedVersion) {
+		if out := w.run(cmd); !errors.Is(out.Err, messages.ErrUnsupportedVersion) {
 			t.Errorf("%T: %v", cmd, out.Err)
 		}
 	}
-	wantItems(t, w.do(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)), messages.ErrUnsupportedVersion)
+	wantItems(t, w.run(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)), messages.ErrUnsupportedVersion)
 	w.topic("ordinary", 1)
 }
 
-func TestD38D39Patterns(t *testing.T) {
-	w := newWorld(t)
+func TestStartAndStopEditTopicPatterns(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	lists := func() string {
 		c := w.img.Mirror("m").Configs
 		return fmt.Sprintf("%s | %s", c["mirror.topics.include"], c["mirror.topics.exclude"])
 	}
-	// D38: two lists, the excluded topic isn't mirrored though it is named.
-	out := w.do(messages.StartMirrorTopics{
+	// An excluded topic is not mirrored even if the request names it.
+	out := w.run(messages.StartMirrorTopics{
 		Mirror: "m", Topics: named(1, "orders-eu", "orders-internal"), Include: []string{"orders-.*"}, Exclude: []string{"orders-internal"},
 	})
 	wantItems(t, out, nil, messages.ErrInvalidRequest)
@@ -273,9 +273,9 @@ func TestD38D39Patterns(t *testing.T) {
 	if w.img.Topic("orders-internal") != nil {
 		t.Fatal("excluded topic was created")
 	}
-	// D39: stop .* moves it to exclude and stops what matches.
+	// Stopping ".*" adds it to the exclude list and stops all matching topics.
 	w.start("m", "x")
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
 	if got := lists(); got != "orders-.* | __.*,orders-internal,.*" {
 		t.Fatalf("lists %s", got)
 	}
@@ -285,66 +285,66 @@ func TestD38D39Patterns(t *testing.T) {
 		}
 	}
 	// Discovery does not adopt the stopped topic, but an operator's narrower start does.
-	wantItems(t, w.do(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), Include: []string{"x"}})
+	wantItems(t, w.run(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), Include: []string{"x"}})
 	// A later stop of another pattern does not apply the earlier one again.
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"orders-internal"}})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"orders-internal"}})
 	if got := w.topicConfig("x", "mirror.name"); got != "m" {
 		t.Fatalf("x: %q", got)
 	}
-	// start .* moves it back.
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "orders-eu"), Include: []string{".*"}})
+	// Starting ".*" moves it from the exclude list to the include list.
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "orders-eu"), Include: []string{".*"}})
 	if got := lists(); got != "orders-.*,x,.* | __.*,orders-internal" {
 		t.Fatalf("lists %s", got)
 	}
 	// Active topics that match a new exclude entry are stopped in the same batch.
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Exclude: []string{"x"}})
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Exclude: []string{"x"}})
 	if got := w.topicConfig("x", "mirror.name"); got != "m.stopped" {
 		t.Fatalf("x: %q", got)
 	}
 	// Patterns that match nothing yet are stored.
 	before := w.img.Offset()
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Include: []string{"later-.*"}})
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"later-.*"}})
 	if w.img.Offset() != before+1 {
 		t.Fatal("want one record")
 	}
-	// Requests without patterns, as of discovery, edit nothing.
+	// A request without patterns leaves the lists unchanged.
 	before = w.img.Offset()
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "x")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "x")})
 	if w.img.Offset() != before {
 		t.Fatal("nothing to do, yet something was written")
 	}
 }
 
-func TestD7D9D10PauseResumeStop(t *testing.T) {
-	w := newWorld(t)
+func TestPauseResumeAndStop(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	w.createMirror("other")
 	w.start("m", "t", "s")
 	w.start("other", "o")
 	w.topic("plain", 1)
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "s")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "s")})
 	pause := func(topics ...string) messages.Outcome {
-		return w.do(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
+		return w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
 	}
 	resume := func(topics ...string) messages.Outcome {
-		return w.do(messages.ResumeMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
+		return w.run(messages.ResumeMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
 	}
 	stop := func(topics ...string) messages.Outcome {
-		return w.do(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
+		return w.run(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
 	}
 	absent := []error{messages.ErrUnknownTopicOrPartition, messages.ErrUnknownMirror, messages.ErrTopicNotInMirror}
 	for name, f := range map[string]func(...string) messages.Outcome{"pause": pause, "resume": resume, "stop": stop} {
-		t.Run(name+" of no member", func(t *testing.T) { wantItems(t, f("none", "plain", "o"), absent...) })
+		t.Run(name+" of a topic outside the mirror", func(t *testing.T) { wantItems(t, f("none", "plain", "o"), absent...) })
 	}
-	wantItems(t, resume("t"), messages.ErrNotPaused) // D9
+	wantItems(t, resume("t"), messages.ErrNotPaused)
 	wantItems(t, pause("t", "t"), nil, messages.ErrAlreadyPaused)
-	wantItems(t, pause("t"), messages.ErrAlreadyPaused) // D7
+	wantItems(t, pause("t"), messages.ErrAlreadyPaused)
 	if got := w.topicConfig("t", "mirror.name"); got != "m.paused" {
 		t.Fatalf("paused: %q", got)
 	}
 	wantItems(t, resume("t"), nil)
-	wantItems(t, pause("s"), messages.ErrBeingStopped) // D10
+	wantItems(t, pause("s"), messages.ErrBeingStopped)
 	wantItems(t, resume("s"), messages.ErrNotPaused)
 	before := w.img.Offset()
 	wantItems(t, stop("s"), nil)
@@ -352,34 +352,34 @@ func TestD7D9D10PauseResumeStop(t *testing.T) {
 		t.Fatal("stop of a stopped topic wrote something")
 	}
 	wantItems(t, pause("t"), nil)
-	wantItems(t, stop("t"), nil) // replaces .paused
+	wantItems(t, stop("t"), nil) // a paused topic can be stopped
 	if got := w.topicConfig("t", "mirror.name"); got != "m.stopped" {
 		t.Fatalf("stopped: %q", got)
 	}
-	ask := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{99}}}
-	wantItems(t, w.do(messages.PauseMirrorTopics{Mirror: "m", Topics: ask}), messages.ErrInconsistentTopicID)
-	wantItems(t, w.do(messages.StopMirrorTopics{Mirror: "m", Topics: ask}), messages.ErrInconsistentTopicID)
+	requested := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{99}}}
+	wantItems(t, w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
+	wantItems(t, w.run(messages.StopMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
 }
 
-func TestD12D13DeleteMirror(t *testing.T) {
-	w := newWorld(t)
+func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	w.start("m", "a", "b")
 	internal := alter(messages.ResourceTopic, "a", set("retention.ms", "5")...)
 	internal.Internal = true
-	w.ok(internal)
-	if out := w.do(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
+	w.mustRun(internal)
+	if out := w.run(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
 		t.Fatalf("active topic: %v", out.Err)
 	}
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "a")})
-	w.ok(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "b")})
-	if out := w.do(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "a")})
+	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "b")})
+	if out := w.run(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
 		t.Fatalf("paused topic: %v", out.Err)
 	}
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "b")})
-	w.ok(messages.DeleteMirror{Name: "m"})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "b")})
+	w.mustRun(messages.DeleteMirror{Name: "m"})
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
-		t.Fatal("D13: mirror or membership is left")
+		t.Fatal("the mirror or one of its topic memberships still exists")
 	}
 	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}) {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
@@ -387,19 +387,19 @@ func TestD12D13DeleteMirror(t *testing.T) {
 	w.createMirror("m") // the name is free again
 }
 
-func TestD43TopicsOfMirrorCountsEveryWish(t *testing.T) {
-	w := newWorld(t)
+func TestMirrorListsPausedAndStoppedTopics(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	w.start("m", "a", "p", "s")
-	w.ok(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "p")})
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "s")})
+	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "p")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "s")})
 	if n := len(w.img.TopicsOfMirror("m")); n != 3 {
 		t.Fatalf("%d topics, want 3", n)
 	}
 }
 
-func TestD23MirrorNameIsNotForClients(t *testing.T) {
-	w := newWorld(t)
+func TestClientsCannotSetMirrorName(t *testing.T) {
+	w := newFixture(t)
 	w.createMirror("m")
 	w.start("m", "t")
 	for name, cmd := range map[string]messages.AlterConfigs{
@@ -412,15 +412,15 @@ func TestD23MirrorNameIsNotForClients(t *testing.T) {
 		"validate only": {ValidateOnly: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
 	} {
 		before := w.img.Offset()
-		wantItems(t, w.do(cmd), messages.ErrInvalidConfig)
+		wantItems(t, w.run(cmd), messages.ErrInvalidConfig)
 		if w.img.Offset() != before {
 			t.Errorf("%s: something was written", name)
 		}
 	}
-	out := w.do(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"mirror.name": new("m")}}}})
+	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"mirror.name": new("m")}}}})
 	wantItems(t, out, messages.ErrInvalidConfig)
-	// A replacement of the full set leaves it alone.
-	w.ok(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceTopic, "t", set("retention.ms", "1")...).Resources})
+	// Replacing all configs preserves mirror.name.
+	w.mustRun(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceTopic, "t", set("retention.ms", "1")...).Resources})
 	if got := w.topicConfig("t", "mirror.name"); got != "m" {
 		t.Fatalf("mirror.name %q", got)
 	}

@@ -13,11 +13,11 @@ import (
 func (p *plan) registerNode(c messages.RegisterNode) error {
 	n := c.Node
 	if n.ID < 0 || len(n.Endpoints) == 0 {
-		return fmt.Errorf("%w: node %d needs an id from 0 and at least one endpoint", messages.ErrInvalidRequest, n.ID)
+		return fmt.Errorf("%w: node %d needs a non-negative id and at least one endpoint", messages.ErrInvalidRequest, n.ID)
 	}
 	for _, e := range n.Endpoints {
 		if e.Listener == "" || e.Host == "" || e.Port <= 0 || e.Port > math.MaxUint16 {
-			return fmt.Errorf("%w: node %d: endpoint %s of listener %q is no address", messages.ErrInvalidRequest, n.ID, e.Host, e.Listener)
+			return fmt.Errorf("%w: node %d: endpoint %s of listener %q is not a valid address", messages.ErrInvalidRequest, n.ID, e.Host, e.Listener)
 		}
 	}
 	p.items = []messages.Item{{}}
@@ -28,14 +28,14 @@ func (p *plan) registerNode(c messages.RegisterNode) error {
 	return nil
 }
 
-// unregisterNode takes out a node that is dead for good. What it leads goes to others
-// when the leaders are placed next, and then its replicas do.
+// unregisterNode removes a permanently failed node. Later placement rounds move its leaderships
+// and then its replicas to other nodes.
 func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	switch {
 	case p.img.Node(c.ID) == nil:
-		return fmt.Errorf("%w: node %d isn't in this cluster", messages.ErrBrokerNotRegistered, c.ID)
+		return fmt.Errorf("%w: node %d is not in this cluster", messages.ErrBrokerNotRegistered, c.ID)
 	case slices.Contains(p.env.live, c.ID) || c.ID == p.env.node:
-		return fmt.Errorf("%w: node %d is alive: stop it first, only a node that is gone for good is taken out", messages.ErrInvalidRequest, c.ID)
+		return fmt.Errorf("%w: node %d is alive: stop it first, and unregister it only if it will not return", messages.ErrInvalidRequest, c.ID)
 	}
 	p.items = []messages.Item{{}}
 	r := wire.NewPtrUnregisterNodeRecord()

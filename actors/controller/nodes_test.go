@@ -10,24 +10,24 @@ import (
 	"kagami/messages"
 )
 
-// A node that is gone for good is taken out; its leaderships and then its replicas go
-// to others, the order of the rest stays. A live one and an unknown one are refused.
+// Unregistering a dead node moves its replicas to other nodes and preserves the order of the
+// remaining ones. Live and unknown nodes cannot be unregistered.
 func TestUnregisterNode(t *testing.T) {
-	w := newWorld(t, 1, 2, 3, 4)
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 8, ReplicationFactor: 3}, {Name: "one", Partitions: 4, ReplicationFactor: 1}}})
-	require.ErrorIs(t, w.do(messages.UnregisterNode{ID: 3}).Err, messages.ErrInvalidRequest)
-	require.ErrorIs(t, w.do(messages.UnregisterNode{ID: 9}).Err, messages.ErrBrokerNotRegistered)
+	w := newFixture(t, 1, 2, 3, 4)
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 8, ReplicationFactor: 3}, {Name: "one", Partitions: 4, ReplicationFactor: 1}}})
+	require.ErrorIs(t, w.run(messages.UnregisterNode{ID: 3}).Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t, w.run(messages.UnregisterNode{ID: 9}).Err, messages.ErrBrokerNotRegistered)
 	w.env.live = []messages.NodeID{1, 2, 4}
 	before := slices.Clone(w.img.Topic("t").Partitions)
-	w.ok(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
+	w.mustRun(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
 	for p, part := range w.img.Topic("t").Partitions {
-		require.Equal(t, before[p].Replicas, part.Replicas, "a node that is away keeps its replicas")
+		require.Equal(t, before[p].Replicas, part.Replicas, "a node that is only down must keep its replicas")
 	}
 
-	w.ok(messages.UnregisterNode{ID: 3})
+	w.mustRun(messages.UnregisterNode{ID: 3})
 	require.Nil(t, w.img.Node(3))
 	require.Len(t, w.img.Nodes(), 3)
-	w.ok(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
+	w.mustRun(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
 	for p, part := range w.img.Topic("t").Partitions {
 		require.NotContains(t, part.Replicas, messages.NodeID(3))
 		require.Len(t, part.Replicas, 3)
@@ -36,35 +36,35 @@ func TestUnregisterNode(t *testing.T) {
 		require.Equal(t, kept, part.Replicas[:len(kept)])
 	}
 	for p, part := range w.img.Topic("one").Partitions {
-		require.Len(t, part.Replicas, 1, "partition %d: what only node 3 has isn't given up", p)
+		require.Len(t, part.Replicas, 1, "partition %d must keep its only replica", p)
 	}
 	require.False(t, PlacementDue(w.img, messages.PlaceLeaders{Live: w.env.live}, 1, nil))
 
-	// With fewer nodes than replicas the rest stays.
+	// Without a replacement node, the partition keeps its remaining replicas.
 	w.env.live = []messages.NodeID{1, 2}
-	w.ok(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
-	w.ok(messages.UnregisterNode{ID: 4})
-	w.ok(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
+	w.mustRun(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
+	w.mustRun(messages.UnregisterNode{ID: 4})
+	w.mustRun(messages.PlaceLeaders{Live: w.env.live, Max: 1000})
 	for _, part := range w.img.Topic("t").Partitions {
 		require.ElementsMatch(t, []messages.NodeID{1, 2}, part.Replicas)
 	}
 }
 
 func TestRegisterNode(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	n := *w.img.Node(1)
 	before := w.img.Offset()
-	w.ok(messages.RegisterNode{Node: n})
+	w.mustRun(messages.RegisterNode{Node: n})
 	if w.img.Offset() != before {
 		t.Fatal("the same registration wrote something")
 	}
 	n.Rack = "r"
-	w.ok(messages.RegisterNode{Node: n})
+	w.mustRun(messages.RegisterNode{Node: n})
 	if w.img.Node(1).Rack != "r" {
 		t.Fatal("not replaced")
 	}
 	for _, bad := range []messages.Node{{ID: -1, Endpoints: n.Endpoints}, {ID: 2}, {ID: 2, Endpoints: []messages.Endpoint{{Listener: "L", Host: "h"}}}} {
-		if out := w.do(messages.RegisterNode{Node: bad}); !errors.Is(out.Err, messages.ErrInvalidRequest) {
+		if out := w.run(messages.RegisterNode{Node: bad}); !errors.Is(out.Err, messages.ErrInvalidRequest) {
 			t.Errorf("%+v: %v", bad, out.Err)
 		}
 	}

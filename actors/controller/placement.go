@@ -11,36 +11,37 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// placement is one look at who leads what.
+// placement holds the inputs and remaining budgets of one round of leader and replica placement.
 type placement struct {
-	live   map[messages.NodeID]bool
-	behind map[messages.NodeID]map[messages.PartitionKey]bool
-	lags   map[messages.NodeID]bool
-	known  map[messages.NodeID]bool // registered; nil: all
-	loads  *leaderLoads             // nil: leaderships aren't to be spread now
-	back   int                      // leaderships that may still move though their node is there
-	room   int                      // changes that may still be made
+	live           map[messages.NodeID]bool
+	behind         map[messages.NodeID]map[messages.PartitionKey]bool
+	lagging        map[messages.NodeID]bool
+	registered     map[messages.NodeID]bool // if nil, every node counts as registered
+	loads          *leaderLoads             // nil while rebalancing is suspended
+	rebalancesLeft int                      // how many more leaderships may move away from healthy leaders
+	changesLeft    int                      // how many more partitions may change
 }
 
-// PlacementDue reports whether the controller on node, with the settings of its
-// file, would change anything for the command now.
+// PlacementDue reports whether cmd would change anything if the given node ran it with the given
+// static settings.
 func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.NodeID, static map[string]string) bool {
 	cmd.Max = 1
-	return len(decide(img, cmd, controllerEnv{node: node, live: cmd.Live, static: static}).records) > 0
+	return len(decide(img, cmd, environment{node: node, live: cmd.Live, static: static}).records) > 0
 }
 
-// placeLeaders is messages.PlaceLeaders.
+// placeLeaders replaces failed leaders, restores preferred leaders, adds missing replicas and
+// rebalances. It changes at most c.Max partitions.
 func (p *plan) placeLeaders(c messages.PlaceLeaders) {
-	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lags: make(map[messages.NodeID]bool), back: c.Back, room: c.Max}
+	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), rebalancesLeft: c.Back, changesLeft: c.Max}
 	for _, n := range c.Live {
 		pl.live[n] = true
 	}
-	pl.known = make(map[messages.NodeID]bool, len(p.img.Nodes()))
+	pl.registered = make(map[messages.NodeID]bool, len(p.img.Nodes()))
 	for _, n := range p.img.Nodes() {
-		pl.known[n.ID] = true
+		pl.registered[n.ID] = true
 	}
 	for _, n := range c.Lagging {
-		pl.lags[n] = true
+		pl.lagging[n] = true
 	}
 	for n, keys := range c.Behind {
 		pl.behind[n] = make(map[messages.PartitionKey]bool, len(keys))
@@ -48,17 +49,17 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 			pl.behind[n][k] = true
 		}
 	}
-	if pl.evens() {
+	if pl.canRebalance() {
 		pl.loads = loadsOf(p.img)
 	}
 	for _, t := range p.img.Topics() {
 		factor := p.factorOf(t, c.Alone)
 		for n, part := range t.Partitions {
-			if pl.room == 0 {
+			if pl.changesLeft == 0 {
 				break
 			}
 			if r := pl.change(t, int32(n), part, factor); r != nil {
-				pl.room--
+				pl.changesLeft--
 				p.add(r)
 			}
 		}
@@ -66,67 +67,66 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 	p.items = []messages.Item{{Count: int32(len(p.records))}}
 }
 
-// factorOf is how many replicas a topic's partitions shall have; 0: as they are. A
-// client's own topic keeps what it was created with, unless that was when there was one
-// node and nothing to choose.
-func (p *plan) factorOf(t *metadata.Topic, alone int64) int {
+// factorOf returns a topic's target replication factor, or 0 to leave it unchanged. A topic that a
+// client created keeps its factor, unless it dates from when the cluster had a single node.
+func (p *plan) factorOf(t *metadata.Topic, singleNodeEnd int64) int {
 	switch spec, internal := internalTopics[t.Name]; {
 	case internal:
 		return p.settings().Int(spec.replicasKey)
-	case t.Mirror != "", t.CreatedAt < alone:
+	case t.Mirror != "", t.CreatedAt < singleNodeEnd:
 		return p.settings().Int(config.DefaultReplicationFactor)
 	default:
 		return 0
 	}
 }
 
-// change is what has to change of one partition; nil: nothing.
+// change returns the most urgent change for one partition, or nil if it needs none.
 func (pl *placement) change(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
 	key := t.Key(n)
-	able := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
+	eligible := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID = t.ID, n
 	if !pl.live[part.Leader] || pl.behind[part.Leader][key] {
-		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool { return able(node) && !pl.lags[node] })
+		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool { return eligible(node) && !pl.lagging[node] })
 		if i < 0 {
-			i = slices.IndexFunc(part.Replicas, able)
+			i = slices.IndexFunc(part.Replicas, eligible)
 		}
 		if i < 0 || part.Replicas[i] == part.Leader {
-			return nil // nobody else can; the old leader is the first who will
+			return nil // no other replica can lead, so wait for the old leader
 		}
 		r.Leader = int32(part.Replicas[i])
 		return r
 	}
-	if preferred := part.Replicas[0]; preferred != part.Leader && able(preferred) && !pl.lags[preferred] && pl.back > 0 {
-		pl.back--
+	if preferred := part.Replicas[0]; preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred] && pl.rebalancesLeft > 0 {
+		pl.rebalancesLeft--
 		r.Leader = int32(preferred)
 		return r
 	}
-	if others := pl.moved(t.ID, n, part); others != nil {
+	if others := pl.replaceUnregistered(t.ID, n, part); others != nil {
 		r.Replicas, r.Isr = others, others
 		return r
 	}
-	if more := pl.grown(t.ID, n, part, factor); more != nil {
+	if more := pl.addReplicas(t.ID, n, part, factor); more != nil {
 		r.Replicas, r.Isr = more, more
 		return r
 	}
-	if r := pl.balanced(t, n, part); r != nil {
+	if r := pl.rebalance(t, n, part); r != nil {
 		return r
 	}
 	return nil
 }
 
-// moved is the replicas of a partition without those of nodes that were taken out of
-// the cluster, and others in their places as far as nodes are live; nil: it has none.
-// Its leader is live and whole, so nothing is lost with what those had.
-func (pl *placement) moved(id messages.TopicID, n int32, part metadata.Partition) []int32 {
-	gone := func(node messages.NodeID) bool { return !pl.known[node] && !pl.live[node] }
-	if pl.known == nil || !slices.ContainsFunc(part.Replicas, gone) {
+// replaceUnregistered returns the partition's replicas with unregistered nodes replaced by live
+// ones where possible, or nil if all are registered. No data is lost, because the caller has
+// checked that the leader is live and caught up.
+func (pl *placement) replaceUnregistered(id messages.TopicID, n int32, part metadata.Partition) []int32 {
+	removed := func(node messages.NodeID) bool { return !pl.registered[node] && !pl.live[node] }
+	if pl.registered == nil || !slices.ContainsFunc(part.Replicas, removed) {
 		return nil
 	}
 	rest := part
-	rest.Replicas = slices.DeleteFunc(slices.Clone(part.Replicas), gone)
-	if out := pl.grown(id, n, rest, len(part.Replicas)); out != nil {
+	rest.Replicas = slices.DeleteFunc(slices.Clone(part.Replicas), removed)
+	if out := pl.addReplicas(id, n, rest, len(part.Replicas)); out != nil {
 		return out
 	}
 	out := make([]int32, len(rest.Replicas))
@@ -136,9 +136,9 @@ func (pl *placement) moved(id messages.TopicID, n int32, part metadata.Partition
 	return out
 }
 
-// grown is the replicas of a partition that has too few, as far as nodes are live;
-// nil: it has enough.
-func (pl *placement) grown(id messages.TopicID, n int32, part metadata.Partition, factor int) []int32 {
+// addReplicas returns the replica list extended with live nodes up to factor, or nil if it is long
+// enough.
+func (pl *placement) addReplicas(id messages.TopicID, n int32, part metadata.Partition, factor int) []int32 {
 	if len(part.Replicas) >= min(factor, len(pl.live)) {
 		return nil
 	}
@@ -159,9 +159,8 @@ func (pl *placement) grown(id messages.TopicID, n int32, part metadata.Partition
 	return out
 }
 
-// place chooses the replicas of a partition by rendezvous hashing: the nodes
-// with the highest 64-bit mix of topic id, partition and node, best first, which
-// is the preferred leader. A node that joins or leaves moves only its own share.
+// place ranks nodes for a partition by rendezvous hashing and returns the best ones, in order.
+// Adding or removing a node does not change the relative order of the others.
 func place(id messages.TopicID, partition int32, live []messages.NodeID, replicas int) []messages.NodeID {
 	type ranked struct {
 		node  messages.NodeID
@@ -187,7 +186,7 @@ func rendezvous(id messages.TopicID, partition int32, node messages.NodeID) uint
 	return mix64(h ^ uint64(uint32(partition))<<32 ^ uint64(uint32(node)))
 }
 
-// mix64 is the finalizer of splitmix64: every input bit reaches every output bit.
+// mix64 is the splitmix64 finalizer, in which every input bit affects every output bit.
 func mix64(x uint64) uint64 {
 	x += 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9

@@ -14,7 +14,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// placed is a partition before a look at it.
 func placed(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
 	return metadata.Partition{Leader: leader, LeaderEpoch: 5, Replicas: replicas, ISR: replicas}
 }
@@ -49,34 +48,34 @@ func TestPlacementOfOnePartition(t *testing.T) {
 		factor int
 		want   *wire.PartitionChangeRecord
 	}{
-		"nothing to do":                               {placed(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, nil},
-		"dead leader: the next replica":               {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, nil, 0, 3, change(2)},
-		"dead leader: not the one that is behind":     {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 0, 3, change(3)},
-		"dead leader, all others behind: it stays":    {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2, 3}, nil, 1, 3, nil},
-		"all dead: it stays":                          {placed(1, 1, 2, 3), []messages.NodeID{4}, nil, nil, 1, 3, nil},
-		"a live leader that is behind makes room":     {placed(2, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 1, 3, change(3)},
-		"a leader behind, the others too: it stays":   {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1, 2, 3}, nil, 1, 3, nil},
-		"the preferred one is back and lags":          {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
-		"dead leader: one that lags comes last":       {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, []messages.NodeID{2}, 0, 3, change(3)},
-		"dead leader: better one that lags than none": {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{3}, []messages.NodeID{2}, 0, 3, change(2)},
-		"a leader that lags stays":                    {placed(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
-		"the preferred one is back":                   {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, change(1)},
-		"it is back and still behind":                 {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1}, nil, 1, 3, nil},
-		"it is back, but enough go back already":      {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
-		"D51: more replicas as nodes come":            {placed(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, change(-1, more...)},
-		"D51: no more than nodes":                     {placed(1, 1), []messages.NodeID{1}, nil, nil, 0, 3, nil},
-		"D51: not beyond the configured":              {placed(1, 1, 2), []messages.NodeID{1, 2, 3}, nil, nil, 0, 2, nil},
-		"as created: a client's topic keeps its own":  {placed(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 0, nil},
-		"the sole replica's node is dead: no growth":  {placed(1, 1), []messages.NodeID{2, 3}, nil, nil, 1, 3, nil},
-		"a dead replica counts: it comes back":        {placed(1, 1, 2, 4), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
-		"the sole replica is dead, behind elsewhere":  {placed(1, 1, 2), []messages.NodeID{2}, []messages.NodeID{2}, nil, 1, 2, nil},
-		"dead leader, the preferred is another's job": {placed(3, 1, 2, 3), []messages.NodeID{1, 2}, nil, nil, 0, 3, change(1)},
+		"nothing to do":                                              {placed(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, nil},
+		"dead leader: the next replica":                              {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, nil, 0, 3, change(2)},
+		"dead leader: not the one that is behind":                    {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 0, 3, change(3)},
+		"dead leader, all others behind: it stays":                   {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2, 3}, nil, 1, 3, nil},
+		"all dead: it stays":                                         {placed(1, 1, 2, 3), []messages.NodeID{4}, nil, nil, 1, 3, nil},
+		"a live leader that is behind is replaced":                   {placed(2, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 1, 3, change(3)},
+		"a leader behind, the others too: it stays":                  {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1, 2, 3}, nil, 1, 3, nil},
+		"the preferred one is back and lags":                         {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
+		"dead leader: one that lags comes last":                      {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, []messages.NodeID{2}, 0, 3, change(3)},
+		"dead leader: better one that lags than none":                {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{3}, []messages.NodeID{2}, 0, 3, change(2)},
+		"a leader that lags stays":                                   {placed(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
+		"the preferred one is back":                                  {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, change(1)},
+		"the preferred leader is back but behind":                    {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1}, nil, 1, 3, nil},
+		"the preferred leader is back but the move limit is reached": {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
+		"replicas are added as nodes join":                           {placed(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, change(-1, more...)},
+		"no more replicas than nodes":                                {placed(1, 1), []messages.NodeID{1}, nil, nil, 0, 3, nil},
+		"no more replicas than configured":                           {placed(1, 1, 2), []messages.NodeID{1, 2, 3}, nil, nil, 0, 2, nil},
+		"a client's topic keeps its replication factor":              {placed(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 0, nil},
+		"the sole replica's node is dead: no growth":                 {placed(1, 1), []messages.NodeID{2, 3}, nil, nil, 1, 3, nil},
+		"a replica on a dead node still counts":                      {placed(1, 1, 2, 4), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
+		"dead leader and the only follower is behind":                {placed(1, 1, 2), []messages.NodeID{2}, []messages.NodeID{2}, nil, 1, 2, nil},
+		"dead leader: the preferred replica takes over":              {placed(3, 1, 2, 3), []messages.NodeID{1, 2}, nil, nil, 0, 3, change(1)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			pl := placement{live: map[messages.NodeID]bool{}, behind: map[messages.NodeID]map[messages.PartitionKey]bool{}, back: row.back, room: 10}
-			pl.lags = map[messages.NodeID]bool{}
+			pl := placement{live: map[messages.NodeID]bool{}, behind: map[messages.NodeID]map[messages.PartitionKey]bool{}, rebalancesLeft: row.back, changesLeft: 10}
+			pl.lagging = map[messages.NodeID]bool{}
 			for _, n := range row.lags {
-				pl.lags[n] = true
+				pl.lagging[n] = true
 			}
 			for _, n := range row.live {
 				pl.live[n] = true
@@ -95,12 +94,11 @@ func TestPlacementOfOnePartition(t *testing.T) {
 	}
 }
 
-// TestPlaceLeadersInSteps: a node that is back gets its leaderships a few at a
-// time, a dead one's go at once but in bounded commands, and each move raises the
-// epoch.
+// Leaders leave a dead node in commands of bounded size and return a few at a time. Every move
+// raises the leader epoch.
 func TestPlaceLeadersInSteps(t *testing.T) {
-	w := newWorld(t, 1, 2, 3)
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})
+	w := newFixture(t, 1, 2, 3)
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})
 	before := leadersOf(w.img)
 	epochs := func() (out []int32) {
 		for _, p := range w.img.Topic("t").Partitions {
@@ -112,7 +110,7 @@ func TestPlaceLeadersInSteps(t *testing.T) {
 	dead := messages.PlaceLeaders{Live: []messages.NodeID{1, 2}, Back: 5, Max: 7}
 	moved := 0
 	for PlacementDue(w.img, dead, 1, nil) {
-		n := int(w.ok(dead).Items[0].Count)
+		n := int(w.mustRun(dead).Items[0].Count)
 		if n > 7 {
 			t.Fatalf("%d changes in one command", n)
 		}
@@ -135,7 +133,7 @@ func TestPlaceLeadersInSteps(t *testing.T) {
 	back := messages.PlaceLeaders{Live: []messages.NodeID{1, 2, 3}, Back: 5, Max: 100}
 	steps := 0
 	for PlacementDue(w.img, back, 1, nil) {
-		if n := w.ok(back).Items[0].Count; n > 5 {
+		if n := w.mustRun(back).Items[0].Count; n > 5 {
 			t.Fatalf("%d leaders went back at once", n)
 		}
 		steps++
@@ -145,24 +143,23 @@ func TestPlaceLeadersInSteps(t *testing.T) {
 	}
 }
 
-// TestD51ReplicasGrow: what was created on one node gets the configured number of
-// replicas as nodes join: internal topics and mirror topics, but not a topic that a
-// client made with one.
-func TestD51ReplicasGrow(t *testing.T) {
-	w := newWorld(t, 1)
+// Internal topics and mirror topics gain replicas as nodes join. A topic that a client created
+// with one replica does not.
+func TestReplicasAreAddedAsNodesJoin(t *testing.T) {
+	w := newFixture(t, 1)
 	w.env.static = map[string]string{config.DefaultReplicationFactor: "3"}
-	w.ok(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")})
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
-	w.ok(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "own", Partitions: 2, ReplicationFactor: 1}}})
-	w.ok(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{ID: messages.TopicID{1, 2}, Name: "copied", NumPartitions: 2}}})
+	w.mustRun(messages.CreateMirror{Name: "m", Configs: set("bootstrap.servers", "h:1")})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
+	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "own", Partitions: 2, ReplicationFactor: 1}}})
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{ID: messages.TopicID{1, 2}, Name: "copied", NumPartitions: 2}}})
 	for _, n := range []messages.NodeID{2, 3, 4} {
-		w.ok(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
+		w.mustRun(messages.RegisterNode{Node: messages.Node{ID: n, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}})
 		live := make([]messages.NodeID, n)
 		for i := range live {
 			live[i] = messages.NodeID(i + 1)
 		}
 		cmd := messages.PlaceLeaders{Live: live, Max: 1000}
-		w.ok(cmd)
+		w.mustRun(cmd)
 		if PlacementDue(w.img, cmd, 1, w.env.static) {
 			t.Fatalf("%d nodes: more to do", n)
 		}

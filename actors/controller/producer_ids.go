@@ -8,7 +8,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// producerIDBlock is the block that an asker without a wish gets (Kafka's size).
+// producerIDBlock is the default number of ids per allocation, as in Kafka.
 const producerIDBlock = 1000
 
 func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
@@ -30,15 +30,14 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	return nil
 }
 
-// producerIDRoom is how many ids a cluster has before it meets another's.
-const producerIDRoom = 1 << 32
+// producerIDRange is the distance between the possible first producer ids of two clusters.
+const producerIDRange = 1 << 32
 
-// firstProducerID is where a cluster begins to number its producers: at a random
-// multiple of producerIDRoom below 2^53. Clusters that begin at 0, as Kafka's do,
-// give the ids of one another's producers again, and after a failover a first
-// write with an id that the log knows looks like a retry (C01).
+// firstProducerID picks a random multiple of producerIDRange below 2^53. If this cluster started
+// at 0 like Kafka, it would reuse the source's producer ids, and a new producer's first write
+// after a failover could be mistaken for a duplicate.
 func (p *plan) firstProducerID() int64 {
 	id := p.env.newID()
 	random20 := int64(id[0])<<12 | int64(id[1])<<4 | int64(id[2])>>4
-	return (1 + random20) * producerIDRoom
+	return (1 + random20) * producerIDRange
 }

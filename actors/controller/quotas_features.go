@@ -8,7 +8,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// alterQuotas decides AlterClientQuotas: an entry is changed as a whole or not at all.
+// alterQuotas handles AlterClientQuotas. Each entry is applied atomically.
 func (p *plan) alterQuotas(c messages.AlterClientQuotas) {
 	seen := make(map[messages.QuotaEntity]bool)
 	for _, entry := range c.Entries {
@@ -31,23 +31,23 @@ func (p *plan) alterQuota(entry messages.QuotaEntry) error {
 	case e == messages.QuotaEntity{}:
 		return fmt.Errorf("%w: a quota needs a user, a client id or an address", messages.ErrInvalidRequest)
 	case e.IP.Set && (e.User.Set || e.ClientID.Set):
-		return fmt.Errorf("%w: a quota of an address can't name a user or a client id", messages.ErrInvalidRequest)
+		return fmt.Errorf("%w: an IP quota cannot also name a user or a client id", messages.ErrInvalidRequest)
 	}
-	now := p.img.QuotaOf(e)
+	existing := p.img.QuotaOf(e)
 	seen := make(map[string]bool)
 	for _, v := range entry.Values {
 		if seen[v.Key] {
 			return fmt.Errorf("%w: quota %s is named twice", messages.ErrInvalidRequest, v.Key)
 		}
 		seen[v.Key] = true
-		limit := 1.0 // of a removal the key alone is checked
+		limit := 1.0 // any valid value, so that only the key of a removal is checked
 		if v.Value != nil {
 			limit = *v.Value
 		}
 		if err := messages.CheckQuota(e, v.Key, limit); err != nil {
 			return err
 		}
-		old, had := now[v.Key]
+		old, had := existing[v.Key]
 		if v.Value == nil && had || v.Value != nil && (!had || old != *v.Value) {
 			p.add(metadata.QuotaRecord(e, v.Key, v.Value))
 		}
@@ -55,7 +55,7 @@ func (p *plan) alterQuota(entry messages.QuotaEntry) error {
 	return nil
 }
 
-// updateFeatures decides UpdateFeatures: all updates or none.
+// updateFeatures handles UpdateFeatures. If one update is invalid, none is applied.
 func (p *plan) updateFeatures(c messages.UpdateFeatures) {
 	before := len(p.records)
 	failed := false
@@ -81,11 +81,11 @@ func (p *plan) updateFeature(u messages.FeatureUpdate) error {
 	case u.Level == level:
 		return nil
 	case f.Fixed:
-		return fmt.Errorf("%w: %s is %d in this build and can't be changed", messages.ErrInvalidUpdateVersion, f.Name, level)
+		return fmt.Errorf("%w: %s is fixed at %d in this build", messages.ErrInvalidUpdateVersion, f.Name, level)
 	case u.Level > level && u.Type != messages.FeatureUpgrade:
 		return fmt.Errorf("%w: %s is %d: %d is an upgrade", messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
 	case u.Level < level && u.Type == messages.FeatureUpgrade:
-		return fmt.Errorf("%w: %s is %d: %d is a downgrade, which must be asked for as one", messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
+		return fmt.Errorf("%w: %s is %d: %d is a downgrade, which must be requested explicitly", messages.ErrInvalidUpdateVersion, f.Name, level, u.Level)
 	}
 	r := wire.NewPtrFeatureLevelRecord()
 	r.Name, r.FeatureLevel = f.Name, u.Level

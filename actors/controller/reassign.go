@@ -17,7 +17,7 @@ func (p *plan) electLeaders(c messages.ElectLeaders) {
 		case err != nil:
 			item.Err = err
 		case !slices.Contains(part.Replicas, e.Node) || !slices.Contains(p.env.live, e.Node):
-			item.Err = fmt.Errorf("%w: node %d isn't a live replica of %s partition %d", messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
+			item.Err = fmt.Errorf("%w: node %d is not a live replica of %s partition %d", messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
 		case part.Leader != e.Node:
 			p.add(leaderChange(e.TopicID, e.Partition, e.Node))
 		}
@@ -54,8 +54,8 @@ func (p *plan) reassign(c messages.ReassignPartitions) {
 	}
 }
 
-// reassignOne changes the replicas of one partition. What is added copies what the
-// leader has, so a replica that stays and has everything must lead.
+// reassignOne changes the replicas of one partition. If the leader is removed, a remaining in-sync
+// replica takes over.
 func (p *plan) reassignOne(c messages.Reassignment) error {
 	t, part, err := p.partitionOf(c.TopicID, c.Partition)
 	if err != nil {
@@ -77,7 +77,7 @@ func (p *plan) reassignOne(c messages.Reassignment) error {
 		at := slices.IndexFunc(c.Replicas, func(n messages.NodeID) bool {
 			return slices.Contains(c.InSync, n) && slices.Contains(p.env.live, n)
 		})
-		r.Leader = int32(c.Replicas[at]) // there is one: checkReassigned has looked
+		r.Leader = int32(c.Replicas[at]) // checkReassigned guarantees that one exists
 	}
 	p.add(r)
 	return nil
@@ -98,7 +98,7 @@ func (p *plan) checkReassigned(c messages.Reassignment, part metadata.Partition)
 		case slices.Contains(c.Replicas[:i], n):
 			return bad("node %d is named twice", n)
 		case !slices.Contains(part.Replicas, n) && !slices.Contains(p.env.live, n):
-			return bad("node %d isn't live", n)
+			return bad("node %d is not live", n)
 		case !slices.Contains(part.Replicas, n):
 			added++
 		case slices.Contains(c.InSync, n) && slices.Contains(p.env.live, n):
@@ -112,11 +112,11 @@ func (p *plan) checkReassigned(c messages.Reassignment, part metadata.Partition)
 	}
 	switch {
 	case !c.Resize && len(c.Replicas) != len(part.Replicas):
-		return fmt.Errorf("%w: the partition has %d replicas, %d are asked for, and the request doesn't allow another number", messages.ErrInvalidReplication, len(part.Replicas), len(c.Replicas))
+		return fmt.Errorf("%w: the partition has %d replicas and %d were requested, but the request does not allow changing the replication factor", messages.ErrInvalidReplication, len(part.Replicas), len(c.Replicas))
 	case added > 0 && removed > 0:
-		return bad("replicas are added and taken away in one request: add the new ones first, and take the old ones away when the new ones are in sync")
+		return bad("cannot add and remove replicas in one request: add the new ones first, and remove the old ones once the new ones are in sync")
 	case removed > 0 && !stays:
-		return bad("none of the replicas that stay is alive and in sync")
+		return bad("none of the remaining replicas is live and in sync")
 	}
 	return nil
 }

@@ -10,9 +10,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// seal encrypts the secrets of a decision's records. Without a key they are written in
-// clear only into a log that has none encrypted: an operator who encrypts must not be left
-// with clear text by a node that lacks the key.
+// seal encrypts the secrets in a decision's records. A controller without a key refuses to write
+// secrets if the log already holds encrypted ones, so that one misconfigured node cannot leak
+// plaintext.
 func (a *controllerActor) seal(img *metadata.Image, d decision) ([]metadata.Record, messages.Outcome) {
 	refused := func(err error) ([]metadata.Record, messages.Outcome) {
 		return nil, messages.Outcome{Err: err}
@@ -21,7 +21,7 @@ func (a *controllerActor) seal(img *metadata.Image, d decision) ([]metadata.Reco
 	if ring == nil && metadata.HasSecrets(d.records) {
 		for id := range img.SecretCounts() {
 			if id != "" {
-				return refused(fmt.Errorf("%w: secrets of this cluster are encrypted (key %s), and the controller, node %d, has no key: set %s there as on the other nodes and restart it",
+				return refused(fmt.Errorf("%w: this cluster encrypts secrets (key %s), but the controller, node %d, has no key: set %s on that node and restart it",
 					messages.ErrPolicyViolation, id, a.c.opts.Node, config.SecretsKeyFile))
 			}
 		}
@@ -33,18 +33,18 @@ func (a *controllerActor) seal(img *metadata.Image, d decision) ([]metadata.Reco
 	return records, d.outcome
 }
 
-// reseal has what isn't under this node's first key written again, before anything else:
-// keys come into use, and go, when a controller that knows of it claims. After each piece it is
-// asked again.
+// reseal queues a command, ahead of all others, that re-encrypts secrets with this node's primary
+// key. This is how a key rotation takes effect when a controller is elected. One command handles a
+// limited number of secrets, so reseal is called again after each.
 func (a *controllerActor) reseal() {
 	img, ring := a.c.opts.Store.Image(), a.c.opts.Secrets
 	due := len(img.Reseal(ring))
 	if due == 0 {
 		return
 	}
-	a.log.Info("secrets of the metadata log are written again", zap.Int("records", due), zap.String("key", ring.Primary()), zap.Bool("plaintext", ring.Primary() == ""))
-	a.pending = append([]*controllerSubmit{{
+	a.log.Info("re-encrypting secrets in the metadata log", zap.Int("records", due), zap.String("key", ring.Primary()), zap.Bool("plaintext", ring.Primary() == ""))
+	a.pending = append([]*submission{{
 		cmd: messages.ResealSecrets{}, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "secrets"},
-		reply: make(chan messages.Outcome, 1), // nobody reads it: the next claim tries again
+		reply: make(chan messages.Outcome, 1), // never read; a failure is retried after the next claim
 	}}, a.pending...)
 }

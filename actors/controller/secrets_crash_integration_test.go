@@ -28,12 +28,12 @@ import (
 )
 
 const (
-	crashPassword = "hunter-two-4711"
-	forgottenTold = "the metadata log's files on this node have no secrets under other keys than now"
+	crashPassword        = "hunter-two-4711"
+	secretsPurgedMessage = "the metadata log's files on this node have no secrets under other keys than now"
 )
 
-// secretsBefore is a file system of a node that has kept everything in clear text.
-func secretsBefore(t *testing.T) *faultfs.FS {
+// plaintextDisk returns the file system of a node that has stored its secrets unencrypted.
+func plaintextDisk(t *testing.T) *faultfs.FS {
 	t.Helper()
 	fsys := faultfs.New()
 	require.NoError(t, errors.Join(fsys.MkdirAll("/data"), fsys.SyncDir("/")))
@@ -54,12 +54,12 @@ func secretsBefore(t *testing.T) *faultfs.FS {
 			Salt: []byte{1}, StoredKey: []byte("0123456789stored0123456789stored"), ServerKey: []byte("0123456789server0123456789server"), Iterations: 4096}}}})
 		submit(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL(fmt.Sprint("acl", i))}})
 	}
-	n.shut()
+	n.shutdown()
 	return fsys
 }
 
-// clearFiles are the files that have a secret, or the text.
-func clearFiles(t *testing.T, fsys *faultfs.FS, dir string, texts ...string) []string {
+// filesContaining returns the files under dir that contain any of the texts.
+func filesContaining(t *testing.T, fsys *faultfs.FS, dir string, texts ...string) []string {
 	t.Helper()
 	entries, err := fsys.ReadDir(dir)
 	require.NoError(t, err)
@@ -67,12 +67,12 @@ func clearFiles(t *testing.T, fsys *faultfs.FS, dir string, texts ...string) []s
 	for _, e := range entries {
 		path := dir + "/" + e.Name
 		if e.Dir {
-			out = append(out, clearFiles(t, fsys, path, texts...)...)
+			out = append(out, filesContaining(t, fsys, path, texts...)...)
 			continue
 		}
 		b, err := fsys.ReadFile(path)
 		if err != nil {
-			continue // gone meanwhile
+			continue // the file has just been deleted
 		}
 		if slices.ContainsFunc(texts, func(text string) bool { return bytes.Contains(b, []byte(text)) }) {
 			out = append(out, path)
@@ -81,8 +81,8 @@ func clearFiles(t *testing.T, fsys *faultfs.FS, dir string, texts ...string) []s
 	return out
 }
 
-// leavePart leaves what a node does that is killed while it writes a snapshot.
-func leavePart(t *testing.T, fsys *faultfs.FS) {
+// leavePartialSnapshot simulates a node that was killed while writing a snapshot.
+func leavePartialSnapshot(t *testing.T, fsys *faultfs.FS) {
 	t.Helper()
 	const dir = "/data/__cluster_metadata-0/"
 	entries, err := fsys.ReadDir(dir)
@@ -102,8 +102,8 @@ func leavePart(t *testing.T, fsys *faultfs.FS) {
 	t.Fatal("no snapshot")
 }
 
-// openedImage is all that an image has, secrets in clear.
-func openedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[string]any {
+// decryptedImage returns the contents of an image with its secrets decrypted.
+func decryptedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[string]any {
 	t.Helper()
 	out := make(map[string]any)
 	for _, topic := range img.Topics() {
@@ -127,21 +127,21 @@ func openedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[stri
 	return out
 }
 
-// TestSecretsCrashes: power cuts and kills at every single effect on the disk while secrets
-// come under a key, and under another one: nothing is lost, what says that older secrets are
-// gone is right, and they go after a restart, whatever the crash left.
+// The node crashes at every disk operation of the first encryption and of a key rotation. No data
+// may be lost. The old secrets must be gone from the disk once the node logs that they are, and
+// also after a restart.
 func TestSecretsCrashes(t *testing.T) {
-	clear := secretsBefore(t)
+	clear := plaintextDisk(t)
 	first, second := secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)
 	texts := []string{crashPassword, "0123456789stored", "0123456789server"}
-	require.NotEmpty(t, clearFiles(t, clear, "/", texts...), "it looks for nothing")
-	leavePart(t, clear)
+	require.NotEmpty(t, filesContaining(t, clear, "/", texts...), "the secrets must be in plaintext initially")
+	leavePartialSnapshot(t, clear)
 	rng := rand.New(rand.NewPCG(1, 1))
 	bare := openControllerNode(t.Context(), t, clear.Restart(faultfs.LoseNothing, rng))
-	want := openedImage(t, bare.store.Image(), nil)
-	bare.shut()
+	want := decryptedImage(t, bare.store.Image(), nil)
+	bare.shutdown()
 	sealed := crashSecrets(t, clear, first, want, texts)
-	leavePart(t, sealed)
+	leavePartialSnapshot(t, sealed)
 	crashSecrets(t, sealed, second, want, []string{first.Primary()})
 }
 
@@ -151,28 +151,28 @@ func crashSecrets(t *testing.T, before *faultfs.FS, ring *secrets.Ring, want map
 		rng := rand.New(rand.NewPCG(uint64(crashAt), 7))
 		fsys := before.Restart(faultfs.LoseNothing, rng)
 		fsys.CrashAt = fsys.Effects() + crashAt
-		core, told := observer.New(zapcore.InfoLevel)
-		said := func() bool { return told.FilterMessage(forgottenTold).Len() > 0 }
+		core, logged := observer.New(zapcore.InfoLevel)
+		purged := func() bool { return logged.FilterMessage(secretsPurgedMessage).Len() > 0 }
 		n := &controllerNode{secrets: ring, log: zap.New(core)}
 		if err := n.open(t.Context(), fsys); err == nil {
-			require.Eventually(t, func() bool { return said() || fsys.Crashed() }, 30*time.Second, time.Millisecond, "nothing is forgotten")
+			require.Eventually(t, func() bool { return purged() || fsys.Crashed() }, 30*time.Second, time.Millisecond, "the old secrets were not purged")
 		} else {
 			require.True(t, fsys.Crashed(), err)
 		}
-		n.shut()
+		n.shutdown()
 		done := !fsys.Crashed()
 		for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 			name := fmt.Sprintf("crash at effect %d, %s", crashAt, loss)
 			after := fsys.Restart(loss, rng)
-			if said() {
-				require.Empty(t, clearFiles(t, after, "/", texts...), "%s: it said that nothing is left", name)
+			if purged() {
+				require.Empty(t, filesContaining(t, after, "/", texts...), "%s: old secrets remain although the purge was logged", name)
 			}
 			again := &controllerNode{secrets: ring}
 			require.NoError(t, again.open(t.Context(), after), name)
-			require.Empty(t, cmp.Diff(want, openedImage(t, again.store.Image(), ring)), name)
+			require.Empty(t, cmp.Diff(want, decryptedImage(t, again.store.Image(), ring)), name)
 			var left []string
-			require.Eventually(t, func() bool { left = clearFiles(t, after, "/", texts...); return len(left) == 0 }, 30*time.Second, time.Millisecond, "%s: %v", name, &left)
-			again.shut()
+			require.Eventually(t, func() bool { left = filesContaining(t, after, "/", texts...); return len(left) == 0 }, 30*time.Second, time.Millisecond, "%s: %v", name, &left)
+			again.shutdown()
 		}
 		if done {
 			require.Greater(t, crashAt, 10)

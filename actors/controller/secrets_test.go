@@ -16,11 +16,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// sealedWorld has a mirror whose secret is sealed by a ring.
-func sealedWorld(t *testing.T, ring *secrets.Ring) *world {
+// encryptedFixture returns a fixture with a mirror whose password is encrypted with ring.
+func encryptedFixture(t *testing.T, ring *secrets.Ring) *fixture {
 	t.Helper()
-	w := newWorld(t, 1)
-	w.ok(messages.CreateMirror{Name: "m", Configs: set(config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", "hunter-two")})
+	w := newFixture(t, 1)
+	w.mustRun(messages.CreateMirror{Name: "m", Configs: set(config.BootstrapServers, "h:1", "security.protocol", "SSL", "ssl.truststore.location", "/f", "ssl.truststore.password", "hunter-two")})
 	records, err := metadata.Seal(ring, w.img.Reseal(ring))
 	require.NoError(t, err)
 	require.Len(t, records, 1)
@@ -30,10 +30,10 @@ func sealedWorld(t *testing.T, ring *secrets.Ring) *world {
 	return w
 }
 
-// TestAlterSealed: what is sealed is compared and checked in clear; the same value again
-// changes nothing, and what else changes leaves it as it is.
-func TestAlterSealed(t *testing.T) {
-	w := sealedWorld(t, secretstest.Ring(t, 1))
+// Secrets are compared and validated in plaintext. Setting the same value, or changing another
+// config, does not rewrite them.
+func TestAlterEncryptedConfigs(t *testing.T) {
+	w := encryptedFixture(t, secretstest.Ring(t, 1))
 	sealed := w.img.Mirror("m").Configs["ssl.truststore.password"]
 	alter := func(c ...messages.ConfigChange) decision {
 		return decide(w.img, messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}}, w.env)
@@ -42,35 +42,35 @@ func TestAlterSealed(t *testing.T) {
 	require.Len(t, alter(set("ssl.truststore.password", "another")...).records, 1)
 	require.Len(t, alter(set("mirror.topics.include", "a")...).records, 1)
 	require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
-	require.ErrorIs(t, alter(set("ssl.truststore.password", sealed)...).outcome.Items[0].Err, messages.ErrInvalidConfig, "no client writes what is sealed")
+	require.ErrorIs(t, alter(set("ssl.truststore.password", sealed)...).outcome.Items[0].Err, messages.ErrInvalidConfig, "clients must not be able to submit ciphertext")
 	require.Empty(t, decide(w.img, messages.ResealSecrets{}, w.env).records)
 	w.env.secrets = secretstest.Ring(t, 2, 1)
 	require.Len(t, decide(w.img, messages.ResealSecrets{}, w.env).records, 1)
 }
 
-// TestAlterShut: a controller without the key changes what the cluster itself sets, removes
-// and replaces secrets, and refuses what would have to know them. It loses none.
-func TestAlterShut(t *testing.T) {
+// A controller without the key still applies internal changes and can delete or replace secrets.
+// It rejects other changes and never loses a secret.
+func TestAlterConfigsWithoutDecryptionKey(t *testing.T) {
 	for name, ring := range map[string]*secrets.Ring{"no key": nil, "another key": secretstest.Ring(t, 9)} {
 		t.Run(name, func(t *testing.T) {
-			w := sealedWorld(t, secretstest.Ring(t, 1))
+			w := encryptedFixture(t, secretstest.Ring(t, 1))
 			w.env.secrets = ring
 			sealed := w.img.Mirror("m").Configs["ssl.truststore.password"]
 			alter := func(internal, replace bool, c ...messages.ConfigChange) messages.Outcome {
-				return w.do(messages.AlterConfigs{Internal: internal, Replace: replace, Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}})
+				return w.run(messages.AlterConfigs{Internal: internal, Replace: replace, Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}})
 			}
 			wantItems(t, alter(true, false, set(config.MirrorSourceClusterID, "src")...), nil)
 			require.Equal(t, "src", w.img.Mirror("m").Configs[config.MirrorSourceClusterID])
 			require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
 			wantItems(t, alter(false, false, set("mirror.topics.include", "a")...), messages.ErrPolicyViolation)
-			w.ok(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
+			w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
 			require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
 			require.Empty(t, decide(w.img, messages.ResealSecrets{}, w.env).records)
 
 			wantItems(t, alter(false, false, messages.ConfigChange{Name: "ssl.truststore.password", Op: messages.ConfigDelete}), nil)
 			require.NotContains(t, w.img.Mirror("m").Configs, "ssl.truststore.password")
 
-			w = sealedWorld(t, secretstest.Ring(t, 1))
+			w = encryptedFixture(t, secretstest.Ring(t, 1))
 			w.env.secrets = ring
 			wantItems(t, alter(false, true, set(config.BootstrapServers, "h:1")...), nil)
 			require.NotContains(t, w.img.Mirror("m").Configs, "ssl.truststore.password")
@@ -78,10 +78,10 @@ func TestAlterShut(t *testing.T) {
 	}
 }
 
-// TestManySecrets: more secrets than one change of the journal may have (here less than the
-// nodes') come under a key, in pieces, and what waits beside them is done.
+// Secrets that do not fit into one append are encrypted in several, and other commands still
+// complete.
 func TestManySecrets(t *testing.T) {
-	const most, users = 8 << 20, 20_000
+	const limit, users = 8 << 20, 20_000
 	img := metadata.EmptyImage()
 	key := make([]byte, messages.ScramSHA512.KeySize())
 	var records []metadata.Record
@@ -99,7 +99,7 @@ func TestManySecrets(t *testing.T) {
 				size += len(wire.AppendMetadataRecord(nil, r))
 			}
 		}
-		if size > most {
+		if size > limit {
 			return false, fmt.Errorf("%d bytes: %w", size, messages.ErrInvalidRequest)
 		}
 		return true, nil

@@ -12,7 +12,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// partitionsMax bounds a topic; see commandRecordsMax.
+// partitionsMax limits the partitions of a topic, so that creating it stays within
+// CommandRecordsMax.
 const partitionsMax = 100_000
 
 func (p *plan) createTopics(c messages.CreateTopics) {
@@ -20,7 +21,7 @@ func (p *plan) createTopics(c messages.CreateTopics) {
 		if _, ok := internalTopics[t.Name]; ok {
 			t = p.internalTopic(t.Name)
 		} else if messages.IsInternalTopic(t.Name) {
-			p.item(t.Name, fmt.Errorf("%w: %s is made by the cluster itself", messages.ErrInvalidTopic, t.Name))
+			p.item(t.Name, fmt.Errorf("%w: %s is reserved for internal use", messages.ErrInvalidTopic, t.Name))
 			continue
 		}
 		before := len(p.records)
@@ -39,7 +40,7 @@ func (p *plan) createTopics(c messages.CreateTopics) {
 	}
 }
 
-// createTopic adds the records of a new topic after every check.
+// createTopic validates a new topic and adds its records.
 func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	if err := p.checkNewTopic(t); err != nil {
 		return messages.Item{}, err
@@ -83,25 +84,24 @@ func (p *plan) checkNewTopic(t messages.NewTopic) error {
 	return nil
 }
 
-// checkCollision refuses a client's topic whose name differs from another's only
-// in '.' and '_', as Kafka does for the sake of its metric names. Mirror topics
-// are exempt (C27): their names are the sources' to choose, two sources may each
-// have one, and nothing here depends on the difference.
+// checkCollision rejects a topic name that differs from an existing one only in '.' and '_', as
+// Kafka does to keep metric names unique. Mirror topics skip this check, because two sources may
+// legitimately use such names.
 func (p *plan) checkCollision(name string) error {
-	if other, ok := p.names()[squash(name)]; ok && other != name {
+	if other, ok := p.names()[collisionKey(name)]; ok && other != name {
 		return fmt.Errorf("%w: topic name %s collides with topic %s: they differ only in '.' and '_'", messages.ErrInvalidTopic, name, other)
 	}
 	return nil
 }
 
 func (p *plan) names() map[string]string {
-	if p.squashed == nil {
-		p.squashed = make(map[string]string)
+	if p.collisionKeys == nil {
+		p.collisionKeys = make(map[string]string)
 		for _, t := range p.img.Topics() {
-			p.squashed[squash(t.Name)] = t.Name
+			p.collisionKeys[collisionKey(t.Name)] = t.Name
 		}
 	}
-	return p.squashed
+	return p.collisionKeys
 }
 
 func (p *plan) remember(name string, id messages.TopicID) {
@@ -111,7 +111,7 @@ func (p *plan) remember(name string, id messages.TopicID) {
 	}
 	p.newTopics[name] = struct{}{}
 	p.newIDs[id] = struct{}{}
-	p.names()[squash(name)] = name
+	p.names()[collisionKey(name)] = name
 }
 
 func (p *plan) addTopic(name string, id messages.TopicID, assignment [][]messages.NodeID) {
@@ -123,7 +123,7 @@ func (p *plan) addTopic(name string, id messages.TopicID, assignment [][]message
 	}
 }
 
-// addPartition adds a partition led by its first replica, leader epoch 0.
+// addPartition adds a partition that its first replica leads in epoch 0.
 func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID) {
 	p.add(metadata.PartitionRecord(id, n, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 }
@@ -131,7 +131,7 @@ func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.No
 // assign returns the replicas of every partition of a new topic.
 func (p *plan) assign(t messages.NewTopic) ([][]messages.NodeID, error) {
 	if len(t.Assignment) > 0 {
-		return p.assignByHand(t)
+		return p.assignManually(t)
 	}
 	count, factor := t.Partitions, int(t.ReplicationFactor)
 	if count == -1 {
@@ -163,7 +163,7 @@ func (p *plan) checkFactor(factor int) error {
 	return nil
 }
 
-func (p *plan) assignByHand(t messages.NewTopic) ([][]messages.NodeID, error) {
+func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) {
 	if t.Partitions != -1 || t.ReplicationFactor != -1 {
 		return nil, fmt.Errorf("%w: with an assignment, partitions and replication factor must be -1", messages.ErrInvalidRequest)
 	}
@@ -171,7 +171,7 @@ func (p *plan) assignByHand(t messages.NewTopic) ([][]messages.NodeID, error) {
 	for n := range out {
 		replicas, ok := t.Assignment[int32(n)]
 		if !ok {
-			return nil, fmt.Errorf("%w: partitions must be numbered from 0 without holes, %d is missing", messages.ErrInvalidAssignment, n)
+			return nil, fmt.Errorf("%w: partitions must be numbered consecutively from 0, but %d is missing", messages.ErrInvalidAssignment, n)
 		}
 		if len(replicas) != len(t.Assignment[0]) {
 			return nil, fmt.Errorf("%w: partition %d has %d replicas, partition 0 has %d", messages.ErrInvalidAssignment, n, len(replicas), len(t.Assignment[0]))
@@ -193,13 +193,13 @@ func (p *plan) checkReplicas(partition int, replicas []messages.NodeID) error {
 		case slices.Contains(replicas[:i], n):
 			return fmt.Errorf("%w: partition %d names node %d twice", messages.ErrInvalidAssignment, partition, n)
 		case !slices.Contains(p.env.live, n):
-			return fmt.Errorf("%w: node %d of partition %d isn't live", messages.ErrInvalidAssignment, n, partition)
+			return fmt.Errorf("%w: node %d of partition %d is not live", messages.ErrInvalidAssignment, n, partition)
 		}
 	}
 	return nil
 }
 
-// newTopicConfigs checks the configs that a client gives a new topic.
+// newTopicConfigs validates the configs in a CreateTopics request.
 func newTopicConfigs(given map[string]*string) (map[string]string, error) {
 	values := make(map[string]string, len(given))
 	for _, key := range slices.Sorted(maps.Keys(given)) {
@@ -215,16 +215,16 @@ func newTopicConfigs(given map[string]*string) (map[string]string, error) {
 }
 
 func (p *plan) deleteTopics(c messages.DeleteTopics) {
-	gone := make(map[messages.TopicID]bool)
+	removed := make(map[messages.TopicID]bool)
 	one := func(t *metadata.Topic, name string, missing error) {
 		item := messages.Item{Name: name}
 		switch {
-		case t == nil || gone[t.ID]:
+		case t == nil || removed[t.ID]:
 			item.Err = missing
 		case messages.IsInternalTopic(t.Name):
-			item.TopicID, item.Err = t.ID, fmt.Errorf("%w: internal topic %s can't be deleted", messages.ErrInvalidRequest, t.Name)
+			item.TopicID, item.Err = t.ID, fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
 		default:
-			gone[t.ID] = true
+			removed[t.ID] = true
 			item.Name, item.TopicID = t.Name, t.ID
 			r := wire.NewPtrRemoveTopicRecord()
 			r.TopicID = t.ID
@@ -269,14 +269,14 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	case t == nil:
 		return fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, want.Topic)
 	case messages.IsInternalTopic(t.Name):
-		return fmt.Errorf("%w: the partitions of internal topic %s can't be changed", messages.ErrInvalidRequest, t.Name)
+		return fmt.Errorf("%w: the partition count of internal topic %s cannot be changed", messages.ErrInvalidRequest, t.Name)
 	case mirror && t.Desired != messages.DesiredActive:
 		return fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, t.Name)
 	case !mirror && (t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused):
 		return fmt.Errorf("%w: topic %s belongs to mirror %s and is %s there; it gets partitions when the source does",
 			messages.ErrReadOnlyTopic, t.Name, t.Mirror, t.Desired)
 	case int(want.Count) <= len(t.Partitions):
-		return fmt.Errorf("%w: topic %s has %d partitions, %d is not more", messages.ErrInvalidPartitions, t.Name, len(t.Partitions), want.Count)
+		return fmt.Errorf("%w: topic %s already has %d partitions, so %d is not an increase", messages.ErrInvalidPartitions, t.Name, len(t.Partitions), want.Count)
 	case want.Count > partitionsMax:
 		return fmt.Errorf("%w: %d, at most %d", messages.ErrInvalidPartitions, want.Count, partitionsMax)
 	}
@@ -307,5 +307,5 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	return nil
 }
 
-// squash is the name under which topics collide in Kafka's metric names.
-func squash(name string) string { return strings.ReplaceAll(name, ".", "_") }
+// collisionKey is equal for topics whose metric names would collide in Kafka.
+func collisionKey(name string) string { return strings.ReplaceAll(name, ".", "_") }

@@ -34,41 +34,41 @@ func TestCreateTopics(t *testing.T) {
 		{"bad config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": new("x")}}, messages.ErrInvalidConfig, "retention.ms"},
 		{"unknown config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"x": new("x")}}, messages.ErrInvalidConfig, ""},
 		{"null config", topic{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"retention.ms": nil}}, messages.ErrInvalidConfig, ""},
-		{"by hand", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {2, 1}, 1: {1, 2}}}, nil, ""},
-		{"by hand and count", topic{Name: "n", Partitions: 1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}}, messages.ErrInvalidRequest, ""},
-		{"by hand, hole", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}, 2: {1}}}, messages.ErrInvalidAssignment, ""},
-		{"by hand, dead node", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {9}}}, messages.ErrInvalidAssignment, ""},
-		{"by hand, twice", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 1}}}, messages.ErrInvalidAssignment, ""},
-		{"by hand, none", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {}}}, messages.ErrInvalidAssignment, ""},
-		{"by hand, uneven", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}, 1: {1, 2}}}, messages.ErrInvalidAssignment, ""},
+		{"manual assignment", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {2, 1}, 1: {1, 2}}}, nil, ""},
+		{"manual assignment with a count", topic{Name: "n", Partitions: 1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}}, messages.ErrInvalidRequest, ""},
+		{"manual assignment with a missing partition", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}, 2: {1}}}, messages.ErrInvalidAssignment, ""},
+		{"manual assignment to a dead node", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {9}}}, messages.ErrInvalidAssignment, ""},
+		{"manual assignment with a duplicate node", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 1}}}, messages.ErrInvalidAssignment, ""},
+		{"manual assignment without replicas", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {}}}, messages.ErrInvalidAssignment, ""},
+		{"manual assignment with uneven replica counts", topic{Name: "n", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}, 1: {1, 2}}}, messages.ErrInvalidAssignment, ""},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			w := newWorld(t, 1, 2)
+			w := newFixture(t, 1, 2)
 			w.env.static = map[string]string{"num.partitions": "4", "default.replication.factor": "2"}
 			w.topic("t", 1)
 			before := w.img.Offset()
-			dry := w.do(messages.CreateTopics{Topics: []topic{tt.ask}, ValidateOnly: true})
+			dry := w.run(messages.CreateTopics{Topics: []topic{tt.ask}, ValidateOnly: true})
 			wantItems(t, dry, tt.want)
 			if w.img.Offset() != before {
 				t.Fatal("validate only, yet something was written")
 			}
-			out := w.do(messages.CreateTopics{Topics: []topic{tt.ask}})
+			out := w.run(messages.CreateTopics{Topics: []topic{tt.ask}})
 			wantItems(t, out, tt.want)
 			if tt.want != nil {
 				if w.img.Offset() != before || !strings.Contains(out.Items[0].Err.Error(), tt.text) {
-					t.Fatalf("written, or text %v", out.Items[0].Err)
+					t.Fatalf("records were written, or the error text is wrong: %v", out.Items[0].Err)
 				}
 				return
 			}
-			made, item := w.img.Topic("n"), out.Items[0]
-			if int(item.Partitions) != len(made.Partitions) || int(item.Replication) != len(made.Partitions[0].Replicas) || item.TopicID != made.ID {
-				t.Fatalf("item %+v, topic %+v", item, made)
+			created, item := w.img.Topic("n"), out.Items[0]
+			if int(item.Partitions) != len(created.Partitions) || int(item.Replication) != len(created.Partitions[0].Replicas) || item.TopicID != created.ID {
+				t.Fatalf("item %+v, topic %+v", item, created)
 			}
 			if tt.name == "defaults" && (item.Partitions != 4 || item.Replication != 2) {
 				t.Fatalf("item %+v", item)
 			}
-			if p := made.Partitions[0]; p.Leader != p.Replicas[0] || p.LeaderEpoch != 0 {
+			if p := created.Partitions[0]; p.Leader != p.Replicas[0] || p.LeaderEpoch != 0 {
 				t.Fatalf("partition %+v", p)
 			}
 		})
@@ -76,21 +76,21 @@ func TestCreateTopics(t *testing.T) {
 }
 
 func TestCreateTopicsTogether(t *testing.T) {
-	w := newWorld(t)
-	ask := func(name string, id byte) messages.NewTopic {
+	w := newFixture(t)
+	requested := func(name string, id byte) messages.NewTopic {
 		return messages.NewTopic{Name: name, ID: messages.TopicID{id}, Partitions: 1, ReplicationFactor: 1}
 	}
-	out := w.do(messages.CreateTopics{Topics: []messages.NewTopic{ask("a.b", 1), ask("a.b", 2), ask("a_b", 3), ask("c", 1), ask("d", 4)}})
+	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{requested("a.b", 1), requested("a.b", 2), requested("a_b", 3), requested("c", 1), requested("d", 4)}})
 	wantItems(t, out, nil, messages.ErrTopicExists, messages.ErrInvalidTopic, messages.ErrTopicExists, nil)
 }
 
 func TestCommandsAreBounded(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	var cmd messages.CreateTopics
 	for _, name := range []string{"a", "b", "c"} {
 		cmd.Topics = append(cmd.Topics, messages.NewTopic{Name: name, Partitions: 70_000, ReplicationFactor: 1})
 	}
-	if out := w.do(cmd); !errors.Is(out.Err, messages.ErrInvalidRequest) || len(w.img.Topics()) != 0 {
+	if out := w.run(cmd); !errors.Is(out.Err, messages.ErrInvalidRequest) || len(w.img.Topics()) != 0 {
 		t.Fatalf("%v", out.Err)
 	}
 }
@@ -107,7 +107,7 @@ func BenchmarkControllerStartTopics(b *testing.B) {
 		topics[i] = messages.MirrorTopic{Name: fmt.Sprintf("topic.%04d", i), NumPartitions: 100}
 	}
 	cmd = messages.StartMirrorTopics{Mirror: "m", Topics: topics}
-	env := controllerEnv{node: 1, live: []messages.NodeID{1, 2, 3}, newID: messages.NewTopicID}
+	env := environment{node: 1, live: []messages.NodeID{1, 2, 3}, newID: messages.NewTopicID}
 	b.ReportAllocs()
 	for b.Loop() {
 		d := decide(img.New, cmd, env)
@@ -118,33 +118,33 @@ func BenchmarkControllerStartTopics(b *testing.B) {
 }
 
 func TestDeleteTopics(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.createMirror("m")
 	w.start("m", "mirrored")
 	w.topic("a", 2)
 	id := w.img.Topic("mirrored").ID
-	out := w.do(messages.DeleteTopics{
+	out := w.run(messages.DeleteTopics{
 		Names: []string{"a", "none", "a", messages.MirrorStateTopic}, IDs: []messages.TopicID{id, {1, 2}},
 	})
 	wantItems(t, out, nil, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil, messages.ErrUnknownTopicID)
 	if w.img.Topic("a") != nil || w.img.Topic("mirrored") != nil || out.Items[4].Name != "mirrored" {
 		t.Fatalf("items %+v", out.Items)
 	}
-	w.topic("a", 1) // same name, same id, another life
+	w.topic("a", 1) // recreate the topic with the same name and id
 	if w.img.Topic("a").CreatedAt == 0 {
-		t.Fatal("no new life")
+		t.Fatal("the recreated topic has no creation offset")
 	}
 }
 
 func TestCreatePartitions(t *testing.T) {
-	w := newWorld(t, 1, 2)
+	w := newFixture(t, 1, 2)
 	w.createMirror("m")
 	w.start("m", "active", "paused", "stopped")
-	w.ok(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "paused")})
-	w.ok(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "stopped")})
+	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "paused")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "stopped")})
 	w.topic("t", 2)
 	grow := func(topic string, n int32, a ...[]messages.NodeID) messages.Outcome {
-		return w.do(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: topic, Count: n, Assignment: a}}})
+		return w.run(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: topic, Count: n, Assignment: a}}})
 	}
 	wantItems(t, grow("none", 3), messages.ErrUnknownTopicOrPartition)
 	wantItems(t, grow(messages.MirrorStateTopic, 60), messages.ErrInvalidRequest)
@@ -157,7 +157,7 @@ func TestCreatePartitions(t *testing.T) {
 	out := grow("active", 3)
 	wantItems(t, out, messages.ErrReadOnlyTopic)
 	if text := out.Items[0].Err.Error(); !strings.HasPrefix(text, "READ_ONLY_TOPIC: ") || !strings.Contains(text, "mirror m") {
-		t.Fatalf("OP-23 text: %s", text)
+		t.Fatalf("unexpected error text: %s", text)
 	}
 	wantItems(t, grow("paused", 3), messages.ErrReadOnlyTopic)
 	wantItems(t, grow("stopped", 3), nil)
@@ -167,48 +167,48 @@ func TestCreatePartitions(t *testing.T) {
 		t.Fatalf("%+v", got)
 	}
 	mirror := func(topic string, n int32) messages.Outcome {
-		return w.do(messages.CreatePartitions{Mirror: true, Topics: []messages.PartitionCount{{Topic: topic, Count: n}}})
+		return w.run(messages.CreatePartitions{Mirror: true, Topics: []messages.PartitionCount{{Topic: topic, Count: n}}})
 	}
 	wantItems(t, mirror("active", 3), nil)
 	wantItems(t, mirror("paused", 3), messages.ErrInvalidMirrorStates)
 	twice := messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "t", Count: 11}, {Topic: "t", Count: 12}}}
-	wantItems(t, w.do(twice), nil, messages.ErrInvalidRequest)
+	wantItems(t, w.run(twice), nil, messages.ErrInvalidRequest)
 }
 
 func TestBumpLeaderEpochs(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.topic("t", 3)
 	id := messages.TopicID{200}
 	bump := func(p, lowest int32) messages.EpochBump {
 		return messages.EpochBump{TopicID: id, Partition: p, MinLeaderEpoch: lowest}
 	}
-	out := w.do(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{
+	out := w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{
 		bump(0, 10), bump(1, -1), {TopicID: messages.TopicID{9}}, bump(5, 0), bump(-1, 0), bump(2, math.MaxInt32), bump(2, math.MaxInt32-1),
 	}})
 	wantItems(t, out, nil, nil, messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil)
 	if out.Items[2].Name != "" || out.Items[0].Name != "t" {
 		t.Fatalf("names %+v", out.Items)
 	}
-	w.ok(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(0, 5), bump(0, 5)}}) // already high enough: raised all the same
+	w.mustRun(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(0, 5), bump(0, 5)}}) // an epoch above the minimum is still incremented
 	parts := w.img.Topic("t").Partitions
 	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 || parts[2].LeaderEpoch != math.MaxInt32 || parts[0].Leader != 1 {
 		t.Fatalf("%+v", parts)
 	}
-	wantItems(t, w.do(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, 0)}}), messages.ErrInvalidRequest)
+	wantItems(t, w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, 0)}}), messages.ErrInvalidRequest)
 }
 
-// Two clusters never give the same ids (C01).
+// Each cluster allocates producer ids from its own random range.
 func TestAllocateProducerIDs(t *testing.T) {
-	w := newWorld(t)
-	a := w.ok(messages.AllocateProducerIDs{Count: 5}).Items[0]
-	b := w.ok(messages.AllocateProducerIDs{}).Items[0]
+	w := newFixture(t)
+	a := w.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]
+	b := w.mustRun(messages.AllocateProducerIDs{}).Items[0]
 	first := a.FirstProducerID
-	if first != producerIDRoom || a.Count != 5 || b.FirstProducerID != first+5 || b.Count != 1000 || w.img.NextProducerID() != first+1005 {
+	if first != producerIDRange || a.Count != 5 || b.FirstProducerID != first+5 || b.Count != 1000 || w.img.NextProducerID() != first+1005 {
 		t.Fatalf("%+v %+v", a, b)
 	}
-	other := newWorld(t)
+	other := newFixture(t)
 	other.env.newID = func() messages.TopicID { return messages.TopicID{255, 255, 255} }
-	if c := other.ok(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID != 1<<20*producerIDRoom {
+	if c := other.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]; c.FirstProducerID != 1<<20*producerIDRange {
 		t.Fatalf("%+v", c)
 	}
 }

@@ -14,64 +14,61 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Client asks the coordinator of a mirror, wherever it is, with bodies of
-// the KIP's requests. [NewStateClient] makes one over the bus.
+// Client sends encoded KIP-1279 requests to the coordinator of a mirror, on whichever node it
+// runs.
 type Client interface {
 	ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
 	WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
 }
 
-// busRequester is what a StateClient needs of the bus. *cluster.Bus is one.
 type busRequester interface {
 	MirrorRead(shard, epoch int32) string
 	MirrorWrite(shard, epoch int32) string
 	Request(ctx context.Context, subject string, payload []byte) ([]byte, error)
 }
 
-// busStates finds a mirror's shard by the image's __mirror_state.
-type busStates struct {
+type busClient struct {
 	bus   busRequester
 	image func() *metadata.Image
 	clock clock.Clock
 }
 
-// NewClient asks coordinators over the bus, those that image names: one that
-// was succeeded is never asked, and not waited for. While there is no __mirror_state
-// errors wrap messages.ErrCoordinatorNotAvailable, while nobody serves a shard under the
-// image's epoch, or another image comes, messages.ErrNotCoordinator.
+// NewClient returns a client that finds coordinators in the metadata image and calls them over the
+// bus. Its errors wrap [messages.ErrCoordinatorNotAvailable] if __mirror_state does not exist, and
+// [messages.ErrNotCoordinator] if the shard is not being served or moves during the request.
 func NewClient(bus busRequester, image func() *metadata.Image, c clock.Clock) Client {
-	return busStates{bus: bus, image: image, clock: c}
+	return busClient{bus: bus, image: image, clock: c}
 }
 
-// ReadMirrorStates is described at [StateClient].
-func (b busStates) ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
-	return b.ask(ctx, mirror, b.bus.MirrorRead, body)
+// ReadMirrorStates implements [Client].
+func (b busClient) ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
+	return b.request(ctx, mirror, b.bus.MirrorRead, body)
 }
 
-// WriteMirrorStates is described at [StateClient].
-func (b busStates) WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
-	return b.ask(ctx, mirror, b.bus.MirrorWrite, body)
+// WriteMirrorStates implements [Client].
+func (b busClient) WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error) {
+	return b.request(ctx, mirror, b.bus.MirrorWrite, body)
 }
 
-func (b busStates) ask(ctx context.Context, mirror string, subject func(shard, epoch int32) string, body []byte) ([]byte, error) {
+func (b busClient) request(ctx context.Context, mirror string, subject func(shard, epoch int32) string, body []byte) ([]byte, error) {
 	t := b.image().Topic(messages.MirrorStateTopic)
 	if t == nil || len(t.Partitions) == 0 {
-		return nil, fmt.Errorf("%s doesn't exist yet: %w", messages.MirrorStateTopic, messages.ErrCoordinatorNotAvailable)
+		return nil, fmt.Errorf("%s does not exist yet: %w", messages.MirrorStateTopic, messages.ErrCoordinatorNotAvailable)
 	}
 	shard := messages.CoordinatorShard(mirror, int32(len(t.Partitions)))
 	epoch := t.Partitions[shard].LeaderEpoch
-	still := func() bool {
+	unchanged := func() bool {
 		now := b.image().Topic(messages.MirrorStateTopic)
 		return now != nil && int(shard) < len(now.Partitions) && now.Partitions[shard].LeaderEpoch == epoch
 	}
-	out, err := actors.RequestWhile(ctx, b.clock, still, fmt.Errorf("%w: another node has become it", messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
+	out, err := actors.RequestWhile(ctx, b.clock, unchanged, fmt.Errorf("%w: the coordinator has moved", messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
 		return b.bus.Request(ctx, subject(shard, epoch), body)
 	})
 	if errors.Is(err, bus.ErrNoResponders) {
 		err = fmt.Errorf("%w: %w", messages.ErrNotCoordinator, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("ask coordinator of mirror %s: %w", mirror, err)
+		return nil, fmt.Errorf("call the coordinator of mirror %s: %w", mirror, err)
 	}
 	return out, nil
 }
@@ -101,7 +98,7 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 		err = resp.ReadFrom(body)
 	}
 	if err == nil && resp.ErrorCode != kafkaNone {
-		err = answerError(resp.ErrorCode, "")
+		err = errorForCode(resp.ErrorCode, "")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read states of mirror %s: %w", mirror, err)
@@ -113,7 +110,7 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 			if p.ErrorCode == kafkaNone {
 				results[tp] = ReadResult{State: stateOf(p), Ticket: p.Ticket}
 			} else if err == nil {
-				err = fmt.Errorf("read state of %s in mirror %s: %w", tp, mirror, answerError(p.ErrorCode, ""))
+				err = fmt.Errorf("read state of %s in mirror %s: %w", tp, mirror, errorForCode(p.ErrorCode, ""))
 			}
 		}
 	}
@@ -140,13 +137,13 @@ func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm
 	for i, w := range writes {
 		r, ok := results[w.Partition]
 		if outcomes[i] = writeOutcome(w.Number, r, ok); outcomes[i] == nil && err == nil {
-			err = answerError(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
+			err = errorForCode(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
 		}
 	}
 	return outcomes, err
 }
 
-func answerError(code int16, text string) error {
+func errorForCode(code int16, text string) error {
 	switch code {
 	case kafkaNotCoordinator:
 		return messages.ErrNotCoordinator
@@ -181,8 +178,8 @@ func readRequest(mirror string, reads []Read) []byte {
 	return req.AppendTo(nil)
 }
 
-// writeRequest keeps the order of sent within a topic; a partition has one write
-// on its way at a time, so the order of topics says nothing.
+// writeRequest encodes writes, grouped by topic. The regrouping is safe because each partition has
+// at most one write in flight.
 func writeRequest(mirror string, writes []fsm.Write) []byte {
 	req := wire.NewWriteMirrorStatesRequest()
 	req.MirrorName = mirror
@@ -210,7 +207,7 @@ func writeRequest(mirror string, writes []fsm.Write) []byte {
 	return req.AppendTo(nil)
 }
 
-// writeOutcome is the answer to give, nil if the write is to be repeated.
+// writeOutcome converts a result to a state machine input, or to nil if the write must be retried.
 func writeOutcome(number int64, a wire.WriteMirrorStatesResponsePartitionResult, ok bool) fsm.Input {
 	if !ok {
 		return nil
@@ -222,7 +219,7 @@ func writeOutcome(number int64, a wire.WriteMirrorStatesResponsePartitionResult,
 		return fsm.WriteRefused{Number: number, Fenced: true, Text: a.ErrorMessage}
 	case wire.CodeInvalidClusterMirrorStates, kafkaInvalidRequest:
 		return fsm.WriteRefused{Number: number, Text: a.ErrorMessage}
-	default: // not coordinator, loading, timeout, a failing disk: it may be better later
+	default: // retriable: wrong or loading coordinator, timeout, or storage error
 		return nil
 	}
 }

@@ -16,9 +16,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestStateClientAsksTheImagesCoordinator: nobody there is NOT_COORDINATOR, which is
-// retried; no topic at all isn't.
-func TestStateClientAsksTheImagesCoordinator(t *testing.T) {
+// A shard without responders yields NOT_COORDINATOR. A missing state topic yields
+// COORDINATOR_NOT_AVAILABLE.
+func TestClientAddressesCurrentCoordinator(t *testing.T) {
 	var image atomic.Pointer[metadata.Image]
 	image.Store(metadata.EmptyImage())
 	bus := &actortest.ScriptedBus{Unserved: map[string]bool{"write.0.5": true}}
@@ -31,16 +31,14 @@ func TestStateClientAsksTheImagesCoordinator(t *testing.T) {
 	require.Equal(t, []string{"write.0.5"}, bus.Requested)
 }
 
-// TestStateClientLeavesASilentCoordinator: a coordinator that is stopped isn't waited
-// for once another node is it.
-func TestStateClientLeavesASilentCoordinator(t *testing.T) {
+func TestClientAbandonsUnresponsiveCoordinator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var image atomic.Pointer[metadata.Image]
 		image.Store(actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 		bus := &actortest.ScriptedBus{Hanging: map[string]bool{"read.0.5": true}, Response: []byte("states")}
 		states := NewClient(bus, image.Load, clock.Wall{})
 		time.AfterFunc(400*time.Millisecond, func() { image.Store(actortest.MirrorImage(t, "m", messages.DesiredActive, 6, 1)) })
-		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the deadline was waited for"))
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
 		defer cancel()
 		_, err := states.ReadMirrorStates(ctx, "m", nil)
 		require.ErrorIs(t, err, messages.ErrNotCoordinator)

@@ -13,27 +13,26 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Config of NewCoordinators. All fields are required.
+// Config configures a [Coordinator]. All fields are required.
 type Config struct {
 	System *actor.ActorSystem
 	Node   messages.NodeID
-	// Replica finds this node's replica of a partition of __mirror_state; an error
-	// means that there is none (yet).
+	// Replica returns the local replica of a __mirror_state partition, or an error if it is not
+	// open.
 	Replica func(tp messages.TopicPartition) (shard.Replica, error)
 	Server  Server
 	Clock   clock.Clock
 	Log     *zap.Logger
 }
 
-// Coordinator are the coordinator shards of a node: an actor for each partition
-// of __mirror_state that the node leads.
+// Coordinator runs one actor for each __mirror_state partition that this node leads.
 type Coordinator struct {
 	config Config
 	shards *shard.Set
 }
 
-// New starts with no shard; ctx carries values only, they live until
-// Close.
+// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
+// ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	return &Coordinator{config: config, shards: shard.NewSet(ctx, shard.Config{
 		Topic: messages.MirrorStateTopic, Name: "coordinator", Kind: "coordinator", Node: config.Node, Replica: config.Replica,
@@ -46,23 +45,24 @@ func New(ctx context.Context, config Config) *Coordinator {
 	})}
 }
 
-// Apply takes an image that the replicas have carried out, in order. topics are
-// the names it touched, nil stands for all. It doesn't block.
+// Apply updates the actors to match a metadata image that the replicas have already applied.
+// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
+// not block.
 func (cs *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
-	cs.shards.Apply(image, topics == nil || somethingGone(cs.shards.Image(), image, topics))
+	cs.shards.Apply(image, topics == nil || deletesMirrorOrTopic(cs.shards.Image(), image, topics))
 }
 
-// somethingGone reports whether a mirror or a topic may have ended, so that most
-// images cost the shards nothing.
-func somethingGone(old, image *metadata.Image, topics map[string]struct{}) bool {
+// deletesMirrorOrTopic reports whether a mirror or topic was deleted between two images. Shards
+// need to prune only in that case.
+func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}) bool {
 	for _, m := range old.Mirrors() {
 		if image.Mirror(m.Name) == nil {
 			return true
 		}
 	}
 	for name := range topics {
-		was, is := old.Topic(name), image.Topic(name)
-		if was != nil && (is == nil || is.CreatedAt != was.CreatedAt) {
+		before, current := old.Topic(name), image.Topic(name)
+		if before != nil && (current == nil || current.CreatedAt != before.CreatedAt) {
 			return true
 		}
 	}
@@ -80,7 +80,7 @@ func (cs *Coordinator) Coordinates(mirror string) bool {
 	return ok && p.Leader == cs.config.Node
 }
 
-// Close stops all shards and waits for their workers. It may be called twice.
+// Close stops all shards and waits for their workers. It is idempotent.
 func (cs *Coordinator) Close() error {
 	return cs.shards.Close()
 }

@@ -11,11 +11,11 @@ import (
 )
 
 // writesOf turns a WriteMirrorStates request into the core's writes, in order.
-func writesOf(req *wire.WriteMirrorStatesRequest, lives mirrorstate.Lives) []fsm.Write {
+func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.Lives) []fsm.Write {
 	var out []fsm.Write
 	for _, t := range req.Topics {
 		created := messages.NoOffset
-		if c, ok := lives(t.Name); ok {
+		if c, ok := lookup(t.Name); ok {
 			created = c
 		}
 		for _, p := range t.Partitions {
@@ -34,18 +34,18 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lives mirrorstate.Lives) []fsm
 	return out
 }
 
-// writeAnswer answers a request; answers are in the order of writesOf.
-func writeAnswer(req *wire.WriteMirrorStatesRequest, answers []mirrorstate.Answer) []byte {
+// writeResponse encodes a WriteMirrorStates response from results in the order of writesOf.
+func writeResponse(req *wire.WriteMirrorStatesRequest, responses []mirrorstate.Answer) []byte {
 	resp := wire.NewWriteMirrorStatesResponse()
 	n := 0
 	for _, t := range req.Topics {
 		rt := wire.NewWriteMirrorStatesResponseTopicResult()
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
-			a := answers[n]
+			a := responses[n]
 			n++
 			rp := wire.NewWriteMirrorStatesResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, coordinatorCode(a.Err)
+			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, errorCode(a.Err)
 			rp.PreviousState, rp.RetryAttempt = int8(a.Previous), a.Attempt
 			if a.Err != nil {
 				rp.ErrorMessage = a.Err.Error()
@@ -57,24 +57,24 @@ func writeAnswer(req *wire.WriteMirrorStatesRequest, answers []mirrorstate.Answe
 	return resp.AppendTo(nil)
 }
 
-// writeRefusal answers every partition of a request with the same error.
-func writeRefusal(req *wire.WriteMirrorStatesRequest, err error) []byte {
+// writeErrorResponse encodes a response in which every partition fails with err.
+func writeErrorResponse(req *wire.WriteMirrorStatesRequest, err error) []byte {
 	n := 0
 	for _, t := range req.Topics {
 		n += len(t.Partitions)
 	}
-	return writeAnswer(req, slices.Repeat([]mirrorstate.Answer{{Err: err, Previous: messages.StateUnknown}}, n))
+	return writeResponse(req, slices.Repeat([]mirrorstate.Answer{{Err: err, Previous: messages.StateUnknown}}, n))
 }
 
-// readAnswer answers a read, or refuses every partition with err.
-func readAnswer(req *wire.ReadMirrorStatesRequest, read func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState, ticket int64, err error) []byte {
+// readResponse encodes a ReadMirrorStates response. If err is set, every partition fails with it.
+func readResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState, ticket int64, err error) []byte {
 	resp := wire.NewReadMirrorStatesResponse()
 	for _, t := range req.Topics {
 		rt := wire.NewReadMirrorStatesResponseTopicStates()
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewReadMirrorStatesResponsePartitionStateData()
-			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), coordinatorCode(err)
+			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), errorCode(err)
 			if err == nil {
 				fillState(&rp, read(messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}, p.LeaderEpoch, p.WriteNumber))
 				rp.Ticket = ticket
@@ -95,8 +95,7 @@ func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.Pa
 	p.Progress = formatProgress(s.Progress)
 }
 
-// stateOf is the other way round. -1 and 16 count as UNKNOWN, and so does any
-// code that isn't one.
+// stateOf is the inverse of fillState. Any state code that cannot be stored becomes UNKNOWN.
 func stateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.PartitionState {
 	s := messages.PartitionState{
 		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LME: p.LastMirrorEpoch,
@@ -110,7 +109,7 @@ func stateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.Partiti
 	return s
 }
 
-// Kafka's codes that pass between leaders, coordinators and the controller.
+// Kafka error codes used in ReadMirrorStates and WriteMirrorStates responses.
 const (
 	kafkaNone                 int16 = 0
 	kafkaRequestTimedOut      int16 = 7
@@ -123,23 +122,23 @@ const (
 	kafkaUnknownServerFailure int16 = -1
 )
 
-// coordinatorCode is the only place here that makes Kafka codes.
-func coordinatorCode(err error) int16 {
+// errorCode maps an error to its Kafka error code.
+func errorCode(err error) int16 {
 	switch {
 	case err == nil:
 		return kafkaNone
 	case errors.Is(err, messages.ErrFencedLeaderEpoch):
-		return kafkaFencedLeaderEpoch // a write of an older leader, or a late copy
+		return kafkaFencedLeaderEpoch // the write is from an older leader, or is a delayed duplicate
 	case errors.Is(err, messages.ErrInvalidMirrorStates):
-		return wire.CodeInvalidClusterMirrorStates // outside the transition table
+		return wire.CodeInvalidClusterMirrorStates // the transition is not allowed
 	case errors.Is(err, messages.ErrNotCoordinator), errors.Is(err, messages.ErrNotLeader):
-		return kafkaNotCoordinator // another node's shard, or ours no more
+		return kafkaNotCoordinator
 	case errors.Is(err, messages.ErrCoordinatorLoading):
-		return kafkaCoordinatorLoading // replay isn't done
+		return kafkaCoordinatorLoading
 	case errors.Is(err, messages.ErrTimedOut):
-		return kafkaRequestTimedOut // too much is waiting, or the append took too long
+		return kafkaRequestTimedOut // the queue is full, or the append timed out
 	case errors.Is(err, messages.ErrStorage):
-		return kafkaStorage // the disk failed
+		return kafkaStorage
 	case errors.Is(err, messages.ErrInvalidRequest):
 		return kafkaInvalidRequest
 	default:

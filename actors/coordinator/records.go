@@ -14,16 +14,16 @@ import (
 	"kagami/messages/wire"
 )
 
-// Headers of __mirror_state records beside those of package wire: what a replay
-// needs and keys and values, which stay as specified, have no room for.
+// Additional headers of __mirror_state records. They carry what a replay needs beyond the keys and
+// values, whose format KIP-1279 fixes.
 const (
-	headerWriter   = "writer"        // "epoch=N number=N", of the last accepted write (OP-42)
+	headerWriter   = "writer"        // "epoch=N number=N" of the last accepted write, used for fencing
 	headerHold     = "hold"          // a messages.Hold
 	headerCreated  = "topic-created" // metadata offset of the topic's creation
 	headerProgress = "progress"      // see formatProgress
 )
 
-// encodeStateRecord is one uncompressed single-record batch (records.md).
+// encodeStateRecord encodes a record as an uncompressed single-record batch.
 func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 	headers := auditHeaders(r)
 	switch r.Kind {
@@ -83,8 +83,8 @@ func auditHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	return out
 }
 
-// stateHeaders hold all private facts each time: the record before this one may
-// be compacted away.
+// stateHeaders returns all headers of a state, not only the changed ones, because compaction may
+// remove the previous record.
 func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	var out []batch.RecordHeader
 	add := func(key, value string) { out = append(out, batch.RecordHeader{Key: key, Value: []byte(value)}) }
@@ -113,10 +113,10 @@ func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	return out
 }
 
-// errOtherRecord: a record of a type or version that this build doesn't know.
-var errOtherRecord = errors.New("record of an unknown type")
+var errUnknownRecord = errors.New("record of an unknown type")
 
-// DecodeStateRecord reads one record of __mirror_state.
+// DecodeStateRecord decodes one __mirror_state record, including its headers, for
+// [mirrorstate.Shard.Apply]. It fails if the record is damaged or has an unknown type or version.
 func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 	kind, err := wire.MirrorStateType(rec.Key)
 	if err != nil {
@@ -129,7 +129,7 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 	case wire.RecordTypeLastMirrorEpochs:
 		err = decodeEpochs(rec, &out)
 	default:
-		return out, fmt.Errorf("%w: %d", errOtherRecord, kind)
+		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}
 	out.Cause, out.Principal, out.RequestID = header(rec, wire.HeaderCause), header(rec, wire.HeaderPrincipal), header(rec, wire.HeaderRequestID)
 	return out, err
@@ -153,13 +153,13 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	s := messages.UnknownPartitionState()
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
 	s.Error, s.Hold = header(rec, wire.HeaderError), messages.Hold(header(rec, headerHold))
-	if n := numbers(header(rec, wire.HeaderCut)); n != nil {
+	if n := parseNumbers(header(rec, wire.HeaderCut)); n != nil {
 		s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo = n["records"], n["bytes"], n["from"], n["to"]
 	}
-	if n := numbers(header(rec, wire.HeaderGap)); n != nil {
+	if n := parseNumbers(header(rec, wire.HeaderGap)); n != nil {
 		s.GapFrom, s.GapTo, s.GapAtMillis = n["from"], n["to"], n["at"]
 	}
-	if n := numbers(header(rec, headerWriter)); n != nil {
+	if n := parseNumbers(header(rec, headerWriter)); n != nil {
 		s.LeaderEpoch, s.WriteNumber = int32(n["epoch"]), n["number"]
 	}
 	if created, err := strconv.ParseInt(header(rec, headerCreated), 10, 64); err == nil {
@@ -197,8 +197,8 @@ func header(rec batch.Record, key string) string {
 	return string(v)
 }
 
-// numbers reads "a=1 b=2"; nil if there is nothing or it isn't that.
-func numbers(text string) map[string]int64 {
+// parseNumbers parses text like "a=1 b=2". It returns nil if the text is empty or malformed.
+func parseNumbers(text string) map[string]int64 {
 	if text == "" {
 		return nil
 	}
@@ -214,7 +214,7 @@ func numbers(text string) map[string]int64 {
 	return out
 }
 
-// formatProgress is the text in record headers and in requests to the coordinator.
+// formatProgress encodes progress for record headers and coordinator requests.
 func formatProgress(p messages.Progress) string {
 	if p.Version == 0 {
 		return ""
@@ -224,7 +224,7 @@ func formatProgress(p messages.Progress) string {
 }
 
 func parseProgress(text string) messages.Progress {
-	n := numbers(text)
+	n := parseNumbers(text)
 	return messages.Progress{
 		Version: n["version"], SourceOffset: n["source"], SeenAt: n["seen"], End: n["end"],
 		CompleteAt: n["complete"], StoppedAt: n["stopped"], LocalWritesFrom: n["local"],

@@ -19,7 +19,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// Server answers the requests of one shard. *cluster.Bus is one.
+// Server is the part of the bus on which shards receive requests.
 type Server interface {
 	MirrorRead(shard, epoch int32) string
 	MirrorWrite(shard, epoch int32) string
@@ -27,8 +27,8 @@ type Server interface {
 }
 
 const (
-	stateGroupMax = 5000 // partition writes that one append combines
-	stateQueueMax = 4096 // queued write requests above which requests are rejected
+	groupWritesMax = 5000 // partition writes that one append combines
+	stateQueueMax  = 4096 // queued write requests above which requests are rejected
 )
 
 // coordinatorRequest carries the body of a WriteMirrorStates or ReadMirrorStates request.
@@ -45,10 +45,10 @@ type shardActor struct {
 	server Server
 	clock  clock.Clock
 
-	queue   []pendingRequest
-	reads   []pendingRead // reads that wait for the append in flight
-	storing *stateGroup
-	tidy    bool // mirrors or topics may have been deleted since the last check
+	queue      []pendingRequest
+	reads      []pendingRead // reads that wait for the append in flight
+	inFlight   *writeGroup
+	needsPrune bool // mirrors or topics may have been deleted since the last check
 }
 
 type pendingRequest struct {
@@ -62,10 +62,10 @@ type pendingRead struct {
 	reply chan<- []byte
 }
 
-// stateGroup is what one append stores.
-type stateGroup struct {
+// writeGroup is the set of write requests that share one append.
+type writeGroup struct {
 	plan     mirrorstate.Plan
-	requests []pendingRequest // answered with the plan's answers, in order
+	requests []pendingRequest // in the same order as the plan's results
 }
 
 // Receive implements [actor.Actor].
@@ -76,12 +76,12 @@ func (s *shardActor) Receive(c actor.Context) {
 	case coordinatorRequest:
 		s.request(c, m)
 	case shard.Loaded, shard.Prune:
-		s.tidy = true
-		s.next(c)
+		s.needsPrune = true
+		s.flush(c)
 	case shard.Appended:
 		s.finish(nil)
-		s.answerReads()
-		s.next(c)
+		s.servePendingReads()
+		s.flush(c)
 	}
 }
 
@@ -98,18 +98,18 @@ func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard,
 
 // unloaded fails the append in flight with err, and all other requests with a retriable error.
 func (s *shardActor) unloaded(err error) {
-	if s.storing != nil {
+	if s.inFlight != nil {
 		s.finish(err)
 	}
 	for _, r := range s.queue {
-		r.reply <- writeRefusal(r.req, s.CheckAvailable())
+		r.reply <- writeErrorResponse(r.req, s.CheckAvailable())
 	}
 	s.queue = nil
-	s.answerReads()
+	s.servePendingReads()
 }
 
-// serve answers on the bus from the first moment: while the replay runs, with
-// COORDINATOR_LOAD_IN_PROGRESS.
+// serve subscribes to the shard's bus subjects until the actor stops. Requests that arrive during
+// the replay get COORDINATOR_LOAD_IN_PROGRESS.
 func (s *shardActor) serve(c actor.Context) {
 	root, self := c.ActorSystem().Root, c.Self()
 	handler := func(stopped <-chan struct{}, write bool) func(context.Context, []byte) []byte {
@@ -122,7 +122,7 @@ func (s *shardActor) serve(c actor.Context) {
 			case <-reqCtx.Done():
 			case <-stopped:
 			}
-			return nil // the asking side repeats
+			return nil // the client retries
 		}
 	}
 	s.Go(c, func(ctx context.Context) any {
@@ -132,7 +132,7 @@ func (s *shardActor) serve(c actor.Context) {
 		}{{s.server.MirrorRead(s.Number, s.Epoch), false}, {s.server.MirrorWrite(s.Number, s.Epoch), true}} {
 			stop, err := s.server.Serve(sub.subject, handler(ctx.Done(), sub.write))
 			if err != nil {
-				s.Log.Error("serve mirror states", zap.String("subject", sub.subject), zap.Error(err))
+				s.Log.Error("cannot subscribe to mirror state requests", zap.String("subject", sub.subject), zap.Error(err))
 				continue
 			}
 			defer stop()
@@ -142,7 +142,7 @@ func (s *shardActor) serve(c actor.Context) {
 	})
 }
 
-// request answers a read from what is stored, and queues a write.
+// request decodes a request, then queues a write or serves a read.
 func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
 	s.ReloadIfStale(c)
 	if m.write {
@@ -154,16 +154,16 @@ func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
 			m.reply <- resp.AppendTo(nil)
 			return
 		}
-		lives, err := s.lives(), s.refuses()
+		lookup, err := s.topicLookup(), s.checkAccepting()
 		for _, t := range req.Topics {
-			err = cmp.Or(err, checkCreation(lives, t.Name, t.CreatedAt))
+			err = cmp.Or(err, checkCreation(lookup, t.Name, t.CreatedAt))
 		}
 		switch {
 		case err != nil:
-			m.reply <- writeRefusal(req, err)
+			m.reply <- writeErrorResponse(req, err)
 		default:
-			s.queue = append(s.queue, pendingRequest{req: req, writes: writesOf(req, lives), reply: m.reply})
-			s.next(c)
+			s.queue = append(s.queue, pendingRequest{req: req, writes: writesOf(req, lookup), reply: m.reply})
+			s.flush(c)
 		}
 		return
 	}
@@ -175,8 +175,8 @@ func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
 		m.reply <- resp.AppendTo(nil)
 		return
 	}
-	if s.storing != nil {
-		// That group was planned before this read: its records come first.
+	if s.inFlight != nil {
+		// The writes in flight were accepted before this read, so it must see them.
 		s.reads = append(s.reads, pendingRead{req: req, reply: m.reply})
 		return
 	}
@@ -184,16 +184,16 @@ func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
 }
 
 func (s *shardActor) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byte) {
-	lives, err := s.lives(), s.refuses()
+	lookup, err := s.topicLookup(), s.checkAccepting()
 	for _, t := range req.Topics {
-		err = cmp.Or(err, checkCreation(lives, t.Name, t.CreatedAt))
+		err = cmp.Or(err, checkCreation(lookup, t.Name, t.CreatedAt))
 	}
 	if err != nil {
-		reply <- readAnswer(req, nil, 0, err)
+		reply <- readResponse(req, nil, 0, err)
 		return
 	}
-	reply <- readAnswer(req, func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
-		created, ok := lives(tp.Topic)
+	reply <- readResponse(req, func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
+		created, ok := lookup(tp.Topic)
 		if !ok {
 			created = messages.NoOffset
 		}
@@ -204,14 +204,14 @@ func (s *shardActor) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byte
 // checkCreation makes a leader retry while it and the coordinator know different topics of
 // the same name. Leader epochs restart with a recreated topic, so a state or fence that is
 // attributed to the wrong one would lock out the new topic's leader.
-func checkCreation(lives mirrorstate.Lives, topic string, createdAt int64) error {
-	if known, _ := lives(topic); createdAt > 0 && createdAt != known {
+func checkCreation(lookup mirrorstate.Lives, topic string, createdAt int64) error {
+	if known, _ := lookup(topic); createdAt > 0 && createdAt != known {
 		return fmt.Errorf("topic %s was just created or deleted: %w", topic, messages.ErrCoordinatorLoading)
 	}
 	return nil
 }
 
-func (s *shardActor) answerReads() {
+func (s *shardActor) servePendingReads() {
 	reads := s.reads
 	s.reads = nil
 	for _, r := range reads {
@@ -219,7 +219,7 @@ func (s *shardActor) answerReads() {
 	}
 }
 
-func (s *shardActor) refuses() error {
+func (s *shardActor) checkAccepting() error {
 	err := s.CheckAvailable()
 	if err == nil && len(s.queue) >= stateQueueMax {
 		err = fmt.Errorf("shard %d has %d queued requests: %w", s.Number, len(s.queue), messages.ErrTimedOut)
@@ -227,8 +227,8 @@ func (s *shardActor) refuses() error {
 	return err
 }
 
-// lives tells a topic's life by the newest image.
-func (s *shardActor) lives() mirrorstate.Lives {
+// topicLookup returns a function that finds a topic's creation offset in the latest image.
+func (s *shardActor) topicLookup() mirrorstate.Lives {
 	image := s.Image()
 	return func(topic string) (int64, bool) {
 		t := image.Topic(topic)
@@ -239,17 +239,16 @@ func (s *shardActor) lives() mirrorstate.Lives {
 	}
 }
 
-// next stores the next group, unless one is on its way: first what is gone, then
-// what waits.
-func (s *shardActor) next(c actor.Context) {
+// flush starts the next append unless one is in flight. Pruning goes before queued writes.
+func (s *shardActor) flush(c actor.Context) {
 	for s.Idle() {
 		if s.ReloadIfStale(c); s.Core == nil {
 			return
 		}
 		switch {
-		case s.tidy:
-			s.tidy = false
-			s.store(c, stateGroup{plan: s.gone()})
+		case s.needsPrune:
+			s.needsPrune = false
+			s.store(c, writeGroup{plan: s.planPrune()})
 		case len(s.queue) > 0:
 			s.store(c, s.takeGroup())
 		default:
@@ -258,26 +257,27 @@ func (s *shardActor) next(c actor.Context) {
 	}
 }
 
-// gone plans tombstones of deleted mirrors and drops what deleted topics left.
-func (s *shardActor) gone() mirrorstate.Plan {
+// planPrune plans the tombstones of deleted mirrors or, if there are none, the removal of deleted
+// topics.
+func (s *shardActor) planPrune() mirrorstate.Plan {
 	image := s.Image()
 	var plan mirrorstate.Plan
 	for _, mirror := range s.Core.Stale(func(name string) bool { return image.Mirror(name) != nil }) {
 		plan.Records = append(plan.Records, s.Core.PlanDeleteMirror(mirror, "mirror deleted").Records...)
 	}
 	if len(plan.Records) > 0 {
-		s.tidy = true // topics after the tombstones are stored
+		s.needsPrune = true // check topics once the tombstones are stored
 		return plan
 	}
-	return s.Core.PlanForget(s.lives(), "topic deleted")
+	return s.Core.PlanForget(s.topicLookup(), "topic deleted")
 }
 
-func (s *shardActor) takeGroup() stateGroup {
-	var g stateGroup
+func (s *shardActor) takeGroup() writeGroup {
+	var g writeGroup
 	var writes []fsm.Write
 	n := 0
 	for _, r := range s.queue {
-		if n > 0 && len(writes)+len(r.writes) > stateGroupMax {
+		if n > 0 && len(writes)+len(r.writes) > groupWritesMax {
 			break
 		}
 		writes = append(writes, r.writes...)
@@ -289,12 +289,12 @@ func (s *shardActor) takeGroup() stateGroup {
 	return g
 }
 
-// store appends a group's records, or answers at once where none are due.
-func (s *shardActor) store(c actor.Context, g stateGroup) {
-	s.storing = &g
+// store appends a group's records, or responds immediately if it has none.
+func (s *shardActor) store(c actor.Context, g writeGroup) {
+	s.inFlight = &g
 	if len(g.plan.Records) == 0 {
 		s.finish(nil)
-		s.answerReads()
+		s.servePendingReads()
 		return
 	}
 	millis := s.clock.Now().UnixMilli()
@@ -303,7 +303,7 @@ func (s *shardActor) store(c actor.Context, g stateGroup) {
 		b, err := encodeStateRecord(r, millis)
 		if err != nil {
 			s.finish(err)
-			s.answerReads()
+			s.servePendingReads()
 			return
 		}
 		batches = append(batches, b...)
@@ -314,23 +314,24 @@ func (s *shardActor) store(c actor.Context, g stateGroup) {
 // stateAppendBytesMax fits into a journal of the smallest configurable size.
 const stateAppendBytesMax = 480 << 10
 
-// finish commits the group, or not, and answers its requests.
+// finish responds to the requests in flight. If err is nil, it first applies their records to the
+// core.
 func (s *shardActor) finish(err error) {
-	g := s.storing
-	s.storing = nil
+	g := s.inFlight
+	s.inFlight = nil
 	if err == nil {
 		s.Core.Commit(g.plan)
 	} else if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		err = fmt.Errorf("append mirror states: %w", messages.ErrTimedOut)
 	}
-	answers := g.plan.Answers
+	responses := g.plan.Answers
 	for _, r := range g.requests {
 		if err != nil {
-			r.reply <- writeRefusal(r.req, err)
+			r.reply <- writeErrorResponse(r.req, err)
 			continue
 		}
-		r.reply <- writeAnswer(r.req, answers[:len(r.writes)])
-		answers = answers[len(r.writes):]
+		r.reply <- writeResponse(r.req, responses[:len(r.writes)])
+		responses = responses[len(r.writes):]
 		actors.FaultPoint("coordinator", "answer", "after")
 	}
 }

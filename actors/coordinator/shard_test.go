@@ -25,17 +25,17 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// oneShard is a coordinator over a log, asked directly.
-type oneShard struct {
+// testShard is a coordinator with one shard on an in-memory log.
+type testShard struct {
 	*Coordinator
 	t     *testing.T
 	bus   *actortest.LocalBus
 	epoch int32 // leader epoch to which requests are addressed
 }
 
-func newOneShard(t *testing.T, log *actortest.StateLog) *oneShard {
+func newTestShard(t *testing.T, log *actortest.StateLog) *testShard {
 	t.Helper()
-	s, system := &oneShard{t: t, bus: &actortest.LocalBus{}, epoch: 5}, actors.NewSystem(zap.NewNop())
+	s, system := &testShard{t: t, bus: &actortest.LocalBus{}, epoch: 5}, actors.NewSystem(zap.NewNop())
 	s.Coordinator = New(t.Context(), Config{
 		System: system, Node: 1, Server: s.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
 		Replica: func(messages.TopicPartition) (shard.Replica, error) { return log, nil },
@@ -48,8 +48,8 @@ func newOneShard(t *testing.T, log *actortest.StateLog) *oneShard {
 	return s
 }
 
-// ask repeats until somebody serves.
-func (s *oneShard) ask(subject string, body []byte) []byte {
+// request retries until the shard responds.
+func (s *testShard) request(subject string, body []byte) []byte {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Second)
 	defer cancel()
@@ -63,7 +63,7 @@ func (s *oneShard) ask(subject string, body []byte) []byte {
 	}
 }
 
-func (s *oneShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
+func (s *testShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
 	s.t.Helper()
 	req := wire.NewWriteMirrorStatesRequest()
 	req.MirrorName = "m"
@@ -77,14 +77,14 @@ func (s *oneShard) write(states ...int8) *wire.WriteMirrorStatesResponse {
 	req.Topics = append(req.Topics, topic)
 	for {
 		resp := wire.NewPtrWriteMirrorStatesResponse()
-		require.NoError(s.t, resp.ReadFrom(s.ask(s.bus.MirrorWrite(0, s.epoch), req.AppendTo(nil))))
+		require.NoError(s.t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), req.AppendTo(nil))))
 		if resp.Topics[0].Partitions[0].ErrorCode != kafkaCoordinatorLoading {
 			return resp
 		}
 	}
 }
 
-func (s *oneShard) read(n int32) messages.PartitionState {
+func (s *testShard) read(n int32) messages.PartitionState {
 	s.t.Helper()
 	req := wire.NewReadMirrorStatesRequest()
 	req.MirrorName = "m"
@@ -96,7 +96,7 @@ func (s *oneShard) read(n int32) messages.PartitionState {
 	req.Topics = append(req.Topics, topic)
 	for {
 		resp := wire.NewPtrReadMirrorStatesResponse()
-		require.NoError(s.t, resp.ReadFrom(s.ask(s.bus.MirrorRead(0, s.epoch), req.AppendTo(nil))))
+		require.NoError(s.t, resp.ReadFrom(s.request(s.bus.MirrorRead(0, s.epoch), req.AppendTo(nil))))
 		if got := resp.Topics[0].Partitions[0]; got.ErrorCode != kafkaCoordinatorLoading {
 			require.Zero(s.t, got.ErrorCode)
 			return stateOf(got)
@@ -104,11 +104,9 @@ func (s *oneShard) read(n int32) messages.PartitionState {
 	}
 }
 
-// TestD17CoordinatorReplays: what one life of a coordinator stored, the next one
-// knows.
-func TestD17CoordinatorReplays(t *testing.T) {
+func TestCoordinatorReplaysItsLog(t *testing.T) {
 	log := &actortest.StateLog{}
-	first := newOneShard(t, log)
+	first := newTestShard(t, log)
 	first.write(0, 0)
 	resp := first.write(7, 2)
 	require.Equal(t, int16(1), resp.Topics[0].Partitions[0].RetryAttempt)
@@ -116,7 +114,7 @@ func TestD17CoordinatorReplays(t *testing.T) {
 	live := []messages.PartitionState{first.read(0), first.read(1)}
 	require.Equal(t, "why", live[0].Error)
 
-	second := newOneShard(t, log)
+	second := newTestShard(t, log)
 	if d := cmp.Diff(live, []messages.PartitionState{second.read(0), second.read(1)}); d != "" {
 		t.Error(d)
 	}
@@ -126,15 +124,15 @@ func TestD17CoordinatorReplays(t *testing.T) {
 	require.NotEmpty(t, refused.Topics[0].Partitions[0].ErrorMessage)
 }
 
-// TestGroupCommit: what arrives while an append is on its way becomes one append.
+// Writes that arrive during an append share the next one.
 func TestGroupCommit(t *testing.T) {
 	log := &actortest.StateLog{Gate: make(chan struct{}, 100)}
-	s := newOneShard(t, log)
+	s := newTestShard(t, log)
 	var done sync.WaitGroup
-	ask := func() { done.Go(func() { s.write(0) }) }
-	s.read(0) // it is loaded
+	write := func() { done.Go(func() { s.write(0) }) }
+	s.read(0) // waits for the replay
 	for range 20 {
-		ask()
+		write()
 	}
 	go func() {
 		for range 100 {
@@ -142,37 +140,36 @@ func TestGroupCommit(t *testing.T) {
 		}
 	}()
 	done.Wait()
-	require.LessOrEqual(t, log.Appends(), 2, "the same state again makes no record")
+	require.LessOrEqual(t, log.Appends(), 2, "rewriting the same state must not append a record")
 }
 
-func TestFailedAppendReadsAgain(t *testing.T) {
+func TestFailedAppendReloadsState(t *testing.T) {
 	log := &actortest.StateLog{}
-	s := newOneShard(t, log)
+	s := newTestShard(t, log)
 	s.write(0)
 	log.FailNext(fmt.Errorf("disk: %w", messages.ErrStorage))
 	require.Equal(t, kafkaStorage, s.write(2).Topics[0].Partitions[0].ErrorCode)
-	require.Equal(t, messages.StateLogTruncation, s.read(0).State, "not what wasn't stored")
+	require.Equal(t, messages.StateLogTruncation, s.read(0).State, "the failed write must not be visible")
 	require.Zero(t, s.write(2).Topics[0].Partitions[0].ErrorCode)
 }
 
 func TestNotCoordinator(t *testing.T) {
 	log := &actortest.StateLog{}
-	s := newOneShard(t, log)
+	s := newTestShard(t, log)
 	s.write(0)
 	log.Follower.Store(true)
 	require.Equal(t, kafkaNotCoordinator, s.write(2).Topics[0].Partitions[0].ErrorCode)
 }
 
-// TestD13TombstonesOfADeletedMirror: also when the deletion was missed.
-func TestD13TombstonesOfADeletedMirror(t *testing.T) {
+func TestDeletedMirrorIsTombstoned(t *testing.T) {
 	log := &actortest.StateLog{}
-	first := newOneShard(t, log)
+	first := newTestShard(t, log)
 	first.write(0, 0)
 	first.Apply(actortest.MirrorImage(t, "other", messages.DesiredNone, first.epoch, 2), nil)
 	for first.read(0).State != messages.StateUnknown {
 		require.NoError(t, t.Context().Err())
 	}
-	require.Equal(t, messages.StateUnknown, newOneShard(t, log).read(0).State)
+	require.Equal(t, messages.StateUnknown, newTestShard(t, log).read(0).State)
 }
 
 func TestStateRecordCodec(t *testing.T) {
@@ -213,27 +210,26 @@ func TestStateRecordCodec(t *testing.T) {
 }
 
 func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
-	s := newOneShard(t, &actortest.StateLog{})
+	s := newTestShard(t, &actortest.StateLog{})
 	s.read(0) // waits for the replay
 	created := s.shards.Image().Topic("t").CreatedAt
 	write := func(created int64, epoch int32) int16 {
 		w := fsm.NewWrite("m", messages.TopicPartition{Topic: "t"})
 		w.State, w.Created, w.LeaderEpoch, w.Number = messages.StateLogTruncation, created, epoch, 1
 		resp := wire.NewWriteMirrorStatesResponse()
-		require.NoError(t, resp.ReadFrom(s.ask(s.bus.MirrorWrite(0, s.epoch), writeRequest("m", []fsm.Write{w}))))
+		require.NoError(t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), writeRequest("m", []fsm.Write{w}))))
 		return resp.Topics[0].Partitions[0].ErrorCode
 	}
 	require.Equal(t, kafkaCoordinatorLoading, write(created-1, 20))
 	require.Equal(t, kafkaNone, write(created, 0))
 }
 
-// TestD17CoordinatorTenure: a coordinator drops what it has loaded when it leads no
-// more, is asked under the epoch of its leadership only, and loads again what another
-// one stored meanwhile.
-func TestD17CoordinatorTenure(t *testing.T) {
+// A shard serves requests only while it leads and only in its current epoch. After regaining
+// leadership it loads what another node has stored.
+func TestCoordinatorFollowsLeadership(t *testing.T) {
 	log := &actortest.StateLog{}
 	log.ToggleLeadership(1) // this node has not claimed the partition yet
-	s := newOneShard(t, log)
+	s := newTestShard(t, log)
 	image := s.shards.Image()
 	unserved := func() bool {
 		_, err := s.bus.Request(t.Context(), s.bus.MirrorRead(0, 5), nil)
@@ -247,13 +243,13 @@ func TestD17CoordinatorTenure(t *testing.T) {
 	log.ToggleLeadership(1)
 	require.Eventually(t, unserved, time.Minute, time.Millisecond)
 	other := new(actortest.StateLog).CopyFrom(log)
-	second := newOneShard(t, other)
+	second := newTestShard(t, other)
 	require.Zero(t, second.write(int8(messages.StateMirroring)).Topics[0].Partitions[0].ErrorCode)
 	log.CopyFrom(other)
 	log.ToggleLeadership(1)
 	require.Equal(t, messages.StateMirroring, s.read(0).State)
 
-	// A new epoch: the old subject is served no more.
+	// After an epoch change, the old epoch's subject is no longer served.
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.MinLeaderEpoch = image.Topic(messages.MirrorStateTopic).ID, 0, 8
 	d, err := image.Apply(image.Offset()+1, []metadata.Record{r})
@@ -264,18 +260,17 @@ func TestD17CoordinatorTenure(t *testing.T) {
 	require.Eventually(t, unserved, time.Minute, time.Millisecond)
 }
 
-// TestCoordinatorMeetsALateAppend: an append that was given up lands after all; the
-// log is read again before anything is stored on top of it.
-func TestCoordinatorMeetsALateAppend(t *testing.T) {
+// If an append that timed out reaches the log later, the shard reloads before it writes again.
+func TestLateAppendTriggersReload(t *testing.T) {
 	log := &actortest.StateLog{}
-	s := newOneShard(t, log)
+	s := newTestShard(t, log)
 	require.Zero(t, s.write(int8(messages.StateLogTruncation)).Topics[0].Partitions[0].ErrorCode)
 	late := new(actortest.StateLog).CopyFrom(log)
-	second := newOneShard(t, late)
+	second := newTestShard(t, late)
 	require.Zero(t, second.write(int8(messages.StateMirroring)).Topics[0].Partitions[0].ErrorCode)
 	log.CopyFrom(late)
 	require.Zero(t, s.write(int8(messages.StatePausing)).Topics[0].Partitions[0].ErrorCode)
-	again := newOneShard(t, log)
+	again := newTestShard(t, log)
 	require.Equal(t, messages.StatePausing, again.read(0).State)
 	require.Equal(t, messages.StatePausing, s.read(0).State)
 }

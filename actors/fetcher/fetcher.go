@@ -13,24 +13,22 @@ import (
 	"kagami/messages"
 )
 
-// Key names a fetcher of one mirror on this node (spec: fetcher.md,
-// Workers).
+// Key identifies one of a mirror's fetchers on this node.
 type Key struct {
-	Broker messages.NodeID // of the source
+	Broker messages.NodeID // source broker
 	Number int32
 }
 
-// String is the last part of the actor's name.
+// String returns "broker-number", the suffix of the actor's name.
 func (k Key) String() string { return fmt.Sprintf("%d-%d", k.Broker, k.Number) }
 
-// Messages between a mirror and its fetchers. Every fetcherAdd and fetcherRemove
-// is answered by one fetcherDone, unless the fetcher ends first: then by one
-// fetcherGone for all.
+// Messages between a mirror and its fetchers. Every Add and Remove gets one Done in response,
+// unless the fetcher sends Stopped first.
 type (
 	// Add starts fetching a partition, or replaces its assignment.
 	Add struct {
 		Assignment fetch.Assignment
-		Number     int64 // of the request, comes back in the answer
+		Number     int64 // request number, echoed in Done
 	}
 	// Remove stops fetching a partition. It completes once no append to it is running.
 	Remove struct {
@@ -43,32 +41,32 @@ type (
 		Number    int64
 		Err       error
 	}
-	// Stopped: the fetcher takes nothing any more and no append of it runs.
+	// Stopped reports that the fetcher has shut down and that none of its appends is still
+	// running.
 	Stopped struct{ ID int64 }
-	// Throttle needs no answer.
+	// Throttle turns throttling of a partition on or off. It has no response.
 	Throttle struct {
 		Partition messages.TopicPartition
 		Throttled bool
 	}
 )
 
-// fetcher owns one worker. Batches never pass through it: the worker appends to
-// the logs, the fetcher only says which partitions take part. What is asked of
-// one partition is done in the order in which it was asked.
+// fetcher controls which partitions one worker fetches. The worker appends directly to the logs.
+// Requests for the same partition are executed in order.
 type fetcher struct {
-	id      int64           // of this fetcher among all that its mirror ever made
-	ctx     context.Context //nolint:containedctx // canceled when the actor stops
-	cancel  context.CancelFunc
-	config  fetch.WorkerConfig
-	worker  *fetch.Worker
-	fault   error // why there is no worker
-	helpers *sync.WaitGroup
-	log     *zap.Logger
-	queues  map[messages.TopicPartition][]fetcherStep // the first one runs
+	id        int64           // unique within the mirror
+	ctx       context.Context //nolint:containedctx // canceled when the actor stops
+	cancel    context.CancelFunc
+	config    fetch.WorkerConfig
+	worker    *fetch.Worker
+	workerErr error // set if worker is nil
+	workers   *sync.WaitGroup
+	log       *zap.Logger
+	queues    map[messages.TopicPartition][]operation // the head of each queue is running
 }
 
-// fetcherStep is work on one partition that may wait for an append.
-type fetcherStep struct {
+// operation adds or removes one partition, which may block until an append has finished.
+type operation struct {
 	number int64
 	run    func(ctx context.Context, w *fetch.Worker) error
 }
@@ -78,7 +76,7 @@ type fetcherStep struct {
 //
 // After a panic the restarted actor ignores all messages. The parent receives Stopped and creates
 // a new fetcher, so partitions are always reassigned through the same code path.
-func Producer(ctx context.Context, id int64, config fetch.WorkerConfig, helpers *sync.WaitGroup, log *zap.Logger) actor.Producer {
+func Producer(ctx context.Context, id int64, config fetch.WorkerConfig, workers *sync.WaitGroup, log *zap.Logger) actor.Producer {
 	if config.Stats == nil {
 		config.Stats = fetch.NewStats(config.Clock)
 	}
@@ -88,32 +86,32 @@ func Producer(ctx context.Context, id int64, config fetch.WorkerConfig, helpers 
 			return actor.ReceiveFunc(func(actor.Context) {})
 		}
 		started = true
-		f := &fetcher{id: id, config: config, helpers: helpers, log: log, queues: map[messages.TopicPartition][]fetcherStep{}}
+		f := &fetcher{id: id, config: config, workers: workers, log: log, queues: map[messages.TopicPartition][]operation{}}
 		f.ctx, f.cancel = context.WithCancel(ctx)
 		return f
 	}
 }
 
-// Receive handles one message.
+// Receive implements [actor.Actor].
 func (f *fetcher) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
-		f.worker, f.fault = fetch.NewWorker(f.ctx, f.config)
-		if f.fault != nil {
+		f.worker, f.workerErr = fetch.NewWorker(f.ctx, f.config)
+		if f.workerErr != nil {
 			f.config.Stats.CountDead(1)
-			f.log.Error("fetcher can't start", zap.Error(f.fault))
+			f.log.Error("cannot start fetcher", zap.Error(f.workerErr))
 		}
 	case *actor.Stopping, *actor.Restarting:
 		f.close(c)
 	case Add:
-		f.enqueue(c, m.Assignment.TopicPartition, fetcherStep{number: m.Number, run: func(ctx context.Context, w *fetch.Worker) error {
+		f.enqueue(c, m.Assignment.TopicPartition, operation{number: m.Number, run: func(ctx context.Context, w *fetch.Worker) error {
 			return w.Add(ctx, m.Assignment)
 		}})
 	case Remove:
-		f.enqueue(c, m.Partition, fetcherStep{number: m.Number, run: func(ctx context.Context, w *fetch.Worker) error {
+		f.enqueue(c, m.Partition, operation{number: m.Number, run: func(ctx context.Context, w *fetch.Worker) error {
 			return w.Remove(ctx, m.Partition)
 		}})
-	case Done: // of our own helper
+	case Done: // sent by the goroutine that runNext started
 		f.done(c, m)
 	case Throttle:
 		if f.worker != nil {
@@ -122,21 +120,21 @@ func (f *fetcher) Receive(c actor.Context) {
 	}
 }
 
-func (f *fetcher) enqueue(c actor.Context, tp messages.TopicPartition, s fetcherStep) {
+func (f *fetcher) enqueue(c actor.Context, tp messages.TopicPartition, s operation) {
 	f.queues[tp] = append(f.queues[tp], s)
 	if len(f.queues[tp]) == 1 {
-		f.step(c, tp)
+		f.runNext(c, tp)
 	}
 }
 
-// step runs the partition's first step in a helper.
-func (f *fetcher) step(c actor.Context, tp messages.TopicPartition) {
+// runNext runs the partition's first queued operation in a goroutine.
+func (f *fetcher) runNext(c actor.Context, tp messages.TopicPartition) {
 	s, w, ctx, root, self := f.queues[tp][0], f.worker, f.ctx, c.ActorSystem().Root, c.Self()
 	if w == nil {
-		f.done(c, Done{Partition: tp, Number: s.number, Err: f.fault})
+		f.done(c, Done{Partition: tp, Number: s.number, Err: f.workerErr})
 		return
 	}
-	f.helpers.Go(func() {
+	f.workers.Go(func() {
 		root.Send(self, Done{Partition: tp, Number: s.number, Err: s.run(ctx, w)})
 	})
 }
@@ -152,21 +150,21 @@ func (f *fetcher) done(c actor.Context, m Done) {
 		return
 	}
 	f.queues[m.Partition] = q
-	f.step(c, m.Partition)
+	f.runNext(c, m.Partition)
 }
 
-// close ends the worker and then says so.
+// close shuts the worker down in the background and then sends Stopped to the parent.
 func (f *fetcher) close(c actor.Context) {
 	f.cancel()
 	w, id, root, parent := f.worker, f.id, c.ActorSystem().Root, c.Parent()
-	if w == nil && f.fault != nil && !errors.Is(f.fault, fetch.ErrClosed) {
+	if w == nil && f.workerErr != nil && !errors.Is(f.workerErr, fetch.ErrClosed) {
 		f.config.Stats.CountDead(-1)
 	}
-	f.worker, f.fault = nil, fetch.ErrClosed
-	f.helpers.Go(func() {
+	f.worker, f.workerErr = nil, fetch.ErrClosed
+	f.workers.Go(func() {
 		if w != nil {
 			if err := w.Close(); err != nil {
-				f.log.Warn("close fetcher", zap.Error(err))
+				f.log.Warn("cannot close fetcher", zap.Error(err))
 			}
 		}
 		root.Send(parent, Stopped{ID: id})

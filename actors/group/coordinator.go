@@ -17,20 +17,20 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Config of NewGroups. All fields are required.
+// Config configures a [Coordinator]. All fields are required.
 type Config struct {
 	System *actor.ActorSystem
 	Node   messages.NodeID
-	// Replica finds this node's replica of a partition of __consumer_offsets; an
-	// error means that there is none (yet).
+	// Replica returns the local replica of a __consumer_offsets partition, or an error if it is
+	// not open.
 	Replica func(tp messages.TopicPartition) (shard.Replica, error)
-	Static  map[string]string // settings of the node's file
+	Static  map[string]string // settings from the node's config file
 	Clock   clock.Clock
 	Log     *zap.Logger
 }
 
-// Coordinator are the group coordinators of a node: an actor for each partition of
-// __consumer_offsets that the node leads.
+// Coordinator runs one actor for each __consumer_offsets partition that this node leads. It is
+// safe for concurrent use.
 type Coordinator struct {
 	config  Config
 	shards  *shard.Set
@@ -43,34 +43,36 @@ type groupSettings struct {
 	check time.Duration
 }
 
-// New starts with no shard; ctx carries values only, they live until Close.
+// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
+// ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
-	gs := &Coordinator{config: config}
-	gs.topics.Store(&groupTopics{image: metadata.EmptyImage()})
-	gs.Settle(metadata.EmptyImage())
-	gs.shards = shard.NewSet(ctx, shard.Config{
+	co := &Coordinator{config: config}
+	co.topics.Store(&groupTopics{image: metadata.EmptyImage()})
+	co.Settle(metadata.EmptyImage())
+	co.shards = shard.NewSet(ctx, shard.Config{
 		Topic: messages.ConsumerOffsetsTopic, Name: "groups", Kind: "groups", Node: config.Node, Replica: config.Replica,
-		NewActor: gs.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
+		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
-	return gs
+	return co
 }
 
-// Apply takes an image that the replicas have carried out, in order. topics are
-// the names it touched, nil stands for all. It doesn't block.
-func (gs *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
-	gs.topics.Store(gs.topics.Load().next(image, topics))
-	gs.shards.Apply(image, gs.shards.DeletesTopic(image, topics))
+// Apply updates the actors to match a metadata image that the replicas have already applied.
+// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
+// not block.
+func (co *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
+	co.topics.Store(co.topics.Load().next(image, topics))
+	co.shards.Apply(image, co.shards.DeletesTopic(image, topics))
 }
 
-// Settle takes the node's settings from an image.
-func (gs *Coordinator) Settle(image *metadata.Image) {
-	v := config.BrokerValues(image.BrokerConfig(gs.config.Node), gs.config.Static)
+// Settle applies the node's dynamic settings from a metadata image.
+func (co *Coordinator) Settle(image *metadata.Image) {
+	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
 	of := map[string]group.ConsumerConfig{}
 	for name, own := range image.GroupConfigs() {
 		own := config.GroupValues(own, v)
 		of[name] = group.ConsumerConfig{Session: own.Session, Interval: own.Heartbeat, Assignment: own.Assignment}
 	}
-	gs.current.Store(&groupSettings{
+	co.current.Store(&groupSettings{
 		Config: group.Config{
 			SessionMin: v.Int64(config.GroupMinSessionTimeout), SessionMax: v.Int64(config.GroupMaxSessionTimeout),
 			SizeMax: v.Int(config.GroupMaxSize), InitialDelay: v.Int64(config.GroupInitialRebalanceDelay),
@@ -84,33 +86,33 @@ func (gs *Coordinator) Settle(image *metadata.Image) {
 	})
 }
 
-func (gs *Coordinator) settings() group.Config { return gs.current.Load().Config }
+func (co *Coordinator) settings() group.Config { return co.current.Load().Config }
 
-func (gs *Coordinator) retentionCheck() time.Duration { return gs.current.Load().check }
+func (co *Coordinator) retentionCheck() time.Duration { return co.current.Load().check }
 
-// Ask hands a request to its group's coordinator and waits for the answer, which
-// may take as long as a rebalance, or for the end of ctx, or gone. A refusal is an
-// answer. What has begun goes on when nobody waits any more.
-func (gs *Coordinator) Ask(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Answer {
-	child, err := gs.shards.ForKey(req.GroupID())
+// Ask sends a request to its group's shard and waits for the response, which can take as long as a
+// rebalance. Errors are returned inside the response. It stops waiting when ctx ends or abandoned
+// is closed, but the request may still take effect.
+func (co *Coordinator) Ask(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Answer {
+	ref, err := co.shards.ForKey(req.GroupID())
 	if err != nil {
 		return groups.Refusal(req, err)
 	}
-	return gs.askShard(ctx, gone, child, req)
+	return co.callShard(ctx, abandoned, ref, req)
 }
 
-func (gs *Coordinator) askShard(ctx context.Context, gone <-chan struct{}, child *shard.Ref, req groups.Request) groups.Answer {
-	resp, err := shard.Call[groups.Answer](ctx, child, req, gone)
+func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{}, ref *shard.Ref, req groups.Request) groups.Answer {
+	resp, err := shard.Call[groups.Answer](ctx, ref, req, abandoned)
 	if err != nil {
 		return groups.Refusal(req, err)
 	}
 	return resp
 }
 
-// List is the groups that this node coordinates, in no order.
-func (gs *Coordinator) List(ctx context.Context) ([]groups.Listed, error) {
-	return shard.List(ctx, gs.shards, (*group.Core).List)
+// List returns the groups that this node coordinates, in no particular order.
+func (co *Coordinator) List(ctx context.Context) ([]groups.Listed, error) {
+	return shard.List(ctx, co.shards, (*group.Core).List)
 }
 
-// Close stops all shards and waits for their workers. It may be called twice.
-func (gs *Coordinator) Close() error { return gs.shards.Close() }
+// Close stops all shards and waits for their workers. It is idempotent.
+func (co *Coordinator) Close() error { return co.shards.Close() }

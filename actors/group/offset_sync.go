@@ -12,8 +12,9 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// committed is what groups that this node coordinates have committed on topics.
-func (gs *Coordinator) committed(ctx context.Context, q *pb.GroupOffsetsQuery) *pb.QueryResult {
+// committedOffsets returns the state of the requested groups and their committed offsets on the
+// requested topics.
+func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQuery) *pb.QueryResult {
 	topics := map[string]struct{}{}
 	for _, t := range q.GetTopics() {
 		topics[t] = struct{}{}
@@ -23,7 +24,7 @@ func (gs *Coordinator) committed(ctx context.Context, q *pb.GroupOffsetsQuery) *
 		name := q.GetGroups()[i]
 		g := &pb.GroupOffsets{Group: name}
 		out.Groups[i] = g
-		a, ok := gs.Ask(ctx, nil, groups.Look{Group: name, Topics: topics}).(*groups.Looked)
+		a, ok := co.Ask(ctx, nil, groups.Look{Group: name, Topics: topics}).(*groups.Looked)
 		if !ok {
 			a = &groups.Looked{Err: messages.ErrInvalidRequest}
 		}
@@ -35,11 +36,11 @@ func (gs *Coordinator) committed(ctx context.Context, q *pb.GroupOffsetsQuery) *
 	return &pb.QueryResult{Result: &pb.QueryResult_GroupOffsets{GroupOffsets: out}}
 }
 
-// follow commits what groups have committed on the source of a mirror.
-func (gs *Coordinator) follow(ctx context.Context, q *pb.FollowGroups) *pb.QueryResult {
+// commitMirrored commits offsets that a mirror has copied from its source.
+func (co *Coordinator) commitMirrored(ctx context.Context, q *pb.FollowGroups) *pb.QueryResult {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	follows := func(topic string) bool {
-		t := gs.topics.Load().image.Topic(topic)
+		t := co.topics.Load().image.Topic(topic)
 		return t != nil && t.Mirror == q.GetMirror() && t.Desired == messages.DesiredActive
 	}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
@@ -50,18 +51,18 @@ func (gs *Coordinator) follow(ctx context.Context, q *pb.FollowGroups) *pb.Query
 				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),
 			}})
 		}
-		moved, err := followed(gs.Ask(ctx, nil, req))
+		moved, err := commitOutcome(co.Ask(ctx, nil, req))
 		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: moved, Status: bus.ErrorStatus(err)}
 	})
 	return &pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: out}}
 }
 
-// followed sorts out what a coordinator says: a group that has moved by itself is no
-// fault.
-func followed(answer groups.Answer) (moved bool, err error) {
-	a, ok := answer.(*groups.Committed)
+// commitOutcome interprets the response to a mirrored commit. If the commit was rejected because
+// the group is in use or has changed locally, it reports moved instead of an error.
+func commitOutcome(response groups.Answer) (moved bool, err error) {
+	a, ok := response.(*groups.Committed)
 	if !ok {
-		return false, fmt.Errorf("%w: %T", messages.ErrInvalidRequest, answer)
+		return false, fmt.Errorf("%w: %T", messages.ErrInvalidRequest, response)
 	}
 	errs := append([]error{a.Err}, a.Positions...)
 	for i, e := range errs {
@@ -72,9 +73,9 @@ func followed(answer groups.Answer) (moved bool, err error) {
 	return moved, errors.Join(errs...)
 }
 
-func (gs *Coordinator) clamp(ctx context.Context, q *pb.ClampOffsets) error {
-	return gs.shards.Each(ctx, q.GetShards(), func(ctx context.Context, child *shard.Ref) error {
-		_, err := followed(gs.askShard(ctx, nil, child, groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()}))
+func (co *Coordinator) clamp(ctx context.Context, q *pb.ClampOffsets) error {
+	return co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
+		_, err := commitOutcome(co.callShard(ctx, nil, ref, groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()}))
 		return err
 	})
 }

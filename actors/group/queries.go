@@ -13,25 +13,25 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// HandleQuery answers a query for the groups that this node coordinates.
-func (gs *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
+// HandleQuery serves an encoded pb.Query about the groups that this node coordinates.
+func (co *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
 	var q pb.Query
 	if err := proto.Unmarshal(msg, &q); err != nil {
-		return nil, fmt.Errorf("%w: query can't be read: %w", messages.ErrInvalidRequest, err)
+		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
 	}
 	var result *pb.QueryResult
 	var err error
 	switch kind := q.GetQuery().(type) {
 	case *pb.Query_GroupList:
-		result, err = gs.groupList(ctx, kind.GroupList)
+		result, err = co.groupList(ctx, kind.GroupList)
 	case *pb.Query_GroupOffsets:
-		result = gs.committed(ctx, kind.GroupOffsets)
+		result = co.committedOffsets(ctx, kind.GroupOffsets)
 	case *pb.Query_FollowGroups:
-		result = gs.follow(ctx, kind.FollowGroups)
+		result = co.commitMirrored(ctx, kind.FollowGroups)
 	case *pb.Query_ClampOffsets:
-		err = gs.clamp(ctx, kind.ClampOffsets)
+		err = co.clamp(ctx, kind.ClampOffsets)
 	default:
-		err = fmt.Errorf("%w: group coordinators have no answer to that query", messages.ErrInvalidRequest)
+		err = fmt.Errorf("%w: the group coordinator does not support this query", messages.ErrInvalidRequest)
 	}
 	if err != nil {
 		return nil, err
@@ -39,14 +39,14 @@ func (gs *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, err
 	return proto.Marshal(result)
 }
 
-func (gs *Coordinator) groupList(ctx context.Context, q *pb.GroupListQuery) (*pb.QueryResult, error) {
-	listed, err := gs.List(ctx)
+func (co *Coordinator) groupList(ctx context.Context, q *pb.GroupListQuery) (*pb.QueryResult, error) {
+	listed, err := co.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	out := &pb.GroupList{}
 	shards := int32(1)
-	if t := gs.topics.Load().image.Topic(messages.ConsumerOffsetsTopic); t != nil {
+	if t := co.topics.Load().image.Topic(messages.ConsumerOffsetsTopic); t != nil {
 		shards = max(1, int32(len(t.Partitions)))
 	}
 	for _, l := range listed {

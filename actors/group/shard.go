@@ -24,10 +24,10 @@ type groupShard struct {
 	owner *Coordinator
 }
 
-func (gs *Coordinator) newShard(env shard.Env) actor.Actor {
-	s := &groupShard{owner: gs}
+func (co *Coordinator) newShard(env shard.Env) actor.Actor {
+	s := &groupShard{owner: co}
 	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Answer, group.Write]{
-		Replay: s.replay, Reject: groups.Refusal, Encode: encodeGroupWrites, ExpireInterval: gs.retentionCheck,
+		Replay: s.replay, Reject: groups.Refusal, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheck,
 	})
 	return s
 }
@@ -45,11 +45,11 @@ func (s *groupShard) Receive(c actor.Context) {
 		s.Core.Loaded(s.NowMillis())
 		s.prune()
 	case shard.Request[groups.Request]:
-		if err := s.refusesTxn(m.Body); err != nil {
+		if err := s.checkTxn(m.Body); err != nil {
 			s.Reply(m.Ticket, groups.Refusal(m.Body, err))
 			return
 		}
-		s.perform(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), freshID(), m.Body))
+		s.perform(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(), m.Body))
 	case shard.Stored[group.Write]:
 		for _, w := range m {
 			s.perform(s.Core.Stored(s.NowMillis(), w.ID))
@@ -108,16 +108,16 @@ func encodeGroupWrites(queue []group.Write, millis int64) (n int, batches []byte
 	for ; n < len(queue) && len(batches) < shard.AppendBytesTarget; n++ {
 		batches = appendGroupBatch(batches, queue[n], millis)
 	}
-	return n, batches, storeOfGroup(queue[0])
+	return n, batches, faultPointName(queue[0])
 }
 
-// freshID is a random UUID.
-func freshID() string {
+// newMemberID returns a random UUID.
+func newMemberID() string {
 	b := messages.NewTopicID()
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
-// appendGroupBatch is one batch of the records of one write.
+// appendGroupBatch encodes one write as a single batch, which makes it atomic.
 func appendGroupBatch(dst []byte, w group.Write, millis int64) []byte {
 	if w.Marker != nil {
 		return append(dst, replica.MarkerBatch(*w.Marker, millis)...)
@@ -130,7 +130,7 @@ func appendGroupBatch(dst []byte, w group.Write, millis int64) []byte {
 	return batch.Append(dst, groupBatchProps(w), out...)
 }
 
-func storeOfGroup(w group.Write) string {
+func faultPointName(w group.Write) string {
 	switch {
 	case !invariant.FaultPoints:
 		return ""

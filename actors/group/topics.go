@@ -7,16 +7,16 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// groupTopics is a metadata image as groups of the consumer protocol see it.
+// groupTopics adapts a metadata image to the topic lookups that KIP-848 assignors need.
 type groupTopics struct {
 	image   *metadata.Image
 	version int64
 }
 
-// Version grows with every change of topics.
+// Version increases whenever a topic is created, deleted or expanded.
 func (t *groupTopics) Version() int64 { return t.version }
 
-// Topic is the id of a topic and the number of its partitions.
+// Topic returns a topic's id and partition count.
 func (t *groupTopics) Topic(name string) (messages.TopicID, int32, bool) {
 	topic := t.image.Topic(name)
 	if topic == nil {
@@ -25,7 +25,7 @@ func (t *groupTopics) Topic(name string) (messages.TopicID, int32, bool) {
 	return topic.ID, int32(len(topic.Partitions)), true
 }
 
-// Name is the name of a topic.
+// Name returns the name of the topic with the given id.
 func (t *groupTopics) Name(id messages.TopicID) (string, bool) {
 	topic := t.image.TopicByID(id)
 	if topic == nil {
@@ -34,7 +34,7 @@ func (t *groupTopics) Name(id messages.TopicID) (string, bool) {
 	return topic.Name, true
 }
 
-// Names is all names.
+// Names iterates over all topic names.
 func (t *groupTopics) Names() iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, topic := range t.image.Topics() {
@@ -45,17 +45,17 @@ func (t *groupTopics) Names() iter.Seq[string] {
 	}
 }
 
-// next is the topics of a newer image, in which topics with these names may differ,
-// nil stands for all.
-func (t *groupTopics) next(image *metadata.Image, touched map[string]struct{}) *groupTopics {
+// next returns the view of a newer image. changed names the topics that may differ, and nil means
+// all.
+func (t *groupTopics) next(image *metadata.Image, changed map[string]struct{}) *groupTopics {
 	out := &groupTopics{image: image, version: t.version}
-	if touched == nil {
+	if changed == nil {
 		out.version++
 		return out
 	}
-	for name := range touched {
-		was, is := t.image.Topic(name), image.Topic(name)
-		if (was == nil) != (is == nil) || was != nil && (was.ID != is.ID || len(was.Partitions) != len(is.Partitions)) {
+	for name := range changed {
+		before, current := t.image.Topic(name), image.Topic(name)
+		if (before == nil) != (current == nil) || before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions)) {
 			out.version++
 			return out
 		}

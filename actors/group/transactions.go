@@ -15,14 +15,14 @@ import (
 	"kagami/persistence"
 )
 
-// EndTxn has the coordinator of a partition of __consumer_offsets store a marker, so
-// that the offsets of the transaction count or are forgotten.
-func (gs *Coordinator) EndTxn(ctx context.Context, partition int32, m txns.Marker) error {
-	child, ok := gs.shards.Running()[partition]
+// EndTxn writes a transaction marker to a __consumer_offsets partition, which commits or discards
+// the transaction's pending offsets.
+func (co *Coordinator) EndTxn(ctx context.Context, partition int32, m txns.Marker) error {
+	ref, ok := co.shards.Running()[partition]
 	if !ok {
 		return fmt.Errorf("groups of shard %d: %w", partition, messages.ErrNotLeader)
 	}
-	resp, err := shard.Call[groups.Answer, groups.Request](ctx, child, groups.EndTxn{Marker: m}, nil)
+	resp, err := shard.Call[groups.Answer, groups.Request](ctx, ref, groups.EndTxn{Marker: m}, nil)
 	if errors.Is(err, messages.ErrNotCoordinator) {
 		return messages.ErrNotLeader
 	}
@@ -35,12 +35,12 @@ func (gs *Coordinator) EndTxn(ctx context.Context, partition int32, m txns.Marke
 	return fmt.Errorf("%w: unexpected response %T", messages.ErrInvalidRequest, resp)
 }
 
-// txnGuards is a replica that guards transactions which are being verified.
-// *cluster.Replica is one.
+// txnGuards is implemented by replicas that track transaction verification (KIP-890).
 type txnGuards interface{ EndTxnGuard(m txns.Marker) }
 
-// refusesTxn checks what a transaction wants against the log.
-func (s *groupShard) refusesTxn(req groups.Request) error {
+// checkTxn validates a marker or a transactional offset commit against the producer state in the
+// log.
+func (s *groupShard) checkTxn(req groups.Request) error {
 	switch r := req.(type) {
 	case groups.EndTxn:
 		if err := replica.CheckMarker(s.Replica.Log(), r.Marker); err != nil {
@@ -57,22 +57,22 @@ func (s *groupShard) refusesTxn(req groups.Request) error {
 			return fmt.Errorf("%w: producer %d has epoch %d, current is %d", persistence.ErrInvalidProducerEpoch, r.Txn.ID, r.Txn.Epoch, e.ProducerEpoch)
 		}
 		if r.Holds != nil && !r.Holds() {
-			return fmt.Errorf("%w: the transaction of producer %d has ended meanwhile", messages.ErrInvalidTxnState, r.Txn.ID)
+			return fmt.Errorf("%w: the transaction of producer %d has already ended", messages.ErrInvalidTxnState, r.Txn.ID)
 		}
 	}
 	return nil
 }
 
-// replayGroupMarker ends a transaction whose marker is in the log.
-func replayGroupMarker(core *group.Core, h batch.Header, whole []byte) {
-	c, err := batch.ParseControl(whole)
+// replayGroupMarker applies a COMMIT or ABORT marker during a replay.
+func replayGroupMarker(core *group.Core, h batch.Header, raw []byte) {
+	c, err := batch.ParseControl(raw)
 	if err == nil && (c.Type == batch.ControlCommit || c.Type == batch.ControlAbort) {
 		core.ApplyMarker(h.ProducerID, c.Type == batch.ControlCommit)
 	}
 }
 
-// groupBatchProps are those of the batch of a write. A producer's has base sequence 0,
-// as Kafka's coordinators write it.
+// groupBatchProps returns the batch header fields for a write. As in Kafka, a transactional batch
+// has base sequence 0.
 func groupBatchProps(w group.Write) batch.Props {
 	props := batch.Plain()
 	if w.Txn != nil {

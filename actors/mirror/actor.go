@@ -21,14 +21,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Settings are the node settings that a mirror reads anew each time it
-// needs them, so that dynamic ones take effect at once.
+// Settings holds the node settings that mirrors use. They are read on every use, so dynamic
+// changes take effect immediately.
 type Settings struct {
-	Refresh        time.Duration // mirror.metadata.refresh.interval.ms, at least refreshPauseMin
+	Refresh        time.Duration // mirror.metadata.refresh.interval.ms
 	Fetchers       int32         // mirror.num.replica.fetchers
 	RequestTimeout time.Duration // replica.socket.timeout.ms
-	Authorizes     bool          // authorizer.class.name is set: ACLs mean something here
-	// Worker has the fetch settings; identity and connection are filled in.
+	Authorizes     bool          // authorizer.class.name is set, so this cluster enforces ACLs
+	// Worker is the template for fetch workers. The mirror adds the identity and connection
+	// fields.
 	Worker fetch.WorkerConfig
 }
 
@@ -40,37 +41,36 @@ type Host interface {
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
 	// Coordinates reports whether this node leads the shard of the mirror.
 	Coordinates(mirror string) bool
-	// FinalOffsetSync is [Node.FinalOffsetSync].
+	// FinalOffsetSync copies the mirror's group offsets one last time before a stop.
 	FinalOffsetSync(ctx context.Context, mirror string)
 	// States reads the stored states of partitions of a mirror.
 	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
 }
 
-// Peers are the nodes of this cluster, this one included, as a mirror's syncs ask
-// them.
+// Peers sends queries to the nodes of this cluster, including this one.
 type Peers interface {
 	Query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error)
 }
 
-// Listener passes on what concerns the mirror's partitions on this node.
-// It must not block.
+// Listener notifies a mirror's local partitions of events. Its methods must not block.
 type Listener interface {
-	// Refreshed: a refresh ended; ok says whether the source answered. well are the
-	// topics that nothing is wrong with: what held their partitions is over.
-	Refreshed(mirror string, ok bool, well map[string]struct{})
-	// SourceChanged: the source's cluster id isn't the remembered one (OP-26).
+	// Refreshed reports the end of a metadata refresh and whether it succeeded. healthy lists the
+	// topics without a fault, whose holds can be released.
+	Refreshed(mirror string, ok bool, healthy map[string]struct{})
+	// SourceChanged reports that the source's cluster id differs from the stored one.
 	SourceChanged(mirror, text string)
-	// TopicFault holds the partitions of a topic.
+	// TopicFault moves a topic's partitions to FAILED with a hold, which suspends timed retries.
 	TopicFault(mirror, topic string, hold messages.Hold, text string)
-	// Reconnect: the connection settings changed, fetchers are gone.
+	// Reconnect reports that the mirror's fetchers were stopped, so partitions must request new
+	// ones.
 	Reconnect(mirror string)
 }
 
 // Messages to a mirror.
 type (
-	// mirrorFetch asks for a fetcher; leader overrides the view when a source
-	// broker has named the new one. Answered by fetcherAnswer.
-	mirrorFetch struct {
+	// fetchRequest assigns a partition to a fetcher. leader is set if a fetch response named a new
+	// source leader, and then overrides older metadata.
+	fetchRequest struct {
 		tp        messages.TopicPartition
 		sink      fetch.Sink
 		lag       *fetch.Lag
@@ -78,30 +78,29 @@ type (
 		leader    *fetch.Leader
 		throttled bool
 	}
-	mirrorUnfetch struct{ tp messages.TopicPartition } // answered by fetcherAnswer
-	// mirrorAwaitRefresh is answered by refreshSeen after a refresh that began
-	// after the question.
-	mirrorAwaitRefresh struct{}
-	// mirrorAwaitEpochs is answered by epochsSeen, likewise.
-	mirrorAwaitEpochs struct{}
-	mirrorRefreshNow  struct{ reason string }
-	mirrorChanged     struct{} // the image changed something of this mirror
-	mirrorSettled     struct { // dynamic node settings changed
+	unfetchRequest struct{ tp messages.TopicPartition }
+	// refreshRequest waits for a refresh that starts after the request.
+	refreshRequest struct{}
+	// epochsRequest waits for a lookup of the source's mirrors that starts after the request.
+	epochsRequest    struct{}
+	mirrorRefreshNow struct{ reason string }
+	mirrorChanged    struct{} // the mirror or its topics changed in the image
+	settingsChanged  struct { // dynamic node settings changed
 	}
-	mirrorThrottle struct{ topic string } // its throttled replicas changed
-	// mirrorSuspect: the source told a worker that the topic was made anew; with
-	// loop, that the source mirrors it, or may (OP-35).
-	mirrorSuspect struct {
+	mirrorThrottle struct{ topic string } // the topic's throttled replicas changed
+	// suspectTopic reports that a topic may have been recreated on the source or, if loop is set,
+	// that the source may itself be mirroring it.
+	suspectTopic struct {
 		topic string
 		loop  bool
 	}
-	mirrorTick  struct{ epoch int64 }
+	refreshTick struct{ epoch int64 }
 	refreshDone struct {
 		connection int64
 		cycle      int64
 		result     refreshResult
 	}
-	refreshSeen struct {
+	refreshResponse struct {
 		view *SourceView
 		err  error
 	}
@@ -110,14 +109,14 @@ type (
 		mirrors    fetch.Mirrors
 		err        error
 	}
-	epochsSeen struct {
+	epochsResponse struct {
 		mirrors fetch.Mirrors
 		err     error
 	}
-	mirrorAsk struct{} // answered by MirrorStatus
+	statusRequest struct{}
 )
 
-// Status is a mirror as this node sees it, for queries.
+// Status describes a mirror on this node.
 type Status struct {
 	Mirror      string
 	ClusterID   string
@@ -126,169 +125,167 @@ type Status struct {
 	Fetching    int
 }
 
-// mirror is the metadata manager of one mirror on this node: the connection to
-// the source, the periodic refresh, and the fetchers (KIP-1279,
-// MirrorMetadataManager).
-type mirror struct {
-	name     string
-	node     messages.NodeID
-	outside  Host
-	peers    Peers
-	listener Listener
-	settings func() Settings
-	secrets  *secrets.Ring               // opens the mirror's settings
-	view     *atomic.Pointer[SourceView] // published for readers outside
-	shown    *atomic.Pointer[[]string]   // names of the fetchers, likewise
-	failures *atomic.Int64               // refreshes that failed, of all mirrors
-	syncs    *syncCounts
-	offsets  *offsetSync
-	clock    clock.Clock
-	log      *zap.Logger
-	plain    *zap.Logger // without the mirror's name, for those who add it
-	helpers  *sync.WaitGroup
+// mirrorActor owns one mirror's source connections, metadata refresh and fetchers on this node.
+type mirrorActor struct {
+	name         string
+	node         messages.NodeID
+	host         Host
+	peers        Peers
+	listener     Listener
+	settings     func() Settings
+	secrets      *secrets.Ring               // decrypts the mirror's configs
+	view         *atomic.Pointer[SourceView] // published for other goroutines
+	fetcherNames *atomic.Pointer[[]string]   // published for other goroutines
+	failures     *atomic.Int64               // failed refreshes of all mirrors
+	syncs        *syncCounts
+	offsets      *offsetSync
+	clock        clock.Clock
+	log          *zap.Logger
+	baseLog      *zap.Logger // lacks the mirror field, which package fetch adds itself
+	workers      *sync.WaitGroup
 
 	ctx         context.Context //nolint:containedctx // canceled when the actor stops
 	cancel      context.CancelFunc
-	configs     map[string]string // connection part that source was made with
-	connection  int64             // number of the connection: answers of an older one are dropped
-	numbers     *atomic.Int64     // gives out numbers, over all lives of the actor
-	linked      context.Context   //nolint:containedctx // canceled when the mirror reconnects
-	unlink      context.CancelFunc
+	configs     map[string]string // settings of the current connection
+	connection  int64             // identifies the connection; results from older ones are dropped
+	sequence    *atomic.Int64     // survives actor restarts
+	connCtx     context.Context   //nolint:containedctx // canceled when the mirror reconnects
+	cancelConn  context.CancelFunc
 	source      *fetch.Source
-	syncSource  *fetch.Source // of syncs: answers on one connection come in order, and refreshes don't wait for slow ones
-	groupSource *fetch.Source // of the offset sync, which waits for neither
+	syncSource  *fetch.Source // separate connection, so that slow config and ACL requests do not delay refreshes
+	groupSource *fetch.Source // separate connection for the offset sync
 	config      fetch.Config
-	fault       error // why there is no connection
+	connErr     error // why connecting failed
 
 	refreshState taskState
-	cycle        int64        // number of the last refresh that began
-	refreshWait  []*actor.PID // asked while none was on the way, or for the next
+	cycle        int64        // number of the most recently started refresh
+	refreshWait  []*actor.PID // callers waiting for the running refresh; refreshNext waits for the following one
 	refreshNext  []*actor.PID
 	lastRefresh  time.Time
 	lastError    error
-	foreign      bool               // another cluster answers
-	suspects     map[string]suspect // topics that may be at fault
+	wrongCluster bool               // the source's cluster id is not the expected one
+	suspects     map[string]suspect // by topic name
 	timerEpoch   int64
 	stopTimer    func() bool
 	epochsWait   []*actor.PID
 	epochsNext   []*actor.PID
-	oneWay       bool // the source has no mirror API, and that was said
+	oneWay       bool // the source lacks the mirror APIs, and this has been logged
 	syncState    taskState
-	syncBegun    time.Time // the last one
-	syncCycle    int64     // cycle of the one on its way
-	told         *onceTold // of syncs
+	syncBegun    time.Time // start of the latest sync
+	syncCycle    int64     // refresh cycle that started the running sync
+	logged       *logOnce  // suppresses repeated sync warnings
 
-	fetchers map[fetcher.Key]*fetcherChild // that take partitions
-	children map[int64]*fetcherChild       // by id, those that are ending included
-	places   map[messages.TopicPartition]*fetchPlace
-	held     map[messages.TopicPartition]*heldFetch
-	stopHold func() bool
+	fetchers      map[fetcher.Key]*fetcherChild // fetchers that accept partitions
+	children      map[int64]*fetcherChild       // all fetchers by id, including those that are stopping
+	assignments   map[messages.TopicPartition]*assignment
+	waiting       map[messages.TopicPartition]*waitingFetch
+	stopWaitTimer func() bool
 }
 
-// Receive handles one message; it never waits.
-func (m *mirror) Receive(c actor.Context) {
+// Receive implements [actor.Actor].
+func (m *mirrorActor) Receive(c actor.Context) {
 	switch msg := c.Message().(type) {
 	case *actor.Started:
 		m.syncState.request()
 		m.connect()
 		m.refresh(c, "start")
-		// Partitions that fetched in an earlier life of this actor come back.
+		// After a restart of this actor, partitions have to request their fetchers again.
 		m.listener.Reconnect(m.name)
 	case *actor.Stopping, *actor.Restarting:
 		m.close(c)
 	case mirrorChanged:
 		m.imageChanged(c)
-	case mirrorSettled:
-		m.respread(c)
-		m.arm(c)
+	case settingsChanged:
+		m.rebalanceFetchers(c)
+		m.scheduleRefresh(c)
 	case mirrorRefreshNow:
-		m.log.Debug("source refresh wanted", zap.String("reason", msg.reason))
+		m.log.Debug("source metadata refresh requested", zap.String("reason", msg.reason))
 		m.refresh(c, msg.reason)
-	case mirrorTick:
+	case refreshTick:
 		if msg.epoch == m.timerEpoch {
 			m.refresh(c, "interval")
 		}
 	case refreshDone:
-		m.refreshed(c, msg)
+		m.onRefreshDone(c, msg)
 	case syncDone:
-		m.synced(c, msg)
-	case mirrorAwaitRefresh:
+		m.onSyncDone(c, msg)
+	case refreshRequest:
 		m.refreshNext = append(m.refreshNext, c.Sender())
 		m.refresh(c, "requested")
-	case mirrorAwaitEpochs:
+	case epochsRequest:
 		m.epochsNext = append(m.epochsNext, c.Sender())
 		m.lookUpEpochs(c)
 	case epochsDone:
-		m.epochsKnown(c, msg)
-	case mirrorFetch:
+		m.onEpochsDone(c, msg)
+	case fetchRequest:
 		m.fetch(c, msg, c.Sender())
-	case mirrorUnfetch:
+	case unfetchRequest:
 		m.unfetch(c, msg.tp, c.Sender())
 	case fetcher.Done:
-		m.fetcherDid(c, msg)
+		m.onFetcherDone(c, msg)
 	case fetcher.Stopped:
-		m.fetcherEnded(c, msg.ID)
-	case mirrorHoldOver:
-		m.holdOver(c)
+		m.onFetcherStopped(c, msg.ID)
+	case waitExpired:
+		m.expireWaiting(c)
 	case mirrorThrottle:
 		m.throttle(c, msg.topic)
-	case mirrorSuspect:
+	case suspectTopic:
 		m.suspect(msg)
-		m.refresh(c, "topic may be at fault")
-	case mirrorLend:
-		c.Respond(sourceLent{source: m.source, err: m.fault})
-	case mirrorAsk:
+		m.refresh(c, "suspected topic fault")
+	case sourceRequest:
+		c.Respond(sourceResponse{source: m.source, err: m.connErr})
+	case statusRequest:
 		c.Respond(m.status())
 	}
 }
 
-// connect makes a new connection from the image's settings.
-func (m *mirror) connect() {
-	if m.unlink != nil {
-		m.unlink()
+// connect creates the source clients from the mirror's current configs.
+func (m *mirrorActor) connect() {
+	if m.cancelConn != nil {
+		m.cancelConn()
 	}
-	m.connection = m.ticket()
-	m.linked, m.unlink = context.WithCancel(m.ctx)
+	m.connection = m.nextSequence()
+	m.connCtx, m.cancelConn = context.WithCancel(m.ctx)
 	m.offsets.basis.Store(nil)
-	m.source, m.syncSource, m.groupSource, m.configs, m.fault = nil, nil, nil, nil, nil
-	mi := m.outside.Image().Mirror(m.name)
+	m.source, m.syncSource, m.groupSource, m.configs, m.connErr = nil, nil, nil, nil, nil
+	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {
-		m.fault = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
+		m.connErr = fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m.name)
 		return
 	}
 	m.configs = actors.ConnectionConfigs(mi.Configs)
-	opened, fault := metadata.OpenConfigs(m.secrets, messages.ResourceClusterMirror, m.name, mi.Configs)
-	if m.fault = fault; fault == nil {
-		m.config, m.fault = fetch.ParseConfig(opened)
+	opened, err := metadata.OpenConfigs(m.secrets, messages.ResourceClusterMirror, m.name, mi.Configs)
+	if m.connErr = err; err == nil {
+		m.config, m.connErr = fetch.ParseConfig(opened)
 	}
-	if m.fault == nil {
-		config := fetch.SourceConfig{Source: m.config, Mirror: m.name, Node: m.node, RequestTimeout: m.settings().RequestTimeout, Log: m.plain}
-		if m.source, m.fault = fetch.NewSource(config); m.fault == nil {
-			m.syncSource, m.fault = fetch.NewSource(config)
+	if m.connErr == nil {
+		config := fetch.SourceConfig{Source: m.config, Mirror: m.name, Node: m.node, RequestTimeout: m.settings().RequestTimeout, Log: m.baseLog}
+		if m.source, m.connErr = fetch.NewSource(config); m.connErr == nil {
+			m.syncSource, m.connErr = fetch.NewSource(config)
 		}
-		if m.fault == nil {
-			m.groupSource, m.fault = fetch.NewSource(config)
+		if m.connErr == nil {
+			m.groupSource, m.connErr = fetch.NewSource(config)
 		}
 	}
-	// Without a connection it gets no basis and only tracks the age of the offsets.
-	linked, source, offsets := m.linked, m.groupSource, m.offsets
-	m.helpers.Go(func() { offsets.run(linked, source) })
-	if m.fault != nil {
-		m.log.Error("mirror can't connect to its source", zap.Error(m.fault))
+	// The offset sync runs even without a connection, in order to track the age of the offsets.
+	linked, source, offsets := m.connCtx, m.groupSource, m.offsets
+	m.workers.Go(func() { offsets.run(linked, source) })
+	if m.connErr != nil {
+		m.log.Error("mirror cannot connect to its source", zap.Error(m.connErr))
 	}
 }
 
 // imageChanged reconnects after a change of the connection settings, and
 // refreshes at once after any other change of the mirror or its topics.
-func (m *mirror) imageChanged(c actor.Context) {
-	mi := m.outside.Image().Mirror(m.name)
+func (m *mirrorActor) imageChanged(c actor.Context) {
+	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {
-		return // the parent stops this actor
+		return // the mirror was deleted, and the supervisor will stop this actor
 	}
 	m.syncState.request()
 	if now := actors.ConnectionConfigs(mi.Configs); !maps.Equal(now, m.configs) {
-		m.log.Info("mirror settings changed, connecting anew")
-		m.drop(c)
+		m.log.Info("mirror connection settings changed, reconnecting")
+		m.disconnect(c)
 		m.connect()
 		m.view.Store(nil)
 		m.listener.Reconnect(m.name)
@@ -296,77 +293,77 @@ func (m *mirror) imageChanged(c actor.Context) {
 	m.refresh(c, "metadata")
 }
 
-// drop ends the connection and every fetcher. Partitions are told by the caller.
-func (m *mirror) drop(c actor.Context) {
-	gone := fmt.Errorf("mirror %s connects anew: %w", m.name, fetch.ErrClosed)
-	for tp := range m.held {
-		m.release(c, tp, gone)
+// disconnect closes the source clients and stops all fetchers. The caller must notify the
+// partitions.
+func (m *mirrorActor) disconnect(c actor.Context) {
+	closed := fmt.Errorf("mirror %s is reconnecting: %w", m.name, fetch.ErrClosed)
+	for tp := range m.waiting {
+		m.failWaiting(c, tp, closed)
 	}
-	for _, p := range m.places {
+	for _, p := range m.assignments {
 		m.dropNext(c, p)
 	}
 	for _, child := range m.fetchers {
 		m.retire(c, child, false)
 	}
-	m.unlink()
+	m.cancelConn()
 	m.closeSource()
 }
 
-// show publishes the fetchers' names.
-func (m *mirror) show() {
+func (m *mirrorActor) publishFetcherNames() {
 	names := make([]string, 0, len(m.fetchers))
 	for k := range m.fetchers {
 		names = append(names, k.String())
 	}
-	m.shown.Store(&names)
+	m.fetcherNames.Store(&names)
 }
 
-func (m *mirror) closeSource() {
+func (m *mirrorActor) closeSource() {
 	for _, s := range []*fetch.Source{m.source, m.syncSource, m.groupSource} {
 		if s == nil {
 			continue
 		}
-		m.helpers.Go(func() {
+		m.workers.Go(func() {
 			if err := s.Close(); err != nil {
-				m.log.Warn("close source", zap.Error(err))
+				m.log.Warn("cannot close the connection to the source", zap.Error(err))
 			}
 		})
 	}
 	m.source, m.syncSource, m.groupSource = nil, nil, nil
 }
 
-// close ends what runs and answers everybody who waits.
-func (m *mirror) close(c actor.Context) {
-	gone := fmt.Errorf("mirror %s is stopped: %w", m.name, fetch.ErrClosed)
+// close cancels all background work and fails all pending requests.
+func (m *mirrorActor) close(c actor.Context) {
+	closed := fmt.Errorf("mirror %s is stopped: %w", m.name, fetch.ErrClosed)
 	m.refreshWait = append(m.refreshWait, m.refreshNext...)
 	m.epochsWait = append(m.epochsWait, m.epochsNext...)
 	m.refreshNext, m.epochsNext = nil, nil
-	m.tellRefresh(c, refreshSeen{err: gone})
-	m.tellEpochs(c, epochsSeen{err: gone})
-	for tp := range m.held {
-		m.release(c, tp, gone)
+	m.replyRefresh(c, refreshResponse{err: closed})
+	m.replyEpochs(c, epochsResponse{err: closed})
+	for tp := range m.waiting {
+		m.failWaiting(c, tp, closed)
 	}
-	for _, p := range m.places {
+	for _, p := range m.assignments {
 		m.dropNext(c, p)
-		m.answer(c, p.want.to, gone)
+		m.reply(c, p.target.replyTo, closed)
 		for _, to := range p.removers {
-			m.answer(c, to, gone) // and asks again
+			m.reply(c, to, closed) // the partition retries the removal
 		}
 	}
-	clear(m.places)
+	clear(m.assignments)
 	m.cancel()
 	m.timerEpoch++
 	if m.stopTimer != nil {
 		m.stopTimer()
 	}
-	if m.stopHold != nil {
-		m.stopHold()
+	if m.stopWaitTimer != nil {
+		m.stopWaitTimer()
 	}
 	m.closeSource()
 }
 
-func (m *mirror) status() Status {
-	s := Status{Mirror: m.name, LastRefresh: m.lastRefresh, Fetching: len(m.places)}
+func (m *mirrorActor) status() Status {
+	s := Status{Mirror: m.name, LastRefresh: m.lastRefresh, Fetching: len(m.assignments)}
 	if v := m.view.Load(); v != nil {
 		s.ClusterID = v.ClusterID
 	}

@@ -17,81 +17,77 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// sourceAnswerLimit is how long a mirror is given to answer; above the limit of
-// its own requests to the source.
-const sourceAnswerLimit = 150 * time.Second
+// responseTimeout limits the wait for a mirror actor. It is longer than refreshTimeout.
+const responseTimeout = 150 * time.Second
 
-// Client is the way from partitions to the mirrors of their node: it is both
-// [PartitionSource] and [PartitionFetchers].
+// Client makes blocking calls to this node's mirror actors. It implements partition.Source and
+// partition.Fetchers.
 type Client struct {
 	System *actor.ActorSystem
-	// Mirror finds the actor of a mirror, nil if there is none.
+	// Mirror returns a mirror's actor, or nil if it is not running.
 	Mirror func(mirror string) *actor.PID
-	// Image is the newest one.
+	// Image returns the latest metadata image.
 	Image func() *metadata.Image
 	Clock clock.Clock
 }
 
-// mirrorStartLimit is how long a mirror that the image has may take to start;
-// mirrorStartPause is between two looks.
 const (
-	mirrorStartLimit = 2 * time.Second
-	mirrorStartPause = 5 * time.Millisecond
+	actorStartTimeout = 2 * time.Second
+	actorStartPoll    = 5 * time.Millisecond
 )
 
-// find is the mirror's actor. Who has just seen the mirror in the image may be
-// ahead of it.
+// find returns a mirror's actor. It waits briefly if the mirror is already in the image but its
+// actor has not started yet.
 func (l Client) find(ctx context.Context, mirror string) (*actor.PID, error) {
-	for until := l.Clock.Now().Add(mirrorStartLimit); ; {
+	for until := l.Clock.Now().Add(actorStartTimeout); ; {
 		if to := l.Mirror(mirror); to != nil {
 			return to, nil
 		}
 		if l.Image().Mirror(mirror) == nil || !l.Clock.Now().Before(until) {
 			return nil, fmt.Errorf("%w: mirror %s", messages.ErrUnknownMirror, mirror)
 		}
-		if err := l.Clock.Sleep(ctx, mirrorStartPause); err != nil {
+		if err := l.Clock.Sleep(ctx, actorStartPoll); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// errMirrorEnded: the mirror's actor ended before it answered.
-var errMirrorEnded = errors.New("mirror ended")
+var errMirrorStopped = errors.New("the mirror actor stopped before responding")
 
-// ask sends to a mirror and waits. A short-lived actor takes the answer, and the
-// news that the mirror has ended: what it was asked last vanishes silently.
-func (l Client) ask(ctx context.Context, mirror string, question any) (any, error) {
+// request sends a message to a mirror and waits for the response. It uses a temporary actor that
+// also watches the mirror, because messages to a stopped actor are silently dropped.
+func (l Client) request(ctx context.Context, mirror string, request any) (any, error) {
 	to, err := l.find(ctx, mirror)
 	if err != nil {
 		return nil, err
 	}
-	answer := make(chan any, 1)
+	response := make(chan any, 1)
 	self := l.System.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
 		case *actor.Started:
 			c.Watch(to)
-			c.Request(to, question)
+			c.Request(to, request)
 		case *actor.Stopping:
 			c.Unwatch(to)
 		case *actor.Stopped, *actor.Restarting:
 		default:
 			select {
-			case answer <- m:
-			default: // a second answer
+			case response <- m:
+			default: // only the first message counts
 			}
 		}
 	}))
 	defer l.System.Root.Stop(self)
 	limit := make(chan struct{})
-	stop := l.Clock.AfterFunc(sourceAnswerLimit, func() { close(limit) })
+	stop := l.Clock.AfterFunc(responseTimeout, func() { close(limit) })
 	defer stop()
 	select {
-	case a := <-answer:
+	case a := <-response:
 		switch a := a.(type) {
 		case *actor.Terminated:
-			return nil, fmt.Errorf("%w: mirror %s", errMirrorEnded, mirror)
+			return nil, fmt.Errorf("%w: mirror %s", errMirrorStopped, mirror)
 		case actors.RequestFailed:
-			return nil, fmt.Errorf("ask mirror %s: %w", mirror, a.Err)
+			return nil, fmt.Errorf("call mirror %s: %w", mirror, a.Err)
 		}
 		return a, nil
 	case <-limit:
@@ -103,14 +99,14 @@ func (l Client) ask(ctx context.Context, mirror string, question any) (any, erro
 
 // SourceMirrors describes the source's own mirrors, using a lookup that starts after the call.
 func (l Client) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
-	resp, err := call[epochsSeen](ctx, l, mirror, mirrorAwaitEpochs{})
+	resp, err := call[epochsResponse](ctx, l, mirror, epochsRequest{})
 	return resp.mirrors, cmp.Or(err, resp.err)
 }
 
-// mirrorLend requests a mirror's connection to its source; the response is sourceLent.
+// sourceRequest borrows a mirror's connection to its source.
 type (
-	mirrorLend struct{}
-	sourceLent struct {
+	sourceRequest  struct{}
+	sourceResponse struct {
 		source *fetch.Source // its requests fail once the mirror reconnects
 		err    error
 	}
@@ -118,7 +114,7 @@ type (
 
 // Source returns the mirror's connection to its source. The caller must not close it.
 func (l Client) Source(ctx context.Context, mirror string) (*fetch.Source, error) {
-	resp, err := call[sourceLent](ctx, l, mirror, mirrorLend{})
+	resp, err := call[sourceResponse](ctx, l, mirror, sourceRequest{})
 	return resp.source, cmp.Or(err, resp.err)
 }
 
@@ -133,7 +129,7 @@ func (l Client) CommonPrefix(ctx context.Context, mirror string, tp messages.Top
 
 // AwaitRefresh returns the result of a metadata refresh that starts after the call.
 func (l Client) AwaitRefresh(ctx context.Context, mirror string) (*SourceView, error) {
-	resp, err := call[refreshSeen](ctx, l, mirror, mirrorAwaitRefresh{})
+	resp, err := call[refreshResponse](ctx, l, mirror, refreshRequest{})
 	return resp.view, cmp.Or(err, resp.err)
 }
 
@@ -156,7 +152,7 @@ func (l Client) SourceEpoch(ctx context.Context, mirror string, tp messages.Topi
 
 // call sends a request to a mirror's actor and checks the type of the response.
 func call[Resp any](ctx context.Context, l Client, mirror string, request any) (Resp, error) {
-	message, err := l.ask(ctx, mirror, request)
+	message, err := l.request(ctx, mirror, request)
 	resp, ok := message.(Resp)
 	if err == nil && !ok {
 		err = fmt.Errorf("%w: mirror %s responded with %T", actors.ErrSourceTimeout, mirror, message)
@@ -182,13 +178,13 @@ func (l Client) Refresh(mirror, reason string) {
 // Suspect makes the next refreshes check a topic for faults, including a loop if loop is set.
 func (l Client) Suspect(mirror, topic string, loop bool) {
 	if to := l.Mirror(mirror); to != nil {
-		l.System.Root.Send(to, mirrorSuspect{topic: topic, loop: loop})
+		l.System.Root.Send(to, suspectTopic{topic: topic, loop: loop})
 	}
 }
 
 // Fetch assigns a partition to a fetcher. A non-nil leader overrides the cached metadata.
 func (l Client) Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error {
-	return l.change(ctx, mirror, mirrorFetch{
+	return l.change(ctx, mirror, fetchRequest{
 		tp: a.TopicPartition, sink: a.Sink, lag: a.Lag, notify: a.Notify, leader: leader, throttled: a.Throttled,
 	})
 }
@@ -198,14 +194,14 @@ func (l Client) Unfetch(ctx context.Context, mirror string, tp messages.TopicPar
 	if l.Mirror(mirror) == nil {
 		return nil
 	}
-	err := l.change(ctx, mirror, mirrorUnfetch{tp: tp})
+	err := l.change(ctx, mirror, unfetchRequest{tp: tp})
 	if errors.Is(err, messages.ErrUnknownMirror) {
 		return nil // it ended meanwhile
 	}
 	return err
 }
 
-func (l Client) change(ctx context.Context, mirror string, question any) error {
-	resp, err := call[fetcherAnswer](ctx, l, mirror, question)
+func (l Client) change(ctx context.Context, mirror string, request any) error {
+	resp, err := call[fetchResponse](ctx, l, mirror, request)
 	return cmp.Or(err, resp.err)
 }

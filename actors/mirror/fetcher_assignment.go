@@ -17,179 +17,176 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// The books of a mirror: which fetcher has which partition. A partition is on one
-// fetcher at most. It moves by leaving the old one first, and joins the new one
-// when no append of the old one runs; what is asked meanwhile waits in next.
+// A partition is assigned to at most one fetcher. To move, it is first removed from the old
+// fetcher, and added to the new one only after the old one's last append has finished.
 //
-//	           add                    done
-//	(nowhere) ----> placing ---------------------> placed
-//	    ^              |  remove        remove       |
-//	    |              +-----> leaving <-------------+
-//	    +-------- done, or the fetcher is gone; or on to the next fetcher
+//	unassigned --Add--> adding --Done--> fetching
+//	    ^                 |                 |
+//	    |               Remove            Remove
+//	    |                 v                 |
+//	    +-Done, Stopped- removing <---------+
 
-// placeStep is how far a partition is.
-type placeStep int8
+type assignmentState int8
 
 const (
-	placePlacing placeStep = iota + 1
-	placePlaced
-	placeLeaving
+	stateAdding assignmentState = iota + 1
+	stateFetching
+	stateRemoving
 )
 
-// want is a partition and where it is to be fetched from.
-type want struct {
-	req    mirrorFetch
-	leader fetch.Leader
-	id     messages.TopicID // the source's, zero if it has none
-	to     *actor.PID       // who waits for it, nil if nobody does
+// fetchTarget is a fetch request together with the source leader that will serve it.
+type fetchTarget struct {
+	req     fetchRequest
+	leader  fetch.Leader
+	id      messages.TopicID // topic id on the source, or zero if it has none
+	replyTo *actor.PID       // nil if no caller is waiting
 }
 
-// fetchPlace is one partition in the books.
-type fetchPlace struct {
-	want     want
+// assignment ties a partition to a fetcher.
+type assignment struct {
+	target   fetchTarget
 	child    *fetcherChild
-	step     placeStep
-	number   int64        // of the last request to the fetcher
-	next     *want        // where it goes when it has left
-	removers []*actor.PID // who waits until it has left
-	// backSince: from then on the source names an older epoch; zero if it doesn't.
-	backSince time.Time
+	state    assignmentState
+	number   int64        // number of the latest request to the fetcher
+	next     *fetchTarget // target to assign once the removal has completed
+	removers []*actor.PID // callers waiting for the removal
+	// regressedSince is when the source first reported an older leader epoch, or zero.
+	regressedSince time.Time
 }
 
-// fetcherChild is a fetcher. It stays in the books until its worker has ended.
+// fetcherChild tracks a fetcher actor until its worker has stopped.
 type fetcherChild struct {
 	id      int64
 	key     fetcher.Key
 	pid     *actor.PID
 	address string
-	count   int // partitions in the books
+	count   int // assigned partitions
 	retired bool
 }
 
-// place brings a partition to the fetcher it is wanted on.
-func (m *mirror) place(c actor.Context, w want) {
+// assign adds a partition to the fetcher for its target, after removing it from any other fetcher.
+func (m *mirrorActor) assign(c actor.Context, w fetchTarget) {
 	tp := w.req.tp
-	p := m.places[tp]
-	if p != nil && p.step == placeLeaving {
+	p := m.assignments[tp]
+	if p != nil && p.state == stateRemoving {
 		m.dropNext(c, p)
 		p.next = &w
 		return
 	}
-	child := m.fetcherFor(c, tp, w.leader) // may retire the one that has it
+	child := m.fetcherFor(c, tp, w.leader) // may retire the partition's current fetcher
 	switch {
 	case p == nil:
-		p = &fetchPlace{child: child}
+		p = &assignment{child: child}
 		child.count++
-		m.places[tp] = p
-	case p.step == placeLeaving || p.child != child:
+		m.assignments[tp] = p
+	case p.state == stateRemoving || p.child != child:
 		m.dropNext(c, p)
 		p.next = &w
-		if p.step != placeLeaving {
-			m.leave(c, p)
+		if p.state != stateRemoving {
+			m.startRemoval(c, p)
 		}
 		return
 	default:
-		m.answer(c, p.want.to, errSuperseded)
+		m.reply(c, p.target.replyTo, errSuperseded)
 	}
-	p.want, p.step, p.number = w, placePlacing, m.ticket()
+	p.target, p.state, p.number = w, stateAdding, m.nextSequence()
 	id := w.id
-	// Our own topic's id is asked for, so that a topic that was made anew on the
-	// source is refused by the source itself (C11); by name where it has no ids.
-	if t := m.outside.Image().Topic(tp.Topic); t != nil && !id.IsZero() {
+	// Fetch by the local topic id, so that the source itself rejects the fetch if the topic was
+	// recreated. Sources without topic ids are fetched by name.
+	if t := m.host.Image().Topic(tp.Topic); t != nil && !id.IsZero() {
 		id = t.ID
 	}
 	c.Send(child.pid, fetcher.Add{Number: p.number, Assignment: fetch.Assignment{
 		TopicPartition: tp, TopicID: id, LeaderEpoch: w.leader.Epoch,
-		Sink: w.req.sink, Lag: w.req.lag, Notify: m.listen(c, tp.Topic, w.req.notify), Throttled: w.req.throttled,
+		Sink: w.req.sink, Lag: w.req.lag, Notify: m.wrapNotify(c, tp.Topic, w.req.notify), Throttled: w.req.throttled,
 	}})
 }
 
-// listen passes events on, and notes what a refresh must follow up: a worker may
-// learn that a topic was made anew when a refresh finds the old one back already.
-func (m *mirror) listen(c actor.Context, topic string, notify func(fetch.Event)) func(fetch.Event) {
+// wrapNotify forwards fetch events and also reports a recreated topic to this actor. A fetcher can
+// see the new topic while a refresh still sees the old one.
+func (m *mirrorActor) wrapNotify(c actor.Context, topic string, notify func(fetch.Event)) func(fetch.Event) {
 	root, self := c.ActorSystem().Root, c.Self()
 	return func(e fetch.Event) {
 		if f, ok := e.(fetch.Failed); ok && errors.Is(f.Err, fetch.ErrTopicRecreated) {
-			root.Send(self, mirrorSuspect{topic: topic})
+			root.Send(self, suspectTopic{topic: topic})
 		}
 		notify(e)
 	}
 }
 
-// ticket is a number that nothing had before, in no life of this actor.
-func (m *mirror) ticket() int64 { return m.numbers.Add(1) }
+// nextSequence returns a number that is unique across restarts of this actor.
+func (m *mirrorActor) nextSequence() int64 { return m.sequence.Add(1) }
 
-// leave asks the fetcher to let go of a partition.
-func (m *mirror) leave(c actor.Context, p *fetchPlace) {
-	m.answer(c, p.want.to, errSuperseded)
-	p.want.to = nil
-	p.step, p.number = placeLeaving, m.ticket()
-	c.Send(p.child.pid, fetcher.Remove{Partition: p.want.req.tp, Number: p.number})
+func (m *mirrorActor) startRemoval(c actor.Context, p *assignment) {
+	m.reply(c, p.target.replyTo, errSuperseded)
+	p.target.replyTo = nil
+	p.state, p.number = stateRemoving, m.nextSequence()
+	c.Send(p.child.pid, fetcher.Remove{Partition: p.target.req.tp, Number: p.number})
 }
 
-func (m *mirror) dropNext(c actor.Context, p *fetchPlace) {
+func (m *mirrorActor) dropNext(c actor.Context, p *assignment) {
 	if p.next != nil {
-		m.answer(c, p.next.to, errSuperseded)
+		m.reply(c, p.next.replyTo, errSuperseded)
 		p.next = nil
 	}
 }
 
-// fetcherDid takes in the answer of a fetcher.
-func (m *mirror) fetcherDid(c actor.Context, d fetcher.Done) {
-	p := m.places[d.Partition]
+func (m *mirrorActor) onFetcherDone(c actor.Context, d fetcher.Done) {
+	p := m.assignments[d.Partition]
 	switch {
 	case p == nil || p.number != d.Number:
-	case p.step == placeLeaving && d.Err == nil:
-		m.left(c, p)
-	case p.step == placeLeaving:
-		// Its fetcher is closing; fetcherGone follows.
+	case p.state == stateRemoving && d.Err == nil:
+		m.onRemoved(c, p)
+	case p.state == stateRemoving:
+		// The fetcher is closing and will send Stopped.
 	case errors.Is(d.Err, fetch.ErrClosed), errors.Is(d.Err, context.Canceled):
-		// Likewise.
+		// The fetcher is closing in this case too.
 	case d.Err == nil:
-		p.step = placePlaced
-		m.answer(c, p.want.to, nil)
-		p.want.to = nil
+		p.state = stateFetching
+		m.reply(c, p.target.replyTo, nil)
+		p.target.replyTo = nil
 	default:
-		m.lost(c, p, fmt.Errorf("fetcher %s: %w", p.child.key, d.Err))
+		m.onAddFailed(c, p, fmt.Errorf("fetcher %s: %w", p.child.key, d.Err))
 	}
 }
 
-// lost takes a partition out that no fetcher took.
-func (m *mirror) lost(c actor.Context, p *fetchPlace, err error) {
-	w := p.want
-	p.want.to = nil
-	m.left(c, p)
-	if w.to != nil {
-		m.answer(c, w.to, err)
+// onAddFailed drops the assignment and reports err to the waiting caller, or else to the
+// partition.
+func (m *mirrorActor) onAddFailed(c actor.Context, p *assignment, err error) {
+	w := p.target
+	p.target.replyTo = nil
+	m.onRemoved(c, p)
+	if w.replyTo != nil {
+		m.reply(c, w.replyTo, err)
 		return
 	}
 	w.req.notify(fetch.Failed{Err: err})
 }
 
-// left takes a partition out of the books and to its next fetcher.
-func (m *mirror) left(c actor.Context, p *fetchPlace) {
+// onRemoved drops the assignment and moves the partition to its next target, if it has one.
+func (m *mirrorActor) onRemoved(c actor.Context, p *assignment) {
 	p.child.count--
-	delete(m.places, p.want.req.tp)
+	delete(m.assignments, p.target.req.tp)
 	for _, to := range p.removers {
-		m.answer(c, to, nil)
+		m.reply(c, to, nil)
 	}
 	if p.next == nil {
 		return
 	}
-	if err := m.closedFor(); err != nil {
-		m.answer(c, p.next.to, err)
+	if err := m.fetchBlocked(); err != nil {
+		m.reply(c, p.next.replyTo, err)
 		return
 	}
-	m.place(c, *p.next)
+	m.assign(c, *p.next)
 }
 
-// fetcherFor is the fetcher for a source leader, made if need be.
-func (m *mirror) fetcherFor(c actor.Context, tp messages.TopicPartition, leader fetch.Leader) *fetcherChild {
+// fetcherFor returns the fetcher for a partition and source leader, starting it if necessary.
+func (m *mirrorActor) fetcherFor(c actor.Context, tp messages.TopicPartition, leader fetch.Leader) *fetcherChild {
 	settings := m.settings()
 	key := fetcher.Key{Broker: leader.ID, Number: messages.FetcherNumber(tp, max(1, settings.Fetchers))}
 	child := m.fetchers[key]
 	if child != nil && child.address != leader.Address() {
-		m.log.Info("source broker moved", zap.Stringer("fetcher", key), zap.String("address", leader.Address()))
+		m.log.Info("source broker address changed", zap.Stringer("fetcher", key), zap.String("address", leader.Address()))
 		moved := leader
 		m.retireTo(c, child, &moved)
 		child = nil
@@ -200,9 +197,8 @@ func (m *mirror) fetcherFor(c actor.Context, tp messages.TopicPartition, leader 
 	return child
 }
 
-// sourceID is the source's cluster id, empty if none has ever been told. Before the first view
-// of a life (a partition may come by what another broker said of its leader) it is the one
-// that an earlier life remembered.
+// sourceID returns the source's cluster id, or "" if it is unknown. It falls back to the stored
+// id, because a leader hint can start a fetcher before the first refresh.
 func sourceID(v *SourceView, mi *metadata.Mirror) string {
 	switch {
 	case v != nil && v.ClusterID != "":
@@ -213,52 +209,50 @@ func sourceID(v *SourceView, mi *metadata.Mirror) string {
 	return ""
 }
 
-func (m *mirror) spawn(c actor.Context, key fetcher.Key, leader fetch.Leader, settings Settings) *fetcherChild {
+func (m *mirrorActor) spawn(c actor.Context, key fetcher.Key, leader fetch.Leader, settings Settings) *fetcherChild {
 	config := settings.Worker
 	config.Source, config.Mirror, config.Node = m.config, m.name, m.node
 	config.SourceBroker, config.Address, config.Number = key.Broker, leader.Address(), key.Number
-	config.ClusterID = sourceID(m.view.Load(), m.outside.Image().Mirror(m.name))
-	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.clock, m.plain
-	id := m.ticket()
-	pid := c.SpawnPrefix(actors.Props(m.clock, m.log, fetcher.Producer(m.ctx, id, config, m.helpers, m.log)), "fetcher-"+key.String())
+	config.ClusterID = sourceID(m.view.Load(), m.host.Image().Mirror(m.name))
+	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.clock, m.baseLog
+	id := m.nextSequence()
+	pid := c.SpawnPrefix(actors.Props(m.clock, m.log, fetcher.Producer(m.ctx, id, config, m.workers, m.log)), "fetcher-"+key.String())
 	child := &fetcherChild{id: id, key: key, pid: pid, address: leader.Address()}
 	m.fetchers[key] = child
 	m.children[id] = child
-	m.show()
+	m.publishFetcherNames()
 	return child
 }
 
-// retire ends a fetcher. Its partitions leave; again says whether they come back
-// on another one.
-func (m *mirror) retire(c actor.Context, child *fetcherChild, again bool) {
-	m.strike(c, child)
-	for _, p := range m.places {
-		if p.child != child || p.step == placeLeaving {
+// retire stops a fetcher. If reassign is set, its partitions move to a new fetcher afterwards.
+func (m *mirrorActor) retire(c actor.Context, child *fetcherChild, reassign bool) {
+	m.stopFetcher(c, child)
+	for _, p := range m.assignments {
+		if p.child != child || p.state == stateRemoving {
 			continue
 		}
-		w := p.want
-		if again {
-			p.want.to, p.next = nil, &w // still waits for it
+		w := p.target
+		if reassign {
+			p.target.replyTo, p.next = nil, &w // the caller keeps waiting, now for the new fetcher
 		} else {
-			m.answer(c, w.to, errSuperseded)
-			p.want.to = nil
+			m.reply(c, w.replyTo, errSuperseded)
+			p.target.replyTo = nil
 		}
-		p.step, p.number = placeLeaving, m.ticket()
+		p.state, p.number = stateRemoving, m.nextSequence()
 	}
 }
 
-// retireTo is retire, with the partitions going to where the leader is now.
-func (m *mirror) retireTo(c actor.Context, child *fetcherChild, leader *fetch.Leader) {
+// retireTo retires a fetcher and moves its partitions to the leader's new address.
+func (m *mirrorActor) retireTo(c actor.Context, child *fetcherChild, leader *fetch.Leader) {
 	m.retire(c, child, true)
-	for _, p := range m.places {
+	for _, p := range m.assignments {
 		if p.child == child && p.next != nil && p.next.leader.ID == leader.ID {
 			p.next.leader.Host, p.next.leader.Port = leader.Host, leader.Port
 		}
 	}
 }
 
-// strike takes a fetcher off the list of those that take partitions.
-func (m *mirror) strike(c actor.Context, child *fetcherChild) {
+func (m *mirrorActor) stopFetcher(c actor.Context, child *fetcherChild) {
 	if child.retired {
 		return
 	}
@@ -267,28 +261,28 @@ func (m *mirror) strike(c actor.Context, child *fetcherChild) {
 	if m.fetchers[child.key] == child {
 		delete(m.fetchers, child.key)
 	}
-	m.show()
+	m.publishFetcherNames()
 }
 
-// fetcherEnded: no append of the fetcher runs any more. One that wasn't retired
-// has panicked, and its partitions come back on another one.
-func (m *mirror) fetcherEnded(c actor.Context, id int64) {
+// onFetcherStopped releases the partitions of a stopped fetcher. A fetcher that stops without
+// having been retired has panicked, and its partitions are reassigned.
+func (m *mirrorActor) onFetcherStopped(c actor.Context, id int64) {
 	child := m.children[id]
 	if child == nil {
 		return
 	}
 	if !child.retired {
-		m.log.Error("fetcher failed, its partitions get another one", zap.Stringer("fetcher", child.key), zap.Int("partitions", child.count))
+		m.log.Error("fetcher failed, reassigning its partitions", zap.Stringer("fetcher", child.key), zap.Int("partitions", child.count))
 		m.retire(c, child, true)
 	}
 	delete(m.children, id)
-	var gone []*fetchPlace
-	for _, p := range m.places {
+	var gone []*assignment
+	for _, p := range m.assignments {
 		if p.child == child {
 			gone = append(gone, p)
 		}
 	}
 	for _, p := range gone {
-		m.left(c, p)
+		m.onRemoved(c, p)
 	}
 }

@@ -16,74 +16,75 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Config of NewMirrors. All fields are required.
+// Config configures a [Manager]. All fields except Secrets are required.
 type Config struct {
 	System   *actor.ActorSystem
 	Node     messages.NodeID
-	Outside  Host
+	Host     Host
 	Peers    Peers
 	Settings func() Settings
-	Secrets  *secrets.Ring // opens mirrors' settings; nil opens what isn't encrypted
+	Secrets  *secrets.Ring // decrypts mirror configs; nil if the node has no keys
 	Clock    clock.Clock
 	Log      *zap.Logger
 }
 
-// Manager are the mirror actors of a node, one for each mirror of the image.
+// Manager runs one actor for each mirror in the metadata image. It is safe for concurrent use.
 type Manager struct {
 	config   Config
 	listener Listener
 	pid      *actor.PID
 	handles  sync.Map                       // mirror name -> *mirrorHandle
-	newest   atomic.Pointer[metadata.Image] // for a parent that is restarted
-	failures atomic.Int64                   // refreshes that failed
+	newest   atomic.Pointer[metadata.Image] // lets a restarted supervisor recreate its children
+	failures atomic.Int64                   // failed refreshes
 	syncs    syncCounts
-	helpers  sync.WaitGroup
+	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 	closed   atomic.Bool
 }
 
-// mirrorHandle is how others reach a mirror.
+// mirrorHandle holds the state of a mirror that other goroutines may access. It survives actor
+// restarts.
 type mirrorHandle struct {
-	pid  *actor.PID
-	view atomic.Pointer[SourceView]
-	// fetchers are the names of its fetchers, for lists.
+	pid      *actor.PID
+	view     atomic.Pointer[SourceView]
 	fetchers atomic.Pointer[[]string]
-	// numbers gives out numbers of connections and requests: none is used twice,
-	// whatever restarts.
-	numbers atomic.Int64
-	offsets *offsetSync
+	// sequence numbers connections, fetchers and requests.
+	sequence atomic.Int64
+	offsets  *offsetSync
 }
 
-// Messages to the parent of the mirrors.
+// Messages to the supervisor.
 type (
-	mirrorsImage struct {
+	imageApplied struct {
 		image  *metadata.Image
-		topics map[string]struct{} // touched, nil = all
+		topics map[string]struct{} // changed topics; nil means all
 	}
-	mirrorsSettled struct{} // dynamic node settings may have changed
+	nodeSettingsChanged struct{}
 )
 
-// NewManager starts with none; ctx carries values only, they live until Close.
+// NewManager returns a manager that has no actors until Apply is called. It runs until Close, even
+// if ctx is canceled.
 func NewManager(ctx context.Context, config Config, listener Listener) *Manager {
 	ms := &Manager{config: config, listener: listener}
 	ctx, ms.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	ms.pid = config.System.Root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
-		return &mirrorParent{owner: ms, ctx: ctx, children: map[string]mirrorChild{}}
+		return &supervisor{owner: ms, ctx: ctx, children: map[string]mirrorChild{}}
 	}), "mirrors")
 	return ms
 }
 
-// Apply takes an image that the replicas have carried out, in order. topics are
-// the names it touched, nil stands for all. It doesn't block.
+// Apply updates the actors to match a metadata image that the replicas have already applied.
+// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
+// not block.
 func (ms *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
 	ms.newest.Store(image)
-	ms.config.System.Root.Send(ms.pid, mirrorsImage{image: image, topics: topics})
+	ms.config.System.Root.Send(ms.pid, imageApplied{image: image, topics: topics})
 }
 
-// Settled tells the mirrors that dynamic node settings may have changed.
-func (ms *Manager) Settled() { ms.config.System.Root.Send(ms.pid, mirrorsSettled{}) }
+// SettingsChanged notifies all mirrors that dynamic node settings may have changed.
+func (ms *Manager) SettingsChanged() { ms.config.System.Root.Send(ms.pid, nodeSettingsChanged{}) }
 
-// View is the newest view of a mirror's source, nil if there is none.
+// View returns the latest metadata of a mirror's source, or nil if there is none.
 func (ms *Manager) View(name string) *SourceView {
 	if h := ms.handle(name); h != nil {
 		return h.view.Load()
@@ -91,7 +92,7 @@ func (ms *Manager) View(name string) *SourceView {
 	return nil
 }
 
-// Fetchers are the names of a mirror's fetchers: source broker and number.
+// Fetchers returns the names of a mirror's fetchers in the form "broker-number".
 func (ms *Manager) Fetchers(mirror string) []string {
 	if h := ms.handle(mirror); h != nil {
 		if names := h.fetchers.Load(); names != nil {
@@ -110,10 +111,10 @@ func (ms *Manager) handle(name string) *mirrorHandle {
 	return h
 }
 
-// RefreshErrors is how many refreshes have failed since the start.
+// RefreshErrors returns the number of failed refreshes since startup.
 func (ms *Manager) RefreshErrors() int64 { return ms.failures.Load() }
 
-// PID is the actor of a mirror, nil if there is none.
+// PID returns a mirror's actor, or nil if it is not running.
 func (ms *Manager) PID(mirror string) *actor.PID {
 	if h := ms.handle(mirror); h != nil {
 		return h.pid
@@ -121,25 +122,25 @@ func (ms *Manager) PID(mirror string) *actor.PID {
 	return nil
 }
 
-// Client is the way from partitions to these mirrors.
+// Client returns a client for this node's mirror actors.
 func (ms *Manager) Client() Client {
-	return Client{System: ms.config.System, Mirror: ms.PID, Image: ms.config.Outside.Image, Clock: ms.config.Clock}
+	return Client{System: ms.config.System, Mirror: ms.PID, Image: ms.config.Host.Image, Clock: ms.config.Clock}
 }
 
-// Status is a mirror as its actor sees it.
+// Status requests the current status from a mirror's actor.
 func (ms *Manager) Status(ctx context.Context, mirror string) (Status, error) {
-	return call[Status](ctx, ms.Client(), mirror, mirrorAsk{})
+	return call[Status](ctx, ms.Client(), mirror, statusRequest{})
 }
 
-// Close stops all mirrors and waits for their helpers. It may be called twice.
+// Close stops all mirrors and waits for their workers. It is idempotent.
 func (ms *Manager) Close() error {
 	if ms.closed.Swap(true) {
-		ms.helpers.Wait()
+		ms.workers.Wait()
 		return nil
 	}
 	err := ms.config.System.Root.StopFuture(ms.pid).Wait()
 	ms.cancel()
-	ms.helpers.Wait()
+	ms.workers.Wait()
 	if err != nil {
 		return fmt.Errorf("stop mirrors: %w", err)
 	}

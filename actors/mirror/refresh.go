@@ -15,8 +15,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Limits of the commands of a cycle: the controller writes a command as one
-// batch, so what a source adds at once goes there in parts (commandRecordsMax).
+// Limits per controller command. A command is written as one batch, so a refresh splits large
+// changes into several commands.
 const (
 	cycleRecordsMax = 50_000
 	cycleTopicsMax  = 2_000
@@ -24,20 +24,20 @@ const (
 	cycleNamesShown = 20 // topic names in a log line
 )
 
-// refresher runs one cycle. It is used by one goroutine and forgotten.
+// refresher performs a single metadata refresh in a worker goroutine.
 type refresher struct {
 	mirror     string
 	source     *fetch.Source
-	outside    Host
+	host       Host
 	clock      interface{ Now() time.Time }
-	connection map[string]string // settings that source was made with
+	connection map[string]string // settings with which source was created
 	who        messages.Requester
-	loops      []string // topics that may be in a loop (OP-35)
+	loops      []string // topics suspected of being in a mirror loop
 	log        *zap.Logger
 }
 
 func (r refresher) run(ctx context.Context) refreshResult {
-	image := r.outside.Image()
+	image := r.host.Image()
 	mi := image.Mirror(r.mirror)
 	if mi == nil {
 		return refreshResult{err: fmt.Errorf("%w: %s", messages.ErrUnknownMirror, r.mirror)}
@@ -61,7 +61,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	in := refreshInput{
 		image: image, mirror: r.mirror, described: map[string]sourceTopic{},
-		coordinator: r.outside.Coordinates(r.mirror),
+		coordinator: r.host.Coordinates(r.mirror),
 		included:    selector.Discovers, excluded: selector.Exclude.Match,
 		discovering: len(selector.Include.Items()) > 0,
 	}
@@ -69,12 +69,12 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	missing := false
 	for name, t := range cluster.Topics {
 		view.Topics[name] = t
-		s := neutral(t)
+		s := toSourceTopic(t)
 		missing = missing || s.missing
 		in.described[name] = s
 	}
 	if missing || in.coordinator && in.discovering {
-		r.list(ctx, &in, view)
+		r.listTopics(ctx, &in, view)
 	}
 	plan := planRefresh(in)
 	if view.Conflicts = plan.conflicts; len(plan.conflicts) > 0 {
@@ -83,19 +83,19 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	r.execute(ctx, plan)
 	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
-	r.judgeLoops(ctx, &result)
+	r.checkLoops(ctx, &result)
 	return result
 }
 
-// list adds all topics of the source, for discovery and as the second opinion on
-// a topic that looks deleted.
-func (r refresher) list(ctx context.Context, in *refreshInput, view *SourceView) {
+// listTopics lists all source topics, for discovery and to confirm that a missing topic was
+// deleted.
+func (r refresher) listTopics(ctx context.Context, in *refreshInput, view *SourceView) {
 	all, err := r.source.Topics(ctx, nil)
 	if err == nil && all.ID != view.ClusterID {
-		err = fmt.Errorf("%w: cluster id %s after %s", ErrWrongCluster, all.ID, view.ClusterID)
+		err = fmt.Errorf("%w: the cluster id is now %s but was %s", ErrWrongCluster, all.ID, view.ClusterID)
 	}
 	if err != nil {
-		r.log.Warn("topics of the source can't be listed, nothing is discovered or taken for deleted", zap.Error(err))
+		r.log.Warn("cannot list source topics, skipping discovery and deletion checks", zap.Error(err))
 		return
 	}
 	in.listed = map[string]sourceTopic{}
@@ -103,15 +103,15 @@ func (r refresher) list(ctx context.Context, in *refreshInput, view *SourceView)
 		if t.Internal {
 			continue
 		}
-		s := neutral(t)
+		s := toSourceTopic(t)
 		in.listed[name] = s
 		if _, described := view.Topics[name]; !described && !s.missing && s.err == nil && in.included(name) {
-			view.Topics[name] = t // leaders are remembered before the topic is created
+			view.Topics[name] = t // lets a discovered topic start fetching without another refresh
 		}
 	}
 }
 
-func neutral(t fetch.SourceTopic) sourceTopic {
+func toSourceTopic(t fetch.SourceTopic) sourceTopic {
 	s := sourceTopic{name: t.Name, id: t.ID}
 	if t.Err != nil {
 		s.missing = fetch.IsUnknownTopic(t.Err)
@@ -130,29 +130,30 @@ func neutral(t fetch.SourceTopic) sourceTopic {
 	return s
 }
 
-// foreign is why a cluster can't be the source of the mirror, nil if it may be.
-func foreign(mirror, known, id, own string) error {
+// checkSourceIdentity fails if the source's cluster id equals this cluster's own id or differs
+// from the known one.
+func checkSourceIdentity(mirror, known, id, own string) error {
 	switch {
 	case id == "":
-		return nil // a source without ids can't be checked
+		return nil // the source does not report a cluster id
 	case id == own:
-		return fmt.Errorf("%w: the source of mirror %s is this cluster itself (%s): give it the address of another one", fetch.ErrMirrorLoop, mirror, id)
+		return fmt.Errorf("%w: the source of mirror %s is this cluster itself (%s): set bootstrap.servers to another cluster", fetch.ErrMirrorLoop, mirror, id)
 	case known == "", known == id:
 		return nil
 	}
-	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was made with %s: alter its connection settings if that is intended", ErrWrongCluster, id, mirror, known)
+	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s: alter its connection settings if that is intended", ErrWrongCluster, id, mirror, known)
 }
 
-// checkClusterID remembers the first id that the source gives, durably (OP-36).
-// replaced: the id is another one now (OP-26).
+// checkClusterID stores the source's cluster id when it is first seen. replaced is set if the id
+// belongs to the wrong cluster.
 func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, own string) (replaced, err error) {
 	known := mi.Configs[config.MirrorSourceClusterID]
-	if replaced := foreign(r.mirror, known, id, own); replaced != nil || id == "" || known == id {
+	if replaced := checkSourceIdentity(r.mirror, known, id, own); replaced != nil || id == "" || known == id {
 		return replaced, nil
 	}
-	// An alter may have come meanwhile, or come right now: the answer of the old
-	// source must not become the id of the new one, so the controller compares.
-	out := r.outside.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
+	// The connection settings may be changing concurrently. Expect makes the controller reject the
+	// write in that case, so the old source's id is not stored for the new source.
+	out := r.host.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
 		Type: messages.ResourceClusterMirror, Name: r.mirror,
 		Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
 	}}})
@@ -160,50 +161,48 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	case errors.Is(err, messages.ErrSettingsChanged):
 		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", ErrWrongCluster, err)
 	case err != nil:
-		r.log.Warn("remember the source's cluster id", zap.Error(err))
+		r.log.Warn("cannot store the source's cluster id", zap.Error(err))
 	}
 	return nil, nil
 }
 
-// step submits one command. One that fails is logged and tried again by the next
-// cycle.
-func (r refresher) step(ctx context.Context, what string, cmd messages.Command) {
-	r.failed(what, actors.OutcomeError(r.outside.Submit(ctx, r.who, cmd)))
+// submit runs one command. A failure is only logged, because the next refresh plans it again.
+func (r refresher) submit(ctx context.Context, what string, cmd messages.Command) {
+	r.logFailure(what, actors.OutcomeError(r.host.Submit(ctx, r.who, cmd)))
 }
 
-func (r refresher) failed(what string, err error) {
+func (r refresher) logFailure(what string, err error) {
 	if err != nil {
-		r.log.Warn("mirror refresh step failed, the next cycle tries again", zap.String("step", what), zap.Error(err))
+		r.log.Warn("mirror refresh step failed and will be retried", zap.String("step", what), zap.Error(err))
 	}
 }
 
-// execute carries a plan out.
 func (r refresher) execute(ctx context.Context, plan refreshPlan) {
-	for part := range parts(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
-		r.log.Info("partitions were added on the source", zap.Int("count", len(part)), names(part, func(t messages.PartitionCount) string { return t.Topic }))
-		r.step(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true})
+	for part := range chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
+		r.log.Info("partitions were added on the source", zap.Int("count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
+		r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true})
 	}
-	for part := range parts(plan.bumps, cycleBumpsMax, nil) {
+	for part := range chunks(plan.bumps, cycleBumpsMax, nil) {
 		actors.FaultPoint("mirror", "bump", "before")
-		errs, err := r.outside.Bump(ctx, part)
+		errs, err := r.host.Bump(ctx, part)
 		actors.FaultPoint("mirror", "bump", "after")
-		r.failed("raise leader epochs", errors.Join(append(errs, err)...))
+		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
-	for part := range parts(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
-		r.log.Info("topics discovered on the source", zap.Int("count", len(part)), names(part, topicName))
-		r.step(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true})
+	for part := range chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+		r.log.Info("topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
+		r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true})
 	}
-	for part := range parts(plan.excluded, cycleTopicsMax, nil) {
-		r.log.Info("topics match an exclude pattern, mirroring stops", zap.Int("count", len(part)), names(part, topicName))
-		r.outside.FinalOffsetSync(ctx, r.mirror)
-		r.step(ctx, "stop excluded topics", messages.StopMirrorTopics{Mirror: r.mirror, Topics: part})
+	for part := range chunks(plan.excluded, cycleTopicsMax, nil) {
+		r.log.Info("stopping topics that match an exclude pattern", zap.Int("count", len(part)), topicsField(part, topicName))
+		r.host.FinalOffsetSync(ctx, r.mirror)
+		r.submit(ctx, "stop excluded topics", messages.StopMirrorTopics{Mirror: r.mirror, Topics: part})
 	}
 }
 
 func topicName(t messages.MirrorTopic) string { return t.Name }
 
-// names shows the first few.
-func names[T any](items []T, name func(T) string) zap.Field {
+// topicsField returns a log field with the first few topic names.
+func topicsField[T any](items []T, name func(T) string) zap.Field {
 	var out []string
 	for _, i := range items[:min(len(items), cycleNamesShown)] {
 		out = append(out, name(i))
@@ -211,9 +210,9 @@ func names[T any](items []T, name func(T) string) zap.Field {
 	return zap.Strings("topics", out)
 }
 
-// parts cuts items into runs of at most limit items and of a weight that a
-// command takes; an item that is too heavy alone stands alone. weight nil = 1.
-func parts[T any](items []T, limit int, weight func(T) int) func(yield func([]T) bool) {
+// chunks splits items into slices of at most limit items and cycleRecordsMax total weight. Each
+// item counts as 1 plus its weight, and weight may be nil. An overweight item gets its own slice.
+func chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T) bool) {
 	return func(yield func([]T) bool) {
 		from, sum := 0, 0
 		for i, it := range items {
@@ -235,20 +234,20 @@ func parts[T any](items []T, limit int, weight func(T) int) func(yield func([]T)
 	}
 }
 
-// withoutLoops leaves out topics that the source itself mirrors (OP-35).
+// withoutLoops drops the topics that the source is itself mirroring, since they could form a loop.
 func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) []messages.MirrorTopic {
 	if len(topics) == 0 {
 		return nil
 	}
 	mirrors, err := r.source.AllMirrors(ctx)
 	if err != nil {
-		r.log.Warn("look for mirror loops before topics are discovered", zap.Error(err))
+		r.log.Warn("cannot check for mirror loops, skipping topic discovery", zap.Error(err))
 		return nil
 	}
 	var out []messages.MirrorTopic
 	for _, t := range topics {
 		if err := mirrors.CheckLoop(t.Name); err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
-			r.log.Warn("topic isn't discovered", zap.String(messages.FieldTopic, t.Name), zap.Error(err))
+			r.log.Warn("skipping a discovered topic that failed the mirror loop check", zap.String(messages.FieldTopic, t.Name), zap.Error(err))
 			continue
 		}
 		out = append(out, t)

@@ -10,28 +10,26 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// sourcePartition is what the source's metadata says of one partition.
 type sourcePartition struct {
-	epoch int32 // source leader epoch (SLE), -1 if the source doesn't tell
+	epoch int32 // leader epoch on the source, or -1 if unknown
 }
 
-// sourceTopic is what the source's metadata says of one topic.
+// sourceTopic is the part of a source topic's metadata that planning needs.
 type sourceTopic struct {
 	name       string
-	id         messages.TopicID // zero before 2.8
+	id         messages.TopicID // zero for sources older than Kafka 2.8
 	partitions []sourcePartition
 	missing    bool  // UNKNOWN_TOPIC_OR_PARTITION
-	err        error // any other error: nothing is known of the topic this time
+	err        error // any other error; this refresh then skips the topic
 }
 
-// refreshInput is everything that one cycle of a mirror has learned.
+// refreshInput holds everything that planRefresh decides from.
 type refreshInput struct {
 	image     *metadata.Image
 	mirror    string
-	described map[string]sourceTopic // answer for the mirror's topics
-	// listed is a fresh list of all topics of the source, internal ones left out;
-	// nil when it wasn't asked for or failed: then nothing is taken for deleted and
-	// nothing is discovered.
+	described map[string]sourceTopic // source metadata of the mirror's active topics
+	// listed holds all non-internal source topics. It is nil if the listing was skipped or failed,
+	// in which case no topic is discovered or considered deleted.
 	listed      map[string]sourceTopic
 	coordinator bool                    // this node coordinates the mirror
 	included    func(topic string) bool // discovery selects the topic
@@ -39,26 +37,26 @@ type refreshInput struct {
 	discovering bool                    // there is an effective include pattern
 }
 
-// topicFault stops a topic's partitions without a retry timer.
+// topicFault is a problem that puts a topic's partitions on hold.
 type topicFault struct {
 	topic string
 	hold  messages.Hold
 	text  string
 }
 
-// refreshPlan is what the cycle leads to.
+// refreshPlan lists the actions that follow from one refresh.
 type refreshPlan struct {
 	grow       []messages.PartitionCount
 	excluded   []messages.MirrorTopic // active topics that match an exclude pattern
 	discovered []messages.MirrorTopic
 	faults     []topicFault
-	healthy    []string // topics whose earlier fault is over, if they had one
+	healthy    []string // topics without a fault
 	bumps      []messages.EpochBump
 	conflicts  []string // see SourceView.Conflicts
 }
 
-// planRefresh decides what one cycle leads to (spec: workflows.md, Auto-discovery,
-// Partition expansion, Topic deleted or recreated; metadata-sync.md, Cycle).
+// planRefresh compares source and local metadata. Every node detects deleted and recreated topics.
+// The mirror's coordinator also plans topic discovery, partition expansion and epoch bumps.
 func planRefresh(in refreshInput) refreshPlan {
 	var plan refreshPlan
 	for _, t := range in.image.TopicsOfMirror(in.mirror) {
@@ -73,29 +71,30 @@ func planRefresh(in refreshInput) refreshPlan {
 }
 
 func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
-	here := messages.MirrorTopic{Name: t.Name, ID: t.ID}
+	local := messages.MirrorTopic{Name: t.Name, ID: t.ID}
 	if in.coordinator && in.excluded(t.Name) {
-		plan.excluded = append(plan.excluded, here)
+		plan.excluded = append(plan.excluded, local)
 		return
 	}
-	src, asked := in.described[t.Name]
+	src, requested := in.described[t.Name]
 	switch {
-	case !asked || src.err != nil:
+	case !requested || src.err != nil:
 		return
 	case src.missing:
-		// A stale answer looks alike, so only a second, complete list decides.
-		if _, still := in.listed[t.Name]; in.listed != nil && !still {
+		// A broker with stale metadata returns the same error, so the full listing must confirm
+		// it.
+		if _, listed := in.listed[t.Name]; in.listed != nil && !listed {
 			plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMissing, text: "the source no longer lists topic " + t.Name})
 		}
 		return
 	case !src.id.IsZero() && src.id != t.ID:
 		plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMismatch, text: fmt.Sprintf(
-			"topic %s was made anew on the source: its id there is %s, here %s",
+			"topic %s was recreated on the source: its id there is %s, here %s",
 			t.Name, src.id, t.ID)})
 		return
 	case len(src.partitions) < len(t.Partitions):
 		plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMismatch, text: fmt.Sprintf(
-			"topic %s has %d partitions here, %d on the source: a mirror topic can't have more than its source",
+			"topic %s has %d partitions here, %d on the source: a mirror topic cannot have more than its source",
 			t.Name, len(t.Partitions), len(src.partitions))})
 		return
 	}
@@ -107,8 +106,8 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 		plan.grow = append(plan.grow, messages.PartitionCount{Topic: t.Name, Count: int32(len(src.partitions))})
 	}
 	for i, p := range t.Partitions {
-		if sle := src.partitions[i].epoch; sle > p.LeaderEpoch-fsm.BumpThreshold {
-			if target, err := fsm.BumpTarget(sle); err == nil {
+		if sourceEpoch := src.partitions[i].epoch; sourceEpoch > p.LeaderEpoch-fsm.BumpThreshold {
+			if target, err := fsm.BumpTarget(sourceEpoch); err == nil {
 				plan.bumps = append(plan.bumps, messages.EpochBump{TopicID: t.ID, Partition: int32(i), MinLeaderEpoch: target})
 			}
 		}
@@ -126,9 +125,9 @@ func planDiscovery(in refreshInput, plan *refreshPlan) {
 		if messages.IsInternalTopic(name) || !in.included(name) {
 			continue
 		}
-		if here := in.image.Topic(name); here != nil {
+		if local := in.image.Topic(name); local != nil {
 			// Discovery only creates topics: an existing one may be in use.
-			if here.Mirror != in.mirror {
+			if local.Mirror != in.mirror {
 				plan.conflicts = append(plan.conflicts, name)
 			}
 			continue

@@ -20,8 +20,8 @@ var (
 	idB = messages.TopicID{2}
 )
 
-// mirrorImage has the mirror m with the topics given: name, id, value of
-// mirror.name, and leader epochs of its partitions.
+// imageTopic describes a local topic. mirror is its mirror.name value, and epochs has one leader
+// epoch per partition.
 type imageTopic struct {
 	name   string
 	id     messages.TopicID
@@ -85,16 +85,16 @@ func TestPlanRefresh(t *testing.T) {
 		notCoordinator   bool
 		want             refreshPlan
 	}{
-		{name: "all is well", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
-		{name: "K4 partitions grew", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5, 0, 0)), want: refreshPlan{
+		{name: "no change", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
+		{name: "source has more partitions", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5, 0, 0)), want: refreshPlan{
 			healthy: []string{"a"}, grow: []messages.PartitionCount{{Topic: "a", Count: 4}},
 		}},
-		{name: "C38 more partitions here", topics: []imageTopic{a}, described: byName(source("a", idA, 5)), want: refreshPlan{
-			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a has 2 partitions here, 1 on the source: a mirror topic can't have more than its source"}},
+		{name: "source has fewer partitions", topics: []imageTopic{a}, described: byName(source("a", idA, 5)), want: refreshPlan{
+			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a has 2 partitions here, 1 on the source: a mirror topic cannot have more than its source"}},
 		}},
-		{name: "recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was made anew on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
+		{name: "recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was recreated on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
 		{name: "source without ids", topics: []imageTopic{a}, described: byName(source("a", messages.TopicID{}, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
-		{name: "U11 gone, the second list agrees", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), want: refreshPlan{
+		{name: "deletion confirmed by the full listing", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
 		}},
 		{name: "gone, but the list has it", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(source("a", idA, 1, 1))},
@@ -102,14 +102,14 @@ func TestPlanRefresh(t *testing.T) {
 		{name: "gone, another node coordinates", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), notCoordinator: true, want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
 		}},
-		{name: "error says nothing", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", err: errors.New("x")}), listed: byName()},
+		{name: "topic with an error is skipped", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", err: errors.New("x")}), listed: byName()},
 		{name: "periodic bump at the threshold", topics: []imageTopic{a}, described: byName(source("a", idA, 17, 18)), want: refreshPlan{
 			healthy: []string{"a"}, bumps: []messages.EpochBump{{TopicID: idA, Partition: 1, MinLeaderEpoch: 28}},
 		}},
 		{name: "paused and stopped topics take no part", topics: []imageTopic{
 			{name: "a", id: idA, mirror: "m.paused", epochs: []int32{0}}, {name: "b", id: idB, mirror: "m.stopped", epochs: []int32{0}},
 		}, described: byName(source("a", idA, 50, 50), sourceTopic{name: "b", missing: true}), listed: byName(), include: ".*"},
-		{name: "U10 discovery, members and internals left out", topics: []imageTopic{a, {name: "old", id: idB, mirror: "m.stopped", epochs: []int32{0}}}, described: byName(source("a", idA, 1, 1)),
+		{name: "discovery skips mirrored and internal topics", topics: []imageTopic{a, {name: "old", id: idB, mirror: "m.stopped", epochs: []int32{0}}}, described: byName(source("a", idA, 1, 1)),
 			listed:  byName(source("a", idA, 1, 1), source("old", idB, 1), source("new2", messages.TopicID{9}, 1, 1), source("new1", messages.TopicID{8}, 1), source("__mirror_state", messages.TopicID{7}, 1), source("skip", messages.TopicID{6}, 1)),
 			include: ".*", exclude: "sk.*", want: refreshPlan{healthy: []string{"a"}, discovered: []messages.MirrorTopic{
 				{Name: "new1", ID: messages.TopicID{8}, NumPartitions: 1}, {Name: "new2", ID: messages.TopicID{9}, NumPartitions: 2},
@@ -137,17 +137,17 @@ func TestPlanRefresh(t *testing.T) {
 
 func TestBumpTargetOverflow(t *testing.T) {
 	for _, tc := range []struct {
-		name string
-		sle  int32
-		want int32
-		err  bool
+		name        string
+		sourceEpoch int32
+		want        int32
+		err         bool
 	}{
-		{name: "ordinary", sle: 5, want: 15},
-		{name: "the last that fits", sle: 1<<31 - 12, want: 1<<31 - 2},
-		{name: "overflow", sle: 1<<31 - 11, err: true},
+		{name: "ordinary", sourceEpoch: 5, want: 15},
+		{name: "the last that fits", sourceEpoch: 1<<31 - 12, want: 1<<31 - 2},
+		{name: "overflow", sourceEpoch: 1<<31 - 11, err: true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got, err := fsm.BumpTarget(tc.sle)
+			got, err := fsm.BumpTarget(tc.sourceEpoch)
 			if got != tc.want || (err != nil) != tc.err {
 				t.Errorf("got %d, %v", got, err)
 			}
@@ -155,7 +155,7 @@ func TestBumpTargetOverflow(t *testing.T) {
 	}
 }
 
-func TestParts(t *testing.T) {
+func TestChunksRespectCountAndWeight(t *testing.T) {
 	topics := func(partitions ...int32) (out []messages.MirrorTopic) {
 		for _, p := range partitions {
 			out = append(out, messages.MirrorTopic{NumPartitions: p})
@@ -176,7 +176,7 @@ func TestParts(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var got []int
-			for part := range parts(tc.in, tc.limit, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
+			for part := range chunks(tc.in, tc.limit, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 				got = append(got, len(part))
 			}
 			if d := cmp.Diff(tc.want, got); d != "" {
@@ -186,20 +186,19 @@ func TestParts(t *testing.T) {
 	}
 }
 
-// TestU12SourceIDBeforeAView: no fetcher begins without the id that was remembered.
-func TestU12SourceIDBeforeAView(t *testing.T) {
+func TestSourceIDFallsBackToStoredID(t *testing.T) {
 	known := &metadata.Mirror{Configs: map[string]string{config.MirrorSourceClusterID: "source"}}
 	for name, row := range map[string]struct {
 		view *SourceView
 		mi   *metadata.Mirror
 		want string
 	}{
-		"nothing yet":           {nil, &metadata.Mirror{}, ""},
-		"deleted":               {nil, nil, ""},
-		"remembered":            {nil, known, "source"},
-		"seen":                  {&SourceView{ClusterID: "source"}, &metadata.Mirror{}, "source"},
-		"a source without ids":  {&SourceView{}, known, "source"},
-		"seen, and set for now": {&SourceView{ClusterID: "seen"}, known, "seen"},
+		"nothing yet":                   {nil, &metadata.Mirror{}, ""},
+		"deleted":                       {nil, nil, ""},
+		"remembered":                    {nil, known, "source"},
+		"seen":                          {&SourceView{ClusterID: "source"}, &metadata.Mirror{}, "source"},
+		"a source without ids":          {&SourceView{}, known, "source"},
+		"refreshed id takes precedence": {&SourceView{ClusterID: "seen"}, known, "seen"},
 	} {
 		require.Equal(t, row.want, sourceID(row.view, row.mi), name)
 	}

@@ -14,79 +14,76 @@ import (
 	"kagami/messages"
 )
 
-// refreshTimeout bounds one cycle, so that a source that hangs costs its own
-// mirror only, and only for so long.
+// refreshTimeout limits how long an unresponsive source can block one refresh.
 const refreshTimeout = 2 * time.Minute
 
-// refreshResult is what a cycle came back with.
 type refreshResult struct {
-	view     *SourceView // nil if the source didn't answer
-	err      error       // why it didn't
-	replaced error       // OP-26: another cluster answers; nothing else was done
+	view     *SourceView // nil if the refresh failed
+	err      error
+	replaced error // set if the wrong cluster responded; nothing was changed then
 	faults   []topicFault
 	healthy  []string
 }
 
-// refreshGap is between two cycles that follow one another because somebody
-// asked meanwhile: many partitions that ask all the time don't keep the source busy.
+// refreshGap is the pause before a refresh that was requested during the previous one. It keeps
+// many partitions from flooding the source with metadata requests.
 const refreshGap = 100 * time.Millisecond
 
-// refresh begins a cycle, or notes that another one is wanted after the one on
-// its way. A cycle runs in a goroutine that only sends its result back.
-func (m *mirror) refresh(c actor.Context, reason string) {
+// refresh starts a metadata refresh in a worker, or requests another one if one is already
+// running.
+func (m *mirrorActor) refresh(c actor.Context, reason string) {
 	if m.refreshState.running() {
 		m.refreshState.request()
 		return
 	}
 	if m.source == nil {
-		m.connect() // what kept it from connecting may be over
+		m.connect() // the cause of the earlier failure may have been fixed
 	}
 	m.refreshWait, m.refreshNext = append(m.refreshWait, m.refreshNext...), nil
 	m.cycle++
 	if m.source == nil {
-		m.lastError = m.fault
-		m.tellRefresh(c, refreshSeen{err: m.fault})
-		m.retryHeld(c, m.fault)
-		m.arm(c)
+		m.lastError = m.connErr
+		m.replyRefresh(c, refreshResponse{err: m.connErr})
+		m.retryWaiting(c, m.connErr)
+		m.scheduleRefresh(c)
 		return
 	}
 	m.refreshState = taskRunning
 	r := m.refresher(reason)
-	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.connection, m.cycle, m.linked
-	m.helpers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source answers too slowly: %w", messages.ErrTimedOut))
+	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.connection, m.cycle, m.connCtx
+	m.workers.Go(func() {
+		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
 		begun := r.clock.Now()
 		result := r.run(ctx)
-		r.log.Debug("refresh cycle", zap.Duration("duration", r.clock.Now().Sub(begun)))
+		r.log.Debug("source metadata refresh finished", zap.Duration("duration", r.clock.Now().Sub(begun)))
 		root.Send(self, refreshDone{connection: connection, cycle: cycle, result: result})
 	})
 }
 
-func (m *mirror) refresher(reason string) refresher {
+func (m *mirrorActor) refresher(reason string) refresher {
 	return refresher{
-		mirror: m.name, source: m.source, outside: m.outside, clock: m.clock, connection: m.configs,
+		mirror: m.name, source: m.source, host: m.host, clock: m.clock, connection: m.configs,
 		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(),
 		who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", m.node), ClientID: "mirror-" + m.name, RequestID: fmt.Sprintf("refresh-%d", m.clock.Now().UnixMilli())},
 	}
 }
 
-// arm sets the timer for the next cycle.
-func (m *mirror) arm(c actor.Context) { m.tickAfter(c, m.settings().Refresh) }
+func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.tickAfter(c, m.settings().Refresh) }
 
-func (m *mirror) tickAfter(c actor.Context, d time.Duration) {
+func (m *mirrorActor) tickAfter(c actor.Context, d time.Duration) {
 	m.timerEpoch++
 	if m.stopTimer != nil {
 		m.stopTimer()
 	}
 	root, self, epoch := c.ActorSystem().Root, c.Self(), m.timerEpoch
-	m.stopTimer = m.clock.AfterFunc(d, func() { root.Send(self, mirrorTick{epoch: epoch}) })
+	m.stopTimer = m.clock.AfterFunc(d, func() { root.Send(self, refreshTick{epoch: epoch}) })
 }
 
-// refreshed takes in what a cycle found.
-func (m *mirror) refreshed(c actor.Context, done refreshDone) {
+// onRefreshDone applies the result of a refresh and schedules the next one.
+func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 	if !m.refreshState.running() || done.cycle != m.cycle {
-		return // of an earlier life
+		return // the result is from before an actor restart
 	}
 	m.refreshState.finish()
 	if done.connection != m.connection {
@@ -100,19 +97,19 @@ func (m *mirror) refreshed(c actor.Context, done refreshDone) {
 	}
 	switch {
 	case r.replaced != nil:
-		m.foreign, m.lastError = true, r.replaced
-		m.log.Error("another cluster than the mirror's source answers, nothing is copied from it", zap.Error(r.replaced))
+		m.wrongCluster, m.lastError = true, r.replaced
+		m.log.Error("the source address belongs to an unexpected cluster, mirroring is suspended", zap.Error(r.replaced))
 		m.listener.SourceChanged(m.name, r.replaced.Error())
-		m.tellRefresh(c, refreshSeen{err: m.lastError})
+		m.replyRefresh(c, refreshResponse{err: m.lastError})
 	case r.err != nil:
 		m.log.Warn("source refresh failed", zap.Error(r.err))
 		m.listener.Refreshed(m.name, false, nil)
-		m.tellRefresh(c, refreshSeen{err: r.err})
+		m.replyRefresh(c, refreshResponse{err: r.err})
 	default:
-		m.answered(c, r)
+		m.onRefreshSuccess(c, r)
 	}
-	m.retryHeld(c, m.lastError)
-	if m.refreshState == taskDue || len(m.refreshNext) > 0 || len(m.held) > 0 {
+	m.retryWaiting(c, m.lastError)
+	if m.refreshState == taskDue || len(m.refreshNext) > 0 || len(m.waiting) > 0 {
 		m.tickAfter(c, refreshGap)
 		return
 	}
@@ -120,71 +117,70 @@ func (m *mirror) refreshed(c actor.Context, done refreshDone) {
 		m.tickAfter(c, m.syncGap())
 		return
 	}
-	m.arm(c)
+	m.scheduleRefresh(c)
 }
 
-// answered takes in a cycle in which the right source answered.
-func (m *mirror) answered(c actor.Context, r refreshResult) {
+func (m *mirrorActor) onRefreshSuccess(c actor.Context, r refreshResult) {
 	m.lastRefresh = r.view.At
 	m.view.Store(r.view)
-	m.foreign = false
-	well := m.judge(r)
-	m.respread(c)
-	m.listener.Refreshed(m.name, true, well)
-	m.tellRefresh(c, refreshSeen{view: r.view})
+	m.wrongCluster = false
+	healthy := m.reportFaults(r)
+	m.rebalanceFetchers(c)
+	m.listener.Refreshed(m.name, true, healthy)
+	m.replyRefresh(c, refreshResponse{view: r.view})
 	m.sync(c, r)
 }
 
-func (m *mirror) tellRefresh(c actor.Context, seen refreshSeen) {
+func (m *mirrorActor) replyRefresh(c actor.Context, seen refreshResponse) {
 	for _, pid := range m.refreshWait {
 		c.ActorSystem().Root.Send(pid, seen)
 	}
 	m.refreshWait = nil
 }
 
-// lookUpEpochs asks the source once for all partitions that wait for their last
-// mirror epoch. Who asks while a look-up is on its way gets the next one's
-// answer: an older one may be from before the source's own stop.
-func (m *mirror) lookUpEpochs(c actor.Context) {
+// lookUpEpochs sends one request to the source for all partitions that need their last mirror
+// epoch. Callers that arrive during a lookup wait for the next one, because the running lookup may
+// predate the stop on the source.
+func (m *mirrorActor) lookUpEpochs(c actor.Context) {
 	if len(m.epochsWait) > 0 || len(m.epochsNext) == 0 {
 		return
 	}
 	m.epochsWait, m.epochsNext = m.epochsNext, nil
 	if m.source == nil {
-		m.tellEpochs(c, epochsSeen{err: m.fault})
+		m.replyEpochs(c, epochsResponse{err: m.connErr})
 		return
 	}
-	source, root, self, connection, ctx := m.source, c.ActorSystem().Root, c.Self(), m.connection, m.linked
-	outside, name := m.outside, m.name
-	m.helpers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source answers too slowly: %w", messages.ErrTimedOut))
+	source, root, self, connection, ctx := m.source, c.ActorSystem().Root, c.Self(), m.connection, m.connCtx
+	host, name := m.host, m.name
+	m.workers.Go(func() {
+		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
-		mirrors, err := sourceMirrors(ctx, source, outside, name)
+		mirrors, err := sourceMirrors(ctx, source, host, name)
 		root.Send(self, epochsDone{connection: connection, mirrors: mirrors, err: err})
 	})
 }
 
 // sourceMirrors describes the mirrors of the source, after checking that the expected
 // cluster responds.
-func sourceMirrors(ctx context.Context, source *fetch.Source, outside Host, name string) (fetch.Mirrors, error) {
+func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name string) (fetch.Mirrors, error) {
 	id, err := source.ClusterID(ctx)
 	if err != nil {
 		return fetch.Mirrors{}, err
 	}
-	image := outside.Image()
+	image := host.Image()
 	if mi := image.Mirror(name); mi != nil {
-		if err := foreign(name, mi.Configs[config.MirrorSourceClusterID], id, image.ClusterID()); err != nil {
+		if err := checkSourceIdentity(name, mi.Configs[config.MirrorSourceClusterID], id, image.ClusterID()); err != nil {
 			return fetch.Mirrors{}, err
 		}
 	}
 	return source.AllMirrors(ctx)
 }
 
-// ErrWrongCluster: another cluster answers than the one that was remembered
-// (OP-26), or this very one (OP-35).
+// ErrWrongCluster means that the cluster at the source address does not have the stored cluster
+// id.
 var ErrWrongCluster = errors.New("not the source of this mirror")
 
-func (m *mirror) epochsKnown(c actor.Context, done epochsDone) {
+func (m *mirrorActor) onEpochsDone(c actor.Context, done epochsDone) {
 	if done.connection != m.connection {
 		m.epochsNext = append(m.epochsWait, m.epochsNext...)
 		m.epochsWait = nil
@@ -192,21 +188,20 @@ func (m *mirror) epochsKnown(c actor.Context, done epochsDone) {
 		if done.err == nil {
 			m.noteOneWay(!done.mirrors.Supported)
 		}
-		m.tellEpochs(c, epochsSeen{mirrors: done.mirrors, err: done.err})
+		m.replyEpochs(c, epochsResponse{mirrors: done.mirrors, err: done.err})
 	}
 	m.lookUpEpochs(c)
 }
 
-// noteOneWay says once that a start can't know what both sides agree on: the
-// source is an ordinary Kafka.
-func (m *mirror) noteOneWay(oneWay bool) {
+// noteOneWay logs once that the source does not implement KIP-1279.
+func (m *mirrorActor) noteOneWay(oneWay bool) {
 	if oneWay && !m.oneWay {
 		m.log.Info("the source has no mirror API: mirroring is one-way, failback into it is not available")
 	}
 	m.oneWay = oneWay
 }
 
-func (m *mirror) tellEpochs(c actor.Context, seen epochsSeen) {
+func (m *mirrorActor) replyEpochs(c actor.Context, seen epochsResponse) {
 	for _, pid := range m.epochsWait {
 		c.ActorSystem().Root.Send(pid, seen)
 	}

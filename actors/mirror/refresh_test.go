@@ -76,7 +76,7 @@ func (c *testCluster) mustSubmit(cmd messages.Command) {
 func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 	c := newTestCluster(t, "m")
 	configs := func() map[string]string { return c.Image().Mirror("m").Configs }
-	r := refresher{mirror: "m", outside: c, connection: actors.ConnectionConfigs(configs()), log: zap.NewNop()}
+	r := refresher{mirror: "m", host: c, connection: actors.ConnectionConfigs(configs()), log: zap.NewNop()}
 	learn := func(id string) error {
 		_, err := r.checkClusterID(t.Context(), c.Image().Mirror("m"), id, "dest")
 		return err
@@ -94,8 +94,7 @@ func TestStaleRefreshDoesNotStoreClusterID(t *testing.T) {
 	require.Equal(t, "other", configs()[config.MirrorSourceClusterID])
 }
 
-// While the source doesn't say, the loop isn't taken for ended.
-func TestOP35LoopUnknown(t *testing.T) {
+func TestLoopIsNotClearedWhileSourceIsUnreachable(t *testing.T) {
 	r := refresher{mirror: "m", log: zap.NewNop(), loops: []string{"t"}}
 	config, err := fetch.ParseConfig(map[string]string{config.BootstrapServers: "127.0.0.1:1"})
 	require.NoError(t, err)
@@ -103,7 +102,7 @@ func TestOP35LoopUnknown(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, r.source.Close())
 	result := refreshResult{view: &SourceView{}, healthy: []string{"t", "u"}}
-	r.judgeLoops(t.Context(), &result)
+	r.checkLoops(t.Context(), &result)
 	require.Equal(t, []string{"u"}, result.healthy)
 	require.Empty(t, result.faults)
 }

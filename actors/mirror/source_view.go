@@ -9,10 +9,10 @@ import (
 	"kagami/messages"
 )
 
-// SourceView is what this node knows of a mirror's source. It never changes.
+// SourceView is an immutable snapshot of the source cluster's metadata.
 type SourceView struct {
 	ClusterID string
-	At        time.Time // of the last good refresh
+	At        time.Time // time of the refresh
 	Topics    map[string]fetch.SourceTopic
 	Brokers   []fetch.Broker
 	// Conflicts are the source topics that discovery skipped because a local topic has
@@ -20,7 +20,7 @@ type SourceView struct {
 	Conflicts []string
 }
 
-// address of a source broker, "" if it isn't known.
+// address returns the address of a source broker, or an empty host if it is unknown.
 func (v *SourceView) address(id messages.NodeID) (host string, port int32) {
 	if v != nil {
 		for _, b := range v.Brokers {
@@ -32,7 +32,8 @@ func (v *SourceView) address(id messages.NodeID) (host string, port int32) {
 	return "", 0
 }
 
-// Leader is the source leader of a partition; ok is false if it isn't known.
+// Leader returns a partition's leader and topic id on the source. ok is false if the leader is
+// unknown or v is nil.
 func (v *SourceView) Leader(tp messages.TopicPartition) (l fetch.Leader, id messages.TopicID, ok bool) {
 	if v == nil {
 		return fetch.Leader{}, id, false
@@ -45,7 +46,8 @@ func (v *SourceView) Leader(tp messages.TopicPartition) (l fetch.Leader, id mess
 	return p.Leader, t.ID, p.Err == nil && p.Leader.ID != messages.NoNode && p.Leader.Host != ""
 }
 
-// leaderless is errLeaderUnknown with what the source says of the partition.
+// leaderless returns ErrLeaderUnknown together with any error that the source reported for the
+// partition.
 func (v *SourceView) leaderless(tp messages.TopicPartition) error {
 	var why error
 	if v != nil {

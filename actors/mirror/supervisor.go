@@ -13,8 +13,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// mirrorParent starts and stops mirrors as they come and go in the image.
-type mirrorParent struct {
+// supervisor starts and stops mirror actors as mirrors are created and deleted.
+type supervisor struct {
 	owner    *Manager
 	ctx      context.Context //nolint:containedctx // parent of the mirrors' contexts, canceled by Close
 	image    *metadata.Image
@@ -26,26 +26,26 @@ type mirrorChild struct {
 	seen *metadata.Mirror
 }
 
-// Receive handles one message.
-func (p *mirrorParent) Receive(c actor.Context) {
+// Receive implements [actor.Actor].
+func (p *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
-		if image := p.owner.newest.Load(); image != nil { // in a later life
-			p.follow(c, mirrorsImage{image: image})
+		if image := p.owner.newest.Load(); image != nil { // set after a restart
+			p.reconcile(c, imageApplied{image: image})
 		}
-	case mirrorsImage:
-		p.follow(c, m)
-	case mirrorsSettled:
+	case imageApplied:
+		p.reconcile(c, m)
+	case nodeSettingsChanged:
 		for _, child := range p.children {
-			c.Send(child.pid, mirrorSettled{})
+			c.Send(child.pid, settingsChanged{})
 		}
 	case *actor.Restarting, *actor.Stopping:
-		p.owner.handles.Clear() // children stop with their parent
+		p.owner.handles.Clear() // protoactor stops the children together with their parent
 		clear(p.children)
 	}
 }
 
-func (p *mirrorParent) follow(c actor.Context, m mirrorsImage) {
+func (p *supervisor) reconcile(c actor.Context, m imageApplied) {
 	old := p.image
 	p.image = m.image
 	disabled := m.image.MirrorVersion() < 1
@@ -59,7 +59,7 @@ func (p *mirrorParent) follow(c actor.Context, m mirrorsImage) {
 	if disabled {
 		return
 	}
-	touched := p.touched(old, m)
+	touched := p.mirrorsToRefresh(old, m)
 	for _, mi := range m.image.Mirrors() {
 		child, ok := p.children[mi.Name]
 		switch {
@@ -71,56 +71,54 @@ func (p *mirrorParent) follow(c actor.Context, m mirrorsImage) {
 			c.Send(child.pid, mirrorChanged{})
 		}
 	}
-	p.throttled(c, old, m)
+	p.notifyThrottleChanges(c, old, m)
 }
 
-// throttled tells mirrors of topics whose throttled replicas are other ones.
-func (p *mirrorParent) throttled(c actor.Context, old *metadata.Image, m mirrorsImage) {
+func (p *supervisor) notifyThrottleChanges(c actor.Context, old *metadata.Image, m imageApplied) {
 	if old == nil {
 		return
 	}
 	for name := range m.topics {
-		is, was := m.image.Topic(name), old.Topic(name)
-		if is == nil || was == nil || is.Configs[config.MirrorThrottledReplicas] == was.Configs[config.MirrorThrottledReplicas] {
+		current, before := m.image.Topic(name), old.Topic(name)
+		if current == nil || before == nil || current.Configs[config.MirrorThrottledReplicas] == before.Configs[config.MirrorThrottledReplicas] {
 			continue
 		}
-		if child, ok := p.children[is.Mirror]; ok {
+		if child, ok := p.children[current.Mirror]; ok {
 			c.Send(child.pid, mirrorThrottle{topic: name})
 		}
 	}
 }
 
-// touched are mirrors of which a topic became active, was added or grew: they
-// refresh at once (metadata-sync.md, Cycle).
-func (p *mirrorParent) touched(old *metadata.Image, m mirrorsImage) map[string]bool {
+// mirrorsToRefresh returns the mirrors in which a topic has become active or gained partitions.
+func (p *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[string]bool {
 	out := map[string]bool{}
 	for name := range m.topics {
-		is := m.image.Topic(name)
-		if is == nil || is.Desired != messages.DesiredActive {
+		current := m.image.Topic(name)
+		if current == nil || current.Desired != messages.DesiredActive {
 			continue
 		}
-		var was *metadata.Topic
+		var before *metadata.Topic
 		if old != nil {
-			was = old.Topic(name)
+			before = old.Topic(name)
 		}
-		if was == nil || was.Desired != is.Desired || was.Mirror != is.Mirror || was.ID != is.ID || len(was.Partitions) != len(is.Partitions) {
-			out[is.Mirror] = true
+		if before == nil || before.Desired != current.Desired || before.Mirror != current.Mirror || before.ID != current.ID || len(before.Partitions) != len(current.Partitions) {
+			out[current.Mirror] = true
 		}
 	}
 	return out
 }
 
-func (p *mirrorParent) spawn(c actor.Context, name string) *actor.PID {
+func (p *supervisor) spawn(c actor.Context, name string) *actor.PID {
 	config, h := p.owner.config, &mirrorHandle{}
-	h.offsets = &offsetSync{mirror: name, outside: config.Outside, clock: config.Clock, requests: make(chan chan struct{})}
-	plain := config.Log.Named("mirror")
-	log := plain.With(zap.String(messages.FieldMirror, name))
+	h.offsets = &offsetSync{mirror: name, host: config.Host, clock: config.Clock, requests: make(chan chan struct{})}
+	baseLog := config.Log.Named("mirror")
+	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
-		m := &mirror{
-			name: name, node: config.Node, outside: config.Outside, peers: config.Peers, listener: p.owner.listener, settings: config.Settings, secrets: config.Secrets,
-			view: &h.view, shown: &h.fetchers, numbers: &h.numbers, failures: &p.owner.failures, syncs: &p.owner.syncs, clock: config.Clock, log: log, plain: plain, helpers: &p.owner.helpers,
-			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, places: map[messages.TopicPartition]*fetchPlace{},
-			held: map[messages.TopicPartition]*heldFetch{}, suspects: map[string]suspect{}, told: &onceTold{}, offsets: h.offsets,
+		m := &mirrorActor{
+			name: name, node: config.Node, host: config.Host, peers: config.Peers, listener: p.owner.listener, settings: config.Settings, secrets: config.Secrets,
+			view: &h.view, fetcherNames: &h.fetchers, sequence: &h.sequence, failures: &p.owner.failures, syncs: &p.owner.syncs, clock: config.Clock, log: log, baseLog: baseLog, workers: &p.owner.workers,
+			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
+			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, logged: &logOnce{}, offsets: h.offsets,
 		}
 		m.ctx, m.cancel = context.WithCancel(p.ctx)
 		return m

@@ -17,11 +17,10 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// SyncTask is one of the things that a mirror's coordinator copies in each cycle
-// beside the data (spec: metadata-sync.md, Cycle).
+// SyncTask is a kind of metadata that a mirror's coordinator copies from the source.
 type SyncTask int8
 
-// The tasks. Those for groups have their own schedule, see offsetSync.
+// Configs and ACLs are synced after a refresh. Offsets have their own schedule; see offsetSync.
 const (
 	SyncTopicConfigs SyncTask = iota + 1
 	SyncGroups
@@ -45,25 +44,25 @@ func (t SyncTask) String() string {
 	}
 }
 
-// syncTasks says who carries the tasks out. topics are those that take part.
+// syncTasks lists the tasks that follow a refresh, in order.
 var syncTasks = []struct {
 	task SyncTask
 	run  func(s *syncer, ctx context.Context, topics []*metadata.Topic) error
 }{
-	{SyncTopicConfigs, (*syncer).topicConfigs},
-	{SyncACLs, (*syncer).acls},
+	{SyncTopicConfigs, (*syncer).syncTopicConfigs},
+	{SyncACLs, (*syncer).syncACLs},
 }
 
-// syncTaskTimeout bounds one task: one that hangs costs the others that long at most.
+// syncTaskTimeout limits how long one task can delay the others.
 const syncTaskTimeout = 2 * time.Minute
 
-// syncCounts are of all mirrors of a node, since its start.
+// syncCounts holds totals for all mirrors on this node since startup.
 type syncCounts struct {
 	failed [SyncACLs + 1]atomic.Int64 // by task
-	cycles atomic.Int64               // that ended
+	cycles atomic.Int64               // finished syncs
 }
 
-// SyncErrors is how often a task has failed since the start.
+// SyncErrors returns how often a task has failed since startup.
 func (ms *Manager) SyncErrors(t SyncTask) int64 { return ms.syncs.failed[t].Load() }
 
 // SyncCycles returns the number of config and ACL syncs that have finished on this node.
@@ -72,18 +71,16 @@ func (ms *Manager) SyncCycles() int64 { return ms.syncs.cycles.Load() }
 // syncDone is sent when all tasks of a cycle have ended.
 type syncDone struct{ cycle int64 }
 
-// syncGap is between the beginnings of two syncs that follow one another because
-// something has changed meanwhile: many topics that are started one by one don't keep
-// the source busy.
+// syncGap is the minimum time between the starts of two syncs. It limits the load on the source
+// when many topics are started one by one.
 const syncGap = time.Second
 
-// sync begins the tasks of a cycle after a good refresh, if they are due: each
-// interval, and soon when something of the mirror has changed. They run beside
-// refreshes, which partitions wait for, one cycle of them at a time. Only a mirror's
-// coordinator has any.
-func (m *mirror) sync(c actor.Context, r refreshResult) {
+// sync runs after a successful refresh. On the mirror's coordinator it starts the config and ACL
+// sync, if the interval has passed or the mirror has changed. The sync has its own worker, so that
+// it does not delay the refreshes that partitions wait for.
+func (m *mirrorActor) sync(c actor.Context, r refreshResult) {
 	basis := &syncer{
-		refresher: m.refresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, told: m.told,
+		refresher: m.refresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
 		count: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
 	}
 	for _, name := range r.healthy {
@@ -95,24 +92,23 @@ func (m *mirror) sync(c actor.Context, r refreshResult) {
 		m.syncState.request()
 	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.syncGap() {
-		return // later, or by whoever coordinates
+		return
 	}
 	m.syncState, m.syncBegun = taskRunning, now
 	s := *basis
 	s.source = m.syncSource
-	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.linked
+	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.connCtx
 	m.syncCycle = cycle
-	m.helpers.Go(func() {
+	m.workers.Go(func() {
 		s.run(ctx)
 		root.Send(self, syncDone{cycle: cycle})
 	})
 }
 
-// synced: the tasks have ended. If they took longer than the interval, or something
-// changed meanwhile, the next cycle begins.
-func (m *mirror) synced(c actor.Context, done syncDone) {
+// onSyncDone schedules another sync if one was requested while this one ran.
+func (m *mirrorActor) onSyncDone(c actor.Context, done syncDone) {
 	if !m.syncState.running() || done.cycle != m.syncCycle {
-		return // of an earlier life
+		return // the result is from before an actor restart
 	}
 	m.syncState.finish()
 	m.syncs.cycles.Add(1)
@@ -121,39 +117,38 @@ func (m *mirror) synced(c actor.Context, done syncDone) {
 	}
 }
 
-// syncDue reports whether a sync is wanted that none is on its way for.
-func (m *mirror) syncDue() bool {
-	return m.syncState == taskDue && m.syncSource != nil && m.outside.Coordinates(m.name)
+// syncDue reports whether a sync has been requested and this node can start it.
+func (m *mirrorActor) syncDue() bool {
+	return m.syncState == taskDue && m.syncSource != nil && m.host.Coordinates(m.name)
 }
 
-func (m *mirror) syncGap() time.Duration {
-	if slices.ContainsFunc(m.outside.Image().TopicsOfMirror(m.name), needsFirstSync) {
+func (m *mirrorActor) syncGap() time.Duration {
+	if slices.ContainsFunc(m.host.Image().TopicsOfMirror(m.name), needsFirstSync) {
 		return refreshGap // partitions are waiting
 	}
 	return min(syncGap, m.settings().Refresh)
 }
 
-// syncer carries out the tasks of one cycle. It is used by one goroutine and
-// forgotten.
+// syncer holds the inputs of a single sync run.
 type syncer struct {
 	refresher
-	listed  []fetch.SourceGroup // groups of the source, once they are known
+	listed  []fetch.SourceGroup // cached list of the source's groups
 	round   *offsetRound        // nil outside the offset sync
 	peers   Peers
 	wall    clock.Clock
 	view    *SourceView
-	healthy map[string]struct{} // topics that are the same ones on both sides
-	told    *onceTold
+	healthy map[string]struct{} // topics in which the refresh found no fault
+	logged  *logOnce
 	count   func(SyncTask)
 
-	authorizes bool // there is an authorizer here
+	authorizes bool // this cluster has an authorizer
 }
 
-// run carries out one task after the other; one that fails stops none.
+// run executes the tasks in order and continues after a failure.
 func (s *syncer) run(ctx context.Context) {
 	for _, t := range syncTasks {
 		topics := s.topics()
-		if ctx.Err() != nil || len(topics) == 0 || !s.outside.Coordinates(s.mirror) {
+		if ctx.Err() != nil || len(topics) == 0 || !s.host.Coordinates(s.mirror) {
 			return
 		}
 		s.runTask(ctx, t.task, func(ctx context.Context) error { return t.run(s, ctx, topics) })
@@ -162,21 +157,20 @@ func (s *syncer) run(ctx context.Context) {
 
 // runTask reports whether a task succeeded. A failure is logged and counted.
 func (s *syncer) runTask(ctx context.Context, task SyncTask, run func(context.Context) error) bool {
-	limited, cancel := context.WithTimeoutCause(ctx, syncTaskTimeout, fmt.Errorf("%s are copied too slowly: %w", task, messages.ErrTimedOut))
+	limited, cancel := context.WithTimeoutCause(ctx, syncTaskTimeout, fmt.Errorf("sync of %s took too long: %w", task, messages.ErrTimedOut))
 	defer cancel()
 	err := run(limited)
 	if err != nil && ctx.Err() == nil {
 		s.count(task)
-		s.log.Warn("metadata sync failed, the next cycle tries again", zap.Stringer("task", task), zap.Error(err))
+		s.log.Warn("metadata sync failed and will be retried", zap.Stringer("task", task), zap.Error(err))
 	}
 	return err == nil
 }
 
-// topics are the mirror's topics that take part: active ones that are the same ones on
-// the source.
+// topics returns the mirror's active, healthy topics.
 func (s *syncer) topics() []*metadata.Topic {
 	var out []*metadata.Topic
-	for _, t := range s.outside.Image().TopicsOfMirror(s.mirror) {
+	for _, t := range s.host.Image().TopicsOfMirror(s.mirror) {
 		if _, ok := s.healthy[t.Name]; ok && t.Desired == messages.DesiredActive {
 			out = append(out, t)
 		}
@@ -192,30 +186,30 @@ func (s *syncer) replaced(ctx context.Context, topics []string) (map[string]bool
 		return nil, err
 	}
 	if now.ID != s.view.ClusterID {
-		return nil, fmt.Errorf("%w: cluster id %s after %s", ErrWrongCluster, now.ID, s.view.ClusterID)
+		return nil, fmt.Errorf("%w: the cluster id is now %s but was %s", ErrWrongCluster, now.ID, s.view.ClusterID)
 	}
 	out := map[string]bool{}
 	for _, name := range topics {
-		if is, ok := now.Topics[name]; !ok || is.Err != nil || is.ID != s.view.Topics[name].ID {
+		if current, ok := now.Topics[name]; !ok || current.Err != nil || current.ID != s.view.Topics[name].ID {
 			out[name] = true
 		}
 	}
 	return out, nil
 }
 
-// onceTold remembers what has been logged for one mirror. It is safe for concurrent use.
-type onceTold struct {
+// logOnce remembers what has been logged for one mirror. It is safe for concurrent use.
+type logOnce struct {
 	keys  sync.Map
 	count atomic.Int64
 }
 
-// onceToldMax bounds it: beyond that things are told again.
-const onceToldMax = 10_000
+// logOnceMax is the number of keys after which the set is cleared, so messages may then repeat.
+const logOnceMax = 10_000
 
-// first reports whether that has not been told yet.
-func (o *onceTold) first(key string) bool {
+// first records key and reports whether it is new.
+func (o *logOnce) first(key string) bool {
 	_, known := o.keys.LoadOrStore(key, nil)
-	if !known && o.count.Add(1)%onceToldMax == 0 {
+	if !known && o.count.Add(1)%logOnceMax == 0 {
 		o.keys.Clear()
 	}
 	return !known

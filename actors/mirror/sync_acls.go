@@ -17,20 +17,19 @@ import (
 )
 
 const (
-	// syncACLsAtOnce is how many changes of ACLs one command makes.
-	syncACLsAtOnce = 5_000
-	// syncACLUnit is how many bytes of an entry's texts weigh as much as a record: the
-	// texts of a command stay far below what a request between nodes may have, however
-	// many of their characters need escaping.
+	// aclChunkSize is the maximum number of ACL changes per command.
+	aclChunkSize = 5_000
+	// syncACLUnit is the number of string bytes that count as one record when ACL changes are
+	// split into commands. It keeps a command below the bus's message limit even if every
+	// character is escaped.
 	syncACLUnit = 20
-	// syncACLsShown is how many entries a log line has.
+	// syncACLsShown is the maximum number of ACLs in a log line.
 	syncACLsShown = 20
 )
 
-// acls copies ACLs (spec: metadata-sync.md, ACLs). Where either side has no authorizer
-// there is nothing to copy.
-func (s *syncer) acls(ctx context.Context, _ []*metadata.Topic) error {
-	image := s.outside.Image()
+// syncACLs copies the source's ACLs. It does nothing unless both clusters have an authorizer.
+func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
+	image := s.host.Image()
 	mi := image.Mirror(s.mirror)
 	if mi == nil || !s.authorizes {
 		return nil
@@ -51,56 +50,56 @@ func (s *syncer) acls(ctx context.Context, _ []*metadata.Topic) error {
 	}
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
 	for _, n := range plan.notes {
-		if s.told.first(n) {
-			s.log.Warn("ACL of the source isn't copied", zap.String("reason", n))
+		if s.logged.first(n) {
+			s.log.Warn("skipping an invalid source ACL", zap.String("reason", n))
 		}
 	}
-	errs := []error{s.confirm(ctx, &plan)}
-	if len(plan.changes) > 0 { // and it isn't another cluster by now
+	errs := []error{s.confirmRemovals(ctx, &plan)}
+	if len(plan.changes) > 0 { // verify that the ACLs came from the expected cluster
 		if err := s.probe(ctx, syncTaskTimeout); err != nil {
 			return errors.Join(append(errs, err)...)
 		}
 	}
-	for part := range parts(plan.changes, syncACLsAtOnce, aclWeight) {
-		if err := actors.OutcomeError(s.outside.Submit(ctx, s.who, messages.FollowACLs{Mirror: s.mirror, Changes: part, Expect: s.connection})); err != nil {
+	for part := range chunks(plan.changes, aclChunkSize, aclWeight) {
+		if err := actors.OutcomeError(s.host.Submit(ctx, s.who, messages.FollowACLs{Mirror: s.mirror, Changes: part, Expect: s.connection})); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		s.log.Info("ACLs follow the source", zap.Int("count", len(part)), shownACLs("copied", part, false), shownACLs("removed", part, true))
+		s.log.Info("synced ACLs from the source", zap.Int("count", len(part)), aclsField("copied", part, false), aclsField("removed", part, true))
 	}
 	return errors.Join(errs...)
 }
 
-// confirm asks all brokers of the source before anything goes: one that lags behind the
-// others doesn't know their newest entries, and a DENY that goes for a moment opens a door.
-// Where one doesn't answer nothing goes.
-func (s *syncer) confirm(ctx context.Context, plan *aclPlan) error {
-	if plan.gone() && len(s.view.Brokers) == 0 {
+// confirmRemovals drops a planned removal unless every source broker confirms that the ACL is
+// gone. A lagging broker may not know a new ACL yet, and removing a DENY even briefly would grant
+// access.
+func (s *syncer) confirmRemovals(ctx context.Context, plan *aclPlan) error {
+	if plan.hasRemovals() && len(s.view.Brokers) == 0 {
 		plan.keepAll()
-		return fmt.Errorf("%w: it names no brokers", errACLsStay)
+		return fmt.Errorf("%w: the source lists no brokers", errRemovalUnconfirmed)
 	}
 	for _, b := range s.view.Brokers {
-		if !plan.gone() {
+		if !plan.hasRemovals() {
 			return nil
 		}
 		read, err := s.source.ACLsOf(ctx, b)
 		if err != nil {
 			plan.keepAll()
-			return fmt.Errorf("%w: broker %d: %w", errACLsStay, b.ID, err)
+			return fmt.Errorf("%w: broker %d: %w", errRemovalUnconfirmed, b.ID, err)
 		}
 		plan.keep(sourceACLs(read))
 	}
 	return nil
 }
 
-var errACLsStay = errors.New("ACLs that the source seems to have no more stay, until all of its brokers say so")
+var errRemovalUnconfirmed = errors.New("ACLs are not removed until all source brokers confirm their deletion")
 
 func aclWeight(c messages.ACLChange) int {
 	return (len(c.Name) + len(c.Principal) + len(c.Host)) / syncACLUnit
 }
 
-// shownACLs names the first few.
-func shownACLs(key string, changes []messages.ACLChange, gone bool) zap.Field {
+// aclsField returns a log field with the first few added or removed ACLs.
+func aclsField(key string, changes []messages.ACLChange, gone bool) zap.Field {
 	var out []string
 	for _, c := range changes {
 		if c.Gone == gone && len(out) < syncACLsShown {
@@ -124,28 +123,26 @@ func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 	return out
 }
 
-// aclPlan is what a look at the source's ACLs leads to.
 type aclPlan struct {
-	changes []messages.ACLChange // in the order to make them
-	notes   []string             // entries that can't be copied
+	changes []messages.ACLChange // in the order in which they must be applied
+	notes   []string             // reasons why ACLs were skipped
 }
 
-// planACLs decides which entries are copied and which go. here is what there is on this
-// side, source all that the source has: an entry goes only if this mirror made it, the
-// rules still name it, and the source has it no more (OP-31). Entries about cluster
-// mirrors are each cluster's own.
-func planACLs(mirror string, rules config.ACLRules, here []metadata.StoredACL, source []messages.ACL) aclPlan {
+// planACLs decides which ACLs to copy and which to remove. An ACL is removed only if this mirror
+// copied it, the rules still select it, and the source no longer has it. ACLs on cluster mirror
+// resources are never synced.
+func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, source []messages.ACL) aclPlan {
 	var plan aclPlan
-	now := make(map[messages.ACL]*metadata.StoredACL, len(here))
-	for i := range here {
-		now[here[i].ACL] = &here[i]
+	now := make(map[messages.ACL]*metadata.StoredACL, len(local))
+	for i := range local {
+		now[local[i].ACL] = &local[i]
 	}
-	sees := make(map[messages.ACL]bool, len(source))
+	onSource := make(map[messages.ACL]bool, len(source))
 	for _, a := range source {
-		if sees[a] {
+		if onSource[a] {
 			continue
 		}
-		sees[a] = true
+		onSource[a] = true
 		if a.Type == messages.ACLClusterMirror || !rules.Match(a) {
 			continue
 		}
@@ -153,43 +150,42 @@ func planACLs(mirror string, rules config.ACLRules, here []metadata.StoredACL, s
 			plan.notes = append(plan.notes, fmt.Sprintf("%s: %v", a, err))
 			continue
 		}
-		if is := now[a]; is == nil || len(is.Mirrors) > 0 && !slices.Contains(is.Mirrors, mirror) {
+		if current := now[a]; current == nil || len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror) {
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a})
 		}
 	}
-	for i := range here {
-		a := &here[i]
-		if !sees[a.ACL] && a.Type != messages.ACLClusterMirror && slices.Contains(a.Mirrors, mirror) && rules.Match(a.ACL) {
+	for i := range local {
+		a := &local[i]
+		if !onSource[a.ACL] && a.Type != messages.ACLClusterMirror && slices.Contains(a.Mirrors, mirror) && rules.Match(a.ACL) {
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a.ACL, Gone: true})
 		}
 	}
-	// What closes a door comes before what opens one: on the way nobody may do what
-	// neither the old nor the new entries allow.
+	// Apply restrictions before grants, so that no intermediate state allows something that
+	// neither the old nor the new ACLs allow.
 	slices.SortFunc(plan.changes, func(a, b messages.ACLChange) int {
-		return cmp.Or(cmp.Compare(opens(a), opens(b)), a.Compare(b.ACL))
+		return cmp.Or(cmp.Compare(grantsAccess(a), grantsAccess(b)), a.Compare(b.ACL))
 	})
 	return plan
 }
 
-// opens is 1 for a change that gives a right, and 0 for one that takes one.
-func opens(c messages.ACLChange) int {
+// grantsAccess is a sort key: 1 for a change that widens access and 0 for one that restricts it.
+func grantsAccess(c messages.ACLChange) int {
 	if (c.Permission == messages.ACLAllow) != c.Gone {
 		return 1
 	}
 	return 0
 }
 
-// gone reports whether entries are to be removed.
-func (p *aclPlan) gone() bool {
+func (p *aclPlan) hasRemovals() bool {
 	return slices.ContainsFunc(p.changes, func(c messages.ACLChange) bool { return c.Gone })
 }
 
-// keepAll takes back every removal.
+// keepAll cancels all planned removals.
 func (p *aclPlan) keepAll() {
 	p.changes = slices.DeleteFunc(p.changes, func(c messages.ACLChange) bool { return c.Gone })
 }
 
-// keep takes back the removal of what the source has after all.
+// keep cancels the removal of the ACLs in source.
 func (p *aclPlan) keep(source []messages.ACL) {
 	has := make(map[messages.ACL]bool, len(source))
 	for _, a := range source {

@@ -17,8 +17,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// aclModel says, in its own words, whose each entry is: "" is the operator, who isn't one
-// of several.
+// aclModel is an independent model of ACL ownership. The owner "" is the operator, who never
+// shares an ACL with a mirror.
 type aclModel map[messages.ACL]map[string]bool
 
 func (m aclModel) follow(mirror string, match func(messages.ACL) bool, source map[messages.ACL]bool) {
@@ -41,28 +41,28 @@ func (m aclModel) follow(mirror string, match func(messages.ACL) bool, source ma
 }
 
 func (m aclModel) same(image *metadata.Image) error {
-	here := image.ACLs()
-	if len(here) != len(m) {
-		return fmt.Errorf("%d entries, want %d", len(here), len(m))
+	local := image.ACLs()
+	if len(local) != len(m) {
+		return fmt.Errorf("%d entries, want %d", len(local), len(m))
 	}
-	for _, s := range here {
+	for _, s := range local {
 		of, ok := m[s.ACL]
 		if !ok {
-			return fmt.Errorf("%s is too many", s.ACL)
+			return fmt.Errorf("unexpected ACL %s", s.ACL)
 		}
 		if of[""] != (len(s.Mirrors) == 0) {
-			return fmt.Errorf("%s is of %v, want %v", s.ACL, s.Mirrors, of)
+			return fmt.Errorf("%s is owned by %v, want %v", s.ACL, s.Mirrors, of)
 		}
 		for _, name := range s.Mirrors {
 			if !of[name] || len(of) != len(s.Mirrors) {
-				return fmt.Errorf("%s is of %v, want %v", s.ACL, s.Mirrors, of)
+				return fmt.Errorf("%s is owned by %v, want %v", s.ACL, s.Mirrors, of)
 			}
 		}
 	}
 	return nil
 }
 
-// aclUniverse is small, so that sources, mirrors and the operator meet.
+// aclUniverse returns few enough ACLs that mirrors and the operator often pick the same one.
 func aclUniverse() []messages.ACL {
 	var out []messages.ACL
 	for _, kind := range []messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLClusterMirror} {
@@ -82,10 +82,9 @@ func aclUniverse() []messages.ACL {
 	return out
 }
 
-// TestFollowACLsRandomly (OP-31): what two mirrors and an operator do in any order leaves
-// what the model says. A plan closes doors before it opens any, and what it has done needs
-// nothing more. An old plan, made of what was there before others came, does no harm.
-func TestFollowACLsRandomly(t *testing.T) {
+// Random changes by two mirrors and an operator must give the same ACLs as the model. Every plan
+// must restrict before it grants, be idempotent and leave nothing more to sync.
+func TestACLSyncMatchesModel(t *testing.T) {
 	universe := aclUniverse()
 	ruleTexts := []string{"*", "TOPIC", "TOPIC;a", "GROUP;*;*;DENY", "*;b;READ"}
 	for seed := range uint64(60) {
@@ -117,7 +116,7 @@ func TestFollowACLsRandomly(t *testing.T) {
 					}
 				}
 				text := ruleTexts[r.IntN(len(ruleTexts))]
-				what = name + " follows by " + text
+				what = name + " syncs with rules " + text
 				rules, err := config.CompileACLRules(messages.ParseList(text))
 				require.NoError(t, err)
 				var read []messages.ACL
@@ -125,8 +124,8 @@ func TestFollowACLsRandomly(t *testing.T) {
 					read = append(read, a)
 				}
 				plan := planACLs(name, rules, w.Image().ACLs(), read)
-				require.True(t, slices.IsSortedFunc(plan.changes, func(a, b messages.ACLChange) int { return opens(a) - opens(b) }))
-				// The answer for it may be lost, and it is sent again.
+				require.True(t, slices.IsSortedFunc(plan.changes, func(a, b messages.ACLChange) int { return grantsAccess(a) - grantsAccess(b) }))
+				// Sometimes send the command twice, as after a lost response.
 				for range 1 + r.IntN(2) {
 					w.mustSubmit(messages.FollowACLs{Mirror: name, Changes: plan.changes})
 				}
@@ -138,8 +137,8 @@ func TestFollowACLsRandomly(t *testing.T) {
 	}
 }
 
-// TestACLCommandsFitTheBus: a command of the longest texts, of which every character needs
-// escaping, is far below what a request between nodes may have, and so is the answer.
+// Commands and their responses fit into a bus message even with maximum-length strings in which
+// every character is escaped.
 func TestACLCommandsFitTheBus(t *testing.T) {
 	long := strings.Repeat("\x01", 4096)
 	changes := make([]messages.ACLChange, 2000)
@@ -148,7 +147,7 @@ func TestACLCommandsFitTheBus(t *testing.T) {
 		changes[i].Principal, changes[i].Host = "User:"+long[5:], fmt.Sprintf("%04d", i)+long[4:]
 	}
 	sum := 0
-	for part := range parts(changes, syncACLsAtOnce, aclWeight) {
+	for part := range chunks(changes, aclChunkSize, aclWeight) {
 		require.NoError(t, part[0].Check())
 		sum += len(part)
 		b, err := messages.ForwardedCommand{Command: messages.FollowACLs{Mirror: "m", Changes: part}}.Encode()
@@ -173,27 +172,27 @@ func TestPlanACLs(t *testing.T) {
 	odd.Operation, group.Type = 99, messages.ACLGroup
 	for _, tc := range []struct {
 		name   string
-		rules  string // default *
-		here   []metadata.StoredACL
+		rules  string // defaults to "*"
+		local  []metadata.StoredACL
 		source []messages.ACL
-		want   []string // +entry or -entry
+		want   []string // "+name" for an addition, "-name" for a removal
 		notes  int
 	}{
 		{name: "nothing"},
 		{name: "missing", source: []messages.ACL{actortest.ReadACL("t"), actortest.ReadACL("t")}, want: []string{"+t"}},
-		{name: "already copied", here: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")}, source: []messages.ACL{actortest.ReadACL("t")}},
-		{name: "an operator's", here: []metadata.StoredACL{of(actortest.ReadACL("t"))}, source: []messages.ACL{actortest.ReadACL("t")}},
-		{name: "another mirror's", here: []metadata.StoredACL{of(actortest.ReadACL("t"), "m0")}, source: []messages.ACL{actortest.ReadACL("t")}, want: []string{"+t"}},
-		{name: "D53 only what it made goes", want: []string{"-m", "-two"}, here: []metadata.StoredACL{
+		{name: "already copied", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")}, source: []messages.ACL{actortest.ReadACL("t")}},
+		{name: "owned by the operator", local: []metadata.StoredACL{of(actortest.ReadACL("t"))}, source: []messages.ACL{actortest.ReadACL("t")}},
+		{name: "owned by another mirror", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m0")}, source: []messages.ACL{actortest.ReadACL("t")}, want: []string{"+t"}},
+		{name: "only copied ACLs are removed", want: []string{"-m", "-two"}, local: []metadata.StoredACL{
 			of(actortest.ReadACL("m"), "m"), of(actortest.ReadACL("op")), of(actortest.ReadACL("other"), "m0"), of(actortest.ReadACL("two"), "m0", "m"),
 		}},
-		{name: "D30 of cluster mirrors", source: []messages.ACL{actortest.MirrorACL("there")}, here: []metadata.StoredACL{of(actortest.MirrorACL("here")), of(actortest.MirrorACL("odd"), "m")}},
+		{name: "cluster mirror ACLs are ignored", source: []messages.ACL{actortest.MirrorACL("there")}, local: []metadata.StoredACL{of(actortest.MirrorACL("here")), of(actortest.MirrorACL("odd"), "m")}},
 		{name: "rules", rules: "topic;a.*;read, GROUP;*;*;deny", source: []messages.ACL{actortest.ReadACL("ab"), actortest.ReadACL("b"), group, actortest.Denied(group)}, want: []string{"+DENY g", "+ab"}},
-		{name: "out of the rules by now", rules: "TOPIC;a.*", here: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.ReadACL("b"), "m")}, want: []string{"-a"}},
-		{name: "another pattern or host is another entry", here: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")},
+		{name: "no longer selected by the rules", rules: "TOPIC;a.*", local: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.ReadACL("b"), "m")}, want: []string{"-a"}},
+		{name: "another pattern or host is another entry", local: []metadata.StoredACL{of(actortest.ReadACL("t"), "m")},
 			source: []messages.ACL{{Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: "t", Principal: "User:a", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLAllow}}, want: []string{"-t", "+t"}},
-		{name: "of a newer Kafka", source: []messages.ACL{odd, actortest.ReadACL("t")}, want: []string{"+t"}, notes: 1},
-		{name: "doors are closed first", here: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.Denied(actortest.ReadACL("b")), "m")},
+		{name: "unknown operation", source: []messages.ACL{odd, actortest.ReadACL("t")}, want: []string{"+t"}, notes: 1},
+		{name: "restrictions come before grants", local: []metadata.StoredACL{of(actortest.ReadACL("a"), "m"), of(actortest.Denied(actortest.ReadACL("b")), "m")},
 			source: []messages.ACL{actortest.ReadACL("c"), actortest.Denied(actortest.ReadACL("d"))}, want: []string{"-a", "+DENY d", "-DENY b", "+c"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -202,7 +201,7 @@ func TestPlanACLs(t *testing.T) {
 			}
 			rules, err := config.CompileACLRules(messages.ParseList(tc.rules))
 			require.NoError(t, err)
-			plan := planACLs("m", rules, tc.here, tc.source)
+			plan := planACLs("m", rules, tc.local, tc.source)
 			var got []string
 			for _, c := range plan.changes {
 				text := "+"
@@ -224,7 +223,7 @@ func TestPlanACLs(t *testing.T) {
 	plan.keep([]messages.ACL{actortest.ReadACL("b"), actortest.ReadACL("c")})
 	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("c")}}, plan.changes)
 	s := &syncer{view: &SourceView{}}
-	require.ErrorIs(t, s.confirm(t.Context(), &plan), errACLsStay, "nobody has said so")
+	require.ErrorIs(t, s.confirmRemovals(t.Context(), &plan), errRemovalUnconfirmed, "no broker has confirmed the removal")
 	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("c")}}, plan.changes)
-	require.NoError(t, s.confirm(t.Context(), &plan))
+	require.NoError(t, s.confirmRemovals(t.Context(), &plan))
 }

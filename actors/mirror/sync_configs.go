@@ -18,31 +18,30 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// syncConfigsAtOnce is how many topics one request to the source asks about.
-const syncConfigsAtOnce = 500
+// configChunkSize is the maximum number of topics per DescribeConfigs request and per command.
+const configChunkSize = 500
 
-// topicConfigs copies configs of topics (spec: metadata-sync.md, Topic configs): one
-// change for all of them.
-func (s *syncer) topicConfigs(ctx context.Context, topics []*metadata.Topic) error {
-	mi := s.outside.Image().Mirror(s.mirror)
+// syncTopicConfigs copies the configs of the given topics from the source.
+func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic) error {
+	mi := s.host.Image().Mirror(s.mirror)
 	if mi == nil {
 		return nil
 	}
 	read := map[string]fetch.TopicConfigs{}
-	for part := range slices.Chunk(topicNames(topics), syncConfigsAtOnce) {
-		some, err := s.source.TopicConfigs(ctx, part)
+	for part := range slices.Chunk(topicNames(topics), configChunkSize) {
+		subset, err := s.source.TopicConfigs(ctx, part)
 		if err != nil {
 			return err
 		}
-		maps.Copy(read, some)
+		maps.Copy(read, subset)
 	}
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
-		if s.told.first(n.topic + "\x00" + n.text) {
-			s.log.Warn("topic config isn't copied", zap.String(messages.FieldTopic, n.topic), zap.String("reason", n.text))
+		if s.logged.first(n.topic + "\x00" + n.text) {
+			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("reason", n.text))
 		}
 	}
-	if len(plan.changes) > 0 { // of these topics, not of some that were made meanwhile
+	if len(plan.changes) > 0 { // verify that the topics were not recreated in the meantime
 		replaced, err := s.replaced(ctx, changedNames(plan.changes))
 		if err != nil {
 			return err
@@ -51,8 +50,8 @@ func (s *syncer) topicConfigs(ctx context.Context, topics []*metadata.Topic) err
 	}
 	changes, err := s.withoutHeld(ctx, plan.changes)
 	errs := append(plan.errs, err)
-	for part := range parts(changes, syncConfigsAtOnce, func(r messages.ResourceChange) int { return len(r.Changes) }) {
-		errs = append(errs, actors.OutcomeError(s.outside.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part})))
+	for part := range chunks(changes, configChunkSize, func(r messages.ResourceChange) int { return len(r.Changes) }) {
+		errs = append(errs, actors.OutcomeError(s.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part})))
 	}
 	return errors.Join(errs...)
 }
@@ -61,7 +60,7 @@ func (s *syncer) topicConfigs(ctx context.Context, topics []*metadata.Topic) err
 func (s *syncer) withoutHeld(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
 	var tps []messages.TopicPartition
 	for _, c := range changes {
-		if t := s.outside.Image().Topic(c.Name); t != nil {
+		if t := s.host.Image().Topic(c.Name); t != nil {
 			for i := range t.Partitions {
 				tps = append(tps, messages.TopicPartition{Topic: t.Name, Partition: int32(i)})
 			}
@@ -70,7 +69,7 @@ func (s *syncer) withoutHeld(ctx context.Context, changes []messages.ResourceCha
 	if len(tps) == 0 {
 		return nil, nil
 	}
-	states, err := s.outside.States(ctx, s.mirror, tps)
+	states, err := s.host.States(ctx, s.mirror, tps)
 	if err != nil {
 		return nil, fmt.Errorf("look for held partitions: %w", err)
 	}
@@ -97,16 +96,14 @@ func topicNames(topics []*metadata.Topic) []string {
 	return out
 }
 
-// configsPlan is what a look at the source's topic configs leads to.
 type configsPlan struct {
 	changes []messages.ResourceChange
-	notes   []topicNote // keys that can't be copied
-	errs    []error     // topics whose configs aren't known
+	notes   []topicNote // reasons why configs were skipped
+	errs    []error     // errors of topics whose configs could not be read
 }
 
-// planTopicConfigs decides which configs of active topics are set and removed. read
-// is what the source has set on them; a topic that it lacks is left alone, and so is
-// one that the source doesn't tell about.
+// planTopicConfigs decides which configs to set and delete, given those read from the source.
+// Topics that are missing or unreadable on the source stay unchanged.
 func planTopicConfigs(topics []*metadata.Topic, mirror map[string]string, read map[string]fetch.TopicConfigs) configsPlan {
 	var plan configsPlan
 	for _, t := range topics {
@@ -131,8 +128,8 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 	cleanupKnown := !slices.ContainsFunc(read.Hidden, config.ControlsCleanup)
 	for _, key := range slices.Sorted(maps.Keys(source)) {
 		value := source[key]
-		is, has := t.Configs[key]
-		if has && is == value || config.CopyExcluded(mirror, key) {
+		current, has := t.Configs[key]
+		if has && current == value || config.CopyExcluded(mirror, key) {
 			continue
 		}
 		if err := checkCopiedConfig(key, value); err != nil {
@@ -141,10 +138,10 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 			continue
 		}
 		if has && !follow {
-			if value = withoutReduction(key, is, value); value != source[key] {
+			if value = withoutReduction(key, current, value); value != source[key] {
 				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], config.MirrorLogStartFollow)})
 			}
-			if value == is {
+			if value == current {
 				continue
 			}
 		}
@@ -169,13 +166,14 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 		return
 	}
 	if err := wouldBeValid(now); err != nil {
-		p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("no config of the topic is copied now: %v", err)})
+		p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("skipping all configs of the topic, because the result would be invalid: %v", err)})
 		return
 	}
 	p.changes = append(p.changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: changes})
 }
 
-// wouldBeValid checks values against each other; keys of another build don't count.
+// wouldBeValid validates a complete set of topic configs, ignoring keys that this build does not
+// know.
 func wouldBeValid(now map[string]string) error {
 	known := maps.Clone(now)
 	maps.DeleteFunc(known, func(key, _ string) bool { return config.Topic().Lookup(key) == nil })

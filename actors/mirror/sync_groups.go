@@ -21,18 +21,15 @@ import (
 )
 
 const (
-	// syncGroupsAtOnce is how many groups go through the steps together: so many are in
-	// memory, and in one request.
-	syncGroupsAtOnce = 200
-	// syncGroupParts is how many such parts are on their way at a time.
-	syncGroupParts = 4
-	// syncAskTimeout bounds one request to a node of this cluster.
-	syncAskTimeout = 20 * time.Second
-	// syncErrorsShown is how many errors of groups a log line has.
+	// groupChunkSize is the number of groups that are read and committed together.
+	groupChunkSize        = 200
+	groupChunkParallelism = 4
+	peerQueryTimeout      = 20 * time.Second
+	// syncErrorsShown is the maximum number of group errors in a log line.
 	syncErrorsShown = 5
 )
 
-// groupErrors gathers the errors of groups; some are shown for many alike.
+// groupErrors counts errors and keeps the first few as examples.
 type groupErrors struct {
 	count int
 	shown []error
@@ -60,10 +57,9 @@ func (e *groupErrors) join() error {
 	return fmt.Errorf("%d failures, such as: %w", e.count, errors.Join(e.shown...))
 }
 
-// groups copies offsets of consumer groups (spec: metadata-sync.md, Consumer group
-// offsets). A group whose offsets can't be copied costs no other group its own.
-func (s *syncer) groups(ctx context.Context, topics []*metadata.Topic) error {
-	mi := s.outside.Image().Mirror(s.mirror)
+// syncGroups copies consumer group offsets. A failure in one group does not affect the others.
+func (s *syncer) syncGroups(ctx context.Context, topics []*metadata.Topic) error {
+	mi := s.host.Image().Mirror(s.mirror)
 	if mi == nil {
 		return nil
 	}
@@ -72,19 +68,19 @@ func (s *syncer) groups(ctx context.Context, topics []*metadata.Topic) error {
 		return err
 	}
 	var errs groupErrors
-	listed, err := s.list(ctx)
-	errs.add(err) // groups of the brokers that answered come anyway
+	listed, err := s.listGroups(ctx)
+	errs.add(err) // continue with the groups of the brokers that responded
 	names := consumerGroups(listed, include, exclude)
 	active := map[string]struct{}{}
 	for _, t := range topics {
 		active[t.Name] = struct{}{}
 	}
-	errs.merge(inParts(names, func(part []string, errs *groupErrors) { s.groupPart(ctx, part, active, errs) }))
+	errs.merge(forEachChunk(names, func(part []string, errs *groupErrors) { s.syncGroupChunk(ctx, part, active, errs) }))
 	return errs.join()
 }
 
-// list is the groups of the source, asked once in a cycle.
-func (s *syncer) list(ctx context.Context) ([]fetch.SourceGroup, error) {
+// listGroups lists the source's groups and caches the result for this round.
+func (s *syncer) listGroups(ctx context.Context) ([]fetch.SourceGroup, error) {
 	if s.listed != nil {
 		return s.listed, nil
 	}
@@ -106,11 +102,11 @@ func groupPatterns(mi *metadata.Mirror) (include, exclude *messages.Patterns, er
 	return include, exclude, nil
 }
 
-// inParts hands parts of names to f, some at the same time, and waits.
-func inParts(names []string, f func(part []string, errs *groupErrors)) groupErrors {
-	all := make([]groupErrors, (len(names)+syncGroupsAtOnce-1)/syncGroupsAtOnce)
-	actors.Parallel(len(all), syncGroupParts, func(i int) {
-		f(names[i*syncGroupsAtOnce:min(len(names), (i+1)*syncGroupsAtOnce)], &all[i])
+// forEachChunk calls f concurrently for chunks of names and merges the errors.
+func forEachChunk(names []string, f func(part []string, errs *groupErrors)) groupErrors {
+	all := make([]groupErrors, (len(names)+groupChunkSize-1)/groupChunkSize)
+	actors.Parallel(len(all), groupChunkParallelism, func(i int) {
+		f(names[i*groupChunkSize:min(len(names), (i+1)*groupChunkSize)], &all[i])
 	})
 	var errs groupErrors
 	for _, e := range all {
@@ -119,8 +115,9 @@ func inParts(names []string, f func(part []string, errs *groupErrors)) groupErro
 	return errs
 }
 
-// groupPart copies the offsets of some groups.
-func (s *syncer) groupPart(ctx context.Context, names []string, active map[string]struct{}, errs *groupErrors) {
+// syncGroupChunk reads the groups' offsets from the source, clamps them to the local logs and
+// commits them.
+func (s *syncer) syncGroupChunk(ctx context.Context, names []string, active map[string]struct{}, errs *groupErrors) {
 	if ctx.Err() != nil {
 		errs.add(context.Cause(ctx))
 		return
@@ -146,19 +143,19 @@ func (s *syncer) groupPart(ctx context.Context, names []string, active map[strin
 	}
 	sorted := slices.Sorted(maps.Keys(topics))
 	ranges := s.ranges(ctx, sorted, errs)
-	here := s.groupsHere(ctx, slices.Sorted(maps.Keys(source)), sorted, errs)
+	local := s.localGroups(ctx, slices.Sorted(maps.Keys(source)), sorted, errs)
 	var follow []*pb.GroupOffsets
 	for _, name := range slices.Sorted(maps.Keys(source)) {
 		s.round.noteSkipped(maps.Keys(source[name].Offsets), ranges)
-		if g := planGroup(name, source[name].Offsets, ranges, here[name]); g != nil {
+		if g := planGroup(name, source[name].Offsets, ranges, local[name]); g != nil {
 			follow = append(follow, g)
 		}
 	}
-	s.follow(ctx, follow, errs)
+	s.commitOffsets(ctx, follow, errs)
 }
 
-// ranges asks the leaders of topics how far their logs reach. Partitions of those that
-// don't answer are missing, and so are topics that the source has replaced.
+// ranges requests the offset ranges of the topics' local logs from their leaders. It omits
+// partitions whose leader does not respond, and topics that were recreated on the source.
 func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
 	replaced, err := s.replaced(ctx, topics)
 	if err != nil {
@@ -167,7 +164,7 @@ func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors)
 	}
 	topics = slices.DeleteFunc(slices.Clone(topics), func(name string) bool { return replaced[name] })
 	nodes := map[messages.NodeID]struct{}{}
-	image := s.outside.Image()
+	image := s.host.Image()
 	for _, name := range topics {
 		if t := image.Topic(name); t != nil {
 			for _, p := range t.Partitions {
@@ -180,7 +177,7 @@ func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors)
 	out := map[messages.TopicPartition]logRange{}
 	query := &pb.Query{Query: &pb.Query_PartitionRanges{PartitionRanges: &pb.PartitionRangesQuery{Mirror: s.mirror, Topics: topics}}}
 	for node := range nodes {
-		res, err := s.ask(ctx, node, actors.NodeActor, query)
+		res, err := s.query(ctx, node, actors.NodeActor, query)
 		errs.add(err)
 		for _, r := range res.GetPartitionRanges().GetRanges() {
 			tp := messages.TopicPartition{Topic: r.GetTopic(), Partition: r.GetPartition()}
@@ -190,14 +187,14 @@ func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors)
 	return out
 }
 
-// groupsHere is what the coordinators of this cluster know of groups; one that doesn't
-// answer leaves its groups out, and they are left alone in this cycle.
-func (s *syncer) groupsHere(ctx context.Context, names, topics []string, errs *groupErrors) map[string]*groupHere {
-	out := map[string]*groupHere{}
-	for node, some := range s.byCoordinator(ctx, names, errs) {
+// localGroups requests the groups' state from this cluster's coordinators. Groups whose
+// coordinator does not respond are omitted, so this round skips them.
+func (s *syncer) localGroups(ctx context.Context, names, topics []string, errs *groupErrors) map[string]*localGroup {
+	out := map[string]*localGroup{}
+	for node, subset := range s.byCoordinator(ctx, names, errs) {
 		var list []*pb.GroupOffsets
 		err := actors.RetryUntilReady(ctx, s.wall, func() error {
-			res, err := s.ask(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupOffsets{GroupOffsets: &pb.GroupOffsetsQuery{Groups: some, Topics: topics}}})
+			res, err := s.query(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupOffsets{GroupOffsets: &pb.GroupOffsetsQuery{Groups: subset, Topics: topics}}})
 			list = res.GetGroupOffsets().GetGroups()
 			for _, g := range list {
 				if err == nil {
@@ -210,7 +207,7 @@ func (s *syncer) groupsHere(ctx context.Context, names, topics []string, errs *g
 			if g.GetStatus().GetCode() != pb.Code_CODE_OK {
 				continue
 			}
-			h := &groupHere{live: g.GetLive() || g.GetType() == groups.TypeShare, offsets: map[messages.TopicPartition]int64{}}
+			h := &localGroup{live: g.GetLive() || g.GetType() == groups.TypeShare, offsets: map[messages.TopicPartition]int64{}}
 			for _, o := range g.GetOffsets() {
 				h.offsets[messages.TopicPartition{Topic: o.GetTopic(), Partition: o.GetPartition()}] = o.GetOffset()
 			}
@@ -221,31 +218,31 @@ func (s *syncer) groupsHere(ctx context.Context, names, topics []string, errs *g
 	return out
 }
 
-// follow has the coordinators of this cluster commit.
-func (s *syncer) follow(ctx context.Context, follow []*pb.GroupOffsets, errs *groupErrors) {
+// commitOffsets sends the planned offsets to this cluster's group coordinators.
+func (s *syncer) commitOffsets(ctx context.Context, follow []*pb.GroupOffsets, errs *groupErrors) {
 	byName := map[string]*pb.GroupOffsets{}
 	for _, g := range follow {
 		byName[g.GetGroup()] = g
 	}
-	for node, some := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
+	for node, subset := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
 		q := &pb.FollowGroups{Mirror: s.mirror}
-		for _, name := range some {
+		for _, name := range subset {
 			q.Groups = append(q.Groups, byName[name])
 		}
-		res, err := s.ask(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_FollowGroups{FollowGroups: q}})
+		res, err := s.query(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_FollowGroups{FollowGroups: q}})
 		errs.add(err)
 		for _, g := range res.GetFollowedGroups().GetGroups() {
 			if err := bus.StatusError(g.GetStatus()); err != nil {
 				errs.add(fmt.Errorf("group %s: %w", g.GetGroup(), err))
 			}
 			if g.GetMoved() {
-				s.log.Debug("group moves by itself here", zap.String("group", g.GetGroup()))
+				s.log.Debug("skipping offset sync for a group that is in use on this cluster", zap.String("group", g.GetGroup()))
 			}
 		}
 	}
 }
 
-// byCoordinator sorts names of groups by the node that coordinates them.
+// byCoordinator partitions group names by their coordinator's node.
 func (s *syncer) byCoordinator(ctx context.Context, names []string, errs *groupErrors) map[messages.NodeID][]string {
 	out := map[messages.NodeID][]string{}
 	if len(names) == 0 {
@@ -267,13 +264,12 @@ func (s *syncer) byCoordinator(ctx context.Context, names []string, errs *groupE
 	return out
 }
 
-// offsetsTopic is the internal topic of the groups, which is created if it isn't there.
 func (s *syncer) offsetsTopic(ctx context.Context) (*metadata.Topic, error) {
-	return actors.InternalTopics{Image: s.outside.Image, Submit: s.outside.Submit, Clock: s.wall}.Ensure(ctx, s.who, messages.ConsumerOffsetsTopic)
+	return actors.InternalTopics{Image: s.host.Image, Submit: s.host.Submit, Clock: s.wall}.Ensure(ctx, s.who, messages.ConsumerOffsetsTopic)
 }
 
-func (s *syncer) ask(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, syncAskTimeout, messages.ErrTimedOut)
+func (s *syncer) query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, peerQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	return s.peers.Query(ctx, node, actor, q)
 }

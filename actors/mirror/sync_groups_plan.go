@@ -10,16 +10,15 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// logRange is the extent of a local log, and the local epochs at its ends, NoEpoch if
-// not known.
+// logRange is the offset range of a local log with the leader epochs at both ends, which are
+// NoEpoch if unknown.
 type logRange struct {
 	start, end           int64
 	startEpoch, endEpoch int32
 }
 
-// clamp is the position to commit for one that was committed on the source (spec:
-// metadata-sync.md, Consumer group offsets): within the local log, with the local
-// log's epoch where it isn't the source's position any more.
+// clamp limits a source offset to the local log. An offset that has to be moved gets the local
+// leader epoch and loses its metadata.
 func (r logRange) clamp(c fetch.CommittedOffset) fetch.CommittedOffset {
 	switch {
 	case c.Offset > r.end:
@@ -31,30 +30,30 @@ func (r logRange) clamp(c fetch.CommittedOffset) fetch.CommittedOffset {
 	}
 }
 
-// groupHere is what is known of a group on this side.
-type groupHere struct {
-	live    bool // it has members here, or is a share group
+// localGroup is the state of a group in this cluster.
+type localGroup struct {
+	live    bool // the group has members or is a share group, so it must not be overwritten
 	offsets map[messages.TopicPartition]int64
 }
 
-// planGroup is what a group is to commit here; nil for nothing. here is nil if nothing
-// is known of the group on this side.
-func planGroup(group string, source map[messages.TopicPartition]fetch.CommittedOffset, ranges map[messages.TopicPartition]logRange, here *groupHere) *pb.GroupOffsets {
-	if here == nil || here.live {
+// planGroup returns the offsets to commit for a group, or nil if there are none. local is nil if
+// the group's state in this cluster could not be read.
+func planGroup(group string, source map[messages.TopicPartition]fetch.CommittedOffset, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
+	if local == nil || local.live {
 		return nil
 	}
 	out := &pb.GroupOffsets{Group: group}
 	for tp, c := range source {
 		r, ok := ranges[tp]
 		if !ok || c.Offset < 0 {
-			continue // no local log, or nothing committed: that isn't offset 0
+			continue // there is no local log, or the group has no committed offset
 		}
-		was, committed := here.offsets[tp]
+		before, committed := local.offsets[tp]
 		if !committed {
-			was = messages.NoOffset
+			before = messages.NoOffset
 		}
 		c = r.clamp(c)
-		out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: c.Offset, LeaderEpoch: c.LeaderEpoch, Metadata: c.Metadata, Was: was})
+		out.Offsets = append(out.Offsets, &pb.GroupOffset{Topic: tp.Topic, Partition: tp.Partition, Offset: c.Offset, LeaderEpoch: c.LeaderEpoch, Metadata: c.Metadata, Was: before})
 	}
 	if len(out.Offsets) == 0 {
 		return nil
@@ -65,8 +64,8 @@ func planGroup(group string, source map[messages.TopicPartition]fetch.CommittedO
 	return out
 }
 
-// consumerGroups are the names of groups that take part, in order. Every type but
-// share groups commits ordinary offsets, including streams groups (KIP-1071).
+// consumerGroups returns the sorted names of the groups to sync. Every type except share groups
+// commits ordinary offsets, including streams groups (KIP-1071).
 func consumerGroups(listed []fetch.SourceGroup, include, exclude *messages.Patterns) []string {
 	var out []string
 	for _, g := range listed {

@@ -12,8 +12,7 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// C19, D28: an offset of the source within the local log, at its ends, and outside.
-func TestC19D28Clamp(t *testing.T) {
+func TestOffsetsAreClampedToLocalLog(t *testing.T) {
 	rows := []struct{ start, end, source, want int64 }{
 		{0, 40, 90, 40}, {0, 100, 90, 90}, {50, 100, 10, 50}, {0, 0, 100, 0}, {100, 100, 30, 100}, {0, 100, 100, 100}, {0, 100, 0, 0}, {50, 100, 50, 50},
 	}
@@ -37,9 +36,9 @@ func TestPlanGroup(t *testing.T) {
 	}
 	ranges := map[messages.TopicPartition]logRange{actortest.TP("t", 0): {end: 10}, actortest.TP("t", 1): {end: 10}, actortest.TP("t", 2): {end: 10}}
 	require.Nil(t, planGroup("g", source, ranges, nil), "nothing is known of the group")
-	require.Nil(t, planGroup("g", source, ranges, &groupHere{live: true}))
-	require.Nil(t, planGroup("g", source, nil, &groupHere{}), "no local log")
-	got := planGroup("g", source, ranges, &groupHere{offsets: map[messages.TopicPartition]int64{actortest.TP("t", 2): 0}})
+	require.Nil(t, planGroup("g", source, ranges, &localGroup{live: true}))
+	require.Nil(t, planGroup("g", source, nil, &localGroup{}), "no local log")
+	got := planGroup("g", source, ranges, &localGroup{offsets: map[messages.TopicPartition]int64{actortest.TP("t", 2): 0}})
 	require.Equal(t, []*pb.GroupOffset{{Topic: "t", Offset: 0, LeaderEpoch: -1, Was: -1}, {Topic: "t", Partition: 2, Offset: 5, Was: 0}}, got.Offsets)
 }
 

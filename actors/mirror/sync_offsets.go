@@ -33,14 +33,14 @@ const (
 // and source connection, so slow config or ACL requests do not delay it. Rounds never
 // overlap: an older round could otherwise overwrite the offsets of a newer one.
 type offsetSync struct {
-	mirror  string
-	outside Host
-	clock   clock.Clock
+	mirror string
+	host   Host
+	clock  clock.Clock
 	// basis is the template for a round, from the latest refresh; nil before the first.
 	basis atomic.Pointer[syncer]
 	// requests start a round now. The channel that was sent is closed when it has ended.
 	requests    chan chan struct{}
-	unreachable atomic.Bool // in the latest round
+	unreachable atomic.Bool // the source did not respond in the latest round
 	// freshness is nil while this node does not coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
 }
@@ -57,7 +57,7 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 	var pauseMin time.Duration
 	tick := make(chan struct{}, 1)
 	for ctx.Err() == nil {
-		mi := o.outside.Image().Mirror(o.mirror)
+		mi := o.host.Image().Mirror(o.mirror)
 		wait, due := offsetSyncTick, false
 		if mi != nil {
 			interval := time.Duration(config.MirrorValues(mi.Configs).Int64(config.MirrorGroupsSyncInterval)) * time.Millisecond
@@ -107,7 +107,7 @@ func (o *offsetSync) queued() (waiting []chan struct{}) {
 
 // round copies offsets once, if this node can, and returns the least pause before the next round.
 func (o *offsetSync) round(ctx context.Context, source *fetch.Source) (pause time.Duration, ran bool) {
-	if !o.outside.Coordinates(o.mirror) {
+	if !o.host.Coordinates(o.mirror) {
 		o.freshness.Store(nil)
 		return 0, false
 	}
@@ -128,8 +128,8 @@ func (o *offsetSync) round(ctx context.Context, source *fetch.Source) (pause tim
 	if !reachable {
 		return 0, true
 	}
-	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.groups(ctx, topics) })
-	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error { return s.shareGroups(ctx, topics) })
+	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.syncGroups(ctx, topics) })
+	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error { return s.syncShareGroups(ctx, topics) })
 	if consumers && shares {
 		o.completed(began, topics, s.round)
 	}
@@ -158,7 +158,7 @@ func (r *offsetRound) noteSkipped(committed iter.Seq[messages.TopicPartition], r
 func (o *offsetSync) completed(began time.Time, topics []*metadata.Topic, round *offsetRound) {
 	next := &offsetFreshness{mirror: began, topics: map[string]time.Time{}}
 	if last := o.freshness.Load(); last != nil {
-		image := o.outside.Image()
+		image := o.host.Image()
 		for name, at := range last.topics {
 			if t := image.Topic(name); t != nil && t.Mirror == o.mirror {
 				next.topics[name] = at
@@ -199,24 +199,26 @@ func (o *offsetSync) final(ctx context.Context) {
 			pending = append(pending, t)
 		}
 	}
-	s.runTask(ctx, SyncTopicConfigs, func(ctx context.Context) error { return s.topicConfigs(ctx, pending) })
+	s.runTask(ctx, SyncTopicConfigs, func(ctx context.Context) error { return s.syncTopicConfigs(ctx, pending) })
 	select {
 	case <-done:
 	case <-ctx.Done():
 	}
 }
 
-// SyncOffsets serves the final sync of a stop on the mirror's coordinator.
+// SyncOffsets syncs a mirror's group offsets immediately and returns their age per topic. If ctx
+// ends first, it returns the ages from earlier rounds. It fails with [messages.ErrNotLeader]
+// unless this node coordinates the mirror.
 func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOffsets, error) {
 	h := ms.handle(mirror)
-	if h == nil || !ms.config.Outside.Coordinates(mirror) {
+	if h == nil || !ms.config.Host.Coordinates(mirror) {
 		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requested := ms.config.Clock.Now()
 	// The Kafka client does not return at once if ctx ends while it sets up a connection.
-	ms.helpers.Go(func() {
+	ms.workers.Go(func() {
 		defer cancel()
 		h.offsets.final(ctx)
 	})
@@ -235,10 +237,10 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOf
 // mirror that this node coordinates and that has a topic that is not stopped.
 func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 	out := map[string]time.Duration{}
-	image := ms.config.Outside.Image()
+	image := ms.config.Host.Image()
 	for _, mi := range image.Mirrors() {
 		h := ms.handle(mi.Name)
-		if h == nil || !ms.config.Outside.Coordinates(mi.Name) {
+		if h == nil || !ms.config.Host.Coordinates(mi.Name) {
 			continue
 		}
 		f := h.offsets.freshness.Load()

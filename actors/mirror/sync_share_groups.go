@@ -17,10 +17,10 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// shareGroups copies start offsets of share groups (spec: metadata-sync.md, Share
-// groups). A source that has none, because it is too old, is told about once.
-func (s *syncer) shareGroups(ctx context.Context, topics []*metadata.Topic) error {
-	mi := s.outside.Image().Mirror(s.mirror)
+// syncShareGroups copies the start offsets of share groups. It warns once if the source does not
+// support them.
+func (s *syncer) syncShareGroups(ctx context.Context, topics []*metadata.Topic) error {
+	mi := s.host.Image().Mirror(s.mirror)
 	if mi == nil {
 		return nil
 	}
@@ -29,7 +29,7 @@ func (s *syncer) shareGroups(ctx context.Context, topics []*metadata.Topic) erro
 		return err
 	}
 	var errs groupErrors
-	listed, err := s.list(ctx)
+	listed, err := s.listGroups(ctx)
 	errs.add(err)
 	var names []string
 	for _, g := range listed {
@@ -37,15 +37,15 @@ func (s *syncer) shareGroups(ctx context.Context, topics []*metadata.Topic) erro
 			names = append(names, g.Name)
 		}
 	}
-	if len(names) == 0 && !s.told.first("share group support") {
+	if len(names) == 0 && !s.logged.first("share group support") {
 		return errs.join()
 	}
 	switch knows, err := s.source.KnowsShareGroups(ctx, s.view.Brokers); {
 	case err != nil:
 		return err
 	case !knows:
-		if s.told.first("share groups") {
-			s.log.Warn("offsets of share groups aren't copied: the source doesn't tell them (Kafka does from 4.0 on)")
+		if s.logged.first("share groups") {
+			s.log.Warn("share group offsets are not synced because the source does not support them")
 		}
 		return nil
 	}
@@ -54,12 +54,11 @@ func (s *syncer) shareGroups(ctx context.Context, topics []*metadata.Topic) erro
 	for _, t := range topics {
 		active[t.Name] = struct{}{}
 	}
-	errs.merge(inParts(slices.Compact(names), func(part []string, errs *groupErrors) { s.sharePart(ctx, part, active, errs) }))
+	errs.merge(forEachChunk(slices.Compact(names), func(part []string, errs *groupErrors) { s.syncShareChunk(ctx, part, active, errs) }))
 	return errs.join()
 }
 
-// sharePart copies the offsets of some share groups.
-func (s *syncer) sharePart(ctx context.Context, names []string, active map[string]struct{}, errs *groupErrors) {
+func (s *syncer) syncShareChunk(ctx context.Context, names []string, active map[string]struct{}, errs *groupErrors) {
 	source := map[string]map[messages.TopicPartition]int64{}
 	topics := map[string]struct{}{}
 	for name, g := range s.source.ShareGroupsOffsets(ctx, names) {
@@ -79,23 +78,23 @@ func (s *syncer) sharePart(ctx context.Context, names []string, active map[strin
 	}
 	sorted := slices.Sorted(maps.Keys(topics))
 	ranges := s.ranges(ctx, sorted, errs)
-	for node, some := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(source)), errs) {
+	for node, subset := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(source)), errs) {
 		q := &pb.FollowGroups{Mirror: s.mirror}
-		for _, name := range some {
+		for _, name := range subset {
 			s.round.noteSkipped(maps.Keys(source[name]), ranges)
 			if g := planShare(name, source[name], ranges); g != nil {
 				q.Groups = append(q.Groups, g)
 			}
 		}
-		errs.add(actors.RetryUntilReady(ctx, s.wall, func() error { return s.followShares(ctx, node, q) }))
+		errs.add(actors.RetryUntilReady(ctx, s.wall, func() error { return s.commitShareOffsets(ctx, node, q) }))
 	}
 }
 
-func (s *syncer) followShares(ctx context.Context, node messages.NodeID, q *pb.FollowGroups) error {
+func (s *syncer) commitShareOffsets(ctx context.Context, node messages.NodeID, q *pb.FollowGroups) error {
 	if len(q.GetGroups()) == 0 {
 		return nil
 	}
-	res, err := s.ask(ctx, node, actors.SharesActor, &pb.Query{Query: &pb.Query_FollowShareGroups{FollowShareGroups: q}})
+	res, err := s.query(ctx, node, actors.SharesActor, &pb.Query{Query: &pb.Query_FollowShareGroups{FollowShareGroups: q}})
 	if err != nil {
 		return err
 	}
@@ -104,18 +103,19 @@ func (s *syncer) followShares(ctx context.Context, node messages.NodeID, q *pb.F
 		if err := bus.StatusError(g.GetStatus()); err != nil {
 			errs.add(fmt.Errorf("share group %s: %w", g.GetGroup(), err))
 		}
-		if g.GetMoved() && s.told.first("share group "+g.GetGroup()) {
-			s.log.Warn("offsets of a share group aren't copied: here the name is another kind of group's", zap.String("group", g.GetGroup()))
+		if g.GetMoved() && s.logged.first("share group "+g.GetGroup()) {
+			s.log.Warn("skipping a share group because a local group of another type has the same name", zap.String("group", g.GetGroup()))
 		}
 	}
 	return errs.join()
 }
 
-// planShare is where a share group is to begin here; nil for nothing.
+// planShare returns a share group's start offsets clamped to the local logs, or nil if there are
+// none.
 func planShare(group string, source map[messages.TopicPartition]int64, ranges map[messages.TopicPartition]logRange) *pb.GroupOffsets {
 	committed := map[messages.TopicPartition]fetch.CommittedOffset{}
 	for tp, start := range source {
 		committed[tp] = fetch.CommittedOffset{Offset: start, LeaderEpoch: messages.NoEpoch}
 	}
-	return planGroup(group, committed, ranges, &groupHere{})
+	return planGroup(group, committed, ranges, &localGroup{})
 }

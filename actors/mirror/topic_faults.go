@@ -11,29 +11,26 @@ import (
 	"kagami/messages"
 )
 
-// suspect is a topic whose partitions have failed, or are about to, because of
-// something that only people can end.
+// suspect tracks a topic with a reported fault until a refresh confirms or clears the fault.
 type suspect struct {
-	decides int64 // number of the first refresh that can say that it is over
-	loop    bool  // the source may mirror it (OP-35): refreshes look
+	clearableFrom int64 // first refresh cycle that may clear the fault
+	loop          bool  // refreshes must check for a mirror loop
 }
 
-// suspect notes a topic for the refreshes to come. Without loop a worker saw the
-// topic made anew; the next refresh may still be of the same moment, so the one
-// after it decides.
-func (m *mirror) suspect(msg mirrorSuspect) {
+// suspect records a reported fault. If a fetcher saw a recreated topic, the next refresh may still
+// get stale metadata, so only the one after it may clear the fault.
+func (m *mirrorActor) suspect(msg suspectTopic) {
 	s := m.suspects[msg.topic]
 	if msg.loop {
 		s.loop = true
-		s.decides = max(s.decides, m.cycle+1)
+		s.clearableFrom = max(s.clearableFrom, m.cycle+1)
 	} else {
-		s.decides = max(s.decides, m.cycle+2)
+		s.clearableFrom = max(s.clearableFrom, m.cycle+2)
 	}
 	m.suspects[msg.topic] = s
 }
 
-// loopSuspects are the topics that the next refresh looks for loops of.
-func (m *mirror) loopSuspects() []string {
+func (m *mirrorActor) loopSuspects() []string {
 	var out []string
 	for topic, s := range m.suspects {
 		if s.loop {
@@ -44,41 +41,41 @@ func (m *mirror) loopSuspects() []string {
 	return out
 }
 
-// judge tells the faults that a refresh found and returns the topics without
-// one. What this refresh can't say yet is in neither.
-func (m *mirror) judge(r refreshResult) map[string]struct{} {
+// reportFaults passes the faults that a refresh found to the listener. It returns the healthy
+// topics, except for suspects that this refresh is too early to clear.
+func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
 		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)
 		if s := m.suspects[f.topic]; !s.loop {
-			delete(m.suspects, f.topic) // found by every refresh, suspected or not
+			delete(m.suspects, f.topic) // every refresh checks for this kind of fault anyway
 		}
 	}
-	well := make(map[string]struct{}, len(r.healthy))
+	healthy := make(map[string]struct{}, len(r.healthy))
 	for _, topic := range r.healthy {
-		if s, ok := m.suspects[topic]; ok && s.decides > m.cycle {
+		if s, ok := m.suspects[topic]; ok && s.clearableFrom > m.cycle {
 			continue
 		}
 		delete(m.suspects, topic)
-		well[topic] = struct{}{}
+		healthy[topic] = struct{}{}
 	}
-	image := m.outside.Image()
+	image := m.host.Image()
 	for topic := range m.suspects {
 		if t := image.Topic(topic); t == nil || t.Mirror != m.name || t.Desired == messages.DesiredStopped {
 			delete(m.suspects, topic)
 		}
 	}
-	return well
+	return healthy
 }
 
-// judgeLoops moves suspected topics that are in a loop now from the healthy ones
-// to the faults. While the source doesn't say, they are neither.
-func (r refresher) judgeLoops(ctx context.Context, result *refreshResult) {
+// checkLoops moves suspected topics that are still in a loop from the healthy list to the faults.
+// If the check is inconclusive, the topic ends up in neither.
+func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 	if len(r.loops) == 0 {
 		return
 	}
 	mirrors, err := r.source.AllMirrors(ctx)
 	if err != nil {
-		r.log.Warn("look for the end of mirror loops", zap.Error(err))
+		r.log.Warn("cannot check whether mirror loops have ended", zap.Error(err))
 	}
 	result.healthy = slices.DeleteFunc(result.healthy, func(topic string) bool {
 		if !slices.Contains(r.loops, topic) {

@@ -48,9 +48,9 @@ func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, end
 	}
 }
 
-// partitionRanges is how far the logs of a mirror's partitions reach that this node
-// leads. Only what is aligned with the source counts: what is going to be cut first
-// would make offsets that lie beyond the end then.
+// partitionRanges returns the offset ranges of the requested partitions that this node leads. It
+// omits partitions that may still be truncated, because offsets clamped to their range could end
+// up beyond the log end.
 func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 	out := &pb.PartitionRanges{}
 	image := n.config.Store.Image()
@@ -80,8 +80,8 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 	return out
 }
 
-// aligned reports whether a partition follows its source and has been cut to what both
-// have.
+// aligned reports whether a partition has completed LOG_TRUNCATION and is mirroring or retrying
+// to.
 func aligned(s partition.Status) bool {
 	state := s.State
 	if state == messages.StateFailed && s.Hold == "" {

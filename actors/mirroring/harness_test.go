@@ -43,12 +43,11 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
 }
 
-// patience is generous for a busy machine; the usual wait takes a second.
-const patience = 30 * time.Second
+// waitTimeout allows for a heavily loaded machine. A typical wait takes about a second.
+const waitTimeout = 30 * time.Second
 
-// mirrorNode is the mirroring side of a node as cmd puts it together, over real
-// logs, metadata, bus and controller, with scripted sources.
-type mirrorNode struct {
+// testNode is a Node with real logs, metadata, bus, controller and group coordinators.
+type testNode struct {
 	*Node
 	t          *testing.T
 	dir        string
@@ -59,16 +58,16 @@ type mirrorNode struct {
 	controller *controller.Controller
 	groups     *group.Coordinator
 	shares     *share.Coordinator
-	groupsDown atomic.Bool // coordinators of groups don't answer other nodes
+	groupsDown atomic.Bool // makes queries to the group coordinator time out
 	logs       *observer.ObservedLogs
-	undo       []func() error
+	closers    []func() error
 }
 
-// startMirrorNode starts a node in a folder; static are key=value of its file.
-func startMirrorNode(t *testing.T, dir string, static ...string) *mirrorNode {
+// startNode starts a node in dir. static holds additional settings as key=value.
+func startNode(t *testing.T, dir string, static ...string) *testNode {
 	t.Helper()
 	core, logs := observer.New(zapcore.InfoLevel)
-	n := &mirrorNode{t: t, dir: dir, logs: logs, static: map[string]string{
+	n := &testNode{t: t, dir: dir, logs: logs, static: map[string]string{
 		config.MirrorStateTopicPartitions: "3", config.MirrorFailedRetryInitial: "50", config.MirrorFetchBackoff: "50",
 		config.ReplicaFetchWaitMax: "50", config.MirrorRefreshInterval: "200", config.OffsetsTopicPartitions: "3", config.ShareStateTopicPartitions: "4",
 	}}
@@ -81,57 +80,56 @@ func startMirrorNode(t *testing.T, dir string, static ...string) *mirrorNode {
 	return n
 }
 
-func (n *mirrorNode) start(log *zap.Logger) {
-	t, ctx, wall := n.t, n.t.Context(), clock.Wall{}
+func (n *testNode) start(log *zap.Logger) {
+	t, ctx, clk := n.t, n.t.Context(), clock.Wall{}
 	t.Helper()
-	defers := func(f func() error) { n.undo = append(n.undo, f) }
-	manager, err := persistence.Open(ctx, n.dir, persistence.Options{ClusterID: "dest", NodeID: 1, Clock: wall, Logger: log})
+	onStop := func(f func() error) { n.closers = append(n.closers, f) }
+	manager, err := persistence.Open(ctx, n.dir, persistence.Options{ClusterID: "dest", NodeID: 1, Clock: clk, Logger: log})
 	require.NoError(t, err)
-	defers(manager.Close)
+	onStop(manager.Close)
 	points, err := replica.OpenCheckpoints(persistence.OSFS{}, n.dir, log)
 	require.NoError(t, err)
-	defers(points.Close)
+	onStop(points.Close)
 	meta, err := replica.OpenMetadataReplica(ctx, 1, manager, points, log)
 	require.NoError(t, err)
-	defers(meta.Close)
+	onStop(meta.Close)
 	n.store, err = metadata.Open(ctx, metadata.Options{
 		Journal: meta, Source: meta, Dir: filepath.Join(n.dir, meta.TopicPartition().String()),
 		Now: func() int64 { return time.Now().UnixMilli() }, Logger: log,
 	})
 	require.NoError(t, err)
-	defers(n.store.Close)
-	nodeBus, err := bus.OpenBus(ctx, bus.BusOptions{ClusterID: "dest", Node: 1, Clock: wall, Logger: log})
+	onStop(n.store.Close)
+	nodeBus, err := bus.OpenBus(ctx, bus.BusOptions{ClusterID: "dest", Node: 1, Clock: clk, Logger: log})
 	require.NoError(t, err)
-	defers(nodeBus.Close)
-	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: wall, Logger: log})
-	defers(n.replicas.Close)
+	onStop(nodeBus.Close)
+	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: clk, Logger: log})
+	onStop(n.replicas.Close)
 	cancel := n.store.Subscribe(n.replicas.Apply)
-	defers(func() error { cancel(); return nil })
+	onStop(func() error { cancel(); return nil })
 	n.system = actors.NewSystem(zap.NewNop())
-	defers(func() error { n.system.Shutdown(); return nil })
+	onStop(func() error { n.system.Shutdown(); return nil })
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
 		Node: 1, ClusterID: "dest", Store: n.store, Claim: meta.Claim, Live: func() []messages.NodeID { return []messages.NodeID{1} },
-		Static: n.static, Clock: wall, Logger: log,
+		Static: n.static, Clock: clk, Logger: log,
 	})
 	require.NoError(t, err)
-	defers(n.controller.Close)
+	onStop(n.controller.Close)
 	stop, err := n.controller.ServeBumps(nodeBus, nodeBus.ControllerBump(1))
 	require.NoError(t, err)
-	defers(func() error { stop(); return nil })
+	onStop(func() error { stop(); return nil })
 	require.NoError(t, n.controller.WaitClaimed(ctx))
 	n.Node = NewNode(ctx, Config{
 		ProgressFile: filepath.Join(n.dir, "mirror-progress"),
 		System:       n.system, Node: 1, Store: n.store, Replicas: n.replicas, Bus: nodeBus, Controller: n.controller, Static: n.static,
-		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, RefreshPause: 200 * time.Millisecond, Clock: wall, Log: log,
+		Budget: fetch.NewBudget(64 << 20), Random: func() float64 { return 0.5 }, RefreshPause: 200 * time.Millisecond, Clock: clk, Log: log,
 	})
-	defers(n.Node.Close)
-	n.startGroups(nodeBus, log, defers)
+	onStop(n.Node.Close)
+	n.startGroups(nodeBus, log, onStop)
 	n.submit(messages.RegisterNode{Node: messages.Node{ID: 1, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Host: "127.0.0.1", Port: 9094}}}})
 }
 
-// startGroups starts the coordinators of groups, as cmd does.
-func (n *mirrorNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, defers func(func() error)) {
-	t, ctx, wall := n.t, n.t.Context(), clock.Wall{}
+func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(func() error)) {
+	t, ctx, clk := n.t, n.t.Context(), clock.Wall{}
 	t.Helper()
 	local := func(tp messages.TopicPartition) (shard.Replica, error) {
 		r, err := n.replicas.Get(tp)
@@ -140,20 +138,20 @@ func (n *mirrorNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, defers func(
 		}
 		return r, nil
 	}
-	n.groups = group.New(ctx, group.Config{System: n.system, Node: 1, Static: n.static, Clock: wall, Log: log, Replica: local})
-	defers(n.groups.Close)
+	n.groups = group.New(ctx, group.Config{System: n.system, Node: 1, Static: n.static, Clock: clk, Log: log, Replica: local})
+	onStop(n.groups.Close)
 	n.groups.Settle(n.store.Image())
 	n.shares = share.New(ctx, share.Config{
-		System: n.system, Node: 1, Groups: n.groups, Bus: nodeBus, Image: n.store.Image, Submit: n.controller.Submit, Replica: local, Clock: wall, Log: log,
+		System: n.system, Node: 1, Groups: n.groups, Bus: nodeBus, Image: n.store.Image, Submit: n.controller.Submit, Replica: local, Clock: clk, Log: log,
 	})
-	defers(n.shares.Close)
+	onStop(n.shares.Close)
 	applied := n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.groups.Apply(a.Image, a.Topics)
 		n.shares.Apply(a.Image, a.Topics)
 	})
-	defers(func() error { applied(); return nil })
+	onStop(func() error { applied(); return nil })
 	rpc := bus.NewActorRPC(nodeBus)
-	defers(func() error { rpc.Close(); return nil })
+	onStop(func() error { rpc.Close(); return nil })
 	require.NoError(t, rpc.RegisterActorHandler(func(ctx context.Context, name string, msg []byte) ([]byte, error) {
 		switch name {
 		case actors.GroupsActor:
@@ -169,29 +167,29 @@ func (n *mirrorNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, defers func(
 	}))
 }
 
-// stop ends the parts, last first. It may be called twice.
-func (n *mirrorNode) stop() error {
+// stop closes the components in reverse order. It is idempotent.
+func (n *testNode) stop() error {
 	var errs []error
-	for _, f := range slices.Backward(n.undo) {
+	for _, f := range slices.Backward(n.closers) {
 		errs = append(errs, f())
 	}
-	n.undo = nil
+	n.closers = nil
 	return errors.Join(errs...)
 }
 
-func (n *mirrorNode) try(cmd messages.Command) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func (n *testNode) try(cmd messages.Command) error {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	return actors.OutcomeError(n.controller.Submit(ctx, messages.Requester{Principal: "User:test"}, cmd))
 }
 
-func (n *mirrorNode) submit(cmd messages.Command) {
+func (n *testNode) submit(cmd messages.Command) {
 	n.t.Helper()
 	require.NoError(n.t, n.try(cmd))
 }
 
-// create makes mirror m of a source; settings are key=value.
-func (n *mirrorNode) create(src *stub.Cluster, settings ...string) {
+// createMirror creates the mirror "m" with additional settings given as key=value.
+func (n *testNode) createMirror(src *stub.Cluster, settings ...string) {
 	n.t.Helper()
 	address := src.Address()
 	all := []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}
@@ -202,15 +200,15 @@ func (n *mirrorNode) create(src *stub.Cluster, settings ...string) {
 	n.submit(messages.CreateMirror{Name: "m", Configs: all})
 }
 
-func (n *mirrorNode) alter(kind messages.ResourceType, name, key, value string) {
+func (n *testNode) alter(kind messages.ResourceType, name, key, value string) {
 	n.t.Helper()
 	n.submit(messages.AlterConfigs{Resources: []messages.ResourceChange{{
 		Type: kind, Name: name, Changes: []messages.ConfigChange{{Name: key, Op: messages.ConfigSet, Value: &value}},
 	}}})
 }
 
-// begin starts topics of the source and waits until they are copied.
-func (n *mirrorNode) begin(src *stub.Cluster, topics ...string) {
+// startTopics starts mirroring topics and waits until they have caught up.
+func (n *testNode) startTopics(src *stub.Cluster, topics ...string) {
 	n.t.Helper()
 	var start []messages.MirrorTopic
 	src.Read(func(s *stub.State) {
@@ -220,11 +218,11 @@ func (n *mirrorNode) begin(src *stub.Cluster, topics ...string) {
 	})
 	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: start})
 	for _, name := range topics {
-		n.await("all of "+name, func() error { return n.equal(src, name) })
+		n.await("all of "+name, func() error { return n.matchesSource(src, name) })
 	}
 }
 
-func (n *mirrorNode) halt(topics ...string) {
+func (n *testNode) stopTopics(topics ...string) {
 	n.t.Helper()
 	var stop []messages.MirrorTopic
 	for _, name := range topics {
@@ -233,9 +231,9 @@ func (n *mirrorNode) halt(topics ...string) {
 	n.submit(messages.StopMirrorTopics{Mirror: "m", Topics: stop})
 }
 
-// equal is nil when the topic has all partitions of the source, all of them
-// MIRRORING, with the source's bytes.
-func (n *mirrorNode) equal(src *stub.Cluster, topic string) error {
+// matchesSource returns nil if every partition of the source topic is MIRRORING and has identical
+// bytes locally.
+func (n *testNode) matchesSource(src *stub.Cluster, topic string) error {
 	type part struct {
 		end   int64
 		bytes []byte
@@ -246,13 +244,13 @@ func (n *mirrorNode) equal(src *stub.Cluster, topic string) error {
 			want = append(want, part{end: p.End(), bytes: slices.Clone(p.Bytes())})
 		}
 	})
-	here := n.store.Image().Topic(topic)
-	if here == nil || len(here.Partitions) != len(want) {
-		return fmt.Errorf("topic %s isn't here with %d partitions", topic, len(want))
+	local := n.store.Image().Topic(topic)
+	if local == nil || len(local.Partitions) != len(want) {
+		return fmt.Errorf("topic %s does not exist locally with %d partitions", topic, len(want))
 	}
 	for i, w := range want {
 		tp := messages.TopicPartition{Topic: topic, Partition: int32(i)}
-		if err := n.in(messages.StateMirroring, tp); err != nil {
+		if err := n.inState(messages.StateMirroring, tp); err != nil {
 			return err
 		}
 		r, err := n.replicas.Get(tp)
@@ -285,8 +283,7 @@ func readAll(t *testing.T, r *replica.Replica) []byte {
 	return out.Bytes()
 }
 
-// in is nil when the partition is in the state.
-func (n *mirrorNode) in(state messages.State, tp messages.TopicPartition) error {
+func (n *testNode) inState(state messages.State, tp messages.TopicPartition) error {
 	h := n.Partitions.Get(tp)
 	if h == nil {
 		return fmt.Errorf("%s has no actor", tp)
@@ -297,17 +294,17 @@ func (n *mirrorNode) in(state messages.State, tp messages.TopicPartition) error 
 	return nil
 }
 
-func (n *mirrorNode) awaitIn(state messages.State, tps ...messages.TopicPartition) {
+func (n *testNode) awaitState(state messages.State, tps ...messages.TopicPartition) {
 	n.t.Helper()
 	for _, tp := range tps {
-		n.await(state.String(), func() error { return n.in(state, tp) })
+		n.await(state.String(), func() error { return n.inState(state, tp) })
 	}
 }
 
-// await asks again until f returns nil.
-func (n *mirrorNode) await(what string, f func() error) {
+// await polls f until it returns nil.
+func (n *testNode) await(what string, f func() error) {
 	n.t.Helper()
-	for until := time.Now().Add(patience); ; time.Sleep(5 * time.Millisecond) {
+	for until := time.Now().Add(waitTimeout); ; time.Sleep(5 * time.Millisecond) {
 		err := f()
 		if err == nil {
 			return
@@ -318,16 +315,16 @@ func (n *mirrorNode) await(what string, f func() error) {
 	}
 }
 
-// refresh asks for a refresh and waits for one that began after it.
-func (n *mirrorNode) refresh() error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+// refresh waits for a metadata refresh that starts after the call.
+func (n *testNode) refresh() error {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	_, err := n.Mirrors.Client().AwaitRefresh(ctx, "m")
 	return err
 }
 
-// refreshTwice waits until a cycle and an offset sync have begun and ended after the call.
-func (n *mirrorNode) refreshTwice() {
+// awaitSync waits for a complete config, ACL and offset sync that starts after the call.
+func (n *testNode) awaitSync() {
 	n.t.Helper()
 	at := n.Mirrors.SyncCycles()
 	n.await("two cycles", func() error {
@@ -340,16 +337,16 @@ func (n *mirrorNode) refreshTwice() {
 	require.NoError(n.t, err)
 }
 
-// never fails the test when a partition was in FAILED at any time.
-func (n *mirrorNode) neverFailed() {
+// neverFailed fails the test if any partition has logged a failure.
+func (n *testNode) neverFailed() {
 	n.t.Helper()
 	if l := n.logs.FilterMessage("partition failed").All(); len(l) > 0 {
-		n.t.Errorf("a partition failed on the way: %v", l[0].ContextMap())
+		n.t.Errorf("a partition failed: %v", l[0].ContextMap())
 	}
 }
 
-// actors are the running actors whose last name begins so.
-func (n *mirrorNode) actors(name string) []*actor.PID {
+// actors returns the running actors whose last path element starts with name.
+func (n *testNode) actors(name string) []*actor.PID {
 	var out []*actor.PID
 	for _, shard := range n.system.ProcessRegistry.LocalPIDs.LocalPIDs {
 		for _, id := range shard.Keys() {
@@ -361,9 +358,8 @@ func (n *mirrorNode) actors(name string) []*actor.PID {
 	return out
 }
 
-// restart makes actors begin another life, as a panic does, and waits until the
-// fetchers of before are gone.
-func (n *mirrorNode) restart(name string) {
+// restart restarts the named actors as a panic would, and waits for the old fetchers to stop.
+func (n *testNode) restart(name string) {
 	n.t.Helper()
 	fetchers, who := n.actors("fetcher-"), n.actors(name)
 	require.NotEmpty(n.t, who, name)
@@ -382,7 +378,7 @@ func (n *mirrorNode) restart(name string) {
 	})
 }
 
-// stubSource is a source with topic t of n partitions, 20 batches in each.
+// stubSource starts a source whose topic "t" has 20 batches in each partition.
 func stubSource(t *testing.T, brokers, partitions int) *stub.Cluster {
 	t.Helper()
 	return anotherSource(t, stub.Options{Brokers: brokers, ClusterID: "source"}, partitions)
@@ -401,7 +397,7 @@ func anotherSource(t *testing.T, o stub.Options, partitions int) *stub.Cluster {
 	return c
 }
 
-// grow writes more into all partitions of topic t.
+// grow appends batches to every partition of topic "t".
 func grow(c *stub.Cluster, batches int) {
 	c.Update(func(s *stub.State) {
 		for _, p := range s.Topics["t"].Partitions {
@@ -410,21 +406,21 @@ func grow(c *stub.Cluster, batches int) {
 	})
 }
 
-func (n *mirrorNode) remembers(id string) error {
+func (n *testNode) hasSourceID(id string) error {
 	if got := n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID]; got != id {
 		return fmt.Errorf("remembered id is %q, want %q", got, id)
 	}
 	return nil
 }
 
-// oneSession is nil when every partition stands in the session of one worker.
-func (n *mirrorNode) oneSession(partitions int) error {
+// fetching returns nil if the given number of partitions is assigned to fetchers.
+func (n *testNode) fetching(partitions int) error {
 	s, err := n.Mirrors.Status(n.t.Context(), "m")
 	if err != nil {
 		return err
 	}
 	if s.Fetching != partitions {
-		return fmt.Errorf("%d partitions in the books, want %d", s.Fetching, partitions)
+		return fmt.Errorf("%d partitions are assigned, want %d", s.Fetching, partitions)
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ type MirrorHealth struct {
 	Lag              int64
 	// SourceUp means that the source has recently responded about some partition.
 	SourceUp bool
-	RPO      time.Duration // the largest
+	RPO      time.Duration // maximum over the partitions
 	Stalled  int32
 	// Problem describes one unhealthy partition, a stalled one if there is any. It is
 	// empty if all are healthy.

@@ -15,10 +15,10 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// held is nil when the partition waits for people: FAILED with a reason, without
-// a retry.
-func (n *mirrorNode) held(tp messages.TopicPartition, reason string) error {
-	if err := n.in(messages.StateFailed, tp); err != nil {
+// held returns nil if the partition is FAILED with a hold for the given reason and has no retry
+// scheduled.
+func (n *testNode) held(tp messages.TopicPartition, reason string) error {
+	if err := n.inState(messages.StateFailed, tp); err != nil {
 		return err
 	}
 	st := n.Partitions.Get(tp).Status()
@@ -37,68 +37,67 @@ func loopOf(state messages.State) func(*stub.State) {
 	}
 }
 
-// A partition that a loop holds goes on by itself when the loop ends, also if the
-// node ended and began again meanwhile (OP-35).
-func TestOP35LoopEnds(t *testing.T) {
+// A partition held because of a mirror loop resumes when the loop ends, even across a node
+// restart.
+func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 	t.Parallel()
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprintf("restart=%t", restart), func(t *testing.T) {
 			dir := t.TempDir()
 			src := stubSource(t, 1, 1)
 			src.Update(loopOf(messages.StateMirroring))
-			n := startMirrorNode(t, dir)
-			n.create(src)
+			n := startNode(t, dir)
+			n.createMirror(src)
 			n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}})
 			held := func() error { return n.held(actortest.TP("t", 0), "mirror back") }
 			n.await("held", held)
 			if restart {
 				require.NoError(t, n.stop())
-				n = startMirrorNode(t, dir)
+				n = startNode(t, dir)
 				n.await("held again", held)
 			}
 			require.NoError(t, n.refresh())
 			require.NoError(t, n.refresh())
 			n.await("still held", held)
 			src.Update(loopOf(messages.StateStopped))
-			n.await("goes on", func() error { return n.equal(src, "t") })
+			n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
 			require.Zero(t, n.Partitions.Get(actortest.TP("t", 0)).Status().RetryAttempt)
 		})
 	}
 }
 
-// What held a partition is judged again after a restart: a topic that was made
-// anew is held at once, whatever the stored counter says, and goes on when the old
-// id is back.
-func TestC11HeldOverARestart(t *testing.T) {
+// A recreated topic is still held after a restart, and resumes without a retry timer when the
+// original topic id returns.
+func TestHoldSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, dir)
-	n.create(src)
-	n.begin(src, "t")
-	old, anew := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
-	src.Update(func(s *stub.State) { s.Topics["t"].ID = anew })
-	held := func() error { return n.held(actortest.TP("t", 0), anew.String()) }
+	n := startNode(t, dir)
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
+	src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
+	held := func() error { return n.held(actortest.TP("t", 0), recreated.String()) }
 	n.await("held", held)
 	require.NoError(t, n.stop())
-	n = startMirrorNode(t, dir, config.MirrorFailedRetryInitial+"=600000", config.MirrorFailedRetryMax+"=600000")
+	n = startNode(t, dir, config.MirrorFailedRetryInitial+"=600000", config.MirrorFailedRetryMax+"=600000")
 	n.await("held again", held)
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
 	grow(src, 3)
-	n.await("well again", func() error { return n.equal(src, "t") })
+	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
-// While a source of several nodes moves the leader of a partition that it mirrors
-// itself, none of them lists it. A start that took this for "never mirrored there"
-// would cut the log to nothing.
+// While a partition's leader moves on the source, no source broker reports its last mirror epoch.
+// The start must retry, because concluding that it was never mirrored would truncate the entire
+// log.
 func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
-	n.halt("t")
-	n.awaitIn(messages.StateStopped, actortest.TP("t", 0))
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	n.stopTopics("t")
+	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
 	r, err := n.config.Replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
 	end := r.Log().End()
@@ -111,17 +110,17 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	}
 	src.Update(listing(nil))
 	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", NumPartitions: 1}}})
-	n.await("failed once, to be tried again", func() error {
+	n.await("first attempt fails with a retry scheduled", func() error {
 		if h := n.Partitions.Get(actortest.TP("t", 0)); h == nil || h.Status().RetryAttempt == 0 || h.Status().Permanent {
 			return errors.New("not yet")
 		}
 		return nil
 	})
 	require.Equal(t, end, r.Log().End())
-	lme := int32(0)
-	src.Read(func(s *stub.State) { lme = s.Topics["t"].Partitions[0].Epoch })
-	src.Update(listing(map[messages.TopicPartition]int32{actortest.TP("t", 0): lme}))
-	n.await("goes on", func() error { return n.equal(src, "t") })
-	cut := n.Partitions.Get(actortest.TP("t", 0)).Status().CutRecords
-	require.LessOrEqual(t, cut, int64(1), fmt.Sprint("only the MIRROR_PID_RESET of the stop goes, not ", cut, " records"))
+	lastMirrorEpoch := int32(0)
+	src.Read(func(s *stub.State) { lastMirrorEpoch = s.Topics["t"].Partitions[0].Epoch })
+	src.Update(listing(map[messages.TopicPartition]int32{actortest.TP("t", 0): lastMirrorEpoch}))
+	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
+	truncation := n.Partitions.Get(actortest.TP("t", 0)).Status().CutRecords
+	require.LessOrEqual(t, truncation, int64(1), fmt.Sprint("only the MIRROR_PID_RESET marker may be truncated, not ", truncation, " records"))
 }

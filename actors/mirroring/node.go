@@ -25,7 +25,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Config of NewNode. All fields are required, but Report, RefreshPause and Secrets.
+// Config configures a [Node]. Fields are required unless their comment explains the zero value.
 type Config struct {
 	System     *actors.System
 	Node       messages.NodeID
@@ -33,27 +33,26 @@ type Config struct {
 	Replicas   *replica.Replicas
 	Bus        *bus.Bus
 	Controller *controller.Controller
-	Static     map[string]string // settings of the node's file
-	Secrets    *secrets.Ring     // opens secrets of the metadata; nil: no keys
-	Budget     *fetch.Budget     // bytes of fetched data that the node holds
-	Random     func() float64    // in [0, 1), from many goroutines
-	// Report says how a node's replica of a partition is, and whether it has applied
-	// the journal up to a position; nil in a cluster of one.
+	Static     map[string]string // settings from the node's config file
+	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
+	Budget     *fetch.Budget     // limits the memory used by fetched data
+	Random     func() float64    // returns a value in [0, 1); must be safe for concurrent use
+	// Report returns the status of a node's replica, including whether it has applied the journal
+	// up to position. It is nil in a single-node cluster.
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport
-	// AppendBytesMax is [fetch.WorkerConfig.AppendBytesMax]; 0 in a cluster of one.
+	// AppendBytesMax is [fetch.WorkerConfig.AppendBytesMax]. It is 0 in a single-node cluster.
 	AppendBytesMax int
-	// DiskParallel is [PartitionsConfig.DiskParallel]; 0 for its default.
+	// DiskParallel is [partition.Config.DiskParallel]. Zero selects the default.
 	DiskParallel int
 	// ProgressFile is where the node saves the progress of mirror partitions.
 	ProgressFile string
-	// RefreshPause bounds how often a mirror asks its source by itself; 0: once a second.
+	// RefreshPause is the lower bound of the metadata refresh interval. Zero means one second.
 	RefreshPause time.Duration
 	Clock        clock.Clock
 	Log          *zap.Logger
 }
 
-// Node is the mirroring side of a node: coordinator shards, mirrors with their
-// fetchers, and partitions, all following the metadata image.
+// Node holds the actors that implement mirroring on one node.
 type Node struct {
 	Coordinators *coordinator.Coordinator
 	Mirrors      *mirror.Manager
@@ -66,8 +65,8 @@ type Node struct {
 	cancels  []func()
 }
 
-// NewNode starts the actors; they get to work as the replicas carry out images.
-// ctx carries values only. The caller closes the node before what it was given.
+// NewNode starts the actors and subscribes them to metadata changes. They run until Close, even if
+// ctx is canceled. Close the node before the dependencies in cfg.
 func NewNode(ctx context.Context, cfg Config) *Node {
 	if cfg.RefreshPause == 0 {
 		cfg.RefreshPause = refreshPauseMin
@@ -88,11 +87,11 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	listener := &lateListener{}
 	n.Mirrors = mirror.NewManager(ctx, mirror.Config{
-		System: cfg.System, Node: cfg.Node, Outside: nodeOutside{n}, Peers: bus.NewActorRPC(cfg.Bus), Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
+		System: cfg.System, Node: cfg.Node, Host: host{n}, Peers: bus.NewActorRPC(cfg.Bus), Settings: n.mirrorSettings, Secrets: cfg.Secrets, Clock: cfg.Clock, Log: cfg.Log,
 	}, listener)
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{
-		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: nodeOutside{n},
+		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
 		DiskParallel: cfg.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.convergence(), Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (partition.Replica, error) {
 			r, err := cfg.Replicas.Get(tp)
@@ -117,23 +116,22 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 				return
 			}
 			n.throttle.SetLimit(config.BrokerValues(d.New.BrokerConfig(cfg.Node), cfg.Static).Int64(config.MirrorThrottledRate))
-			n.Mirrors.Settled()
+			n.Mirrors.SettingsChanged()
 			n.Partitions.PolicyChanged()
 		}))
 	return n
 }
 
-// lateListener is the partitions, which are made after the mirrors; no mirror
-// exists before the first image, which is applied after both.
+// lateListener breaks the construction cycle between mirrors and partitions. Its field is set
+// before the first image is applied, and therefore before any mirror actor exists.
 type lateListener struct{ *partition.Manager }
 
-// States asks the coordinators of mirrors, wherever they are.
+// States returns a client for the mirror coordinators on all nodes.
 func (n *Node) States() coordinator.Client { return n.states }
 
-// Fetches counts what this node's fetchers do.
+// Fetches returns the statistics of this node's fetchers.
 func (n *Node) Fetches() *fetch.Stats { return n.fetches }
 
-// settings are the node's effective configs now.
 func (n *Node) settings() config.Values {
 	return config.BrokerValues(n.config.Store.Image().BrokerConfig(n.config.Node), n.config.Static)
 }
@@ -147,12 +145,11 @@ func (n *Node) retryPolicy() fsm.RetryPolicy {
 	}
 }
 
-// journalAppenders is how many partitions of a fetcher may wait for the journal of
-// several nodes with a little data at a time. It gathers them, and hardly anything is
-// computed meanwhile.
+// journalAppenders is how many small appends a fetcher may have in flight in a multi-node cluster.
+// It can be high because the journal batches them and they use little CPU while waiting.
 const journalAppenders = 128
 
-// appenders is 0, the default, in a cluster of one.
+// appenders returns 0, which selects the fetcher's default, in a single-node cluster.
 func (n *Node) appenders() int {
 	if n.config.Report == nil {
 		return 0
@@ -184,8 +181,8 @@ func (n *Node) mirrorSettings() mirror.Settings {
 	}
 }
 
-// Close stops partitions, then mirrors with their fetchers, then coordinators.
-// It may be called twice.
+// Close stops the mirrors and their fetchers, then the partitions, then the coordinator. It is
+// idempotent.
 func (n *Node) Close() error {
 	for _, cancel := range n.cancels {
 		cancel()
@@ -194,30 +191,30 @@ func (n *Node) Close() error {
 	return errors.Join(n.Mirrors.Close(), n.Partitions.Close(), n.Coordinators.Close())
 }
 
-// nodeOutside is the rest of the node as mirrors and partitions see it.
-type nodeOutside struct{ n *Node }
+// host implements [mirror.Host] and [partition.EpochBumper].
+type host struct{ n *Node }
 
-func (o nodeOutside) Image() *metadata.Image { return o.n.config.Store.Image() }
+func (o host) Image() *metadata.Image { return o.n.config.Store.Image() }
 
-func (o nodeOutside) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+func (o host) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	return o.n.config.Controller.Submit(ctx, who, cmd)
 }
 
-func (o nodeOutside) Coordinates(mirrorName string) bool {
+func (o host) Coordinates(mirrorName string) bool {
 	return o.n.Coordinators.Coordinates(mirrorName)
 }
 
-func (o nodeOutside) FinalOffsetSync(ctx context.Context, mirrorName string) {
+func (o host) FinalOffsetSync(ctx context.Context, mirrorName string) {
 	o.n.FinalOffsetSync(ctx, mirrorName)
 }
 
-func (o nodeOutside) States(ctx context.Context, mirrorName string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
+func (o host) States(ctx context.Context, mirrorName string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
 	return o.n.Partitions.ReadStates(ctx, mirrorName, tps)
 }
 
-// Bump sends BumpLeaderEpochs over the bus, wherever the controller is, until one
-// answers or ctx ends: a bump that is repeated does no harm.
-func (o nodeOutside) Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error) {
+// Bump sends BumpLeaderEpochs to the active controller. Retries are safe, because an extra bump is
+// harmless.
+func (o host) Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error) {
 	return controller.BumpEpochs(ctx, o.n.config.Bus, o.n.config.Store.Image, o.n.config.Clock, o.n.config.Node, bumps)
 }
 
@@ -234,8 +231,8 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	})
 }
 
-// convergence is how far the replicas of a partition are with what its leader here
-// has applied; nil where each partition has one replica.
+// convergence returns the function that reports how many replicas have applied the leader's
+// truncation. It returns nil in a single-node cluster.
 func (n *Node) convergence() func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence {
 	if n.config.Report == nil {
 		return nil
@@ -244,7 +241,7 @@ func (n *Node) convergence() func(tp messages.TopicPartition, waited time.Durati
 		image := n.config.Store.Image()
 		t := image.Topic(tp.Topic)
 		if t == nil {
-			return fsm.Convergence{Assigned: 2, MinInSync: 2} // it is being deleted
+			return fsm.Convergence{Assigned: 2, MinInSync: 2} // never converges; the topic is being deleted
 		}
 		part, ok := t.Partition(tp.Partition)
 		r, err := n.config.Replicas.Get(tp)
@@ -253,7 +250,7 @@ func (n *Node) convergence() func(tp messages.TopicPartition, waited time.Durati
 		}
 		broker := config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
 		values := config.TopicValues(t.Configs, broker)
-		position := r.State().Generation // that of the cut, or of what came after it
+		position := r.State().Generation // journal position of the truncation or of a later operation
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
 			Replicas: slices.Clone(part.Replicas), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
@@ -262,6 +259,5 @@ func (n *Node) convergence() func(tp messages.TopicPartition, waited time.Durati
 	}
 }
 
-// refreshPauseMin bounds how often a mirror asks its source by itself, unless the node
-// was made with another value.
+// refreshPauseMin is the default of Config.RefreshPause.
 const refreshPauseMin = time.Second

@@ -20,12 +20,12 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func TestU10Discovery(t *testing.T) {
+func TestTopicsAreDiscovered(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 2)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src, config.MirrorTopicsInclude+"=t.*")
-	n.await("t discovered", func() error { return n.equal(src, "t") })
+	n := startNode(t, t.TempDir())
+	n.createMirror(src, config.MirrorTopicsInclude+"=t.*")
+	n.await("t discovered", func() error { return n.matchesSource(src, "t") })
 	id := messages.TopicID{7}
 	src.Update(func(s *stub.State) {
 		for i, p := range s.NewTopic("t-new", id, 3).Partitions {
@@ -34,34 +34,34 @@ func TestU10Discovery(t *testing.T) {
 		}
 		s.NewTopic("other", messages.TopicID{8}, 1)
 	})
-	n.await("t-new discovered", func() error { return n.equal(src, "t-new") })
+	n.await("t-new discovered", func() error { return n.matchesSource(src, "t-new") })
 	require.Equal(t, id, n.store.Image().Topic("t-new").ID)
 	require.Nil(t, n.store.Image().Topic("other"))
 	n.neverFailed()
 }
 
-func TestK4Growth(t *testing.T) {
+func TestPartitionCountFollowsSource(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) {
 		topic := s.Topics["t"]
 		p := &stub.Partition{Leader: 0, Epoch: 4}
 		p.Fill(5)
 		topic.Partitions = append(topic.Partitions, p, &stub.Partition{Leader: 0, Epoch: 1})
 	})
-	n.await("three partitions", func() error { return n.equal(src, "t") })
+	n.await("three partitions", func() error { return n.matchesSource(src, "t") })
 	n.neverFailed()
 }
 
 func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	var missing *stub.Topic
 	src.Update(func(s *stub.State) { missing = s.Topics["t"]; delete(s.Topics, "t") })
 	r, err := n.replicas.Get(actortest.TP("t", 0))
@@ -77,46 +77,47 @@ func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
 	require.True(t, r.State().ReadOnly)
 	require.EqualValues(t, 20, r.State().End)
 	src.Update(func(s *stub.State) { s.Topics["t"] = missing })
-	n.awaitIn(messages.StateMirroring, actortest.TP("t", 0), actortest.TP("t", 1))
+	n.awaitState(messages.StateMirroring, actortest.TP("t", 0), actortest.TP("t", 1))
 }
 
-func TestC11TopicRecreatedOnSource(t *testing.T) {
+func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
-	old, anew := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
-	src.Update(func(s *stub.State) { s.Topics["t"].ID = anew })
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
+	src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
 	n.await("fault with both ids", func() error {
-		if err := n.in(messages.StateFailed, actortest.TP("t", 0)); err != nil {
+		if err := n.inState(messages.StateFailed, actortest.TP("t", 0)); err != nil {
 			return err
 		}
 		st := n.Partitions.Get(actortest.TP("t", 0)).Status()
-		if !strings.Contains(st.Error, old.String()) || !strings.Contains(st.Error, anew.String()) || !st.NextRetry.IsZero() {
+		if !strings.Contains(st.Error, old.String()) || !strings.Contains(st.Error, recreated.String()) || !st.NextRetry.IsZero() {
 			return fmt.Errorf("%q, retry at %v", st.Error, st.NextRetry)
 		}
 		return nil
 	})
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
 	grow(src, 3)
-	n.await("well again", func() error { return n.equal(src, "t") })
+	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
-// Another cluster answers at the same address (U12, D49); then the right one again.
-func TestU12ForeignClusterAnswers(t *testing.T) {
+// Partitions are held while a different cluster responds at the source's address, and resume when
+// the original returns.
+func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src, config.MirrorTopicsInclude+"=t.*")
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src, config.MirrorTopicsInclude+"=t.*")
+	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) {
 		s.ClusterID = "impostor"
 		s.NewTopic("t-impostor", messages.TopicID{5}, 1)
 	})
 	held := func() error {
 		for p := range int32(2) {
-			if err := n.in(messages.StateFailed, actortest.TP("t", p)); err != nil {
+			if err := n.inState(messages.StateFailed, actortest.TP("t", p)); err != nil {
 				return err
 			}
 			st := n.Partitions.Get(actortest.TP("t", p)).Status()
@@ -137,36 +138,36 @@ func TestU12ForeignClusterAnswers(t *testing.T) {
 	require.Equal(t, int64(20), r.State().End, "nothing of the impostor was copied")
 	require.Equal(t, "source", n.store.Image().Mirror("m").Configs[config.MirrorSourceClusterID])
 	src.Update(func(s *stub.State) { s.ClusterID = "source"; delete(s.Topics, "t-impostor") })
-	n.await("mirroring again", func() error { return n.equal(src, "t") })
+	n.await("mirroring again", func() error { return n.matchesSource(src, "t") })
 }
 
-// A start that meets a foreign cluster must not take "no LME" for an answer: it
-// would cut the copy to zero.
-func TestOP26ForeignClusterCutsNothing(t *testing.T) {
+// The wrong cluster has no last mirror epoch for the topic. A start that trusted it would truncate
+// the entire log.
+func TestWrongSourceClusterTruncatesNothing(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
-	n.create(src)
-	n.begin(src, "t")
-	n.halt("t")
-	n.awaitIn(messages.StateStopped, actortest.TP("t", 0))
+	n := startNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	n.stopTopics("t")
+	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
 	src.Update(func(s *stub.State) { s.ClusterID = "impostor" })
 	topics := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}
 	refused := n.CheckStart(t.Context(), messages.StartMirrorTopics{Mirror: "m", Topics: topics})
 	require.ErrorIs(t, refused[0].Err, mirror.ErrWrongCluster)
-	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // it may change after the check
-	n.awaitIn(messages.StateFailed, actortest.TP("t", 0))
+	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // the source can also change after the check
+	n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 	r, err := n.replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, r.State().End, int64(20))
 }
 
-func TestU14AlterBootstrap(t *testing.T) {
+func TestChangingBootstrapServersReconnects(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 4)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	old := n.actors("fetcher-")
 	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, src.Broker(1).Address())
 	n.await("other fetchers", func() error {
@@ -177,28 +178,26 @@ func TestU14AlterBootstrap(t *testing.T) {
 		return nil
 	})
 	grow(src, 5)
-	n.await("goes on", func() error { return n.equal(src, "t") })
-	n.await("id learned", func() error { return n.remembers("source") })
+	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
+	n.await("id learned", func() error { return n.hasSourceID("source") })
 	n.neverFailed()
 }
 
-// After an alter of the connection the id is learned anew (OP-36).
-func TestOP36AlterToAnotherCluster(t *testing.T) {
+func TestChangingConnectionRelearnsClusterID(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	other := anotherSource(t, stub.Options{ClusterID: "other"}, 1)
 	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, other.Address())
-	n.await("new id", func() error { return n.remembers("other") })
+	n.await("new id", func() error { return n.hasSourceID("other") })
 	grow(other, 4)
-	n.await("goes on with the other", func() error { return n.equal(other, "t") })
+	n.await("mirroring continues from the new source", func() error { return n.matchesSource(other, "t") })
 }
 
-// The number of fetchers changes while data flows: no partition is lost, none is
-// with two.
-func TestRespread(t *testing.T) {
+// After every change of the fetcher count, each partition is assigned to exactly one fetcher.
+func TestChangingFetcherCountReassignsPartitions(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 8)
 	src.Update(func(s *stub.State) {
@@ -206,13 +205,13 @@ func TestRespread(t *testing.T) {
 			p.Leader = int32(i % 2)
 		}
 	})
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	for _, count := range []string{"4", "1", "3"} {
 		n.alter(messages.ResourceBroker, "", config.MirrorNumReplicaFetchers, count)
 		grow(src, 10)
-		n.await("copied by "+count, func() error { return n.equal(src, "t") })
+		n.await("copied by "+count, func() error { return n.matchesSource(src, "t") })
 		want := map[string]bool{}
 		for p := range int32(8) {
 			number := messages.FetcherNumber(actortest.TP("t", p), int32(count[0]-'0'))
@@ -223,7 +222,7 @@ func TestRespread(t *testing.T) {
 			if len(got) != len(want) || slices.ContainsFunc(got, func(f string) bool { return !want[f] }) {
 				return fmt.Errorf("fetchers %v, want %v", got, want)
 			}
-			return n.oneSession(8)
+			return n.fetching(8)
 		})
 	}
 	n.neverFailed()
@@ -234,9 +233,9 @@ func TestSourceLeaderMoves(t *testing.T) {
 	for name, noHint := range map[string]bool{"with hint": false, "without hint": true} {
 		t.Run(name, func(t *testing.T) {
 			src := stubSource(t, 2, 3)
-			n := startMirrorNode(t, t.TempDir())
-			n.create(src)
-			n.begin(src, "t")
+			n := startNode(t, t.TempDir())
+			n.createMirror(src)
+			n.startTopics(src, "t")
 			for round := range 4 {
 				src.Update(func(s *stub.State) {
 					for _, p := range s.Topics["t"].Partitions {
@@ -244,7 +243,7 @@ func TestSourceLeaderMoves(t *testing.T) {
 						p.Fill(4)
 					}
 				})
-				n.await(fmt.Sprintf("round %d", round), func() error { return n.equal(src, "t") })
+				n.await(fmt.Sprintf("round %d", round), func() error { return n.matchesSource(src, "t") })
 			}
 			if !noHint {
 				n.neverFailed()
@@ -253,40 +252,40 @@ func TestSourceLeaderMoves(t *testing.T) {
 	}
 }
 
-// A broker comes back at another address.
+// Fetchers follow a source broker whose advertised address changes.
 func TestSourceBrokerMoves(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 4)
-	n := startMirrorNode(t, t.TempDir())
+	n := startNode(t, t.TempDir())
 	src.Update(func(s *stub.State) {
 		for _, p := range s.Topics["t"].Partitions {
 			p.Leader = 1
 		}
 	})
-	n.create(src)
-	n.begin(src, "t")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	old := src.Broker(1).Address()
-	src.Broker(1).Advertise("127.0.0.1:1") // nobody listens there
-	n.await("moved to where nobody is", func() error {
+	src.Broker(1).Advertise("127.0.0.1:1") // a closed port
+	n.await("fetching from the closed port fails", func() error {
 		grow(src, 1)
 		if l := n.Partitions.Get(actortest.TP("t", 0)).Lag().Snapshot().LastError; l == nil {
 			return errors.New("no error yet")
 		}
 		return nil
 	})
-	require.NoError(t, n.in(messages.StateMirroring, actortest.TP("t", 0)))
+	require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 0)))
 	src.Broker(1).Advertise(old)
-	n.await("copied", func() error { return n.equal(src, "t") })
-	n.await("all partitions assigned", func() error { return n.oneSession(4) })
+	n.await("copied", func() error { return n.matchesSource(src, "t") })
+	n.await("all partitions assigned", func() error { return n.fetching(4) })
 	n.neverFailed()
 }
 
 func TestSourceDownAndUp(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	src.Broker(0).Down()
 	grow(src, 5)
 	n.await("refresh fails", func() error {
@@ -295,21 +294,20 @@ func TestSourceDownAndUp(t *testing.T) {
 		}
 		return nil
 	})
-	require.NoError(t, n.in(messages.StateMirroring, actortest.TP("t", 0)))
+	require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 0)))
 	require.NoError(t, src.Broker(0).Up())
-	n.await("caught up", func() error { return n.equal(src, "t") })
+	n.await("caught up", func() error { return n.matchesSource(src, "t") })
 	n.neverFailed()
 }
 
-// The source takes requests and answers nothing, and a request may take a minute:
-// pause, stop and the end of the node don't wait for it (C06).
-func TestC06HangingSource(t *testing.T) {
+// Pause, stop and shutdown do not wait for a source that accepts requests but never responds.
+func TestHangingSourceBlocksNoOperation(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 8)
-	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
-	n.create(src)
+	n := startNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
+	n.createMirror(src)
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{4}, 1).Partitions[0].Fill(1) })
-	n.begin(src, "t", "u")
+	n.startTopics(src, "t", "u")
 	src.Broker(0).BlackHole(true)
 	within := func(what string, f func()) {
 		t.Helper()
@@ -321,19 +319,19 @@ func TestC06HangingSource(t *testing.T) {
 	}
 	within("pause and resume", func() {
 		n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "u"}}})
-		n.awaitIn(messages.StatePaused, actortest.TP("u", 0))
+		n.awaitState(messages.StatePaused, actortest.TP("u", 0))
 		n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "u"}}})
 		n.await("resumed or failed", func() error {
-			if n.in(messages.StateMirroring, actortest.TP("u", 0)) == nil {
+			if n.inState(messages.StateMirroring, actortest.TP("u", 0)) == nil {
 				return nil
 			}
-			return n.in(messages.StateFailed, actortest.TP("u", 0))
+			return n.inState(messages.StateFailed, actortest.TP("u", 0))
 		})
 	})
 	within("stop", func() {
-		n.halt("t")
+		n.stopTopics("t")
 		for p := range int32(8) {
-			n.awaitIn(messages.StateStopped, actortest.TP("t", p))
+			n.awaitState(messages.StateStopped, actortest.TP("t", p))
 		}
 	})
 	within("alter", func() {
@@ -342,16 +340,15 @@ func TestC06HangingSource(t *testing.T) {
 	within("shutdown", func() { require.NoError(t, n.stop()) })
 }
 
-// A mirror goes while partitions of it are busy, and comes again.
-func TestMirrorDeletedAndMadeAgain(t *testing.T) {
+func TestMirrorCanBeRecreated(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 3)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
-	n.halt("t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	n.stopTopics("t")
 	for p := range int32(3) {
-		n.awaitIn(messages.StateStopped, actortest.TP("t", p))
+		n.awaitState(messages.StateStopped, actortest.TP("t", p))
 	}
 	_, refusal := n.CheckDelete(t.Context(), "m")
 	require.NoError(t, refusal)
@@ -365,12 +362,11 @@ func TestMirrorDeletedAndMadeAgain(t *testing.T) {
 	if _, err := n.Mirrors.Status(t.Context(), "m"); !errors.Is(err, messages.ErrUnknownMirror) {
 		t.Errorf("status of a mirror that is gone: %v", err)
 	}
-	n.create(src)
-	n.begin(src, "t")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 }
 
-// Actors begin another life: what they had comes back.
-func TestLivesOfActors(t *testing.T) {
+func TestMirroringSurvivesActorRestarts(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 6)
 	src.Update(func(s *stub.State) {
@@ -378,66 +374,65 @@ func TestLivesOfActors(t *testing.T) {
 			p.Leader = int32(i % 2)
 		}
 	})
-	n := startMirrorNode(t, t.TempDir(), config.MirrorNumReplicaFetchers+"=2")
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir(), config.MirrorNumReplicaFetchers+"=2")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	for _, who := range []string{"fetcher-", "mirror-m", "mirrors"} {
 		n.restart(who)
 		grow(src, 5)
-		n.await("copied after the end of "+who, func() error { return n.equal(src, "t") })
-		n.await("books after the end of "+who, func() error { return n.oneSession(6) })
+		n.await("copied after restarting "+who, func() error { return n.matchesSource(src, "t") })
+		n.await("partitions assigned after restarting "+who, func() error { return n.fetching(6) })
 	}
 	n.neverFailed()
 }
 
-// What a mirror is asked while it ends is answered, and soon.
-func TestMirrorAnswersWhenItEnds(t *testing.T) {
+func TestDeletedMirrorFailsPendingRequests(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
-	n.create(src)
+	n := startNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=60000")
+	n.createMirror(src)
 	n.await("reachable", n.refresh)
 	src.Broker(0).BlackHole(true)
-	answers := make(chan error, 3)
+	responses := make(chan error, 3)
 	link := n.Mirrors.Client()
-	go func() { _, err := link.AwaitRefresh(t.Context(), "m"); answers <- err }()
-	go func() { _, err := link.SourceMirrors(t.Context(), "m"); answers <- err }()
+	go func() { _, err := link.AwaitRefresh(t.Context(), "m"); responses <- err }()
+	go func() { _, err := link.SourceMirrors(t.Context(), "m"); responses <- err }()
 	go func() {
-		answers <- link.Fetch(t.Context(), "m", fetch.Assignment{TopicPartition: actortest.TP("nothing", 0)}, nil)
+		responses <- link.Fetch(t.Context(), "m", fetch.Assignment{TopicPartition: actortest.TP("nothing", 0)}, nil)
 	}()
 	n.submit(messages.DeleteMirror{Name: "m"})
-	for range cap(answers) {
+	for range cap(responses) {
 		select {
-		case err := <-answers:
+		case err := <-responses:
 			require.Error(t, err)
 		case <-time.After(10 * time.Second):
-			t.Fatal("no answer")
+			t.Fatal("no response")
 		}
 	}
 }
 
-// The node ends and begins again in its folder, without a detour over FAILED.
+// A restarted node resumes mirroring without any partition entering FAILED.
 func TestNodeRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	src := stubSource(t, 1, 4)
-	n := startMirrorNode(t, dir)
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, dir)
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	require.NoError(t, n.stop())
 	require.NoError(t, n.stop())
 	grow(src, 5)
-	again := startMirrorNode(t, dir)
-	again.await("goes on", func() error { return again.equal(src, "t") })
+	again := startNode(t, dir)
+	again.await("mirroring continues", func() error { return again.matchesSource(src, "t") })
 	again.neverFailed()
 }
 
 func TestThrottledReplicasChange(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir(), config.MirrorThrottledRate+"=1")
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir(), config.MirrorThrottledRate+"=1")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "*")
 	grow(src, 400) // more than the first second's allowance
 	n.await("throttled", func() error {
@@ -448,12 +443,12 @@ func TestThrottledReplicasChange(t *testing.T) {
 		return errors.New("the rate is below its limit")
 	})
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "")
-	n.await("free again", func() error { return n.equal(src, "t") })
+	n.await("throttle removed", func() error { return n.matchesSource(src, "t") })
 }
 
-// A source without topic ids: a topic that was made anew shows by its lower epoch
-// only, and the copy must not wait for the old one for ever (C41).
-func TestC41RecreatedWithoutIDs(t *testing.T) {
+// Without topic ids, only the lower leader epoch reveals a recreated topic. The partition must
+// fail instead of waiting forever for the old epoch.
+func TestRecreatedTopicIsDetectedWithoutTopicIDs(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) {
@@ -461,11 +456,11 @@ func TestC41RecreatedWithoutIDs(t *testing.T) {
 		s.Topics["t"].ID = messages.TopicID{}
 		s.Topics["t"].Partitions[0].Epoch = 4
 	})
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { s.NewTopic("t", messages.TopicID{}, 1).Partitions[0].Fill(5) })
-	n.awaitIn(messages.StateFailed, actortest.TP("t", 0))
+	n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 	r, err := n.replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
 	require.Equal(t, int64(20), r.State().End)
@@ -475,11 +470,11 @@ func TestSourceRestoredWithOlderEpochFailsPartition(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Epoch = 4 })
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { p := s.Topics["t"].Partitions[0]; p.Epoch = 0; p.Truncate(5) })
-	n.awaitIn(messages.StateFailed, actortest.TP("t", 0))
+	n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 	r, err := n.replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
 	require.Equal(t, int64(20), r.State().End)

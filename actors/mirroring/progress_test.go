@@ -12,14 +12,14 @@ import (
 )
 
 // completeCopy mirrors the 20 records of t-0, then takes the source down.
-func completeCopy(t *testing.T) (n *mirrorNode, progress func(*mirrorNode) messages.Progress) {
+func completeCopy(t *testing.T) (n *testNode, progress func(*testNode) messages.Progress) {
 	t.Helper()
 	src := stubSource(t, 1, 1)
-	n = startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
-	n.awaitIn(messages.StateMirroring, actortest.TP("t", 0))
-	progress = func(n *mirrorNode) messages.Progress {
+	n = startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	n.awaitState(messages.StateMirroring, actortest.TP("t", 0))
+	progress = func(n *testNode) messages.Progress {
 		return n.Partitions.Get(actortest.TP("t", 0)).Lag().Snapshot().Progress
 	}
 	require.Eventually(t, func() bool { return progress(n).CompleteAt != 0 }, time.Minute, time.Millisecond)
@@ -34,16 +34,16 @@ func TestProgressSurvivesRestartAndStop(t *testing.T) {
 	require.NoError(t, n.stop())
 	down := time.Now()
 
-	n = startMirrorNode(t, n.dir)
-	n.halt("t")
-	n.awaitIn(messages.StateStopped, actortest.TP("t", 0))
+	n = startNode(t, n.dir)
+	n.stopTopics("t")
+	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
 	stopped := progress(n)
 	require.WithinRange(t, time.UnixMilli(stopped.CompleteAt), time.UnixMilli(before.CompleteAt), down)
 	require.Equal(t, []int64{0, 21}, []int64{stopped.Lag(), stopped.LocalWritesFrom})
 	require.NoError(t, n.stop())
 
 	require.NoError(t, os.WriteFile(n.config.ProgressFile, []byte("damaged"), 0o600))
-	n = startMirrorNode(t, n.dir)
-	n.awaitIn(messages.StateStopped, actortest.TP("t", 0))
+	n = startNode(t, n.dir)
+	n.awaitState(messages.StateStopped, actortest.TP("t", 0))
 	require.Equal(t, stopped, progress(n))
 }

@@ -19,7 +19,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Names of actors in actor RPC.
+// Name prefixes and kinds of the actors that queries can address or list.
 const (
 	mirrorActorPrefix  = "mirror/"
 	partActorPrefix    = "partition/"
@@ -32,24 +32,23 @@ const (
 	fetcherActorID     = "fetcher/"
 )
 
-// PartitionActor is the name of a partition's actor.
+// PartitionActor returns the name under which a partition can be queried.
 func PartitionActor(id messages.TopicID, index int32) string {
 	return partActorPrefix + id.String() + "/" + strconv.Itoa(int(index))
 }
 
-// MirrorActor is the name of a mirror's actor on every node.
+// MirrorActor returns the name under which a mirror can be queried on any node.
 func MirrorActor(mirrorName string) string { return mirrorActorPrefix + mirrorName }
 
-// HandleQuery answers a query to one of this node's actors (cluster.ActorRPC).
-// Partitions and coordinators answer from what their actor published last, so a
-// busy one doesn't keep the asker waiting.
+// HandleQuery serves an actor RPC query for the named actor. Partition queries are served from
+// published snapshots, so they do not wait for a busy actor.
 func (n *Node) HandleQuery(ctx context.Context, name string, msg []byte) ([]byte, error) {
 	if name == progressActor {
 		return n.Partitions.CurrentProgress().Encode()
 	}
 	var q pb.Query
 	if err := proto.Unmarshal(msg, &q); err != nil {
-		return nil, fmt.Errorf("%w: query can't be read: %w", messages.ErrInvalidRequest, err)
+		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
 	}
 	result, err := n.query(ctx, name, &q)
 	if err != nil {
@@ -95,22 +94,22 @@ func (n *Node) query(ctx context.Context, name string, q *pb.Query) (*pb.QueryRe
 			return &pb.QueryResult{Result: &pb.QueryResult_MirrorSummary{MirrorSummary: s}}, err
 		}
 	}
-	return nil, fmt.Errorf("%w: %q has no answer to that query", bus.ErrUnknownActor, name)
+	return nil, fmt.Errorf("%w: %q does not support this query", bus.ErrUnknownActor, name)
 }
 
-// partitionState answers for "<topic id>/<partition>".
+// partitionState describes the partition named "<topic id>/<partition>".
 func (n *Node) partitionState(rest string) (*pb.PartitionState, error) {
 	idText, numberText, _ := strings.Cut(rest, "/")
 	id, err := messages.ParseTopicID(idText)
 	number, nerr := strconv.ParseInt(numberText, 10, 32)
 	if err != nil || nerr != nil {
-		return nil, fmt.Errorf("%w: partition actor %q isn't <topic id>/<number>", messages.ErrInvalidRequest, rest)
+		return nil, fmt.Errorf("%w: partition actor %q is not of the form <topic id>/<number>", messages.ErrInvalidRequest, rest)
 	}
 	return n.PartitionState(id, int32(number))
 }
 
-// PartitionState is a partition of this node; an error wraps
-// [cluster.ErrUnknownActor] or [messages.ErrNotLeader].
+// PartitionState describes a mirror partition that this node leads. The error wraps
+// [bus.ErrUnknownActor] or [messages.ErrNotLeader].
 func (n *Node) PartitionState(id messages.TopicID, index int32) (*pb.PartitionState, error) {
 	t := n.config.Store.Image().TopicByID(id)
 	if t == nil {
@@ -123,7 +122,6 @@ func (n *Node) PartitionState(id messages.TopicID, index int32) (*pb.PartitionSt
 	return n.describe(h), nil
 }
 
-// describe is all that is known of a partition that this node leads.
 func (n *Node) describe(h *partition.Handle) *pb.PartitionState {
 	st, health := h.Status(), h.Health(n.config.Clock.Now())
 	s := &pb.PartitionState{
@@ -200,7 +198,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 	return s, nil
 }
 
-// list is the node's actors by name.
+// list returns this node's actors, sorted by name.
 func (n *Node) list(q *pb.ActorListQuery) *pb.ActorList {
 	limit := actors.ListLimit
 	if l := int(q.GetLimit()); l > 0 && l < limit {
@@ -240,7 +238,7 @@ func (n *Node) list(q *pb.ActorListQuery) *pb.ActorList {
 	return out
 }
 
-// shardsOf is the partition count of __mirror_state, 0 while the topic doesn't exist.
+// shardsOf returns the partition count of __mirror_state, or 0 if the topic does not exist.
 func shardsOf(image *metadata.Image) int32 {
 	if t := image.Topic(messages.MirrorStateTopic); t != nil {
 		return int32(len(t.Partitions))
@@ -248,11 +246,11 @@ func shardsOf(image *metadata.Image) int32 {
 	return 0
 }
 
-// partitionListLimit is how many partitions one answer has: some MiB.
+// partitionListLimit keeps a response within a few MiB.
 const partitionListLimit = 5000
 
-// PartitionList is the mirror partitions that this node leads, in order of topic and
-// partition: one answer for a whole page of them.
+// PartitionList returns one page of the mirror partitions that this node leads, sorted by topic
+// and partition.
 func (n *Node) PartitionList(q *pb.PartitionListQuery) *pb.PartitionList {
 	limit := partitionListLimit
 	if l := int(q.GetLimit()); l > 0 && l < limit {
@@ -277,7 +275,8 @@ func (n *Node) PartitionList(q *pb.PartitionListQuery) *pb.PartitionList {
 	return out
 }
 
-// MirrorList is this node's share of the mirrors, or of one of them.
+// MirrorList summarizes the named mirror, or all mirrors if the name is empty. States and lag
+// cover only the partitions that this node leads.
 func (n *Node) MirrorList(ctx context.Context, mirrorName string) (*pb.MirrorList, error) {
 	out, health := &pb.MirrorList{}, n.MirrorHealth()
 	for _, m := range n.config.Store.Image().Mirrors() {

@@ -15,7 +15,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func ask(t *testing.T, n *mirrorNode, name string, q *pb.Query) (*pb.QueryResult, error) {
+func sendQuery(t *testing.T, n *testNode, name string, q *pb.Query) (*pb.QueryResult, error) {
 	t.Helper()
 	b, err := proto.Marshal(q)
 	require.NoError(t, err)
@@ -29,21 +29,21 @@ func ask(t *testing.T, n *mirrorNode, name string, q *pb.Query) (*pb.QueryResult
 }
 
 var (
-	askPartition = &pb.Query{Query: &pb.Query_PartitionState{PartitionState: &pb.PartitionStateQuery{}}}
-	askMirror    = &pb.Query{Query: &pb.Query_MirrorSummary{MirrorSummary: &pb.MirrorSummaryQuery{}}}
-	askList      = &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{}}}
+	partitionQuery = &pb.Query{Query: &pb.Query_PartitionState{PartitionState: &pb.PartitionStateQuery{}}}
+	mirrorQuery    = &pb.Query{Query: &pb.Query_MirrorSummary{MirrorSummary: &pb.MirrorSummaryQuery{}}}
+	listQuery      = &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{}}}
 )
 
 func TestHandleQuery(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[1].Epoch = 6 })
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	id := messages.TopicID{1, 2, 3}
 	n.await("lag is known", func() error {
-		res, err := ask(t, n, PartitionActor(id, 1), askPartition)
+		res, err := sendQuery(t, n, PartitionActor(id, 1), partitionQuery)
 		if err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func TestHandleQuery(t *testing.T) {
 		return nil
 	})
 	n.await("mirror is reachable", func() error {
-		res, err := ask(t, n, MirrorActor("m"), askMirror)
+		res, err := sendQuery(t, n, MirrorActor("m"), mirrorQuery)
 		if err != nil {
 			return err
 		}
@@ -66,7 +66,7 @@ func TestHandleQuery(t *testing.T) {
 		}
 		return nil
 	})
-	res, err := ask(t, n, actors.NodeActor, askList)
+	res, err := sendQuery(t, n, actors.NodeActor, listQuery)
 	require.NoError(t, err)
 	var names []string
 	for _, a := range res.GetActorList().GetActors() {
@@ -76,7 +76,7 @@ func TestHandleQuery(t *testing.T) {
 	for _, want := range []string{"controller", "coordinator/2", "mirror/m", "fetcher/m/0-0", PartitionActor(id, 0), PartitionActor(id, 1)} {
 		require.Contains(t, list, want)
 	}
-	res, err = ask(t, n, actors.NodeActor, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: "partition/", Limit: 1}}})
+	res, err = sendQuery(t, n, actors.NodeActor, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: "partition/", Limit: 1}}})
 	require.NoError(t, err)
 	require.Len(t, res.GetActorList().GetActors(), 1)
 	require.True(t, res.GetActorList().GetTruncated())
@@ -86,17 +86,17 @@ func TestHandleQuery(t *testing.T) {
 		query       *pb.Query
 		want        error
 	}{
-		{"unknown mirror", MirrorActor("x"), askMirror, bus.ErrUnknownActor},
-		{"unknown topic id", PartitionActor(messages.TopicID{9}, 0), askPartition, bus.ErrUnknownActor},
-		{"no such partition", PartitionActor(id, 2), askPartition, messages.ErrNotLeader},
-		{"not a partition", "partition/x", askPartition, messages.ErrInvalidRequest},
-		{"not a number", "partition/" + id.String() + "/x", askPartition, messages.ErrInvalidRequest},
-		{"wrong question", MirrorActor("m"), askPartition, bus.ErrUnknownActor},
-		{"no question", actors.NodeActor, &pb.Query{}, bus.ErrUnknownActor},
-		{"no actor", "", askList, bus.ErrUnknownActor},
+		{"unknown mirror", MirrorActor("x"), mirrorQuery, bus.ErrUnknownActor},
+		{"unknown topic id", PartitionActor(messages.TopicID{9}, 0), partitionQuery, bus.ErrUnknownActor},
+		{"no such partition", PartitionActor(id, 2), partitionQuery, messages.ErrNotLeader},
+		{"not a partition", "partition/x", partitionQuery, messages.ErrInvalidRequest},
+		{"not a number", "partition/" + id.String() + "/x", partitionQuery, messages.ErrInvalidRequest},
+		{"unsupported query", MirrorActor("m"), partitionQuery, bus.ErrUnknownActor},
+		{"empty query", actors.NodeActor, &pb.Query{}, bus.ErrUnknownActor},
+		{"no actor", "", listQuery, bus.ErrUnknownActor},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if _, err := ask(t, n, tc.actor, tc.query); err == nil {
+			if _, err := sendQuery(t, n, tc.actor, tc.query); err == nil {
 				t.Fatal("no error")
 			} else {
 				require.ErrorIs(t, err, tc.want)

@@ -34,11 +34,11 @@ func (n *Node) Recover(ctx context.Context, r messages.RecoverMirrorTopics) []me
 }
 
 func (n *Node) recoverCall() nodeCall[messages.RecoverMirrorTopics, map[string]int] {
-	return nodeCall[messages.RecoverMirrorTopics, map[string]int]{node: n, subject: n.config.Bus.NodeRecover, run: n.recoverHere}
+	return nodeCall[messages.RecoverMirrorTopics, map[string]int]{node: n, subject: n.config.Bus.NodeRecover, run: n.recoverLocal}
 }
 
-// recoverHere recovers the partitions that this node leads and counts them by topic.
-func (n *Node) recoverHere(ctx context.Context, r messages.RecoverMirrorTopics) (map[string]int, error) {
+// recoverLocal recovers the partitions that this node leads and counts them by topic.
+func (n *Node) recoverLocal(ctx context.Context, r messages.RecoverMirrorTopics) (map[string]int, error) {
 	counts := map[string]int{}
 	for _, topic := range r.Topics {
 		var err error

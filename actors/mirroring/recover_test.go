@@ -12,16 +12,15 @@ import (
 	"kagami/messages"
 )
 
-// TestOP25RecoverOnOtherNodes: RecoverMirrorTopics goes to the nodes that lead.
-func TestOP25RecoverOnOtherNodes(t *testing.T) {
+func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
-	asked := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"}}
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	requested := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"}}
 
-	_, err := n.recoverCall().on(t.Context(), 2, asked)
+	_, err := n.recoverCall().on(t.Context(), 2, requested)
 	require.ErrorIs(t, err, bus.ErrNoResponders)
 	var got messages.RecoverMirrorTopics
 	reply := `{"Response":{"t":3}}`
@@ -33,26 +32,26 @@ func TestOP25RecoverOnOtherNodes(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer stop()
-	counts, err := n.recoverCall().on(t.Context(), 2, asked)
+	counts, err := n.recoverCall().on(t.Context(), 2, requested)
 	require.NoError(t, err)
 	require.Equal(t, map[string]int{"t": 3}, counts)
-	require.Empty(t, cmp.Diff(asked, got))
+	require.Empty(t, cmp.Diff(requested, got))
 	reply = `{"Response":[3]}`
-	_, err = n.recoverCall().on(t.Context(), 2, asked)
+	_, err = n.recoverCall().on(t.Context(), 2, requested)
 	require.ErrorContains(t, err, "unmarshal")
 	reply = `{"Error":"disk"}`
-	_, err = n.recoverCall().on(t.Context(), 2, asked)
+	_, err = n.recoverCall().on(t.Context(), 2, requested)
 	require.ErrorContains(t, err, "disk")
 
-	// The other side, over the bus: nothing is FAILED here.
-	body, err := json.Marshal(asked)
+	// Now test the serving side. This node has no FAILED partition.
+	body, err := json.Marshal(requested)
 	require.NoError(t, err)
-	answer, err := n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), body)
+	response, err := n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), body)
 	require.NoError(t, err)
-	require.JSONEq(t, `{"Response":{"t":0,"nope":0},"Error":""}`, string(answer))
-	answer, err = n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), []byte("{"))
+	require.JSONEq(t, `{"Response":{"t":0,"nope":0},"Error":""}`, string(response))
+	response, err = n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), []byte("{"))
 	require.NoError(t, err)
-	require.Contains(t, string(answer), "JSON")
-	items := n.Recover(t.Context(), asked)
+	require.Contains(t, string(response), "JSON")
+	items := n.Recover(t.Context(), requested)
 	require.ErrorIs(t, items[0].Err, messages.ErrInvalidMirrorStates)
 }

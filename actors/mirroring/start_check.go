@@ -44,15 +44,15 @@ func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) [
 			continue
 		}
 		if checks[i].Err = failures[t.Name]; checks[i].Err == nil {
-			checks[i].RemovedRecords, checks[i].Err = judgeTopic(rows[t.Name], len(image.Topic(t.Name).Partitions), cmd.Force)
+			checks[i].RemovedRecords, checks[i].Err = combinePlans(rows[t.Name], len(image.Topic(t.Name).Partitions), cmd.Force)
 		}
 	}
 	return checks
 }
 
-// judgeTopic combines the plans of a topic's partitions. records is -1 if a forced
+// combinePlans combines the plans of a topic's partitions. records is -1 if a forced
 // start proceeds without a complete plan.
-func judgeTopic(rows []messages.PlannedStart, partitions int, force bool) (records int64, err error) {
+func combinePlans(rows []messages.PlannedStart, partitions int, force bool) (records int64, err error) {
 	var refused []messages.PlannedStart
 	unknown := ""
 	if len(rows) != partitions {
@@ -167,11 +167,11 @@ func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]m
 }
 
 func (n *Node) planCall() nodeCall[planRequest, []messages.PlannedStart] {
-	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planHere}
+	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planLocal}
 }
 
-// planHere plans the partitions that this node leads.
-func (n *Node) planHere(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
+// planLocal plans the partitions that this node leads.
+func (n *Node) planLocal(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, fmt.Errorf("%w within %s", actors.ErrSourceTimeout, planTimeout))
 	defer cancel()
 	if err := n.config.Replicas.WaitApplied(ctx, r.MetadataOffset); err != nil {
@@ -213,7 +213,7 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 		return nil, err
 	}
 	request, checks := n.prepareStart(ctx, image, cmd)
-	rows, err := n.planHere(ctx, request)
+	rows, err := n.planLocal(ctx, request)
 	for i, source := range cmd.Topics {
 		first := int32(0)
 		if _, planned := request.Topics[source.Name]; planned {

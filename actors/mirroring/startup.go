@@ -10,14 +10,13 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// statesPoll is how often WaitStates looks; a start with few partitions takes
-// some milliseconds.
+// statesPoll is short because a node with few partitions loads them within milliseconds.
 const statesPoll = 5 * time.Millisecond
 
-// WaitStates waits until every mirror partition that this node leads has read its
-// state, and takes writes if it is STOPPED. A node that served clients before
-// would refuse them a writable topic as read-only, which producers take for final.
-// On ctx's end the error names one partition that wasn't there.
+// WaitStates waits until every mirror partition that this node leads has loaded its state and, if
+// it is STOPPED, accepts writes. Call it before serving clients: a failed-over topic would
+// otherwise appear read-only, which producers treat as fatal. If ctx ends, the error names a
+// partition that is not ready.
 func (n *Node) WaitStates(ctx context.Context) error {
 	for {
 		waiting := n.stateMissing(n.config.Store.Image())
@@ -30,7 +29,7 @@ func (n *Node) WaitStates(ctx context.Context) error {
 	}
 }
 
-// stateMissing is a partition that WaitStates waits for, nil if there is none.
+// stateMissing returns a partition that is not ready, or nil if all are.
 func (n *Node) stateMissing(image *metadata.Image) *messages.TopicPartition {
 	for _, t := range image.Topics() {
 		if !partition.NeedsActors(image, t) {
@@ -49,7 +48,7 @@ func (n *Node) stateMissing(image *metadata.Image) *messages.TopicPartition {
 func (n *Node) stateKnown(t *metadata.Topic, tp messages.TopicPartition) bool {
 	r, err := n.config.Replicas.Get(tp)
 	if err != nil {
-		return true // it has no log to write to: that is told when it is asked for
+		return true // without a log there is nothing to wait for; requests will report the error
 	}
 	h := n.Partitions.Get(tp)
 	if h == nil {

@@ -18,7 +18,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// setACLs is what the source has from here on.
+// setACLs replaces the source's ACLs.
 func setACLs(src *stub.Cluster, acls ...messages.ACL) {
 	src.Update(func(s *stub.State) {
 		s.ACLs = nil
@@ -33,8 +33,8 @@ func setACLs(src *stub.Cluster, acls ...messages.ACL) {
 	})
 }
 
-// acls is nil if the node has these entries and no others.
-func (n *mirrorNode) acls(want ...messages.ACL) func() error {
+// acls returns a check that the node has exactly the given ACLs.
+func (n *testNode) acls(want ...messages.ACL) func() error {
 	slices.SortFunc(want, messages.ACL.Compare)
 	return func() error {
 		var got []messages.ACL
@@ -50,24 +50,24 @@ func (n *mirrorNode) acls(want ...messages.ACL) func() error {
 
 const withAuthorizer = config.AuthorizerClass + "=" + config.StandardAuthorizer
 
-// K6, D30, D53: ACLs follow the source, with what it has; the operator's own stay; a
-// source that can't be read, or not be asked, takes nothing away.
-func TestK6D30D53ACLs(t *testing.T) {
+// ACLs are added and removed with the source's, while the operator's ACLs are kept. Nothing is
+// removed while the source's ACLs cannot be read.
+func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 1)
 	dir := t.TempDir()
-	n := startMirrorNode(t, dir, withAuthorizer)
+	n := startNode(t, dir, withAuthorizer)
 	own, copied, later := actortest.ReadACL("own"), actortest.ReadACL("copied"), actortest.Denied(actortest.ReadACL("later"))
 	n.submit(messages.CreateACLs{Entries: []messages.ACL{own, actortest.MirrorACL("m")}})
 	setACLs(src, copied, actortest.MirrorACL("of the source"))
-	n.create(src)
-	n.begin(src, "t")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.await("copied", n.acls(own, actortest.MirrorACL("m"), copied))
 	require.Equal(t, []string{"m"}, n.store.Image().ACL(copied).Mirrors)
 	setACLs(src, copied, later, own)
 	n.await("copied as well", n.acls(own, actortest.MirrorACL("m"), copied, later))
 
-	// Whose they are is known over a restart; the source can't be read now.
+	// Restart the node to check that ownership is durable, and make the source's ACLs unreadable.
 	require.NoError(t, n.stop())
 	setACLs(src, own)
 	var code atomic.Int32
@@ -77,7 +77,7 @@ func TestK6D30D53ACLs(t *testing.T) {
 			resp.(*kmsg.DescribeACLsResponse).ErrorCode, resp.(*kmsg.DescribeACLsResponse).Resources = c, nil
 		}
 	})
-	n = startMirrorNode(t, dir, withAuthorizer)
+	n = startNode(t, dir, withAuthorizer)
 	n.await("counted", func() error {
 		if n.Mirrors.SyncErrors(mirror.SyncACLs) == 0 {
 			return fmt.Errorf("no error is counted")
@@ -86,16 +86,16 @@ func TestK6D30D53ACLs(t *testing.T) {
 	})
 	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), copied, later)())
 	code.Store(54) // SECURITY_DISABLED
-	n.refreshTwice()
+	n.awaitSync()
 	failed := n.Mirrors.SyncErrors(mirror.SyncACLs)
-	n.refreshTwice()
-	require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "that is no error")
+	n.awaitSync()
+	require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "SECURITY_DISABLED must not count as an error")
 	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), copied, later)())
 
-	// Out of the rules nothing goes, nor with the topics paused.
+	// An ACL is not removed while all topics are paused or the rules do not select it.
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
-	n.awaitIn(messages.StatePaused, actortest.TP("t", 0))
+	n.awaitState(messages.StatePaused, actortest.TP("t", 0))
 	require.NoError(t, n.refresh())
 	code.Store(0)
 	require.NoError(t, n.refresh())
@@ -104,27 +104,27 @@ func TestK6D30D53ACLs(t *testing.T) {
 	n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	n.await("removed", n.acls(own, actortest.MirrorACL("m"), later))
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "")
-	n.refreshTwice()
+	n.awaitSync()
 	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), later)())
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "*")
 	n.await("removed as well", n.acls(own, actortest.MirrorACL("m")))
-	var told []string
-	for _, e := range n.logs.FilterMessage("ACLs follow the source").All() {
-		told = append(told, fmt.Sprint(slices.Collect(maps.Values(e.ContextMap()))))
+	var logged []string
+	for _, e := range n.logs.FilterMessage("synced ACLs from the source").All() {
+		logged = append(logged, fmt.Sprint(slices.Collect(maps.Values(e.ContextMap()))))
 	}
-	require.Contains(t, strings.Join(told, "\n"), copied.String())
+	require.Contains(t, strings.Join(logged, "\n"), copied.String())
 }
 
-// A broker of the source that lags doesn't know an entry yet, or doesn't answer: nothing
-// goes until all of them say so. What is new is copied meanwhile.
-func TestACLsOfALaggingBroker(t *testing.T) {
+// An ACL is kept while any source broker still has it or returns an error. New ACLs are copied
+// regardless.
+func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 1)
-	n := startMirrorNode(t, t.TempDir(), withAuthorizer)
+	n := startNode(t, t.TempDir(), withAuthorizer)
 	first, second := actortest.Denied(actortest.ReadACL("t")), actortest.Denied(actortest.ReadACL("u"))
 	setACLs(src, first)
-	n.create(src)
-	n.begin(src, "t")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.await("copied", n.acls(first))
 	before := n.store.Image().ACL(first).ID
 	var mode atomic.Int32
@@ -137,7 +137,7 @@ func TestACLsOfALaggingBroker(t *testing.T) {
 			a.ErrorCode, a.Resources = 41, nil
 		}
 	})
-	asked := func(broker int32, more int) func() error {
+	requested := func(broker int32, more int) func() error {
 		count := func() (c int) {
 			for _, s := range src.Seen(29) {
 				if s.Broker == broker {
@@ -148,39 +148,39 @@ func TestACLsOfALaggingBroker(t *testing.T) {
 		}
 		at := count() + more
 		return func() error {
-			if is := count(); is < at {
-				return fmt.Errorf("%d of %d", is, at)
+			if current := count(); current < at {
+				return fmt.Errorf("%d of %d", current, at)
 			}
 			return nil
 		}
 	}
-	n.await("the lagging one was asked", asked(0, 3))
-	n.refreshTwice()
+	n.await("requests to the lagging broker", requested(0, 3))
+	n.awaitSync()
 	require.NotNil(t, n.store.Image().ACL(first))
-	require.Equal(t, before, n.store.Image().ACL(first).ID, "it never went")
+	require.Equal(t, before, n.store.Image().ACL(first).ID, "the ACL must never have been removed")
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 
 	mode.Store(1)
 	setACLs(src, second)
-	n.await("what is new", n.acls(first, second))
-	n.await("the other one was asked", asked(1, 3))
-	n.refreshTwice()
+	n.await("new ACL copied", n.acls(first, second))
+	n.await("requests to the failing broker", requested(1, 3))
+	n.awaitSync()
 	require.NoError(t, n.acls(first, second)())
 	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 	mode.Store(2)
 	n.await("gone", n.acls(second))
 }
 
-// Without an authorizer here ACLs mean nothing, and the source isn't even asked.
+// Without a local authorizer, the source's ACLs are not even requested.
 func TestACLsWithoutAuthorizer(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
+	n := startNode(t, t.TempDir())
 	setACLs(src, actortest.ReadACL("t"))
 	src.Edit(29, func(_ *stub.Request, _ kmsg.Response) { t.Error("the source was asked for its ACLs") })
-	n.create(src)
-	n.begin(src, "t")
-	n.refreshTwice()
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	n.awaitSync()
 	require.NoError(t, n.acls()())
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 }

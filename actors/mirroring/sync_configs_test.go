@@ -20,12 +20,11 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// C37: configs of a topic follow the source, and those of the copy alone stay.
-func TestC37D31D52TopicConfigs(t *testing.T) {
+func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	dir := t.TempDir()
-	n := startMirrorNode(t, dir)
+	n := startNode(t, dir)
 	const throttled = "follower.replication.throttled.replicas"
 	src.Update(func(s *stub.State) {
 		s.Topics["t"].Configs = map[string]string{
@@ -33,11 +32,11 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 			"message.timestamp.type": "LogAppendTime", throttled: "*", "future.key": "1",
 		}
 	})
-	n.create(src)
-	n.begin(src, "t")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.alter(messages.ResourceTopic, "t", throttled, "0:1")
 	n.alter(messages.ResourceTopic, "t", "segment.bytes", "1048576")
-	is := func(want map[string]string) func() error {
+	current := func(want map[string]string) func() error {
 		return func() error {
 			got := maps.Clone(n.store.Image().Topic("t").Configs)
 			delete(got, config.MirrorName)
@@ -50,34 +49,34 @@ func TestC37D31D52TopicConfigs(t *testing.T) {
 	first := map[string]string{
 		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", config.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
 	}
-	n.await("copied", is(first))
+	n.await("copied", current(first))
 	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // overwritten by the next cycle
-	n.await("copied again", is(first))
+	n.await("copied again", current(first))
 
-	// Which keys were copied is known over a restart.
+	// The list of copied keys survives a restart.
 	require.NoError(t, n.stop())
 	src.Update(func(s *stub.State) { delete(s.Topics["t"].Configs, "segment.ms") })
-	n = startMirrorNode(t, dir)
+	n = startNode(t, dir)
 	second := maps.Clone(first)
 	delete(second, "segment.ms")
 	second[config.MirrorCopiedConfigs] = "cleanup.policy"
-	n.await("removed here too", is(second))
-	n.refreshTwice()
-	require.Len(t, n.logs.FilterMessage("topic config isn't copied").All(), 1, "said once")
+	n.await("removed here too", current(second))
+	n.awaitSync()
+	require.Len(t, n.logs.FilterMessage("topic config was not copied from the source").All(), 1, "the warning must be logged once")
 
-	// Paused, then stopped: nothing is copied any more.
+	// Configs are not copied to paused or stopped topics.
 	for _, halt := range []messages.Command{
 		messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
 		messages.StopMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}},
 	} {
 		n.submit(halt)
 		src.Update(func(s *stub.State) { s.Topics["t"].Configs["segment.ms"] = "1" })
-		n.refreshTwice()
-		require.NoError(t, is(second)())
+		n.awaitSync()
+		require.NoError(t, current(second)())
 	}
 }
 
-// A topic whose configs can't be read doesn't keep the others from theirs, and is counted.
+// A topic with unreadable configs counts as an error and does not affect other topics.
 func TestSyncFailsForOneTopicOnly(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
@@ -86,9 +85,9 @@ func TestSyncFailsForOneTopicOnly(t *testing.T) {
 		s.Topics["t"].Configs = map[string]string{"retention.ms": "1"}
 		s.Topics["u"].Configs = map[string]string{"retention.ms": "2"}
 	})
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t", "u")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t", "u")
 	src.Edit(32, func(_ *stub.Request, resp kmsg.Response) {
 		for i := range resp.(*kmsg.DescribeConfigsResponse).Resources {
 			if r := &resp.(*kmsg.DescribeConfigsResponse).Resources[i]; r.ResourceName == "t" {
@@ -109,12 +108,12 @@ func TestSyncFailsForOneTopicOnly(t *testing.T) {
 		}
 		return nil
 	})
-	require.True(t, slices.ContainsFunc(n.logs.FilterMessage("metadata sync failed, the next cycle tries again").All(), func(e observer.LoggedEntry) bool {
+	require.True(t, slices.ContainsFunc(n.logs.FilterMessage("metadata sync failed and will be retried").All(), func(e observer.LoggedEntry) bool {
 		return strings.Contains(fmt.Sprint(e.ContextMap()["error"]), "of t")
 	}))
 }
 
-func (n *mirrorNode) awaitConfig(key, want string) {
+func (n *testNode) awaitConfig(key, want string) {
 	n.t.Helper()
 	n.await(key, func() error {
 		if got := n.store.Image().Topic("t").Configs[key]; got != want {
@@ -125,7 +124,7 @@ func (n *mirrorNode) awaitConfig(key, want string) {
 }
 
 // cleanUp runs retention. It returns the log start of t-0 and whether the cleaner would visit it.
-func (n *mirrorNode) cleanUp() (start int64, compacted bool) {
+func (n *testNode) cleanUp() (start int64, compacted bool) {
 	n.t.Helper()
 	require.NoError(n.t, n.replicas.WaitApplied(n.t.Context(), n.store.Image().Offset()))
 	n.replicas.RetainNow(n.t.Context())
@@ -145,9 +144,9 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 	const exclude = config.MirrorTopicPropertiesExclude + "="
 	for _, row := range []struct {
 		name               string
-		defaults           m // of the source's brokers; nil: its configs are unreadable
+		defaults           m // the source's broker defaults; nil makes its configs unreadable
 		mirror             []string
-		mirroring, stopped int64 // log start
+		mirroring, stopped int64 // expected log start offset in each state
 		compacted          bool
 	}{
 		{name: "unlimited retention on the source's brokers", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}},
@@ -165,9 +164,9 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 					resp.(*kmsg.DescribeConfigsResponse).Resources[0].ErrorCode = 29
 				})
 			}
-			n := startMirrorNode(t, t.TempDir(), "log.cleanup.policy=compact,delete")
-			n.create(src, row.mirror...)
-			n.begin(src, "t")
+			n := startNode(t, t.TempDir(), "log.cleanup.policy=compact,delete")
+			n.createMirror(src, row.mirror...)
+			n.startTopics(src, "t")
 			if row.defaults != nil {
 				n.awaitConfig(config.MirrorConfigsPending, "")
 			}
@@ -177,8 +176,8 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 			r, err := n.replicas.Get(actortest.TP("t", 0))
 			require.NoError(t, err)
 			require.NoError(t, r.Roll(t.Context()))
-			n.halt("t")
-			require.Eventually(t, func() bool { return !r.State().ReadOnly }, patience, time.Millisecond)
+			n.stopTopics("t")
+			require.Eventually(t, func() bool { return !r.State().ReadOnly }, waitTimeout, time.Millisecond)
 			start, _ = n.cleanUp()
 			require.Equal(t, row.stopped, start, "after the failover")
 		})
@@ -189,9 +188,9 @@ func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
-	n := startMirrorNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
-	n.create(src, config.MirrorLogStartFollow+"=false")
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
+	n.createMirror(src, config.MirrorLogStartFollow+"=false")
+	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
 	n.await("expired records go up to the source's log start", func() error {
 		if start, _ := n.cleanUp(); start != 10 {
@@ -207,14 +206,14 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
 	commitOnSource(src, "synced", at, 18)
 	shareOnSource(src, "share", map[messages.TopicPartition]int64{at: 18})
-	n := startMirrorNode(t, dir)
-	n.create(src, config.MirrorTopicPropertiesExclude+"=retention.ms")
-	n.begin(src, "t")
+	n := startNode(t, dir)
+	n.createMirror(src, config.MirrorTopicPropertiesExclude+"=retention.ms")
+	n.startTopics(src, "t")
 	n.awaitConfig(config.MirrorConfigsPending, "")
 	n.awaitPosition("synced", at, 18)
 	n.await("share", func() error { return n.startsAt("share", at, 18) })
-	n.commitHere("ahead", at, 20)
-	n.commitHere("behind", at, 4)
+	n.commitLocally("ahead", at, 20)
+	n.commitLocally("behind", at, 4)
 
 	src.Update(func(s *stub.State) {
 		p := s.Topics["t"].Partitions[0]
@@ -223,13 +222,13 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 		p.Fill(30)
 		delete(s.Groups, "share")
 	})
-	n.awaitIn(messages.StateFailed, at)
+	n.awaitState(messages.StateFailed, at)
 	require.NoError(t, n.stop())
 	commitOnSource(src, "synced", at, 2)
 	src.Update(func(s *stub.State) { s.TopicDefaults["cleanup.policy"] = "delete" })
-	n = startMirrorNode(t, dir)
-	n.awaitIn(messages.StateFailed, at)
-	n.refreshTwice()
+	n = startNode(t, dir)
+	n.awaitState(messages.StateFailed, at)
+	n.awaitSync()
 	start, compacted := n.cleanUp()
 	require.Zero(t, start)
 	require.False(t, compacted)
@@ -237,7 +236,7 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	n.awaitPosition("synced", at, 18)
 
 	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}, Force: true})[0].Err)
-	n.await("recovered", func() error { return n.equal(src, "t") })
+	n.await("recovered", func() error { return n.matchesSource(src, "t") })
 	require.EqualValues(t, 12, n.position("ahead", at).Offset)
 	require.EqualValues(t, 4, n.position("behind", at).Offset)
 	require.NoError(t, n.startsAt("share", at, 12))
@@ -249,17 +248,17 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
 	for _, topic := range []string{"t", "u"} { // the second start closely follows a sync
-		n.begin(src, topic)
+		n.startTopics(src, topic)
 		require.NotContains(t, n.store.Image().Topic(topic).Configs, config.MirrorConfigsPending, topic)
 	}
 }
 
-// A source that never answers about configs keeps neither refreshes of its own mirror
-// nor the syncs of another one waiting, nor its own group offsets.
-func TestSyncOfAHangingSource(t *testing.T) {
+// A hanging DescribeConfigs request delays neither the mirror's refreshes and offset sync nor
+// other mirrors.
+func TestHangingConfigSyncBlocksNothingElse(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	other := anotherSource(t, stub.Options{Brokers: 1, ClusterID: "other"}, 1)
@@ -269,11 +268,11 @@ func TestSyncOfAHangingSource(t *testing.T) {
 		delete(s.Topics, "t")
 		s.Topics["u"].Configs = map[string]string{"retention.ms": "5"}
 	})
-	n := startMirrorNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=600000")
+	n := startNode(t, t.TempDir(), config.ReplicaSocketTimeout+"=600000")
 	src.Intercept(32, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
 	commitOnSource(src, "g", actortest.TP("t", 0), 5)
-	n.create(src)
-	n.begin(src, "t")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	address := other.Address()
 	n.submit(messages.CreateMirror{Name: "m2", Configs: []messages.ConfigChange{{Name: config.BootstrapServers, Op: messages.ConfigSet, Value: &address}}})
 	n.submit(messages.StartMirrorTopics{Mirror: "m2", Topics: []messages.MirrorTopic{{Name: "u", ID: messages.TopicID{8}, NumPartitions: 1}}})

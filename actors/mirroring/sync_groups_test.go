@@ -18,7 +18,6 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// commit has a group of the source commit.
 func commitOnSource(src *stub.Cluster, group string, tp messages.TopicPartition, offset int64) {
 	src.Update(func(s *stub.State) {
 		g := s.Groups[group]
@@ -30,8 +29,8 @@ func commitOnSource(src *stub.Cluster, group string, tp messages.TopicPartition,
 	})
 }
 
-// position is what a group has committed here, Offset -1 for nothing.
-func (n *mirrorNode) position(group string, tp messages.TopicPartition) groups.Position {
+// position returns a group's locally committed position, with Offset -1 if there is none.
+func (n *testNode) position(group string, tp messages.TopicPartition) groups.Position {
 	n.t.Helper()
 	a, ok := n.groups.Ask(n.t.Context(), nil, groups.Fetch{Group: group, Epoch: -1, Topics: []groups.Partitions{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}).(*groups.Fetched)
 	require.True(n.t, ok)
@@ -41,7 +40,7 @@ func (n *mirrorNode) position(group string, tp messages.TopicPartition) groups.P
 	return a.Positions[0]
 }
 
-func (n *mirrorNode) awaitPosition(group string, tp messages.TopicPartition, offset int64) {
+func (n *testNode) awaitPosition(group string, tp messages.TopicPartition, offset int64) {
 	n.t.Helper()
 	n.await(group, func() error {
 		if p := n.position(group, tp); p.Offset != offset || p.Err != nil {
@@ -51,7 +50,7 @@ func (n *mirrorNode) awaitPosition(group string, tp messages.TopicPartition, off
 	})
 }
 
-func (n *mirrorNode) commitHere(group string, tp messages.TopicPartition, offset int64) {
+func (n *testNode) commitLocally(group string, tp messages.TopicPartition, offset int64) {
 	n.t.Helper()
 	a, ok := n.groups.Ask(n.t.Context(), nil, groups.Commit{
 		Who: groups.Who{Group: group, Generation: -1}, RetentionMillis: -1,
@@ -62,9 +61,9 @@ func (n *mirrorNode) commitHere(group string, tp messages.TopicPartition, offset
 	require.NoError(n.t, a.Positions[0])
 }
 
-// Offsets follow the source, in both directions, within the local log; groups by
-// pattern; what was deleted there stays here (K5, D28, D29, C19).
-func TestK5D28D29C19GroupOffsets(t *testing.T) {
+// Offsets of the selected groups follow the source forwards and backwards, within the local log.
+// Offsets deleted on the source are kept.
+func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 2)
 	src.Update(func(s *stub.State) {
@@ -82,44 +81,44 @@ func TestK5D28D29C19GroupOffsets(t *testing.T) {
 	commitOnSource(src, "a-zero", other, 0)
 	commitOnSource(src, "a-excluded", at, 15)
 	commitOnSource(src, "b", at, 15)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src, config.MirrorGroupsInclude+"=a-.*", config.MirrorGroupsExclude+"=a-excl.*")
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src, config.MirrorGroupsInclude+"=a-.*", config.MirrorGroupsExclude+"=a-excl.*")
+	n.startTopics(src, "t")
 	n.awaitPosition("a-in", at, 15)
 	require.Equal(t, groups.Position{Topic: "t", Offset: 15, LeaderEpoch: 0, Metadata: "of the source"}, n.position("a-in", at))
 	n.awaitPosition("a-ahead", at, 40)
-	require.Equal(t, groups.Position{Topic: "t", Offset: 40, LeaderEpoch: 3}, n.position("a-ahead", at), "the local epoch there, and not its metadata")
+	require.Equal(t, groups.Position{Topic: "t", Offset: 40, LeaderEpoch: 3}, n.position("a-ahead", at), "a clamped offset must have the local epoch and no metadata")
 	n.awaitPosition("a-behind", at, 10)
 	require.Equal(t, int32(0), n.position("a-behind", at).LeaderEpoch)
 	n.awaitPosition("a-zero", other, 0)
-	require.Equal(t, messages.NoOffset, n.position("a-zero", at).Offset, "no offset isn't offset 0")
+	require.Equal(t, messages.NoOffset, n.position("a-zero", at).Offset, "a missing offset must not become 0")
 	for _, g := range []string{"a-excluded", "b", "a-share"} {
 		require.Equal(t, messages.NoOffset, n.position(g, at).Offset, g)
 	}
 
 	src.Update(func(s *stub.State) {
-		s.Topics["t"].Partitions[0].Fill(60) // up to 100
+		s.Topics["t"].Partitions[0].Fill(60) // the log now ends at 100
 		delete(s.Groups["a-in"].Offsets, at)
 		delete(s.Groups, "a-behind")
 	})
 	commitOnSource(src, "a-zero", at, 30)
 	n.awaitPosition("a-ahead", at, 90)
-	require.Equal(t, int32(0), n.position("a-ahead", at).LeaderEpoch, "the source's again")
+	require.Equal(t, int32(0), n.position("a-ahead", at).LeaderEpoch, "an unclamped offset must have the source's epoch")
 	n.awaitPosition("a-zero", at, 30)
 	commitOnSource(src, "a-zero", at, 20)
 	n.awaitPosition("a-zero", at, 20)
-	n.refreshTwice()
+	n.awaitSync()
 	require.Equal(t, int64(15), n.position("a-in", at).Offset)
 	require.Equal(t, int64(10), n.position("a-behind", at).Offset)
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 
-	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // edited while it runs
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // takes effect without a restart
 	n.awaitPosition("b", at, 15)
 }
 
-// A group that works here is left alone (D27, C21a); after the stop nobody moves it,
-// over a restart too (C21c); only topics that follow the source count (C21d).
-func TestC21D27GroupsThatWorkHere(t *testing.T) {
+// The sync skips groups with local members. It also skips stopped, paused and unmirrored topics,
+// even after a restart.
+func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	names := []string{"t", "stopped", "paused"}
@@ -134,14 +133,14 @@ func TestC21D27GroupsThatWorkHere(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	n := startMirrorNode(t, dir)
-	n.create(src)
-	n.begin(src, names...)
+	n := startNode(t, dir)
+	n.createMirror(src)
+	n.startTopics(src, names...)
 	for _, topic := range names {
 		n.awaitPosition("quiet", actortest.TP(topic, 0), 5)
 		n.awaitPosition("live", actortest.TP(topic, 0), 5)
 	}
-	beat := func(n *mirrorNode, member string, epoch int32) *groups.Beaten {
+	heartbeat := func(n *testNode, member string, epoch int32) *groups.Beaten {
 		b := groups.Beat{Group: "live", Member: member, Epoch: epoch, RebalanceMillis: 60_000, ClientID: "c", ClientHost: "/h"}
 		if epoch == groups.EpochJoins {
 			b.Topics, b.Owned = []string{"t"}, []groups.TopicPartitions{}
@@ -151,47 +150,46 @@ func TestC21D27GroupsThatWorkHere(t *testing.T) {
 		require.NoError(t, a.Err)
 		return a
 	}
-	beat(n, "member-1", groups.EpochJoins)
+	heartbeat(n, "member-1", groups.EpochJoins)
 	commitOnSource(src, "live", actortest.TP("t", 0), 7)
 	commitOnSource(src, "quiet", actortest.TP("t", 0), 7)
 	n.awaitPosition("quiet", actortest.TP("t", 0), 7)
-	n.refreshTwice()
-	require.Equal(t, int64(5), n.position("live", actortest.TP("t", 0)).Offset, "it has a member here")
+	n.awaitSync()
+	require.Equal(t, int64(5), n.position("live", actortest.TP("t", 0)).Offset, "a group with a local member must not be changed")
 
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
-	n.halt("stopped")
-	n.awaitIn(messages.StateStopped, actortest.TP("stopped", 0))
-	n.awaitIn(messages.StatePaused, actortest.TP("paused", 0))
-	n.commitHere("quiet", actortest.TP("stopped", 0), 15)
+	n.stopTopics("stopped")
+	n.awaitState(messages.StateStopped, actortest.TP("stopped", 0))
+	n.awaitState(messages.StatePaused, actortest.TP("paused", 0))
+	n.commitLocally("quiet", actortest.TP("stopped", 0), 15)
 	for _, topic := range append(names, "not-mirrored") {
 		commitOnSource(src, "quiet", actortest.TP(topic, 0), 9)
 	}
 	n.awaitPosition("quiet", actortest.TP("t", 0), 9)
 	require.NoError(t, n.stop())
-	n = startMirrorNode(t, dir)
-	n.refreshTwice()
+	n = startNode(t, dir)
+	n.awaitSync()
 	n.awaitPosition("quiet", actortest.TP("stopped", 0), 15)
 	require.Equal(t, int64(5), n.position("quiet", actortest.TP("paused", 0)).Offset)
 	require.Equal(t, messages.NoOffset, n.position("quiet", actortest.TP("not-mirrored", 0)).Offset)
 }
 
-// Groups of a topic made anew are left alone (C11).
-func TestC11GroupOfRecreatedTopic(t *testing.T) {
+func TestOffsetSyncSkipsRecreatedTopic(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 3)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.awaitPosition("g", actortest.TP("t", 0), 3)
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = messages.TopicID{77} })
-	n.awaitIn(messages.StateFailed, actortest.TP("t", 0))
+	n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 	commitOnSource(src, "g", actortest.TP("t", 0), 12)
-	n.refreshTwice()
+	n.awaitSync()
 	require.Equal(t, int64(3), n.position("g", actortest.TP("t", 0)).Offset)
 }
 
-// One group that can't be read is counted, and keeps no other from its offsets.
+// An unreadable group counts as an error and does not affect other groups.
 func TestSyncFailsForOneGroupOnly(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
@@ -205,9 +203,9 @@ func TestSyncFailsForOneGroupOnly(t *testing.T) {
 			}
 		}
 	})
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	for _, g := range []string{"g0", "g1", "g3", "g4"} {
 		n.awaitPosition(g, actortest.TP("t", 0), 3)
 	}
@@ -220,25 +218,26 @@ func TestSyncFailsForOneGroupOnly(t *testing.T) {
 	require.Equal(t, messages.NoOffset, n.position("g2", actortest.TP("t", 0)).Offset)
 }
 
-// C21e: where nothing is known of a group here, nothing is written in that cycle.
-func TestC21CoordinatorHereIsSilent(t *testing.T) {
+// No offset is written while the group's local state cannot be read.
+func TestOffsetSyncWaitsForLocalCoordinator(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 3)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.awaitPosition("g", actortest.TP("t", 0), 3)
 	n.groupsDown.Store(true)
 	commitOnSource(src, "g", actortest.TP("t", 0), 9)
-	n.refreshTwice()
+	n.awaitSync()
 	require.Equal(t, int64(3), n.position("g", actortest.TP("t", 0)).Offset)
 	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 	n.groupsDown.Store(false)
 	n.awaitPosition("g", actortest.TP("t", 0), 9)
 }
 
-// Thousands of groups take some requests, not thousands. KAGAMI_SYNC_GROUPS is how many.
+// Offsets of many groups are fetched in few requests. KAGAMI_SYNC_GROUPS overrides the group
+// count.
 func TestThousandsOfGroups(t *testing.T) {
 	t.Parallel()
 	count := 2000
@@ -246,9 +245,9 @@ func TestThousandsOfGroups(t *testing.T) {
 		count = v
 	}
 	src := stubSource(t, 2, 4)
-	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	for i := range count {
 		commitOnSource(src, fmt.Sprintf("g%04d", i), actortest.TP("t", int32(i%4)), int64(i%20))
 	}
@@ -280,21 +279,21 @@ func TestFinalOffsetSync(t *testing.T) {
 	commitOnSource(src, "g", at, 3)
 	commitOnSource(src, "g", actortest.TP("recreated", 0), 0)
 	src.Update(func(s *stub.State) { s.Groups["g"].Type = "streams" })
-	n := startMirrorNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
-	n.create(src, config.MirrorGroupsSyncInterval+"=3600000")
-	n.begin(src, "t", "paused", "recreated")
+	n := startNode(t, t.TempDir(), config.MirrorRefreshInterval+"=600000")
+	n.createMirror(src, config.MirrorGroupsSyncInterval+"=3600000")
+	n.startTopics(src, "t", "paused", "recreated")
 	var got map[string]messages.OffsetSync
 	sync := func() bool {
 		got = n.FinalOffsetSync(t.Context(), "m")
 		return got["t"].Final
 	}
-	require.Eventually(t, sync, patience, time.Millisecond)
+	require.Eventually(t, sync, waitTimeout, time.Millisecond)
 	require.Contains(t, n.Mirrors.OffsetSyncAges(), "m")
 
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
 	src.Update(func(s *stub.State) { s.Topics["recreated"].ID = messages.TopicID{10} })
 	commitOnSource(src, "g", at, 17)
-	require.Eventually(t, sync, patience, time.Millisecond)
+	require.Eventually(t, sync, waitTimeout, time.Millisecond)
 	require.EqualValues(t, 17, n.position("g", at).Offset)
 	for _, topic := range []string{"paused", "recreated"} {
 		require.Contains(t, got, topic)
@@ -304,6 +303,6 @@ func TestFinalOffsetSync(t *testing.T) {
 	src.Intercept(9, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
 	require.False(t, sync(), "the source hangs")
 	require.GreaterOrEqual(t, n.Mirrors.OffsetSyncAges()["m"], finalSyncTimeout-finalSyncMargin)
-	n.halt("t", "paused", "recreated")
+	n.stopTopics("t", "paused", "recreated")
 	require.Empty(t, n.Mirrors.OffsetSyncAges())
 }

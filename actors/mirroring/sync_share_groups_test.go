@@ -25,8 +25,8 @@ func shareOnSource(src *stub.Cluster, group string, starts map[messages.TopicPar
 	})
 }
 
-// startsAt is nil when the share group begins there.
-func (n *mirrorNode) startsAt(group string, tp messages.TopicPartition, want int64) error {
+// startsAt returns nil if the share group has the given start offset.
+func (n *testNode) startsAt(group string, tp messages.TopicPartition, want int64) error {
 	_, states, err := n.shares.Look(n.t.Context(), group)
 	got := messages.NoOffset
 	if s, ok := states[groups.ShareKey{Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition}]; ok {
@@ -38,18 +38,17 @@ func (n *mirrorNode) startsAt(group string, tp messages.TopicPartition, want int
 	return err
 }
 
-// U8: start offsets of share groups follow the source, within the local log, over a
-// restart; a name of another kind is never overwritten.
-func TestU8ShareGroups(t *testing.T) {
+// Start offsets are clamped to the local log, survive a restart and no longer change after a stop.
+func TestShareStartOffsetsAreSynced(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 3)
 	src.Update(func(s *stub.State) { s.NewTopic("not-mirrored", messages.TopicID{9}, 1) })
 	shareOnSource(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7, actortest.TP("t", 1): 0, actortest.TP("t", 2): 500, actortest.TP("not-mirrored", 0): 1})
 	shareOnSource(src, "other-kind-here", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7})
 	dir := t.TempDir()
-	n := startMirrorNode(t, dir)
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, dir)
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.await("s", func() error {
 		return errors.Join(n.startsAt("s", actortest.TP("t", 0), 7), n.startsAt("s", actortest.TP("t", 1), 0), n.startsAt("s", actortest.TP("t", 2), 20))
 	})
@@ -59,13 +58,13 @@ func TestU8ShareGroups(t *testing.T) {
 		require.Equal(t, groups.TypeShare, l.Type)
 	}
 	require.NoError(t, n.shares.Delete(t.Context(), "other-kind-here"))
-	n.halt("t")
-	n.awaitIn(messages.StateStopped, actortest.TP("t", 0), actortest.TP("t", 1), actortest.TP("t", 2))
+	n.stopTopics("t")
+	n.awaitState(messages.StateStopped, actortest.TP("t", 0), actortest.TP("t", 1), actortest.TP("t", 2))
 	shareOnSource(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 3})
 	require.NoError(t, n.stop())
-	n = startMirrorNode(t, dir)
-	n.refreshTwice()
-	n.await("s as it was", func() error { return n.startsAt("s", actortest.TP("t", 0), 7) })
+	n = startNode(t, dir)
+	n.awaitSync()
+	n.await("start offset unchanged", func() error { return n.startsAt("s", actortest.TP("t", 0), 7) })
 
 	image := n.store.Image()
 	had, err := n.shares.Forget(t.Context(), "s", []messages.TopicID{image.Topic("t").ID})
@@ -77,38 +76,38 @@ func TestU8ShareGroups(t *testing.T) {
 	require.ErrorIs(t, err, messages.ErrUnknownGroup)
 }
 
-// A name that is a consumer group's on one side and a share group's on the other.
-func TestShareGroupOfAnotherKindHere(t *testing.T) {
+// A name can belong to a consumer group in one cluster and to a share group in the other.
+func TestOffsetSyncSkipsGroupsOfDifferentType(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	commitOnSource(src, "a", actortest.TP("t", 0), 5)
 	n.awaitPosition("a", actortest.TP("t", 0), 5)
 	shareOnSource(src, "a", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
 	shareOnSource(src, "b", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
 	n.await("b", func() error { return n.startsAt("b", actortest.TP("t", 0), 9) })
 	commitOnSource(src, "c", actortest.TP("t", 0), 5)
-	src.Update(func(s *stub.State) { s.Groups["b"] = s.Groups["c"] }) // a consumer group there now
+	src.Update(func(s *stub.State) { s.Groups["b"] = s.Groups["c"] }) // "b" becomes a consumer group on the source
 	n.awaitPosition("c", actortest.TP("t", 0), 5)
-	n.refreshTwice()
+	n.awaitSync()
 	require.Equal(t, int64(5), n.position("a", actortest.TP("t", 0)).Offset)
 	require.NoError(t, n.startsAt("b", actortest.TP("t", 0), 9))
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncShareGroups))
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 }
 
-// A source before 4.0: one line, and nothing is counted.
+// A source without share groups causes one warning and no sync errors.
 func TestShareGroupsOfAnOldSource(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 5)
-	n := startMirrorNode(t, t.TempDir())
-	n.create(src)
-	n.begin(src, "t")
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
 	n.awaitPosition("g", actortest.TP("t", 0), 5)
-	n.refreshTwice()
-	require.Len(t, n.logs.FilterMessage("offsets of share groups aren't copied: the source doesn't tell them (Kafka does from 4.0 on)").All(), 1)
+	n.awaitSync()
+	require.Len(t, n.logs.FilterMessage("share group offsets are not synced because the source does not support them").All(), 1)
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncShareGroups))
 }

@@ -16,7 +16,7 @@ import (
 	"kagami/persistence"
 )
 
-// partitionReadDelay is before the state is read again after a refused write.
+// partitionReadDelay is the delay before rereading the state after a rejected write.
 const partitionReadDelay = time.Second
 
 // assignment is what the metadata image says about a partition that this node
@@ -27,148 +27,148 @@ type assignment struct {
 	mirror    string
 	desired   messages.Desired
 	epoch     int32
-	replicas  int // assigned
+	replicas  int
 	throttled bool
 }
 
-// Messages to a partition. life is the incarnation of the actor that asked: an
-// answer for an earlier one is dropped.
+// Messages to a partition actor. Those with an incarnation field are dropped if the actor has
+// restarted since the work began.
 type (
-	partitionAssigned struct{} // read handle.assigned
-	partitionInput    struct {
-		life int64
-		in   fsm.Input
+	assignmentChanged struct{} // the new value is in Handle.assigned
+	ownInput          struct {
+		incarnation int64
+		in          fsm.Input
 	}
-	partitionTell struct{ in fsm.Input }
-	partitionRead struct {
-		life, number int64 // number of the question
-		state        messages.PartitionState
-		ticket       int64
+	externalInput struct{ in fsm.Input }
+	stateRead     struct {
+		incarnation, number int64 // number identifies the read request
+		state               messages.PartitionState
+		ticket              int64
 	}
-	partitionReadAgain struct {
-		life int64
-		read fsm.ReadState
+	retryRead struct {
+		incarnation int64
+		read        fsm.ReadState
 	}
-	partitionEvent struct {
-		life  int64
-		work  uint32
-		event fetch.Event
+	fetchEvent struct {
+		incarnation int64
+		work        uint32
+		event       fetch.Event
 	}
-	partitionJobDone struct {
-		life, number int64
-		in           fsm.Input
-		opened       uint32          // work number of OpenPartition, when that is what was done
-		finished     persistence.Cut // see TakeFinished
+	jobResult struct {
+		incarnation, number int64
+		in                  fsm.Input
+		opened              uint32          // work number of the OpenPartition output that the job completed, or 0
+		finished            persistence.Cut // a delayed truncation that has completed in the meantime
 	}
-	partitionProactive struct{ life int64 } // the background bump has ended
-	// partitionRecover is answered on reply, which has room: it is FAILED and goes on.
-	partitionRecover struct {
+	proactiveBumpDone struct{ incarnation int64 }
+	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether it
+	// was FAILED.
+	recoverRequest struct {
 		request fsm.Recover
 		reply   chan<- bool
 	}
-	// partitionResign: give up what runs, then end.
-	partitionResign struct{}
+	// resign makes the actor cancel its work and stop once its remaining jobs have finished.
+	resign struct{}
 )
 
-// partition is the actor of one mirror partition that this node leads: a shell
-// around fsm.Partition. It performs the core's outputs, one job at a time in a
-// worker, and tells it what came of them. An idle one holds no goroutine and no
-// timer.
-type partition struct {
-	shared *Manager
-	handle *Handle
-	worker partitionWorker
-	log    *zap.Logger
-	core   *fsm.Partition
-	life   int64
-	gone   *atomic.Bool    // shared with the keeper: nobody waits any more
-	ctx    context.Context //nolint:containedctx // canceled when the actor stops
-	cancel context.CancelFunc
+// partitionActor drives the state machine of one mirror partition. It performs the machine's
+// outputs as background jobs, one at a time, and feeds their results back as inputs. An idle actor
+// holds no goroutine and no timer.
+type partitionActor struct {
+	manager     *Manager
+	handle      *Handle
+	worker      worker
+	log         *zap.Logger
+	core        *fsm.Partition
+	incarnation int64
+	abandoned   *atomic.Bool    // once set, the batcher drops this actor's requests
+	ctx         context.Context //nolint:containedctx // canceled when the actor stops
+	cancel      context.CancelFunc
 
-	jobs      []partitionJob
-	number    int64 // of the running job
-	running   *partitionJob
+	jobs      []job
+	number    int64 // number of the running job
+	running   *job
 	cancelJob context.CancelFunc
 
 	// grant is set from a forced recover until the first successful fetch or the next
 	// failure, pause or stop. It is not stored: a new leader holds the partition again.
 	grant *removalGrant
 
-	readNumber int64  // of the last question to the coordinator
-	fetchWork  uint32 // work number of the fetcher's creation
-	openWork   uint32 // work number of OpenPartition, 0 = the gate is to stay closed
+	readNumber int64  // number of the latest read request to the coordinator
+	fetchWork  uint32 // work number of the latest Fetch output
+	openWork   uint32 // work number of the latest OpenPartition output; 0 keeps the partition read-only
 	open       bool
-	proactive  bool // a background bump runs
+	bumping    bool // a proactive epoch bump is in flight
 	resigning  bool
 	stopTimer  func() bool
-	nextRetry  time.Time      // zero: no retry is set
-	state      messages.State // published last
+	nextRetry  time.Time      // zero if no retry is scheduled
+	state      messages.State // most recently published state
 	since      time.Time
 }
 
-// partitionJob is something that waits for disk or network. run mustn't touch
-// the actor; a nil answer says nothing.
-type partitionJob struct {
-	keep bool // Cancel doesn't end it
-	open uint32
-	read int64 // number of the question that it answers; 0 = none. A newer one makes the answer stale
-	run  func(ctx context.Context) fsm.Input
+// job is blocking work that runs outside the actor. run must not access the actor's state. It
+// returns the next input for the state machine, or nil.
+type job struct {
+	mustFinish bool // fsm.Cancel does not cancel the job
+	open       uint32
+	read       int64 // number of the state read that the job completes, or 0; a newer read voids its result
+	run        func(ctx context.Context) fsm.Input
 
-	output fsm.Output // that it performs; nil if none did ask
+	output fsm.Output // output that the job performs, if any
 }
 
-// Receive handles one message; it never waits.
-func (p *partition) Receive(c actor.Context) {
+// Receive implements [actor.Actor].
+func (p *partitionActor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
 		p.start(c)
 	case *actor.Stopping, *actor.Restarting:
 		p.close()
-	case partitionAssigned:
+	case assignmentChanged:
 		a := p.handle.assigned.Load()
 		p.worker.throttled = a.throttled
 		p.feed(c, p.lead(a))
 		p.admit()
-	case partitionInput:
-		if m.life == p.life {
+	case ownInput:
+		if m.incarnation == p.incarnation {
 			if _, due := m.in.(fsm.RetryDue); due {
 				p.nextRetry = time.Time{}
 			}
 			p.feed(c, m.in)
 		}
-	case partitionTell:
+	case externalInput:
 		p.feed(c, m.in)
-	case partitionRead:
-		if m.life == p.life && m.number == p.readNumber {
+	case stateRead:
+		if m.incarnation == p.incarnation && m.number == p.readNumber {
 			p.worker.restoreProgress(m.state)
-			p.loaded(c, m)
+			p.onStateRead(c, m)
 		}
-	case partitionReadAgain:
-		if m.life == p.life && !p.resigning {
+	case retryRead:
+		if m.incarnation == p.incarnation && !p.resigning {
 			p.read(c, m.read)
 		}
-	case partitionEvent:
-		if m.life == p.life {
-			p.event(c, m.work, m.event)
+	case fetchEvent:
+		if m.incarnation == p.incarnation {
+			p.onFetchEvent(c, m.work, m.event)
 		}
-	case partitionJobDone:
+	case jobResult:
 		p.jobDone(c, m)
-	case partitionProactive:
-		if m.life == p.life {
-			p.proactive = false
+	case proactiveBumpDone:
+		if m.incarnation == p.incarnation {
+			p.bumping = false
 		}
-	case partitionRecover:
+	case recoverRequest:
 		m.reply <- p.recover(c, m.request)
-	case partitionResign:
+	case resign:
 		p.resigning = true
 		p.feed(c, fsm.Resign{})
-		p.gone.Store(true)
-		p.endIfIdle(c)
+		p.abandoned.Store(true)
+		p.stopIfResigned(c)
 	}
 }
 
 // recover retries a FAILED partition and reports whether it was one.
-func (p *partition) recover(c actor.Context, request fsm.Recover) bool {
+func (p *partitionActor) recover(c actor.Context, request fsm.Recover) bool {
 	if !p.core.View().Loaded || p.core.State() != messages.StateFailed {
 		return false
 	}
@@ -180,65 +180,65 @@ func (p *partition) recover(c actor.Context, request fsm.Recover) bool {
 	return true
 }
 
-func (p *partition) expireGrant() {
+func (p *partitionActor) expireGrant() {
 	if p.grant != nil {
 		p.grant.expired.Store(true)
 		p.grant = nil
 	}
 }
 
-// start begins with nothing: what was stored is read.
-func (p *partition) start(c actor.Context) {
+// start creates a new state machine, which begins by reading the stored state.
+func (p *partitionActor) start(c actor.Context) {
 	a := p.handle.assigned.Load()
-	p.life = p.shared.lives.Add(1)
-	p.gone = &atomic.Bool{}
+	p.incarnation = p.manager.incarnations.Add(1)
+	p.abandoned = &atomic.Bool{}
 	p.core = fsm.NewPartition(a.mirror, a.tp, a.key.CreatedAt)
 	p.feed(c, p.lead(a))
 }
 
-func (p *partition) lead(a *assignment) fsm.Lead {
-	return fsm.Lead{Epoch: a.epoch, Desired: a.desired, NowMillis: p.shared.config.Clock.Now().UnixMilli()}
+func (p *partitionActor) lead(a *assignment) fsm.Lead {
+	return fsm.Lead{Epoch: a.epoch, Desired: a.desired, NowMillis: p.manager.config.Clock.Now().UnixMilli()}
 }
 
-func (p *partition) close() {
-	p.gone.Store(true)
+func (p *partitionActor) close() {
+	p.abandoned.Store(true)
 	p.cancel()
 	if p.stopTimer != nil {
 		p.stopTimer()
 	}
 }
 
-// feed steps the core, performs what it says, and publishes the new view.
-func (p *partition) feed(c actor.Context, in fsm.Input) {
-	env := fsm.Env{Policy: p.shared.config.Policy(), Random: p.shared.config.Random()}
+// feed passes an input to the state machine, performs its outputs and publishes the new status.
+func (p *partitionActor) feed(c actor.Context, in fsm.Input) {
+	env := fsm.Env{Policy: p.manager.config.Policy(), Random: p.manager.config.Random()}
 	for _, o := range p.core.Step(in, env) {
 		p.perform(c, o)
 	}
 	v := p.core.View()
 	if v.State != p.state || p.since.IsZero() {
-		p.state, p.since = v.State, p.shared.config.Clock.Now()
+		p.state, p.since = v.State, p.manager.config.Clock.Now()
 		if v.State != messages.StateLogTruncation && v.State != messages.StateMirroring && v.State != messages.StateEpochFencing {
 			p.expireGrant()
 		}
 	}
 	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
-		p.enqueue(c, partitionJob{run: p.worker.sealHeld})
+		p.enqueue(c, job{run: p.worker.sealHeld})
 	}
 	status := Status{View: v, Since: p.since, NextRetry: p.nextRetry}
 	status.Progress = p.handle.lag.Snapshot().Progress
 	before := p.handle.Status()
 	if status.DesiredSince = before.DesiredSince; before.Desired != v.Desired {
-		status.DesiredSince = p.shared.config.Clock.Now()
+		status.DesiredSince = p.manager.config.Clock.Now()
 	}
 	p.handle.status.Store(&status)
 }
 
-func (p *partition) perform(c actor.Context, o fsm.Output) {
-	reachedOutput(o, "before")
+func (p *partitionActor) perform(c actor.Context, o fsm.Output) {
+	outputFaultPoint(o, "before")
 	switch o := o.(type) {
 	case fsm.ReadState:
 		if o.Again {
-			actors.SendAfter(c, p.shared.config.Clock, partitionReadDelay, partitionReadAgain{life: p.life, read: o})
+			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{incarnation: p.incarnation, read: o})
 			return
 		}
 		p.read(c, o)
@@ -246,9 +246,9 @@ func (p *partition) perform(c actor.Context, o fsm.Output) {
 		w := o.Write
 		w.Progress = p.worker.progressFor(w.State)
 		if w.Principal == "" {
-			w.Principal = p.shared.principal
+			w.Principal = p.manager.principal
 		}
-		c.Send(p.shared.keeper, keeperWrite{write: w, life: p.life, to: c.Self(), dead: p.gone})
+		c.Send(p.manager.batcher, writeRequest{write: w, incarnation: p.incarnation, to: c.Self(), abandoned: p.abandoned})
 	case fsm.SetTimer:
 		p.setTimer(c, o)
 	case fsm.StopTimer:
@@ -262,11 +262,11 @@ func (p *partition) perform(c actor.Context, o fsm.Output) {
 		if p.handle.assigned.Load().desired != messages.DesiredNone {
 			p.worker.replica.SetAdmit(false)
 		}
-		reachedOutput(o, "after")
+		outputFaultPoint(o, "after")
 	case fsm.Cancel:
 		p.cancelJobs()
 	case fsm.RefreshSource:
-		p.shared.config.Source.Refresh(p.worker.mirror, "a partition needs its source leader")
+		p.manager.config.Source.Refresh(p.worker.mirror, "a partition needs its source leader")
 	case fsm.Moved, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
 		p.report(o)
 	default:
@@ -276,8 +276,8 @@ func (p *partition) perform(c actor.Context, o fsm.Output) {
 	}
 }
 
-// report logs what needs no action.
-func (p *partition) report(o fsm.Output) {
+// report logs the outputs that are purely informational.
+func (p *partitionActor) report(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.Moved:
 		v := p.core.View()
@@ -291,28 +291,28 @@ func (p *partition) report(o fsm.Output) {
 			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("reason", v.Error))...)
 			return
 		}
-		p.log.Info("partition moved", fields...)
+		p.log.Info("partition state changed", fields...)
 	case fsm.Refused:
-		p.log.Warn("event has no transition here", zap.Error(o.Err))
+		p.log.Warn("ignoring an event that is not valid in the partition's current state", zap.Error(o.Err))
 	case fsm.Permanent:
-		p.log.Error("partition failed for good: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
+		p.log.Error("partition has exhausted its retries: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
 			zap.String("reason", p.core.View().Error))
 	case fsm.Fenced:
-		p.log.Warn("the coordinator refused our write", zap.String("reason", o.Text))
+		p.log.Warn("the coordinator rejected a partition state write", zap.String("reason", o.Text))
 	case fsm.Mismatch:
-		p.log.Error("stored last mirror epoch isn't the log's; the stored one stays", zap.Int32("stored", o.Stored), zap.Int32("log", o.Computed))
+		p.log.Error("the stored last mirror epoch differs from the log, keeping the stored value", zap.Int32("stored", o.Stored), zap.Int32("log", o.Computed))
 	}
 }
 
-func (p *partition) read(c actor.Context, r fsm.ReadState) {
+func (p *partitionActor) read(c actor.Context, r fsm.ReadState) {
 	p.readNumber = r.Number
 	read := coordinator.Read{Partition: p.worker.tp, Created: p.worker.key.CreatedAt, Epoch: r.Epoch, Number: r.Number}
-	c.Send(p.shared.keeper, keeperRead{mirror: p.worker.mirror, read: read, life: p.life, to: c.Self(), dead: p.gone})
+	c.Send(p.manager.batcher, readRequest{mirror: p.worker.mirror, read: read, incarnation: p.incarnation, to: c.Self(), abandoned: p.abandoned})
 }
 
-// loaded hands what the coordinator has stored to the core, and what it should
-// have and hasn't: cuts that an earlier process made just before it died.
-func (p *partition) loaded(c actor.Context, m partitionRead) {
+// onStateRead passes the stored state to the state machine. It adds any truncation or gap that
+// happened just before a crash and never reached the coordinator.
+func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	w := p.worker
 	in := func(missing persistence.Cut) fsm.Input {
 		s := m.state
@@ -323,10 +323,10 @@ func (p *partition) loaded(c actor.Context, m partitionRead) {
 		return loaded
 	}
 	if m.state.State == messages.StateUnknown && w.replica.HasCuts() {
-		// Cuts of another mirror. They are forgotten before a state is stored, for
-		// with a state they would count as cuts of this one.
-		p.enqueue(c, partitionJob{keep: true, read: m.number, run: func(ctx context.Context) fsm.Input {
-			if !w.forgetCuts(ctx) {
+		// These truncations belong to a previous mirror. Clear them before the first state is
+		// stored, or they would be attributed to this mirror.
+		p.enqueue(c, job{mustFinish: true, read: m.number, run: func(ctx context.Context) fsm.Input {
+			if !w.clearTruncations(ctx) {
 				return nil
 			}
 			return in(persistence.Cut{})
@@ -336,42 +336,41 @@ func (p *partition) loaded(c actor.Context, m partitionRead) {
 	s := m.state
 	missing := w.replica.CountCuts(w.mirror, persistence.Cut{From: s.CutFrom, To: s.CutTo, Records: s.CutRecords, Bytes: s.CutBytes})
 	if missing.To > missing.From {
-		p.log.Info("a cut before the last restart is counted now", zap.Int64("from", missing.From), zap.Int64("to", missing.To), zap.Int64("records", missing.Records))
+		p.log.Info("recording a truncation from before the last restart", zap.Int64("from", missing.From), zap.Int64("to", missing.To), zap.Int64("records", missing.Records))
 	}
 	p.feed(c, in(missing))
 	if s.State == messages.StateFailed {
 		// The cause may have ended while the partition had no leader.
-		p.shared.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
+		p.manager.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
-		p.log.Warn("a gap that was met before the last restart is told now", zap.Int64("from", from), zap.Int64("to", to))
-		p.feed(c, fsm.Noted{Gap: fsm.Gap{From: from, To: to, AtMillis: p.shared.config.Clock.Now().UnixMilli()}})
+		p.log.Warn("recording an offset gap from before the last restart", zap.Int64("from", from), zap.Int64("to", to))
+		p.feed(c, fsm.Noted{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
 	}
 }
 
-func (p *partition) setTimer(c actor.Context, o fsm.SetTimer) {
+func (p *partitionActor) setTimer(c actor.Context, o fsm.SetTimer) {
 	if p.stopTimer != nil {
 		p.stopTimer()
 	}
-	p.stopTimer = actors.SendAfter(c, p.shared.config.Clock, o.Delay, partitionInput{life: p.life, in: fsm.RetryDue{Timer: o.Timer}})
-	p.nextRetry = p.shared.config.Clock.Now().Add(o.Delay)
+	p.stopTimer = actors.SendAfter(c, p.manager.config.Clock, o.Delay, ownInput{incarnation: p.incarnation, in: fsm.RetryDue{Timer: o.Timer}})
+	p.nextRetry = p.manager.config.Clock.Now().Add(o.Delay)
 }
 
-// admit opens the gate again after each image: a start that was taken back has
-// closed it without any change of state.
-func (p *partition) admit() {
+// admit lets clients write to a STOPPED partition. It runs after every image, because a start that
+// is immediately stopped again blocks writes without any state change.
+func (p *partitionActor) admit() {
 	if p.open && p.core.State() == messages.StateStopped && p.core.View().Desired == messages.DesiredStopped {
 		p.worker.replica.SetAdmit(true)
 	}
 }
 
-// enqueue runs jobs one after the other.
-func (p *partition) enqueue(c actor.Context, j partitionJob) {
+func (p *partitionActor) enqueue(c actor.Context, j job) {
 	p.jobs = append(p.jobs, j)
 	p.nextJob(c)
 }
 
-func (p *partition) nextJob(c actor.Context) {
+func (p *partitionActor) nextJob(c actor.Context) {
 	if p.running != nil || len(p.jobs) == 0 {
 		return
 	}
@@ -383,11 +382,11 @@ func (p *partition) nextJob(c actor.Context) {
 	p.number++
 	var ctx context.Context
 	ctx, p.cancelJob = context.WithCancel(p.ctx)
-	root, self, life, number := c.ActorSystem().Root, c.Self(), p.life, p.number
-	p.shared.helpers.Go(func() {
-		reachedOutput(j.output, "begun")
-		done := partitionJobDone{life: life, number: number, in: j.run(ctx)}
-		reachedOutput(j.output, "after")
+	root, self, incarnation, number := c.ActorSystem().Root, c.Self(), p.incarnation, p.number
+	p.manager.workers.Go(func() {
+		outputFaultPoint(j.output, "begun")
+		done := jobResult{incarnation: incarnation, number: number, in: j.run(ctx)}
+		outputFaultPoint(j.output, "after")
 		done.finished = p.worker.replica.TakeFinished()
 		if ctx.Err() == nil {
 			done.opened = j.open
@@ -396,8 +395,8 @@ func (p *partition) nextJob(c actor.Context) {
 	})
 }
 
-func (p *partition) jobDone(c actor.Context, m partitionJobDone) {
-	if m.life != p.life || m.number != p.number || p.running == nil {
+func (p *partitionActor) jobDone(c actor.Context, m jobResult) {
+	if m.incarnation != p.incarnation || m.number != p.number || p.running == nil {
 		return
 	}
 	stale := p.running.read != 0 && p.running.read != p.readNumber
@@ -415,31 +414,31 @@ func (p *partition) jobDone(c actor.Context, m partitionJobDone) {
 		p.feed(c, m.in)
 	}
 	p.nextJob(c)
-	p.endIfIdle(c)
+	p.stopIfResigned(c)
 }
 
-// cancelJobs gives up what runs and what waits, but for jobs that must be done.
-func (p *partition) cancelJobs() {
-	if p.running != nil && !p.running.keep {
+// cancelJobs cancels the running and queued jobs, except those marked mustFinish.
+func (p *partitionActor) cancelJobs() {
+	if p.running != nil && !p.running.mustFinish {
 		p.cancelJob()
 	}
-	var kept []partitionJob
+	var kept []job
 	for _, j := range p.jobs {
-		if j.keep {
+		if j.mustFinish {
 			kept = append(kept, j)
 		}
 	}
 	p.jobs = kept
 }
 
-func (p *partition) endIfIdle(c actor.Context) {
+func (p *partitionActor) stopIfResigned(c actor.Context) {
 	if p.resigning && p.running == nil && len(p.jobs) == 0 {
 		c.Stop(c.Self())
 	}
 }
 
-// event turns what the fetcher tells into inputs.
-func (p *partition) event(c actor.Context, work uint32, e fetch.Event) {
+// onFetchEvent translates a fetcher event into inputs for the state machine.
+func (p *partitionActor) onFetchEvent(c actor.Context, work uint32, e fetch.Event) {
 	switch e := e.(type) {
 	case fetch.FirstSuccess:
 		p.expireGrant()
@@ -447,7 +446,7 @@ func (p *partition) event(c actor.Context, work uint32, e fetch.Event) {
 	case fetch.BatchEpochAboveDLE:
 		p.feed(c, fsm.EpochAhead{Work: work, BatchEpoch: e.BatchEpoch})
 	case fetch.BatchEpochAboveSLE:
-		p.shared.config.Source.Refresh(p.worker.mirror, "a batch is newer than the source's metadata")
+		p.manager.config.Source.Refresh(p.worker.mirror, "a batch is newer than the source's metadata")
 		p.feed(c, fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: describeEvent(e)})
 	case fetch.LeaderUnknown:
 		p.feed(c, fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: describeEvent(e)})
@@ -463,11 +462,11 @@ func (p *partition) event(c actor.Context, work uint32, e fetch.Event) {
 			}
 		}
 	case fetch.RefreshWanted:
-		p.shared.config.Source.Refresh(p.worker.mirror, "a fetch error says that metadata is old")
+		p.manager.config.Source.Refresh(p.worker.mirror, "a fetch error indicates stale metadata")
 	case fetch.GapSkipped:
 		noted := fsm.Noted{Cut: fsm.Cut(e.Cut)}
 		if !e.Fresh {
-			noted.Gap = fsm.Gap{From: e.From, To: e.To, AtMillis: p.shared.config.Clock.Now().UnixMilli()}
+			noted.Gap = fsm.Gap{From: e.From, To: e.To, AtMillis: p.manager.config.Clock.Now().UnixMilli()}
 		}
 		p.feed(c, noted)
 	case fetch.Truncated:

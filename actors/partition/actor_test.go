@@ -27,17 +27,18 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// fakeSource is a source with answers as fields; hang makes it a black hole.
+// fakeSource returns the values in its fields. If hang is set, calls block until they are
+// canceled.
 type fakeSource struct {
-	mu     sync.Mutex
-	lme    int32
-	epoch  int32
-	err    error
-	hang   bool
-	prefix *fetch.Prefix // nil: epochs decide
+	mu              sync.Mutex
+	lastMirrorEpoch int32
+	epoch           int32
+	err             error
+	hang            bool
+	prefix          *fetch.Prefix // if nil, the logs match up to the requested limit
 }
 
-func (f *fakeSource) answer(ctx context.Context, get func() int32) (int32, error) {
+func (f *fakeSource) respond(ctx context.Context, get func() int32) (int32, error) {
 	f.mu.Lock()
 	hang, err, v := f.hang, f.err, get()
 	f.mu.Unlock()
@@ -49,8 +50,8 @@ func (f *fakeSource) answer(ctx context.Context, get func() int32) (int32, error
 }
 
 func (f *fakeSource) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
-	lme, err := f.answer(ctx, func() int32 { return f.lme })
-	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {State: "STOPPED", LME: lme}}
+	lastMirrorEpoch, err := f.respond(ctx, func() int32 { return f.lastMirrorEpoch })
+	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {State: "STOPPED", LME: lastMirrorEpoch}}
 	return fetch.Mirrors{Supported: true, Mirrors: map[string]fetch.SourceMirror{mirror: {Partitions: stopped}}}, err
 }
 
@@ -62,7 +63,7 @@ func (f *fakeSource) CommonPrefix(_ context.Context, _ string, _ messages.TopicP
 }
 
 func (f *fakeSource) SourceEpoch(ctx context.Context, _ string, _ messages.TopicPartition) (int32, error) {
-	return f.answer(ctx, func() int32 { return f.epoch })
+	return f.respond(ctx, func() int32 { return f.epoch })
 }
 func (f *fakeSource) SourceClusterID(string) string { return "lBq12jYZRp-9wF3M9MPopg" }
 func (f *fakeSource) Refresh(string, string)        {}
@@ -70,11 +71,11 @@ func (f *fakeSource) Suspect(string, string, bool)  {}
 
 func (f *fakeSource) set(change func(*fakeSource)) { f.mu.Lock(); defer f.mu.Unlock(); change(f) }
 
-// fakeFetchers keeps assignments; the test plays the worker.
+// fakeFetchers records assignments, so that the test can act as the fetch worker.
 type fakeFetchers struct {
-	mu  sync.Mutex
-	now map[messages.TopicPartition]fetch.Assignment
-	err error
+	mu       sync.Mutex
+	assigned map[messages.TopicPartition]fetch.Assignment
+	err      error
 }
 
 func (f *fakeFetchers) Fetch(_ context.Context, _ string, a fetch.Assignment, _ *fetch.Leader) error {
@@ -83,25 +84,25 @@ func (f *fakeFetchers) Fetch(_ context.Context, _ string, a fetch.Assignment, _ 
 	if f.err != nil {
 		return f.err
 	}
-	f.now[a.TopicPartition] = a
+	f.assigned[a.TopicPartition] = a
 	return nil
 }
 
 func (f *fakeFetchers) Unfetch(_ context.Context, _ string, tp messages.TopicPartition) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.now, tp)
+	delete(f.assigned, tp)
 	return nil
 }
 
 func (f *fakeFetchers) get(tp messages.TopicPartition) (fetch.Assignment, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	a, ok := f.now[tp]
+	a, ok := f.assigned[tp]
 	return a, ok
 }
 
-// node is the mirror side of one node over real logs, replicas and bus.
+// node runs partition actors with real logs, replicas and bus, and a fake source.
 type node struct {
 	t            *testing.T
 	source       *fakeSource
@@ -113,11 +114,11 @@ type node struct {
 	bus          *bus.Bus
 	coordinators *coordinator.Coordinator
 	partitions   *Manager
-	attempts     atomic.Int32 // retries of FAILED, 0 = unlimited
+	attempts     atomic.Int32 // retry limit; 0 means unlimited
 	mu           sync.Mutex
 	image        *metadata.Image
-	tenures      sync.Map                        // *cluster.Replica -> *heldReplica
-	converge     atomic.Pointer[ConvergenceView] // nil: one replica
+	wrapped      sync.Map                        // *replica.Replica -> *toggledReplica
+	converge     atomic.Pointer[ConvergenceView] // nil means a single replica
 }
 
 var tp0 = messages.TopicPartition{Topic: "t", Partition: 0}
@@ -131,7 +132,7 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	t.Helper()
 	ctx := t.Context()
 	n := &node{
-		t: t, source: &fakeSource{lme: messages.NoEpoch, epoch: 3}, fetchers: &fakeFetchers{now: map[messages.TopicPartition]fetch.Assignment{}},
+		t: t, source: &fakeSource{lastMirrorEpoch: messages.NoEpoch, epoch: 3}, fetchers: &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}},
 		system: actors.NewSystem(zap.NewNop()), image: metadata.EmptyImage(),
 	}
 	n.attempts.Store(3)
@@ -154,8 +155,8 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 			if err != nil {
 				return nil, err
 			}
-			held, _ := n.tenures.LoadOrStore(r, &heldReplica{Replica: r, watchers: map[int]func(){}})
-			return held.(*heldReplica), nil
+			held, _ := n.wrapped.LoadOrStore(r, &toggledReplica{Replica: r, watchers: map[int]func(){}})
+			return held.(*toggledReplica), nil
 		},
 		States: coordinator.NewClient(n.bus, func() *metadata.Image { return n.partitions.image.Load() }, clock.Wall{}),
 		Policy: func() fsm.RetryPolicy {
@@ -191,7 +192,7 @@ func (n *node) close() {
 	n.system.Shutdown()
 }
 
-// replace shows an image as if it had come from nowhere.
+// replace applies an image as a full snapshot.
 func (n *node) replace(image *metadata.Image) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -214,13 +215,12 @@ func (n *node) change(records ...metadata.Record) {
 	n.replicas.Apply(d)
 }
 
-// want is the operator's wish.
-func (n *node) want(d messages.Desired) {
+func (n *node) setDesired(d messages.Desired) {
 	value := messages.FormatMirrorName("m", d)
 	n.change(metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value))
 }
 
-// Bump is a controller.
+// Bump implements EpochBumper in place of the controller.
 func (n *node) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
 	for _, b := range bumps {
 		rec := wire.NewPartitionChangeRecord()
@@ -236,7 +236,7 @@ func (n *node) until(what string, ok func() bool) {
 	defer cancel()
 	for !ok() {
 		if (clock.Wall{}).Sleep(ctx, time.Millisecond) != nil {
-			n.t.Fatalf("never: %s; %+v", what, n.status())
+			n.t.Fatalf("timed out waiting for %s; status %+v", what, n.status())
 		}
 	}
 }
@@ -274,7 +274,7 @@ func (n *node) replica() *replica.Replica {
 	return r
 }
 
-// sourceBatch is a batch as a source has it.
+// sourceBatch returns a single-record batch with the given offset and leader epoch.
 func sourceBatch(base int64, epoch int32, txn bool) []byte {
 	p := batch.Plain()
 	p.BaseOffset, p.LeaderEpoch = base, epoch
@@ -294,9 +294,8 @@ func freshImage(t *testing.T, d messages.Desired) *metadata.Image {
 	return actortest.MirrorImage(t, "m", d, 5, 1)
 }
 
-// TestLifeOfAPartition: start, mirror, stop with an open transaction, write,
-// restart, fail back.
-func TestLifeOfAPartition(t *testing.T) {
+// A partition is mirrored, stopped with an open transaction, written to and then started again.
+func TestMirrorFailoverAndFailback(t *testing.T) {
 	dir := t.TempDir()
 	n := newNode(t, dir, freshImage(t, messages.DesiredActive))
 	a := n.untilFetching()
@@ -308,43 +307,42 @@ func TestLifeOfAPartition(t *testing.T) {
 	}
 	require.Len(t, n.replica().Log().OpenTransactions(), 1)
 
-	n.want(messages.DesiredStopped)
+	n.setDesired(messages.DesiredStopped)
 	n.untilState(messages.StateStopped)
 	n.until("writable", func() bool { return produce(n) == nil })
 	_, fetching := n.fetchers.get(tp0)
 	require.False(t, fetching)
 	log := n.replica().Log()
 	require.Empty(t, log.OpenTransactions())
-	require.Empty(t, log.Producers(), "foreign producers are forgotten (D16, C01)")
+	require.Empty(t, log.Producers(), "the source's producer state must be cleared")
 	require.Equal(t, int64(6), log.End(), "3 mirrored, ABORT, MIRROR_PID_RESET, ours")
 	require.Equal(t, int32(3), log.EpochForOffset(2))
-	require.Equal(t, int32(6), log.EpochForOffset(3), "markers carry the raised epoch (D44)")
+	require.Equal(t, int32(6), log.EpochForOffset(3), "markers must carry the raised epoch")
 	require.Equal(t, int32(3), n.status().LME)
 	_, err := a.Sink.AppendMirror(t.Context(), 6, sourceBatch(6, 3, false))
-	require.ErrorIs(t, err, messages.ErrNotLeader, "a late batch never lands after STOPPED: its generation is over")
+	require.ErrorIs(t, err, messages.ErrNotLeader, "a batch fetched before the stop must be rejected")
 	a.Sink.State()
 	_, err = a.Sink.AppendMirror(t.Context(), 6, sourceBatch(6, 3, false))
-	require.ErrorIs(t, err, messages.ErrReadOnlyTopic, "nor one that is decided after STOPPED")
+	require.ErrorIs(t, err, messages.ErrReadOnlyTopic, "a batch fetched after the stop must be rejected")
 
 	states, err := n.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{tp0})
 	require.NoError(t, err)
 	require.Equal(t, messages.StateStopped, states[tp0].State)
 
-	// A start cuts what the source's last mirror epoch doesn't cover.
-	n.source.set(func(s *fakeSource) { s.lme = 3 })
-	n.want(messages.DesiredActive)
+	// A start truncates everything after the source's last mirror epoch.
+	n.source.set(func(s *fakeSource) { s.lastMirrorEpoch = 3 })
+	n.setDesired(messages.DesiredActive)
 	n.untilFetching()
 	require.Equal(t, int64(3), n.replica().Log().End())
 	require.Equal(t, int64(3), n.status().CutRecords)
 	require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 }
 
-// TestRestartResumes: a new node over the same folder goes on where the old one
-// was, and keeps what it knew.
+// A restarted node resumes with the same log and stored state.
 func TestRestartResumes(t *testing.T) {
 	dir := t.TempDir()
 	image := freshImage(t, messages.DesiredActive)
-	t.Run("first life", func(t *testing.T) {
+	t.Run("before restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
 		a := n.untilFetching()
 		a.Sink.State()
@@ -356,25 +354,24 @@ func TestRestartResumes(t *testing.T) {
 			return err == nil && states[tp0].GapTo == 9
 		})
 	})
-	t.Run("second life", func(t *testing.T) {
+	t.Run("after restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
 		n.untilFetching()
 		n.untilState(messages.StateMirroring)
 		require.Equal(t, int64(9), n.status().GapTo)
-		require.Equal(t, int64(1), n.replica().Log().End(), "nothing was cut")
-		n.want(messages.DesiredPaused)
+		require.Equal(t, int64(1), n.replica().Log().End(), "nothing must be truncated")
+		n.setDesired(messages.DesiredPaused)
 		n.untilState(messages.StatePaused)
 		_, fetching := n.fetchers.get(tp0)
 		require.False(t, fetching)
 	})
 }
 
-// TestC12GapBeforeARestart: the log was restarted above its end by a node that
-// ended before it could have the gap stored; the next one has.
-func TestC12GapBeforeARestart(t *testing.T) {
+// The node stops after skipping an offset gap but before reporting it to the coordinator.
+func TestUnrecordedGapIsStoredAfterRestart(t *testing.T) {
 	dir := t.TempDir()
 	image := freshImage(t, messages.DesiredActive)
-	t.Run("first life", func(t *testing.T) {
+	t.Run("before restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
 		a := n.untilFetching()
 		a.Sink.State()
@@ -383,7 +380,7 @@ func TestC12GapBeforeARestart(t *testing.T) {
 		_, err = a.Sink.RestartAt(t.Context(), 9, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "retention"})
 		require.NoError(t, err)
 	})
-	t.Run("second life", func(t *testing.T) {
+	t.Run("after restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
 		n.untilFetching()
 		n.until("gap is stored", func() bool {
@@ -393,21 +390,20 @@ func TestC12GapBeforeARestart(t *testing.T) {
 	})
 }
 
-// TestC06StopInABlackHole: the source takes everything and answers nothing.
-func TestC06StopInABlackHole(t *testing.T) {
+func TestStopWhileSourceHangs(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredStopped))
-	n.untilState(messages.StateStopped) // nothing was ever here
+	n.untilState(messages.StateStopped)
 	n.source.set(func(s *fakeSource) { s.hang = true })
-	n.want(messages.DesiredActive)
+	n.setDesired(messages.DesiredActive)
 	n.untilState(messages.StateLogTruncation)
-	n.want(messages.DesiredStopped)
+	n.setDesired(messages.DesiredStopped)
 	n.untilState(messages.StateStopped)
 	n.until("writable", func() bool { return produce(n) == nil })
 }
 
-// TestK9EpochFollowsElectionsWithoutRecords: the source elects leaders and nobody
-// writes. DLE stays ahead as soon as the source names its epoch, not at the next refresh.
-func TestK9EpochFollowsElectionsWithoutRecords(t *testing.T) {
+// The local leader epoch is raised as soon as a fetch response shows that the source's is close,
+// without waiting for records or a refresh.
+func TestEpochFollowsElectionsWithoutRecords(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
 	a := n.untilFetching()
 	first := n.replica().State().LeaderEpoch
@@ -418,7 +414,7 @@ func TestK9EpochFollowsElectionsWithoutRecords(t *testing.T) {
 	n.until("raised", func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 })
 	require.Equal(t, messages.StateMirroring, n.status().State)
 	a = n.untilFetching()
-	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the same leader again
+	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the same broker was re-elected
 	n.until("raised again", func() bool { return n.replica().State().LeaderEpoch == 51 })
 }
 
@@ -431,20 +427,20 @@ func TestFailuresOfTheSource(t *testing.T) {
 	a.Notify(fetch.FirstSuccess{})
 	n.until("healthy", func() bool { return n.status().RetryAttempt == 0 })
 
-	// EPOCH_FENCING: refused, raised, fetched again.
+	// A batch above the local epoch leads through EPOCH_FENCING back to MIRRORING.
 	n.source.set(func(s *fakeSource) { s.epoch = 8 })
 	a.Notify(fetch.BatchEpochAboveDLE{BatchEpoch: 8, LeaderEpoch: 5})
 	n.until("raised", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 })
 	n.untilFetching()
 	require.Equal(t, int32(19), n.replica().State().LeaderEpoch, "max(8 + 10, 5) + 1")
 
-	// Permanent, then recovered.
+	// After its retries are exhausted, the partition needs an explicit recover.
 	n.fetchers.mu.Lock()
 	n.fetchers.err = actors.ErrLeaderUnknown
 	n.fetchers.mu.Unlock()
 	n.partitions.Reconnect("m")
 	n.until("permanent", func() bool { return n.status().Permanent })
-	require.Contains(t, n.status().Error, "names no leader")
+	require.Contains(t, n.status().Error, "reports no leader")
 	n.fetchers.mu.Lock()
 	n.fetchers.err = nil
 	n.fetchers.mu.Unlock()
@@ -456,7 +452,7 @@ func TestFailuresOfTheSource(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, count)
 
-	// OP-26.
+	// A changed source cluster holds the partition until a refresh succeeds.
 	n.partitions.SourceChanged("m", "another cluster")
 	n.untilState(messages.StateFailed)
 	_, fetching := n.fetchers.get(tp0)

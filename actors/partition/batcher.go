@@ -18,117 +18,115 @@ import (
 	"kagami/messages"
 )
 
-// EpochBumper asks the controller for higher leader epochs (BumpLeaderEpochs over
-// the bus): one error per bump in order, or an error for all.
+// EpochBumper sends BumpLeaderEpochs to the controller. Bump returns one error per bump, in order,
+// or an error for the entire request.
 type EpochBumper interface {
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
 }
 
-// Limits and delays of the keeper.
 const (
-	keeperBatchMax    = 2000 // partitions in one request
-	keeperDelayFirst  = 100 * time.Millisecond
-	keeperDelayMax    = 5 * time.Second
-	keeperDelayMoving = 500 * time.Millisecond // while the coordinator moves or loads
-	keeperTimeout     = 10 * time.Second       // of one request: above the coordinator's own
-	keeperBumpTimeout = 15 * time.Second
-	keeperBumpGather  = 5 * time.Millisecond
+	batchPartitionsMax    = 2000 // partitions per request
+	backoffMin            = 100 * time.Millisecond
+	backoffMax            = 5 * time.Second
+	backoffMaxWhileMoving = 500 * time.Millisecond
+	stateRequestTimeout   = 10 * time.Second // longer than the coordinator's append timeout
+	bumpRequestTimeout    = 15 * time.Second
+	bumpLinger            = 5 * time.Millisecond
 )
 
-// Messages to the keeper. dead tells it that nobody waits any more.
+// Messages to the batcher.
 type (
-	keeperWrite struct {
-		write fsm.Write
-		life  int64
-		to    *actor.PID
-		dead  *atomic.Bool
+	writeRequest struct {
+		write       fsm.Write
+		incarnation int64
+		to          *actor.PID
+		abandoned   *atomic.Bool
 	}
-	keeperRead struct {
-		mirror string
-		read   coordinator.Read
-		life   int64
-		to     *actor.PID
-		dead   *atomic.Bool
+	readRequest struct {
+		mirror      string
+		read        coordinator.Read
+		incarnation int64
+		to          *actor.PID
+		abandoned   *atomic.Bool
 	}
-	// keeperBump is answered on reply, which has room for it.
-	keeperBump struct {
+	// bumpRequest needs a buffered reply channel.
+	bumpRequest struct {
 		bump  messages.EpochBump
 		reply chan<- error
 	}
-	keeperWritten struct {
+	writesDone struct {
 		mirror   string
-		sent     []keeperWrite
+		sent     []writeRequest
 		outcomes []fsm.Input
 		err      error
 	}
-	keeperHasRead struct {
+	readsDone struct {
 		mirror  string
-		sent    []keeperRead
+		sent    []readRequest
 		results map[messages.TopicPartition]coordinator.ReadResult
 		err     error
 	}
-	keeperBumped struct {
-		sent []keeperBump
+	bumpsDone struct {
+		sent []bumpRequest
 		errs []error
 		err  error
 	}
-	keeperBumpNow struct{}
-	keeperAgain   struct {
+	flushBumps struct{}
+	retryBatch struct {
 		mirror string
 		write  bool
 	}
 )
 
-// keeper gathers what the partitions of a node ask of coordinators and of the
-// controller: one request per mirror and kind is on its way at a time, and what is
-// asked meanwhile goes into the next one. So 10,000 partitions that stop at once
-// cost a few requests per step. A request is repeated until the coordinator
-// answers for good (states.md, "Writing a state" rule 5).
-type keeper struct {
+// batcher combines the state reads, state writes and epoch bumps of all partitions on a node. Each
+// mirror has at most one read and one write in flight, and later ones join the next request.
+// Stopping 10,000 partitions therefore takes only a few requests per step. Reads and writes are
+// retried until the coordinator gives a final response.
+type batcher struct {
 	states  coordinator.Client
 	bumper  EpochBumper
 	clock   clock.Clock
 	log     *zap.Logger
-	helpers *sync.WaitGroup
+	workers *sync.WaitGroup
 
 	ctx     context.Context //nolint:containedctx // canceled when the actor stops
 	cancel  context.CancelFunc
-	mirrors map[string]*keeperQueue
-	bumps   []keeperBump
+	mirrors map[string]*mirrorQueue
+	bumps   []bumpRequest
 	bumping bool
 }
 
-type keeperQueue struct {
-	writes               []keeperWrite
-	reads                []keeperRead
-	writing, reading     bool // on the way, or waiting to be repeated
-	writeDelay, readWait time.Duration
+type mirrorQueue struct {
+	writes                []writeRequest
+	reads                 []readRequest
+	writing, reading      bool // a request is in flight or waiting for its retry
+	writeDelay, readDelay time.Duration
 }
 
-// Receive handles one message; it never waits.
-func (k *keeper) Receive(c actor.Context) {
+// Receive implements [actor.Actor].
+func (k *batcher) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Stopping, *actor.Restarting:
 		k.cancel()
-	case keeperWrite:
+	case writeRequest:
 		q := k.queue(m.write.Mirror)
 		q.writes = append(q.writes, m)
 		k.nextWrite(c, m.write.Mirror)
-	case keeperRead:
+	case readRequest:
 		q := k.queue(m.mirror)
 		q.reads = append(q.reads, m)
 		k.nextRead(c, m.mirror)
-	case keeperBump:
+	case bumpRequest:
 		k.bumps = append(k.bumps, m)
-		k.gatherBumps(c)
-	case keeperBumpNow:
+		k.scheduleBumps(c)
+	case flushBumps:
 		k.bumping = false
 		k.nextBump(c)
-	case keeperWritten:
-		k.written(c, m)
-	case keeperHasRead:
-		k.hasRead(c, m)
-	case keeperBumped:
+	case writesDone:
+		k.onWritesDone(c, m)
+	case readsDone:
+		k.onReadsDone(c, m)
+	case bumpsDone:
 		k.bumping = false
 		for i, b := range m.sent {
 			err := m.err
@@ -137,8 +135,8 @@ func (k *keeper) Receive(c actor.Context) {
 			}
 			b.reply <- err
 		}
-		k.gatherBumps(c)
-	case keeperAgain:
+		k.scheduleBumps(c)
+	case retryBatch:
 		if m.write {
 			k.queue(m.mirror).writing = false
 			k.nextWrite(c, m.mirror)
@@ -149,161 +147,162 @@ func (k *keeper) Receive(c actor.Context) {
 	}
 }
 
-func (k *keeper) queue(mirror string) *keeperQueue {
+func (k *batcher) queue(mirror string) *mirrorQueue {
 	q := k.mirrors[mirror]
 	if q == nil {
-		q = &keeperQueue{}
+		q = &mirrorQueue{}
 		k.mirrors[mirror] = q
 	}
 	return q
 }
 
-func (k *keeper) nextWrite(c actor.Context, mirror string) {
+func (k *batcher) nextWrite(c actor.Context, mirror string) {
 	q := k.queue(mirror)
 	if q.writing {
 		return
 	}
-	var sent []keeperWrite
+	var sent []writeRequest
 	n := 0
-	for ; n < len(q.writes) && len(sent) < keeperBatchMax; n++ {
-		if !q.writes[n].dead.Load() {
+	for ; n < len(q.writes) && len(sent) < batchPartitionsMax; n++ {
+		if !q.writes[n].abandoned.Load() {
 			sent = append(sent, q.writes[n])
 		}
 	}
 	q.writes = append(q.writes[:0:0], q.writes[n:]...)
 	if len(sent) == 0 {
-		k.forget(mirror)
+		k.dropIfEmpty(mirror)
 		return
 	}
 	q.writing = true
 	root, self, ctx := c.ActorSystem().Root, c.Self(), k.ctx
-	k.helpers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, keeperTimeout, messages.ErrTimedOut)
+	k.workers.Go(func() {
+		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		writes := make([]fsm.Write, len(sent))
 		for i, s := range sent {
 			writes[i] = s.write
 		}
 		outcomes, err := coordinator.WriteStates(ctx, k.states, mirror, writes)
-		root.Send(self, keeperWritten{mirror: mirror, sent: sent, outcomes: outcomes, err: err})
+		root.Send(self, writesDone{mirror: mirror, sent: sent, outcomes: outcomes, err: err})
 	})
 }
 
-func (k *keeper) forget(mirror string) {
+func (k *batcher) dropIfEmpty(mirror string) {
 	if q := k.mirrors[mirror]; q != nil && !q.writing && !q.reading && len(q.writes) == 0 && len(q.reads) == 0 {
 		delete(k.mirrors, mirror)
 	}
 }
 
-// written answers those that are through and repeats the others.
-func (k *keeper) written(c actor.Context, m keeperWritten) {
+// onWritesDone delivers final outcomes to the partitions and schedules a retry for the remaining
+// writes.
+func (k *batcher) onWritesDone(c actor.Context, m writesDone) {
 	q := k.queue(m.mirror)
-	var again []keeperWrite
+	var retries []writeRequest
 	for i, s := range m.sent {
 		in := m.outcomes[i]
 		if in == nil {
-			again = append(again, s)
+			retries = append(retries, s)
 			continue
 		}
-		reachedOutput(fsm.PersistWrite{Write: s.write}, "after")
-		c.ActorSystem().Root.Send(s.to, partitionInput{life: s.life, in: in})
+		outputFaultPoint(fsm.PersistWrite{Write: s.write}, "after")
+		c.ActorSystem().Root.Send(s.to, ownInput{incarnation: s.incarnation, in: in})
 	}
-	if len(again) == 0 {
+	if len(retries) == 0 {
 		q.writing, q.writeDelay = false, 0
 		k.nextWrite(c, m.mirror)
 		return
 	}
-	q.writes = append(again, q.writes...)
-	q.writeDelay = keeperDelay(q.writeDelay, m.err)
-	k.repeat(c, keeperAgain{mirror: m.mirror, write: true}, q.writeDelay, len(again), m.err)
+	q.writes = append(retries, q.writes...)
+	q.writeDelay = nextBackoff(q.writeDelay, m.err)
+	k.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
 }
 
-// keeperDelay follows delay. A coordinator that moves is there again soon, and every
-// partition that just got a leader waits for it.
-func keeperDelay(delay time.Duration, why error) time.Duration {
-	most := keeperDelayMax
-	if errors.Is(why, messages.ErrNotCoordinator) || errors.Is(why, messages.ErrCoordinatorLoading) {
-		most = keeperDelayMoving
+// nextBackoff doubles the delay up to a limit. The limit is lower while the coordinator is moving
+// or loading, because that ends soon and new partition leaders are waiting for it.
+func nextBackoff(delay time.Duration, cause error) time.Duration {
+	limit := backoffMax
+	if errors.Is(cause, messages.ErrNotCoordinator) || errors.Is(cause, messages.ErrCoordinatorLoading) {
+		limit = backoffMaxWhileMoving
 	}
-	return min(max(2*delay, keeperDelayFirst), most)
+	return min(max(2*delay, backoffMin), limit)
 }
 
-func (k *keeper) repeat(c actor.Context, m keeperAgain, delay time.Duration, n int, why error) {
-	k.log.Warn("mirror states: coordinator is asked again", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
-		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(why))
+func (k *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
+	k.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
+		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(cause))
 	actors.SendAfter(c, k.clock, delay, m)
 }
 
-func (k *keeper) nextRead(c actor.Context, mirror string) {
+func (k *batcher) nextRead(c actor.Context, mirror string) {
 	q := k.queue(mirror)
 	if q.reading {
 		return
 	}
-	var sent []keeperRead
+	var sent []readRequest
 	n := 0
-	for ; n < len(q.reads) && len(sent) < keeperBatchMax; n++ {
-		if !q.reads[n].dead.Load() {
+	for ; n < len(q.reads) && len(sent) < batchPartitionsMax; n++ {
+		if !q.reads[n].abandoned.Load() {
 			sent = append(sent, q.reads[n])
 		}
 	}
 	q.reads = append(q.reads[:0:0], q.reads[n:]...)
 	if len(sent) == 0 {
-		k.forget(mirror)
+		k.dropIfEmpty(mirror)
 		return
 	}
 	q.reading = true
 	root, self, ctx := c.ActorSystem().Root, c.Self(), k.ctx
-	k.helpers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, keeperTimeout, messages.ErrTimedOut)
+	k.workers.Go(func() {
+		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		reads := make([]coordinator.Read, len(sent))
 		for i, s := range sent {
 			reads[i] = s.read
 		}
 		results, err := coordinator.ReadStates(ctx, k.states, mirror, reads)
-		root.Send(self, keeperHasRead{mirror: mirror, sent: sent, results: results, err: err})
+		root.Send(self, readsDone{mirror: mirror, sent: sent, results: results, err: err})
 	})
 }
 
-func (k *keeper) hasRead(c actor.Context, m keeperHasRead) {
+func (k *batcher) onReadsDone(c actor.Context, m readsDone) {
 	q := k.queue(m.mirror)
-	var again []keeperRead
+	var retries []readRequest
 	for _, s := range m.sent {
-		answer, ok := m.results[s.read.Partition]
+		response, ok := m.results[s.read.Partition]
 		if !ok {
-			again = append(again, s)
+			retries = append(retries, s)
 			continue
 		}
-		c.ActorSystem().Root.Send(s.to, partitionRead{life: s.life, number: s.read.Number, state: answer.State, ticket: answer.Ticket})
+		c.ActorSystem().Root.Send(s.to, stateRead{incarnation: s.incarnation, number: s.read.Number, state: response.State, ticket: response.Ticket})
 	}
-	if len(again) == 0 {
-		q.reading, q.readWait = false, 0
+	if len(retries) == 0 {
+		q.reading, q.readDelay = false, 0
 		k.nextRead(c, m.mirror)
 		return
 	}
-	q.reads = append(again, q.reads...)
-	q.readWait = keeperDelay(q.readWait, m.err)
-	k.repeat(c, keeperAgain{mirror: m.mirror}, q.readWait, len(again), m.err)
+	q.reads = append(retries, q.reads...)
+	q.readDelay = nextBackoff(q.readDelay, m.err)
+	k.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
 }
 
-var errNoBumpAnswer = errors.New("the controller left partitions out of its answer")
+var errIncompleteBumpResponse = errors.New("the controller's response is missing partitions")
 
-// gatherBumps waits a little for more: every request makes a new image, and an
-// image with one partition costs as much as one with a thousand.
-func (k *keeper) gatherBumps(c actor.Context) {
+// scheduleBumps waits briefly for more bumps. Every request produces a new metadata image, which
+// costs about the same for one partition as for a thousand.
+func (k *batcher) scheduleBumps(c actor.Context) {
 	if k.bumping || len(k.bumps) == 0 {
 		return
 	}
 	k.bumping = true
-	actors.SendAfter(c, k.clock, keeperBumpGather, keeperBumpNow{})
+	actors.SendAfter(c, k.clock, bumpLinger, flushBumps{})
 }
 
-func (k *keeper) nextBump(c actor.Context) {
+func (k *batcher) nextBump(c actor.Context) {
 	if k.bumping || len(k.bumps) == 0 {
 		return
 	}
-	n := min(len(k.bumps), keeperBatchMax)
-	sent := append([]keeperBump(nil), k.bumps[:n]...)
+	n := min(len(k.bumps), batchPartitionsMax)
+	sent := append([]bumpRequest(nil), k.bumps[:n]...)
 	k.bumps = append(k.bumps[:0:0], k.bumps[n:]...)
 	k.bumping = true
 	bumps := make([]messages.EpochBump, len(sent))
@@ -311,15 +310,15 @@ func (k *keeper) nextBump(c actor.Context) {
 		bumps[i] = b.bump
 	}
 	root, self, ctx := c.ActorSystem().Root, c.Self(), k.ctx
-	k.helpers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, keeperBumpTimeout, messages.ErrTimedOut)
+	k.workers.Go(func() {
+		ctx, cancel := context.WithTimeoutCause(ctx, bumpRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		actors.FaultPoint("keeper", "bump", "before")
 		errs, err := k.bumper.Bump(ctx, bumps)
 		actors.FaultPoint("keeper", "bump", "after")
 		if err == nil && len(errs) != len(bumps) {
-			err = fmt.Errorf("%w: %d of %d", errNoBumpAnswer, len(errs), len(bumps))
+			err = fmt.Errorf("%w: %d of %d", errIncompleteBumpResponse, len(errs), len(bumps))
 		}
-		root.Send(self, keeperBumped{sent: sent, errs: errs, err: err})
+		root.Send(self, bumpsDone{sent: sent, errs: errs, err: err})
 	})
 }

@@ -7,36 +7,36 @@ import (
 	"kagami/messages"
 )
 
-// ReplicaReport is what is known of a replica of another node, or of this one, by
-// its node's beats.
+// ReplicaReport describes a replica according to its node's latest heartbeat.
 type ReplicaReport struct {
-	Live   bool // the node
-	Behind bool // the replica has a hole and is being copied
-	There  bool // it has applied the operation that was asked about
+	Live   bool // the replica's node is alive
+	Behind bool // the replica is missing records and is being repaired
+	There  bool // the replica has applied the journal position in question
 }
 
-// ConvergenceView is what the end of LOG_TRUNCATION depends on (OP-24).
+// ConvergenceView holds the facts that decide whether enough replicas have applied a truncation
+// for the partition to leave LOG_TRUNCATION.
 type ConvergenceView struct {
-	Replicas  []messages.NodeID // assigned
+	Replicas  []messages.NodeID
 	MinInSync int
 	Unclean   bool          // mirror.support.unclean.leader.election
-	Waited    time.Duration // since the cut
-	LagMax    time.Duration // replica.lag.time.max.ms: how long a live replica that lags is in sync
-	// Report says of a node's replica whether it is There: has applied the cut.
+	Waited    time.Duration // time since the truncation
+	LagMax    time.Duration // replica.lag.time.max.ms
+	// Report returns the status of a node's replica with respect to the truncation.
 	Report func(messages.NodeID) ReplicaReport
 }
 
-// Convergence counts. A replica without hole on a live node is in sync; one that
-// hasn't applied the cut for LagMax isn't any more.
+// Convergence counts the in-sync and the truncated replicas. A live, complete replica is in sync
+// unless it has failed to apply the truncation within LagMax.
 func (v ConvergenceView) Convergence() fsm.Convergence {
 	out := fsm.Convergence{Assigned: len(v.Replicas), MinInSync: v.MinInSync, Unclean: v.Unclean}
 	for _, node := range v.Replicas {
 		r := v.Report(node)
-		whole := r.Live && !r.Behind
-		if whole && (r.There || v.Waited < v.LagMax) {
+		healthy := r.Live && !r.Behind
+		if healthy && (r.There || v.Waited < v.LagMax) {
 			out.InSync++
 		}
-		if whole && r.There {
+		if healthy && r.There {
 			out.InSyncCut++
 			out.AssignedCut++
 		}

@@ -14,43 +14,42 @@ import (
 	"kagami/persistence"
 )
 
-// cutFS is a disk that is full from the moment a cut shortens the log of t-0 on.
-type cutFS struct {
+// fillingFS runs out of space as soon as a segment of t-0 is truncated.
+type fillingFS struct {
 	persistence.OSFS
 	armed, full atomic.Bool
 }
 
-func (f *cutFS) OpenFile(name string, create bool) (persistence.File, error) {
+func (f *fillingFS) OpenFile(name string, create bool) (persistence.File, error) {
 	mine := strings.Contains(name, string(filepath.Separator)+"t-0"+string(filepath.Separator))
 	if mine && create && f.full.Load() {
 		return nil, syscall.ENOSPC
 	}
 	file, err := f.OSFS.OpenFile(name, create)
 	if err == nil && mine && strings.HasSuffix(name, ".log") {
-		file = cutFile{file, f}
+		file = fillingFile{file, f}
 	}
 	return file, err
 }
 
-type cutFile struct {
+type fillingFile struct {
 	persistence.File
-	fs *cutFS
+	fs *fillingFS
 }
 
-func (f cutFile) Truncate(size int64) error {
+func (f fillingFile) Truncate(size int64) error {
 	if f.fs.armed.Load() {
 		f.fs.full.Store(true)
 	}
 	return f.File.Truncate(size)
 }
 
-// TestC29DiskFullInACut: a start whose cut runs out of room leaves the partition
-// FAILED, read-only and readable. With room again the recovery goes on, without a
-// restart of the node, and the cut is counted once.
-func TestC29DiskFullInACut(t *testing.T) {
+// If the disk fills up during LOG_TRUNCATION, the partition becomes FAILED but stays readable.
+// Once space is available it recovers without a restart, and the truncation is counted once.
+func TestDiskFullDuringTruncation(t *testing.T) {
 	for _, by := range []string{"retry", "recover"} {
 		t.Run(by, func(t *testing.T) {
-			fsys := &cutFS{}
+			fsys := &fillingFS{}
 			n := newNodeOn(t, fsys, t.TempDir(), freshImage(t, messages.DesiredActive))
 			a := n.untilFetching()
 			for off := range int64(3) {
@@ -58,7 +57,7 @@ func TestC29DiskFullInACut(t *testing.T) {
 				_, err := a.Sink.AppendMirror(t.Context(), off, sourceBatch(off, 3, false))
 				require.NoError(t, err)
 			}
-			n.want(messages.DesiredStopped)
+			n.setDesired(messages.DesiredStopped)
 			n.untilState(messages.StateStopped)
 			n.until("writable", func() bool { return produce(n) == nil })
 			end := n.replica().Log().End()
@@ -67,13 +66,13 @@ func TestC29DiskFullInACut(t *testing.T) {
 				n.attempts.Store(0)
 			}
 			fsys.armed.Store(true)
-			n.source.set(func(s *fakeSource) { s.lme = 3 })
-			n.want(messages.DesiredActive)
+			n.source.set(func(s *fakeSource) { s.lastMirrorEpoch = 3 })
+			n.setDesired(messages.DesiredActive)
 			n.until("FAILED", func() bool { return n.status().State == messages.StateFailed })
 			require.Contains(t, n.status().Error, "no space left on device")
 			require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 			if by == "recover" {
-				n.until("given up", func() bool { return n.status().RetryAttempt >= 3 })
+				n.until("retries exhausted", func() bool { return n.status().RetryAttempt >= 3 })
 			}
 			c, err := n.replica().Log().Read(0, 1<<20, 3, true)
 			require.NoError(t, err)

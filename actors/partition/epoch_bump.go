@@ -11,43 +11,44 @@ import (
 	"kagami/messages"
 )
 
-// raise is EPOCH_FENCING.
-func (w partitionWorker) raise(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
-	source, err := w.shared.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
+// raiseEpoch performs EPOCH_FENCING: it raises the local leader epoch above the source's.
+func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
+	source, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
 	if err != nil {
-		return failed(o.Work, "ask the source for its leader epoch", err)
+		return failed(o.Work, "look up the source's leader epoch", err)
 	}
-	dle := w.replica.State().LeaderEpoch
-	if o.BatchEpoch == messages.NoEpoch && source <= dle-fsm.BumpThreshold {
-		return fsm.Raised{Work: o.Work, Epoch: dle, Min: dle - 1} // a re-run: high enough already
+	localEpoch := w.replica.State().LeaderEpoch
+	if o.BatchEpoch == messages.NoEpoch && source <= localEpoch-fsm.BumpThreshold {
+		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1} // an earlier attempt has already raised it
 	}
-	least, err := fsm.BumpTarget(max(source, o.BatchEpoch))
+	minEpoch, err := fsm.BumpTarget(max(source, o.BatchEpoch))
 	if err == nil {
-		err = w.bump(ctx, least)
+		err = w.bump(ctx, minEpoch)
 	}
 	if err == nil {
-		err = w.awaitEpoch(ctx, least)
+		err = w.awaitEpoch(ctx, minEpoch)
 	}
 	if err != nil {
 		return failed(o.Work, "raise leader epoch", err)
 	}
-	return fsm.Raised{Work: o.Work, Epoch: w.replica.State().LeaderEpoch, Min: least}
+	return fsm.Raised{Work: o.Work, Epoch: w.replica.State().LeaderEpoch, Min: minEpoch}
 }
 
-// bumpAhead raises DLE before a batch has to be refused.
-func (w partitionWorker) bumpAhead(ctx context.Context) error {
-	source, err := w.shared.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
+// bumpAhead looks up the source's leader epoch and raises the local one if the margin is too
+// small.
+func (w worker) bumpAhead(ctx context.Context) error {
+	source, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
 	if err != nil || source <= w.replica.State().LeaderEpoch-fsm.BumpThreshold {
 		return err
 	}
 	return w.bumpAbove(ctx, source)
 }
 
-// bump asks the controller, together with whoever asks at the same time.
-func (w partitionWorker) bump(ctx context.Context, least int32) error {
+// bump requests a leader epoch above minEpoch from the controller, through the batcher.
+func (w worker) bump(ctx context.Context, minEpoch int32) error {
 	reply := make(chan error, 1)
-	w.shared.config.System.Root.Send(w.shared.keeper, keeperBump{
-		bump:  messages.EpochBump{TopicID: w.key.TopicID, Partition: w.tp.Partition, MinLeaderEpoch: least},
+	w.manager.config.System.Root.Send(w.manager.batcher, bumpRequest{
+		bump:  messages.EpochBump{TopicID: w.key.TopicID, Partition: w.tp.Partition, MinLeaderEpoch: minEpoch},
 		reply: reply,
 	})
 	select {
@@ -58,13 +59,13 @@ func (w partitionWorker) bump(ctx context.Context, least int32) error {
 	}
 }
 
-// awaitEpoch waits until this node has claimed an epoch above least.
-func (w partitionWorker) awaitEpoch(ctx context.Context, least int32) error {
+// awaitEpoch waits until this node leads the partition in an epoch above minEpoch.
+func (w worker) awaitEpoch(ctx context.Context, minEpoch int32) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	// The clock is the node's, so the limit is a timer of it, not a context's.
-	cancelTimer := w.shared.config.Clock.AfterFunc(bumpWaitLimit, func() {
-		stop(fmt.Errorf("leader epoch above %d: %w", least, messages.ErrTimedOut))
+	// A context deadline would bypass the injected clock, so use a timer.
+	cancelTimer := w.manager.config.Clock.AfterFunc(bumpWaitLimit, func() {
+		stop(fmt.Errorf("leader epoch above %d: %w", minEpoch, messages.ErrTimedOut))
 	})
 	defer cancelTimer()
 	changed := make(chan struct{}, 1)
@@ -75,7 +76,7 @@ func (w partitionWorker) awaitEpoch(ctx context.Context, least int32) error {
 		}
 	})
 	defer unwatch()
-	for w.replica.State().LeaderEpoch <= least {
+	for w.replica.State().LeaderEpoch <= minEpoch {
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -85,32 +86,31 @@ func (w partitionWorker) awaitEpoch(ctx context.Context, least int32) error {
 	return nil
 }
 
-// bumpAhead is the proactive bump: in the background, its failure is a warning. The
-// source is asked for its epoch unless it has just named one. Elections without
-// records come to light by that alone before the next refresh, and a few of them in
-// a row are all that DLE is ahead.
-func (p *partition) bumpAhead(c actor.Context, source int32) {
-	if p.proactive {
+// bumpAhead raises the local leader epoch in the background before the source's epoch overtakes
+// it. If source is NoEpoch, it is looked up. Waiting for the periodic refresh is not enough,
+// because a few quick elections on the source use up the margin.
+func (p *partitionActor) bumpAhead(c actor.Context, source int32) {
+	if p.bumping {
 		return
 	}
-	p.proactive = true
-	root, self, life, ctx, w, log := c.ActorSystem().Root, c.Self(), p.life, p.ctx, p.worker, p.log
-	p.shared.helpers.Go(func() {
+	p.bumping = true
+	root, self, incarnation, ctx, w, log := c.ActorSystem().Root, c.Self(), p.incarnation, p.ctx, p.worker, p.log
+	p.manager.workers.Go(func() {
 		bump := w.bumpAhead
 		if source != messages.NoEpoch {
 			bump = func(ctx context.Context) error { return w.bumpAbove(ctx, source) }
 		}
 		if err := bump(ctx); err != nil && ctx.Err() == nil {
-			log.Warn("raise leader epoch ahead of time", zap.Error(err))
+			log.Warn("proactive leader epoch bump failed", zap.Error(err))
 		}
-		root.Send(self, partitionProactive{life: life})
+		root.Send(self, proactiveBumpDone{incarnation: incarnation})
 	})
 }
 
-func (w partitionWorker) bumpAbove(ctx context.Context, source int32) error {
-	least, err := fsm.BumpTarget(source)
+func (w worker) bumpAbove(ctx context.Context, source int32) error {
+	minEpoch, err := fsm.BumpTarget(source)
 	if err != nil {
 		return err
 	}
-	return w.bump(ctx, least)
+	return w.bump(ctx, minEpoch)
 }

@@ -9,11 +9,10 @@ import (
 	"kagami/messages"
 )
 
-// reachedOutput names the fault point before or after an output of a partition
-// is performed (begun: its job runs), like "partition.RunStep(abort).before" and
-// "partition.PersistWrite(STOPPING).after". A write is after when its answer is
-// about to be told to the core.
-func reachedOutput(o fsm.Output, place string) {
+// outputFaultPoint marks a fault point around an output of the state machine, such as
+// "partition.RunStep(abort).before". place is "before", "begun" (the job has started) or "after".
+// For a state write, "after" comes just before the actor receives the response.
+func outputFaultPoint(o fsm.Output, place string) {
 	if invariant.FaultPoints && o != nil {
 		invariant.Reached("partition." + outputName(o) + "." + place)
 	}
@@ -31,8 +30,8 @@ func outputName(o fsm.Output) string {
 	}
 }
 
-// writeName is the state that a write stores, LME for one that stores the last
-// mirror epoch under the present state, "note" for a reset write or a note.
+// writeName names a write in fault points: the new state, "LME" if it only stores the last mirror
+// epoch, and "note" otherwise.
 func writeName(w fsm.Write) string {
 	switch {
 	case w.State != messages.StateUnknown:

@@ -19,7 +19,7 @@ func TestPartitionHealth(t *testing.T) {
 		name                  string
 		state                 messages.State
 		desired               messages.Desired
-		seen, advanced, since time.Duration // ages
+		seen, advanced, since time.Duration // how long ago each event happened
 		source                int64         // the local log ends at 10
 		err                   error
 
@@ -66,7 +66,7 @@ func TestRestoredProgressIsCheckedAgainstTheLog(t *testing.T) {
 		"drill":         {messages.Progress{End: 20, StoppedAt: later, LocalWritesFrom: 21}, later},
 		"failback":      {messages.Progress{End: 10, StoppedAt: later, LocalWritesFrom: 11}, 0},
 	} {
-		w := partitionWorker{shared: &Manager{config: Config{Clock: clock.Wall{}}}, replica: replica, lag: fetch.NewLag()}
+		w := worker{manager: &Manager{config: Config{Clock: clock.Wall{}}}, replica: replica, lag: fetch.NewLag()}
 		tc.stored.Version, tc.stored.CompleteAt = 1, later
 		w.lag.Restore(tc.stored)
 		require.Zero(t, w.progressFor(messages.StateMirroring).StoppedAt, name)

@@ -9,8 +9,8 @@ import (
 	"kagami/persistence"
 )
 
-// Replica is the replica that a partition actor works on.
-// *cluster.Replica is one, and documents the errors.
+// Replica is the local replica that a partition actor controls. The implementation in
+// cluster/replica documents the methods and their errors.
 type Replica interface {
 	replicaReader
 	replicaChanger
@@ -21,13 +21,13 @@ type replicaReader interface {
 	Log() persistence.Log
 	State() persistence.ReplicaState
 	actors.Leadership
-	// CountCuts, GapAtOpen and HasCuts take no lock.
+	// The next three methods do not block, so Receive may call them.
 	CountCuts(mirror string, stored persistence.Cut) (missing persistence.Cut)
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasCuts() bool
 	TruncationNeedsRecopy(offset int64) bool
-	// TakeFinished returns once what cuts removed that were refused for want of room
-	// and have been finished since.
+	// TakeFinished returns, only once, the truncations that failed on a full disk and have since
+	// completed.
 	TakeFinished() persistence.Cut
 }
 
@@ -45,37 +45,35 @@ type replicaChanger interface {
 type replicaCopier interface {
 	SetSourceLogStart(offset int64)
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
-	// RestartAt returns the generation that begins with it as well.
+	// RestartAt empties the log, restarts it at offset and also returns the new generation.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error)
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 
-// Source answers a partition's questions to its source. Calls of many
-// partitions of a mirror are gathered by the implementation. Errors are those of
-// package fetch.
+// Source gives partitions access to the source cluster. The implementation combines concurrent
+// calls for the same mirror and returns errors from package fetch.
 type Source interface {
 	// SourceMirrors describes the source's own mirrors, by a lookup that began after the call.
 	SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error)
 	// CommonPrefix is [fetch.Source.CommonPrefix] on the mirror's connection.
 	CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error)
-	// SourceEpoch is the source leader epoch by a refresh that began after the call.
+	// SourceEpoch returns the source's leader epoch from a refresh that starts after the call.
 	SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error)
-	// SourceClusterID is the remembered id, "" if it was never learned.
+	// SourceClusterID returns the stored cluster id of the source, or "" if it is unknown.
 	SourceClusterID(mirror string) string
-	// Refresh asks for a refresh soon and doesn't wait.
+	// Refresh requests a metadata refresh without waiting for it.
 	Refresh(mirror, reason string)
-	// Suspect asks to find out soon whether the topic is at fault, with loop also
-	// whether the source mirrors it (OP-35); the mirror's news say what came of it.
-	// It doesn't wait.
+	// Suspect requests a check of the topic for faults, including a mirror loop if loop is set.
+	// The result arrives later through [Manager.TopicFault] or [Manager.Refreshed].
 	Suspect(mirror, topic string, loop bool)
 }
 
-// Fetchers puts partitions on fetchers and takes them off.
+// Fetchers starts and stops the fetching of partitions.
 type Fetchers interface {
-	// Fetch puts a partition on the fetcher of its source leader, or replaces it
-	// there. leader overrides what is known of the source; nil = doesn't.
+	// Fetch assigns a partition to the fetcher for its source leader, replacing any earlier
+	// assignment. A non-nil leader overrides the cached metadata.
 	Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error
-	// Unfetch returns when no append for the partition runs or can start. A mirror
-	// that isn't there fetches nothing: nil.
+	// Unfetch returns once no append to the partition is running or can start. It succeeds if the
+	// mirror does not exist.
 	Unfetch(ctx context.Context, mirror string, tp messages.TopicPartition) error
 }

@@ -14,21 +14,20 @@ import (
 	"kagami/messages"
 )
 
-// Delays of the jobs.
 const (
-	jobRetryDelay   = time.Second
-	stopAppendLimit = 5 * time.Second // of one append of the stop (workflows.md, "Stop")
-	stopAbortTries  = 3
-	stopResetDelay  = 5 * time.Second
-	bumpWaitLimit   = 15 * time.Second // for the new epoch after the controller's answer
-	convergeDelay   = 250 * time.Millisecond
-	convergeTold    = 2 * time.Second // beats tell late; who waits longer says so
+	jobRetryDelay    = time.Second
+	stopAppendLimit  = 5 * time.Second // timeout for each marker append during a stop
+	stopAbortTries   = 3
+	stopResetDelay   = 5 * time.Second
+	bumpWaitLimit    = 15 * time.Second // how long a confirmed bump may take to reach the replica
+	convergeDelay    = 250 * time.Millisecond
+	convergeLogAfter = 2 * time.Second // shorter waits are normal, because progress is reported by heartbeats
 )
 
-// partitionWorker does the waiting work of one partition. It is copied into jobs
-// and holds nothing that changes while they run.
-type partitionWorker struct {
-	shared    *Manager
+// worker implements the blocking operations of one partition. Each job gets a copy, so jobs never
+// read the actor's fields.
+type worker struct {
+	manager   *Manager
 	replica   Replica
 	key       messages.PartitionKey
 	tp        messages.TopicPartition
@@ -38,56 +37,56 @@ type partitionWorker struct {
 	lag       *fetch.Lag
 }
 
-// jobFor is the job of an output with a work number.
-func (p *partition) jobFor(c actor.Context, o fsm.Output) partitionJob {
+// jobFor returns the job that performs an output.
+func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 	w := p.worker
 	switch o := o.(type) {
 	case fsm.Align:
 		grant := p.grant
-		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work, grant) }}
+		return job{run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work, grant) }}
 	case fsm.AwaitReplicas:
-		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.await(ctx, o.Work) }}
+		return job{run: func(ctx context.Context) fsm.Input { return w.awaitReplicas(ctx, o.Work) }}
 	case fsm.Fetch:
 		p.fetchWork = o.Work
 		return p.fetchJob(c, o.Work, nil)
 	case fsm.Unfetch:
-		return partitionJob{keep: true, run: func(ctx context.Context) fsm.Input {
+		return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
 			if w.unfetch(ctx) != nil {
 				return nil
 			}
 			return fsm.FetcherGone(o)
 		}}
 	case fsm.RaiseEpoch:
-		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.raise(ctx, o) }}
+		return job{run: func(ctx context.Context) fsm.Input { return w.raiseEpoch(ctx, o) }}
 	case fsm.RunStep:
-		return partitionJob{run: func(ctx context.Context) fsm.Input { return w.step(ctx, o) }}
+		return job{run: func(ctx context.Context) fsm.Input { return w.runStopStep(ctx, o) }}
 	case fsm.OpenPartition:
 		p.openWork = o.Work
-		return partitionJob{open: o.Work, run: func(ctx context.Context) fsm.Input { w.open(ctx); return nil }}
+		return job{open: o.Work, run: func(ctx context.Context) fsm.Input { w.makeWritable(ctx); return nil }}
 	default:
-		return partitionJob{run: func(context.Context) fsm.Input { return nil }}
+		return job{run: func(context.Context) fsm.Input { return nil }}
 	}
 }
 
-func (p *partition) fetchJob(c actor.Context, work uint32, leader *fetch.Leader) partitionJob {
-	w, life, root, self := p.worker, p.life, c.ActorSystem().Root, c.Self()
+func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Leader) job {
+	w, incarnation, root, self := p.worker, p.incarnation, c.ActorSystem().Root, c.Self()
 	a := fetch.Assignment{
 		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.sink(p.grant),
 		Lag: w.lag, Throttled: w.throttled,
-		Notify: func(e fetch.Event) { root.Send(self, partitionEvent{life: life, work: work, event: e}) },
+		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
 	}
-	// Not to be cancelled: an Add that was given up could overtake its Remove.
-	return partitionJob{keep: true, run: func(ctx context.Context) fsm.Input {
-		err := w.disk(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
+	// This job must finish: an abandoned Add could reach the fetcher after the following Remove.
+	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
+		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
 			w.reconcileProgress(w.replica.State().End)
-			err = w.shared.config.Fetchers.Fetch(ctx, w.mirror, a, leader)
+			err = w.manager.config.Fetchers.Fetch(ctx, w.mirror, a, leader)
 		}
 		return failed(work, "start fetching", err)
 	}}
 }
 
-// failed is nil without an error.
+// failed converts an error to a Failed input. It returns nil if err is nil.
 func failed(work uint32, what string, err error) fsm.Input {
 	if err == nil {
 		return nil
@@ -95,7 +94,8 @@ func failed(work uint32, what string, err error) fsm.Input {
 	return fsm.Failed{Work: work, Cause: causeOf(err), Hold: holdOf(err), Text: fmt.Sprintf("%s: %v", what, err)}
 }
 
-// causeOf tells a lost connection, which is retried when the source is back, from other failures.
+// causeOf distinguishes connection failures, which are retried as soon as the source is back, from
+// all others.
 func causeOf(err error) fsm.Cause {
 	var conn *fetch.ConnectionError
 	if errors.As(err, &conn) || errors.Is(err, actors.ErrLeaderUnknown) || errors.Is(err, actors.ErrSourceTimeout) {
@@ -122,12 +122,12 @@ func holdOf(err error) messages.Hold {
 func describeEvent(e fetch.Event) string {
 	switch e := e.(type) {
 	case fetch.BatchEpochAboveSLE:
-		return fmt.Sprintf("batch epoch %d is above the source leader epoch %d that was known", e.BatchEpoch, e.SourceEpoch)
+		return fmt.Sprintf("batch epoch %d is above the last known source leader epoch %d", e.BatchEpoch, e.SourceEpoch)
 	case fetch.LeaderUnknown:
 		return fmt.Sprintf("source leader unknown: %v", e.Err)
 	case fetch.Failed:
 		if held, ok := errors.AsType[*messages.HoldError](e.Err); ok {
-			return held.Detail // without the removal that was refused
+			return held.Detail // omit the wrapping text about the rejected removal
 		}
 		return e.Err.Error()
 	default:
@@ -135,59 +135,60 @@ func describeEvent(e fetch.Event) string {
 	}
 }
 
-// disk does short work on the disk; a node does only so much of it at a time.
-func (w partitionWorker) disk(ctx context.Context, f func() error) error {
+// withDiskSlot runs f within the node's limit on concurrent disk operations.
+func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 	select {
-	case w.shared.slots <- struct{}{}:
+	case w.manager.diskSlots <- struct{}{}:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	defer func() { <-w.shared.slots }()
+	defer func() { <-w.manager.diskSlots }()
 	return f()
 }
 
 // sealHeld seals the log of a held partition, which suspends retention and compaction
 // on every replica. The next metadata refresh repeats it after a failure.
-func (w partitionWorker) sealHeld(ctx context.Context) fsm.Input {
-	if err := w.disk(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
-		w.shared.warn(w.tp, "seal a held partition", err)
+func (w worker) sealHeld(ctx context.Context) fsm.Input {
+	if err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
+		w.manager.warn(w.tp, "seal a held partition", err)
 	}
 	return nil
 }
 
-func (w partitionWorker) unfetch(ctx context.Context) error {
+func (w worker) unfetch(ctx context.Context) error {
 	for {
-		err := w.shared.config.Fetchers.Unfetch(ctx, w.mirror, w.tp)
+		err := w.manager.config.Fetchers.Unfetch(ctx, w.mirror, w.tp)
 		if err == nil {
 			return nil
 		}
-		if w.shared.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
+		if w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return err
 		}
-		w.shared.warn(w.tp, "remove fetcher", err)
+		w.manager.warn(w.tp, "remove fetcher", err)
 	}
 }
 
-// open takes client appends at the journal, again and again until it works.
-func (w partitionWorker) open(ctx context.Context) {
+// makeWritable switches the replica to writable mode, retrying until it succeeds or ctx ends.
+func (w worker) makeWritable(ctx context.Context) {
 	for {
-		err := w.disk(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeWritable); return err })
-		if err == nil || w.shared.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
+		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeWritable); return err })
+		if err == nil || w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return
 		}
-		w.shared.warn(w.tp, "make writable", err)
+		w.manager.warn(w.tp, "make writable", err)
 	}
 }
 
-// forgetCuts is repeated until it works; false if it was given up.
-func (w partitionWorker) forgetCuts(ctx context.Context) bool {
+// clearTruncations clears the replica's truncation history, with retries. It returns false if ctx
+// ends first.
+func (w worker) clearTruncations(ctx context.Context) bool {
 	for {
-		err := w.disk(ctx, func() error { return w.replica.ForgetCuts(ctx, w.mirror) })
+		err := w.withDiskSlot(ctx, func() error { return w.replica.ForgetCuts(ctx, w.mirror) })
 		if err == nil {
 			return true
 		}
-		w.shared.warn(w.tp, "forget cuts of another mirror", err)
-		if w.shared.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
+		w.manager.warn(w.tp, "clear the truncation history of a previous mirror", err)
+		if w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return false
 		}
 	}

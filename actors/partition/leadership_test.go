@@ -13,18 +13,18 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// heldReplica is a replica whose tenure a test changes.
-type heldReplica struct {
+// toggledReplica lets a test simulate leadership changes on a real replica.
+type toggledReplica struct {
 	*replica.Replica
-	more     atomic.Uint64
+	toggles  atomic.Uint64
 	mu       sync.Mutex
 	watchers map[int]func()
 	last     int
 }
 
-func (h *heldReplica) Tenure() uint64 { return h.Replica.Tenure() + h.more.Load() }
+func (h *toggledReplica) Tenure() uint64 { return h.Replica.Tenure() + h.toggles.Load() }
 
-func (h *heldReplica) Watch(f func()) func() {
+func (h *toggledReplica) Watch(f func()) func() {
 	cancel := h.Replica.Watch(f)
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -39,9 +39,9 @@ func (h *heldReplica) Watch(f func()) func() {
 	}
 }
 
-// change is n changes of the leadership that no image tells of.
-func (h *heldReplica) change(n uint64) {
-	h.more.Add(n)
+// toggleLeadership loses or regains leadership n times without a new metadata image.
+func (h *toggledReplica) toggleLeadership(n uint64) {
+	h.toggles.Add(n)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, f := range h.watchers {
@@ -49,54 +49,54 @@ func (h *heldReplica) change(n uint64) {
 	}
 }
 
-func (n *node) held(tp messages.TopicPartition) *heldReplica {
+func (n *node) toggled(tp messages.TopicPartition) *toggledReplica {
 	n.t.Helper()
 	r, err := n.replicas.Get(tp)
 	require.NoError(n.t, err)
-	held, ok := n.tenures.Load(r)
+	held, ok := n.wrapped.Load(r)
 	require.True(n.t, ok)
-	return held.(*heldReplica)
+	return held.(*toggledReplica)
 }
 
-// TestLeadershipLostBetweenImages: another node claimed in between, and no image
-// that named it was seen: the partition begins anew by reading its state.
+// If leadership is lost and regained without any image showing it, a new actor must reload the
+// state.
 func TestLeadershipLostBetweenImages(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 	n.untilState(messages.StateMirroring)
 	before := n.partitions.Get(tp0)
 	first := n.untilFetching()
-	n.held(tp0).change(2)
+	n.toggled(tp0).toggleLeadership(2)
 	n.until("a fetcher of the new leadership", func() bool {
 		a, ok := n.fetchers.get(tp0)
 		return ok && a.Sink != first.Sink
 	})
 	n.untilState(messages.StateMirroring)
-	if after := n.partitions.Get(tp0); after == before || after.tenure == before.tenure {
-		t.Fatal("the old actor went on")
+	if after := n.partitions.Get(tp0); after == before || after.term == before.term {
+		t.Fatal("the old actor is still running")
 	}
-	// A bump of its own is no such change.
+	// An epoch bump on the same leader keeps the actor.
 	before = n.partitions.Get(tp0)
-	require.NoError(t, n.held(tp0).Claim(t.Context(), 9))
+	require.NoError(t, n.toggled(tp0).Claim(t.Context(), 9))
 	n.untilState(messages.StateMirroring)
 	require.Same(t, before, n.partitions.Get(tp0))
 }
 
-// TestPartitionOfAnIsolatedLeader: while the order doesn't reach the node it fetches
-// nothing, though the image says that it leads, and goes on afterwards.
-func TestPartitionOfAnIsolatedLeader(t *testing.T) {
+// A node that is isolated from the journal stops fetching even though the image names it as
+// leader. It resumes when it reconnects.
+func TestIsolatedLeaderDoesNotFetch(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 	n.untilState(messages.StateMirroring)
 	for range 3 {
-		n.held(tp0).change(1)
+		n.toggled(tp0).toggleLeadership(1)
 		n.until("no fetcher", func() bool {
 			_, ok := n.fetchers.get(tp0)
 			return !ok && n.partitions.Get(tp0) == nil
 		})
-		// An image says nothing new about who leads.
+		// An unrelated metadata change must not restart the actor.
 		n.change(metadata.ConfigRecord(messages.ResourceTopic, "t", "retention.ms", new(string)))
 		require.NoError(t, n.replicas.WaitApplied(t.Context(), n.image.Offset()))
 		require.Nil(t, n.partitions.Get(tp0))
-		n.held(tp0).change(1)
+		n.toggled(tp0).toggleLeadership(1)
 		n.until("a fetcher again", func() bool {
 			_, ok := n.fetchers.get(tp0)
 			return ok && n.partitions.Get(tp0) != nil
@@ -105,11 +105,11 @@ func TestPartitionOfAnIsolatedLeader(t *testing.T) {
 	}
 }
 
-// TestPartitionWaitsForItsClaim: what the image says isn't enough to start.
+// The actor starts only once the replica has claimed the leadership that the image assigns to it.
 func TestPartitionWaitsForItsClaim(t *testing.T) {
 	image := actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1)
-	c := &crowd{log: &actortest.StateLog{}, image: image}
-	waiting := &lateReplica{idleReplica: &idleReplica{}}
+	c := &memoryNode{log: &actortest.StateLog{}, image: image}
+	waiting := &unclaimedReplica{idleReplica: &idleReplica{}}
 	waiting.epoch.Store(5)
 	fetchers := c.start(t, func(messages.TopicPartition) (Replica, error) { return waiting, nil })
 	ps := c.partitions
@@ -123,15 +123,14 @@ func TestPartitionWaitsForItsClaim(t *testing.T) {
 	})
 	require.Nil(t, ps.Get(tp0))
 	require.Zero(t, c.requests.Load())
-	waiting.tenure.Store(1)
-	waiting.raise(5)
+	waiting.term.Store(1)
+	waiting.raiseEpoch(5)
 	wait.until("started by the claim", func() bool { _, ok := fetchers.get(tp0); return ok })
 }
 
-// lateReplica begins without its claim.
-type lateReplica struct {
+type unclaimedReplica struct {
 	*idleReplica
-	tenure atomic.Uint64
+	term atomic.Uint64
 }
 
-func (r *lateReplica) Tenure() uint64 { return r.tenure.Load() }
+func (r *unclaimedReplica) Tenure() uint64 { return r.term.Load() }

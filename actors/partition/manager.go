@@ -20,56 +20,54 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// replicaRetryDelay is before a partition whose log couldn't be opened is looked
-// at again.
+// replicaRetryDelay is the delay before retrying a partition whose log could not be opened.
 const replicaRetryDelay = 5 * time.Second
 
-// Config of NewPartitions. Required unless said otherwise.
+// Config configures a [Manager]. Fields are required unless their comment explains the zero value.
 type Config struct {
 	// ClampOffsets lowers all group offsets on a partition to at most end; nil if there are no groups.
 	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, end int64) error
 
 	System *actor.ActorSystem
 	Node   messages.NodeID
-	// Replica finds this node's replica; an error means that there is none (yet).
+	// Replica returns the local replica of a partition, or an error if it is not open.
 	Replica  func(tp messages.TopicPartition) (Replica, error)
 	Source   Source
 	Fetchers Fetchers
 	States   coordinator.Client
 	Bumper   EpochBumper
-	// Policy is read anew each time, so that dynamic configs take effect; call
-	// PolicyChanged after a change.
+	// Policy returns the current retry policy. Call [Manager.PolicyChanged] when it changes.
 	Policy func() fsm.RetryPolicy
-	// Random is in [0, 1); from many goroutines.
+	// Random returns a value in [0, 1). It must be safe for concurrent use.
 	Random func() float64
-	// Convergence says how far the replicas of a partition are, waited after its cut;
-	// nil on one node.
+	// Convergence reports how many replicas have applied a truncation, given the time since it was
+	// made. It is nil in a single-node cluster.
 	Convergence func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence
-	// DiskParallel is how many partitions do short disk work (seal, cut, markers) at
-	// a time. Default 256: they share syncs.
+	// DiskParallel limits how many partitions seal, truncate or append markers at a time. The
+	// default is 256, because concurrent operations share fsync calls.
 	DiskParallel int
 	Clock        clock.Clock
 	Log          *zap.Logger
 }
 
-// Manager are the mirror partitions that a node leads: one actor each. They
-// follow the metadata image and listen to the mirrors' refreshes.
+// Manager runs one actor for each mirror partition that this node leads. It is safe for concurrent
+// use.
 type Manager struct {
-	config    Config
-	principal string // of transitions that nobody asked for
-	pid       *actor.PID
-	keeper    *actor.PID
-	handles   sync.Map                       // messages.TopicPartition -> *PartitionHandle, of partitions led
-	image     atomic.Pointer[metadata.Image] // the last one applied
-	slots     chan struct{}
-	lives     atomic.Int64
-	helpers   sync.WaitGroup
-	cancel    context.CancelFunc
-	closed    atomic.Bool
-	progress  atomic.Pointer[ProgressTable]
+	config       Config
+	principal    string // recorded for transitions that no user requested
+	pid          *actor.PID
+	batcher      *actor.PID
+	handles      sync.Map // messages.TopicPartition -> *Handle
+	image        atomic.Pointer[metadata.Image]
+	diskSlots    chan struct{}
+	incarnations atomic.Int64
+	workers      sync.WaitGroup
+	cancel       context.CancelFunc
+	closed       atomic.Bool
+	progress     atomic.Pointer[ProgressTable]
 }
 
-// Handle is what others see of a partition actor, at any time.
+// Handle exposes the status of a partition actor to other goroutines.
 type Handle struct {
 	TopicPartition messages.TopicPartition
 	Mirror         string
@@ -77,22 +75,22 @@ type Handle struct {
 
 	pid      *actor.PID
 	replica  Replica
-	tenure   uint64 // of the replica, that it began in
+	term     uint64 // the replica's leadership counter when the actor started
 	assigned atomic.Pointer[assignment]
 	status   atomic.Pointer[Status]
 	lag      *fetch.Lag
 }
 
-// Status is a partition as its actor sees it.
+// Status is a snapshot of a partition actor's state.
 type Status struct {
 	fsm.View
-	Since     time.Time // of the state, on this leader
-	NextRetry time.Time // zero: none is set
+	Since     time.Time // when the partition entered its state on this leader
+	NextRetry time.Time // zero if no retry is scheduled
 	// DesiredSince is when this leader learned of the current desired state.
 	DesiredSince time.Time
 }
 
-// Status is the newest one.
+// Image returns the latest metadata image.
 func (h *Handle) Status() Status {
 	if s := h.status.Load(); s != nil {
 		return *s
@@ -103,47 +101,48 @@ func (h *Handle) Status() Status {
 // Lag has the fetcher's raw values. Use Health for anything that is shown.
 func (h *Handle) Lag() *fetch.Lag { return h.lag }
 
-// partitionsImage is an image that the replicas have carried out; topics nil
-// stands for all.
-type partitionsImage struct {
+// imageApplied carries the arguments of Manager.Apply to the supervisor.
+type imageApplied struct {
 	image  *metadata.Image
 	topics map[string]struct{}
 }
 
-// NewManager starts with none; ctx carries values only, they live until Close.
+// NewManager returns a manager that has no actors until Apply is called. It runs until Close, even
+// if ctx is canceled.
 func NewManager(ctx context.Context, config Config) *Manager {
 	if config.DiskParallel <= 0 {
 		config.DiskParallel = 256
 	}
 	ps := &Manager{
-		config: config, principal: fmt.Sprintf("User:node-%d", config.Node), slots: make(chan struct{}, config.DiskParallel),
+		config: config, principal: fmt.Sprintf("User:node-%d", config.Node), diskSlots: make(chan struct{}, config.DiskParallel),
 	}
 	ps.image.Store(metadata.EmptyImage())
 	ps.progress.Store(&ProgressTable{})
 	ctx, ps.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	root := config.System.Root
-	ps.keeper = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
-		k := &keeper{
+	ps.batcher = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
+		k := &batcher{
 			states: config.States, bumper: config.Bumper, clock: config.Clock, log: config.Log.Named("keeper"),
-			helpers: &ps.helpers, mirrors: map[string]*keeperQueue{},
+			workers: &ps.workers, mirrors: map[string]*mirrorQueue{},
 		}
 		k.ctx, k.cancel = context.WithCancel(ctx)
 		return k
 	}), "keeper")
 	ps.pid = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
-		return &partitionParent{shared: ps, ctx: ctx, watches: map[messages.TopicPartition]*partitionWatch{}, children: map[messages.TopicPartition]*Handle{}, ending: map[messages.TopicPartition]struct{}{}, ids: map[string]messages.TopicPartition{}}
+		return &supervisor{manager: ps, ctx: ctx, watches: map[messages.TopicPartition]*partitionWatch{}, children: map[messages.TopicPartition]*Handle{}, stopping: map[messages.TopicPartition]struct{}{}, ids: map[string]messages.TopicPartition{}}
 	}), "partitions")
 	return ps
 }
 
-// Apply takes an image that the replicas have carried out, in order
-// (cluster.Replicas.Subscribe). It doesn't block.
+// Apply starts, updates and stops actors to match a metadata image that the replicas have already
+// applied. Images must be passed in order. topics names the changed topics, and nil means all.
+// Apply does not block.
 func (ps *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
 	ps.image.Store(image)
-	ps.config.System.Root.Send(ps.pid, partitionsImage{image: image, topics: topics})
+	ps.config.System.Root.Send(ps.pid, imageApplied{image: image, topics: topics})
 }
 
-// Get finds a partition that this node leads, nil if there is none.
+// Get returns the handle of a mirror partition, or nil if this node does not lead it.
 func (ps *Manager) Get(tp messages.TopicPartition) *Handle {
 	if h, ok := ps.handles.Load(tp); ok {
 		return h.(*Handle) //nolint:forcetypeassert // the map holds only *Handle values
@@ -157,14 +156,13 @@ func (ps *Manager) Range(f func(*Handle) bool) {
 	ps.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
 }
 
-// Recover takes the FAILED partitions of a topic that this node leads through
-// row 22 and returns how many there were (workflows.md, "Recover").
+// Recover retries the FAILED partitions of a topic that this node leads and returns their number.
 func (ps *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topic string) (recovered int, err error) {
 	var replies []chan bool
 	ps.Range(func(h *Handle) bool {
 		if h.Mirror == mirror && h.TopicPartition.Topic == topic {
 			reply := make(chan bool, 1)
-			ps.config.System.Root.Send(h.pid, partitionRecover{request: request, reply: reply})
+			ps.config.System.Root.Send(h.pid, recoverRequest{request: request, reply: reply})
 			replies = append(replies, reply)
 		}
 		return true
@@ -185,9 +183,8 @@ func (ps *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, top
 // readStatesLimit is how long ReadStates waits for a coordinator that is moving.
 const readStatesLimit = 10 * time.Second
 
-// ReadStates asks the mirror's coordinator for stored states, again and again while
-// the coordinator is moving or loads. Partitions that it can't answer for after that
-// are an error.
+// ReadStates reads stored states from the mirror's coordinator. It retries for up to ten seconds
+// while the coordinator is moving or loading, and fails if any partition cannot be read.
 func (ps *Manager) ReadStates(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
 	reads := make([]coordinator.Read, len(tps))
 	for i, tp := range tps {
@@ -204,79 +201,78 @@ func (ps *Manager) ReadStates(ctx context.Context, mirror string, tps []messages
 			return states, nil
 		}
 		moving := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading)
-		if !moving || !ps.config.Clock.Now().Before(until) || ps.config.Clock.Sleep(ctx, keeperDelayFirst) != nil {
+		if !moving || !ps.config.Clock.Now().Before(until) || ps.config.Clock.Sleep(ctx, backoffMin) != nil {
 			return nil, err
 		}
 	}
 }
 
-// PolicyChanged tells every partition that the retry limits are other ones.
-func (ps *Manager) PolicyChanged() { ps.tell("", "", true, fsm.PolicyChanged{}) }
+// PolicyChanged notifies FAILED partitions that the retry policy has changed.
+func (ps *Manager) PolicyChanged() { ps.broadcast("", "", true, fsm.PolicyChanged{}) }
 
-// The following are a mirror's news (mirrorListener); they don't block.
+// The next four methods implement mirror.Listener and do not block.
 
-// Refreshed tells that a refresh ended; ok says whether the source answered,
-// well which topics are free of faults. It is told anew after each refresh, so a
-// partition that failed, or read its state, meanwhile misses nothing.
-func (ps *Manager) Refreshed(mirror string, ok bool, well map[string]struct{}) {
+// Refreshed notifies a mirror's FAILED partitions of a metadata refresh, and clears the faults of
+// the healthy topics. A partition that misses one call catches up at the next refresh.
+func (ps *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}) {
 	root := ps.config.System.Root
 	ps.Range(func(h *Handle) bool {
 		if h.Mirror != mirror || h.Status().State != messages.StateFailed {
 			return true
 		}
-		if _, over := well[h.TopicPartition.Topic]; over {
-			root.Send(h.pid, partitionTell{in: fsm.FaultOver{}})
+		if _, over := healthy[h.TopicPartition.Topic]; over {
+			root.Send(h.pid, externalInput{in: fsm.FaultOver{}})
 		}
-		root.Send(h.pid, partitionTell{in: fsm.Refreshed{OK: ok}})
+		root.Send(h.pid, externalInput{in: fsm.Refreshed{OK: ok}})
 		return true
 	})
 }
 
-// SourceChanged tells: another cluster answers (OP-26).
+// SourceChanged puts all of a mirror's partitions on hold because the source's cluster id has
+// changed.
 func (ps *Manager) SourceChanged(mirror, text string) {
-	ps.tell(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
+	ps.broadcast(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
 }
 
-// TopicFault holds the partitions of a topic.
+// TopicFault moves a topic's partitions to FAILED with a hold, which suspends timed retries.
 func (ps *Manager) TopicFault(mirror, topic string, hold messages.Hold, text string) {
-	ps.tell(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
+	ps.broadcast(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
 }
 
-// Reconnect tells: the connection settings changed, fetchers are gone.
-func (ps *Manager) Reconnect(mirror string) { ps.tell(mirror, "", false, fsm.Reconnect{}) }
+// Reconnect makes a mirror's partitions request new fetchers.
+func (ps *Manager) Reconnect(mirror string) { ps.broadcast(mirror, "", false, fsm.Reconnect{}) }
 
-// tell sends to the partitions of a mirror ("" = all) and topic ("" = all);
-// failedOnly leaves out those that it can't concern.
-func (ps *Manager) tell(mirror, topic string, failedOnly bool, in fsm.Input) {
+// broadcast sends an input to the partitions of a mirror and topic. An empty name matches all.
+func (ps *Manager) broadcast(mirror, topic string, failedOnly bool, in fsm.Input) {
 	ps.Range(func(h *Handle) bool {
 		switch {
 		case mirror != "" && h.Mirror != mirror, topic != "" && h.TopicPartition.Topic != topic:
 		case failedOnly && h.Status().State != messages.StateFailed:
 		default:
-			ps.config.System.Root.Send(h.pid, partitionTell{in: in})
+			ps.config.System.Root.Send(h.pid, externalInput{in: in})
 		}
 		return true
 	})
 }
 
 func (ps *Manager) warn(tp messages.TopicPartition, what string, err error) {
-	ps.config.Log.Warn("partition step failed, it is repeated", zap.String("step", what),
+	ps.config.Log.Warn("partition operation failed, retrying", zap.String("step", what),
 		zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
 }
 
-// Close stops all partitions and waits for their jobs. Fetchers are closed by
-// their owner, before. It may be called twice.
+// Close stops all partition actors and waits for their jobs. Stop the fetchers first. Close is
+// idempotent.
 func (ps *Manager) Close() error {
 	if ps.closed.Swap(true) {
-		ps.helpers.Wait()
+		ps.workers.Wait()
 		return nil
 	}
 	ps.cancel()
 	err := ps.config.System.Root.StopFuture(ps.pid).Wait()
-	if kerr := ps.config.System.Root.StopFuture(ps.keeper).Wait(); err == nil {
+	if kerr := ps.config.System.Root.StopFuture(ps.batcher).Wait(); err == nil {
 		err = kerr
 	}
-	ps.helpers.Wait()
+	ps.workers.Wait()
 	if err != nil {
 		return fmt.Errorf("stop partitions: %w", err)
 	}

@@ -32,7 +32,8 @@ const (
 	progressIntervalPerRow = time.Millisecond
 )
 
-// ProgressTable is never changed once it is published.
+// ProgressTable holds the latest known progress of each mirror partition. A published table is
+// immutable.
 type ProgressTable map[messages.PartitionKey]messages.Progress
 
 type progressRow struct {
@@ -72,7 +73,8 @@ func (t ProgressTable) Merge(encoded []byte) error {
 	return nil
 }
 
-// CurrentProgress returns a copy of the table with the live values of the partitions led here.
+// CurrentProgress returns a copy of the table, updated with the live values of the partitions that
+// this node leads.
 func (ps *Manager) CurrentProgress() ProgressTable {
 	t := maps.Clone(*ps.progress.Load())
 	ps.Range(func(h *Handle) bool {
@@ -102,16 +104,16 @@ func (ps *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTa
 }
 
 // restoreProgress seeds the lag when the partition's state has been read.
-func (w partitionWorker) restoreProgress(stored messages.PartitionState) {
+func (w worker) restoreProgress(stored messages.PartitionState) {
 	w.lag.Restore(stored.Progress)
 	if stored.State != messages.StateStopped { // the record of a stop is final
-		w.lag.Restore((*w.shared.progress.Load())[w.key])
+		w.lag.Restore((*w.manager.progress.Load())[w.key])
 	}
 }
 
 // progressFor returns the progress to store with a change to the given state.
-func (w partitionWorker) progressFor(state messages.State) messages.Progress {
-	now, end := w.shared.config.Clock.Now(), w.replica.State().End
+func (w worker) progressFor(state messages.State) messages.Progress {
+	now, end := w.manager.config.Clock.Now(), w.replica.State().End
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
 		w.lag.Update(now, func(p *messages.Progress) { p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), end })
@@ -130,7 +132,7 @@ func (w partitionWorker) progressFor(state messages.State) messages.Progress {
 // reconcileProgress adjusts the progress to mirrored records that end at end. If a power
 // failure or a truncation has shortened the log, the copy is complete only up to the
 // time of its newest record.
-func (w partitionWorker) reconcileProgress(end int64) {
+func (w worker) reconcileProgress(end int64) {
 	s := w.lag.Snapshot()
 	known := s.Progress
 	switch {
@@ -147,7 +149,7 @@ func (w partitionWorker) reconcileProgress(end int64) {
 		}
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}
-	w.lag.Update(w.shared.config.Clock.Now(), func(p *messages.Progress) {
+	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
 		p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom = end, known.CompleteAt, 0, 0
 	})
 }

@@ -24,7 +24,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// idleReplica is a replica of an empty log that costs nothing.
+// idleReplica is a stub replica with an empty log.
 type idleReplica struct {
 	epoch atomic.Int32
 	mode  atomic.Int32
@@ -32,7 +32,7 @@ type idleReplica struct {
 	watch func()
 }
 
-// emptyLog is a log of which only these are called.
+// emptyLog implements the methods of persistence.Log that the actor calls.
 type emptyLog struct{ persistence.Log }
 
 func (emptyLog) LogStart() int64                                 { return 0 }
@@ -60,7 +60,7 @@ func (r *idleReplica) Watch(f func()) func() {
 
 func (r *idleReplica) Tenure() uint64 { return 1 }
 
-func (r *idleReplica) raise(epoch int32) {
+func (r *idleReplica) raiseEpoch(epoch int32) {
 	r.epoch.Store(epoch)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -101,8 +101,9 @@ func (r *idleReplica) RestartAt(context.Context, int64, messages.Removal) (persi
 }
 func (r *idleReplica) FollowLogStart(context.Context, int64, messages.Removal) error { return nil }
 
-// crowd is a node with many partitions over one coordinator shard.
-type crowd struct {
+// memoryNode runs partition actors against a coordinator with an in-memory log and counts their
+// requests.
+type memoryNode struct {
 	log        *actortest.StateLog
 	replicas   []*idleReplica
 	partitions *Manager
@@ -112,9 +113,9 @@ type crowd struct {
 	bus        *actortest.LocalBus
 }
 
-func (c *crowd) start(t *testing.T, replicas func(messages.TopicPartition) (Replica, error)) *fakeFetchers {
+func (c *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) (Replica, error)) *fakeFetchers {
 	t.Helper()
-	system, fetchers := actors.NewSystem(zap.NewNop()), &fakeFetchers{now: map[messages.TopicPartition]fetch.Assignment{}}
+	system, fetchers := actors.NewSystem(zap.NewNop()), &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}}
 	c.bus = &actortest.LocalBus{}
 	states := coordinator.New(t.Context(), coordinator.Config{
 		System: system, Node: 1, Server: c.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
@@ -122,7 +123,7 @@ func (c *crowd) start(t *testing.T, replicas func(messages.TopicPartition) (Repl
 	})
 	states.Apply(c.image, nil)
 	c.partitions = NewManager(t.Context(), Config{
-		System: system, Node: 1, Source: &fakeSource{lme: messages.NoEpoch}, Bumper: c, States: c, Clock: clock.Wall{}, Log: zap.NewNop(),
+		System: system, Node: 1, Source: &fakeSource{lastMirrorEpoch: messages.NoEpoch}, Bumper: c, States: c, Clock: clock.Wall{}, Log: zap.NewNop(),
 		Fetchers: fetchers, Replica: replicas, Policy: fsm.DefaultRetryPolicy, Random: func() float64 { return 0 },
 	})
 	t.Cleanup(func() {
@@ -132,25 +133,25 @@ func (c *crowd) start(t *testing.T, replicas func(messages.TopicPartition) (Repl
 	return fetchers
 }
 
-func (c *crowd) ReadMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
+func (c *memoryNode) ReadMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	c.requests.Add(1)
 	return c.bus.Request(ctx, c.bus.MirrorRead(0, 5), body)
 }
 
-func (c *crowd) WriteMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
+func (c *memoryNode) WriteMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	c.requests.Add(1)
 	return c.bus.Request(ctx, c.bus.MirrorWrite(0, 5), body)
 }
 
-func (c *crowd) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
+func (c *memoryNode) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
 	c.bumps.Add(1)
 	for _, b := range bumps {
-		c.replicas[b.Partition].raise(6)
+		c.replicas[b.Partition].raiseEpoch(6)
 	}
 	return make([]error, len(bumps)), nil
 }
 
-func (c *crowd) count(s messages.State) (n int) {
+func (c *memoryNode) count(s messages.State) (n int) {
 	c.partitions.Range(func(h *Handle) bool {
 		if st := h.Status(); st.State == s && !st.Writing {
 			n++
@@ -160,11 +161,10 @@ func (c *crowd) count(s messages.State) (n int) {
 	return n
 }
 
-// TestManyPartitions: stops of 5,000 partitions at once are written in batches,
-// and an idle partition costs little.
+// An idle partition uses little memory, and stopping 5,000 partitions batches their requests.
 func TestManyPartitions(t *testing.T) {
 	const many = 5000
-	c := &crowd{log: &actortest.StateLog{Delay: 2 * time.Millisecond}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, many)}
+	c := &memoryNode{log: &actortest.StateLog{Delay: 2 * time.Millisecond}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, many)}
 	for range many {
 		r := &idleReplica{}
 		r.epoch.Store(5)
@@ -188,7 +188,7 @@ func TestManyPartitions(t *testing.T) {
 	c.partitions.Apply(d.New, d.Topics)
 	wait.until("all stopped", func() bool { return c.count(messages.StateStopped) == many })
 	t.Logf("stop: %d requests, %d appends, %d bumps", c.requests.Load(), c.log.Appends()-appends, c.bumps.Load())
-	// One by one it would be 20,000 writes and 5,000 bumps.
+	// Without batching there would be 20,000 writes and 5,000 bumps.
 	require.Less(t, c.requests.Load(), int64(many/2))
 	require.Less(t, c.bumps.Load(), int64(many/10))
 	last := actortest.TP("t", many-1)
@@ -197,7 +197,7 @@ func TestManyPartitions(t *testing.T) {
 	require.Equal(t, messages.StateStopped, states[last].State)
 }
 
-// inUse is heap and stacks, after a collection.
+// inUse returns the heap and stack bytes in use after garbage collection.
 func inUse() int64 {
 	runtime.GC()
 	runtime.GC()

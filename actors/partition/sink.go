@@ -18,11 +18,11 @@ import (
 // replicaSink is the local end of a mirrored partition, as a fetch worker sees it. Every
 // removal of records from a mirror partition passes through it and [fsm.DecideRemoval].
 type replicaSink struct {
-	partitionWorker
+	worker
 	grant *removalGrant // nil if no operator request is being executed
-	// generation that the worker's decision stands on: taken with its State, shown
-	// with its append, so that a cut, claim or seal in between refuses the append.
-	// A restart of its own is part of the decision and moves it on.
+	// generation is the replica's generation at the last State call. Appends carry it, so they are
+	// rejected after an intervening truncation, seal or leader change. The sink's own RestartAt
+	// advances it.
 	generation atomic.Int64
 }
 
@@ -35,14 +35,14 @@ type removalGrant struct {
 	expired   atomic.Bool
 }
 
-func (w partitionWorker) sink(grant *removalGrant) *replicaSink {
-	return &replicaSink{partitionWorker: w, grant: grant}
+func (w worker) sink(grant *removalGrant) *replicaSink {
+	return &replicaSink{worker: w, grant: grant}
 }
 
 // decide applies the removal policy and attributes the removal to its principal.
 // The error is a *messages.HoldError.
 func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
-	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.shared.image.Load()
+	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.manager.image.Load()
 	if s.grant != nil && !s.grant.expired.Load() {
 		why.Principal, facts.Force = s.grant.principal, s.grant.force
 	}
@@ -70,7 +70,7 @@ func (s *replicaSink) admitTruncation(offset int64, why messages.Removal) (int64
 	return offset, why, err
 }
 
-// State is described at [fetch.LocalLog].
+// State implements [fetch.LocalLog].
 func (s *replicaSink) State() fetch.LocalState {
 	st := s.replica.State()
 	s.generation.Store(st.Generation)
@@ -80,22 +80,22 @@ func (s *replicaSink) State() fetch.LocalState {
 	}
 }
 
-// EpochEndOffset is described at [fetch.LocalLog].
+// EpochEndOffset implements [fetch.LocalLog].
 func (s *replicaSink) EpochEndOffset(epoch int32) (int32, int64, bool) {
 	return s.replica.Log().EpochEndOffset(epoch)
 }
 
-// EpochForOffset is described at [fetch.LocalLog].
+// EpochForOffset implements [fetch.LocalLog].
 func (s *replicaSink) EpochForOffset(offset int64) int32 {
 	return s.replica.Log().EpochForOffset(offset)
 }
 
-// ReadBatches is described at [fetch.LocalLog].
+// ReadBatches implements [fetch.LocalLog].
 func (s *replicaSink) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
 	return readBatches(s.replica.Log(), offset, maxBytes)
 }
 
-// AppendMirror is described at [fetch.SinkWriter].
+// AppendMirror implements [fetch.SinkWriter].
 func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte) (fetch.Appended, error) {
 	info, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), at, batches)
 	if err != nil {
@@ -104,7 +104,7 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 	return fetch.Appended{End: info.End}, nil
 }
 
-// Truncate is described at [fetch.SinkWriter].
+// Truncate implements [fetch.SinkWriter].
 func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
 	defer s.replica.SuspendCleanup()()
 	offset, why, err := s.admitTruncation(offset, why)
@@ -123,19 +123,19 @@ func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.R
 // and again afterwards for commits that arrived in between.
 func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Cut, error)) (fetch.Cut, error) {
 	state := s.replica.State()
-	shortens := s.shared.config.ClampOffsets != nil && end < state.End && state.Mode != messages.ModeWritable
+	shortens := s.manager.config.ClampOffsets != nil && end < state.End && state.Mode != messages.ModeWritable
 	if shortens {
 		if err := s.clamp(ctx, end); err != nil {
 			return fetch.Cut{}, err
 		}
 	}
-	cut, err := remove()
+	truncation, err := remove()
 	if shortens && err == nil {
 		if err := s.clamp(ctx, end); err != nil {
-			s.shared.warn(s.tp, "clamp group offsets after a truncation", err)
+			s.manager.warn(s.tp, "clamp group offsets after a truncation", err)
 		}
 	}
-	return fetch.Cut(cut), sinkError(err)
+	return fetch.Cut(truncation), sinkError(err)
 }
 
 // clampStopGrace is how long clamping group offsets may delay a failover.
@@ -149,30 +149,30 @@ func (s *replicaSink) clamp(ctx context.Context, end int64) error {
 	defer func() { cancel(); <-watched }()
 	go func() {
 		defer close(watched)
-		for s.shared.config.Clock.Sleep(ctx, clampStopGrace) == nil {
-			if t := s.shared.image.Load().Topic(s.tp.Topic); t == nil || t.Desired == messages.DesiredStopped {
+		for s.manager.config.Clock.Sleep(ctx, clampStopGrace) == nil {
+			if t := s.manager.image.Load().Topic(s.tp.Topic); t == nil || t.Desired == messages.DesiredStopped {
 				cancel()
 			}
 		}
 	}()
-	return s.shared.config.ClampOffsets(ctx, s.tp, end)
+	return s.manager.config.ClampOffsets(ctx, s.tp, end)
 }
 
-// RestartAt is described at [fetch.SinkWriter].
+// RestartAt implements [fetch.SinkWriter].
 func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
 	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
 		return fetch.Cut{}, err
 	}
 	return s.clampAndRemove(ctx, offset, func() (persistence.Cut, error) {
-		cut, generation, err := s.replica.RestartAt(ctx, offset, why)
+		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
 		if err == nil {
 			s.generation.Store(generation)
 		}
-		return cut, err
+		return truncation, err
 	})
 }
 
-// RaiseLogStart is described at [fetch.SinkWriter].
+// RaiseLogStart implements [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	s.replica.SetSourceLogStart(offset)
 	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
@@ -181,8 +181,8 @@ func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messa
 	return sinkError(s.replica.FollowLogStart(ctx, offset, why))
 }
 
-// sinkError: the log end moved, or the partition was opened meanwhile. Both mean
-// that the partition isn't what the worker believes, not that it is broken.
+// sinkError wraps ErrNotLeader around errors that only mean that the fetch worker's view is stale:
+// the log end has moved, or the partition has become writable.
 func sinkError(err error) error {
 	if errors.Is(err, replica.ErrNotLogEnd) || errors.Is(err, replica.ErrWritable) {
 		return fmt.Errorf("%w: %w", messages.ErrNotLeader, err)

@@ -14,17 +14,17 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestSinkRestartThenAppend: when the source's log start lies within a batch, the
-// worker restarts the log at the batch and appends it, in one decision. Its own
-// restart doesn't refuse its append; anybody else's cut in between does.
+// If the source's log start lies inside a batch, the worker restarts the log at that batch and
+// then appends it. The sink's own restart must not invalidate the append, but any other truncation
+// must.
 func TestSinkRestartThenAppend(t *testing.T) {
 	rows := []struct {
-		name  string
-		cut   bool // somebody else's, after the restart
-		fails bool
+		name     string
+		truncate bool // another caller truncates between the restart and the append
+		fails    bool
 	}{
 		{name: "alone"},
-		{name: "cut in between", cut: true, fails: true},
+		{name: "concurrent truncation", truncate: true, fails: true},
 	}
 	for _, row := range rows {
 		t.Run(row.name, func(t *testing.T) {
@@ -35,7 +35,7 @@ func TestSinkRestartThenAppend(t *testing.T) {
 			points, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
 			require.NoError(t, err)
 			defer points.Close()
-			replica, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // a replica like any other
+			replica, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // the simplest way to get a real replica
 			require.NoError(t, err)
 			defer replica.Close()
 			require.NoError(t, replica.Claim(ctx, 3))
@@ -44,11 +44,11 @@ func TestSinkRestartThenAppend(t *testing.T) {
 
 			shared := &Manager{}
 			shared.image.Store(metadata.EmptyImage())
-			s := partitionWorker{shared: shared, replica: replica}.sink(nil)
+			s := worker{manager: shared, replica: replica}.sink(nil)
 			s.State()
 			_, err = s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
 			require.NoError(t, err)
-			if row.cut {
+			if row.truncate {
 				_, _, err = replica.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap})
 				require.NoError(t, err)
 			}

@@ -13,42 +13,40 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// partitionParent starts and stops partition actors as leadership comes and
-// goes, by the image and by what the replica knows of it (tenureWatch). A partition
-// that comes back waits until its old actor has ended.
-type partitionParent struct {
-	shared   *Manager
+// supervisor runs an actor for a partition while both the image and the replica say that this node
+// leads it. A new actor starts only after the partition's previous one has stopped.
+type supervisor struct {
+	manager  *Manager
 	ctx      context.Context //nolint:containedctx // parent of the partitions' contexts, canceled by Close
 	image    *metadata.Image
-	watches  map[messages.TopicPartition]*partitionWatch // of those that the image says are led here
+	watches  map[messages.TopicPartition]*partitionWatch // partitions that the image assigns to this node
 	children map[messages.TopicPartition]*Handle
-	ending   map[messages.TopicPartition]struct{}
-	ids      map[string]messages.TopicPartition // of actors that are ending
+	stopping map[messages.TopicPartition]struct{}
+	ids      map[string]messages.TopicPartition // stopping partitions by actor id
 }
 
-// partitionWatch is the replica of a partition.
+// partitionWatch is a subscription to a replica's leadership changes.
 type partitionWatch struct {
 	replica Replica
 	cancel  func()
 }
 
-// partitionsAgain has a partition looked at whose replica wasn't there, or whose
-// tenure changed.
-type partitionsAgain struct{ tp messages.TopicPartition }
+// recheck is sent when a partition's leadership changes, or to retry an unavailable replica.
+type recheck struct{ tp messages.TopicPartition }
 
-// Receive handles one message.
-func (p *partitionParent) Receive(c actor.Context) {
+// Receive implements [actor.Actor].
+func (p *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
-	case partitionsImage:
+	case imageApplied:
 		p.apply(c, m)
 	case *actor.Terminated:
 		if tp, ok := p.ids[m.Who.GetId()]; ok {
 			delete(p.ids, m.Who.GetId())
-			delete(p.ending, tp)
-			p.again(c, tp)
+			delete(p.stopping, tp)
+			p.recheck(c, tp)
 		}
-	case partitionsAgain:
-		p.again(c, m.tp)
+	case recheck:
+		p.recheck(c, m.tp)
 	case *actor.Stopping, *actor.Restarting:
 		for _, w := range p.watches {
 			w.cancel()
@@ -57,28 +55,27 @@ func (p *partitionParent) Receive(c actor.Context) {
 	}
 }
 
-// again looks at one partition by the newest image.
-func (p *partitionParent) again(c actor.Context, tp messages.TopicPartition) {
+func (p *supervisor) recheck(c actor.Context, tp messages.TopicPartition) {
 	if t := p.image.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) {
-		p.partition(c, t, tp.Partition)
+		p.reconcile(c, t, tp.Partition)
 	}
 }
 
-func (p *partitionParent) apply(c actor.Context, m partitionsImage) {
+func (p *supervisor) apply(c actor.Context, m imageApplied) {
 	toggled := p.image != nil && p.image.MirrorVersion() != m.image.MirrorVersion()
 	p.image = m.image
 	if m.topics != nil && !toggled {
 		for name := range m.topics {
-			p.topic(c, name)
+			p.reconcileTopic(c, name)
 		}
 		return
 	}
 	for _, t := range m.image.Topics() {
-		p.topic(c, t.Name)
+		p.reconcileTopic(c, t.Name)
 	}
 	for tp, h := range p.children {
 		if m.image.Topic(tp.Topic) == nil {
-			p.end(c, h)
+			p.stop(c, h)
 		}
 	}
 	for tp := range p.watches {
@@ -88,51 +85,50 @@ func (p *partitionParent) apply(c actor.Context, m partitionsImage) {
 	}
 }
 
-// topic brings the partitions of one topic in step with the image.
-func (p *partitionParent) topic(c actor.Context, name string) {
+func (p *supervisor) reconcileTopic(c actor.Context, name string) {
 	t := p.image.Topic(name)
 	count := 0
 	if t != nil {
 		count = len(t.Partitions)
 		for n := range t.Partitions {
-			p.partition(c, t, int32(n))
+			p.reconcile(c, t, int32(n))
 		}
 	}
-	for n := int32(count); ; n++ { // partitions of a topic that is gone
+	for n := int32(count); ; n++ { // stop the partitions of a deleted topic
 		tp := messages.TopicPartition{Topic: name, Partition: n}
 		h, w := p.children[tp], p.watches[tp]
 		if h == nil && w == nil {
 			return
 		}
 		if p.unwatch(tp); h != nil {
-			p.end(c, h)
+			p.stop(c, h)
 		}
 	}
 }
 
-// watch is the replica of a partition that this node shall lead, nil if it isn't
-// there (yet).
-func (p *partitionParent) watch(c actor.Context, tp messages.TopicPartition) *partitionWatch {
-	config := p.shared.config
+// watch subscribes to the leadership of a partition. If the replica is unavailable, it schedules a
+// retry and returns nil.
+func (p *supervisor) watch(c actor.Context, tp messages.TopicPartition) *partitionWatch {
+	config := p.manager.config
 	replica, err := config.Replica(tp)
 	if err != nil {
 		p.unwatch(tp)
-		config.Log.Error("no replica for a mirror partition", zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
-		actors.SendAfter(c, config.Clock, replicaRetryDelay, partitionsAgain{tp: tp})
+		config.Log.Error("cannot start mirror partition: its replica is unavailable", zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
+		actors.SendAfter(c, config.Clock, replicaRetryDelay, recheck{tp: tp})
 		return nil
 	}
 	w := p.watches[tp]
 	if w == nil || w.replica != replica {
 		p.unwatch(tp)
-		w = &partitionWatch{replica: replica, cancel: actors.WatchLeadership(c, replica, partitionsAgain{tp: tp})}
+		w = &partitionWatch{replica: replica, cancel: actors.WatchLeadership(c, replica, recheck{tp: tp})}
 		p.watches[tp] = w
 	}
 	return w
 }
 
-// leads is the replica of a partition and its tenure, nil unless the image says that
-// this node leads it (led) and it does.
-func (p *partitionParent) leads(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
+// leads returns the replica and its leadership counter if the image assigns the partition to this
+// node (led) and the replica confirms it. Otherwise it returns nil.
+func (p *supervisor) leads(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
 	if !led {
 		p.unwatch(tp)
 		return nil, 0
@@ -141,43 +137,43 @@ func (p *partitionParent) leads(c actor.Context, tp messages.TopicPartition, led
 	if w == nil {
 		return nil, 0
 	}
-	tenure, ok := actors.Leading(w.replica)
+	term, ok := actors.Leading(w.replica)
 	if !ok {
 		return nil, 0
 	}
-	return w.replica, tenure
+	return w.replica, term
 }
 
-func (p *partitionParent) unwatch(tp messages.TopicPartition) {
+func (p *supervisor) unwatch(tp messages.TopicPartition) {
 	if w := p.watches[tp]; w != nil {
 		w.cancel()
 		delete(p.watches, tp)
 	}
 }
 
-func (p *partitionParent) partition(c actor.Context, t *metadata.Topic, n int32) {
+func (p *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	part := t.Partitions[n]
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
-		throttled: actors.Throttled(t.Configs[config.MirrorThrottledReplicas], n, p.shared.config.Node),
+		throttled: actors.Throttled(t.Configs[config.MirrorThrottledReplicas], n, p.manager.config.Node),
 	}
-	replica, tenure := p.leads(c, tp, part.Leader == p.shared.config.Node && NeedsActors(p.image, t))
+	replica, term := p.leads(c, tp, part.Leader == p.manager.config.Node && NeedsActors(p.image, t))
 	led := replica != nil
 	h := p.children[tp]
 	switch {
-	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.tenure != tenure || h.replica != replica):
+	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
 		if h.Key == want.key {
-			h.assigned.Store(&want) // DesiredNone: the gate isn't ours to close
+			h.assigned.Store(&want) // if the topic has left the mirror, the stopping actor must not block writes
 		}
-		p.end(c, h)
+		p.stop(c, h)
 	case h != nil:
 		if old := h.assigned.Swap(&want); *old != want || want.desired == messages.DesiredStopped {
-			c.Send(h.pid, partitionAssigned{})
+			c.Send(h.pid, assignmentChanged{})
 		}
 	case led:
-		if _, ending := p.ending[tp]; !ending {
-			p.spawn(c, want, replica, tenure)
+		if _, ending := p.stopping[tp]; !ending {
+			p.spawn(c, want, replica, term)
 		}
 	}
 }
@@ -188,23 +184,23 @@ func NeedsActors(image *metadata.Image, t *metadata.Topic) bool {
 	return t.Mirror != "" && (image.MirrorVersion() >= 1 || t.Desired == messages.DesiredStopped)
 }
 
-func (p *partitionParent) end(c actor.Context, h *Handle) {
+func (p *supervisor) stop(c actor.Context, h *Handle) {
 	delete(p.children, h.TopicPartition)
-	p.shared.handles.Delete(h.TopicPartition)
-	p.ending[h.TopicPartition] = struct{}{}
+	p.manager.handles.Delete(h.TopicPartition)
+	p.stopping[h.TopicPartition] = struct{}{}
 	p.ids[h.pid.GetId()] = h.TopicPartition
 	c.Watch(h.pid)
-	c.Send(h.pid, partitionResign{})
+	c.Send(h.pid, resign{})
 }
 
-func (p *partitionParent) spawn(c actor.Context, a assignment, replica Replica, tenure uint64) {
-	ps := p.shared
-	h := &Handle{TopicPartition: a.tp, Mirror: a.mirror, Key: a.key, replica: replica, tenure: tenure, lag: fetch.NewLag()}
+func (p *supervisor) spawn(c actor.Context, a assignment, replica Replica, term uint64) {
+	ps := p.manager
+	h := &Handle{TopicPartition: a.tp, Mirror: a.mirror, Key: a.key, replica: replica, term: term, lag: fetch.NewLag()}
 	h.assigned.Store(&a)
 	h.pid = c.SpawnPrefix(actors.Props(ps.config.Clock, ps.config.Log, func() actor.Actor {
-		w := &partition{
-			shared: ps, handle: h,
-			worker: partitionWorker{shared: ps, lag: h.lag, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas, throttled: a.throttled},
+		w := &partitionActor{
+			manager: ps, handle: h,
+			worker: worker{manager: ps, lag: h.lag, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas, throttled: a.throttled},
 			log: ps.config.Log.Named("partition").With(zap.String(messages.FieldMirror, a.mirror),
 				zap.String(messages.FieldTopic, a.tp.Topic), zap.Int32(messages.FieldPartition, a.tp.Partition)),
 		}

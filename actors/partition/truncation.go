@@ -15,14 +15,14 @@ import (
 // align is the work of LOG_TRUNCATION: it seals the log and truncates it to the prefix
 // that it shares with the source. grant is that of a forced recover; without one, the
 // start request stored with the topic applies.
-func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
-	if err := w.disk(ctx, func() error { return w.sealAnew(ctx) }); err != nil {
+func (w worker) align(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
+	if err := w.withDiskSlot(ctx, func() error { return w.reseal(ctx) }); err != nil {
 		return failed(work, "seal", err)
 	}
-	source, image := w.shared.config.Source, w.shared.image.Load()
+	source, image := w.manager.config.Source, w.manager.image.Load()
 	t := image.Topic(w.tp.Topic)
 	if t == nil {
-		return nil // the topic was deleted and the actor is ending
+		return nil // the topic was deleted and the actor is stopping
 	}
 	if grant == nil {
 		grant = &removalGrant{principal: t.Configs[config.MirrorStartPrincipal], force: t.Configs[config.MirrorStartForced] != ""}
@@ -50,22 +50,21 @@ func (w partitionWorker) align(ctx context.Context, work uint32, grant *removalG
 	if w.replica.State().End <= plan.offset {
 		return fsm.Truncated{Work: work}
 	}
-	var cut fetch.Cut
-	err = w.disk(ctx, func() error {
-		cut, err = w.sink(grant).Truncate(ctx, plan.offset, plan.why)
+	var truncation fetch.Cut
+	err = w.withDiskSlot(ctx, func() error {
+		truncation, err = w.sink(grant).Truncate(ctx, plan.offset, plan.why)
 		return err
 	})
 	if err != nil {
 		return failed(work, "truncate", err)
 	}
-	return fsm.Truncated{Work: work, Cut: fsm.Cut(cut)}
+	return fsm.Truncated{Work: work, Cut: fsm.Cut(truncation)}
 }
 
-// sealAnew moves the seal to the log end. A repeated seal keeps its offset, and
-// a start that follows a stop before the partition was opened finds the stop's:
-// the next stop would take that one's MIRROR_PID_RESET for its own (found by
-// test/sim, seed 10).
-func (w partitionWorker) sealAnew(ctx context.Context) error {
+// reseal seals the log at its current end. Sealing an already sealed log would keep the old
+// offset. If a start follows a stop before the partition became writable, the next stop would then
+// mistake the earlier MIRROR_PID_RESET for its own.
+func (w worker) reseal(ctx context.Context) error {
 	if w.replica.State().Mode == messages.ModeSealed {
 		if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {
 			return err
@@ -75,23 +74,23 @@ func (w partitionWorker) sealAnew(ctx context.Context) error {
 	return err
 }
 
-// await returns when the replicas have converged.
-func (w partitionWorker) await(ctx context.Context, work uint32) fsm.Input {
-	began, told := w.shared.config.Clock.Now(), fsm.Convergence{}
+// awaitReplicas polls until enough replicas have applied the truncation.
+func (w worker) awaitReplicas(ctx context.Context, work uint32) fsm.Input {
+	began, logged := w.manager.config.Clock.Now(), fsm.Convergence{}
 	for {
-		state, waited := fsm.Convergence{Assigned: w.replicas}, w.shared.config.Clock.Now().Sub(began)
-		if w.shared.config.Convergence != nil {
-			state = w.shared.config.Convergence(w.tp, waited)
+		state, waited := fsm.Convergence{Assigned: w.replicas}, w.manager.config.Clock.Now().Sub(began)
+		if w.manager.config.Convergence != nil {
+			state = w.manager.config.Convergence(w.tp, waited)
 		}
 		if state.Done() {
 			return fsm.Converged{Work: work, Convergence: state}
 		}
-		if state != told && waited >= convergeTold {
-			w.shared.config.Log.Info("replicas haven't all applied the cut", zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
+		if state != logged && waited >= convergeLogAfter {
+			w.manager.config.Log.Info("waiting for replicas to apply the truncation", zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
 				zap.Int("assigned", state.Assigned), zap.Int("in_sync", state.InSync), zap.Int("truncated", state.AssignedCut), zap.Int("min_in_sync", state.MinInSync), zap.Bool("requires_all_replicas", state.Unclean))
-			told = state
+			logged = state
 		}
-		if w.shared.config.Clock.Sleep(ctx, convergeDelay) != nil {
+		if w.manager.config.Clock.Sleep(ctx, convergeDelay) != nil {
 			return nil
 		}
 	}

@@ -41,7 +41,7 @@ type truncationPlan struct {
 
 // planTruncation compares the log with the source's and classifies the records that the
 // source lacks. The dry run, the check of a start and LOG_TRUNCATION all use it.
-func (w partitionWorker) planTruncation(ctx context.Context, facts StartFacts) (truncationPlan, error) {
+func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncationPlan, error) {
 	log, limit := w.replica.Log(), w.replica.State().End
 	if limit == 0 {
 		return truncationPlan{why: messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "the log is empty"}}, nil
@@ -49,18 +49,18 @@ func (w partitionWorker) planTruncation(ctx context.Context, facts StartFacts) (
 	if facts.Unknown != "" {
 		return truncationPlan{}, errors.New(facts.Unknown)
 	}
-	failback, lme := facts.IsFailback(w.tp.Partition), facts.Source.At(w.tp.Partition)
-	if failback && lme != messages.NoEpoch {
-		limit = epochEnd(log, lme)
+	failback, lastMirrorEpoch := facts.IsFailback(w.tp.Partition), facts.Source.At(w.tp.Partition)
+	if failback && lastMirrorEpoch != messages.NoEpoch {
+		limit = epochEnd(log, lastMirrorEpoch)
 	}
-	prefix, err := w.shared.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.sink(nil), limit)
+	prefix, err := w.manager.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.sink(nil), limit)
 	if err != nil {
 		return truncationPlan{}, err
 	}
 	plan, own := truncationPlan{offset: prefix.End}, facts.Own.At(w.tp.Partition)
 	if !prefix.Proven {
 		// Unrelated logs can have the same epochs. Trust only those that were mirrored.
-		plan.offset = min(plan.offset, epochEnd(log, max(lme, own)))
+		plan.offset = min(plan.offset, epochEnd(log, max(lastMirrorEpoch, own)))
 	}
 	if plan.offset <= log.LogStart() {
 		// No record stays, and the source may have other records at the offsets that expired here.
@@ -75,7 +75,7 @@ func (w partitionWorker) planTruncation(ctx context.Context, facts StartFacts) (
 	case plan.onlyStopMarkers:
 		plan.why = messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "no data record is removed"}
 	case failback:
-		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lme, lacks)}
+		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lastMirrorEpoch, lacks)}
 	case own == messages.NoEpoch:
 		plan.why.Detail = lacks + ", which were not mirrored from it"
 	case plan.offset < epochEnd(log, own):
@@ -187,7 +187,7 @@ func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFact
 		return err
 	}
 	row.LogEnd, row.LME = replica.State().End, facts.Source.At(tp.Partition)
-	w := partitionWorker{shared: ps, replica: replica, tp: tp, mirror: mirror}
+	w := worker{manager: ps, replica: replica, tp: tp, mirror: mirror}
 	plan, err := w.planTruncation(ctx, facts)
 	if err != nil {
 		return err

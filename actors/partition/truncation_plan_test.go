@@ -14,7 +14,7 @@ import (
 
 var planInfo = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}}}
 
-// diskLog has several small segments.
+// diskLog returns an empty log with a small segment size.
 func diskLog(t *testing.T) persistence.Log {
 	t.Helper()
 	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{})
@@ -79,7 +79,7 @@ func TestPlanTruncationClassifiesTheTail(t *testing.T) {
 		{"wrong direction", 3, 5, fetch.Prefix{End: 10, Proven: true}, messages.RemovalLocalRecords, 10, 5},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			w := partitionWorker{shared: &Manager{config: Config{Source: &fakeSource{prefix: &tc.prefix}}}, replica: logReplica{log: log}}
+			w := worker{manager: &Manager{config: Config{Source: &fakeSource{prefix: &tc.prefix}}}, replica: logReplica{log: log}}
 			plan, err := w.planTruncation(t.Context(), StartFacts{Lineage: fsm.Lineage{Source: messages.Epochs{tc.source}, Own: messages.Epochs{tc.own}}})
 			require.NoError(t, err)
 			require.Equal(t, []any{tc.want, tc.wantOffset, tc.wantRecords}, []any{plan.why.Reason, plan.offset, plan.dataRecords})

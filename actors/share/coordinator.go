@@ -23,7 +23,7 @@ type GroupCoordinator interface {
 	Ask(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Answer
 }
 
-// Config of NewShareGroups. All fields are required.
+// Config configures a [Coordinator]. All fields are required.
 type Config struct {
 	System *actor.ActorSystem
 	Node   messages.NodeID
@@ -32,27 +32,26 @@ type Config struct {
 	Image  func() *metadata.Image
 	// Submit hands a command to the controller.
 	Submit func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
-	// Replica finds this node's replica of a partition of __share_group_state.
+	// Replica returns the local replica of a __share_group_state partition.
 	Replica func(tp messages.TopicPartition) (shard.Replica, error)
 	Clock   clock.Clock
 	Log     *zap.Logger
 }
 
-// Coordinator are the share groups (KIP-932) that this node coordinates, and the
-// coordinators of __share_group_state of which it leads partitions. A group is in
-// __consumer_offsets, its state in each partition in __share_group_state, in Kafka's
-// formats. Nobody consumes by them here: groups are made, moved and deleted by
-// administrators and by mirrors.
+// Coordinator manages the share groups that this node coordinates, and runs one actor for each
+// __share_group_state partition that it leads. As in Kafka, the group is stored in
+// __consumer_offsets and its per-partition state in __share_group_state.
 //
-// A state is stored before the group's record names it, and forgotten after the record
-// doesn't: what a crash leaves behind is a state that nobody reads.
+// A state is written before the group refers to it, and deleted after the reference. A crash can
+// therefore only leave an unreferenced state behind.
 type Coordinator struct {
 	config Config
 	states *shard.Set
 	peers  *bus.ActorRPC
 }
 
-// New starts with no shard; ctx carries values only, they live until Close.
+// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
+// ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	s := &Coordinator{config: config, peers: bus.NewActorRPC(config.Bus)}
 	s.states = shard.NewSet(ctx, shard.Config{
@@ -62,65 +61,67 @@ func New(ctx context.Context, config Config) *Coordinator {
 	return s
 }
 
-// Apply takes an image that the replicas have carried out, in order. topics are the
-// names it touched, nil stands for all. It doesn't block.
+// Apply updates the actors to match a metadata image that the replicas have already applied.
+// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
+// not block.
 func (s *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
 	s.states.Apply(image, s.states.DeletesTopic(image, topics))
 }
 
-// Close stops all shards and waits for their workers. It may be called twice.
+// Close stops all shards and waits for their workers. It is idempotent.
 func (s *Coordinator) Close() error { return s.states.Close() }
 
-// HandleQuery answers other nodes.
+// HandleQuery serves an encoded pb.Query from any node of the cluster.
 func (s *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
 	var q pb.Query
 	if err := proto.Unmarshal(msg, &q); err != nil {
-		return nil, fmt.Errorf("%w: query can't be read: %w", messages.ErrInvalidRequest, err)
+		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
 	}
 	switch kind := q.GetQuery().(type) {
 	case *pb.Query_ShareStates:
-		result, err := s.shareStates(ctx, kind.ShareStates)
+		result, err := s.serveStates(ctx, kind.ShareStates)
 		if err != nil {
 			return nil, err
 		}
 		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_ShareStates{ShareStates: result}})
 	case *pb.Query_FollowShareGroups:
-		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: s.follow(ctx, kind.FollowShareGroups)}})
+		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: s.applyMirrored(ctx, kind.FollowShareGroups)}})
 	case *pb.Query_ClampOffsets:
 		return nil, s.clamp(ctx, kind.ClampOffsets)
 	default:
-		return nil, fmt.Errorf("%w: share groups have no answer to that query", messages.ErrInvalidRequest)
+		return nil, fmt.Errorf("%w: the share coordinator does not support this query", messages.ErrInvalidRequest)
 	}
 }
 
-// Look is what is known of a share group that this node coordinates, and its states by
-// partition. The error wraps ErrUnknownGroup if there is none.
+// Look returns a share group that this node coordinates and its state for each partition. The
+// error wraps ErrUnknownGroup if the group does not exist.
 func (s *Coordinator) Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error) {
-	looked, err := askGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
+	described, err := callGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
 	if err == nil {
-		err = looked.Err
+		err = described.Err
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	var keys []groups.ShareKey
-	for _, t := range looked.Topics {
+	for _, t := range described.Topics {
 		for _, p := range t.Partitions {
 			keys = append(keys, groups.ShareKey{Group: group, Topic: t.ID, Partition: p})
 		}
 	}
-	states, err := s.askStates(ctx, groups.ShareStates{Get: keys})
-	return looked, states, err
+	states, err := s.requestStates(ctx, groups.ShareStates{Get: keys})
+	return described, states, err
 }
 
-// Alter begins the states of a share group anew at these offsets. A group that isn't
-// there is made; one of another kind is refused with ErrUnknownGroup. Topics exist.
+// Alter resets the start offsets of a share group, creating the group if necessary. It fails with
+// ErrUnknownGroup if a group of another type has that name. The caller checks that the topics
+// exist.
 func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
-	looked, err := askGroup[*groups.Looked](ctx, s.config.Groups, groups.Look{Group: group})
+	described, err := callGroup[*groups.Looked](ctx, s.config.Groups, groups.Look{Group: group})
 	if err == nil {
-		err = looked.Err
+		err = described.Err
 	}
-	if err == nil && looked.Type != "" && looked.Type != groups.TypeShare {
+	if err == nil && described.Type != "" && described.Type != groups.TypeShare {
 		err = fmt.Errorf("%w: group %s is not a share group", messages.ErrUnknownGroup, group)
 	}
 	if err != nil {
@@ -129,7 +130,7 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	if len(set) == 0 {
 		return nil
 	}
-	if _, err := s.askStates(ctx, groups.ShareStates{Set: set}); err != nil {
+	if _, err := s.requestStates(ctx, groups.ShareStates{Set: set}); err != nil {
 		return err
 	}
 	byTopic := map[messages.TopicID]int{}
@@ -139,7 +140,7 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 		if !ok {
 			t := s.config.Image().TopicByID(one.Key.Topic)
 			if t == nil {
-				continue // gone since
+				continue // the topic has just been deleted
 			}
 			i = len(alter.Add)
 			byTopic[one.Key.Topic] = i
@@ -147,15 +148,14 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 		}
 		alter.Add[i].Partitions = append(alter.Add[i].Partitions, one.Key.Partition)
 	}
-	return s.done(ctx, alter)
+	return s.execute(ctx, alter)
 }
 
-// Forget removes the states of topics from a share group. It reports which of them the
-// group had a state of.
+// Forget deletes a share group's state for the given topics and reports which of them had any.
 func (s *Coordinator) Forget(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
-	looked, err := askGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
+	described, err := callGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
 	if err == nil {
-		err = looked.Err
+		err = described.Err
 	}
 	if err != nil {
 		return nil, err
@@ -164,16 +164,16 @@ func (s *Coordinator) Forget(ctx context.Context, group string, topics []message
 	for _, id := range topics {
 		had[id] = false
 	}
-	for _, t := range looked.Topics {
+	for _, t := range described.Topics {
 		if _, ok := had[t.ID]; ok {
 			had[t.ID] = true
 			keys = append(keys, keysOf(group, t)...)
 		}
 	}
-	if err := s.done(ctx, groups.AlterShare{Group: group, Remove: topics}); err != nil {
+	if err := s.execute(ctx, groups.AlterShare{Group: group, Remove: topics}); err != nil {
 		return nil, err
 	}
-	_, err = s.askStates(ctx, groups.ShareStates{Forget: keys})
+	_, err = s.requestStates(ctx, groups.ShareStates{Forget: keys})
 	return had, err
 }
 
@@ -188,45 +188,45 @@ func keysOf(group string, t groups.ShareTopic) []groups.ShareKey {
 // Delete deletes a share group with its states. The error wraps ErrUnknownGroup if there
 // is none.
 func (s *Coordinator) Delete(ctx context.Context, group string) error {
-	looked, err := askGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
+	described, err := callGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
 	if err == nil {
-		err = looked.Err
+		err = described.Err
 	}
 	if err != nil {
 		return err
 	}
-	if err := s.done(ctx, groups.Delete{Group: group}); err != nil {
+	if err := s.execute(ctx, groups.Delete{Group: group}); err != nil {
 		return err
 	}
 	var keys []groups.ShareKey
-	for _, t := range looked.Topics {
+	for _, t := range described.Topics {
 		keys = append(keys, keysOf(group, t)...)
 	}
-	if _, err := s.askStates(ctx, groups.ShareStates{Forget: keys}); err != nil {
-		s.config.Log.Warn("states of a deleted share group stay behind", zap.String("group", group), zap.Error(err))
+	if _, err := s.requestStates(ctx, groups.ShareStates{Forget: keys}); err != nil {
+		s.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
 	}
 	return nil
 }
 
-func (s *Coordinator) done(ctx context.Context, req groups.Request) error {
-	d, err := askGroup[*groups.Done](ctx, s.config.Groups, req)
+func (s *Coordinator) execute(ctx context.Context, req groups.Request) error {
+	d, err := callGroup[*groups.Done](ctx, s.config.Groups, req)
 	if err == nil {
 		err = d.Err
 	}
 	return err
 }
 
-func askGroup[A groups.Answer](ctx context.Context, gs GroupCoordinator, req groups.Request) (A, error) {
+func callGroup[A groups.Answer](ctx context.Context, gs GroupCoordinator, req groups.Request) (A, error) {
 	a, ok := gs.Ask(ctx, nil, req).(A)
 	if !ok {
-		return a, fmt.Errorf("%w: another answer to %T", messages.ErrInvalidRequest, req)
+		return a, fmt.Errorf("%w: unexpected response to %T", messages.ErrInvalidRequest, req)
 	}
 	return a, nil
 }
 
-// follow moves share groups as their mirror's source has them. Offsets are within the
-// local logs already. Groups that exist here as another kind are left alone.
-func (s *Coordinator) follow(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
+// applyMirrored stores start offsets that a mirror has copied and clamped to the local logs. It
+// skips groups that have a different type in this cluster.
+func (s *Coordinator) applyMirrored(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
@@ -259,7 +259,7 @@ func (s *Coordinator) clamp(ctx context.Context, q *pb.ClampOffsets) error {
 		return nil
 	}
 	limit := &groups.ShareSet{Key: groups.ShareKey{Topic: t.ID, Partition: q.GetPartition()}, Start: q.GetEnd()}
-	return s.states.Each(ctx, q.GetShards(), func(ctx context.Context, child *shard.Ref) error {
-		return s.askShard(ctx, child, groups.ShareStates{Clamp: limit}).Err
+	return s.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
+		return s.callShard(ctx, ref, groups.ShareStates{Clamp: limit}).Err
 	})
 }

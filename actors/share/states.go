@@ -12,16 +12,16 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// shareAskTimeout bounds one request to the coordinators of states.
-const shareAskTimeout = 10 * time.Second
+const stateRequestTimeout = 10 * time.Second
 
-// askStates asks the coordinators of states, wherever they are.
-func (s *Coordinator) askStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
+// requestStates splits a request among the nodes that coordinate its keys and merges their
+// responses.
+func (s *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
 	out := map[groups.ShareKey]groups.ShareState{}
 	if len(r.Set)+len(r.Forget)+len(r.Get) == 0 {
 		return out, nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, shareAskTimeout, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 	defer cancel()
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", s.config.Node), ClientID: "shares"}
 	t, err := actors.InternalTopics{Image: s.config.Image, Submit: s.config.Submit, Clock: s.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
@@ -67,26 +67,26 @@ func (s *Coordinator) askStates(ctx context.Context, r groups.ShareStates) (map[
 	return out, nil
 }
 
-// shareStates has the shards of this node carry a request out.
-func (s *Coordinator) shareStates(ctx context.Context, q *pb.ShareStates) (*pb.ShareStatesResult, error) {
+// serveStates executes a request on this node's shards.
+func (s *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.ShareStatesResult, error) {
 	r, err := decodeShareStates(q)
 	if err != nil {
 		return nil, err
 	}
 	type part struct {
 		req groups.ShareStates
-		get []int // places in the answer
+		get []int // index in the response for each entry of req.Get
 	}
 	parts := map[*shard.Ref]*part{}
 	of := func(k groups.ShareKey) (*part, error) {
-		child, err := s.states.ForKey(k.String())
+		ref, err := s.states.ForKey(k.String())
 		if err != nil {
 			return nil, err
 		}
-		if parts[child] == nil {
-			parts[child] = &part{}
+		if parts[ref] == nil {
+			parts[ref] = &part{}
 		}
-		return parts[child], nil
+		return parts[ref], nil
 	}
 	for _, x := range r.Set {
 		p, err := of(x.Key)
@@ -110,8 +110,8 @@ func (s *Coordinator) shareStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 		p.req.Get, p.get = append(p.req.Get, k), append(p.get, i)
 	}
 	out := &pb.ShareStatesResult{States: make([]*pb.ShareState, len(r.Get))}
-	for child, p := range parts {
-		a := s.askShard(ctx, child, p.req)
+	for ref, p := range parts {
+		a := s.callShard(ctx, ref, p.req)
 		if a.Err != nil {
 			return nil, a.Err
 		}
@@ -123,8 +123,8 @@ func (s *Coordinator) shareStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	return out, nil
 }
 
-func (s *Coordinator) askShard(ctx context.Context, child *shard.Ref, r groups.ShareStates) *groups.ShareStated {
-	resp, err := shard.Call[*groups.ShareStated](ctx, child, r, nil)
+func (s *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStated {
+	resp, err := shard.Call[*groups.ShareStated](ctx, ref, r, nil)
 	if err != nil {
 		return &groups.ShareStated{Err: err}
 	}
@@ -155,7 +155,7 @@ func decodeShareStates(q *pb.ShareStates) (groups.ShareStates, error) {
 	key := func(k *pb.ShareStateKey) groups.ShareKey {
 		out := groups.ShareKey{Group: k.GetGroup(), Partition: k.GetPartition()}
 		if copy(out.Topic[:], k.GetTopicId()) != len(out.Topic) {
-			bad = fmt.Errorf("%w: a topic id of %d bytes", messages.ErrInvalidRequest, len(k.GetTopicId()))
+			bad = fmt.Errorf("%w: the topic id has %d bytes", messages.ErrInvalidRequest, len(k.GetTopicId()))
 		}
 		return out
 	}

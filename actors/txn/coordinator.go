@@ -17,25 +17,24 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Config of NewTxns. All fields are required.
+// Config configures a [Coordinator]. All fields are required.
 type Config struct {
 	System *actor.ActorSystem
 	Node   messages.NodeID
-	// Replica finds this node's replica of a partition of __transaction_state; an
-	// error means that there is none (yet).
+	// Replica returns the local replica of a __transaction_state partition, or an error if it is
+	// not open.
 	Replica func(tp messages.TopicPartition) (shard.Replica, error)
-	// ProducerIDs gives ids that nobody else gets, at least one.
+	// ProducerIDs allocates at least one producer id that is unique in the cluster.
 	ProducerIDs func(ctx context.Context) ([]int64, error)
-	// WriteMarkers has a node write markers into partitions that it leads: one error
-	// per partition, in order. A refusal wraps what [TxnMarkers.Write] says.
+	// WriteMarkers calls [MarkerWriter.Write] on the given node.
 	WriteMarkers func(ctx context.Context, node messages.NodeID, markers []txns.Marker) ([]error, error)
-	Static       map[string]string // settings of the node's file
+	Static       map[string]string // settings from the node's config file
 	Clock        clock.Clock
 	Log          *zap.Logger
 }
 
-// Coordinator are the transaction coordinators of a node: an actor for each partition of
-// __transaction_state that the node leads.
+// Coordinator runs one actor for each __transaction_state partition that this node leads. It is
+// safe for concurrent use.
 type Coordinator struct {
 	config  Config
 	shards  *shard.Set
@@ -43,22 +42,22 @@ type Coordinator struct {
 	counts  txnCounts
 }
 
-// txnCounts are since the start, but for pending; all shards add to them.
+// txnCounts is the live form of Counts, shared by all shards.
 type txnCounts struct {
 	timedOut, pending, loads, loadMillis, loadMillisMax atomic.Int64
 }
 
-// Counts are what [Txns] has done since its start.
+// Counts holds a [Coordinator]'s metrics. All except Pending cover the time since startup.
 type Counts struct {
-	TimedOut int64 // transactions that were aborted because they lasted too long
-	Pending  int64 // markers that aren't written yet, at this moment, by partition
-	// Loads of shards, how long they took in all, and the longest, ms.
+	TimedOut int64 // transactions aborted because of their timeout
+	Pending  int64 // markers still to be written, counted per partition
+	// The number of shard loads, their total duration and the longest duration.
 	Loads, LoadMillis, LoadMillisMax int64
 }
 
-// Counts are those of this node.
-func (ts *Coordinator) Counts() Counts {
-	c := &ts.counts
+// Counts returns the current metrics.
+func (co *Coordinator) Counts() Counts {
+	c := &co.counts
 	return Counts{
 		TimedOut: c.timedOut.Load(), Pending: c.pending.Load(), Loads: c.loads.Load(), LoadMillis: c.loadMillis.Load(), LoadMillisMax: c.loadMillisMax.Load(),
 	}
@@ -80,51 +79,52 @@ type txnSettings struct {
 	check time.Duration
 }
 
-// New starts with no shard; ctx carries values only, they live until Close.
+// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
+// ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
-	ts := &Coordinator{config: config}
-	ts.Settle(metadata.EmptyImage())
-	ts.shards = shard.NewSet(ctx, shard.Config{
+	co := &Coordinator{config: config}
+	co.Settle(metadata.EmptyImage())
+	co.shards = shard.NewSet(ctx, shard.Config{
 		Topic: messages.TransactionStateTopic, Name: "txns", Kind: "transactions", Node: config.Node, Replica: config.Replica,
-		NewActor: ts.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
+		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
 	})
-	return ts
+	return co
 }
 
-// Apply takes an image that the replicas have carried out, in order. It doesn't
-// block.
-func (ts *Coordinator) Apply(image *metadata.Image) { ts.shards.Apply(image, false) }
+// Apply starts and stops shards to match a metadata image that the replicas have already applied.
+// It does not block.
+func (co *Coordinator) Apply(image *metadata.Image) { co.shards.Apply(image, false) }
 
-// Settle takes the node's settings from an image.
-func (ts *Coordinator) Settle(image *metadata.Image) {
-	v := config.BrokerValues(image.BrokerConfig(ts.config.Node), ts.config.Static)
-	ts.current.Store(&txnSettings{
+// Settle applies the node's dynamic settings from a metadata image.
+func (co *Coordinator) Settle(image *metadata.Image) {
+	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
+	co.current.Store(&txnSettings{
 		Config: txn.Config{TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)), Expiration: v.Int64(config.TransactionalIDExpiration)},
 		check:  time.Duration(v.Int64(config.TransactionalIDCheck)) * time.Millisecond,
 	})
 }
 
-func (ts *Coordinator) settings() txnSettings { return *ts.current.Load() }
+func (co *Coordinator) settings() txnSettings { return *co.current.Load() }
 
-// Ask hands a request to the coordinator of its id, if that is here, and waits for
-// the answer or for the end of ctx. A refusal is an answer. What has begun goes on
-// when nobody waits any more.
-func (ts *Coordinator) Ask(ctx context.Context, req txns.Request) txns.Answer {
-	child, err := ts.shards.ForKey(req.TransactionalID())
+// Ask sends a request to the local shard that owns its transactional id and waits for the
+// response. Errors are returned inside the response. If ctx ends first, the request may still take
+// effect.
+func (co *Coordinator) Ask(ctx context.Context, req txns.Request) txns.Answer {
+	ref, err := co.shards.ForKey(req.TransactionalID())
 	if err != nil {
 		return txns.Refusal(req, err)
 	}
-	resp, err := shard.Call[txns.Answer](ctx, child, req, nil)
+	resp, err := shard.Call[txns.Answer](ctx, ref, req, nil)
 	if err != nil {
 		return txns.Refusal(req, err)
 	}
 	return resp
 }
 
-// List is the ids that this node coordinates, in no order.
-func (ts *Coordinator) List(ctx context.Context) ([]txns.Listed, error) {
-	return shard.List(ctx, ts.shards, (*txn.Core).List)
+// List returns the transactional ids that this node coordinates, in no particular order.
+func (co *Coordinator) List(ctx context.Context) ([]txns.Listed, error) {
+	return shard.List(ctx, co.shards, (*txn.Core).List)
 }
 
-// Close stops all shards and waits for their workers. It may be called twice.
-func (ts *Coordinator) Close() error { return ts.shards.Close() }
+// Close stops all shards and waits for their workers. It is idempotent.
+func (co *Coordinator) Close() error { return co.shards.Close() }

@@ -23,24 +23,24 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// txnWorld is the coordinators of a node over one log, whose markers go to a function.
-type txnWorld struct {
-	t   *testing.T
-	log *actortest.StateLog
-	ts  *Coordinator
+// fixture runs a coordinator on an in-memory log and records the markers that it sends.
+type fixture struct {
+	t           *testing.T
+	log         *actortest.StateLog
+	coordinator *Coordinator
 
-	mu      sync.Mutex
-	refuse  []error // of the next markers, in order
-	markers []txns.Marker
-	nodes   []messages.NodeID
-	idsErr  error
+	mu         sync.Mutex
+	markerErrs []error // errors to return for the next markers, in order
+	markers    []txns.Marker
+	nodes      []messages.NodeID
+	idsErr     error
 }
 
-func newTxnWorld(t *testing.T, log *actortest.StateLog) *txnWorld {
+func newFixture(t *testing.T, log *actortest.StateLog) *fixture {
 	t.Helper()
-	w := &txnWorld{t: t, log: log}
+	w := &fixture{t: t, log: log}
 	system := actors.NewSystem(zap.NewNop())
-	w.ts = New(t.Context(), Config{
+	w.coordinator = New(t.Context(), Config{
 		System: system, Node: 1, Clock: clock.Wall{}, Log: zap.NewNop(), Static: map[string]string{},
 		Replica:     func(messages.TopicPartition) (shard.Replica, error) { return log, nil },
 		ProducerIDs: func(context.Context) ([]int64, error) { w.mu.Lock(); defer w.mu.Unlock(); return []int64{77}, w.idsErr },
@@ -51,8 +51,8 @@ func newTxnWorld(t *testing.T, log *actortest.StateLog) *txnWorld {
 			for _, m := range markers {
 				for range m.Partitions {
 					var err error
-					if len(w.refuse) > 0 {
-						err, w.refuse = w.refuse[0], w.refuse[1:]
+					if len(w.markerErrs) > 0 {
+						err, w.markerErrs = w.markerErrs[0], w.markerErrs[1:]
 					}
 					errs = append(errs, err)
 				}
@@ -62,15 +62,15 @@ func newTxnWorld(t *testing.T, log *actortest.StateLog) *txnWorld {
 		},
 	})
 	t.Cleanup(func() {
-		require.NoError(t, w.ts.Close())
+		require.NoError(t, w.coordinator.Close())
 		system.Shutdown()
 	})
-	w.ts.Apply(txnImage(t, 1, ""))
+	w.coordinator.Apply(txnImage(t, 1, ""))
 	return w
 }
 
-// txnImage has __transaction_state with one partition of node 1, and t with two, the
-// second of another node.
+// txnImage returns an image in which node 1 leads __transaction_state-0 and t-0, and node 2 leads
+// t-1.
 func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 	t.Helper()
 	var recs []metadata.Record
@@ -96,12 +96,12 @@ func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 	return d.New
 }
 
-// ask repeats what is refused because a coordinator isn't ready or at work.
-func (w *txnWorld) ask(req txns.Request) txns.Answer {
+// call sends a request and retries on the errors that a Kafka client would retry.
+func (w *fixture) call(req txns.Request) txns.Answer {
 	w.t.Helper()
 	var a txns.Answer
 	require.Eventually(w.t, func() bool {
-		a = w.ts.Ask(w.t.Context(), req)
+		a = w.coordinator.Ask(w.t.Context(), req)
 		var err error
 		switch a := a.(type) {
 		case *txns.Inited:
@@ -119,122 +119,117 @@ func (w *txnWorld) ask(req txns.Request) txns.Answer {
 	return a
 }
 
-func (w *txnWorld) status(want txns.Status) {
+func (w *fixture) awaitStatus(want txns.Status) {
 	w.t.Helper()
 	require.Eventually(w.t, func() bool {
-		return w.ask(txns.Describe{Txn: "x"}).(*txns.Described).Status == want
+		return w.call(txns.Describe{Txn: "x"}).(*txns.Described).Status == want
 	}, 10*time.Second, time.Millisecond)
 }
 
-func (w *txnWorld) begin() txns.Producer {
+func (w *fixture) begin() txns.Producer {
 	w.t.Helper()
-	in := w.ask(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Inited)
+	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Inited)
 	require.NoError(w.t, in.Err)
-	added := w.ask(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}).(*txns.Added)
+	added := w.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}).(*txns.Added)
 	require.NoError(w.t, added.Err)
 	return in.Producer
 }
 
-// TestTxnMarkersAreRepeated: markers go to the leaders of their partitions until each
-// is written; who has gone on without one needs none.
-func TestTxnMarkersAreRepeated(t *testing.T) {
-	w := newTxnWorld(t, &actortest.StateLog{})
+// Markers are retried until they are written, unless the producer already has a newer epoch.
+func TestMarkersAreRetried(t *testing.T) {
+	w := newFixture(t, &actortest.StateLog{})
 	w.idsErr = errors.New("no controller")
-	require.ErrorIs(t, w.askOnce(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}), messages.ErrCoordinatorNotAvailable)
+	require.ErrorIs(t, w.initError(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}), messages.ErrCoordinatorNotAvailable)
 	w.mu.Lock()
 	w.idsErr = nil
 	w.mu.Unlock()
 	p := w.begin()
 	require.Equal(t, txns.Producer{ID: 77}, p)
 	w.mu.Lock()
-	w.refuse = []error{messages.ErrNotLeader, messages.ErrTimedOut, persistence.ErrInvalidProducerEpoch}
+	w.markerErrs = []error{messages.ErrNotLeader, messages.ErrTimedOut, persistence.ErrInvalidProducerEpoch}
 	w.mu.Unlock()
-	require.NoError(t, w.ask(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
-	w.status(txns.CompleteCommit)
+	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
+	w.awaitStatus(txns.CompleteCommit)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	require.GreaterOrEqual(t, len(w.markers), 4)
 	require.Contains(t, w.nodes, messages.NodeID(1))
 	require.Contains(t, w.nodes, messages.NodeID(2))
-	require.Zero(t, w.ts.Counts().Pending)
+	require.Zero(t, w.coordinator.Counts().Pending)
 	for _, m := range w.markers {
 		require.True(t, m.Commit)
 		require.Equal(t, txns.Producer{ID: 77, Epoch: 1}, m.Producer)
 	}
 }
 
-// askOnce is the error of an answer, once there is a coordinator.
-func (w *txnWorld) askOnce(req txns.Request) error {
+// initError waits for the shard to load and returns the error of an Init request.
+func (w *fixture) initError(req txns.Request) error {
 	w.t.Helper()
 	var err error
 	require.Eventually(w.t, func() bool {
-		in, ok := w.ts.Ask(w.t.Context(), req).(*txns.Inited)
+		in, ok := w.coordinator.Ask(w.t.Context(), req).(*txns.Inited)
 		err = in.Err
 		return ok && !errors.Is(err, messages.ErrCoordinatorLoading) && !errors.Is(err, messages.ErrNotCoordinator)
 	}, 10*time.Second, time.Millisecond)
 	return err
 }
 
-// TestTxnDecisionOutlivesItsCoordinator: an outcome that is in the log is carried out
-// by the next coordinator, under its epoch; what failed to be stored is read again.
+// A new coordinator completes a stored commit in its own epoch. After a failed append, it reloads
+// the log.
 func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	log := &actortest.StateLog{}
-	w := newTxnWorld(t, log)
+	w := newFixture(t, log)
 	p := w.begin()
 	w.mu.Lock()
 	for range 1000 {
-		w.refuse = append(w.refuse, messages.ErrNotLeader)
+		w.markerErrs = append(w.markerErrs, messages.ErrNotLeader)
 	}
 	w.mu.Unlock()
-	require.NoError(t, w.ask(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
-	require.Equal(t, int64(2), w.ts.Counts().Pending)
+	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
+	require.Equal(t, int64(2), w.coordinator.Counts().Pending)
 	log.ToggleLeadership(1) // another node leads
-	require.Eventually(t, func() bool { return len(w.ts.shards.Running()) == 0 && w.ts.Counts().Pending == 0 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0 }, 10*time.Second, time.Millisecond)
 	w.mu.Lock()
-	w.refuse, w.markers = nil, nil
+	w.markerErrs, w.markers = nil, nil
 	w.mu.Unlock()
-	w.ts.Apply(txnImage(t, 4, ""))
+	w.coordinator.Apply(txnImage(t, 4, ""))
 	log.ToggleLeadership(1)
-	w.status(txns.CompleteCommit)
+	w.awaitStatus(txns.CompleteCommit)
 	w.mu.Lock()
 	require.True(t, slices.ContainsFunc(w.markers, func(m txns.Marker) bool { return m.CoordinatorEpoch == 4 && m.Commit }))
 	w.mu.Unlock()
-	require.Zero(t, w.ts.Counts().Pending)
-	require.GreaterOrEqual(t, w.ts.Counts().Loads, int64(2))
+	require.Zero(t, w.coordinator.Counts().Pending)
+	require.GreaterOrEqual(t, w.coordinator.Counts().Loads, int64(2))
 
 	log.FailNext(persistence.ErrStorage)
-	in := w.ts.Ask(t.Context(), txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Inited)
+	in := w.coordinator.Ask(t.Context(), txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Inited)
 	require.ErrorIs(t, in.Err, messages.ErrNotCoordinator)
-	require.Equal(t, int16(2), w.begin().Epoch, "the epoch that wasn't stored was given to nobody")
+	require.Equal(t, int16(2), w.begin().Epoch, "the failed append must not consume a producer epoch")
 }
 
-// TestTxnTimesOut: a transaction that lasts too long is aborted, and counted.
 func TestTxnTimesOut(t *testing.T) {
-	w := newTxnWorld(t, &actortest.StateLog{})
-	in := w.ask(txns.Init{Txn: "x", TimeoutMillis: 50, Producer: txns.None()}).(*txns.Inited)
+	w := newFixture(t, &actortest.StateLog{})
+	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 50, Producer: txns.None()}).(*txns.Inited)
 	require.NoError(t, in.Err)
-	require.NoError(t, w.ask(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)
-	w.status(txns.CompleteAbort)
-	require.Equal(t, int64(1), w.ts.Counts().TimedOut)
+	require.NoError(t, w.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)
+	w.awaitStatus(txns.CompleteAbort)
+	require.Equal(t, int64(1), w.coordinator.Counts().TimedOut)
 }
 
-// TestTxnPartitionsOfMirrors: a partition that a mirror has taken needs no marker, nor
-// does one that is gone.
-func TestTxnPartitionsOfMirrors(t *testing.T) {
-	w := newTxnWorld(t, &actortest.StateLog{})
+func TestMirroredAndDeletedPartitionsGetNoMarker(t *testing.T) {
+	w := newFixture(t, &actortest.StateLog{})
 	p := w.begin()
 	gone := txns.Add{Txn: "x", Producer: p, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "gone"}}}
-	require.NoError(t, w.ask(gone).(*txns.Added).Err)
-	w.ts.Apply(txnImage(t, 1, "m"))
-	require.NoError(t, w.ask(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
-	w.status(txns.CompleteCommit)
+	require.NoError(t, w.call(gone).(*txns.Added).Err)
+	w.coordinator.Apply(txnImage(t, 1, "m"))
+	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
+	w.awaitStatus(txns.CompleteCommit)
 	require.Empty(t, w.markers)
 	last, ok := lastTxn(t, w.log)
 	require.True(t, ok)
 	require.Equal(t, txns.CompleteCommit, last.State.Status)
 }
 
-// lastTxn is the last record of a log.
 func lastTxn(t *testing.T, log *actortest.StateLog) (out txns.Record, ok bool) {
 	t.Helper()
 	err := shard.Env{Replica: log}.ReplayRecords(t.Context(), log.End(), func(rec batch.Record) error {

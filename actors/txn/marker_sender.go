@@ -16,50 +16,48 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Limits of the markers of a shard.
 const (
-	txnMarkTimeout = 5 * time.Second
-	txnMarkBatch   = 2000 // partitions in one request
-	txnMarkRetry   = 50 * time.Millisecond
-	txnMarkPause   = time.Second // longest pause before markers are tried again
+	markerTimeout    = 5 * time.Second
+	markerBatchMax   = 2000 // partitions per request
+	markerBackoffMin = 50 * time.Millisecond
+	markerBackoffMax = time.Second
 )
 
-// txnSender is the markers of a shard that are to be written: one request at a time
-// for each node, in order.
-type txnSender struct {
-	queue map[messages.NodeID][]txnMark
-	busy  map[messages.NodeID]bool
-	again []txnMark // to be tried later
-	pause time.Duration
-	timer bool
-	// pending is how many marks aren't done, in whatever place they are.
+// markerQueue holds a shard's unwritten markers. Each node has at most one request in flight,
+// which keeps its markers in order.
+type markerQueue struct {
+	queue          map[messages.NodeID][]pendingMarker
+	inFlight       map[messages.NodeID]bool
+	retries        []pendingMarker
+	backoff        time.Duration
+	retryScheduled bool
+	// pending counts the markers that are queued, in flight or waiting for a retry.
 	pending int
 }
 
-// txnMark is a marker for one partition.
-type txnMark struct {
+// pendingMarker is a marker for one partition.
+type pendingMarker struct {
 	txn       string
 	number    int64
 	marker    *txns.Marker
 	partition messages.TopicPartition
 }
 
-// txnMarked is the outcome of a request.
-type txnMarked struct {
+// markersWritten is the result of one request to a node.
+type markersWritten struct {
 	node  messages.NodeID
-	marks []txnMark
-	errs  []error // one per mark
+	marks []pendingMarker
+	errs  []error // one per entry of marks
 }
 
-// txnMarkAgain has markers tried again.
-type txnMarkAgain struct{}
+type retryMarkers struct{}
 
 // track expands markers to one entry per partition and counts the entries as pending.
-func (s *txnShard) track(list []txn.Marking) []txnMark {
-	var marks []txnMark
+func (s *txnShard) track(list []txn.Marking) []pendingMarker {
+	var marks []pendingMarker
 	for i := range list {
 		for _, p := range list[i].Marker.Partitions {
-			marks = append(marks, txnMark{txn: list[i].Txn, number: list[i].Number, marker: &list[i].Marker, partition: p})
+			marks = append(marks, pendingMarker{txn: list[i].Txn, number: list[i].Number, marker: &list[i].Marker, partition: p})
 		}
 	}
 	s.markers.pending += len(marks)
@@ -67,21 +65,21 @@ func (s *txnShard) track(list []txn.Marking) []txnMark {
 	return marks
 }
 
-// route hands each marker to the node that leads its partition.
-func (s *txnShard) route(c actor.Context, marks []txnMark) {
+// route queues each marker for the leader of its partition.
+func (s *txnShard) route(c actor.Context, marks []pendingMarker) {
 	q := &s.markers
 	if q.queue == nil {
-		q.queue, q.busy = map[messages.NodeID][]txnMark{}, map[messages.NodeID]bool{}
+		q.queue, q.inFlight = map[messages.NodeID][]pendingMarker{}, map[messages.NodeID]bool{}
 	}
 	image := s.Image()
-	var needless []txnMark
+	var skipped []pendingMarker
 	nodes := map[messages.NodeID]bool{}
 	for _, m := range marks {
-		switch leader, ok := markLeader(image, m.partition); {
+		switch leader, ok := markerLeader(image, m.partition); {
 		case !ok:
-			needless = append(needless, m)
+			skipped = append(skipped, m)
 		case leader == messages.NoNode:
-			q.again = append(q.again, m)
+			q.retries = append(q.retries, m)
 		default:
 			q.queue[leader] = append(q.queue[leader], m)
 			nodes[leader] = true
@@ -90,18 +88,18 @@ func (s *txnShard) route(c actor.Context, marks []txnMark) {
 	for node := range nodes {
 		s.send(c, node)
 	}
-	if len(q.again) > 0 {
-		s.later(c)
+	if len(q.retries) > 0 {
+		s.scheduleRetry(c)
 	}
-	if len(needless) > 0 {
-		s.Log.Info("partitions are gone or belong to a mirror, their transactions end without a marker", zap.Int("partitions", len(needless)))
-		s.settle(needless)
+	if len(skipped) > 0 {
+		s.Log.Info("skipping transaction markers for deleted or mirrored partitions", zap.Int("partitions", len(skipped)))
+		s.completeMarkers(skipped)
 	}
 }
 
-// markLeader finds who leads a partition; false where it needs no marker: it is gone,
-// or a mirror owns its log, which cuts what was written here before.
-func markLeader(image *metadata.Image, tp messages.TopicPartition) (messages.NodeID, bool) {
+// markerLeader returns a partition's leader. It returns false if no marker is needed, because the
+// partition was deleted or a mirror has taken it over and truncates its local writes.
+func markerLeader(image *metadata.Image, tp messages.TopicPartition) (messages.NodeID, bool) {
 	t := image.Topic(tp.Topic)
 	if t == nil || t.Mirror != "" && t.Desired != messages.DesiredStopped {
 		return messages.NoNode, false
@@ -110,20 +108,20 @@ func markLeader(image *metadata.Image, tp messages.TopicPartition) (messages.Nod
 	return p.Leader, ok
 }
 
-// send asks a node to write what waits for it, unless it is being asked.
+// send sends a node its queued markers, unless a request to it is already in flight.
 func (s *txnShard) send(c actor.Context, node messages.NodeID) {
 	q := &s.markers
-	n := min(len(q.queue[node]), txnMarkBatch)
-	if q.busy[node] || n == 0 {
+	n := min(len(q.queue[node]), markerBatchMax)
+	if q.inFlight[node] || n == 0 {
 		return
 	}
 	marks := q.queue[node][:n:n]
 	if q.queue[node] = q.queue[node][n:]; len(q.queue[node]) == 0 {
 		delete(q.queue, node)
 	}
-	q.busy[node] = true
+	q.inFlight[node] = true
 	s.Go(c, func(ctx context.Context) any {
-		ctx, cancel := context.WithTimeoutCause(ctx, txnMarkTimeout, messages.ErrTimedOut)
+		ctx, cancel := context.WithTimeoutCause(ctx, markerTimeout, messages.ErrTimedOut)
 		defer cancel()
 		actors.FaultPoint("transactions", "markers", "before")
 		errs, err := s.owner.config.WriteMarkers(ctx, node, markersOf(marks))
@@ -137,12 +135,12 @@ func (s *txnShard) send(c actor.Context, node messages.NodeID) {
 				errs[i] = err
 			}
 		}
-		return txnMarked{node: node, marks: marks, errs: errs}
+		return markersWritten{node: node, marks: marks, errs: errs}
 	})
 }
 
-// markersOf groups marks of one marking, which follow one another.
-func markersOf(marks []txnMark) []txns.Marker {
+// markersOf merges adjacent entries of the same marker into one marker with several partitions.
+func markersOf(marks []pendingMarker) []txns.Marker {
 	var out []txns.Marker
 	for i, m := range marks {
 		if i == 0 || marks[i-1].marker != m.marker {
@@ -156,36 +154,35 @@ func markersOf(marks []txnMark) []txns.Marker {
 	return out
 }
 
-// marked takes the outcome of a request.
-func (s *txnShard) marked(c actor.Context, m txnMarked) {
+func (s *txnShard) onMarkersWritten(c actor.Context, m markersWritten) {
 	q := &s.markers
-	delete(q.busy, m.node)
-	var done []txnMark
+	delete(q.inFlight, m.node)
+	var done []pendingMarker
 	for i, mark := range m.marks {
 		switch err := m.errs[i]; {
 		case err == nil:
 			done = append(done, mark)
 		case errors.Is(err, persistence.ErrInvalidProducerEpoch):
-			// What this marker would end isn't there any more.
-			s.Log.Warn("the producer has gone on without its marker", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
+			// The producer has a newer epoch, so the transaction is no longer open.
+			s.Log.Warn("dropping a transaction marker because the producer has a newer epoch", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
 			done = append(done, mark)
 		default:
-			s.Log.Debug("marker is tried again", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
-			q.again = append(q.again, mark)
+			s.Log.Debug("retrying a transaction marker", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
+			q.retries = append(q.retries, mark)
 		}
 	}
 	if len(done) > 0 {
-		q.pause = 0
+		q.backoff = 0
 	}
-	if len(q.again) > 0 {
-		s.later(c)
+	if len(q.retries) > 0 {
+		s.scheduleRetry(c)
 	}
 	s.send(c, m.node)
-	s.settle(done)
+	s.completeMarkers(done)
 }
 
-// settle tells the core of partitions that are done.
-func (s *txnShard) settle(done []txnMark) {
+// completeMarkers reports finished partitions to the state machine.
+func (s *txnShard) completeMarkers(done []pendingMarker) {
 	s.markers.pending -= len(done)
 	s.owner.counts.pending.Add(-int64(len(done)))
 	for _, m := range done {
@@ -193,23 +190,23 @@ func (s *txnShard) settle(done []txnMark) {
 	}
 }
 
-// later has markers tried again after a pause that grows.
-func (s *txnShard) later(c actor.Context) {
+// scheduleRetry starts the retry timer with exponential backoff, unless it is already running.
+func (s *txnShard) scheduleRetry(c actor.Context) {
 	q := &s.markers
-	if q.timer {
+	if q.retryScheduled {
 		return
 	}
-	q.timer = true
-	q.pause = min(max(2*q.pause, txnMarkRetry), txnMarkPause)
-	if q.pause == txnMarkPause {
-		s.Log.Warn("markers of transactions can't be written, tried again", zap.Int("partitions", len(q.again)), zap.Stringer("partition", q.again[0].partition))
+	q.retryScheduled = true
+	q.backoff = min(max(2*q.backoff, markerBackoffMin), markerBackoffMax)
+	if q.backoff == markerBackoffMax {
+		s.Log.Warn("cannot write transaction markers, retrying", zap.Int("partitions", len(q.retries)), zap.Stringer("partition", q.retries[0].partition))
 	}
-	s.After(c, q.pause, txnMarkAgain{})
+	s.After(c, q.backoff, retryMarkers{})
 }
 
-func (s *txnShard) markAgain(c actor.Context) {
+func (s *txnShard) retryMarkers(c actor.Context) {
 	q := &s.markers
-	marks := q.again
-	q.timer, q.again = false, nil
+	marks := q.retries
+	q.retryScheduled, q.retries = false, nil
 	s.route(c, marks)
 }

@@ -10,29 +10,27 @@ import (
 	"kagami/messages/txns"
 )
 
-// MarkerReplica is a partition that takes markers. *cluster.Replica is one.
+// MarkerReplica is a replica to which transaction markers can be appended.
 type MarkerReplica interface {
 	AppendMarker(ctx context.Context, m txns.Marker, millis int64) error
 }
 
-// MarkerWriter writes the markers of coordinators into partitions that this node
-// leads. All fields are required.
+// MarkerWriter appends transaction markers to partitions that this node leads. All fields are
+// required.
 type MarkerWriter struct {
 	// Replica finds a partition that this node leads.
 	Replica func(tp messages.TopicPartition) (MarkerReplica, error)
-	// Offsets writes a marker into a partition of __consumer_offsets, by its group
-	// coordinator.
+	// Offsets writes a marker to a __consumer_offsets partition through its group coordinator.
 	Offsets func(ctx context.Context, partition int32, m txns.Marker) error
 	Clock   clock.Clock
 }
 
-// markersAtOnce is how many partitions of one request are written at a time.
-const markersAtOnce = 32
+// markerParallelism is how many partitions of one request are written at a time.
+const markerParallelism = 32
 
-// Write answers one error per partition, in order of markers and their partitions,
-// nil where the marker is stored. Errors wrap messages.ErrNotLeader,
-// ErrUnknownTopicOrPartition, ErrReadOnlyTopic, ErrTxnCoordinatorFenced,
-// persistence.ErrInvalidProducerEpoch, or are those of a log.
+// Write returns one error per partition, in the order of the markers and their partitions. An
+// error is a storage error or wraps messages.ErrNotLeader, ErrUnknownTopicOrPartition,
+// ErrReadOnlyTopic, ErrTxnCoordinatorFenced or persistence.ErrInvalidProducerEpoch.
 func (w *MarkerWriter) Write(ctx context.Context, markers []txns.Marker) []error {
 	type one struct {
 		marker    txns.Marker
@@ -45,7 +43,7 @@ func (w *MarkerWriter) Write(ctx context.Context, markers []txns.Marker) []error
 		}
 	}
 	errs := make([]error, len(all))
-	actors.Parallel(len(all), markersAtOnce, func(i int) { errs[i] = w.write(ctx, all[i].marker, all[i].partition) })
+	actors.Parallel(len(all), markerParallelism, func(i int) { errs[i] = w.write(ctx, all[i].marker, all[i].partition) })
 	return errs
 }
 
@@ -53,8 +51,8 @@ func (w *MarkerWriter) write(ctx context.Context, m txns.Marker, tp messages.Top
 	if err := ctx.Err(); err != nil {
 		return context.Cause(ctx)
 	}
-	reachedMarker(tp, m, "before")
-	defer reachedMarker(tp, m, "after")
+	markerFaultPoint(tp, m, "before")
+	defer markerFaultPoint(tp, m, "after")
 	if tp.Topic == messages.ConsumerOffsetsTopic {
 		return w.Offsets(ctx, tp.Partition, m)
 	}
@@ -65,9 +63,9 @@ func (w *MarkerWriter) write(ctx context.Context, m txns.Marker, tp messages.Top
 	return r.AppendMarker(ctx, m, w.Clock.Now().UnixMilli())
 }
 
-// reachedMarker names the fault point before or after a marker is written on the
-// partition's leader, like "marker.data.COMMIT.before".
-func reachedMarker(tp messages.TopicPartition, m txns.Marker, place string) {
+// markerFaultPoint marks a fault point around the append of a marker, such as
+// "marker.data.COMMIT.before".
+func markerFaultPoint(tp messages.TopicPartition, m txns.Marker, place string) {
 	if !invariant.FaultPoints {
 		return
 	}

@@ -17,11 +17,10 @@ import (
 	"kagami/messages/txns"
 )
 
-// txnIDTimeout bounds getting producer ids.
-const txnIDTimeout = 10 * time.Second
+const producerIDTimeout = 10 * time.Second
 
-// txnIDs is the result of allocating producer ids.
-type txnIDs struct {
+// producerIDs is the result of allocating producer ids.
+type producerIDs struct {
 	ids []int64
 	err error
 }
@@ -31,17 +30,17 @@ type txnShard struct {
 	*shard.Server[txn.Core, txns.Request, txns.Answer, txn.Write]
 	owner      *Coordinator
 	allocating bool // a request for producer ids is in flight
-	markers    txnSender
+	markers    markerQueue
 }
 
-func (ts *Coordinator) newShard(env shard.Env) actor.Actor {
-	s := &txnShard{owner: ts}
+func (co *Coordinator) newShard(env shard.Env) actor.Actor {
+	s := &txnShard{owner: co}
 	s.Server = shard.NewServer(env, shard.ServerHooks[txn.Core, txns.Request, txns.Answer, txn.Write]{
 		Replay: s.replay, Reject: txns.Refusal, Encode: encodeTxnWrites,
-		ExpireInterval: func() time.Duration { return ts.settings().check },
+		ExpireInterval: func() time.Duration { return co.settings().check },
 		Unloaded: func() {
-			ts.counts.pending.Add(-int64(s.markers.pending))
-			s.allocating, s.markers = false, txnSender{}
+			co.counts.pending.Add(-int64(s.markers.pending))
+			s.allocating, s.markers = false, markerQueue{}
 		},
 	})
 	return s
@@ -66,12 +65,12 @@ func (s *txnShard) Receive(c actor.Context) {
 		s.perform(c, s.Core.Tick(s.NowMillis()))
 	case shard.Expire:
 		s.perform(c, s.Core.Expire(s.NowMillis()))
-	case txnIDs:
+	case producerIDs:
 		s.onProducerIDs(c, m)
-	case txnMarked:
-		s.marked(c, m)
-	case txnMarkAgain:
-		s.markAgain(c)
+	case markersWritten:
+		s.onMarkersWritten(c, m)
+	case retryMarkers:
+		s.retryMarkers(c)
 	}
 	s.Flush(c)
 	if millis, ok := s.Core.Wake(); ok {
@@ -108,13 +107,13 @@ func (s *txnShard) onStored(c actor.Context, writes []txn.Write) {
 }
 
 func (s *txnShard) allocateProducerIDs(ctx context.Context) any {
-	ctx, cancel := context.WithTimeoutCause(ctx, txnIDTimeout, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, producerIDTimeout, messages.ErrTimedOut)
 	defer cancel()
 	ids, err := s.owner.config.ProducerIDs(ctx)
-	return txnIDs{ids: ids, err: err}
+	return producerIDs{ids: ids, err: err}
 }
 
-func (s *txnShard) onProducerIDs(c actor.Context, m txnIDs) {
+func (s *txnShard) onProducerIDs(c actor.Context, m producerIDs) {
 	s.allocating = false
 	if m.err != nil || len(m.ids) == 0 {
 		s.Log.Warn("cannot allocate producer ids", zap.Error(m.err))
@@ -143,13 +142,12 @@ func encodeTxnWrites(queue []txn.Write, millis int64) (n int, batches []byte, ef
 		records = append(records, batch.Record{Timestamp: millis, Key: key, Value: value})
 		size += len(key) + len(value)
 	}
-	return n, batch.Append(nil, batch.Plain(), records...), storeOfTxn(queue[0])
+	return n, batch.Append(nil, batch.Plain(), records...), faultPointName(queue[0])
 }
 
-// storeOfTxn and storeOfGroup name an append of a coordinator by its first write, like
-// "transactions.store(PrepareCommit).before": in the middle between the log and what
-// follows from it.
-func storeOfTxn(w txn.Write) string {
+// faultPointName names an append after its first write, as in the fault point
+// "transactions.store(PrepareCommit).before".
+func faultPointName(w txn.Write) string {
 	if !invariant.FaultPoints {
 		return ""
 	}
