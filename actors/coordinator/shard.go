@@ -311,7 +311,8 @@ func (s *shardActor) store(c actor.Context, g writeGroup) {
 	s.Append(c, batches, "append")
 }
 
-// stateAppendBytesMax fits into a journal of the smallest configurable size.
+// stateAppendBytesMax is small enough for one append to fit into the smallest configurable
+// journal.
 const stateAppendBytesMax = 480 << 10
 
 // finish responds to the requests in flight. If err is nil, it first applies their records to the

@@ -196,7 +196,7 @@ func (l Client) Unfetch(ctx context.Context, mirror string, tp messages.TopicPar
 	}
 	err := l.change(ctx, mirror, unfetchRequest{tp: tp})
 	if errors.Is(err, messages.ErrUnknownMirror) {
-		return nil // it ended meanwhile
+		return nil // the mirror has just been deleted
 	}
 	return err
 }

@@ -124,7 +124,7 @@ func (m *mirrorActor) syncDue() bool {
 
 func (m *mirrorActor) syncGap() time.Duration {
 	if slices.ContainsFunc(m.host.Image().TopicsOfMirror(m.name), needsFirstSync) {
-		return refreshGap // partitions are waiting
+		return refreshGap // partitions wait for their first config sync before fetching
 	}
 	return min(syncGap, m.settings().Refresh)
 }
@@ -178,8 +178,8 @@ func (s *syncer) topics() []*metadata.Topic {
 	return out
 }
 
-// replaced returns those of the topics that the source has lost or recreated since the
-// refresh; what was read of them must not be used. It fails if another cluster responds.
+// replaced returns the topics that were deleted or recreated on the source since the refresh.
+// Metadata read for them must be discarded. It fails if the wrong cluster responds.
 func (s *syncer) replaced(ctx context.Context, topics []string) (map[string]bool, error) {
 	now, err := s.source.Topics(ctx, topics)
 	if err != nil {

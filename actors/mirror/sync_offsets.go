@@ -38,7 +38,8 @@ type offsetSync struct {
 	clock  clock.Clock
 	// basis is the template for a round, from the latest refresh; nil before the first.
 	basis atomic.Pointer[syncer]
-	// requests start a round now. The channel that was sent is closed when it has ended.
+	// requests triggers an immediate round. The channel that is sent is closed when that round
+	// ends.
 	requests    chan chan struct{}
 	unreachable atomic.Bool // the source did not respond in the latest round
 	// freshness is nil while this node does not coordinate the mirror.
@@ -47,7 +48,7 @@ type offsetSync struct {
 
 // offsetFreshness says when offsets were last read in a round without errors. It is immutable.
 type offsetFreshness struct {
-	mirror time.Time            // before the first such round: when this node took over
+	mirror time.Time            // until the first successful round, the time at which this node became the coordinator
 	topics map[string]time.Time // only rounds that skipped no partition of the topic count
 }
 
@@ -233,8 +234,8 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOf
 	return out, nil
 }
 
-// OffsetSyncAges is the time since the last complete sync of group offsets, for each
-// mirror that this node coordinates and that has a topic that is not stopped.
+// OffsetSyncAges returns the time since the last complete group offset sync, for each mirror that
+// this node coordinates and that has an active or paused topic.
 func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 	out := map[string]time.Duration{}
 	image := ms.config.Host.Image()

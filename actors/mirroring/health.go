@@ -63,8 +63,7 @@ func (n *Node) MirrorHealth() map[string]MirrorHealth {
 	return out
 }
 
-// logStalls logs when a mirror begins or ceases to have stalled partitions. It takes its
-// own previous result.
+// logStalls logs when a mirror stalls or recovers. Pass it the result of the previous call.
 func (n *Node) logStalls(before map[string]bool) map[string]bool {
 	stalled := map[string]bool{}
 	for mirror, h := range n.MirrorHealth() {

@@ -35,7 +35,7 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 				return
 			}
 			stalled = n.logStalls(stalled)
-			_ = n.config.Clock.Sleep(ctx, interval) // a cancellation leads to the last round
+			_ = n.config.Clock.Sleep(ctx, interval) // after a cancellation the loop saves once more
 		}
 	}()
 	return func() { cancel(); <-done }

@@ -20,7 +20,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Limits of checking a start.
 const (
 	loopCheckTimeout = 5 * time.Second
 	planTimeout      = 20 * time.Second // for comparing all of a node's partitions with the source
@@ -108,7 +107,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}
-		if t == nil { // what the source stopped mirroring was an earlier topic of this name
+		if t == nil { // any last mirror epochs on the source refer to an earlier local topic of this name
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}

@@ -11,8 +11,8 @@ import (
 // stalledAfter is how long a partition may go without growing or being caught up.
 const stalledAfter = time.Minute
 
-// Health is how current the copy of a partition is. Describe, queries, metrics and the
-// health endpoint all derive their values from it.
+// Health describes how up to date a mirror partition is. Describe, queries, metrics and the health
+// endpoint all derive their values from it.
 type Health struct {
 	// SourceOffset and Lag are -1 unless they are current. End is the local log end
 	// while they are current or stale, else -1.
@@ -20,8 +20,8 @@ type Health struct {
 	// SeenOffset and SeenLag are the last known values, of age SeenAge; -1 if there are none.
 	SeenOffset, SeenLag int64
 	SeenAge             time.Duration
-	// RPO is the time since the copy was last known to be complete. During an initial
-	// copy it is the time since this leader began it. It is 0 after a stop.
+	// RPO (recovery point objective) is the time since the copy was last known to be complete.
+	// During an initial copy it is the time since this leader began copying. It is 0 after a stop.
 	RPO time.Duration
 	// Stale means that the partition is MIRRORING without a response for fetch.StaleAfter.
 	Stale bool

@@ -98,7 +98,7 @@ func (h *Handle) Status() Status {
 	return Status{View: fsm.View{PartitionState: messages.UnknownPartitionState(), LeaderEpoch: messages.NoEpoch}}
 }
 
-// Lag has the fetcher's raw values. Use Health for anything that is shown.
+// Lag returns the fetcher's raw measurements. Use Health for values shown to users.
 func (h *Handle) Lag() *fetch.Lag { return h.lag }
 
 // imageApplied carries the arguments of Manager.Apply to the supervisor.

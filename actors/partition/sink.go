@@ -59,7 +59,8 @@ func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.Removal
 	return action, nil
 }
 
-// admitTruncation returns the truncation that the policy makes of a requested one.
+// admitTruncation applies the removal policy to a truncation. The policy may reject it or extend
+// it to the entire log.
 func (s *replicaSink) admitTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
 	state := s.replica.State()
 	action, err := s.decide(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))

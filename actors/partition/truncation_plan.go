@@ -15,7 +15,7 @@ import (
 // scanChunkBytes is how much of a log one step of a header scan covers.
 const scanChunkBytes = 64 << 20
 
-// StartFacts is what judging the start of a partition needs to know about its topic.
+// StartFacts holds the topic-level inputs for deciding whether a partition can start safely.
 type StartFacts struct {
 	fsm.Lineage
 	Force bool
@@ -23,8 +23,8 @@ type StartFacts struct {
 	Unknown string
 }
 
-// LoopCheckFailure returns startFacts.Unknown for a loop check that found no loop. A forced
-// start overrides a source that withholds the information, but not a temporary failure.
+// LoopCheckFailure returns the value of [StartFacts].Unknown for a loop check that found no loop.
+// A forced start overrides a source that withholds the information, but not a temporary failure.
 func LoopCheckFailure(err error, force bool) string {
 	if err == nil || force && errors.Is(err, fetch.ErrLoopUnknown) {
 		return ""

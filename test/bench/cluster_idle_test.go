@@ -119,7 +119,7 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	for at, id := range c.IDs() {
 		i.Heap[at] = heapBytes(ctx, t, c.Node(id))
 		for line := range strings.Lines(c.Node(id).Process().Log()) {
-			if _, rest, ok := strings.Cut(line, "refresh cycle"); ok {
+			if _, rest, ok := strings.Cut(line, "source metadata refresh finished"); ok {
 				i.Refresh = max(i.Refresh, loggedDuration(rest))
 			}
 		}

@@ -134,7 +134,7 @@ func (c *cluster) dumpGoroutines() {
 
 // logTail returns the last lines of a log without repetitive startup messages.
 func logTail(text string, most int) string {
-	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.Contains(l, "coordinator is ready") })
+	lines := slices.DeleteFunc(strings.Split(text, "\n"), func(l string) bool { return strings.Contains(l, "coordinator state loaded") })
 	return strings.Join(lines[max(0, len(lines)-most):], "\n")
 }
 

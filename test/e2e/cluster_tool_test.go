@@ -18,7 +18,7 @@ func TestKafkaClusterTool(t *testing.T) {
 	res, err := JavaTool(ctx, kafka.ClusterTool, "cluster-id", "--bootstrap-server", n.Bootstrap())
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, "Cluster ID: ")
-	for id, why := range map[string]string{"99": "node 99 isn't in this cluster", "1": "node 1 is alive"} {
+	for id, why := range map[string]string{"99": "node 99 is not in this cluster", "1": "node 1 is alive"} {
 		_, err := JavaTool(ctx, kafka.ClusterTool, "unregister", "--id", id, "--bootstrap-server", n.Bootstrap())
 		require.ErrorContains(t, err, why)
 	}

@@ -323,7 +323,7 @@ func TestSourceOutageKeepsMirroringState(t *testing.T) {
 func (w *fixture) stateHistory(topic string) []string {
 	var out []string
 	for line := range strings.Lines(w.node.Process().Log()) {
-		if (strings.Contains(line, "partition moved") || strings.Contains(line, "partition failed")) && strings.Contains(line, `"topic": "`+topic+`"`) {
+		if (strings.Contains(line, "partition state changed") || strings.Contains(line, "partition failed")) && strings.Contains(line, `"topic": "`+topic+`"`) {
 			_, rest, _ := strings.Cut(line, `"state": "`)
 			state, _, _ := strings.Cut(rest, `"`)
 			out = append(out, state)
