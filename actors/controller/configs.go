@@ -87,7 +87,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	case messages.ResourceBrokerLogger:
 		return fmt.Errorf("%w: log levels must be set on the node itself", messages.ErrInvalidRequest)
 	default:
-		return fmt.Errorf("%w: configs of resource type %d", messages.ErrInvalidRequest, c.Type)
+		return fmt.Errorf("%w: unsupported config resource type %d", messages.ErrInvalidRequest, c.Type)
 	}
 	updated, err := r.apply(cmd)
 	if err != nil {
@@ -229,7 +229,7 @@ func (r resource) applyOne(updated map[string]string, ch messages.ConfigChange) 
 		return nil
 	case messages.ConfigSet, messages.ConfigAppend, messages.ConfigSubtract:
 	default:
-		return fmt.Errorf("%w: config operation %d", messages.ErrInvalidRequest, ch.Op)
+		return fmt.Errorf("%w: unknown config operation %d", messages.ErrInvalidRequest, ch.Op)
 	}
 	if ch.Value == nil {
 		return fmt.Errorf("%w: %s has no value", messages.ErrInvalidRequest, ch.Name)

@@ -56,7 +56,7 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 		defer cancel()
 		begun := r.clock.Now()
 		result := r.run(ctx)
-		r.log.Debug("source metadata refresh finished", zap.Duration("duration", r.clock.Now().Sub(begun)))
+		r.log.Debug("source metadata refresh finished", zap.Duration("took", r.clock.Now().Sub(begun)))
 		root.Send(self, refreshDone{connection: connection, cycle: cycle, result: result})
 	})
 }

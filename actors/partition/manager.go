@@ -90,7 +90,7 @@ type Status struct {
 	DesiredSince time.Time
 }
 
-// Image returns the latest metadata image.
+// Status returns the latest snapshot without waiting for the actor.
 func (h *Handle) Status() Status {
 	if s := h.status.Load(); s != nil {
 		return *s

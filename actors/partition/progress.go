@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// progressFormat starts an encoded table. Big-endian progressRows follow.
+	// progressFormat starts an encoded table. Big-endian progressRow values follow.
 	progressFormat = "kagami-progress-1\n"
 	// The table is saved every second, or less often to stay below 1,000 rows a second.
 	progressIntervalMin    = time.Second
