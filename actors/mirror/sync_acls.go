@@ -51,7 +51,7 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
 	for _, n := range plan.notes {
 		if s.logged.first(n) {
-			s.log.Warn("skipping an invalid source ACL", zap.String("reason", n))
+			s.log.Warn("skipping an invalid source ACL", zap.String("error", n))
 		}
 	}
 	errs := []error{s.confirmRemovals(ctx, &plan)}

@@ -38,7 +38,7 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
 		if s.logged.first(n.topic + "\x00" + n.text) {
-			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("reason", n.text))
+			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
 		}
 	}
 	if len(plan.changes) > 0 { // verify that the topics were not recreated in the meantime

@@ -283,12 +283,12 @@ func (p *partitionActor) report(o fsm.Output) {
 		v := p.core.View()
 		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("transition", o.Transition.Name)}
 		if v.Hold != "" {
-			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("reason", v.Error),
+			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("error", v.Error),
 				zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)
 			return
 		}
 		if o.To == messages.StateFailed {
-			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("reason", v.Error))...)
+			p.log.Warn("partition failed", append(fields, zap.Int16(messages.FieldAttempt, v.RetryAttempt), zap.String("error", v.Error))...)
 			return
 		}
 		p.log.Info("partition state changed", fields...)
@@ -296,9 +296,9 @@ func (p *partitionActor) report(o fsm.Output) {
 		p.log.Warn("ignoring an event that is not valid in the partition's current state", zap.Error(o.Err))
 	case fsm.Permanent:
 		p.log.Error("partition has exhausted its retries: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
-			zap.String("reason", p.core.View().Error))
+			zap.String("error", p.core.View().Error))
 	case fsm.Fenced:
-		p.log.Warn("the coordinator rejected a partition state write", zap.String("reason", o.Text))
+		p.log.Warn("the coordinator rejected a partition state write", zap.String("error", o.Text))
 	case fsm.Mismatch:
 		p.log.Error("the stored last mirror epoch differs from the log, keeping the stored value", zap.Int32("stored", o.Stored), zap.Int32("log", o.Computed))
 	}
