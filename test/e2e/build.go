@@ -6,6 +6,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // builds maps the path of a binary to a function that compiles it once.
@@ -52,4 +56,17 @@ func RemovePrograms() error {
 		return err
 	}
 	return os.RemoveAll(dir)
+}
+
+// LimitedServer returns the path of a script that runs the server under a ulimit, such as "-n 1024".
+func LimitedServer(tb testing.TB, ulimit string) string {
+	tb.Helper()
+	server, err := Program("kagami")
+	require.NoError(tb, err)
+	script := filepath.Join(tb.TempDir(), "limited")
+	// A concurrent fork would inherit the open file and make exec fail with ETXTBSY.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	require.NoError(tb, os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nulimit %s && exec %q \"$@\"\n", ulimit, server), 0o700))
+	return script
 }

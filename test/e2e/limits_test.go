@@ -141,10 +141,7 @@ func TestClusterBatchSizeLimit(t *testing.T) {
 
 func TestMorePartitionsThanOpenFiles(t *testing.T) {
 	const topic, partitions, records = "wide", 1200, 20_000
-	server, err := Program("kagami")
-	require.NoError(t, err)
-	limited := filepath.Join(t.TempDir(), "limited")
-	require.NoError(t, os.WriteFile(limited, fmt.Appendf(nil, "#!/bin/sh\nulimit -n 1024 && exec %q \"$@\"\n", server), 0o700))
+	limited := LimitedServer(t, "-n 1024")
 	source := StartNode(t, NodeOptions{Program: limited})
 	a, err := source.Side()
 	require.NoError(t, err)

@@ -4,8 +4,6 @@ package scripted
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -35,11 +33,7 @@ func withFileLimit(t *testing.T, properties ...string) *fixture {
 	t.Helper()
 	t.Parallel()
 	all := nodeProperties(append(properties, "mirror.state.topic.num.partitions=1", "mirror.num.replica.fetchers=1", "kagami.log.level=info")...)
-	path, err := e2e.Program("kagami")
-	require.NoError(t, err)
-	script := filepath.Join(t.TempDir(), "limited")
-	text := fmt.Sprintf("#!/bin/sh\nulimit -S -f %d && exec '%s' \"$@\"\n", fileBytesMax/512, path)
-	require.NoError(t, os.WriteFile(script, []byte(text), 0o755))
+	script := e2e.LimitedServer(t, fmt.Sprint("-S -f ", fileBytesMax/512))
 	w := startNode(t, e2e.NodeOptions{Properties: all, Program: script})
 	require.Equal(t, uint64(fileBytesMax), w.setFileLimit(nil))
 	return w
