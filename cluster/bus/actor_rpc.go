@@ -42,7 +42,7 @@ func (a *ActorRPC) RegisterActorHandler(h func(ctx context.Context, actor string
 		return errors.New("register actor handler: there is one already")
 	}
 	stop, err := a.bus.Serve(a.bus.NodeActor(a.node), func(ctx context.Context, payload []byte) []byte {
-		return answerActor(ctx, h, payload)
+		return handleActorRequest(ctx, h, payload)
 	})
 	if err != nil {
 		return fmt.Errorf("register actor handler: %w", err)
@@ -100,7 +100,7 @@ func (a *ActorRPC) Query(ctx context.Context, node messages.NodeID, actor string
 	return result, nil
 }
 
-func answerActor(ctx context.Context, h ActorHandler, payload []byte) []byte {
+func handleActorRequest(ctx context.Context, h ActorHandler, payload []byte) []byte {
 	var request pb.ActorRequest
 	response := &pb.ActorResponse{}
 	if err := proto.Unmarshal(payload, &request); err != nil {

@@ -73,11 +73,11 @@ type Bus struct {
 	owned *Server // nil if the caller brought the server
 	conn  *nats.Conn
 
-	// newWork makes the context of a handler; endWork ends them all.
-	newWork func(timeout time.Duration) (context.Context, context.CancelFunc)
-	endWork context.CancelCauseFunc
+	// newHandlerContext makes the context of a handler; endWork ends them all.
+	newHandlerContext func(timeout time.Duration) (context.Context, context.CancelFunc)
+	cancelHandlers    context.CancelCauseFunc
 
-	mute atomic.Int64 // since when the server didn't answer, ns; 0: it did
+	unresponsiveSince atomic.Int64 // since when the server didn't answer, ns; 0: it did
 
 	mu     sync.Mutex
 	served map[*service]struct{}
@@ -108,11 +108,11 @@ func OpenBus(ctx context.Context, o BusOptions) (*Bus, error) {
 	work, endWork := context.WithCancelCause(context.WithoutCancel(ctx))
 	return &Bus{
 		Subjects: NewSubjects(o.ClusterID), opts: o, log: log, owned: owned, conn: conn,
-		newWork: func(timeout time.Duration) (context.Context, context.CancelFunc) {
+		newHandlerContext: func(timeout time.Duration) (context.Context, context.CancelFunc) {
 			return context.WithTimeoutCause(work, timeout, messages.ErrTimedOut)
 		},
-		endWork: endWork,
-		served:  make(map[*service]struct{}),
+		cancelHandlers: endWork,
+		served:         make(map[*service]struct{}),
 	}, nil
 }
 
@@ -187,7 +187,7 @@ func (b *Bus) Close() error {
 		running = append(running, s)
 	}
 	b.mu.Unlock()
-	stopTimer := b.opts.Clock.AfterFunc(b.opts.DrainTimeout, func() { b.endWork(cluster.ErrClosed) })
+	stopTimer := b.opts.Clock.AfterFunc(b.opts.DrainTimeout, func() { b.cancelHandlers(cluster.ErrClosed) })
 	for _, s := range running {
 		s.drain()
 	}
@@ -195,7 +195,7 @@ func (b *Bus) Close() error {
 		s.wait()
 	}
 	stopTimer()
-	b.endWork(cluster.ErrClosed)
+	b.cancelHandlers(cluster.ErrClosed)
 	var err error
 	if b.ServerResponds() {
 		err = b.conn.Flush()

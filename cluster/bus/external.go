@@ -52,13 +52,13 @@ func (e External) Validate() error {
 			bad("the URL of NATS server %s has a user: give user and password, token or credentials file by themselves", u.Host)
 		}
 	}
-	ways := 0
+	methods := 0
 	for _, set := range []bool{e.User != "" || e.Password != "", e.Token != "", e.CredentialsFile != ""} {
 		if set {
-			ways++
+			methods++
 		}
 	}
-	if ways > 1 {
+	if methods > 1 {
 		bad("more than one of user, token and credentials file for NATS is set")
 	}
 	if (e.User == "") != (e.Password == "") {
@@ -95,7 +95,7 @@ func (e External) connectOptions(log *zap.Logger) ([]nats.Option, error) {
 		}
 	}
 	if e.TLSCert != "" {
-		own := &ownCertificate{certFile: e.TLSCert, keyFile: e.TLSKey, log: log}
+		own := &reloadingCertificate{certFile: e.TLSCert, keyFile: e.TLSKey, log: log}
 		if _, err := own.get(); err != nil {
 			return nil, fmt.Errorf("load certificate %s for NATS: %w", e.TLSCert, err)
 		}
@@ -130,13 +130,13 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	if !conn.HeadersSupported() {
 		return nil, fmt.Errorf("%w: NATS server %s has no message headers", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
-	asking, cancel := context.WithTimeout(ctx, externalWait)
+	probing, cancel := context.WithTimeout(ctx, externalWait)
 	defer cancel()
-	answer, err := conn.RequestMsgWithContext(asking, &nats.Msg{Subject: "$JS.API.INFO"})
+	response, err := conn.RequestMsgWithContext(probing, &nats.Msg{Subject: "$JS.API.INFO"})
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if errors.Is(err, nats.ErrNoResponders) || err == nil && strings.Contains(string(answer.Data), `"err_code":10039`) {
+	if errors.Is(err, nats.ErrNoResponders) || err == nil && strings.Contains(string(response.Data), `"err_code":10039`) {
 		return nil, fmt.Errorf("%w: JetStream isn't enabled for this account on NATS server %s", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
 	o.Logger.Info("journal and bus are on an external NATS cluster", zap.String("server", conn.ConnectedUrlRedacted()), zap.String("cluster", conn.ConnectedClusterName()))
@@ -152,7 +152,7 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	if err == nil {
 		return conn, nil
 	}
-	refusal := e.refusal(options)
+	refusal := e.diagnose(options)
 	if refusal == nil { // one has come back in between
 		if conn, err = nats.Connect(urls, options...); err == nil {
 			return conn, nil
@@ -162,15 +162,15 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	return nil, fmt.Errorf("connect to NATS: %w", refusal)
 }
 
-// refusal is why each server doesn't let this node in, in the order of the URLs; nil if
+// diagnose is why each server doesn't let this node in, in the order of the URLs; nil if
 // one does.
-func (e External) refusal(options []nats.Option) error {
+func (e External) diagnose(options []nats.Option) error {
 	errs := make([]error, len(e.URLs))
-	var asking sync.WaitGroup
+	var probing sync.WaitGroup
 	for i, url := range e.URLs {
-		asking.Go(func() { errs[i] = refusalOf(url, options) })
+		probing.Go(func() { errs[i] = diagnoseServer(url, options) })
 	}
-	asking.Wait()
+	probing.Wait()
 	var out error
 	for i, err := range errs {
 		switch {
@@ -185,8 +185,8 @@ func (e External) refusal(options []nats.Option) error {
 	return out
 }
 
-func refusalOf(url string, options []nats.Option) error {
-	var dial lastDial
+func diagnoseServer(url string, options []nats.Option) error {
+	var dial recordingDialer
 	options = append(append([]nats.Option{}, options...), nats.NoReconnect(), nats.SetCustomDialer(&dial))
 	conn, err := nats.Connect(url, options...)
 	if err == nil {
@@ -196,18 +196,18 @@ func refusalOf(url string, options []nats.Option) error {
 	if errors.Is(err, nats.ErrNoServers) {
 		err = cmp.Or(dial.err, err) // it keeps the reason to itself
 	}
-	if way := wayIn(err); way != "" {
-		return fmt.Errorf("%w (%s)", err, way)
+	if hint := connectHint(err); hint != "" {
+		return fmt.Errorf("%w (%s)", err, hint)
 	}
 	return err
 }
 
-// wayIn says what an operator can do about a refusal, "" where the error says it all.
-func wayIn(err error) string {
+// connectHint says what an operator can do about a refusal, "" where the error says it all.
+func connectHint(err error) string {
 	var unknown x509.UnknownAuthorityError
 	var name x509.HostnameError
 	switch text := err.Error(); {
-	case refusesUser(err):
+	case isAuthError(err):
 		return "check nats.user and nats.password, nats.token, nats.credentials.file, or the client certificate"
 	case errors.As(err, &unknown):
 		return "check nats.tls.ca.file"
@@ -222,31 +222,31 @@ func wayIn(err error) string {
 	}
 }
 
-// lastDial is a dialer that remembers why it failed.
-type lastDial struct{ err error }
+// recordingDialer is a dialer that remembers why it failed.
+type recordingDialer struct{ err error }
 
-func (d *lastDial) Dial(network, address string) (net.Conn, error) {
+func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
 	conn, err := net.DialTimeout(network, address, externalWait)
 	d.err = err
 	return conn, err
 }
 
-// stayConnected are the options of a connection that shall outlive whatever its servers
+// reconnectOptions are the options of a connection that shall outlive whatever its servers
 // do: one whose credentials are refused twice would be given up for good otherwise, and
 // the node with it. other takes errors that are about something else.
-func stayConnected(log *zap.Logger, other nats.ErrHandler) []nats.Option {
-	var told atomic.Value // the last reason: it is tried many times a second
+func reconnectOptions(log *zap.Logger, other nats.ErrHandler) []nats.Option {
+	var logged atomic.Value // the last reason: it is tried many times a second
 	lost := func(conn *nats.Conn, err error) {
-		if told.Swap(err.Error()) != err.Error() {
-			log.Warn("connection to NATS is lost, tried again", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("check", wayIn(err)))
+		if logged.Swap(err.Error()) != err.Error() {
+			log.Warn("connection to NATS is lost, tried again", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("check", connectHint(err)))
 		}
 	}
 	return []nats.Option{
 		nats.IgnoreAuthErrorAbort(),
-		nats.ReconnectHandler(func(*nats.Conn) { told.Store("") }),
+		nats.ReconnectHandler(func(*nats.Conn) { logged.Store("") }),
 		nats.ReconnectErrHandler(lost),
 		nats.ErrorHandler(func(conn *nats.Conn, sub *nats.Subscription, err error) {
-			if sub == nil && refusesUser(err) {
+			if sub == nil && isAuthError(err) {
 				lost(conn, err)
 			} else {
 				other(conn, sub, err)
@@ -255,6 +255,6 @@ func stayConnected(log *zap.Logger, other nats.ErrHandler) []nats.Option {
 	}
 }
 
-func refusesUser(err error) bool {
+func isAuthError(err error) bool {
 	return errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) || errors.Is(err, nats.ErrAuthRevoked) || errors.Is(err, nats.ErrAccountAuthExpired)
 }

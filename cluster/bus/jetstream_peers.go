@@ -49,8 +49,8 @@ func systemUsers(options *server.Options) (nkeys.KeyPair, error) {
 	return key, nil
 }
 
-// systemLogin is how this process gets into the system account.
-func systemLogin(key nkeys.KeyPair) (nats.Option, error) {
+// systemAuth is how this process gets into the system account.
+func systemAuth(key nkeys.KeyPair) (nats.Option, error) {
 	id, err := key.PublicKey()
 	if err != nil {
 		return nil, fmt.Errorf("read key of the system user: %w", err)
@@ -64,15 +64,15 @@ func systemLogin(key nkeys.KeyPair) (nats.Option, error) {
 //go:linkname natsPeerRemoved github.com/nats-io/nats-server/v2/server.peerRemoveTimeout
 var natsPeerRemoved time.Duration
 
-// peerRemoved is what it is set to.
-const peerRemoved = 5 * time.Second
+// rejoinDelay is what it is set to.
+const rejoinDelay = 5 * time.Second
 
-// setPeerRemoved comes before the first server of the process, whose goroutines read
+// setRejoinDelay comes before the first server of the process, whose goroutines read
 // the value without a lock.
-var setPeerRemoved = sync.OnceFunc(func() { natsPeerRemoved = peerRemoved })
+var setRejoinDelay = sync.OnceFunc(func() { natsPeerRemoved = rejoinDelay })
 
-// removeTry bounds one try to take a server out.
-const removeTry = 3 * time.Second
+// removeTimeout bounds one try to take a server out.
+const removeTimeout = 3 * time.Second
 
 // codeNotMember is JetStream's error code for a server that is not in the meta group.
 const codeNotMember jetstream.ErrorCode = 10044
@@ -116,11 +116,11 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	if s.nats == nil {
 		return nil
 	}
-	login, err := systemLogin(s.system)
+	auth, err := systemAuth(s.system)
 	if err != nil {
 		return err
 	}
-	conn, err := s.Connect("system", zap.NewNop(), login)
+	conn, err := s.Connect("system", zap.NewNop(), auth)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, removeTry, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, removeTimeout, messages.ErrTimedOut)
 	defer cancel()
 	reply, err := conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: "$JS.API.SERVER.REMOVE", Data: payload})
 	if err != nil {

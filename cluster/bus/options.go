@@ -86,7 +86,7 @@ func (o Options) Validate(self messages.NodeID) error {
 	if o.External != nil {
 		errs = append(errs, o.External.Validate())
 	} else {
-		o.checkOwnServers(bad, self)
+		o.checkEmbedded(bad, self)
 	}
 	if o.SyncInterval < 0 || o.BeatInterval < 0 || o.JournalBytesMax < 0 || o.DuplicateWindow < 0 {
 		bad("negative value: sync interval %v, beat interval %v, journal bytes %d, duplicate window %v",
@@ -101,7 +101,7 @@ func (o Options) Validate(self messages.NodeID) error {
 	return errors.Join(errs...)
 }
 
-func (o Options) checkOwnServers(bad func(string, ...any), self messages.NodeID) {
+func (o Options) checkEmbedded(bad func(string, ...any), self messages.NodeID) {
 	if strings.ContainsAny(o.Name, " \t\r\n") {
 		bad("cluster name %q has white space", o.Name)
 	}

@@ -83,8 +83,8 @@ func (s *service) drain() {
 // reachTimeout is how long a server may take to answer a ping, and muteTime for how long
 // one that didn't isn't asked again.
 const (
-	reachTimeout = 2 * time.Second
-	muteTime     = 10 * time.Second
+	pingTimeout = 2 * time.Second
+	pingBackoff = 10 * time.Second
 )
 
 // ServerResponds reports whether the server answers. A node that ends has many things to say
@@ -94,12 +94,12 @@ func (b *Bus) ServerResponds() bool {
 		return false
 	}
 	now := b.opts.Clock.Now().UnixNano()
-	if since := b.mute.Load(); since > 0 && now-since < int64(muteTime) {
+	if since := b.unresponsiveSince.Load(); since > 0 && now-since < int64(pingBackoff) {
 		return false
 	}
-	ok := b.conn.FlushTimeout(reachTimeout) == nil
-	if b.mute.Store(0); !ok {
-		b.mute.Store(now)
+	ok := b.conn.FlushTimeout(pingTimeout) == nil
+	if b.unresponsiveSince.Store(0); !ok {
+		b.unresponsiveSince.Store(now)
 	}
 	return ok
 }
@@ -115,16 +115,16 @@ func (s *service) receive(m *nats.Msg) {
 	s.slots <- struct{}{}
 	s.running.Go(func() {
 		defer func() { <-s.slots }()
-		s.answer(m)
+		s.respond(m)
 	})
 }
 
-func (s *service) answer(m *nats.Msg) {
+func (s *service) respond(m *nats.Msg) {
 	timeout := s.bus.opts.RequestTimeout
 	if ms, err := strconv.ParseInt(m.Header.Get(headerTimeout), 10, 64); err == nil && ms > 0 {
 		timeout = time.Duration(ms) * time.Millisecond
 	}
-	ctx, cancel := s.bus.newWork(timeout)
+	ctx, cancel := s.bus.newHandlerContext(timeout)
 	defer cancel()
 	reply := nats.NewMsg(m.Reply)
 	out, err := s.call(ctx, m.Data)

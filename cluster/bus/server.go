@@ -78,11 +78,11 @@ func (o ServerOptions) withDefaults() ServerOptions {
 // and runs JetStream. With Options.External it is the way to the servers of an
 // existing NATS cluster instead.
 type Server struct {
-	opts     ServerOptions
-	nats     *server.Server // nil with an external cluster
-	external []nats.Option  // nil without one
-	system   nkeys.KeyPair  // of the embedded server's system user; nil of one that is alone
-	gone     time.Time      // since when JetStream is, see ReviveJournal
+	opts         ServerOptions
+	nats         *server.Server // nil with an external cluster
+	external     []nats.Option  // nil without one
+	system       nkeys.KeyPair  // of the embedded server's system user; nil of one that is alone
+	stoppedSince time.Time      // since when JetStream is, see ReviveJournal
 }
 
 // OpenServer starts the server. It doesn't wait for other nodes.
@@ -100,7 +100,7 @@ func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
 		if key, err = systemUsers(options); err != nil {
 			return nil, err
 		}
-		setPeerRemoved()
+		setRejoinDelay()
 	}
 	s, err := startServer(ctx, o, options)
 	if err != nil {
@@ -120,7 +120,7 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	if err != nil {
 		return nil, fmt.Errorf("make embedded NATS server: %w", err)
 	}
-	logger := natsLogger{log: o.Logger.Named("nats"), taken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1)}
+	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1)}
 	srv.SetLoggerV2(logger, false, false, false)
 	s := &Server{opts: o, nats: srv}
 	srv.Start()
@@ -275,7 +275,7 @@ func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*na
 		nats.Name(name), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond), nats.ErrorHandler(report),
 	}, more...)
 	if s.nats == nil {
-		return s.opts.Cluster.External.dialExternal(append(append(options, stayConnected(log, report)...), s.external...))
+		return s.opts.Cluster.External.dialExternal(append(append(options, reconnectOptions(log, report)...), s.external...))
 	}
 	conn, err := nats.Connect("", append(options, nats.InProcessServer(s.nats))...)
 	if err != nil {

@@ -14,10 +14,10 @@ import (
 // natsLogger is the server's log. Its notices are details for us, and its
 // advice against large messages is known: records of 16 MiB have to pass.
 type natsLogger struct {
-	log   *zap.Logger
-	node  messages.NodeID
-	taken func(error)
-	fatal chan string // what kept the server from starting
+	log           *zap.Logger
+	node          messages.NodeID
+	onNodeIDTaken func(error)
+	fatal         chan string // what kept the server from starting
 }
 
 func (l natsLogger) write(level zapcore.Level, format string, v []any) {
@@ -51,13 +51,13 @@ func (l natsLogger) Errorf(format string, v ...any) {
 	if strings.HasPrefix(format, "Error trying to connect to route") {
 		level = zap.WarnLevel // it tries again, until the other node is there
 	}
-	if text := fmt.Sprintf(format, v...); refusedWhy(text) != "" {
-		l.log.Log(level, "connection between nodes refused: "+refusedWhy(text), zap.String("text", text))
+	if text := fmt.Sprintf(format, v...); routeErrorHint(text) != "" {
+		l.log.Log(level, "connection between nodes refused: "+routeErrorHint(text), zap.String("text", text))
 	} else {
 		l.write(level, format, v)
 	}
-	if l.taken != nil && strings.Contains(format, "duplicate name") {
-		l.taken(fmt.Errorf("node %d: %w", l.node, cluster.ErrNodeIDTaken))
+	if l.onNodeIDTaken != nil && strings.Contains(format, "duplicate name") {
+		l.onNodeIDTaken(fmt.Errorf("node %d: %w", l.node, cluster.ErrNodeIDTaken))
 	}
 }
 
@@ -73,9 +73,9 @@ func (l natsLogger) Warnf(format string, v ...any) {
 	l.write(level, format, v)
 }
 
-// refusedWhy says in the words of our configuration what the server tells of a node
+// routeErrorHint says in the words of our configuration what the server tells of a node
 // that isn't let in, "" if the text is about something else.
-func refusedWhy(text string) string {
+func routeErrorHint(text string) string {
 	switch {
 	case strings.Contains(text, "certificate has expired or is not yet valid"):
 		return "the other node's certificate (cluster.tls.certificate.file there) isn't valid now"

@@ -22,7 +22,7 @@ func TestRefusedWhy(t *testing.T) {
 		{"127.0.0.1:1 - rid:1 - Route Error 'Authorization Violation'", "cluster.password"},
 		{"JetStream out of resources", ""},
 	} {
-		if got := refusedWhy(tc.text); tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
+		if got := routeErrorHint(tc.text); tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.text, got, tc.want)
 		}
 	}

@@ -93,8 +93,8 @@ func TestServerRefusesStrangers(t *testing.T) {
 					tc.change(o.Cluster, o.Node)
 				}
 			})
-			right, both, stranger := c.Bus(1), c.Bus(2), c.Bus(3)
-			for id, link := range map[string]*bus.Bus{"right": right, "stranger": stranger} {
+			right, both, outsider := c.Bus(1), c.Bus(2), c.Bus(3)
+			for id, link := range map[string]*bus.Bus{"right": right, "stranger": outsider} {
 				bustest.Serve(t, link, id, func(context.Context, []byte) []byte { return nil })
 			}
 			bustest.Eventually(t, "the two of one mind", func() bool {
@@ -104,7 +104,7 @@ func TestServerRefusesStrangers(t *testing.T) {
 			// The stranger's own list may have those whose refusal is on its way.
 			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
 			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
-			_, err := stranger.Request(bustest.Context(t), "right", nil)
+			_, err := outsider.Request(bustest.Context(t), "right", nil)
 			require.ErrorIs(t, err, bus.ErrNoResponders)
 			_, err = right.Request(bustest.Context(t), "stranger", nil)
 			require.ErrorIs(t, err, bus.ErrNoResponders)

@@ -76,8 +76,8 @@ func (s Subjects) NodeCopy(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.copy", s.prefix, node)
 }
 
-// Beat is where nodes tell that they are alive.
-func (s Subjects) Beat() string { return s.prefix + "beat" }
+// Heartbeat is where nodes tell that they are alive.
+func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 
 // NodeSnapshot is where a node gives its newest snapshot of the metadata.
 func (s Subjects) NodeSnapshot(node messages.NodeID) string {

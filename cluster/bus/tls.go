@@ -19,7 +19,7 @@ func (o Options) tlsConfig(log *zap.Logger) (*tls.Config, error) {
 	if o.TLSCert == "" {
 		return nil, nil //nolint:nilnil // no TLS is no fault
 	}
-	own := &ownCertificate{certFile: o.TLSCert, keyFile: o.TLSKey, log: log}
+	own := &reloadingCertificate{certFile: o.TLSCert, keyFile: o.TLSKey, log: log}
 	if _, err := own.get(); err != nil {
 		return nil, fmt.Errorf("load certificate of connections between nodes (cluster.tls.certificate.file %s, cluster.tls.key.file %s): %w", o.TLSCert, o.TLSKey, err)
 	}
@@ -38,46 +38,46 @@ func (o Options) tlsConfig(log *zap.Logger) (*tls.Config, error) {
 	}, nil
 }
 
-// ownCertificate is this node's certificate as it is on disk. One that can't be read,
+// reloadingCertificate is this node's certificate as it is on disk. One that can't be read,
 // because it is being replaced, leaves the one before.
-type ownCertificate struct {
+type reloadingCertificate struct {
 	certFile, keyFile string
 	log               *zap.Logger
 
-	mu    sync.Mutex
-	cert  *tls.Certificate
-	at    [2]time.Time // of the files
-	fault string       // that has been told; "": none
+	mu          sync.Mutex
+	cert        *tls.Certificate
+	modified    [2]time.Time // of the files
+	loggedError string       // that has been told; "": none
 }
 
-func (c *ownCertificate) get() (*tls.Certificate, error) {
+func (c *reloadingCertificate) get() (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var at [2]time.Time
 	for i, file := range []string{c.certFile, c.keyFile} {
 		info, err := os.Stat(file)
 		if err != nil {
-			return c.keptOr(err)
+			return c.previousOr(err)
 		}
 		at[i] = info.ModTime()
 	}
-	if c.cert != nil && at == c.at {
+	if c.cert != nil && at == c.modified {
 		return c.cert, nil
 	}
 	cert, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	if err != nil {
-		return c.keptOr(err)
+		return c.previousOr(err)
 	}
-	c.cert, c.at, c.fault = &cert, at, ""
+	c.cert, c.modified, c.loggedError = &cert, at, ""
 	return c.cert, nil
 }
 
-func (c *ownCertificate) keptOr(err error) (*tls.Certificate, error) {
+func (c *reloadingCertificate) previousOr(err error) (*tls.Certificate, error) {
 	if c.cert == nil {
 		return nil, err
 	}
-	if err.Error() != c.fault { // once, not in every handshake
-		c.fault = err.Error()
+	if err.Error() != c.loggedError { // once, not in every handshake
+		c.loggedError = err.Error()
 		c.log.Error("changed certificate of connections between nodes can't be used, the old one stays in force", zap.Error(err))
 	}
 	return c.cert, nil

@@ -72,7 +72,7 @@ func TestServerRefusalsAreTold(t *testing.T) {
 				}
 			})
 			bustest.Eventually(t, "the two of one mind", func() bool { return len(c.Servers[1].Connected()) == 1 })
-			told := func(at messages.NodeID) bool {
+			logged := func(at messages.NodeID) bool {
 				for _, e := range logs.FilterFieldKey("text").All() {
 					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") && strings.Contains(e.Message, tc.want) {
 						return true
@@ -80,8 +80,8 @@ func TestServerRefusalsAreTold(t *testing.T) {
 				}
 				return false
 			}
-			bustest.Eventually(t, "a line of a node that refuses", func() bool { return told(1) || told(2) })
-			bustest.Eventually(t, "a line of the node that isn't let in", func() bool { return told(3) })
+			bustest.Eventually(t, "a line of a node that refuses", func() bool { return logged(1) || logged(2) })
+			bustest.Eventually(t, "a line of the node that isn't let in", func() bool { return logged(3) })
 			for _, e := range logs.All() {
 				line := fmt.Sprint(e.Message, e.ContextMap())
 				require.NotContains(t, line, secret)

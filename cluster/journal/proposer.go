@@ -67,8 +67,8 @@ type Proposer struct {
 	author Author
 	opts   ProposerOptions
 
-	tickets Ticket // given so far
-	beats   uint64
+	tickets    Ticket // given so far
+	heartbeats uint64
 
 	// waiting are entries not yet in a message, oldest first, from waitingHead on.
 	// Abandoned ones are dropped when they are the half.
@@ -79,16 +79,16 @@ type Proposer struct {
 
 	// sent are messages not yet applied, by number: number - firstSent is the place
 	// behind sentHead. Those that are done in the middle wait for the older ones.
-	sent      []sentMessage
-	sentHead  int
-	firstSent uint64 // number of the first one in sent
-	unacked   int    // bytes of those in flight or lost
-	flying    int    // their number
-	starved   int    // bytes of the message for which Next found no room in the window
-	unapplied int    // messages that have not come back
-	lost      numberHeap
-	where     map[Ticket]uint64 // of sent tickets that nobody abandoned: the message's number
-	passed    uint64            // sequence that this node went past without applying
+	sent            []sentMessage
+	sentHead        int
+	firstSent       uint64 // number of the first one in sent
+	unacked         int    // bytes of those in flight or lost
+	unackedMessages int    // their number
+	starved         int    // bytes of the message for which Next found no room in the window
+	unapplied       int    // messages that have not come back
+	lost            numberHeap
+	where           map[Ticket]uint64 // of sent tickets that nobody abandoned: the message's number
+	skippedTo       uint64            // sequence that this node went past without applying
 
 	taken   map[messages.PartitionKey]struct{} // of the message that is gathered
 	scratch Message
@@ -155,7 +155,7 @@ func (p *Proposer) Abandon(t Ticket) {
 	p.live--
 	p.liveBytes -= queue[i].entry.size()
 	queue[i] = waitingEntry{ticket: t}
-	p.tidy()
+	p.compactQueue()
 }
 
 func (p *Proposer) abandonSent(t Ticket, number uint64) {
@@ -173,9 +173,9 @@ func (p *Proposer) abandonSent(t Ticket, number uint64) {
 	}
 }
 
-// tidy drops abandoned entries from the front, and all of them, and the used-up
+// compactQueue drops abandoned entries from the front, and all of them, and the used-up
 // part, when they are more than half of the list.
-func (p *Proposer) tidy() {
+func (p *Proposer) compactQueue() {
 	for p.waitingHead < len(p.waiting) && !p.waiting[p.waitingHead].live {
 		p.popWaiting()
 	}
@@ -208,19 +208,19 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 			return number, m.payload, true
 		}
 	}
-	p.tidy()
+	p.compactQueue()
 	p.starved = 0
 	if p.live == 0 || len(p.sent)-p.sentHead >= p.opts.UnappliedMax {
 		return 0, nil, false
 	}
-	if p.flying >= p.opts.SmallInFlightMax && p.liveBytes < p.opts.GatherBytesMax && p.live < MessageEntriesMax {
+	if p.unackedMessages >= p.opts.SmallInFlightMax && p.liveBytes < p.opts.GatherBytesMax && p.live < MessageEntriesMax {
 		return 0, nil, false
 	}
 	first := p.waiting[p.waitingHead].entry.size() + messageHeaderSize
 	if p.unacked > 0 && p.unacked+first > p.opts.InFlightBytesMax {
 		return 0, nil, false
 	}
-	if p.unacked > 0 && !p.opts.Window.Room(first) {
+	if p.unacked > 0 && !p.opts.Window.Fits(first) {
 		p.starved = first
 		return 0, nil, false
 	}
@@ -234,9 +234,9 @@ func (p *Proposer) Starved() int { return p.starved }
 // count adds a message to what is in flight, or with a negative number takes it out.
 func (p *Proposer) count(bytes int) {
 	if p.unacked += bytes; bytes > 0 {
-		p.flying++
+		p.unackedMessages++
 	} else {
-		p.flying--
+		p.unackedMessages--
 	}
 	p.opts.Window.add(bytes)
 }
@@ -281,9 +281,9 @@ func (p *Proposer) gather() (number uint64, payload []byte, ok bool) {
 // Beat returns a message without entries, and its number among the beats. It stands
 // outside the queue and is never repeated.
 func (p *Proposer) Beat() (number uint64, payload []byte) {
-	p.beats++
-	m := Message{Author: p.author, Number: p.beats}
-	return p.beats, m.AppendTo(make([]byte, 0, messageHeaderSize))
+	p.heartbeats++
+	m := Message{Author: p.author, Number: p.heartbeats}
+	return p.heartbeats, m.AppendTo(make([]byte, 0, messageHeaderSize))
 }
 
 // find returns the sent message, nil if it is done.
@@ -308,7 +308,7 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 	}
 	p.count(-m.size)
 	m.payload, m.sequence, m.state = nil, sequence, sentAcked
-	if sequence <= p.passed {
+	if sequence <= p.skippedTo {
 		unknown = p.end(m)
 		p.shrink()
 	}
@@ -381,9 +381,9 @@ func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 // their authors will not learn the verdict. One that may have landed there is
 // repeated if it counts as lost, and its second coming, if any, gives the verdict.
 func (p *Proposer) Passed(sequence uint64) (unknown []Ticket) {
-	p.passed = max(p.passed, sequence)
+	p.skippedTo = max(p.skippedTo, sequence)
 	for i := p.sentHead; i < len(p.sent); i++ {
-		if m := &p.sent[i]; m.state == sentAcked && m.sequence <= p.passed {
+		if m := &p.sent[i]; m.state == sentAcked && m.sequence <= p.skippedTo {
 			unknown = append(unknown, p.end(m)...)
 		}
 	}

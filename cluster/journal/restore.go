@@ -94,8 +94,8 @@ func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 // covered, of the shard record: of all topics created at that metadata offset or above
 // the node has passed every operation from the first on. Zero for a node that follows
 // from sequence 1; after a hole, the metadata log's end as of after the hole.
-func Newborn(key messages.PartitionKey, covered int64, passed bool) bool {
-	return key.CreatedAt >= covered && !passed
+func Newborn(key messages.PartitionKey, covered int64, skipped bool) bool {
+	return key.CreatedAt >= covered && !skipped
 }
 
 // RemovesBytes reports whether op takes bytes away from the log's end. Before it does,
@@ -115,18 +115,18 @@ func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 // not older, and no cut has happened in between. If not, a copy begins anew at
 // theirs.LogStart, and the log is then right at theirs.CutAt, whatever mine.Sequence was:
 // with a higher one, pieces of an older source would pass for what a newer one has.
-func Extends(mine State, end int64, theirs State) bool {
-	return mine.Sequence > 0 && theirs.CutAt <= mine.Sequence && mine.Sequence <= theirs.Sequence && theirs.LogStart <= end && end <= theirs.LogEnd
+func Extends(local State, end int64, peer State) bool {
+	return local.Sequence > 0 && peer.CutAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= end && end <= peer.LogEnd
 }
 
 // Install is the state that a replica goes on with after a copy: theirs, in which
 // every operation up to position is. The replica kept every operation above keptFrom
 // and applies those above the result's Sequence. ok is false if there are operations
 // in neither: then the source has to be asked later.
-func Install(theirs State, position, keptFrom int64) (s State, ok bool) {
+func Install(peer State, position, keptFrom int64) (s State, ok bool) {
 	if position < keptFrom {
-		return theirs, false
+		return peer, false
 	}
-	theirs.Sequence = max(theirs.Sequence, position)
-	return theirs, true
+	peer.Sequence = max(peer.Sequence, position)
+	return peer, true
 }

@@ -55,7 +55,7 @@ func TestNewborn(t *testing.T) {
 }
 
 func TestExtends(t *testing.T) {
-	theirs := State{Sequence: 90, CutAt: 40, LogStart: 100, LogEnd: 200}
+	peer := State{Sequence: 90, CutAt: 40, LogStart: 100, LogEnd: 200}
 	for _, tc := range []struct {
 		name     string
 		sequence int64
@@ -71,20 +71,20 @@ func TestExtends(t *testing.T) {
 		{"theirs is older", 91, 150, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			require.Equal(t, tc.want, Extends(State{Sequence: tc.sequence}, tc.end, theirs))
+			require.Equal(t, tc.want, Extends(State{Sequence: tc.sequence}, tc.end, peer))
 		})
 	}
 }
 
 func TestInstall(t *testing.T) {
-	theirs := State{Sequence: 90, LogEnd: 200}
-	s, ok := Install(theirs, 95, 95)
+	peer := State{Sequence: 90, LogEnd: 200}
+	s, ok := Install(peer, 95, 95)
 	require.True(t, ok)
 	require.Equal(t, State{Sequence: 95, LogEnd: 200}, s)
-	s, ok = Install(theirs, 80, 70)
+	s, ok = Install(peer, 80, 70)
 	require.True(t, ok)
-	require.Equal(t, theirs, s)
-	_, ok = Install(theirs, 95, 96)
+	require.Equal(t, peer, s)
+	_, ok = Install(peer, 95, 96)
 	require.False(t, ok, "operation 96 would be missed")
 }
 

@@ -20,7 +20,7 @@ func TestRules(t *testing.T) {
 	appendOp := func(c messages.Class, gen, from, to int64) Operation {
 		return Operation{Kind: OpAppend, Class: c, Generation: gen, Base: from, End: to}
 	}
-	newborn := NewState()
+	empty := NewState()
 	for _, tc := range []struct {
 		name   string
 		state  State
@@ -28,7 +28,7 @@ func TestRules(t *testing.T) {
 		want   Refusal
 		change func(*State) // to the state besides the sequence
 	}{
-		{"claim, first ever", newborn, Operation{Kind: OpClaim, Epoch: 0, Node: 1}, Accepted,
+		{"claim, first ever", empty, Operation{Kind: OpClaim, Epoch: 0, Node: 1}, Accepted,
 			func(s *State) { s.Generation, s.Epoch, s.Node = 21, 0, 1 }},
 		{"claim, higher epoch, same node", base, Operation{Kind: OpClaim, Epoch: 6, Node: 1}, Accepted,
 			func(s *State) { s.Generation, s.Epoch = 21, 6 }},
@@ -97,12 +97,12 @@ func TestRules(t *testing.T) {
 		{"mode, stale", base, Operation{Kind: OpMode, Generation: 7, Mode: messages.ModeSealed}, RefusedGeneration, nil},
 		{"no such mode", base, Operation{Kind: OpMode, Generation: 10, Mode: 4}, RefusedMalformed, nil},
 
-		{"baseline of a newborn", newborn, Operation{Kind: OpBaseline, Epoch: 3, Node: 2, Mode: messages.ModeMirroring, Offset: 7, End: 9}, Accepted,
+		{"baseline of a newborn", empty, Operation{Kind: OpBaseline, Epoch: 3, Node: 2, Mode: messages.ModeMirroring, Offset: 7, End: 9}, Accepted,
 			func(s *State) {
 				*s = State{Sequence: 21, Generation: 21, Mode: messages.ModeMirroring, Epoch: 3, Node: 2, LogStart: 7, LogEnd: 9, ModeOffset: 9, CutAt: 21}
 			}},
 		{"second baseline", base, Operation{Kind: OpBaseline, Epoch: 3, Node: 2, Mode: messages.ModeMirroring, Offset: 7, End: 9}, RefusedGeneration, nil},
-		{"baseline that ends before it starts", newborn, Operation{Kind: OpBaseline, Mode: messages.ModeSealed, Offset: 9, End: 7}, RefusedMalformed, nil},
+		{"baseline that ends before it starts", empty, Operation{Kind: OpBaseline, Mode: messages.ModeSealed, Offset: 9, End: 7}, RefusedMalformed, nil},
 		{"no such operation", base, Operation{Kind: 99, Generation: 10}, RefusedMalformed, nil},
 		{"no operation", base, Operation{Generation: 10}, RefusedMalformed, nil},
 	} {

@@ -12,21 +12,21 @@ var (
 	// ErrJournalFull: the stream has its maximum of bytes or too much to take in at
 	// the moment. Trim it or wait; nothing was stored.
 	ErrJournalFull = errors.New("journal is full")
-	// ErrJournalWentBack: the journal ends below what was read of it before: its
+	// ErrJournalRewound: the journal ends below what was read of it before: its
 	// folders were put back to an older copy. Who has read it must copy.
-	ErrJournalWentBack = errors.New("journal went back")
+	ErrJournalRewound = errors.New("journal went back")
 )
 
-// HoleError says that messages which a follower hasn't seen are gone: they were
+// GapError says that messages which a follower hasn't seen are gone: they were
 // purged. It has to copy from somebody who has applied them.
-type HoleError struct {
+type GapError struct {
 	Journal string
 	Next    uint64 // the first that is missing
 	First   uint64 // the first that the journal still has, or will have
 }
 
 // Error names both sequences.
-func (e *HoleError) Error() string {
+func (e *GapError) Error() string {
 	return fmt.Sprintf("journal %s: messages from %d to %d are gone", e.Journal, e.Next, e.First-1)
 }
 

@@ -40,23 +40,23 @@ type Progress struct {
 // is above first again, while its old report is below: with a sole replica it holds
 // everything until it reports.) A node whose disk was put back reports
 // less than before and may find a hole; it notices (ShardRecord.Compare).
-func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, givenUp []messages.NodeID) {
+func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, abandoned []messages.NodeID) {
 	nodes = slices.Clone(nodes)
 	slices.SortStableFunc(nodes, func(a, b Progress) int { return cmp.Compare(a.Needs, b.Needs) })
 	// A live node that has a hole and hasn't said so yet may take its replicas for whole.
-	holed := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
+	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
 	known := 0 // of those given up
 	for _, n := range nodes {
 		switch {
 		case 0 < n.Needs && n.Needs < first && !n.Sole: // has a hole already
 			continue
-		case !n.Live && !n.Sole && size > limit && known == 0 && !holed:
-			givenUp = append(givenUp, n.Node)
+		case !n.Live && !n.Sole && size > limit && known == 0 && !unnoticedGap:
+			abandoned = append(abandoned, n.Node)
 			if n.Needs > 0 {
 				known++
 			}
 		default:
-			return max(first, n.Needs), givenUp
+			return max(first, n.Needs), abandoned
 		}
 	}
 	return first, nil // nobody left who would have what is purged

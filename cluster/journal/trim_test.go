@@ -13,15 +13,15 @@ import (
 // out) doesn't keep a dead one from being given up.
 func TestTrimGivesUpBesideTheUnknown(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 90, Live: true}, {Node: 2, Needs: 20}, {Node: 3, Needs: 50}, {Node: 9}}
-	keep, givenUp := Trim(10, 200, 100, nodes)
-	if keep != 50 || !slices.Equal(givenUp, []messages.NodeID{9, 2}) {
-		t.Errorf("keeps from %d, gives up %v", keep, givenUp)
+	keep, abandoned := Trim(10, 200, 100, nodes)
+	if keep != 50 || !slices.Equal(abandoned, []messages.NodeID{9, 2}) {
+		t.Errorf("keeps from %d, gives up %v", keep, abandoned)
 	}
-	if keep, givenUp = Trim(50, 200, 100, nodes); keep != 90 || !slices.Equal(givenUp, []messages.NodeID{9, 3}) {
-		t.Errorf("then keeps from %d, gives up %v", keep, givenUp)
+	if keep, abandoned = Trim(50, 200, 100, nodes); keep != 90 || !slices.Equal(abandoned, []messages.NodeID{9, 3}) {
+		t.Errorf("then keeps from %d, gives up %v", keep, abandoned)
 	}
-	if keep, givenUp = Trim(10, 50, 100, nodes); keep != 10 || len(givenUp) > 0 {
-		t.Errorf("below the limit it keeps from %d, gives up %v", keep, givenUp)
+	if keep, abandoned = Trim(10, 50, 100, nodes); keep != 10 || len(abandoned) > 0 {
+		t.Errorf("below the limit it keeps from %d, gives up %v", keep, abandoned)
 	}
 }
 
@@ -30,14 +30,14 @@ func TestTrimGivesUpBesideTheUnknown(t *testing.T) {
 // up because of them.
 func TestTrimBesideAnUnknownHole(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 40}, {Node: 2, Needs: 90, Live: true}, {Node: 3, Needs: 20, Live: true}}
-	keep, givenUp := Trim(30, 100, 10, nodes)
-	if keep != 40 || len(givenUp) > 0 {
-		t.Fatal(keep, givenUp)
+	keep, abandoned := Trim(30, 100, 10, nodes)
+	if keep != 40 || len(abandoned) > 0 {
+		t.Fatal(keep, abandoned)
 	}
 	nodes[2].Needs = 80 // it has met its hole, and its replicas are known to be behind or copied
-	keep, givenUp = Trim(30, 100, 10, nodes)
-	if keep != 80 || len(givenUp) != 1 {
-		t.Fatal(keep, givenUp)
+	keep, abandoned = Trim(30, 100, 10, nodes)
+	if keep != 80 || len(abandoned) != 1 {
+		t.Fatal(keep, abandoned)
 	}
 }
 
@@ -70,9 +70,9 @@ func TestTrim(t *testing.T) {
 		{"no nodes", 7, 1000, nil, 7, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			keep, givenUp := Trim(tc.first, tc.size, 100, tc.nodes)
+			keep, abandoned := Trim(tc.first, tc.size, 100, tc.nodes)
 			require.Equal(t, tc.keep, keep)
-			require.Equal(t, tc.givenUp, givenUp)
+			require.Equal(t, tc.givenUp, abandoned)
 		})
 	}
 }

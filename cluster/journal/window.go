@@ -21,8 +21,8 @@ func NewWindow(bytes int64) *Window {
 	return &Window{max: bytes}
 }
 
-// Room reports whether a message of so many bytes fits.
-func (w *Window) Room(bytes int) bool { return w.used.Load()+int64(bytes) <= w.max }
+// Fits reports whether a message of so many bytes fits.
+func (w *Window) Fits(bytes int) bool { return w.used.Load()+int64(bytes) <= w.max }
 
 // Used is the bytes in flight. It may be above the limit: a proposer with nothing in
 // flight may always send a message, so that one whose stream has no leader holds up

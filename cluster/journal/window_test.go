@@ -32,7 +32,7 @@ func TestWindow(t *testing.T) {
 	}
 	require.Equal(t, 3, sent)
 	require.Positive(t, stuck.Starved())
-	require.False(t, w.Room(stuck.Starved()))
+	require.False(t, w.Fits(stuck.Starved()))
 	for range 3 {
 		number, ok := next(other)
 		require.True(t, ok, "nothing of it is in flight")

@@ -25,11 +25,11 @@ import (
 const MetadataJournal = "meta"
 
 const (
-	formSubject = "kagami.form" // not below a cluster's id, which nobody knows yet
+	statusSubject = "kagami.form" // not below a cluster's id, which nobody knows yet
 	// Metadata of the stream.
 	metaClusterID = "kagami.cluster.id"
-	metaFounder   = "kagami.cluster.founder"
-	metaFounded   = "kagami.cluster.founded"
+	metaCreator   = "kagami.cluster.founder"
+	metaOrigin    = "kagami.cluster.founded"
 )
 
 // FoundedOn is what a cluster's founder had.
@@ -56,7 +56,7 @@ type FormationOptions struct {
 	Interval time.Duration
 	// OnWait is told why it waits and for whom, when that changes. It must not
 	// block.
-	OnWait func(why string)
+	OnWait func(reason string)
 	Clock  clock.Clock // default clock.Wall
 	Logger *zap.Logger
 }
@@ -77,24 +77,24 @@ type Formation struct {
 // It runs in the caller's goroutine and one of its own that tells the others
 // what this node's folder holds; that one ends before Form returns.
 func Form(ctx context.Context, o FormationOptions) (Formation, error) {
-	f := newForming(o)
+	f := newBootstrapper(o)
 	id, err := ChooseClusterID(o.Stored, o.Configured)
 	if err != nil {
 		return Formation{}, fmt.Errorf("form cluster: %w: %w", ErrForeignCluster, err)
 	}
 	f.newID = id
-	sub, err := o.Streams.Conn().Subscribe(formSubject, f.hear)
+	sub, err := o.Streams.Conn().Subscribe(statusSubject, f.receiveStatus)
 	if err != nil {
 		return Formation{}, fmt.Errorf("form cluster: hear other nodes: %w", err)
 	}
-	silence, err := serveIdent(o.Streams, f.log, f.status, func(messages.NodeID) bool { return false })
+	stopProbes, err := serveProbes(o.Streams, f.log, f.status, func(messages.NodeID) bool { return false })
 	if err != nil {
 		return Formation{}, fmt.Errorf("form cluster: %w", err)
 	}
-	defer silence()
-	telling, stop := context.WithCancel(ctx)
+	defer stopProbes()
+	broadcasting, stop := context.WithCancel(ctx)
 	var work sync.WaitGroup
-	work.Go(func() { f.tell(telling) })
+	work.Go(func() { f.broadcastStatus(broadcasting) })
 	out, err := f.run(ctx)
 	stop()
 	work.Wait()
@@ -107,22 +107,22 @@ func Form(ctx context.Context, o FormationOptions) (Formation, error) {
 	return out, nil
 }
 
-// forming is one Form.
-type forming struct {
-	opts    FormationOptions
-	log     *zap.Logger
-	streams *stream.Streams
-	status  formStatus
-	peers   []messages.NodeID
-	newID   string // to found with
-	waited  string // what OnWait was told
+// bootstrapper is one Form.
+type bootstrapper struct {
+	opts       FormationOptions
+	log        *zap.Logger
+	streams    *stream.Streams
+	status     nodeStatus
+	peers      []messages.NodeID
+	newID      string // to found with
+	waitReason string // what OnWait was told
 
-	mu    sync.Mutex
-	heard map[messages.NodeID]formStatus
-	twins int // statuses of this node's id from another process
+	mu         sync.Mutex
+	statuses   map[messages.NodeID]nodeStatus
+	duplicates int // statuses of this node's id from another process
 }
 
-func newForming(o FormationOptions) *forming {
+func newBootstrapper(o FormationOptions) *bootstrapper {
 	srv := o.Streams.Server()
 	peers := srv.Peers()
 	o.Interval = cmp.Or(o.Interval, 200*time.Millisecond)
@@ -133,22 +133,22 @@ func newForming(o FormationOptions) *forming {
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}
-	return &forming{
+	return &bootstrapper{
 		opts: o, log: o.Logger.Named("formation"), streams: o.Streams, peers: peers,
-		status: formStatus{Version: formVersion, Node: srv.Node(), Process: messages.NewTopicID().String(), Stored: o.Stored, Configured: o.Configured},
-		heard:  make(map[messages.NodeID]formStatus),
+		status:   nodeStatus{Version: statusVersion, Node: srv.Node(), Process: messages.NewTopicID().String(), Stored: o.Stored, Configured: o.Configured},
+		statuses: make(map[messages.NodeID]nodeStatus),
 	}
 }
 
-// tell repeats what this node's folder holds: whoever comes later needs it too.
-func (f *forming) tell(ctx context.Context) {
+// broadcastStatus repeats what this node's folder holds: whoever comes later needs it too.
+func (f *bootstrapper) broadcastStatus(ctx context.Context) {
 	payload, err := json.Marshal(f.status)
 	if err != nil {
 		f.log.Error("encode status of this node", zap.Error(err))
 		return
 	}
 	for {
-		if err := f.streams.Conn().Publish(formSubject, payload); err != nil {
+		if err := f.streams.Conn().Publish(statusSubject, payload); err != nil {
 			f.log.Warn("tell status of this node", zap.Error(err))
 		}
 		if f.opts.Clock.Sleep(ctx, f.opts.Interval) != nil {
@@ -157,10 +157,10 @@ func (f *forming) tell(ctx context.Context) {
 	}
 }
 
-// hear runs in the subscription's goroutine.
-func (f *forming) hear(m *nats.Msg) {
-	var s formStatus
-	if err := json.Unmarshal(m.Data, &s); err != nil || s.Version != formVersion {
+// receiveStatus runs in the subscription's goroutine.
+func (f *bootstrapper) receiveStatus(m *nats.Msg) {
+	var s nodeStatus
+	if err := json.Unmarshal(m.Data, &s); err != nil || s.Version != statusVersion {
 		f.log.Warn("status of a node that can't be read; its program may be newer", zap.Int("version", s.Version), zap.Error(err))
 		return
 	}
@@ -168,59 +168,59 @@ func (f *forming) hear(m *nats.Msg) {
 	defer f.mu.Unlock()
 	switch {
 	case s.Node != f.status.Node:
-		f.heard[s.Node] = s
+		f.statuses[s.Node] = s
 	case s.Process != f.status.Process:
-		f.twins++
+		f.duplicates++
 	}
 }
 
-func (f *forming) run(ctx context.Context) (Formation, error) {
+func (f *bootstrapper) run(ctx context.Context) (Formation, error) {
 	for {
-		v, there, err := f.view(ctx)
+		v, existing, err := f.view(ctx)
 		if err != nil {
 			return Formation{}, err
 		}
-		d, err := decideFormation(v)
+		d, err := decideBootstrap(v)
 		if err != nil {
 			return Formation{}, err
 		}
 		switch d.action {
-		case formJoin:
-			f.log.Info("cluster found", zap.String("cluster", d.id), zap.Int32("founder", int32(there.Founder)))
-			return there, nil
-		case formFound:
-			founded, why, err := f.found(ctx, cmp.Or(d.id, f.newID))
+		case actionJoin:
+			f.log.Info("cluster found", zap.String("cluster", d.id), zap.Int32("founder", int32(existing.Founder)))
+			return existing, nil
+		case actionCreate:
+			created, reason, err := f.tryCreate(ctx, cmp.Or(d.id, f.newID))
 			if err != nil {
 				return Formation{}, err
 			}
-			if founded != "" {
-				f.log.Info("cluster founded", zap.String("cluster", founded), zap.String("because", d.why))
-				return Formation{ClusterID: founded, Founder: f.status.Node, Founded: true, On: f.on()}, nil
+			if created != "" {
+				f.log.Info("cluster founded", zap.String("cluster", created), zap.String("because", d.reason))
+				return Formation{ClusterID: created, Founder: f.status.Node, Founded: true, On: f.origin()}, nil
 			}
-			d.why = why
-		case formWait:
+			d.reason = reason
+		case actionWait:
 		}
-		f.wait(d.why)
+		f.wait(d.reason)
 		if err := f.opts.Clock.Sleep(ctx, f.opts.Interval); err != nil {
-			return Formation{}, fmt.Errorf("%w, while %s", err, d.why)
+			return Formation{}, fmt.Errorf("%w, while %s", err, d.reason)
 		}
 	}
 }
 
-func (f *forming) wait(why string) {
-	if why == f.waited {
+func (f *bootstrapper) wait(reason string) {
+	if reason == f.waitReason {
 		return
 	}
-	f.waited = why
-	f.log.Info("waiting for the cluster", zap.String("because", why))
-	f.opts.OnWait(why)
+	f.waitReason = reason
+	f.log.Info("waiting for the cluster", zap.String("because", reason))
+	f.opts.OnWait(reason)
 }
 
-// twinsMin statuses of another process prove that it lives.
-const twinsMin = 2
+// duplicateStatusesMin statuses of another process prove that it lives.
+const duplicateStatusesMin = 2
 
-// on is what this node founds on.
-func (f *forming) on() FoundedOn {
+// origin is what this node founds on.
+func (f *bootstrapper) origin() FoundedOn {
 	if f.status.Stored != "" {
 		return FoundedOnData
 	}
@@ -228,38 +228,38 @@ func (f *forming) on() FoundedOn {
 }
 
 // view looks at the stream, which says what cluster is there, and at what was heard.
-func (f *forming) view(ctx context.Context) (v formView, there Formation, err error) {
+func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing Formation, err error) {
 	stored, err := f.streams.TryMetadata(ctx, MetadataJournal)
 	switch {
 	case err == nil:
 		v.streamKnown, v.streamID = true, stored[metaClusterID]
 		if v.streamID == "" {
-			return v, there, fmt.Errorf("%w: stream %s was made by somebody else, it has no cluster id", cluster.ErrBadOption, MetadataJournal)
+			return v, existing, fmt.Errorf("%w: stream %s was made by somebody else, it has no cluster id", cluster.ErrBadOption, MetadataJournal)
 		}
-		n, err := strconv.ParseInt(stored[metaFounder], 10, 32)
+		n, err := strconv.ParseInt(stored[metaCreator], 10, 32)
 		if err != nil {
-			return v, there, fmt.Errorf("read founder of stream %s: %w", MetadataJournal, err)
+			return v, existing, fmt.Errorf("read founder of stream %s: %w", MetadataJournal, err)
 		}
-		there = Formation{ClusterID: v.streamID, Founder: messages.NodeID(n), On: FoundedOn(stored[metaFounded])}
+		existing = Formation{ClusterID: v.streamID, Founder: messages.NodeID(n), On: FoundedOn(stored[metaOrigin])}
 	case errors.Is(err, stream.ErrNoStream):
 		v.streamKnown = true
 	case !stream.Retriable(err):
-		return v, there, fmt.Errorf("look for stream %s: %w", MetadataJournal, err)
+		return v, existing, fmt.Errorf("look for stream %s: %w", MetadataJournal, err)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.twins >= twinsMin {
-		return v, there, fmt.Errorf("node %d: %w", f.status.Node, cluster.ErrNodeIDTaken)
+	if f.duplicates >= duplicateStatusesMin {
+		return v, existing, fmt.Errorf("node %d: %w", f.status.Node, cluster.ErrNodeIDTaken)
 	}
-	v.self, v.peers, v.heard = f.status, f.peers, maps.Clone(f.heard)
-	return v, there, nil
+	v.self, v.peers, v.statuses = f.status, f.peers, maps.Clone(f.statuses)
+	return v, existing, nil
 }
 
-// found tries to make the stream. Without an error and an id the next look tells
+// tryCreate tries to make the stream. Without an error and an id the next look tells
 // what became of it.
-func (f *forming) found(ctx context.Context, id string) (founded, why string, err error) {
-	stored, err := f.streams.TryCreate(ctx, stream.StreamOptions{Name: MetadataJournal, Replicas: f.opts.Replicas, Metadata: map[string]string{
-		metaClusterID: id, metaFounder: strconv.Itoa(int(f.status.Node)), metaFounded: string(f.on()),
+func (f *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
+	stored, err := f.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: f.opts.Replicas, Metadata: map[string]string{
+		metaClusterID: id, metaCreator: strconv.Itoa(int(f.status.Node)), metaOrigin: string(f.origin()),
 	}})
 	switch {
 	case err == nil:

@@ -24,83 +24,83 @@ import (
 //
 // This file decides, formationrun.go asks and acts.
 
-// formStatus is what a node that looks for its cluster tells the others.
-type formStatus struct {
+// nodeStatus is what a node that looks for its cluster tells the others.
+type nodeStatus struct {
 	Version    int             `json:"version"`
 	Node       messages.NodeID `json:"node"`
 	Process    string          `json:"process"`        // random
 	Stored     string          `json:"stored"`         // cluster id in the data folder; "" if it is empty
 	Configured string          `json:"configured"`     // cluster id that the configuration demands
-	Gone       bool            `json:"gone,omitempty"` // of an answer: the asker was taken out of the cluster
+	Removed    bool            `json:"gone,omitempty"` // of an answer: the asker was taken out of the cluster
 }
 
-const formVersion = 1
+const statusVersion = 1
 
-// want is the cluster id that the node insists on, "" if it takes any.
-func (s formStatus) want() string { return cmp.Or(s.Stored, s.Configured) }
+// requiredID is the cluster id that the node insists on, "" if it takes any.
+func (s nodeStatus) requiredID() string { return cmp.Or(s.Stored, s.Configured) }
 
-// formView is what a node knows at one moment.
-type formView struct {
-	self  formStatus
-	peers []messages.NodeID // the other configured nodes
-	heard map[messages.NodeID]formStatus
+// bootstrapView is what a node knows at one moment.
+type bootstrapView struct {
+	self     nodeStatus
+	peers    []messages.NodeID // the other configured nodes
+	statuses map[messages.NodeID]nodeStatus
 	// stream of the metadata log: whether JetStream could say anything, and the
 	// cluster id of the stream, "" if there is none.
 	streamKnown bool
 	streamID    string
 }
 
-type formAction int
+type bootstrapAction int
 
 const (
-	formWait  formAction = iota + 1 // ask again
-	formJoin                        // the cluster of streamID
-	formFound                       // make the stream with this id; "" for a new one
+	actionWait   bootstrapAction = iota + 1 // ask again
+	actionJoin                              // the cluster of streamID
+	actionCreate                            // make the stream with this id; "" for a new one
 )
 
-func (a formAction) String() string {
+func (a bootstrapAction) String() string {
 	switch a {
-	case formWait:
+	case actionWait:
 		return "wait"
-	case formJoin:
+	case actionJoin:
 		return "join"
-	case formFound:
+	case actionCreate:
 		return "found"
 	default:
 		return fmt.Sprintf("action %d", int(a))
 	}
 }
 
-// formDecision is what to do; why is for people, and says for whom a wait is.
-type formDecision struct {
-	action formAction
+// bootstrapDecision is what to do; why is for people, and says for whom a wait is.
+type bootstrapDecision struct {
+	action bootstrapAction
 	id     string
-	why    string
+	reason string
 }
 
-// decideFormation is pure. An error is final: this node can't be in that cluster.
-func decideFormation(v formView) (formDecision, error) {
+// decideBootstrap is pure. An error is final: this node can't be in that cluster.
+func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	if v.streamID != "" {
-		if want := v.self.want(); want != "" && want != v.streamID {
-			return formDecision{}, fmt.Errorf("node %d %s: the cluster of its peers is %s: %w",
-				v.self.Node, v.self.insists(), v.streamID, ErrForeignCluster)
+		if want := v.self.requiredID(); want != "" && want != v.streamID {
+			return bootstrapDecision{}, fmt.Errorf("node %d %s: the cluster of its peers is %s: %w",
+				v.self.Node, v.self.requirement(), v.streamID, ErrForeignCluster)
 		}
-		return formDecision{formJoin, v.streamID, "the cluster is there"}, nil
+		return bootstrapDecision{actionJoin, v.streamID, "the cluster is there"}, nil
 	}
-	for _, id := range slices.Sorted(maps.Keys(v.heard)) {
-		if peer := v.heard[id]; peer.want() != "" && v.self.want() != "" && peer.want() != v.self.want() {
-			return formDecision{}, fmt.Errorf("node %d %s, node %d %s: %w",
-				v.self.Node, v.self.insists(), id, peer.insists(), ErrForeignCluster)
+	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
+		if peer := v.statuses[id]; peer.requiredID() != "" && v.self.requiredID() != "" && peer.requiredID() != v.self.requiredID() {
+			return bootstrapDecision{}, fmt.Errorf("node %d %s, node %d %s: %w",
+				v.self.Node, v.self.requirement(), id, peer.requirement(), ErrForeignCluster)
 		}
 	}
-	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool { _, ok := v.heard[id]; return ok })
+	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool { _, ok := v.statuses[id]; return ok })
 	switch {
 	case !v.streamKnown && len(missing) > 0:
-		return formDecision{formWait, "", "the journal has no quorum; nothing was heard of " + nodeList(missing)}, nil
+		return bootstrapDecision{actionWait, "", "the journal has no quorum; nothing was heard of " + nodeList(missing)}, nil
 	case !v.streamKnown:
-		return formDecision{formWait, "", "the journal has no leader yet"}, nil
+		return bootstrapDecision{actionWait, "", "the journal has no leader yet"}, nil
 	case v.self.Stored != "":
-		return formDecision{formFound, v.self.Stored, "this node has data"}, nil
+		return bootstrapDecision{actionCreate, v.self.Stored, "this node has data"}, nil
 	default:
 		return decideEmpty(v, missing), nil
 	}
@@ -108,33 +108,33 @@ func decideFormation(v formView) (formDecision, error) {
 
 // decideEmpty is for a node with an empty folder and no stream. It never founds
 // while a node may have data: what is missing may be all that is left.
-func decideEmpty(v formView, missing []messages.NodeID) formDecision {
-	founder, configured := v.self.Node, v.self.Configured
+func decideEmpty(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
+	creator, configured := v.self.Node, v.self.Configured
 	var withData []messages.NodeID
-	for _, id := range slices.Sorted(maps.Keys(v.heard)) {
-		peer := v.heard[id]
+	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
+		peer := v.statuses[id]
 		if peer.Stored != "" {
 			withData = append(withData, id)
 		}
 		if slices.Contains(v.peers, id) {
-			founder = min(founder, id)
+			creator = min(creator, id)
 			configured = cmp.Or(configured, peer.Configured)
 		}
 	}
 	switch {
 	case len(withData) > 0:
-		return formDecision{formWait, "", nodeList(withData) + " has data and founds the cluster"}
+		return bootstrapDecision{actionWait, "", nodeList(withData) + " has data and founds the cluster"}
 	case len(missing) > 0:
-		return formDecision{formWait, "", "this node is empty; a cluster is founded when all have said so, nothing was heard of " + nodeList(missing)}
-	case founder != v.self.Node:
-		return formDecision{formWait, "", fmt.Sprintf("node %d founds the cluster", founder)}
+		return bootstrapDecision{actionWait, "", "this node is empty; a cluster is founded when all have said so, nothing was heard of " + nodeList(missing)}
+	case creator != v.self.Node:
+		return bootstrapDecision{actionWait, "", fmt.Sprintf("node %d founds the cluster", creator)}
 	default:
-		return formDecision{formFound, configured, "all nodes are empty"}
+		return bootstrapDecision{actionCreate, configured, "all nodes are empty"}
 	}
 }
 
-// insists says why the node takes no other id.
-func (s formStatus) insists() string {
+// requirement says why the node takes no other id.
+func (s nodeStatus) requirement() string {
 	if s.Stored != "" {
 		return "has data of cluster " + s.Stored
 	}

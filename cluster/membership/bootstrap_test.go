@@ -20,61 +20,61 @@ import (
 )
 
 func TestDecideFormation(t *testing.T) {
-	node := func(id messages.NodeID, stored, configured string) formStatus {
-		return formStatus{Node: id, Stored: stored, Configured: configured}
+	node := func(id messages.NodeID, stored, configured string) nodeStatus {
+		return nodeStatus{Node: id, Stored: stored, Configured: configured}
 	}
-	empty := func(ids ...messages.NodeID) map[messages.NodeID]formStatus {
-		out := map[messages.NodeID]formStatus{}
+	empty := func(ids ...messages.NodeID) map[messages.NodeID]nodeStatus {
+		out := map[messages.NodeID]nodeStatus{}
 		for _, id := range ids {
 			out[id] = node(id, "", "")
 		}
 		return out
 	}
-	with := func(s formStatus) map[messages.NodeID]formStatus {
+	with := func(s nodeStatus) map[messages.NodeID]nodeStatus {
 		out := empty(2, 3)
 		out[s.Node] = s
 		return out
 	}
 	for _, tc := range []struct {
-		name   string
-		self   formStatus
-		heard  map[messages.NodeID]formStatus
-		known  bool
-		stream string
-		want   formAction
-		id     string
-		says   []string // parts of the reason or of the error
+		name     string
+		self     nodeStatus
+		statuses map[messages.NodeID]nodeStatus
+		known    bool
+		stream   string
+		want     bootstrapAction
+		id       string
+		says     []string // parts of the reason or of the error
 	}{
-		{"alone, no quorum", node(1, "", ""), nil, false, "", formWait, "", []string{"quorum", "nodes 2, 3"}},
-		{"all there, no leader yet", node(1, "", ""), empty(2, 3), false, "", formWait, "", []string{"no leader"}},
-		{"empty, one missing", node(1, "", ""), empty(2), true, "", formWait, "", []string{"node 3"}},
-		{"all empty, lowest", node(1, "", ""), empty(2, 3), true, "", formFound, "", nil},
-		{"all empty, not lowest", node(2, "", ""), empty(1, 3), true, "", formWait, "", []string{"node 1 founds"}},
-		{"all empty, a stranger is lower", node(1, "", ""), empty(0, 2, 3), true, "", formFound, "", nil},
-		{"all empty, id configured", node(1, "", "C"), empty(2, 3), true, "", formFound, "C", nil},
-		{"all empty, id configured elsewhere", node(1, "", ""), with(node(3, "", "C")), true, "", formFound, "C", nil},
+		{"alone, no quorum", node(1, "", ""), nil, false, "", actionWait, "", []string{"quorum", "nodes 2, 3"}},
+		{"all there, no leader yet", node(1, "", ""), empty(2, 3), false, "", actionWait, "", []string{"no leader"}},
+		{"empty, one missing", node(1, "", ""), empty(2), true, "", actionWait, "", []string{"node 3"}},
+		{"all empty, lowest", node(1, "", ""), empty(2, 3), true, "", actionCreate, "", nil},
+		{"all empty, not lowest", node(2, "", ""), empty(1, 3), true, "", actionWait, "", []string{"node 1 founds"}},
+		{"all empty, a stranger is lower", node(1, "", ""), empty(0, 2, 3), true, "", actionCreate, "", nil},
+		{"all empty, id configured", node(1, "", "C"), empty(2, 3), true, "", actionCreate, "C", nil},
+		{"all empty, id configured elsewhere", node(1, "", ""), with(node(3, "", "C")), true, "", actionCreate, "C", nil},
 		{"all empty, two ids configured", node(1, "", "C"), with(node(3, "", "D")), true, "", 0, "", []string{"C", "D", "node 3"}},
-		{"data here", node(3, "A", ""), empty(1), true, "", formFound, "A", nil},
-		{"data here, no quorum", node(3, "A", ""), nil, false, "", formWait, "", []string{"nodes 1, 2"}},
-		{"data there", node(1, "", ""), with(node(3, "A", "")), true, "", formWait, "", []string{"node 3 has data"}},
+		{"data here", node(3, "A", ""), empty(1), true, "", actionCreate, "A", nil},
+		{"data here, no quorum", node(3, "A", ""), nil, false, "", actionWait, "", []string{"nodes 1, 2"}},
+		{"data there", node(1, "", ""), with(node(3, "A", "")), true, "", actionWait, "", []string{"node 3 has data"}},
 		{"data there, other id configured", node(1, "", "B"), with(node(3, "A", "")), true, "", 0, "", []string{"A", "B"}},
 		{"data of two clusters", node(1, "B", ""), with(node(3, "A", "")), true, "", 0, "", []string{"A", "B", "node 1", "node 3"}},
-		{"data of one cluster on two", node(1, "A", ""), with(node(3, "A", "")), true, "", formFound, "A", nil},
-		{"formed, empty", node(3, "", ""), nil, true, "A", formJoin, "A", nil},
-		{"formed, known", node(3, "A", ""), nil, true, "A", formJoin, "A", nil},
-		{"formed, right id configured", node(3, "", "A"), nil, true, "A", formJoin, "A", nil},
+		{"data of one cluster on two", node(1, "A", ""), with(node(3, "A", "")), true, "", actionCreate, "A", nil},
+		{"formed, empty", node(3, "", ""), nil, true, "A", actionJoin, "A", nil},
+		{"formed, known", node(3, "A", ""), nil, true, "A", actionJoin, "A", nil},
+		{"formed, right id configured", node(3, "", "A"), nil, true, "A", actionJoin, "A", nil},
 		{"formed, other data", node(3, "B", ""), nil, true, "A", 0, "", []string{"A", "B", "node 3"}},
 		{"formed, other id configured", node(3, "", "B"), nil, true, "A", 0, "", []string{"A", "B", "configured"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			v := formView{self: tc.self, heard: tc.heard, streamKnown: tc.known, streamID: tc.stream}
+			v := bootstrapView{self: tc.self, statuses: tc.statuses, streamKnown: tc.known, streamID: tc.stream}
 			for _, id := range []messages.NodeID{1, 2, 3} {
 				if id != tc.self.Node {
 					v.peers = append(v.peers, id)
 				}
 			}
-			d, err := decideFormation(v)
-			text := d.why
+			d, err := decideBootstrap(v)
+			text := d.reason
 			if tc.want == 0 {
 				require.ErrorIs(t, err, ErrForeignCluster)
 				text = err.Error()
@@ -90,8 +90,8 @@ func TestDecideFormation(t *testing.T) {
 	}
 }
 
-// formNode is a node of a test that looks for its cluster.
-type formNode struct {
+// bootstrappingNode is a node of a test that looks for its cluster.
+type bootstrappingNode struct {
 	out    Formation
 	err    error
 	waits  chan string
@@ -99,35 +99,35 @@ type formNode struct {
 	cancel context.CancelCauseFunc
 }
 
-func form(tb testing.TB, srv *bus.Server, stored, configured string) *formNode {
+func startBootstrap(tb testing.TB, srv *bus.Server, stored, configured string) *bootstrappingNode {
 	tb.Helper()
 	s := openStreams(tb, srv)
 	ctx, cancel := context.WithCancelCause(bustest.Context(tb))
-	n := &formNode{waits: make(chan string, 100), ended: make(chan struct{}), cancel: cancel}
+	n := &bootstrappingNode{waits: make(chan string, 100), ended: make(chan struct{}), cancel: cancel}
 	go func() {
 		defer close(n.ended)
 		n.out, n.err = Form(ctx, FormationOptions{
 			Streams: s, Stored: stored, Configured: configured, Interval: 20 * time.Millisecond,
-			OnWait: func(why string) { n.waits <- why }, Logger: zap.NewNop(),
+			OnWait: func(reason string) { n.waits <- reason }, Logger: zap.NewNop(),
 		})
 	}()
 	tb.Cleanup(func() { cancel(nil); <-n.ended })
 	return n
 }
 
-func (n *formNode) result(tb testing.TB) (Formation, error) {
+func (n *bootstrappingNode) result(tb testing.TB) (Formation, error) {
 	tb.Helper()
 	<-n.ended // its context ends in time
 	return n.out, n.err
 }
 
 // waitsFor reads reasons until one has that text.
-func (n *formNode) waitsFor(tb testing.TB, text string) {
+func (n *bootstrappingNode) waitsFor(tb testing.TB, text string) {
 	tb.Helper()
 	for {
 		select {
-		case why := <-n.waits:
-			if strings.Contains(why, text) {
+		case reason := <-n.waits:
+			if strings.Contains(reason, text) {
 				return
 			}
 		case <-n.ended:
@@ -136,7 +136,7 @@ func (n *formNode) waitsFor(tb testing.TB, text string) {
 	}
 }
 
-func joined(tb testing.TB, nodes ...*formNode) (clusterID string, founders int) {
+func joined(tb testing.TB, nodes ...*bootstrappingNode) (clusterID string, creators int) {
 	tb.Helper()
 	for _, n := range nodes {
 		out, err := n.result(tb)
@@ -147,25 +147,25 @@ func joined(tb testing.TB, nodes ...*formNode) (clusterID string, founders int) 
 		require.Equal(tb, clusterID, out.ClusterID)
 		require.Equal(tb, nodes[0].out.Founder, out.Founder)
 		if out.Founded {
-			founders++
+			creators++
 		}
 	}
 	require.NotEmpty(tb, clusterID)
-	return clusterID, founders
+	return clusterID, creators
 }
 
 // TestFormationOfEmptyNodes: nobody founds before all three are there; then all
 // have one id, and still have it after restarts in any order.
 func TestFormationOfEmptyNodes(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
-	first := form(t, c.Start(1), "", "")
+	first := startBootstrap(t, c.Start(1), "", "")
 	first.waitsFor(t, "nodes 2, 3")
-	second := form(t, c.Start(2), "", "")
+	second := startBootstrap(t, c.Start(2), "", "")
 	first.waitsFor(t, "nothing was heard of node 3")
 	second.waitsFor(t, "nothing was heard of node 3")
-	third := form(t, c.Start(3), "", "")
-	id, founders := joined(t, first, second, third)
-	require.Equal(t, 1, founders)
+	third := startBootstrap(t, c.Start(3), "", "")
+	id, creators := joined(t, first, second, third)
+	require.Equal(t, 1, creators)
 	require.True(t, first.out.Founded)
 	require.Equal(t, messages.NodeID(1), third.out.Founder)
 	require.Equal(t, FoundedOnNothing, first.out.On)
@@ -175,37 +175,37 @@ func TestFormationOfEmptyNodes(t *testing.T) {
 		for _, id := range order {
 			c.Stop(id)
 		}
-		one := form(t, c.Start(order[0]), id, "")
+		one := startBootstrap(t, c.Start(order[0]), id, "")
 		one.waitsFor(t, "quorum")
-		two := form(t, c.Start(order[1]), id, "")
-		same, founders := joined(t, one, two)
+		two := startBootstrap(t, c.Start(order[1]), id, "")
+		same, creators := joined(t, one, two)
 		require.Equal(t, id, same)
-		require.Zero(t, founders)
+		require.Zero(t, creators)
 		// The last has lost its folder, or was never there.
-		same, founders = joined(t, form(t, c.Start(order[2]), "", ""))
+		same, creators = joined(t, startBootstrap(t, c.Start(order[2]), "", ""))
 		require.Equal(t, id, same)
-		require.Zero(t, founders)
+		require.Zero(t, creators)
 	}
 }
 
 // TestFormationGrows: a node that was alone takes its id into the cluster.
 func TestFormationGrows(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	empty := form(t, c.Servers[1], "", "")
-	old := form(t, c.Servers[3], "old-id", "")
-	late := form(t, c.Servers[2], "", "old-id")
-	id, founders := joined(t, empty, old, late)
+	empty := startBootstrap(t, c.Servers[1], "", "")
+	old := startBootstrap(t, c.Servers[3], "old-id", "")
+	late := startBootstrap(t, c.Servers[2], "", "old-id")
+	id, creators := joined(t, empty, old, late)
 	require.Equal(t, "old-id", id)
-	require.Equal(t, 1, founders)
+	require.Equal(t, 1, creators)
 	require.True(t, old.out.Founded)
 	require.Equal(t, FoundedOnData, old.out.On)
 	require.Equal(t, FoundedOnData, empty.out.On)
 
-	_, err := form(t, c.Servers[2], "foreign", "").result(t)
+	_, err := startBootstrap(t, c.Servers[2], "foreign", "").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
 	require.ErrorContains(t, err, "foreign")
 	require.ErrorContains(t, err, "old-id")
-	_, err = form(t, c.Servers[2], "a", "b").result(t)
+	_, err = startBootstrap(t, c.Servers[2], "a", "b").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
 	require.ErrorIs(t, err, persistence.ErrForeignFolder)
 }
@@ -215,22 +215,22 @@ func TestFormationGrows(t *testing.T) {
 // joins.
 func TestFormationOfTwoAtOnce(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	var founders [2]*forming
-	for i := range founders {
+	var creators [2]*bootstrapper
+	for i := range creators {
 		s := openStreams(t, c.Servers[messages.NodeID(i+1)])
-		founders[i] = newForming(FormationOptions{Streams: s, Logger: zap.NewNop()})
+		creators[i] = newBootstrapper(FormationOptions{Streams: s, Logger: zap.NewNop()})
 	}
 	bustest.Eventually(t, "three servers", func() bool {
-		v, _, err := founders[0].view(bustest.Context(t))
+		v, _, err := creators[0].view(bustest.Context(t))
 		return err == nil && v.streamKnown && len(c.Servers[1].Connected()) == 2
 	})
 	ids := []string{"one", "two"}
 	var got [2]string
-	var founding sync.WaitGroup
-	for i, f := range founders {
-		founding.Go(func() {
+	var creating sync.WaitGroup
+	for i, f := range creators {
+		creating.Go(func() {
 			for range 100 { // until one of them has
-				id, _, err := f.found(bustest.Context(t), ids[i])
+				id, _, err := f.tryCreate(bustest.Context(t), ids[i])
 				if err != nil {
 					t.Error(err)
 					return
@@ -242,16 +242,16 @@ func TestFormationOfTwoAtOnce(t *testing.T) {
 			}
 		})
 	}
-	founding.Wait()
-	v, there, err := founders[0].view(bustest.Context(t))
+	creating.Wait()
+	v, existing, err := creators[0].view(bustest.Context(t))
 	require.NoError(t, err)
-	winner := int(there.Founder) - 1
+	winner := int(existing.Founder) - 1
 	require.Equal(t, ids[winner], v.streamID)
 	require.Empty(t, got[1-winner], "the other one didn't found")
 
-	_, err = form(t, c.Servers[3], ids[1-winner], "").result(t)
+	_, err = startBootstrap(t, c.Servers[3], ids[1-winner], "").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
-	id, _ := joined(t, form(t, c.Servers[3], "", ""))
+	id, _ := joined(t, startBootstrap(t, c.Servers[3], "", ""))
 	require.Equal(t, ids[winner], id)
 }
 
@@ -260,32 +260,32 @@ func TestFormationOfTwoAtOnce(t *testing.T) {
 func TestFormationFounderDies(t *testing.T) {
 	t.Run("before", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
-		second, third := form(t, c.Servers[2], "", ""), form(t, c.Servers[3], "", "")
+		second, third := startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", "")
 		second.waitsFor(t, "nothing was heard of node 1")
 		c.Stop(1) // it has never got to say a word
-		first := form(t, c.Start(1), "", "")
-		_, founders := joined(t, first, second, third)
-		require.Equal(t, 1, founders)
+		first := startBootstrap(t, c.Start(1), "", "")
+		_, creators := joined(t, first, second, third)
+		require.Equal(t, 1, creators)
 	})
 	t.Run("after", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
-		founder := newForming(FormationOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
+		creator := newBootstrapper(FormationOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
 		bustest.Eventually(t, "the founding step", func() bool {
-			id, _, err := founder.found(bustest.Context(t), "new")
+			id, _, err := creator.tryCreate(bustest.Context(t), "new")
 			return err == nil && id != ""
 		})
 		c.Stop(1) // it has stored nothing
-		id, founders := joined(t, form(t, c.Servers[2], "", ""), form(t, c.Servers[3], "", ""))
+		id, creators := joined(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
 		require.Equal(t, "new", id)
-		require.Zero(t, founders)
-		back, _ := joined(t, form(t, c.Start(1), "", ""))
+		require.Zero(t, creators)
+		back, _ := joined(t, startBootstrap(t, c.Start(1), "", ""))
 		require.Equal(t, "new", back)
 	})
 }
 
 func TestFormationGivesUp(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
-	n := form(t, c.Servers[1], "", "")
+	n := startBootstrap(t, c.Servers[1], "", "")
 	n.waitsFor(t, "node 2")
 	stop := errors.New("stop")
 	n.cancel(stop)
@@ -297,7 +297,7 @@ func TestFormationGivesUp(t *testing.T) {
 // TestFormationNodeIDTaken: two processes of one id look for their cluster.
 func TestFormationNodeIDTaken(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
-	n, other := form(t, c.Servers[1], "", ""), form(t, c.Servers[1], "", "")
+	n, other := startBootstrap(t, c.Servers[1], "", ""), startBootstrap(t, c.Servers[1], "", "")
 	select {
 	case <-n.ended:
 	case <-other.ended:

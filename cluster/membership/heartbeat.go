@@ -19,7 +19,7 @@ type Beat struct {
 	Extension   []byte // of the owner; at most 64 KiB
 	Leaving     bool   // the node is about to end: it shall lead nothing
 	Starting    bool   // the node doesn't serve clients yet: it shall get nothing to lead
-	bye         bool   // the last one: the node leaves
+	final       bool   // the last one: the node leaves
 }
 
 // A beat as bytes; numbers are varints, those marked s are signed:
@@ -30,29 +30,29 @@ type Beat struct {
 // What is added later goes into the extension; a change of anything else is a
 // new version, which older nodes refuse.
 const (
-	beatVersion      = 1
-	beatFlagBye      = 1
-	beatFlagLeaving  = 2
-	beatFlagStarting = 4
-	beatShardsMax    = 1 << 12
-	beatExtensionMax = 64 << 10
+	heartbeatVersion  = 1
+	flagFinal         = 1
+	flagLeaving       = 2
+	flagStarting      = 4
+	shardsMax         = 1 << 12
+	extensionBytesMax = 64 << 10
 )
 
-var errBeat = errors.New("bytes are no heartbeat")
+var errInvalidHeartbeat = errors.New("bytes are no heartbeat")
 
 func (b *Beat) encode() []byte {
 	out := make([]byte, 0, 64+8*len(b.Shards)+len(b.Extension))
 	var flags byte
-	if b.bye {
-		flags |= beatFlagBye
+	if b.final {
+		flags |= flagFinal
 	}
 	if b.Leaving {
-		flags |= beatFlagLeaving
+		flags |= flagLeaving
 	}
 	if b.Starting {
-		flags |= beatFlagStarting
+		flags |= flagStarting
 	}
-	out = append(out, beatVersion, flags)
+	out = append(out, heartbeatVersion, flags)
 	out = binary.AppendVarint(out, int64(b.Node))
 	out = append(out, b.Incarnation[:]...)
 	out = binary.AppendUvarint(out, b.Number)
@@ -67,21 +67,21 @@ func (b *Beat) encode() []byte {
 	return append(out, b.Extension...)
 }
 
-func decodeBeat(in []byte) (*Beat, error) {
+func decodeHeartbeat(in []byte) (*Beat, error) {
 	if len(in) < 2 {
-		return nil, fmt.Errorf("%w: %d bytes", errBeat, len(in))
+		return nil, fmt.Errorf("%w: %d bytes", errInvalidHeartbeat, len(in))
 	}
-	if in[0] != beatVersion {
-		return nil, fmt.Errorf("%w: version %d, this program knows %d: update this node", errBeat, in[0], beatVersion)
+	if in[0] != heartbeatVersion {
+		return nil, fmt.Errorf("%w: version %d, this program knows %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
-	r := beatReader{rest: in[2:]}
-	b := &Beat{bye: in[1]&beatFlagBye != 0, Leaving: in[1]&beatFlagLeaving != 0, Starting: in[1]&beatFlagStarting != 0}
+	r := heartbeatReader{rest: in[2:]}
+	b := &Beat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0}
 	b.Node = messages.NodeID(r.signed())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
 	b.Number, b.Leads = r.unsigned(), int(int32(r.unsigned()))
 	n := r.unsigned()
-	if n > beatShardsMax {
-		return nil, fmt.Errorf("%w: %d shards", errBeat, n)
+	if n > shardsMax {
+		return nil, fmt.Errorf("%w: %d shards", errInvalidHeartbeat, n)
 	}
 	for range n {
 		s := journal.ShardProgress{Shard: int32(r.signed()), Applied: r.unsigned(), Checkpointed: r.unsigned()}
@@ -90,25 +90,25 @@ func decodeBeat(in []byte) (*Beat, error) {
 		}
 		b.Shards = append(b.Shards, s)
 	}
-	if n = r.unsigned(); n > beatExtensionMax {
-		return nil, fmt.Errorf("%w: extension of %d bytes", errBeat, n)
+	if n = r.unsigned(); n > extensionBytesMax {
+		return nil, fmt.Errorf("%w: extension of %d bytes", errInvalidHeartbeat, n)
 	}
 	if n > 0 {
 		b.Extension = r.bytes(n)
 	}
 	if r.short || len(r.rest) > 0 {
-		return nil, fmt.Errorf("%w: %d bytes end elsewhere", errBeat, len(in))
+		return nil, fmt.Errorf("%w: %d bytes end elsewhere", errInvalidHeartbeat, len(in))
 	}
 	return b, nil
 }
 
-// beatReader reads from the front and remembers when there was too little.
-type beatReader struct {
+// heartbeatReader reads from the front and remembers when there was too little.
+type heartbeatReader struct {
 	rest  []byte
 	short bool
 }
 
-func (r *beatReader) skip(n int) {
+func (r *heartbeatReader) skip(n int) {
 	if n <= 0 {
 		r.short, r.rest = true, nil
 		return
@@ -116,19 +116,19 @@ func (r *beatReader) skip(n int) {
 	r.rest = r.rest[n:]
 }
 
-func (r *beatReader) signed() int64 {
+func (r *heartbeatReader) signed() int64 {
 	v, n := binary.Varint(r.rest)
 	r.skip(n)
 	return v
 }
 
-func (r *beatReader) unsigned() uint64 {
+func (r *heartbeatReader) unsigned() uint64 {
 	v, n := binary.Uvarint(r.rest)
 	r.skip(n)
 	return v
 }
 
-func (r *beatReader) bytes(n uint64) []byte {
+func (r *heartbeatReader) bytes(n uint64) []byte {
 	if uint64(len(r.rest)) < n {
 		r.short, r.rest = true, nil
 		return nil

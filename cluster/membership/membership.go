@@ -87,14 +87,14 @@ type Membership struct {
 	log  *zap.Logger
 	sub  *nats.Subscription // nil in a cluster of one
 
-	mu       sync.Mutex
-	table    *beatTable
-	number   uint64 // of the last beat
-	source   func() Beat
-	starting bool
-	leaving  bool
-	watchers map[int]func()
-	watched  int // number of the last watcher
+	mu            sync.Mutex
+	table         *livenessTable
+	number        uint64 // of the last beat
+	source        func() Beat
+	starting      bool
+	leaving       bool
+	watchers      map[int]func()
+	lastWatcherID int // number of the last watcher
 
 	stop    context.CancelFunc
 	work    sync.WaitGroup
@@ -103,8 +103,8 @@ type Membership struct {
 
 // NewMembership is the membership of a cluster of one.
 func NewMembership(self messages.NodeID) *Membership {
-	m := &Membership{self: self, table: newBeatTable(self, messages.TopicID{}, 0), watchers: make(map[int]func())}
-	m.table.nodes[self] = &beatNode{live: true, beat: Beat{Node: self}}
+	m := &Membership{self: self, table: newLivenessTable(self, messages.TopicID{}, 0), watchers: make(map[int]func())}
+	m.table.nodes[self] = &nodeLiveness{live: true, heartbeat: Beat{Node: self}}
 	return m
 }
 
@@ -114,13 +114,13 @@ func NewMembership(self messages.NodeID) *Membership {
 func OpenMembership(ctx context.Context, o MembershipOptions) (*Membership, error) {
 	o = o.withDefaults()
 	m := &Membership{self: o.Bus.Node(), opts: o, log: o.Logger.Named("membership"), watchers: make(map[int]func())}
-	m.table = newBeatTable(m.self, o.Incarnation, o.DeadAfter)
+	m.table = newLivenessTable(m.self, o.Incarnation, o.DeadAfter)
 	m.starting = o.Starting
 	var err error
-	if m.sub, err = o.Bus.Conn().Subscribe(o.Bus.Beat(), m.receive); err != nil {
+	if m.sub, err = o.Bus.Conn().Subscribe(o.Bus.Heartbeat(), m.receive); err != nil {
 		return nil, fmt.Errorf("open membership: hear beats: %w", err)
 	}
-	m.beat(false)
+	m.sendHeartbeat(false)
 	ctx, m.stop = context.WithCancel(context.WithoutCancel(ctx))
 	m.work.Go(func() { m.run(ctx) })
 	return m, nil
@@ -139,7 +139,7 @@ func (m *Membership) Close() error {
 		if err = m.sub.Unsubscribe(); errors.Is(err, nats.ErrConnectionClosed) {
 			err = nil
 		}
-		m.beat(true)
+		m.sendHeartbeat(true)
 		if !m.opts.Bus.ServerResponds() { // nobody hears of the end
 			return
 		}
@@ -160,7 +160,7 @@ func (m *Membership) Leave() {
 	m.leaving = true
 	m.mu.Unlock()
 	if m.sub != nil {
-		m.beat(false)
+		m.sendHeartbeat(false)
 	}
 }
 
@@ -177,7 +177,7 @@ func (m *Membership) Leaving(node messages.NodeID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	n := m.table.nodes[node]
-	return n != nil && n.beat.Leaving
+	return n != nil && n.heartbeat.Leaving
 }
 
 // Self is this node.
@@ -212,23 +212,23 @@ func (m *Membership) IsLive(node messages.NodeID) bool {
 
 // Beat is the last beat of a node, how long ago it came, and whether there was
 // one. A dead node's last beat stays.
-func (m *Membership) Beat(node messages.NodeID) (beat Beat, age time.Duration, ok bool) {
+func (m *Membership) Beat(node messages.NodeID) (heartbeat Beat, age time.Duration, ok bool) {
 	if m.sub == nil {
-		return m.ownBeat(node)
+		return m.singleNodeHeartbeat(node)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	n := m.table.nodes[node]
-	if n == nil || n.beat.Number == 0 {
+	if n == nil || n.heartbeat.Number == 0 {
 		return Beat{}, 0, false
 	}
-	beat = n.beat
-	beat.Shards, beat.Extension = slices.Clone(beat.Shards), slices.Clone(beat.Extension)
-	return beat, m.opts.Clock.Now().Sub(n.at), true
+	heartbeat = n.heartbeat
+	heartbeat.Shards, heartbeat.Extension = slices.Clone(heartbeat.Shards), slices.Clone(heartbeat.Extension)
+	return heartbeat, m.opts.Clock.Now().Sub(n.at), true
 }
 
-// ownBeat is made when it is asked for in a cluster of one.
-func (m *Membership) ownBeat(node messages.NodeID) (Beat, time.Duration, bool) {
+// singleNodeHeartbeat is made when it is asked for in a cluster of one.
+func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Beat, time.Duration, bool) {
 	if node != m.self {
 		return Beat{}, 0, false
 	}
@@ -248,8 +248,8 @@ func (m *Membership) ownBeat(node messages.NodeID) (Beat, time.Duration, bool) {
 func (m *Membership) Watch(f func()) (cancel func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.watched++
-	number := m.watched
+	m.lastWatcherID++
+	number := m.lastWatcherID
 	m.watchers[number] = f
 	return func() {
 		m.mu.Lock()
@@ -263,19 +263,19 @@ func (m *Membership) run(ctx context.Context) {
 	last := m.opts.Clock.Now()
 	for m.opts.Clock.Sleep(ctx, m.opts.Interval) == nil {
 		now := m.opts.Clock.Now()
-		if away := elapsed(last, now); away >= m.opts.DeadAfter {
-			m.log.Warn("this process didn't run for a while", zap.Duration("away", away))
+		if suspended := elapsed(last, now); suspended >= m.opts.DeadAfter {
+			m.log.Warn("this process didn't run for a while", zap.Duration("away", suspended))
 			m.mu.Lock()
-			m.table.back(now)
+			m.table.resumed(now)
 			m.mu.Unlock()
-			m.opts.OnAway(away)
+			m.opts.OnAway(suspended)
 		}
 		last = now
 		m.mu.Lock()
 		changed := m.table.sweep(now)
 		m.mu.Unlock()
-		m.tell(changed)
-		m.beat(false)
+		m.notifyIf(changed)
+		m.sendHeartbeat(false)
 	}
 }
 
@@ -285,33 +285,33 @@ func elapsed(from, to time.Time) time.Duration {
 	return max(to.Sub(from), to.Round(0).Sub(from.Round(0)))
 }
 
-func (m *Membership) beat(bye bool) {
+func (m *Membership) sendHeartbeat(final bool) {
 	m.mu.Lock()
 	source := m.source
 	m.mu.Unlock()
 	var b Beat
-	if source != nil && !bye {
+	if source != nil && !final {
 		b = source()
 	}
-	b.Node, b.Incarnation, b.bye = m.self, m.opts.Incarnation, bye
-	if len(b.Extension) > beatExtensionMax || len(b.Shards) > beatShardsMax {
+	b.Node, b.Incarnation, b.final = m.self, m.opts.Incarnation, final
+	if len(b.Extension) > extensionBytesMax || len(b.Shards) > shardsMax {
 		m.log.Error("heartbeat is too large, sent without its load", zap.Int("extension", len(b.Extension)), zap.Int("shards", len(b.Shards)))
 		b.Extension, b.Shards = nil, nil
 	}
 	m.mu.Lock()
 	m.number++
-	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || bye
+	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
 	changed := m.table.sent(m.opts.Clock.Now(), &b)
 	m.mu.Unlock()
-	m.tell(changed)
-	if err := m.opts.Bus.Conn().Publish(m.opts.Bus.Beat(), b.encode()); err != nil {
+	m.notifyIf(changed)
+	if err := m.opts.Bus.Conn().Publish(m.opts.Bus.Heartbeat(), b.encode()); err != nil {
 		m.log.Warn("send heartbeat", zap.Error(err))
 	}
 }
 
 // receive runs in the subscription's goroutine.
 func (m *Membership) receive(msg *nats.Msg) {
-	b, err := decodeBeat(msg.Data)
+	b, err := decodeHeartbeat(msg.Data)
 	if err != nil {
 		m.log.Warn("heartbeat can't be read", zap.Error(err))
 		return
@@ -319,13 +319,13 @@ func (m *Membership) receive(msg *nats.Msg) {
 	m.mu.Lock()
 	out := m.table.receive(m.opts.Clock.Now(), b)
 	m.mu.Unlock()
-	m.tell(out.changed)
-	if out.taken {
+	m.notifyIf(out.changed)
+	if out.duplicateID {
 		m.opts.OnNodeIDTaken(fmt.Errorf("node %d: %w", b.Node, cluster.ErrNodeIDTaken))
 	}
 }
 
-func (m *Membership) tell(changed bool) {
+func (m *Membership) notifyIf(changed bool) {
 	if !changed {
 		return
 	}

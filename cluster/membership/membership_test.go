@@ -164,16 +164,16 @@ func TestMembershipNodeIDTaken(t *testing.T) {
 func TestMembershipAway(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	jump := &bustest.SkewedClock{}
-	away := make(chan time.Duration, 1)
+	suspended := make(chan time.Duration, 1)
 	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) {
-		o.Clock, o.OnAway = jump, func(d time.Duration) { away <- d }
+		o.Clock, o.OnAway = jump, func(d time.Duration) { suspended <- d }
 	})
 	openTestMembership(t, c.Bus(2), nil)
 	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
 	var fewer atomic.Bool
 	defer m.Watch(func() { fewer.Store(true) })()
 	jump.SetAhead(time.Hour)
-	require.GreaterOrEqual(t, <-away, time.Hour)
+	require.GreaterOrEqual(t, <-suspended, time.Hour)
 	require.Equal(t, []messages.NodeID{1, 2}, m.Live())
 	require.False(t, fewer.Load())
 }
@@ -194,7 +194,7 @@ func TestMembershipOfStoppedProcess(t *testing.T) {
 	require.NoError(t, second.Stdin.Close())
 	bustest.Eventually(t, "its goodbye", func() bool { return !m.IsLive(2) })
 	b, _, _ := m.Beat(2)
-	require.True(t, b.bye)
+	require.True(t, b.final)
 }
 
 func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }

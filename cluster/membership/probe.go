@@ -25,13 +25,13 @@ import (
 // So a node asks, before its JetStream starts, whose cluster that is.
 
 const (
-	identSubject = "kagami.ident" // not below a cluster's id: that is what is asked for
+	probeSubject = "kagami.ident" // not below a cluster's id: that is what is asked for
 	// journalIDFile is in the journal's folder and says whose it is.
 	journalIDFile = "cluster.id"
 
-	probeFor   = 3 * time.Second        // that a connected node may take to answer
-	probeAlone = 500 * time.Millisecond // that nobody is connected
-	probePause = 50 * time.Millisecond
+	probeTimeout        = 3 * time.Second        // that a connected node may take to answer
+	probeConnectTimeout = 500 * time.Millisecond // that nobody is connected
+	probePause          = 50 * time.Millisecond
 )
 
 // JournalID is the cluster id that a journal folder says it belongs to, "" if it is
@@ -90,41 +90,41 @@ func Probe(ctx context.Context, o bus.ServerOptions, want string) error {
 }
 
 func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock, want string) error {
-	payload, err := json.Marshal(formStatus{Version: formVersion, Node: s.Node(), Process: conn.ConnectedServerName(), Stored: want})
+	payload, err := json.Marshal(nodeStatus{Version: statusVersion, Node: s.Node(), Process: conn.ConnectedServerName(), Stored: want})
 	if err != nil {
 		return fmt.Errorf("encode status of this node: %w", err)
 	}
 	inbox := conn.NewRespInbox()
-	answers, err := conn.SubscribeSync(inbox)
+	responses, err := conn.SubscribeSync(inbox)
 	if err == nil {
-		err = conn.Publish(formSubject, payload)
+		err = conn.Publish(statusSubject, payload)
 	}
 	if err != nil {
 		return fmt.Errorf("ask other nodes for their cluster: %w", err)
 	}
 	began := clk.Now()
 	for {
-		if err := conn.PublishRequest(identSubject, inbox, payload); err != nil {
+		if err := conn.PublishRequest(probeSubject, inbox, payload); err != nil {
 			return fmt.Errorf("ask other nodes for their cluster: %w", err)
 		}
 		wait, cancel := context.WithTimeout(ctx, probePause)
-		m, err := answers.NextMsgWithContext(wait)
+		m, err := responses.NextMsgWithContext(wait)
 		cancel()
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		var other formStatus
-		if err == nil && len(m.Data) > 0 && json.Unmarshal(m.Data, &other) == nil && other.want() != "" {
-			if other.want() != want {
-				return fmt.Errorf("node %d has data of cluster %s, node %d is of cluster %s: %w", s.Node(), want, other.Node, other.want(), ErrForeignCluster)
+		var other nodeStatus
+		if err == nil && len(m.Data) > 0 && json.Unmarshal(m.Data, &other) == nil && other.requiredID() != "" {
+			if other.requiredID() != want {
+				return fmt.Errorf("node %d has data of cluster %s, node %d is of cluster %s: %w", s.Node(), want, other.Node, other.requiredID(), ErrForeignCluster)
 			}
-			if other.Gone {
+			if other.Removed {
 				return fmt.Errorf("node %d, says node %d: %w", s.Node(), other.Node, ErrTakenOut)
 			}
 			return nil
 		}
 		took := clk.Now().Sub(began)
-		if took > probeFor || took > probeAlone && len(s.Connected()) == 0 {
+		if took > probeTimeout || took > probeConnectTimeout && len(s.Connected()) == 0 {
 			return nil
 		}
 	}
@@ -132,16 +132,16 @@ func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock,
 
 // ServeIdent tells probes of other nodes the cluster of this one, and whether they were
 // taken out of it, until stop is called. gone must not block.
-func ServeIdent(s *stream.Streams, log *zap.Logger, clusterID string, gone func(messages.NodeID) bool) (stop func(), err error) {
-	return serveIdent(s, log, formStatus{Version: formVersion, Node: s.Server().Node(), Stored: clusterID}, gone)
+func ServeIdent(s *stream.Streams, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
+	return serveProbes(s, log, nodeStatus{Version: statusVersion, Node: s.Server().Node(), Stored: clusterID}, removed)
 }
 
-func serveIdent(s *stream.Streams, log *zap.Logger, status formStatus, gone func(messages.NodeID) bool) (stop func(), err error) {
-	sub, err := s.Conn().Subscribe(identSubject, func(m *nats.Msg) {
-		var asker formStatus
-		answer := status
-		answer.Gone = json.Unmarshal(m.Data, &asker) == nil && gone(asker.Node)
-		payload, err := json.Marshal(answer)
+func serveProbes(s *stream.Streams, log *zap.Logger, status nodeStatus, removed func(messages.NodeID) bool) (stop func(), err error) {
+	sub, err := s.Conn().Subscribe(probeSubject, func(m *nats.Msg) {
+		var requester nodeStatus
+		response := status
+		response.Removed = json.Unmarshal(m.Data, &requester) == nil && removed(requester.Node)
+		payload, err := json.Marshal(response)
 		if err == nil {
 			err = m.Respond(payload)
 		}

@@ -22,7 +22,7 @@ import (
 // messages.ErrInvalidRequest for batches that no client may send.
 func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
 	r.mu.Lock()
-	info, err := r.placeLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts) })
+	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts) })
 	r.mu.Unlock()
 	if err == nil {
 		r.notify()
@@ -30,9 +30,9 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 	return info, err
 }
 
-// placeLocked tries an append whose offsets are ours to give again at the log end
+// retryAtLogEndLocked tries an append whose offsets are ours to give again at the log end
 // as it is now: an earlier one that was given up may have landed meanwhile.
-func (r *Replica) placeLocked(try func() (persistence.AppendInfo, error)) (info persistence.AppendInfo, err error) {
+func (r *Replica) retryAtLogEndLocked(try func() (persistence.AppendInfo, error)) (info persistence.AppendInfo, err error) {
 	for range 8 {
 		if info, err = try(); !errors.Is(err, ErrNotLogEnd) {
 			return info, err
@@ -43,7 +43,7 @@ func (r *Replica) placeLocked(try func() (persistence.AppendInfo, error)) (info 
 
 func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
 	s := r.order.State()
-	if err := r.ledHere(s); err != nil {
+	if err := r.checkLeader(s); err != nil {
 		return persistence.AppendInfo{}, err
 	}
 	if opts.LeaderEpoch != messages.NoEpoch && opts.LeaderEpoch != s.Epoch {
@@ -56,7 +56,7 @@ func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts p
 	if r.gate.Load() != gateAdmit || s.Mode != messages.ModeWritable {
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s, which is read-only (%s): %w", r.tp, s.Mode, messages.ErrReadOnlyTopic)
 	}
-	if err := r.epochGrows(s); err != nil {
+	if err := r.checkEpochMonotonic(s); err != nil {
 		return persistence.AppendInfo{}, err
 	}
 	end := s.LogEnd
@@ -143,7 +143,7 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 		op.Generation = *generation
 	}
 	var info persistence.AppendInfo
-	if err = r.ledHere(s); err == nil && top > s.Epoch {
+	if err = r.checkLeader(s); err == nil && top > s.Epoch {
 		err = &EpochAheadError{Partition: r.tp, BatchEpoch: top, Claimed: s.Epoch}
 	}
 	if err == nil {
@@ -161,7 +161,7 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 // gate or idempotence check. Sealed and writable partitions take them.
 func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
 	r.mu.Lock()
-	info, err := r.placeLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })
+	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })
 	r.mu.Unlock()
 	if err == nil {
 		r.notify()
@@ -171,10 +171,10 @@ func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persisten
 
 func (r *Replica) appendInternalLocked(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
 	s := r.order.State()
-	if err := r.ledHere(s); err != nil {
+	if err := r.checkLeader(s); err != nil {
 		return persistence.AppendInfo{}, err
 	}
-	if err := r.epochGrows(s); err != nil {
+	if err := r.checkEpochMonotonic(s); err != nil {
 		return persistence.AppendInfo{}, err
 	}
 	end := s.LogEnd
@@ -195,21 +195,21 @@ func (r *Replica) appendLocked(ctx context.Context, op journal.Operation) (persi
 	return done.Append, err
 }
 
-// ledHere refuses work on a partition that this node hasn't claimed.
-func (r *Replica) ledHere(s journal.State) error {
-	if !r.isLedHere(s) {
+// checkLeader refuses work on a partition that this node hasn't claimed.
+func (r *Replica) checkLeader(s journal.State) error {
+	if !r.isLeader(s) {
 		return fmt.Errorf("append to %s, which node %d has not claimed: %w", r.tp, r.node, messages.ErrNotLeader)
 	}
 	return nil
 }
 
-func (r *Replica) isLedHere(s journal.State) bool {
-	return !r.closed.Load() && r.claimed.Load() && s.Node == r.node && r.order.inOrder()
+func (r *Replica) isLeader(s journal.State) bool {
+	return !r.closed.Load() && r.claimed.Load() && s.Node == r.node && r.order.ready()
 }
 
-// epochGrows refuses to stamp an epoch below the newest in the log: epochs in a
+// checkEpochMonotonic refuses to stamp an epoch below the newest in the log: epochs in a
 // log never go back, and a stop bumps before it appends anything of ours.
-func (r *Replica) epochGrows(s journal.State) error {
+func (r *Replica) checkEpochMonotonic(s journal.State) error {
 	if newest := r.log.LatestEpoch(); newest > s.Epoch {
 		return fmt.Errorf("append to %s under epoch %d, the log's newest is %d: %w", r.tp, s.Epoch, newest, messages.ErrFencedLeaderEpoch)
 	}

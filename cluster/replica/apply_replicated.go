@@ -16,15 +16,15 @@ import (
 	"kagami/messages"
 )
 
-// behindBytesMax bounds the operations that a replica which is behind keeps in
+// bufferBytesMax bounds the operations that a replica which is behind keeps in
 // memory; beyond it they are dropped and read from another replica.
-const behindBytesMax = 4 << 20
+const bufferBytesMax = 4 << 20
 
 // errPassed: the replica has that operation already. errBehind: it can't apply it
 // now and keeps it for later.
 var (
-	errPassed = errors.New("operation is already applied")
-	errBehind = fmt.Errorf("this replica is behind the journal: %w", messages.ErrNotLeader)
+	errAlreadyApplied = errors.New("operation is already applied")
+	errBehind         = fmt.Errorf("this replica is behind the journal: %w", messages.ErrNotLeader)
 )
 
 // syncStatus describes how a replica's log relates to the operations delivered so far.
@@ -69,44 +69,44 @@ const (
 	originSingleNode
 )
 
-// streamed is the orderer of a multi-node cluster. Leader and followers alike change their
+// replicatedOrderer is the orderer of a multi-node cluster. Leader and followers alike change their
 // log only when the shard delivers an operation, and Propose waits for that delivery.
-type streamed struct {
+type replicatedOrderer struct {
 	shard   *shardReplicas
 	applied func()      // publishes the state and notifies watchers; called without mu
 	dirty   atomic.Bool // changed since the last checkpoint round
 
 	mu     sync.Mutex // guards the fields below and is held while the log changes
-	d      direct
+	local  directOrderer
 	origin stateOrigin
-	ended  bool
+	closed bool
 
-	own     *shard.Proposal // the one operation in flight, or nil
-	ownKind journal.OpKind
+	inFlight     *shard.Proposal // the one operation in flight, or nil
+	inFlightKind journal.OpKind
 
-	status  syncStatus
-	cause   error // the disk error that put the replica behind, if any
-	kept    []keptOperation
-	keptLen int
-	keptAt  int64      // the buffer has every operation after this position
-	copy    copyOrigin // the source of the copy in progress
+	status      syncStatus
+	cause       error // the disk error that put the replica behind, if any
+	buffer      []bufferedOperation
+	bufferBytes int
+	bufferAfter int64      // the buffer has every operation after this position
+	copy        copyOrigin // the source of the copy in progress
 
-	pin    pinState
-	from   uint64 // first sequence to replay; meaningless while unpinned
-	waited int    // checkpoint rounds spent pinned
+	pin          pinState
+	replayFrom   uint64 // first sequence to replay; meaningless while unpinned
+	pinnedRounds int    // checkpoint rounds spent pinned
 }
 
-type keptOperation struct {
+type bufferedOperation struct {
 	position int64
 	op       journal.Operation
 }
 
-// openStreamed starts from the checkpoint: the log is cut back to it, for the
+// openReplicated starts from the checkpoint: the log is cut back to it, for the
 // stream is applied again from there. Without a checkpoint the replica is new if
 // newborn says so, and else one that has to copy.
-func openStreamed(o ReplicaOptions) (*streamed, error) {
-	s := &streamed{shard: o.shard}
-	s.d = direct{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: pointScope(o.Partition), replicated: true,
+func openReplicated(o Options) (*replicatedOrderer, error) {
+	s := &replicatedOrderer{shard: o.shard}
+	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: pointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
 	if known && !cp.Replicated {
@@ -115,12 +115,12 @@ func openStreamed(o ReplicaOptions) (*streamed, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.d.state, s.d.durable, s.d.cuts, s.origin = d.state, d.durable, d.cuts, originSingleNode
-		s.d.state.Sequence, s.d.state.Generation, s.d.state.CutAt = 0, 0, 0
+		s.local.state, s.local.durable, s.local.truncations, s.origin = d.state, d.durable, d.truncations, originSingleNode
+		s.local.state.Sequence, s.local.state.Generation, s.local.state.CutAt = 0, 0, 0
 		return s, nil
 	}
 	if !known {
-		if !o.newborn {
+		if !o.startsEmpty {
 			o.Logger.Debug("replica opens without a checkpoint", zap.Stringer("key", o.Key), zap.Int64("log_start", o.Log.LogStart()), zap.Int64("log_end", o.Log.End()))
 			s.status = missingOperations
 			return s, nil
@@ -133,13 +133,13 @@ func openStreamed(o ReplicaOptions) (*streamed, error) {
 		}
 		return s, nil
 	}
-	s.d.state, s.d.durable, s.d.cuts = cp.State, cp.State, cp.Cuts
-	if cp.Behind || o.late {
+	s.local.state, s.local.durable, s.local.truncations = cp.State, cp.State, cp.Truncations
+	if cp.Behind || o.shardStarted {
 		s.status = missingOperations
 	}
-	if !cp.Behind && o.late {
-		if from, ok := o.shard.owes(o.Key); ok {
-			s.from, s.pin = from, pinned
+	if !cp.Behind && o.shardStarted {
+		if from, ok := o.shard.pinnedFor(o.Key); ok {
+			s.replayFrom, s.pin = from, pinned
 		}
 	}
 	o.Logger.Debug("replica opens at its checkpoint", zap.Stringer("key", o.Key), zap.Int64("sequence", cp.State.Sequence), zap.Bool("behind", s.status != inSync), zap.Bool("held", s.pin != unpinned))
@@ -151,15 +151,15 @@ func openStreamed(o ReplicaOptions) (*streamed, error) {
 }
 
 // restore brings the log to where the checkpoint is.
-func (s *streamed) restore(cp Checkpoint, zl *zap.Logger) error {
-	log, key := s.d.log, s.d.key
+func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
+	log, key := s.local.log, s.local.key
 	if cp.Pending != 0 {
-		s.d.incomplete = s.status != inSync && s.pin == unpinned
-		defer func() { s.d.incomplete = false }()
-		if _, err := s.d.cut(journal.Operation{Kind: cp.Pending, Offset: cp.PendingOffset}); err != nil {
+		s.local.incomplete = s.status != inSync && s.pin == unpinned
+		defer func() { s.local.incomplete = false }()
+		if _, err := s.local.truncate(journal.Operation{Kind: cp.Pending, Offset: cp.PendingOffset}); err != nil {
 			return fmt.Errorf("repeat %s of %s at %d: %w", cp.Pending, key, cp.PendingOffset, err)
 		}
-		if err := s.d.persist(true); err != nil {
+		if err := s.local.persist(true); err != nil {
 			return err
 		}
 	}
@@ -172,7 +172,7 @@ func (s *streamed) restore(cp Checkpoint, zl *zap.Logger) error {
 		}
 	}
 	if log.End() != cp.State.LogEnd {
-		zl.Warn("log ends elsewhere than its checkpoint: it is copied from another replica", zap.Stringer("key", key),
+		logger.Warn("log ends elsewhere than its checkpoint: it is copied from another replica", zap.Stringer("key", key),
 			zap.Int64("log_end", log.End()), zap.Int64("checkpoint_end", cp.State.LogEnd))
 		s.status, s.pin = missingOperations, unpinned
 		return nil
@@ -187,9 +187,9 @@ func (s *streamed) restore(cp Checkpoint, zl *zap.Logger) error {
 
 // Propose is [orderer.Propose]. After an error that isn't a refusal nobody knows
 // whether op will be applied: the next one is proposed on what is then there.
-func (s *streamed) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
+func (s *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
 	s.mu.Lock()
-	baseline, state := s.origin == originSingleNode, s.d.state
+	baseline, state := s.origin == originSingleNode, s.local.state
 	s.mu.Unlock()
 	if baseline {
 		grown := journal.Operation{
@@ -206,7 +206,7 @@ func (s *streamed) Propose(ctx context.Context, op journal.Operation) (Applied, 
 	return s.propose(ctx, op)
 }
 
-func (s *streamed) propose(ctx context.Context, op journal.Operation) (Applied, error) {
+func (s *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (Applied, error) {
 	if err := ctx.Err(); err != nil {
 		return Applied{State: s.State()}, context.Cause(ctx)
 	}
@@ -216,19 +216,19 @@ func (s *streamed) propose(ctx context.Context, op journal.Operation) (Applied, 
 		s.mu.Unlock()
 		return Applied{}, err
 	}
-	s.own, s.ownKind = p, op.Kind
+	s.inFlight, s.inFlightKind = p, op.Kind
 	s.mu.Unlock()
-	result, err := s.shard.Propose(ctx, p, journal.Entry{Key: s.d.key, Op: op})
+	result, err := s.shard.Propose(ctx, p, journal.Entry{Key: s.local.key, Op: op})
 	done, _ := result.(Applied) // absent if the operation was not delivered
 	s.mu.Lock()
-	s.own = nil
+	s.inFlight = nil
 	s.mu.Unlock()
 	return done, err
 }
 
-func (s *streamed) usableLocked() error {
+func (s *replicatedOrderer) usableLocked() error {
 	switch {
-	case s.ended:
+	case s.closed:
 		return fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
 	case s.status != inSync && s.cause != nil:
 		return s.cause
@@ -240,9 +240,9 @@ func (s *streamed) usableLocked() error {
 }
 
 // abort ends the wait for an operation on its way, which may still be applied.
-func (s *streamed) abort(cause error) {
+func (s *replicatedOrderer) abort(cause error) {
 	s.mu.Lock()
-	own := s.own
+	own := s.inFlight
 	s.mu.Unlock()
 	if own != nil {
 		own.Resolve(nil, cause)
@@ -250,115 +250,115 @@ func (s *streamed) abort(cause error) {
 }
 
 // end is [orderer.end].
-func (s *streamed) end() {
+func (s *replicatedOrderer) end() {
 	s.mu.Lock()
-	s.ended = true
+	s.closed = true
 	s.mu.Unlock()
 }
 
 // apply carries out an operation that the stream brought. An error is the
 // refusal, errPassed, errBehind or what the disk said.
-func (s *streamed) apply(position int64, op journal.Operation, mine bool) (Applied, error) {
+func (s *replicatedOrderer) apply(position int64, op journal.Operation, mine bool) (Applied, error) {
 	s.mu.Lock()
 	done, err := s.applyLocked(position, op)
 	var lost *shard.Proposal
-	if !mine && s.own != nil && s.ownKind != journal.OpClaim && done.State.Generation == position && !s.ended {
-		lost = s.own // its generation ended: wherever it lands, it is refused
+	if !mine && s.inFlight != nil && s.inFlightKind != journal.OpClaim && done.State.Generation == position && !s.closed {
+		lost = s.inFlight // its generation ended: wherever it lands, it is refused
 	}
 	s.mu.Unlock()
 	if lost != nil {
 		lost.Resolve(nil, fmt.Errorf("the partition's generation ended: %w", messages.ErrNotLeader))
 	}
-	if !errors.Is(err, errPassed) && !errors.Is(err, errBehind) {
+	if !errors.Is(err, errAlreadyApplied) && !errors.Is(err, errBehind) {
 		s.applied()
 	}
 	return done, err
 }
 
-func (s *streamed) applyLocked(position int64, op journal.Operation) (Applied, error) {
+func (s *replicatedOrderer) applyLocked(position int64, op journal.Operation) (Applied, error) {
 	switch {
-	case s.ended:
+	case s.closed:
 		return Applied{}, fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
 	case s.status != inSync: // whatever the state says: a copy may bring an older one
-		s.keepLocked(position, op)
+		s.bufferLocked(position, op)
 		return Applied{}, errBehind
-	case position <= s.d.state.Sequence:
-		return Applied{State: s.d.state}, errPassed
+	case position <= s.local.state.Sequence:
+		return Applied{State: s.local.state}, errAlreadyApplied
 	}
-	done, err := s.carryOutLocked(position, op)
+	done, err := s.executeLocked(position, op)
 	if err != nil && s.status != inSync {
-		s.fallLocked(position - 1)
-		s.keepLocked(position, op)
+		s.startBufferingLocked(position - 1)
+		s.bufferLocked(position, op)
 	}
 	return done, err
 }
 
-// fallLocked: every operation above position can't be carried out now.
-func (s *streamed) fallLocked(position int64) {
-	s.kept, s.keptLen, s.keptAt, s.status = nil, 0, position, buffering
-	s.pin, s.from, s.waited = pinned, journal.SequenceOf(position+1), 0
-	s.markLocked()
-	s.shard.j.repair(s)
+// startBufferingLocked: every operation above position can't be carried out now.
+func (s *replicatedOrderer) startBufferingLocked(position int64) {
+	s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, buffering
+	s.pin, s.replayFrom, s.pinnedRounds = pinned, journal.SequenceOf(position+1), 0
+	s.markDirtyLocked()
+	s.shard.replicator.scheduleRepair(s)
 }
 
-// carryOutLocked decides and applies; if the disk doesn't let it, the replica is
+// executeLocked decides and applies; if the disk doesn't let it, the replica is
 // behind from here on.
-func (s *streamed) carryOutLocked(position int64, op journal.Operation) (Applied, error) {
-	if s.d.failed != nil {
-		if s.d.again() != nil {
-			s.status, s.cause = buffering, s.d.failed
-			return Applied{State: s.d.state}, s.d.failed
+func (s *replicatedOrderer) executeLocked(position int64, op journal.Operation) (Applied, error) {
+	if s.local.failed != nil {
+		if s.local.retry() != nil {
+			s.status, s.cause = buffering, s.local.failed
+			return Applied{State: s.local.state}, s.local.failed
 		}
-		if s.markLocked(); position <= s.d.state.Sequence {
-			return Applied{State: s.d.state}, nil // it was this cut
+		if s.markDirtyLocked(); position <= s.local.state.Sequence {
+			return Applied{State: s.local.state}, nil // it was this cut
 		}
 	}
 	if s.cleanedTooFarLocked(position, op) {
-		s.status, s.cause, s.pin, s.keptAt = missingOperations, nil, unpinned, max(s.keptAt, position)
-		s.markLocked()
-		s.shard.j.repair(s)
-		return Applied{State: s.d.state}, nil
+		s.status, s.cause, s.pin, s.bufferAfter = missingOperations, nil, unpinned, max(s.bufferAfter, position)
+		s.markDirtyLocked()
+		s.shard.replicator.scheduleRepair(s)
+		return Applied{State: s.local.state}, nil
 	}
-	done, decided, err := s.d.apply(position, op)
+	done, decided, err := s.local.apply(position, op)
 	if !decided {
 		s.status, s.cause = buffering, err
 		return done, err
 	}
-	s.markLocked()
+	s.markDirtyLocked()
 	if op.Kind == journal.OpBaseline && err == nil {
-		if s.origin = originJournal; s.d.log.End() != op.End {
+		if s.origin = originJournal; s.local.log.End() != op.End {
 			// Another node's log has grown into the journal: this one has to copy it.
-			s.status, s.pin, s.kept, s.keptLen, s.keptAt = missingOperations, unpinned, nil, 0, position
-			s.shard.j.repair(s)
+			s.status, s.pin, s.buffer, s.bufferBytes, s.bufferAfter = missingOperations, unpinned, nil, 0, position
+			s.shard.replicator.scheduleRepair(s)
 		}
 	}
 	return done, err
 }
 
-func (s *streamed) markLocked() {
+func (s *replicatedOrderer) markDirtyLocked() {
 	if !s.dirty.Swap(true) {
-		s.shard.changed(s)
+		s.shard.markDirty(s)
 	}
 }
 
-// keepLocked keeps an operation for later, or drops them all and remembers that
+// bufferLocked keeps an operation for later, or drops them all and remembers that
 // some are missing.
-func (s *streamed) keepLocked(position int64, op journal.Operation) {
-	if s.keptLen += len(op.Batches) + keptOverhead; s.keptLen > behindBytesMax {
-		s.kept, s.keptLen, s.keptAt, s.status = nil, 0, position, missingOperations
+func (s *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
+	if s.bufferBytes += len(op.Batches) + bufferOverhead; s.bufferBytes > bufferBytesMax {
+		s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, missingOperations
 		return
 	}
 	op.Batches = slices.Clone(op.Batches)
-	s.kept = append(s.kept, keptOperation{position: position, op: op})
+	s.buffer = append(s.buffer, bufferedOperation{position: position, op: op})
 }
 
 // catchUp carries out what was kept. It reports whether the replica follows again;
 // an error is the disk's. Without either it has to be copied.
-func (s *streamed) catchUp() (bool, error) {
+func (s *replicatedOrderer) catchUp() (bool, error) {
 	s.mu.Lock()
 	tried := s.status == buffering
 	if tried {
-		s.replayLocked()
+		s.applyBufferLocked()
 	}
 	following, cause := s.status == inSync, s.cause
 	s.mu.Unlock()
@@ -373,119 +373,119 @@ func (s *streamed) catchUp() (bool, error) {
 	}
 }
 
-// replayLocked carries out the kept operations above the state. If the shard's record
+// applyBufferLocked carries out the kept operations above the state. If the shard's record
 // may be above all of them, what a cut among them writes must not look whole.
-func (s *streamed) replayLocked() {
-	kept, before := s.kept, s.status
-	s.status, s.d.incomplete = inSync, s.pin == unpinned
-	defer func() { s.d.incomplete = false }()
+func (s *replicatedOrderer) applyBufferLocked() {
+	kept, before := s.buffer, s.status
+	s.status, s.local.incomplete = inSync, s.pin == unpinned
+	defer func() { s.local.incomplete = false }()
 	for i, k := range kept {
-		if k.position <= s.d.state.Sequence {
+		if k.position <= s.local.state.Sequence {
 			continue
 		}
-		if _, err := s.carryOutLocked(k.position, k.op); s.status == inSync {
+		if _, err := s.executeLocked(k.position, k.op); s.status == inSync {
 			continue
 		} else if err == nil { // the replica has to be copied
-			s.kept, s.keptLen = kept[i+1:], keptBytes(kept[i+1:])
+			s.buffer, s.bufferBytes = kept[i+1:], bufferSize(kept[i+1:])
 		} else {
 			s.status = before
-			s.kept, s.keptLen, s.keptAt = kept[i:], keptBytes(kept[i:]), k.position-1
+			s.buffer, s.bufferBytes, s.bufferAfter = kept[i:], bufferSize(kept[i:]), k.position-1
 		}
 		return
 	}
-	s.kept, s.keptLen, s.keptAt = nil, 0, max(s.keptAt, s.d.state.Sequence)
-	s.d.incomplete = false
-	err := s.d.log.Flush()
+	s.buffer, s.bufferBytes, s.bufferAfter = nil, 0, max(s.bufferAfter, s.local.state.Sequence)
+	s.local.incomplete = false
+	err := s.local.log.Flush()
 	if err == nil {
-		err = s.d.checkpoints.Put(true, s.checkpointLocked())
+		err = s.local.checkpoints.Put(true, s.checkpointLocked())
 	}
 	// Not before that is durable: others count on a whole replica, also after its crash.
 	if s.cause = err; err != nil {
 		s.status = buffering
 		return
 	}
-	s.pin, s.d.durable = unpinned, s.d.state
+	s.pin, s.local.durable = unpinned, s.local.state
 }
 
-func keptBytes(kept []keptOperation) (n int) {
+func bufferSize(kept []bufferedOperation) (n int) {
 	for _, k := range kept {
-		n += len(k.op.Batches) + keptOverhead
+		n += len(k.op.Batches) + bufferOverhead
 	}
 	return n
 }
 
-// keptOverhead is about what a kept operation takes besides its batches.
-const keptOverhead = 128
+// bufferOverhead is about what a kept operation takes besides its batches.
+const bufferOverhead = 128
 
-// watched begins to keep operations: the follower finds the replica from now on.
+// attach begins to keep operations: the follower finds the replica from now on.
 // One that it looked for before may have been missed.
-func (s *streamed) watched() {
+func (s *replicatedOrderer) attach() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.status == missingOperations {
-		s.kept, s.keptLen = nil, 0
-		s.keptAt = max(s.keptAt, journal.At(s.shard.Applied()+2, 0)-1)
-		s.markLocked()
+		s.buffer, s.bufferBytes = nil, 0
+		s.bufferAfter = max(s.bufferAfter, journal.At(s.shard.Applied()+2, 0)-1)
+		s.markDirtyLocked()
 	}
 }
 
-// missed makes the replica one that has to copy: operations above position were
+// markGap makes the replica one that has to copy: operations above position were
 // missed. The checkpoint that says so has to be durable before the node forgets it.
-func (s *streamed) missed(position int64) Checkpoint {
+func (s *replicatedOrderer) markGap(position int64) Checkpoint {
 	s.mu.Lock()
 	s.status, s.cause, s.pin = missingOperations, nil, unpinned
-	s.kept, s.keptLen, s.keptAt = nil, 0, position
+	s.buffer, s.bufferBytes, s.bufferAfter = nil, 0, position
 	cp := s.checkpointLocked()
 	s.mu.Unlock()
 	s.applied()
 	return cp
 }
 
-func (s *streamed) checkpointLocked() Checkpoint {
-	cp := s.d.checkpoint(s.d.state)
-	if s.d.failed != nil { // a cut that has to be finished first
-		cp = s.d.announced
+func (s *replicatedOrderer) checkpointLocked() Checkpoint {
+	cp := s.local.checkpoint(s.local.state)
+	if s.local.failed != nil { // a cut that has to be finished first
+		cp = s.local.pendingCheckpoint
 	}
 	cp.Behind = s.status != inSync
 	return cp
 }
 
-// holdsLocked reports whether nothing but the stream and the memory of this process has
+// pinsRecordLocked reports whether nothing but the stream and the memory of this process has
 // what is missing: the shard's record must not go past it, for this replica may be the
 // only one. If it isn't, the record goes on and the replica is copied.
-func (s *streamed) holdsLocked() bool { return s.status != inSync && s.pin == pinned }
+func (s *replicatedOrderer) pinsRecordLocked() bool { return s.status != inSync && s.pin == pinned }
 
 // State is [orderer.State].
-func (s *streamed) State() journal.State {
+func (s *replicatedOrderer) State() journal.State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.d.state
+	return s.local.state
 }
 
-// inOrder is [orderer.inOrder]: the replica isn't behind and its shard's order reaches this node.
-func (s *streamed) inOrder() bool {
+// ready is [orderer.inOrder]: the replica isn't behind and its shard's order reaches this node.
+func (s *replicatedOrderer) ready() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.status == inSync && !s.ended && !s.shard.Isolated()
+	return s.status == inSync && !s.closed && !s.shard.Isolated()
 }
 
-func (s *streamed) reaches() bool { return !s.shard.Isolated() }
+func (s *replicatedOrderer) connected() bool { return !s.shard.Isolated() }
 
 // isBehind: operations wait, or a copy has to be made.
-func (s *streamed) isBehind() bool {
+func (s *replicatedOrderer) isBehind() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.status != inSync
 }
 
-func (s *streamed) settle() {}
+func (s *replicatedOrderer) adoptLogBounds() {}
 
-func (s *streamed) closing() (Checkpoint, bool) {
+func (s *replicatedOrderer) finalCheckpoint() (Checkpoint, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ended = true
-	if s.holdsLocked() && s.origin != originSingleNode {
-		s.shard.held.Store(true)
+	s.closed = true
+	if s.pinsRecordLocked() && s.origin != originSingleNode {
+		s.shard.pinnedAtClose.Store(true)
 		return Checkpoint{}, false
 	}
 	if s.origin == originSingleNode || !s.dirty.Load() {
@@ -494,24 +494,24 @@ func (s *streamed) closing() (Checkpoint, bool) {
 	return s.checkpointLocked(), true
 }
 
-func (s *streamed) cutCount() CutCount {
+func (s *replicatedOrderer) truncationCount() TruncationCount {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.d.cutCount()
+	return s.local.truncationCount()
 }
 
-func (s *streamed) countCutsFrom(stored CutCount) {
+func (s *replicatedOrderer) mergeTruncations(stored TruncationCount) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.d.countCutsFrom(stored)
+	s.local.mergeTruncations(stored)
 }
 
-// forgetCuts becomes durable with the next checkpoint round: a checkpoint on its own
+// resetTruncations becomes durable with the next checkpoint round: a checkpoint on its own
 // would name bytes that aren't synced.
-func (s *streamed) forgetCuts(mirror uint64) error {
+func (s *replicatedOrderer) resetTruncations(mirror uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.d.cuts = CutCount{Mirror: mirror}
-	s.markLocked()
+	s.local.truncations = TruncationCount{Mirror: mirror}
+	s.markDirtyLocked()
 	return nil
 }

@@ -36,32 +36,32 @@ type Checkpoints struct {
 	path string
 	log  *zap.Logger
 
-	mu        sync.Mutex
-	file      persistence.File
-	size      int64
-	compactAt int64
-	untaken   map[messages.PartitionKey]Checkpoint // read at open, not yet asked for
-	written   uint64                               // records written
-	synced    uint64                               // of them synced
-	syncing   bool
-	syncDone  chan struct{} // closed when the running sync ends
-	failed    error
-	void      []stretch // of the file, with puts that failed
-	replaced  bool      // path may be another file than file, see failLocked
-	closed    bool
+	mu         sync.Mutex
+	file       persistence.File
+	size       int64
+	compactAt  int64
+	untaken    map[messages.PartitionKey]Checkpoint // read at open, not yet asked for
+	written    uint64                               // records written
+	synced     uint64                               // of them synced
+	syncing    bool
+	syncDone   chan struct{} // closed when the running sync ends
+	failed     error
+	failedPuts []byteRange // of the file, with puts that failed
+	replaced   bool        // path may be another file than file, see failLocked
+	closed     bool
 }
 
-// stretch is a range of bytes.
-type stretch struct{ from, to int64 }
+// byteRange is a range of bytes.
+type byteRange struct{ from, to int64 }
 
 // OpenCheckpoints opens or creates the checkpoint file of a data folder. A torn
 // tail is cut off; a damaged record is skipped and logged (its partition falls
 // back to an older record, or to what its log says). A file of another version
 // wraps ErrDamaged.
-func OpenCheckpoints(fsys persistence.FS, folder string, log *zap.Logger) (*Checkpoints, error) {
+func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Checkpoints, error) {
 	c := &Checkpoints{
 		fs:       fsys,
-		path:     filepath.Join(folder, CheckpointFileName),
+		path:     filepath.Join(dataDir, CheckpointFileName),
 		log:      log.Named("checkpoints"),
 		untaken:  map[messages.PartitionKey]Checkpoint{},
 		syncDone: make(chan struct{}),
@@ -206,10 +206,10 @@ func (c *Checkpoints) durableLocked(b []byte) error {
 	if err := c.writeLocked(b); err != nil {
 		return err
 	}
-	at := stretch{c.size - int64(len(b)), c.size}
+	at := byteRange{c.size - int64(len(b)), c.size}
 	err := c.syncLocked(c.written)
 	if err != nil && c.failed != nil {
-		c.void = append(c.void, at) // whoever put it goes on as if it weren't there
+		c.failedPuts = append(c.failedPuts, at) // whoever put it goes on as if it weren't there
 	}
 	return err
 }
@@ -232,8 +232,8 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 	if _, err := c.file.WriteAt(b, c.size); err != nil {
 		// A full disk, mostly. What was written of it must not come back behind a
 		// later record; with that done the file goes on when there is room.
-		if cut := c.file.Truncate(c.size); cut != nil {
-			return c.failLocked("write", errors.Join(err, cut))
+		if truncation := c.file.Truncate(c.size); truncation != nil {
+			return c.failLocked("write", errors.Join(err, truncation))
 		}
 		return fmt.Errorf("write checkpoint file %s: %w: %w", c.path, messages.ErrStorage, err)
 	}
@@ -389,7 +389,7 @@ func (c *Checkpoints) Renew() error {
 		return fmt.Errorf("renew checkpoint file %s: %w: %w", c.path, messages.ErrStorage, err)
 	}
 	c.log.Warn("checkpoint file renewed after a failure of its disk", zap.NamedError("failure", c.failed))
-	c.failed, c.void, c.replaced, c.synced = nil, nil, false, c.written
+	c.failed, c.failedPuts, c.replaced, c.synced = nil, nil, false, c.written
 	return nil
 }
 
@@ -402,7 +402,7 @@ func (c *Checkpoints) renewLocked() error {
 		if int64(len(b)) < c.size {
 			return fmt.Errorf("%w: it has %d bytes of %d", ErrDamaged, len(b), c.size)
 		}
-		b = withoutStretches(b[:c.size], c.void)
+		b = withoutRanges(b[:c.size], c.failedPuts)
 	}
 	live, _, damaged, err := replayCheckpoints(b)
 	if err == nil && damaged > 0 {
@@ -420,9 +420,9 @@ func (c *Checkpoints) renewLocked() error {
 	return nil
 }
 
-// withoutStretches leaves ranges out of b, which it changes.
-func withoutStretches(b []byte, out []stretch) []byte {
-	out = slices.SortedFunc(slices.Values(out), func(a, b stretch) int { return cmp.Compare(b.from, a.from) })
+// withoutRanges leaves ranges out of b, which it changes.
+func withoutRanges(b []byte, out []byteRange) []byte {
+	out = slices.SortedFunc(slices.Values(out), func(a, b byteRange) int { return cmp.Compare(b.from, a.from) })
 	for _, s := range out {
 		b = slices.Delete(b, int(s.from), int(s.to))
 	}

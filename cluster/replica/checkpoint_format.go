@@ -50,8 +50,8 @@ type Checkpoint struct {
 	// 0 = none.
 	Pending       journal.OpKind
 	PendingOffset int64
-	// Cuts are all cuts so far, a pending one included.
-	Cuts CutCount
+	// Truncations are all cuts so far, a pending one included.
+	Truncations TruncationCount
 	// Replicated: State counts by a stream's sequence, not by this node's own.
 	Replicated bool
 	// Behind: the log lacks operations up to Sequence or beyond and has to be copied.
@@ -105,11 +105,11 @@ func appendCheckpointRecord(dst []byte, kind byte, c Checkpoint) []byte {
 	be.PutUint64(b[72:], uint64(c.State.LogEnd))
 	be.PutUint64(b[80:], uint64(c.State.ModeOffset))
 	be.PutUint64(b[88:], uint64(c.PendingOffset))
-	be.PutUint64(b[96:], uint64(c.Cuts.Records))
-	be.PutUint64(b[104:], uint64(c.Cuts.Bytes))
-	be.PutUint64(b[112:], uint64(c.Cuts.From))
-	be.PutUint64(b[120:], uint64(c.Cuts.To))
-	be.PutUint64(b[128:], c.Cuts.Mirror)
+	be.PutUint64(b[96:], uint64(c.Truncations.Records))
+	be.PutUint64(b[104:], uint64(c.Truncations.Bytes))
+	be.PutUint64(b[112:], uint64(c.Truncations.From))
+	be.PutUint64(b[120:], uint64(c.Truncations.To))
+	be.PutUint64(b[128:], c.Truncations.Mirror)
 	be.PutUint64(b[136:], uint64(c.State.CutAt))
 	be.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
 	return dst
@@ -142,7 +142,7 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 		c.State.CutAt = int64(be.Uint64(b[136:]))
 	}
 	if len(b) >= checkpointRecordSize2 {
-		c.Cuts = CutCount{Mirror: be.Uint64(b[128:]), Cut: persistence.Cut{
+		c.Truncations = TruncationCount{Mirror: be.Uint64(b[128:]), Cut: persistence.Cut{
 			Records: int64(be.Uint64(b[96:])), Bytes: int64(be.Uint64(b[104:])),
 			From: int64(be.Uint64(b[112:])), To: int64(be.Uint64(b[120:])),
 		}}

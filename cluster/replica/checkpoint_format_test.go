@@ -38,7 +38,7 @@ func TestCheckpointGolden(t *testing.T) {
 		},
 		Replicated: true,
 		Pending:    journal.OpTruncate, PendingOffset: 0x1a,
-		Cuts: CutCount{Mirror: 0x1f, Cut: persistence.Cut{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}},
+		Truncations: TruncationCount{Mirror: 0x1f, Cut: persistence.Cut{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}},
 	}
 	b := appendCheckpointRecord(nil, checkpointPut, want)
 	require.Equal(t, goldenCheckpoint, hex.EncodeToString(b))
@@ -53,25 +53,25 @@ func TestCheckpointGolden(t *testing.T) {
 
 // TestCheckpointsOlderVersions: a file of an early build is read and rewritten.
 func TestCheckpointsOlderVersions(t *testing.T) {
-	t.Run("1", func(t *testing.T) { testOlderVersion(t, "00000001", goldenCheckpoint1, CutCount{}) })
+	t.Run("1", func(t *testing.T) { testOlderVersion(t, "00000001", goldenCheckpoint1, TruncationCount{}) })
 	t.Run("2", func(t *testing.T) {
-		testOlderVersion(t, "00000002", goldenCheckpoint2, CutCount{Mirror: 0x1f, Cut: persistence.Cut{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}})
+		testOlderVersion(t, "00000002", goldenCheckpoint2, TruncationCount{Mirror: 0x1f, Cut: persistence.Cut{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}})
 	})
 }
 
-func testOlderVersion(t *testing.T, version, record string, cuts CutCount) {
+func testOlderVersion(t *testing.T, version, record string, truncations TruncationCount) {
 	t.Helper()
-	folder := t.TempDir()
-	path := filepath.Join(folder, CheckpointFileName)
+	dataDir := t.TempDir()
+	path := filepath.Join(dataDir, CheckpointFileName)
 	old, err := hex.DecodeString("4b4147414d494350" + version + "00000000" + record + record)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(path, old, 0o600))
 	for range 2 {
-		c := openCheckpoints(t, folder)
+		c := openCheckpoints(t, dataDir)
 		cp, ok := c.Take(messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}, CreatedAt: 0x11, Partition: 0x12})
 		require.True(t, ok)
 		require.Equal(t, int64(0x1a), cp.PendingOffset)
-		require.Equal(t, cuts, cp.Cuts)
+		require.Equal(t, truncations, cp.Truncations)
 		require.False(t, cp.Replicated)
 		require.Zero(t, cp.State.CutAt)
 		require.NoError(t, c.Close())

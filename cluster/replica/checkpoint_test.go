@@ -30,9 +30,9 @@ func checkpointAt(n int) Checkpoint {
 	}
 }
 
-func openCheckpoints(tb testing.TB, folder string) *Checkpoints {
+func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
 	tb.Helper()
-	c, err := OpenCheckpoints(persistence.OSFS{}, folder, zap.NewNop())
+	c, err := OpenCheckpoints(persistence.OSFS{}, dataDir, zap.NewNop())
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, c.Close()) })
 	return c
@@ -41,8 +41,8 @@ func openCheckpoints(tb testing.TB, folder string) *Checkpoints {
 // TestCheckpointsCrash: whatever a crash leaves of the bytes behind the last
 // durable put, everything up to it is there.
 func TestCheckpointsCrash(t *testing.T) {
-	folder := t.TempDir()
-	c := openCheckpoints(t, folder)
+	dataDir := t.TempDir()
+	c := openCheckpoints(t, dataDir)
 	want := map[messages.PartitionKey]Checkpoint{}
 	for n := range 40 {
 		cp := checkpointAt(n)
@@ -52,7 +52,7 @@ func TestCheckpointsCrash(t *testing.T) {
 		require.NoError(t, c.Put(n%5 == 4, cp))
 		want[cp.Key] = cp
 	}
-	path := filepath.Join(folder, CheckpointFileName)
+	path := filepath.Join(dataDir, CheckpointFileName)
 	durable, err := os.ReadFile(path)
 	require.NoError(t, err)
 	late := checkpointAt(39)
@@ -89,18 +89,18 @@ func TestCheckpointsCrash(t *testing.T) {
 }
 
 func TestCheckpointsDamageInTheMiddle(t *testing.T) {
-	folder := t.TempDir()
-	c := openCheckpoints(t, folder)
+	dataDir := t.TempDir()
+	c := openCheckpoints(t, dataDir)
 	pending := checkpointAt(0)
 	pending.Pending, pending.PendingOffset = journal.OpTruncate, 7
 	require.NoError(t, c.Put(false, pending, checkpointAt(1), checkpointAt(2)))
 	require.NoError(t, c.Close())
-	path := filepath.Join(folder, CheckpointFileName)
+	path := filepath.Join(dataDir, CheckpointFileName)
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)
 	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1 // the second record: perhaps the end of that cut
 	require.NoError(t, os.WriteFile(path, b, 0o600))
-	c = openCheckpoints(t, folder)
+	c = openCheckpoints(t, dataDir)
 	got, ok := c.Take(pending.Key)
 	require.True(t, ok)
 	require.Zero(t, got.Pending, "a cut isn't repeated when its end may have been lost")
@@ -124,9 +124,9 @@ func TestCheckpointsForeignFile(t *testing.T) {
 		{"something else", []byte("this is not a checkpoint file at all"), ErrDamaged},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			folder := t.TempDir()
-			require.NoError(t, os.WriteFile(filepath.Join(folder, CheckpointFileName), tc.content, 0o600))
-			c, err := OpenCheckpoints(persistence.OSFS{}, folder, zap.NewNop())
+			dataDir := t.TempDir()
+			require.NoError(t, os.WriteFile(filepath.Join(dataDir, CheckpointFileName), tc.content, 0o600))
+			c, err := OpenCheckpoints(persistence.OSFS{}, dataDir, zap.NewNop())
 			require.ErrorIs(t, err, tc.want)
 			if c != nil {
 				require.NoError(t, c.Close())
@@ -136,8 +136,8 @@ func TestCheckpointsForeignFile(t *testing.T) {
 }
 
 func TestCheckpointsCompaction(t *testing.T) {
-	folder := t.TempDir()
-	c := openCheckpoints(t, folder)
+	dataDir := t.TempDir()
+	c := openCheckpoints(t, dataDir)
 	c.compactAt = 40 * checkpointRecordSize
 	for n := range 1000 {
 		require.NoError(t, c.Put(n%100 == 0, checkpointAt(n)))
@@ -151,7 +151,7 @@ func TestCheckpointsCompaction(t *testing.T) {
 	require.NoError(t, c.Close())
 	require.ErrorIs(t, c.Put(true, checkpointAt(1)), cluster.ErrClosed)
 
-	c = openCheckpoints(t, folder)
+	c = openCheckpoints(t, dataDir)
 	found := 0
 	for n := 979; n < 1000; n++ {
 		if got, ok := c.Take(checkpointAt(n).Key); ok {
@@ -162,18 +162,18 @@ func TestCheckpointsCompaction(t *testing.T) {
 	require.Equal(t, 20, found, "all but the deleted one")
 	require.NoError(t, c.Put(false, checkpointAt(5)))
 	require.NoError(t, c.Close())
-	c = openCheckpoints(t, folder)
+	c = openCheckpoints(t, dataDir)
 	require.NoError(t, c.Forget(func(key messages.PartitionKey) bool { return key != checkpointAt(5).Key }))
 	require.NoError(t, c.Close())
-	c = openCheckpoints(t, folder)
+	c = openCheckpoints(t, dataDir)
 	_, ok := c.Take(checkpointAt(5).Key)
 	require.False(t, ok, "forgotten")
 	require.Len(t, c.untaken, 19, "the others are kept")
 }
 
 func TestCheckpointsShareSyncs(t *testing.T) {
-	folder := t.TempDir()
-	c := openCheckpoints(t, folder)
+	dataDir := t.TempDir()
+	c := openCheckpoints(t, dataDir)
 	var writers sync.WaitGroup
 	errs := make(chan error, 32)
 	for w := range 32 {
@@ -192,7 +192,7 @@ func TestCheckpointsShareSyncs(t *testing.T) {
 	require.NoError(t, <-errs)
 	require.Equal(t, c.written, c.synced)
 	require.NoError(t, c.Close())
-	c = openCheckpoints(t, folder)
+	c = openCheckpoints(t, dataDir)
 	require.Len(t, c.untaken, 32*20)
 }
 
@@ -279,13 +279,13 @@ func (f orderedFile) Sync() error {
 // could leave it alone.
 func TestRecordAfterCheckpoints(t *testing.T) {
 	order := &checkpointOrder{pending: map[string]bool{}}
-	s := &several{t: t, under: orderedFS{order: order}, quiet: true}
+	s := &testCluster{t: t, checkpointFS: orderedFS{order: order}, noTimers: true}
 	s.begin(1)
 	n := s.nodes[1]
 	s.topic("t", 7, 1)
 	s.topic("u", 8, 1)
-	n.leads("t")
-	n.leads("u")
+	n.awaitLeader("t")
+	n.awaitLeader("u")
 	for i := range 5 {
 		n.append("t", fmt.Sprint(i))
 		n.append("u", fmt.Sprint(i))

@@ -39,9 +39,9 @@ func (s CompactionSettings) Policy() persistence.CompactionPolicy {
 	return p
 }
 
-// compactAs fills in what the configs say of compaction. Segments roll early enough
+// setCompaction fills in what the configs say of compaction. Segments roll early enough
 // for max.compaction.lag.ms, as Kafka's do: the active one is never cleaned.
-func (s *topicSettings) compactAs(topic string, v config.Values, node map[string]string) {
+func (s *topicSettings) setCompaction(topic string, v config.Values, node map[string]string) {
 	s.compacts = slices.Contains(v.List(config.CleanupPolicy), "compact")
 	if !s.compacts {
 		return
@@ -83,12 +83,14 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, cluster.ErrClosed)
 	}
 	p.HighWatermark = r.end.Load()
-	p.Durable = r.keepUncompacted
-	if s, ok := r.order.(*streamed); ok {
-		if !s.settled() {
+	p.Durable = r.quarantineUncompacted
+	if s, ok := r.order.(*replicatedOrderer); ok {
+		if !s.canCompact() {
 			return persistence.Compaction{}, nil
 		}
-		p.Durable = func(offset int64) error { return errors.Join(s.settleTo(offset), r.keepUncompacted(offset)) }
+		p.Durable = func(offset int64) error {
+			return errors.Join(s.checkpointThrough(offset), r.quarantineUncompacted(offset))
+		}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -124,33 +126,33 @@ func (r *Replica) SuspendCleanup() (resume func()) {
 	return func() { r.suspensions.Add(-1) }
 }
 
-// settled: the replica follows its journal.
-func (s *streamed) settled() bool {
+// canCompact: the replica follows its journal.
+func (s *replicatedOrderer) canCompact() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.status == inSync && s.origin != originSingleNode && !s.ended && s.d.failed == nil
+	return s.status == inSync && s.origin != originSingleNode && !s.closed && s.local.failed == nil
 }
 
-// settleTo makes a checkpoint at or above offset durable: after a crash the log is cut
+// checkpointThrough makes a checkpoint at or above offset durable: after a crash the log is cut
 // back to the checkpoint and must end there, which a log with holes couldn't.
-func (s *streamed) settleTo(offset int64) error {
-	if err := s.d.log.Flush(); err != nil { // most of it without the lock
+func (s *replicatedOrderer) checkpointThrough(offset int64) error {
+	if err := s.local.log.Flush(); err != nil { // most of it without the lock
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.status != inSync || s.origin == originSingleNode || s.ended || s.d.failed != nil || s.d.state.LogEnd < offset {
-		return fmt.Errorf("compact %s: %w", s.d.key, errBehind)
+	if s.status != inSync || s.origin == originSingleNode || s.closed || s.local.failed != nil || s.local.state.LogEnd < offset {
+		return fmt.Errorf("compact %s: %w", s.local.key, errBehind)
 	}
-	if err := s.d.log.Flush(); err != nil {
+	if err := s.local.log.Flush(); err != nil {
 		return err
 	}
-	return s.d.checkpoints.Put(true, s.checkpointLocked())
+	return s.local.checkpoints.Put(true, s.checkpointLocked())
 }
 
-// fill closes the hole below the end that a cut has named: compaction has removed from
+// fillGap closes the hole below the end that a cut has named: compaction has removed from
 // this replica what it still has, or had, on the one that named it. All logs end there.
-func fill(log persistence.Log, end int64) error {
+func fillGap(log persistence.Log, end int64) error {
 	const most = 1<<31 - 1
 	for base := log.End(); base < end; base = log.End() {
 		b := batch.Filler(base, min(end-1, base+most), log.LatestEpoch(), -1)
@@ -167,16 +169,16 @@ type copyOrigin struct {
 	purged int64           // there, when the copy began
 }
 
-// lacks reports that p goes on behind tombstones or markers which this log would have
+// missesTombstones reports that p goes on behind tombstones or markers which this log would have
 // needed: it ends below where they were removed over there. What they deleted or ended
 // would stay here for ever, so the log is copied anew from its start.
-func (c copyOrigin) lacks(log persistence.Log, p piece) bool {
+func (c copyOrigin) missesTombstones(log persistence.Log, p copyChunk) bool {
 	end := log.End()
 	return p.purged > end && end > log.LogStart() && c != copyOrigin{p.from, p.purged}
 }
 
-// takes notes where the next batches of a log come from.
-func (c *copyOrigin) takes(log persistence.Log, p piece) {
+// record notes where the next batches of a log come from.
+func (c *copyOrigin) record(log persistence.Log, p copyChunk) {
 	switch {
 	case log.End() == log.LogStart():
 		*c = copyOrigin{p.from, p.purged}

@@ -46,7 +46,7 @@ func TestCompactionSettings(t *testing.T) {
 }
 
 // compacted creates a topic with small segments and cleanup.policy=compact.
-func (s *several) compacted(name string, id byte, replicas ...messages.NodeID) {
+func (s *testCluster) compacted(name string, id byte, replicas ...messages.NodeID) {
 	s.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
@@ -54,7 +54,7 @@ func (s *several) compacted(name string, id byte, replicas ...messages.NodeID) {
 	s.nodes[replicas[0]].change(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
 }
 
-func (n *severalNode) put(topic, key, value string) {
+func (n *clusterNode) put(topic, key, value string) {
 	n.s.t.Helper()
 	r := batch.Record{Timestamp: 1000, Key: []byte(key), Value: []byte(value)}
 	if value == "" {
@@ -65,7 +65,7 @@ func (n *severalNode) put(topic, key, value string) {
 }
 
 // state is the last value of each key, and the number of records.
-func (n *severalNode) state(topic string) (values map[string]string, records int) {
+func (n *clusterNode) state(topic string) (values map[string]string, records int) {
 	n.s.t.Helper()
 	values = map[string]string{}
 	for b := n.bytes(topic); len(b) > 0; {
@@ -83,7 +83,7 @@ func (n *severalNode) state(topic string) (values map[string]string, records int
 	return values, records
 }
 
-func (n *severalNode) compact(topic string, now int64) persistence.Compaction {
+func (n *clusterNode) compact(topic string, now int64) persistence.Compaction {
 	n.s.t.Helper()
 	var out persistence.Compaction
 	n.replicas.Compacted(func(r *Replica, s CompactionSettings) bool {
@@ -101,7 +101,7 @@ func (n *severalNode) compact(topic string, now int64) persistence.Compaction {
 }
 
 // awaitEnd waits until a node's replica follows and ends where the leader's state says.
-func (s *several) awaitEnds(by messages.NodeID, topic string) {
+func (s *testCluster) awaitEnds(by messages.NodeID, topic string) {
 	s.t.Helper()
 	want := s.nodes[by].get(topic).order.State()
 	for id, n := range s.nodes {
@@ -110,7 +110,7 @@ func (s *several) awaitEnds(by messages.NodeID, topic string) {
 		}
 		require.Eventually(s.t, func() bool {
 			r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
-			return err == nil && r.order.inOrder() && r.order.State().LogEnd == want.LogEnd && r.Log().End() == want.LogEnd
+			return err == nil && r.order.ready() && r.order.State().LogEnd == want.LogEnd && r.Log().End() == want.LogEnd
 		}, 20*time.Second, time.Millisecond, "node %d of %s: %d", id, topic, want.LogEnd)
 	}
 }
@@ -119,7 +119,7 @@ func (s *several) awaitEnds(by messages.NodeID, topic string) {
 // same on all, after a restart, a change of the leader and cuts into what was cleaned
 // too; and a restart copies nothing.
 func TestSeveralCompact(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2, 3)
 	for i := range 200 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))
@@ -140,7 +140,7 @@ func TestSeveralCompact(t *testing.T) {
 	_, again := s.nodes[2].state("t")
 	require.Equal(t, left, again, "nothing was copied")
 
-	s.lead(1, 7, 2)
+	s.moveLeader(1, 7, 2)
 	s.awaitEnds(1, "t")
 	s.nodes[2].put("t", "key 1", "new")
 	s.awaitEnds(2, "t")
@@ -150,9 +150,9 @@ func TestSeveralCompact(t *testing.T) {
 		_, err := r.SetMode(t.Context(), mode)
 		require.NoError(t, err)
 	}
-	cut, err := r.Truncate(t.Context(), c.CleanedTo-20, testRemoval)
+	truncation, err := r.Truncate(t.Context(), c.CleanedTo-20, testRemoval)
 	require.NoError(t, err)
-	require.Less(t, cut.From, c.CleanedTo-20, "the hole goes with it")
+	require.Less(t, truncation.From, c.CleanedTo-20, "the hole goes with it")
 	s.awaitEnds(2, "t")
 }
 
@@ -198,7 +198,7 @@ func (f *syncedFile) Sync() error {
 // end that the log can't have.
 func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	disk := &syncedFS{synced: map[string][]byte{}}
-	s := &several{t: t, under: disk}
+	s := &testCluster{t: t, checkpointFS: disk}
 	s.begin(1, 2, 3)
 	s.compacted("t", 7, 1, 2, 3)
 	n := s.nodes[2]
@@ -214,7 +214,7 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	require.Greater(t, c.CleanedTo, int64(150))
 	want, left := n.state("t")
 	require.Less(t, left, 60)
-	checkpoints := filepath.Join(n.folder, CheckpointFileName)
+	checkpoints := filepath.Join(n.dir, CheckpointFileName)
 	disk.mu.Lock()
 	synced := slices.Clone(disk.synced[checkpoints])
 	disk.mu.Unlock()
@@ -229,7 +229,7 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 
 // A follower has compacted away values that become current again after a truncation.
 func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2, 3)
 	for i := range 100 {
 		s.nodes[1].put("t", "key", fmt.Sprint("value ", i))
@@ -240,14 +240,14 @@ func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
 	r := s.nodes[1].get("t")
 	_, err := r.SetMode(t.Context(), messages.ModeSealed)
 	require.NoError(t, err)
-	cut, err := r.Truncate(t.Context(), c.CleanedTo-17, testRemoval)
+	truncation, err := r.Truncate(t.Context(), c.CleanedTo-17, testRemoval)
 	require.NoError(t, err)
-	require.Equal(t, c.CleanedTo-17, cut.From)
-	s.equal(1, "t")
+	require.Equal(t, c.CleanedTo-17, truncation.From)
+	s.awaitEqual(1, "t")
 	s.nodes[2].stop()
 	s.nodes[2].start()
 	s.awaitEnds(1, "t")
-	chunk, err := s.nodes[2].get("t").Log().Read(cut.From, 100, cut.From, true)
+	chunk, err := s.nodes[2].get("t").Log().Read(truncation.From, 100, truncation.From, true)
 	require.NoError(t, err)
 	require.Zero(t, chunk.Len)
 	_, err = r.SetMode(t.Context(), messages.ModeWritable)
@@ -269,12 +269,12 @@ func TestFilledCutIsRepeatable(t *testing.T) {
 		_, err := l.Append(b, persistence.AppendOptions{})
 		require.NoError(t, err)
 	}
-	d := &direct{log: l, replicated: true}
+	d := &directOrderer{log: l, replicated: true}
 	for range 2 {
-		cut, err := d.cut(journal.Operation{Kind: journal.OpTruncate, Offset: 8})
+		truncation, err := d.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: 8})
 		require.NoError(t, err)
 		require.Equal(t, int64(8), l.End())
-		require.Equal(t, int64(8), cut.From)
+		require.Equal(t, int64(8), truncation.From)
 	}
 	require.Equal(t, int32(3), l.LatestEpoch())
 }
@@ -282,7 +282,7 @@ func TestFilledCutIsRepeatable(t *testing.T) {
 // TestSeveralCopyOfACompactedLog: a replica that fell behind while tombstones came and
 // went doesn't keep what they deleted, and a new one copies a log with holes.
 func TestSeveralCopyOfACompactedLog(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2)
 	for i := range 40 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))
@@ -321,8 +321,8 @@ func TestSeveralCopyOfACompactedLog(t *testing.T) {
 func TestCopyOfAPurgedPiece(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{1}, Partition: 2}
 	for _, purged := range []int64{0, 77} {
-		sent := piece{from: 3, position: 9, state: journal.NewState(), purged: purged, batches: []byte("batches")}
-		got, err := parsePiece(3, appendPiece(key, sent))
+		sent := copyChunk{from: 3, position: 9, state: journal.NewState(), purged: purged, batches: []byte("batches")}
+		got, err := parseChunk(3, appendChunk(key, sent))
 		require.NoError(t, err)
 		require.Equal(t, sent.purged, got.purged)
 		require.Equal(t, sent.batches, got.batches)

@@ -21,17 +21,17 @@ import (
 //	         2 total size int64   10 length of the name uint8   11 name   then bytes
 //
 // The newest may change between two requests: later ones name it.
-const snapshotPieceMax = 4 << 20
+const snapshotChunkBytesMax = 4 << 20
 
 // ServeSnapshots gives the newest snapshot of the metadata in dir to nodes that come
 // too late for the log, until stop is called.
-func (j *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err error) {
+func (rep *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err error) {
 	var cache struct {
 		name    string
 		content []byte
 	}
 	lock := make(chan struct{}, 1)
-	return link.Serve(link.NodeSnapshot(j.opts.Node), func(_ context.Context, request []byte) []byte {
+	return link.Serve(link.NodeSnapshot(rep.opts.Node), func(_ context.Context, request []byte) []byte {
 		if len(request) < 9 || request[0] != copyVersion {
 			return append([]byte{copyVersion, copyRefused}, "snapshot request of another version"...)
 		}
@@ -49,39 +49,39 @@ func (j *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err er
 		}
 		size := int64(len(cache.content))
 		offset = min(max(offset, 0), size)
-		out := []byte{copyVersion, copyPiece}
+		out := []byte{copyVersion, copyOK}
 		out = binary.BigEndian.AppendUint64(out, uint64(size))
 		out = append(append(out, byte(len(cache.name))), cache.name...)
-		return append(out, cache.content[offset:min(offset+snapshotPieceMax, size)]...)
+		return append(out, cache.content[offset:min(offset+snapshotChunkBytesMax, size)]...)
 	})
 }
 
 // FetchSnapshot puts the newest snapshot of another node into dir, if the metadata
 // log here can't be replayed without one, and waits until that log is as far. nodes
 // are those to ask, in their order; it asks until one has what is needed or ctx ends.
-func (j *Journal) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {
-	j.mu.Lock()
-	log := j.meta.log
-	j.mu.Unlock()
+func (rep *Journal) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {
+	rep.mu.Lock()
+	log := rep.meta.log
+	rep.mu.Unlock()
 	for {
 		start := log.LogStart()
 		ok, err := metadata.SnapshotsReach(persistence.OSFS{}, dir, start)
 		if ok || err != nil {
 			return err
 		}
-		err = j.askSnapshot(ctx, link, nodes(), log, dir)
+		err = rep.copySnapshot(ctx, link, nodes(), log, dir)
 		if err == nil {
 			continue
 		}
 		err = fmt.Errorf("metadata log starts at %d and no snapshot that reaches it is here: %w", start, err)
-		j.log.Warn("metadata snapshot of another node is needed, asked again", zap.Error(err))
-		if j.clock.Sleep(ctx, j.opts.FollowRetry) != nil {
+		rep.log.Warn("metadata snapshot of another node is needed, asked again", zap.Error(err))
+		if rep.clock.Sleep(ctx, rep.opts.FollowRetry) != nil {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }
 
-func (j *Journal) askSnapshot(ctx context.Context, link *bus.Bus, nodes []messages.NodeID, log persistence.Log, dir string) error {
+func (rep *Journal) copySnapshot(ctx context.Context, link *bus.Bus, nodes []messages.NodeID, log persistence.Log, dir string) error {
 	errs := []error{ErrNoReplica}
 	for _, node := range nodes {
 		name, content, err := fetchSnapshot(ctx, link, node)
@@ -93,9 +93,9 @@ func (j *Journal) askSnapshot(ctx context.Context, link *bus.Bus, nodes []messag
 			errs = append(errs, fmt.Errorf("node %d: %w", node, err))
 			continue
 		}
-		j.log.Info("metadata snapshot copied", zap.Int32("node", int32(node)), zap.String("file", name), zap.Int("bytes", len(content)))
+		rep.log.Info("metadata snapshot copied", zap.Int32("node", int32(node)), zap.String("file", name), zap.Int("bytes", len(content)))
 		for log.End() < end {
-			if err := j.clock.Sleep(ctx, caughtUpPoll); err != nil {
+			if err := rep.clock.Sleep(ctx, caughtUpPoll); err != nil {
 				return fmt.Errorf("wait for the metadata log at %d: %w", end, err)
 			}
 		}
@@ -110,17 +110,17 @@ func (j *Journal) askSnapshot(ctx context.Context, link *bus.Bus, nodes []messag
 func fetchSnapshot(ctx context.Context, link *bus.Bus, node messages.NodeID) (name string, content []byte, err error) {
 	for {
 		request := binary.BigEndian.AppendUint64([]byte{copyVersion}, uint64(len(content)))
-		answer, err := link.Request(ctx, link.NodeSnapshot(node), append(request, name...))
+		response, err := link.Request(ctx, link.NodeSnapshot(node), append(request, name...))
 		switch {
 		case err != nil:
 			return "", nil, err
-		case len(answer) >= 2 && answer[1] == copyRefused:
-			return "", nil, errors.New(string(answer[2:]))
-		case len(answer) < 11 || answer[0] != copyVersion || len(answer) < 11+int(answer[10]):
-			return "", nil, fmt.Errorf("damaged answer to a snapshot request (%d bytes)", len(answer))
+		case len(response) >= 2 && response[1] == copyRefused:
+			return "", nil, errors.New(string(response[2:]))
+		case len(response) < 11 || response[0] != copyVersion || len(response) < 11+int(response[10]):
+			return "", nil, fmt.Errorf("damaged answer to a snapshot request (%d bytes)", len(response))
 		}
-		size, rest := int64(binary.BigEndian.Uint64(answer[2:])), answer[11+int(answer[10]):]
-		given := string(answer[11 : 11+int(answer[10])])
+		size, rest := int64(binary.BigEndian.Uint64(response[2:])), response[11+int(response[10]):]
+		given := string(response[11 : 11+int(response[10])])
 		if name != "" && name != given {
 			return "", nil, fmt.Errorf("snapshot %s came instead of %s", given, name)
 		}

@@ -21,35 +21,35 @@ import (
 // or an answer that can't be read costs another try and nothing else.
 func TestFetchSnapshot(t *testing.T) {
 	b := bustest.Open(t, nil)
-	piece := func(size int, name string, content []byte) []byte {
-		out := binary.BigEndian.AppendUint64([]byte{copyVersion, copyPiece}, uint64(size))
+	chunk := func(size int, name string, content []byte) []byte {
+		out := binary.BigEndian.AppendUint64([]byte{copyVersion, copyOK}, uint64(size))
 		return append(append(append(out, byte(len(name))), name...), content...)
 	}
 	whole := []byte("0123456789")
 	offset := func(request []byte) int { return int(binary.BigEndian.Uint64(request[1:])) }
 	for node, tc := range []struct {
 		name   string
-		answer func(asked int, request []byte) []byte
+		answer func(requests int, request []byte) []byte
 		want   string
 	}{
-		{"pieces", func(_ int, r []byte) []byte { return piece(10, "s", whole[offset(r):min(offset(r)+3, 10)]) }, ""},
-		{"ends early", func(_ int, r []byte) []byte { return piece(10, "s", whole[min(offset(r), 6):6]) }, "ends at 6 of 10"},
-		{"replaced", func(asked int, r []byte) []byte {
-			if asked == 0 {
-				return piece(10, "s", whole[:3])
+		{"pieces", func(_ int, r []byte) []byte { return chunk(10, "s", whole[offset(r):min(offset(r)+3, 10)]) }, ""},
+		{"ends early", func(_ int, r []byte) []byte { return chunk(10, "s", whole[min(offset(r), 6):6]) }, "ends at 6 of 10"},
+		{"replaced", func(requests int, r []byte) []byte {
+			if requests == 0 {
+				return chunk(10, "s", whole[:3])
 			}
 			return append([]byte{copyVersion, copyRefused}, fmt.Sprintf("snapshot %s is gone", r[9:])...)
 		}, "snapshot s is gone"},
-		{"another name", func(asked int, _ []byte) []byte { return piece(10, fmt.Sprint("s", asked), whole[:3]) }, "s1 came instead of s0"},
+		{"another name", func(requests int, _ []byte) []byte { return chunk(10, fmt.Sprint("s", requests), whole[:3]) }, "s1 came instead of s0"},
 		{"nothing", func(int, []byte) []byte { return nil }, "damaged answer"},
-		{"name beyond the end", func(int, []byte) []byte { return append(piece(10, "", nil)[:10], 200, 'x') }, "damaged answer"},
-		{"other version", func(int, []byte) []byte { return append([]byte{9}, piece(10, "s", whole)[1:]...) }, "damaged answer"},
+		{"name beyond the end", func(int, []byte) []byte { return append(chunk(10, "", nil)[:10], 200, 'x') }, "damaged answer"},
+		{"other version", func(int, []byte) []byte { return append([]byte{9}, chunk(10, "s", whole)[1:]...) }, "damaged answer"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			id, asked := messages.NodeID(node+10), 0
+			id, requests := messages.NodeID(node+10), 0
 			bustest.Serve(t, b, b.NodeSnapshot(id), func(_ context.Context, r []byte) []byte {
-				defer func() { asked++ }()
-				return tc.answer(asked, r)
+				defer func() { requests++ }()
+				return tc.answer(requests, r)
 			})
 			name, content, err := fetchSnapshot(bustest.Context(t), b, id)
 			if tc.want != "" {
@@ -68,10 +68,10 @@ func TestFetchSnapshot(t *testing.T) {
 func TestServeSnapshots(t *testing.T) {
 	b := bustest.Open(t, nil)
 	dir := t.TempDir()
-	alone := startNode(t, t.TempDir())
-	defer alone.stop()
-	j := &Journal{opts: JournalOptions{Options: shard.Options{Node: 1}}, log: zap.NewNop(), clock: clock.Wall{}}
-	stop, err := j.ServeSnapshots(b, dir)
+	single := startNode(t, t.TempDir())
+	defer single.stop()
+	rep := &Journal{opts: JournalOptions{Options: shard.Options{Node: 1}}, log: zap.NewNop(), clock: clock.Wall{}}
+	stop, err := rep.ServeSnapshots(b, dir)
 	require.NoError(t, err)
 	defer stop()
 	_, _, err = fetchSnapshot(bustest.Context(t), b, 1)
@@ -79,12 +79,12 @@ func TestServeSnapshots(t *testing.T) {
 
 	store := func(topics int) {
 		s, err := metadata.Open(t.Context(), metadata.Options{
-			Journal: alone.meta, Source: alone.meta, Dir: dir, Now: func() int64 { return 1 }, SnapshotRecords: 1, Logger: zap.NewNop(),
+			Journal: single.meta, Source: single.meta, Dir: dir, Now: func() int64 { return 1 }, SnapshotRecords: 1, Logger: zap.NewNop(),
 		})
 		require.NoError(t, err)
 		for range topics {
-			alone.change(topicRecords(fmt.Sprint("t", alone.meta.Log().End()), byte(alone.meta.Log().End()), 1, "", "")...)
-			require.NoError(t, s.WaitFor(bustest.Context(t), alone.meta.Log().End()-1))
+			single.change(topicRecords(fmt.Sprint("t", single.meta.Log().End()), byte(single.meta.Log().End()), 1, "", "")...)
+			require.NoError(t, s.WaitFor(bustest.Context(t), single.meta.Log().End()-1))
 		}
 		require.NoError(t, s.Close())
 	}
@@ -100,14 +100,14 @@ func TestServeSnapshots(t *testing.T) {
 	// whole from what is kept.
 	store(3)
 	request := append(binary.BigEndian.AppendUint64([]byte{copyVersion}, 5), name...)
-	answer, err := b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
+	response, err := b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
 	require.NoError(t, err)
-	require.Equal(t, content[5:], answer[11+int(answer[10]):], "the rest of the one that was begun")
+	require.Equal(t, content[5:], response[11+int(response[10]):], "the rest of the one that was begun")
 	fresh, _, err := fetchSnapshot(bustest.Context(t), b, 1)
 	require.NoError(t, err)
 	require.NotEqual(t, name, fresh)
-	answer, err = b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
+	response, err = b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
 	require.NoError(t, err)
-	require.Equal(t, byte(copyRefused), answer[1])
-	require.Contains(t, string(answer), "is gone")
+	require.Equal(t, byte(copyRefused), response[1])
+	require.Contains(t, string(response), "is gone")
 }

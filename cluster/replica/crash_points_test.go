@@ -16,37 +16,37 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// faultRig is one partition on real segments and a real checkpoint file, both
+// faultFixture is one partition on real segments and a real checkpoint file, both
 // on a file system that crashes.
-type faultRig struct {
+type faultFixture struct {
 	fs          *faultfs.FS
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
 	r           *Replica
 }
 
-const faultFolder = "/data"
+const faultDir = "/data"
 
 // newFaultFS has the data folder, durably.
 func newFaultFS(t *testing.T) *faultfs.FS {
 	t.Helper()
 	fsys := faultfs.New()
-	require.NoError(t, fsys.MkdirAll(faultFolder))
+	require.NoError(t, fsys.MkdirAll(faultDir))
 	require.NoError(t, fsys.SyncDir("/"))
 	return fsys
 }
 
-func openFaultRig(ctx context.Context, fsys *faultfs.FS) (g *faultRig, err error) {
-	g = &faultRig{fs: fsys}
+func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, err error) {
+	g = &faultFixture{fs: fsys}
 	defer func() {
 		if err != nil {
 			g.close()
 		}
 	}()
-	if g.manager, err = persistence.Open(ctx, faultFolder, persistence.Options{NodeID: 1, FS: fsys, FlushInterval: -1}); err != nil {
+	if g.manager, err = persistence.Open(ctx, faultDir, persistence.Options{NodeID: 1, FS: fsys, FlushInterval: -1}); err != nil {
 		return g, err
 	}
-	if g.checkpoints, err = OpenCheckpoints(fsys, faultFolder, zap.NewNop()); err != nil {
+	if g.checkpoints, err = OpenCheckpoints(fsys, faultDir, zap.NewNop()); err != nil {
 		return g, err
 	}
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: testKey}
@@ -54,20 +54,20 @@ func openFaultRig(ctx context.Context, fsys *faultfs.FS) (g *faultRig, err error
 	if err != nil {
 		return g, err
 	}
-	g.r, err = OpenReplica(ReplicaOptions{
+	g.r, err = Open(Options{
 		Key: testKey, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: g.checkpoints, Admit: true, Logger: zap.NewNop(),
 	})
 	if err == nil {
-		countedCuts(g.r) // a mirror counts
+		countedTruncations(g.r) // a mirror counts
 	}
 	return g, err
 }
 
-// countedCuts is what mirror m is told about cuts of earlier processes.
-func countedCuts(r *Replica) persistence.Cut { return r.CountCuts("m", persistence.Cut{}) }
+// countedTruncations is what mirror m is told about cuts of earlier processes.
+func countedTruncations(r *Replica) persistence.Cut { return r.CountCuts("m", persistence.Cut{}) }
 
 // close lets go of everything; after a crash nothing of it reaches the disk.
-func (g *faultRig) close() {
+func (g *faultFixture) close() {
 	if g.checkpoints != nil {
 		_ = g.checkpoints.Close()
 	}
@@ -78,22 +78,22 @@ func (g *faultRig) close() {
 
 // faultModel is what was answered, and what the step in flight would make of it.
 type faultModel struct {
-	values []string // of the records from offset 0 on; "" below the log start
-	start  int64
-	mode   messages.Mode
-	epoch  int32
-	seal   int64 // -1: not sealed
-	synced int64 // records below were answered as durable
-	cut    int64 // records that cuts removed; a restart above the end isn't one
+	values    []string // of the records from offset 0 on; "" below the log start
+	start     int64
+	mode      messages.Mode
+	epoch     int32
+	seal      int64 // -1: not sealed
+	synced    int64 // records below were answered as durable
+	truncated int64 // records that cuts removed; a restart above the end isn't one
 }
 
 func (m faultModel) end() int64 { return int64(len(m.values)) }
 
 // faultStep does one thing and says what the model is afterwards.
-type faultStep func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error)
+type faultStep func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error)
 
 func stepAppend(class messages.Class, n int) faultStep {
-	return func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error) {
+	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		var rs []batch.Record
 		m.values = slices.Clone(m.values)
 		for range n {
@@ -119,7 +119,7 @@ func stepAppend(class messages.Class, n int) faultStep {
 }
 
 func stepMode(mode messages.Mode) faultStep {
-	return func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error) {
+	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		if m.mode != mode {
 			m.mode, m.seal = mode, -1
 			if mode == messages.ModeSealed {
@@ -131,15 +131,15 @@ func stepMode(mode messages.Mode) faultStep {
 }
 
 func stepClaim(epoch int32) faultStep {
-	return func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error) {
+	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		m.epoch = epoch
 		return m, func() error { return g.r.Claim(ctx, epoch) }
 	}
 }
 
-func stepCut(to int64) faultStep {
-	return func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error) {
-		m.cut += m.end() - to
+func stepTruncate(to int64) faultStep {
+	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
+		m.truncated += m.end() - to
 		m.values = m.values[:to:to]
 		m.synced, m.seal = min(m.synced, to), min(m.seal, to)
 		return m, func() error { _, err := g.r.Truncate(ctx, to, testRemoval); return err }
@@ -147,7 +147,7 @@ func stepCut(to int64) faultStep {
 }
 
 func stepRestartAt(to int64) faultStep {
-	return func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error) {
+	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		m.values, m.start, m.synced = make([]string, to), to, to
 		if m.seal >= 0 {
 			m.seal = to
@@ -157,7 +157,7 @@ func stepRestartAt(to int64) faultStep {
 }
 
 func stepRaise(to int64) faultStep {
-	return func(ctx context.Context, g *faultRig, m faultModel) (faultModel, func() error) {
+	return func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error) {
 		m.start = to
 		return m, func() error { return g.r.RaiseLogStart(ctx, to) }
 	}
@@ -168,34 +168,34 @@ func stepRaise(to int64) faultStep {
 func faultScript() []faultStep {
 	return []faultStep{
 		stepClaim(2), stepAppend(messages.ClassClient, 2), stepAppend(messages.ClassClient, 3), stepAppend(messages.ClassClient, 1),
-		stepMode(messages.ModeSealed), stepCut(2), stepMode(messages.ModeMirroring),
-		stepAppend(messages.ClassMirror, 2), stepAppend(messages.ClassMirror, 2), stepCut(4),
+		stepMode(messages.ModeSealed), stepTruncate(2), stepMode(messages.ModeMirroring),
+		stepAppend(messages.ClassMirror, 2), stepAppend(messages.ClassMirror, 2), stepTruncate(4),
 		stepClaim(5), stepAppend(messages.ClassMirror, 3), stepAppend(messages.ClassMirror, 1),
 		stepMode(messages.ModeSealed), stepClaim(9), stepAppend(messages.ClassInternal, 1), stepAppend(messages.ClassInternal, 1),
 		stepMode(messages.ModeWritable), stepAppend(messages.ClassClient, 2), stepRaise(4),
-		stepMode(messages.ModeSealed), stepCut(7), stepMode(messages.ModeMirroring), stepAppend(messages.ClassMirror, 2),
+		stepMode(messages.ModeSealed), stepTruncate(7), stepMode(messages.ModeMirroring), stepAppend(messages.ClassMirror, 2),
 		stepRestartAt(50), stepAppend(messages.ClassMirror, 4), stepMode(messages.ModeSealed), stepMode(messages.ModeWritable),
 	}
 }
 
 // runFaultScript runs until a step fails and returns what was answered and what
 // the failed step, if any, was after.
-func runFaultScript(ctx context.Context, fsys *faultfs.FS) (answered, wanted faultModel, err error) {
-	answered = faultModel{mode: messages.ModeWritable, epoch: messages.NoEpoch, seal: -1}
-	g, err := openFaultRig(ctx, fsys)
+func runFaultScript(ctx context.Context, fsys *faultfs.FS) (acked, wanted faultModel, err error) {
+	acked = faultModel{mode: messages.ModeWritable, epoch: messages.NoEpoch, seal: -1}
+	g, err := openFaultFixture(ctx, fsys)
 	if err != nil {
-		return answered, answered, err
+		return acked, acked, err
 	}
 	defer g.close()
 	for i, step := range faultScript() {
-		next, do := step(ctx, g, answered)
+		next, do := step(ctx, g, acked)
 		if err := do(); err != nil {
-			return answered, next, fmt.Errorf("step %d: %w", i, err)
+			return acked, next, fmt.Errorf("step %d: %w", i, err)
 		}
-		answered = next
+		acked = next
 	}
 	fsys.Crash() // not closed: the process dies at the end at the latest
-	return answered, answered, nil
+	return acked, acked, nil
 }
 
 // TestC29ReplicaCrashesAtEveryEffect: a crash before every single change of the
@@ -218,18 +218,18 @@ func TestC29ReplicaCrashesAtEveryEffect(t *testing.T) {
 			for seed := range seeds {
 				fsys := newFaultFS(t)
 				fsys.CrashAt = at
-				answered, wanted, _ := runFaultScript(t.Context(), fsys)
+				acked, wanted, _ := runFaultScript(t.Context(), fsys)
 				after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(at), uint64(seed))))
-				if err := checkAfterCrash(t.Context(), after, loss, answered, wanted); err != nil {
-					t.Fatalf("crash at effect %d, %s, seed %d: %v\nanswered %+v\nwanted   %+v", at, loss, seed, err, answered, wanted)
+				if err := checkAfterCrash(t.Context(), after, loss, acked, wanted); err != nil {
+					t.Fatalf("crash at effect %d, %s, seed %d: %v\nanswered %+v\nwanted   %+v", at, loss, seed, err, acked, wanted)
 				}
 			}
 		}
 	}
 }
 
-func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, answered, wanted faultModel) error {
-	g, err := openFaultRig(ctx, fsys)
+func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, acked, wanted faultModel) error {
+	g, err := openFaultFixture(ctx, fsys)
 	if err != nil {
 		return fmt.Errorf("OpenStream: %w", err)
 	}
@@ -240,25 +240,25 @@ func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, a
 		return err
 	}
 	switch {
-	case s.Mode != answered.mode && s.Mode != wanted.mode:
+	case s.Mode != acked.mode && s.Mode != wanted.mode:
 		return fmt.Errorf("mode %s", s.Mode)
-	case s.LeaderEpoch != answered.epoch && s.LeaderEpoch != wanted.epoch:
+	case s.LeaderEpoch != acked.epoch && s.LeaderEpoch != wanted.epoch:
 		return fmt.Errorf("epoch %d", s.LeaderEpoch)
-	case s.End < min(answered.synced, wanted.end()):
-		return fmt.Errorf("log end %d, synced was %d", s.End, answered.synced)
-	case countedCuts(g.r).Records != answered.cut && countedCuts(g.r).Records != wanted.cut:
-		return fmt.Errorf("cuts %+v", countedCuts(g.r))
-	case !isPrefix(s, got, answered) && !isPrefix(s, got, wanted):
+	case s.End < min(acked.synced, wanted.end()):
+		return fmt.Errorf("log end %d, synced was %d", s.End, acked.synced)
+	case countedTruncations(g.r).Records != acked.truncated && countedTruncations(g.r).Records != wanted.truncated:
+		return fmt.Errorf("cuts %+v", countedTruncations(g.r))
+	case !isPrefix(s, got, acked) && !isPrefix(s, got, wanted):
 		return fmt.Errorf("start %d, end %d, records %q", s.LogStart, s.End, got)
-	case loss == faultfs.LoseNothing && s.End != answered.end() && s.End != wanted.end():
+	case loss == faultfs.LoseNothing && s.End != acked.end() && s.End != wanted.end():
 		return fmt.Errorf("log end %d after a mere crash of the process", s.End)
 	}
-	if err := g.r.Claim(ctx, max(answered.epoch, wanted.epoch, 0)); err != nil {
+	if err := g.r.Claim(ctx, max(acked.epoch, wanted.epoch, 0)); err != nil {
 		return err
 	}
 	if s.Mode == messages.ModeSealed {
 		seal, err := g.r.SetMode(ctx, messages.ModeSealed)
-		if a, w := min(answered.seal, s.End), min(wanted.seal, s.End); err != nil || seal != a && seal != w {
+		if a, w := min(acked.seal, s.End), min(wanted.seal, s.End); err != nil || seal != a && seal != w {
 			return fmt.Errorf("sealed at %d, error %w", seal, err)
 		}
 	}

@@ -36,7 +36,7 @@ func TestReplicaRandomCrashes(t *testing.T) {
 func runCrashSeed(t *testing.T, seed uint64) {
 	t.Helper()
 	rnd := rand.New(rand.NewPCG(seed, 7))
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	m := &crashModel{mode: messages.ModeWritable, epoch: 5, seal: -1, pending: -1}
 	for step := range 120 {
 		if m.pending >= 0 || rnd.IntN(10) == 0 {
@@ -53,7 +53,7 @@ func runCrashSeed(t *testing.T, seed uint64) {
 }
 
 // act does one random thing and follows it in the model.
-func (g *rig) act(rnd *rand.Rand, m *crashModel) {
+func (g *replicaFixture) act(rnd *rand.Rand, m *crashModel) {
 	g.t.Helper()
 	ctx := g.t.Context()
 	switch rnd.IntN(8) {
@@ -76,7 +76,7 @@ func (g *rig) act(rnd *rand.Rand, m *crashModel) {
 		require.NoError(g.t, g.log.Flush())
 		m.kept = m.end
 	case 3:
-		g.cut(rnd, m)
+		g.truncate(rnd, m)
 	default:
 		n := 1 + rnd.IntN(4)
 		var err error
@@ -93,32 +93,32 @@ func (g *rig) act(rnd *rand.Rand, m *crashModel) {
 	}
 }
 
-func (g *rig) cut(rnd *rand.Rand, m *crashModel) {
+func (g *replicaFixture) truncate(rnd *rand.Rand, m *crashModel) {
 	g.t.Helper()
 	if m.mode == messages.ModeWritable || m.end == 0 {
 		return
 	}
 	at := rnd.Int64N(m.end)
 	fails := rnd.IntN(3) == 0
-	g.log.beforeCut = func() error {
+	g.log.beforeTruncate = func() error {
 		if fails {
 			return errFault
 		}
 		return nil
 	}
-	want := g.r.wholeBatches(at)
+	want := g.r.batchBoundary(at)
 	_, err := g.r.Truncate(g.t.Context(), at, testRemoval)
-	g.log.beforeCut = nil
+	g.log.beforeTruncate = nil
 	if fails {
 		require.ErrorIs(g.t, err, errFault)
 		m.pending = want
 		return
 	}
 	require.NoError(g.t, err)
-	g.cutDone(m, want)
+	g.truncated(m, want)
 }
 
-func (g *rig) cutDone(m *crashModel, end int64) {
+func (g *replicaFixture) truncated(m *crashModel, end int64) {
 	m.end, m.kept = end, min(m.kept, end)
 	if m.seal >= 0 {
 		m.seal = min(m.seal, end)
@@ -126,7 +126,7 @@ func (g *rig) cutDone(m *crashModel, end int64) {
 }
 
 // crash ends the process, sometimes the power, and opens the partition again.
-func (g *rig) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
+func (g *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
 	g.t.Helper()
 	g.kill()
 	if rnd.IntN(2) == 0 {
@@ -135,7 +135,7 @@ func (g *rig) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
 	}
 	g.open()
 	if m.pending >= 0 {
-		g.cutDone(m, min(m.end, m.pending))
+		g.truncated(m, min(m.end, m.pending))
 		m.pending = -1
 	}
 	if m.seal >= 0 {
@@ -149,7 +149,7 @@ func (g *rig) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
 	if m.mode == messages.ModeSealed {
 		require.Equal(g.t, m.seal, g.mode(messages.ModeSealed), "seed %d, step %d", seed, step)
 	}
-	if errors.Is(g.r.order.(*direct).failed, errFault) {
+	if errors.Is(g.r.order.(*directOrderer).failed, errFault) {
 		g.t.Fatal("a failed cut outlived the crash")
 	}
 }

@@ -18,7 +18,7 @@ import (
 func TestCheckpointsDiskFull(t *testing.T) {
 	for left := int64(0); left < 3*checkpointRecordSize; left += 9 {
 		fsys := newFaultFS(t)
-		c, err := OpenCheckpoints(fsys, faultFolder, zap.NewNop())
+		c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
 		require.NoError(t, err)
 		require.NoError(t, c.Put(true, checkpointAt(1)))
 		fsys.SpaceLeft = left
@@ -27,7 +27,7 @@ func TestCheckpointsDiskFull(t *testing.T) {
 		fsys.SpaceLeft = -1
 		require.NoError(t, c.Put(true, checkpointAt(5)), "left %d", left)
 		require.NoError(t, c.Close())
-		c, err = OpenCheckpoints(fsys, faultFolder, zap.NewNop())
+		c, err = OpenCheckpoints(fsys, faultDir, zap.NewNop())
 		require.NoError(t, err)
 		require.Len(t, c.untaken, 2, "left %d", left)
 		for _, n := range []int{1, 5} {
@@ -45,7 +45,7 @@ func TestCheckpointsDiskFull(t *testing.T) {
 func TestDiskFullDuringChanges(t *testing.T) {
 	for left := int64(0); left < 1200; left += 11 {
 		fsys, ctx := newFaultFS(t), t.Context()
-		g, err := openFaultRig(ctx, fsys)
+		g, err := openFaultFixture(ctx, fsys)
 		require.NoError(t, err)
 		require.NoError(t, g.r.Claim(ctx, 1))
 		change := func() error {
@@ -79,7 +79,7 @@ func TestDiskFullDuringChanges(t *testing.T) {
 		require.EqualValues(t, 8, want.End)
 		require.NoError(t, g.r.Close())
 		g.close()
-		g, err = openFaultRig(ctx, fsys)
+		g, err = openFaultFixture(ctx, fsys)
 		require.NoError(t, err)
 		got := g.r.State()
 		require.Equal(t, want.End, got.End, "left %d", left)
@@ -94,18 +94,18 @@ func TestDiskFullDuringChanges(t *testing.T) {
 // goes on in place with the next change, whichever that is, and is told once: as
 // the result of the call or, if that failed, by TakeFinished.
 func TestC29DiskFullDuringReplicaCut(t *testing.T) {
-	cuts := map[string]func(r *Replica) (persistence.Cut, error){
+	truncations := map[string]func(r *Replica) (persistence.Cut, error){
 		"truncate": func(r *Replica) (persistence.Cut, error) { return r.Truncate(t.Context(), 7, testRemoval) },
 		"restart": func(r *Replica) (persistence.Cut, error) {
-			cut, _, err := r.RestartAt(t.Context(), 3, testRemoval)
-			return cut, err
+			truncation, _, err := r.RestartAt(t.Context(), 3, testRemoval)
+			return truncation, err
 		},
 	}
-	for name, do := range cuts {
+	for name, do := range truncations {
 		taken := 0
 		for writes := 0; ; writes++ {
 			fsys, ctx := newFaultFS(t), t.Context()
-			g, err := openFaultRig(ctx, fsys)
+			g, err := openFaultFixture(ctx, fsys)
 			require.NoError(t, err)
 			require.NoError(t, g.r.Claim(ctx, 1))
 			for range 10 {

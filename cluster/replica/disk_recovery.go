@@ -14,29 +14,29 @@ import (
 // renew brings the replica's log back after a failure of its disk. A log that has lost
 // something by that goes back to its last checkpoint, if the stream still has what came
 // since, and is copied otherwise.
-func (s *streamed) renew() error {
-	if err := s.d.log.Renew(); err != nil {
+func (s *replicatedOrderer) renew() error {
+	if err := s.local.log.Renew(); err != nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	end, back := s.d.log.End(), s.d.durable
-	if s.ended || s.status != buffering || s.d.failed != nil || end >= s.d.state.LogEnd {
+	end, back := s.local.log.End(), s.local.durable
+	if s.closed || s.status != buffering || s.local.failed != nil || end >= s.local.state.LogEnd {
 		return nil
 	}
-	s.shard.log.Warn("log has lost its unsynced end with the failure of its disk", zap.Stringer("replica", s.d.key),
-		zap.Int64("log_end", end), zap.Int64("journal_end", s.d.state.LogEnd), zap.Bool("read again", s.pin != unpinned))
+	s.shard.log.Warn("log has lost its unsynced end with the failure of its disk", zap.Stringer("replica", s.local.key),
+		zap.Int64("log_end", end), zap.Int64("journal_end", s.local.state.LogEnd), zap.Bool("read again", s.pin != unpinned))
 	s.status = missingOperations
-	if s.pin == unpinned || back.LogEnd > end || back.Sequence > s.d.state.Sequence {
+	if s.pin == unpinned || back.LogEnd > end || back.Sequence > s.local.state.Sequence {
 		s.pin = unpinned
 		return nil
 	}
-	if _, err := s.d.cut(journal.Operation{Kind: journal.OpTruncate, Offset: back.LogEnd}); err != nil {
+	if _, err := s.local.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: back.LogEnd}); err != nil {
 		s.pin = unpinned
 		return err
 	}
-	s.d.state = back
-	s.from = s.shard.needs()
+	s.local.state = back
+	s.replayFrom = s.shard.firstNeeded()
 	return nil
 }
 
@@ -73,8 +73,8 @@ func (r *Replica) renew() error {
 		return err
 	}
 	if now := r.log.End(); now != end {
-		r.zl.Error("log has lost its unsynced end with the failure of its disk", zap.Stringer("replica", r.tp), zap.Int64("end", now), zap.Int64("end before", end))
-		r.order.settle()
+		r.logger.Error("log has lost its unsynced end with the failure of its disk", zap.Stringer("replica", r.tp), zap.Int64("end", now), zap.Int64("end before", end))
+		r.order.adoptLogBounds()
 		r.publish()
 		r.notify()
 	}
@@ -85,12 +85,12 @@ func (r *Replica) renew() error {
 // doubled up to the interval of retention.
 const openRetry = 5 * time.Second
 
-// reopen has partitions that couldn't be opened, and files that take no writes, tried
+// recoveryLoop has partitions that couldn't be opened, and files that take no writes, tried
 // again and again.
-func (rs *Replicas) reopen(ctx context.Context) {
+func (rs *Replicas) recoveryLoop(ctx context.Context) {
 	for wait := openRetry; rs.opts.Clock.Sleep(ctx, wait) == nil; {
 		rs.renew(ctx)
-		if rs.retry() {
+		if rs.retryUnopened() {
 			wait = min(2*wait, max(rs.opts.RetentionInterval, openRetry))
 		} else {
 			wait = openRetry
@@ -98,8 +98,8 @@ func (rs *Replicas) reopen(ctx context.Context) {
 	}
 }
 
-// retry has partitions that couldn't be opened tried once more, if there are any.
-func (rs *Replicas) retry() bool {
+// retryUnopened has partitions that couldn't be opened tried once more, if there are any.
+func (rs *Replicas) retryUnopened() bool {
 	again := make(map[string]struct{})
 	for _, t := range rs.all() {
 		if t.failed != nil {
@@ -116,7 +116,7 @@ func (rs *Replicas) retry() bool {
 	}
 	maps.Copy(rs.todo, again)
 	rs.target = rs.newest
-	rs.pokeLocked()
+	rs.wakeLocked()
 	return true
 }
 

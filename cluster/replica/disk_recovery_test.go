@@ -27,7 +27,7 @@ func TestCheckpointsRenew(t *testing.T) {
 	renewed := 0
 	run := func(at int) (effects int) {
 		fsys, rng := newFaultFS(t), rand.New(rand.NewPCG(3, 4))
-		c, err := OpenCheckpoints(fsys, faultFolder, zap.NewNop())
+		c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
 		require.NoError(t, err)
 		opened := fsys.Effects()
 		fsys.Fault = func(op faultfs.Op) error {
@@ -36,7 +36,7 @@ func TestCheckpointsRenew(t *testing.T) {
 			}
 			return nil
 		}
-		told := map[messages.PartitionKey]int64{}
+		reported := map[messages.PartitionKey]int64{}
 		for i := range int64(40) {
 			cp := checkpointAt(rng.IntN(5))
 			cp.State.LogEnd = i
@@ -44,7 +44,7 @@ func TestCheckpointsRenew(t *testing.T) {
 				c.compactAt = 0
 			}
 			if err := c.Put(rng.IntN(2) == 0, cp); err == nil {
-				told[cp.Key] = i
+				reported[cp.Key] = i
 			}
 			if c.failed == nil {
 				continue
@@ -59,13 +59,13 @@ func TestCheckpointsRenew(t *testing.T) {
 		require.NoError(t, c.Renew())
 		require.NoError(t, c.Put(true), "at %d", at)
 		effects = fsys.Effects() - opened
-		c, err = OpenCheckpoints(fsys.Restart(faultfs.LoseUnsynced, nil), faultFolder, zap.NewNop())
+		c, err = OpenCheckpoints(fsys.Restart(faultfs.LoseUnsynced, nil), faultDir, zap.NewNop())
 		require.NoError(t, err)
 		got := map[messages.PartitionKey]int64{}
 		for key, cp := range c.untaken {
 			got[key] = cp.State.LogEnd
 		}
-		require.Equal(t, told, got, "at %d", at)
+		require.Equal(t, reported, got, "at %d", at)
 		return effects
 	}
 	total := run(1 << 30)
@@ -79,7 +79,7 @@ func TestCheckpointsRenew(t *testing.T) {
 // again, with all that it had acknowledged.
 func TestRenewDirect(t *testing.T) {
 	fsys, ctx := newFaultFS(t), t.Context()
-	g, err := openFaultRig(ctx, fsys)
+	g, err := openFaultFixture(ctx, fsys)
 	require.NoError(t, err)
 	require.NoError(t, g.r.Claim(ctx, 1))
 	put := func(value string) error {
@@ -104,7 +104,7 @@ func TestRenewDirect(t *testing.T) {
 	require.NoError(t, g.r.Flush(ctx))
 	want := g.r.State()
 	require.EqualValues(t, 3, want.End)
-	g, err = openFaultRig(ctx, fsys.Restart(faultfs.LoseUnsynced, nil))
+	g, err = openFaultFixture(ctx, fsys.Restart(faultfs.LoseUnsynced, nil))
 	require.NoError(t, err)
 	require.EqualValues(t, 3, g.r.State().End)
 	g.close()
@@ -137,7 +137,7 @@ func (f failingFile) Sync() error {
 // TestRenewNode: on a node whose disk can't be synced for a while nothing can be changed;
 // afterwards all goes on without a restart: the metadata, the checkpoint file, and logs.
 func TestRenewNode(t *testing.T) {
-	n := &node{tb: t, folder: t.TempDir(), unsynced: new(atomic.Pointer[string])}
+	n := &singleNode{tb: t, dir: t.TempDir(), unsynced: new(atomic.Pointer[string])}
 	n.start()
 	n.change(topicRecords("t", 1, 1)...)
 	put := func() error {
@@ -174,22 +174,22 @@ func TestSeveralRenew(t *testing.T) {
 	for _, damage := range []bool{false, true} {
 		for _, name := range []string{"t", "only"} {
 			t.Run(fmt.Sprintf("%s/damage=%t", name, damage), func(t *testing.T) {
-				s := &several{t: t, unsynced: new(atomic.Pointer[string])}
+				s := &testCluster{t: t, unsynced: new(atomic.Pointer[string])}
 				s.begin(1, 2)
 				n := s.nodes[1]
 				s.topic("t", 7, 1, 2)
 				s.topic("only", 8, 1)
-				n.leads(name)
+				n.awaitLeader(name)
 				n.append(name, "durable")
-				n.goesOn()
+				n.advanceAndCheckpoint()
 				n.append(name, "in doubt")
 				part := "/" + name + "-0/"
 				s.unsynced.Store(&part)
-				n.goesOn()
-				require.False(t, n.get(name).order.inOrder())
+				n.advanceAndCheckpoint()
+				require.False(t, n.get(name).order.ready())
 				want := n.bytes(name)
 				if damage {
-					file := n.folder + part + "00000000000000000000.log"
+					file := n.dir + part + "00000000000000000000.log"
 					b, err := os.ReadFile(file)
 					require.NoError(t, err)
 					b[len(b)-1] ^= 1
@@ -198,20 +198,20 @@ func TestSeveralRenew(t *testing.T) {
 					_, err = f.WriteAt(b[len(b)-1:], int64(len(b)-1))
 					require.NoError(t, errors.Join(err, f.Close()))
 				}
-				n.goesOn()
-				require.False(t, n.get(name).order.inOrder(), "the disk isn't well")
+				n.advanceAndCheckpoint()
+				require.False(t, n.get(name).order.ready(), "the disk isn't well")
 				s.unsynced.Store(nil)
-				require.Eventually(t, n.get(name).order.inOrder, 20*time.Second, time.Millisecond)
+				require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond)
 				require.Equal(t, want, n.bytes(name))
-				n.leads(name)
+				n.awaitLeader(name)
 				n.append(name, "more")
-				n.goesOn()
+				n.advanceAndCheckpoint()
 				if name == "t" {
-					s.equal(1, "t")
+					s.awaitEqual(1, "t")
 				}
 				n.crash()
 				n.start()
-				n.leads(name)
+				n.awaitLeader(name)
 				require.EqualValues(t, 3, n.get(name).State().End)
 			})
 		}
@@ -220,13 +220,13 @@ func TestSeveralRenew(t *testing.T) {
 
 // TestRenewGoesBackOnlyToWhatIsThere: what was lost below the last checkpoint is copied, not read again.
 func TestRenewGoesBackOnlyToWhatIsThere(t *testing.T) {
-	s := &streamed{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
+	s := &replicatedOrderer{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
 	log := &shortLog{end: 3}
-	s.d = direct{log: log, state: journal.State{LogEnd: 9, Sequence: 9}, durable: journal.State{LogEnd: 5, Sequence: 5}}
+	s.local = directOrderer{log: log, state: journal.State{LogEnd: 9, Sequence: 9}, durable: journal.State{LogEnd: 5, Sequence: 5}}
 	require.NoError(t, s.renew())
 	require.Equal(t, missingOperations, s.status)
 	require.Equal(t, unpinned, s.pin, "it has to be copied")
-	require.EqualValues(t, 9, s.d.state.LogEnd)
+	require.EqualValues(t, 9, s.local.state.LogEnd)
 }
 
 // shortLog has lost its end.

@@ -14,9 +14,9 @@ var (
 	ErrNotLogEnd = journal.ErrNotLogEnd
 	// ErrWritable: a cut of a partition that clients may write to. Seal it first.
 	ErrWritable = errors.New("partition is writable")
-	// ErrOfSeveral: the data folder is that of a node of several, and the node was
+	// ErrMultiNodeData: the data folder is that of a node of several, and the node was
 	// started as one alone. Configure its peers.
-	ErrOfSeveral = errors.New("data folder of a node of a cluster of several: set cluster.peers")
+	ErrMultiNodeData = errors.New("data folder of a node of a cluster of several: set cluster.peers")
 	// ErrNoReplica: no node has a replica of the partition that isn't behind itself.
 	ErrNoReplica = errors.New("no replica to copy from")
 	// ErrDamaged: the checkpoint file can't be read as one.

@@ -25,10 +25,10 @@ type fakeLog struct {
 	flushes  int
 	appended int // bytes
 
-	failAppend  error
-	onConfig    func(persistence.Config)
-	beforeCut   func() error // called before a cut changes anything
-	duplicateOf func(batch.Header) error
+	failAppend     error
+	onConfig       func(persistence.Config)
+	beforeTruncate func() error // called before a cut changes anything
+	duplicateOf    func(batch.Header) error
 }
 
 type fakeBatch struct {
@@ -79,16 +79,16 @@ func (l *fakeLog) Read(offset int64, _ int, upTo int64, _ bool) (persistence.Chu
 }
 
 func (l *fakeLog) Truncate(offset int64) (persistence.Cut, error) {
-	if l.beforeCut != nil {
-		if err := l.beforeCut(); err != nil {
+	if l.beforeTruncate != nil {
+		if err := l.beforeTruncate(); err != nil {
 			return persistence.Cut{}, err
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	cut := persistence.Cut{From: l.end, To: l.end}
+	truncation := persistence.Cut{From: l.end, To: l.end}
 	if offset >= l.end {
-		return cut, nil
+		return truncation, nil
 	}
 	kept := l.batches[:0]
 	end := offset
@@ -98,12 +98,12 @@ func (l *fakeLog) Truncate(offset int64) (persistence.Cut, error) {
 			continue
 		}
 		end = min(end, b.h.BaseOffset)
-		cut.Records += int64(b.h.Records)
-		cut.Bytes += int64(len(b.b))
+		truncation.Records += int64(b.h.Records)
+		truncation.Bytes += int64(len(b.b))
 	}
 	l.batches, l.end, l.start, l.synced = kept, end, min(l.start, end), min(l.synced, end)
-	cut.From = end
-	return cut, nil
+	truncation.From = end
+	return truncation, nil
 }
 
 func (l *fakeLog) PlanCut(offset int64) (persistence.Cut, error) {
@@ -121,16 +121,16 @@ func (l *fakeLog) PlanCut(offset int64) (persistence.Cut, error) {
 }
 
 func (l *fakeLog) RestartAt(offset int64) (persistence.Cut, error) {
-	if l.beforeCut != nil {
-		if err := l.beforeCut(); err != nil {
+	if l.beforeTruncate != nil {
+		if err := l.beforeTruncate(); err != nil {
 			return persistence.Cut{}, err
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	cut := persistence.Cut{From: offset, To: l.end, Records: int64(len(l.batches))}
+	truncation := persistence.Cut{From: offset, To: l.end, Records: int64(len(l.batches))}
 	l.batches, l.start, l.end, l.synced = nil, offset, offset, offset
-	return cut, nil
+	return truncation, nil
 }
 
 func (l *fakeLog) Roll() error { return nil }

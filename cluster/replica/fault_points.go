@@ -23,7 +23,7 @@ func pointScope(tp messages.TopicPartition) string {
 	}
 }
 
-// reached names a fault point within an operation, like
+// faultPoint names a fault point within an operation, like
 // "journal.data.Mode(sealed).checkpointed". place is one of
 //
 //	before         decided, nothing done
@@ -33,7 +33,7 @@ func pointScope(tp messages.TopicPartition) string {
 //	written        the log has the bytes, or the new log start
 //	repeated       a cut that an earlier process left is about to be repeated
 //	after          durable, and neither published nor answered
-func (d *direct) reached(op journal.Operation, place string) {
+func (d *directOrderer) faultPoint(op journal.Operation, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("journal." + d.scope + "." + pointOf(op) + "." + place)
 	}
@@ -50,9 +50,9 @@ func pointOf(op journal.Operation) string {
 	return op.Kind.String()
 }
 
-// reachedReplica names a fault point in what a new image does to a replica:
+// replicaFaultPoint names a fault point in what a new image does to a replica:
 // before or after its log is opened, created or deleted.
-func reachedReplica(tp messages.TopicPartition, effect, place string) {
+func replicaFaultPoint(tp messages.TopicPartition, effect, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("replica." + pointScope(tp) + "." + effect + "." + place)
 	}

@@ -16,16 +16,16 @@ import (
 // claimWork is what the opening goroutine hands to the claiming one. The lock of
 // Replicas guards it.
 type claimWork struct {
-	img    *metadata.Image
-	last   *metadata.Image // the newest that was handed over
-	topics map[string]struct{}
-	retry  map[string]struct{} // topics with claims that came to nothing
-	timed  bool                // a timer will have them tried again
-	greet  bool                // a subscriber came
-	wake   chan struct{}       // capacity 1
+	img            *metadata.Image
+	last           *metadata.Image // the newest that was handed over
+	topics         map[string]struct{}
+	retry          map[string]struct{} // topics with claims that came to nothing
+	retryScheduled bool                // a timer will have them tried again
+	notify         bool                // a subscriber came
+	wake           chan struct{}       // capacity 1
 }
 
-func (w *claimWork) pokeLocked() {
+func (w *claimWork) wakeLocked() {
 	select {
 	case w.wake <- struct{}{}:
 	default:
@@ -43,20 +43,20 @@ func (rs *Replicas) handOver(img *metadata.Image, topics map[string]struct{}) {
 		maps.Copy(w.topics, topics)
 		if !rs.closed {
 			rs.opened = img.Offset()
-			rs.movedLocked()
+			rs.signalProgressLocked()
 		}
 	}
-	w.greet = true
-	w.pokeLocked()
+	w.notify = true
+	w.wakeLocked()
 }
 
-func (rs *Replicas) movedLocked() {
-	close(rs.moved)
-	rs.moved = make(chan struct{})
+func (rs *Replicas) signalProgressLocked() {
+	close(rs.progressed)
+	rs.progressed = make(chan struct{})
 }
 
-// claim claims what images say that this node leads, then tells subscribers.
-func (rs *Replicas) claim(ctx context.Context) {
+// claimLoop claims what images say that this node leads, then tells subscribers.
+func (rs *Replicas) claimLoop(ctx context.Context) {
 	var applied *metadata.Image
 	for {
 		select {
@@ -66,8 +66,8 @@ func (rs *Replicas) claim(ctx context.Context) {
 		}
 		rs.work.Lock()
 		w := &rs.claims
-		img, topics, greet := w.img, w.topics, w.greet
-		w.img, w.topics, w.greet = nil, make(map[string]struct{}), false
+		img, topics, notify := w.img, w.topics, w.notify
+		w.img, w.topics, w.notify = nil, make(map[string]struct{}), false
 		rs.work.Unlock()
 		if img != nil {
 			rs.claimTopics(ctx, img, topics)
@@ -76,8 +76,8 @@ func (rs *Replicas) claim(ctx context.Context) {
 			}
 			applied = img
 		}
-		if greet {
-			rs.tell(applied, topics, img != nil)
+		if notify {
+			rs.notifySubscribers(applied, topics, img != nil)
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 	inParallel(at, len(todo), func(i int) {
 		c := todo[i]
 		if ctx.Err() == nil {
-			unready[i] = !c.r.order.inOrder()
+			unready[i] = !c.r.order.ready()
 			again[i] = !rs.lead(ctx, c.r, c.want, c.none)
 		}
 	})
@@ -131,7 +131,7 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 	}
 	rs.claimLater(retry)
 	for i, c := range todo { // what it waited for may have come before it was in the list
-		if again[i] && unready[i] && c.r.order.inOrder() {
+		if again[i] && unready[i] && c.r.order.ready() {
 			rs.claimNow(c.r.key.TopicID)
 		}
 	}
@@ -144,14 +144,14 @@ func (rs *Replicas) claimLater(topics map[string]struct{}) {
 	defer rs.work.Unlock()
 	w := &rs.claims
 	maps.Copy(w.retry, topics)
-	if w.timed {
+	if w.retryScheduled {
 		return
 	}
-	w.timed = true
+	w.retryScheduled = true
 	rs.opts.Clock.AfterFunc(rs.opts.ClaimRetry, func() {
 		rs.work.Lock()
 		defer rs.work.Unlock()
-		w.timed = false
+		w.retryScheduled = false
 		rs.claimNowLocked(w.retry)
 	})
 }
@@ -190,14 +190,14 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 	}
 	maps.Copy(w.topics, topics)
 	maps.DeleteFunc(w.retry, func(topic string, _ struct{}) bool { _, ok := topics[topic]; return ok })
-	w.pokeLocked()
+	w.wakeLocked()
 }
 
 // lead claims a partition under the image's epoch. It reports false if that has
 // to be tried again. A topic that is in no mirror has no actor that would open
 // it: a crash between STOPPED and the end of its mirror may have left it sealed.
 func (rs *Replicas) lead(ctx context.Context, r *Replica, want metadata.Partition, open bool) bool {
-	if !r.order.reaches() {
+	if !r.order.connected() {
 		return false // the shard has said so, once for all its partitions
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, rs.opts.ClaimTimeout, messages.ErrTimedOut)
@@ -231,18 +231,18 @@ func (rs *Replicas) lead(ctx context.Context, r *Replica, want metadata.Partitio
 	return true
 }
 
-// tell announces an applied image to waiters and subscribers.
-func (rs *Replicas) tell(img *metadata.Image, topics map[string]struct{}, isNew bool) {
+// notifySubscribers announces an applied image to waiters and subscribers.
+func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]struct{}, isNew bool) {
 	if img == nil {
 		return
 	}
 	rs.work.Lock()
-	subs := append([]*replicaSub(nil), rs.subs...)
+	subs := append([]*subscriber(nil), rs.subs...)
 	rs.work.Unlock()
 	for _, s := range subs {
 		switch {
-		case !s.greeted:
-			s.greeted = true
+		case !s.initialized:
+			s.initialized = true
 			s.f(AppliedImage{Image: img})
 		case isNew:
 			s.f(AppliedImage{Image: img, Topics: topics})
@@ -252,18 +252,18 @@ func (rs *Replicas) tell(img *metadata.Image, topics map[string]struct{}, isNew 
 	defer rs.work.Unlock()
 	if isNew && !rs.closed {
 		rs.done = img.Offset()
-		rs.movedLocked()
+		rs.signalProgressLocked()
 	}
 }
 
 // Leads reports whether this node has claimed the partition and still holds it, as
 // far as it can know: not while nothing has come back from the journal for long.
-func (r *Replica) Leads() bool { return r.tenure.Load()&1 == 1 && r.order.reaches() }
+func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
 
 // Tenure is odd while this node leads and grows with each change of that: who sees
 // the number that he began under knows that nobody else led in between. Watchers are
 // told of changes. It takes no lock.
-func (r *Replica) Tenure() uint64 { return r.tenure.Load() }
+func (r *Replica) Tenure() uint64 { return r.leadership.Load() }
 
 // Claim takes the partition for this node under a leader epoch; what is still
 // proposed under an older generation fails from here on. An epoch below the
@@ -275,7 +275,7 @@ func (r *Replica) Claim(ctx context.Context, epoch int32) error {
 	before := r.resigned.Load()
 	r.mu.Lock()
 	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: epoch, Node: r.node})
-	if err == nil && !r.takeOver(before) {
+	if err == nil && !r.completeClaim(before) {
 		err = fmt.Errorf("claim %s: another node leads by now: %w", r.tp, messages.ErrNotLeader)
 	}
 	r.mu.Unlock()
@@ -289,17 +289,17 @@ func (r *Replica) resign() {
 	r.pubMu.Lock()
 	r.resigned.Add(1)
 	r.claimed.Store(false)
-	if r.tenure.Load()&1 == 1 {
-		r.tenure.Add(1)
+	if r.leadership.Load()&1 == 1 {
+		r.leadership.Add(1)
 	}
 	r.pubMu.Unlock()
 	r.order.abort(fmt.Errorf("%s is led by another node: %w", r.tp, messages.ErrNotLeader))
 	r.notify()
 }
 
-// takeOver is the end of a claim that began after so many resignations; false if there
+// completeClaim is the end of a claim that began after so many resignations; false if there
 // was another one since.
-func (r *Replica) takeOver(resigned uint64) bool {
+func (r *Replica) completeClaim(resigned uint64) bool {
 	r.pubMu.Lock()
 	ok := r.resigned.Load() == resigned
 	if ok {

@@ -16,25 +16,25 @@ import (
 // another tenure, also when no image that named the other came by; a bump of its own
 // epoch doesn't change it, an isolation does.
 func TestTenure(t *testing.T) {
-	s := newSeveral(t, 1, 2)
+	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
 	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
-	require.Eventually(t, func() bool { return !two.order.(*streamed).isBehind() }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() }, 20*time.Second, time.Millisecond)
 	require.Equal(t, uint64(1), one.Tenure())
 	require.Equal(t, uint64(0), two.Tenure())
 	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // a bump
 	require.Equal(t, uint64(1), one.Tenure())
 
-	told := make(chan uint64, 100)
-	defer one.Watch(func() { told <- one.Tenure() })()
+	reported := make(chan uint64, 100)
+	defer one.Watch(func() { reported <- one.Tenure() })()
 	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // node 1 sees no image of it
 	require.Eventually(t, func() bool { return !one.Leads() }, 20*time.Second, time.Millisecond)
 	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
 	require.True(t, one.Leads())
 	require.Equal(t, uint64(3), one.Tenure())
 	require.Eventually(t, func() bool { return !two.Leads() }, 20*time.Second, time.Millisecond)
-	for seen := uint64(0); seen != 3; seen = <-told {
+	for seen := uint64(0); seen != 3; seen = <-reported {
 		require.LessOrEqual(t, seen, uint64(3))
 	}
 	for _, st := range s.streams {
@@ -51,7 +51,7 @@ func TestTenure(t *testing.T) {
 // the journal, ends the tenure of a replica that is looked at then. It leads again
 // afterwards, although nothing happens to it.
 func TestTenureAfterLateBeat(t *testing.T) {
-	s := (&several{t: t, quiet: true}).begin(1, 2)
+	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
 	one := s.nodes[1].get("t")
 	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
@@ -81,7 +81,7 @@ func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied,
 // for as long as a claim may take, and nothing was opened or applied meanwhile.) A claim
 // that comes after the resignation counts.
 func TestResignDuringClaim(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	ctx := t.Context()
 	require.NoError(t, g.r.Claim(ctx, 11))
 	require.True(t, g.r.Leads())
@@ -110,13 +110,13 @@ func TestResignDuringClaim(t *testing.T) {
 // TestResignBeforeAClaimEnds: a claim that waits for its turn when the node resigns came
 // before that.
 func TestResignBeforeAClaimEnds(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	require.NoError(t, g.r.Claim(t.Context(), 11))
 	before := g.r.resigned.Load()
 	g.r.resign()
-	require.False(t, g.r.takeOver(before))
+	require.False(t, g.r.completeClaim(before))
 	require.False(t, g.r.Leads())
-	require.True(t, g.r.takeOver(g.r.resigned.Load()))
+	require.True(t, g.r.completeClaim(g.r.resigned.Load()))
 	require.True(t, g.r.Leads())
 }
 
@@ -124,7 +124,7 @@ func TestResignBeforeAClaimEnds(t *testing.T) {
 // didn't reach it, claims it when its first beat comes back: neither the next beat nor
 // the next try of the claim is waited for.
 func TestLeadsAtTheReturnOfABeat(t *testing.T) {
-	s := (&several{t: t, quiet: true}).begin(1, 2)
+	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
 	two := s.nodes[2].get("t")
 	sh := s.nodes[2].journal.shardOf(two.Key())
@@ -144,31 +144,31 @@ func TestLeadsAtTheReturnOfABeat(t *testing.T) {
 	st.Stall(false)
 	require.Eventually(t, two.Leads, 20*time.Second, time.Millisecond)
 	s.nodes[2].append("t", "a")
-	s.equal(2, "t")
+	s.awaitEqual(2, "t")
 }
 
 // TestLeadsWhenItHasCaughtUp: a node that couldn't claim a partition, as its replica had
 // missed operations, claims it when the copy is there, and not at the next try.
 func TestLeadsWhenItHasCaughtUp(t *testing.T) {
-	s := (&several{t: t, quiet: true}).begin(1, 2)
+	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
-	s.nodes[1].leads("t")
+	s.nodes[1].awaitLeader("t")
 	s.nodes[2].stop()
 	s.nodes[1].append("t", "missed")
 	st := s.streams[s.nodes[1].journal.shardOf(s.nodes[1].get("t").Key()).id]
 	_, last, err := st.Bounds(t.Context())
 	require.NoError(t, err)
 	st.Drop(last)
-	s.alone.Store(true)
+	s.noCopies.Store(true)
 	s.nodes[2].start()
 	require.NoError(t, s.nodes[2].replicas.WaitApplied(t.Context(), s.nodes[1].store.Image().Offset()))
 	two := s.nodes[2].get("t")
-	require.Eventually(t, two.order.(*streamed).isBehind, 20*time.Second, time.Millisecond)
+	require.Eventually(t, two.order.(*replicatedOrderer).isBehind, 20*time.Second, time.Millisecond)
 
-	s.lead(1, 7, 2) // and node 2 has tried to claim
+	s.moveLeader(1, 7, 2) // and node 2 has tried to claim
 	require.False(t, two.Leads())
-	s.alone.Store(false)
+	s.noCopies.Store(false)
 	require.Eventually(t, two.Leads, 90*time.Second, time.Millisecond)
 	s.nodes[2].append("t", "a")
-	s.equal(2, "t")
+	s.awaitEqual(2, "t")
 }

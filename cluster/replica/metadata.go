@@ -24,17 +24,17 @@ const metadataSegmentBytes = 64 << 20
 // several by the journal). The
 // controller claims it (under its own epochs) before it appends; the caller
 // closes it, after the metadata store.
-func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, zl *zap.Logger) (*Replica, error) {
-	return openMetadataReplica(ctx, node, logs, checkpoints, nil, zl)
+func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, logger *zap.Logger) (*Replica, error) {
+	return openMetadataReplica(ctx, node, logs, checkpoints, nil, logger)
 }
 
 // OpenMetadataReplica is that of a node of several. [Journal.StartMetadata] has it
 // follow.
-func (j *Journal) OpenMetadataReplica(ctx context.Context, logs LogStore) (*Replica, error) {
-	return openMetadataReplica(ctx, j.opts.Node, logs, j.checkpoints, j.shards[journal.MetadataShard], j.opts.Logger)
+func (rep *Journal) OpenMetadataReplica(ctx context.Context, logs LogStore) (*Replica, error) {
+	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep.shards[journal.MetadataShard], rep.opts.Logger)
 }
 
-func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, s *shardReplicas, zl *zap.Logger) (*Replica, error) {
+func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, s *shardReplicas, logger *zap.Logger) (*Replica, error) {
 	info := persistence.Info{
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
 		Key:            messages.PartitionKey{TopicID: MetadataTopicID},
@@ -44,9 +44,9 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 	if err != nil {
 		return nil, fmt.Errorf("open metadata log: %w", err)
 	}
-	r, err := OpenReplica(ReplicaOptions{
-		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true, Logger: zl.Named("metadata"),
-		shard: s, newborn: true,
+	r, err := Open(Options{
+		Key: info.Key, Partition: info.TopicPartition, Node: node, Log: log, Checkpoints: checkpoints, Admit: true, Logger: logger.Named("metadata"),
+		shard: s, startsEmpty: true,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())

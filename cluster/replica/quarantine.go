@@ -37,9 +37,9 @@ type nodeQuarantine struct {
 // in the partitions that this node led at the time.
 func (rs *Replicas) EarlyRemovals() int64 { return rs.quarantine.earlyOffsets.Load() }
 
-// keep quarantines a range of the log before the caller removes it. The range may be
+// quarantineRange quarantines a range of the log before the caller removes it. The range may be
 // empty: transaction markers that earlier entries wait for are still evaluated.
-func (d *direct) keep(r quarantine.Request) error {
+func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	if d.quarantine == nil {
 		return nil
 	}
@@ -60,7 +60,7 @@ func (d *direct) keep(r quarantine.Request) error {
 
 // pinLog checkpoints the log end. Recovery truncates a replicated log to its checkpoint,
 // which would also shorten a file that the quarantine has linked.
-func (d *direct) pinLog() error {
+func (d *directOrderer) pinLog() error {
 	if !d.replicated {
 		return nil
 	}
@@ -70,8 +70,8 @@ func (d *direct) pinLog() error {
 	return d.persist(true)
 }
 
-// keepTruncated quarantines what a Truncate or RestartAt is about to remove.
-func (d *direct) keepTruncated(op journal.Operation) error {
+// quarantineTruncated quarantines what a Truncate or RestartAt is about to remove.
+func (d *directOrderer) quarantineTruncated(op journal.Operation) error {
 	r := quarantine.Request{From: d.log.LogStart(), To: d.log.End(), Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint(op.Kind, op.Offset, op.Base)}
 	if !d.removesWholeLog(op) {
 		r.From, r.InPlace = op.Offset, true
@@ -80,7 +80,7 @@ func (d *direct) keepTruncated(op journal.Operation) error {
 	if r.Removal.Reason == messages.RemovalStopMarkers && onlyMarkersFrom(d.log, r.From) {
 		r.From = r.To
 	}
-	return d.keep(r)
+	return d.quarantineRange(r)
 }
 
 func onlyMarkersFrom(log persistence.Log, offset int64) bool {
@@ -99,38 +99,38 @@ func onlyMarkersFrom(log persistence.Log, offset int64) bool {
 	return true
 }
 
-// keepDeleted quarantines what the leader judged to be removed early by a RaiseLogStart.
+// quarantineDeleted quarantines what the leader judged to be removed early by a RaiseLogStart.
 // Removals of the same hour share an entry: some applications delete records all the time.
-func (d *direct) keepDeleted(op journal.Operation) error {
+func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 	r := quarantine.Request{Removal: messages.Removal{Reason: messages.RemovalSourceDeleted}}
 	if op.Reason != "" {
 		r = quarantine.Request{From: op.Base, To: op.Offset, Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint("hour ", op.End/time.Hour.Milliseconds())}
 	}
-	return d.keep(r)
+	return d.quarantineRange(r)
 }
 
-// keepMissedLocked quarantines what a repair is about to remove below the offset to. The
+// quarantineMissedLocked quarantines what a repair is about to remove below the offset to. The
 // operations that the replica missed are gone from the journal, so it judges for itself.
-func (s *streamed) keepMissedLocked(theirs journal.State, to int64) error {
-	d := &s.d
+func (s *replicatedOrderer) quarantineMissedLocked(peer journal.State, to int64) error {
+	d := &s.local
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
 		return nil
 	}
-	r := quarantine.Request{From: d.log.LogStart(), To: to, Scope: fmt.Sprint("repair ", d.state.Sequence, theirs.CutAt > d.state.Sequence)}
+	r := quarantine.Request{From: d.log.LogStart(), To: to, Scope: fmt.Sprint("repair ", d.state.Sequence, peer.CutAt > d.state.Sequence)}
 	switch {
-	case theirs.CutAt > d.state.Sequence:
+	case peer.CutAt > d.state.Sequence:
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
-	case d.state.Mode != messages.ModeWritable || theirs.Mode != messages.ModeWritable:
+	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
 		current, replaced := d.quarantine.Policies(d.tp.Topic)
-		r.To = min(to, theirs.LogStart)
-		r.From = d.quarantine.firstKept(d.log, r.To, theirs.LogEnd, append(replaced, current))
+		r.To = min(to, peer.LogStart)
+		r.From = d.quarantine.firstKept(d.log, r.To, peer.LogEnd, append(replaced, current))
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the log start advanced while this replica was behind"}
 	default:
 		return nil
 	}
 	d.incomplete = true
 	defer func() { d.incomplete = false }()
-	return d.keep(r)
+	return d.quarantineRange(r)
 }
 
 // firstKept returns the first offset below to that one of the policies would keep, or to.
@@ -146,9 +146,9 @@ func (q *nodeQuarantine) firstKept(log persistence.Log, to, sourceEnd int64, pol
 	return first
 }
 
-// keepUncompacted quarantines the log below to before the cleaner rewrites it, if the
+// quarantineUncompacted quarantines the log below to before the cleaner rewrites it, if the
 // source switched the topic to compaction recently.
-func (r *Replica) keepUncompacted(to int64) error {
+func (r *Replica) quarantineUncompacted(to int64) error {
 	if r.quarantine == nil {
 		return nil
 	}
@@ -157,8 +157,8 @@ func (r *Replica) keepUncompacted(to int64) error {
 	if !current.Compacts || len(replaced) == 0 {
 		return nil
 	}
-	return r.whileUnchanged(func(d *direct) error {
-		return d.keep(quarantine.Request{
+	return r.whileUnchanged(func(d *directOrderer) error {
+		return d.quarantineRange(quarantine.Request{
 			From: r.quarantine.firstKept(r.log, to, messages.NoOffset, replaced), To: to, Scope: "compaction",
 			Removal: messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "the source enabled compaction; these are the records before it"},
 		})
@@ -167,16 +167,16 @@ func (r *Replica) keepUncompacted(to int64) error {
 
 // whileUnchanged calls f while no operation is applied to the log. It returns errBehind
 // if the log does not match the journal's state.
-func (r *Replica) whileUnchanged(f func(*direct) error) error {
-	d, ok := r.order.(*direct)
+func (r *Replica) whileUnchanged(f func(*directOrderer) error) error {
+	d, ok := r.order.(*directOrderer)
 	if ok {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 	} else {
-		s := r.order.(*streamed)
+		s := r.order.(*replicatedOrderer)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		d, ok = &s.d, s.status == inSync && s.origin != originSingleNode
+		d, ok = &s.local, s.status == inSync && s.origin != originSingleNode
 	}
 	if !ok || d.failed != nil || r.closed.Load() {
 		return errBehind
@@ -221,8 +221,8 @@ func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 	for rs.opts.Clock.Sleep(ctx, sweepInterval) == nil {
 		err := errors.Join(rs.quarantine.Sweep(), rs.quarantine.SavePolicies())
 		for key := range rs.quarantine.Undecided() {
-			if r, _, _ := rs.opening(key); r != nil {
-				if failed := r.whileUnchanged(func(d *direct) error { return d.keep(quarantine.Request{}) }); !errors.Is(failed, errBehind) {
+			if r, _, _ := rs.lookup(key); r != nil {
+				if failed := r.whileUnchanged(func(d *directOrderer) error { return d.quarantineRange(quarantine.Request{}) }); !errors.Is(failed, errBehind) {
 					err = errors.Join(err, failed)
 				}
 			}

@@ -14,9 +14,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// run opens and closes what images want, one round after the other. It never
+// reconcileLoop opens and closes what images want, one round after the other. It never
 // waits for the journal: what applies the journal waits for it.
-func (rs *Replicas) run(ctx context.Context) {
+func (rs *Replicas) reconcileLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -24,20 +24,20 @@ func (rs *Replicas) run(ctx context.Context) {
 		case <-rs.wake:
 		}
 		rs.work.Lock()
-		img, topics, broker := rs.target, rs.todo, rs.broker
-		rs.target, rs.todo, rs.broker = nil, make(map[string]struct{}), false
+		img, topics, broker := rs.target, rs.todo, rs.brokerChanged
+		rs.target, rs.todo, rs.brokerChanged = nil, make(map[string]struct{}), false
 		rs.work.Unlock()
 		if img != nil {
-			rs.round(ctx, img, topics, broker)
+			rs.reconcileImage(ctx, img, topics, broker)
 			if ctx.Err() != nil {
 				return
 			}
-			rs.before = img
+			rs.previous = img
 		}
 		rs.handOver(img, topics)
-		if j := rs.opts.Journal; j != nil && img != nil && !rs.follows {
-			rs.follows = true
-			j.startData(ctx, rs)
+		if rep := rs.opts.Journal; rep != nil && img != nil && !rs.shardsStarted {
+			rs.shardsStarted = true
+			rep.startData(ctx, rs)
 		}
 	}
 }
@@ -51,9 +51,9 @@ type task struct {
 	fresh    bool // opened in this round
 }
 
-func (rs *Replicas) round(ctx context.Context, img *metadata.Image, topics map[string]struct{}, broker bool) {
+func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, topics map[string]struct{}, broker bool) {
 	began := rs.opts.Clock.Now()
-	rs.findStrays(ctx, img)
+	rs.deleteStrays(ctx, img)
 	rs.remove(ctx, img, topics)
 	if broker {
 		for _, t := range rs.all() {
@@ -76,7 +76,7 @@ func (rs *Replicas) round(ctx context.Context, img *metadata.Image, topics map[s
 	for len(left) > 0 {
 		var now []*metadata.Topic
 		now, order = rs.nextTopics(left, order)
-		partitions += rs.part(ctx, now, node)
+		partitions += rs.reconcileTopics(ctx, now, node)
 	}
 	if partitions > 1000 {
 		rs.log.Info("replicas follow the image", zap.Int("partitions", partitions),
@@ -84,9 +84,9 @@ func (rs *Replicas) round(ctx context.Context, img *metadata.Image, topics map[s
 	}
 }
 
-// partPartitions is about how many partitions are opened before they can be found: an
+// partitionsPerGroup is about how many partitions are opened before they can be found: an
 // operation that comes for one of them holds up its shard until then.
-const partPartitions = 256
+const partitionsPerGroup = 256
 
 // nextTopics takes topics of about partPartitions partitions out of left, those first
 // that the journal waits for, then by order, of which it returns what is left.
@@ -104,7 +104,7 @@ func (rs *Replicas) nextTopics(left map[messages.TopicID]*metadata.Topic, order 
 	}
 	clear(rs.wanted)
 	rs.work.Unlock()
-	for len(order) > 0 && partitions < partPartitions {
+	for len(order) > 0 && partitions < partitionsPerGroup {
 		if t := order[0]; left[t.ID] == t {
 			take(t)
 		}
@@ -113,8 +113,8 @@ func (rs *Replicas) nextTopics(left map[messages.TopicID]*metadata.Topic, order 
 	return out, order
 }
 
-// part brings a part of a round's topics up to date and makes them visible.
-func (rs *Replicas) part(ctx context.Context, topics []*metadata.Topic, node map[string]string) (partitions int) {
+// reconcileTopics brings a part of a round's topics up to date and makes them visible.
+func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topic, node map[string]string) (partitions int) {
 	var tasks []*task
 	next := make(map[string]*topicReplicas, len(topics))
 	for _, t := range topics {
@@ -129,12 +129,12 @@ func (rs *Replicas) part(ctx context.Context, topics []*metadata.Topic, node map
 			rs.reconcile(ctx, tasks[i])
 		}
 	})
-	rs.remember(tasks)
+	rs.checkpointNew(tasks)
 	rs.publish(next, tasks)
-	rs.watch(tasks)
+	rs.attach(tasks)
 	rs.work.Lock()
 	if !rs.closed {
-		rs.movedLocked()
+		rs.signalProgressLocked()
 	}
 	rs.work.Unlock()
 	return len(tasks)
@@ -169,7 +169,7 @@ func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 	for _, k := range tasks {
 		if r := k.next.replicas[k.p]; k.fresh && r != nil {
 			g := gateFor(r, rs.latest.Topic(k.topic.Name))
-			r.force(g.close) // nobody watches it yet
+			r.forceGate(g.close) // nobody watches it yet
 			if g.admit {
 				r.SetAdmit(true)
 			}
@@ -181,32 +181,32 @@ func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 	}
 }
 
-// remember has the journal remember newborn replicas before anything is applied to them.
+// checkpointNew has the journal remember newborn replicas before anything is applied to them.
 // Those that it can't remember aren't there: after a crash nobody would know that they
 // ever had anything.
-func (rs *Replicas) remember(tasks []*task) {
+func (rs *Replicas) checkpointNew(tasks []*task) {
 	if rs.opts.Journal == nil {
 		return
 	}
-	err := rs.opts.Journal.remember(freshReplicas(tasks))
+	err := rs.opts.Journal.checkpointNew(freshReplicas(tasks))
 	if err == nil {
 		return
 	}
 	rs.log.Error("remember new replicas, tried again later", zap.Error(err))
 	for _, k := range tasks {
-		if r := k.next.replicas[k.p]; k.fresh && r.order.(*streamed).origin == originNewPartition {
+		if r := k.next.replicas[k.p]; k.fresh && r.order.(*replicatedOrderer).origin == originNewPartition {
 			k.next.replicas[k.p], k.next.failed[k.p], k.fresh = nil, errors.Join(err, r.Close()), false
 		}
 	}
 }
 
-// watch has the journal repair fresh replicas that may have missed something.
-func (rs *Replicas) watch(tasks []*task) {
+// attach has the journal repair fresh replicas that may have missed something.
+func (rs *Replicas) attach(tasks []*task) {
 	if rs.opts.Journal == nil {
 		return
 	}
 	for _, r := range freshReplicas(tasks) {
-		rs.opts.Journal.watched(r)
+		rs.opts.Journal.attach(r)
 	}
 }
 
@@ -225,13 +225,13 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 	r := k.next.replicas[k.p]
 	if r == nil {
 		if !slices.Contains(want.Replicas, rs.opts.Node) && want.Leader != rs.opts.Node {
-			rs.release(ctx, k, false)
+			rs.releaseUnopened(ctx, k, false)
 			return
 		}
 		var err error
 		if r, err = rs.open(ctx, k); err != nil {
 			k.next.failed[k.p] = err
-			rs.release(ctx, k, true)
+			rs.releaseUnopened(ctx, k, true)
 			rs.log.Error("open replica", zap.String(messages.FieldTopic, k.topic.Name), zap.Int32(messages.FieldPartition, k.p), zap.Error(err))
 			return
 		}
@@ -244,11 +244,11 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 	}
 }
 
-// release has the journal ask whether it must go on keeping what comes for a replica
+// releaseUnopened has the journal ask whether it must go on keeping what comes for a replica
 // that isn't open.
-func (rs *Replicas) release(ctx context.Context, k *task, ours bool) {
-	if rs.opts.Journal != nil && rs.follows {
-		rs.opts.Journal.release(ctx, k.topic.Key(k.p), ours)
+func (rs *Replicas) releaseUnopened(ctx context.Context, k *task, ours bool) {
+	if rs.opts.Journal != nil && rs.shardsStarted {
+		rs.opts.Journal.releaseUnopened(ctx, k.topic.Key(k.p), ours)
 	}
 }
 
@@ -266,19 +266,19 @@ func (rs *Replicas) reconfigure(r *Replica, k *task) {
 // name, other id or creation) is what a crash kept from being deleted.
 func (rs *Replicas) open(ctx context.Context, k *task) (*Replica, error) {
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: k.topic.Name, Partition: k.p}, Key: k.topic.Key(k.p)}
-	if err := rs.settleDisk(ctx, info); err != nil {
+	if err := rs.deleteStaleLog(ctx, info); err != nil {
 		return nil, err
 	}
-	reachedReplica(info.TopicPartition, "open", "before")
+	replicaFaultPoint(info.TopicPartition, "open", "before")
 	log, err := openOrCreate(ctx, rs.opts.Logs, info, k.settings.log)
 	if err != nil {
 		return nil, err
 	}
-	reachedReplica(info.TopicPartition, "open", "after")
-	r, err := OpenReplica(ReplicaOptions{
+	replicaFaultPoint(info.TopicPartition, "open", "after")
+	r, err := Open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: rs.opts.Node,
 		Log: log, Checkpoints: rs.opts.Checkpoints, Admit: k.topic.Desired == messages.DesiredNone, Logger: rs.log,
-		shard: rs.shardOf(info.Key), newborn: rs.newborn(k), late: rs.follows, quarantine: rs.quarantine,
+		shard: rs.shardOf(info.Key), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -293,22 +293,22 @@ func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
 	return rs.opts.Journal.shardOf(key)
 }
 
-// newborn: the partition came with this round's image, so no operation of it has
+// startsEmpty: the partition came with this round's image, so no operation of it has
 // been passed by yet.
-func (rs *Replicas) newborn(k *task) bool {
-	if rs.opts.Journal == nil || rs.before == nil {
+func (rs *Replicas) startsEmpty(k *task) bool {
+	if rs.opts.Journal == nil || rs.previous == nil {
 		return false
 	}
-	t := rs.before.Topic(k.topic.Name)
+	t := rs.previous.Topic(k.topic.Name)
 	if t != nil && t.ID == k.topic.ID && t.CreatedAt == k.topic.CreatedAt && int(k.p) < len(t.Partitions) {
 		return false
 	}
-	return rs.opts.Journal.newborn(k.topic.Key(k.p))
+	return rs.opts.Journal.startsEmpty(k.topic.Key(k.p))
 }
 
-// settleDisk deletes what the start found under the partition's name if it is
+// deleteStaleLog deletes what the start found under the partition's name if it is
 // another life of it.
-func (rs *Replicas) settleDisk(ctx context.Context, want persistence.Info) error {
+func (rs *Replicas) deleteStaleLog(ctx context.Context, want persistence.Info) error {
 	tp := want.TopicPartition
 	rs.diskMu.Lock()
 	have, ok := rs.disk[tp]
@@ -316,17 +316,17 @@ func (rs *Replicas) settleDisk(ctx context.Context, want persistence.Info) error
 	if !ok {
 		return nil
 	}
-	if rs.otherLife(have.Key, want.Key) {
+	if rs.otherIncarnation(have.Key, want.Key) {
 		rs.log.Warn("delete a log of another life of its topic", zap.Stringer("log", tp), zap.Stringer("old", have.Key), zap.Stringer("new", want.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
 			return fmt.Errorf("delete log of another life: %w", err)
 		}
 	}
-	rs.offDisk(tp)
+	rs.forgetOnDisk(tp)
 	return nil
 }
 
-func (rs *Replicas) offDisk(tp messages.TopicPartition) {
+func (rs *Replicas) forgetOnDisk(tp messages.TopicPartition) {
 	rs.diskMu.Lock()
 	defer rs.diskMu.Unlock()
 	delete(rs.disk, tp)
@@ -340,12 +340,12 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 	return log, err
 }
 
-// otherLife reports whether a folder is another life of the partition. One that
+// otherIncarnation reports whether a folder is another life of the partition. One that
 // doesn't know its topic (its creation never became durable) is this life if
 // the checkpoint file has it, for a claim is durable before any append. With a
 // journal that goes for one that doesn't know its creation too: a topic comes again
 // with the same id, and a log without a checkpoint is copied anyway.
-func (rs *Replicas) otherLife(have, want messages.PartitionKey) bool {
+func (rs *Replicas) otherIncarnation(have, want messages.PartitionKey) bool {
 	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Journal != nil {
 		return !rs.opts.Checkpoints.Known(want)
 	}
@@ -354,7 +354,7 @@ func (rs *Replicas) otherLife(have, want messages.PartitionKey) bool {
 
 // remove closes and deletes the replicas of topics that are gone, or came again.
 func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[string]struct{}) {
-	var gone []goneReplica
+	var gone []deletedReplica
 	rs.mu.Lock()
 	for name := range topics {
 		have, now := rs.byName[name], img.Topic(name)
@@ -368,7 +368,7 @@ func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[
 		for p, r := range have.replicas {
 			if r != nil || have.failed != nil && have.failed[p] != nil {
 				tp := messages.TopicPartition{Topic: name, Partition: int32(p)}
-				gone = append(gone, goneReplica{r: r, tp: tp, key: have.topic.Key(int32(p))})
+				gone = append(gone, deletedReplica{r: r, tp: tp, key: have.topic.Key(int32(p))})
 			}
 		}
 	}
@@ -378,38 +378,38 @@ func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[
 		if g.r != nil {
 			g.r.retire()
 		}
-		reachedReplica(g.tp, "delete", "before")
+		replicaFaultPoint(g.tp, "delete", "before")
 		err := rs.opts.Logs.Delete(ctx, g.tp)
-		reachedReplica(g.tp, "delete", "deleted")
+		replicaFaultPoint(g.tp, "delete", "deleted")
 		if errors.Is(err, persistence.ErrNotFound) {
 			err = nil
 		}
-		rs.offDisk(g.tp)
+		rs.forgetOnDisk(g.tp)
 		if rs.opts.Journal != nil {
-			rs.opts.Journal.shardOf(g.key).settled(g.key)
+			rs.opts.Journal.shardOf(g.key).unpin(g.key)
 		}
 		if err = errors.Join(err, rs.opts.Checkpoints.Delete(g.key)); err != nil {
 			rs.log.Error("delete replica", zap.Stringer("replica", g.tp), zap.Error(err))
 		}
-		reachedReplica(g.tp, "delete", "after")
+		replicaFaultPoint(g.tp, "delete", "after")
 	})
 }
 
-// goneReplica is one to delete; r is nil if it could never be opened.
-type goneReplica struct {
+// deletedReplica is one to delete; r is nil if it could never be opened.
+type deletedReplica struct {
 	r   *Replica
 	tp  messages.TopicPartition
 	key messages.PartitionKey
 }
 
-// findStrays looks once, at the first image, at what is on disk, and deletes
+// deleteStrays looks once, at the first image, at what is on disk, and deletes
 // logs whose topic was deleted while this node was down. A topic created above
 // the image's offset is kept: then it is the metadata that is missing.
-func (rs *Replicas) findStrays(ctx context.Context, img *metadata.Image) {
-	if rs.strays || img.ClusterID() == "" {
+func (rs *Replicas) deleteStrays(ctx context.Context, img *metadata.Image) {
+	if rs.straysChecked || img.ClusterID() == "" {
 		return
 	}
-	rs.strays = true
+	rs.straysChecked = true
 	disk := make(map[messages.TopicPartition]persistence.Info)
 	for _, info := range rs.opts.Logs.Infos() {
 		tp := info.TopicPartition

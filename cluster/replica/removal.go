@@ -83,7 +83,7 @@ func (r *Replica) reportEarlyRemoval(op journal.Operation) {
 		return
 	}
 	r.quarantine.earlyOffsets.Add(op.Offset - op.Base)
-	r.zl.Warn("the source removed records early: DeleteRecords, shorter retention or a changed cleanup.policy",
+	r.logger.Warn("the source removed records early: DeleteRecords, shorter retention or a changed cleanup.policy",
 		zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 		zap.String("why", fmt.Sprintf("offsets %d to %d had not expired", op.Base, op.Offset-1)))
 }
@@ -93,7 +93,7 @@ func (r *Replica) reportEarlyRemoval(op journal.Operation) {
 // The caller must then remove the whole log. An unreadable log also needs a new copy.
 func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
 	// The truncation may end lower than requested: at a batch boundary, or before a gap.
-	return slices.ContainsFunc([]int64{offset, r.wholeBatches(offset)}, func(at int64) bool {
+	return slices.ContainsFunc([]int64{offset, r.batchBoundary(offset)}, func(at int64) bool {
 		depends, err := r.log.CleanerDependsOn(at)
 		return depends || err != nil
 	})
@@ -101,13 +101,13 @@ func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
 
 // cleanedTooFarLocked reports whether op is a truncation that this follower cannot apply,
 // because its cleaner is further along than the leader's. It copies a peer's log instead.
-func (s *streamed) cleanedTooFarLocked(position int64, op journal.Operation) bool {
-	if op.Kind != journal.OpTruncate || s.d.state.Node == s.shard.j.opts.Node {
+func (s *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Operation) bool {
+	if op.Kind != journal.OpTruncate || s.local.state.Node == s.shard.replicator.opts.Node {
 		return false
 	}
-	if _, verdict := journal.Decide(s.d.state, position, op); verdict != journal.Accepted {
+	if _, verdict := journal.Decide(s.local.state, position, op); verdict != journal.Accepted {
 		return false
 	}
-	depends, err := s.d.log.CleanerDependsOn(op.Offset)
+	depends, err := s.local.log.CleanerDependsOn(op.Offset)
 	return depends && err == nil // a failing disk also fails the truncation, which is then retried
 }

@@ -85,7 +85,7 @@ func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}
 	log, err := openOrCreate(t.Context(), m, info, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)
-	r, err := OpenReplica(ReplicaOptions{
+	r, err := Open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: checkpoints, Logger: zap.NewNop(),
 		quarantine: &nodeQuarantine{Store: openQuarantine(t, fs, "/data"), clock: fixedTime{}, log: zap.NewNop()},
 	})
@@ -182,13 +182,13 @@ func TestTruncationNeedsRecopyWhereTheCleanerReliedOnTheTail(t *testing.T) {
 }
 
 // mirroredOnThree returns a cluster whose mirror topic t has 40 old records and keeps them forever.
-func mirroredOnThree(t *testing.T) *several {
+func mirroredOnThree(t *testing.T) *testCluster {
 	t.Helper()
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
 	s.nodes[1].change(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
 	mirrorInto(t, s.nodes[1].get("t"), batchRange(0, 40))
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	return s
 }
 
@@ -202,10 +202,10 @@ func TestEveryReplicaQuarantines(t *testing.T) {
 			require.NoError(t, c.run(r))
 			mirrorInto(t, r, batchRange(0, 1))
 			s.nodes[2].start()
-			s.equal(1, "t")
+			s.awaitEqual(1, "t")
 			s.purgeDataShards()
 			s.nodes[3].start()
-			s.equal(1, "t")
+			s.awaitEqual(1, "t")
 			want := batchRange(c.from, c.to)
 			require.Equal(t, want, quarantined(t, s.nodes[1].quarantine))
 			require.Equal(t, want, quarantined(t, s.nodes[2].quarantine))

@@ -36,17 +36,17 @@ func TestBlankReplica(t *testing.T) {
 			cps, err := OpenCheckpoints(persistence.OSFS{}, t.TempDir(), zap.NewNop())
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = cps.Close() })
-			s := &streamed{
-				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, dirty: map[*streamed]struct{}{}}, applied: func() {}, status: missingOperations,
-				d: direct{key: testKey, log: &fakeLog{}, checkpoints: cps, state: journal.NewState(), replicated: true},
+			s := &replicatedOrderer{
+				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, dirty: map[*replicatedOrderer]struct{}{}}, applied: func() {}, status: missingOperations,
+				local: directOrderer{key: testKey, log: &fakeLog{}, checkpoints: cps, state: journal.NewState(), replicated: true},
 			}
 			if row.bytes {
-				_, err = s.d.log.Append(records(0, 3, 0), persistence.AppendOptions{})
+				_, err = s.local.log.Append(records(0, 3, 0), persistence.AppendOptions{})
 				require.NoError(t, err)
 			}
-			require.Equal(t, row.want, s.beginBlank(row.sole))
+			require.Equal(t, row.want, s.startEmpty(row.sole))
 			require.Equal(t, !row.want, s.isBehind())
-			require.Equal(t, row.bytes && !row.want, s.d.log.End() > 0)
+			require.Equal(t, row.bytes && !row.want, s.local.log.End() > 0)
 		})
 	}
 }
@@ -65,7 +65,7 @@ func TestCopierNobody(t *testing.T) {
 		return NewCopier(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
 	}
 	_, err := copier([]messages.NodeID{}).Copy(t.Context(), testKey, 0, 0)
-	require.ErrorIs(t, err, errSole)
+	require.ErrorIs(t, err, errOnlyReplica)
 	for _, nodes := range [][]messages.NodeID{nil, {2}} {
 		_, err = copier(nodes).Copy(t.Context(), testKey, 0, 0)
 		require.ErrorIs(t, err, ErrNoReplica)
@@ -76,7 +76,7 @@ func TestCopierNobody(t *testing.T) {
 }
 
 // trimAll has a node trim all streams as if the others were dead for good.
-func (n *severalNode) trimAll() {
+func (n *clusterNode) trimAll() {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.journal.Checkpoint())
 	shards := n.journal.Shards()
@@ -90,13 +90,13 @@ func (n *severalNode) trimAll() {
 		},
 		Sole: func(messages.NodeID, int32) bool { return false },
 	}
-	for id := journal.MetadataShard; id < severalShards; id++ {
+	for id := journal.MetadataShard; id < testShards; id++ {
 		require.NoError(n.s.t, n.journal.Trim(n.s.t.Context(), v, id))
 	}
 }
 
 // create writes a topic of one partition through node n; its replicas may be down.
-func (n *severalNode) create(name string, id byte, replicas ...messages.NodeID) {
+func (n *clusterNode) create(name string, id byte, replicas ...messages.NodeID) {
 	n.s.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
@@ -107,13 +107,13 @@ func (n *severalNode) create(name string, id byte, replicas ...messages.NodeID) 
 // topic was created on just these. They find a hole and nobody who has anything, but
 // nothing of the topic can be in that hole.
 func TestSeveralBlankBehindATrim(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
-	s.wait = true
+	s := newTestCluster(t, 1, 2, 3)
+	s.awaitMetadata = true
 	s.topic("t", 7, 1, 2, 3)
 	for range 20 {
 		s.nodes[1].append("t", "a")
 	}
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	s.nodes[2].stop()
 	s.nodes[3].stop()
 	for range 20 {
@@ -134,11 +134,11 @@ func TestSeveralBlankBehindATrim(t *testing.T) {
 	s.nodes[2].start()
 	s.nodes[3].start()
 	for _, name := range []string{"u", "v", "w", "x"} {
-		s.nodes[2].leads(name)
+		s.nodes[2].awaitLeader(name)
 		s.nodes[2].append(name, "first")
 		require.Eventually(t, func() bool {
 			r, err := s.nodes[3].replicas.Get(messages.TopicPartition{Topic: name})
-			return err == nil && r.order.inOrder() && r.order.State().LogEnd == 1
+			return err == nil && r.order.ready() && r.order.State().LogEnd == 1
 		}, 20*time.Second, time.Millisecond, name)
 	}
 	require.Positive(t, s.nodes[2].journal.Shard(0).Stats().Gaps, "the streams were trimmed past it")

@@ -14,12 +14,12 @@ import (
 	"kagami/messages"
 )
 
-// reread carries out what was missed and the stream still has, because the shard's
+// replayStream carries out what was missed and the stream still has, because the shard's
 // record was held for this replica. It reports whether the replica follows again;
 // without that and an error it has to be copied.
-func (s *streamed) reread(ctx context.Context) (bool, error) {
+func (s *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	s.mu.Lock()
-	from, to, ok := s.from, journal.SequenceOf(s.keptAt), s.status == missingOperations && s.pin != unpinned && !s.ended
+	from, to, ok := s.replayFrom, journal.SequenceOf(s.bufferAfter), s.status == missingOperations && s.pin != unpinned && !s.closed
 	s.mu.Unlock()
 	if !ok {
 		return false, nil
@@ -27,27 +27,27 @@ func (s *streamed) reread(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
 	defer cancel()
 	err := s.shard.Replay(ctx, from, to, func(position int64, e journal.Entry) error {
-		if e.Key != s.d.key {
+		if e.Key != s.local.key {
 			return nil
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return s.takeMissedLocked(position, e.Op)
+		return s.replayOperationLocked(position, e.Op)
 	})
-	hole := (*journal.HoleError)(nil)
+	gap := (*journal.GapError)(nil)
 	s.mu.Lock()
 	switch {
-	case errors.As(err, &hole):
+	case errors.As(err, &gap):
 		s.pin, err = unpinned, nil
 	case s.pin == unpinned: // an operation showed that the replica has to be copied
 		err = nil
 	case err != nil:
-		err = fmt.Errorf("read %s again: %w", s.d.key, err)
-	case s.ended || journal.SequenceOf(s.keptAt) > to:
-		err = fmt.Errorf("read %s again: more was dropped meanwhile", s.d.key)
+		err = fmt.Errorf("read %s again: %w", s.local.key, err)
+	case s.closed || journal.SequenceOf(s.bufferAfter) > to:
+		err = fmt.Errorf("read %s again: more was dropped meanwhile", s.local.key)
 	default:
 		s.status, s.cause = buffering, nil
-		s.replayLocked()
+		s.applyBufferLocked()
 		if s.status != inSync {
 			err = s.cause
 		}
@@ -60,91 +60,91 @@ func (s *streamed) reread(ctx context.Context) (bool, error) {
 	return following, err
 }
 
-func (s *streamed) takeMissedLocked(position int64, op journal.Operation) error {
+func (s *replicatedOrderer) replayOperationLocked(position int64, op journal.Operation) error {
 	switch {
-	case s.ended:
+	case s.closed:
 		return cluster.ErrClosed
 	case s.status != missingOperations || s.pin == unpinned:
-		return fmt.Errorf("read %s again: it isn't needed any more", s.d.key)
-	case position <= s.d.state.Sequence || position > s.keptAt:
+		return fmt.Errorf("read %s again: it isn't needed any more", s.local.key)
+	case position <= s.local.state.Sequence || position > s.bufferAfter:
 		return nil
 	}
 	s.status = inSync
-	_, err := s.carryOutLocked(position, op)
+	_, err := s.executeLocked(position, op)
 	failed := s.status != inSync
 	s.status = missingOperations
-	if s.from = journal.SequenceOf(position + 1); failed && err != nil {
-		s.from = journal.SequenceOf(position)
+	if s.replayFrom = journal.SequenceOf(position + 1); failed && err != nil {
+		s.replayFrom = journal.SequenceOf(position)
 		return err
 	}
 	return nil
 }
 
-// spareRounds is for how many checkpoint rounds a shard's record is held for a replica
+// pinnedRoundsMin is for how many checkpoint rounds a shard's record is held for a replica
 // before it is asked whether another one is as good.
-const spareRounds = 12
+const pinnedRoundsMin = 12
 
-// findSpare finds out whether another replica has what this one can't carry out. Then
+// releasePinIfCopyable finds out whether another replica has what this one can't carry out. Then
 // that costs this partition a copy, and its shard nothing any more.
-func (s *streamed) findSpare(ctx context.Context, from copier) {
+func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, from copier) {
 	s.mu.Lock()
-	due, at := s.holdsLocked() && s.waited >= spareRounds && !s.ended, s.keptAt
+	due, at := s.pinsRecordLocked() && s.pinnedRounds >= pinnedRoundsMin && !s.closed, s.bufferAfter
 	s.mu.Unlock()
 	if !due {
 		return
 	}
-	_, err := from.Copy(ctx, s.d.key, s.d.log.End(), journal.SequenceOf(at))
+	_, err := from.Copy(ctx, s.local.key, s.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
 		s.shard.log.Error("the only replica in order can't be written: the journal keeps what comes until its disk is good again",
-			zap.Stringer("replica", s.d.key), zap.NamedError("no other", err))
+			zap.Stringer("replica", s.local.key), zap.NamedError("no other", err))
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.holdsLocked() && s.keptAt == at {
+	if s.pinsRecordLocked() && s.bufferAfter == at {
 		s.pin = releasable
-		s.markLocked()
+		s.markDirtyLocked()
 	}
 }
 
-// owe notes a replica that couldn't be opened: the shard's record stays where it is until
+// pinUnopened notes a replica that couldn't be opened: the shard's record stays where it is until
 // it is, or another one is as good.
-func (s *shardReplicas) owe(key messages.PartitionKey) {
+func (s *shardReplicas) pinUnopened(key messages.PartitionKey) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
-	if s.owed == nil {
-		s.owed = make(map[messages.PartitionKey]struct{})
+	if s.unopened == nil {
+		s.unopened = make(map[messages.PartitionKey]struct{})
 	}
-	s.owed[key] = struct{}{}
+	s.unopened[key] = struct{}{}
 }
 
-// owes reports whether the record is held for a replica, and from where on the stream has
+// pinnedFor reports whether the record is held for a replica, and from where on the stream has
 // what it misses.
-func (s *shardReplicas) owes(key messages.PartitionKey) (from uint64, ok bool) {
+func (s *shardReplicas) pinnedFor(key messages.PartitionKey) (from uint64, ok bool) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
-	_, ok = s.owed[key]
-	return s.needs(), ok
+	_, ok = s.unopened[key]
+	return s.firstNeeded(), ok
 }
 
-// settled ends that the record is held for a replica.
-func (s *shardReplicas) settled(keys ...messages.PartitionKey) {
+// unpin ends that the record is held for a replica.
+func (s *shardReplicas) unpin(keys ...messages.PartitionKey) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
 	for _, key := range keys {
-		delete(s.owed, key)
+		delete(s.unopened, key)
 	}
 }
 
-func (s *shardReplicas) owing() []messages.PartitionKey {
+func (s *shardReplicas) unopenedKeys() []messages.PartitionKey {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
-	return slices.Collect(maps.Keys(s.owed))
+	return slices.Collect(maps.Keys(s.unopened))
 }
 
-// passOwed makes durable that replicas which couldn't be opened are passed by: they are
+// abandonUnopened makes durable that replicas which couldn't be opened are passed by: they are
 // copied when they can be.
-func (j *Journal) passOwed(s *shardReplicas, keys ...messages.PartitionKey) error {
+func (rep *Journal) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (j *Journal) passOwed(s *shardReplicas, keys ...messages.PartitionKey) erro
 	for _, key := range keys {
 		left[key] = struct{}{}
 	}
-	err := j.checkpoints.Rewrite(func(cp *Checkpoint) bool {
+	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
 		_, ok := left[cp.Key]
 		delete(left, cp.Key)
 		was := cp.Behind
@@ -163,26 +163,26 @@ func (j *Journal) passOwed(s *shardReplicas, keys ...messages.PartitionKey) erro
 		return fmt.Errorf("journal shard %d: %d replicas are being opened", s.id, len(left))
 	}
 	if err == nil {
-		s.settled(keys...)
+		s.unpin(keys...)
 	}
 	return err
 }
 
-// release ends that the record is held for a replica which can't be opened, if it isn't
+// releaseUnopened ends that the record is held for a replica which can't be opened, if it isn't
 // this node's any more or another one is as good.
-func (j *Journal) release(ctx context.Context, key messages.PartitionKey, ours bool) {
-	s := j.shardOf(key)
-	if _, ok := s.owes(key); !ok {
+func (rep *Journal) releaseUnopened(ctx context.Context, key messages.PartitionKey, ours bool) {
+	s := rep.shardOf(key)
+	if _, ok := s.pinnedFor(key); !ok {
 		return
 	}
 	var err error
 	if ours {
-		_, err = j.opts.Copier.Copy(ctx, key, 0, s.Applied())
+		_, err = rep.opts.Copier.Copy(ctx, key, 0, s.Applied())
 	}
 	if err == nil {
-		err = j.passOwed(s, key)
+		err = rep.abandonUnopened(s, key)
 	}
 	if err != nil && ctx.Err() == nil {
-		j.log.Error("the only replica in order can't be opened: the journal keeps what comes for it", zap.Stringer("replica", key), zap.Error(err))
+		rep.log.Error("the only replica in order can't be opened: the journal keeps what comes for it", zap.Stringer("replica", key), zap.Error(err))
 	}
 }

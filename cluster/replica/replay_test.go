@@ -55,22 +55,22 @@ func (l *brokenLog) Flush() error {
 }
 
 // crash ends the node so that its folder is what it was when it was called.
-func (n *severalNode) crash() {
+func (n *clusterNode) crash() {
 	n.s.t.Helper()
 	was := n.s.t.TempDir()
-	require.NoError(n.s.t, os.CopyFS(was, os.DirFS(n.folder)))
+	require.NoError(n.s.t, os.CopyFS(was, os.DirFS(n.dir)))
 	n.stop()
-	n.folder = was
+	n.dir = was
 }
 
 // needs is what a node needs of a topic's shard.
-func (n *severalNode) needs(id byte) uint64 {
+func (n *clusterNode) needs(id byte) uint64 {
 	key := messages.PartitionKey{TopicID: messages.TopicID{id}}
-	return n.journal.shardOf(key).needs()
+	return n.journal.shardOf(key).firstNeeded()
 }
 
-// goesOn waits until the journal's shards have some more messages, and makes checkpoints.
-func (n *severalNode) goesOn() {
+// advanceAndCheckpoint waits until the journal's shards have some more messages, and makes checkpoints.
+func (n *clusterNode) advanceAndCheckpoint() {
 	n.s.t.Helper()
 	for id, s := range n.journal.shards {
 		at := s.Applied()
@@ -79,7 +79,7 @@ func (n *severalNode) goesOn() {
 	require.NoError(n.s.t, n.journal.Checkpoint())
 }
 
-func (n *severalNode) leads(topic string) {
+func (n *clusterNode) awaitLeader(topic string) {
 	n.s.t.Helper()
 	require.Eventually(n.s.t, func() bool {
 		r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
@@ -91,13 +91,13 @@ func (n *severalNode) leads(topic string) {
 // and not made a checkpoint of, is nowhere but in the stream. When its log can't be opened
 // after a crash the stream has to keep that, and the log gets it when it can be.
 func TestSeveralOnlyReplicaUnopened(t *testing.T) {
-	s := newSeveral(t, 1, 2)
-	s.wait = true
+	s := newTestCluster(t, 1, 2)
+	s.awaitMetadata = true
 	n := s.nodes[1]
 	s.topic("t", 7, 1)
-	n.leads("t")
+	n.awaitLeader("t")
 	n.append("t", "checkpointed")
-	n.goesOn()
+	n.advanceAndCheckpoint()
 	n.append("t", "acknowledged")
 	n.append("t", "and that")
 	want := n.bytes("t")
@@ -108,39 +108,39 @@ func TestSeveralOnlyReplicaUnopened(t *testing.T) {
 	n.start()
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
 	before := n.needs(7)
-	n.goesOn()
-	require.True(t, n.replicas.retry(), "it isn't open")
-	n.goesOn()
+	n.advanceAndCheckpoint()
+	require.True(t, n.replicas.retryUnopened(), "it isn't open")
+	n.advanceAndCheckpoint()
 	require.Equal(t, before, n.needs(7), "the stream must keep what is nowhere else")
-	require.True(t, NewBehindSet(n.journal.Behind(), severalShards).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
+	require.True(t, NewBehindSet(n.journal.Behind(), testShards).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
 		"nobody may take it for one in order")
 
 	n.broken.unopened.Store(nil)
-	n.replicas.retry()
-	n.leads("t")
+	n.replicas.retryUnopened()
+	n.awaitLeader("t")
 	require.Equal(t, want, n.bytes("t"))
 	n.append("t", "more")
-	n.goesOn()
+	n.advanceAndCheckpoint()
 	require.Greater(t, n.needs(7), before)
 	n.stop()
 	n.start()
-	n.leads("t")
+	n.awaitLeader("t")
 	require.EqualValues(t, 4, n.get("t").State().End)
 }
 
 // TestSeveralSpareReplicaUnopened: one that isn't the only one costs a copy of itself, and
 // its shard nothing.
 func TestSeveralSpareReplicaUnopened(t *testing.T) {
-	s := newSeveral(t, 1, 2)
-	s.wait = true
+	s := newTestCluster(t, 1, 2)
+	s.awaitMetadata = true
 	n := s.nodes[1]
 	s.topic("t", 7, 2, 1)
-	s.nodes[2].leads("t")
+	s.nodes[2].awaitLeader("t")
 	s.nodes[2].append("t", "checkpointed")
-	s.equal(2, "t")
-	n.goesOn()
+	s.awaitEqual(2, "t")
+	n.advanceAndCheckpoint()
 	s.nodes[2].append("t", "not checkpointed")
-	s.equal(2, "t")
+	s.awaitEqual(2, "t")
 
 	n.crash()
 	name := "t"
@@ -148,52 +148,52 @@ func TestSeveralSpareReplicaUnopened(t *testing.T) {
 	n.start()
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
 	before := n.needs(7)
-	n.replicas.retry()
+	n.replicas.retryUnopened()
 	require.Eventually(t, func() bool {
-		n.goesOn()
+		n.advanceAndCheckpoint()
 		return n.needs(7) > before
 	}, 20*time.Second, time.Millisecond)
 
 	n.broken.unopened.Store(nil)
-	n.replicas.retry()
-	s.equal(2, "t")
+	n.replicas.retryUnopened()
+	s.awaitEqual(2, "t")
 }
 
 // TestSeveralLogUnsynced: a log that can't be synced costs its partition, not its shard.
 func TestSeveralLogUnsynced(t *testing.T) {
-	s := newSeveral(t, 1, 2)
+	s := newTestCluster(t, 1, 2)
 	n := s.nodes[1]
 	s.topic("t", 7, 1, 2)
 	s.topic("only", 8, 1)
-	n.leads("t")
-	n.leads("only")
+	n.awaitLeader("t")
+	n.awaitLeader("only")
 	n.append("t", "a")
 	n.append("only", "a")
-	s.equal(1, "t")
-	n.goesOn()
+	s.awaitEqual(1, "t")
+	n.advanceAndCheckpoint()
 
 	for id, name := range map[byte]string{7: "t", 8: "only"} {
 		before := n.needs(id)
 		n.broken.unsynced.Store(&name)
 		n.append(name, "b")
-		n.goesOn()
-		require.False(t, n.get(name).order.inOrder(), name)
+		n.advanceAndCheckpoint()
+		require.False(t, n.get(name).order.ready(), name)
 		if name == "t" {
 			require.Equal(t, before, n.needs(id), "it may be well again soon")
 			require.Eventually(t, func() bool {
-				n.goesOn()
+				n.advanceAndCheckpoint()
 				return n.needs(id) > before
 			}, 30*time.Second, time.Millisecond, "the other replica is as good")
 		} else {
-			for range spareRounds + 3 {
-				n.goesOn()
+			for range pinnedRoundsMin + 3 {
+				n.advanceAndCheckpoint()
 			}
 			require.Equal(t, before, n.needs(id), "there is no other one")
 		}
 		n.broken.unsynced.Store(nil)
-		require.Eventually(t, n.get(name).order.inOrder, 20*time.Second, time.Millisecond, name)
-		n.goesOn()
+		require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond, name)
+		n.advanceAndCheckpoint()
 		require.Greater(t, n.needs(id), before)
 	}
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 }

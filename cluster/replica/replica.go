@@ -31,12 +31,12 @@ import (
 type Replica struct {
 	suspensions atomic.Int32 // see SuspendCleanup
 
-	key  messages.PartitionKey
-	tp   messages.TopicPartition
-	node messages.NodeID
-	log  persistence.Log
-	cps  *Checkpoints
-	zl   *zap.Logger
+	key         messages.PartitionKey
+	tp          messages.TopicPartition
+	node        messages.NodeID
+	log         persistence.Log
+	checkpoints *Checkpoints
+	logger      *zap.Logger
 
 	quarantine *nodeQuarantine // nil: removed records are not kept
 
@@ -47,7 +47,7 @@ type Replica struct {
 	claimed    atomic.Bool   // by this process; what a checkpoint says is history. Written under pubMu
 	resigned   atomic.Uint64 // so many times; written under pubMu
 	closed     atomic.Bool
-	tenure     atomic.Uint64 // see Tenure; written under pubMu
+	leadership atomic.Uint64 // see Tenure; written under pubMu
 
 	gate     atomic.Uint32
 	retained atomic.Int64 // log end at open, or when retention last looked
@@ -55,13 +55,13 @@ type Replica struct {
 	sourceStart atomic.Int64
 
 	// Counts of cuts, see cuts.go.
-	cutsAtOpen atomic.Pointer[CutCount] // nil without any
-	cutsStored atomic.Pointer[CutCount] // not yet taken over by the journal
-	hasCuts    atomic.Bool
-	cutSince   atomic.Bool // this process has cut
-	watchers   atomic.Pointer[[]*watcher]
-	watchMu    sync.Mutex // held to change watchers
-	guards     txnGuards
+	truncationsAtOpen  atomic.Pointer[TruncationCount] // nil without any
+	truncationsStored  atomic.Pointer[TruncationCount] // not yet taken over by the journal
+	hasTruncations     atomic.Bool
+	truncatedSinceOpen atomic.Bool // this process has cut
+	watchers           atomic.Pointer[[]*watcher]
+	watchMu            sync.Mutex // held to change watchers
+	guards             txnGuards
 
 	// The published state, a sequence lock: version is odd while it is written.
 	// pubMu is held to write it.
@@ -86,8 +86,8 @@ const (
 	gateForced uint32 = 2
 )
 
-// ReplicaOptions of OpenReplica; all fields are required.
-type ReplicaOptions struct {
+// Options of OpenReplica; all fields are required.
+type Options struct {
 	Key         messages.PartitionKey
 	Partition   messages.TopicPartition
 	Node        messages.NodeID // this node
@@ -98,23 +98,23 @@ type ReplicaOptions struct {
 
 	quarantine *nodeQuarantine
 
-	shard   *shardReplicas // nil: the journal is direct
-	newborn bool           // its topic was created just now: there was no operation yet
-	late    bool           // the shard is followed already: operations may have been missed
+	shard        *shardReplicas // nil: the journal is direct
+	startsEmpty  bool           // its topic was created just now: there was no operation yet
+	shardStarted bool           // the shard is followed already: operations may have been missed
 }
 
-// OpenReplica makes a replica out of a log and its checkpoint; a cut that a
+// Open makes a replica out of a log and its checkpoint; a cut that a
 // crash interrupted is finished here. Nothing can be appended before Claim.
 // [Replicas] does this for topics; the metadata log's owner does it itself.
-func OpenReplica(o ReplicaOptions) (*Replica, error) {
-	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, cps: o.Checkpoints, zl: o.Logger, quarantine: o.quarantine}
+func Open(o Options) (*Replica, error) {
+	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine}
 	if err := r.openOrder(o); err != nil {
 		return nil, fmt.Errorf("open replica %s: %w", o.Partition, err)
 	}
 	r.retained.Store(r.order.State().LogEnd)
-	if cuts := r.order.cutCount(); cuts.To > 0 {
-		r.cutsAtOpen.Store(&cuts)
-		r.hasCuts.Store(true)
+	if truncations := r.order.truncationCount(); truncations.To > 0 {
+		r.truncationsAtOpen.Store(&truncations)
+		r.hasTruncations.Store(true)
 	}
 	if o.Admit {
 		r.gate.Store(gateAdmit)
@@ -123,13 +123,13 @@ func OpenReplica(o ReplicaOptions) (*Replica, error) {
 	return r, nil
 }
 
-func (r *Replica) openOrder(o ReplicaOptions) error {
+func (r *Replica) openOrder(o Options) error {
 	if o.shard == nil {
 		d, err := openDirect(o)
 		r.order = d
 		return err
 	}
-	s, err := openStreamed(o)
+	s, err := openReplicated(o)
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (r *Replica) openOrder(o ReplicaOptions) error {
 
 // replicated: changes go through a stream that other replicas follow too.
 func (r *Replica) replicated() bool {
-	_, ok := r.order.(*streamed)
+	_, ok := r.order.(*replicatedOrderer)
 	return ok
 }
 
@@ -192,8 +192,8 @@ func (r *Replica) publish() {
 	r.logStart.Store(s.LogStart)
 	r.end.Store(s.LogEnd)
 	r.version.Add(1)
-	if leads := r.isLedHere(s); leads != (r.tenure.Load()&1 == 1) {
-		r.tenure.Add(1)
+	if leads := r.isLeader(s); leads != (r.leadership.Load()&1 == 1) {
+		r.leadership.Add(1)
 	}
 }
 
@@ -206,7 +206,7 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 	if op.Kind != journal.OpClaim && r.replicated() {
 		// The generation may be another node's by now, whose operations are its own.
 		if s := r.order.State(); s.Generation == op.Generation {
-			if err := r.ledHere(s); err != nil {
+			if err := r.checkLeader(s); err != nil {
 				return Applied{}, fmt.Errorf("%s: %w", op.Kind, err)
 			}
 		}
@@ -225,7 +225,7 @@ func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, er
 	r.mu.Lock()
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
-	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.finishedLocked() {
+	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
 		op.Generation = now // a cut that had found no room was finished first
 		done, err = r.proposeLocked(ctx, op)
 	}
@@ -258,7 +258,7 @@ func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 		return nil
 	}
 	if r.localStart && r.replicated() {
-		return r.raiseHere(offset)
+		return r.raiseLocalLogStart(offset)
 	}
 	_, err := r.change(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset})
 	return err
@@ -277,9 +277,9 @@ func (r *Replica) Roll(context.Context) error {
 	return nil
 }
 
-// raiseHere moves the log start of this node's copy alone: its snapshot covers what
+// raiseLocalLogStart moves the log start of this node's copy alone: its snapshot covers what
 // goes, another node's perhaps not yet.
-func (r *Replica) raiseHere(offset int64) error {
+func (r *Replica) raiseLocalLogStart(offset int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
@@ -331,9 +331,9 @@ func (r *Replica) SetAdmit(admit bool) {
 	})
 }
 
-// force is what a new image says about the gate. Entering force takes back
+// forceGate is what a new image says about the gate. Entering force takes back
 // every earlier admission.
-func (r *Replica) force(closed bool) {
+func (r *Replica) forceGate(closed bool) {
 	r.setGate(func(g uint32) uint32 {
 		if closed {
 			return gateForced
@@ -399,11 +399,11 @@ func (r *Replica) notify() {
 
 // Close closes the log and writes the checkpoint. It may be called twice.
 func (r *Replica) Close() error {
-	cp, dirty, err := r.shut()
+	cp, dirty, err := r.closeLog()
 	if dirty {
-		if put := r.cps.Put(false, cp); put != nil {
-			if s, ok := r.order.(*streamed); ok {
-				s.shard.j.unclean.Store(true)
+		if put := r.checkpoints.Put(false, cp); put != nil {
+			if s, ok := r.order.(*replicatedOrderer); ok {
+				s.shard.replicator.unclean.Store(true)
 			}
 			err = errors.Join(err, put)
 		}
@@ -411,19 +411,19 @@ func (r *Replica) Close() error {
 	return err
 }
 
-// shut closes the log and returns the checkpoint to write, so that Replicas can
+// closeLog closes the log and returns the checkpoint to write, so that Replicas can
 // write many at once.
-func (r *Replica) shut() (cp Checkpoint, dirty bool, err error) {
+func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 	if !r.retire() {
 		return Checkpoint{}, false, nil
 	}
 	if err := r.log.Close(); err != nil {
-		if s, ok := r.order.(*streamed); ok {
-			s.shard.held.Store(true) // its stream is applied again from the last round on
+		if s, ok := r.order.(*replicatedOrderer); ok {
+			s.shard.pinnedAtClose.Store(true) // its stream is applied again from the last round on
 		}
 		return Checkpoint{}, false, fmt.Errorf("close %s: %w", r.tp, err)
 	}
-	cp, dirty = r.order.closing()
+	cp, dirty = r.order.finalCheckpoint()
 	return cp, dirty, nil
 }
 

@@ -22,34 +22,34 @@ import (
 
 var testKey = messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3}, CreatedAt: 77, Partition: 0}
 
-// rig is a data folder with one partition, which can be opened again and again.
-type rig struct {
+// replicaFixture is a data folder with one partition, which can be opened again and again.
+type replicaFixture struct {
 	t           testing.TB
-	folder      string
+	dir         string
 	log         *fakeLog
 	checkpoints *Checkpoints
 	r           *Replica
 }
 
-func newRig(tb testing.TB) *rig {
+func newReplicaFixture(tb testing.TB) *replicaFixture {
 	tb.Helper()
-	g := &rig{t: tb, folder: tb.TempDir(), log: &fakeLog{}}
+	g := &replicaFixture{t: tb, dir: tb.TempDir(), log: &fakeLog{}}
 	g.open()
 	require.NoError(tb, g.r.Claim(tb.Context(), 5))
 	tb.Cleanup(func() { _ = g.checkpoints.Close() })
 	return g
 }
 
-func (g *rig) open() {
+func (g *replicaFixture) open() {
 	g.t.Helper()
 	require.NoError(g.t, g.tryOpen())
 }
 
-func (g *rig) tryOpen() (err error) {
-	if g.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, g.folder, zap.NewNop()); err != nil {
+func (g *replicaFixture) tryOpen() (err error) {
+	if g.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, g.dir, zap.NewNop()); err != nil {
 		return err
 	}
-	g.r, err = OpenReplica(ReplicaOptions{
+	g.r, err = Open(Options{
 		Key: testKey, Partition: messages.TopicPartition{Topic: "t"}, Node: 1,
 		Log: g.log, Checkpoints: g.checkpoints, Admit: true, Logger: zap.NewNop(),
 	})
@@ -57,13 +57,13 @@ func (g *rig) tryOpen() (err error) {
 }
 
 // kill drops the process: nothing is written any more.
-func (g *rig) kill() {
+func (g *replicaFixture) kill() {
 	g.t.Helper()
 	require.NoError(g.t, g.checkpoints.file.Close())
 	g.checkpoints.closed = true
 }
 
-func (g *rig) mode(m messages.Mode) int64 {
+func (g *replicaFixture) mode(m messages.Mode) int64 {
 	g.t.Helper()
 	offset, err := g.r.SetMode(g.t.Context(), m)
 	require.NoError(g.t, err)
@@ -84,7 +84,7 @@ func records(base int64, n int, epoch int32) []byte {
 var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
 
 func TestReplicaAppendClient(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	for i, want := range []int64{0, 3, 6} {
 		info, err := g.r.AppendClient(t.Context(), records(900, 3, 99), persistence.ClientAppend{LeaderEpoch: 5})
 		require.NoError(t, err)
@@ -111,29 +111,29 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 	dup := &persistence.DuplicateError{FirstOffset: 1, LastOffset: 2}
 	for _, tc := range []struct {
 		name    string
-		prepare func(*rig)
+		prepare func(*replicaFixture)
 		batches []byte
 		opts    persistence.ClientAppend
 		want    error
 	}{
 		{"older epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 4}, messages.ErrFencedLeaderEpoch},
 		{"newer epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 6}, messages.ErrUnknownLeaderEpoch},
-		{"gate closed", func(g *rig) { g.r.SetAdmit(false) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
-		{"sealed", func(g *rig) { g.mode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
-		{"mirroring", func(g *rig) { g.mode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
+		{"gate closed", func(g *replicaFixture) { g.r.SetAdmit(false) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
+		{"sealed", func(g *replicaFixture) { g.mode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
+		{"mirroring", func(g *replicaFixture) { g.mode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
 		{"control batch", nil, batch.AbortMarker(1, 0, 0, 0), anyEpoch, messages.ErrInvalidRequest},
 		{"offsets with holes", nil, holes, anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch first of two", nil, append(idempotent(), records(0, 1, 0)...), anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch second of two", nil, append(records(0, 1, 0), idempotent()...), anyEpoch, messages.ErrInvalidRequest},
-		{"duplicate", func(g *rig) { g.log.duplicateOf = func(batch.Header) error { return dup } }, idempotent(), anyEpoch, dup},
+		{"duplicate", func(g *replicaFixture) { g.log.duplicateOf = func(batch.Header) error { return dup } }, idempotent(), anyEpoch, dup},
 		{"no bytes", nil, nil, anyEpoch, messages.ErrInvalidRequest},
 		{"cut off", nil, records(0, 1, 0)[:60], anyEpoch, batch.ErrCorrupt},
 		{"cut off in the records", nil, records(0, 1, 0)[:64], anyEpoch, batch.ErrCorrupt},
-		{"disk fails", func(g *rig) { g.log.failAppend = persistence.ErrStorage }, records(0, 1, 0), anyEpoch, persistence.ErrStorage},
-		{"closed", func(g *rig) { require.NoError(t, g.r.Close()) }, records(0, 1, 0), anyEpoch, messages.ErrNotLeader},
+		{"disk fails", func(g *replicaFixture) { g.log.failAppend = persistence.ErrStorage }, records(0, 1, 0), anyEpoch, persistence.ErrStorage},
+		{"closed", func(g *replicaFixture) { require.NoError(t, g.r.Close()) }, records(0, 1, 0), anyEpoch, messages.ErrNotLeader},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			g := newRig(t)
+			g := newReplicaFixture(t)
 			if tc.prepare != nil {
 				tc.prepare(g)
 			}
@@ -146,7 +146,7 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 }
 
 func TestReplicaNeedsAClaim(t *testing.T) {
-	g := &rig{t: t, folder: t.TempDir(), log: &fakeLog{}}
+	g := &replicaFixture{t: t, dir: t.TempDir(), log: &fakeLog{}}
 	g.open()
 	defer g.kill()
 	_, err := g.r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
@@ -161,7 +161,7 @@ func TestReplicaNeedsAClaim(t *testing.T) {
 }
 
 func TestReplicaAppendMirror(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	g.mode(messages.ModeMirroring)
 	want := append(records(3, 2, 1), records(9, 1, 5)...) // begins and goes on with a gap
 	info, err := g.r.AppendMirror(t.Context(), 0, bytes.Clone(want))
@@ -192,7 +192,7 @@ func TestReplicaAppendMirror(t *testing.T) {
 // Epochs in a log never go back: a partition that was mirrored up to epoch 5 and
 // is led under less takes nothing of ours.
 func TestReplicaEpochsNeverGoBack(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	_, err := g.log.Append(records(0, 1, 6), persistence.AppendOptions{})
 	require.NoError(t, err)
 	g.kill()
@@ -210,7 +210,7 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 // A worker that was forgotten comes back after the partition was cut and filled
 // up again to the very offset that it had fetched at.
 func TestReplicaFencesForgottenWorkers(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	g.mode(messages.ModeMirroring)
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 1))
 	require.NoError(t, err)
@@ -227,7 +227,7 @@ func TestReplicaFencesForgottenWorkers(t *testing.T) {
 }
 
 func TestReplicaTruncate(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	for range 3 {
 		_, err := g.r.AppendClient(t.Context(), records(0, 10, 0), anyEpoch)
 		require.NoError(t, err)
@@ -235,16 +235,16 @@ func TestReplicaTruncate(t *testing.T) {
 	_, err := g.r.Truncate(t.Context(), 15, testRemoval)
 	require.ErrorIs(t, err, ErrWritable)
 	require.Equal(t, int64(30), g.mode(messages.ModeSealed))
-	cut, err := g.r.Truncate(t.Context(), 15, testRemoval)
+	truncation, err := g.r.Truncate(t.Context(), 15, testRemoval)
 	require.NoError(t, err)
-	require.Equal(t, int64(10), cut.From)
-	require.Equal(t, int64(30), cut.To)
-	require.Equal(t, int64(20), cut.Records)
+	require.Equal(t, int64(10), truncation.From)
+	require.Equal(t, int64(30), truncation.To)
+	require.Equal(t, int64(20), truncation.Records)
 	require.Equal(t, int64(10), g.r.State().End)
 	require.Equal(t, int64(10), g.mode(messages.ModeSealed), "the seal can't be above the end")
-	cut, err = g.r.Truncate(t.Context(), 10, testRemoval)
+	truncation, err = g.r.Truncate(t.Context(), 10, testRemoval)
 	require.NoError(t, err)
-	require.Zero(t, cut.Records)
+	require.Zero(t, truncation.Records)
 	_, _, err = g.r.RestartAt(t.Context(), 500, testRemoval)
 	require.NoError(t, err)
 	s := g.r.State()
@@ -255,14 +255,14 @@ func TestReplicaTruncate(t *testing.T) {
 // TestReplicaCountsCuts: what was cut in a mirror and isn't stored is known to
 // the next process, whatever else is written meanwhile, and to no other mirror.
 func TestReplicaCountsCuts(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	again := func() {
 		t.Helper()
 		g.kill()
 		g.open()
 		require.NoError(t, g.r.Claim(t.Context(), 5))
 	}
-	cut := func(to int64) persistence.Cut {
+	truncation := func(to int64) persistence.Cut {
 		t.Helper()
 		end := g.r.State().End
 		g.mode(messages.ModeMirroring)
@@ -274,18 +274,18 @@ func TestReplicaCountsCuts(t *testing.T) {
 	}
 	none := persistence.Cut{}
 	require.Zero(t, g.r.CountCuts("m", none))
-	first := cut(3)
+	first := truncation(3)
 	require.Zero(t, g.r.CountCuts("m", none), "this process has told of its own")
 	again()
 	require.Equal(t, first, g.r.CountCuts("m", none))
 	require.Zero(t, g.r.CountCuts("m", first), "stored")
-	second := cut(3)
+	second := truncation(3)
 	g.mode(messages.ModeWritable)
 	again()
 	require.Equal(t, second, g.r.CountCuts("m", first), "what is stored counts as well")
 
 	require.Zero(t, g.r.CountCuts("other", none))
-	third := cut(3)
+	third := truncation(3)
 	again()
 	require.Zero(t, g.r.CountCuts("m", first))
 	require.Equal(t, third, g.r.CountCuts("other", none))
@@ -313,7 +313,7 @@ func TestReplicaCountsCuts(t *testing.T) {
 }
 
 func TestReplicaSealIsRepeatable(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	g.mode(messages.ModeMirroring)
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 3))
 	require.NoError(t, err)
@@ -334,14 +334,14 @@ func TestReplicaSealIsRepeatable(t *testing.T) {
 }
 
 func TestReplicaGate(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	readOnly := func() bool { return g.r.State().ReadOnly }
 	require.False(t, readOnly())
-	g.r.force(true)
+	g.r.forceGate(true)
 	require.True(t, readOnly())
 	g.r.SetAdmit(true) // of an actor that hasn't seen the image
 	require.True(t, readOnly())
-	g.r.force(false)
+	g.r.forceGate(false)
 	require.True(t, readOnly(), "an admission from before doesn't count")
 	g.r.SetAdmit(true)
 	require.False(t, readOnly())
@@ -350,7 +350,7 @@ func TestReplicaGate(t *testing.T) {
 }
 
 func TestReplicaWatch(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	var calls atomic.Int32
 	cancel := g.r.Watch(func() { calls.Add(1); g.r.State() })
 	other := g.r.Watch(func() {})
@@ -380,34 +380,34 @@ func TestReplicaWatch(t *testing.T) {
 func TestReplicaCrash(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
-		crash   func(*rig)
+		crash   func(*replicaFixture)
 		wantEnd int64
 	}{
-		{"before the cut", func(g *rig) {
-			g.log.beforeCut = func() error { return errFault }
+		{"before the cut", func(g *replicaFixture) {
+			g.log.beforeTruncate = func() error { return errFault }
 			_, err := g.r.Truncate(t.Context(), 10, testRemoval)
 			require.ErrorIs(t, err, errFault)
 			_, err = g.r.AppendMirror(t.Context(), g.log.End(), records(30, 1, 1))
 			require.ErrorIs(t, err, errFault, "nothing is appended behind a cut that isn't done")
-			g.log.beforeCut = nil
+			g.log.beforeTruncate = nil
 		}, 10},
-		{"before a restart", func(g *rig) {
-			g.log.beforeCut = func() error { return errFault }
+		{"before a restart", func(g *replicaFixture) {
+			g.log.beforeTruncate = func() error { return errFault }
 			_, _, err := g.r.RestartAt(t.Context(), 1000, testRemoval)
 			require.ErrorIs(t, err, errFault)
-			g.log.beforeCut = nil
+			g.log.beforeTruncate = nil
 		}, 1000},
-		{"after the cut, refilled", func(g *rig) {
+		{"after the cut, refilled", func(g *replicaFixture) {
 			_, err := g.r.Truncate(t.Context(), 10, testRemoval)
 			require.NoError(t, err)
 			_, err = g.r.AppendMirror(t.Context(), 10, records(10, 40, 2))
 			require.NoError(t, err)
 			require.NoError(t, g.log.Flush())
 		}, 50},
-		{"unsynced tail", func(*rig) {}, 20},
+		{"unsynced tail", func(*replicaFixture) {}, 20},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			g := newRig(t)
+			g := newReplicaFixture(t)
 			g.mode(messages.ModeMirroring)
 			for i := range int64(3) {
 				_, err := g.r.AppendMirror(t.Context(), i*10, records(i*10, 10, 1))
@@ -440,7 +440,7 @@ func TestReplicaCrash(t *testing.T) {
 }
 
 func TestReplicaCleanRestartWritesNothing(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	_, err := g.r.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)
 	require.NoError(t, g.r.Close())
@@ -448,7 +448,7 @@ func TestReplicaCleanRestartWritesNothing(t *testing.T) {
 	require.NoError(t, g.checkpoints.Close())
 	g.open()
 	size := func() int64 {
-		info, err := os.Stat(filepath.Join(g.folder, CheckpointFileName))
+		info, err := os.Stat(filepath.Join(g.dir, CheckpointFileName))
 		require.NoError(t, err)
 		return info.Size()
 	}
@@ -461,7 +461,7 @@ func TestReplicaCleanRestartWritesNothing(t *testing.T) {
 }
 
 func TestReplicaStateIsConsistent(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
 	errs := make(chan error, 2)
@@ -493,7 +493,7 @@ func TestReplicaStateIsConsistent(t *testing.T) {
 }
 
 func TestReplicaRetention(t *testing.T) {
-	g := newRig(t)
+	g := newReplicaFixture(t)
 	_, err := g.r.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)
 	n, err := g.r.ApplyRetention(t.Context(), persistence.RetentionPolicy{Bytes: 0})

@@ -96,25 +96,25 @@ type Replicas struct {
 	byID   map[messages.TopicID]*topicReplicas
 	latest *metadata.Image // newest image seen; gates follow it at once
 
-	work   sync.Mutex // guards what follows
-	todo   map[string]struct{}
-	target *metadata.Image               // to be applied with todo; nil = nothing to do
-	newest *metadata.Image               // last target
-	broker bool                          // broker configs changed: all topics' configs
-	wake   chan struct{}                 // capacity 1
-	wanted map[messages.TopicID]struct{} // topics that the journal waits for
-	opened int64                         // offset of the last image whose replicas are open
-	done   int64                         // offset of the last image applied: claimed as well
-	moved  chan struct{}                 // closed and replaced when opened or done moved
-	claims claimWork                     // handed from the opening goroutine to the claiming one
-	subs   []*replicaSub
-	closed bool
+	work          sync.Mutex // guards what follows
+	todo          map[string]struct{}
+	target        *metadata.Image               // to be applied with todo; nil = nothing to do
+	newest        *metadata.Image               // last target
+	brokerChanged bool                          // broker configs changed: all topics' configs
+	wake          chan struct{}                 // capacity 1
+	wanted        map[messages.TopicID]struct{} // topics that the journal waits for
+	opened        int64                         // offset of the last image whose replicas are open
+	done          int64                         // offset of the last image applied: claimed as well
+	progressed    chan struct{}                 // closed and replaced when opened or done moved
+	claims        claimWork                     // handed from the opening goroutine to the claiming one
+	subs          []*subscriber
+	closed        bool
 
-	stop    context.CancelCauseFunc
-	running sync.WaitGroup
-	follows bool            // the journal follows; worker only
-	before  *metadata.Image // of the round before; worker only
-	strays  bool            // logs without a topic have been looked for; worker only
+	stop          context.CancelCauseFunc
+	running       sync.WaitGroup
+	shardsStarted bool            // the journal follows; worker only
+	previous      *metadata.Image // of the round before; worker only
+	straysChecked bool            // logs without a topic have been looked for; worker only
 
 	diskMu sync.Mutex
 	disk   map[messages.TopicPartition]persistence.Info // found at start, not yet opened or deleted
@@ -129,9 +129,9 @@ type topicReplicas struct {
 	failed   []error    // why an own one couldn't be opened; nil if none
 }
 
-type replicaSub struct {
-	f       func(AppliedImage)
-	greeted bool
+type subscriber struct {
+	f           func(AppliedImage)
+	initialized bool
 }
 
 // AppliedImage is an image whose changes the replicas have carried out.
@@ -151,17 +151,17 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		opts: o, log: o.Logger.Named("replicas"), stop: stop,
 		byName: make(map[string]*topicReplicas), byID: make(map[messages.TopicID]*topicReplicas),
 		todo: make(map[string]struct{}), wake: make(chan struct{}, 1), wanted: make(map[messages.TopicID]struct{}),
-		opened: messages.NoOffset, done: messages.NoOffset, moved: make(chan struct{}),
+		opened: messages.NoOffset, done: messages.NoOffset, progressed: make(chan struct{}),
 		claims: claimWork{topics: make(map[string]struct{}), retry: make(map[string]struct{}), wake: make(chan struct{}, 1)},
 	}
 	if o.Quarantine != nil {
 		rs.quarantine = &nodeQuarantine{Store: o.Quarantine, clock: o.Clock, log: rs.log}
 		rs.running.Go(func() { rs.sweepQuarantine(ctx) })
 	}
-	rs.running.Go(func() { rs.run(ctx) })
-	rs.running.Go(func() { rs.claim(ctx) })
-	rs.running.Go(func() { rs.retain(ctx) })
-	rs.running.Go(func() { rs.reopen(ctx) })
+	rs.running.Go(func() { rs.reconcileLoop(ctx) })
+	rs.running.Go(func() { rs.claimLoop(ctx) })
+	rs.running.Go(func() { rs.retentionLoop(ctx) })
+	rs.running.Go(func() { rs.recoveryLoop(ctx) })
 	return rs
 }
 
@@ -190,15 +190,15 @@ func (rs *Replicas) ByID(id messages.TopicID, partition int32) (*Replica, error)
 // none. It waits until the image knows the partition and the topic is open, which
 // comes before others then.
 func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
-	if r, _, ok := rs.opening(key); ok {
+	if r, _, ok := rs.lookup(key); ok {
 		return r, nil
 	}
 	for {
 		rs.work.Lock()
-		opened, moved, closed := rs.opened, rs.moved, rs.closed
+		opened, moved, closed := rs.opened, rs.progressed, rs.closed
 		rs.wanted[key.TopicID] = struct{}{}
 		rs.work.Unlock()
-		r, t, ok := rs.opening(key)
+		r, t, ok := rs.lookup(key)
 		switch {
 		case closed:
 			return nil, cluster.ErrClosed
@@ -215,9 +215,9 @@ func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Repl
 	}
 }
 
-// opening is the replica of a partition (nil: not on this node) if its topic is open,
+// lookup is the replica of a partition (nil: not on this node) if its topic is open,
 // and what is open under the topic's id.
-func (rs *Replicas) opening(key messages.PartitionKey) (r *Replica, t *topicReplicas, ok bool) {
+func (rs *Replicas) lookup(key messages.PartitionKey) (r *Replica, t *topicReplicas, ok bool) {
 	rs.mu.RLock()
 	defer rs.mu.RUnlock()
 	t = rs.byID[key.TopicID]
@@ -281,8 +281,8 @@ func (rs *Replicas) all() []*topicReplicas {
 // existing replicas follow before it returns: from then on no client write gets
 // into a topic that is being mirrored or paused.
 func (rs *Replicas) Apply(d metadata.Delta) {
-	for _, g := range rs.note(d.New, d.Topics) {
-		g.r.force(g.close)
+	for _, g := range rs.gateChanges(d.New, d.Topics) {
+		g.r.forceGate(g.close)
 		if g.admit {
 			g.r.SetAdmit(true)
 		}
@@ -296,11 +296,11 @@ func (rs *Replicas) Apply(d metadata.Delta) {
 		rs.todo[name] = struct{}{}
 	}
 	rs.target, rs.newest = d.New, d.New
-	rs.broker = rs.broker || d.Brokers
-	rs.pokeLocked()
+	rs.brokerChanged = rs.brokerChanged || d.Brokers
+	rs.wakeLocked()
 }
 
-func (rs *Replicas) pokeLocked() {
+func (rs *Replicas) wakeLocked() {
 	select {
 	case rs.wake <- struct{}{}:
 	default:
@@ -313,7 +313,7 @@ type gateChange struct {
 	close, admit bool
 }
 
-func (rs *Replicas) note(img *metadata.Image, topics map[string]struct{}) []gateChange {
+func (rs *Replicas) gateChanges(img *metadata.Image, topics map[string]struct{}) []gateChange {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rs.latest = img
@@ -361,7 +361,7 @@ func (rs *Replicas) WaitOpened(ctx context.Context, offset int64) error {
 func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() int64) error {
 	for {
 		rs.work.Lock()
-		at, moved, closed := progress(), rs.moved, rs.closed
+		at, moved, closed := progress(), rs.progressed, rs.closed
 		rs.work.Unlock()
 		switch {
 		case at >= offset:
@@ -382,11 +382,11 @@ func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() i
 // what the image has, claimed under its epochs. f must not block and must not
 // call WaitApplied or Close. f may still be running once when cancel returns.
 func (rs *Replicas) Subscribe(f func(AppliedImage)) (cancel func()) {
-	s := &replicaSub{f: f}
+	s := &subscriber{f: f}
 	rs.work.Lock()
 	defer rs.work.Unlock()
 	rs.subs = append(rs.subs, s)
-	rs.pokeLocked()
+	rs.wakeLocked()
 	return func() {
 		rs.work.Lock()
 		defer rs.work.Unlock()
@@ -408,8 +408,8 @@ func (rs *Replicas) Close() error {
 		return nil
 	}
 	rs.closed = true
-	close(rs.moved)
-	rs.moved = make(chan struct{})
+	close(rs.progressed)
+	rs.progressed = make(chan struct{})
 	rs.work.Unlock()
 	rs.stop(cluster.ErrClosed)
 	rs.running.Wait()
@@ -418,7 +418,7 @@ func (rs *Replicas) Close() error {
 	cps := make([]*Checkpoint, len(replicas))
 	errs := make([]error, len(replicas))
 	rs.parallel(len(replicas), func(i int) {
-		cp, dirty, err := replicas[i].shut()
+		cp, dirty, err := replicas[i].closeLog()
 		if dirty {
 			cps[i] = &cp
 		}

@@ -88,19 +88,19 @@ func (s *fakeStore) config(tp messages.TopicPartition) persistence.Config {
 	return s.configs[tp]
 }
 
-// world is a node's replicas with a metadata image that the test writes.
-type world struct {
+// replicasFixture is a node's replicas with a metadata image that the test writes.
+type replicasFixture struct {
 	t           testing.TB
-	folder      string
+	dir         string
 	store       *fakeStore
 	img         *metadata.Image
 	checkpoints *Checkpoints
 	rs          *Replicas
 }
 
-func newWorld(t *testing.T) *world {
+func newReplicasFixture(t *testing.T) *replicasFixture {
 	t.Helper()
-	w := &world{t: t, folder: t.TempDir(), store: newFakeStore(), img: metadata.EmptyImage()}
+	w := &replicasFixture{t: t, dir: t.TempDir(), store: newFakeStore(), img: metadata.EmptyImage()}
 	w.start()
 	c := wire.NewPtrClusterRecord()
 	c.ClusterID = "lBq12jYZRp-9wF3M9MPopg"
@@ -109,10 +109,10 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) start() {
+func (w *replicasFixture) start() {
 	w.t.Helper()
 	var err error
-	w.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, w.folder, zap.NewNop())
+	w.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, w.dir, zap.NewNop())
 	require.NoError(w.t, err)
 	w.rs = NewReplicas(w.t.Context(), ReplicasOptions{Node: 1, Logs: w.store, Checkpoints: w.checkpoints, Logger: zap.NewNop(), RetentionInterval: time.Hour})
 	if w.img.Offset() >= 0 {
@@ -125,14 +125,14 @@ func (w *world) start() {
 	}
 }
 
-func (w *world) stop() {
+func (w *replicasFixture) stop() {
 	w.t.Helper()
 	require.NoError(w.t, w.rs.Close())
 	require.NoError(w.t, w.checkpoints.Close())
 }
 
-// note hands a change to Apply without waiting.
-func (w *world) note(records ...metadata.Record) {
+// applyAsync hands a change to Apply without waiting.
+func (w *replicasFixture) applyAsync(records ...metadata.Record) {
 	w.t.Helper()
 	d, err := w.img.Apply(w.img.Offset()+1, records)
 	require.NoError(w.t, err)
@@ -140,13 +140,13 @@ func (w *world) note(records ...metadata.Record) {
 	w.rs.Apply(d)
 }
 
-func (w *world) apply(records ...metadata.Record) {
+func (w *replicasFixture) apply(records ...metadata.Record) {
 	w.t.Helper()
-	w.note(records...)
+	w.applyAsync(records...)
 	require.NoError(w.t, w.rs.WaitApplied(w.t.Context(), w.img.Offset()))
 }
 
-func (w *world) get(topic string, partition int32) *Replica {
+func (w *replicasFixture) get(topic string, partition int32) *Replica {
 	w.t.Helper()
 	r, err := w.rs.Get(messages.TopicPartition{Topic: topic, Partition: partition})
 	require.NoError(w.t, err)
@@ -179,7 +179,7 @@ func removeTopic(id messages.TopicID) metadata.Record {
 }
 
 func TestReplicasFollowTheImage(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	tp := messages.TopicPartition{Topic: "a", Partition: 1}
 	_, err := w.rs.Get(tp)
 	require.ErrorIs(t, err, messages.ErrUnknownTopicOrPartition)
@@ -243,13 +243,13 @@ func TestReplicasFollowTheImage(t *testing.T) {
 // TestC11ReplicasOfATopicMadeAgain: the same name, and even the same id, is a
 // new life without the old one's records.
 func TestC11ReplicasOfATopicMadeAgain(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	old := w.get("a", 0)
 	_, err := old.AppendClient(t.Context(), records(0, 5, 0), anyEpoch)
 	require.NoError(t, err)
 	id := w.img.Topic("a").ID
-	w.note(removeTopic(id))
+	w.applyAsync(removeTopic(id))
 	w.apply(topicRecords("a", 1, 1)...) // perhaps both in one round
 	r := w.get("a", 0)
 	require.NotSame(t, old, r)
@@ -270,7 +270,7 @@ func TestC11ReplicasOfATopicMadeAgain(t *testing.T) {
 }
 
 func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	before := w.img
 	w.apply(topicRecords("b", 2, 1)...)
@@ -284,7 +284,7 @@ func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
 }
 
 func TestReplicasDeleteWhatNeverOpened(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)
@@ -306,7 +306,7 @@ func TestReplicasDeleteWhatNeverOpened(t *testing.T) {
 // TestC33GateClosesWithTheImage: client writes end when mirror.name appears,
 // before any worker has run.
 func TestC33GateClosesWithTheImage(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	r := w.get("a", 0)
 	refused := func() {
@@ -314,7 +314,7 @@ func TestC33GateClosesWithTheImage(t *testing.T) {
 		_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 		require.ErrorIs(t, err, messages.ErrReadOnlyTopic)
 	}
-	w.note(topicConfig("a", messages.MirrorNameConfig, "m"))
+	w.applyAsync(topicConfig("a", messages.MirrorNameConfig, "m"))
 	refused()
 	r.SetAdmit(true) // of an actor that hasn't seen the image
 	refused()
@@ -348,7 +348,7 @@ func TestC33GateClosesWithTheImage(t *testing.T) {
 }
 
 func TestReplicasSubscribe(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	got := make(chan AppliedImage, 10)
 	cancel := w.rs.Subscribe(func(a AppliedImage) {
@@ -368,7 +368,7 @@ func TestReplicasSubscribe(t *testing.T) {
 }
 
 func TestReplicasOneBadPartition(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	bad := messages.TopicPartition{Topic: "a", Partition: 1}
 	w.store.fail[bad] = persistence.ErrCorrupt
 	w.apply(topicRecords("a", 1, 3)...)
@@ -383,15 +383,15 @@ func TestReplicasOneBadPartition(t *testing.T) {
 	changed := make(chan AppliedImage, 2)
 	defer w.rs.Subscribe(func(a AppliedImage) { changed <- a })()
 	<-changed
-	w.rs.retry()
+	w.rs.retryUnopened()
 	<-changed
 	require.True(t, w.get("a", 1).Leads())
 }
 
 func TestReplicasRetention(t *testing.T) {
-	folder := t.TempDir()
+	dataDir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, folder: folder, store: newFakeStore(), img: metadata.EmptyImage()}
+		w := &replicasFixture{t: t, dir: dataDir, store: newFakeStore(), img: metadata.EmptyImage()}
 		w.start()
 		w.apply(topicRecords("old", 1, 1, "retention.bytes", "10")...)
 		w.apply(topicRecords("kept", 2, 1, "cleanup.policy", "compact", "retention.bytes", "10")...)
@@ -417,7 +417,7 @@ func TestReplicasRetention(t *testing.T) {
 }
 
 func TestReplicasClose(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	r := w.get("a", 0)
 	require.NoError(t, w.rs.Close())
@@ -434,7 +434,7 @@ func TestReplicasClose(t *testing.T) {
 // come, go, are bumped and reconfigured. An acknowledged record is in the log of
 // its topic's life, and nobody is told anything but a refusal otherwise.
 func TestReplicasUnderLoad(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	w.apply(topicRecords("steady", 1, 4)...)
 	stop := make(chan struct{})
 	var clients sync.WaitGroup
@@ -472,12 +472,12 @@ func TestReplicasUnderLoad(t *testing.T) {
 	for i := range 60 {
 		bump := wire.NewPtrPartitionChangeRecord()
 		bump.TopicID, bump.PartitionID, bump.MinLeaderEpoch = id, int32(i%4), int32(i)
-		w.note(topicRecords("comes and goes", 9, 1)...)
-		w.note(bump, topicConfig("steady", "segment.bytes", fmt.Sprint(1000+i)))
+		w.applyAsync(topicRecords("comes and goes", 9, 1)...)
+		w.applyAsync(bump, topicConfig("steady", "segment.bytes", fmt.Sprint(1000+i)))
 		if i%3 == 0 {
 			require.NoError(t, w.rs.WaitApplied(t.Context(), w.img.Offset()))
 		}
-		w.note(removeTopic(w.img.Topic("comes and goes").ID))
+		w.applyAsync(removeTopic(w.img.Topic("comes and goes").ID))
 	}
 	require.NoError(t, w.rs.WaitApplied(t.Context(), w.img.Offset()))
 	close(stop)
@@ -492,7 +492,7 @@ func TestReplicasUnderLoad(t *testing.T) {
 
 // TestReplicasRestartOfManyPartitions: an idle partition costs no durable write.
 func TestReplicasRestartOfManyPartitions(t *testing.T) {
-	w := newWorld(t)
+	w := newReplicasFixture(t)
 	var all []metadata.Record
 	for i := range 100 {
 		all = append(all, topicRecords(fmt.Sprintf("t%d", i), byte(i), 100)...)
@@ -514,7 +514,7 @@ func BenchmarkReplicaAppend(b *testing.B) {
 	for _, size := range []int{1 << 10, 64 << 10} {
 		value := make([]byte, size-100)
 		raw := batch.Append(nil, batch.Plain(), batch.Record{Value: value})
-		g := newRig(b)
+		g := newReplicaFixture(b)
 		b.Run(fmt.Sprintf("client/batch=%dKiB", size>>10), func(b *testing.B) {
 			b.ReportAllocs()
 			b.SetBytes(int64(len(raw)))
@@ -546,10 +546,10 @@ func BenchmarkReplicaAppend(b *testing.B) {
 // The metadata store runs on a replica, and images that it makes drive the
 // replicas of topics.
 func TestMetadataReplica(t *testing.T) {
-	store, folder := newFakeStore(), t.TempDir()
+	store, dataDir := newFakeStore(), t.TempDir()
 	var offset int64
 	for round := range 2 {
-		checkpoints, err := OpenCheckpoints(persistence.OSFS{}, folder, zap.NewNop())
+		checkpoints, err := OpenCheckpoints(persistence.OSFS{}, dataDir, zap.NewNop())
 		require.NoError(t, err)
 		r, err := OpenMetadataReplica(t.Context(), 1, store, checkpoints, zap.NewNop())
 		require.NoError(t, err)
@@ -611,7 +611,7 @@ func TestTopicsInParts(t *testing.T) {
 		if len(part) > 1 {
 			require.Equal(t, next, part[1].ID)
 		}
-		require.Len(t, part, min(before, (partPartitions+partitions-1)/partitions))
+		require.Len(t, part, min(before, (partitionsPerGroup+partitions-1)/partitions))
 		require.Empty(t, rs.wanted)
 		for _, topic := range part {
 			require.False(t, seen[topic.ID])
@@ -624,7 +624,7 @@ func TestTopicsInParts(t *testing.T) {
 // TestStreamedTopicsAreNotSynced: the journal is what makes them durable.
 func TestStreamedTopicsAreNotSynced(t *testing.T) {
 	internal := &metadata.Topic{Name: messages.MirrorStateTopic}
-	alone, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Journal: &Journal{}}}
-	require.True(t, alone.settings(internal, nil).log.FlushAlways)
+	single, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Journal: &Journal{}}}
+	require.True(t, single.settings(internal, nil).log.FlushAlways)
 	require.False(t, several.settings(internal, nil).log.FlushAlways)
 }

@@ -52,7 +52,7 @@ type Journal struct {
 	meta       *Replica
 	data       *Replicas
 	closed     bool
-	repairs    map[*streamed]*repairJob
+	repairs    map[*replicatedOrderer]*repairJob
 	repairable []*repairJob // jobs whose backoff has elapsed, oldest first
 	repairWake chan struct{}
 }
@@ -64,79 +64,79 @@ func NewJournal(ctx context.Context, o JournalOptions) (*Journal, error) {
 	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, 5*time.Second)
 	o.RepairRetry = cmp.Or(o.RepairRetry, 500*time.Millisecond)
 	o.copyBytes = cmp.Or(o.copyBytes, copyBytesMax)
-	j := &Journal{
+	rep := &Journal{
 		opts: o, log: o.Logger.Named("journal"), clock: o.Clock, checkpoints: o.Checkpoints,
-		shards: make(map[int32]*shardReplicas), repairs: make(map[*streamed]*repairJob), repairWake: make(chan struct{}, 1),
+		shards: make(map[int32]*shardReplicas), repairs: make(map[*replicatedOrderer]*repairJob), repairWake: make(chan struct{}, 1),
 	}
 	var err error
-	if j.Set, err = shard.Open(ctx, shardHost{j}, o.Options); err != nil {
+	if rep.Set, err = shard.Open(ctx, shardHost{rep}, o.Options); err != nil {
 		return nil, err
 	}
 	for id := journal.MetadataShard; id < o.Shards; id++ {
-		j.shards[id] = &shardReplicas{journalShard: j.Shard(id), j: j, id: id, log: j.log.With(zap.Int32("shard", id)), dirty: make(map[*streamed]struct{})}
+		rep.shards[id] = &shardReplicas{journalShard: rep.Shard(id), replicator: rep, id: id, log: rep.log.With(zap.Int32("shard", id)), dirty: make(map[*replicatedOrderer]struct{})}
 	}
-	ctx, j.stop = context.WithCancelCause(context.WithoutCancel(ctx))
-	j.running.Go(func() { j.rounds(ctx) })
+	ctx, rep.stop = context.WithCancelCause(context.WithoutCancel(ctx))
+	rep.running.Go(func() { rep.checkpointLoop(ctx) })
 	for range repairWorkers {
-		j.running.Go(func() { j.repairer(ctx) })
+		rep.running.Go(func() { rep.repairLoop(ctx) })
 	}
-	return j, nil
+	return rep, nil
 }
 
 // Close fails the operations in flight and stops all goroutines. The caller then closes the
 // replicas and calls Finish. Close is idempotent.
-func (j *Journal) Close() {
-	j.mu.Lock()
-	j.closed = true
-	j.mu.Unlock()
-	j.stop(cluster.ErrClosed)
-	j.Set.Close()
-	j.running.Wait()
+func (rep *Journal) Close() {
+	rep.mu.Lock()
+	rep.closed = true
+	rep.mu.Unlock()
+	rep.stop(cluster.ErrClosed)
+	rep.Set.Close()
+	rep.running.Wait()
 }
 
 // attached returns the metadata replica and the topic replicas. Each is nil until its shards start.
-func (j *Journal) attached() (meta *Replica, data *Replicas) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.meta, j.data
+func (rep *Journal) attached() (meta *Replica, data *Replicas) {
+	rep.mu.Lock()
+	defer rep.mu.Unlock()
+	return rep.meta, rep.data
 }
 
 // shardOf is the shard of a partition: for good, whatever nodes come and go.
-func (j *Journal) shardOf(key messages.PartitionKey) *shardReplicas {
+func (rep *Journal) shardOf(key messages.PartitionKey) *shardReplicas {
 	if key.TopicID == MetadataTopicID {
-		return j.shards[journal.MetadataShard]
+		return rep.shards[journal.MetadataShard]
 	}
-	return j.shards[journal.ShardOf(key, j.opts.Shards)]
+	return rep.shards[journal.ShardOf(key, rep.opts.Shards)]
 }
 
 // StartMetadata begins to follow the metadata log's shard.
-func (j *Journal) StartMetadata(meta *Replica) {
-	j.mu.Lock()
-	j.meta = meta
-	j.mu.Unlock()
-	j.Start(journal.MetadataShard, j.shards[journal.MetadataShard])
-	j.watched(meta)
+func (rep *Journal) StartMetadata(meta *Replica) {
+	rep.mu.Lock()
+	rep.meta = meta
+	rep.mu.Unlock()
+	rep.Start(journal.MetadataShard, rep.shards[journal.MetadataShard])
+	rep.attach(meta)
 }
 
-// passBy makes durable that replicas which the first image has no place for are passed
+// markAbsentBehind makes durable that replicas which the first image has no place for are passed
 // by from here on. For those that couldn't be opened the shards' records are held: what
 // this node has acknowledged of them may be nowhere but in the stream.
-func (j *Journal) passBy(unopened map[messages.PartitionKey]struct{}) error {
-	var owed []messages.PartitionKey
-	err := j.checkpoints.Rewrite(func(cp *Checkpoint) bool {
+func (rep *Journal) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
+	var pins []messages.PartitionKey
+	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
 		if !cp.Replicated || cp.Behind || isShardKey(cp.Key) {
 			return false
 		}
 		if _, ok := unopened[cp.Key]; ok {
-			owed = append(owed, cp.Key)
+			pins = append(pins, cp.Key)
 			return false
 		}
 		cp.Behind = true
 		return true
 	})
 	if err == nil {
-		for _, key := range owed {
-			j.shardOf(key).owe(key)
+		for _, key := range pins {
+			rep.shardOf(key).pinUnopened(key)
 		}
 	}
 	return err
@@ -144,37 +144,37 @@ func (j *Journal) passBy(unopened map[messages.PartitionKey]struct{}) error {
 
 // startData begins to follow the data shards; the replicas of the first image are
 // open.
-func (j *Journal) startData(ctx context.Context, rs *Replicas) {
+func (rep *Journal) startData(ctx context.Context, rs *Replicas) {
 	unopened := rs.unopened()
-	for err := j.passBy(unopened); err != nil; err = j.passBy(unopened) {
-		j.log.Error("note replicas that aren't opened, tried again", zap.Error(err))
-		if j.clock.Sleep(ctx, j.opts.FollowRetry) != nil {
+	for err := rep.markAbsentBehind(unopened); err != nil; err = rep.markAbsentBehind(unopened) {
+		rep.log.Error("note replicas that aren't opened, tried again", zap.Error(err))
+		if rep.clock.Sleep(ctx, rep.opts.FollowRetry) != nil {
 			return
 		}
 	}
-	j.mu.Lock()
-	j.data = rs
-	j.mu.Unlock()
-	for id := range j.opts.Shards {
-		j.Start(id, j.shards[id])
+	rep.mu.Lock()
+	rep.data = rs
+	rep.mu.Unlock()
+	for id := range rep.opts.Shards {
+		rep.Start(id, rep.shards[id])
 	}
 }
 
-// watched says that the follower finds the replica from now on.
-func (j *Journal) watched(r *Replica) {
-	o := r.order.(*streamed)
-	if o.watched(); o.isBehind() {
-		j.repair(o)
+// attach says that the follower finds the replica from now on.
+func (rep *Journal) attach(r *Replica) {
+	o := r.order.(*replicatedOrderer)
+	if o.attach(); o.isBehind() {
+		rep.scheduleRepair(o)
 	}
-	o.shard.settled(r.key)
+	o.shard.unpin(r.key)
 }
 
-// remember makes the checkpoints of newborn replicas durable: that nothing was
+// checkpointNew makes the checkpoints of newborn replicas durable: that nothing was
 // applied to them is known from here on.
-func (j *Journal) remember(newborns []*Replica) error {
-	cps := make([]Checkpoint, 0, len(newborns))
-	for _, r := range newborns {
-		o := r.order.(*streamed)
+func (rep *Journal) checkpointNew(opened []*Replica) error {
+	cps := make([]Checkpoint, 0, len(opened))
+	for _, r := range opened {
+		o := r.order.(*replicatedOrderer)
 		o.mu.Lock()
 		if o.origin == originNewPartition {
 			cps = append(cps, o.checkpointLocked())
@@ -184,21 +184,21 @@ func (j *Journal) remember(newborns []*Replica) error {
 	if len(cps) == 0 {
 		return nil
 	}
-	return j.checkpoints.Put(true, cps...)
+	return rep.checkpoints.Put(true, cps...)
 }
 
 // replicas calls f with the replicas of a shard on this node.
-func (j *Journal) replicas(id int32, f func(*Replica)) {
-	j.everyReplica(func(r *Replica) {
-		if j.shardOf(r.key).id == id {
+func (rep *Journal) replicas(id int32, f func(*Replica)) {
+	rep.everyReplica(func(r *Replica) {
+		if rep.shardOf(r.key).id == id {
 			f(r)
 		}
 	})
 }
 
 // everyReplica calls f with the replicas on this node, that of the metadata log first.
-func (j *Journal) everyReplica(f func(*Replica)) {
-	meta, data := j.attached()
+func (rep *Journal) everyReplica(f func(*Replica)) {
+	meta, data := rep.attached()
 	if meta != nil {
 		f(meta)
 	}
@@ -207,14 +207,14 @@ func (j *Journal) everyReplica(f func(*Replica)) {
 	}
 }
 
-// newborn says how a replica begins that has neither log nor checkpoint: as a
+// startsEmpty says how a replica begins that has neither log nor checkpoint: as a
 // newborn when this node follows the shard from before its topic was created.
 //
 // What was created before a cluster of one grew has a history that no stream has: the
 // metadata log's own baseline says until where. (Its mode never changes after it.)
-func (j *Journal) newborn(key messages.PartitionKey) bool {
-	meta, _ := j.attached()
-	covered := j.shardOf(key).Covered()
+func (rep *Journal) startsEmpty(key messages.PartitionKey) bool {
+	meta, _ := rep.attached()
+	covered := rep.shardOf(key).Covered()
 	if meta != nil {
 		covered = max(covered, meta.order.State().ModeOffset)
 	}
@@ -223,17 +223,17 @@ func (j *Journal) newborn(key messages.PartitionKey) bool {
 
 // WaitCaughtUp waits until this node has applied what a shard had when it was
 // called, and its replica is in order. It is for the metadata log at the start.
-func (j *Journal) WaitCaughtUp(ctx context.Context, shard int32) error {
-	if err := j.Shard(shard).CatchUp(ctx); err != nil {
+func (rep *Journal) WaitCaughtUp(ctx context.Context, shard int32) error {
+	if err := rep.Shard(shard).CatchUp(ctx); err != nil {
 		return err
 	}
 	for {
 		behind := false
-		j.replicas(shard, func(r *Replica) { behind = behind || r.order.(*streamed).isBehind() })
+		rep.replicas(shard, func(r *Replica) { behind = behind || r.order.(*replicatedOrderer).isBehind() })
 		if !behind {
 			return nil
 		}
-		if err := j.clock.Sleep(ctx, caughtUpPoll); err != nil {
+		if err := rep.clock.Sleep(ctx, caughtUpPoll); err != nil {
 			return fmt.Errorf("wait for copies in journal shard %d: %w", shard, context.Cause(ctx))
 		}
 	}
@@ -244,8 +244,8 @@ const caughtUpPoll = 20 * time.Millisecond
 
 // Alone is the metadata offset below which a cluster of one wrote before it grew; 0 if
 // this was one of several from the start. The metadata log has to be followed.
-func (j *Journal) Alone() int64 {
-	meta, _ := j.attached()
+func (rep *Journal) Alone() int64 {
+	meta, _ := rep.attached()
 	if meta == nil {
 		return 0
 	}

@@ -27,35 +27,35 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// several is a cluster of nodes with real segments over streams in memory.
-type several struct {
-	t       *testing.T
-	streams map[int32]*journaltest.Stream
-	nodes   map[messages.NodeID]*severalNode
-	wait    bool        // nodes start with the metadata of now, as processes do
-	quiet   bool        // nothing happens by a timer of the journal's or of claims
-	alone   atomic.Bool // no replica of a topic is copied from another node
+// testCluster is a cluster of nodes with real segments over streams in memory.
+type testCluster struct {
+	t             *testing.T
+	streams       map[int32]*journaltest.Stream
+	nodes         map[messages.NodeID]*clusterNode
+	awaitMetadata bool        // nodes start with the metadata of now, as processes do
+	noTimers      bool        // nothing happens by a timer of the journal's or of claims
+	noCopies      atomic.Bool // no replica of a topic is copied from another node
 
-	unsynced *atomic.Pointer[string] // if set, files of all nodes that can't be synced
-	under    persistence.FS          // if set, what the checkpoint files of all nodes are on
+	unsynced     *atomic.Pointer[string] // if set, files of all nodes that can't be synced
+	checkpointFS persistence.FS          // if set, what the checkpoint files of all nodes are on
 }
 
-const severalShards = 3
+const testShards = 3
 
-func newSeveral(t *testing.T, nodes ...messages.NodeID) *several {
+func newTestCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	t.Helper()
-	return (&several{t: t}).begin(nodes...)
+	return (&testCluster{t: t}).begin(nodes...)
 }
 
-func (s *several) begin(nodes ...messages.NodeID) *several {
+func (s *testCluster) begin(nodes ...messages.NodeID) *testCluster {
 	t := s.t
 	t.Helper()
-	s.streams, s.nodes = map[int32]*journaltest.Stream{}, map[messages.NodeID]*severalNode{}
-	for id := journal.MetadataShard; id < severalShards; id++ {
+	s.streams, s.nodes = map[int32]*journaltest.Stream{}, map[messages.NodeID]*clusterNode{}
+	for id := journal.MetadataShard; id < testShards; id++ {
 		s.streams[id] = journaltest.NewStream()
 	}
 	for _, id := range nodes {
-		s.nodes[id] = &severalNode{s: s, id: id, folder: t.TempDir()}
+		s.nodes[id] = &clusterNode{s: s, id: id, dir: t.TempDir()}
 		s.nodes[id].start()
 	}
 	t.Cleanup(func() {
@@ -66,12 +66,12 @@ func (s *several) begin(nodes ...messages.NodeID) *several {
 	return s
 }
 
-// severalNode is one node; it can be stopped and started again.
-type severalNode struct {
+// clusterNode is one node; it can be stopped and started again.
+type clusterNode struct {
 	clock       bustest.SkewedClock
-	s           *several
+	s           *testCluster
 	id          messages.NodeID
-	folder      string
+	dir         string
 	running     bool
 	broken      brokenLogs
 	manager     *persistence.Manager
@@ -86,9 +86,9 @@ type severalNode struct {
 }
 
 // Copy asks the other nodes in the same process.
-func (n *severalNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (piece, error) {
-	if n.s.alone.Load() && key.TopicID != MetadataTopicID {
-		return piece{}, ErrNoReplica
+func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
+	if n.s.noCopies.Load() && key.TopicID != MetadataTopicID {
+		return copyChunk{}, ErrNoReplica
 	}
 	blank, others := 0, 0
 	for _, other := range n.s.nodes {
@@ -104,7 +104,7 @@ func (n *severalNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		if r == nil {
 			continue
 		}
-		p, err := r.order.(*streamed).offer(ctx, offset, sequence)
+		p, err := r.order.(*replicatedOrderer).readChunk(ctx, offset, sequence)
 		if err == nil {
 			return p, nil
 		}
@@ -113,16 +113,16 @@ func (n *severalNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		}
 	}
 	if others == 0 {
-		return piece{}, errSole
+		return copyChunk{}, errOnlyReplica
 	}
 	if blank == others {
-		return piece{}, errAllBlank
+		return copyChunk{}, errAllBlank
 	}
-	return piece{}, ErrNoReplica
+	return copyChunk{}, ErrNoReplica
 }
 
 // holds reports whether a node is to have a replica, as far as node n knows.
-func (n *severalNode) holds(id messages.NodeID, key messages.PartitionKey) bool {
+func (n *clusterNode) holds(id messages.NodeID, key messages.PartitionKey) bool {
 	if key.TopicID == MetadataTopicID {
 		return true
 	}
@@ -130,31 +130,31 @@ func (n *severalNode) holds(id messages.NodeID, key messages.PartitionKey) bool 
 	return t != nil && slices.Contains(t.Partitions[key.Partition].Replicas, id)
 }
 
-func (n *severalNode) start() {
+func (n *clusterNode) start() {
 	t, ctx, log := n.s.t, n.s.t.Context(), zap.NewNop()
 	t.Helper()
-	beat, isolatedAfter, retry := 20*time.Millisecond, 2*time.Second, 10*time.Millisecond
-	if n.s.quiet {
-		beat, isolatedAfter, retry = time.Hour, time.Hour, time.Hour
+	heartbeat, isolatedAfter, retry := 20*time.Millisecond, 2*time.Second, 10*time.Millisecond
+	if n.s.noTimers {
+		heartbeat, isolatedAfter, retry = time.Hour, time.Hour, time.Hour
 	}
 	var err error
 	o := persistence.Options{NodeID: n.id, Logger: log}
 	if n.s.unsynced != nil {
 		o.FS = failingFS{unsynced: n.s.unsynced}
 	}
-	n.manager, err = persistence.Open(ctx, n.folder, o)
+	n.manager, err = persistence.Open(ctx, n.dir, o)
 	require.NoError(t, err)
 	var under persistence.FS = persistence.OSFS{}
-	if n.s.under != nil {
-		under = n.s.under
+	if n.s.checkpointFS != nil {
+		under = n.s.checkpointFS
 	}
-	n.checkpoints, err = OpenCheckpoints(under, n.folder, log)
+	n.checkpoints, err = OpenCheckpoints(under, n.dir, log)
 	require.NoError(t, err)
 	n.journal, err = NewJournal(ctx, JournalOptions{
 		Checkpoints: n.checkpoints, Copier: n, CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
 		Options: shard.Options{
-			Node: n.id, Incarnation: messages.NewTopicID(), Shards: severalShards, Logger: log,
-			BeatInterval: beat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,
+			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
+			BeatInterval: heartbeat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,
 			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) { return n.s.streams[shard], nil },
 		},
 	})
@@ -162,22 +162,22 @@ func (n *severalNode) start() {
 	n.meta, err = n.journal.OpenMetadataReplica(ctx, n.manager)
 	require.NoError(t, err)
 	n.journal.StartMetadata(n.meta)
-	if n.s.wait {
+	if n.s.awaitMetadata {
 		require.NoError(t, n.journal.WaitCaughtUp(ctx, journal.MetadataShard))
 	}
 	n.store, err = metadata.Open(ctx, metadata.Options{
-		Journal: n.meta, Source: n.meta, Dir: filepath.Join(n.folder, messages.ClusterMetadataTopic+"-0"),
+		Journal: n.meta, Source: n.meta, Dir: filepath.Join(n.dir, messages.ClusterMetadataTopic+"-0"),
 		Now: func() int64 { return time.Now().UnixMilli() }, Logger: log,
 	})
 	require.NoError(t, err)
-	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.folder)
+	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.dir)
 	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.over(n.manager), Checkpoints: n.checkpoints, Journal: n.journal, Logger: log, ClaimRetry: retry})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	n.running = true
 	n.serving.Store(n.journal)
 }
 
-func (n *severalNode) stop() {
+func (n *clusterNode) stop() {
 	t := n.s.t
 	t.Helper()
 	if !n.running {
@@ -196,7 +196,7 @@ func (n *severalNode) stop() {
 }
 
 // change writes metadata through node n, which claims the metadata log.
-func (n *severalNode) change(records ...metadata.Record) {
+func (n *clusterNode) change(records ...metadata.Record) {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.meta.Claim(n.s.t.Context(), n.meta.State().LeaderEpoch+1))
 	offset, err := n.store.Append(n.s.t.Context(), records, messages.Requester{Principal: "User:test"})
@@ -209,7 +209,7 @@ func (n *severalNode) change(records ...metadata.Record) {
 }
 
 // topic creates a topic of one partition on all nodes, led by the first.
-func (s *several) topic(name string, id byte, replicas ...messages.NodeID) {
+func (s *testCluster) topic(name string, id byte, replicas ...messages.NodeID) {
 	s.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
@@ -217,29 +217,29 @@ func (s *several) topic(name string, id byte, replicas ...messages.NodeID) {
 	s.nodes[replicas[0]].change(r, p)
 }
 
-// lead moves the leadership of a topic's partition 0, which raises its epoch.
-func (s *several) lead(by messages.NodeID, id byte, leader messages.NodeID) {
+// moveLeader moves the leadership of a topic's partition 0, which raises its epoch.
+func (s *testCluster) moveLeader(by messages.NodeID, id byte, leader messages.NodeID) {
 	s.t.Helper()
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{id}, 0, int32(leader)
 	s.nodes[by].change(r)
 }
 
-func (n *severalNode) get(topic string) *Replica {
+func (n *clusterNode) get(topic string) *Replica {
 	n.s.t.Helper()
 	r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 	require.NoError(n.s.t, err)
 	return r
 }
 
-func (n *severalNode) append(topic, value string) {
+func (n *clusterNode) append(topic, value string) {
 	n.s.t.Helper()
 	b := batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(value)})
 	_, err := n.get(topic).AppendClient(n.s.t.Context(), b, anyEpoch)
 	require.NoError(n.s.t, err)
 }
 
-func (n *severalNode) bytes(topic string) []byte {
+func (n *clusterNode) bytes(topic string) []byte {
 	n.s.t.Helper()
 	r := n.get(topic)
 	var out []byte
@@ -255,8 +255,8 @@ func (n *severalNode) bytes(topic string) []byte {
 	return out
 }
 
-// equal waits until all running nodes have the topic's bytes that node by has.
-func (s *several) equal(by messages.NodeID, topic string) {
+// awaitEqual waits until all running nodes have the topic's bytes that node by has.
+func (s *testCluster) awaitEqual(by messages.NodeID, topic string) {
 	s.t.Helper()
 	want := s.nodes[by].get(topic).order.State()
 	for id, n := range s.nodes {
@@ -269,23 +269,23 @@ func (s *several) equal(by messages.NodeID, topic string) {
 				return false
 			}
 			got := r.order.State()
-			return got.Generation == want.Generation && got.LogEnd == want.LogEnd && got.Mode == want.Mode && r.order.inOrder()
+			return got.Generation == want.Generation && got.LogEnd == want.LogEnd && got.Mode == want.Mode && r.order.ready()
 		}, 20*time.Second, time.Millisecond, "node %d of %s", id, topic)
 		require.True(s.t, bytes.Equal(s.nodes[by].bytes(topic), n.bytes(topic)), "node %d of %s", id, topic)
 	}
 }
 
 func TestSeveralReplicate(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
 	for i := range 50 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
 	}
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	_, err := s.nodes[2].get("t").AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 
-	s.lead(1, 7, 2)
+	s.moveLeader(1, 7, 2)
 	require.Eventually(t, s.nodes[2].get("t").Leads, 20*time.Second, time.Millisecond)
 	require.Eventually(t, func() bool { return s.nodes[1].get("t").order.State().Node == 2 }, 20*time.Second, time.Millisecond)
 	_, err = s.nodes[1].get("t").SetMode(t.Context(), messages.ModeSealed)
@@ -295,7 +295,7 @@ func TestSeveralReplicate(t *testing.T) {
 	for i := range 50 {
 		s.nodes[2].append("t", fmt.Sprint("b", i))
 	}
-	s.equal(2, "t")
+	s.awaitEqual(2, "t")
 	require.EqualValues(t, 100, s.nodes[3].get("t").State().End)
 }
 
@@ -304,13 +304,13 @@ func TestSeveralReplicate(t *testing.T) {
 func TestSeveralRestart(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		t.Run(fmt.Sprint("purged=", purged), func(t *testing.T) {
-			s := newSeveral(t, 1, 2, 3)
+			s := newTestCluster(t, 1, 2, 3)
 			s.topic("t", 7, 1, 2, 3)
 			s.topic("idle", 8, 2, 1, 3)
 			for i := range 20 {
 				s.nodes[1].append("t", fmt.Sprint("a", i))
 			}
-			s.equal(1, "t")
+			s.awaitEqual(1, "t")
 			s.nodes[3].stop()
 			for i := range 20 {
 				s.nodes[1].append("t", fmt.Sprint("b", i))
@@ -320,18 +320,18 @@ func TestSeveralRestart(t *testing.T) {
 			}
 			s.nodes[3].start()
 			s.nodes[1].append("t", "c")
-			s.equal(1, "t")
-			s.equal(2, "idle")
-			s.lead(1, 7, 3)
+			s.awaitEqual(1, "t")
+			s.awaitEqual(2, "idle")
+			s.moveLeader(1, 7, 3)
 			s.nodes[3].append("t", "d")
-			s.equal(3, "t")
+			s.awaitEqual(3, "t")
 		})
 	}
 }
 
 // TestSeveralCutsAndModes: the operations of a start and a stop, on every replica.
 func TestSeveralCutsAndModes(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
 	for i := range 30 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
@@ -340,28 +340,28 @@ func TestSeveralCutsAndModes(t *testing.T) {
 	seal, err := r.SetMode(t.Context(), messages.ModeSealed)
 	require.NoError(t, err)
 	require.EqualValues(t, 30, seal)
-	cut, err := r.Truncate(t.Context(), 12, testRemoval)
+	truncation, err := r.Truncate(t.Context(), 12, testRemoval)
 	require.NoError(t, err)
-	require.Equal(t, persistence.Cut{From: 12, To: 30, Records: 18, Bytes: cut.Bytes}, cut)
+	require.Equal(t, persistence.Cut{From: 12, To: 30, Records: 18, Bytes: truncation.Bytes}, truncation)
 	_, err = r.SetMode(t.Context(), messages.ModeMirroring)
 	require.NoError(t, err)
 	_, err = r.AppendMirror(t.Context(), 12, records(15, 3, 0))
 	require.NoError(t, err)
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	s.nodes[2].stop()
 	_, _, err = r.RestartAt(t.Context(), 100, testRemoval)
 	require.NoError(t, err)
 	_, err = r.AppendMirror(t.Context(), 100, records(100, 3, 0))
 	require.NoError(t, err)
 	s.nodes[2].start()
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	require.EqualValues(t, 100, s.nodes[2].get("t").Log().LogStart())
 }
 
 // TestSeveralNewReplica: a node that becomes a replica later copies, while the
 // leader goes on.
 func TestSeveralNewReplica(t *testing.T) {
-	s := newSeveral(t, 1, 2, 3)
+	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1)
 	for i := range 300 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
@@ -385,16 +385,16 @@ func TestSeveralNewReplica(t *testing.T) {
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Replicas = messages.TopicID{7}, 0, []int32{1, 2, 3}
 	s.nodes[2].change(r)
-	require.Eventually(t, func() bool { return s.nodes[2].get("t").order.inOrder() && s.nodes[3].get("t").order.inOrder() }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.nodes[2].get("t").order.ready() && s.nodes[3].get("t").order.ready() }, 20*time.Second, time.Millisecond)
 	close(stop)
 	writer.Wait()
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 }
 
 // TestSeveralIsolated: a leader whose beats don't come back leads no longer, and
 // again when they do.
 func TestSeveralIsolated(t *testing.T) {
-	s := newSeveral(t, 1, 2)
+	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	r := s.nodes[1].get("t")
@@ -406,27 +406,27 @@ func TestSeveralIsolated(t *testing.T) {
 	st.Stall(false)
 	require.Eventually(t, r.Leads, 20*time.Second, time.Millisecond)
 	s.nodes[1].append("t", "b")
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	require.EqualValues(t, 2, r.State().End)
 }
 
 // TestSeveralLost: messages on their way to a stream leader that dies vanish. That a
 // later beat comes back tells, long before any time-out.
 func TestSeveralLost(t *testing.T) {
-	s := newSeveral(t, 1, 2)
+	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	st := s.streams[s.nodes[1].journal.shardOf(s.nodes[1].get("t").Key()).id]
 	st.Lose(3)
 	s.nodes[1].append("t", "b")
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	require.EqualValues(t, 2, s.nodes[1].get("t").State().End)
 }
 
 // TestShardAloneAtOnce: a process that was stopped knows that it leads nothing before
 // its next round of beats.
 func TestShardAloneAtOnce(t *testing.T) {
-	s := newSeveral(t, 1, 2)
+	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	r := s.nodes[1].get("t")
@@ -443,41 +443,41 @@ func TestShardAloneAtOnce(t *testing.T) {
 
 // TestSeveralGrow: the folder of a cluster of one goes on as one of several.
 func TestSeveralGrow(t *testing.T) {
-	folder := t.TempDir()
-	alone := startNode(t, folder)
-	alone.change(topicRecords("t", 7, 1, "", "")...)
+	dataDir := t.TempDir()
+	single := startNode(t, dataDir)
+	single.change(topicRecords("t", 7, 1, "", "")...)
 	for i := range 20 {
 		b := batch.Append(nil, batch.Plain(), batch.Record{Value: fmt.Append(nil, "a", i)})
-		_, err := alone.get("t", 0).AppendClient(t.Context(), b, anyEpoch)
+		_, err := single.get("t", 0).AppendClient(t.Context(), b, anyEpoch)
 		require.NoError(t, err)
 	}
-	alone.stop()
+	single.stop()
 
-	s := newSeveral(t)
-	s.nodes[1] = &severalNode{s: s, id: 1, folder: folder}
+	s := newTestCluster(t)
+	s.nodes[1] = &clusterNode{s: s, id: 1, dir: dataDir}
 	s.nodes[1].start()
 	require.NoError(t, s.nodes[1].meta.Claim(t.Context(), s.nodes[1].meta.State().LeaderEpoch+1))
-	s.nodes[1].leads("t")
+	s.nodes[1].awaitLeader("t")
 	s.nodes[1].append("t", "b")
 
-	s.nodes[2] = &severalNode{s: s, id: 2, folder: t.TempDir()}
+	s.nodes[2] = &clusterNode{s: s, id: 2, dir: t.TempDir()}
 	s.nodes[2].start()
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Replicas = s.nodes[1].get("t").Key().TopicID, 0, []int32{1, 2}
 	s.nodes[1].change(r)
-	s.equal(1, "t")
+	s.awaitEqual(1, "t")
 	require.EqualValues(t, 21, s.nodes[2].get("t").Log().End())
 	for range 2 { // and it starts as one of several from now on
 		s.nodes[1].stop()
 		s.nodes[1].start()
-		s.nodes[1].leads("t")
+		s.nodes[1].awaitLeader("t")
 		s.nodes[1].append("t", "c")
-		s.equal(1, "t")
+		s.awaitEqual(1, "t")
 	}
 }
 
-func (s *several) purgeDataShards() {
-	for id := range int32(severalShards) {
+func (s *testCluster) purgeDataShards() {
+	for id := range int32(testShards) {
 		_, last, _ := s.streams[id].Bounds(s.t.Context())
 		s.streams[id].Drop(last)
 	}

@@ -18,18 +18,18 @@ const behindMax = 1024
 const behindKeySize = 28
 
 // Behind is the replicas of this node that can't lead, for its beat's extension.
-func (j *Journal) Behind() []byte {
-	j.mu.Lock()
-	keys := make([]messages.PartitionKey, 0, len(j.repairs))
-	for o := range j.repairs {
-		keys = append(keys, o.d.key)
+func (rep *Journal) Behind() []byte {
+	rep.mu.Lock()
+	keys := make([]messages.PartitionKey, 0, len(rep.repairs))
+	for o := range rep.repairs {
+		keys = append(keys, o.local.key)
 	}
-	data := j.data
-	j.mu.Unlock()
+	data := rep.data
+	rep.mu.Unlock()
 	if data != nil {
 		keys = slices.AppendSeq(keys, maps.Keys(data.unopened()))
 	}
-	return encodeBehind(keys, j.opts.Shards)
+	return encodeBehind(keys, rep.opts.Shards)
 }
 
 func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {

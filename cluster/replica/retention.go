@@ -21,8 +21,8 @@ import (
 // most an hour late.
 const idleRounds = 12
 
-// retain runs retention again and again.
-func (rs *Replicas) retain(ctx context.Context) {
+// retentionLoop runs retention again and again.
+func (rs *Replicas) retentionLoop(ctx context.Context) {
 	for round := 0; rs.opts.Clock.Sleep(ctx, rs.opts.RetentionInterval) == nil; round++ {
 		rs.expireProducers(ctx)
 		rs.retainIf(ctx, func(r *Replica) bool {
@@ -131,7 +131,7 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 		p.HighWatermark = min(p.HighWatermark, r.sourceStart.Load())
 	}
 	n, err := r.expireLocked(ctx, p)
-	if r.order.settle(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
+	if r.order.adoptLogBounds(); r.replicated() && r.log.LogStart() > r.order.State().LogStart {
 		s := r.order.State()
 		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})
 		err = errors.Join(err, raised)

@@ -18,10 +18,10 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// node is a data folder with real segments, metadata store and replicas.
-type node struct {
+// singleNode is a data folder with real segments, metadata store and replicas.
+type singleNode struct {
 	tb          testing.TB
-	folder      string
+	dir         string
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
 	meta        *Replica
@@ -32,14 +32,14 @@ type node struct {
 	unsynced    *atomic.Pointer[string] // if set, files that can't be synced
 }
 
-func startNode(tb testing.TB, folder string) *node {
+func startNode(tb testing.TB, dataDir string) *singleNode {
 	tb.Helper()
-	n := &node{tb: tb, folder: folder}
+	n := &singleNode{tb: tb, dir: dataDir}
 	n.start()
 	return n
 }
 
-func (n *node) start() {
+func (n *singleNode) start() {
 	n.tb.Helper()
 	ctx, log := n.tb.Context(), zap.NewNop()
 	var err error
@@ -47,22 +47,22 @@ func (n *node) start() {
 	if n.unsynced != nil {
 		fsys = failingFS{unsynced: n.unsynced}
 	}
-	n.manager, err = persistence.Open(ctx, n.folder, persistence.Options{NodeID: 1, FS: fsys, Logger: log})
+	n.manager, err = persistence.Open(ctx, n.dir, persistence.Options{NodeID: 1, FS: fsys, Logger: log})
 	require.NoError(n.tb, err)
-	n.checkpoints, err = OpenCheckpoints(fsys, n.folder, log)
+	n.checkpoints, err = OpenCheckpoints(fsys, n.dir, log)
 	require.NoError(n.tb, err)
 	n.meta, err = OpenMetadataReplica(ctx, 1, n.manager, n.checkpoints, log)
 	require.NoError(n.tb, err)
 	n.claims = n.meta.State().LeaderEpoch + 1
 	require.NoError(n.tb, n.meta.Claim(ctx, n.claims))
-	n.store, err = metadata.Open(ctx, metadata.Options{Journal: n.meta, Source: n.meta, Dir: n.folder + "/" + messages.ClusterMetadataTopic + "-0", Now: func() int64 { return time.Now().UnixMilli() }, Logger: log})
+	n.store, err = metadata.Open(ctx, metadata.Options{Journal: n.meta, Source: n.meta, Dir: n.dir + "/" + messages.ClusterMetadataTopic + "-0", Now: func() int64 { return time.Now().UnixMilli() }, Logger: log})
 	require.NoError(n.tb, err)
 	n.replicas = NewReplicas(ctx, ReplicasOptions{Node: 1, Logs: n.manager, Checkpoints: n.checkpoints, Metadata: n.meta, Logger: log})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	require.NoError(n.tb, n.replicas.WaitApplied(ctx, n.store.Image().Offset()))
 }
 
-func (n *node) stop() {
+func (n *singleNode) stop() {
 	n.tb.Helper()
 	n.cancel()
 	require.NoError(n.tb, n.replicas.Close())
@@ -72,14 +72,14 @@ func (n *node) stop() {
 	require.NoError(n.tb, n.manager.Close())
 }
 
-func (n *node) change(records ...metadata.Record) {
+func (n *singleNode) change(records ...metadata.Record) {
 	n.tb.Helper()
 	offset, err := n.store.Append(n.tb.Context(), records, messages.Requester{Principal: "User:test"})
 	require.NoError(n.tb, err)
 	require.NoError(n.tb, n.replicas.WaitApplied(n.tb.Context(), offset))
 }
 
-func (n *node) get(topic string, partition int32) *Replica {
+func (n *singleNode) get(topic string, partition int32) *Replica {
 	n.tb.Helper()
 	r, err := n.replicas.Leading(messages.TopicPartition{Topic: topic, Partition: partition}, messages.TopicID{})
 	require.NoError(n.tb, err)
@@ -114,7 +114,7 @@ func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	cut := func(to int64) {
+	truncation := func(to int64) {
 		t.Helper()
 		mode(messages.ModeSealed)
 		c, err := r.Truncate(ctx, to, testRemoval)
@@ -134,7 +134,7 @@ func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 	mode(messages.ModeSealed)
 	mode(messages.ModeMirroring)
 	mirror(0, 25, 1)
-	cut(18)
+	truncation(18)
 	mirror(18, 30, 2)
 	n.stop()
 	n.start()
@@ -144,7 +144,7 @@ func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 	require.Equal(t, "e1-17", got[17])
 	require.Equal(t, "e2-18", got[18])
 	require.Equal(t, messages.ModeMirroring, r.State().Mode)
-	cut(5)
+	truncation(5)
 	mirror(5, 12, 3)
 	n.stop()
 	n.start()
@@ -276,13 +276,13 @@ func TestPlannedCutIsExact(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.NoError(t, l.RaiseLogStart(15))
-		d := &direct{log: l}
-		plan := d.planCut(op)
-		cut, err := d.cut(op)
+		d := &directOrderer{log: l}
+		plan := d.planTruncation(op)
+		truncation, err := d.truncate(op)
 		require.NoError(t, err)
-		require.Positive(t, cut.Records)
-		require.Less(t, cut.Records, int64(11))
-		require.Equal(t, []int64{cut.Records, cut.Bytes, cut.To}, []int64{plan.Records, plan.Bytes, plan.To}, "%v", op)
+		require.Positive(t, truncation.Records)
+		require.Less(t, truncation.Records, int64(11))
+		require.Equal(t, []int64{truncation.Records, truncation.Bytes, truncation.To}, []int64{plan.Records, plan.Bytes, plan.To}, "%v", op)
 		require.NoError(t, m.Close())
 	}
 }

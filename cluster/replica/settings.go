@@ -51,7 +51,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 		pending:         v.Bool(config.MirrorConfigsPending),
 		retentionBytes:  v.Int64(config.RetentionBytes),
 	}
-	s.compactAs(t.Name, v, node)
+	s.setCompaction(t.Name, v, node)
 	return s
 }
 

@@ -33,14 +33,14 @@ type journalShard interface {
 // yet made durable.
 type shardReplicas struct {
 	journalShard
-	j    *Journal
-	id   int32
-	log  *zap.Logger
-	held atomic.Bool // a closed replica still needs the messages since the last checkpoint round
+	replicator    *Journal
+	id            int32
+	log           *zap.Logger
+	pinnedAtClose atomic.Bool // a closed replica still needs the messages since the last checkpoint round
 
-	dirtyMu sync.Mutex
-	dirty   map[*streamed]struct{}             // replicas that changed since the last checkpoint round
-	owed    map[messages.PartitionKey]struct{} // replicas that failed to open; they pin the shard record
+	dirtyMu  sync.Mutex
+	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last checkpoint round
+	unopened map[messages.PartitionKey]struct{} // replicas that failed to open; they pin the shard record
 }
 
 // Apply implements shard.Applier.
@@ -52,7 +52,7 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 	var done Applied
 	if r == nil {
 		err = fmt.Errorf("%s is not on this node: %w", e.Key, messages.ErrNotLeader)
-	} else if done, err = r.order.(*streamed).apply(position, e.Op, own != nil); errors.Is(err, errPassed) {
+	} else if done, err = r.order.(*replicatedOrderer).apply(position, e.Op, own != nil); errors.Is(err, errAlreadyApplied) {
 		err = shard.ErrUnknownOutcome // a copy from a peer already included the operation
 	}
 	if own != nil {
@@ -63,7 +63,7 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 
 // find returns the local replica, or nil. It waits until the metadata image includes the partition.
 func (s *shardReplicas) find(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
-	meta, data := s.j.attached()
+	meta, data := s.replicator.attached()
 	if s.id == journal.MetadataShard {
 		return meta, nil
 	}
@@ -73,37 +73,37 @@ func (s *shardReplicas) find(ctx context.Context, key messages.PartitionKey) (*R
 // Skip implements shard.Applier.
 func (s *shardReplicas) Skip(record journal.ShardRecord) (repair func(), err error) {
 	var cps []Checkpoint
-	var behind []*streamed
-	s.j.replicas(s.id, func(r *Replica) {
-		o := r.order.(*streamed)
-		cps = append(cps, o.missed(journal.At(record.Sequence+1, 0)-1))
+	var behind []*replicatedOrderer
+	s.replicator.replicas(s.id, func(r *Replica) {
+		o := r.order.(*replicatedOrderer)
+		cps = append(cps, o.markGap(journal.At(record.Sequence+1, 0)-1))
 		behind = append(behind, o)
 	})
-	if err := s.j.passOwed(s, s.owing()...); err != nil {
+	if err := s.replicator.abandonUnopened(s, s.unopenedKeys()...); err != nil {
 		return nil, err
 	}
 	// With a single fsync, a power failure could keep the record but lose the checkpoints.
-	if err := s.j.checkpoints.Put(true, cps...); err != nil {
+	if err := s.replicator.checkpoints.Put(true, cps...); err != nil {
 		return nil, err
 	}
-	if err := s.j.checkpoints.Put(true, shardCheckpoint(s.id, record)); err != nil {
+	if err := s.replicator.checkpoints.Put(true, shardCheckpoint(s.id, record)); err != nil {
 		return nil, err
 	}
 	return func() {
 		for _, o := range behind {
-			s.j.repair(o)
+			s.replicator.scheduleRepair(o)
 		}
 	}, nil
 }
 
-func (s *shardReplicas) changed(o *streamed) {
+func (s *shardReplicas) markDirty(o *replicatedOrderer) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
 	s.dirty[o] = struct{}{}
 }
 
-// needs returns the first sequence that the stream retains for this node.
-func (s *shardReplicas) needs() uint64 {
+// firstNeeded returns the first sequence that the stream retains for this node.
+func (s *shardReplicas) firstNeeded() uint64 {
 	_, checkpointed := s.Records()
 	return checkpointed.Needs()
 }
@@ -132,7 +132,7 @@ func (h shardHost) ImageOffset() (int64, bool) {
 
 func (h shardHost) IsolationChanged(shards map[int32]bool, recovered bool) {
 	h.everyReplica(func(r *Replica) {
-		if s, ok := r.order.(*streamed); ok && shards[s.shard.id] {
+		if s, ok := r.order.(*replicatedOrderer); ok && shards[s.shard.id] {
 			r.publish()
 			r.notify()
 		}

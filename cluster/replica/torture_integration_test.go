@@ -63,9 +63,9 @@ type torture struct {
 	quiet         atomic.Bool    // no more faults
 	rewound       atomic.Bool    // a stream was put back
 	clock         fastClock
-	did           strings.Builder // in a letter each
+	steps         strings.Builder // in a letter each
 	acked, copied atomic.Int64
-	story         tortureStory
+	trace         tortureTrace
 
 	rndMu sync.Mutex
 	rnd   *rand.Rand
@@ -83,7 +83,7 @@ func (x *torture) percent(n int) bool { return !x.quiet.Load() && x.intn(100) < 
 func (x *torture) errorf(format string, args ...any) {
 	x.t.Helper()
 	text := fmt.Sprintf(format, args...)
-	x.note(storyStep+"%s", text)
+	x.note(traceStep+"%s", text)
 	x.t.Errorf("seed %d at %s: %s", x.seed, time.Since(x.clock.began), text)
 }
 
@@ -119,7 +119,7 @@ func runTorture(t *testing.T, seed uint64) {
 		t: t, seed: seed, oracle: newTortureOracle(), shared: map[int32]*tortureStream{}, clock: fastClock{time.Now()},
 		rnd: rand.New(rand.NewPCG(seed, 11)),
 	}
-	for id := journal.MetadataShard; id < severalShards; id++ {
+	for id := journal.MetadataShard; id < testShards; id++ {
 		x.shared[id] = &tortureStream{x: x, first: 1, ids: map[string]uint64{}, moved: make(chan struct{})}
 	}
 	for id := messages.NodeID(1); id <= 3; id++ {
@@ -159,10 +159,10 @@ func runTorture(t *testing.T, seed uint64) {
 		x.heal()
 	}
 	if !t.Failed() && x.intn(3) == 0 {
-		x.putBack()
+		x.rewindStream()
 	}
 	if t.Failed() {
-		x.tell()
+		x.printTrace()
 	}
 	for _, n := range x.nodes {
 		n.stop()
@@ -171,7 +171,7 @@ func runTorture(t *testing.T, seed uint64) {
 	for _, n := range x.nodes {
 		quarantined(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged an entry
 	}
-	t.Logf("%s; %d messages, %d appends acknowledged, %d pieces copied", &x.did, x.oracle.messages, x.acked.Load(), x.copied.Load())
+	t.Logf("%s; %d messages, %d appends acknowledged, %d pieces copied", &x.steps, x.oracle.messages, x.acked.Load(), x.copied.Load())
 }
 
 // step does one random thing.
@@ -179,8 +179,8 @@ func (x *torture) step() {
 	n := x.nodes[x.intn(len(x.nodes))]
 	for k, i := x.intn(100), 0; i < len(tortureSteps); i++ {
 		if k -= tortureSteps[i].percent; k < 0 {
-			fmt.Fprintf(&x.did, "%s%d ", tortureSteps[i].name, n.id)
-			x.note(storyStep+"%s %d", tortureSteps[i].name, n.id)
+			fmt.Fprintf(&x.steps, "%s%d ", tortureSteps[i].name, n.id)
+			x.note(traceStep+"%s %d", tortureSteps[i].name, n.id)
 			tortureSteps[i].do(x, n)
 			break
 		}
@@ -205,11 +205,11 @@ var tortureSteps = []struct {
 	{"delete", 3, func(x *torture, _ *tortureNode) { x.deleteTopic() }},
 	{"stop", 4, func(_ *torture, n *tortureNode) { n.stop() }},
 	{"crash", 5, func(_ *torture, n *tortureNode) { n.crash() }},
-	{"cut", 3, func(x *torture, n *tortureNode) { x.cutAndCrash(n) }},
+	{"cut", 3, func(x *torture, n *tortureNode) { x.truncateAndCrash(n) }},
 	{"fuse", 2, func(x *torture, n *tortureNode) { n.crashIn(x.intn(40)) }},
 	{"full", 2, func(x *torture, n *tortureNode) {
 		n.diskFull.Store(int32(x.intn(6)))
-		n.hurt = true
+		n.needsRestart = true
 	}},
 	{"start", 10, func(x *torture, _ *tortureNode) {
 		for _, n := range x.nodes {
@@ -220,9 +220,9 @@ var tortureSteps = []struct {
 		}
 	}},
 	{"pause", 3, func(_ *torture, n *tortureNode) { n.pause(!n.paused.Load()) }},
-	{"freeze", 3, func(_ *torture, n *tortureNode) { n.freeze(!n.frozen.is()) }},
+	{"freeze", 3, func(_ *torture, n *tortureNode) { n.freeze(!n.frozen.active()) }},
 	{"stall", 2, func(x *torture, _ *tortureNode) {
-		st := x.shared[int32(x.intn(severalShards+1))-1]
+		st := x.shared[int32(x.intn(testShards+1))-1]
 		st.Stall(!st.stalled)
 	}},
 	{"sleep", 5, func(x *torture, _ *tortureNode) { x.sleep(time.Duration(x.intn(6000)) * time.Millisecond) }},
@@ -231,7 +231,7 @@ var tortureSteps = []struct {
 // heal ends all faults, and waits until every replica is what the oracle says.
 func (x *torture) heal() {
 	x.quiet.Store(true)
-	x.note(storyStep + "heal")
+	x.note(traceStep + "heal")
 	for _, st := range x.shared {
 		st.Stall(false)
 	}
@@ -239,11 +239,11 @@ func (x *torture) heal() {
 		n.freeze(false)
 		n.pause(false)
 		n.diskFull.Store(0)
-		n.fuse.Store(-1)
+		n.crashCountdown.Store(-1)
 		if n.dead.Load() {
 			n.crash()
 		}
-		if n.hurt {
+		if n.needsRestart {
 			n.stop()
 		}
 	}
@@ -313,10 +313,10 @@ func (x *torture) unhealed() string {
 		if run == nil {
 			return fmt.Sprintf("node %d doesn't run", n.id)
 		}
-		if why := x.unlike(n, run.meta); why != "" {
+		if why := x.diffFromOracle(n, run.meta); why != "" {
 			return why
 		}
-		if why := run.unanswered(); why != "" {
+		if why := run.pendingWork(); why != "" {
 			return fmt.Sprintf("node %d: %s", n.id, why)
 		}
 		for _, t := range run.store.Image().Topics() {
@@ -328,7 +328,7 @@ func (x *torture) unhealed() string {
 				if err != nil {
 					return fmt.Sprintf("node %d: %v", n.id, err)
 				}
-				if why := x.unlike(n, r); why != "" {
+				if why := x.diffFromOracle(n, r); why != "" {
 					return why
 				}
 				if p.Leader == n.id && !r.Leads() {
@@ -340,16 +340,16 @@ func (x *torture) unhealed() string {
 	return ""
 }
 
-func (x *torture) unlike(n *tortureNode, r *Replica) string {
-	o := r.order.(*streamed)
+func (x *torture) diffFromOracle(n *tortureNode, r *Replica) string {
+	o := r.order.(*replicatedOrderer)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	want := x.oracle.now(r.key)
-	got := o.d.state
+	got := o.local.state
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
-		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.d.log.End() != want.LogEnd {
+		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
 		x.blame(r.key, r.tp.String())
-		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, o.status != inSync, o.cause, got, o.d.log.LogStart(), o.d.log.End(), want)
+		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, o.status != inSync, o.cause, got, o.local.log.LogStart(), o.local.log.End(), want)
 	}
 	return ""
 }
@@ -359,7 +359,7 @@ func (x *torture) compare() {
 	for _, n := range x.nodes {
 		run := n.run.Load()
 		run.each(func(r *Replica) {
-			if !r.order.(*streamed).isBehind() { // one that no image names any more has nobody to ask
+			if !r.order.(*replicatedOrderer).isBehind() { // one that no image names any more has nobody to ask
 				x.compareOne(n, r)
 			}
 		})
@@ -395,13 +395,13 @@ func (x *torture) compareOne(n *tortureNode, r *Replica) {
 func (x *torture) inspect() {
 	for _, n := range x.nodes {
 		run := n.run.Load()
-		if run == nil || n.dead.Load() || n.frozen.is() {
+		if run == nil || n.dead.Load() || n.frozen.active() {
 			continue
 		}
 		run.each(func(r *Replica) {
-			o := r.order.(*streamed)
+			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
-			got, end, skip := o.d.state, o.d.log.End(), o.status != inSync || o.ended
+			got, end, skip := o.local.state, o.local.log.End(), o.status != inSync || o.closed
 			o.mu.Unlock()
 			if skip {
 				return

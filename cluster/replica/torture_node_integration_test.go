@@ -52,22 +52,22 @@ func (w tortureWriter) Write(b []byte) (int, error) {
 
 // tortureNode is one node; run is nil while it is down.
 type tortureNode struct {
-	x        *torture
-	id       messages.NodeID
-	fs       *faultfs.FS
-	fuse     atomic.Int64 // effects until the process dies; negative: never
-	dead     atomic.Bool
-	diskFull atomic.Int32 // writes that find no room
-	hurt     bool         // a fault may have left a log that only a restart makes good
-	run      atomic.Pointer[tortureRun]
-	paused   atomic.Bool
-	resumed  chan struct{} // closed when not paused
-	frozen   freezer
-	cutting  atomic.Bool // see cutAndCrash
-	holdMu   sync.Mutex
-	held     []func()
-	beat     atomic.Pointer[[]journal.ShardProgress] // the last one heard
-	image    atomic.Pointer[metadata.Image]
+	x              *torture
+	id             messages.NodeID
+	fs             *faultfs.FS
+	crashCountdown atomic.Int64 // effects until the process dies; negative: never
+	dead           atomic.Bool
+	diskFull       atomic.Int32 // writes that find no room
+	needsRestart   bool         // a fault may have left a log that only a restart makes good
+	run            atomic.Pointer[tortureRun]
+	paused         atomic.Bool
+	resumed        chan struct{} // closed when not paused
+	frozen         freezer
+	truncating     atomic.Bool // see cutAndCrash
+	holdMu         sync.Mutex
+	held           []func()
+	progress       atomic.Pointer[[]journal.ShardProgress] // the last one heard
+	image          atomic.Pointer[metadata.Image]
 }
 
 // tortureRun is a running node.
@@ -90,11 +90,11 @@ func (run *tortureRun) each(f func(*Replica)) {
 func (n *tortureNode) disk(fs *faultfs.FS) {
 	n.fs = fs
 	fs.SpaceLeft = -1
-	n.fuse.Store(-1)
+	n.crashCountdown.Store(-1)
 	n.dead.Store(false)
 	fs.OnSync = func(string) {
 		// Something is applied meanwhile.
-		if n.frozen.wait(); n.cutting.Load() && n.x.percent(70) {
+		if n.frozen.wait(); n.truncating.Load() && n.x.percent(70) {
 			time.Sleep(time.Duration(1+n.x.intn(3)) * time.Millisecond)
 		} else if n.x.percent(8) {
 			time.Sleep(2 * time.Millisecond)
@@ -102,10 +102,10 @@ func (n *tortureNode) disk(fs *faultfs.FS) {
 	}
 	fs.Fault = func(op faultfs.Op) error {
 		n.frozen.wait()
-		if left := n.fuse.Load(); left == 0 {
+		if left := n.crashCountdown.Load(); left == 0 {
 			n.dead.Store(true)
 		} else if left > 0 {
-			n.fuse.CompareAndSwap(left, left-1)
+			n.crashCountdown.CompareAndSwap(left, left-1)
 		}
 		if n.dead.Load() {
 			return faultfs.ErrCrashed
@@ -118,9 +118,9 @@ func (n *tortureNode) disk(fs *faultfs.FS) {
 }
 
 // Copy is that of [BusCopier] without a bus.
-func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (piece, error) {
+func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	if n.frozen.wait(); n.x.percent(5) || n.paused.Load() {
-		return piece{}, messages.ErrTimedOut
+		return copyChunk{}, messages.ErrTimedOut
 	}
 	n.x.sleep(time.Duration(n.x.intn(20)) * time.Millisecond)
 	var holders []messages.NodeID
@@ -134,7 +134,7 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		}
 	}
 	if holders == nil { // the node is starting or ending, or the topic was deleted
-		return piece{}, ErrNoReplica
+		return copyChunk{}, ErrNoReplica
 	}
 	blank, others := 0, 0
 	err := ErrNoReplica
@@ -145,7 +145,7 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		others++
 		other := n.x.nodes[id-1]
 		run := other.run.Load()
-		if run == nil || other.away() {
+		if run == nil || other.unreachable() {
 			continue
 		}
 		r := run.journal.replica(key)
@@ -153,7 +153,7 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 			continue
 		}
 		ctx, cancel := n.x.within(ctx, copyTimeout)
-		p, e := r.order.(*streamed).offer(ctx, offset, sequence)
+		p, e := r.order.(*replicatedOrderer).readChunk(ctx, offset, sequence)
 		cancel()
 		if e == nil {
 			n.x.copied.Add(1)
@@ -168,12 +168,12 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		err = errors.Join(err, e)
 	}
 	if others == 0 && key.TopicID != MetadataTopicID {
-		return piece{}, errSole
+		return copyChunk{}, errOnlyReplica
 	}
 	if blank == others && key.TopicID != MetadataTopicID {
-		return piece{}, errAllBlank
+		return copyChunk{}, errAllBlank
 	}
-	return piece{}, err
+	return copyChunk{}, err
 }
 
 // start starts the node if it is down. It waits for the metadata as a process does.
@@ -187,14 +187,14 @@ func (n *tortureNode) start() bool {
 	run := &tortureRun{}
 	if err := run.open(ctx, n, log); err != nil {
 		log.Warn("start", zap.Error(err))
-		x.note(storyStep+"node %d doesn't start: %v", n.id, err)
+		x.note(traceStep+"node %d doesn't start: %v", n.id, err)
 		_ = run.close()
 		if n.dead.Load() {
 			n.disk(n.fs.Restart(faultfs.LoseNothing, nil))
 		}
 		return false
 	}
-	n.hurt = false
+	n.needsRestart = false
 	n.run.Store(run)
 	return true
 }
@@ -211,7 +211,7 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	run.journal, err = NewJournal(x.t.Context(), JournalOptions{
 		Checkpoints: run.checkpoints, Copier: n, CheckpointInterval: 700 * time.Millisecond, copyBytes: []int{100, 1000, 0}[x.intn(3)],
 		Options: shard.Options{
-			Node: n.id, Incarnation: messages.NewTopicID(), Shards: severalShards, Logger: log,
+			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
 			BeatInterval: 200 * time.Millisecond, IsolatedAfter: tortureIsolatedAfter, Clock: n.clock(),
 			Trim: func() shard.TrimView { return n.trimView() }, TrimInterval: 1500 * time.Millisecond, TrimBytes: 20 << 10,
 			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
@@ -285,7 +285,7 @@ func (n *tortureNode) stop() {
 	if run == nil {
 		return
 	}
-	hurt := n.hurt || n.diskFull.Load() > 0
+	hurt := n.needsRestart || n.diskFull.Load() > 0
 	if err := run.close(); err != nil && !n.dead.Load() && !hurt {
 		n.x.errorf("stop node %d: %v", n.id, err)
 	}
@@ -297,7 +297,7 @@ func (n *tortureNode) stop() {
 // crashIn lets the process die after some more effects.
 func (n *tortureNode) crashIn(effects int) {
 	if n.run.Load() != nil {
-		n.fuse.Store(int64(effects))
+		n.crashCountdown.Store(int64(effects))
 	}
 }
 
@@ -317,12 +317,12 @@ func (n *tortureNode) crash() {
 func (n *tortureNode) reboot() {
 	loss := []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome}[n.x.intn(3)]
 	n.disk(n.fs.Restart(loss, rand.New(rand.NewPCG(uint64(n.x.intn(1<<30)), 3))))
-	n.x.passed(n, loss)
+	n.x.checkShardRecords(n, loss)
 }
 
-// passed: what a crash has left of the checkpoint file says of no shard that it is past an
+// checkShardRecords: what a crash has left of the checkpoint file says of no shard that it is past an
 // operation of a replica which hasn't had it.
-func (x *torture) passed(n *tortureNode, loss faultfs.Loss) {
+func (x *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	b, err := n.fs.ReadFile("/data/" + CheckpointFileName)
 	if err != nil {
 		return // it crashed before there was one
@@ -339,7 +339,7 @@ func (x *torture) passed(n *tortureNode, loss faultfs.Loss) {
 		if want := x.oracle.at(key, journal.At(record.Sequence+1, 0)-1); want.Sequence > cp.State.Sequence {
 			x.blame(key, key.String())
 			x.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",
-				n.id, loss, x.shardOf(key), record.Sequence, key, storyPosition(cp.State.Sequence), storyPosition(want.Sequence), cp.Pending, damaged)
+				n.id, loss, x.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending, damaged)
 		}
 	}
 }
@@ -366,13 +366,13 @@ func (n *tortureNode) trimView() shard.TrimView {
 	v.Progress = func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 		other := n.x.nodes[id-1]
 		run := other.run.Load()
-		if run != nil && !other.away() {
+		if run != nil && !other.unreachable() {
 			shards := run.journal.Shards()
-			other.beat.Store(&shards)
+			other.progress.Store(&shards)
 		} else {
 			run = nil
 		}
-		heard := other.beat.Load()
+		heard := other.progress.Load()
 		if heard == nil {
 			return nil, false, false
 		}
@@ -400,11 +400,11 @@ func (x *torture) image() *metadata.Image {
 func (x *torture) sole(id messages.NodeID, shard int32) bool {
 	whole := func(other *tortureNode, key messages.PartitionKey) bool {
 		run := other.run.Load()
-		if other.id == id || run == nil || other.away() {
+		if other.id == id || run == nil || other.unreachable() {
 			return false
 		}
 		r := run.journal.replica(key)
-		return r != nil && !r.order.(*streamed).isBehind()
+		return r != nil && !r.order.(*replicatedOrderer).isBehind()
 	}
 	has := func(key messages.PartitionKey, replicas []messages.NodeID) bool {
 		return slices.ContainsFunc(replicas, func(id messages.NodeID) bool { return whole(x.nodes[id-1], key) })
@@ -414,7 +414,7 @@ func (x *torture) sole(id messages.NodeID, shard int32) bool {
 	}
 	for _, t := range x.image().Topics() {
 		for i, p := range t.Partitions {
-			if key := t.Key(int32(i)); journal.ShardOf(key, severalShards) == shard && slices.Contains(p.Replicas, id) && !has(key, p.Replicas) {
+			if key := t.Key(int32(i)); journal.ShardOf(key, testShards) == shard && slices.Contains(p.Replicas, id) && !has(key, p.Replicas) {
 				return true
 			}
 		}
@@ -430,7 +430,7 @@ type freezer struct {
 	since time.Time     // of the nodes' clock
 }
 
-func (f *freezer) is() bool {
+func (f *freezer) active() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.thaw != nil
@@ -471,8 +471,10 @@ func (n *tortureNode) freeze(on bool) {
 	}
 }
 
-// away: nobody hears of the node.
-func (n *tortureNode) away() bool { return n.paused.Load() || n.dead.Load() || n.frozen.is() }
+// unreachable: nobody hears of the node.
+func (n *tortureNode) unreachable() bool {
+	return n.paused.Load() || n.dead.Load() || n.frozen.active()
+}
 
 // clock is that of the node's process.
 func (n *tortureNode) clock() clock.Clock { return frozenClock{n.x.clock, &n.frozen} }
@@ -492,9 +494,9 @@ func (c frozenClock) Sleep(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// unanswered says what a node still waits for though all has been answered: a message that
+// pendingWork says what a node still waits for though all has been answered: a message that
 // got lost and was taken for stored would be in flight for ever.
-func (run *tortureRun) unanswered() string {
+func (run *tortureRun) pendingWork() string {
 	for id := range run.journal.shards {
 		if s := run.journal.Shard(id).Stats(); s.InFlightMessages > 0 || s.InFlightBytes > 0 || s.QueuedEntries > 0 {
 			return fmt.Sprintf("shard %d is not idle: %+v", id, s)

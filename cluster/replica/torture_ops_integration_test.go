@@ -21,7 +21,7 @@ func (x *torture) change(build func(img *metadata.Image) []metadata.Record) bool
 	for range 3 {
 		n := x.nodes[x.intn(len(x.nodes))]
 		run := n.run.Load()
-		if run == nil || n.frozen.is() {
+		if run == nil || n.frozen.active() {
 			continue
 		}
 		ctx, cancel := x.within(x.t.Context(), 3*time.Second)
@@ -68,7 +68,7 @@ func (x *torture) topicRecords(name string) []metadata.Record {
 func (x *torture) someNodes() []messages.NodeID {
 	ids := []messages.NodeID{1, 2, 3}
 	x.rndMu.Lock()
-	x.rnd.Shuffle(3, func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	x.rnd.Shuffle(3, func(i, rep int) { ids[i], ids[rep] = ids[rep], ids[i] })
 	x.rndMu.Unlock()
 	return ids[:1+x.intn(3)]
 }
@@ -148,7 +148,7 @@ func (x *torture) changeReplicas() {
 func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	n := x.nodes[id-1]
 	run := n.run.Load()
-	if run == nil || n.away() {
+	if run == nil || n.unreachable() {
 		return false
 	}
 	r := run.journal.replica(key)
@@ -158,13 +158,13 @@ func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	shard := x.shardOf(key)
 	st := x.shared[shard]
 	st.mu.Lock()
-	hole := run.journal.shards[shard].Applied()+1 < st.first // it hasn't met it yet
+	gap := run.journal.shards[shard].Applied()+1 < st.first // it hasn't met it yet
 	st.mu.Unlock()
-	if hole {
+	if gap {
 		return false
 	}
 	s := r.order.State()
-	return !r.order.(*streamed).isBehind() && s.Sequence == x.oracle.now(key).Sequence
+	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == x.oracle.now(key).Sequence
 }
 
 // operation begins one operation of a partition, mostly on its leader.
@@ -246,26 +246,26 @@ func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaS
 	}
 }
 
-// cutAndCrash cuts logs of a node while its checkpoint rounds go on, and has it crash
+// truncateAndCrash cuts logs of a node while its checkpoint rounds go on, and has it crash
 // soon after: of a cut and a round that began before it the cut must win.
-func (x *torture) cutAndCrash(n *tortureNode) {
+func (x *torture) truncateAndCrash(n *tortureNode) {
 	run := n.run.Load()
-	if run == nil || n.away() {
+	if run == nil || n.unreachable() {
 		return
 	}
-	var cut []*Replica
+	var truncation []*Replica
 	run.replicas.Range(func(r *Replica) bool {
 		if r.Leads() {
-			cut = append(cut, r)
+			truncation = append(truncation, r)
 		}
 		return true
 	})
-	n.cutting.Store(true)
-	for _, r := range cut {
+	n.truncating.Store(true)
+	for _, r := range truncation {
 		x.ops.Go(func() {
 			ctx, cancel := x.within(x.t.Context(), 4*time.Second)
 			defer cancel()
-			for ctx.Err() == nil && n.cutting.Load() {
+			for ctx.Err() == nil && n.truncating.Load() {
 				x.operate(ctx, r, 0)
 				_, _ = r.SetMode(ctx, messages.ModeSealed)
 				_, _ = r.Truncate(ctx, max(0, r.State().End-int64(1+x.intn(8))), testRemoval)
@@ -275,14 +275,14 @@ func (x *torture) cutAndCrash(n *tortureNode) {
 	}
 	x.sleep(time.Duration(500+x.intn(1500)) * time.Millisecond)
 	n.crash()
-	n.cutting.Store(false)
+	n.truncating.Store(false)
 }
 
-// putBack is the end of a history: while all nodes are down a stream is put back to an
+// rewindStream is the end of a history: while all nodes are down a stream is put back to an
 // older copy, and others write what they lack. No node may take the new messages for the
 // ones that it followed: its logs, and what it acknowledged, would be a mixture.
-func (x *torture) putBack() {
-	id := int32(x.intn(severalShards))
+func (x *torture) rewindStream() {
+	id := int32(x.intn(testShards))
 	st := x.shared[id]
 	st.mu.Lock()
 	first, last := st.first, st.first+uint64(len(st.stored))
@@ -294,7 +294,7 @@ func (x *torture) putBack() {
 	if last < 22 || keep < first {
 		return
 	}
-	x.note(storyStep+"shard %d is put back to %d", id, keep)
+	x.note(traceStep+"shard %d is put back to %d", id, keep)
 	before := make(map[messages.NodeID]map[messages.PartitionKey]journal.State)
 	for _, n := range x.nodes {
 		states := make(map[messages.PartitionKey]journal.State)
@@ -326,7 +326,7 @@ func (x *torture) putBack() {
 		}
 		run.each(func(r *Replica) {
 			was, ok := before[n.id][r.key]
-			if !ok || r.order.(*streamed).isBehind() {
+			if !ok || r.order.(*replicatedOrderer).isBehind() {
 				return
 			}
 			if now := r.order.State(); now != was || r.Leads() {

@@ -133,9 +133,9 @@ func (x *torture) acknowledged(key messages.PartitionKey, b []byte) {
 	}
 }
 
-// tortureStory is what is told of a history that went wrong: what was done, what the
+// tortureTrace is what is told of a history that went wrong: what was done, what the
 // nodes logged, and what the journal has of the partitions that it went wrong with.
-type tortureStory struct {
+type tortureTrace struct {
 	mu    sync.Mutex
 	lines []string
 	bad   map[messages.PartitionKey]string // name of the partition
@@ -144,37 +144,37 @@ type tortureStory struct {
 // storyLinesMax bounds the lines that are remembered, storyOpsMax the operations of a
 // partition that are printed.
 const (
-	storyLinesMax = 20000
-	storyOpsMax   = 60
+	traceLinesMax = 20000
+	traceOpsMax   = 60
 )
 
 // note adds a line to the story.
 func (x *torture) note(format string, args ...any) {
 	line := fmt.Sprintf("%7.3fs ", time.Since(x.clock.began).Seconds()*tortureSpeed) + fmt.Sprintf(format, args...)
-	x.story.mu.Lock()
-	defer x.story.mu.Unlock()
-	if len(x.story.lines) >= storyLinesMax {
-		x.story.lines = append(x.story.lines[:0], x.story.lines[storyLinesMax/2:]...)
+	x.trace.mu.Lock()
+	defer x.trace.mu.Unlock()
+	if len(x.trace.lines) >= traceLinesMax {
+		x.trace.lines = append(x.trace.lines[:0], x.trace.lines[traceLinesMax/2:]...)
 	}
-	x.story.lines = append(x.story.lines, line)
+	x.trace.lines = append(x.trace.lines, line)
 }
 
 // blame remembers that something is wrong with a partition.
 func (x *torture) blame(key messages.PartitionKey, name string) {
-	x.story.mu.Lock()
-	defer x.story.mu.Unlock()
-	if x.story.bad == nil {
-		x.story.bad = make(map[messages.PartitionKey]string)
+	x.trace.mu.Lock()
+	defer x.trace.mu.Unlock()
+	if x.trace.bad == nil {
+		x.trace.bad = make(map[messages.PartitionKey]string)
 	}
-	x.story.bad[key] = name
+	x.trace.bad[key] = name
 }
 
-// tell prints the story of the partitions that something is wrong with.
-func (x *torture) tell() {
-	x.story.mu.Lock()
-	defer x.story.mu.Unlock()
+// printTrace prints the story of the partitions that something is wrong with.
+func (x *torture) printTrace() {
+	x.trace.mu.Lock()
+	defer x.trace.mu.Unlock()
 	shards := make(map[int32]bool)
-	for key, name := range x.story.bad {
+	for key, name := range x.trace.bad {
 		shard := x.shardOf(key)
 		shards[shard] = true
 		x.t.Logf("%s is %s, in shard %d; its operations:\n%s", name, key, shard, x.oracle.history(key))
@@ -185,8 +185,8 @@ func (x *torture) tell() {
 		}
 	}
 	var out strings.Builder
-	for _, line := range x.story.lines {
-		if x.story.tells(line, shards) {
+	for _, line := range x.trace.lines {
+		if x.trace.relevant(line, shards) {
 			out.WriteString(line)
 			out.WriteByte('\n')
 		}
@@ -194,9 +194,9 @@ func (x *torture) tell() {
 	x.t.Logf("what was done and logged, in the nodes' seconds:\n%s", &out)
 }
 
-// tells reports whether a line is about one of the partitions or their shards, or about
+// relevant reports whether a line is about one of the partitions or their shards, or about
 // all of them. KAGAMI_TORTURE_LOG set: every line.
-func (s *tortureStory) tells(line string, shards map[int32]bool) bool {
+func (s *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 	if os.Getenv("KAGAMI_TORTURE_LOG") != "" {
 		return true
 	}
@@ -214,17 +214,17 @@ func (s *tortureStory) tells(line string, shards map[int32]bool) bool {
 			return true
 		}
 	}
-	return strings.Contains(line, storyStep)
+	return strings.Contains(line, traceStep)
 }
 
-// storyStep marks lines that are about whole nodes.
-const storyStep = "-- "
+// traceStep marks lines that are about whole nodes.
+const traceStep = "-- "
 
 func (x *torture) shardOf(key messages.PartitionKey) int32 {
 	if key.TopicID == MetadataTopicID {
 		return journal.MetadataShard
 	}
-	return journal.ShardOf(key, severalShards)
+	return journal.ShardOf(key, testShards)
 }
 
 // describe is a replica and its shard as a node has them.
@@ -241,14 +241,14 @@ func (run *tortureRun) describe(key messages.PartitionKey) string {
 	if r == nil {
 		return "no replica; " + shard
 	}
-	o := r.order.(*streamed)
+	o := r.order.(*replicatedOrderer)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return fmt.Sprintf("%+v, log %d-%d, status %d pin %d cause %v, %d kept from %s; %s", o.d.state, o.d.log.LogStart(), o.d.log.End(),
-		o.status, o.pin, o.cause, len(o.kept), storyPosition(o.keptAt), shard)
+	return fmt.Sprintf("%+v, log %d-%d, status %d pin %d cause %v, %d kept from %s; %s", o.local.state, o.local.log.LogStart(), o.local.log.End(),
+		o.status, o.pin, o.cause, len(o.buffer), formatPosition(o.bufferAfter), shard)
 }
 
-func storyPosition(at int64) string {
+func formatPosition(at int64) string {
 	return fmt.Sprintf("%d.%d", journal.SequenceOf(at), at-journal.At(journal.SequenceOf(at), 0))
 }
 
@@ -262,11 +262,11 @@ func (o *tortureOracle) history(key messages.PartitionKey) string {
 	}
 	var out strings.Builder
 	for i, op := range l.ops {
-		if i < len(l.ops)-storyOpsMax {
+		if i < len(l.ops)-traceOpsMax {
 			continue
 		}
-		fmt.Fprintf(&out, "%s node %d %s generation %s base %d end %d offset %d epoch %d of %d mode %d: %s\n", storyPosition(op.position), op.author,
-			op.op.Kind, storyPosition(op.op.Generation), op.op.Base, op.op.End, op.op.Offset, op.op.Epoch, op.op.Node, op.op.Mode, op.verdict)
+		fmt.Fprintf(&out, "%s node %d %s generation %s base %d end %d offset %d epoch %d of %d mode %d: %s\n", formatPosition(op.position), op.author,
+			op.op.Kind, formatPosition(op.op.Generation), op.op.Base, op.op.End, op.op.Offset, op.op.Epoch, op.op.Node, op.op.Mode, op.verdict)
 	}
 	return out.String()
 }

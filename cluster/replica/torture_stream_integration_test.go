@@ -88,12 +88,12 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	x := v.s.x
 	payload = slices.Clone(payload)
 	v.n.frozen.wait()
-	told := done
+	reported := done
 	done = func(sequence uint64, err error) {
 		v.n.frozen.wait()
-		told(sequence, err)
+		reported(sequence, err)
 	}
-	answer := sync.OnceFunc(func() { done(0, errTorture) })
+	response := sync.OnceFunc(func() { done(0, errTorture) })
 	later := func(d time.Duration, f func()) {
 		x.late.Go(func() {
 			x.sleep(d)
@@ -110,7 +110,7 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 			v.s.store("", payload)
 		}
 		if x.percent(4) {
-			later(0, answer) // it was stored, and nobody will know
+			later(0, response) // it was stored, and nobody will know
 			return
 		}
 		late := time.Duration(x.intn(3)) * time.Millisecond
@@ -121,10 +121,10 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	}
 	switch {
 	case x.percent(3):
-		later(0, answer)
+		later(0, response)
 	case x.percent(3): // it is given up and arrives later
 		later(time.Duration(x.intn(3000))*time.Millisecond, arrive)
-		later(0, answer)
+		later(0, response)
 	default:
 		arrive()
 	}
@@ -154,7 +154,7 @@ func (v *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 		case x.percent(1):
 			return errTorture
 		case from < first:
-			return &journal.HoleError{Next: from, First: first}
+			return &journal.GapError{Next: from, First: first}
 		case b != nil:
 			if x.percent(10) {
 				x.sleep(time.Duration(x.intn(100)) * time.Millisecond)

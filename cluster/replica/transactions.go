@@ -67,11 +67,11 @@ func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	if g.byID[id] == guard && ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch {
 		delete(g.byID, id) // it is stored
 	}
-	g.tidyLocked()
+	g.evictLocked()
 }
 
-// tidyLocked drops refused ones where there are too many.
-func (g *txnGuards) tidyLocked() {
+// evictLocked drops refused ones where there are too many.
+func (g *txnGuards) evictLocked() {
 	for id, guard := range g.byID {
 		if len(g.byID)-len(g.users) <= txnGuardsRefusedMax {
 			return
@@ -138,7 +138,7 @@ func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
 // coordinator has spoken.
 func (r *Replica) AppendMarker(ctx context.Context, m txns.Marker, millis int64) error {
 	r.mu.Lock()
-	_, err := r.placeLocked(func() (persistence.AppendInfo, error) { return r.appendMarkerLocked(ctx, m, millis) })
+	_, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendMarkerLocked(ctx, m, millis) })
 	r.mu.Unlock()
 	if err == nil {
 		r.notify()
@@ -148,13 +148,13 @@ func (r *Replica) AppendMarker(ctx context.Context, m txns.Marker, millis int64)
 
 func (r *Replica) appendMarkerLocked(ctx context.Context, m txns.Marker, millis int64) (persistence.AppendInfo, error) {
 	s := r.order.State()
-	if err := r.ledHere(s); err != nil {
+	if err := r.checkLeader(s); err != nil {
 		return persistence.AppendInfo{}, err
 	}
 	if r.gate.Load() != gateAdmit || s.Mode != messages.ModeWritable {
 		return persistence.AppendInfo{}, fmt.Errorf("end a transaction in %s, which is read-only (%s): %w", r.tp, s.Mode, messages.ErrReadOnlyTopic)
 	}
-	if err := r.epochGrows(s); err != nil {
+	if err := r.checkEpochMonotonic(s); err != nil {
 		return persistence.AppendInfo{}, err
 	}
 	if err := CheckMarker(r.log, m); err != nil {

@@ -129,14 +129,14 @@ func TestMarkersAreFenced(t *testing.T) {
 	require.Equal(t, before, r.State().End)
 }
 
-// told is what a producer was told of a batch.
-type told struct {
+// produceResult is what a producer was told of a batch.
+type produceResult struct {
 	first int64 // offset
 	err   error
 }
 
-// model has Kafka's rules for the sequences of one producer.
-type model struct {
+// producerModel has Kafka's rules for the sequences of one producer.
+type producerModel struct {
 	known   bool
 	epoch   int16
 	batches []modelBatch // the last five
@@ -147,12 +147,12 @@ type modelBatch struct {
 	offset      int64
 }
 
-func (m *model) produce(epoch int16, first int32, n int, end int64) told {
+func (m *producerModel) produce(epoch int16, first int32, n int, end int64) produceResult {
 	last := after(first, n-1)
 	if m.known && epoch == m.epoch {
 		for _, b := range m.batches {
 			if b.first == first && b.last == last {
-				return told{first: b.offset}
+				return produceResult{first: b.offset}
 			}
 		}
 	}
@@ -162,16 +162,16 @@ func (m *model) produce(epoch int16, first int32, n int, end int64) told {
 	}
 	switch {
 	case m.known && epoch < m.epoch:
-		return told{err: persistence.ErrInvalidProducerEpoch}
+		return produceResult{err: persistence.ErrInvalidProducerEpoch}
 	case m.known && first != expected:
-		return told{err: persistence.ErrOutOfOrderSequence}
+		return produceResult{err: persistence.ErrOutOfOrderSequence}
 	}
 	if !m.known || epoch != m.epoch {
-		*m = model{known: true, epoch: epoch}
+		*m = producerModel{known: true, epoch: epoch}
 	}
 	m.batches = append(m.batches, modelBatch{first, last, end})
 	m.batches = m.batches[max(0, len(m.batches)-5):]
-	return told{first: end}
+	return produceResult{first: end}
 }
 
 // after is a sequence n later: they wrap around at 2^31.
@@ -186,11 +186,11 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 		n := startNode(t, t.TempDir())
 		n.change(topicRecords("t", 1, 1)...)
 		part := n.get("t", 0)
-		var history []map[int64]model // by the number of appends, to go back to
+		var history []map[int64]producerModel // by the number of appends, to go back to
 		var ends []int64
-		models := map[int64]*model{}
+		models := map[int64]*producerModel{}
 		remember := func() {
-			at := map[int64]model{}
+			at := map[int64]producerModel{}
 			for id, m := range models {
 				c := *m
 				c.batches = append([]modelBatch(nil), m.batches...)
@@ -221,7 +221,7 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				require.NoError(t, err)
 				_, err = part.SetMode(t.Context(), messages.ModeWritable)
 				require.NoError(t, err)
-				models = map[int64]*model{}
+				models = map[int64]*producerModel{}
 				for id, e := range history[i] {
 					models[id] = &e
 				}
@@ -238,7 +238,7 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				id := int64(r.IntN(3))
 				m := models[id]
 				if m == nil {
-					m = &model{}
+					m = &producerModel{}
 					models[id] = m
 				}
 				epoch, first, count := m.epoch, int32(0), 1+r.IntN(3)
@@ -271,9 +271,9 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 					delete(models, id)
 				}
 				info, err := part.AppendClient(t.Context(), sequenced(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
-				got := told{first: info.FirstOffset, err: err}
+				got := produceResult{first: info.FirstOffset, err: err}
 				if dup, ok := errors.AsType[*persistence.DuplicateError](err); ok {
-					got = told{first: dup.FirstOffset}
+					got = produceResult{first: dup.FirstOffset}
 				}
 				require.ErrorIs(t, got.err, want.err, "seed %d step %d: producer %d epoch %d sequence %d", seed, step, id, epoch, first)
 				if want.err == nil {

@@ -12,9 +12,9 @@ import (
 	"kagami/persistence"
 )
 
-// planCut is what op is going to remove. It shows after a crash in the middle of a
+// planTruncation is what op is going to remove. It shows after a crash in the middle of a
 // cut; that, and nothing else, depends on it.
-func (d *direct) planCut(op journal.Operation) persistence.Cut {
+func (d *directOrderer) planTruncation(op journal.Operation) persistence.Cut {
 	at := op.Offset
 	if op.Kind == journal.OpRestartAt {
 		at = d.log.LogStart()
@@ -27,8 +27,8 @@ func (d *direct) planCut(op journal.Operation) persistence.Cut {
 	return plan
 }
 
-// CutCount is what was cut from a partition in the life of a mirror.
-type CutCount struct {
+// TruncationCount is what was cut from a partition in the life of a mirror.
+type TruncationCount struct {
 	Mirror uint64 // hash of the mirror's name
 	// Cut has sums of records and bytes, and the offsets of the last cut. All zero
 	// = none. From > To: the last one was a restart above the log end To, which is
@@ -39,19 +39,19 @@ type CutCount struct {
 // plus counts one more cut. One of nothing isn't any, and neither is a restart
 // above the log end (fsm counts them alike): of that one only the place is kept,
 // until the next cut, so that a crash doesn't hide the gap.
-func (c CutCount) plus(cut persistence.Cut) CutCount {
+func (c TruncationCount) plus(truncation persistence.Cut) TruncationCount {
 	switch {
-	case cut.To == cut.From, cut.To == 0:
+	case truncation.To == truncation.From, truncation.To == 0:
 		return c
-	case cut.To < cut.From:
-		c.From, c.To = cut.From, cut.To
+	case truncation.To < truncation.From:
+		c.From, c.To = truncation.From, truncation.To
 		return c
-	case c.From > c.To && cut.Records == 0:
+	case c.From > c.To && truncation.Records == 0:
 		return c // the restart is corrected to the beginning of a batch
 	}
-	cut.Records += c.Records
-	cut.Bytes += c.Bytes
-	c.Cut = cut
+	truncation.Records += c.Records
+	truncation.Bytes += c.Bytes
+	c.Cut = truncation
 	return c
 }
 
@@ -67,8 +67,8 @@ func mirrorHash(mirror string) uint64 {
 // no lock. A partition that has no state yet in the mirror: see ForgetCuts.
 func (r *Replica) CountCuts(mirror string, stored persistence.Cut) (missing persistence.Cut) {
 	hash := mirrorHash(mirror)
-	r.cutsStored.Store(&CutCount{Mirror: hash, Cut: stored})
-	c := r.cutsAtOpen.Load()
+	r.truncationsStored.Store(&TruncationCount{Mirror: hash, Cut: stored})
+	c := r.truncationsAtOpen.Load()
 	if c == nil || c.Mirror != hash || c.Records <= stored.Records && c.Bytes <= stored.Bytes {
 		return persistence.Cut{}
 	}
@@ -79,40 +79,40 @@ func (r *Replica) CountCuts(mirror string, stored persistence.Cut) (missing pers
 // [from, to) were never copied, which it perhaps died before it could have stored.
 // ok is false if there was none, or another cut came after it. It takes no lock.
 func (r *Replica) GapAtOpen(mirror string) (from, to int64, ok bool) {
-	c := r.cutsAtOpen.Load()
-	if c == nil || r.cutSince.Load() || c.Mirror != mirrorHash(mirror) || c.From <= c.To {
+	c := r.truncationsAtOpen.Load()
+	if c == nil || r.truncatedSinceOpen.Load() || c.Mirror != mirrorHash(mirror) || c.From <= c.To {
 		return 0, 0, false
 	}
 	return c.To, c.From, true
 }
 
-// finisher is an orderer that repeats a cut which found no room.
-type finisher interface{ finished() *persistence.Cut }
+// truncationRetrier is an orderer that repeats a cut which found no room.
+type truncationRetrier interface{ retriedTruncations() *persistence.Cut }
 
-func (d *direct) finished() *persistence.Cut { return &d.owed }
+func (d *directOrderer) retriedTruncations() *persistence.Cut { return &d.retried }
 
 // TakeFinished returns, once, the cuts that were refused because the disk was full
 // and have been finished since; nobody else has heard of them.
 func (r *Replica) TakeFinished() persistence.Cut {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	f, ok := r.order.(finisher)
+	f, ok := r.order.(truncationRetrier)
 	if !ok {
 		return persistence.Cut{}
 	}
-	cut := *f.finished()
-	*f.finished() = persistence.Cut{}
-	return cut
+	truncation := *f.retriedTruncations()
+	*f.retriedTruncations() = persistence.Cut{}
+	return truncation
 }
 
-// finishedLocked reports whether there are such cuts. Each has begun a generation.
-func (r *Replica) finishedLocked() bool {
-	f, ok := r.order.(finisher)
-	return ok && *f.finished() != persistence.Cut{}
+// hasRetriedLocked reports whether there are such cuts. Each has begun a generation.
+func (r *Replica) hasRetriedLocked() bool {
+	f, ok := r.order.(truncationRetrier)
+	return ok && *f.retriedTruncations() != persistence.Cut{}
 }
 
 // HasCuts reports whether any cut is counted. It takes no lock.
-func (r *Replica) HasCuts() bool { return r.hasCuts.Load() }
+func (r *Replica) HasCuts() bool { return r.hasTruncations.Load() }
 
 // ForgetCuts begins to count cuts from nothing, for a mirror in which the
 // partition has no state yet; it must return before the first one is stored. It
@@ -123,31 +123,31 @@ func (r *Replica) ForgetCuts(_ context.Context, mirror string) error {
 	if r.closed.Load() {
 		return fmt.Errorf("forget cuts of %s: replica is closed: %w", r.tp, messages.ErrNotLeader)
 	}
-	if err := r.order.forgetCuts(mirrorHash(mirror)); err != nil {
+	if err := r.order.resetTruncations(mirrorHash(mirror)); err != nil {
 		return fmt.Errorf("forget cuts of %s: %w", r.tp, err)
 	}
-	r.cutsAtOpen.Store(nil)
-	r.cutsStored.Store(nil)
-	r.hasCuts.Store(false)
+	r.truncationsAtOpen.Store(nil)
+	r.truncationsStored.Store(nil)
+	r.hasTruncations.Store(false)
 	return nil
 }
 
-func (d *direct) cutCount() CutCount { return d.cuts }
+func (d *directOrderer) truncationCount() TruncationCount { return d.truncations }
 
-func (d *direct) countCutsFrom(stored CutCount) {
-	if d.cuts.Mirror != stored.Mirror {
-		d.cuts = stored
+func (d *directOrderer) mergeTruncations(stored TruncationCount) {
+	if d.truncations.Mirror != stored.Mirror {
+		d.truncations = stored
 		return
 	}
-	if d.cuts.To == 0 {
-		d.cuts.From, d.cuts.To = stored.From, stored.To
+	if d.truncations.To == 0 {
+		d.truncations.From, d.truncations.To = stored.From, stored.To
 	}
-	d.cuts.Records, d.cuts.Bytes = max(d.cuts.Records, stored.Records), max(d.cuts.Bytes, stored.Bytes)
+	d.truncations.Records, d.truncations.Bytes = max(d.truncations.Records, stored.Records), max(d.truncations.Bytes, stored.Bytes)
 }
 
-func (d *direct) forgetCuts(mirror uint64) error {
-	had := d.cuts
-	d.cuts = CutCount{Mirror: mirror}
+func (d *directOrderer) resetTruncations(mirror uint64) error {
+	had := d.truncations
+	d.truncations = TruncationCount{Mirror: mirror}
 	if had.To == 0 {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (d *direct) forgetCuts(mirror uint64) error {
 		err = d.persist(false)
 	}
 	if err != nil {
-		d.cuts = had
+		d.truncations = had
 	}
 	return err
 }
@@ -167,7 +167,7 @@ func (d *direct) forgetCuts(mirror uint64) error {
 // again. A writable partition wraps ErrWritable: seal it first.
 func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error) {
 	r.mu.Lock()
-	done, err := r.cutLocked(ctx, journal.OpTruncate, r.wholeBatches(offset), why)
+	done, err := r.truncateLocked(ctx, journal.OpTruncate, r.batchBoundary(offset), why)
 	r.mu.Unlock()
 	r.notify()
 	return done.Cut, err
@@ -178,35 +178,35 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Remov
 // generation that begins with it, for an append that belongs to the restart.
 func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error) {
 	r.mu.Lock()
-	done, err := r.cutLocked(ctx, journal.OpRestartAt, offset, why)
+	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)
 	r.mu.Unlock()
 	r.notify()
 	return done.Cut, done.State.Generation, err
 }
 
-func (r *Replica) cutLocked(ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal) (Applied, error) {
+func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal) (Applied, error) {
 	s := r.order.State()
 	if s.Mode == messages.ModeWritable {
 		return Applied{}, fmt.Errorf("%s of %s to %d: %w", kind, r.tp, offset, ErrWritable)
 	}
-	if stored := r.cutsStored.Swap(nil); stored != nil {
-		r.order.countCutsFrom(*stored)
+	if stored := r.truncationsStored.Swap(nil); stored != nil {
+		r.order.mergeTruncations(*stored)
 	}
 	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
-	r.hasCuts.Store(r.order.cutCount().To > 0)
-	r.cutSince.Store(true)
+	r.hasTruncations.Store(r.order.truncationCount().To > 0)
+	r.truncatedSinceOpen.Store(true)
 	if c := done.Cut; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
-		r.zl.Info("cut the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
+		r.logger.Info("cut the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 			zap.Int64("from", c.From), zap.Int64("to", c.To), zap.Int64("records", c.Records), zap.Int64("bytes", c.Bytes))
 	}
 	return done, err
 }
 
-// wholeBatches moves a cut down to the end that it leaves, so that the operation
+// batchBoundary moves a cut down to the end that it leaves, so that the operation
 // names that end and every replica comes to the same. A damaged or closed log
 // keeps the offset: the log cuts whole batches itself.
-func (r *Replica) wholeBatches(offset int64) int64 {
+func (r *Replica) batchBoundary(offset int64) int64 {
 	plan, err := r.log.PlanCut(offset)
 	if err != nil || plan.From == plan.To {
 		return offset

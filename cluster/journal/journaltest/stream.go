@@ -74,7 +74,7 @@ func (m *Stream) Follow(ctx context.Context, from uint64, f func(uint64, []byte)
 		m.mu.Unlock()
 		switch {
 		case from < first:
-			return &journal.HoleError{Next: from, First: first}
+			return &journal.GapError{Next: from, First: first}
 		case b != nil:
 			if err := f(from, b); err != nil {
 				return err

@@ -8,49 +8,49 @@ import (
 	"kagami/cluster/journal"
 )
 
-// cover finds out which topics are younger than a hole in the shard: those that
+// findCoverage finds out which topics are younger than a hole in the shard: those that
 // the metadata log doesn't have yet.
-func (j *Set) cover(ctx context.Context, s *Shard) {
-	meta := j.shards[journal.MetadataShard]
+func (set *Set) findCoverage(ctx context.Context, s *Shard) {
+	meta := set.shards[journal.MetadataShard]
 	if s == meta {
 		return
 	}
-	hole := s.holes.Load()
-	j.running.Go(func() {
-		for ctx.Err() == nil && s.holes.Load() == hole {
+	gap := s.gaps.Load()
+	set.running.Go(func() {
+		for ctx.Err() == nil && s.gaps.Load() == gap {
 			err := meta.CatchUp(ctx)
-			if end, ok := j.host.MetadataEnd(); err == nil && ok {
-				s.cover(hole, end)
+			if end, ok := set.host.MetadataEnd(); err == nil && ok {
+				s.setCoverage(gap, end)
 				return
 			}
-			_ = j.clock.Sleep(ctx, j.opts.FollowRetry)
+			_ = set.clock.Sleep(ctx, set.opts.FollowRetry)
 		}
 	})
 }
 
-// cover says from which metadata offset on topics are young, unless another hole came.
-func (s *Shard) cover(hole, from int64) {
+// setCoverage says from which metadata offset on topics are young, unless another hole came.
+func (s *Shard) setCoverage(gap, from int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
-	if s.holes.Load() == hole {
+	if s.gaps.Load() == gap {
 		s.covered.Store(min(s.covered.Load(), from)) // a mark may have said more
 	}
 }
 
-// marked takes what the stream says of a hole that this node has met.
-func (s *Shard) marked(m journal.Mark) {
+// applyMark takes what the stream says of a hole that this node has met.
+func (s *Shard) applyMark(m journal.Mark) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
-	s.covered.Store(m.Cover(s.covered.Load(), s.hole))
+	s.covered.Store(m.Cover(s.covered.Load(), s.gapEnd))
 }
 
 // markOf is what this node can say of a shard before it trims it; ok is false if that is
 // nothing. It is asked for before the view of the cluster that the trim goes by: that one
 // knows all older topics.
-func (j *Set) markOf(s *Shard) (m journal.Mark, ok bool) {
+func (set *Set) markOf(s *Shard) (m journal.Mark, ok bool) {
 	m.Sequence = s.applied.Load() // before the image: that one knows the topics of what is applied
 	covered := s.covered.Load()
-	image, ok := j.host.ImageOffset()
+	image, ok := set.host.ImageOffset()
 	if !ok || covered == math.MaxInt64 || s.id == journal.MetadataShard {
 		return m, false
 	}
@@ -58,10 +58,10 @@ func (j *Set) markOf(s *Shard) (m journal.Mark, ok bool) {
 	return m, true
 }
 
-// mark puts a mark into the stream and waits until it is there.
-func (s *Shard) mark(ctx context.Context, m journal.Mark) error {
+// publishMark puts a mark into the stream and waits until it is there.
+func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
 	stored := make(chan error, 1)
-	message := m.Message(s.j.author)
+	message := m.Message(s.set.author)
 	s.stream.Publish("", message.AppendTo(nil), func(_ uint64, err error) { stored <- err })
 	select {
 	case err := <-stored:
@@ -77,9 +77,9 @@ func (s *Shard) mark(ctx context.Context, m journal.Mark) error {
 // skip goes on behind sequence: what was in between is gone, and every replica of
 // the shard on this node has to copy. That is durable before anything goes on.
 func (s *Shard) skip(ctx context.Context, sequence uint64) error {
-	s.holes.Add(1)
+	s.gaps.Add(1)
 	s.recordMu.Lock()
-	s.hole = sequence
+	s.gapEnd = sequence
 	s.covered.Store(math.MaxInt64)
 	s.recordMu.Unlock()
 	record := journal.AfterHole(sequence)
@@ -94,10 +94,10 @@ func (s *Shard) skip(ctx context.Context, sequence uint64) error {
 	s.failAllLocked(ErrUnknownOutcome)
 	s.mu.Unlock()
 	s.recordMu.Lock()
-	s.stable = record
+	s.checkpointed = record
 	s.recordMu.Unlock()
 	s.advance(record)
 	repair()
-	s.j.cover(ctx, s)
+	s.set.findCoverage(ctx, s)
 	return nil
 }

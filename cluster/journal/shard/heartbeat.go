@@ -17,12 +17,12 @@ const (
 	linkSteppedDown              // isolated, and the local server was asked to resign as the stream's leader
 )
 
-// beatsOutMax is how many beats of a shard are remembered; who hasn't heard the
+// pendingHeartbeatsMax is how many beats of a shard are remembered; who hasn't heard the
 // oldest of them is isolated for long.
-const beatsOutMax = 64
+const pendingHeartbeatsMax = 64
 
-// beatOut is a beat that hasn't come back.
-type beatOut struct {
+// pendingHeartbeat is a beat that hasn't come back.
+type pendingHeartbeat struct {
 	number uint64
 	at     int64 // when it was sent, ns
 	// before are the messages that were in flight then. They went the same way in
@@ -38,163 +38,163 @@ func (s *Shard) Isolated() bool {
 	if s.link.Load() != linkUp {
 		return true
 	}
-	at := s.beatAt.Load() // 0: it isn't followed yet
-	if at == 0 || s.j.clock.Now().UnixNano()-at <= int64(s.j.opts.IsolatedAfter) {
+	at := s.heartbeatAt.Load() // 0: it isn't followed yet
+	if at == 0 || s.set.clock.Now().UnixNano()-at <= int64(s.set.opts.IsolatedAfter) {
 		return false
 	}
 	s.lapsed.Store(true)
 	return true
 }
 
-// unheardPace is for how many intervals the next beat is put off while nothing at all
+// silentIntervals is for how many intervals the next beat is put off while nothing at all
 // comes back. The leader of a stream that hears no other server takes down every beat of
 // its node, and has to undo them one by one, two seconds each, before its copy of the
 // stream is whole again. Until then no other server may be lost.
-const unheardPace = 4
+const silentIntervals = 4
 
-// beatDue reports whether it is time for a beat.
-func (s *Shard) beatDue(now time.Time) bool {
+// heartbeatDue reports whether it is time for a beat.
+func (s *Shard) heartbeatDue(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := len(s.beats)
-	return out == 0 || s.moves || now.UnixNano()-s.beats[out-1].at >= unheardPace*int64(s.j.opts.BeatInterval)
+	out := len(s.heartbeats)
+	return out == 0 || s.received || now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.BeatInterval)
 }
 
-// beat sends one beat. It isn't queued behind data that waits to be sent.
-func (s *Shard) beat(now time.Time) {
+// sendHeartbeat sends one beat. It isn't queued behind data that waits to be sent.
+func (s *Shard) sendHeartbeat(now time.Time) {
 	s.mu.Lock()
-	s.moves = false
+	s.received = false
 	number, payload := s.proposer.Beat()
-	if len(s.beats) == beatsOutMax {
-		s.beats = append(s.beats[:0], s.beats[1:]...)
+	if len(s.heartbeats) == pendingHeartbeatsMax {
+		s.heartbeats = append(s.heartbeats[:0], s.heartbeats[1:]...)
 	}
 	before := slices.DeleteFunc(s.proposer.Unanswered(), func(message uint64) bool { return message == s.sending })
-	s.beats = append(s.beats, beatOut{number: number, at: now.UnixNano(), before: before})
+	s.heartbeats = append(s.heartbeats, pendingHeartbeat{number: number, at: now.UnixNano(), before: before})
 	s.mu.Unlock()
 	s.stream.Publish("", payload, func(uint64, error) {})
 }
 
-// beatBack takes a beat of ours out of the stream. It counts from when it was sent:
+// receiveHeartbeat takes a beat of ours out of the stream. It counts from when it was sent:
 // after a long pause of this process the old ones come first, and say nothing about
 // now. What it overtook is sent again, with its old bytes: harmless if it was only
 // late.
-func (s *Shard) beatBack(number uint64) {
+func (s *Shard) receiveHeartbeat(number uint64) {
 	s.mu.Lock()
 	i := 0
-	for i < len(s.beats) && s.beats[i].number < number {
+	for i < len(s.heartbeats) && s.heartbeats[i].number < number {
 		i++
 	}
-	if i == len(s.beats) || s.beats[i].number != number {
+	if i == len(s.heartbeats) || s.heartbeats[i].number != number {
 		s.mu.Unlock()
 		return // too old
 	}
-	b := s.beats[i]
-	s.beats = append(s.beats[:0], s.beats[i+1:]...)
+	b := s.heartbeats[i]
+	s.heartbeats = append(s.heartbeats[:0], s.heartbeats[i+1:]...)
 	s.backoff = 0 // the stream takes messages
 	lost := slices.DeleteFunc(b.before, func(message uint64) bool { return !s.proposer.Lost(message) })
 	s.mu.Unlock()
-	s.beatAt.Store(max(s.beatAt.Load(), b.at))
+	s.heartbeatAt.Store(max(s.heartbeatAt.Load(), b.at))
 	if s.link.Load() != linkUp {
-		wake(s.j.beatReturned)
+		wake(s.set.heartbeatReturned)
 	}
 	if len(lost) > 0 {
 		s.log.Debug("journal messages got lost", zap.Uint64s("numbers", lost))
-		s.pumpNow()
+		s.wakePublisher()
 	}
 }
 
-// beats sends a beat through every shard and judges by its return whether the
+// heartbeatLoop sends a beat through every shard and judges by its return whether the
 // shard's order reaches this node.
-func (j *Set) beats(ctx context.Context) {
-	for j.clock.Sleep(ctx, j.opts.BeatInterval) == nil {
-		j.Heartbeat()
+func (set *Set) heartbeatLoop(ctx context.Context) {
+	for set.clock.Sleep(ctx, set.opts.BeatInterval) == nil {
+		set.Heartbeat()
 	}
 }
 
 // Heartbeat sends the heartbeats that are due and re-evaluates the isolation of every started
 // shard. The Set calls it every HeartbeatInterval.
-func (j *Set) Heartbeat() {
+func (set *Set) Heartbeat() {
 	var started []*Shard
-	j.mu.Lock()
-	for id := journal.MetadataShard; id < j.opts.Shards; id++ {
-		if j.started[id] {
-			started = append(started, j.shards[id])
+	set.mu.Lock()
+	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
+		if set.started[id] {
+			started = append(started, set.shards[id])
 		}
 	}
-	j.mu.Unlock()
+	set.mu.Unlock()
 	for _, s := range started { // all of them first: no beat waits for what another's absence means
-		if now := j.clock.Now(); s.beatDue(now) {
-			s.beat(now)
+		if now := set.clock.Now(); s.heartbeatDue(now) {
+			s.sendHeartbeat(now)
 		}
 	}
 	for _, s := range started {
-		j.look(s)
+		set.checkIsolation(s)
 	}
 }
 
-// returns looks at isolated shards as soon as a beat comes back, and not at the next
+// recoveryLoop looks at isolated shards as soon as a beat comes back, and not at the next
 // beat: leaderships wait for it.
-func (j *Set) returns(ctx context.Context) {
+func (set *Set) recoveryLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-j.beatReturned:
+		case <-set.heartbeatReturned:
 		}
-		for _, s := range j.shards {
+		for _, s := range set.shards {
 			if s.link.Load() != linkUp {
-				j.look(s)
+				set.checkIsolation(s)
 			}
 		}
 	}
 }
 
-// look judges whether a shard's order reaches this node. What is proposed there is told of
+// checkIsolation judges whether a shard's order reaches this node. What is proposed there is told of
 // a change at once, and its replicas soon.
-func (j *Set) look(s *Shard) {
-	j.lookMu.Lock()
-	defer j.lookMu.Unlock()
-	silent := j.clock.Now().Sub(time.Unix(0, s.beatAt.Load()))
-	alone := silent > j.opts.IsolatedAfter
-	changed := (s.link.Load() != linkUp) != alone
+func (set *Set) checkIsolation(s *Shard) {
+	set.isolationMu.Lock()
+	defer set.isolationMu.Unlock()
+	silent := set.clock.Now().Sub(time.Unix(0, s.heartbeatAt.Load()))
+	isolated := silent > set.opts.IsolatedAfter
+	changed := (s.link.Load() != linkUp) != isolated
 	if changed {
-		if !alone {
+		if !isolated {
 			s.link.Store(linkUp)
 			s.log.Warn("journal heartbeat recovered", zap.Duration("last_heartbeat_age", silent))
 		} else {
 			s.link.Store(linkIsolated)
 			s.log.Warn("journal heartbeat timed out", zap.Duration("last_heartbeat_age", silent))
-			s.cutOff()
-			wake(j.forsakeWake)
+			s.failIsolated()
+			wake(set.stepDownWake)
 		}
 	}
 	if !s.lapsed.Swap(false) && !changed {
 		return
 	}
-	s.tell.Store(true)
-	wake(j.tellWake)
+	s.notifyDue.Store(true)
+	wake(set.notifyWake)
 }
 
-// tells has the replicas of shards that look found changed publish again, whoever watches
+// notifyLoop has the replicas of shards that look found changed publish again, whoever watches
 // them told, and claims tried again. With many partitions that takes longer than a beat.
-func (j *Set) tells(ctx context.Context) {
+func (set *Set) notifyLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-j.tellWake:
+		case <-set.notifyWake:
 		}
-		changed, reached := map[int32]bool{}, false
-		for _, s := range j.shards {
-			if s.tell.Swap(false) {
+		changed, recovered := map[int32]bool{}, false
+		for _, s := range set.shards {
+			if s.notifyDue.Swap(false) {
 				changed[s.id] = true
-				reached = reached || s.link.Load() == linkUp
+				recovered = recovered || s.link.Load() == linkUp
 			}
 		}
-		j.host.IsolationChanged(changed, reached)
+		set.host.IsolationChanged(changed, recovered)
 	}
 }
 
 // Isolated reports whether a shard's order hasn't reached this node for
 // IsolatedAfter; it leads nothing there then.
-func (j *Set) Isolated(shard int32) bool { return j.shards[shard].Isolated() }
+func (set *Set) Isolated(shard int32) bool { return set.shards[shard].Isolated() }

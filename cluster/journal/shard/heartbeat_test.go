@@ -15,32 +15,32 @@ import (
 	"kagami/messages"
 )
 
-// muteStream takes messages, and nothing comes of them until it is heard.
-type muteStream struct {
+// droppingStream takes messages, and nothing comes of them until it is heard.
+type droppingStream struct {
 	*journaltest.Stream
-	heard   atomic.Bool
-	taken   atomic.Int32
-	givenUp atomic.Int32
+	connected    atomic.Bool
+	published    atomic.Int32
+	resignations atomic.Int32
 }
 
-func (m *muteStream) Publish(id string, payload []byte, done func(uint64, error)) {
-	m.taken.Add(1)
-	if m.heard.Load() {
+func (m *droppingStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	m.published.Add(1)
+	if m.connected.Load() {
 		m.Stream.Publish(id, payload, done)
 	}
 }
 
-func (m *muteStream) GiveUp(context.Context) error {
-	m.givenUp.Add(1)
+func (m *droppingStream) Resign(context.Context) error {
+	m.resignations.Add(1)
 	return nil
 }
 
-// muteJournal is a node whose journal shards are mute. alive says whether it hears
+// isolatedSet is a node whose journal shards are mute. alive says whether it hears
 // another node. over may put something over the streams.
-func muteJournal(t *testing.T, alive *atomic.Bool, over func(int32, *muteStream) journal.OrderedStream) (*Set, []*muteStream) {
+func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStream) journal.OrderedStream) (*Set, []*droppingStream) {
 	t.Helper()
-	var streams []*muteStream
-	j, err := Open(t.Context(), emptyNode{}, Options{
+	var streams []*droppingStream
+	set, err := Open(t.Context(), emptyNode{}, Options{
 		Node: 1, Incarnation: messages.NewTopicID(), Shards: 1, Logger: zap.NewNop(),
 		BeatInterval: 5 * time.Millisecond, IsolatedAfter: 50 * time.Millisecond, TrimInterval: time.Hour, TrimBytes: 1000,
 		Trim: func() TrimView {
@@ -49,7 +49,7 @@ func muteJournal(t *testing.T, alive *atomic.Bool, over func(int32, *muteStream)
 			}}
 		},
 		OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
-			st := &muteStream{Stream: journaltest.NewStream()}
+			st := &droppingStream{Stream: journaltest.NewStream()}
 			if streams = append(streams, st); over != nil {
 				return over(shard, st), nil
 			}
@@ -57,11 +57,11 @@ func muteJournal(t *testing.T, alive *atomic.Bool, over func(int32, *muteStream)
 		},
 	})
 	require.NoError(t, err)
-	t.Cleanup(j.Close)
+	t.Cleanup(set.Close)
 	for id := journal.MetadataShard; id < 1; id++ {
-		j.Start(id, emptyNode{})
+		set.Start(id, emptyNode{})
 	}
-	return j, streams
+	return set, streams
 }
 
 // TestForsake: a node that no other one hears gives up the streams that it may lead, once
@@ -69,25 +69,25 @@ func muteJournal(t *testing.T, alive *atomic.Bool, over func(int32, *muteStream)
 func TestForsake(t *testing.T) {
 	alive := new(atomic.Bool)
 	alive.Store(true)
-	j, streams := muteJournal(t, alive, nil)
-	isolated := func() bool { return len(j.unforsaken()) == len(streams) }
+	set, streams := isolatedSet(t, alive, nil)
+	isolated := func() bool { return len(set.awaitingStepDown()) == len(streams) }
 	require.Eventually(t, isolated, 20*time.Second, time.Millisecond)
 	for range 20 {
-		require.Zero(t, streams[0].givenUp.Load(), "a majority is there")
-		require.NoError(t, j.clock.Sleep(t.Context(), time.Millisecond))
+		require.Zero(t, streams[0].resignations.Load(), "a majority is there")
+		require.NoError(t, set.clock.Sleep(t.Context(), time.Millisecond))
 	}
 	for round := int32(1); round <= 2; round++ {
 		alive.Store(false)
 		for _, st := range streams {
-			require.Eventually(t, func() bool { return st.givenUp.Load() == round }, 20*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return st.resignations.Load() == round }, 20*time.Second, time.Millisecond)
 		}
 		for _, st := range streams {
-			st.heard.Store(true)
+			st.connected.Store(true)
 		}
-		require.Eventually(t, func() bool { return !j.shards[0].Isolated() && !j.shards[journal.MetadataShard].Isolated() }, 20*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return !set.shards[0].Isolated() && !set.shards[journal.MetadataShard].Isolated() }, 20*time.Second, time.Millisecond)
 		for _, st := range streams {
-			require.Equal(t, round, st.givenUp.Load())
-			st.heard.Store(false)
+			require.Equal(t, round, st.resignations.Load())
+			st.connected.Store(false)
 		}
 	}
 }
@@ -95,27 +95,27 @@ func TestForsake(t *testing.T) {
 // TestBeatsUnheard: while nothing comes back beats come more seldom, and at their pace
 // again as soon as something does, if only another node's message.
 func TestBeatsUnheard(t *testing.T) {
-	st := &muteStream{Stream: journaltest.NewStream()}
-	j := &Set{opts: Options{BeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
-	s := &Shard{j: j, stream: st, log: j.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
+	st := &droppingStream{Stream: journaltest.NewStream()}
+	set := &Set{opts: Options{BeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
+	s := &Shard{set: set, stream: st, log: set.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	at := time.Unix(1000, 0)
 	for _, step := range []struct {
-		after time.Duration
-		moves bool
-		want  bool
+		after    time.Duration
+		received bool
+		want     bool
 	}{
 		{0, false, true}, {1, false, false}, {2, false, false}, {3, false, false}, {4, false, true}, {5, false, false},
 		{6, true, true}, {7, false, false}, {7, true, true}, {10, false, false}, {11, false, true},
 	} {
 		now := at.Add(step.after * time.Second)
-		s.moves = s.moves || step.moves
-		got := s.beatDue(now)
+		s.received = s.received || step.received
+		got := s.heartbeatDue(now)
 		require.Equal(t, step.want, got, "%+v", step)
 		if got {
-			s.beat(now)
+			s.sendHeartbeat(now)
 		}
 	}
-	require.EqualValues(t, 5, st.taken.Load())
+	require.EqualValues(t, 5, st.published.Load())
 }
 
 // TestShardBeatCountsFromSending: a beat that comes late, after a pause of the
@@ -124,11 +124,11 @@ func TestShardBeatCountsFromSending(t *testing.T) {
 	sh := &Shard{stream: journaltest.NewStream(), log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	began := time.Unix(1000, 0)
 	for i := range 3 {
-		sh.beat(began.Add(time.Duration(i) * time.Second))
+		sh.sendHeartbeat(began.Add(time.Duration(i) * time.Second))
 	}
 	for i, number := range []uint64{1, 1, 3, 2} {
-		sh.beatBack(number)
-		require.Equal(t, began.Add(time.Duration(i/2*2)*time.Second).UnixNano(), sh.beatAt.Load(), "return %d", i)
+		sh.receiveHeartbeat(number)
+		require.Equal(t, began.Add(time.Duration(i/2*2)*time.Second).UnixNano(), sh.heartbeatAt.Load(), "return %d", i)
 	}
 }
 

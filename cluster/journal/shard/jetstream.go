@@ -82,66 +82,66 @@ func decidePeers(v PeersView, servers []messages.NodeID, streams map[int32]journ
 // KeepPeers keeps the copies and leads of the journal's streams on the servers that are
 // there, until ctx ends. With an external cluster it does nothing: its servers are
 // somebody else's to keep.
-func (j *Set) KeepPeers(ctx context.Context, every time.Duration, view func() PeersView) {
-	if j.opts.Streams == nil || !j.opts.Streams.Server().Embedded() {
+func (set *Set) KeepPeers(ctx context.Context, every time.Duration, view func() PeersView) {
+	if set.opts.Streams == nil || !set.opts.Streams.Server().Embedded() {
 		return
 	}
-	for j.clock.Sleep(ctx, every) == nil {
+	for set.clock.Sleep(ctx, every) == nil {
 		v := view()
 		if !v.Turn {
 			continue
 		}
-		if err := j.keepPeers(ctx, v); err != nil && ctx.Err() == nil {
-			j.log.Warn("keep the journal's copies on the servers that are there, tried again", zap.Error(err))
+		if err := set.balanceOnce(ctx, v); err != nil && ctx.Err() == nil {
+			set.log.Warn("keep the journal's copies on the servers that are there, tried again", zap.Error(err))
 		}
 	}
 }
 
-func (j *Set) keepPeers(ctx context.Context, v PeersView) error {
+func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
 	// One that comes again has its server there before its first beat.
-	connected := j.opts.Streams.Server().Connected()
+	connected := set.opts.Streams.Server().Connected()
 	v.Gone = slices.DeleteFunc(slices.Clone(v.Gone), func(id messages.NodeID) bool { return slices.Contains(connected, id) })
 	known := slices.Concat(v.Nodes, v.Live, v.Gone)
 	slices.Sort(known)
-	servers, err := j.opts.Streams.Server().JournalServers(slices.Compact(known))
+	servers, err := set.opts.Streams.Server().JournalServers(slices.Compact(known))
 	if err != nil {
 		return err
 	}
 	states := map[int32]journal.StreamState{}
-	for id, s := range j.shards {
+	for id, s := range set.shards {
 		if states[id], err = s.stream.State(ctx); err != nil {
 			if a, ok := decidePeers(v, servers, nil); ok {
-				return j.movePeers(ctx, a) // a server that is gone may be why
+				return set.applyPeersAction(ctx, a) // a server that is gone may be why
 			}
 			return err
 		}
 	}
 	if a, ok := decidePeers(v, servers, states); ok {
-		return j.movePeers(ctx, a)
+		return set.applyPeersAction(ctx, a)
 	}
 	return nil
 }
 
-func (j *Set) movePeers(ctx context.Context, a peersAction) error {
+func (set *Set) applyPeersAction(ctx context.Context, a peersAction) error {
 	switch {
 	case a.remove != messages.NoNode:
-		j.log.Info("the journal's server of a node that was taken out is removed", zap.Int32("node", int32(a.remove)))
-		return j.opts.Streams.Server().RemoveServer(ctx, a.remove)
+		set.log.Info("the journal's server of a node that was taken out is removed", zap.Int32("node", int32(a.remove)))
+		return set.opts.Streams.Server().RemoveServer(ctx, a.remove)
 	case a.evacuate != messages.NoNode:
-		st, ok := j.shards[a.shard].stream.(*stream.Stream)
+		st, ok := set.shards[a.shard].stream.(*stream.Stream)
 		if !ok {
 			return nil
 		}
-		j.log.Info("a copy of a journal stream moves to another server", zap.Int32("shard", a.shard), zap.Int32("from", int32(a.evacuate)))
+		set.log.Info("a copy of a journal stream moves to another server", zap.Int32("shard", a.shard), zap.Int32("from", int32(a.evacuate)))
 		return st.Evacuate(ctx, a.evacuate)
 	case a.lead != messages.NoNode:
-		st, ok := j.shards[a.shard].stream.(*stream.Stream)
+		st, ok := set.shards[a.shard].stream.(*stream.Stream)
 		if !ok {
 			return nil
 		}
-		j.log.Info("another server leads a journal stream", zap.Int32("shard", a.shard), zap.Int32("node", int32(a.lead)))
+		set.log.Info("another server leads a journal stream", zap.Int32("shard", a.shard), zap.Int32("node", int32(a.lead)))
 		return st.StepDown(ctx, a.lead)
 	default:
 		return nil
@@ -149,13 +149,13 @@ func (j *Set) movePeers(ctx context.Context, a peersAction) error {
 }
 
 // revive starts this node's part of the journal again if it has stopped.
-func (j *Set) MaintainServer() {
-	if j.opts.Streams == nil {
+func (set *Set) MaintainServer() {
+	if set.opts.Streams == nil {
 		return
 	}
-	if done, err := j.opts.Streams.Server().ReviveJournal(); err != nil {
-		j.log.Error("journal server, tried again", zap.Error(err))
+	if done, err := set.opts.Streams.Server().RestartJetStream(); err != nil {
+		set.log.Error("journal server, tried again", zap.Error(err))
 	} else if done {
-		j.log.Info("the journal's folder has room again: this node takes part in it")
+		set.log.Info("the journal's folder has room again: this node takes part in it")
 	}
 }

@@ -20,21 +20,21 @@ import (
 func TestJournalCopiesFollowServers(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := connectStreams(t, c.Servers[1])
-	j := &Set{opts: Options{Streams: s}, log: zap.NewNop(), clock: clock.Wall{}, shards: map[int32]*Shard{}}
+	set := &Set{opts: Options{Streams: s}, log: zap.NewNop(), clock: clock.Wall{}, shards: map[int32]*Shard{}}
 	for id := range int32(8) {
 		st, err := s.Open(bustest.Context(t), journal.ShardName(id), 3)
 		require.NoError(t, err)
-		j.shards[id] = &Shard{id: id, stream: st}
+		set.shards[id] = &Shard{id: id, stream: st}
 	}
 	v := PeersView{Turn: true}
 	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
 		t.Helper()
 		v.Nodes, v.Live = nodes, nodes
 		bustest.Eventually(t, fmt.Sprint("copies on ", nodes), func() bool {
-			err := j.keepPeers(bustest.Context(t), v)
+			err := set.balanceOnce(bustest.Context(t), v)
 			require.True(t, err == nil || stream.Retriable(err), "%v", err)
 			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
-			for _, sh := range j.shards {
+			for _, sh := range set.shards {
 				state, err := sh.stream.State(bustest.Context(t))
 				if err != nil || state.Moving || len(state.Current) != 3 {
 					return false
@@ -69,13 +69,13 @@ func TestJournalCopiesFollowServers(t *testing.T) {
 
 func TestDecidePeers(t *testing.T) {
 	nodes := func(ids ...messages.NodeID) []messages.NodeID { return ids }
-	whole := func(leader messages.NodeID, on ...messages.NodeID) journal.StreamState {
+	current := func(leader messages.NodeID, on ...messages.NodeID) journal.StreamState {
 		return journal.StreamState{Leader: leader, Replicas: 3, Current: on}
 	}
 	none := peersAction{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
 	act := func(f func(*peersAction)) *peersAction { a := none; f(&a); return &a }
-	even := map[int32]journal.StreamState{0: whole(1, 1, 2, 3), 1: whole(2, 1, 2, 3), 2: whole(3, 1, 2, 3)}
-	moving := whole(3, 1, 2, 3)
+	even := map[int32]journal.StreamState{0: current(1, 1, 2, 3), 1: current(2, 1, 2, 3), 2: current(3, 1, 2, 3)}
+	moving := current(3, 1, 2, 3)
 	moving.Moving = true
 	for name, row := range map[string]struct {
 		v       PeersView
@@ -91,8 +91,8 @@ func TestDecidePeers(t *testing.T) {
 		"a fourth":                    {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), even, act(func(a *peersAction) { a.shard, a.evacuate = 0, 2 })},
 		"a fourth, another is away":   {PeersView{Live: nodes(1, 2, 4)}, nodes(1, 2, 3, 4), even, nil},
 		"a fourth, one moves already": {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: moving}, nil},
-		"a copy isn't whole":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: whole(1, 1, 2)}, nil},
-		"leads":                       {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), map[int32]journal.StreamState{0: whole(1, 1, 2, 3), 1: whole(1, 1, 2, 3)}, act(func(a *peersAction) { a.shard, a.lead = 0, 2 })},
+		"a copy isn't whole":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: current(1, 1, 2)}, nil},
+		"leads":                       {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), map[int32]journal.StreamState{0: current(1, 1, 2, 3), 1: current(1, 1, 2, 3)}, act(func(a *peersAction) { a.shard, a.lead = 0, 2 })},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, ok := decidePeers(row.v, row.servers, row.streams)

@@ -17,21 +17,21 @@ import (
 type Proposal struct {
 	ticket journal.Ticket // under the shard's lock
 	once   sync.Once
-	done   chan verdict // capacity 1
+	done   chan outcome // capacity 1
 }
 
-type verdict struct {
+type outcome struct {
 	result any
 	err    error
 }
 
 // NewProposal returns a proposal for one call of Shard.Propose.
-func NewProposal() *Proposal { return &Proposal{done: make(chan verdict, 1)} }
+func NewProposal() *Proposal { return &Proposal{done: make(chan outcome, 1)} }
 
 // Resolve makes Propose return result and err. Only the first call has an effect. The shard
 // does not interpret the result.
 func (p *Proposal) Resolve(result any, err error) {
-	p.once.Do(func() { p.done <- verdict{result, err} })
+	p.once.Do(func() { p.done <- outcome{result, err} })
 }
 
 // ErrUnknownOutcome: the operation may have been applied.
@@ -51,7 +51,7 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 	p.ticket = s.proposer.Add(e)
 	s.waiting[p.ticket] = p
 	s.mu.Unlock()
-	s.pumpNow()
+	s.wakePublisher()
 	select {
 	case v := <-p.done:
 		s.forget(p)
@@ -71,21 +71,21 @@ func (s *Shard) forget(p *Proposal) {
 	if s.waiting[p.ticket] == p {
 		delete(s.waiting, p.ticket)
 		s.proposer.Abandon(p.ticket)
-		s.pumpNow() // a lost message that is given up makes room
+		s.wakePublisher() // a lost message that is given up makes room
 	}
 }
 
-func (s *Shard) pumpNow() {
-	wake(s.pumpWake)
+func (s *Shard) wakePublisher() {
+	wake(s.publishWake)
 }
 
-// pump publishes what the proposer gives out, in order.
-func (s *Shard) pump(ctx context.Context) {
+// publishLoop publishes what the proposer gives out, in order.
+func (s *Shard) publishLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.pumpWake:
+		case <-s.publishWake:
 		}
 		for ctx.Err() == nil {
 			s.mu.Lock()
@@ -94,10 +94,10 @@ func (s *Shard) pump(ctx context.Context) {
 			s.sending = number
 			s.mu.Unlock()
 			if !ok {
-				s.starve(starved)
+				s.awaitWindow(starved)
 				break
 			}
-			if wait > 0 && s.j.clock.Sleep(ctx, wait) != nil {
+			if wait > 0 && s.set.clock.Sleep(ctx, wait) != nil {
 				return
 			}
 			s.stream.Publish(author.MessageID(number), payload, func(sequence uint64, err error) { s.published(number, sequence, err) })
@@ -108,20 +108,20 @@ func (s *Shard) pump(ctx context.Context) {
 	}
 }
 
-// starve has the pump woken when there is room for so many bytes; 0: it needn't be.
-func (s *Shard) starve(bytes int) {
-	s.starved.Store(bytes > 0)
-	if bytes > 0 && s.j.window.Room(bytes) { // it came before anybody could know
-		s.pumpNow()
+// awaitWindow has the pump woken when there is room for so many bytes; 0: it needn't be.
+func (s *Shard) awaitWindow(bytes int) {
+	s.awaitingWindow.Store(bytes > 0)
+	if bytes > 0 && s.set.window.Fits(bytes) { // it came before anybody could know
+		s.wakePublisher()
 	}
 }
 
-// fed wakes the pumps that wait for room: some of this shard's may be free.
-func (s *Shard) fed() {
-	s.pumpNow()
-	for _, other := range s.j.shards {
-		if other.starved.Load() {
-			other.pumpNow()
+// windowFreed wakes the pumps that wait for room: some of this shard's may be free.
+func (s *Shard) windowFreed() {
+	s.wakePublisher()
+	for _, other := range s.set.shards {
+		if other.awaitingWindow.Load() {
+			other.wakePublisher()
 		}
 	}
 }
@@ -145,11 +145,11 @@ func (s *Shard) published(number, sequence uint64, err error) {
 	if retried {
 		s.log.Warn("journal message is sent again", zap.Uint64("number", number), zap.Error(err))
 	}
-	s.fed()
+	s.windowFreed()
 }
 
-// cutOff fails everything that waits: the shard's order doesn't reach this node.
-func (s *Shard) cutOff() {
+// failIsolated fails everything that waits: the shard's order doesn't reach this node.
+func (s *Shard) failIsolated() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.failAllLocked(fmt.Errorf("journal shard %d doesn't reach this node: %w: %w", s.id, messages.ErrNotLeader, ErrUnknownOutcome))
@@ -174,8 +174,8 @@ func (s *Shard) failLocked(tickets []journal.Ticket, err error) {
 	}
 }
 
-// returned matches a message of ours with its proposals; nil if it isn't awaited.
-func (s *Shard) returned(m journal.Message) []*Proposal {
+// takeProposals matches a message of ours with its proposals; nil if it isn't awaited.
+func (s *Shard) takeProposals(m journal.Message) []*Proposal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	tickets, ok := s.proposer.Applied(m)

@@ -112,10 +112,10 @@ type Set struct {
 	started map[int32]bool
 	closed  bool
 
-	beatReturned chan struct{} // signals that a heartbeat of an isolated shard has returned
-	tellWake     chan struct{} // signals that a call of Host.IsolationChanged is due
-	forsakeWake  chan struct{} // signals that a shard has become isolated
-	lookMu       sync.Mutex    // serializes checkIsolation
+	heartbeatReturned chan struct{} // signals that a heartbeat of an isolated shard has returned
+	notifyWake        chan struct{} // signals that a call of Host.IsolationChanged is due
+	stepDownWake      chan struct{} // signals that a shard has become isolated
+	isolationMu       sync.Mutex    // serializes checkIsolation
 }
 
 // Open opens or creates the streams. A shard stays idle until Start. Cancelling ctx aborts
@@ -123,11 +123,11 @@ type Set struct {
 func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 	o = o.WithDefaults()
 	run, stop := context.WithCancelCause(context.WithoutCancel(ctx))
-	j := &Set{
+	set := &Set{
 		opts: o, host: host, log: o.Logger.Named("journal"), clock: o.Clock, stop: stop,
 		author: journal.Author{Node: o.Node, Incarnation: o.Incarnation},
 		shards: make(map[int32]*Shard), window: journal.NewWindow(0), started: make(map[int32]bool),
-		beatReturned: make(chan struct{}, 1), tellWake: make(chan struct{}, 1), forsakeWake: make(chan struct{}, 1),
+		heartbeatReturned: make(chan struct{}, 1), notifyWake: make(chan struct{}, 1), stepDownWake: make(chan struct{}, 1),
 	}
 	for id := journal.MetadataShard; id < o.Shards; id++ {
 		st, err := o.OpenStream(ctx, id)
@@ -135,29 +135,29 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 			stop(cluster.ErrClosed)
 			return nil, fmt.Errorf("open journal shard %d: %w", id, err)
 		}
-		j.shards[id] = j.newShard(id, st, host.LoadRecord(id))
+		set.shards[id] = set.newShard(id, st, host.LoadRecord(id))
 	}
-	for _, s := range j.shards {
-		j.running.Go(func() { s.run(run, s.pump) })
-		j.running.Go(func() { s.run(run, s.follow) })
+	for _, s := range set.shards {
+		set.running.Go(func() { s.run(run, s.publishLoop) })
+		set.running.Go(func() { s.run(run, s.follow) })
 	}
-	j.running.Go(func() { j.beats(run) })
-	j.running.Go(func() { j.tells(run) })
-	j.running.Go(func() { j.returns(run) })
+	set.running.Go(func() { set.heartbeatLoop(run) })
+	set.running.Go(func() { set.notifyLoop(run) })
+	set.running.Go(func() { set.recoveryLoop(run) })
 	if o.Trim != nil {
-		j.running.Go(func() { j.trims(run) })
-		j.running.Go(func() { j.forsakes(run) })
+		set.running.Go(func() { set.trimLoop(run) })
+		set.running.Go(func() { set.stepDownWhenIsolated(run) })
 	}
-	return j, nil
+	return set, nil
 }
 
-func (j *Set) newShard(id int32, st journal.OrderedStream, record journal.ShardRecord) *Shard {
+func (set *Set) newShard(id int32, st journal.OrderedStream, record journal.ShardRecord) *Shard {
 	s := &Shard{
-		j: j, id: id, stream: st, log: j.log.With(zap.Int32("shard", id)),
-		proposer: journal.NewProposer(j.author, journal.ProposerOptions{Window: j.window}),
-		waiting:  make(map[journal.Ticket]*Proposal), heard: make(map[messages.NodeID]int64),
-		ready: make(chan struct{}), pumpWake: make(chan struct{}, 1),
-		stable: record, last: record, hole: record.Sequence,
+		set: set, id: id, stream: st, log: set.log.With(zap.Int32("shard", id)),
+		proposer: journal.NewProposer(set.author, journal.ProposerOptions{Window: set.window}),
+		waiting:  make(map[journal.Ticket]*Proposal), lastSeen: make(map[messages.NodeID]int64),
+		ready: make(chan struct{}), publishWake: make(chan struct{}, 1),
+		checkpointed: record, last: record, gapEnd: record.Sequence,
 	}
 	s.applied.Store(record.Sequence)
 	s.covered.Store(record.Covered)
@@ -165,41 +165,41 @@ func (j *Set) newShard(id int32, st journal.OrderedStream, record journal.ShardR
 }
 
 // Shard returns the shard with the given ID, from journal.MetadataShard to Options.Shards-1.
-func (j *Set) Shard(id int32) *Shard { return j.shards[id] }
+func (set *Set) Shard(id int32) *Shard { return set.shards[id] }
 
 // Start begins to deliver a shard's entries to applier. Later calls for the shard do nothing.
-func (j *Set) Start(id int32, applier Applier) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.closed || j.started[id] {
+func (set *Set) Start(id int32, applier Applier) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if set.closed || set.started[id] {
 		return
 	}
-	j.started[id] = true
-	s := j.shards[id]
+	set.started[id] = true
+	s := set.shards[id]
 	s.applier = applier
-	now := j.clock.Now().UnixNano()
-	s.beatAt.Store(now)
-	s.began.Store(now)
+	now := set.clock.Now().UnixNano()
+	s.heartbeatAt.Store(now)
+	s.startedAt.Store(now)
 	close(s.ready)
 }
 
 // Close fails the pending proposals and stops all goroutines. It is idempotent.
-func (j *Set) Close() {
-	j.mu.Lock()
-	first := !j.closed
-	j.closed = true
-	j.mu.Unlock()
+func (set *Set) Close() {
+	set.mu.Lock()
+	first := !set.closed
+	set.closed = true
+	set.mu.Unlock()
 	if !first {
 		return
 	}
-	for _, s := range j.shards {
+	for _, s := range set.shards {
 		s.mu.Lock()
 		s.closed = true
 		s.failAllLocked(fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader))
 		s.mu.Unlock()
 	}
-	j.stop(cluster.ErrClosed)
-	j.running.Wait()
+	set.stop(cluster.ErrClosed)
+	set.running.Wait()
 }
 
 // wake signals a channel of capacity 1 without blocking.

@@ -19,43 +19,43 @@ import (
 // publishes what is proposed, a follower applies what comes back. Both goroutines
 // belong to the [Journal].
 type Shard struct {
-	j       *Set
+	set     *Set
 	id      int32
 	stream  journal.OrderedStream
 	log     *zap.Logger
 	applier Applier       // set before ready is closed
 	ready   chan struct{} // closed when the shard is to be followed
 
-	mu       sync.Mutex
-	proposer *journal.Proposer
-	waiting  map[journal.Ticket]*Proposal
-	closed   bool
-	pumpWake chan struct{}             // capacity 1
-	backoff  time.Duration             // of the pump after a message that got lost
-	heard    map[messages.NodeID]int64 // when a message of a node came last, ns
-	beats    []beatOut                 // of ours, oldest first
-	moves    bool                      // something has come since the last of them
-	starved  atomic.Bool               // the pump waits for room in the node's window
-	sending  uint64                    // number of the message that the pump has but may not have published yet; 0 for none
+	mu             sync.Mutex
+	proposer       *journal.Proposer
+	waiting        map[journal.Ticket]*Proposal
+	closed         bool
+	publishWake    chan struct{}             // capacity 1
+	backoff        time.Duration             // of the pump after a message that got lost
+	lastSeen       map[messages.NodeID]int64 // when a message of a node came last, ns
+	heartbeats     []pendingHeartbeat        // of ours, oldest first
+	received       bool                      // something has come since the last of them
+	awaitingWindow atomic.Bool               // the pump waits for room in the node's window
+	sending        uint64                    // number of the message that the pump has but may not have published yet; 0 for none
 
-	applied atomic.Uint64 // sequence of the last message applied
-	moved   atomic.Pointer[chan struct{}]
-	began   atomic.Int64 // when this node began to follow, ns
-	beatAt  atomic.Int64 // when the last own beat that came back was sent, ns
-	link    atomic.Int32 // linkUp, linkIsolated or linkSteppedDown
+	applied     atomic.Uint64 // sequence of the last message applied
+	advanced    atomic.Pointer[chan struct{}]
+	startedAt   atomic.Int64 // when this node began to follow, ns
+	heartbeatAt atomic.Int64 // when the last own beat that came back was sent, ns
+	link        atomic.Int32 // linkUp, linkIsolated or linkSteppedDown
 	// lapsed: alone was true without isolated, so that replicas may have published that
 	// they don't lead. They publish again at the next look.
-	lapsed atomic.Bool
-	tell   atomic.Bool // the replicas are to publish again
+	lapsed    atomic.Bool
+	notifyDue atomic.Bool // the replicas are to publish again
 	// covered: topics created at that metadata offset or above had no operation
 	// before this node began to follow.
 	covered atomic.Int64
-	holes   atomic.Int64 // that this process has met
+	gaps    atomic.Int64 // that this process has met
 
-	recordMu sync.Mutex
-	hole     uint64              // end of the last hole, or a sequence behind it; 0 for none
-	last     journal.ShardRecord // of the last message applied
-	stable   journal.ShardRecord // durable
+	recordMu     sync.Mutex
+	gapEnd       uint64              // end of the last hole, or a sequence behind it; 0 for none
+	last         journal.ShardRecord // of the last message applied
+	checkpointed journal.ShardRecord // durable
 }
 
 // run waits until the shard is to be followed, then runs f.
@@ -72,7 +72,7 @@ func (s *Shard) run(ctx context.Context, f func(context.Context)) {
 // followed.
 func (s *Shard) follow(ctx context.Context) {
 	if s.covered.Load() == math.MaxInt64 {
-		s.j.cover(ctx, s)
+		s.set.findCoverage(ctx, s)
 	}
 	for ctx.Err() == nil {
 		s.recordMu.Lock()
@@ -82,7 +82,7 @@ func (s *Shard) follow(ctx context.Context) {
 		err := s.stream.Follow(ctx, last.Needs(), func(sequence uint64, payload []byte) error {
 			if known && sequence == last.Sequence {
 				if last.Compare(sequence, sequence, payload) == journal.StartRewound {
-					return fmt.Errorf("%w: another message is at %d", journal.ErrJournalWentBack, sequence)
+					return fmt.Errorf("%w: another message is at %d", journal.ErrJournalRewound, sequence)
 				}
 				return nil
 			}
@@ -91,18 +91,18 @@ func (s *Shard) follow(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if hole := (*journal.HoleError)(nil); errors.As(err, &hole) {
-			s.log.Warn("journal messages are gone: replicas are copied", zap.Uint64("next", hole.Next), zap.Uint64("first", hole.First))
-			if err = s.skip(ctx, hole.First-1); err == nil {
+		if gap := (*journal.GapError)(nil); errors.As(err, &gap) {
+			s.log.Warn("journal messages are gone: replicas are copied", zap.Uint64("next", gap.Next), zap.Uint64("first", gap.First))
+			if err = s.skip(ctx, gap.First-1); err == nil {
 				continue
 			}
 		}
-		if errors.Is(err, journal.ErrJournalWentBack) {
+		if errors.Is(err, journal.ErrJournalRewound) {
 			s.log.Error("journal shard isn't the one that this node followed: it leads nothing there. Put the newer journal folder back, or empty this node's data folder to copy from the others", zap.Error(err))
 		} else {
 			s.log.Error("follow journal shard, tried again", zap.Error(err))
 		}
-		_ = s.j.clock.Sleep(ctx, s.j.opts.FollowRetry)
+		_ = s.set.clock.Sleep(ctx, s.set.opts.FollowRetry)
 	}
 }
 
@@ -112,19 +112,19 @@ func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) erro
 	if err != nil {
 		return fmt.Errorf("journal message %d: %w", sequence, err)
 	}
-	now := s.j.clock.Now().UnixNano()
+	now := s.set.clock.Now().UnixNano()
 	s.mu.Lock()
-	s.heard[m.Author.Node], s.moves = now, true
+	s.lastSeen[m.Author.Node], s.received = now, true
 	s.mu.Unlock()
 	var own []*Proposal
 	if mark, ok := journal.MarkOf(m); ok {
-		s.marked(mark)
+		s.applyMark(mark)
 		m.Entries = nil
-	} else if m.Author == s.j.author {
+	} else if m.Author == s.set.author {
 		if len(m.Entries) == 0 {
-			s.beatBack(m.Number)
+			s.receiveHeartbeat(m.Number)
 		}
-		own = s.returned(m)
+		own = s.takeProposals(m)
 	}
 	for i, e := range m.Entries {
 		var waiting *Proposal
@@ -137,7 +137,7 @@ func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) erro
 	}
 	s.advance(journal.ShardRecord{Sequence: sequence, Print: journal.Fingerprint(payload)})
 	if own != nil {
-		s.fed()
+		s.windowFreed()
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (s *Shard) advance(at journal.ShardRecord) {
 	s.last = at
 	s.recordMu.Unlock()
 	s.applied.Store(at.Sequence)
-	if ch := s.moved.Swap(nil); ch != nil {
+	if ch := s.advanced.Swap(nil); ch != nil {
 		close(*ch)
 	}
 }
@@ -156,10 +156,10 @@ func (s *Shard) advance(at journal.ShardRecord) {
 // WaitApplied waits until everything up to sequence is applied here.
 func (s *Shard) WaitApplied(ctx context.Context, sequence uint64) error {
 	for s.applied.Load() < sequence {
-		ch := s.moved.Load()
+		ch := s.advanced.Load()
 		if ch == nil {
 			fresh := make(chan struct{})
-			if !s.moved.CompareAndSwap(nil, &fresh) {
+			if !s.advanced.CompareAndSwap(nil, &fresh) {
 				continue
 			}
 			ch = &fresh
@@ -187,7 +187,7 @@ func (s *Shard) Covered() int64 { return s.covered.Load() }
 func (s *Shard) Records() (applied, checkpointed journal.ShardRecord) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
-	return s.last, s.stable
+	return s.last, s.checkpointed
 }
 
 // Checkpointed reports that everything up to the record is durable on this node, which
@@ -195,8 +195,8 @@ func (s *Shard) Records() (applied, checkpointed journal.ShardRecord) {
 func (s *Shard) Checkpointed(record journal.ShardRecord) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
-	if record.Sequence > s.stable.Sequence {
-		s.stable = record
+	if record.Sequence > s.checkpointed.Sequence {
+		s.checkpointed = record
 	}
 }
 

@@ -20,49 +20,49 @@ type Status struct {
 	Isolated bool   // the shard's order doesn't reach this node: it leads nothing there
 }
 
-// shardStateWait bounds how long a stream without a leader is asked.
-const shardStateWait = 2 * time.Second
+// statusTimeout bounds how long a stream without a leader is asked.
+const statusTimeout = 2 * time.Second
 
 // States asks every shard's stream for its numbers, the metadata log's first. A
 // shard that doesn't answer has Err set.
-func (j *Set) States(ctx context.Context) []Status {
-	ctx, cancel := context.WithTimeoutCause(ctx, shardStateWait, errors.New("no leader of the stream answers"))
+func (set *Set) States(ctx context.Context) []Status {
+	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, errors.New("no leader of the stream answers"))
 	defer cancel()
-	out := make([]Status, 0, len(j.shards))
-	for id := journal.MetadataShard; id < j.opts.Shards; id++ {
-		s := j.shards[id]
+	out := make([]Status, 0, len(set.shards))
+	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
+		s := set.shards[id]
 		s.recordMu.Lock()
-		needs := s.stable.Needs()
+		needs := s.checkpointed.Needs()
 		s.recordMu.Unlock()
 		out = append(out, Status{Name: journal.ShardName(id), Applied: s.applied.Load(), Stable: needs, Isolated: s.Isolated()})
 	}
-	var asking sync.WaitGroup
+	var requests sync.WaitGroup
 	for i := range out {
-		asking.Go(func() { out[i].StreamState, out[i].Err = j.shards[journal.MetadataShard+int32(i)].stream.State(ctx) })
+		requests.Go(func() { out[i].StreamState, out[i].Err = set.shards[journal.MetadataShard+int32(i)].stream.State(ctx) })
 	}
-	asking.Wait()
+	requests.Wait()
 	return out
 }
 
 // Silence is how long no message of a node came through a shard; since the start of
 // this node, if there was none.
-func (j *Set) Silence(shard int32, node messages.NodeID) time.Duration {
-	s := j.shards[shard]
+func (set *Set) Silence(shard int32, node messages.NodeID) time.Duration {
+	s := set.shards[shard]
 	s.mu.Lock()
-	at, ok := s.heard[node]
+	at, ok := s.lastSeen[node]
 	s.mu.Unlock()
 	if !ok {
-		at = s.began.Load()
+		at = s.startedAt.Load()
 	}
-	return j.clock.Now().Sub(time.Unix(0, at))
+	return set.clock.Now().Sub(time.Unix(0, at))
 }
 
 // Shards returns this node's progress in every shard, ordered by ID, for its membership heartbeat.
-func (j *Set) Shards() []journal.ShardProgress {
-	out := make([]journal.ShardProgress, 0, len(j.shards))
-	for id := journal.MetadataShard; id < j.opts.Shards; id++ {
-		_, checkpointed := j.shards[id].Records()
-		out = append(out, journal.ShardProgress{Shard: id, Applied: j.shards[id].Applied(), Checkpointed: checkpointed.Needs()})
+func (set *Set) Shards() []journal.ShardProgress {
+	out := make([]journal.ShardProgress, 0, len(set.shards))
+	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
+		_, checkpointed := set.shards[id].Records()
+		out = append(out, journal.ShardProgress{Shard: id, Applied: set.shards[id].Applied(), Checkpointed: checkpointed.Needs()})
 	}
 	return out
 }
@@ -79,7 +79,7 @@ type Stats struct {
 func (s *Shard) Stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := Stats{Gaps: s.holes.Load()}
+	out := Stats{Gaps: s.gaps.Load()}
 	out.QueuedEntries, _ = s.proposer.Len()
 	out.InFlightMessages, out.InFlightBytes = s.proposer.InFlight()
 	return out

@@ -24,29 +24,29 @@ type TrimView struct {
 	Sole func(node messages.NodeID, shard int32) bool
 }
 
-// trims removes from the streams what every node has checkpointed.
-func (j *Set) trims(ctx context.Context) {
-	for j.clock.Sleep(ctx, j.opts.TrimInterval) == nil {
-		if v := j.opts.Trim(); v.Turn {
-			for id := journal.MetadataShard; id < j.opts.Shards; id++ {
-				if err := j.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
-					j.log.Warn("trim journal shard, tried again", zap.Int32("shard", id), zap.Error(err))
+// trimLoop removes from the streams what every node has checkpointed.
+func (set *Set) trimLoop(ctx context.Context) {
+	for set.clock.Sleep(ctx, set.opts.TrimInterval) == nil {
+		if v := set.opts.Trim(); v.Turn {
+			for id := journal.MetadataShard; id < set.opts.Shards; id++ {
+				if err := set.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
+					set.log.Warn("trim journal shard, tried again", zap.Int32("shard", id), zap.Error(err))
 				}
 			}
 		}
 	}
 }
 
-// scaled is a stream that can have more copies.
-type scaled interface {
+// scalable is a stream that can have more copies.
+type scalable interface {
 	Scale(ctx context.Context, replicas int) error
 }
 
-// grow gives a stream that was made when there were fewer nodes the copies that it
+// scaleUp gives a stream that was made when there were fewer nodes the copies that it
 // shall have, once that many nodes are there. It never takes any away.
-func (j *Set) grow(ctx context.Context, v TrimView, id int32, state journal.StreamState) error {
-	st, ok := j.shards[id].stream.(scaled)
-	if !ok || state.Replicas == 0 || state.Replicas >= j.opts.Replicas || state.Moving {
+func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal.StreamState) error {
+	st, ok := set.shards[id].stream.(scalable)
+	if !ok || state.Replicas == 0 || state.Replicas >= set.opts.Replicas || state.Moving {
 		return nil
 	}
 	live := 0
@@ -55,28 +55,28 @@ func (j *Set) grow(ctx context.Context, v TrimView, id int32, state journal.Stre
 			live++
 		}
 	}
-	if live < j.opts.Replicas {
+	if live < set.opts.Replicas {
 		return nil
 	}
-	j.log.Info("journal stream gets more copies", zap.Int32("shard", id), zap.Int("from", state.Replicas), zap.Int("to", j.opts.Replicas))
-	return st.Scale(ctx, j.opts.Replicas)
+	set.log.Info("journal stream gets more copies", zap.Int32("shard", id), zap.Int("from", state.Replicas), zap.Int("to", set.opts.Replicas))
+	return st.Scale(ctx, set.opts.Replicas)
 }
 
 // trim is one look at one shard.
-func (j *Set) Trim(ctx context.Context, v TrimView, id int32) error {
+func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
-	st := j.shards[id].stream
+	st := set.shards[id].stream
 	state, err := st.State(ctx)
 	if err != nil {
 		return err
 	}
-	if err := j.grow(ctx, v, id, state); err != nil {
+	if err := set.scaleUp(ctx, v, id, state); err != nil {
 		return err
 	}
-	tooLarge := int64(state.Bytes) > j.opts.TrimBytes
-	old := tooLarge && j.metadataOld(ctx)
-	mark, marks := j.markOf(j.shards[id])
+	tooLarge := int64(state.Bytes) > set.opts.TrimBytes
+	old := tooLarge && set.metadataStale(ctx)
+	mark, marks := set.markOf(set.shards[id])
 	nodes := make([]journal.Progress, 0, len(v.Nodes))
 	for _, node := range v.Nodes {
 		p := journal.Progress{Node: node}
@@ -92,9 +92,9 @@ func (j *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 		p.Sole = !p.Live && tooLarge && (old || v.Sole(node, id))
 		nodes = append(nodes, p)
 	}
-	keep, givenUp := journal.Trim(state.First, int64(state.Bytes), j.opts.TrimBytes, nodes)
-	for _, node := range givenUp {
-		j.log.Warn("journal is too large to wait for a dead node: it has to copy when it is back",
+	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), set.opts.TrimBytes, nodes)
+	for _, node := range abandoned {
+		set.log.Warn("journal is too large to wait for a dead node: it has to copy when it is back",
 			zap.Int32("shard", id), zap.Int32("node", int32(node)), zap.Uint64("bytes", state.Bytes))
 	}
 	if keep <= state.First {
@@ -104,11 +104,11 @@ func (j *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 		if !marks || mark.Sequence < keep-1 {
 			return nil // a node with a hole of its own says nothing of it until it knows more
 		}
-		widened, err := j.shards[id].markInto(ctx, mark)
-		if widened != nil {
+		expanded, err := set.shards[id].forceMark(ctx, mark)
+		if expanded != nil {
 			defer func() {
-				if err := widened.Widen(ctx, 0); err != nil {
-					j.log.Warn("a full journal stream was given room for a trim and keeps it", zap.Int32("shard", id), zap.Error(err))
+				if err := expanded.SetExtraCapacity(ctx, 0); err != nil {
+					set.log.Warn("a full journal stream was given room for a trim and keeps it", zap.Int32("shard", id), zap.Error(err))
 				}
 			}()
 		}
@@ -119,39 +119,39 @@ func (j *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	return st.Purge(ctx, keep-1)
 }
 
-// metadataOld reports whether what this node knows of the cluster may be old. A full
+// metadataStale reports whether what this node knows of the cluster may be old. A full
 // stream takes no beats, so that its shard looks isolated; but a leader that hears a quorum
 // says whether this node has everything.
-func (j *Set) metadataOld(ctx context.Context) bool {
-	if !j.Isolated(journal.MetadataShard) {
+func (set *Set) metadataStale(ctx context.Context) bool {
+	if !set.Isolated(journal.MetadataShard) {
 		return false
 	}
-	meta := j.shards[journal.MetadataShard]
+	meta := set.shards[journal.MetadataShard]
 	_, last, err := meta.stream.Bounds(ctx)
 	return err != nil || meta.applied.Load() < last
 }
 
-// wide is a stream that can be given more room than it was made with.
-type wide interface {
-	// Widen sets the room beyond that, in bytes.
-	Widen(ctx context.Context, bytes int64) error
+// expandable is a stream that can be given more room than it was made with.
+type expandable interface {
+	// SetExtraCapacity sets the room beyond that, in bytes.
+	SetExtraCapacity(ctx context.Context, bytes int64) error
 }
 
-// markRoom is what a full stream gets so that it takes a mark, without which it can't be
+// markExtraBytes is what a full stream gets so that it takes a mark, without which it can't be
 // trimmed. Others may be faster to use it.
-const markRoom = 256 << 10
+const markExtraBytes = 256 << 10
 
-// markInto is mark, for a full stream too: then it returns what has more room now.
-func (s *Shard) markInto(ctx context.Context, m journal.Mark) (wide, error) {
-	err := s.mark(ctx, m)
-	w, ok := s.stream.(wide)
+// forceMark is mark, for a full stream too: then it returns what has more room now.
+func (s *Shard) forceMark(ctx context.Context, m journal.Mark) (expandable, error) {
+	err := s.publishMark(ctx, m)
+	w, ok := s.stream.(expandable)
 	if !ok || !errors.Is(err, journal.ErrJournalFull) {
 		return nil, err
 	}
-	if err := w.Widen(ctx, markRoom); err != nil {
+	if err := w.SetExtraCapacity(ctx, markExtraBytes); err != nil {
 		return nil, err
 	}
-	return w, s.mark(ctx, m)
+	return w, s.publishMark(ctx, m)
 }
 
 // trimTimeout bounds the look at one shard.

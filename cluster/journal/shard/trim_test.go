@@ -40,7 +40,7 @@ func (f *fullStream) Purge(ctx context.Context, upTo uint64) error {
 	return f.Stream.Purge(ctx, upTo)
 }
 
-func (f *fullStream) Widen(_ context.Context, bytes int64) error {
+func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 	f.room.Store(bytes)
 	return nil
 }
@@ -50,7 +50,7 @@ func (f *fullStream) Widen(_ context.Context, bytes int64) error {
 // first. Metadata that is really old lets nobody be given up.
 func TestTrimFull(t *testing.T) {
 	streams := map[int32]*fullStream{}
-	j, _ := muteJournal(t, new(atomic.Bool), func(id int32, m *muteStream) journal.OrderedStream {
+	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {
 		f := &fullStream{Stream: m.Stream}
 		f.room.Store(1)
 		for n := range 10 {
@@ -64,9 +64,9 @@ func TestTrimFull(t *testing.T) {
 		return f
 	})
 	require.Eventually(t, func() bool {
-		return j.Isolated(journal.MetadataShard) && j.shards[journal.MetadataShard].applied.Load() == 10 && j.shards[0].applied.Load() == 10
+		return set.Isolated(journal.MetadataShard) && set.shards[journal.MetadataShard].applied.Load() == 10 && set.shards[0].applied.Load() == 10
 	}, 20*time.Second, time.Millisecond)
-	j.shards[0].covered.Store(0)
+	set.shards[0].covered.Store(0)
 	v := TrimView{
 		Nodes: []messages.NodeID{1, 2},
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
@@ -75,12 +75,12 @@ func TestTrimFull(t *testing.T) {
 		},
 		Sole: func(messages.NodeID, int32) bool { return false },
 	}
-	j.shards[journal.MetadataShard].applied.Store(8)
-	require.NoError(t, j.Trim(t.Context(), v, journal.MetadataShard))
+	set.shards[journal.MetadataShard].applied.Store(8)
+	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
 	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "this node may not know the newest")
-	j.shards[journal.MetadataShard].applied.Store(10)
+	set.shards[journal.MetadataShard].applied.Store(10)
 	for id, f := range streams {
-		require.NoError(t, j.Trim(t.Context(), v, id))
+		require.NoError(t, set.Trim(t.Context(), v, id))
 		require.EqualValues(t, 8, f.purged.Load(), "shard %d", id)
 		require.Zero(t, f.room.Load(), "shard %d", id)
 	}

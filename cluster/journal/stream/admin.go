@@ -9,12 +9,12 @@ import (
 	"kagami/messages"
 )
 
-// Widen gives the stream so many bytes of room beyond its limit.
-func (st *Stream) Widen(ctx context.Context, bytes int64) error {
-	info, err := st.led(ctx)
+// SetExtraCapacity gives the stream so many bytes of room beyond its limit.
+func (st *Stream) SetExtraCapacity(ctx context.Context, bytes int64) error {
+	info, err := st.leaderInfo(ctx)
 	if err == nil {
 		c := info.Config
-		c.MaxBytes = st.config(StreamOptions{}).MaxBytes + bytes
+		c.MaxBytes = st.config(Options{}).MaxBytes + bytes
 		err = st.update(ctx, c)
 	}
 	if err != nil {
@@ -25,7 +25,7 @@ func (st *Stream) Widen(ctx context.Context, bytes int64) error {
 
 // Leader is the node that leads the stream.
 func (st *Stream) Leader(ctx context.Context) (messages.NodeID, error) {
-	info, err := st.led(ctx)
+	info, err := st.leaderInfo(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("find leader of journal %s: %w", st.name, err)
 	}
@@ -58,9 +58,9 @@ func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error
 	return nil
 }
 
-// GiveUp has the embedded server of this node give up the lead of the stream, if it has
+// Resign has the embedded server of this node give up the lead of the stream, if it has
 // it. It asks once.
-func (st *Stream) GiveUp(ctx context.Context) error {
+func (st *Stream) Resign(ctx context.Context) error {
 	if !st.streams.server.Embedded() {
 		return nil
 	}
@@ -73,7 +73,7 @@ func (st *Stream) GiveUp(ctx context.Context) error {
 // Scale sets the number of replicas. It returns when the change was accepted;
 // new replicas catch up afterwards.
 func (st *Stream) Scale(ctx context.Context, replicas int) error {
-	info, err := st.led(ctx)
+	info, err := st.leaderInfo(ctx)
 	if err != nil {
 		return fmt.Errorf("scale journal %s: %w", st.name, err)
 	}

@@ -43,32 +43,32 @@ func isAPIError(err error, codes ...jetstream.ErrorCode) bool {
 // aren't connected yet, no answer, a connection that is made anew.
 func Retriable(err error) bool {
 	return isAPIError(err, codeNoPeers, codeNotAvailable, codeNotLeader, codeNoResources, codeStreamOffline) ||
-		errors.Is(err, nats.ErrNoResponders) || errors.Is(err, errTry) || errors.Is(err, bus.ErrNoLeader) ||
+		errors.Is(err, nats.ErrNoResponders) || errors.Is(err, errAttemptTimedOut) || errors.Is(err, bus.ErrNoLeader) ||
 		errors.Is(err, nats.ErrDisconnected) || errors.Is(err, nats.ErrConnectionReconnecting) || errors.Is(err, nats.ErrReconnectBufExceeded)
 }
 
 var (
-	errTry = errors.New("no answer in time")
+	errAttemptTimedOut = errors.New("no answer in time")
 )
 
 // Waits between two tries.
 const (
-	retryWaitMin = 20 * time.Millisecond
-	retryWaitMax = 500 * time.Millisecond
-	retryTell    = 5 * time.Second // longer than most elections
+	retryWaitMin   = 20 * time.Millisecond
+	retryWaitMax   = 500 * time.Millisecond
+	retryWarnAfter = 5 * time.Second // longer than most elections
 )
 
 // retry calls f until it succeeds, fails for good, or ctx ends; then the error
 // has both the cause and the last failure.
 func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) error {
-	began, told := s.opts.Clock.Now(), false
+	began, warned := s.opts.Clock.Now(), false
 	for wait := retryWaitMin; ; wait = min(2*wait, retryWaitMax) {
 		err := f(ctx)
 		if err == nil || !Retriable(err) {
 			return err
 		}
-		if !told && s.opts.Clock.Now().Sub(began) > retryTell {
-			told = true
+		if !warned && s.opts.Clock.Now().Sub(began) > retryWarnAfter {
+			warned = true
 			s.log.Warn("the journal doesn't do what it is asked for, tried again", zap.Error(err))
 		}
 		if cause := s.opts.Clock.Sleep(ctx, wait); cause != nil {
@@ -78,11 +78,11 @@ func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) 
 }
 
 // api asks JetStream's API and repeats what is retriable. answer may be nil.
-func (s *Streams) api(ctx context.Context, subject string, request, answer any) error {
-	return s.retry(ctx, func(ctx context.Context) error { return s.tryAPI(ctx, subject, request, answer) })
+func (s *Streams) api(ctx context.Context, subject string, request, response any) error {
+	return s.retry(ctx, func(ctx context.Context) error { return s.tryAPI(ctx, subject, request, response) })
 }
 
-func (s *Streams) tryAPI(ctx context.Context, subject string, request, answer any) error {
+func (s *Streams) tryAPI(ctx context.Context, subject string, request, response any) error {
 	var payload []byte
 	if request != nil {
 		var err error
@@ -103,10 +103,10 @@ func (s *Streams) tryAPI(ctx context.Context, subject string, request, answer an
 	if outcome.Error != nil {
 		return outcome.Error
 	}
-	if answer == nil {
+	if response == nil {
 		return nil
 	}
-	if err := json.Unmarshal(reply.Data, answer); err != nil {
+	if err := json.Unmarshal(reply.Data, response); err != nil {
 		return fmt.Errorf("read answer to %s: %w", subject, err)
 	}
 	return nil
@@ -114,7 +114,7 @@ func (s *Streams) tryAPI(ctx context.Context, subject string, request, answer an
 
 // request is one try.
 func (s *Streams) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
-	try, cancel := context.WithTimeoutCause(ctx, s.opts.RequestTimeout, errTry)
+	try, cancel := context.WithTimeoutCause(ctx, s.opts.RequestTimeout, errAttemptTimedOut)
 	defer cancel()
 	reply, err := s.read.RequestMsgWithContext(try, m)
 	switch {
@@ -123,7 +123,7 @@ func (s *Streams) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case try.Err() != nil, errors.Is(err, nats.ErrTimeout):
-		return nil, fmt.Errorf("%s: %w", m.Subject, errTry)
+		return nil, fmt.Errorf("%s: %w", m.Subject, errAttemptTimedOut)
 	case errors.Is(err, nats.ErrConnectionClosed):
 		return nil, cluster.ErrClosed
 	default:
@@ -139,17 +139,17 @@ func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return info, nil
 }
 
-// led is the info of the stream's leader. Others answer too: any peer while
+// leaderInfo is the info of the stream's leader. Others answer too: any peer while
 // there is no leader, and for 10 s after its start the peer that the stream's
 // assignment prefers, before it has caught up.
-func (st *Stream) led(ctx context.Context) (*jetstream.StreamInfo, error) {
+func (st *Stream) leaderInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return st.infoIf(ctx, fromLeader)
 }
 
-// trusted is the info of a leader that heard a quorum lately: one that was cut
+// quorumInfo is the info of a leader that heard a quorum lately: one that was cut
 // off or paused doesn't know yet that it was deposed.
-func (st *Stream) trusted(ctx context.Context) (*jetstream.StreamInfo, error) {
-	return st.infoIf(ctx, func(info *jetstream.StreamInfo) bool { return fromLeader(info) && hearsQuorum(info) })
+func (st *Stream) quorumInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
+	return st.infoIf(ctx, func(info *jetstream.StreamInfo) bool { return fromLeader(info) && hasQuorum(info) })
 }
 
 func (st *Stream) infoIf(ctx context.Context, accept func(*jetstream.StreamInfo) bool) (*jetstream.StreamInfo, error) {
@@ -183,7 +183,7 @@ func fromLeader(info *jetstream.StreamInfo) bool {
 // second; an election takes four at least.
 const quorumAge = 3500 * time.Millisecond
 
-func hearsQuorum(info *jetstream.StreamInfo) bool {
+func hasQuorum(info *jetstream.StreamInfo) bool {
 	heard, peers := 1, len(info.Cluster.Replicas)+1
 	for _, p := range info.Cluster.Replicas {
 		if !p.Offline && p.Active < quorumAge {
@@ -195,7 +195,7 @@ func hearsQuorum(info *jetstream.StreamInfo) bool {
 
 // State asks the stream's leader for its numbers.
 func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
-	info, err := st.led(ctx)
+	info, err := st.leaderInfo(ctx)
 	if err != nil {
 		return journal.StreamState{}, fmt.Errorf("read state of journal %s: %w", st.name, err)
 	}

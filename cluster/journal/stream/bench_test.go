@@ -126,16 +126,16 @@ func BenchmarkStreamPieces(b *testing.B) {
 	c := bustest.StartCluster(b, 3, func(o *bus.ServerOptions) { o.Cluster.SyncInterval = 0 })
 	var of []*Stream
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
-	come := make(chan struct{}, 64)
+	delivered := make(chan struct{}, 64)
 	var following sync.WaitGroup
 	for id := range c.Peers {
 		st, err := openTestStreams(b, c.Servers[id], nil).Open(bustest.Context(b), "0", 3)
 		require.NoError(b, err)
-		tell := func(uint64, []byte) error { return nil }
+		deliver := func(uint64, []byte) error { return nil }
 		if of = append(of, st); len(of) == 1 {
-			tell = func(uint64, []byte) error { come <- struct{}{}; return nil }
+			deliver = func(uint64, []byte) error { delivered <- struct{}{}; return nil }
 		}
-		following.Go(func() { _ = st.Follow(ctx, 1, tell) })
+		following.Go(func() { _ = st.Follow(ctx, 1, deliver) })
 	}
 	number := 0
 	send := func(pieces int) time.Duration {
@@ -150,7 +150,7 @@ func BenchmarkStreamPieces(b *testing.B) {
 			})
 		}
 		for range pieces {
-			<-come
+			<-delivered
 		}
 		return time.Since(begun)
 	}

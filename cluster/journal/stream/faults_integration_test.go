@@ -71,9 +71,9 @@ func TestRequestOverReconnect(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	other := openTestStreams(t, c.Servers[1], nil)
-	asked := 0
+	requests := 0
 	sub, err := other.read.Subscribe("ask", func(m *nats.Msg) {
-		if asked++; asked == 1 {
+		if requests++; requests == 1 {
 			assert.NoError(t, s.read.ForceReconnect())
 			return
 		}
@@ -86,7 +86,7 @@ func TestRequestOverReconnect(t *testing.T) {
 		return err
 	}))
 	require.NoError(t, sub.Unsubscribe())
-	require.Equal(t, 2, asked)
+	require.Equal(t, 2, requests)
 }
 
 // TestStreamWentBack: journal folders that were put back to an older copy.
@@ -113,18 +113,18 @@ func TestStreamWentBack(t *testing.T) {
 	}
 	stopAll()
 	for _, id := range ids {
-		copyFolder(t, c.StoreDir(id), filepath.Join(c.Dir, "copies", bus.ServerName(id)))
+		replaceDir(t, c.StoreDir(id), filepath.Join(c.Dir, "copies", bus.ServerName(id)))
 	}
 	startAll()
 	publishSafely(t, st, numbered(11, 20)...)
 	require.Equal(t, numbered(15, 20), follow(t, st, 15, false).wait(t, 6))
 	stopAll()
 	for _, id := range ids {
-		copyFolder(t, filepath.Join(c.Dir, "copies", bus.ServerName(id)), c.StoreDir(id))
+		replaceDir(t, filepath.Join(c.Dir, "copies", bus.ServerName(id)), c.StoreDir(id))
 	}
 	startAll()
-	require.ErrorIs(t, follow(t, st, 21, false).result(t), journal.ErrJournalWentBack)
-	require.ErrorIs(t, follow(t, st, 12, false).result(t), journal.ErrJournalWentBack)
+	require.ErrorIs(t, follow(t, st, 21, false).result(t), journal.ErrJournalRewound)
+	require.ErrorIs(t, follow(t, st, 12, false).result(t), journal.ErrJournalRewound)
 	ahead := follow(t, st, 11, false)
 	publishSafely(t, st, "other")
 	require.Equal(t, []string{"other"}, ahead.wait(t, 1))
@@ -135,7 +135,7 @@ func TestStreamScale(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	third := messages.NodeID(3)
-	st, err := s.OpenStream(bustest.Context(t), StreamOptions{Name: "0", Replicas: 1, Leader: &third})
+	st, err := s.OpenStream(bustest.Context(t), Options{Name: "0", Replicas: 1, Leader: &third})
 	require.NoError(t, err)
 	leader, err := st.Leader(bustest.Context(t))
 	require.NoError(t, err)
@@ -160,7 +160,7 @@ func TestStreamLosesOneInside(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	st := s.stream("0")
-	config := st.config(StreamOptions{Replicas: 3})
+	config := st.config(Options{Replicas: 3})
 	config.DenyDelete = false
 	require.NoError(t, s.api(bustest.Context(t), "STREAM.CREATE."+st.stream, config, nil))
 	publishSafely(t, st, numbered(1, 6)...)
@@ -168,7 +168,7 @@ func TestStreamLosesOneInside(t *testing.T) {
 		require.NoError(t, s.api(bustest.Context(t), "STREAM.MSG.DELETE."+st.stream, map[string]int{"seq": lost}, nil))
 	}
 	f := follow(t, st, 1, false)
-	require.Equal(t, &journal.HoleError{Journal: "0", Next: 3, First: 5}, f.result(t))
+	require.Equal(t, &journal.GapError{Journal: "0", Next: 3, First: 5}, f.result(t))
 	require.Equal(t, 2, f.count())
 	require.Equal(t, numbered(5, 6), follow(t, st, 5, false).wait(t, 2))
 }
@@ -180,7 +180,7 @@ func TestStreamWithoutDirectGet(t *testing.T) {
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
 	publishSafely(t, st, numbered(1, 5)...)
-	info, err := st.led(bustest.Context(t))
+	info, err := st.leaderInfo(bustest.Context(t))
 	require.NoError(t, err)
 	info.Config.AllowDirect = false
 	require.NoError(t, st.update(bustest.Context(t), info.Config))
@@ -217,8 +217,8 @@ func TestStreamClosedWhileInFlight(t *testing.T) {
 	require.True(t, slices.IsSortedFunc(texts, func(a, b string) int { return len(a) - len(b) }))
 }
 
-// copyFolder puts a copy of a folder in the place of another.
-func copyFolder(tb testing.TB, from, to string) {
+// replaceDir puts a copy of a folder in the place of another.
+func replaceDir(tb testing.TB, from, to string) {
 	tb.Helper()
 	require.NoError(tb, os.RemoveAll(to))
 	require.NoError(tb, os.CopyFS(to, os.DirFS(from)))
@@ -343,7 +343,7 @@ func TestServerRemoved(t *testing.T) {
 	})
 	other := openTestStreams(t, c.Servers[4], nil)
 	node := messages.NodeID(4)
-	st, err := other.OpenStream(bustest.Context(t), StreamOptions{Name: "on-4", Replicas: 1, Leader: &node})
+	st, err := other.OpenStream(bustest.Context(t), Options{Name: "on-4", Replicas: 1, Leader: &node})
 	require.NoError(t, err)
 	bustest.Eventually(t, "a stream on node 4", func() bool { _, leader := peersOf(t, st); return leader == 4 })
 }

@@ -59,9 +59,9 @@ func (st *Stream) Follow(ctx context.Context, from uint64, f func(sequence uint6
 }
 
 func (st *Stream) followError(ctx context.Context, err error) error {
-	var hole *journal.HoleError
+	var gap *journal.GapError
 	switch {
-	case errors.As(err, &hole):
+	case errors.As(err, &gap):
 		return err
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
@@ -80,14 +80,14 @@ type follower struct {
 	next    uint64 // sequence that is due
 	checkAt time.Time
 	dropped bool // the subscription dropped messages
-	// back counts looks in a row that saw the stream end at backLast, below next-1.
-	back     int
-	backLast uint64
+	// rewinds counts looks in a row that saw the stream end at backLast, below next-1.
+	rewinds    int
+	rewindLast uint64
 }
 
-// backLooks prove that the journal went back. One doesn't: a replica may have
+// rewindChecks prove that the journal went back. One doesn't: a replica may have
 // applied more than its leader, and the messages of a replica were read.
-const backLooks = 3
+const rewindChecks = 3
 
 func (fo *follower) run(ctx context.Context) error {
 	for {
@@ -116,7 +116,7 @@ func (fo *follower) run(ctx context.Context) error {
 				continue // it came with the others, or what is before it can't be had
 			}
 		}
-		if err := fo.take(sequence, m.Data); err != nil {
+		if err := fo.deliver(sequence, m.Data); err != nil {
 			return err
 		}
 	}
@@ -163,12 +163,12 @@ func (fo *follower) sequence(m *nats.Msg) (uint64, bool) {
 	return n, err == nil
 }
 
-// take hands the due message over.
-func (fo *follower) take(sequence uint64, payload []byte) error {
+// deliver hands the due message over.
+func (fo *follower) deliver(sequence uint64, payload []byte) error {
 	if err := fo.apply(sequence, payload); err != nil {
 		return err
 	}
-	fo.next, fo.back = sequence+1, 0
+	fo.next, fo.rewinds = sequence+1, 0
 	fo.checkAt = fo.streams.opts.Clock.Now().Add(fo.streams.opts.CheckInterval)
 	return nil
 }
@@ -179,8 +179,8 @@ const checkWait = 500 * time.Millisecond
 
 // check compares the place with the stream's bounds and reads what is missing.
 func (fo *follower) check(ctx context.Context) error {
-	look, cancel := context.WithTimeout(ctx, checkWait)
-	first, last, err := fo.stream.Bounds(look)
+	checkCtx, cancel := context.WithTimeout(ctx, checkWait)
+	first, last, err := fo.stream.Bounds(checkCtx)
 	cancel()
 	now := fo.streams.opts.Clock.Now()
 	switch {
@@ -195,40 +195,40 @@ func (fo *follower) check(ctx context.Context) error {
 	fo.checkAt = now.Add(fo.streams.opts.CheckInterval)
 	switch {
 	case last+1 < fo.next:
-		return fo.wentBack(last)
+		return fo.noteRewind(last)
 	case first > fo.next:
-		return fo.hole(first)
+		return fo.gap(first)
 	}
-	fo.back = 0
+	fo.rewinds = 0
 	return fo.catchUp(ctx, last)
 }
 
-func (fo *follower) wentBack(last uint64) error {
-	if last != fo.backLast {
-		fo.back, fo.backLast = 0, last
+func (fo *follower) noteRewind(last uint64) error {
+	if last != fo.rewindLast {
+		fo.rewinds, fo.rewindLast = 0, last
 	}
-	if fo.back++; fo.back < backLooks {
+	if fo.rewinds++; fo.rewinds < rewindChecks {
 		return nil
 	}
-	return fmt.Errorf("%w: it ends at %d, %d was seen", journal.ErrJournalWentBack, last, fo.next-1)
+	return fmt.Errorf("%w: it ends at %d, %d was seen", journal.ErrJournalRewound, last, fo.next-1)
 }
 
-func (fo *follower) hole(first uint64) error {
-	return &journal.HoleError{Journal: fo.stream.name, Next: fo.next, First: first}
+func (fo *follower) gap(first uint64) error {
+	return &journal.GapError{Journal: fo.stream.name, Next: fo.next, First: first}
 }
 
 // catchUp reads what is due up to a sequence that the stream has had. It may
 // read more.
 func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 	wait := retryWaitMin
-	for fruitless := 0; fo.next <= upTo; {
+	for emptyReads := 0; fo.next <= upTo; {
 		before := fo.next
 		jump, err := fo.batch(ctx)
 		if err != nil {
 			return err
 		}
 		if fo.next > before {
-			fruitless, wait = 0, retryWaitMin
+			emptyReads, wait = 0, retryWaitMin
 			continue
 		}
 		first, last, err := fo.stream.Bounds(ctx)
@@ -236,13 +236,13 @@ func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 			return err
 		}
 		if first > fo.next {
-			return fo.hole(first)
+			return fo.gap(first)
 		}
-		if fruitless++; fruitless >= catchUpTriesMax && last < fo.next {
+		if emptyReads++; emptyReads >= catchUpTriesMax && last < fo.next {
 			fo.checkAt = time.Time{} // the journal may have gone back
 			return nil
 		}
-		if fruitless >= catchUpTries {
+		if emptyReads >= catchUpTries {
 			if err := fo.fromLeader(ctx, jump); err != nil {
 				return err
 			}
@@ -297,7 +297,7 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 		case sequence > fo.next:
 			return sequence, nil
 		default:
-			if err := fo.take(sequence, m.Data); err != nil {
+			if err := fo.deliver(sequence, m.Data); err != nil {
 				return 0, err
 			}
 		}
@@ -308,13 +308,13 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 // have it although it should, it is lost inside the stream: a hole like any
 // other, up to jump.
 func (fo *follower) fromLeader(ctx context.Context, jump uint64) error {
-	var answer struct {
+	var response struct {
 		Message struct {
 			Sequence uint64 `json:"seq"`
 			Data     []byte `json:"data"`
 		} `json:"message"`
 	}
-	err := fo.streams.tryAPI(ctx, "STREAM.MSG.GET."+fo.stream.stream, map[string]uint64{"seq": fo.next}, &answer)
+	err := fo.streams.tryAPI(ctx, "STREAM.MSG.GET."+fo.stream.stream, map[string]uint64{"seq": fo.next}, &response)
 	switch {
 	case isAPIError(err, codeNoMessage):
 		first, last, err := fo.stream.Bounds(ctx)
@@ -322,15 +322,15 @@ func (fo *follower) fromLeader(ctx context.Context, jump uint64) error {
 			return err
 		}
 		if first <= fo.next && fo.next <= last {
-			return fo.hole(max(jump, fo.next+1))
+			return fo.gap(max(jump, fo.next+1))
 		}
 		return nil
 	case err != nil && Retriable(err):
 		return nil
 	case err != nil:
 		return err
-	case answer.Message.Sequence != fo.next:
-		return fmt.Errorf("read message %d: got %d", fo.next, answer.Message.Sequence)
+	case response.Message.Sequence != fo.next:
+		return fmt.Errorf("read message %d: got %d", fo.next, response.Message.Sequence)
 	}
-	return fo.take(fo.next, answer.Message.Data)
+	return fo.deliver(fo.next, response.Message.Data)
 }

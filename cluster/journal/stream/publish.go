@@ -44,7 +44,7 @@ const statusNoResponders = "503"
 //   - ErrClosed: Close was called; outcome unknown.
 func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, err error)) {
 	s := st.streams
-	done = named(st, done)
+	done = withStreamName(st, done)
 	s.sendMu.Lock()
 	defer s.sendMu.Unlock()
 	number, ok := s.register(done)
@@ -77,7 +77,7 @@ func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, 
 	}
 }
 
-func named(st *Stream, done func(uint64, error)) func(uint64, error) {
+func withStreamName(st *Stream, done func(uint64, error)) func(uint64, error) {
 	return func(sequence uint64, err error) {
 		if err != nil {
 			err = fmt.Errorf("publish to journal %s: %w", st.name, err)
@@ -131,11 +131,11 @@ func (s *Streams) acknowledged(m *nats.Msg) {
 	if p == nil {
 		return // given up
 	}
-	p.done(outcome(m))
+	p.done(parseAck(m))
 }
 
-// outcome is the one place that reads answers to publishes.
-func outcome(m *nats.Msg) (uint64, error) {
+// parseAck is the one place that reads answers to publishes.
+func parseAck(m *nats.Msg) (uint64, error) {
 	if len(m.Data) == 0 && m.Header.Get("Status") == statusNoResponders {
 		return 0, fmt.Errorf("%w: no leader: %w", ErrOutcomeUnknown, bus.ErrNoResponders)
 	}

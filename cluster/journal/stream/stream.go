@@ -125,8 +125,8 @@ func (s *Streams) Close() error {
 	return nil
 }
 
-// StreamOptions say how a stream is made if it isn't there.
-type StreamOptions struct {
+// Options say how a stream is made if it isn't there.
+type Options struct {
 	// Name of the journal: a shard's number, or "meta".
 	Name string
 	// Replicas is 1 or 3.
@@ -165,12 +165,12 @@ func (s *Streams) stream(name string) *Stream {
 // if it isn't there. It tries until ctx ends: just after the start no leader is
 // there yet, and three replicas need three nodes.
 func (s *Streams) Open(ctx context.Context, name string, replicas int) (*Stream, error) {
-	return s.OpenStream(ctx, StreamOptions{Name: name, Replicas: replicas})
+	return s.OpenStream(ctx, Options{Name: name, Replicas: replicas})
 }
 
 // OpenStream is Open with all options. The limits of an existing stream become
 // those of the options of OpenStreams, its replicas stay.
-func (s *Streams) OpenStream(ctx context.Context, o StreamOptions) (*Stream, error) {
+func (s *Streams) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	st := s.stream(o.Name)
 	info, err := st.info(ctx)
 	if isAPIError(err, codeStreamNotFound) {
@@ -196,7 +196,7 @@ func (s *Streams) Lookup(ctx context.Context, name string) (*Stream, error) {
 	return st, nil
 }
 
-func (st *Stream) config(o StreamOptions) jetstream.StreamConfig {
+func (st *Stream) config(o Options) jetstream.StreamConfig {
 	c := jetstream.StreamConfig{
 		Name: st.stream, Subjects: []string{st.subject}, Replicas: o.Replicas,
 		Retention: jetstream.LimitsPolicy, Storage: jetstream.FileStorage, Discard: jetstream.DiscardNew,
@@ -214,7 +214,7 @@ func (st *Stream) config(o StreamOptions) jetstream.StreamConfig {
 
 // create makes the stream. Somebody else may be first: with other metadata or
 // replicas that is code 10058, and theirs is taken.
-func (st *Stream) create(ctx context.Context, o StreamOptions) error {
+func (st *Stream) create(ctx context.Context, o Options) error {
 	var info jetstream.StreamInfo
 	err := st.streams.api(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
 	if isAPIError(err, codeStreamExists) {
@@ -239,7 +239,7 @@ func (st *Stream) create(ctx context.Context, o StreamOptions) error {
 
 // adopt checks that a stream is one of ours and sets its limits.
 func (st *Stream) adopt(ctx context.Context, info *jetstream.StreamInfo) error {
-	c, want := info.Config, st.config(StreamOptions{})
+	c, want := info.Config, st.config(Options{})
 	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil || c.RePublish.Destination != st.follow ||
 		c.Discard != jetstream.DiscardNew || c.MaxAge != 0 || !c.AllowDirect {
 		return fmt.Errorf("%w: stream %s was made by somebody else", cluster.ErrBadOption, st.stream)
@@ -263,7 +263,7 @@ func (st *Stream) Name() string { return st.name }
 // quorum: everything that a leader acknowledged before is below last. A replica
 // may be ahead of its leader for a moment.
 func (st *Stream) Bounds(ctx context.Context) (first, last uint64, err error) {
-	info, err := st.trusted(ctx)
+	info, err := st.quorumInfo(ctx)
 	if err != nil {
 		return 0, 0, fmt.Errorf("read bounds of journal %s: %w", st.name, err)
 	}
@@ -319,7 +319,7 @@ func (s *Streams) TryMetadata(ctx context.Context, name string) (map[string]stri
 
 // TryCreate makes one attempt to create a stream and returns its stored metadata. It can
 // fail with ErrExists or ErrTooFewServers. See Retriable for other errors.
-func (s *Streams) TryCreate(ctx context.Context, o StreamOptions) (map[string]string, error) {
+func (s *Streams) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
 	st := s.stream(o.Name)
 	var info jetstream.StreamInfo
 	err := s.tryAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)

@@ -166,7 +166,7 @@ func TestStreamPublishAndFollow(t *testing.T) {
 		streams[id] = openTestStreams(t, srv, nil)
 	}
 	leader := messages.NodeID(2)
-	first, err := streams[1].OpenStream(bustest.Context(t), StreamOptions{Name: "0", Replicas: 3, Leader: &leader})
+	first, err := streams[1].OpenStream(bustest.Context(t), Options{Name: "0", Replicas: 3, Leader: &leader})
 	require.NoError(t, err)
 	bustest.Eventually(t, "preferred leader", func() bool { got, err := first.Leader(t.Context()); return err == nil && got == leader })
 
@@ -219,9 +219,9 @@ func TestStreamHoles(t *testing.T) {
 	require.NoError(t, st.Purge(bustest.Context(t), 4))
 	for _, tc := range []struct{ from, first uint64 }{{1, 5}, {4, 5}} {
 		err = follow(t, st, tc.from, false).result(t)
-		var hole *journal.HoleError
-		require.ErrorAs(t, err, &hole)
-		require.Equal(t, journal.HoleError{Journal: "holes", Next: tc.from, First: tc.first}, *hole)
+		var gap *journal.GapError
+		require.ErrorAs(t, err, &gap)
+		require.Equal(t, journal.GapError{Journal: "holes", Next: tc.from, First: tc.first}, *gap)
 	}
 	require.Equal(t, numbered(5, 10), follow(t, st, 5, false).wait(t, 6))
 
@@ -231,7 +231,7 @@ func TestStreamHoles(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []uint64{11, 10}, []uint64{lo, hi}, "a purge of everything")
 	err = follow(t, st, 10, false).result(t)
-	require.Equal(t, &journal.HoleError{Journal: "holes", Next: 10, First: 11}, err)
+	require.Equal(t, &journal.GapError{Journal: "holes", Next: 10, First: 11}, err)
 	require.NoError(t, st.Purge(bustest.Context(t), 1000), "again")
 
 	publishSafely(t, st, "m11")
@@ -313,12 +313,12 @@ func TestStreamPublishErrors(t *testing.T) {
 	require.ErrorIs(t, p.err, messages.ErrTooLarge)
 
 	// Somebody takes it and never answers.
-	hear, err := c.Servers[1].Connect("ear", zap.NewNop())
+	listener, err := c.Servers[1].Connect("ear", zap.NewNop())
 	require.NoError(t, err)
-	defer hear.Close()
-	_, err = hear.SubscribeSync(none.subject)
+	defer listener.Close()
+	_, err = listener.SubscribeSync(none.subject)
 	require.NoError(t, err)
-	require.NoError(t, hear.Flush())
+	require.NoError(t, listener.Flush())
 	hasty := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.PublishTimeout = 50 * time.Millisecond })
 	p = publishAll(hasty.stream("none"), "x")[0]
 	require.ErrorIs(t, p.err, ErrOutcomeUnknown)
@@ -346,13 +346,13 @@ func TestStreamWiden(t *testing.T) {
 		return err
 	}
 	require.ErrorIs(t, fill(), journal.ErrJournalFull)
-	require.NoError(t, st.Widen(bustest.Context(t), 64<<10))
+	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 64<<10))
 	publishSafely(t, st, "after")
 	require.ErrorIs(t, fill(), journal.ErrJournalFull)
 	_, last, err := st.Bounds(bustest.Context(t))
 	require.NoError(t, err)
 	require.NoError(t, st.Purge(bustest.Context(t), last-1))
-	require.NoError(t, st.Widen(bustest.Context(t), 0))
+	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 0))
 	publishSafely(t, st, "narrow")
 }
 
@@ -378,7 +378,7 @@ func TestStreamWhoseInfoCounts(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			info := &jetstream.StreamInfo{Cluster: tc.cluster}
 			require.Equal(t, tc.leader, fromLeader(info))
-			require.Equal(t, tc.trusted, fromLeader(info) && hearsQuorum(info))
+			require.Equal(t, tc.trusted, fromLeader(info) && hasQuorum(info))
 		})
 	}
 }
