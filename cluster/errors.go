@@ -2,14 +2,12 @@ package cluster
 
 import "errors"
 
-// Sentinels of this package.
 var (
-	// ErrClosed: the replica, bus or store was closed.
+	// ErrClosed means that the replica, bus, stream client or checkpoint file has been closed.
 	ErrClosed = errors.New("closed")
 
-	// ErrBadOption: an option of the cluster can't be used; the text says which.
+	// ErrBadOption is wrapped by errors about invalid cluster settings.
 	ErrBadOption = errors.New("bad option")
-	// ErrNodeIDTaken: another process runs under the same node id. Each node needs
-	// an id of its own.
+	// ErrNodeIDTaken means that another running process has the same node ID.
 	ErrNodeIDTaken = errors.New("another process runs under this node id")
 )

@@ -12,15 +12,13 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// ActorHandler hands a message to the local actor of that name and returns its
-// answer. Errors that cross to the asking node keep their meaning if they wrap
-// ErrUnknownActor, ErrNotReady, messages.ErrNotLeader, messages.ErrInvalidRequest
-// or messages.ErrTimedOut.
+// ActorHandler delivers a message to the named local actor and returns its response. The
+// requesting node can still match errors that wrap ErrUnknownActor, ErrNotReady,
+// messages.ErrNotLeader, messages.ErrInvalidRequest or messages.ErrTimedOut.
 type ActorHandler func(ctx context.Context, actor string, msg []byte) ([]byte, error)
 
-// ActorRPC asks actors of any node by name, over the bus. Placement isn't its
-// business: the caller takes the node from the metadata image, and a stale
-// address answers messages.ErrNotLeader.
+// ActorRPC sends requests to named actors on any node. The caller looks the node up in the
+// metadata image. If that is stale, the request fails with messages.ErrNotLeader.
 type ActorRPC struct {
 	bus  *Bus
 	node messages.NodeID
@@ -30,16 +28,16 @@ type ActorRPC struct {
 	stop    func()
 }
 
-// NewActorRPC is for the node of that bus.
+// NewActorRPC returns the RPC endpoint of the bus's node.
 func NewActorRPC(bus *Bus) *ActorRPC { return &ActorRPC{bus: bus, node: bus.opts.Node} }
 
-// RegisterActorHandler starts to answer for this node's actors. It is called
-// once; stop it by Close.
+// RegisterActorHandler serves requests for this node's actors until Close. It can be called only
+// once.
 func (a *ActorRPC) RegisterActorHandler(h func(ctx context.Context, actor string, msg []byte) ([]byte, error)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.handler != nil {
-		return errors.New("register actor handler: there is one already")
+		return errors.New("register actor handler: a handler is already registered")
 	}
 	stop, err := a.bus.Serve(a.bus.NodeActor(a.node), func(ctx context.Context, payload []byte) []byte {
 		return handleActorRequest(ctx, h, payload)
@@ -51,7 +49,7 @@ func (a *ActorRPC) RegisterActorHandler(h func(ctx context.Context, actor string
 	return nil
 }
 
-// Close stops answering and waits for running requests. It may be called twice.
+// Close stops serving and waits for running handlers. It is idempotent.
 func (a *ActorRPC) Close() {
 	a.mu.Lock()
 	stop := a.stop
@@ -61,29 +59,28 @@ func (a *ActorRPC) Close() {
 	}
 }
 
-// AskActor sends msg to an actor of a node and waits for its answer. Besides
-// the errors of [Bus.Request] (ErrNoResponders: no such node at the moment) it
-// returns those of [ActorHandler].
+// AskActor sends msg to an actor on a node and waits for the response. It returns the errors of
+// [Bus.Request] and [ActorHandler]. ErrNoResponders means that the node is unreachable.
 func (a *ActorRPC) AskActor(ctx context.Context, node messages.NodeID, actor string, msg []byte) ([]byte, error) {
 	request, err := proto.Marshal(&pb.ActorRequest{Actor: actor, Payload: msg})
 	if err != nil {
-		return nil, fmt.Errorf("ask actor %s of node %d: %w", actor, node, err)
+		return nil, fmt.Errorf("call actor %s on node %d: %w", actor, node, err)
 	}
 	reply, err := a.bus.Request(ctx, a.bus.NodeActor(node), request)
 	if err != nil {
-		return nil, fmt.Errorf("ask actor %s of node %d: %w", actor, node, err)
+		return nil, fmt.Errorf("call actor %s on node %d: %w", actor, node, err)
 	}
 	var response pb.ActorResponse
 	if err := proto.Unmarshal(reply, &response); err != nil {
-		return nil, fmt.Errorf("ask actor %s of node %d: read answer: %w", actor, node, err)
+		return nil, fmt.Errorf("call actor %s on node %d: decode response: %w", actor, node, err)
 	}
 	if err := StatusError(response.GetStatus()); err != nil {
-		return nil, fmt.Errorf("ask actor %s of node %d: %w", actor, node, err)
+		return nil, fmt.Errorf("call actor %s on node %d: %w", actor, node, err)
 	}
 	return response.GetPayload(), nil
 }
 
-// Query is AskActor with a query of messages/proto.
+// Query calls AskActor with a protobuf query and decodes the result.
 func (a *ActorRPC) Query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error) {
 	msg, err := proto.Marshal(q)
 	if err != nil {
@@ -113,13 +110,13 @@ func handleActorRequest(ctx context.Context, h ActorHandler, payload []byte) []b
 		}
 	}
 	b, err := proto.Marshal(response)
-	if err != nil { // a text that isn't UTF-8
-		b, _ = proto.Marshal(&pb.ActorResponse{Status: &pb.Status{Code: pb.Code_CODE_INTERNAL, Message: "answer can't be encoded"}})
+	if err != nil { // protobuf rejects an error message that is not valid UTF-8
+		b, _ = proto.Marshal(&pb.ActorResponse{Status: &pb.Status{Code: pb.Code_CODE_INTERNAL, Message: "response cannot be encoded"}})
 	}
 	return b
 }
 
-// actorErrors are the errors that keep their meaning across nodes.
+// actorErrors lists the sentinels that errors.Is still matches on the requesting node.
 var actorErrors = []struct {
 	code pb.Code
 	err  error
@@ -160,7 +157,7 @@ func StatusError(s *pb.Status) error {
 	return remoteError{text: s.GetMessage(), is: ErrHandler}
 }
 
-// remoteError is another node's error: its text, and the sentinel it wrapped.
+// remoteError carries the text of another node's error and the sentinel that it wrapped.
 type remoteError struct {
 	text string
 	is   error

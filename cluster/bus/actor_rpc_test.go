@@ -36,7 +36,7 @@ func TestActorRPC(t *testing.T) {
 			return nil, fmt.Errorf("%w: %s", bus.ErrUnknownActor, actor)
 		}
 	}))
-	require.Error(t, rpc.RegisterActorHandler(nil), "only one handler")
+	require.Error(t, rpc.RegisterActorHandler(nil), "a second handler must be rejected")
 	for _, tc := range []struct {
 		name    string
 		node    messages.NodeID
@@ -48,7 +48,7 @@ func TestActorRPC(t *testing.T) {
 		{"not leader", 1, "follower", messages.ErrNotLeader},
 		{"loading", 1, "loading", bus.ErrNotReady},
 		{"other error", 1, "broken", bus.ErrHandler},
-		{"error that is no text", 1, "not UTF-8", bus.ErrHandler},
+		{"error with invalid UTF-8", 1, "not UTF-8", bus.ErrHandler},
 		{"panic", 1, "panics", bus.ErrHandler},
 		{"no such node", 2, "echo", bus.ErrNoResponders},
 	} {

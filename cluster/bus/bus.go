@@ -18,23 +18,22 @@ import (
 	"kagami/messages"
 )
 
-// BusOptions of OpenBus. ClusterID, Node and Logger are required.
+// Config configures a Bus. ClusterID, Node and Logger are required.
 type BusOptions struct {
 	ClusterID string
 	Node      messages.NodeID
-	// Server to connect to; the caller closes it after the bus. Default: the bus
-	// starts one of a node that is alone, and stops it.
+	// Server is the server to connect to. The caller closes it after the bus. If it is nil, the
+	// bus runs a private single-node server.
 	Server *Server
-	// MessageBytesMax limits a request and a reply. The default has room for the
-	// largest journal message.
+	// MessageBytesMax limits the size of requests and responses. The default fits the largest
+	// journal message.
 	MessageBytesMax int
-	// RequestTimeout is for requests whose context has no deadline. Default 5 s.
+	// RequestTimeout applies to requests whose context has no deadline. Default 5 s.
 	RequestTimeout time.Duration
-	// DrainTimeout is how long Close lets running handlers finish before their
-	// contexts end. Default 5 s.
+	// DrainTimeout is how long Close waits before it cancels running handlers. Default 5 s.
 	DrainTimeout time.Duration
-	// HandlersMax is how many requests of one subject are handled at a time;
-	// more wait. Default 64.
+	// HandlersMax limits the concurrent handlers per subject. Further requests are queued. Default
+	// 64.
 	HandlersMax int
 	Clock       clock.Clock // default clock.Wall
 	Logger      *zap.Logger
@@ -51,41 +50,40 @@ func (o BusOptions) withDefaults() BusOptions {
 	return o
 }
 
-// Handler answers one request of the bus. ctx ends at the requester's deadline
-// or when the bus closes. The payload belongs to the handler.
+// Handler serves one request and may keep the payload. ctx is cancelled at the requester's
+// deadline or when the bus closes.
 type Handler func(ctx context.Context, payload []byte) []byte
 
-// Headers of bus messages.
 const (
-	headerTimeout = "Kagami-Timeout-Ms" // request: how long the requester waits
-	headerError   = "Kagami-Error"      // reply: the handler failed, this is how
-	headerCode    = "Kagami-Error-Code" // reply: tooLarge, or absent
+	headerTimeout = "Kagami-Timeout-Ms" // in requests: how long the requester will wait
+	headerError   = "Kagami-Error"      // in responses: why the handler failed
+	headerCode    = "Kagami-Error-Code" // in responses: codeTooLarge, or absent
 	codeTooLarge  = "too-large"
 )
 
-// Bus is request and reply between nodes over an embedded NATS server. On one
-// node requests to oneself take the same way, so that nothing is special about
-// a cluster of one. All methods may be called from any goroutine.
+// Bus provides request-reply messaging between nodes over NATS. Requests to the local node take
+// the same path, so a single-node cluster needs no special handling. It is safe for concurrent
+// use.
 type Bus struct {
 	Subjects
 	opts  BusOptions
 	log   *zap.Logger
-	owned *Server // nil if the caller brought the server
+	owned *Server // nil if the caller supplied the server
 	conn  *nats.Conn
 
-	// newHandlerContext makes the context of a handler; endWork ends them all.
+	// newHandlerContext derives a handler's context, and cancelHandlers cancels all of them.
 	newHandlerContext func(timeout time.Duration) (context.Context, context.CancelFunc)
 	cancelHandlers    context.CancelCauseFunc
 
-	unresponsiveSince atomic.Int64 // since when the server didn't answer, ns; 0: it did
+	unresponsiveSince atomic.Int64 // time of the last failed ping in Unix nanoseconds; 0 after a successful one
 
 	mu     sync.Mutex
 	served map[*service]struct{}
 	closed bool
 }
 
-// OpenBus connects to the server, which it starts if none is given. ctx carries
-// values only; the bus lives until Close.
+// Open connects to the configured server, or starts one. The bus runs until Close, even if ctx is
+// cancelled.
 func OpenBus(ctx context.Context, o BusOptions) (*Bus, error) {
 	o = o.withDefaults()
 	log := o.Logger.Named("bus")
@@ -116,10 +114,10 @@ func OpenBus(ctx context.Context, o BusOptions) (*Bus, error) {
 	}, nil
 }
 
-// Request sends payload to whoever serves subject and waits for the answer.
-// Errors: ErrNoResponders at once if nobody serves it; messages.ErrTimedOut;
-// ErrTooLarge for a payload or an answer above the limit; ErrHandler if the
-// handler panicked; ErrClosed; or the cause of ctx.
+// Request sends payload to the handler of subject and waits for the response. It fails immediately
+// with ErrNoResponders if there is no handler. Other errors are messages.ErrTimedOut,
+// messages.ErrTooLarge for an oversized request or response, ErrHandler after a panic,
+// cluster.ErrClosed, and the cause of ctx.
 func (b *Bus) Request(ctx context.Context, subject string, payload []byte) ([]byte, error) {
 	if len(payload) > b.opts.MessageBytesMax {
 		return nil, fmt.Errorf("request %s: %w: %d bytes, limit %d", subject, messages.ErrTooLarge, len(payload), b.opts.MessageBytesMax)
@@ -148,14 +146,14 @@ func (b *Bus) request(ctx context.Context, subject string, payload []byte, timeo
 	}
 	if text := reply.Header.Get(headerError); text != "" {
 		if reply.Header.Get(headerCode) == codeTooLarge {
-			return nil, fmt.Errorf("request %s: answer: %w: %s", subject, messages.ErrTooLarge, text)
+			return nil, fmt.Errorf("request %s: response: %w: %s", subject, messages.ErrTooLarge, text)
 		}
 		return nil, fmt.Errorf("request %s: %w: %s", subject, ErrHandler, text)
 	}
 	return reply.Data, nil
 }
 
-// requestError is the one place that reads errors of nats.go.
+// requestError translates errors of the NATS client into this package's errors.
 func requestError(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(err, nats.ErrNoResponders):
@@ -173,8 +171,8 @@ func requestError(ctx context.Context, err error) error {
 	}
 }
 
-// Close stops serving, lets running handlers finish, disconnects and stops the
-// server if it is the bus's own. It may be called twice; not from a handler.
+// Close stops serving, waits for running handlers and disconnects. It also stops the server if
+// Open started it. It is idempotent and must not be called from a handler.
 func (b *Bus) Close() error {
 	b.mu.Lock()
 	if b.closed {

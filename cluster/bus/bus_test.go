@@ -41,11 +41,11 @@ func TestBusRequest(t *testing.T) {
 	}{
 		{"answer", b.MirrorRead(7, 4), []byte("x"), time.Minute, "re:x", nil},
 		{"empty payload", b.MirrorRead(7, 4), nil, time.Minute, "re:", nil},
-		{"nobody serves", b.MirrorRead(8, 4), nil, time.Minute, "", bus.ErrNoResponders},
+		{"no responders", b.MirrorRead(8, 4), nil, time.Minute, "", bus.ErrNoResponders},
 		{"payload too large", b.MirrorRead(7, 4), make([]byte, 1<<20+1), time.Minute, "", messages.ErrTooLarge},
-		{"answer too large", b.MirrorWrite(7, 4), nil, time.Minute, "", messages.ErrTooLarge},
+		{"response too large", b.MirrorWrite(7, 4), nil, time.Minute, "", messages.ErrTooLarge},
 		{"handler panics", b.ControllerBump(1), nil, time.Minute, "", bus.ErrHandler},
-		{"no answer in time", "slow", nil, 50 * time.Millisecond, "", messages.ErrTimedOut},
+		{"request timed out", "slow", nil, 50 * time.Millisecond, "", messages.ErrTimedOut},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), tc.wait)
@@ -82,7 +82,7 @@ func TestBusStopAnswersWhatArrived(t *testing.T) {
 		requests.Go(func() { _, errs[i] = b.Request(t.Context(), "s", nil) })
 	}
 	<-arrived
-	<-arrived // both slots are taken, the rest waits in the queue or on the way
+	<-arrived // both handler slots are now busy
 	close(release)
 	for range n - 2 {
 		<-arrived
@@ -111,7 +111,7 @@ func TestBusCloseEndsHandlers(t *testing.T) {
 	require.NoError(t, b.Close())
 	require.NoError(t, b.Close())
 	requests.Wait()
-	if err != nil { // the connection closed in the moment of the answer
+	if err != nil { // the connection may close before the response arrives
 		require.ErrorIs(t, err, cluster.ErrClosed)
 	} else {
 		require.Equal(t, cluster.ErrClosed.Error(), string(got))
@@ -123,7 +123,6 @@ func TestBusCloseEndsHandlers(t *testing.T) {
 	require.ErrorIs(t, err, cluster.ErrClosed)
 }
 
-// A start is no reason for a warning.
 func TestBusStartIsQuiet(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	bustest.Open(t, func(o *bus.BusOptions) { o.Logger = zap.New(core) })

@@ -9,9 +9,8 @@ import (
 	"kagami/cluster"
 )
 
-// The embedded server has no option for the timers of its elections, only these
-// package variables. They are the process's: every stream and every server in it has
-// the same. natsTimersKnown says whether they are still what this program knows.
+// nats-server has no options for its election timers, so these variables link to its unexported
+// ones. They apply to every server in the process.
 //
 //go:linkname natsElectionMin github.com/nats-io/nats-server/v2/server.minElectionTimeout
 var natsElectionMin time.Duration
@@ -22,28 +21,26 @@ var natsElectionMax time.Duration
 //go:linkname natsHeartbeat github.com/nats-io/nats-server/v2/server.hbInterval
 var natsHeartbeat time.Duration
 
-// The server's own timers: a follower that hears nothing for 4 to 9 s is a candidate,
-// a leader is heard every second.
+// These are nats-server's defaults. setElectionTimeout uses them to verify the linked variables.
 const (
 	electionMinDefault = 4 * time.Second
 	electionMaxDefault = 9 * time.Second
 	heartbeatDefault   = time.Second
-	// ElectionTimeoutMin is the lowest ElectionTimeout. Below it a pause of a busy
-	// machine is taken for a death.
+	// ElectionTimeoutMin is the lowest allowed ElectionTimeout. Below it, pauses on a busy machine
+	// trigger elections.
 	ElectionTimeoutMin = 500 * time.Millisecond
 )
 
-// electionTimers is what the timers of this process were set to.
+// electionTimers records the election timeout of this process.
 var electionTimers struct {
 	sync.Mutex
 	checked, known bool
-	set            time.Duration // 0: the server's own
+	set            time.Duration // 0 for the nats-server defaults
 }
 
-// setElectionTimeout makes the elections of this process take between timeout and
-// twice that, with four heartbeats in the shortest. 0 leaves them alone. It comes
-// before the first server: its goroutines read the timers without a lock, so that
-// another value than the first one is refused.
+// setElectionTimeout sets the election timer to between timeout and twice that, with a Raft
+// heartbeat every quarter of timeout. Zero keeps the defaults. Running servers read the timers
+// without a lock, so later calls must pass the same value.
 func setElectionTimeout(timeout time.Duration) error {
 	t := &electionTimers
 	t.Lock()
@@ -58,9 +55,9 @@ func setElectionTimeout(timeout time.Duration) error {
 	}
 	switch {
 	case timeout > 0 && !t.known:
-		return fmt.Errorf("%w: election timeout %v: the embedded server's timers aren't those that this program knows; leave it at 0", cluster.ErrBadOption, timeout)
+		return fmt.Errorf("%w: election timeout %v is not supported with this NATS server version; leave it at 0", cluster.ErrBadOption, timeout)
 	case timeout != t.set:
-		return fmt.Errorf("%w: election timeout %v: a server of this process has %v", cluster.ErrBadOption, timeout, t.set)
+		return fmt.Errorf("%w: election timeout %v: another server in this process already uses %v", cluster.ErrBadOption, timeout, t.set)
 	default:
 		return nil
 	}

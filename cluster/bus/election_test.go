@@ -11,8 +11,8 @@ import (
 	"kagami/cluster/bus/bustest"
 )
 
-// TestElectionTimersAreTheServers: what is linked to are the variables that the
-// server reads. A server that has other ones gets no option.
+// The linked variables must be the ones that nats-server uses. An upgrade of the library could
+// break that.
 func TestElectionTimersAreTheServers(t *testing.T) {
 	want := bus.DefaultElectionTimers
 	if d := bustest.ElectionTimeout(t); d > 0 {
@@ -23,8 +23,7 @@ func TestElectionTimersAreTheServers(t *testing.T) {
 	require.Equal(t, want, bus.ElectionTimers())
 }
 
-// TestElectionTimeoutOfProcess: a second value in a process is refused, for the first
-// is in use.
+// A process cannot use two different election timeouts.
 func TestElectionTimeoutOfProcess(t *testing.T) {
 	o := bustest.NewCluster(t, 2, nil).Options(1)
 	require.NoError(t, bus.SetElectionTimeout(bustest.ElectionTimeout(t)))

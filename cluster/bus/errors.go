@@ -3,15 +3,15 @@ package bus
 import "errors"
 
 var (
-	// ErrNoResponders: nobody serves the subject. A node that isn't there, or no
-	// leader of that shard at the moment.
-	ErrNoResponders = errors.New("nobody serves this subject")
+	// ErrNoResponders means that a subject has no handler, because the node is down or the shard
+	// has no leader.
+	ErrNoResponders = errors.New("no responders for this subject")
 	// ErrNoLeader means that JetStream has no leader that is in contact with a quorum.
 	ErrNoLeader = errors.New("the journal has no leader with a quorum")
-	// ErrHandler: the serving side failed; the text says how.
+	// ErrHandler means that the handler on the serving node failed.
 	ErrHandler = errors.New("handler failed")
-	// ErrUnknownActor: the node has no actor of that name.
+	// ErrUnknownActor means that the node has no actor with the requested name.
 	ErrUnknownActor = errors.New("unknown actor")
-	// ErrNotReady: the actor is loading or restarting; ask again.
+	// ErrNotReady means that the actor is loading or restarting. The request can be retried.
 	ErrNotReady = errors.New("actor is not ready")
 )

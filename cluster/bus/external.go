@@ -21,20 +21,20 @@ import (
 	"kagami/cluster"
 )
 
-// External is an existing NATS cluster with JetStream that nodes use instead of
-// servers of their own. One account of it is for one Kagami cluster.
+// External describes an existing NATS cluster with JetStream that replaces the embedded servers.
+// Each Kagami cluster needs a separate NATS account.
 type External struct {
-	// URLs of its servers, nats:// or tls://, without user and password.
+	// URLs lists the servers as nats:// or tls:// URLs without credentials.
 	URLs []string
-	// User and Password, or Token, or CredentialsFile; none if the servers ask for none.
+	// Set at most one of User with Password, Token and CredentialsFile.
 	User, Password, Token, CredentialsFile string
-	// TLSCA is a PEM file with the CA of the servers, the system's if empty. TLSCert and
-	// TLSKey are this node's own certificate, both or none; it is read anew at each
-	// connection.
+	// TLSCA is a PEM file with the servers' CA; the default is the system pool. TLSCert and TLSKey
+	// are an optional client certificate, which is reloaded when it changes.
 	TLSCA, TLSCert, TLSKey string
 }
 
-// Validate reports all faults, joined; each wraps ErrBadOption. It reads no file.
+// Validate returns all problems joined, each wrapping cluster.ErrBadOption. It does not read
+// files.
 func (e External) Validate() error {
 	var errs []error
 	bad := func(format string, v ...any) {
@@ -47,9 +47,9 @@ func (e External) Validate() error {
 		u, err := url.Parse(text)
 		switch {
 		case err != nil || u.Host == "" || u.Scheme != "nats" && u.Scheme != "tls":
-			bad("NATS server %d isn't nats://host:port or tls://host:port", i+1) // the text may have a secret
+			bad("NATS server %d isn't nats://host:port or tls://host:port", i+1) // omit the URL, which may contain a secret
 		case u.User != nil:
-			bad("the URL of NATS server %s has a user: give user and password, token or credentials file by themselves", u.Host)
+			bad("the URL of NATS server %s has a user: configure credentials separately", u.Host)
 		}
 	}
 	methods := 0
@@ -104,10 +104,10 @@ func (e External) connectOptions(log *zap.Logger) ([]nats.Option, error) {
 	return append(out, nats.Secure(config)), nil
 }
 
-// externalWait bounds one try to connect.
+// externalWait bounds one connection attempt.
 const externalWait = 5 * time.Second
 
-// openExternal checks that the servers can be used. Other connections go the same way.
+// openExternal verifies that the external cluster supports large messages, headers and JetStream.
 func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	e := o.Cluster.External
 	if err := e.Validate(); err != nil {
@@ -124,11 +124,11 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	}
 	defer conn.Close()
 	if need, have := int64(o.MessageBytesMax+natsHeadroom), conn.MaxPayload(); have < need {
-		return nil, fmt.Errorf("%w: NATS server %s takes messages of at most %d bytes, %d are needed: set max_payload on all its servers",
+		return nil, fmt.Errorf("%w: NATS server %s limits messages to %d bytes, but %d are needed: set max_payload on all its servers",
 			cluster.ErrBadOption, conn.ConnectedUrlRedacted(), have, need)
 	}
 	if !conn.HeadersSupported() {
-		return nil, fmt.Errorf("%w: NATS server %s has no message headers", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
+		return nil, fmt.Errorf("%w: NATS server %s does not support message headers", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
 	probing, cancel := context.WithTimeout(ctx, externalWait)
 	defer cancel()
@@ -139,13 +139,12 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	if errors.Is(err, nats.ErrNoResponders) || err == nil && strings.Contains(string(response.Data), `"err_code":10039`) {
 		return nil, fmt.Errorf("%w: JetStream isn't enabled for this account on NATS server %s", cluster.ErrBadOption, conn.ConnectedUrlRedacted())
 	}
-	o.Logger.Info("journal and bus are on an external NATS cluster", zap.String("server", conn.ConnectedUrlRedacted()), zap.String("cluster", conn.ConnectedClusterName()))
+	o.Logger.Info("using an external NATS cluster for the journal and bus", zap.String("server", conn.ConnectedUrlRedacted()), zap.String("cluster", conn.ConnectedClusterName()))
 	return s, nil
 }
 
-// dialExternal connects to any server of an external cluster. The client library gives
-// the error of one server only, whichever it tried last: what each of them says is
-// asked for one by one when none lets this node in.
+// dialExternal connects to any server of an external cluster. If all fail, it collects the error
+// of each, because the client library reports only the last.
 func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	urls := strings.Join(e.URLs, ",")
 	conn, err := nats.Connect(urls, options...)
@@ -153,7 +152,7 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 		return conn, nil
 	}
 	refusal := e.diagnose(options)
-	if refusal == nil { // one has come back in between
+	if refusal == nil { // a server has become available in the meantime
 		if conn, err = nats.Connect(urls, options...); err == nil {
 			return conn, nil
 		}
@@ -162,8 +161,8 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	return nil, fmt.Errorf("connect to NATS: %w", refusal)
 }
 
-// diagnose is why each server doesn't let this node in, in the order of the URLs; nil if
-// one does.
+// diagnose returns the connection errors of all servers in URL order, or nil if one accepts the
+// connection.
 func (e External) diagnose(options []nats.Option) error {
 	errs := make([]error, len(e.URLs))
 	var probing sync.WaitGroup
@@ -194,7 +193,7 @@ func diagnoseServer(url string, options []nats.Option) error {
 		return nil
 	}
 	if errors.Is(err, nats.ErrNoServers) {
-		err = cmp.Or(dial.err, err) // it keeps the reason to itself
+		err = cmp.Or(dial.err, err) // ErrNoServers hides the dial error
 	}
 	if hint := connectHint(err); hint != "" {
 		return fmt.Errorf("%w (%s)", err, hint)
@@ -202,7 +201,7 @@ func diagnoseServer(url string, options []nats.Option) error {
 	return err
 }
 
-// connectHint says what an operator can do about a refusal, "" where the error says it all.
+// connectHint suggests how an operator can fix a connection error, or returns "".
 func connectHint(err error) string {
 	var unknown x509.UnknownAuthorityError
 	var name x509.HostnameError
@@ -216,13 +215,13 @@ func connectHint(err error) string {
 	case errors.Is(err, nats.ErrSecureConnRequired), errors.Is(err, nats.ErrSecureConnWanted):
 		return "TLS is used on one side only"
 	case errors.Is(err, nats.ErrTLS), strings.Contains(text, "certificate required"), strings.Contains(text, "bad certificate"), strings.Contains(text, "unknown certificate authority"):
-		return "the server asks for a client certificate of its CA: check nats.tls.certificate.file and nats.tls.key.file"
+		return "the server requires a client certificate signed by its CA: check nats.tls.certificate.file and nats.tls.key.file"
 	default:
 		return ""
 	}
 }
 
-// recordingDialer is a dialer that remembers why it failed.
+// recordingDialer keeps the error of its last dial.
 type recordingDialer struct{ err error }
 
 func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
@@ -231,14 +230,13 @@ func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
 	return conn, err
 }
 
-// reconnectOptions are the options of a connection that shall outlive whatever its servers
-// do: one whose credentials are refused twice would be given up for good otherwise, and
-// the node with it. other takes errors that are about something else.
+// reconnectOptions makes a connection retry forever. By default the client gives up after two
+// authentication failures. Unrelated asynchronous errors go to other.
 func reconnectOptions(log *zap.Logger, other nats.ErrHandler) []nats.Option {
-	var logged atomic.Value // the last reason: it is tried many times a second
+	var logged atomic.Value // last error logged; reconnects happen many times per second
 	lost := func(conn *nats.Conn, err error) {
 		if logged.Swap(err.Error()) != err.Error() {
-			log.Warn("connection to NATS is lost, tried again", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("check", connectHint(err)))
+			log.Warn("connection to NATS lost; reconnecting", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("check", connectHint(err)))
 		}
 	}
 	return []nats.Option{

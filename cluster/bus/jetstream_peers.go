@@ -19,28 +19,27 @@ import (
 	"kagami/messages"
 )
 
-// Servers are taken out of JetStream's own group by its system account, which no
-// client but this process gets into: the embedded server listens for none.
+// Removing a server from JetStream's meta group requires the system account. Only this process can
+// use it, because the embedded server has no client listener.
 
-// systemUsers has the server know two users: the one of the journal, for whoever says
-// nothing, and one of the system account, who has the key that is returned. They are
-// keys and not passwords, which the server would warn of.
+// systemUsers configures a default user for connections without credentials and a system account
+// user, whose key it returns. It uses NKeys because the server warns about plaintext passwords.
 func systemUsers(options *server.Options) (nkeys.KeyPair, error) {
 	node, err := nkeys.CreateUser()
 	if err != nil {
-		return nil, fmt.Errorf("make key of the journal's user: %w", err)
+		return nil, fmt.Errorf("create key of the journal's user: %w", err)
 	}
 	key, err := nkeys.CreateUser()
 	if err != nil {
-		return nil, fmt.Errorf("make key of the system user: %w", err)
+		return nil, fmt.Errorf("create key of the system user: %w", err)
 	}
 	nodeID, err := node.PublicKey()
 	if err != nil {
-		return nil, fmt.Errorf("make key of the journal's user: %w", err)
+		return nil, fmt.Errorf("create key of the journal's user: %w", err)
 	}
 	keyID, err := key.PublicKey()
 	if err != nil {
-		return nil, fmt.Errorf("make key of the system user: %w", err)
+		return nil, fmt.Errorf("create key of the system user: %w", err)
 	}
 	system := server.NewAccount(server.DEFAULT_SYSTEM_ACCOUNT)
 	options.Accounts, options.SystemAccount = []*server.Account{system}, system.Name
@@ -49,7 +48,7 @@ func systemUsers(options *server.Options) (nkeys.KeyPair, error) {
 	return key, nil
 }
 
-// systemAuth is how this process gets into the system account.
+// systemAuth returns the option that authenticates a connection to the system account.
 func systemAuth(key nkeys.KeyPair) (nats.Option, error) {
 	id, err := key.PublicKey()
 	if err != nil {
@@ -58,26 +57,24 @@ func systemAuth(key nkeys.KeyPair) (nats.Option, error) {
 	return nats.Nkey(id, key.Sign), nil
 }
 
-// natsPeerRemoved is for how long a server that was taken out isn't let in again by its
-// name. The node that does it makes sure that it is dead; another one may take its id.
+// natsPeerRemoved is how long nats-server keeps a removed server's name from rejoining. We shorten
+// it, because only dead servers are removed and a replacement may reuse the node ID.
 //
 //go:linkname natsPeerRemoved github.com/nats-io/nats-server/v2/server.peerRemoveTimeout
 var natsPeerRemoved time.Duration
 
-// rejoinDelay is what it is set to.
 const rejoinDelay = 5 * time.Second
 
-// setRejoinDelay comes before the first server of the process, whose goroutines read
-// the value without a lock.
+// setRejoinDelay must run before the first server starts, because servers read the value without a
+// lock.
 var setRejoinDelay = sync.OnceFunc(func() { natsPeerRemoved = rejoinDelay })
 
-// removeTimeout bounds one try to take a server out.
 const removeTimeout = 3 * time.Second
 
 // codeNotMember is JetStream's error code for a server that is not in the meta group.
 const codeNotMember jetstream.ErrorCode = 10044
 
-// peerID is JetStream's name of a server in its groups.
+// peerID computes the Raft peer ID that JetStream derives from a server name.
 func peerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	sum := sha256.Sum256([]byte(name))
@@ -88,8 +85,8 @@ func peerID(name string) string {
 	return string(out)
 }
 
-// JournalServers lists which of some nodes' servers JetStream's group has, by id: of
-// these a majority is needed to make and move streams, whether they are there or not.
+// JournalServers returns those of the given nodes that are members of JetStream's meta group,
+// whether alive or not. Creating or moving a stream needs a majority of that group.
 func (s *Server) JournalServers(of []messages.NodeID) ([]messages.NodeID, error) {
 	if s.nats == nil {
 		return nil, nil
@@ -108,10 +105,9 @@ func (s *Server) JournalServers(of []messages.NodeID) ([]messages.NodeID, error)
 	return slices.DeleteFunc(slices.Clone(of), func(id messages.NodeID) bool { return !slices.Contains(ids, peerID(ServerName(id))) }), nil
 }
 
-// RemoveServer takes the server of a dead node out of JetStream's group for good, and
-// out of every stream that has a copy there; others take its place as far as there are
-// any. One try: without a leader of the group nobody answers. It does nothing if that one isn't in the group. With an external cluster, whose
-// servers aren't nodes, it does nothing at all.
+// RemoveServer permanently removes a dead node's server from the meta group and from all streams.
+// JetStream reassigns its stream replicas where it can. RemoveServer makes one attempt, which
+// times out if the group has no leader. It does nothing for a non-member or with external NATS.
 func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	if s.nats == nil {
 		return nil
@@ -133,16 +129,16 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	defer cancel()
 	reply, err := conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: "$JS.API.SERVER.REMOVE", Data: payload})
 	if err != nil {
-		return fmt.Errorf("take server of node %d out of the journal: %w", node, err)
+		return fmt.Errorf("remove server of node %d from the journal: %w", node, err)
 	}
 	var outcome struct {
 		Error *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(reply.Data, &outcome); err != nil {
-		return fmt.Errorf("take server of node %d out of the journal: read answer: %w", node, err)
+		return fmt.Errorf("remove server of node %d from the journal: decode response: %w", node, err)
 	}
 	if outcome.Error != nil && outcome.Error.ErrorCode != codeNotMember {
-		return fmt.Errorf("take server of node %d out of the journal: %w", node, outcome.Error)
+		return fmt.Errorf("remove server of node %d from the journal: %w", node, outcome.Error)
 	}
 	return nil
 }

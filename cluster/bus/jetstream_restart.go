@@ -9,16 +9,15 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// restartFreeBytesMin is the room that the journal's folder must have before JetStream is started
-// again; with less it would give up at once.
+// restartFreeBytesMin is the free space needed to restart JetStream. With less it would stop again
+// immediately.
 const restartFreeBytesMin = 4 << 20
 
-// restartDelay is for how long JetStream must have been gone: parts of it end a little later.
+// restartDelay gives JetStream's asynchronous shutdown time to finish.
 const restartDelay = 2 * time.Second
 
-// RestartJetStream starts the journal's part of the embedded server again, if it has given
-// it up because its disk was full, and there is room. It reports whether it did. Not to
-// be called during or after Close, or by two at a time.
+// RestartJetStream restarts JetStream if it shut down on a full disk and space is available again.
+// It reports whether it did. It must not be called concurrently, or during or after Close.
 func (s *Server) RestartJetStream() (bool, error) {
 	if s.nats == nil || !s.Clustered() || !s.nats.Running() || s.nats.JetStreamConfig() != nil {
 		s.stoppedSince = time.Time{}
@@ -33,19 +32,19 @@ func (s *Server) RestartJetStream() (bool, error) {
 	}
 	c := s.opts.Cluster.WithDefaults()
 	if err := checkFreeSpace(c.StoreDir, restartFreeBytesMin); err != nil {
-		return false, fmt.Errorf("the journal on this node stands still until its folder has room: %w", err)
+		return false, fmt.Errorf("JetStream stays stopped until the journal directory has free space: %w", err)
 	}
 	err := s.nats.EnableJetStream(&server.JetStreamConfig{
 		StoreDir: c.StoreDir, MaxMemory: natsMemoryMax, MaxStore: natsStoreMax,
 		SyncInterval: c.SyncInterval, SyncAlways: c.SyncInterval == 0, Strict: true,
 	})
 	if err != nil {
-		return false, errors.Join(fmt.Errorf("start the journal on this node again: %w", err), s.nats.ShutdownJetStream())
+		return false, errors.Join(fmt.Errorf("restart JetStream: %w", err), s.nats.ShutdownJetStream())
 	}
 	return true, nil
 }
 
-// checkFreeSpace finds out by writing.
+// checkFreeSpace writes and removes a temporary file of the given size.
 func checkFreeSpace(dir string, bytes int) error {
 	f, err := os.CreateTemp(dir, "room-*")
 	if err != nil {

@@ -16,56 +16,48 @@ import (
 	"kagami/messages"
 )
 
-// Options is what a node needs to be one of several. Without it a node
-// is alone: no listener, no JetStream, the journal is direct.
+// ClusterOptions configures a node of a multi-node cluster. Without it, a node has no inter-node
+// listener and does not run JetStream.
 type Options struct {
-	// Name of the embedded NATS cluster. Servers of different names refuse each
-	// other. Default "kagami".
+	// Name is the name of the embedded NATS cluster and must match on all nodes. Default "kagami".
 	Name string
-	// Listen is host:port where other nodes connect to. Port 0 takes a free one,
-	// for tests.
+	// Listen is the host:port of the inter-node listener. Port 0 picks a free port.
 	Listen string
-	// Advertise is host:port that other nodes are told, if it isn't Listen.
+	// Advertise is the host:port announced to other nodes, if it differs from Listen.
 	Advertise string
-	// Peers are the other configured nodes and where they listen, host:port. The
-	// node itself may be among them; it is left out.
+	// Peers maps node IDs to their inter-node host:port. An entry for this node is ignored.
 	Peers map[messages.NodeID]string
-	// External is an existing NATS cluster that is used instead of servers of the nodes'
-	// own: then there are no peers, and none of Name, Listen, Advertise, StoreDir,
-	// SyncInterval and the security of connections between nodes is used.
+	// External selects an existing NATS cluster. The settings of the embedded server, including
+	// peers, storage and inter-node security, are then ignored.
 	External *External
-	// StoreDir is the folder of the JetStream files.
+	// StoreDir is the directory for JetStream's files.
 	StoreDir string
-	// SyncInterval is how often JetStream's files are synced. 0 syncs in every
-	// write (the default of a cluster).
+	// SyncInterval is the time between fsyncs of JetStream's files. Zero syncs every write.
 	SyncInterval time.Duration
-	// TLSCert, TLSKey and TLSCA are PEM files for connections between nodes; all
-	// or none. Both sides show a certificate that TLSCA signed.
+	// TLSCert, TLSKey and TLSCA are PEM files for mutual TLS between nodes. Set all or none.
 	TLSCert, TLSKey, TLSCA string
-	// User and Password, or Token, must be the same on all nodes. Empty: no
-	// authentication between nodes, which Validate accepts with TLS or on
-	// loopback addresses only.
+	// User and Password, or Token, must match on all nodes. They may be empty only with TLS or on
+	// loopback addresses.
 	User, Password, Token string
-	// AllowClear lets nodes that aren't on one machine do without TLS.
+	// AllowClear permits plaintext connections on addresses other than loopback.
 	AllowClear bool
-	// BeatInterval between two heartbeats. Default 250 ms.
+	// HeartbeatInterval is the time between membership heartbeats. Default 250 ms.
 	BeatInterval time.Duration
 	// DeadAfter is how long a node may be silent before it counts as dead.
 	// Default 2.5 s.
 	DeadAfter time.Duration
-	// JournalBytesMax limits one journal stream; more is refused, never dropped.
-	// Default 8 GiB.
+	// JournalBytesMax limits the size of each journal stream. A full stream rejects new messages
+	// instead of dropping old ones. Default 8 GiB.
 	JournalBytesMax int64
 	// DuplicateWindow is how long a stream remembers message ids. Default 2 min.
 	DuplicateWindow time.Duration
-	// ElectionTimeout is how long a journal stream's leader may be silent at least
-	// before another node is elected, and half of what it may be at most. 0: the
-	// NATS server's own timers, 4 to 9 s. It is the same on all nodes, and in all
-	// servers of a process.
+	// ElectionTimeout is the minimum time that a stream's leader must be silent before an
+	// election. The maximum is twice that. Zero keeps the NATS default of 4 to 9 s. It must match
+	// on all nodes.
 	ElectionTimeout time.Duration
 }
 
-// WithDefaults is a copy with every zero field that has a default set.
+// WithDefaults returns a copy in which unset fields have their defaults.
 func (o Options) WithDefaults() Options {
 	o.Name = cmp.Or(o.Name, "kagami")
 	o.BeatInterval = cmp.Or(o.BeatInterval, 250*time.Millisecond)
@@ -75,8 +67,8 @@ func (o Options) WithDefaults() Options {
 	return o
 }
 
-// Validate reports all faults of the options of a node, joined; each wraps
-// ErrBadOption. It reads no file.
+// Validate returns all problems joined, each wrapping cluster.ErrBadOption. It does not read
+// files.
 func (o Options) Validate(self messages.NodeID) error {
 	o = o.WithDefaults()
 	var errs []error
@@ -89,14 +81,14 @@ func (o Options) Validate(self messages.NodeID) error {
 		o.checkEmbedded(bad, self)
 	}
 	if o.SyncInterval < 0 || o.BeatInterval < 0 || o.JournalBytesMax < 0 || o.DuplicateWindow < 0 {
-		bad("negative value: sync interval %v, beat interval %v, journal bytes %d, duplicate window %v",
+		bad("negative value: sync interval %v, heartbeat interval %v, journal bytes %d, duplicate window %v",
 			o.SyncInterval, o.BeatInterval, o.JournalBytesMax, o.DuplicateWindow)
 	}
 	if e := o.ElectionTimeout; e != 0 && (e < ElectionTimeoutMin || e > electionMinDefault) {
 		bad("election timeout %v is neither 0 nor from %v to %v", e, ElectionTimeoutMin, electionMinDefault)
 	}
 	if o.DeadAfter < 2*o.BeatInterval {
-		bad("a node would be dead after %v with a beat every %v: at least two beats must fit", o.DeadAfter, o.BeatInterval)
+		bad("a node timeout of %v is too short for a heartbeat interval of %v: it must span at least two heartbeats", o.DeadAfter, o.BeatInterval)
 	}
 	return errors.Join(errs...)
 }
@@ -106,7 +98,7 @@ func (o Options) checkEmbedded(bad func(string, ...any), self messages.NodeID) {
 		bad("cluster name %q has white space", o.Name)
 	}
 	if o.StoreDir == "" {
-		bad("no folder for the journal")
+		bad("no directory for the journal")
 	}
 	addresses := []string{o.Listen}
 	checkAddress(bad, "listen address", o.Listen, true)
@@ -146,7 +138,7 @@ func (o Options) checkSecurity(bad func(string, ...any), addresses []string) {
 		bad("user and password for connections between nodes must be set together")
 	}
 	if strings.HasPrefix(o.Password, "$2") || strings.HasPrefix(o.Token, "$2") {
-		bad("the secret of connections between nodes begins like a bcrypt hash; it must be plain, as it is sent to others")
+		bad("the inter-node secret looks like a bcrypt hash; it must be plaintext because it is sent to peers")
 	}
 	i := slices.IndexFunc(addresses, func(a string) bool { return !isLoopback(a) })
 	if files != 0 || i < 0 {
@@ -156,11 +148,12 @@ func (o Options) checkSecurity(bad func(string, ...any), addresses []string) {
 		bad("connections between nodes have neither TLS nor credentials and %s isn't a loopback address", addresses[i])
 	}
 	if !o.AllowClear {
-		bad("connections between nodes have no TLS and %s isn't a loopback address: set cluster.tls.*, or cluster.allow.clear=true if nobody else is on that network", addresses[i])
+		bad("connections between nodes have no TLS and %s isn't a loopback address: set cluster.tls.*, or cluster.allow.clear=true on a trusted network", addresses[i])
 	}
 }
 
-// mayListen reports whether nodes may be met at an address: in the clear on loopback only.
+// mayListen reports whether the listener may bind to an address. Plaintext needs loopback or
+// AllowClear.
 func (o Options) mayListen(at net.IP) bool { return o.TLSCert != "" || o.AllowClear || at.IsLoopback() }
 
 func checkAddress(bad func(string, ...any), what, address string, zeroPort bool) {
@@ -175,25 +168,25 @@ func checkAddress(bad func(string, ...any), what, address string, zeroPort bool)
 	}
 }
 
-// isLoopback goes by what is written: of names only localhost counts, and OpenServer looks
-// at what that has become.
+// isLoopback does not resolve names and accepts only "localhost". OpenServer later checks the
+// address that was actually bound.
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return true // reported already
+		return true // checkAddress has already reported this address
 	}
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// others lists the configured peers without the node itself, by id.
+// others returns the sorted IDs of the peers, excluding self.
 func (o Options) others(self messages.NodeID) []messages.NodeID {
 	ids := slices.Sorted(maps.Keys(o.Peers))
 	return slices.DeleteFunc(ids, func(id messages.NodeID) bool { return id == self })
 }
 
-// credentials are those of routes: NATS knows users only there, so a token is
-// the password of a fixed user.
+// credentials returns the user and password for routes. NATS routes do not support tokens, so a
+// token becomes the password of a fixed user.
 func (o Options) credentials() (user, password string) {
 	if o.Token != "" {
 		return "token", o.Token
@@ -201,7 +194,6 @@ func (o Options) credentials() (user, password string) {
 	return o.User, o.Password
 }
 
-// routes are the URLs of the peers.
 func (o Options) routes(self messages.NodeID) []*url.URL {
 	user, password := o.credentials()
 	var urls []*url.URL

@@ -18,13 +18,12 @@ import (
 	"kagami/messages"
 )
 
-// silentProxy passes connections on until it is told to silence those that it has: they
-// stay open, and what is sent on them is lost, as on a link whose packets are lost for
-// long. New ones pass.
+// silentProxy is a TCP proxy that can blackhole its current connections while it still forwards
+// new ones.
 type silentProxy struct {
 	net.Listener
 	mu      sync.Mutex
-	silence chan struct{} // closed: for connections that were accepted under it
+	silence chan struct{} // closing it blackholes the connections accepted so far
 	open    []net.Conn
 	work    sync.WaitGroup
 }
@@ -72,7 +71,7 @@ func pumpUntil(silence <-chan struct{}, to io.WriteCloser, from io.Reader) {
 		select {
 		case <-silence:
 			if err != nil {
-				return // the other end isn't told
+				return // do not propagate the close
 			}
 			continue
 		default:
@@ -96,9 +95,7 @@ func (p *silentProxy) silenceAll() {
 	p.silence = make(chan struct{})
 }
 
-// TestSilentRouteIsReplaced: connections between servers that lost their packets are
-// replaced within seconds, and not after the minute and a half that the server takes by
-// itself.
+// Blackholed routes are replaced within seconds instead of the NATS default of 90.
 func TestSilentRouteIsReplaced(t *testing.T) {
 	proxies := map[messages.NodeID]*silentProxy{}
 	peers := map[messages.NodeID]string{}

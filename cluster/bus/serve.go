@@ -14,24 +14,25 @@ import (
 	"kagami/cluster"
 )
 
-// service is one served subject: a subscription and its running handlers.
+// service holds the subscription and the running handlers of one subject.
 type service struct {
 	bus     *Bus
 	subject string
 	handle  Handler
 	sub     *nats.Subscription
-	slots   chan struct{} // one per running handler
+	slots   chan struct{}
 	running sync.WaitGroup
-	ended   chan struct{} // closed when no message can arrive any more
+	ended   chan struct{} // closed once no further message can arrive
 	drained sync.Once
-	end     func() // closes ended, once
+	end     func()
 }
 
-// Serve answers requests to subject with h until stop is called. Handlers run
-// in goroutines of their own, up to HandlersMax at a time. A panic in h is
-// logged and answered as an error. Other nodes know of it a moment later, and get
-// ErrNoResponders until then. stop waits until every request that had
-// arrived is answered; it may be called twice, but not from h.
+// Serve handles requests to subject with h until stop is called. Up to HandlersMax handlers run
+// concurrently. A panic in h is logged and returned to the requester as an error. Other nodes get
+// ErrNoResponders until the subscription has propagated.
+//
+// stop waits for all received requests to complete. It is idempotent and must not be called from
+// h.
 func (b *Bus) Serve(subject string, h func(ctx context.Context, payload []byte) []byte) (stop func(), err error) {
 	s := &service{bus: b, subject: subject, handle: h, slots: make(chan struct{}, b.opts.HandlersMax), ended: make(chan struct{})}
 	s.end = sync.OnceFunc(func() { close(s.ended) })
@@ -43,13 +44,13 @@ func (b *Bus) Serve(subject string, h func(ctx context.Context, payload []byte) 
 	if s.sub, err = b.conn.Subscribe(subject, s.receive); err != nil {
 		return nil, fmt.Errorf("serve %s: %w", subject, err)
 	}
-	// What waits for a slot: as many messages as nats.go holds, and some large ones.
+	// Let the queue hold several requests of the maximum size.
 	if err := s.sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, 8*b.opts.MessageBytesMax); err != nil {
 		return nil, fmt.Errorf("serve %s: %w", subject, err)
 	}
 	s.sub.SetClosedHandler(func(string) { s.end() })
-	// The server must know of the subscription before anybody is told that it is
-	// there, or the first request would find no responder.
+	// The server must register the subscription before Serve returns, or the first request could
+	// find no responder.
 	if err := b.conn.Flush(); err != nil {
 		return nil, fmt.Errorf("serve %s: %w", subject, err)
 	}
@@ -65,8 +66,9 @@ func (s *service) stop() {
 	s.bus.mu.Unlock()
 }
 
-// drain takes no new requests; those that have arrived are still handled, unless the
-// server doesn't answer: then nobody would hear of it, and it would take ten seconds.
+// drain stops accepting requests and lets the queued ones run. If the server is unresponsive it
+// drops them instead, because draining would block for ten seconds and no response could be
+// delivered.
 func (s *service) drain() {
 	s.drained.Do(func() {
 		end := s.sub.Drain
@@ -74,21 +76,19 @@ func (s *service) drain() {
 			end = s.sub.Unsubscribe
 		}
 		if err := end(); err != nil {
-			s.bus.log.Warn("drain subject", zap.String("subject", s.subject), zap.Error(err))
-			s.end() // the connection is closed already
+			s.bus.log.Warn("draining a bus subscription failed", zap.String("subject", s.subject), zap.Error(err))
+			s.end() // the connection is already closed
 		}
 	})
 }
 
-// reachTimeout is how long a server may take to answer a ping, and muteTime for how long
-// one that didn't isn't asked again.
 const (
 	pingTimeout = 2 * time.Second
 	pingBackoff = 10 * time.Second
 )
 
-// ServerResponds reports whether the server answers. A node that ends has many things to say
-// good-bye to: it doesn't wait for each of them.
+// ServerResponds pings the server. It caches a failure for pingBackoff, so that a shutdown does
+// not wait for one timeout per component.
 func (b *Bus) ServerResponds() bool {
 	if !b.conn.IsConnected() {
 		return false
@@ -109,8 +109,8 @@ func (s *service) wait() {
 	s.running.Wait()
 }
 
-// receive runs in the subscription's goroutine, so that a full house holds
-// further requests back in the subscription's queue.
+// receive blocks the subscription's goroutine while all handler slots are busy, which keeps
+// further requests queued.
 func (s *service) receive(m *nats.Msg) {
 	s.slots <- struct{}{}
 	s.running.Go(func() {
@@ -141,7 +141,7 @@ func (s *service) respond(m *nats.Msg) {
 		return
 	}
 	if err := s.bus.conn.PublishMsg(reply); err != nil {
-		s.bus.log.Warn("send answer", zap.String("subject", s.subject), zap.Error(err))
+		s.bus.log.Warn("sending a bus response failed", zap.String("subject", s.subject), zap.Error(err))
 	}
 }
 

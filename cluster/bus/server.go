@@ -22,44 +22,41 @@ import (
 )
 
 const (
-	// natsReadyWait bounds the start of the embedded server, which takes a few
-	// milliseconds; with JetStream the recovery of its files is on top of that.
+	// natsReadyWait bounds the startup of the embedded server, including JetStream's recovery.
 	natsReadyWait = 10 * time.Second
 	natsReadyPoll = 5 * time.Millisecond
-	// natsNoPort can't be listened on. A clustered server has no option to do
-	// without a client listener: DontListen keeps its routes from starting. When
-	// it can't open the client port it logs that and starts its routes.
+	// natsNoPort is deliberately invalid. DontListen would also disable the routes between
+	// servers. With an invalid client port, the server logs an error and starts only its routes.
 	natsNoPort = 1 << 16
-	// natsPendingMin: whoever has more than that on its way to it is cut off; an
-	// answer to a follower that catches up must pass, whatever the largest message.
+	// natsPendingMin is the lowest threshold for disconnecting a slow consumer. It fits 16
+	// catch-up responses of a journal stream.
 	natsPendingMin = 64 << 20
-	// natsStoreMax: JetStream would reserve from three quarters of the free disk;
-	// our limit is that of the streams.
+	// natsStoreMax effectively disables JetStream's default quota of 75% of the free disk. Each
+	// stream has a size limit instead.
 	natsStoreMax = 1 << 50
-	// natsMemoryMax: nothing of ours is in memory streams.
+	// natsMemoryMax is small because all streams are stored in files.
 	natsMemoryMax = 64 << 20
 )
 
-// ServerName is the name of a node's server; JetStream knows peers by it.
+// ServerName returns the name by which JetStream identifies a node's server.
 func ServerName(node messages.NodeID) string { return fmt.Sprintf("kagami-%d", node) }
 
-// NodeOfServer is the opposite of natsName.
+// NodeOfServer is the inverse of ServerName. It returns false for other names.
 func NodeOfServer(name string) (messages.NodeID, bool) {
 	digits, ok := strings.CutPrefix(name, "kagami-")
 	id, err := strconv.ParseInt(digits, 10, 32)
 	return messages.NodeID(id), ok && err == nil
 }
 
-// ServerOptions of OpenServer. Node and Logger are required.
+// ServerOptions configures a Server. Node and Logger are required.
 type ServerOptions struct {
 	Node messages.NodeID
-	// Cluster is nil for a node that is alone.
+	// Cluster is nil for a single-node cluster.
 	Cluster *Options
-	// MessageBytesMax limits a message's payload. Default 20 MiB: records of 16
-	// MiB pass.
+	// MessageBytesMax limits a message's payload. The default of 20 MiB fits a 16 MiB record.
 	MessageBytesMax int
-	// OnNodeIDTaken is told, possibly often, that a server of this node's id tried
-	// to connect; the error wraps ErrNodeIDTaken. It must not block.
+	// OnNodeIDTaken is called, possibly repeatedly, when a server with this node's ID tries to
+	// connect. The error wraps cluster.ErrNodeIDTaken. It must not block.
 	OnNodeIDTaken func(error)
 	Clock         clock.Clock // default clock.Wall
 	Logger        *zap.Logger
@@ -73,19 +70,18 @@ func (o ServerOptions) withDefaults() ServerOptions {
 	return o
 }
 
-// Server is the NATS server inside this process. Only connections from inside
-// reach it; with Options it also listens for the servers of other nodes
-// and runs JetStream. With Options.External it is the way to the servers of an
-// existing NATS cluster instead.
+// Server is the embedded NATS server, which accepts only in-process clients. In a multi-node
+// cluster it also connects to the other nodes' servers and runs JetStream. With
+// ClusterOptions.External it runs nothing and connects clients to the external cluster.
 type Server struct {
 	opts         ServerOptions
 	nats         *server.Server // nil with an external cluster
-	external     []nats.Option  // nil without one
-	system       nkeys.KeyPair  // of the embedded server's system user; nil of one that is alone
-	stoppedSince time.Time      // since when JetStream is, see ReviveJournal
+	external     []nats.Option  // connection options for the external cluster
+	system       nkeys.KeyPair  // key of the system account's user; nil in a single-node cluster
+	stoppedSince time.Time      // when JetStream was first seen stopped
 }
 
-// OpenServer starts the server. It doesn't wait for other nodes.
+// OpenServer starts the server without waiting for other nodes.
 func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
 	o = o.withDefaults()
 	if o.Cluster != nil && o.Cluster.External != nil {
@@ -118,7 +114,7 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	}
 	srv, err := server.NewServer(options)
 	if err != nil {
-		return nil, fmt.Errorf("make embedded NATS server: %w", err)
+		return nil, fmt.Errorf("create embedded NATS server: %w", err)
 	}
 	logger := natsLogger{log: o.Logger.Named("nats"), onNodeIDTaken: o.OnNodeIDTaken, node: o.Node, fatal: make(chan string, 1)}
 	srv.SetLoggerV2(logger, false, false, false)
@@ -131,11 +127,9 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	return s, nil
 }
 
-// A connection to another server on which so many pings got no answer is replaced. By
-// the server's own settings that takes a minute and a half, and packets that get lost for
-// a while silence a connection for about as long again after it: TCP repeats them ever
-// more seldom. Meanwhile the next loss of a node would leave the journal without a quorum,
-// though two nodes are there.
+// A route is replaced after routePingsOut unanswered pings. The NATS default takes 90 seconds, and
+// TCP backoff keeps a connection silent long after packet loss has ended. Losing another node in
+// that time would cost the journal its quorum.
 const (
 	routePingMin  = time.Second
 	routePingsOut = 2
@@ -147,7 +141,7 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 		ServerName: ServerName(o.Node),
 		DontListen: true,
 		NoSigs:     true,
-		NoLog:      true, // ours is set by the caller
+		NoLog:      true, // startServer installs our logger
 		MaxPayload: int32(payload),
 		MaxPending: max(int64(payload)*8, natsPendingMin),
 	}
@@ -218,18 +212,18 @@ func (s *Server) waitReady(ctx context.Context, fatal <-chan string) error {
 			return nil
 		}
 		if err := s.opts.Clock.Sleep(ctx, natsReadyPoll); err != nil {
-			return fmt.Errorf("wait for the listener of other nodes: %w", err)
+			return fmt.Errorf("wait for the inter-node listener: %w", err)
 		}
 	}
 }
 
-// Node is the node of this server.
+// Node returns the ID of the local node.
 func (s *Server) Node() messages.NodeID { return s.opts.Node }
 
 // Clustered reports whether the server has routes and JetStream.
 func (s *Server) Clustered() bool { return s.opts.Cluster != nil }
 
-// ListenAddress is where other nodes connect to, "" for a node that is alone.
+// ListenAddress returns the address of the inter-node listener, or "" if there is none.
 func (s *Server) ListenAddress() string {
 	if s.nats == nil {
 		return ""
@@ -240,7 +234,7 @@ func (s *Server) ListenAddress() string {
 	return ""
 }
 
-// Connected lists the other nodes that a route exists to, by id.
+// Connected returns the sorted IDs of the nodes that this server has a route to.
 func (s *Server) Connected() []messages.NodeID {
 	if s.nats == nil {
 		return nil
@@ -259,17 +253,18 @@ func (s *Server) Connected() []messages.NodeID {
 	return slices.Compact(ids)
 }
 
-// Embedded reports whether the journal's servers are those of the nodes.
+// Embedded reports whether the server runs in this process instead of an external cluster.
 func (s *Server) Embedded() bool { return s.nats != nil }
 
-// Connect opens a connection: from inside the process, or to the external cluster.
+// Connect opens a client connection to the embedded server or the external cluster. It reconnects
+// automatically.
 func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*nats.Conn, error) {
 	report := func(_ *nats.Conn, sub *nats.Subscription, err error) {
 		subject := ""
 		if sub != nil {
 			subject = sub.Subject
 		}
-		log.Warn("bus connection reports an error", zap.String("subject", subject), zap.Error(err))
+		log.Warn("NATS connection reported an error", zap.String("subject", subject), zap.Error(err))
 	}
 	options := append([]nats.Option{
 		nats.Name(name), nats.MaxReconnects(-1), nats.ReconnectWait(50 * time.Millisecond), nats.ErrorHandler(report),
@@ -284,9 +279,8 @@ func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*na
 	return conn, nil
 }
 
-// Close stops the server and waits for it. Streams, bus and membership of this
-// server are closed before it: it steps down from every stream that it leads,
-// so that others go on within milliseconds. It may be called twice.
+// Close stops the server, which first hands over the streams that it leads. Close all its clients
+// first. It is idempotent.
 func (s *Server) Close() {
 	if s.nats == nil {
 		return

@@ -11,13 +11,12 @@ import (
 	"kagami/messages"
 )
 
-// natsLogger is the server's log. Its notices are details for us, and its
-// advice against large messages is known: records of 16 MiB have to pass.
+// natsLogger forwards the embedded server's log to zap. Notices are logged at debug level.
 type natsLogger struct {
 	log           *zap.Logger
 	node          messages.NodeID
 	onNodeIDTaken func(error)
-	fatal         chan string // what kept the server from starting
+	fatal         chan string // receives the error that prevented startup
 }
 
 func (l natsLogger) write(level zapcore.Level, format string, v []any) {
@@ -34,7 +33,7 @@ func (l natsLogger) Tracef(format string, v ...any) { l.write(zap.DebugLevel, fo
 
 func (l natsLogger) Fatalf(format string, v ...any) {
 	if strings.HasPrefix(format, "Error listening on port") {
-		l.write(zap.DebugLevel, format, v) // natsNoPort
+		l.write(zap.DebugLevel, format, v) // expected; see natsNoPort
 		return
 	}
 	l.write(zap.ErrorLevel, format, v)
@@ -44,12 +43,11 @@ func (l natsLogger) Fatalf(format string, v ...any) {
 	}
 }
 
-// Errorf also finds out that another process has this node's id: the server
-// tells it to its log only.
+// Errorf also detects duplicate node IDs, which the server reports only in its log.
 func (l natsLogger) Errorf(format string, v ...any) {
 	level := zap.ErrorLevel
 	if strings.HasPrefix(format, "Error trying to connect to route") {
-		level = zap.WarnLevel // it tries again, until the other node is there
+		level = zap.WarnLevel // the server retries until the peer is up
 	}
 	if text := fmt.Sprintf(format, v...); routeErrorHint(text) != "" {
 		l.log.Log(level, "connection between nodes refused: "+routeErrorHint(text), zap.String("text", text))
@@ -61,8 +59,8 @@ func (l natsLogger) Errorf(format string, v ...any) {
 	}
 }
 
-// Warnf leaves out what is so by our choice, the health of the client listener
-// that we don't have among it; membership tells of missing nodes better.
+// Warnf demotes expected warnings: the large payload limit, the missing client listener, and
+// absent peers, which membership already reports.
 func (l natsLogger) Warnf(format string, v ...any) {
 	level := zap.WarnLevel
 	for _, known := range []string{"Maximum payloads over", "Waiting for routing to be established", "failed to be ready for connections after 1ms: server("} {
@@ -73,20 +71,20 @@ func (l natsLogger) Warnf(format string, v ...any) {
 	l.write(level, format, v)
 }
 
-// routeErrorHint says in the words of our configuration what the server tells of a node
-// that isn't let in, "" if the text is about something else.
+// routeErrorHint explains a rejected inter-node connection in terms of Kagami's settings. It
+// returns "" for other log messages.
 func routeErrorHint(text string) string {
 	switch {
 	case strings.Contains(text, "certificate has expired or is not yet valid"):
-		return "the other node's certificate (cluster.tls.certificate.file there) isn't valid now"
+		return "the peer's certificate (its cluster.tls.certificate.file) is expired or not yet valid"
 	case strings.Contains(text, "x509: cannot validate certificate for"), strings.Contains(text, "x509: certificate is valid for"), strings.Contains(text, "x509: certificate is not valid for any names"):
-		return "the other node's certificate (cluster.tls.certificate.file there) doesn't name its host or address in cluster.peers"
+		return "the peer's certificate (its cluster.tls.certificate.file) does not match its address in cluster.peers"
 	case strings.Contains(text, "remote error: tls: "):
-		return "the other node doesn't take this one's certificate (cluster.tls.*): its log says why"
+		return "the peer rejected this node's certificate (cluster.tls.*); see the peer's log"
 	case strings.Contains(text, "TLS route handshake error"), strings.Contains(text, "tls: "):
-		return "its certificate, the CA (cluster.tls.*) or TLS itself isn't the same on both"
+		return "the nodes disagree on the certificate, the CA (cluster.tls.*) or the use of TLS itself"
 	case strings.Contains(text, "authentication error"), strings.Contains(text, "Authorization Violation"), strings.Contains(text, "authentication timeout"):
-		return "cluster.user and cluster.password, or TLS itself, aren't the same on both"
+		return "the nodes disagree on cluster.user, cluster.password or the use of TLS itself"
 	default:
 		return ""
 	}

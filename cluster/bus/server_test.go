@@ -39,7 +39,7 @@ func TestServerAlone(t *testing.T) {
 	require.False(t, s.NATS().JetStreamEnabled())
 }
 
-// Requests of the largest size cross between nodes; clients can't connect.
+// Requests of the maximum size pass between nodes, and the servers have no client listener.
 func TestServerClusterBusAcrossRoutes(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
@@ -65,7 +65,7 @@ func TestServerClusterBusAcrossRoutes(t *testing.T) {
 	require.True(t, bytes.Equal(want, got))
 	for _, e := range logs.All() {
 		if text, _ := e.ContextMap()["text"].(string); e.Level == zap.WarnLevel && strings.Contains(text, "connect to route") {
-			continue // the first of three is alone for a moment
+			continue // expected until the peers have started
 		}
 		t.Errorf("start logs %s: %v", e.Message, e.ContextMap())
 	}
@@ -97,11 +97,11 @@ func TestServerRefusesStrangers(t *testing.T) {
 			for id, link := range map[string]*bus.Bus{"right": right, "stranger": outsider} {
 				bustest.Serve(t, link, id, func(context.Context, []byte) []byte { return nil })
 			}
-			bustest.Eventually(t, "the two of one mind", func() bool {
+			bustest.Eventually(t, "the correctly configured nodes to connect", func() bool {
 				_, err := both.Request(bustest.Context(t), "right", nil)
 				return err == nil
 			})
-			// The stranger's own list may have those whose refusal is on its way.
+			// Node 3 is not checked, because it can list routes that are about to be rejected.
 			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
 			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
 			_, err := outsider.Request(bustest.Context(t), "right", nil)
@@ -112,8 +112,7 @@ func TestServerRefusesStrangers(t *testing.T) {
 	}
 }
 
-// TestServerNodeIDTaken: a second process of a node's id on another machine. Its
-// server meets the first one by what third nodes tell, and one of them is told.
+// Two servers with the same node ID discover each other through their peers, and one reports it.
 func TestServerNodeIDTaken(t *testing.T) {
 	taken := make(chan error, 1)
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
@@ -135,7 +134,7 @@ func TestServerNodeIDTaken(t *testing.T) {
 		require.ErrorIs(t, err, cluster.ErrNodeIDTaken)
 		require.ErrorContains(t, err, "node 1")
 	case <-time.After(bustest.WaitMax):
-		t.Fatal("nobody noticed")
+		t.Fatal("the duplicate node ID was not reported")
 	}
 }
 
@@ -156,7 +155,7 @@ func TestClusterOptionsValidate(t *testing.T) {
 		change func(*bus.Options)
 		want   []string
 	}{
-		{"nothing set", func(o *bus.Options) { *o = bus.Options{} }, []string{"no folder", `listen address ""`, "no peers"}},
+		{"nothing set", func(o *bus.Options) { *o = bus.Options{} }, []string{"no directory", `listen address ""`, "no peers"}},
 		{"only itself", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{1: "127.0.0.1:1"} }, []string{"no peers"}},
 		{"bad port", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} }, []string{"node 2 \"127.0.0.1:0\": port"}},
 		{"same address", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
@@ -168,7 +167,7 @@ func TestClusterOptionsValidate(t *testing.T) {
 		{"a password in the clear", func(o *bus.Options) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
 		{"a peer elsewhere", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "node2:7000"}; o.AllowClear = true }, []string{"neither TLS nor credentials"}},
 		{"name", func(o *bus.Options) { o.Name = "a b" }, []string{"white space"}},
-		{"beats", func(o *bus.Options) { o.DeadAfter = 300 * time.Millisecond }, []string{"two beats"}},
+		{"beats", func(o *bus.Options) { o.DeadAfter = 300 * time.Millisecond }, []string{"two heartbeats"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			o := good
@@ -184,7 +183,7 @@ func TestClusterOptionsValidate(t *testing.T) {
 	}
 }
 
-// A name that was taken for loopback, and isn't, is found out.
+// The bound address is checked too, in case "localhost" does not resolve to loopback.
 func TestMayListen(t *testing.T) {
 	here, there := net.IPv6loopback, net.IPv4zero
 	require.True(t, bus.MayListen(bus.Options{}, here))
@@ -207,7 +206,7 @@ func newTestCA(tb testing.TB) *testCA {
 	return ca
 }
 
-// sign makes <name>.pem and <name>.key, signed by the CA or by itself.
+// sign writes <name>.pem and <name>.key. The certificate is self-signed if parent is nil.
 func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
 	ca.tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -236,7 +235,7 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 }
 
 func (ca *testCA) issue(o *bus.Options, id messages.NodeID) {
-	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // tests run beside one another
+	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // unique across parallel tests
 	ca.sign(name, ca.cert)
 	o.TLSCert, o.TLSKey, o.TLSCA = filepath.Join(ca.dir, name+".pem"), filepath.Join(ca.dir, name+".key"), filepath.Join(ca.dir, "ca.pem")
 }

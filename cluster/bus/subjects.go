@@ -7,86 +7,77 @@ import (
 	"kagami/messages"
 )
 
-// Subjects names the bus subjects of one cluster:
-//
-//	kagami.<cluster>.mirror.<shard>.<epoch>.read    ReadMirrorStates
-//	kagami.<cluster>.mirror.<shard>.<epoch>.write   WriteMirrorStates
-//	kagami.<cluster>.controller.bump        BumpLeaderEpochs
-//	kagami.<cluster>.node.<id>.actor        actor RPC
-//	kagami.<cluster>.node.<id>.txn.join     AddPartitionsToTxn
-//	kagami.<cluster>.node.<id>.txn.markers  WriteTxnMarkers
-//	kagami.<cluster>.beat                   heartbeats
+// Subjects builds the NATS subjects of one cluster. They all start with "kagami.<cluster ID>.".
 type Subjects struct{ prefix string }
 
-// NewSubjects is for the cluster of that id, which may have any characters.
+// NewSubjects returns the subjects for a cluster ID, which may contain any characters.
 func NewSubjects(clusterID string) Subjects {
 	return Subjects{prefix: "kagami." + SubjectToken(clusterID) + "."}
 }
 
-// MirrorRead is where the coordinator of a shard answers ReadMirrorStates. epoch is
-// that of its leadership: one that was succeeded is never asked.
+// MirrorRead returns the subject for ReadMirrorStates requests to a coordinator shard. It includes
+// the leader epoch, so that a former coordinator does not receive them.
 func (s Subjects) MirrorRead(shard, epoch int32) string {
 	return fmt.Sprintf("%smirror.%d.%d.read", s.prefix, shard, epoch)
 }
 
-// MirrorWrite is where the coordinator of a shard answers WriteMirrorStates.
+// MirrorWrite returns the subject for WriteMirrorStates requests to a coordinator shard.
 func (s Subjects) MirrorWrite(shard, epoch int32) string {
 	return fmt.Sprintf("%smirror.%d.%d.write", s.prefix, shard, epoch)
 }
 
-// ControllerBump is where a node answers BumpLeaderEpochs while it is controller.
+// ControllerBump returns the subject for BumpLeaderEpochs requests to the controller on node.
 func (s Subjects) ControllerBump(node messages.NodeID) string {
 	return fmt.Sprintf("%scontroller.%d.bump", s.prefix, node)
 }
 
-// ControllerCommand is where a node takes the commands that others forward to it
-// as the controller.
+// ControllerCommand returns the subject for commands forwarded to the controller on node.
 func (s Subjects) ControllerCommand(node messages.NodeID) string {
 	return fmt.Sprintf("%scontroller.%d.command", s.prefix, node)
 }
 
-// NodeActor is where a node answers actor RPC.
+// NodeActor returns the subject for actor RPC to node.
 func (s Subjects) NodeActor(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.actor", s.prefix, node)
 }
 
-// NodeTxnJoin is where a node's transaction coordinators take partitions for
-// producers.
+// NodeTxnJoin returns the subject for AddPartitionsToTxn requests to node's transaction
+// coordinators.
 func (s Subjects) NodeTxnJoin(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.txn.join", s.prefix, node)
 }
 
-// NodeTxnMarkers is where a node writes markers into partitions that it leads.
+// NodeTxnMarkers returns the subject for WriteTxnMarkers requests to node.
 func (s Subjects) NodeTxnMarkers(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.txn.markers", s.prefix, node)
 }
 
-// NodePlanStart is where a node compares the partitions that it leads with their source.
+// NodePlanStart returns the subject on which node compares the partitions that it leads with their
+// source.
 func (s Subjects) NodePlanStart(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.plan", s.prefix, node)
 }
 
-// NodeRecover is where a node takes its share of RecoverMirrorTopics.
+// NodeRecover returns the subject for node's part of a RecoverMirrorTopics request.
 func (s Subjects) NodeRecover(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.recover", s.prefix, node)
 }
 
-// NodeCopy is where a node answers those who copy its logs.
+// NodeCopy returns the subject on which node serves log chunks for replica repair.
 func (s Subjects) NodeCopy(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.copy", s.prefix, node)
 }
 
-// Heartbeat is where nodes tell that they are alive.
+// Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 
-// NodeSnapshot is where a node gives its newest snapshot of the metadata.
+// NodeSnapshot returns the subject on which node serves its newest metadata snapshot.
 func (s Subjects) NodeSnapshot(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.snapshot", s.prefix, node)
 }
 
-// SubjectToken makes any text one token of a NATS subject, where '.', '*', '>'
-// and white space have a meaning: those, '%' itself and everything else that
-// isn't a letter, a digit, '-' or '_' become %XX. Different texts stay different.
+// SubjectToken escapes s for use as one token of a NATS subject. Every byte other than letters,
+// digits, '-' and '_' becomes %XX. Distinct inputs give distinct tokens.
 func SubjectToken(s string) string {
 	if s == "" {
 		return "%"

@@ -13,8 +13,8 @@ import (
 	"kagami/cluster"
 )
 
-// tlsConfig is mutual TLS, or nil without TLS. A certificate that is replaced on disk
-// is shown in the next handshake; the CA is read once. log is told of one that can't be used.
+// tlsConfig returns the mutual TLS configuration, or nil if TLS is off. A replaced certificate is
+// used from the next handshake on. The CA is read only once.
 func (o Options) tlsConfig(log *zap.Logger) (*tls.Config, error) {
 	if o.TLSCert == "" {
 		return nil, nil //nolint:nilnil // no TLS is no fault
@@ -38,16 +38,16 @@ func (o Options) tlsConfig(log *zap.Logger) (*tls.Config, error) {
 	}, nil
 }
 
-// reloadingCertificate is this node's certificate as it is on disk. One that can't be read,
-// because it is being replaced, leaves the one before.
+// reloadingCertificate reloads a certificate when its files change. If they are unreadable, for
+// example during a rotation, it keeps the previous one.
 type reloadingCertificate struct {
 	certFile, keyFile string
 	log               *zap.Logger
 
 	mu          sync.Mutex
 	cert        *tls.Certificate
-	modified    [2]time.Time // of the files
-	loggedError string       // that has been told; "": none
+	modified    [2]time.Time // modification times of certFile and keyFile
+	loggedError string
 }
 
 func (c *reloadingCertificate) get() (*tls.Certificate, error) {
@@ -76,9 +76,9 @@ func (c *reloadingCertificate) previousOr(err error) (*tls.Certificate, error) {
 	if c.cert == nil {
 		return nil, err
 	}
-	if err.Error() != c.loggedError { // once, not in every handshake
+	if err.Error() != c.loggedError { // log each error once instead of at every handshake
 		c.loggedError = err.Error()
-		c.log.Error("changed certificate of connections between nodes can't be used, the old one stays in force", zap.Error(err))
+		c.log.Error("reloading the inter-node certificate failed; keeping the previous one", zap.Error(err))
 	}
 	return c.cert, nil
 }

@@ -26,7 +26,7 @@ import (
 	"kagami/messages"
 )
 
-// issueUntil makes a certificate that ends then.
+// issueUntil writes a certificate that expires at until.
 func (ca *testCA) issueUntil(name string, until time.Time) (certFile, keyFile string) {
 	ca.tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -45,8 +45,7 @@ func (ca *testCA) issueUntil(name string, until time.Time) (certFile, keyFile st
 	return certFile, keyFile
 }
 
-// Whoever has the wrong password, CA or certificate, or no TLS, is refused; the log
-// says it in words, and no secret is in it.
+// Both sides log why a connection was rejected, and the log contains no secrets.
 func TestServerRefusalsAreTold(t *testing.T) {
 	ca, other := newTestCA(t), newTestCA(t)
 	const secret, wrong = "right-4711", "wrong-0815"
@@ -71,7 +70,7 @@ func TestServerRefusalsAreTold(t *testing.T) {
 					tc.change(o.Cluster, o.Node)
 				}
 			})
-			bustest.Eventually(t, "the two of one mind", func() bool { return len(c.Servers[1].Connected()) == 1 })
+			bustest.Eventually(t, "the correctly configured nodes to connect", func() bool { return len(c.Servers[1].Connected()) == 1 })
 			logged := func(at messages.NodeID) bool {
 				for _, e := range logs.FilterFieldKey("text").All() {
 					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") && strings.Contains(e.Message, tc.want) {
@@ -80,8 +79,8 @@ func TestServerRefusalsAreTold(t *testing.T) {
 				}
 				return false
 			}
-			bustest.Eventually(t, "a line of a node that refuses", func() bool { return logged(1) || logged(2) })
-			bustest.Eventually(t, "a line of the node that isn't let in", func() bool { return logged(3) })
+			bustest.Eventually(t, "a log entry on a rejecting node", func() bool { return logged(1) || logged(2) })
+			bustest.Eventually(t, "a log entry on the rejected node", func() bool { return logged(3) })
 			for _, e := range logs.All() {
 				line := fmt.Sprint(e.Message, e.ContextMap())
 				require.NotContains(t, line, secret)
@@ -91,8 +90,8 @@ func TestServerRefusalsAreTold(t *testing.T) {
 	}
 }
 
-// A certificate that is replaced is shown at the next handshake, without a restart;
-// half written files leave the one before.
+// A replaced certificate is used at the next handshake. During an incomplete rotation, the
+// previous one stays in use.
 func TestServerCertificateReloaded(t *testing.T) {
 	ca := newTestCA(t)
 	o := bus.Options{TLSCA: filepath.Join(ca.dir, "ca.pem")}
@@ -118,20 +117,19 @@ func TestServerCertificateReloaded(t *testing.T) {
 	}
 	replace(cert, o.TLSCert)
 	for range 3 {
-		require.Equal(t, "first", shown(), "the key isn't that of the new certificate yet")
+		require.Equal(t, "first", shown(), "the key does not match the new certificate yet")
 	}
 	replace(key, o.TLSKey)
 	require.Equal(t, "second", shown())
 	require.NoError(t, os.Remove(o.TLSKey))
 	require.Equal(t, "second", shown())
-	require.Equal(t, 2, logs.Len(), "two files that couldn't be used, each told once")
+	require.Equal(t, 2, logs.Len(), "each of the two errors is logged once")
 	_, err = bus.TLSConfig(o, zap.NewNop())
 	require.ErrorContains(t, err, o.TLSCert)
 }
 
-// Certificates of all nodes end while they are connected: routes that are there stay, a
-// node that comes back isn't let in and is told why, and good files, put in place one
-// after the other, let it in without a restart of anybody.
+// When certificates expire, existing routes stay up and a restarted node is rejected. Renewed
+// certificates let it connect without another restart.
 func TestServerCertificatesExpire(t *testing.T) {
 	ca := newTestCA(t)
 	name := func(id messages.NodeID) string { return fmt.Sprint("route-", id) }
@@ -153,7 +151,7 @@ func TestServerCertificatesExpire(t *testing.T) {
 	}
 	c.Stop(3)
 	c.Start(3)
-	bustest.Eventually(t, "a line that says so", func() bool {
+	bustest.Eventually(t, "a log entry about the expiry", func() bool {
 		for _, e := range logs.FilterFieldKey("text").All() {
 			if strings.Contains(e.Message, "between nodes refused") && strings.Contains(fmt.Sprint(e.ContextMap()["text"]), "expired") {
 				return true

@@ -11,103 +11,99 @@ import (
 	"kagami/messages"
 )
 
-// A message as it lies in the stream, big endian:
+// A message is encoded big-endian. The columns are byte offset, size and field.
 //
-//	 0  1  version
-//	 1  1  zero
-//	 2  2  number of entries
-//	 4  4  CRC-32C of everything behind it
-//	 8  4  author's node
-//	12 16  author's incarnation
-//	28  8  author's number
-//	36     entries
+//	 0   1  version
+//	 1   1  zero
+//	 2   2  number of entries
+//	 4   4  CRC-32C of the rest of the message
+//	 8   4  author's node
+//	12  16  author's incarnation
+//	28   8  message number
+//	36      entries
 //
-// and an entry, all of whose fields are always there:
+// Every entry has all fields, whatever its kind:
 //
-//	 0 16  topic id
-//	16  8  metadata offset of the topic's creation
-//	24  4  partition
-//	28  1  kind
-//	29  1  class
-//	30  1  mode
-//	31  1  zero
-//	32  8  generation
-//	40  8  base
-//	48  8  end
-//	56  8  offset
-//	64  4  epoch
-//	68  4  node
-//	72  2  bytes of the reason
-//	74  2  zero
-//	76  4  bytes of the batches
-//	80     reason, batches
+//	 0  16  topic ID
+//	16   8  metadata offset of the topic's creation
+//	24   4  partition
+//	28   1  kind
+//	29   1  class
+//	30   1  mode
+//	31   1  zero
+//	32   8  generation
+//	40   8  base
+//	48   8  end
+//	56   8  offset
+//	64   4  epoch
+//	68   4  node
+//	72   2  length of the reason
+//	74   2  zero
+//	76   4  length of the batches
+//	80      reason, batches
 //
-// The checksum is over the batches too: a batch's own one leaves out its base
-// offset and its epoch, which the journal gave it.
+// The checksum includes the batches, because Kafka's batch CRC does not cover the base offset and
+// leader epoch.
 const (
 	messageVersion    = 1
 	messageHeaderSize = 36
 	entryHeaderSize   = 80
 )
 
-// Limits of a message.
 const (
-	// MessageEntriesMax is what the index in a position has room for.
+	// MessageEntriesMax is the number of entries per message that a position can address.
 	MessageEntriesMax = 1 << positionIndexBits
-	// ReasonBytesMax is where a longer reason of a cut is cut off.
+	// ReasonBytesMax is the length to which Operation.Reason is shortened when it is encoded.
 	ReasonBytesMax = 1024
 )
 
-// positionIndexBits are the low bits of a position.
+// positionIndexBits is the number of low bits of a position that hold the entry index.
 const positionIndexBits = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// At is the position of an operation: the sequence of its message in the stream, and
-// its index in the message. Positions of one stream are ordered like its
-// operations.
+// At combines a message's stream sequence and an entry's index into a position. Positions increase
+// in delivery order.
 func At(sequence uint64, index int) int64 {
 	return int64(sequence<<positionIndexBits | uint64(index))
 }
 
-// SequenceOf is the sequence of the message that the operation at position came in.
+// SequenceOf returns the stream sequence of the message that contains a position.
 func SequenceOf(position int64) uint64 { return uint64(position) >> positionIndexBits }
 
-// Author is one process of one node. Its incarnation is random, so that nothing an
-// earlier process of the node sent is ever taken for this one's.
+// Author identifies the process that published a message. The random incarnation distinguishes it
+// from earlier processes on the same node.
 type Author struct {
 	Node        messages.NodeID
 	Incarnation [16]byte
 }
 
-// MessageID names an author's message for the stream, which drops a repeat of it
-// inside its duplicate window.
+// MessageID returns the ID by which the stream deduplicates a resent message.
 func (a Author) MessageID(number uint64) string {
 	return hex.EncodeToString(a.Incarnation[:]) + "-" + strconv.FormatUint(number, 10)
 }
 
-// Entry is one proposed change of one partition.
+// Entry is an operation together with the partition that it applies to.
 type Entry struct {
 	Key messages.PartitionKey
 	Op  Operation
 }
 
-// size is what the entry takes in a message.
+// size returns the encoded size in bytes.
 func (e *Entry) size() int {
 	return entryHeaderSize + min(len(e.Op.Reason), ReasonBytesMax) + len(e.Op.Batches)
 }
 
-// Message is what one publish carries. Without entries it is a beat: it changes
-// nothing and shows its author, when it comes back, that the way through the
-// stream is open. (Beats have numbers of their own.)
+// Message is the unit that is published to a stream. A message without entries is a heartbeat: its
+// delivery shows the author that the stream works. Heartbeats are numbered separately.
 type Message struct {
 	Author  Author
-	Number  uint64 // 1, 2, 3, .. of the author in this shard
+	Number  uint64 // counts from 1 per author and shard
 	Entries []Entry
 }
 
-// AppendTo appends the message's bytes to b. Batches are carried unchanged; more than
-// MessageEntriesMax entries don't fit.
+// AppendTo appends the encoded message to b. The message must have at most MessageEntriesMax
+// entries.
 func (m *Message) AppendTo(b []byte) []byte {
 	begin := len(b)
 	be := binary.BigEndian
@@ -156,19 +152,18 @@ func (e *Entry) appendTo(b []byte) []byte {
 	return append(b, op.Batches...)
 }
 
-// Parse reads a message; the batches of its entries are parts of b. Bytes that are no
-// message wrap ErrDamagedMessage, those of a newer program ErrNewerMessage. What the
-// operations say is not looked at: Decide does that, on every replica alike.
+// Parse decodes a message, whose batches then alias b. It returns ErrDamagedMessage or
+// ErrNewerMessage. Validating the operations is left to Decide.
 func Parse(b []byte) (Message, error) {
 	be := binary.BigEndian
 	if len(b) > 0 && b[0] > messageVersion {
-		return Message{}, fmt.Errorf("%w: version %d, this program knows up to %d: update this node", ErrNewerMessage, b[0], messageVersion)
+		return Message{}, fmt.Errorf("%w: version %d, but this build supports up to %d: update this node", ErrNewerMessage, b[0], messageVersion)
 	}
 	if len(b) < messageHeaderSize || b[0] == 0 {
-		return Message{}, fmt.Errorf("%w: %d bytes that don't begin like one", ErrDamagedMessage, len(b))
+		return Message{}, fmt.Errorf("%w: no valid header in %d bytes", ErrDamagedMessage, len(b))
 	}
 	if sum, want := crc32.Checksum(b[8:], castagnoli), be.Uint32(b[4:]); sum != want {
-		return Message{}, fmt.Errorf("%w: checksum is %08x, its bytes give %08x", ErrDamagedMessage, want, sum)
+		return Message{}, fmt.Errorf("%w: stored checksum %08x, computed %08x", ErrDamagedMessage, want, sum)
 	}
 	count := int(be.Uint16(b[2:]))
 	if count > MessageEntriesMax || count*entryHeaderSize > len(b)-messageHeaderSize {
@@ -187,12 +182,12 @@ func Parse(b []byte) (Message, error) {
 		}
 	}
 	if len(rest) > 0 || b[1] != 0 {
-		return Message{}, fmt.Errorf("%w: %d bytes behind the last entry", ErrDamagedMessage, len(rest))
+		return Message{}, fmt.Errorf("%w: %d bytes after the last entry", ErrDamagedMessage, len(rest))
 	}
 	return m, nil
 }
 
-// parse reads one entry from the front of b.
+// parse decodes the first entry in b.
 func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 	be := binary.BigEndian
 	if len(b) < entryHeaderSize || b[31]|b[74]|b[75] != 0 {

@@ -32,7 +32,7 @@ func testKey(p int32) messages.PartitionKey {
 	return k
 }
 
-// testMessage has every kind and every field once.
+// testMessage returns a message that uses every operation kind and field.
 func testMessage() Message {
 	return Message{Author: testAuthor(7), Number: 0x1122334455, Entries: []Entry{
 		{Key: testKey(0), Op: Operation{Kind: OpClaim, Epoch: 9, Node: 7}},
@@ -63,7 +63,7 @@ func TestPositions(t *testing.T) {
 	}
 }
 
-// TestMessageGolden: what version 1 looks like, for ever.
+// The encoding of version 1 must never change.
 func TestMessageGolden(t *testing.T) {
 	const golden = "testdata/message1.hex"
 	m := testMessage()
@@ -129,13 +129,13 @@ func TestMessageLongReason(t *testing.T) {
 	require.Equal(t, "x"+strings.Repeat("ä", ReasonBytesMax/2-1), back.Entries[0].Op.Reason)
 }
 
-// TestMessageDamaged: every cut and every flipped bit is found.
+// Parse detects every truncated message and every flipped bit.
 func TestMessageDamaged(t *testing.T) {
 	m := testMessage()
 	b := m.AppendTo(nil)
 	for n := range b {
 		if _, err := Parse(b[:n]); err == nil {
-			t.Fatalf("the first %d of %d bytes are taken for a message", n, len(b))
+			t.Fatalf("the first %d of %d bytes were accepted as a message", n, len(b))
 		}
 	}
 	_, err := Parse(append(bytes.Clone(b), 0))
@@ -163,8 +163,7 @@ func TestMessageOfTheNextVersion(t *testing.T) {
 	require.ErrorContains(t, err, "update this node")
 }
 
-// FuzzMessage: no bytes make Parse panic or take memory beyond their own size,
-// and what is parsed is written as it was.
+// FuzzMessage checks that Parse never panics and that parsed messages encode to the same bytes.
 func FuzzMessage(f *testing.F) {
 	m := testMessage()
 	f.Add(m.AppendTo(nil))
@@ -175,7 +174,7 @@ func FuzzMessage(f *testing.F) {
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fixed := bytes.Clone(b)
-		if len(fixed) >= messageHeaderSize { // a checksum that fits, or nothing gets past it
+		if len(fixed) >= messageHeaderSize { // fix the checksum so that the input reaches the entry parser
 			setChecksum(fixed)
 		}
 		for _, b := range [][]byte{b, fixed} {

@@ -1,31 +1,42 @@
-// Package journal is the rules by which every replica of a partition orders and
-// decides the changes that are proposed for it: the pure core of the journal of
-// design.md. The same operations in the same order give the same answers on every
-// node; no clock, no network, no disk and no goroutine is inside.
+// Package journal defines how changes to a partition are ordered and validated. It is pure, with
+// no clock, network, disk or goroutine, so the same operations in the same order produce the same
+// [State] on every replica. Start with [Decide] in rules.go. Subpackages shard and stream move the
+// messages, and package replica applies them to logs.
 //
-// Its two main types are [Operation], a proposed change, and [State], what the
-// rules know of one partition. [Message] is how operations travel through a
-// stream, and [Proposer] what one node wants to put into it. trim.go and restore.go
-// say what a stream must keep and how a node goes on after a crash, a hole, or as a
-// new replica. It owns nothing: package cluster keeps the states, carries messages
-// and applies what is decided to logs.
+// # Terms
 //
-// What whoever applies them has to keep; test/sim/journal has a fault for most:
+// An [Operation] is a proposed change, such as an append, a truncation or a leader's claim.
+// Partitions are hashed to shards, and each shard is one [OrderedStream] of [Message] values. A
+// position identifies an operation within its stream.
 //
-//   - A checkpoint is durable before a cut takes bytes away, a round never writes over
-//     a newer one, and a shard's record comes after the checkpoints it speaks of.
-//   - An operation that is passed without a replica is remembered, durably with the
-//     record. A replica without a checkpoint begins with NewState only if none was
-//     (Newborn); one with a checkpoint follows only if none was since.
-//   - A replica that is behind keeps every operation, whatever its own state says. It is
-//     whole again, for whoever reads its checkpoint, when what was kept is applied and
-//     flushed too.
-//   - A baseline has no bytes: only its author's replica is whole behind it, and its
-//     checkpoint is durable before the next operation.
-//   - After a start, shards are followed, and replicas removed, when the metadata is as
-//     new as it was: a beat through its shard has come back.
-//   - Behind a hole nobody learns the verdict of what was proposed before it.
-//   - An operation that its author gave up may still land. Nothing may depend on that it
-//     doesn't but its generation and its base.
-//   - A sole replica holds the trim.
+// A generation is a fencing token. Every claim, truncation and mode change starts a new one, and
+// operations proposed under an older one are refused.
+//
+// A [ShardRecord] is the position up to which a node has checkpointed a shard. Streams are trimmed
+// up to the oldest record. A node that finds its next message trimmed has a gap. Its replicas are
+// then behind and must be copied from peers.
+//
+// # Rules for code that applies operations
+//
+// The simulation in test/sim/journal injects a violation of most of these.
+//
+// A checkpoint is durable before a truncation removes data. An older checkpoint never replaces a
+// newer one. A shard record is written only after the checkpoints that it covers are durable.
+//
+// A node that skips an operation because it has no replica records that durably. A replica opened
+// later must then be copied; see [StartsEmpty].
+//
+// A replica that is behind buffers every operation, whatever its state says. Its checkpoint shows
+// it as in sync only after the buffer is applied and flushed.
+//
+// A baseline carries no records, so only its author is in sync after it. The author checkpoints it
+// before the next operation.
+//
+// After a restart, a node catches up with the metadata before it reads data shards or deletes
+// replicas.
+//
+// Proposals that were in flight across a gap have an unknown outcome. An abandoned proposal may
+// still be delivered, and only its generation and base offset can fence it.
+//
+// A stream is never trimmed past a node that has the only in-sync replica of a partition.
 package journal

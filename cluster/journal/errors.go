@@ -2,16 +2,14 @@ package journal
 
 import "errors"
 
-// ErrNotLogEnd is about an append or a cut whose base offset isn't the log end at its
-// place in the journal. The author read an older state; it reads the log end again and
-// starts from there.
+// ErrNotLogEnd means that the log end changed between proposing and applying an append or
+// truncation. The author should reread it and retry.
 var ErrNotLogEnd = errors.New("base offset is not the log end")
 
-// ErrDamagedMessage is about bytes in a journal that are no message. A replica that
-// meets it can't go on: skipping what others may have applied would make two
-// histories of one. It copies from a replica that has applied the message.
+// ErrDamagedMessage means that a message is corrupt. A node must not skip it, because other nodes
+// may have applied it and the replicas would diverge.
 var ErrDamagedMessage = errors.New("damaged journal message")
 
-// ErrNewerMessage is about a message that a newer program wrote. The way out is to
-// update this node; until then its replicas stand still.
+// ErrNewerMessage means that a newer version of Kagami wrote the message. The shard stalls on this
+// node until the node is upgraded.
 var ErrNewerMessage = errors.New("journal message of a newer version")

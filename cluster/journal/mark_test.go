@@ -20,7 +20,7 @@ func TestMark(t *testing.T) {
 	require.False(t, ok)
 
 	_, verdict := Decide(NewState(), 1, back.Entries[0].Op)
-	require.Equal(t, RefusedMalformed, verdict, "by who takes it for an operation")
+	require.Equal(t, RefusedMalformed, verdict, "a mark is not a valid partition operation")
 	require.NotPanics(t, func() { NewProposer(Author{Node: 2}, ProposerOptions{}).Applied(back) })
 
 	for name, row := range map[string]struct {
@@ -28,14 +28,14 @@ func TestMark(t *testing.T) {
 		sequence uint64
 		want     int64
 	}{
-		"nothing is known":           {covered: math.MaxInt64, sequence: 90, want: 12},
-		"less is known":              {covered: 30, sequence: 80, want: 12},
-		"more is known":              {covered: 5, sequence: 90, want: 5},
-		"the hole ends behind it":    {covered: 30, sequence: 91, want: 30},
-		"no hole, since sequence 1":  {covered: 0, sequence: 0, want: 0},
-		"the hole ends far behind":   {covered: math.MaxInt64, sequence: 500, want: math.MaxInt64},
-		"a mark of a smaller hole":   {covered: 13, sequence: 89, want: 12},
-		"of topics that are younger": {covered: 12, sequence: 90, want: 12},
+		"coverage is unknown":          {covered: math.MaxInt64, sequence: 90, want: 12},
+		"mark improves the coverage":   {covered: 30, sequence: 80, want: 12},
+		"coverage is already better":   {covered: 5, sequence: 90, want: 5},
+		"gap ends after the mark":      {covered: 30, sequence: 91, want: 30},
+		"no gap":                       {covered: 0, sequence: 0, want: 0},
+		"gap ends long after the mark": {covered: math.MaxInt64, sequence: 500, want: math.MaxInt64},
+		"gap ends before the mark":     {covered: 13, sequence: 89, want: 12},
+		"coverage equals the mark":     {covered: 12, sequence: 90, want: 12},
 	} {
 		require.Equal(t, row.want, m.Cover(row.covered, row.sequence), name)
 	}

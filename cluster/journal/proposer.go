@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// Defaults of ProposerOptions.
+// Default values of ProposerOptions.
 const (
 	GatherBytesMax   = 256 << 10
 	InFlightBytesMax = 2 << 20
@@ -15,16 +15,16 @@ const (
 	unappliedMax     = 1 << 14
 )
 
-// ProposerOptions are limits; zero means the default.
+// ProposerOptions sets the limits of a Proposer. Zero selects the default.
 type ProposerOptions struct {
-	GatherBytesMax   int // of a message of more than one entry; default 256 KiB
-	InFlightBytesMax int // sent and neither acknowledged nor applied; default 2 MiB
-	// SmallInFlightMax is how many messages may be in flight before the next one has to
-	// be full, or wait: under load entries gather then, and a message costs the servers
-	// about the same whatever is in it. Default 4.
+	GatherBytesMax   int // size limit for messages with several entries; default 256 KiB
+	InFlightBytesMax int // limit on bytes neither acknowledged nor delivered; default 2 MiB
+	// SmallInFlightMax is the number of messages in flight from which on only full messages are
+	// sent. This batches entries under load, since most of the servers' cost is per message.
+	// Default 4.
 	SmallInFlightMax int
-	UnappliedMax     int // messages from the oldest that didn't come back to the newest; default 16384
-	// Window of all proposers of the node; default one of its own.
+	UnappliedMax     int // limit on messages sent since the oldest undelivered one; default 16384
+	// Window is shared by the proposers of a node. The default is a private one.
 	Window *Window
 }
 
@@ -47,65 +47,61 @@ func (o ProposerOptions) withDefaults() ProposerOptions {
 	return o
 }
 
-// Ticket stands for one entry whose author waits for the verdict. 0 is none.
+// Ticket identifies a proposed entry. Zero is not a valid ticket.
 type Ticket uint64
 
-// Proposer is what one node proposes to one shard, first in first out.
+// Proposer is the queue of entries that one node proposes to one shard. It is not safe for
+// concurrent use.
 //
-// Entries wait until Next gathers them into a message. A message is in flight until
-// its acknowledgement (Acked) or until it comes back (Applied), whichever is first;
-// one that got lost, or may have (Lost), is given out again with the same bytes
-// before anything newer. An entry ends in exactly one of these ways: its ticket
-// comes back from Applied or Rejected, once; it comes back from Passed or Acked, which means
-// that nobody will ever know here what became of it; or its author has given it up
-// (Abandon). An abandoned entry that was sent already may still land. Two messages
-// may land in the other order when the first was lost.
+// Next batches queued entries into a message, which is in flight until it is acknowledged (Acked)
+// or delivered (Applied). A message reported as Lost is resent with the same bytes before any new
+// one, so messages can be stored out of order.
 //
-// It isn't safe for use by several goroutines. Everything is O(1) amortised but
-// lost messages, which cost the logarithm of their number.
+// Every ticket completes exactly once. Applied and Rejected return tickets with a known outcome,
+// and Skipped and Acked return tickets whose outcome will never be known. The author can also
+// Abandon a ticket.
 type Proposer struct {
 	author Author
 	opts   ProposerOptions
 
-	tickets    Ticket // given so far
+	tickets    Ticket // last ticket issued
 	heartbeats uint64
 
-	// waiting are entries not yet in a message, oldest first, from waitingHead on.
-	// Abandoned ones are dropped when they are the half.
+	// waiting[waitingHead:] holds the unsent entries, oldest first.
 	waiting     []waitingEntry
 	waitingHead int
-	live        int // of waiting, not abandoned
+	live        int // number of waiting entries that are not abandoned
 	liveBytes   int
 
-	// sent are messages not yet applied, by number: number - firstSent is the place
-	// behind sentHead. Those that are done in the middle wait for the older ones.
+	// sent holds undelivered messages. Message n is at index sentHead+n-firstSent. A completed
+	// message stays until all older ones are complete.
 	sent            []sentMessage
 	sentHead        int
-	firstSent       uint64 // number of the first one in sent
-	unacked         int    // bytes of those in flight or lost
-	unackedMessages int    // their number
-	starved         int    // bytes of the message for which Next found no room in the window
-	unapplied       int    // messages that have not come back
+	firstSent       uint64 // number of the message at sentHead
+	unacked         int    // bytes of the messages that are in flight or lost
+	unackedMessages int
+	starved         int // size of the message that did not fit into the window
+	unapplied       int // number of undelivered messages
 	lost            numberHeap
-	where           map[Ticket]uint64 // of sent tickets that nobody abandoned: the message's number
-	skippedTo       uint64            // sequence that this node went past without applying
+	where           map[Ticket]uint64 // message number of each sent ticket that is still awaited
+	skippedTo       uint64            // last sequence of the latest gap
 
-	taken   map[messages.PartitionKey]struct{} // of the message that is gathered
+	taken   map[messages.PartitionKey]struct{} // partitions in the message being built
 	scratch Message
 }
 
 type waitingEntry struct {
 	entry  Entry
-	ticket Ticket // rising; kept when abandoned, so that the list stays sorted
+	ticket Ticket // kept after Abandon, so that the queue stays sorted
 	live   bool
 }
 
 type sentMessage struct {
 	payload  []byte // nil once it is acknowledged
 	size     int
-	tickets  []Ticket // 0 = abandoned
-	live     int      // of the tickets
-	sequence uint64   // acknowledged at
+	tickets  []Ticket // zero for abandoned entries
+	live     int      // number of tickets that are not abandoned
+	sequence uint64   // stream sequence from the acknowledgement
 	state    sentState
 }
 
@@ -115,10 +111,10 @@ const (
 	sentInFlight sentState = iota + 1
 	sentLost
 	sentAcked
-	sentDone // applied, passed or given up
+	sentDone // delivered, skipped or abandoned
 )
 
-// NewProposer starts with message number 1.
+// NewProposer returns an empty Proposer whose first message has number 1.
 func NewProposer(author Author, o ProposerOptions) *Proposer {
 	return &Proposer{
 		author: author, opts: o.withDefaults(), firstSent: 1,
@@ -126,11 +122,10 @@ func NewProposer(author Author, o ProposerOptions) *Proposer {
 	}
 }
 
-// Author is who proposes.
+// Author returns the author of this Proposer's messages.
 func (p *Proposer) Author() Author { return p.author }
 
-// Add queues an entry. Its batches are read when Next gathers it, so they must not
-// change until its ticket has ended.
+// Add queues an entry. Its batches are not copied and must not change until the ticket completes.
 func (p *Proposer) Add(e Entry) Ticket {
 	p.tickets++
 	p.waiting = append(p.waiting, waitingEntry{entry: e, ticket: p.tickets, live: true})
@@ -139,9 +134,8 @@ func (p *Proposer) Add(e Entry) Ticket {
 	return p.tickets
 }
 
-// Abandon says that the author of the entry waits no longer. Not yet sent, it never
-// is; and a lost message without any other entry isn't repeated. Otherwise it may
-// still land.
+// Abandon cancels a ticket. An unsent entry is dropped, and a lost message is not resent if all
+// its tickets are abandoned. An entry that was already sent may still be delivered.
 func (p *Proposer) Abandon(t Ticket) {
 	if number, ok := p.where[t]; ok {
 		p.abandonSent(t, number)
@@ -173,8 +167,8 @@ func (p *Proposer) abandonSent(t Ticket, number uint64) {
 	}
 }
 
-// compactQueue drops abandoned entries from the front, and all of them, and the used-up
-// part, when they are more than half of the list.
+// compactQueue drops abandoned entries from the head, and rebuilds the queue once at most half of
+// it is live.
 func (p *Proposer) compactQueue() {
 	for p.waitingHead < len(p.waiting) && !p.waiting[p.waitingHead].live {
 		p.popWaiting()
@@ -197,9 +191,9 @@ func (p *Proposer) popWaiting() {
 	p.waitingHead++
 }
 
-// Next returns the message to send now: the oldest lost one, with its old number and
-// bytes, or a new one of what waits. ok is false when there is nothing to send, too much
-// is in flight, or enough for a message that isn't full. The payload must not be changed.
+// Next returns the oldest lost message, or else builds a new one from the queue. ok is false if
+// there is nothing to send or an in-flight limit is reached. The caller must not modify the
+// payload.
 func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	for len(p.lost) > 0 {
 		number := heap.Pop(&p.lost).(uint64)
@@ -227,11 +221,11 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	return p.gather()
 }
 
-// Starved is the size of the message that the last Next didn't give out because of what
-// other proposers have in flight, 0 for none: it is to be called again when they have less.
+// Starved returns the size of the message that the last Next withheld because the shared window
+// was full, or 0. Call Next again when the window has space.
 func (p *Proposer) Starved() int { return p.starved }
 
-// count adds a message to what is in flight, or with a negative number takes it out.
+// count adds a message to the in-flight totals, or removes it if bytes is negative.
 func (p *Proposer) count(bytes int) {
 	if p.unacked += bytes; bytes > 0 {
 		p.unackedMessages++
@@ -241,9 +235,9 @@ func (p *Proposer) count(bytes int) {
 	p.opts.Window.add(bytes)
 }
 
-// gather makes a message of the oldest entries: as many as fit, at most one of a
-// partition. (A replica waits for its operation, so a second one of a partition
-// means that the first was given up and may be on its way.)
+// gather builds a message from the oldest entries, with at most one per partition. A replica
+// proposes one operation at a time, so a second entry means that it has stopped waiting for the
+// first.
 func (p *Proposer) gather() (number uint64, payload []byte, ok bool) {
 	clear(p.taken)
 	m := &p.scratch
@@ -278,15 +272,15 @@ func (p *Proposer) gather() (number uint64, payload []byte, ok bool) {
 	return m.Number, payload, true
 }
 
-// Beat returns a message without entries, and its number among the beats. It stands
-// outside the queue and is never repeated.
+// Heartbeat returns the next heartbeat message and its number. Heartbeats bypass the queue and are
+// never resent.
 func (p *Proposer) Beat() (number uint64, payload []byte) {
 	p.heartbeats++
 	m := Message{Author: p.author, Number: p.heartbeats}
 	return p.heartbeats, m.AppendTo(make([]byte, 0, messageHeaderSize))
 }
 
-// find returns the sent message, nil if it is done.
+// find returns a sent message, or nil if it has completed.
 func (p *Proposer) find(number uint64) *sentMessage {
 	i := number - p.firstSent
 	if number < p.firstSent || i >= uint64(len(p.sent)-p.sentHead) {
@@ -298,9 +292,8 @@ func (p *Proposer) find(number uint64) *sentMessage {
 	return nil
 }
 
-// Acked says that the stream has the message, at sequence. What it returns is empty
-// unless this node has gone past that sequence (Passed): then the tickets of the
-// message have ended without a verdict.
+// Acked records that the stream stored a message at sequence. If this node has already skipped
+// that sequence, Acked returns the message's tickets, whose outcome is unknown.
 func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 	m := p.find(number)
 	if m == nil || m.state == sentAcked {
@@ -315,8 +308,8 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 	return unknown
 }
 
-// Lost says that a message in flight got lost, or that nobody knows: Next gives it
-// out again. It reports whether the message was in flight.
+// Lost schedules a message that may not have been stored for resending. It reports whether the
+// message was in flight.
 func (p *Proposer) Lost(number uint64) bool {
 	m := p.find(number)
 	if m == nil || m.state != sentInFlight {
@@ -344,8 +337,7 @@ func (p *Proposer) Rejected(number uint64) []Ticket {
 	return tickets
 }
 
-// Unanswered are the numbers of the messages that were given out and neither came back
-// nor were acknowledged or lost, oldest first.
+// Unacknowledged returns the numbers of the messages in flight, oldest first.
 func (p *Proposer) Unanswered() []uint64 {
 	var out []uint64
 	for i := p.sentHead; i < len(p.sent) && p.unacked > 0; i++ {
@@ -356,9 +348,8 @@ func (p *Proposer) Unanswered() []uint64 {
 	return out
 }
 
-// Applied takes a message out of the stream. ok says that it is one of ours that
-// comes back for the first time; tickets are those of its entries in their order, 0
-// for an abandoned one.
+// Applied records the delivery of a message. ok is true only for the first delivery of one of this
+// Proposer's messages. tickets then parallels m.Entries, with zero for abandoned entries.
 func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 	if m.Author != p.author || len(m.Entries) == 0 {
 		return nil, false
@@ -376,10 +367,9 @@ func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 	return tickets, true
 }
 
-// Passed says that this node goes on behind sequence without having applied all
-// messages up to it (it copied). It returns the tickets of those that landed there:
-// their authors will not learn the verdict. One that may have landed there is
-// repeated if it counts as lost, and its second coming, if any, gives the verdict.
+// Skipped records that this node has skipped a gap that ends at sequence. It returns the tickets
+// of messages acknowledged within the gap, whose outcome is unknown. Unacknowledged messages are
+// unaffected and may be resent.
 func (p *Proposer) Passed(sequence uint64) (unknown []Ticket) {
 	p.skippedTo = max(p.skippedTo, sequence)
 	for i := p.sentHead; i < len(p.sent); i++ {
@@ -391,7 +381,7 @@ func (p *Proposer) Passed(sequence uint64) (unknown []Ticket) {
 	return unknown
 }
 
-// end gives up a message and returns the tickets that still wait.
+// end completes a message and returns the tickets that are still awaited.
 func (p *Proposer) end(m *sentMessage) (unknown []Ticket) {
 	for _, t := range m.tickets {
 		if t != 0 {
@@ -411,7 +401,7 @@ func (p *Proposer) done(m *sentMessage) {
 	p.unapplied--
 }
 
-// shrink drops what is done from the front.
+// shrink drops completed messages from the head of sent.
 func (p *Proposer) shrink() {
 	for p.sentHead < len(p.sent) && p.sent[p.sentHead].state == sentDone {
 		p.sentHead++
@@ -424,24 +414,21 @@ func (p *Proposer) shrink() {
 	}
 }
 
-// Len is the number of entries that wait to be sent, and their bytes.
+// Len returns the number and total size of the unsent entries.
 func (p *Proposer) Len() (entries, bytes int) { return p.live, p.liveBytes }
 
-// InFlight is the number of messages that haven't come back, and the bytes of those
-// that aren't acknowledged either.
+// InFlight returns the number of undelivered messages and the size of the unacknowledged ones.
 func (p *Proposer) InFlight() (messages, bytes int) { return p.unapplied, p.unacked }
 
-// numberHeap has the lowest number first.
+// numberHeap is a min-heap of message numbers.
 type numberHeap []uint64
 
 func (h numberHeap) Len() int           { return len(h) }
 func (h numberHeap) Less(i, j int) bool { return h[i] < h[j] }
 func (h numberHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 
-// Push is for container/heap.
 func (h *numberHeap) Push(x any) { *h = append(*h, x.(uint64)) }
 
-// Pop is for container/heap.
 func (h *numberHeap) Pop() any {
 	old := *h
 	x := old[len(old)-1]

@@ -12,7 +12,7 @@ func appendOf(partition int32, size int) Entry {
 	return Entry{Key: testKey(partition), Op: Operation{Kind: OpAppend, Batches: bytes.Repeat([]byte{byte(partition)}, size)}}
 }
 
-// next is Next, parsed.
+// next calls Next and parses the message.
 func next(t *testing.T, p *Proposer) (Message, bool) {
 	t.Helper()
 	number, payload, ok := p.Next()
@@ -54,8 +54,8 @@ func TestProposerGathers(t *testing.T) {
 	}
 	tickets = append(tickets, p.Add(appendOf(3, 5000)), p.Add(appendOf(3, 1)), p.Add(appendOf(3, 1)), p.Add(appendOf(4, 1)))
 	m := mustNext(t, p, 1, 0, 1, 2)
-	mustNext(t, p, 2, 3) // larger than a message may be: alone
-	mustNext(t, p, 3, 3) // one of a partition in each
+	mustNext(t, p, 2, 3) // an oversized entry is sent alone
+	mustNext(t, p, 3, 3) // a message has at most one entry per partition
 	m4 := mustNext(t, p, 4, 3, 4)
 	mustNotSend(t, p)
 
@@ -63,7 +63,7 @@ func TestProposerGathers(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, tickets[:3], got)
 	_, ok = p.Applied(m)
-	require.False(t, ok, "the second coming of a message")
+	require.False(t, ok, "a duplicate delivery must be ignored")
 	got, ok = p.Applied(m4)
 	require.True(t, ok)
 	require.Equal(t, tickets[5:], got)
@@ -71,8 +71,8 @@ func TestProposerGathers(t *testing.T) {
 	require.Equal(t, 2, messages)
 }
 
-// TestProposerGathersUnderLoad: with some messages in flight what comes waits for the
-// next one, unless that is full; whoever is in flight no more makes room.
+// Once SmallInFlightMax messages are in flight, entries wait until they fill a message or an
+// earlier message completes.
 func TestProposerGathersUnderLoad(t *testing.T) {
 	const small = 3
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1000, InFlightBytesMax: 100_000, SmallInFlightMax: small})
@@ -85,13 +85,13 @@ func TestProposerGathersUnderLoad(t *testing.T) {
 	p.Add(appendOf(10, 10))
 	p.Add(appendOf(11, 10))
 	mustNotSend(t, p)
-	require.Zero(t, p.Starved(), "it is its own messages that it waits for")
+	require.Zero(t, p.Starved(), "the shared window is not the limit here")
 	p.Applied(sent[0])
 	mustNext(t, p, small+1, 10, 11)
 	p.Add(appendOf(12, 10))
 	mustNotSend(t, p)
 	p.Add(appendOf(13, 1000))
-	mustNext(t, p, small+2, 12) // there is enough for a full one
+	mustNext(t, p, small+2, 12) // enough bytes are queued for a full message
 	mustNext(t, p, small+3, 13)
 
 	p.Add(appendOf(14, 10))
@@ -99,7 +99,7 @@ func TestProposerGathersUnderLoad(t *testing.T) {
 		mustNotSend(t, p)
 		require.True(t, p.Lost(number))
 		if number <= small {
-			p.Abandon(tickets[number-1]) // nobody waits for it: it isn't sent again
+			p.Abandon(tickets[number-1]) // an abandoned message is not resent
 			continue
 		}
 		again, ok := next(t, p)
@@ -121,7 +121,7 @@ func TestProposerLimitOfFlight(t *testing.T) {
 	mustNotSend(t, p) // the third would be 3 KB in flight
 	require.Empty(t, p.Acked(2, 10))
 	m3 := mustNext(t, p, 3, 2)
-	p.Applied(m1) // came back before its acknowledgement
+	p.Applied(m1) // delivered before its acknowledgement
 	mustNext(t, p, 4, 3)
 	require.Empty(t, p.Acked(1, 9))
 	mustNotSend(t, p)
@@ -148,7 +148,7 @@ func TestProposerRepeatsLostInOrder(t *testing.T) {
 	p.Lost(1)
 	p.Lost(1)
 	p.Lost(4)
-	p.Acked(4, 7) // it was there after all
+	p.Acked(4, 7) // the message was stored after all
 	p.Lost(4)
 	p.Lost(99)
 	for _, want := range []uint64{1, 3} {
@@ -177,7 +177,7 @@ func TestProposerAbandon(t *testing.T) {
 	require.Equal(t, []Ticket{c, 0}, got)
 	p.Lost(1)
 	p.Abandon(b)
-	mustNotSend(t, p) // nobody waits for the lost message: it isn't repeated
+	mustNotSend(t, p) // the lost message was abandoned and is not resent
 	_, ok = p.Applied(m)
 	require.False(t, ok)
 	e := p.Add(appendOf(4, 10))
@@ -201,7 +201,7 @@ func TestProposerPassed(t *testing.T) {
 	p.Acked(1, 20)
 	p.Acked(2, 31)
 	require.Equal(t, tickets[:1], p.Passed(30))
-	require.Equal(t, tickets[2:3], p.Acked(3, 29), "an acknowledgement of what was passed")
+	require.Equal(t, tickets[2:3], p.Acked(3, 29), "acknowledgement within the skipped range")
 	require.Empty(t, p.Acked(4, 33))
 	messages, _ := p.InFlight()
 	require.Equal(t, 2, messages)
@@ -237,17 +237,16 @@ func TestProposerForeignMessages(t *testing.T) {
 	require.True(t, ok)
 }
 
-// TestProposerMemory: callers that come and give up while nothing moves leave
-// nothing behind.
+// Abandoned entries and undelivered messages do not accumulate without bound.
 func TestProposerMemory(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{UnappliedMax: 50})
-	first := p.Add(appendOf(0, 1)) // waits for ever
+	first := p.Add(appendOf(0, 1)) // stays at the head of the queue
 	for i := range 10_000 {
 		p.Abandon(p.Add(appendOf(int32(i), 1)))
 	}
 	require.Less(t, len(p.waiting), 200)
 	p.Abandon(first)
-	for i := range 200 { // all acknowledged, and none comes back
+	for i := range 200 { // every message is acknowledged but never delivered
 		p.Add(appendOf(int32(i), 1))
 		if number, _, ok := p.Next(); ok {
 			p.Acked(number, number)
@@ -257,8 +256,8 @@ func TestProposerMemory(t *testing.T) {
 	require.Equal(t, 50, messages)
 }
 
-// TestProposerRandom: whatever happens, each entry ends once, what is sent again
-// has the same bytes, and everything ends empty.
+// Under random events, every ticket completes once, resent messages keep their bytes, and the
+// proposer drains.
 func TestProposerRandom(t *testing.T) {
 	for seed := range uint64(300) {
 		proposerRandom(t, rand.New(rand.NewPCG(seed, 5)))
@@ -273,7 +272,7 @@ func proposerRandom(t *testing.T, rnd *rand.Rand) {
 	const limit = 3000
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 700, InFlightBytesMax: limit, UnappliedMax: 40})
 	bytesOf := map[uint64][]byte{}
-	open := map[Ticket]bool{} // not ended
+	open := map[Ticket]bool{} // tickets that have not completed
 	partition := map[Ticket]int32{}
 	var flying, stream []uint64
 	ended := func(ts []Ticket) {
@@ -307,7 +306,7 @@ func proposerRandom(t *testing.T, rnd *rand.Rand) {
 			ticket := p.Add(appendOf(part, rnd.IntN(300)))
 			open[ticket], partition[ticket] = true, part
 		case 3:
-			for ticket := range open { // any
+			for ticket := range open { // pick an arbitrary ticket
 				p.Abandon(ticket)
 				delete(open, ticket)
 				break
@@ -343,11 +342,11 @@ func proposerRandom(t *testing.T, rnd *rand.Rand) {
 			}
 		case 7:
 			if len(stream) > 0 {
-				apply(stream[rnd.IntN(len(stream))]) // any order, and again
+				apply(stream[rnd.IntN(len(stream))]) // deliver out of order and with duplicates
 			}
 		}
 	}
-	for len(open) > 0 || len(flying) > 0 { // heal: everything lands
+	for len(open) > 0 || len(flying) > 0 { // deliver everything that remains
 		for number, payload, ok := p.Next(); ok; number, payload, ok = p.Next() {
 			bytesOf[number] = bytes.Clone(payload)
 			flying = append(flying, number)

@@ -7,38 +7,36 @@ import (
 	"kagami/messages"
 )
 
-// ShardRecord is what a node remembers of a shard, durably: every operation up to
-// Sequence is in the checkpoints of its partitions. It is written after them.
+// ShardRecord is a node's durable position in a shard. The partition checkpoints include every
+// operation up to Sequence.
 type ShardRecord struct {
-	Sequence uint64 // 0 = nothing
-	Print    uint64 // Fingerprint of the message at Sequence; 0 = behind a hole, or nothing
-	Covered  int64  // see Newborn
+	Sequence uint64 // 0 before the first message
+	Print    uint64 // identifies the message at Sequence; 0 if the node never received it
+	Covered  int64  // see StartsEmpty
 }
 
-// Fingerprint tells messages apart: author, number and checksum.
+// Fingerprint hashes a message's header, which includes its author, number and checksum.
 func Fingerprint(payload []byte) uint64 {
 	h := fnv.New64a()
-	_, _ = h.Write(payload[:min(len(payload), messageHeaderSize)]) // never fails
+	_, _ = h.Write(payload[:min(len(payload), messageHeaderSize)])
 	return h.Sum64()
 }
 
-// Start is how a node goes on with a shard.
+// Start says how a node must resume reading a shard.
 type Start int8
 
-// The ways to go on.
 const (
-	// StartFollow: from the message behind the record.
+	// StartFollow continues with the message after the shard record.
 	StartFollow Start = iota + 1
-	// StartCopy: what comes next can't be had, or can't be trusted to come next.
+	// StartCopy means that the next message is gone or cannot be verified, so replicas must be
+	// copied from peers.
 	StartCopy
-	// StartRewound: the stream isn't the one that this node followed: it was put back
-	// to an older copy, or made anew. The node empties its logs of the shard, whatever
-	// their states say, and copies from a node that was not so far; if all of them
-	// were, somebody has to decide which history is to be lost.
+	// StartRewound means that the stream was restored from a backup or recreated. The node's logs
+	// may contain operations that the stream no longer has, so it must not continue with them.
 	StartRewound
 )
 
-// String is the way in lower case.
+// String returns the lower-case name.
 func (s Start) String() string {
 	switch s {
 	case StartFollow:
@@ -52,13 +50,13 @@ func (s Start) String() string {
 	}
 }
 
-// AfterHole is the record of a node that goes on behind sequence without having the
-// message: there is nothing to compare, and nothing of it that the stream has to keep.
+// AfterGap returns the record of a node that resumes after sequence without having received that
+// message.
 func AfterHole(sequence uint64) ShardRecord {
 	return ShardRecord{Sequence: sequence, Covered: math.MaxInt64}
 }
 
-// Needs is the lowest sequence that the node asks the stream for when it starts.
+// Needs returns the first sequence that the node reads after a restart.
 func (r ShardRecord) Needs() uint64 {
 	if r.Print == 0 {
 		return r.Sequence + 1
@@ -66,9 +64,9 @@ func (r ShardRecord) Needs() uint64 {
 	return r.Sequence
 }
 
-// Compare says how to go on with a stream whose sequences are first to last, and which
-// has the payload at r.Sequence (nil if it doesn't). A running node asks the same of
-// what it applied last, whenever it connects to a stream again.
+// Compare decides how to resume a stream that holds the sequences first to last. payload is the
+// stream's message at r.Sequence, or nil if it has none. Nodes check this at startup and after
+// every reconnect.
 func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 	switch {
 	case last < r.Sequence:
@@ -84,45 +82,42 @@ func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 	}
 }
 
-// Newborn reports whether a replica of a partition that this node has no checkpoint of
-// begins with NewState: only if the partition has had no operation up to where the
-// node is in the shard. Otherwise it must copy, for with NewState it would accept
-// operations that every other replica refuses, and a leader would acknowledge them.
+// StartsEmpty reports whether a replica without a checkpoint may start from NewState. That is safe
+// only if the node has missed no operation of the partition. Otherwise the replica would accept
+// operations that all others refuse, so it must be copied.
 //
-// passed: the node has passed an operation of the partition without having a replica
-// of it. That is durable like a checkpoint, before the shard record is behind it.
-// covered, of the shard record: of all topics created at that metadata offset or above
-// the node has passed every operation from the first on. Zero for a node that follows
-// from sequence 1; after a hole, the metadata log's end as of after the hole.
+// covered is the metadata offset from which on the node has seen every operation of newly created
+// topics. It is zero if the node has read the shard from the start, and at most the metadata log
+// end after a gap. skipped is true if the node saw an operation of the partition while it had no
+// replica.
 func Newborn(key messages.PartitionKey, covered int64, skipped bool) bool {
 	return key.CreatedAt >= covered && !skipped
 }
 
-// RemovesBytes reports whether op takes bytes away from the log's end. Before it does,
-// the state behind it, with the operation as pending, has to be durable, and what
-// stays flushed: a log that is cut back to an older checkpoint after a crash would
-// keep bytes of before the cut as if they were those that came after it.
+// RemovesBytes reports whether op truncates the log. Such an operation needs a flush and a durable
+// pending checkpoint first. Otherwise recovery from an older checkpoint could confuse records from
+// before and after the truncation.
 func RemovesBytes(op Operation) bool {
 	return op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
 
-// Newer reports whether a checkpoint of state s may replace one of state old: a round
-// that began before a cut must not write over what the cut wrote.
+// Newer reports whether a checkpoint of s may replace one of old. A checkpoint round that started
+// before a truncation must not overwrite the truncation's checkpoint.
 func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 
-// Extends reports whether a log that ends at end and is right at mine.Sequence, or the
-// beginning of a log that is, can be made that of theirs by appending alone: theirs is
-// not older, and no cut has happened in between. If not, a copy begins anew at
-// theirs.LogStart, and the log is then right at theirs.CutAt, whatever mine.Sequence was:
-// with a higher one, pieces of an older source would pass for what a newer one has.
+// Extends reports whether the local log, which ends at end, is a prefix of the peer's and can
+// catch up by appending. The peer must not be older and must not have truncated since
+// local.Sequence.
+//
+// Otherwise the copy restarts at peer.LogStart, and local.Sequence must be reset to
+// peer.TruncatedAt. A higher value could make chunks from a stale peer look current.
 func Extends(local State, end int64, peer State) bool {
 	return local.Sequence > 0 && peer.CutAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= end && end <= peer.LogEnd
 }
 
-// Install is the state that a replica goes on with after a copy: theirs, in which
-// every operation up to position is. The replica kept every operation above keptFrom
-// and applies those above the result's Sequence. ok is false if there are operations
-// in neither: then the source has to be asked later.
+// Install returns the state to continue with after a copy. The peer's state includes all
+// operations up to position, and the replica has buffered all those after keptFrom. ok is false if
+// that leaves a gap, in which case the copy must continue.
 func Install(peer State, position, keptFrom int64) (s State, ok bool) {
 	if position < keptFrom {
 		return peer, false

@@ -29,11 +29,11 @@ func TestCompare(t *testing.T) {
 		{"another message", record, 1, 50, message(2), StartRewound},
 		{"purged", record, 41, 50, nil, StartCopy},
 		{"not found", record, 1, 50, nil, StartCopy},
-		{"behind a hole", ShardRecord{Sequence: 40}, 41, 50, nil, StartFollow},
-		{"behind a hole, in another one", ShardRecord{Sequence: 40}, 42, 50, nil, StartCopy},
-		{"behind a hole, put back", ShardRecord{Sequence: 40}, 1, 39, nil, StartRewound},
+		{"after a gap", ShardRecord{Sequence: 40}, 41, 50, nil, StartFollow},
+		{"second gap", ShardRecord{Sequence: 40}, 42, 50, nil, StartCopy},
+		{"rewound after a gap", ShardRecord{Sequence: 40}, 1, 39, nil, StartRewound},
 		{"stream ends below", record, 1, 39, nil, StartRewound},
-		{"stream made anew", record, 1, 0, nil, StartRewound},
+		{"recreated stream", record, 1, 0, nil, StartRewound},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			require.Equal(t, tc.want, tc.record.Compare(tc.first, tc.last, tc.payload), tc.want)
@@ -63,12 +63,12 @@ func TestExtends(t *testing.T) {
 		want     bool
 	}{
 		{"a beginning", 60, 150, true},
-		{"all of it", 40, 200, true},
-		{"from before the cut", 39, 150, false},
-		{"ends below their start", 60, 99, false},
-		{"longer than theirs", 60, 201, false},
+		{"identical log", 40, 200, true},
+		{"older than the peer's truncation", 39, 150, false},
+		{"ends below the peer's start", 60, 99, false},
+		{"longer than the peer's log", 60, 201, false},
 		{"nothing known", 0, 150, false},
-		{"theirs is older", 91, 150, false},
+		{"peer is older", 91, 150, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			require.Equal(t, tc.want, Extends(State{Sequence: tc.sequence}, tc.end, peer))

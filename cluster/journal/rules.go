@@ -9,8 +9,8 @@ import (
 // OpKind is the kind of an operation in the journal.
 type OpKind int8
 
-// The operations. Claim, Truncate, RestartAt, Mode and Baseline start a new
-// generation; Append and RaiseLogStart don't.
+// Claim, Truncate, RestartAt, Mode and Baseline start a new generation. A Baseline introduces an
+// existing log when a single-node cluster grows.
 const (
 	OpClaim OpKind = iota + 1
 	OpAppend
@@ -19,11 +19,11 @@ const (
 	OpRaiseLogStart
 	OpMode
 	OpBaseline
-	// opMark is no change of a partition, and refused as one: see Mark.
+	// opMark carries a Mark. Decide refuses it, because it does not belong to a partition.
 	opMark OpKind = 64
 )
 
-// String is the operation's name as design and logs have it.
+// String returns the name used in logs and fault points.
 func (k OpKind) String() string {
 	switch k {
 	case OpClaim:
@@ -47,17 +47,16 @@ func (k OpKind) String() string {
 	}
 }
 
-// Operation is one proposed change of a partition. Which fields count depends
-// on Kind.
+// Operation is a proposed change to a partition. Each field's comment lists the kinds that use it.
 type Operation struct {
 	Kind OpKind
-	// Generation the author believes in; all kinds but Claim.
+	// Generation is the generation that the author saw. Claim ignores it.
 	Generation int64
 
 	Class   messages.Class // Append
-	Base    int64          // Append, Truncate, RestartAt: the log end the author saw
-	End     int64          // Append: log end after it. Baseline: log end
-	Batches []byte         // Append; never looked at by the rules
+	Base    int64          // Append, Truncate, RestartAt: the log end that the author saw
+	End     int64          // Append, Baseline: the resulting log end
+	Batches []byte         // Append; opaque to this package
 
 	Offset int64         // Truncate, RestartAt, RaiseLogStart. Baseline: log start
 	Mode   messages.Mode // Mode, Baseline
@@ -70,43 +69,43 @@ type Operation struct {
 	Reason string
 }
 
-// State is what the journal's rules know of one partition. It is a pure
-// function of the operations in their order, so every replica has the same.
+// State is the replicated state of a partition. It depends only on the sequence of operations, so
+// all replicas agree on it.
 type State struct {
-	Sequence   int64 // of the last operation seen, valid or not; 0 = none
+	Sequence   int64 // position of the last operation, accepted or not; 0 if there was none
 	Generation int64 // sequence of the last valid Claim, Truncate, RestartAt, Mode or Baseline
 	Mode       messages.Mode
-	Epoch      int32           // claimed leader epoch, NoEpoch = never claimed
-	Node       messages.NodeID // who claimed it
+	Epoch      int32           // claimed leader epoch, or NoEpoch before the first claim
+	Node       messages.NodeID // the node that claimed Epoch
 	LogStart   int64
 	LogEnd     int64
-	// ModeOffset is the log end at which the mode last changed, never above LogEnd:
-	// of a sealed partition the offset below which LME is computed (OP-43).
+	// ModeOffset is the log end at the last mode change, capped at LogEnd. For a sealed partition,
+	// the last mirror epoch is computed from the records below it.
 	ModeOffset int64
-	// CutAt is the sequence of the last valid Truncate, RestartAt or Baseline: a copy
-	// of the log that is as new as that is a prefix of this one.
+	// TruncatedAt is the position of the last accepted Truncate, RestartAt or Baseline. Any copy
+	// of the log taken since then is a prefix of the current log.
 	CutAt int64
 }
 
-// NewState is the state of a partition without history.
+// NewState returns the state of a newly created partition.
 func NewState() State {
 	return State{Mode: messages.ModeWritable, Epoch: messages.NoEpoch, Node: messages.NoNode}
 }
 
-// Refusal says why an operation isn't valid at its place in the journal.
+// Refusal is the result of validating an operation.
 type Refusal int8
 
-// The refusals; Accepted is none.
+// Every value except Accepted is a reason for refusing an operation.
 const (
 	Accepted          Refusal = iota + 1
-	RefusedGeneration         // proposed under a generation that ended
-	RefusedEpoch              // Claim: a lower epoch, or an equal one of another node
-	RefusedBase               // Append, Truncate, RestartAt: base isn't the log end
-	RefusedMode               // Append: the mode doesn't take the class
-	RefusedMalformed          // impossible numbers; an author's bug
+	RefusedGeneration         // the operation's generation is not the current one
+	RefusedEpoch              // a Claim has a lower epoch, or the same epoch from another node
+	RefusedBase               // the base offset is not the log end
+	RefusedMode               // the partition's mode does not accept this class of batches
+	RefusedMalformed          // the fields are invalid, which indicates a bug in the author
 )
 
-// String is the refusal in words.
+// String describes the result for error messages.
 func (r Refusal) String() string {
 	switch r {
 	case Accepted:
@@ -118,7 +117,7 @@ func (r Refusal) String() string {
 	case RefusedBase:
 		return "base offset is not the log end"
 	case RefusedMode:
-		return "mode does not take this class"
+		return "mode does not accept this class"
 	case RefusedMalformed:
 		return "malformed operation"
 	default:
@@ -126,7 +125,7 @@ func (r Refusal) String() string {
 	}
 }
 
-// RefusalError is the error that an author gets for a refused operation.
+// RefusalError returns the error for the author of a refused operation, or nil for Accepted.
 func RefusalError(r Refusal, s State, op Operation) error {
 	switch r {
 	case Accepted:
@@ -134,12 +133,12 @@ func RefusalError(r Refusal, s State, op Operation) error {
 	case RefusedGeneration:
 		return fmt.Errorf("%s refused: %s %d, now %d: %w", op.Kind, r, op.Generation, s.Generation, messages.ErrNotLeader)
 	case RefusedEpoch:
-		return fmt.Errorf("%s refused: epoch %d of node %d, claimed is %d of node %d: %w",
+		return fmt.Errorf("%s refused: epoch %d of node %d conflicts with epoch %d of node %d: %w",
 			op.Kind, op.Epoch, op.Node, s.Epoch, s.Node, messages.ErrFencedLeaderEpoch)
 	case RefusedBase:
 		return fmt.Errorf("%s refused: %w: base %d, log end %d", op.Kind, ErrNotLogEnd, op.Base, s.LogEnd)
 	case RefusedMode:
-		return fmt.Errorf("%s refused: partition is %s, which takes no %s batches: %w", op.Kind, s.Mode, op.Class, messages.ErrReadOnlyTopic)
+		return fmt.Errorf("%s refused: partition is %s and does not accept %s batches: %w", op.Kind, s.Mode, op.Class, messages.ErrReadOnlyTopic)
 	case RefusedMalformed:
 		return fmt.Errorf("%s refused: %s (base %d, end %d, offset %d): %w", op.Kind, r, op.Base, op.End, op.Offset, messages.ErrInvalidRequest)
 	default:
@@ -147,17 +146,16 @@ func RefusalError(r Refusal, s State, op Operation) error {
 	}
 }
 
-// Decide says whether op is valid at sequence seq, right after s, and what the
-// partition is then. Whoever applies the same operations in the same order gets
-// the same answers; nothing but s, seq and op enters the decision.
+// Decide validates op at position seq against s and returns the next state. It is deterministic.
+// An operation is accepted if all of these hold:
 //
-//	valid = generation is current               (Claim: epoch higher, or equal and same node)
-//	    and base offset is the log end          (Append, Truncate, RestartAt)
-//	    and the mode takes the class            (Append)
+//	its generation is current (Claim: its epoch is higher, or equal from the same node)
+//	its base offset is the log end (Append, Truncate, RestartAt)
+//	the mode accepts its class (Append)
 //
-// A refused operation changes nothing but the sequence. A cut has a base because its
-// author may have given it up and gone on: what is appended in the same generation, and
-// acknowledged, isn't what the cut was about if that lands after all.
+// A refused operation only advances the sequence. Truncations carry a base offset because an
+// abandoned one can arrive late, and it must not remove records that were acknowledged in the
+// meantime.
 func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	s.Sequence = seq
 	if malformed(op) {
@@ -179,12 +177,12 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	return applied(s, seq, op), Accepted
 }
 
-// hasBase: the operation is about a log of a certain length.
+// hasBase reports whether the operation is valid only at a specific log end.
 func (op *Operation) hasBase() bool {
 	return op.Kind == OpAppend || op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
 
-// applied is the state after the valid operation op.
+// applied returns the state after an accepted operation.
 func applied(s State, seq int64, op Operation) State {
 	switch op.Kind {
 	case OpAppend:
@@ -207,21 +205,21 @@ func applied(s State, seq int64, op Operation) State {
 		s.CutAt = seq
 	case OpMode:
 		if op.Mode != s.Mode {
-			// A repeated seal keeps its offset: internal batches may have come since,
-			// and LME is the epoch of the last batch below the first seal.
+			// A repeated seal keeps its offset. Markers may have been appended since, and the last
+			// mirror epoch must come from the records below the first seal.
 			s.Mode, s.ModeOffset = op.Mode, s.LogEnd
 		}
 	case OpBaseline:
 		s.Mode, s.Epoch, s.Node = op.Mode, op.Epoch, op.Node
 		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.End, op.End
 		s.CutAt = seq
-	case opMark: // malformed
+	case opMark: // already refused as malformed
 	}
 	s.Generation = seq
 	return s
 }
 
-// malformed reports an operation whose own numbers can't be.
+// malformed reports whether op is invalid in every state.
 func malformed(op Operation) bool {
 	switch op.Kind {
 	case OpClaim:
@@ -243,7 +241,7 @@ func malformed(op Operation) bool {
 	}
 }
 
-// KnownMode reports whether m is one of the modes.
+// KnownMode reports whether m is a defined mode.
 func KnownMode(m messages.Mode) bool {
 	return m >= messages.ModeWritable && m <= messages.ModeMirroring
 }

@@ -8,18 +8,15 @@ import (
 	"kagami/messages"
 )
 
-// The model: three nodes propose to one journal, each first in first out, over a
-// network that delays and repeats (what wasn't answered is sent again, in
-// order). An author builds on its own unanswered appends as long as their
-// generation lasts. Each record carries the history that its author had seen, as
-// a fingerprint. An append is *stale* if the log in front of it, when it lands,
-// isn't the log that its author built on: then two histories became one.
+// model simulates three nodes that propose pipelined operations over a network with delays and
+// duplicates. Each append carries a fingerprint of the log that its author saw. An append is stale
+// if it is accepted on top of a different log, which would merge two histories.
 type model struct {
 	rnd     *rand.Rand
 	decide  func(State, int64, Operation) (State, Refusal)
 	state   State
 	seq     int64
-	log     []modelRecord // one offset each
+	log     []modelRecord // one record per offset
 	authors []modelAuthor
 	epoch   int32
 	stale   int
@@ -28,12 +25,12 @@ type model struct {
 
 type modelRecord struct{ print uint64 }
 
-// modelAuthor is what one node believes, as of some earlier sequence.
+// modelAuthor is one node's possibly outdated view of the partition.
 type modelAuthor struct {
 	node  messages.NodeID
 	state State
 	log   []modelRecord
-	sent  []modelOp // on the way to the journal
+	sent  []modelOp // operations in flight
 }
 
 type modelOp struct {
@@ -61,7 +58,7 @@ func newModel(seed uint64, d func(State, int64, Operation) (State, Refusal)) *mo
 func (m *model) step() {
 	a := &m.authors[m.rnd.IntN(len(m.authors))]
 	switch p := m.rnd.IntN(100); {
-	case p < 20: // catches up with the journal; what it sent under an older generation is doomed
+	case p < 20: // the author catches up with the journal
 		if a.state.Generation != m.state.Generation {
 			a.state, a.log = m.state, append([]modelRecord(nil), m.log...)
 		}
@@ -69,7 +66,7 @@ func (m *model) step() {
 		m.propose(a)
 	case len(a.sent) > 0:
 		m.deliver(a.sent[0])
-		if m.rnd.IntN(8) > 0 { // else its answer is lost, and it is sent again
+		if m.rnd.IntN(8) > 0 { // otherwise the acknowledgement is lost and the operation is resent
 			a.sent = a.sent[1:]
 		}
 	}
@@ -88,7 +85,7 @@ func (m *model) propose(a *modelAuthor) {
 		op.op = Operation{Kind: OpTruncate, Generation: a.state.Generation, Base: end, Offset: m.rnd.Int64N(end + 1)}
 	case p < 6:
 		op.op = Operation{Kind: OpMode, Generation: a.state.Generation, Mode: messages.Mode(1 + m.rnd.IntN(3))}
-	default: // pipelined: the author counts on its own appends
+	default: // the author assumes that its appends in flight will succeed
 		if a.state.Node != a.node {
 			return
 		}
@@ -130,8 +127,8 @@ func (m *model) check() error {
 	return nil
 }
 
-// TestRulesModel: with the rules no stale append ever lands. The same model
-// without the generation check has to find some, or it proves nothing.
+// Decide never accepts a stale append. As a control, the model must find stale appends when the
+// generation check is disabled.
 func TestRulesModel(t *testing.T) {
 	const seeds, steps = 2000, 400
 	landed := 0

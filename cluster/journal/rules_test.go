@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// TestRules: one row per decision, from a partition that is claimed (epoch 5,
-// node 1, generation 10), holds offsets 100 to 199 and is at sequence 20.
+// Most cases start from a partition at sequence 20 and generation 10 that node 1 leads at epoch 5,
+// with offsets 100 to 199.
 func TestRules(t *testing.T) {
 	base := State{
 		Sequence: 20, Generation: 10, Mode: messages.ModeWritable, Epoch: 5, Node: 1,
@@ -26,7 +26,7 @@ func TestRules(t *testing.T) {
 		state  State
 		op     Operation
 		want   Refusal
-		change func(*State) // to the state besides the sequence
+		change func(*State) // expected state change, apart from the sequence
 	}{
 		{"claim, first ever", empty, Operation{Kind: OpClaim, Epoch: 0, Node: 1}, Accepted,
 			func(s *State) { s.Generation, s.Epoch, s.Node = 21, 0, 1 }},
@@ -57,7 +57,7 @@ func TestRules(t *testing.T) {
 		{"append below the log end", base, appendOp(messages.ClassClient, 10, 199, 203), RefusedBase, nil},
 		{"append above the log end", base, appendOp(messages.ClassClient, 10, 201, 203), RefusedBase, nil},
 		{"append of an older generation", base, appendOp(messages.ClassClient, 9, 200, 203), RefusedGeneration, nil},
-		{"append of a generation to come", base, appendOp(messages.ClassClient, 11, 200, 203), RefusedGeneration, nil},
+		{"append of a future generation", base, appendOp(messages.ClassClient, 11, 200, 203), RefusedGeneration, nil},
 		{"append of nothing", base, appendOp(messages.ClassClient, 10, 200, 200), RefusedMalformed, nil},
 		{"append of no class", base, appendOp(0, 10, 200, 203), RefusedMalformed, nil},
 
@@ -97,7 +97,7 @@ func TestRules(t *testing.T) {
 		{"mode, stale", base, Operation{Kind: OpMode, Generation: 7, Mode: messages.ModeSealed}, RefusedGeneration, nil},
 		{"no such mode", base, Operation{Kind: OpMode, Generation: 10, Mode: 4}, RefusedMalformed, nil},
 
-		{"baseline of a newborn", empty, Operation{Kind: OpBaseline, Epoch: 3, Node: 2, Mode: messages.ModeMirroring, Offset: 7, End: 9}, Accepted,
+		{"baseline of an empty partition", empty, Operation{Kind: OpBaseline, Epoch: 3, Node: 2, Mode: messages.ModeMirroring, Offset: 7, End: 9}, Accepted,
 			func(s *State) {
 				*s = State{Sequence: 21, Generation: 21, Mode: messages.ModeMirroring, Epoch: 3, Node: 2, LogStart: 7, LogEnd: 9, ModeOffset: 9, CutAt: 21}
 			}},

@@ -9,23 +9,23 @@ import (
 )
 
 var (
-	// ErrJournalFull: the stream has its maximum of bytes or too much to take in at
-	// the moment. Trim it or wait; nothing was stored.
+	// ErrJournalFull means that the stream rejected a message because it is at its size limit or
+	// overloaded.
 	ErrJournalFull = errors.New("journal is full")
-	// ErrJournalRewound: the journal ends below what was read of it before: its
-	// folders were put back to an older copy. Who has read it must copy.
-	ErrJournalRewound = errors.New("journal went back")
+	// ErrJournalRewound means that a stream has lost messages that this node already applied,
+	// typically because it was restored from a backup.
+	ErrJournalRewound = errors.New("journal was rewound")
 )
 
-// GapError says that messages which a follower hasn't seen are gone: they were
-// purged. It has to copy from somebody who has applied them.
+// GapError means that messages were purged before a reader received them. The reader must copy
+// their effects from another node.
 type GapError struct {
 	Journal string
-	Next    uint64 // the first that is missing
-	First   uint64 // the first that the journal still has, or will have
+	Next    uint64 // first missing sequence
+	First   uint64 // first sequence after the gap
 }
 
-// Error names both sequences.
+// Error implements the error interface.
 func (e *GapError) Error() string {
 	return fmt.Sprintf("journal %s: messages from %d to %d are gone", e.Journal, e.Next, e.First-1)
 }
@@ -35,24 +35,25 @@ type StreamState struct {
 	First, Last  uint64
 	Bytes        uint64
 	Leader       messages.NodeID
-	Replicas     int               // as many as there shall be
-	Current      []messages.NodeID // those that have everything, the leader too
+	Replicas     int               // configured replication factor
+	Current      []messages.NodeID // nodes whose stream replica is caught up, including the leader
 	Moving       bool              // replicas are being added or removed
 	MessageCount uint64
 }
 
-// stream is the ordered stream of one shard; *Stream is one.
+// OrderedStream is the durable, totally ordered message log behind one shard. Package stream
+// implements it on JetStream. Implementations must be safe for concurrent use.
 type OrderedStream interface {
-	// Publish sends in order and calls done, from another goroutine, with the
-	// sequence or an error after which the message may be there or not.
+	// Publish sends messages in call order and deduplicates them by id, unless it is empty. It
+	// calls done from another goroutine. After an error, the message may still have been stored.
 	Publish(id string, payload []byte, done func(sequence uint64, err error))
-	// Follow calls f with every message from a sequence on, in order, until ctx or f
-	// ends it. *HoleError: messages are gone.
+	// Follow calls f for every message starting at from, in order, until ctx is cancelled or f
+	// fails. It returns a *GapError if messages were purged.
 	Follow(ctx context.Context, from uint64, f func(sequence uint64, payload []byte) error) error
-	// Bounds are the first and the last sequence; last is first-1 if there is none.
+	// Bounds returns the first and last sequence. For an empty stream, last is first-1.
 	Bounds(ctx context.Context) (first, last uint64, err error)
-	// Purge removes everything up to a sequence, which included.
+	// Purge removes all messages up to and including upTo.
 	Purge(ctx context.Context, upTo uint64) error
-	// State is the stream's numbers.
+	// State returns the stream's size and replication status.
 	State(ctx context.Context) (StreamState, error)
 }

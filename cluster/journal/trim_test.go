@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// A node that has never come (a wrong peer in the configuration, one that was taken
-// out) doesn't keep a dead one from being given up.
+// A node that never reported, such as a misconfigured peer, does not prevent abandoning a dead
+// node.
 func TestTrimGivesUpBesideTheUnknown(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 90, Live: true}, {Node: 2, Needs: 20}, {Node: 3, Needs: 50}, {Node: 9}}
 	keep, abandoned := Trim(10, 200, 100, nodes)
@@ -25,16 +25,15 @@ func TestTrimGivesUpBesideTheUnknown(t *testing.T) {
 	}
 }
 
-// TestTrimBesideAnUnknownHole: a live node whose report is below the stream's first
-// message has replicas that miss something, and doesn't say so yet. Nobody may be given
-// up because of them.
+// No node is abandoned while a live node has an unnoticed gap, because its replicas only appear to
+// be in sync.
 func TestTrimBesideAnUnknownHole(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 40}, {Node: 2, Needs: 90, Live: true}, {Node: 3, Needs: 20, Live: true}}
 	keep, abandoned := Trim(30, 100, 10, nodes)
 	if keep != 40 || len(abandoned) > 0 {
 		t.Fatal(keep, abandoned)
 	}
-	nodes[2].Needs = 80 // it has met its hole, and its replicas are known to be behind or copied
+	nodes[2].Needs = 80 // node 3 has now noticed its gap
 	keep, abandoned = Trim(30, 100, 10, nodes)
 	if keep != 80 || len(abandoned) != 1 {
 		t.Fatal(keep, abandoned)
@@ -54,19 +53,19 @@ func TestTrim(t *testing.T) {
 		keep    uint64
 		givenUp []messages.NodeID
 	}{
-		{"the message at the least record stays", 1, 10, []Progress{live(1, 50), live(2, 40), live(3, 60)}, 40, nil},
-		{"who hasn't reported holds all", 1, 10, []Progress{live(1, 50), live(2, 0)}, 1, nil},
-		{"who hasn't reported holds what is left", 30, 10, []Progress{live(1, 50), live(2, 0)}, 30, nil},
+		{"keeps the message at the lowest record", 1, 10, []Progress{live(1, 50), live(2, 40), live(3, 60)}, 40, nil},
+		{"unreported node blocks trimming", 1, 10, []Progress{live(1, 50), live(2, 0)}, 1, nil},
+		{"unreported node blocks further trimming", 30, 10, []Progress{live(1, 50), live(2, 0)}, 30, nil},
 		{"never backwards", 30, 10, []Progress{live(1, 30), live(2, 40)}, 30, nil},
-		{"a hole holds all with the only replica", 30, 10, []Progress{live(1, 50), {Node: 2, Needs: 20, Live: true, Sole: true}}, 30, nil},
-		{"a hole holds nothing", 30, 10, []Progress{live(1, 20), live(2, 40)}, 40, nil},
-		{"the dead hold up to the limit", 1, 100, []Progress{live(1, 50), dead(2, 20)}, 20, nil},
-		{"beyond the limit they are given up", 1, 101, []Progress{live(1, 50), dead(2, 20)}, 50, []messages.NodeID{2}},
-		{"not with the only replica", 1, 101, []Progress{live(1, 50), {Node: 2, Needs: 20, Sole: true}}, 20, nil},
-		{"one at a time", 1, 101, []Progress{live(1, 50), dead(2, 20), dead(3, 10)}, 20, []messages.NodeID{3}},
-		{"the dead in front are in nobody's way", 1, 101, []Progress{live(1, 50), dead(2, 60)}, 50, nil},
-		{"the living are never given up", 1, 1000, []Progress{live(1, 50), live(2, 20)}, 20, nil},
-		{"nothing is purged for nobody", 1, 1000, []Progress{dead(1, 50)}, 1, nil},
+		{"sole replica with a gap blocks trimming", 30, 10, []Progress{live(1, 50), {Node: 2, Needs: 20, Live: true, Sole: true}}, 30, nil},
+		{"node with a gap is ignored", 30, 10, []Progress{live(1, 20), live(2, 40)}, 40, nil},
+		{"waits for a dead node up to the limit", 1, 100, []Progress{live(1, 50), dead(2, 20)}, 20, nil},
+		{"abandons a dead node above the limit", 1, 101, []Progress{live(1, 50), dead(2, 20)}, 50, []messages.NodeID{2}},
+		{"never abandons a sole replica", 1, 101, []Progress{live(1, 50), {Node: 2, Needs: 20, Sole: true}}, 20, nil},
+		{"abandons one node at a time", 1, 101, []Progress{live(1, 50), dead(2, 20), dead(3, 10)}, 20, []messages.NodeID{3}},
+		{"keeps a dead node that is ahead", 1, 101, []Progress{live(1, 50), dead(2, 60)}, 50, nil},
+		{"never abandons a live node", 1, 1000, []Progress{live(1, 50), live(2, 20)}, 20, nil},
+		{"never abandons the last node", 1, 1000, []Progress{dead(1, 50)}, 1, nil},
 		{"no nodes", 7, 1000, nil, 7, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// TestWindow: proposers of one node share what is in flight, and one whose stream
-// doesn't answer leaves the others a message at a time.
+// Proposers share the window, but a stalled one cannot keep the others from sending one message at
+// a time.
 func TestWindow(t *testing.T) {
 	const size = 1000
 	w := NewWindow(3 * size)
@@ -35,7 +35,7 @@ func TestWindow(t *testing.T) {
 	require.False(t, w.Fits(stuck.Starved()))
 	for range 3 {
 		number, ok := next(other)
-		require.True(t, ok, "nothing of it is in flight")
+		require.True(t, ok, "a proposer with nothing in flight may always send")
 		_, ok = next(other)
 		require.False(t, ok)
 		require.Positive(t, other.Starved())

@@ -20,76 +20,72 @@ import (
 	"kagami/messages"
 )
 
-// MetadataJournal is the name of the journal of the metadata log, whose stream
-// is the proof that the cluster is formed.
+// MetadataJournal names the metadata log's stream. A cluster exists once this stream does.
 const MetadataJournal = "meta"
 
 const (
-	statusSubject = "kagami.form" // not below a cluster's id, which nobody knows yet
-	// Metadata of the stream.
+	statusSubject = "kagami.form" // has no cluster ID prefix, because the ID is not known yet
+	// Keys of the metadata stored with the stream.
 	metaClusterID = "kagami.cluster.id"
 	metaCreator   = "kagami.cluster.founder"
 	metaOrigin    = "kagami.cluster.founded"
 )
 
-// FoundedOn is what a cluster's founder had.
+// Origin describes what a cluster was bootstrapped from.
 type FoundedOn string
 
 const (
-	// FoundedOnData is that the founder was a cluster of one; the metadata begins with what it has.
+	// OriginSingleNode means that a single-node cluster grew. That node supplies the initial
+	// metadata.
 	FoundedOnData FoundedOn = "data"
-	// FoundedOnNothing is that all nodes were empty: any of them can begin the metadata.
+	// OriginEmpty means that all nodes were empty, so any of them can write the initial metadata.
 	FoundedOnNothing FoundedOn = "nothing"
 )
 
-// FormationOptions of Form. Streams and Logger are required.
+// BootstrapOptions configures Bootstrap. Streams and Logger are required.
 type FormationOptions struct {
 	Streams *stream.Streams
-	// Stored is the cluster id in the data folder, "" if the folder is empty.
+	// Stored is the cluster ID in the data directory, or "" if the directory is empty.
 	Stored string
-	// Configured is the cluster id that the configuration demands, "" for any.
+	// Configured is the cluster ID in the configuration, or "" to accept any.
 	Configured string
-	// Replicas of the metadata log's stream. Default: 3, or as many as there are
-	// nodes if those are fewer.
+	// Replicas is the replication factor of the metadata stream. Default 3, capped at the number
+	// of nodes.
 	Replicas int
-	// Interval between two looks. Default 200 ms.
+	// Interval is the time between attempts. Default 200 ms.
 	Interval time.Duration
-	// OnWait is told why it waits and for whom, when that changes. It must not
-	// block.
+	// OnWait is called whenever the reason for waiting changes. It must not block.
 	OnWait func(reason string)
 	Clock  clock.Clock // default clock.Wall
 	Logger *zap.Logger
 }
 
-// Formation is the cluster that a node belongs to.
+// BootstrapResult describes the cluster that the node has joined or created.
 type Formation struct {
 	ClusterID string
 	Founder   messages.NodeID
-	Founded   bool      // by this call
-	On        FoundedOn // "" of one that an older program founded
+	Founded   bool      // true if this call created the cluster
+	On        FoundedOn // empty for clusters created by older versions
 }
 
-// Form finds the cluster of this node or founds it. The caller stores the id in
-// its data folder before it stores anything else there. It waits until ctx ends
-// for nodes that it needs; OnWait and the error say which. Errors that waiting
-// doesn't help wrap ErrForeignCluster (both ids are named) or ErrNodeIDTaken.
+// Bootstrap joins the peers' cluster or creates it. It waits for the nodes that it needs until ctx
+// is cancelled. Permanent errors wrap ErrForeignCluster or cluster.ErrNodeIDTaken.
 //
-// It runs in the caller's goroutine and one of its own that tells the others
-// what this node's folder holds; that one ends before Form returns.
+// The caller must store the cluster ID in its data directory before it writes anything else there.
 func Form(ctx context.Context, o FormationOptions) (Formation, error) {
 	f := newBootstrapper(o)
 	id, err := ChooseClusterID(o.Stored, o.Configured)
 	if err != nil {
-		return Formation{}, fmt.Errorf("form cluster: %w: %w", ErrForeignCluster, err)
+		return Formation{}, fmt.Errorf("bootstrap cluster: %w: %w", ErrForeignCluster, err)
 	}
 	f.newID = id
 	sub, err := o.Streams.Conn().Subscribe(statusSubject, f.receiveStatus)
 	if err != nil {
-		return Formation{}, fmt.Errorf("form cluster: hear other nodes: %w", err)
+		return Formation{}, fmt.Errorf("bootstrap cluster: subscribe to node statuses: %w", err)
 	}
 	stopProbes, err := serveProbes(o.Streams, f.log, f.status, func(messages.NodeID) bool { return false })
 	if err != nil {
-		return Formation{}, fmt.Errorf("form cluster: %w", err)
+		return Formation{}, fmt.Errorf("bootstrap cluster: %w", err)
 	}
 	defer stopProbes()
 	broadcasting, stop := context.WithCancel(ctx)
@@ -102,24 +98,24 @@ func Form(ctx context.Context, o FormationOptions) (Formation, error) {
 		err = unsubscribe
 	}
 	if err != nil {
-		return Formation{}, fmt.Errorf("form cluster: %w", err)
+		return Formation{}, fmt.Errorf("bootstrap cluster: %w", err)
 	}
 	return out, nil
 }
 
-// bootstrapper is one Form.
+// bootstrapper holds the state of one Bootstrap call.
 type bootstrapper struct {
 	opts       FormationOptions
 	log        *zap.Logger
 	streams    *stream.Streams
 	status     nodeStatus
 	peers      []messages.NodeID
-	newID      string // to found with
-	waitReason string // what OnWait was told
+	newID      string // cluster ID to use if this node creates the cluster
+	waitReason string // last reason passed to OnWait
 
 	mu         sync.Mutex
 	statuses   map[messages.NodeID]nodeStatus
-	duplicates int // statuses of this node's id from another process
+	duplicates int // statuses received from other processes with this node's ID
 }
 
 func newBootstrapper(o FormationOptions) *bootstrapper {
@@ -140,16 +136,17 @@ func newBootstrapper(o FormationOptions) *bootstrapper {
 	}
 }
 
-// broadcastStatus repeats what this node's folder holds: whoever comes later needs it too.
+// broadcastStatus publishes this node's status repeatedly, so that peers that start later receive
+// it too.
 func (f *bootstrapper) broadcastStatus(ctx context.Context) {
 	payload, err := json.Marshal(f.status)
 	if err != nil {
-		f.log.Error("encode status of this node", zap.Error(err))
+		f.log.Error("encoding the bootstrap status failed", zap.Error(err))
 		return
 	}
 	for {
 		if err := f.streams.Conn().Publish(statusSubject, payload); err != nil {
-			f.log.Warn("tell status of this node", zap.Error(err))
+			f.log.Warn("publishing the bootstrap status failed", zap.Error(err))
 		}
 		if f.opts.Clock.Sleep(ctx, f.opts.Interval) != nil {
 			return
@@ -157,11 +154,10 @@ func (f *bootstrapper) broadcastStatus(ctx context.Context) {
 	}
 }
 
-// receiveStatus runs in the subscription's goroutine.
 func (f *bootstrapper) receiveStatus(m *nats.Msg) {
 	var s nodeStatus
 	if err := json.Unmarshal(m.Data, &s); err != nil || s.Version != statusVersion {
-		f.log.Warn("status of a node that can't be read; its program may be newer", zap.Int("version", s.Version), zap.Error(err))
+		f.log.Warn("ignoring an unreadable bootstrap status; the peer may run a newer version", zap.Int("version", s.Version), zap.Error(err))
 		return
 	}
 	f.mu.Lock()
@@ -186,7 +182,7 @@ func (f *bootstrapper) run(ctx context.Context) (Formation, error) {
 		}
 		switch d.action {
 		case actionJoin:
-			f.log.Info("cluster found", zap.String("cluster", d.id), zap.Int32("founder", int32(existing.Founder)))
+			f.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("founder", int32(existing.Founder)))
 			return existing, nil
 		case actionCreate:
 			created, reason, err := f.tryCreate(ctx, cmp.Or(d.id, f.newID))
@@ -194,7 +190,7 @@ func (f *bootstrapper) run(ctx context.Context) (Formation, error) {
 				return Formation{}, err
 			}
 			if created != "" {
-				f.log.Info("cluster founded", zap.String("cluster", created), zap.String("because", d.reason))
+				f.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("because", d.reason))
 				return Formation{ClusterID: created, Founder: f.status.Node, Founded: true, On: f.origin()}, nil
 			}
 			d.reason = reason
@@ -216,10 +212,10 @@ func (f *bootstrapper) wait(reason string) {
 	f.opts.OnWait(reason)
 }
 
-// duplicateStatusesMin statuses of another process prove that it lives.
+// duplicateStatusesMin is the number of statuses that prove a duplicate node ID. A single one
+// could be from a process that has just exited.
 const duplicateStatusesMin = 2
 
-// origin is what this node founds on.
 func (f *bootstrapper) origin() FoundedOn {
 	if f.status.Stored != "" {
 		return FoundedOnData
@@ -227,18 +223,18 @@ func (f *bootstrapper) origin() FoundedOn {
 	return FoundedOnNothing
 }
 
-// view looks at the stream, which says what cluster is there, and at what was heard.
+// view combines the metadata stream's state with the statuses received so far.
 func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing Formation, err error) {
 	stored, err := f.streams.TryMetadata(ctx, MetadataJournal)
 	switch {
 	case err == nil:
 		v.streamKnown, v.streamID = true, stored[metaClusterID]
 		if v.streamID == "" {
-			return v, existing, fmt.Errorf("%w: stream %s was made by somebody else, it has no cluster id", cluster.ErrBadOption, MetadataJournal)
+			return v, existing, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami", cluster.ErrBadOption, MetadataJournal)
 		}
 		n, err := strconv.ParseInt(stored[metaCreator], 10, 32)
 		if err != nil {
-			return v, existing, fmt.Errorf("read founder of stream %s: %w", MetadataJournal, err)
+			return v, existing, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
 		}
 		existing = Formation{ClusterID: v.streamID, Founder: messages.NodeID(n), On: FoundedOn(stored[metaOrigin])}
 	case errors.Is(err, stream.ErrNoStream):
@@ -255,8 +251,8 @@ func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing Form
 	return v, existing, nil
 }
 
-// tryCreate tries to make the stream. Without an error and an id the next look tells
-// what became of it.
+// tryCreate makes one attempt to create the metadata stream. If it returns neither an ID nor an
+// error, the next view shows the outcome.
 func (f *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
 	stored, err := f.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: f.opts.Replicas, Metadata: map[string]string{
 		metaClusterID: id, metaCreator: strconv.Itoa(int(f.status.Node)), metaOrigin: string(f.origin()),
@@ -265,13 +261,13 @@ func (f *bootstrapper) tryCreate(ctx context.Context, id string) (created, reaso
 	case err == nil:
 		return stored[metaClusterID], "", nil
 	case errors.Is(err, stream.ErrExists):
-		return "", "another node founded the cluster", nil
+		return "", "another node bootstrapped the cluster", nil
 	case errors.Is(err, stream.ErrTooFewServers):
-		return "", fmt.Sprintf("the metadata log needs %d nodes, connected are %s", f.opts.Replicas,
+		return "", fmt.Sprintf("the metadata log needs %d nodes; connected: %s", f.opts.Replicas,
 			nodeList(append([]messages.NodeID{f.status.Node}, f.streams.Server().Connected()...))), nil
 	case stream.Retriable(err):
 		return "", "the journal has no leader yet", nil
 	default:
-		return "", "", fmt.Errorf("found cluster %s: %w", id, err)
+		return "", "", fmt.Errorf("create cluster %s: %w", id, err)
 	}
 }

@@ -10,42 +10,39 @@ import (
 	"kagami/messages"
 )
 
-// A cluster is formed once: by the stream of its metadata log, which carries the
-// cluster's id. Making that stream is one step that JetStream's own quorum orders,
-// so of two founders one wins and the other joins it, and one that is killed has
-// either founded or not. Nodes tell one another what their folders hold only to
-// know when it is right to found:
+// A cluster is bootstrapped by creating the metadata log's stream, which stores the cluster ID.
+// JetStream creates it atomically, so if two nodes race, one wins and the other joins. Nodes
+// exchange their status only to decide who should try:
 //
-//	the stream is there         join, if the own folder is empty or has that id
-//	the folder has an id        found with that id: a node that was alone grows
-//	a peer's folder has an id   wait for that peer to found
-//	all folders are empty,      the lowest node founds with a new id
-//	and all peers said so
+//	the stream exists          join, unless this node has a different cluster ID
+//	this node has data         create it with the stored ID (a single node is growing)
+//	a peer has data            wait for that peer to create it
+//	all nodes report no data   the node with the lowest ID creates it
 //
-// This file decides, formationrun.go asks and acts.
+// This file has the pure decision. bootstrap.go gathers its input and acts on it.
 
-// nodeStatus is what a node that looks for its cluster tells the others.
+// nodeStatus is the message that nodes exchange while they bootstrap or probe.
 type nodeStatus struct {
 	Version    int             `json:"version"`
 	Node       messages.NodeID `json:"node"`
-	Process    string          `json:"process"`        // random
-	Stored     string          `json:"stored"`         // cluster id in the data folder; "" if it is empty
-	Configured string          `json:"configured"`     // cluster id that the configuration demands
-	Removed    bool            `json:"gone,omitempty"` // of an answer: the asker was taken out of the cluster
+	Process    string          `json:"process"`        // random ID of the process
+	Stored     string          `json:"stored"`         // cluster ID in the data directory, if any
+	Configured string          `json:"configured"`     // cluster ID in the configuration, if any
+	Removed    bool            `json:"gone,omitempty"` // in probe responses: the requester was removed from the cluster
 }
 
 const statusVersion = 1
 
-// requiredID is the cluster id that the node insists on, "" if it takes any.
+// requiredID returns the only cluster ID that the node accepts, or "" if it accepts any.
 func (s nodeStatus) requiredID() string { return cmp.Or(s.Stored, s.Configured) }
 
-// bootstrapView is what a node knows at one moment.
+// bootstrapView is the input of decideBootstrap.
 type bootstrapView struct {
 	self     nodeStatus
 	peers    []messages.NodeID // the other configured nodes
 	statuses map[messages.NodeID]nodeStatus
-	// stream of the metadata log: whether JetStream could say anything, and the
-	// cluster id of the stream, "" if there is none.
+	// streamKnown is true if JetStream responded. streamID is then the cluster ID stored with the
+	// metadata stream, or "" if the stream does not exist.
 	streamKnown bool
 	streamID    string
 }
@@ -53,9 +50,9 @@ type bootstrapView struct {
 type bootstrapAction int
 
 const (
-	actionWait   bootstrapAction = iota + 1 // ask again
-	actionJoin                              // the cluster of streamID
-	actionCreate                            // make the stream with this id; "" for a new one
+	actionWait   bootstrapAction = iota + 1 // check again later
+	actionJoin                              // join the existing cluster
+	actionCreate                            // create the stream; an empty ID means a random one
 )
 
 func (a bootstrapAction) String() string {
@@ -71,21 +68,21 @@ func (a bootstrapAction) String() string {
 	}
 }
 
-// bootstrapDecision is what to do; why is for people, and says for whom a wait is.
+// bootstrapDecision is the next action, with a reason to show to the operator.
 type bootstrapDecision struct {
 	action bootstrapAction
 	id     string
 	reason string
 }
 
-// decideBootstrap is pure. An error is final: this node can't be in that cluster.
+// decideBootstrap chooses the next action. An error means that this node can never join its peers.
 func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	if v.streamID != "" {
 		if want := v.self.requiredID(); want != "" && want != v.streamID {
 			return bootstrapDecision{}, fmt.Errorf("node %d %s: the cluster of its peers is %s: %w",
 				v.self.Node, v.self.requirement(), v.streamID, ErrForeignCluster)
 		}
-		return bootstrapDecision{actionJoin, v.streamID, "the cluster is there"}, nil
+		return bootstrapDecision{actionJoin, v.streamID, "the cluster exists"}, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
 		if peer := v.statuses[id]; peer.requiredID() != "" && v.self.requiredID() != "" && peer.requiredID() != v.self.requiredID() {
@@ -96,7 +93,7 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool { _, ok := v.statuses[id]; return ok })
 	switch {
 	case !v.streamKnown && len(missing) > 0:
-		return bootstrapDecision{actionWait, "", "the journal has no quorum; nothing was heard of " + nodeList(missing)}, nil
+		return bootstrapDecision{actionWait, "", "the journal has no quorum; no status received from " + nodeList(missing)}, nil
 	case !v.streamKnown:
 		return bootstrapDecision{actionWait, "", "the journal has no leader yet"}, nil
 	case v.self.Stored != "":
@@ -106,8 +103,8 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	}
 }
 
-// decideEmpty is for a node with an empty folder and no stream. It never founds
-// while a node may have data: what is missing may be all that is left.
+// decideEmpty handles an empty node when no stream exists. It waits for every peer, because an
+// unreachable one may have the only copy of the data.
 func decideEmpty(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
 	creator, configured := v.self.Node, v.self.Configured
 	var withData []messages.NodeID
@@ -123,17 +120,17 @@ func decideEmpty(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
 	}
 	switch {
 	case len(withData) > 0:
-		return bootstrapDecision{actionWait, "", nodeList(withData) + " has data and founds the cluster"}
+		return bootstrapDecision{actionWait, "", nodeList(withData) + " has data and bootstraps the cluster"}
 	case len(missing) > 0:
-		return bootstrapDecision{actionWait, "", "this node is empty; a cluster is founded when all have said so, nothing was heard of " + nodeList(missing)}
+		return bootstrapDecision{actionWait, "", "this node is empty and waits for all peers before bootstrapping; no status received from " + nodeList(missing)}
 	case creator != v.self.Node:
-		return bootstrapDecision{actionWait, "", fmt.Sprintf("node %d founds the cluster", creator)}
+		return bootstrapDecision{actionWait, "", fmt.Sprintf("node %d bootstraps the cluster", creator)}
 	default:
 		return bootstrapDecision{actionCreate, configured, "all nodes are empty"}
 	}
 }
 
-// requirement says why the node takes no other id.
+// requirement explains, for error messages, where the node's cluster ID comes from.
 func (s nodeStatus) requirement() string {
 	if s.Stored != "" {
 		return "has data of cluster " + s.Stored

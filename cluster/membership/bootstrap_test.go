@@ -43,14 +43,14 @@ func TestDecideFormation(t *testing.T) {
 		stream   string
 		want     bootstrapAction
 		id       string
-		says     []string // parts of the reason or of the error
+		says     []string // expected substrings of the reason or error
 	}{
 		{"alone, no quorum", node(1, "", ""), nil, false, "", actionWait, "", []string{"quorum", "nodes 2, 3"}},
 		{"all there, no leader yet", node(1, "", ""), empty(2, 3), false, "", actionWait, "", []string{"no leader"}},
 		{"empty, one missing", node(1, "", ""), empty(2), true, "", actionWait, "", []string{"node 3"}},
 		{"all empty, lowest", node(1, "", ""), empty(2, 3), true, "", actionCreate, "", nil},
 		{"all empty, not lowest", node(2, "", ""), empty(1, 3), true, "", actionWait, "", []string{"node 1 founds"}},
-		{"all empty, a stranger is lower", node(1, "", ""), empty(0, 2, 3), true, "", actionCreate, "", nil},
+		{"all empty, an unconfigured node is lower", node(1, "", ""), empty(0, 2, 3), true, "", actionCreate, "", nil},
 		{"all empty, id configured", node(1, "", "C"), empty(2, 3), true, "", actionCreate, "C", nil},
 		{"all empty, id configured elsewhere", node(1, "", ""), with(node(3, "", "C")), true, "", actionCreate, "C", nil},
 		{"all empty, two ids configured", node(1, "", "C"), with(node(3, "", "D")), true, "", 0, "", []string{"C", "D", "node 3"}},
@@ -90,7 +90,7 @@ func TestDecideFormation(t *testing.T) {
 	}
 }
 
-// bootstrappingNode is a node of a test that looks for its cluster.
+// bootstrappingNode is a Bootstrap call running in the background.
 type bootstrappingNode struct {
 	out    Formation
 	err    error
@@ -117,11 +117,11 @@ func startBootstrap(tb testing.TB, srv *bus.Server, stored, configured string) *
 
 func (n *bootstrappingNode) result(tb testing.TB) (Formation, error) {
 	tb.Helper()
-	<-n.ended // its context ends in time
+	<-n.ended // bounded by the context's timeout
 	return n.out, n.err
 }
 
-// waitsFor reads reasons until one has that text.
+// waitsFor blocks until the node reports a wait reason that contains text.
 func (n *bootstrappingNode) waitsFor(tb testing.TB, text string) {
 	tb.Helper()
 	for {
@@ -131,7 +131,7 @@ func (n *bootstrappingNode) waitsFor(tb testing.TB, text string) {
 				return
 			}
 		case <-n.ended:
-			tb.Fatalf("it doesn't wait for %q any more: %+v, %v", text, n.out, n.err)
+			tb.Fatalf("bootstrap returned without waiting for %q: %+v, %v", text, n.out, n.err)
 		}
 	}
 }
@@ -154,15 +154,15 @@ func joined(tb testing.TB, nodes ...*bootstrappingNode) (clusterID string, creat
 	return clusterID, creators
 }
 
-// TestFormationOfEmptyNodes: nobody founds before all three are there; then all
-// have one id, and still have it after restarts in any order.
+// Empty nodes bootstrap only when all are present, and keep their cluster ID across restarts in
+// any order.
 func TestFormationOfEmptyNodes(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
 	first := startBootstrap(t, c.Start(1), "", "")
 	first.waitsFor(t, "nodes 2, 3")
 	second := startBootstrap(t, c.Start(2), "", "")
-	first.waitsFor(t, "nothing was heard of node 3")
-	second.waitsFor(t, "nothing was heard of node 3")
+	first.waitsFor(t, "no status received from node 3")
+	second.waitsFor(t, "no status received from node 3")
 	third := startBootstrap(t, c.Start(3), "", "")
 	id, creators := joined(t, first, second, third)
 	require.Equal(t, 1, creators)
@@ -181,14 +181,13 @@ func TestFormationOfEmptyNodes(t *testing.T) {
 		same, creators := joined(t, one, two)
 		require.Equal(t, id, same)
 		require.Zero(t, creators)
-		// The last has lost its folder, or was never there.
+		// The last node joins with an empty data directory.
 		same, creators = joined(t, startBootstrap(t, c.Start(order[2]), "", ""))
 		require.Equal(t, id, same)
 		require.Zero(t, creators)
 	}
 }
 
-// TestFormationGrows: a node that was alone takes its id into the cluster.
 func TestFormationGrows(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	empty := startBootstrap(t, c.Servers[1], "", "")
@@ -210,9 +209,8 @@ func TestFormationGrows(t *testing.T) {
 	require.ErrorIs(t, err, persistence.ErrForeignFolder)
 }
 
-// TestFormationOfTwoAtOnce: two nodes with different ids that see nothing of one
-// another's status. JetStream orders them; one is refused or, if it takes any id,
-// joins.
+// Two nodes race to create the stream with different cluster IDs. Exactly one wins, and the other
+// ID is rejected afterwards.
 func TestFormationOfTwoAtOnce(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	var creators [2]*bootstrapper
@@ -229,7 +227,7 @@ func TestFormationOfTwoAtOnce(t *testing.T) {
 	var creating sync.WaitGroup
 	for i, f := range creators {
 		creating.Go(func() {
-			for range 100 { // until one of them has
+			for range 100 { // retry until either node has created the stream
 				id, _, err := f.tryCreate(bustest.Context(t), ids[i])
 				if err != nil {
 					t.Error(err)
@@ -247,7 +245,7 @@ func TestFormationOfTwoAtOnce(t *testing.T) {
 	require.NoError(t, err)
 	winner := int(existing.Founder) - 1
 	require.Equal(t, ids[winner], v.streamID)
-	require.Empty(t, got[1-winner], "the other one didn't found")
+	require.Empty(t, got[1-winner], "only one node may create the cluster")
 
 	_, err = startBootstrap(t, c.Servers[3], ids[1-winner], "").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
@@ -255,14 +253,14 @@ func TestFormationOfTwoAtOnce(t *testing.T) {
 	require.Equal(t, ids[winner], id)
 }
 
-// TestFormationFounderDies: before its step nothing has happened; after it the
-// others join without it, and it finds its own cluster when it is back.
+// If the creator dies before creating the stream, nothing has changed. If it dies afterwards, the
+// others join without it and it rejoins later.
 func TestFormationFounderDies(t *testing.T) {
 	t.Run("before", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
 		second, third := startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", "")
-		second.waitsFor(t, "nothing was heard of node 1")
-		c.Stop(1) // it has never got to say a word
+		second.waitsFor(t, "no status received from node 1")
+		c.Stop(1) // node 1 has not published a status yet
 		first := startBootstrap(t, c.Start(1), "", "")
 		_, creators := joined(t, first, second, third)
 		require.Equal(t, 1, creators)
@@ -270,11 +268,11 @@ func TestFormationFounderDies(t *testing.T) {
 	t.Run("after", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
 		creator := newBootstrapper(FormationOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
-		bustest.Eventually(t, "the founding step", func() bool {
+		bustest.Eventually(t, "creation of the metadata stream", func() bool {
 			id, _, err := creator.tryCreate(bustest.Context(t), "new")
 			return err == nil && id != ""
 		})
-		c.Stop(1) // it has stored nothing
+		c.Stop(1) // node 1 has not stored the cluster ID yet
 		id, creators := joined(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
 		require.Equal(t, "new", id)
 		require.Zero(t, creators)
@@ -294,7 +292,6 @@ func TestFormationGivesUp(t *testing.T) {
 	require.ErrorContains(t, err, "node 2")
 }
 
-// TestFormationNodeIDTaken: two processes of one id look for their cluster.
 func TestFormationNodeIDTaken(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	n, other := startBootstrap(t, c.Servers[1], "", ""), startBootstrap(t, c.Servers[1], "", "")

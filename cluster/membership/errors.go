@@ -3,10 +3,10 @@ package membership
 import "errors"
 
 var (
-	// ErrTakenOut: this node was taken out of the cluster, and has a folder of before.
-	ErrTakenOut = errors.New("this node was taken out of the cluster")
-	// ErrForeignCluster: the data folder or the configuration has the id of another
-	// cluster than the other nodes have. Give the node an empty folder, or the right
-	// peers.
+	// ErrNodeRemoved means that a node was removed from the cluster and then restarted with its
+	// old data.
+	ErrTakenOut = errors.New("this node was removed from the cluster")
+	// ErrForeignCluster means that the stored or configured cluster ID differs from that of the
+	// peers. The node needs an empty data directory or the correct peers.
 	ErrForeignCluster = errors.New("node belongs to another cluster")
 )

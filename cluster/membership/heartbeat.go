@@ -9,26 +9,25 @@ import (
 	"kagami/messages"
 )
 
-// Beat is what a node tells the others every quarter of a second.
+// Heartbeat is the status that each node broadcasts periodically.
 type Beat struct {
 	Node        messages.NodeID
-	Incarnation messages.TopicID // of the process; random
-	Number      uint64           // 1, 2, 3 and so on of the incarnation
-	Leads       int              // partitions that the node leads
+	Incarnation messages.TopicID // random ID of the sending process
+	Number      uint64           // counts from 1 within an incarnation
+	Leads       int              // number of partitions that the node leads
 	Shards      []journal.ShardProgress
-	Extension   []byte // of the owner; at most 64 KiB
-	Leaving     bool   // the node is about to end: it shall lead nothing
-	Starting    bool   // the node doesn't serve clients yet: it shall get nothing to lead
-	final       bool   // the last one: the node leaves
+	Extension   []byte // opaque to this package; at most 64 KiB
+	Leaving     bool   // the node is shutting down and should lead no partitions
+	Starting    bool   // the node does not serve clients yet and should not be made a leader
+	final       bool   // the last heartbeat before the process exits
 }
 
-// A beat as bytes; numbers are varints, those marked s are signed:
+// A heartbeat is encoded as follows. Numbers are varints, and (s) marks the signed ones.
 //
-//	version 1 | flags (1 bye, 2 leaving, 4 starting) | node s | incarnation 16 | number | leads |
-//	shards | per shard: shard s, applied, checkpointed | length | extension
+//	version | flags | node (s) | incarnation, 16 bytes | number | leads |
+//	shard count | per shard: shard (s), applied, checkpointed | length | extension
 //
-// What is added later goes into the extension; a change of anything else is a
-// new version, which older nodes refuse.
+// Add new data to the extension. Any other change needs a new version, which older nodes reject.
 const (
 	heartbeatVersion  = 1
 	flagFinal         = 1
@@ -38,7 +37,7 @@ const (
 	extensionBytesMax = 64 << 10
 )
 
-var errInvalidHeartbeat = errors.New("bytes are no heartbeat")
+var errInvalidHeartbeat = errors.New("invalid heartbeat")
 
 func (b *Beat) encode() []byte {
 	out := make([]byte, 0, 64+8*len(b.Shards)+len(b.Extension))
@@ -72,7 +71,7 @@ func decodeHeartbeat(in []byte) (*Beat, error) {
 		return nil, fmt.Errorf("%w: %d bytes", errInvalidHeartbeat, len(in))
 	}
 	if in[0] != heartbeatVersion {
-		return nil, fmt.Errorf("%w: version %d, this program knows %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
+		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
 	r := heartbeatReader{rest: in[2:]}
 	b := &Beat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0}
@@ -97,12 +96,12 @@ func decodeHeartbeat(in []byte) (*Beat, error) {
 		b.Extension = r.bytes(n)
 	}
 	if r.short || len(r.rest) > 0 {
-		return nil, fmt.Errorf("%w: %d bytes end elsewhere", errInvalidHeartbeat, len(in))
+		return nil, fmt.Errorf("%w: length %d does not match the contents", errInvalidHeartbeat, len(in))
 	}
 	return b, nil
 }
 
-// heartbeatReader reads from the front and remembers when there was too little.
+// heartbeatReader consumes a buffer and records whether it ended too early.
 type heartbeatReader struct {
 	rest  []byte
 	short bool

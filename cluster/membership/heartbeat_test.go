@@ -17,7 +17,7 @@ func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Beat 
 	return &Beat{Node: node, Incarnation: messages.TopicID{incarnation}, Number: number}
 }
 
-// TestBeatGolden: the bytes of version 1, and that the next one is refused.
+// Version 1 has a fixed encoding, and the next version is rejected.
 func TestBeatGolden(t *testing.T) {
 	b := &Beat{
 		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"), Leaving: true, Starting: true, final: true,
@@ -41,7 +41,7 @@ func TestBeatGolden(t *testing.T) {
 	require.ErrorIs(t, err, errInvalidHeartbeat)
 }
 
-// FuzzBeat: no panic, and what is read is written alike.
+// FuzzHeartbeat checks that decoding never panics and that decoded heartbeats round-trip.
 func FuzzBeat(f *testing.F) {
 	f.Add((&Beat{Node: 1, Number: 1, Shards: []journal.ShardProgress{{Shard: 0, Applied: 1, Checkpointed: 1}}, Extension: []byte("x")}).encode())
 	f.Add(testHeartbeat(-1, 1, 1<<60).encode())
@@ -57,12 +57,11 @@ func FuzzBeat(f *testing.F) {
 	})
 }
 
-// TestBeatTable goes through the life of nodes: each step is a beat, or time
-// that passes, and who is alive after it.
+// Each step delivers a heartbeat or advances time, and then checks which nodes are alive.
 func TestBeatTable(t *testing.T) {
 	type step struct {
 		after time.Duration
-		beat  *Beat // nil: a sweep
+		beat  *Beat // nil runs a sweep instead
 		live  []messages.NodeID
 		out   heartbeatOutcome
 	}
@@ -76,7 +75,7 @@ func TestBeatTable(t *testing.T) {
 		name  string
 		steps []step
 	}{
-		{"come, be silent, come again", []step{
+		{"node times out and returns", []step{
 			{0, testHeartbeat(2, 1, 1), two, changed},
 			{900 * time.Millisecond, nil, two, heartbeatOutcome{}},
 			{0, testHeartbeat(2, 1, 2), two, heartbeatOutcome{}},
@@ -84,7 +83,7 @@ func TestBeatTable(t *testing.T) {
 			{100 * time.Millisecond, nil, nobody, changed},
 			{0, testHeartbeat(2, 1, 3), two, changed},
 		}},
-		{"an overtaken beat keeps nobody alive", []step{
+		{"stale heartbeat does not extend liveness", []step{
 			{0, testHeartbeat(2, 1, 5), two, changed},
 			{999 * time.Millisecond, testHeartbeat(2, 1, 4), two, heartbeatOutcome{}},
 			{time.Millisecond, nil, nobody, changed},
@@ -93,26 +92,26 @@ func TestBeatTable(t *testing.T) {
 			{0, testHeartbeat(2, 1, 1), two, changed},
 			{0, testHeartbeat(3, 1, 1), twoThree, changed},
 			{0, final, []messages.NodeID{3}, changed},
-			{0, testHeartbeat(2, 1, 2), []messages.NodeID{3}, heartbeatOutcome{}}, // overtaken by the goodbye
+			{0, testHeartbeat(2, 1, 2), []messages.NodeID{3}, heartbeatOutcome{}}, // older than the final heartbeat
 			{0, testHeartbeat(2, 2, 1), twoThree, changed},
 		}},
 		{"a restart", []step{
 			{0, testHeartbeat(2, 1, 100), two, changed},
 			{0, testHeartbeat(2, 2, 1), two, heartbeatOutcome{}},
-			{0, testHeartbeat(2, 1, 101), two, heartbeatOutcome{}}, // was on its way
+			{0, testHeartbeat(2, 1, 101), two, heartbeatOutcome{}}, // a late heartbeat of the old process
 			{0, testHeartbeat(2, 2, 2), two, heartbeatOutcome{}},
 		}},
-		{"two processes of one id", []step{
+		{"two processes share a node ID", []step{
 			{0, testHeartbeat(2, 1, 1), two, changed},
 			{0, testHeartbeat(2, 2, 1), two, heartbeatOutcome{}},
 			{0, testHeartbeat(2, 1, 2), two, heartbeatOutcome{}},
 			{0, testHeartbeat(2, 2, 2), two, heartbeatOutcome{}},
 			{0, testHeartbeat(2, 1, 3), two, taken},
 		}},
-		{"our own id", []step{
+		{"another process uses the local node ID", []step{
 			{0, testHeartbeat(1, 1, 1), nobody, heartbeatOutcome{}}, // we are incarnation 1
 			{0, testHeartbeat(1, 9, 1), nobody, heartbeatOutcome{}},
-			{2 * time.Second, testHeartbeat(1, 9, 2), nobody, heartbeatOutcome{}}, // too long ago: another one that ended
+			{2 * time.Second, testHeartbeat(1, 9, 2), nobody, heartbeatOutcome{}}, // the previous duplicate has expired
 			{0, duplicateFinal, nobody, heartbeatOutcome{}},
 			{0, testHeartbeat(1, 9, 4), nobody, taken},
 		}},
@@ -142,7 +141,7 @@ func TestBeatTableBack(t *testing.T) {
 	table.receive(start, testHeartbeat(2, 1, 1))
 	late := start.Add(time.Minute)
 	table.resumed(late)
-	require.False(t, table.sweep(late), "nobody died because this process slept")
+	require.False(t, table.sweep(late), "a local suspension must not expire peers")
 	require.True(t, table.sweep(late.Add(time.Second)))
 	require.Equal(t, []messages.NodeID{1}, table.live())
 }
@@ -151,5 +150,5 @@ func TestElapsedSeesSleep(t *testing.T) {
 	start := time.Unix(1000, 0)
 	require.Equal(t, time.Minute, elapsed(start, start.Add(time.Minute)))
 	now := time.Now()
-	require.Equal(t, time.Hour, elapsed(now, now.Round(0).Add(time.Hour)), "the monotonic clock stood still")
+	require.Equal(t, time.Hour, elapsed(now, now.Round(0).Add(time.Hour)), "the wall clock counts if the monotonic clock stopped")
 }

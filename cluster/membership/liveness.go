@@ -7,8 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// livenessTable is what a node knows from heartbeats: a pure core, without clock,
-// lock or network.
+// livenessTable derives node liveness from heartbeats. It has no clock, lock or network.
 type livenessTable struct {
 	self        messages.NodeID
 	incarnation messages.TopicID
@@ -16,41 +15,39 @@ type livenessTable struct {
 	nodes       map[messages.NodeID]*nodeLiveness
 }
 
-// nodeLiveness is one node that was heard of. The node itself is in the table too,
-// with what it sent.
+// nodeLiveness is the entry of one node. The local node has an entry too.
 type nodeLiveness struct {
 	heartbeat Beat
-	at        time.Time // when the beat came
+	at        time.Time // when the heartbeat arrived
 	live      bool
-	// former incarnations; one that beats again shows that two processes have
-	// this id. Only some are kept: processes that follow one another have left.
+	// former holds the most recent earlier incarnations. If one of them sends heartbeats again,
+	// two processes share the node ID.
 	former []messages.TopicID
-	// duplicates counts beats of a second process, strangeAt is when the last came.
+	// duplicates counts the heartbeats of such a second process, and duplicateAt is the time of
+	// the latest.
 	duplicates  int
 	duplicateAt time.Time
 }
 
 const (
 	formerMax = 4
-	// duplicateHeartbeatsMin beats of a second process prove it: one may have been on its way
-	// as its process ended.
+	// duplicateHeartbeatsMin is the number of heartbeats that prove a duplicate node ID. A single
+	// one may have been in flight when its process exited.
 	duplicateHeartbeatsMin = 2
 )
 
-// heartbeatOutcome says what a beat changed.
 type heartbeatOutcome struct {
-	changed     bool // the list of live nodes
-	duplicateID bool // two processes have the beat's node id
+	changed     bool // the set of live nodes has changed
+	duplicateID bool // two processes use the sender's node ID
 }
 
 func newLivenessTable(self messages.NodeID, incarnation messages.TopicID, deadAfter time.Duration) *livenessTable {
 	return &livenessTable{self: self, incarnation: incarnation, deadAfter: deadAfter, nodes: make(map[messages.NodeID]*nodeLiveness)}
 }
 
-// receive takes a beat that came at now.
 func (t *livenessTable) receive(now time.Time, b *Beat) heartbeatOutcome {
 	if b.Node == t.self && b.Incarnation == t.incarnation {
-		return heartbeatOutcome{} // our own, noted when it was sent
+		return heartbeatOutcome{} // our own heartbeat was recorded when it was sent
 	}
 	n := t.nodes[b.Node]
 	if n == nil {
@@ -62,7 +59,7 @@ func (t *livenessTable) receive(now time.Time, b *Beat) heartbeatOutcome {
 		return t.noteDuplicate(now, n, b)
 	case b.Incarnation == n.heartbeat.Incarnation:
 		if b.Number <= n.heartbeat.Number {
-			return heartbeatOutcome{} // overtaken by a later one
+			return heartbeatOutcome{} // a newer heartbeat has already arrived
 		}
 	case n.heartbeat.Number > 0:
 		n.former = append(n.former, n.heartbeat.Incarnation)
@@ -85,7 +82,7 @@ func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Beat) h
 	return heartbeatOutcome{duplicateID: n.duplicates >= duplicateHeartbeatsMin}
 }
 
-// sent notes our own beat.
+// sent records this node's own heartbeat.
 func (t *livenessTable) sent(now time.Time, b *Beat) (changed bool) {
 	n := t.nodes[t.self]
 	if n == nil {
@@ -97,7 +94,7 @@ func (t *livenessTable) sent(now time.Time, b *Beat) (changed bool) {
 	return n.live != live
 }
 
-// sweep finds out who died.
+// sweep marks nodes as dead whose heartbeats have timed out.
 func (t *livenessTable) sweep(now time.Time) (changed bool) {
 	for id, n := range t.nodes {
 		if id != t.self && n.live && now.Sub(n.at) >= t.deadAfter {
@@ -107,8 +104,8 @@ func (t *livenessTable) sweep(now time.Time) (changed bool) {
 	return changed
 }
 
-// resumed is after this process was away: it heard nobody, which says nothing about
-// them. They have the whole time again.
+// resumed restarts the timeouts of all live nodes after this process was suspended and could not
+// receive heartbeats.
 func (t *livenessTable) resumed(now time.Time) {
 	for _, n := range t.nodes {
 		if n.live {
@@ -117,7 +114,6 @@ func (t *livenessTable) resumed(now time.Time) {
 	}
 }
 
-// live lists who is alive, by id.
 func (t *livenessTable) live() []messages.NodeID {
 	out := make([]messages.NodeID, 0, len(t.nodes))
 	for id, n := range t.nodes {

@@ -20,13 +20,11 @@ import (
 	"kagami/persistence"
 )
 
-// NewClusterID is a random cluster id in Kafka's form: 22 characters of URL
-// base64, safe in file names, on command lines and in bus subjects.
+// NewClusterID returns a random cluster ID in Kafka's format: 22 characters of URL-safe base64.
 func NewClusterID() string { return messages.NewTopicID().String() }
 
-// ChooseClusterID is the id that a node runs under: the one in its data folder,
-// else the configured one, else a new one. A folder of another cluster wraps
-// persistence.ErrForeignFolder: it is never taken over.
+// ChooseClusterID returns the stored ID, or else the configured ID, or else a new one. It fails if
+// the stored and configured IDs differ.
 func ChooseClusterID(stored, configured string) (string, error) {
 	switch {
 	case stored == "" && configured == "":
@@ -34,29 +32,30 @@ func ChooseClusterID(stored, configured string) (string, error) {
 	case stored == "":
 		return configured, nil
 	case configured != "" && configured != stored:
-		return "", fmt.Errorf("cluster id %s is configured, the data folder has %s: %w", configured, stored, persistence.ErrForeignFolder)
+		return "", fmt.Errorf("cluster id %s is configured, but the data directory has %s: %w", configured, stored, persistence.ErrForeignFolder)
 	default:
 		return stored, nil
 	}
 }
 
-// MembershipOptions of OpenMembership. Bus and Logger are required.
+// Options configures a Membership. Bus and Logger are required.
 type MembershipOptions struct {
 	Bus *bus.Bus
-	// Incarnation of this process. Default: a random one.
+	// Incarnation identifies this process. The default is random.
 	Incarnation messages.TopicID
-	// Interval between two beats. Default 250 ms.
+	// Interval is the time between heartbeats. Default 250 ms.
 	Interval time.Duration
-	// DeadAfter without a beat a node is dead. Default 2.5 s.
+	// DeadAfter is the time without a heartbeat after which a node is considered dead. Default 2.5
+	// s.
 	DeadAfter time.Duration
-	// Starting has the beats say that the node doesn't serve yet, until Serve.
+	// Starting sets Heartbeat.Starting until Serve is called.
 	Starting bool
-	// OnNodeIDTaken is told, possibly often, that two processes run under one node
-	// id; the error wraps ErrNodeIDTaken and names it. It must not block.
+	// OnNodeIDTaken is called, possibly repeatedly, when two processes use the same node ID. The
+	// error wraps cluster.ErrNodeIDTaken. It must not block.
 	OnNodeIDTaken func(error)
-	// OnAway is told that this process didn't run for at least DeadAfter (it was
-	// stopped, or the machine slept), before its next beat goes out: others hold it
-	// for dead, so it has to give up its leaderships. It must not block.
+	// OnSuspended is called before the next heartbeat if this process was suspended for at least
+	// DeadAfter. Its peers consider it dead by then, so it must resign as leader. It must not
+	// block.
 	OnAway func(time.Duration)
 	Clock  clock.Clock // default clock.Wall
 	Logger *zap.Logger
@@ -78,39 +77,37 @@ func (o MembershipOptions) withDefaults() MembershipOptions {
 	return o
 }
 
-// Membership knows which nodes of the cluster are alive. A cluster of one is
-// always complete; among several, nodes tell one another by beats on the bus.
-// All methods may be called from any goroutine.
+// Membership tracks which nodes are alive by exchanging heartbeats over the bus. It is safe for
+// concurrent use.
 type Membership struct {
 	self messages.NodeID
 	opts MembershipOptions
 	log  *zap.Logger
-	sub  *nats.Subscription // nil in a cluster of one
+	sub  *nats.Subscription // nil in a single-node cluster
 
 	mu            sync.Mutex
 	table         *livenessTable
-	number        uint64 // of the last beat
+	number        uint64 // number of the last heartbeat sent
 	source        func() Beat
 	starting      bool
 	leaving       bool
 	watchers      map[int]func()
-	lastWatcherID int // number of the last watcher
+	lastWatcherID int
 
 	stop    context.CancelFunc
 	work    sync.WaitGroup
 	closing sync.Once
 }
 
-// NewMembership is the membership of a cluster of one.
+// NewSingleNode returns a Membership in which self is the only node and always alive.
 func NewMembership(self messages.NodeID) *Membership {
 	m := &Membership{self: self, table: newLivenessTable(self, messages.TopicID{}, 0), watchers: make(map[int]func())}
 	m.table.nodes[self] = &nodeLiveness{live: true, heartbeat: Beat{Node: self}}
 	return m
 }
 
-// OpenMembership sends beats and hears those of others until Close. It starts
-// one goroutine, and the bus connection another for what comes. ctx carries
-// values only.
+// Open starts sending and receiving heartbeats. It continues until Close, even if ctx is
+// cancelled.
 func OpenMembership(ctx context.Context, o MembershipOptions) (*Membership, error) {
 	o = o.withDefaults()
 	m := &Membership{self: o.Bus.Node(), opts: o, log: o.Logger.Named("membership"), watchers: make(map[int]func())}
@@ -118,7 +115,7 @@ func OpenMembership(ctx context.Context, o MembershipOptions) (*Membership, erro
 	m.starting = o.Starting
 	var err error
 	if m.sub, err = o.Bus.Conn().Subscribe(o.Bus.Heartbeat(), m.receive); err != nil {
-		return nil, fmt.Errorf("open membership: hear beats: %w", err)
+		return nil, fmt.Errorf("open membership: subscribe to heartbeats: %w", err)
 	}
 	m.sendHeartbeat(false)
 	ctx, m.stop = context.WithCancel(context.WithoutCancel(ctx))
@@ -126,8 +123,8 @@ func OpenMembership(ctx context.Context, o MembershipOptions) (*Membership, erro
 	return m, nil
 }
 
-// Close says goodbye, so that others needn't wait until this node counts as
-// dead. It comes before the bus's. It may be called twice.
+// Close sends a final heartbeat, so that peers need not wait for DeadAfter. Call it before closing
+// the bus. It is idempotent.
 func (m *Membership) Close() error {
 	var err error
 	m.closing.Do(func() {
@@ -140,7 +137,7 @@ func (m *Membership) Close() error {
 			err = nil
 		}
 		m.sendHeartbeat(true)
-		if !m.opts.Bus.ServerResponds() { // nobody hears of the end
+		if !m.opts.Bus.ServerResponds() { // the final heartbeat cannot be delivered
 			return
 		}
 		if flushErr := m.opts.Bus.Conn().Flush(); err == nil && !errors.Is(flushErr, nats.ErrConnectionClosed) {
@@ -153,8 +150,8 @@ func (m *Membership) Close() error {
 	return nil
 }
 
-// Leave has the beats say, from one that goes out now on, that this node is about to
-// end. It is alive until Close says goodbye.
+// Leave immediately announces that this node is shutting down. The node counts as alive until
+// Close.
 func (m *Membership) Leave() {
 	m.mu.Lock()
 	m.leaving = true
@@ -164,15 +161,14 @@ func (m *Membership) Leave() {
 	}
 }
 
-// Serve has the beats say no more that this node is starting.
+// Serve clears the Starting flag in future heartbeats.
 func (m *Membership) Serve() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.starting = false
 }
 
-// Leaving reports whether a node has said that it is about to end, and nothing else
-// since.
+// Leaving reports whether a node's last heartbeat announced a shutdown.
 func (m *Membership) Leaving(node messages.NodeID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -180,22 +176,21 @@ func (m *Membership) Leaving(node messages.NodeID) bool {
 	return n != nil && n.heartbeat.Leaving
 }
 
-// Self is this node.
+// Self returns the ID of this node.
 func (m *Membership) Self() messages.NodeID { return m.self }
 
-// Incarnation is this process's, the zero one in a cluster of one.
+// Incarnation returns the random ID of this process. It is zero in a single-node cluster.
 func (m *Membership) Incarnation() messages.TopicID { return m.opts.Incarnation }
 
-// SetSource has every beat carry what f says; node, incarnation and number are
-// filled in. f must not block.
+// SetSource sets the function that supplies each heartbeat's payload. Membership fills in the
+// node, incarnation, number and flags. f must not block.
 func (m *Membership) SetSource(f func() Beat) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.source = f
 }
 
-// Live lists the nodes that are alive, by id, this node included. It doesn't
-// block; the result belongs to the caller.
+// Live returns a new sorted slice of the nodes that are alive, including this one.
 func (m *Membership) Live() []messages.NodeID {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -210,8 +205,8 @@ func (m *Membership) IsLive(node messages.NodeID) bool {
 	return n != nil && n.live
 }
 
-// Beat is the last beat of a node, how long ago it came, and whether there was
-// one. A dead node's last beat stays.
+// LastHeartbeat returns a node's most recent heartbeat and its age, even if the node is dead. ok
+// is false if none was received.
 func (m *Membership) Beat(node messages.NodeID) (heartbeat Beat, age time.Duration, ok bool) {
 	if m.sub == nil {
 		return m.singleNodeHeartbeat(node)
@@ -227,7 +222,7 @@ func (m *Membership) Beat(node messages.NodeID) (heartbeat Beat, age time.Durati
 	return heartbeat, m.opts.Clock.Now().Sub(n.at), true
 }
 
-// singleNodeHeartbeat is made when it is asked for in a cluster of one.
+// singleNodeHeartbeat builds a heartbeat on demand, because a single node does not send any.
 func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Beat, time.Duration, bool) {
 	if node != m.self {
 		return Beat{}, 0, false
@@ -243,8 +238,8 @@ func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Beat, time.Durat
 	return b, 0, true
 }
 
-// Watch has f called after the list of live nodes changed, until cancel is
-// called. f must not block and may be called by several goroutines. A cluster of one never changes.
+// Watch calls f whenever the set of live nodes changes, until cancel is called. f must not block
+// and may be called concurrently.
 func (m *Membership) Watch(f func()) (cancel func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -258,13 +253,13 @@ func (m *Membership) Watch(f func()) (cancel func()) {
 	}
 }
 
-// run beats, and looks who doesn't.
+// run sends heartbeats and expires silent nodes.
 func (m *Membership) run(ctx context.Context) {
 	last := m.opts.Clock.Now()
 	for m.opts.Clock.Sleep(ctx, m.opts.Interval) == nil {
 		now := m.opts.Clock.Now()
 		if suspended := elapsed(last, now); suspended >= m.opts.DeadAfter {
-			m.log.Warn("this process didn't run for a while", zap.Duration("away", suspended))
+			m.log.Warn("process was suspended for longer than the heartbeat timeout", zap.Duration("away", suspended))
 			m.mu.Lock()
 			m.table.resumed(now)
 			m.mu.Unlock()
@@ -279,8 +274,8 @@ func (m *Membership) run(ctx context.Context) {
 	}
 }
 
-// elapsed is by the wall or by the monotonic clock, whichever says more: the
-// latter stands still while a machine sleeps.
+// elapsed returns the larger of the wall-clock and monotonic durations. The monotonic clock stops
+// while a machine sleeps.
 func elapsed(from, to time.Time) time.Duration {
 	return max(to.Sub(from), to.Round(0).Sub(from.Round(0)))
 }
@@ -295,7 +290,7 @@ func (m *Membership) sendHeartbeat(final bool) {
 	}
 	b.Node, b.Incarnation, b.final = m.self, m.opts.Incarnation, final
 	if len(b.Extension) > extensionBytesMax || len(b.Shards) > shardsMax {
-		m.log.Error("heartbeat is too large, sent without its load", zap.Int("extension", len(b.Extension)), zap.Int("shards", len(b.Shards)))
+		m.log.Error("heartbeat is too large; sending it without its payload", zap.Int("extension", len(b.Extension)), zap.Int("shards", len(b.Shards)))
 		b.Extension, b.Shards = nil, nil
 	}
 	m.mu.Lock()
@@ -305,15 +300,14 @@ func (m *Membership) sendHeartbeat(final bool) {
 	m.mu.Unlock()
 	m.notifyIf(changed)
 	if err := m.opts.Bus.Conn().Publish(m.opts.Bus.Heartbeat(), b.encode()); err != nil {
-		m.log.Warn("send heartbeat", zap.Error(err))
+		m.log.Warn("sending a heartbeat failed", zap.Error(err))
 	}
 }
 
-// receive runs in the subscription's goroutine.
 func (m *Membership) receive(msg *nats.Msg) {
 	b, err := decodeHeartbeat(msg.Data)
 	if err != nil {
-		m.log.Warn("heartbeat can't be read", zap.Error(err))
+		m.log.Warn("ignoring an unreadable heartbeat", zap.Error(err))
 		return
 	}
 	m.mu.Lock()
@@ -336,7 +330,7 @@ func (m *Membership) notifyIf(changed bool) {
 		watchers = append(watchers, m.watchers[number])
 	}
 	m.mu.Unlock()
-	m.log.Info("live nodes", zap.Any("nodes", live))
+	m.log.Info("live nodes changed", zap.Any("nodes", live))
 	for _, f := range watchers {
 		f()
 	}

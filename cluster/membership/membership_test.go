@@ -27,9 +27,9 @@ func TestChooseClusterID(t *testing.T) {
 		wantErr                        error
 	}{
 		{"stored", "A", "", "A", nil},
-		{"both alike", "A", "A", "A", nil},
+		{"stored and configured match", "A", "A", "A", nil},
 		{"configured", "", "B", "B", nil},
-		{"foreign folder", "A", "B", "", persistence.ErrForeignFolder},
+		{"directory of another cluster", "A", "B", "", persistence.ErrForeignFolder},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got, err := ChooseClusterID(tc.stored, tc.configured)
@@ -92,7 +92,7 @@ func TestMembershipOfThree(t *testing.T) {
 		require.Equal(t, id, m.Self())
 		bustest.Eventually(t, "all alive", func() bool { return slices.Equal(all, m.Live()) })
 	}
-	bustest.Eventually(t, "the load of a beat", func() bool { b, _, _ := members[1].Beat(2); return b.Leads == 5 })
+	bustest.Eventually(t, "the heartbeat payload", func() bool { b, _, _ := members[1].Beat(2); return b.Leads == 5 })
 	b, _, ok := members[1].Beat(2)
 	require.True(t, ok)
 	require.Equal(t, Beat{
@@ -105,7 +105,7 @@ func TestMembershipOfThree(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, 5, own.Leads)
 
-	// A goodbye is seen at once: long before ten seconds of silence.
+	// The final heartbeat takes effect without waiting for the ten-second timeout.
 	changed := make(chan struct{}, 10)
 	cancel := members[1].Watch(func() { changed <- struct{}{} })
 	defer cancel()
@@ -126,15 +126,14 @@ func TestMembershipDeath(t *testing.T) {
 	dying := c.Bus(2)
 	openTestMembership(t, dying, nil)
 	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
-	require.NoError(t, dying.Close()) // without a goodbye
+	require.NoError(t, dying.Close()) // no final heartbeat is sent
 	bustest.Eventually(t, "death", func() bool { return !m.IsLive(2) })
 	_, age, ok := m.Beat(2)
-	require.True(t, ok, "the last beat stays")
+	require.True(t, ok, "a dead node's last heartbeat stays available")
 	require.GreaterOrEqual(t, age, 300*time.Millisecond)
 }
 
-// TestMembershipNodeIDTaken: two processes of one id, as they are seen by one of
-// them and by another node.
+// Both processes that share a node ID detect it, and so does a third node.
 func TestMembershipNodeIDTaken(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	var errs [3]chan error
@@ -159,8 +158,7 @@ func TestMembershipNodeIDTaken(t *testing.T) {
 	}
 }
 
-// TestMembershipAway: a process that didn't run tells its owner, and holds
-// nobody for dead because of it.
+// A suspended process reports the suspension and does not declare its peers dead.
 func TestMembershipAway(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	jump := &bustest.SkewedClock{}
@@ -178,21 +176,21 @@ func TestMembershipAway(t *testing.T) {
 	require.False(t, fewer.Load())
 }
 
-// TestMembershipOfStoppedProcess: it is dead for the others, and knows that it
-// was when it runs again. One that ends in order says goodbye.
+// A process stopped by SIGSTOP is declared dead and notices the suspension when it resumes. A
+// clean exit sends a final heartbeat.
 func TestMembershipOfStoppedProcess(t *testing.T) {
 	c := bustest.NewCluster(t, 2, func(o *bus.ServerOptions) { o.Cluster.DeadAfter = 3 * time.Second })
 	c.Start(1)
 	second := c.StartChild(2)
 	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 3 * time.Second })
-	bustest.Eventually(t, "the other one", func() bool { return m.IsLive(2) })
+	bustest.Eventually(t, "node 2 to be alive", func() bool { return m.IsLive(2) })
 	second.Signal(syscall.SIGSTOP)
-	bustest.Eventually(t, "its death", func() bool { return !m.IsLive(2) })
+	bustest.Eventually(t, "node 2 to time out", func() bool { return !m.IsLive(2) })
 	second.Signal(syscall.SIGCONT)
 	second.ExpectLine("away")
-	bustest.Eventually(t, "the other one again", func() bool { return m.IsLive(2) })
+	bustest.Eventually(t, "node 2 to return", func() bool { return m.IsLive(2) })
 	require.NoError(t, second.Stdin.Close())
-	bustest.Eventually(t, "its goodbye", func() bool { return !m.IsLive(2) })
+	bustest.Eventually(t, "the final heartbeat of node 2", func() bool { return !m.IsLive(2) })
 	b, _, _ := m.Beat(2)
 	require.True(t, b.final)
 }

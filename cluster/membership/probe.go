@@ -20,34 +20,34 @@ import (
 	"kagami/persistence"
 )
 
-// JetStream's own cluster has no name: a server that comes with the journal of
-// another cluster takes part in its elections, and may win them with what it has.
-// So a node asks, before its JetStream starts, whose cluster that is.
+// JetStream's meta group does not check cluster identity. A server with another cluster's journal
+// could join it and win an election. A node therefore probes its peers' cluster ID before it
+// starts JetStream.
 
 const (
-	probeSubject = "kagami.ident" // not below a cluster's id: that is what is asked for
-	// journalIDFile is in the journal's folder and says whose it is.
+	probeSubject = "kagami.ident" // has no cluster ID prefix, because probes must work across clusters
+	// journalIDFile stores the cluster ID in the journal directory.
 	journalIDFile = "cluster.id"
 
-	probeTimeout        = 3 * time.Second        // that a connected node may take to answer
-	probeConnectTimeout = 500 * time.Millisecond // that nobody is connected
+	probeTimeout        = 3 * time.Second        // how long to wait for a connected peer's response
+	probeConnectTimeout = 500 * time.Millisecond // how long to wait for any peer to connect
 	probePause          = 50 * time.Millisecond
 )
 
-// JournalID is the cluster id that a journal folder says it belongs to, "" if it is
-// empty or new.
+// ReadJournalClusterID returns the cluster ID stored in a journal directory, or "" if there is
+// none.
 func JournalID(fsys persistence.FS, dir string) (string, error) {
 	b, err := fsys.ReadFile(filepath.Join(dir, journalIDFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("read whose journal it is: %w", err)
+		return "", fmt.Errorf("read cluster id of the journal: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }
 
-// MarkJournal says in a journal folder whose it is, durably.
+// WriteJournalClusterID durably stores the cluster ID in a journal directory.
 func MarkJournal(fsys persistence.FS, dir, id string) error {
 	if have, err := JournalID(fsys, dir); err != nil || have == id {
 		return err
@@ -55,7 +55,7 @@ func MarkJournal(fsys persistence.FS, dir, id string) error {
 	path := filepath.Join(dir, journalIDFile)
 	f, err := fsys.OpenFile(path+".part", true)
 	if err != nil {
-		return fmt.Errorf("say whose journal it is: %w", err)
+		return fmt.Errorf("write cluster id of the journal: %w", err)
 	}
 	_, err = f.WriteAt([]byte(id+"\n"), 0)
 	err = errors.Join(err, f.Truncate(int64(len(id)+1)), f.Sync(), f.Close())
@@ -63,27 +63,26 @@ func MarkJournal(fsys persistence.FS, dir, id string) error {
 		err = errors.Join(fsys.Rename(path+".part", path), fsys.SyncDir(dir))
 	}
 	if err != nil {
-		return fmt.Errorf("say whose journal it is: %w", err)
+		return fmt.Errorf("write cluster id of the journal: %w", err)
 	}
 	return nil
 }
 
-// Probe asks the other nodes for their cluster before this node's JetStream meets
-// theirs. want is the id of what this node has stored. An error that wraps
-// ErrForeignCluster names both, ErrTakenOut is that the others have taken this node out;
-// no answer is none: then nobody is there yet.
+// Probe checks that the peers belong to the cluster want, before this node starts JetStream. It
+// returns ErrForeignCluster on a mismatch and ErrNodeRemoved if this node was removed. It succeeds
+// if no peer responds, since this node may be the first to start.
 func Probe(ctx context.Context, o bus.ServerOptions, want string) error {
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}
 	s, err := bus.OpenProbeServer(ctx, o)
 	if err != nil {
-		return fmt.Errorf("ask other nodes for their cluster: %w", err)
+		return fmt.Errorf("probe the cluster id of peers: %w", err)
 	}
 	defer s.Close()
 	conn, err := s.Connect("probe", zap.NewNop())
 	if err != nil {
-		return fmt.Errorf("ask other nodes for their cluster: %w", err)
+		return fmt.Errorf("probe the cluster id of peers: %w", err)
 	}
 	defer conn.Close()
 	return probe(ctx, s, conn, o.Clock, want)
@@ -100,12 +99,12 @@ func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock,
 		err = conn.Publish(statusSubject, payload)
 	}
 	if err != nil {
-		return fmt.Errorf("ask other nodes for their cluster: %w", err)
+		return fmt.Errorf("probe the cluster id of peers: %w", err)
 	}
 	began := clk.Now()
 	for {
 		if err := conn.PublishRequest(probeSubject, inbox, payload); err != nil {
-			return fmt.Errorf("ask other nodes for their cluster: %w", err)
+			return fmt.Errorf("probe the cluster id of peers: %w", err)
 		}
 		wait, cancel := context.WithTimeout(ctx, probePause)
 		m, err := responses.NextMsgWithContext(wait)
@@ -116,10 +115,10 @@ func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock,
 		var other nodeStatus
 		if err == nil && len(m.Data) > 0 && json.Unmarshal(m.Data, &other) == nil && other.requiredID() != "" {
 			if other.requiredID() != want {
-				return fmt.Errorf("node %d has data of cluster %s, node %d is of cluster %s: %w", s.Node(), want, other.Node, other.requiredID(), ErrForeignCluster)
+				return fmt.Errorf("node %d has data of cluster %s, but node %d belongs to cluster %s: %w", s.Node(), want, other.Node, other.requiredID(), ErrForeignCluster)
 			}
 			if other.Removed {
-				return fmt.Errorf("node %d, says node %d: %w", s.Node(), other.Node, ErrTakenOut)
+				return fmt.Errorf("node %d, according to node %d: %w", s.Node(), other.Node, ErrTakenOut)
 			}
 			return nil
 		}
@@ -130,8 +129,8 @@ func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock,
 	}
 }
 
-// ServeIdent tells probes of other nodes the cluster of this one, and whether they were
-// taken out of it, until stop is called. gone must not block.
+// ServeProbes responds to other nodes' probes until stop is called. removed reports whether a node
+// was removed from the cluster and must not block.
 func ServeIdent(s *stream.Streams, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
 	return serveProbes(s, log, nodeStatus{Version: statusVersion, Node: s.Server().Node(), Stored: clusterID}, removed)
 }
@@ -146,15 +145,15 @@ func serveProbes(s *stream.Streams, log *zap.Logger, status nodeStatus, removed 
 			err = m.Respond(payload)
 		}
 		if err != nil {
-			log.Debug("answer a probe", zap.Error(err))
+			log.Debug("responding to a probe failed", zap.Error(err))
 		}
 	})
 	if err != nil {
-		return nil, fmt.Errorf("answer probes: %w", err)
+		return nil, fmt.Errorf("serve probes: %w", err)
 	}
 	return func() {
 		if err := sub.Unsubscribe(); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
-			log.Debug("answer probes no more", zap.Error(err))
+			log.Debug("unsubscribing from probes failed", zap.Error(err))
 		}
 	}, nil
 }

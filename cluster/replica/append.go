@@ -11,15 +11,13 @@ import (
 	"kagami/persistence"
 )
 
-// AppendClient stores a producer's batches: gives them offsets, stamps the
-// leader epoch (and the time, with LogAppendTime) into the headers in place, and
-// checks idempotence. The bytes belong to the replica until it returns and are
-// changed by it. The caller has checked CRCs, sizes and records.
+// AppendClient appends a producer's batches after checking their sequence numbers. It writes the
+// offsets, the leader epoch and, with LogAppendTime, the timestamp into batches in place. The
+// caller must have validated CRCs, sizes and records.
 //
-// Besides the errors at [Replica]: *persistence.DuplicateError is a success at
-// the offsets that it carries; persistence.ErrOutOfOrderSequence and its
-// siblings; messages.ErrUnknownLeaderEpoch if the client is ahead of us;
-// messages.ErrInvalidRequest for batches that no client may send.
+// A *persistence.DuplicateError means success at the offsets that it carries. Besides the errors
+// of [Replica], it returns producer errors such as persistence.ErrOutOfOrderSequence,
+// messages.ErrUnknownLeaderEpoch if the client's epoch is newer, and messages.ErrInvalidRequest.
 func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
 	r.mu.Lock()
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts) })
@@ -30,8 +28,8 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 	return info, err
 }
 
-// retryAtLogEndLocked tries an append whose offsets are ours to give again at the log end
-// as it is now: an earlier one that was given up may have landed meanwhile.
+// retryAtLogEndLocked retries an append with new offsets if the log end has moved, which happens
+// when an abandoned append is delivered late.
 func (r *Replica) retryAtLogEndLocked(try func() (persistence.AppendInfo, error)) (info persistence.AppendInfo, err error) {
 	for range 8 {
 		if info, err = try(); !errors.Is(err, ErrNotLogEnd) {
@@ -89,37 +87,34 @@ func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts p
 	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: end, Batches: batches})
 }
 
-// checkClientBatch refuses what would damage the log whoever sent it.
+// checkClientBatch rejects batches that would corrupt the log's offsets or producer state.
 func (r *Replica) checkClientBatch(h batch.Header, before int, only bool) error {
 	switch {
 	case h.IsControl():
-		return fmt.Errorf("control batch of a client: %w", messages.ErrInvalidRequest)
+		return fmt.Errorf("clients cannot write control batches: %w", messages.ErrInvalidRequest)
 	case h.Records != h.LastOffsetDelta+1:
 		return fmt.Errorf("batch of %d records with last offset delta %d: %w", h.Records, h.LastOffsetDelta, messages.ErrInvalidRequest)
 	case h.ProducerID >= 0 && (before > 0 || !only):
-		// The sequence check knows the log, not the batches in front of this one.
-		return fmt.Errorf("idempotent batch with others in one request: %w", messages.ErrInvalidRequest)
+		// The sequence check sees only the log, not earlier batches of the same request.
+		return fmt.Errorf("an idempotent batch must be the only batch for its partition: %w", messages.ErrInvalidRequest)
 	default:
 		return nil
 	}
 }
 
-// AppendMirror stores batches copied from a source, bytes unchanged. base is
-// the log end that the caller fetched at; unless it still is the log end, the
-// error wraps ErrNotLogEnd. The first batch may begin above base: gaps are
-// normal on compacted topics, and AppendInfo shows them. A batch epoch above the
-// claimed leader epoch gives *EpochAheadError and nothing is stored. CRCs are
-// the caller's business.
+// AppendMirror appends batches from the source cluster unchanged. base is the fetch offset and
+// must still be the log end, or the error wraps ErrNotLogEnd. The first batch may start above
+// base, as on compacted topics. If a batch's epoch exceeds the leader epoch, nothing is appended
+// and the error is an *EpochAheadError. The caller validates CRCs.
 //
-// It proposes under the current generation, so it relies on the caller having
-// stopped its workers before every cut; AppendMirrorAt doesn't.
+// AppendMirror uses the current generation, so the caller must stop fetching before any
+// truncation. AppendMirrorAt has no such requirement.
 func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) (persistence.AppendInfo, error) {
 	return r.appendMirror(ctx, nil, base, batches)
 }
 
-// AppendMirrorAt is AppendMirror under the generation that the caller saw when
-// it began (State().Generation): if the partition was claimed, cut or sealed
-// since, the error wraps messages.ErrNotLeader whatever the offsets are.
+// AppendMirrorAt is AppendMirror fenced by a generation from an earlier State. It returns
+// messages.ErrNotLeader if the partition was claimed, truncated or sealed since.
 func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
 	return r.appendMirror(ctx, &generation, base, batches)
 }
@@ -156,9 +151,9 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 	return info, err
 }
 
-// AppendInternal stores batches of our own, markers and records of internal
-// topics: gives them offsets and stamps the leader epoch in place, without any
-// gate or idempotence check. Sealed and writable partitions take them.
+// AppendInternal appends batches that the broker generates, such as markers and internal topic
+// records. It sets offsets and the leader epoch in place, and skips the write gate and sequence
+// checks. The partition must be sealed or writable.
 func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
 	r.mu.Lock()
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })
@@ -195,7 +190,6 @@ func (r *Replica) appendLocked(ctx context.Context, op journal.Operation) (persi
 	return done.Append, err
 }
 
-// checkLeader refuses work on a partition that this node hasn't claimed.
 func (r *Replica) checkLeader(s journal.State) error {
 	if !r.isLeader(s) {
 		return fmt.Errorf("append to %s, which node %d has not claimed: %w", r.tp, r.node, messages.ErrNotLeader)
@@ -207,8 +201,8 @@ func (r *Replica) isLeader(s journal.State) bool {
 	return !r.closed.Load() && r.claimed.Load() && s.Node == r.node && r.order.ready()
 }
 
-// checkEpochMonotonic refuses to stamp an epoch below the newest in the log: epochs in a
-// log never go back, and a stop bumps before it appends anything of ours.
+// checkEpochMonotonic rejects an append whose leader epoch is below the latest epoch in the log. A
+// failover must bump the epoch before it appends.
 func (r *Replica) checkEpochMonotonic(s journal.State) error {
 	if newest := r.log.LatestEpoch(); newest > s.Epoch {
 		return fmt.Errorf("append to %s under epoch %d, the log's newest is %d: %w", r.tp, s.Epoch, newest, messages.ErrFencedLeaderEpoch)
@@ -216,7 +210,7 @@ func (r *Replica) checkEpochMonotonic(s journal.State) error {
 	return nil
 }
 
-// eachBatch walks whole batches; anything else wraps batch.ErrCorrupt.
+// eachBatch calls f for each batch in b. An incomplete batch returns batch.ErrCorrupt.
 func eachBatch(b []byte, f func(h batch.Header, b []byte) error) error {
 	if len(b) == 0 {
 		return fmt.Errorf("no batch: %w", messages.ErrInvalidRequest)
@@ -227,7 +221,7 @@ func eachBatch(b []byte, f func(h batch.Header, b []byte) error) error {
 			return err
 		}
 		if h.Size() > len(b) {
-			return fmt.Errorf("%w: batch at offset %d cut off: %d of %d bytes", batch.ErrCorrupt, h.BaseOffset, len(b), h.Size())
+			return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes", batch.ErrCorrupt, h.BaseOffset, len(b), h.Size())
 		}
 		if err := f(h, b[:h.Size()]); err != nil {
 			return err

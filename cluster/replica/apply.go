@@ -11,81 +11,80 @@ import (
 	"kagami/persistence"
 )
 
-// journal orders the operations of one partition. Propose returns when op has
-// been decided and, if accepted, applied to this node's log; a refusal is an
-// error that wraps the sentinels named at [Refusal]'s reasons. The caller
-// serialises Propose; State may be called by the same caller only.
+// orderer puts the operations of one partition in order and applies them to its log. A single node
+// uses directOrderer, and a multi-node cluster uses replicatedOrderer.
 //
-// On one node the order is the order of the calls ([direct]); on several it is
-// a JetStream stream's, and Propose returns when the operation came back.
+// Propose returns once the operation was applied locally or refused; see journal.RefusalError. The
+// caller must serialize calls of Propose and State.
 type orderer interface {
 	Propose(ctx context.Context, op journal.Operation) (Applied, error)
 	State() journal.State
-	// adoptLogBounds takes over log start and end after the log changed by itself (retention).
+	// adoptLogBounds rereads the log start and end after they changed outside the journal, as in
+	// retention.
 	adoptLogBounds()
-	// finalCheckpoint returns the checkpoint that a clean close leaves behind; ok is false
-	// when the file says the same already or the state must not be written.
+	// finalCheckpoint returns the checkpoint to write at a clean shutdown. ok is false if nothing
+	// has changed or the state must not be written.
 	finalCheckpoint() (cp Checkpoint, ok bool)
-	// ready reports whether what is proposed here can be applied here now.
+	// ready reports whether this replica can apply a new proposal now.
 	ready() bool
-	// connected: the journal's order reaches this node now. It takes no lock.
+	// connected reports whether this node is receiving the journal. It does not block.
 	connected() bool
-	// abort lets go of an operation on its way, which may still be applied.
+	// abort fails the proposal in flight. Its operation may still be applied.
 	abort(cause error)
-	// end: nothing is applied from now on.
+	// end stops applying operations.
 	end()
-	// truncationCount is the present count of cuts; countCutsFrom raises it to what is
-	// stored elsewhere, or begins anew for another mirror.
+	// truncationCount returns the current totals. mergeTruncations raises them to the
+	// coordinator's, or replaces them if the mirror differs.
 	truncationCount() TruncationCount
 	mergeTruncations(stored TruncationCount)
-	// resetTruncations makes a count of nothing outlive the process.
+	// resetTruncations zeroes the totals, also in the checkpoint.
 	resetTruncations(mirror uint64) error
 }
 
-// Applied is what an accepted operation did.
+// Applied is the result of an accepted operation.
 type Applied struct {
-	State  journal.State // after it
+	State  journal.State // the state after the operation
 	Append persistence.AppendInfo
 	Cut    persistence.Cut
 }
 
-// directOrderer is the journal of a cluster of one: a counter, the rules, and the log.
+// directOrderer validates operations with journal.Decide and applies them to the log in call
+// order. It is the whole journal of a single-node cluster, and replicatedOrderer uses it to apply
+// delivered operations.
 //
-// What is durable when: before a cut begins, a checkpoint says that it was
-// decided and to where, and after it a second one that it is done, before any
-// append can follow; so a crash in between repeats the cut and nothing else
-// does. Claims and modes are durable before they count, unless they repeat what
-// is durable already: then nothing but the generation is new, and a generation
-// dies with the process that proposed under it. (So a restart of a node with
-// many idle partitions writes nothing.)
+// A truncation is bracketed by two durable checkpoints, one that announces it and one that marks
+// it complete. Recovery repeats it only after a crash between the two.
+//
+// Claims and mode changes are durable before they take effect. If they change only the generation
+// they are not written, because no proposal outlives the process. Restarting a node with many idle
+// partitions therefore writes nothing.
 type directOrderer struct {
 	log               persistence.Log
 	checkpoints       *Checkpoints
 	key               messages.PartitionKey
 	tp                messages.TopicPartition
-	quarantine        *nodeQuarantine // nil: removed records are not kept
-	scope             string          // of fault points
+	quarantine        *nodeQuarantine // nil if removed records are not quarantined
+	scope             string          // prefix of fault point names
 	state             journal.State
-	durable           journal.State // what the checkpoint file says; the log has that, synced
-	failed            error         // a cut that was decided and couldn't be carried out
-	retry             func() error  // carries it out, set with failed
-	pendingCheckpoint Checkpoint    // what the file says of it, set with failed
-	// retried are cuts that failed when they were asked for and are finished since.
+	durable           journal.State // the state in the checkpoint file
+	failed            error         // set while an accepted truncation is incomplete
+	retry             func() error  // completes that truncation; set together with failed
+	pendingCheckpoint Checkpoint    // the checkpoint that announced that truncation
+	// retried sums up the truncations that failed at first and were completed later.
 	retried persistence.Cut
-	// replicated: the order is a stream's, which can be applied again after a crash.
-	// Then only cuts are made durable at once, and the state is the rules' alone.
+	// replicated means that a stream can redeliver operations after a crash. Only truncations and
+	// baselines then need an immediate checkpoint, and the state never depends on the local log.
 	replicated bool
-	// incomplete: operations that come before the next ones in the order, or bytes, are
-	// still missing, so whatever a checkpoint says must be copied after a crash.
+	// incomplete marks new checkpoints as Behind. It is set while the replica lacks data that the
+	// stream would not redeliver after a crash.
 	incomplete bool
-	// truncations so far. They are durable together with the cut, so that one that nobody
-	// has heard of, because of a crash, is still counted (OP-37).
+	// truncations is checkpointed together with each truncation, so that a crash cannot hide
+	// removed records from the operator.
 	truncations TruncationCount
 }
 
-// openDirect starts from the checkpoint and compares it with the log. The log
-// wins about what it holds: bytes above the checkpoint's end are appends that
-// came after it, a missing tail is what power loss took.
+// openDirect restores the checkpointed state and takes the offsets from the log. The log can be
+// longer because of later appends, or shorter after a power failure.
 func openDirect(o Options) (*directOrderer, error) {
 	log, checkpoints, key, logger := o.Log, o.Checkpoints, o.Key, o.Logger
 	d := &directOrderer{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: pointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
@@ -108,13 +107,13 @@ func openDirect(o Options) (*directOrderer, error) {
 		if err != nil {
 			return nil, fmt.Errorf("repeat %s of %s at %d: %w", cp.Pending, key, cp.PendingOffset, err)
 		}
-		logger.Info("repeated a cut that a crash interrupted", zap.Stringer("key", key), zap.Stringer("op", cp.Pending),
+		logger.Info("completed a truncation that a crash had interrupted", zap.Stringer("key", key), zap.Stringer("op", cp.Pending),
 			zap.Int64(messages.FieldOffset, cp.PendingOffset), zap.Int64("records", truncation.Records))
 		d.adoptLogBounds()
 		return d, d.persist(true)
 	}
 	if end := log.End(); end < cp.State.LogEnd {
-		logger.Warn("log ends below its checkpoint: its unsynced tail is lost", zap.Stringer("key", key),
+		logger.Warn("log ends before its checkpoint; unsynced records were lost", zap.Stringer("key", key),
 			zap.Int64("log_end", end), zap.Int64("checkpoint_end", cp.State.LogEnd))
 	}
 	if start := min(cp.State.LogStart, log.End()); log.LogStart() < start {
@@ -132,8 +131,8 @@ func openDirect(o Options) (*directOrderer, error) {
 	return d, nil
 }
 
-// adoptLogBounds takes over what only the log knows for certain. With a stream every
-// replica must come to the same state, and the rules' own is that.
+// adoptLogBounds does nothing on a replicated log, where all replicas must derive the same state
+// from the operations alone.
 func (d *directOrderer) adoptLogBounds() {
 	if d.replicated {
 		return
@@ -142,10 +141,8 @@ func (d *directOrderer) adoptLogBounds() {
 	d.state.ModeOffset = min(d.state.ModeOffset, d.state.LogEnd)
 }
 
-// State is the state after the last operation.
 func (d *directOrderer) State() journal.State { return d.state }
 
-// Propose decides and applies op.
 func (d *directOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
 	if d.failed != nil && d.retry() != nil {
 		return Applied{State: d.state}, d.failed
@@ -157,8 +154,8 @@ func (d *directOrderer) Propose(ctx context.Context, op journal.Operation) (Appl
 	return done, err
 }
 
-// apply decides op at its place in the order and carries it out. decided is false
-// if that came to nothing: then the state is what it was.
+// apply validates op at the given sequence and executes it. decided is false after a disk error,
+// which leaves the state unchanged.
 func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, decided bool, _ error) {
 	next, verdict := journal.Decide(d.state, sequence, op)
 	if verdict != journal.Accepted {
@@ -176,7 +173,7 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 		err = d.raiseLogStart(next, op)
 	case journal.OpTruncate, journal.OpRestartAt:
 		done.Cut, err = d.applyTruncation(next, op)
-	case journal.OpClaim, journal.OpMode, journal.OpBaseline: // change no bytes
+	case journal.OpClaim, journal.OpMode, journal.OpBaseline: // these do not change the log
 		err = d.persistGeneration(next, op)
 	}
 	if err != nil {
@@ -189,9 +186,9 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 	return done, true, nil
 }
 
-// raiseLogStart moves the log start and makes that durable: DeleteRecords promises it. The
-// checkpoint comes first: a log that is there already, and a checkpoint that isn't,
-// would look like a raise that is done.
+// raiseLogStart advances the log start durably, as DeleteRecords requires. The checkpoint is
+// written first. Otherwise a retry after a failed checkpoint would see the new log start and skip
+// it.
 func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) error {
 	if next.LogStart <= d.log.LogStart() {
 		return nil
@@ -215,10 +212,10 @@ func (d *directOrderer) checkpoint(s journal.State) Checkpoint {
 	return Checkpoint{Key: d.key, State: s, Truncations: d.truncations, Replicated: d.replicated, Behind: d.incomplete}
 }
 
-// applyTruncation makes a cut that a crash can't leave half done.
+// applyTruncation truncates the log atomically with respect to crashes.
 func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation) (persistence.Cut, error) {
 	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
-		return persistence.Cut{From: d.log.End(), To: d.log.End()}, nil // nothing to remove, nothing to remember
+		return persistence.Cut{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
 	if err := d.quarantineTruncated(op); err != nil {
 		return persistence.Cut{}, err
@@ -227,9 +224,9 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	pending := d.checkpoint(next)
 	pending.Pending, pending.PendingOffset, pending.Truncations = op.Kind, op.Offset, before.plus(d.planTruncation(op))
 	if d.replicated {
-		// After a crash the stream goes on behind this operation: what stays must be there.
+		// Recovery resumes after this operation, so the records that it keeps must be on disk.
 		if err := d.log.Flush(); err != nil {
-			return persistence.Cut{}, fmt.Errorf("flush before the cut: %w", err)
+			return persistence.Cut{}, fmt.Errorf("flush before truncation: %w", err)
 		}
 	}
 	if err := d.checkpoints.Put(true, pending); err != nil {
@@ -240,9 +237,8 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	if err == nil {
 		return *made, nil
 	}
-	// The cut is decided for good: it is repeated before the next operation (a full
-	// disk may have room by then) or when the replica is opened again, and until then
-	// nothing may be appended behind it.
+	// The checkpoint has made the truncation irrevocable. It is retried before the next operation
+	// and at the next open, and nothing can be appended until it succeeds.
 	d.failed, d.pendingCheckpoint = fmt.Errorf("%s to %d is not finished: %w", op.Kind, op.Offset, err), pending
 	d.retry = func() error {
 		if made, err = d.finishTruncation(next, op, before, made); err != nil {
@@ -256,8 +252,8 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	return persistence.Cut{}, d.failed
 }
 
-// finishTruncation makes the cut that a checkpoint has announced, unless made says that it
-// is made, and writes down that it is.
+// finishTruncation performs an announced truncation and checkpoints its completion. If made is not
+// nil, an earlier attempt has already truncated the log.
 func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, made *persistence.Cut) (*persistence.Cut, error) {
 	if made == nil {
 		truncation, err := d.truncate(op)
@@ -297,8 +293,9 @@ func (d *directOrderer) truncate(op journal.Operation) (persistence.Cut, error) 
 	return truncation, fillGap(d.log, op.Offset)
 }
 
-// persistGeneration makes a claim, mode or baseline durable if it says anything new. Bytes
-// below a seal are synced first: what was sealed is what a stop promises.
+// persistGeneration checkpoints a claim, mode change or baseline unless only the generation has
+// changed. Sealing flushes the log first, because a failover guarantees the records below the
+// seal.
 func (d *directOrderer) persistGeneration(next journal.State, op journal.Operation) error {
 	if d.replicated {
 		return d.persistBaseline(next, op)
@@ -322,8 +319,8 @@ func (d *directOrderer) persistGeneration(next journal.State, op journal.Operati
 	return nil
 }
 
-// persistBaseline makes the log's own baseline durable: were the file still that of a cluster of
-// one after the next append, a crash would take the longer log for the baseline.
+// persistBaseline checkpoints the baseline of the local log. If the single-node checkpoint
+// outlived the next append, recovery would mistake the longer log for the baseline.
 func (d *directOrderer) persistBaseline(next journal.State, op journal.Operation) error {
 	if op.Kind != journal.OpBaseline || d.log.End() != op.End {
 		return nil
@@ -338,7 +335,6 @@ func (d *directOrderer) persistBaseline(next journal.State, op journal.Operation
 	return err
 }
 
-// persist writes the current state.
 func (d *directOrderer) persist(durable bool) error {
 	if err := d.checkpoints.Put(durable, d.checkpoint(d.state)); err != nil {
 		return err

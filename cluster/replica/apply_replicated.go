@@ -16,12 +16,10 @@ import (
 	"kagami/messages"
 )
 
-// bufferBytesMax bounds the operations that a replica which is behind keeps in
-// memory; beyond it they are dropped and read from another replica.
+// bufferBytesMax limits the operations that an out-of-sync replica buffers in memory. On overflow
+// they are dropped and later replayed or copied.
 const bufferBytesMax = 4 << 20
 
-// errPassed: the replica has that operation already. errBehind: it can't apply it
-// now and keeps it for later.
 var (
 	errAlreadyApplied = errors.New("operation is already applied")
 	errBehind         = fmt.Errorf("this replica is behind the journal: %w", messages.ErrNotLeader)
@@ -101,16 +99,15 @@ type bufferedOperation struct {
 	op       journal.Operation
 }
 
-// openReplicated starts from the checkpoint: the log is cut back to it, for the
-// stream is applied again from there. Without a checkpoint the replica is new if
-// newborn says so, and else one that has to copy.
+// openReplicated restores a replica to its checkpoint, from which the stream is replayed. Without
+// a checkpoint, the replica must be copied unless o.startsEmpty is set.
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	s := &replicatedOrderer{shard: o.shard}
 	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: pointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
 	if known && !cp.Replicated {
-		// A cluster of one grows: this state goes into the stream as a Baseline.
+		// A single-node cluster is growing. The first proposal publishes this state as a Baseline.
 		d, err := openDirect(o)
 		if err != nil {
 			return nil, err
@@ -121,14 +118,14 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 	}
 	if !known {
 		if !o.startsEmpty {
-			o.Logger.Debug("replica opens without a checkpoint", zap.Stringer("key", o.Key), zap.Int64("log_start", o.Log.LogStart()), zap.Int64("log_end", o.Log.End()))
+			o.Logger.Debug("opening a replica without a checkpoint", zap.Stringer("key", o.Key), zap.Int64("log_start", o.Log.LogStart()), zap.Int64("log_end", o.Log.End()))
 			s.status = missingOperations
 			return s, nil
 		}
 		s.origin = originNewPartition
 		if o.Log.End() > 0 {
 			if _, err := o.Log.RestartAt(0); err != nil {
-				return nil, fmt.Errorf("empty a log that nothing is known of: %w", err)
+				return nil, fmt.Errorf("empty a log that has no checkpoint: %w", err)
 			}
 		}
 		return s, nil
@@ -142,7 +139,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 			s.replayFrom, s.pin = from, pinned
 		}
 	}
-	o.Logger.Debug("replica opens at its checkpoint", zap.Stringer("key", o.Key), zap.Int64("sequence", cp.State.Sequence), zap.Bool("behind", s.status != inSync), zap.Bool("held", s.pin != unpinned))
+	o.Logger.Debug("opening a replica at its checkpoint", zap.Stringer("key", o.Key), zap.Int64("sequence", cp.State.Sequence), zap.Bool("behind", s.status != inSync), zap.Bool("held", s.pin != unpinned))
 	if err := s.restore(cp, o.Logger); err != nil {
 		return nil, err
 	}
@@ -150,7 +147,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 	return s, nil
 }
 
-// restore brings the log to where the checkpoint is.
+// restore completes a pending truncation and aligns the log's start and end with the checkpoint.
 func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 	log, key := s.local.log, s.local.key
 	if cp.Pending != 0 {
@@ -168,11 +165,11 @@ func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 	}
 	if log.End() > cp.State.LogEnd {
 		if _, err := log.Truncate(cp.State.LogEnd); err != nil {
-			return fmt.Errorf("cut %s back to its checkpoint: %w", key, err)
+			return fmt.Errorf("truncate %s to its checkpoint: %w", key, err)
 		}
 	}
 	if log.End() != cp.State.LogEnd {
-		logger.Warn("log ends elsewhere than its checkpoint: it is copied from another replica", zap.Stringer("key", key),
+		logger.Warn("log end does not match its checkpoint; copying the log from a peer", zap.Stringer("key", key),
 			zap.Int64("log_end", log.End()), zap.Int64("checkpoint_end", cp.State.LogEnd))
 		s.status, s.pin = missingOperations, unpinned
 		return nil
@@ -185,8 +182,7 @@ func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 	return nil
 }
 
-// Propose is [orderer.Propose]. After an error that isn't a refusal nobody knows
-// whether op will be applied: the next one is proposed on what is then there.
+// Propose implements orderer. After any error other than a refusal, op may still be applied later.
 func (s *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
 	s.mu.Lock()
 	baseline, state := s.origin == originSingleNode, s.local.state
@@ -197,7 +193,7 @@ func (s *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (
 		}
 		done, err := s.propose(ctx, grown)
 		if err != nil {
-			return done, fmt.Errorf("put a grown partition into the journal: %w", err)
+			return done, fmt.Errorf("publish the partition's baseline: %w", err)
 		}
 		if op.Kind != journal.OpClaim {
 			op.Generation = done.State.Generation
@@ -239,7 +235,6 @@ func (s *replicatedOrderer) usableLocked() error {
 	}
 }
 
-// abort ends the wait for an operation on its way, which may still be applied.
 func (s *replicatedOrderer) abort(cause error) {
 	s.mu.Lock()
 	own := s.inFlight
@@ -249,21 +244,20 @@ func (s *replicatedOrderer) abort(cause error) {
 	}
 }
 
-// end is [orderer.end].
 func (s *replicatedOrderer) end() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
 }
 
-// apply carries out an operation that the stream brought. An error is the
-// refusal, errPassed, errBehind or what the disk said.
+// apply handles a delivered operation. mine is true if this process is waiting for it. The error
+// is a refusal, errAlreadyApplied, errBehind or a disk error.
 func (s *replicatedOrderer) apply(position int64, op journal.Operation, mine bool) (Applied, error) {
 	s.mu.Lock()
 	done, err := s.applyLocked(position, op)
 	var lost *shard.Proposal
 	if !mine && s.inFlight != nil && s.inFlightKind != journal.OpClaim && done.State.Generation == position && !s.closed {
-		lost = s.inFlight // its generation ended: wherever it lands, it is refused
+		lost = s.inFlight // its generation has ended, so it is certain to be refused
 	}
 	s.mu.Unlock()
 	if lost != nil {
@@ -279,7 +273,7 @@ func (s *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 	switch {
 	case s.closed:
 		return Applied{}, fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
-	case s.status != inSync: // whatever the state says: a copy may bring an older one
+	case s.status != inSync: // buffer even old positions, because a copy may install an older state
 		s.bufferLocked(position, op)
 		return Applied{}, errBehind
 	case position <= s.local.state.Sequence:
@@ -293,7 +287,8 @@ func (s *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 	return done, err
 }
 
-// startBufferingLocked: every operation above position can't be carried out now.
+// startBufferingLocked handles a disk error. It buffers the operations after position, pins the
+// shard record and schedules a repair.
 func (s *replicatedOrderer) startBufferingLocked(position int64) {
 	s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, buffering
 	s.pin, s.replayFrom, s.pinnedRounds = pinned, journal.SequenceOf(position+1), 0
@@ -301,8 +296,8 @@ func (s *replicatedOrderer) startBufferingLocked(position int64) {
 	s.shard.replicator.scheduleRepair(s)
 }
 
-// executeLocked decides and applies; if the disk doesn't let it, the replica is
-// behind from here on.
+// executeLocked validates and applies op. The status must be inSync. It becomes buffering after a
+// disk error, or missingOperations if the log must be copied.
 func (s *replicatedOrderer) executeLocked(position int64, op journal.Operation) (Applied, error) {
 	if s.local.failed != nil {
 		if s.local.retry() != nil {
@@ -310,7 +305,7 @@ func (s *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 			return Applied{State: s.local.state}, s.local.failed
 		}
 		if s.markDirtyLocked(); position <= s.local.state.Sequence {
-			return Applied{State: s.local.state}, nil // it was this cut
+			return Applied{State: s.local.state}, nil // op was the truncation that has just been retried
 		}
 	}
 	if s.cleanedTooFarLocked(position, op) {
@@ -327,7 +322,7 @@ func (s *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 	s.markDirtyLocked()
 	if op.Kind == journal.OpBaseline && err == nil {
 		if s.origin = originJournal; s.local.log.End() != op.End {
-			// Another node's log has grown into the journal: this one has to copy it.
+			// The baseline describes another node's log, which this replica must copy.
 			s.status, s.pin, s.buffer, s.bufferBytes, s.bufferAfter = missingOperations, unpinned, nil, 0, position
 			s.shard.replicator.scheduleRepair(s)
 		}
@@ -341,8 +336,7 @@ func (s *replicatedOrderer) markDirtyLocked() {
 	}
 }
 
-// bufferLocked keeps an operation for later, or drops them all and remembers that
-// some are missing.
+// bufferLocked buffers an operation. On overflow it discards the whole buffer.
 func (s *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
 	if s.bufferBytes += len(op.Batches) + bufferOverhead; s.bufferBytes > bufferBytesMax {
 		s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, missingOperations
@@ -352,8 +346,8 @@ func (s *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
 	s.buffer = append(s.buffer, bufferedOperation{position: position, op: op})
 }
 
-// catchUp carries out what was kept. It reports whether the replica follows again;
-// an error is the disk's. Without either it has to be copied.
+// catchUp applies the buffer if it is complete, and reports whether the replica is in sync. False
+// without an error means that operations are missing.
 func (s *replicatedOrderer) catchUp() (bool, error) {
 	s.mu.Lock()
 	tried := s.status == buffering
@@ -373,8 +367,9 @@ func (s *replicatedOrderer) catchUp() (bool, error) {
 	}
 }
 
-// applyBufferLocked carries out the kept operations above the state. If the shard's record
-// may be above all of them, what a cut among them writes must not look whole.
+// applyBufferLocked applies the buffered operations and, if all succeed, leaves the replica in
+// sync. An unpinned shard record may already be past them, so checkpoints written along the way
+// are marked as behind.
 func (s *replicatedOrderer) applyBufferLocked() {
 	kept, before := s.buffer, s.status
 	s.status, s.local.incomplete = inSync, s.pin == unpinned
@@ -399,7 +394,8 @@ func (s *replicatedOrderer) applyBufferLocked() {
 	if err == nil {
 		err = s.local.checkpoints.Put(true, s.checkpointLocked())
 	}
-	// Not before that is durable: others count on a whole replica, also after its crash.
+	// The replica is in sync only once its checkpoint is durable, because peers rely on it even
+	// after a crash.
 	if s.cause = err; err != nil {
 		s.status = buffering
 		return
@@ -414,11 +410,11 @@ func bufferSize(kept []bufferedOperation) (n int) {
 	return n
 }
 
-// bufferOverhead is about what a kept operation takes besides its batches.
+// bufferOverhead is the approximate size of a buffered operation without its batches.
 const bufferOverhead = 128
 
-// attach begins to keep operations: the follower finds the replica from now on.
-// One that it looked for before may have been missed.
+// attach starts buffering once the shard can find the replica. The message that is being delivered
+// right now counts as missed.
 func (s *replicatedOrderer) attach() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -429,8 +425,8 @@ func (s *replicatedOrderer) attach() {
 	}
 }
 
-// markGap makes the replica one that has to copy: operations above position were
-// missed. The checkpoint that says so has to be durable before the node forgets it.
+// markGap records that operations up to position were missed. The caller must make the returned
+// checkpoint durable before it advances the shard record.
 func (s *replicatedOrderer) markGap(position int64) Checkpoint {
 	s.mu.Lock()
 	s.status, s.cause, s.pin = missingOperations, nil, unpinned
@@ -443,26 +439,23 @@ func (s *replicatedOrderer) markGap(position int64) Checkpoint {
 
 func (s *replicatedOrderer) checkpointLocked() Checkpoint {
 	cp := s.local.checkpoint(s.local.state)
-	if s.local.failed != nil { // a cut that has to be finished first
+	if s.local.failed != nil { // keep announcing the incomplete truncation
 		cp = s.local.pendingCheckpoint
 	}
 	cp.Behind = s.status != inSync
 	return cp
 }
 
-// pinsRecordLocked reports whether nothing but the stream and the memory of this process has
-// what is missing: the shard's record must not go past it, for this replica may be the
-// only one. If it isn't, the record goes on and the replica is copied.
+// pinsRecordLocked reports whether the shard record must not advance, because the stream may have
+// the only durable copy of what this replica lacks.
 func (s *replicatedOrderer) pinsRecordLocked() bool { return s.status != inSync && s.pin == pinned }
 
-// State is [orderer.State].
 func (s *replicatedOrderer) State() journal.State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.local.state
 }
 
-// ready is [orderer.inOrder]: the replica isn't behind and its shard's order reaches this node.
 func (s *replicatedOrderer) ready() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -471,7 +464,6 @@ func (s *replicatedOrderer) ready() bool {
 
 func (s *replicatedOrderer) connected() bool { return !s.shard.Isolated() }
 
-// isBehind: operations wait, or a copy has to be made.
 func (s *replicatedOrderer) isBehind() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -506,8 +498,8 @@ func (s *replicatedOrderer) mergeTruncations(stored TruncationCount) {
 	s.local.mergeTruncations(stored)
 }
 
-// resetTruncations becomes durable with the next checkpoint round: a checkpoint on its own
-// would name bytes that aren't synced.
+// resetTruncations leaves the write to the next checkpoint round. An immediate checkpoint could
+// refer to unflushed records.
 func (s *replicatedOrderer) resetTruncations(mirror uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

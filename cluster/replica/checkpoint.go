@@ -16,21 +16,18 @@ import (
 	"kagami/persistence"
 )
 
-// CheckpointFileName is the checkpoint file's name in a data folder.
+// CheckpointFileName is the name of the checkpoint file in the data directory.
 const CheckpointFileName = "kagami-journal-checkpoint"
 
-// checkpointCompactBytes: below this size rewriting the file isn't worth it.
-// 16 MiB are about 120,000 records.
+// checkpointCompactBytes is the minimum file size for compaction, about 120,000 records.
 const checkpointCompactBytes = 16 << 20
 
-// Checkpoints is the durable part of the journal state of all partitions in
-// one data folder: an append-only file of small records, last one wins,
-// rewritten when it is mostly old. Durable puts that arrive together share one
-// fsync, and a partition that nothing happens to costs none.
+// Checkpoints stores the journal state of all partitions in a data directory. It is an append-only
+// file in which the last record per partition wins, and it is compacted when most records are
+// obsolete. Concurrent durable puts share one fsync.
 //
-// All methods may be called from any goroutine. After a failed write or fsync
-// every later put fails (the kernel may have dropped the pages) until Renew, or a
-// restart.
+// After a failed fsync the kernel may have dropped dirty pages, so every put fails until Renew or
+// a restart. All methods are safe for concurrent use.
 type Checkpoints struct {
 	fs   persistence.FS
 	path string
@@ -40,24 +37,22 @@ type Checkpoints struct {
 	file       persistence.File
 	size       int64
 	compactAt  int64
-	untaken    map[messages.PartitionKey]Checkpoint // read at open, not yet asked for
-	written    uint64                               // records written
-	synced     uint64                               // of them synced
+	untaken    map[messages.PartitionKey]Checkpoint // loaded at open and not yet returned by Take
+	written    uint64                               // number of completed writes
+	synced     uint64                               // number of writes covered by an fsync
 	syncing    bool
-	syncDone   chan struct{} // closed when the running sync ends
+	syncDone   chan struct{} // closed when the running fsync completes
 	failed     error
-	failedPuts []byteRange // of the file, with puts that failed
-	replaced   bool        // path may be another file than file, see failLocked
+	failedPuts []byteRange // file ranges that Renew must discard
+	replaced   bool        // a failed rewrite may have replaced the file at path
 	closed     bool
 }
 
-// byteRange is a range of bytes.
 type byteRange struct{ from, to int64 }
 
-// OpenCheckpoints opens or creates the checkpoint file of a data folder. A torn
-// tail is cut off; a damaged record is skipped and logged (its partition falls
-// back to an older record, or to what its log says). A file of another version
-// wraps ErrDamaged.
+// OpenCheckpoints opens or creates the checkpoint file in a data directory. It logs and skips torn
+// or corrupt records; their partitions fall back to an older record or to their log. An
+// unsupported file version returns ErrDamaged.
 func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Checkpoints, error) {
 	c := &Checkpoints{
 		fs:       fsys,
@@ -95,7 +90,8 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 	return c, nil
 }
 
-// Take returns what was durable of a partition when the file was opened, once.
+// Take returns the checkpoint that a partition had when the file was opened, and releases it from
+// memory. A second call finds nothing.
 func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,7 +100,7 @@ func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {
 	return cp, ok
 }
 
-// peek is Take without taking.
+// peek is like Take but keeps the checkpoint available.
 func (c *Checkpoints) peek(key messages.PartitionKey) (Checkpoint, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,8 +108,7 @@ func (c *Checkpoints) peek(key messages.PartitionKey) (Checkpoint, bool) {
 	return cp, ok
 }
 
-// Known reports whether the file had that life of a partition when it was
-// opened and nobody has taken it yet.
+// Known reports whether Take would find a checkpoint for key.
 func (c *Checkpoints) Known(key messages.PartitionKey) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,8 +116,8 @@ func (c *Checkpoints) Known(key messages.PartitionKey) bool {
 	return ok
 }
 
-// Forget drops what was read at open, nobody took and keep doesn't want:
-// partitions that were deleted while this node was down.
+// Forget deletes the checkpoints that have not been taken and for which keep returns false. It
+// cleans up after topics that were deleted while the node was down.
 func (c *Checkpoints) Forget(keep func(messages.PartitionKey) bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -139,8 +134,8 @@ func (c *Checkpoints) Forget(keep func(messages.PartitionKey) bool) error {
 	return c.writeLocked(b)
 }
 
-// Rewrite calls f with what was read at open and nobody took, and writes those that it
-// changes (it returns true), durably.
+// Rewrite lets f modify each checkpoint that has not been taken, and durably stores those for
+// which f returns true.
 func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,15 +154,15 @@ func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
 		return err
 	}
 	for key, cp := range changed {
-		if _, ok := c.untaken[key]; ok { // not taken or forgotten meanwhile
+		if _, ok := c.untaken[key]; ok { // the lock was released during the fsync, so the entry may be gone
 			c.untaken[key] = cp
 		}
 	}
 	return nil
 }
 
-// Put writes the checkpoints in order. With durable they are on disk when Put
-// returns; without, a crash of the process loses nothing but power loss may.
+// Put appends checkpoints in order. If durable is set, it waits for an fsync. Otherwise they
+// survive a process crash but not a power failure.
 func (c *Checkpoints) Put(durable bool, cps ...Checkpoint) error {
 	b := make([]byte, 0, len(cps)*checkpointRecordSize)
 	for _, cp := range cps {
@@ -176,7 +171,7 @@ func (c *Checkpoints) Put(durable bool, cps ...Checkpoint) error {
 	return c.commit(b, durable)
 }
 
-// Sync makes everything put so far durable.
+// Sync makes all earlier puts durable.
 func (c *Checkpoints) Sync() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,8 +181,8 @@ func (c *Checkpoints) Sync() error {
 	return c.syncLocked(c.written)
 }
 
-// Delete forgets a partition. Not durable on its own: a key is never used
-// again, so a record that comes back does no harm.
+// Delete removes a partition's checkpoint. It does not fsync: keys are never reused, so a record
+// that reappears after a crash is harmless.
 func (c *Checkpoints) Delete(key messages.PartitionKey) error {
 	return c.commit(appendCheckpointRecord(nil, checkpointDelete, Checkpoint{Key: key}), false)
 }
@@ -201,7 +196,7 @@ func (c *Checkpoints) commit(b []byte, durable bool) error {
 	return c.writeLocked(b)
 }
 
-// durableLocked writes and waits until that is on disk.
+// durableLocked appends b and waits for an fsync.
 func (c *Checkpoints) durableLocked(b []byte) error {
 	if err := c.writeLocked(b); err != nil {
 		return err
@@ -209,7 +204,7 @@ func (c *Checkpoints) durableLocked(b []byte) error {
 	at := byteRange{c.size - int64(len(b)), c.size}
 	err := c.syncLocked(c.written)
 	if err != nil && c.failed != nil {
-		c.failedPuts = append(c.failedPuts, at) // whoever put it goes on as if it weren't there
+		c.failedPuts = append(c.failedPuts, at) // the caller will assume that these records were not stored
 	}
 	return err
 }
@@ -221,17 +216,17 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 	if c.size >= c.compactAt && !c.syncing {
 		err := c.compactLocked()
 		switch {
-		case errors.Is(err, errNotReplaced): // the old file is as good as before
+		case errors.Is(err, errNotReplaced): // the old file is still usable
 			c.compactAt = c.size + checkpointCompactBytes
-			c.log.Warn("checkpoint file not compacted, tried again later", zap.String("file", c.path), zap.Error(err))
+			c.log.Warn("compacting the checkpoint file failed; will retry", zap.String("file", c.path), zap.Error(err))
 		case err != nil:
 			c.replaced = true
 			return c.failLocked("compact", err)
 		}
 	}
 	if _, err := c.file.WriteAt(b, c.size); err != nil {
-		// A full disk, mostly. What was written of it must not come back behind a
-		// later record; with that done the file goes on when there is room.
+		// This is usually a full disk. Remove the partial write so that it cannot reappear after a
+		// later record. The file then stays usable.
 		if truncation := c.file.Truncate(c.size); truncation != nil {
 			return c.failLocked("write", errors.Join(err, truncation))
 		}
@@ -242,8 +237,8 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 	return nil
 }
 
-// syncLocked waits until write number upTo is on disk. The first to come does
-// the fsync for all that were written before it; the lock is free meanwhile.
+// syncLocked waits until write number upTo is durable. The first waiter runs the fsync for all
+// earlier writes and releases the lock meanwhile.
 func (c *Checkpoints) syncLocked(upTo uint64) error {
 	for c.synced < upTo {
 		if c.failed != nil {
@@ -292,8 +287,8 @@ func (c *Checkpoints) failLocked(verb string, err error) error {
 	return c.failed
 }
 
-// compactLocked rewrites the file from its own content, so that no copy of all
-// records has to be kept in memory.
+// compactLocked rebuilds the file from its own contents, so that live records need not stay in
+// memory.
 func (c *Checkpoints) compactLocked() error {
 	b, err := c.fs.ReadFile(c.path)
 	if err != nil {
@@ -311,10 +306,10 @@ func (c *Checkpoints) compactLocked() error {
 	return old.Close()
 }
 
-// errNotReplaced: the file's successor couldn't be written; the file is untouched.
-var errNotReplaced = errors.New("the old one stays")
+// errNotReplaced means that a rewrite failed before it touched the existing file.
+var errNotReplaced = errors.New("the existing file is unchanged")
 
-// rewriteLocked puts a file with just the live records in place of the old one.
+// rewriteLocked atomically replaces the file with one that has only the live records.
 func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) error {
 	b := checkpointHeader()
 	for _, cp := range live {
@@ -328,12 +323,11 @@ func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) e
 		return fmt.Errorf("rename checkpoint file %s: %w", tmp, err)
 	}
 	if err := c.fs.SyncDir(filepath.Dir(c.path)); err != nil {
-		return fmt.Errorf("sync folder of %s: %w", c.path, err)
+		return fmt.Errorf("sync directory of %s: %w", c.path, err)
 	}
 	return c.reopenLocked()
 }
 
-// writeFile writes a whole file and syncs it.
 func (c *Checkpoints) writeFile(name string, b []byte) error {
 	f, err := c.fs.OpenFile(name, true)
 	if err != nil {
@@ -362,7 +356,7 @@ func (c *Checkpoints) reopenLocked() error {
 	return nil
 }
 
-// Close syncs and closes the file. It may be called twice.
+// Close syncs and closes the file. It is idempotent.
 func (c *Checkpoints) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -374,11 +368,9 @@ func (c *Checkpoints) Close() error {
 	return errors.Join(err, c.file.Close())
 }
 
-// Renew has puts work again after a failed write or fsync, if the disk is well again:
-// the file is written anew, with every put that was told to be done, and without those
-// that failed. A page that a failed fsync dropped may be gone from memory too: then
-// records are damaged, and only a restart goes on without them. Without a failure it
-// does nothing.
+// Renew makes the file writable again after a disk failure. It rewrites the file with all
+// successful puts and without the failed ones. If the kernel has dropped unsynced pages, Renew
+// fails and only a restart helps. It does nothing on a healthy file.
 func (c *Checkpoints) Renew() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -388,7 +380,7 @@ func (c *Checkpoints) Renew() error {
 	if err := c.renewLocked(); err != nil {
 		return fmt.Errorf("renew checkpoint file %s: %w: %w", c.path, messages.ErrStorage, err)
 	}
-	c.log.Warn("checkpoint file renewed after a failure of its disk", zap.NamedError("failure", c.failed))
+	c.log.Warn("checkpoint file recovered from a disk failure", zap.NamedError("failure", c.failed))
 	c.failed, c.failedPuts, c.replaced, c.synced = nil, nil, false, c.written
 	return nil
 }
@@ -416,11 +408,11 @@ func (c *Checkpoints) renewLocked() error {
 		c.replaced = c.replaced || !errors.Is(err, errNotReplaced)
 		return err
 	}
-	_ = old.Close() // what it has to say of its pages is known
+	_ = old.Close() // Close would only repeat the known failure
 	return nil
 }
 
-// withoutRanges leaves ranges out of b, which it changes.
+// withoutRanges removes the given ranges from b in place.
 func withoutRanges(b []byte, out []byteRange) []byte {
 	out = slices.SortedFunc(slices.Values(out), func(a, b byteRange) int { return cmp.Compare(b.from, a.from) })
 	for _, s := range out {

@@ -10,30 +10,30 @@ import (
 	"kagami/persistence"
 )
 
-// The checkpoint file is a header and records of one size, big-endian:
+// The checkpoint file consists of a header and fixed-size records, so a corrupt record cannot hide
+// the next one. Fields are big-endian and listed by byte offset.
 //
 //	header   0 "KAGAMICP"   8 version uint32   12 zero uint32
-//	record   0 crc32c uint32 of what follows
-//	         4 kind int8 (1 put, 2 delete)   5 mode int8   6 pending op int8
-//	         7 journal int8 (0 direct, 1 stream, 3 stream and behind it)
-//	         8 topic id   24 created at int64   32 partition int32
+//	record   0 CRC-32C of the rest of the record
+//	         4 kind (1 put, 2 delete)   5 mode   6 pending operation
+//	         7 flags (1 replicated, 2 behind)
+//	         8 topic ID   24 created at int64   32 partition int32
 //	        36 epoch int32   40 node int32   44 zero uint32
 //	        48 sequence   56 generation   64 log start   72 log end
-//	        80 mode offset   88 pending offset   (int64 each)
-//	        96 cut: records   104 bytes   112 from   120 to   (int64 each)
-//	       128 cut: hash of the mirror's name uint64
-//	       136 sequence of the last cut int64
+//	        80 mode offset   88 pending offset (int64 each)
+//	        96 truncated records   104 bytes   112 from   120 to (int64 each)
+//	       128 hash of the mirror's name uint64
+//	       136 sequence of the last truncation int64
 //
-// Version 1 ends at 96, version 2 at 136; their files are read, and rewritten when
+// Version 1 records end at byte 96 and version 2 records at byte 136. Such files are upgraded when
 // they are opened.
-// One size means that a damaged record hides no other one.
 const (
 	checkpointMagic       = "KAGAMICP"
 	checkpointVersion     = 3
 	checkpointHeaderSize  = 16
 	checkpointRecordSize  = 144
-	checkpointRecordSize1 = 96  // version 1
-	checkpointRecordSize2 = 136 // version 2
+	checkpointRecordSize1 = 96
+	checkpointRecordSize2 = 136
 
 	checkpointPut    = 1
 	checkpointDelete = 2
@@ -41,20 +41,19 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Checkpoint is what is durable of a partition's journal state.
+// Checkpoint is the durable form of a partition's journal state.
 type Checkpoint struct {
 	Key   messages.PartitionKey
 	State journal.State
-	// Pending is OpTruncate or OpRestartAt when that cut was decided (State is the
-	// state after it) but perhaps not carried out: opening the replica repeats it.
-	// 0 = none.
+	// Pending is OpTruncate or OpRestartAt if that operation was accepted but may not have
+	// completed, and zero otherwise. State already reflects it. Open repeats it.
 	Pending       journal.OpKind
 	PendingOffset int64
-	// Truncations are all cuts so far, a pending one included.
+	// Truncations sums up all truncations, including a pending one.
 	Truncations TruncationCount
-	// Replicated: State counts by a stream's sequence, not by this node's own.
+	// Replicated means that State.Sequence is a stream position instead of a local counter.
 	Replicated bool
-	// Behind: the log lacks operations up to Sequence or beyond and has to be copied.
+	// Behind means that the log has missed operations and must be copied from a peer.
 	Behind bool
 }
 
@@ -78,7 +77,7 @@ func checkCheckpointHeader(b []byte) (recordSize int, err error) {
 	case 2:
 		return checkpointRecordSize2, nil
 	default:
-		return 0, fmt.Errorf("%w: version %d, this program knows up to %d", ErrDamaged, v, checkpointVersion)
+		return 0, fmt.Errorf("%w: version %d, but this build supports up to %d", ErrDamaged, v, checkpointVersion)
 	}
 }
 
@@ -115,8 +114,7 @@ func appendCheckpointRecord(dst []byte, kind byte, c Checkpoint) []byte {
 	return dst
 }
 
-// parseCheckpointRecord reads one record, which is all of b; ok is false if it is
-// damaged.
+// parseCheckpointRecord decodes b, which must be exactly one record. ok is false if it is corrupt.
 func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 	be := binary.BigEndian
 	if crc32.Checksum(b[4:], castagnoli) != be.Uint32(b) {
@@ -150,10 +148,10 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 	return b[4], c, b[4] == checkpointPut || b[4] == checkpointDelete
 }
 
-// replayCheckpoints reads the file's content. damaged counts records that fail
-// their CRC, a cut-off last one included. A damaged record may have been the
-// end of a cut that an older record announces; repeating that cut could remove
-// newer data, so everything pending before the damage is dropped.
+// replayCheckpoints decodes the file. damaged counts corrupt records and a torn last one.
+//
+// A corrupt record may have marked a pending truncation as complete. Repeating that truncation
+// could remove newer data, so truncations that were pending before the corruption are dropped.
 func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, records, damaged int, err error) {
 	live = make(map[messages.PartitionKey]Checkpoint)
 	size, err := checkCheckpointHeader(b)
@@ -161,7 +159,7 @@ func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, rec
 		return nil, 0, 0, err
 	}
 	b = b[checkpointHeaderSize:]
-	tail := 0 // damaged records with none intact behind them: an append that didn't finish
+	tail := 0 // consecutive corrupt records; at the end of the file they are only a torn write
 	for ; len(b) >= size; b = b[size:] {
 		records++
 		kind, c, ok := parseCheckpointRecord(b[:size])

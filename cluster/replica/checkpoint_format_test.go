@@ -14,11 +14,7 @@ import (
 	"kagami/persistence"
 )
 
-// goldenBody is version 1 of a record: kind, mode, pending, 0; topic id;
-// created at; partition, epoch, node, 0; sequence, generation, log start, log
-// end, mode offset, pending offset; the CRC comes first. Version 2 adds records,
-// bytes, offsets and mirror of cuts, version 3 the place of the last cut and, in
-// byte 7, which journal it is.
+// These are golden records of each version. checkpoint_format.go describes their layout.
 const (
 	goldenHead = "010203"
 	goldenBody = "0102030405060708090a0b0c0d0e0f10" + "0000000000000011" +
@@ -51,7 +47,7 @@ func TestCheckpointGolden(t *testing.T) {
 	require.Equal(t, "4b4147414d494350"+"00000003"+"00000000", hex.EncodeToString(checkpointHeader()))
 }
 
-// TestCheckpointsOlderVersions: a file of an early build is read and rewritten.
+// Files of older versions are readable and are upgraded on open.
 func TestCheckpointsOlderVersions(t *testing.T) {
 	t.Run("1", func(t *testing.T) { testOlderVersion(t, "00000001", goldenCheckpoint1, TruncationCount{}) })
 	t.Run("2", func(t *testing.T) {
@@ -81,8 +77,8 @@ func testOlderVersion(t *testing.T, version, record string, truncations Truncati
 	}
 }
 
-// FuzzCheckpoints: any bytes are read without a panic and with no more records
-// than they have room for; what is read can be written and read again.
+// FuzzCheckpoints checks that decoding never panics, that its output is bounded by the input size,
+// and that records round-trip.
 func FuzzCheckpoints(f *testing.F) {
 	golden, err := hex.DecodeString(goldenCheckpoint)
 	require.NoError(f, err)

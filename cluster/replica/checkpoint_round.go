@@ -14,19 +14,18 @@ import (
 	"kagami/messages"
 )
 
-// checkpointLoop makes a checkpoint round every CheckpointInterval. The server's part of the
-// journal is looked after as often.
+// checkpointLoop runs a checkpoint round and server maintenance every CheckpointInterval.
 func (rep *Journal) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
 		rep.MaintainServer()
 		if err := rep.Checkpoint(); err != nil && ctx.Err() == nil {
-			rep.log.Error("checkpoint round, tried again", zap.Error(err))
+			rep.log.Error("checkpoint round failed; will retry", zap.Error(err))
 		}
 	}
 }
 
-// Checkpoint makes durable what is applied, so that the streams need no longer
-// keep it for this node. Only one may run at a time.
+// Checkpoint runs one checkpoint round. It flushes the changed replicas and then advances the
+// shard records, which allows the streams to be trimmed. Calls must not overlap.
 func (rep *Journal) Checkpoint() error {
 	var ends []Checkpoint
 	var errs []error
@@ -52,8 +51,8 @@ func (rep *Journal) Checkpoint() error {
 	if len(ends) == 0 {
 		return errors.Join(errs...)
 	}
-	// First what stabilise has put, then the records that rely on it: in one sync a loss of
-	// power may take the one and leave the other.
+	// Sync the partition checkpoints before writing the shard records. With a single fsync, a
+	// power failure could keep a record but lose the checkpoints that it covers.
 	if err := rep.checkpoints.Sync(); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
@@ -66,8 +65,8 @@ func (rep *Journal) Checkpoint() error {
 	return errors.Join(errs...)
 }
 
-// Finish records, after the replicas were closed, what they hold. If one of them
-// couldn't be, nothing is recorded: the streams are applied again from the last round on.
+// Finish writes the final shard records after the replicas have been closed. If a replica's
+// checkpoint failed, it writes nothing, and the next start replays from the last round.
 func (rep *Journal) Finish() error {
 	if rep.unclean.Load() {
 		return nil
@@ -82,15 +81,14 @@ func (rep *Journal) Finish() error {
 	if len(ends) == 0 {
 		return nil
 	}
-	if err := rep.checkpoints.Sync(); err != nil { // see Checkpoint
+	if err := rep.checkpoints.Sync(); err != nil { // see Checkpoint for why this is a separate fsync
 		return err
 	}
 	return rep.checkpoints.Put(true, ends...)
 }
 
-// flushAndCheckpoint flushes the logs of dirty replicas and writes their checkpoints, which have
-// to be durable before the shard's record is written. On an error all of them stay dirty. hold: the
-// record has to stay where it is.
+// flushAndCheckpoint flushes the dirty replicas and writes their checkpoints without syncing them.
+// hold is true if a replica pins the shard record. After an error, all of them stay dirty.
 func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}) (hold bool, err error) {
 	var work errgroup.Group
 	work.SetLimit(concurrentFlushesMax)
@@ -114,8 +112,8 @@ func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}
 	return holds.Load(), nil
 }
 
-// concurrentFlushesMax is how many logs of a shard are flushed at a time: they hardly compute,
-// and share syncs.
+// concurrentFlushesMax limits the parallel log flushes per shard. It is high because flushes
+// mostly wait for the disk.
 const concurrentFlushesMax = 64
 
 func (s *shardReplicas) restoreDirty(dirty map[*replicatedOrderer]struct{}) {
@@ -127,7 +125,7 @@ func (s *shardReplicas) restoreDirty(dirty map[*replicatedOrderer]struct{}) {
 	}
 }
 
-// shardKey names a shard's record in the checkpoint file.
+// shardKey returns the reserved key under which the checkpoint file stores a shard record.
 func shardKey(id int32) messages.PartitionKey {
 	return messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: id}
 }
@@ -136,7 +134,7 @@ func isShardKey(key messages.PartitionKey) bool {
 	return key.TopicID == shardKey(0).TopicID
 }
 
-// shardCheckpoint is a shard's record as one of the checkpoint file.
+// shardCheckpoint packs a shard record into the fields of a Checkpoint.
 func shardCheckpoint(id int32, r journal.ShardRecord) Checkpoint {
 	cp := Checkpoint{Key: shardKey(id), State: journal.NewState(), Replicated: true}
 	cp.State.Sequence, cp.State.Generation, cp.State.LogStart = int64(r.Sequence), int64(r.Print), r.Covered
@@ -147,14 +145,12 @@ func shardRecord(cp Checkpoint) journal.ShardRecord {
 	return journal.ShardRecord{Sequence: uint64(cp.State.Sequence), Print: uint64(cp.State.Generation), Covered: cp.State.LogStart}
 }
 
-// flushAndCheckpoint syncs everything applied so far and writes a checkpoint that says so,
-// which isn't durable yet. If a cut has written a newer one in between, or the replica
-// has fallen behind, what was collected is old: then it is collected again. hold: the
-// stream must keep what comes after the last checkpoint. A log that can't be synced
-// makes the replica one that is behind.
+// flushAndCheckpoint flushes the log and writes a checkpoint without syncing it. The flush runs
+// without the lock and is repeated if the replica was truncated or changed status meanwhile. hold
+// is true if the shard record must not advance. A failed flush puts the replica behind.
 func (s *replicatedOrderer) flushAndCheckpoint() (hold bool, err error) {
 	s.mu.Lock()
-	s.dirty.Store(false) // what comes from now on is for the next round
+	s.dirty.Store(false) // later changes belong to the next round
 	skip := s.closed || s.origin == originSingleNode
 	if hold = s.pinsRecordLocked() && !skip; hold {
 		s.pinnedRounds++
@@ -190,7 +186,7 @@ func (s *replicatedOrderer) flushAndCheckpoint() (hold bool, err error) {
 		s.startBufferingLocked(max(s.local.state.Sequence, journal.At(s.shard.Applied()+1, 0)-1))
 		return true, nil
 	}
-	// One that is behind is copied anyway: that its bytes aren't synced matters to nobody.
+	// A flush error does not matter here, because a replica that is behind will be copied.
 	if err = s.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		s.local.durable = cp.State
 	}

@@ -38,8 +38,7 @@ func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
 	return c
 }
 
-// TestCheckpointsCrash: whatever a crash leaves of the bytes behind the last
-// durable put, everything up to it is there.
+// Everything up to the last durable put survives, however a crash tears the later bytes.
 func TestCheckpointsCrash(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
@@ -82,7 +81,7 @@ func TestCheckpointsCrash(t *testing.T) {
 				_, again := r.Take(key)
 				require.False(t, again)
 			}
-			require.NoError(t, r.Put(true, checkpointAt(1)), "goes on")
+			require.NoError(t, r.Put(true, checkpointAt(1)), "the file must stay writable")
 			require.NoError(t, r.Close())
 		}
 	}
@@ -98,12 +97,12 @@ func TestCheckpointsDamageInTheMiddle(t *testing.T) {
 	path := filepath.Join(dataDir, CheckpointFileName)
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)
-	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1 // the second record: perhaps the end of that cut
+	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1 // corrupt the record that could have completed the truncation
 	require.NoError(t, os.WriteFile(path, b, 0o600))
 	c = openCheckpoints(t, dataDir)
 	got, ok := c.Take(pending.Key)
 	require.True(t, ok)
-	require.Zero(t, got.Pending, "a cut isn't repeated when its end may have been lost")
+	require.Zero(t, got.Pending, "a truncation that may have completed must not be repeated")
 	_, ok = c.Take(checkpointAt(1).Key)
 	require.False(t, ok)
 	_, ok = c.Take(checkpointAt(2).Key)
@@ -142,7 +141,7 @@ func TestCheckpointsCompaction(t *testing.T) {
 	for n := range 1000 {
 		require.NoError(t, c.Put(n%100 == 0, checkpointAt(n)))
 		if c.size < 25*checkpointRecordSize {
-			c.compactAt = 40 * checkpointRecordSize // else the limit for real files comes back
+			c.compactAt = 40 * checkpointRecordSize // compaction resets the threshold to its default
 		}
 	}
 	require.Less(t, c.size, int64(60*checkpointRecordSize))
@@ -222,8 +221,7 @@ func BenchmarkCheckpointsPut(b *testing.B) {
 	}
 }
 
-// orderedFS is the machine's. It notes shard records that are written while a checkpoint
-// before them isn't synced.
+// orderedFS counts shard records that are written before earlier partition checkpoints are synced.
 type orderedFS struct {
 	persistence.OSFS
 	order *checkpointOrder
@@ -244,7 +242,7 @@ type orderedFile struct {
 
 func (f orderedFS) OpenFile(name string, create bool) (persistence.File, error) {
 	file, err := f.OSFS.OpenFile(name, create)
-	if strings.HasSuffix(name, ".tmp") { // all or nothing
+	if strings.HasSuffix(name, ".tmp") { // temporary files are renamed atomically
 		return file, err
 	}
 	return orderedFile{file, name, f.order}, err
@@ -274,9 +272,8 @@ func (f orderedFile) Sync() error {
 	return err
 }
 
-// TestRecordAfterCheckpoints: a shard's record is written when the checkpoints that it
-// relies on are durable, in rounds and at the end. In one sync with them a loss of power
-// could leave it alone.
+// A shard record must not share an fsync with the checkpoints that it covers, or a power failure
+// could keep only the record.
 func TestRecordAfterCheckpoints(t *testing.T) {
 	order := &checkpointOrder{pending: map[string]bool{}}
 	s := &testCluster{t: t, checkpointFS: orderedFS{order: order}, noTimers: true}

@@ -14,20 +14,21 @@ import (
 	"kagami/persistence/compact"
 )
 
-// CompactionSettings are a topic's configs for its cleaner; comparable, so that a
-// change shows.
+// CompactionSettings holds a topic's log cleaner configs. It is comparable, so callers can detect
+// changes.
 type CompactionSettings struct {
 	DeleteRetentionMillis int64
 	MinLagMillis          int64
 	MaxLagMillis          int64
 	MinDirtyRatio         float64
-	// MirrorStates: the topic is __mirror_state, which has a rule of its own (OP-1), with
-	// history for AuditMillis (OP-27).
+	// MirrorStates selects the compaction rule of __mirror_state, which retains superseded records
+	// for AuditMillis as an audit trail.
 	MirrorStates bool
 	AuditMillis  int64
 }
 
-// Policy is what [Replica.Compact] wants, but for the time, the map's size and the pace.
+// Policy returns the policy for [Replica.Compact]. The caller adds the current time, the offset
+// map size and the throttle.
 func (s CompactionSettings) Policy() persistence.CompactionPolicy {
 	p := persistence.CompactionPolicy{
 		DeleteRetentionMillis: s.DeleteRetentionMillis, MinLagMillis: s.MinLagMillis, MaxLagMillis: s.MaxLagMillis,
@@ -39,8 +40,8 @@ func (s CompactionSettings) Policy() persistence.CompactionPolicy {
 	return p
 }
 
-// setCompaction fills in what the configs say of compaction. Segments roll early enough
-// for max.compaction.lag.ms, as Kafka's do: the active one is never cleaned.
+// setCompaction reads the compaction configs. As in Kafka, max.compaction.lag.ms also bounds the
+// segment roll time, because the active segment is never cleaned.
 func (s *topicSettings) setCompaction(topic string, v config.Values, node map[string]string) {
 	s.compacts = slices.Contains(v.List(config.CleanupPolicy), "compact")
 	if !s.compacts {
@@ -57,8 +58,8 @@ func (s *topicSettings) setCompaction(topic string, v config.Values, node map[st
 	s.log.SegmentMillis = min(s.log.SegmentMillis, s.compaction.MaxLagMillis)
 }
 
-// Compacted calls f with every replica of a topic with cleanup.policy=compact and its
-// settings, in no order, until f returns false. Topics without cost a glance.
+// Compacted calls f for every replica that is eligible for compaction, in no particular order,
+// until f returns false.
 func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 	for _, t := range rs.all() {
 		if !t.settings.compacts || t.settings.pending {
@@ -72,12 +73,12 @@ func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 	}
 }
 
-// Compact cleans this node's log as p says, if that is due; the high watermark and
-// what has to be durable are filled in here. Every replica does so for itself and in
-// its own time: offsets and the log end are the same on all, and so is what a reader
-// of committed records comes to, but a superseded record, or a tombstone behind its
-// time, may be gone from one and not yet from another. It runs beside other changes.
-// A replica that is sealed or behind its journal is left alone.
+// Compact runs the log cleaner on the local log if p says that it is due. It sets p.HighWatermark
+// and p.Durable itself, may run concurrently with appends, and skips replicas that are sealed or
+// behind.
+//
+// As in Kafka, replicas compact independently. They agree on offsets and on the latest value of
+// each key, but remove superseded records and tombstones at different times.
 func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (persistence.Compaction, error) {
 	if r.closed.Load() {
 		return persistence.Compaction{}, fmt.Errorf("compact %s: %w", r.tp, cluster.ErrClosed)
@@ -126,17 +127,16 @@ func (r *Replica) SuspendCleanup() (resume func()) {
 	return func() { r.suspensions.Add(-1) }
 }
 
-// canCompact: the replica follows its journal.
 func (s *replicatedOrderer) canCompact() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.status == inSync && s.origin != originSingleNode && !s.closed && s.local.failed == nil
 }
 
-// checkpointThrough makes a checkpoint at or above offset durable: after a crash the log is cut
-// back to the checkpoint and must end there, which a log with holes couldn't.
+// checkpointThrough writes a durable checkpoint at or above offset. Recovery truncates the log to
+// its checkpoint, which would not end at the right offset inside a compacted range.
 func (s *replicatedOrderer) checkpointThrough(offset int64) error {
-	if err := s.local.log.Flush(); err != nil { // most of it without the lock
+	if err := s.local.log.Flush(); err != nil { // do most of the I/O before taking the lock
 		return err
 	}
 	s.mu.Lock()
@@ -150,8 +150,8 @@ func (s *replicatedOrderer) checkpointThrough(offset int64) error {
 	return s.local.checkpoints.Put(true, s.checkpointLocked())
 }
 
-// fillGap closes the hole below the end that a cut has named: compaction has removed from
-// this replica what it still has, or had, on the one that named it. All logs end there.
+// fillGap appends empty batches until the log reaches end. After a truncation all replicas must
+// end at the same offset, even if compaction has removed the preceding records from this one.
 func fillGap(log persistence.Log, end int64) error {
 	const most = 1<<31 - 1
 	for base := log.End(); base < end; base = log.End() {
@@ -163,21 +163,21 @@ func fillGap(log persistence.Log, end int64) error {
 	return nil
 }
 
-// copyOrigin is where a log that is being copied has its batches from.
+// copyOrigin identifies the peer that a log is being copied from.
 type copyOrigin struct {
-	node   messages.NodeID // NoNode: from more than one
-	purged int64           // there, when the copy began
+	node   messages.NodeID // NoNode if several peers have contributed
+	purged int64           // the peer's Log.PurgedTo when the copy started
 }
 
-// missesTombstones reports that p goes on behind tombstones or markers which this log would have
-// needed: it ends below where they were removed over there. What they deleted or ended
-// would stay here for ever, so the log is copied anew from its start.
+// missesTombstones reports whether the peer has purged tombstones or transaction markers above the
+// local log end. Appending its log would leave deleted keys or open transactions here forever, so
+// the copy must start over.
 func (c copyOrigin) missesTombstones(log persistence.Log, p copyChunk) bool {
 	end := log.End()
 	return p.purged > end && end > log.LogStart() && c != copyOrigin{p.from, p.purged}
 }
 
-// record notes where the next batches of a log come from.
+// record notes which peer supplies the next batches.
 func (c *copyOrigin) record(log persistence.Log, p copyChunk) {
 	switch {
 	case log.End() == log.LogStart():

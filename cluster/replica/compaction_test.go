@@ -22,7 +22,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestCompactionSettings: what a topic's configs mean for its cleaner.
 func TestCompactionSettings(t *testing.T) {
 	topic := func(name string, kv ...string) *metadata.Topic {
 		out := &metadata.Topic{Name: name, Configs: map[string]string{}}
@@ -64,7 +63,7 @@ func (n *clusterNode) put(topic, key, value string) {
 	require.NoError(n.s.t, err)
 }
 
-// state is the last value of each key, and the number of records.
+// state returns the latest value of each key and the number of records.
 func (n *clusterNode) state(topic string) (values map[string]string, records int) {
 	n.s.t.Helper()
 	values = map[string]string{}
@@ -100,7 +99,7 @@ func (n *clusterNode) compact(topic string, now int64) persistence.Compaction {
 	return out
 }
 
-// awaitEnd waits until a node's replica follows and ends where the leader's state says.
+// awaitEnds waits until all running replicas are in sync and have the same log end as node by.
 func (s *testCluster) awaitEnds(by messages.NodeID, topic string) {
 	s.t.Helper()
 	want := s.nodes[by].get(topic).order.State()
@@ -115,9 +114,8 @@ func (s *testCluster) awaitEnds(by messages.NodeID, topic string) {
 	}
 }
 
-// TestSeveralCompact: each replica cleans in its own time. Ends and last values are the
-// same on all, after a restart, a change of the leader and cuts into what was cleaned
-// too; and a restart copies nothing.
+// Replicas compact independently but agree on the log end and the latest values, also after a
+// restart, a leader change and a truncation.
 func TestSeveralCompact(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2, 3)
@@ -144,7 +142,7 @@ func TestSeveralCompact(t *testing.T) {
 	s.awaitEnds(1, "t")
 	s.nodes[2].put("t", "key 1", "new")
 	s.awaitEnds(2, "t")
-	// A cut named by the replica with less: all end where it says.
+	// The compacted replica leads a truncation, and all replicas must end at the same offset.
 	r := s.nodes[2].get("t")
 	for _, mode := range []messages.Mode{messages.ModeSealed} {
 		_, err := r.SetMode(t.Context(), mode)
@@ -152,12 +150,11 @@ func TestSeveralCompact(t *testing.T) {
 	}
 	truncation, err := r.Truncate(t.Context(), c.CleanedTo-20, testRemoval)
 	require.NoError(t, err)
-	require.Less(t, truncation.From, c.CleanedTo-20, "the hole goes with it")
+	require.Less(t, truncation.From, c.CleanedTo-20, "the compacted gap before the offset is truncated too")
 	s.awaitEnds(2, "t")
 }
 
-// syncedFS remembers what its files had when they were synced last: what a loss of power
-// would leave of a checkpoint file.
+// syncedFS records each file's contents at its last fsync, to simulate a power failure.
 type syncedFS struct {
 	persistence.OSFS
 	mu     sync.Mutex
@@ -193,9 +190,8 @@ func (f *syncedFile) Sync() error {
 	return f.File.Sync()
 }
 
-// TestCompactedLogKeepsItsCheckpoint: the power goes right after a log was compacted. The
-// checkpoint that is left lies behind the holes: one in the middle of them would name an
-// end that the log can't have.
+// After a power failure, the surviving checkpoint must lie beyond the compacted range. The log
+// could not be truncated exactly to an offset inside it.
 func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	disk := &syncedFS{synced: map[string][]byte{}}
 	s := &testCluster{t: t, checkpointFS: disk}
@@ -224,7 +220,7 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	s.awaitEnds(1, "t")
 	got, again := n.state("t")
 	require.Equal(t, want, got)
-	require.Equal(t, left, again, "the log wasn't cut, and nothing was copied")
+	require.Equal(t, left, again, "the log must be neither truncated nor copied")
 }
 
 // A follower has compacted away values that become current again after a truncation.
@@ -260,7 +256,7 @@ func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
 	}
 }
 
-// TestFilledCutIsRepeatable: a crash between the cut and the filling changes nothing.
+// Repeating a truncation into a compacted gap, as recovery does, gives the same log end.
 func TestFilledCutIsRepeatable(t *testing.T) {
 	l := logtest.NewLog(t)
 	for _, at := range []int64{0, 10} {
@@ -279,8 +275,8 @@ func TestFilledCutIsRepeatable(t *testing.T) {
 	require.Equal(t, int32(3), l.LatestEpoch())
 }
 
-// TestSeveralCopyOfACompactedLog: a replica that fell behind while tombstones came and
-// went doesn't keep what they deleted, and a new one copies a log with holes.
+// A replica that missed a tombstone which was since purged must not keep the deleted key. A new
+// replica can copy a compacted log.
 func TestSeveralCopyOfACompactedLog(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2)
@@ -317,7 +313,6 @@ func TestSeveralCopyOfACompactedLog(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// TestCopyOfAPurgedPiece: how far tombstones are gone comes over the bus.
 func TestCopyOfAPurgedPiece(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{1}, Partition: 2}
 	for _, purged := range []int64{0, 77} {

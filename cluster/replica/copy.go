@@ -11,14 +11,15 @@ import (
 	"kagami/messages"
 )
 
-// A copy request and its answer, big-endian:
+// Copy requests and responses are big-endian. Fields are listed by byte offset.
 //
-//	request  0 version 1   1 topic id   17 created at int64   25 partition int32
-//	         29 offset int64   37 sequence uint64
-//	answer   0 version 1   1 status (1 piece, 2 blank, 3 refused, 4 piece of a compacted log)
-//	         piece: 2 position int64   10 a checkpoint record with the state   then batches;
-//	         of a log from which tombstones or markers are gone: purged to int64 before them
-//	         refused: 2 why, text
+//	request    0 version   1 topic ID   17 created at int64   25 partition int32
+//	          29 offset int64   37 sequence uint64
+//	response   0 version   1 status, followed by
+//	           copyOK:      2 position int64   10 checkpoint record, batches
+//	           copyPurged:  the same, with Log.PurgedTo int64 before the batches
+//	           copyRefused: 2 error message
+//	           copyBlank:   nothing
 const (
 	copyVersion     = 1
 	copyRequestSize = 45
@@ -29,36 +30,33 @@ const (
 	copyPurged  = 4
 )
 
-// copyTimeout bounds one piece: reading a MiB, and waiting until that replica is
-// as far as the asking one.
+// copyTimeout bounds the request for one chunk, including the wait for the peer to catch up with
+// the requester.
 const copyTimeout = 10 * time.Second
 
-// errAllBlank: every other replica was reached and knows as little.
-var errAllBlank = errors.New("no replica has anything of the partition")
+// errAllBlank means that every peer responded with errBlank.
+var errAllBlank = errors.New("no replica has any state for the partition")
 
-// errOnlyReplica: there is no other replica.
 var errOnlyReplica = fmt.Errorf("%w: there is no other replica", errAllBlank)
 
-// errBlank: a replica that has never had anything of the partition.
+// errBlank means that a replica has never had any state for its partition.
 var errBlank = errors.New("the replica is blank")
 
-// BusCopier asks the other nodes of a cluster for what a replica lacks. Its methods
-// may be called from any goroutine.
+// BusCopier fetches log chunks from peer replicas over the bus. It is safe for concurrent use.
 type BusCopier struct {
-	bus *bus.Bus
-	// holders lists the other nodes that have a replica, the best one first; nil if that
-	// isn't known.
+	bus     *bus.Bus
 	holders func(key messages.PartitionKey) (nodes []messages.NodeID)
 	live    func(messages.NodeID) bool
 }
 
-// NewCopier copies over the bus. where lists the other nodes that have a replica of
-// a partition, the best one to ask first, and is nil when they aren't known; live says which of them can answer.
+// NewCopier returns a BusCopier. holders lists the other nodes with a replica of a partition in
+// order of preference, or returns nil if they are unknown. live reports whether a node is alive.
 func NewCopier(link *bus.Bus, holders func(messages.PartitionKey) []messages.NodeID, live func(messages.NodeID) bool) *BusCopier {
 	return &BusCopier{bus: link, holders: holders, live: live}
 }
 
-// Copy is [copier.Copy].
+// Copy returns a chunk from the first peer that can serve it. The metadata log is never reported
+// as blank, because it exists before any node can miss a part of it.
 func (c *BusCopier) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	request := make([]byte, 0, copyRequestSize)
 	request = append(request, copyVersion)
@@ -73,7 +71,7 @@ func (c *BusCopier) Copy(ctx context.Context, key messages.PartitionKey, offset 
 	blank := 0
 	for _, node := range nodes {
 		if !c.live(node) {
-			errs = append(errs, fmt.Errorf("node %d isn't live", node))
+			errs = append(errs, fmt.Errorf("node %d is down", node))
 			continue
 		}
 		p, err := c.request(ctx, node, request)
@@ -86,13 +84,13 @@ func (c *BusCopier) Copy(ctx context.Context, key messages.PartitionKey, offset 
 		errs = append(errs, fmt.Errorf("node %d: %w", node, err))
 	}
 	if nodes == nil {
-		errs = append(errs, errors.New("who has one isn't known now"))
+		errs = append(errs, errors.New("the replica assignment is not known yet"))
 		return copyChunk{}, errors.Join(errs...)
 	}
 	if len(nodes) == 0 && key.TopicID != MetadataTopicID {
 		return copyChunk{}, errOnlyReplica
 	}
-	if blank == len(nodes) && key.TopicID != MetadataTopicID { // that one has begun before anything can be missed of it
+	if blank == len(nodes) && key.TopicID != MetadataTopicID {
 		return copyChunk{}, errAllBlank
 	}
 	return copyChunk{}, errors.Join(errs...)
@@ -110,7 +108,7 @@ func (c *BusCopier) request(ctx context.Context, node messages.NodeID, request [
 
 func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 	if len(b) < 2 || b[0] != copyVersion {
-		return copyChunk{}, fmt.Errorf("answer of another version to a copy request (%d bytes)", len(b))
+		return copyChunk{}, fmt.Errorf("copy response has an unsupported version (%d bytes)", len(b))
 	}
 	switch {
 	case b[1] == copyBlank:
@@ -118,11 +116,11 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 	case b[1] == copyRefused:
 		return copyChunk{}, errors.New(string(b[2:]))
 	case b[1] != copyOK && b[1] != copyPurged || len(b) < 10+checkpointRecordSize || b[1] == copyPurged && len(b) < 18+checkpointRecordSize:
-		return copyChunk{}, fmt.Errorf("damaged answer to a copy request (%d bytes)", len(b))
+		return copyChunk{}, fmt.Errorf("malformed copy response (%d bytes)", len(b))
 	}
 	_, cp, ok := parseCheckpointRecord(b[10 : 10+checkpointRecordSize])
 	if !ok {
-		return copyChunk{}, errors.New("damaged state in the answer to a copy request")
+		return copyChunk{}, errors.New("copy response has a corrupt partition state")
 	}
 	p := copyChunk{
 		from: node, position: int64(binary.BigEndian.Uint64(b[2:])), state: cp.State, truncations: cp.Truncations, batches: b[10+checkpointRecordSize:],
@@ -133,7 +131,7 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 	return p, nil
 }
 
-// ServeCopies answers the copy requests of other nodes until stop is called.
+// ServeCopies serves the copy requests of other nodes until stop is called.
 func (rep *Journal) ServeCopies(link *bus.Bus) (stop func(), err error) {
 	return link.Serve(link.NodeCopy(rep.opts.Node), func(ctx context.Context, request []byte) []byte {
 		p, key, err := rep.handleCopy(ctx, request)
@@ -161,7 +159,7 @@ func appendChunk(key messages.PartitionKey, p copyChunk) []byte {
 
 func (rep *Journal) handleCopy(ctx context.Context, b []byte) (p copyChunk, key messages.PartitionKey, err error) {
 	if len(b) != copyRequestSize || b[0] != copyVersion {
-		return p, key, fmt.Errorf("copy request of another version (%d bytes)", len(b))
+		return p, key, fmt.Errorf("copy request has an unsupported version (%d bytes)", len(b))
 	}
 	copy(key.TopicID[:], b[1:])
 	key.CreatedAt = int64(binary.BigEndian.Uint64(b[17:]))
@@ -174,7 +172,7 @@ func (rep *Journal) handleCopy(ctx context.Context, b []byte) (p copyChunk, key 
 	return p, key, err
 }
 
-// replica is this node's replica of a partition, nil if there is none.
+// replica returns the local replica of a partition, or nil.
 func (rep *Journal) replica(key messages.PartitionKey) *Replica {
 	meta, data := rep.attached()
 	if key.TopicID == MetadataTopicID {

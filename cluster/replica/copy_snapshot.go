@@ -14,17 +14,17 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// A snapshot of the metadata goes over the bus in pieces, big-endian:
+// Metadata snapshots are transferred in chunks. Fields are big-endian and listed by byte offset.
 //
-//	request  0 version 1   1 offset int64   then the name, empty for the newest
-//	answer   0 version 1   1 status (1 piece, 3 refused: then the text)
-//	         2 total size int64   10 length of the name uint8   11 name   then bytes
+//	request   0 version   1 offset int64   9 snapshot name, empty for the newest
+//	response  0 version   1 copyOK (or copyRefused and an error message)
+//	          2 total size int64   10 name length uint8   11 name, data
 //
-// The newest may change between two requests: later ones name it.
+// Requests after the first name the snapshot, because a newer one may appear meanwhile.
 const snapshotChunkBytesMax = 4 << 20
 
-// ServeSnapshots gives the newest snapshot of the metadata in dir to nodes that come
-// too late for the log, until stop is called.
+// ServeSnapshots serves the newest metadata snapshot in dir until stop is called. Nodes need it
+// when the start of the metadata log has been deleted.
 func (rep *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err error) {
 	var cache struct {
 		name    string
@@ -33,7 +33,7 @@ func (rep *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err 
 	lock := make(chan struct{}, 1)
 	return link.Serve(link.NodeSnapshot(rep.opts.Node), func(_ context.Context, request []byte) []byte {
 		if len(request) < 9 || request[0] != copyVersion {
-			return append([]byte{copyVersion, copyRefused}, "snapshot request of another version"...)
+			return append([]byte{copyVersion, copyRefused}, "snapshot request has an unsupported version"...)
 		}
 		offset, name := int64(binary.BigEndian.Uint64(request[1:])), string(request[9:])
 		lock <- struct{}{}
@@ -56,9 +56,9 @@ func (rep *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err 
 	})
 }
 
-// FetchSnapshot puts the newest snapshot of another node into dir, if the metadata
-// log here can't be replayed without one, and waits until that log is as far. nodes
-// are those to ask, in their order; it asks until one has what is needed or ctx ends.
+// FetchSnapshot downloads a peer's newest snapshot into dir if the local metadata log cannot be
+// replayed without one. It then waits for the log to reach the snapshot's end. It tries nodes in
+// order and retries until ctx is cancelled.
 func (rep *Journal) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {
 	rep.mu.Lock()
 	log := rep.meta.log
@@ -73,8 +73,8 @@ func (rep *Journal) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func
 		if err == nil {
 			continue
 		}
-		err = fmt.Errorf("metadata log starts at %d and no snapshot that reaches it is here: %w", start, err)
-		rep.log.Warn("metadata snapshot of another node is needed, asked again", zap.Error(err))
+		err = fmt.Errorf("metadata log starts at %d and no local snapshot reaches that offset: %w", start, err)
+		rep.log.Warn("fetching a metadata snapshot from a peer failed; will retry", zap.Error(err))
 		if rep.clock.Sleep(ctx, rep.opts.FollowRetry) != nil {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
@@ -117,7 +117,7 @@ func fetchSnapshot(ctx context.Context, link *bus.Bus, node messages.NodeID) (na
 		case len(response) >= 2 && response[1] == copyRefused:
 			return "", nil, errors.New(string(response[2:]))
 		case len(response) < 11 || response[0] != copyVersion || len(response) < 11+int(response[10]):
-			return "", nil, fmt.Errorf("damaged answer to a snapshot request (%d bytes)", len(response))
+			return "", nil, fmt.Errorf("malformed response to a snapshot request (%d bytes)", len(response))
 		}
 		size, rest := int64(binary.BigEndian.Uint64(response[2:])), response[11+int(response[10]):]
 		given := string(response[11 : 11+int(response[10])])

@@ -17,8 +17,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Snapshots come in pieces, whole; one that is replaced in between, that ends early,
-// or an answer that can't be read costs another try and nothing else.
+// A snapshot is assembled from chunks. A replaced, short or malformed one fails the attempt.
 func TestFetchSnapshot(t *testing.T) {
 	b := bustest.Open(t, nil)
 	chunk := func(size int, name string, content []byte) []byte {
@@ -41,9 +40,9 @@ func TestFetchSnapshot(t *testing.T) {
 			return append([]byte{copyVersion, copyRefused}, fmt.Sprintf("snapshot %s is gone", r[9:])...)
 		}, "snapshot s is gone"},
 		{"another name", func(requests int, _ []byte) []byte { return chunk(10, fmt.Sprint("s", requests), whole[:3]) }, "s1 came instead of s0"},
-		{"nothing", func(int, []byte) []byte { return nil }, "damaged answer"},
-		{"name beyond the end", func(int, []byte) []byte { return append(chunk(10, "", nil)[:10], 200, 'x') }, "damaged answer"},
-		{"other version", func(int, []byte) []byte { return append([]byte{9}, chunk(10, "s", whole)[1:]...) }, "damaged answer"},
+		{"nothing", func(int, []byte) []byte { return nil }, "malformed response"},
+		{"name beyond the end", func(int, []byte) []byte { return append(chunk(10, "", nil)[:10], 200, 'x') }, "malformed response"},
+		{"other version", func(int, []byte) []byte { return append([]byte{9}, chunk(10, "s", whole)[1:]...) }, "malformed response"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			id, requests := messages.NodeID(node+10), 0
@@ -63,8 +62,8 @@ func TestFetchSnapshot(t *testing.T) {
 	}
 }
 
-// A real one goes from folder to folder, and one that went meanwhile isn't mixed with
-// the one that took its place.
+// A real snapshot is copied between directories, and its chunks are never mixed with those of a
+// newer one.
 func TestServeSnapshots(t *testing.T) {
 	b := bustest.Open(t, nil)
 	dir := t.TempDir()
@@ -96,13 +95,13 @@ func TestServeSnapshots(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, end)
 
-	// The newest is another one now: asked for by its old name, it is refused or given
-	// whole from what is kept.
+	// After a newer snapshot appears, requests for the old one are either served from the cache or
+	// rejected.
 	store(3)
 	request := append(binary.BigEndian.AppendUint64([]byte{copyVersion}, 5), name...)
 	response, err := b.Request(bustest.Context(t), b.NodeSnapshot(1), request)
 	require.NoError(t, err)
-	require.Equal(t, content[5:], response[11+int(response[10]):], "the rest of the one that was begun")
+	require.Equal(t, content[5:], response[11+int(response[10]):], "the transfer in progress must continue")
 	fresh, _, err := fetchSnapshot(bustest.Context(t), b, 1)
 	require.NoError(t, err)
 	require.NotEqual(t, name, fresh)

@@ -16,8 +16,7 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// faultFixture is one partition on real segments and a real checkpoint file, both
-// on a file system that crashes.
+// faultFixture is a partition with real segments and checkpoints on a file system that can crash.
 type faultFixture struct {
 	fs          *faultfs.FS
 	manager     *persistence.Manager
@@ -27,7 +26,7 @@ type faultFixture struct {
 
 const faultDir = "/data"
 
-// newFaultFS has the data folder, durably.
+// newFaultFS returns a file system in which the data directory is already durable.
 func newFaultFS(t *testing.T) *faultfs.FS {
 	t.Helper()
 	fsys := faultfs.New()
@@ -58,15 +57,15 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 		Key: testKey, Partition: info.TopicPartition, Node: 1, Log: log, Checkpoints: g.checkpoints, Admit: true, Logger: zap.NewNop(),
 	})
 	if err == nil {
-		countedTruncations(g.r) // a mirror counts
+		countedTruncations(g.r) // attribute later truncations to mirror m
 	}
 	return g, err
 }
 
-// countedTruncations is what mirror m is told about cuts of earlier processes.
+// countedTruncations returns what earlier processes truncated for mirror m.
 func countedTruncations(r *Replica) persistence.Cut { return r.CountCuts("m", persistence.Cut{}) }
 
-// close lets go of everything; after a crash nothing of it reaches the disk.
+// close ignores errors, which are expected after a simulated crash.
 func (g *faultFixture) close() {
 	if g.checkpoints != nil {
 		_ = g.checkpoints.Close()
@@ -76,20 +75,20 @@ func (g *faultFixture) close() {
 	}
 }
 
-// faultModel is what was answered, and what the step in flight would make of it.
+// faultModel is the expected state of the partition.
 type faultModel struct {
-	values    []string // of the records from offset 0 on; "" below the log start
+	values    []string // record values by offset; empty below the log start
 	start     int64
 	mode      messages.Mode
 	epoch     int32
-	seal      int64 // -1: not sealed
-	synced    int64 // records below were answered as durable
-	truncated int64 // records that cuts removed; a restart above the end isn't one
+	seal      int64 // seal offset, or -1
+	synced    int64 // records below this offset were acknowledged as durable
+	truncated int64 // number of truncated records, excluding restarts above the log end
 }
 
 func (m faultModel) end() int64 { return int64(len(m.values)) }
 
-// faultStep does one thing and says what the model is afterwards.
+// faultStep returns the expected next state and the function that performs the step.
 type faultStep func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error)
 
 func stepAppend(class messages.Class, n int) faultStep {
@@ -163,8 +162,8 @@ func stepRaise(to int64) faultStep {
 	}
 }
 
-// faultScript is a partition's life: written to, mirrored over, cut by
-// divergence, stopped, written to again, mirrored again, overtaken by retention.
+// faultScript takes a partition through client writes, mirroring, divergence, failover, failback
+// and a restart after source retention.
 func faultScript() []faultStep {
 	return []faultStep{
 		stepClaim(2), stepAppend(messages.ClassClient, 2), stepAppend(messages.ClassClient, 3), stepAppend(messages.ClassClient, 1),
@@ -178,8 +177,8 @@ func faultScript() []faultStep {
 	}
 }
 
-// runFaultScript runs until a step fails and returns what was answered and what
-// the failed step, if any, was after.
+// runFaultScript runs until a step fails. It returns the last acknowledged state and the state
+// that the failed step would have produced.
 func runFaultScript(ctx context.Context, fsys *faultfs.FS) (acked, wanted faultModel, err error) {
 	acked = faultModel{mode: messages.ModeWritable, epoch: messages.NoEpoch, seal: -1}
 	g, err := openFaultFixture(ctx, fsys)
@@ -194,13 +193,12 @@ func runFaultScript(ctx context.Context, fsys *faultfs.FS) (acked, wanted faultM
 		}
 		acked = next
 	}
-	fsys.Crash() // not closed: the process dies at the end at the latest
+	fsys.Crash() // always end with a crash instead of a clean shutdown
 	return acked, acked, nil
 }
 
-// TestC29ReplicaCrashesAtEveryEffect: a crash before every single change of the
-// disk, of the process or of the power, never undoes what was answered, never
-// brings back a record that was cut, and leaves a partition that goes on.
+// A crash or power failure before any disk operation never undoes an acknowledged change, never
+// restores truncated records, and leaves a usable partition.
 func TestC29ReplicaCrashesAtEveryEffect(t *testing.T) {
 	clean := newFaultFS(t)
 	first := clean.Effects() + 1
@@ -221,7 +219,7 @@ func TestC29ReplicaCrashesAtEveryEffect(t *testing.T) {
 				acked, wanted, _ := runFaultScript(t.Context(), fsys)
 				after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(at), uint64(seed))))
 				if err := checkAfterCrash(t.Context(), after, loss, acked, wanted); err != nil {
-					t.Fatalf("crash at effect %d, %s, seed %d: %v\nanswered %+v\nwanted   %+v", at, loss, seed, err, acked, wanted)
+					t.Fatalf("crash at effect %d, %s, seed %d: %v\nacknowledged %+v\nwanted %+v", at, loss, seed, err, acked, wanted)
 				}
 			}
 		}
@@ -247,7 +245,7 @@ func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, a
 	case s.End < min(acked.synced, wanted.end()):
 		return fmt.Errorf("log end %d, synced was %d", s.End, acked.synced)
 	case countedTruncations(g.r).Records != acked.truncated && countedTruncations(g.r).Records != wanted.truncated:
-		return fmt.Errorf("cuts %+v", countedTruncations(g.r))
+		return fmt.Errorf("truncations %+v", countedTruncations(g.r))
 	case !isPrefix(s, got, acked) && !isPrefix(s, got, wanted):
 		return fmt.Errorf("start %d, end %d, records %q", s.LogStart, s.End, got)
 	case loss == faultfs.LoseNothing && s.End != acked.end() && s.End != wanted.end():
@@ -272,8 +270,8 @@ func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, a
 	return nil
 }
 
-// isPrefix: the log holds what the model has, perhaps without a tail, and
-// perhaps with a log start that is still the older one.
+// isPrefix reports whether the log matches the model, allowing for a lost tail and an older log
+// start.
 func isPrefix(s persistence.ReplicaState, got []string, m faultModel) bool {
 	if s.End > m.end() || s.LogStart > m.start || s.End < m.start {
 		return s.End == 0 && len(got) == 0 && m.start == 0

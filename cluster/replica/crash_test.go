@@ -10,19 +10,18 @@ import (
 	"kagami/messages"
 )
 
-// crashModel is what a test may count on of a partition.
+// crashModel is the expected state of a partition.
 type crashModel struct {
 	mode    messages.Mode
 	epoch   int32
 	seal    int64 // offset of the current seal, -1 if not sealed
-	kept    int64 // everything below is synced and must be there
+	kept    int64 // records below this offset are synced and must survive
 	end     int64
-	pending int64 // offset of a cut that was begun and not finished, -1 if none
+	pending int64 // offset of an incomplete truncation, or -1
 }
 
-// TestReplicaRandomCrashes: whatever a partition does and whenever the process
-// dies or the power goes, what was answered holds: modes, claims, cuts, seals
-// and synced records; and a cut that was begun is done.
+// Acknowledged modes, claims, truncations and synced records survive random crashes and power
+// failures. Interrupted truncations complete.
 func TestReplicaRandomCrashes(t *testing.T) {
 	seeds := uint64(60)
 	if testing.Short() {
@@ -52,7 +51,7 @@ func runCrashSeed(t *testing.T, seed uint64) {
 	g.kill()
 }
 
-// act does one random thing and follows it in the model.
+// act performs a random operation and updates the model.
 func (g *replicaFixture) act(rnd *rand.Rand, m *crashModel) {
 	g.t.Helper()
 	ctx := g.t.Context()
@@ -63,7 +62,7 @@ func (g *replicaFixture) act(rnd *rand.Rand, m *crashModel) {
 		switch {
 		case m.mode != messages.ModeSealed:
 			m.seal = -1
-		case m.seal < 0: // a new seal: what is below is synced
+		case m.seal < 0: // a new seal flushes the log
 			m.seal, m.kept = offset, m.end
 			require.Equal(g.t, m.end, offset)
 		default:
@@ -125,7 +124,7 @@ func (g *replicaFixture) truncated(m *crashModel, end int64) {
 	}
 }
 
-// crash ends the process, sometimes the power, and opens the partition again.
+// crash simulates a process crash or a power failure and reopens the partition.
 func (g *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
 	g.t.Helper()
 	g.kill()
@@ -150,6 +149,6 @@ func (g *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step 
 		require.Equal(g.t, m.seal, g.mode(messages.ModeSealed), "seed %d, step %d", seed, step)
 	}
 	if errors.Is(g.r.order.(*directOrderer).failed, errFault) {
-		g.t.Fatal("a failed cut outlived the crash")
+		g.t.Fatal("a failed truncation is still pending after recovery")
 	}
 }

@@ -13,8 +13,7 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// TestCheckpointsDiskFull: a write that finds no room is refused and leaves no
-// trace, and the file goes on when there is room. All partitions share the file.
+// A put on a full disk fails without leaving partial records, and later puts succeed.
 func TestCheckpointsDiskFull(t *testing.T) {
 	for left := int64(0); left < 3*checkpointRecordSize; left += 9 {
 		fsys := newFaultFS(t)
@@ -22,7 +21,7 @@ func TestCheckpointsDiskFull(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, c.Put(true, checkpointAt(1)))
 		fsys.SpaceLeft = left
-		// three records, of which some may fit
+		// Some of these three records may fit.
 		require.ErrorIs(t, c.Put(true, checkpointAt(2), checkpointAt(3), checkpointAt(4)), messages.ErrStorage)
 		fsys.SpaceLeft = -1
 		require.NoError(t, c.Put(true, checkpointAt(5)), "left %d", left)
@@ -39,9 +38,8 @@ func TestCheckpointsDiskFull(t *testing.T) {
 	}
 }
 
-// TestDiskFullDuringChanges: claims, modes, cuts and appends find no room, at any
-// point. When there is room the partition goes on without being opened again, also
-// in the middle of a cut, and what it says then is what a restart finds.
+// The disk fills up at every point of a series of changes. Once space is free, the replica
+// continues without being reopened, and a restart finds the same state.
 func TestDiskFullDuringChanges(t *testing.T) {
 	for left := int64(0); left < 1200; left += 11 {
 		fsys, ctx := newFaultFS(t), t.Context()
@@ -90,9 +88,8 @@ func TestDiskFullDuringChanges(t *testing.T) {
 	}
 }
 
-// TestC29DiskFullDuringReplicaCut: every write of a cut finds no room once. The cut
-// goes on in place with the next change, whichever that is, and is told once: as
-// the result of the call or, if that failed, by TakeFinished.
+// Each write of a truncation fails once with ENOSPC. The next change completes the truncation, and
+// it is reported exactly once.
 func TestC29DiskFullDuringReplicaCut(t *testing.T) {
 	truncations := map[string]func(r *Replica) (persistence.Cut, error){
 		"truncate": func(r *Replica) (persistence.Cut, error) { return r.Truncate(t.Context(), 7, testRemoval) },
@@ -134,9 +131,9 @@ func TestC29DiskFullDuringReplicaCut(t *testing.T) {
 			fsys.Fault = nil
 			if failed != nil {
 				require.ErrorIs(t, failed, syscall.ENOSPC, "%s, %d writes", name, writes)
-				_, err := g.r.SetMode(ctx, messages.ModeSealed) // what the next attempt begins with
+				_, err := g.r.SetMode(ctx, messages.ModeSealed) // a retried failback starts by sealing
 				require.NoError(t, err, "%s, %d writes", name, writes)
-				if got = g.r.TakeFinished(); got == (persistence.Cut{}) { // it had not begun
+				if got = g.r.TakeFinished(); got == (persistence.Cut{}) { // the truncation had not started
 					got, err = do(g.r)
 					require.NoError(t, err)
 				} else {
@@ -144,7 +141,7 @@ func TestC29DiskFullDuringReplicaCut(t *testing.T) {
 				}
 			}
 			require.Equal(t, want, got, "%s, %d writes", name, writes)
-			require.Zero(t, g.r.TakeFinished(), "told once")
+			require.Zero(t, g.r.TakeFinished(), "a truncation is reported only once")
 			require.Equal(t, want.From, g.r.State().End)
 			require.NoError(t, g.r.Close())
 			g.close()

@@ -11,9 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// renew brings the replica's log back after a failure of its disk. A log that has lost
-// something by that goes back to its last checkpoint, if the stream still has what came
-// since, and is copied otherwise.
+// renew recovers the log after a disk failure. If the log has lost records, it rolls back to its
+// last checkpoint and replays the stream. If that is not possible, it is copied from a peer.
 func (s *replicatedOrderer) renew() error {
 	if err := s.local.log.Renew(); err != nil {
 		return err
@@ -24,8 +23,8 @@ func (s *replicatedOrderer) renew() error {
 	if s.closed || s.status != buffering || s.local.failed != nil || end >= s.local.state.LogEnd {
 		return nil
 	}
-	s.shard.log.Warn("log has lost its unsynced end with the failure of its disk", zap.Stringer("replica", s.local.key),
-		zap.Int64("log_end", end), zap.Int64("journal_end", s.local.state.LogEnd), zap.Bool("read again", s.pin != unpinned))
+	s.shard.log.Warn("log lost unsynced records in a disk failure", zap.Stringer("replica", s.local.key),
+		zap.Int64("log_end", end), zap.Int64("journal_end", s.local.state.LogEnd), zap.Bool("replayable", s.pin != unpinned))
 	s.status = missingOperations
 	if s.pin == unpinned || back.LogEnd > end || back.Sequence > s.local.state.Sequence {
 		s.pin = unpinned
@@ -40,18 +39,18 @@ func (s *replicatedOrderer) renew() error {
 	return nil
 }
 
-// renew brings back what takes no writes since a disk failed: the checkpoint file, and the
-// logs of a node that is alone. On one of several the repair of a replica does that.
+// renew recovers the checkpoint file and, on a single node, the logs after a disk failure. In a
+// multi-node cluster, repair recovers the logs.
 func (rs *Replicas) renew(ctx context.Context) {
 	if err := rs.opts.Checkpoints.Renew(); err != nil {
-		rs.log.Error("checkpoint file takes no writes, tried again", zap.Error(err))
+		rs.log.Error("checkpoint file is not writable; will retry", zap.Error(err))
 	}
 	if rs.opts.Journal != nil {
 		return
 	}
 	each := func(r *Replica) bool {
 		if err := r.renew(); err != nil {
-			rs.log.Error("log takes no writes, tried again", zap.Stringer("replica", r.tp), zap.Error(err))
+			rs.log.Error("log is not writable; will retry", zap.Stringer("replica", r.tp), zap.Error(err))
 		}
 		return ctx.Err() == nil
 	}
@@ -61,7 +60,7 @@ func (rs *Replicas) renew(ctx context.Context) {
 	rs.Range(each)
 }
 
-// renew is that of a replica whose journal is direct.
+// renew recovers the log of a single-node replica after a disk failure.
 func (r *Replica) renew() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -73,7 +72,7 @@ func (r *Replica) renew() error {
 		return err
 	}
 	if now := r.log.End(); now != end {
-		r.logger.Error("log has lost its unsynced end with the failure of its disk", zap.Stringer("replica", r.tp), zap.Int64("end", now), zap.Int64("end before", end))
+		r.logger.Error("log lost unsynced records in a disk failure", zap.Stringer("replica", r.tp), zap.Int64("end", now), zap.Int64("previous_end", end))
 		r.order.adoptLogBounds()
 		r.publish()
 		r.notify()
@@ -81,12 +80,12 @@ func (r *Replica) renew() error {
 	return nil
 }
 
-// openRetry is the first wait before partitions that couldn't be opened are tried again,
-// doubled up to the interval of retention.
+// openRetry is the initial backoff for partitions that failed to open. It doubles up to
+// RetentionInterval.
 const openRetry = 5 * time.Second
 
-// recoveryLoop has partitions that couldn't be opened, and files that take no writes, tried
-// again and again.
+// recoveryLoop periodically retries partitions that failed to open and files that became
+// unwritable.
 func (rs *Replicas) recoveryLoop(ctx context.Context) {
 	for wait := openRetry; rs.opts.Clock.Sleep(ctx, wait) == nil; {
 		rs.renew(ctx)
@@ -98,7 +97,7 @@ func (rs *Replicas) recoveryLoop(ctx context.Context) {
 	}
 }
 
-// retryUnopened has partitions that couldn't be opened tried once more, if there are any.
+// retryUnopened queues the partitions that failed to open and reports whether there were any.
 func (rs *Replicas) retryUnopened() bool {
 	again := make(map[string]struct{})
 	for _, t := range rs.all() {
@@ -120,7 +119,7 @@ func (rs *Replicas) retryUnopened() bool {
 	return true
 }
 
-// unopened are the replicas of this node that couldn't be opened.
+// unopened returns the local replicas that failed to open.
 func (rs *Replicas) unopened() map[messages.PartitionKey]struct{} {
 	out := make(map[messages.PartitionKey]struct{})
 	for _, t := range rs.all() {

@@ -21,8 +21,7 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// TestCheckpointsRenew: whatever call to the disk fails, the file can be renewed, has what
-// was put and nothing that was refused, and keeps it when the power goes.
+// After any failed disk operation, Renew durably restores exactly the successful puts.
 func TestCheckpointsRenew(t *testing.T) {
 	renewed := 0
 	run := func(at int) (effects int) {
@@ -52,7 +51,7 @@ func TestCheckpointsRenew(t *testing.T) {
 			renewed++
 			require.ErrorIs(t, c.Put(false, cp), messages.ErrStorage)
 			if c.Renew() != nil {
-				require.NoError(t, c.Renew(), "at %d: the disk is well again", at)
+				require.NoError(t, c.Renew(), "at %d: the disk has recovered", at)
 			}
 		}
 		fsys.Fault = nil
@@ -75,8 +74,7 @@ func TestCheckpointsRenew(t *testing.T) {
 	require.Greater(t, renewed, 20)
 }
 
-// TestRenewDirect: a node that is alone brings its logs back when their disk is well
-// again, with all that it had acknowledged.
+// A single-node replica keeps all acknowledged records when its disk fails and recovers.
 func TestRenewDirect(t *testing.T) {
 	fsys, ctx := newFaultFS(t), t.Context()
 	g, err := openFaultFixture(ctx, fsys)
@@ -96,7 +94,7 @@ func TestRenewDirect(t *testing.T) {
 	}
 	require.ErrorIs(t, g.r.Flush(ctx), persistence.ErrStorage)
 	require.ErrorIs(t, put("refused"), persistence.ErrStorage)
-	require.Error(t, g.r.renew(), "the disk isn't well")
+	require.Error(t, g.r.renew(), "the disk is still failing")
 	require.ErrorIs(t, put("refused"), persistence.ErrStorage)
 	fsys.Fault = nil
 	require.NoError(t, g.r.renew())
@@ -110,10 +108,10 @@ func TestRenewDirect(t *testing.T) {
 	g.close()
 }
 
-// failingFS is the machine's, on which some files can't be synced.
+// failingFS is the real file system with injectable fsync failures.
 type failingFS struct {
 	persistence.OSFS
-	unsynced *atomic.Pointer[string] // a part of their names
+	unsynced *atomic.Pointer[string] // fsync fails for paths that contain this string
 }
 
 func (f failingFS) OpenFile(name string, create bool) (persistence.File, error) {
@@ -134,8 +132,8 @@ func (f failingFile) Sync() error {
 	return f.File.Sync()
 }
 
-// TestRenewNode: on a node whose disk can't be synced for a while nothing can be changed;
-// afterwards all goes on without a restart: the metadata, the checkpoint file, and logs.
+// All writes fail while fsync fails. Afterwards the metadata, checkpoints and logs recover without
+// a restart.
 func TestRenewNode(t *testing.T) {
 	n := &singleNode{tb: t, dir: t.TempDir(), unsynced: new(atomic.Pointer[string])}
 	n.start()
@@ -167,9 +165,8 @@ func TestRenewNode(t *testing.T) {
 	n.stop()
 }
 
-// TestSeveralRenew: a log that couldn't be synced, on one replica or on the only one, is
-// in order again, without a restart, when its disk is well again. damage: what stood
-// there unsynced is damaged, so that the stream or another replica has to give it again.
+// A replica whose fsync failed returns to sync without a restart, even if it is the only one. With
+// damage, its unsynced tail is corrupt and must be replayed or copied.
 func TestSeveralRenew(t *testing.T) {
 	for _, damage := range []bool{false, true} {
 		for _, name := range []string{"t", "only"} {
@@ -199,7 +196,7 @@ func TestSeveralRenew(t *testing.T) {
 					require.NoError(t, errors.Join(err, f.Close()))
 				}
 				n.advanceAndCheckpoint()
-				require.False(t, n.get(name).order.ready(), "the disk isn't well")
+				require.False(t, n.get(name).order.ready(), "the disk is still failing")
 				s.unsynced.Store(nil)
 				require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond)
 				require.Equal(t, want, n.bytes(name))
@@ -218,7 +215,7 @@ func TestSeveralRenew(t *testing.T) {
 	}
 }
 
-// TestRenewGoesBackOnlyToWhatIsThere: what was lost below the last checkpoint is copied, not read again.
+// Records lost below the last checkpoint cannot be replayed and must be copied.
 func TestRenewGoesBackOnlyToWhatIsThere(t *testing.T) {
 	s := &replicatedOrderer{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
 	log := &shortLog{end: 3}
@@ -229,7 +226,7 @@ func TestRenewGoesBackOnlyToWhatIsThere(t *testing.T) {
 	require.EqualValues(t, 9, s.local.state.LogEnd)
 }
 
-// shortLog has lost its end.
+// shortLog is a log that has lost its tail.
 type shortLog struct {
 	persistence.Log
 	end int64

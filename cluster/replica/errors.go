@@ -9,30 +9,29 @@ import (
 )
 
 var (
-	// ErrNotLogEnd: an append whose base offset isn't the log end. The author read
-	// an older state; it reads the log end again and starts from there.
+	// ErrNotLogEnd means that an append's base offset is not the log end. The caller should reread
+	// the log end and retry.
 	ErrNotLogEnd = journal.ErrNotLogEnd
-	// ErrWritable: a cut of a partition that clients may write to. Seal it first.
+	// ErrWritable refuses to truncate a partition that accepts client writes. Seal it first.
 	ErrWritable = errors.New("partition is writable")
-	// ErrMultiNodeData: the data folder is that of a node of several, and the node was
-	// started as one alone. Configure its peers.
-	ErrMultiNodeData = errors.New("data folder of a node of a cluster of several: set cluster.peers")
-	// ErrNoReplica: no node has a replica of the partition that isn't behind itself.
+	// ErrMultiNodeData means that a node without peers was started on the data directory of a
+	// multi-node cluster.
+	ErrMultiNodeData = errors.New("data directory belongs to a multi-node cluster: set cluster.peers")
+	// ErrNoReplica means that no in-sync replica is available to copy from.
 	ErrNoReplica = errors.New("no replica to copy from")
-	// ErrDamaged: the checkpoint file can't be read as one.
+	// ErrDamaged means that the checkpoint file is corrupt or has an unsupported version.
 	ErrDamaged = errors.New("checkpoint file is damaged")
 )
 
-// EpochAheadError refuses mirrored batches whose epoch is above the claimed
-// leader epoch: DLE >= batch epoch is an invariant (spec: fetcher.md, step 5a).
-// The way out is a bump of the leader epoch.
+// EpochAheadError rejects mirrored batches whose epoch is above the local leader epoch, which must
+// never be lower than an epoch in the log. The caller must bump the leader epoch first.
 type EpochAheadError struct {
 	Partition  messages.TopicPartition
 	BatchEpoch int32 // highest epoch of the refused batches
 	Claimed    int32 // the partition's leader epoch
 }
 
-// Error names both epochs.
+// Error implements the error interface.
 func (e *EpochAheadError) Error() string {
 	return fmt.Sprintf("append to %s: batch epoch %d is above leader epoch %d", e.Partition, e.BatchEpoch, e.Claimed)
 }

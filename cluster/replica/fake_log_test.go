@@ -11,10 +11,10 @@ import (
 	"kagami/persistence"
 )
 
-// fakeLog is a log in memory with the faults that these tests need. It outlives
-// Close, so that a test can open a replica again on what a crash left.
+// fakeLog is an in-memory log with fault injection. It survives Close, so tests can reopen a
+// replica on it.
 type fakeLog struct {
-	persistence.Log // what isn't used panics
+	persistence.Log // nil, so unimplemented methods panic
 
 	mu       sync.Mutex
 	batches  []fakeBatch
@@ -23,11 +23,11 @@ type fakeLog struct {
 	synced   int64
 	closed   bool
 	flushes  int
-	appended int // bytes
+	appended int // total bytes
 
 	failAppend     error
 	onConfig       func(persistence.Config)
-	beforeTruncate func() error // called before a cut changes anything
+	beforeTruncate func() error // called before a truncation changes the log
 	duplicateOf    func(batch.Header) error
 }
 
@@ -148,7 +148,7 @@ func (l *fakeLog) ApplyRetention(_ context.Context, p persistence.RetentionPolic
 	if p.Bytes < 0 || p.Bytes > int64(l.appended) || len(l.batches) == 0 {
 		return 0, nil
 	}
-	l.start = l.end // everything is old
+	l.start = l.end // treat all records as expired
 	return 1, nil
 }
 
@@ -196,7 +196,7 @@ func (l *fakeLog) Close() error {
 	return nil
 }
 
-// powerLoss drops what wasn't synced.
+// powerLoss discards the unsynced records.
 func (l *fakeLog) powerLoss() {
 	if _, err := l.Truncate(l.synced); err != nil {
 		panic(err)
@@ -205,12 +205,10 @@ func (l *fakeLog) powerLoss() {
 
 var errFault = errors.New("injected fault")
 
-// Compact does nothing: nothing is ever due.
 func (l *fakeLog) Compact(context.Context, persistence.CompactionPolicy) (persistence.Compaction, error) {
 	return persistence.Compaction{}, nil
 }
 
-// PurgedTo is 0: see Compact.
 func (l *fakeLog) PurgedTo() int64 { return 0 }
 
 func (l *fakeLog) Renew() error { return nil }

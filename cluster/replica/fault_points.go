@@ -8,8 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// pointScope is what a partition's fault points begin with, so that a test can
-// end the node in an append of data and not in one of metadata.
+// pointScope returns the prefix of a partition's fault points. It lets a test crash a node during
+// a data append but not during a metadata append.
 func pointScope(tp messages.TopicPartition) string {
 	switch {
 	case tp.Topic == messages.ClusterMetadataTopic:
@@ -23,16 +23,16 @@ func pointScope(tp messages.TopicPartition) string {
 	}
 }
 
-// faultPoint names a fault point within an operation, like
-// "journal.data.Mode(sealed).checkpointed". place is one of
+// faultPoint marks a place where tests can crash the node, such as
+// "journal.data.Mode(sealed).checkpointed". place is one of:
 //
-//	before         decided, nothing done
-//	flushed        bytes below a seal are durable
-//	checkpointed   the checkpoint is durable
-//	cut            the log is cut, the checkpoint still says that it is to be
-//	written        the log has the bytes, or the new log start
-//	repeated       a cut that an earlier process left is about to be repeated
-//	after          durable, and neither published nor answered
+//	before        the operation is accepted but not started
+//	flushed       the records below a seal are durable
+//	checkpointed  the checkpoint is durable
+//	cut           the log is truncated, but the checkpoint still says pending
+//	written       the log has its new start offset
+//	repeated      recovery is about to repeat a pending truncation
+//	after         the operation is complete but not yet visible or acknowledged
 func (d *directOrderer) faultPoint(op journal.Operation, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("journal." + d.scope + "." + pointOf(op) + "." + place)
@@ -50,8 +50,7 @@ func pointOf(op journal.Operation) string {
 	return op.Kind.String()
 }
 
-// replicaFaultPoint names a fault point in what a new image does to a replica:
-// before or after its log is opened, created or deleted.
+// replicaFaultPoint marks a place where tests can crash the node while a log is opened or deleted.
 func replicaFaultPoint(tp messages.TopicPartition, effect, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("replica." + pointScope(tp) + "." + effect + "." + place)

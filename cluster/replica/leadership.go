@@ -13,16 +13,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// claimWork is what the opening goroutine hands to the claiming one. The lock of
-// Replicas guards it.
+// claimWork is the input queue of claimLoop. Replicas.work guards it.
 type claimWork struct {
 	img            *metadata.Image
-	last           *metadata.Image // the newest that was handed over
+	last           *metadata.Image // most recent image handed over
 	topics         map[string]struct{}
-	retry          map[string]struct{} // topics with claims that came to nothing
-	retryScheduled bool                // a timer will have them tried again
-	notify         bool                // a subscriber came
-	wake           chan struct{}       // capacity 1
+	retry          map[string]struct{} // topics with failed claims
+	retryScheduled bool
+	notify         bool // subscribers are due a notification
+	wake           chan struct{}
 }
 
 func (w *claimWork) wakeLocked() {
@@ -32,8 +31,8 @@ func (w *claimWork) wakeLocked() {
 	}
 }
 
-// handOver tells the claiming goroutine that the replicas of img (nil: none new)
-// are open.
+// handOver wakes claimLoop after the replicas of img were opened. img is nil if there is no new
+// image.
 func (rs *Replicas) handOver(img *metadata.Image, topics map[string]struct{}) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -55,7 +54,8 @@ func (rs *Replicas) signalProgressLocked() {
 	rs.progressed = make(chan struct{})
 }
 
-// claimLoop claims what images say that this node leads, then tells subscribers.
+// claimLoop claims the partitions that each image assigns to this node and then notifies
+// subscribers.
 func (rs *Replicas) claimLoop(ctx context.Context) {
 	var applied *metadata.Image
 	for {
@@ -82,15 +82,16 @@ func (rs *Replicas) claimLoop(ctx context.Context) {
 	}
 }
 
-// claimsMax is how many claims wait for the journal at a time, which gathers them.
+// claimsMax limits concurrent claims in a multi-node cluster. It is high because the journal
+// batches them.
 const claimsMax = 1024
 
-// claimTopics claims the partitions of topics that img says are led here.
+// claimTopics claims the partitions of the given topics for which img names this node as leader.
 func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics map[string]struct{}) {
 	type claim struct {
 		r    *Replica
 		want metadata.Partition
-		none bool // its topic is in no mirror
+		none bool // the topic does not belong to a mirror
 	}
 	var todo []claim
 	for name := range topics {
@@ -130,15 +131,15 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 		return
 	}
 	rs.claimLater(retry)
-	for i, c := range todo { // what it waited for may have come before it was in the list
+	for i, c := range todo { // a replica may have become ready before its retry was registered
 		if again[i] && unready[i] && c.r.order.ready() {
 			rs.claimNow(c.r.key.TopicID)
 		}
 	}
 }
 
-// claimLater has the claims of some topics tried again, after ClaimRetry or when a
-// shard of the journal reaches this node again, or a replica isn't behind any more.
+// claimLater schedules a retry of the topics' claims after ClaimRetry. The end of an isolation or
+// a repair triggers it sooner.
 func (rs *Replicas) claimLater(topics map[string]struct{}) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -156,14 +157,14 @@ func (rs *Replicas) claimLater(topics map[string]struct{}) {
 	})
 }
 
-// claimAllNow tries claims again that came to nothing. It doesn't block.
+// claimAllNow triggers a retry of all failed claims without blocking.
 func (rs *Replicas) claimAllNow() {
 	rs.work.Lock()
 	defer rs.work.Unlock()
 	rs.claimNowLocked(rs.claims.retry)
 }
 
-// claimNow is claimAllNow of one topic.
+// claimNow triggers a retry of one topic's failed claims.
 func (rs *Replicas) claimNow(id messages.TopicID) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -193,12 +194,12 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 	w.wakeLocked()
 }
 
-// lead claims a partition under the image's epoch. It reports false if that has
-// to be tried again. A topic that is in no mirror has no actor that would open
-// it: a crash between STOPPED and the end of its mirror may have left it sealed.
+// lead claims a partition at the image's epoch and returns false if that must be retried. If open
+// is set, it also makes the partition writable. A crash can leave a former mirror topic sealed,
+// and no partition actor exists to unseal it.
 func (rs *Replicas) lead(ctx context.Context, r *Replica, want metadata.Partition, open bool) bool {
 	if !r.order.connected() {
-		return false // the shard has said so, once for all its partitions
+		return false // the shard has already logged its isolation
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, rs.opts.ClaimTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -213,25 +214,25 @@ func (rs *Replicas) lead(ctx context.Context, r *Replica, want metadata.Partitio
 		switch {
 		case err == nil:
 		case errors.Is(err, messages.ErrFencedLeaderEpoch), r.closed.Load():
-			return true // a newer image will tell
-		case errors.Is(err, messages.ErrNotLeader): // the shard has said why, once for all its partitions
-			rs.log.Debug("claim partition, tried again", fields(err)...)
+			return true // a newer image will follow
+		case errors.Is(err, messages.ErrNotLeader): // the shard has already logged the cause
+			rs.log.Debug("claiming partition leadership failed; will retry", fields(err)...)
 			return false
 		default:
-			rs.log.Error("claim partition", fields(err)...)
+			rs.log.Error("claiming partition leadership failed", fields(err)...)
 			return false
 		}
 	}
 	if open && r.State().Mode != messages.ModeWritable {
 		if _, err := r.SetMode(ctx, messages.ModeWritable); err != nil {
-			rs.log.Warn("open a topic that left its mirror", fields(err)...)
+			rs.log.Warn("making a former mirror topic writable failed", fields(err)...)
 			return false
 		}
 	}
 	return true
 }
 
-// notifySubscribers announces an applied image to waiters and subscribers.
+// notifySubscribers announces an applied image to subscribers and to WaitApplied.
 func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]struct{}, isNew bool) {
 	if img == nil {
 		return
@@ -256,35 +257,31 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 	}
 }
 
-// Leads reports whether this node has claimed the partition and still holds it, as
-// far as it can know: not while nothing has come back from the journal for long.
+// Leads reports whether this node holds the current claim and is not isolated from the journal.
 func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
 
-// Tenure is odd while this node leads and grows with each change of that: who sees
-// the number that he began under knows that nobody else led in between. Watchers are
-// told of changes. It takes no lock.
+// LeadershipVersion increases whenever this node gains or loses leadership, and is odd while it
+// leads. An unchanged value proves that no other node has led in between. Watchers are notified of
+// changes. It does not block.
 func (r *Replica) Tenure() uint64 { return r.leadership.Load() }
 
-// Claim takes the partition for this node under a leader epoch; what is still
-// proposed under an older generation fails from here on. An epoch below the
-// claimed one wraps messages.ErrFencedLeaderEpoch. Claiming the epoch that is
-// claimed already starts a new generation and costs no write.
-//
-// One that the node has resigned from since it was called wraps messages.ErrNotLeader.
+// Claim makes this node the leader at the given epoch and starts a new generation, which fences
+// earlier proposals. Repeating the current claim needs no disk write. Claim returns
+// messages.ErrFencedLeaderEpoch for a lower epoch, and messages.ErrNotLeader if the node resigns
+// during the call.
 func (r *Replica) Claim(ctx context.Context, epoch int32) error {
 	before := r.resigned.Load()
 	r.mu.Lock()
 	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: epoch, Node: r.node})
 	if err == nil && !r.completeClaim(before) {
-		err = fmt.Errorf("claim %s: another node leads by now: %w", r.tp, messages.ErrNotLeader)
+		err = fmt.Errorf("claim %s: leadership has moved to another node: %w", r.tp, messages.ErrNotLeader)
 	}
 	r.mu.Unlock()
 	r.notify()
 	return err
 }
 
-// resign ends the leadership: another node leads now, or none. It doesn't wait: a claim
-// that is on its way, and may be for long, came before it and doesn't count.
+// resign ends this node's leadership. It invalidates a claim in flight instead of waiting for it.
 func (r *Replica) resign() {
 	r.pubMu.Lock()
 	r.resigned.Add(1)
@@ -297,8 +294,8 @@ func (r *Replica) resign() {
 	r.notify()
 }
 
-// completeClaim is the end of a claim that began after so many resignations; false if there
-// was another one since.
+// completeClaim marks this node as the leader, unless the resignation count has changed since the
+// claim started.
 func (r *Replica) completeClaim(resigned uint64) bool {
 	r.pubMu.Lock()
 	ok := r.resigned.Load() == resigned

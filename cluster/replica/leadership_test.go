@@ -12,9 +12,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// TestTenure: a node that leads again after another one has claimed in between sees
-// another tenure, also when no image that named the other came by; a bump of its own
-// epoch doesn't change it, an isolation does.
+// The leadership version changes when another node claims the partition, even without a metadata
+// update, and on isolation. An epoch bump by the leader leaves it unchanged.
 func TestTenure(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
@@ -23,12 +22,12 @@ func TestTenure(t *testing.T) {
 	require.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() }, 20*time.Second, time.Millisecond)
 	require.Equal(t, uint64(1), one.Tenure())
 	require.Equal(t, uint64(0), two.Tenure())
-	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // a bump
+	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // epoch bump
 	require.Equal(t, uint64(1), one.Tenure())
 
 	reported := make(chan uint64, 100)
 	defer one.Watch(func() { reported <- one.Tenure() })()
-	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // node 1 sees no image of it
+	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // bypasses the metadata
 	require.Eventually(t, func() bool { return !one.Leads() }, 20*time.Second, time.Millisecond)
 	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
 	require.True(t, one.Leads())
@@ -47,9 +46,8 @@ func TestTenure(t *testing.T) {
 	require.Eventually(t, func() bool { return one.Leads() && one.Tenure() == 5 }, 20*time.Second, time.Millisecond)
 }
 
-// TestTenureAfterLateBeat: a beat that is late only for a moment, between two looks of
-// the journal, ends the tenure of a replica that is looked at then. It leads again
-// afterwards, although nothing happens to it.
+// A replica can observe a brief isolation between two checks and stop leading. The next check must
+// restore its leadership.
 func TestTenureAfterLateBeat(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
@@ -63,7 +61,7 @@ func TestTenureAfterLateBeat(t *testing.T) {
 	require.Eventually(t, func() bool { return one.Leads() && one.Tenure()%2 == 1 }, 20*time.Second, time.Millisecond)
 }
 
-// slowOrder takes its time with claims: what is meanwhile is called before the verdict.
+// slowOrder calls meanwhile while a claim is in flight.
 type slowOrder struct {
 	orderer
 	meanwhile func()
@@ -76,10 +74,8 @@ func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied,
 	return o.orderer.Propose(ctx, op)
 }
 
-// TestResignDuringClaim: a claim that was on its way when a newer image named another
-// leader doesn't make this node one, and whoever resigns doesn't wait for it. (It did,
-// for as long as a claim may take, and nothing was opened or applied meanwhile.) A claim
-// that comes after the resignation counts.
+// Resigning must invalidate a claim in flight without waiting for it, because waiting would block
+// reconciliation. A later claim succeeds.
 func TestResignDuringClaim(t *testing.T) {
 	g := newReplicaFixture(t)
 	ctx := t.Context()
@@ -91,7 +87,7 @@ func TestResignDuringClaim(t *testing.T) {
 		select {
 		case <-resigned:
 		case <-time.After(20 * time.Second):
-			t.Error("a resignation waits for a claim")
+			t.Error("resign is blocked by the claim")
 		}
 	}}
 	g.r.order = slow
@@ -107,8 +103,7 @@ func TestResignDuringClaim(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestResignBeforeAClaimEnds: a claim that waits for its turn when the node resigns came
-// before that.
+// Resigning also invalidates a claim that is still waiting for the lock.
 func TestResignBeforeAClaimEnds(t *testing.T) {
 	g := newReplicaFixture(t)
 	require.NoError(t, g.r.Claim(t.Context(), 11))
@@ -120,9 +115,8 @@ func TestResignBeforeAClaimEnds(t *testing.T) {
 	require.True(t, g.r.Leads())
 }
 
-// TestLeadsAtTheReturnOfABeat: a node that couldn't claim a partition, as the journal
-// didn't reach it, claims it when its first beat comes back: neither the next beat nor
-// the next try of the claim is waited for.
+// A claim that failed during isolation is retried as soon as a heartbeat returns, without waiting
+// for a timer.
 func TestLeadsAtTheReturnOfABeat(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
@@ -136,7 +130,7 @@ func TestLeadsAtTheReturnOfABeat(t *testing.T) {
 
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{7}, 0, 2
-	s.nodes[1].change(r) // and node 2 has tried to claim
+	s.nodes[1].change(r) // returns after node 2 has attempted its claim
 	require.False(t, two.Leads())
 
 	s.nodes[2].journal.Heartbeat()
@@ -147,8 +141,7 @@ func TestLeadsAtTheReturnOfABeat(t *testing.T) {
 	s.awaitEqual(2, "t")
 }
 
-// TestLeadsWhenItHasCaughtUp: a node that couldn't claim a partition, as its replica had
-// missed operations, claims it when the copy is there, and not at the next try.
+// A claim that failed because the replica was behind is retried as soon as the repair completes.
 func TestLeadsWhenItHasCaughtUp(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
@@ -165,7 +158,7 @@ func TestLeadsWhenItHasCaughtUp(t *testing.T) {
 	two := s.nodes[2].get("t")
 	require.Eventually(t, two.order.(*replicatedOrderer).isBehind, 20*time.Second, time.Millisecond)
 
-	s.moveLeader(1, 7, 2) // and node 2 has tried to claim
+	s.moveLeader(1, 7, 2) // returns after node 2 has attempted its claim
 	require.False(t, two.Leads())
 	s.noCopies.Store(false)
 	require.Eventually(t, two.Leads, 90*time.Second, time.Millisecond)

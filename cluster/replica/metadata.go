@@ -15,21 +15,19 @@ import (
 // MetadataTopicID is Kafka's reserved id of __cluster_metadata.
 var MetadataTopicID = messages.TopicID{15: 1}
 
-// metadataSegmentBytes keeps segments of the metadata log small, so that
-// snapshots free space soon (Kafka's metadata.log.segment.bytes is 1 GiB).
+// metadataSegmentBytes is well below Kafka's default of 1 GiB, so that snapshots free disk space
+// sooner.
 const metadataSegmentBytes = 64 << 20
 
-// OpenMetadataReplica opens or creates this node's copy of the metadata log,
-// which has to be there before any image is. Every append is synced (on a node of
-// several by the journal). The
-// controller claims it (under its own epochs) before it appends; the caller
-// closes it, after the metadata store.
+// OpenMetadataReplica opens or creates the metadata log of a single-node cluster. Every append is
+// synced. The controller must claim the replica before appending, and the caller closes it after
+// the metadata store.
 func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, logger *zap.Logger) (*Replica, error) {
 	return openMetadataReplica(ctx, node, logs, checkpoints, nil, logger)
 }
 
-// OpenMetadataReplica is that of a node of several. [Journal.StartMetadata] has it
-// follow.
+// OpenMetadataReplica opens or creates the metadata log of a multi-node cluster. Pass the result
+// to StartMetadata.
 func (rep *Journal) OpenMetadataReplica(ctx context.Context, logs LogStore) (*Replica, error) {
 	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep.shards[journal.MetadataShard], rep.opts.Logger)
 }

@@ -212,7 +212,7 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		return key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
 	})
 	if err = errors.Join(err, rs.quarantine.SavePolicies()); err != nil {
-		rs.log.Warn("update quarantine", zap.Error(err))
+		rs.log.Warn("updating the quarantine failed", zap.Error(err))
 	}
 }
 
@@ -228,7 +228,7 @@ func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 			}
 		}
 		if err != nil {
-			rs.log.Warn("maintain quarantine", zap.Error(err))
+			rs.log.Warn("quarantine maintenance failed", zap.Error(err))
 		}
 	}
 }

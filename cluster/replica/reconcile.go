@@ -14,8 +14,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// reconcileLoop opens and closes what images want, one round after the other. It never
-// waits for the journal: what applies the journal waits for it.
+// reconcileLoop opens and deletes replicas to match each new image. It must never wait for the
+// journal, because the shards wait for it.
 func (rs *Replicas) reconcileLoop(ctx context.Context) {
 	for {
 		select {
@@ -42,13 +42,13 @@ func (rs *Replicas) reconcileLoop(ctx context.Context) {
 	}
 }
 
-// task is one partition of a round.
+// task is the reconciliation of one partition.
 type task struct {
 	topic    *metadata.Topic
 	next     *topicReplicas
 	settings topicSettings
 	p        int32
-	fresh    bool // opened in this round
+	fresh    bool // the replica was opened by this task
 }
 
 func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, topics map[string]struct{}, broker bool) {
@@ -70,7 +70,8 @@ func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, top
 			order = append(order, t)
 		}
 	}
-	// All nodes in one order: what the first of them claims the others are about to open.
+	// All nodes use the same order, so a claim tends to arrive when the followers are opening that
+	// topic too.
 	slices.SortFunc(order, func(a, b *metadata.Topic) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
 	partitions := 0
 	for len(left) > 0 {
@@ -79,17 +80,17 @@ func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, top
 		partitions += rs.reconcileTopics(ctx, now, node)
 	}
 	if partitions > 1000 {
-		rs.log.Info("replicas follow the image", zap.Int("partitions", partitions),
+		rs.log.Info("reconciled replicas with the metadata image", zap.Int("partitions", partitions),
 			zap.Int64(messages.FieldOffset, img.Offset()), zap.Duration("took", rs.opts.Clock.Now().Sub(began)))
 	}
 }
 
-// partitionsPerGroup is about how many partitions are opened before they can be found: an
-// operation that comes for one of them holds up its shard until then.
+// partitionsPerGroup is roughly how many partitions are opened before they are published. It is
+// small because an operation for an unpublished partition blocks its shard.
 const partitionsPerGroup = 256
 
-// nextTopics takes topics of about partPartitions partitions out of left, those first
-// that the journal waits for, then by order, of which it returns what is left.
+// nextTopics removes the next group of topics from left. Topics for which a shard is waiting come
+// first, followed by those in order. rest is the remainder of order.
 func (rs *Replicas) nextTopics(left map[messages.TopicID]*metadata.Topic, order []*metadata.Topic) (out, rest []*metadata.Topic) {
 	partitions := 0
 	take := func(t *metadata.Topic) {
@@ -113,7 +114,7 @@ func (rs *Replicas) nextTopics(left map[messages.TopicID]*metadata.Topic, order 
 	return out, order
 }
 
-// reconcileTopics brings a part of a round's topics up to date and makes them visible.
+// reconcileTopics reconciles a group of topics and publishes them.
 func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topic, node map[string]string) (partitions int) {
 	var tasks []*task
 	next := make(map[string]*topicReplicas, len(topics))
@@ -140,7 +141,7 @@ func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topi
 	return len(tasks)
 }
 
-// nextReplicas starts from the replicas that are there.
+// nextReplicas returns a new topicReplicas that has the topic's existing replicas.
 func (rs *Replicas) nextReplicas(t *metadata.Topic, s topicSettings) *topicReplicas {
 	n := &topicReplicas{topic: t, settings: s, replicas: make([]*Replica, len(t.Partitions))}
 	rs.mu.RLock()
@@ -152,8 +153,8 @@ func (rs *Replicas) nextReplicas(t *metadata.Topic, s topicSettings) *topicRepli
 	return n
 }
 
-// publish makes the round's topics visible. Gates of fresh replicas are set
-// under the lock by the newest image, which Apply may have seen since.
+// publish makes reconciled topics visible. It sets the write gates of new replicas under the lock
+// from the latest image, which may be newer than the reconciled one.
 func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 	for _, n := range next {
 		failed := false
@@ -169,7 +170,7 @@ func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 	for _, k := range tasks {
 		if r := k.next.replicas[k.p]; k.fresh && r != nil {
 			g := gateFor(r, rs.latest.Topic(k.topic.Name))
-			r.forceGate(g.close) // nobody watches it yet
+			r.forceGate(g.close) // safe under the lock, because the replica has no watchers yet
 			if g.admit {
 				r.SetAdmit(true)
 			}
@@ -181,9 +182,8 @@ func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 	}
 }
 
-// checkpointNew has the journal remember newborn replicas before anything is applied to them.
-// Those that it can't remember aren't there: after a crash nobody would know that they
-// ever had anything.
+// checkpointNew checkpoints new replicas before any operation reaches them. If that fails they are
+// closed again, because after a crash they would look as if they never had data.
 func (rs *Replicas) checkpointNew(tasks []*task) {
 	if rs.opts.Journal == nil {
 		return
@@ -192,7 +192,7 @@ func (rs *Replicas) checkpointNew(tasks []*task) {
 	if err == nil {
 		return
 	}
-	rs.log.Error("remember new replicas, tried again later", zap.Error(err))
+	rs.log.Error("checkpointing new replicas failed; will retry", zap.Error(err))
 	for _, k := range tasks {
 		if r := k.next.replicas[k.p]; k.fresh && r.order.(*replicatedOrderer).origin == originNewPartition {
 			k.next.replicas[k.p], k.next.failed[k.p], k.fresh = nil, errors.Join(err, r.Close()), false
@@ -200,7 +200,7 @@ func (rs *Replicas) checkpointNew(tasks []*task) {
 	}
 }
 
-// attach has the journal repair fresh replicas that may have missed something.
+// attach passes newly opened replicas to the Replicator.
 func (rs *Replicas) attach(tasks []*task) {
 	if rs.opts.Journal == nil {
 		return
@@ -219,7 +219,7 @@ func freshReplicas(tasks []*task) (out []*Replica) {
 	return out
 }
 
-// reconcile makes one replica what the image wants it to be.
+// reconcile opens, reconfigures or demotes one replica to match the image.
 func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 	want := k.topic.Partitions[k.p]
 	r := k.next.replicas[k.p]
@@ -232,7 +232,7 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 		if r, err = rs.open(ctx, k); err != nil {
 			k.next.failed[k.p] = err
 			rs.releaseUnopened(ctx, k, true)
-			rs.log.Error("open replica", zap.String(messages.FieldTopic, k.topic.Name), zap.Int32(messages.FieldPartition, k.p), zap.Error(err))
+			rs.log.Error("opening a replica failed", zap.String(messages.FieldTopic, k.topic.Name), zap.Int32(messages.FieldPartition, k.p), zap.Error(err))
 			return
 		}
 		k.next.replicas[k.p], k.fresh = r, true
@@ -244,15 +244,12 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 	}
 }
 
-// releaseUnopened has the journal ask whether it must go on keeping what comes for a replica
-// that isn't open.
 func (rs *Replicas) releaseUnopened(ctx context.Context, k *task, ours bool) {
 	if rs.opts.Journal != nil && rs.shardsStarted {
 		rs.opts.Journal.releaseUnopened(ctx, k.topic.Key(k.p), ours)
 	}
 }
 
-// reconfigure sets the log's config if it changed.
 func (rs *Replicas) reconfigure(r *Replica, k *task) {
 	rs.mu.RLock()
 	have := rs.byName[k.topic.Name]
@@ -262,8 +259,7 @@ func (rs *Replicas) reconfigure(r *Replica, k *task) {
 	}
 }
 
-// open opens or creates the log of a partition. A log of an earlier life (same
-// name, other id or creation) is what a crash kept from being deleted.
+// open opens or creates a partition's log and restores its replica.
 func (rs *Replicas) open(ctx context.Context, k *task) (*Replica, error) {
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: k.topic.Name, Partition: k.p}, Key: k.topic.Key(k.p)}
 	if err := rs.deleteStaleLog(ctx, info); err != nil {
@@ -293,8 +289,8 @@ func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
 	return rs.opts.Journal.shardOf(key)
 }
 
-// startsEmpty: the partition came with this round's image, so no operation of it has
-// been passed by yet.
+// startsEmpty reports whether the partition first appears in this image, so that none of its
+// operations can have been skipped.
 func (rs *Replicas) startsEmpty(k *task) bool {
 	if rs.opts.Journal == nil || rs.previous == nil {
 		return false
@@ -306,8 +302,8 @@ func (rs *Replicas) startsEmpty(k *task) bool {
 	return rs.opts.Journal.startsEmpty(k.topic.Key(k.p))
 }
 
-// deleteStaleLog deletes what the start found under the partition's name if it is
-// another life of it.
+// deleteStaleLog deletes a log that belongs to an earlier topic with the same name. A crash can
+// leave one behind.
 func (rs *Replicas) deleteStaleLog(ctx context.Context, want persistence.Info) error {
 	tp := want.TopicPartition
 	rs.diskMu.Lock()
@@ -317,9 +313,9 @@ func (rs *Replicas) deleteStaleLog(ctx context.Context, want persistence.Info) e
 		return nil
 	}
 	if rs.otherIncarnation(have.Key, want.Key) {
-		rs.log.Warn("delete a log of another life of its topic", zap.Stringer("log", tp), zap.Stringer("old", have.Key), zap.Stringer("new", want.Key))
+		rs.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("old", have.Key), zap.Stringer("new", want.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
-			return fmt.Errorf("delete log of another life: %w", err)
+			return fmt.Errorf("delete stale log: %w", err)
 		}
 	}
 	rs.forgetOnDisk(tp)
@@ -340,11 +336,12 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 	return log, err
 }
 
-// otherIncarnation reports whether a folder is another life of the partition. One that
-// doesn't know its topic (its creation never became durable) is this life if
-// the checkpoint file has it, for a claim is durable before any append. With a
-// journal that goes for one that doesn't know its creation too: a topic comes again
-// with the same id, and a log without a checkpoint is copied anyway.
+// otherIncarnation reports whether a log on disk belongs to a different topic with the same name.
+//
+// If the log's topic ID never became durable, the checkpoint file decides, because a claim is
+// checkpointed before any append. In a multi-node cluster it also decides when only the creation
+// offset is missing: a recreated topic can reuse its ID, and a log without a checkpoint is copied
+// anyway.
 func (rs *Replicas) otherIncarnation(have, want messages.PartitionKey) bool {
 	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Journal != nil {
 		return !rs.opts.Checkpoints.Known(want)
@@ -352,7 +349,7 @@ func (rs *Replicas) otherIncarnation(have, want messages.PartitionKey) bool {
 	return have.TopicID != want.TopicID || have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt
 }
 
-// remove closes and deletes the replicas of topics that are gone, or came again.
+// remove closes and deletes the replicas of deleted or recreated topics.
 func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[string]struct{}) {
 	var gone []deletedReplica
 	rs.mu.Lock()
@@ -389,22 +386,21 @@ func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[
 			rs.opts.Journal.shardOf(g.key).unpin(g.key)
 		}
 		if err = errors.Join(err, rs.opts.Checkpoints.Delete(g.key)); err != nil {
-			rs.log.Error("delete replica", zap.Stringer("replica", g.tp), zap.Error(err))
+			rs.log.Error("deleting a replica failed", zap.Stringer("replica", g.tp), zap.Error(err))
 		}
 		replicaFaultPoint(g.tp, "delete", "after")
 	})
 }
 
-// deletedReplica is one to delete; r is nil if it could never be opened.
+// deletedReplica is a replica to delete. r is nil if it failed to open.
 type deletedReplica struct {
 	r   *Replica
 	tp  messages.TopicPartition
 	key messages.PartitionKey
 }
 
-// deleteStrays looks once, at the first image, at what is on disk, and deletes
-// logs whose topic was deleted while this node was down. A topic created above
-// the image's offset is kept: then it is the metadata that is missing.
+// deleteStrays runs once and deletes the logs of topics that were deleted while this node was
+// down. It keeps logs that are newer than the image, because then the metadata is out of date.
 func (rs *Replicas) deleteStrays(ctx context.Context, img *metadata.Image) {
 	if rs.straysChecked || img.ClusterID() == "" {
 		return
@@ -421,12 +417,12 @@ func (rs *Replicas) deleteStrays(ctx context.Context, img *metadata.Image) {
 			continue
 		}
 		if info.Key.CreatedAt > img.Offset() {
-			rs.log.Error("log of a topic that the metadata doesn't know yet: kept", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
+			rs.log.Error("keeping a log whose topic is newer than the metadata", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
 			continue
 		}
-		rs.log.Info("delete log of a topic that is gone", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
+		rs.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
-			rs.log.Error("delete log", zap.Stringer("log", tp), zap.Error(err))
+			rs.log.Error("deleting a log failed", zap.Stringer("log", tp), zap.Error(err))
 			continue
 		}
 		delete(disk, tp)
@@ -439,6 +435,6 @@ func (rs *Replicas) deleteStrays(ctx context.Context, img *metadata.Image) {
 		return key.TopicID == MetadataTopicID || key.CreatedAt > img.Offset() || t != nil && t.CreatedAt == key.CreatedAt
 	})
 	if err != nil {
-		rs.log.Error("forget checkpoints of topics that are gone", zap.Error(err))
+		rs.log.Error("removing checkpoints of deleted topics failed", zap.Error(err))
 	}
 }

@@ -15,36 +15,35 @@ import (
 	"kagami/persistence"
 )
 
-// copier asks the other nodes for the log of a partition.
+// copier fetches a partition's log from other nodes.
 type copier interface {
-	// Copy returns whole batches of the partition from an offset on, at most about a
-	// MiB, with the state that they belong to, from a replica that has applied its
-	// shard up to sequence. Without such a replica the error wraps ErrNoReplica.
+	// Copy returns about 1 MiB of complete batches starting at offset, with the matching state.
+	// The peer must have applied its shard up to sequence. If no peer qualifies, the error wraps
+	// ErrNoReplica.
 	Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error)
 }
 
-// copyChunk is a part of another replica's log.
+// copyChunk is a part of a peer's log.
 type copyChunk struct {
 	from        messages.NodeID
-	position    int64 // everything up to it is in the state
+	position    int64 // state includes every operation up to this position
 	state       journal.State
 	truncations TruncationCount
-	purged      int64  // below it, tombstones and markers may be gone, see [persistence.Log]
-	batches     []byte // from the offset on; empty at the end
+	purged      int64  // the peer may have removed tombstones and markers below this offset
+	batches     []byte // empty at the log end
 }
 
-// copyBytesMax is about what one piece carries.
+// copyBytesMax is the approximate size of a chunk.
 const copyBytesMax = 1 << 20
 
-// repairJob is a replica that is behind.
+// repairJob tracks the repair of one replica across retries.
 type repairJob struct {
 	replica *replicatedOrderer
-	wait    time.Duration // before it is tried
+	wait    time.Duration // current backoff
 	began   time.Time
 }
 
-// scheduleRepair has a replica that is behind brought up to date, once however often it
-// is asked for.
+// scheduleRepair queues a replica for repair unless it is already queued.
 func (rep *Journal) scheduleRepair(o *replicatedOrderer) {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
@@ -68,7 +67,7 @@ func (rep *Journal) wakeRepairer() {
 	}
 }
 
-// nextRepair takes the oldest job, nil if there is none.
+// nextRepair dequeues the oldest job, or returns nil.
 func (rep *Journal) nextRepair() *repairJob {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
@@ -83,7 +82,6 @@ func (rep *Journal) nextRepair() *repairJob {
 	return job
 }
 
-// repairLoop repairs one replica after the other.
 func (rep *Journal) repairLoop(ctx context.Context) {
 	for {
 		select {
@@ -110,7 +108,7 @@ func (rep *Journal) finishRepair(job *repairJob, err error) {
 		rep.mu.Unlock()
 		switch {
 		case gone:
-		case job.replica.isBehind(): // it fell behind again, and was in the list then
+		case job.replica.isBehind(): // it fell behind again while this job blocked a new one
 			rep.scheduleRepair(job.replica)
 		case data != nil:
 			data.claimNow(job.replica.local.key.TopicID)
@@ -123,8 +121,8 @@ func (rep *Journal) finishRepair(job *repairJob, err error) {
 	if errors.Is(err, ErrNoReplica) {
 		level = zap.ErrorLevel
 	}
-	rep.log.Log(level, "replica is behind its journal, tried again", zap.Stringer("replica", job.replica.local.key),
-		zap.Duration("in", job.wait), zap.Duration("behind for", rep.clock.Now().Sub(job.began)), zap.Error(err))
+	rep.log.Log(level, "repairing an out-of-sync replica failed; will retry", zap.Stringer("replica", job.replica.local.key),
+		zap.Duration("in", job.wait), zap.Duration("behind_for", rep.clock.Now().Sub(job.began)), zap.Error(err))
 	rep.clock.AfterFunc(job.wait, func() {
 		rep.mu.Lock()
 		defer rep.mu.Unlock()
@@ -134,15 +132,14 @@ func (rep *Journal) finishRepair(job *repairJob, err error) {
 	})
 }
 
-// isClosed: closed or deleted.
 func (s *replicatedOrderer) isClosed() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.closed
 }
 
-// repair renews the log if its disk has failed, carries out what was kept, or copies what was missed from another
-// replica and goes on from there.
+// repair brings a replica back in sync by the cheapest means that works: applying its buffer,
+// replaying the stream, or copying a peer's log.
 func (s *replicatedOrderer) repair(ctx context.Context, from copier) error {
 	if err := s.renew(); err != nil {
 		s.releasePinIfCopyable(ctx, from)
@@ -176,17 +173,16 @@ func (s *replicatedOrderer) repair(ctx context.Context, from copier) error {
 	}
 }
 
-// blankLocked: nothing was ever known here of the partition. Its log may have bytes, of
-// an earlier life of the topic or of one whose checkpoint is lost: no copy begins with them.
+// blankLocked reports whether this replica has never had any state. Its log may still hold
+// records, from a deleted topic or after a lost checkpoint, but they are not trusted.
 func (s *replicatedOrderer) blankLocked() bool {
 	return s.status == missingOperations && s.cause == nil && s.local.state == journal.NewState()
 }
 
-// startEmpty begins at nothing, because nobody has anything: the nodes stopped
-// between the creation of the topic and its first operation. A node that has had a
-// hole in the shard since the topic was created can't tell that from operations that
-// everybody missed: it begins only if it has the one replica (sole), whose log is gone
-// then. Else it stays behind, for an operator to see.
+// startEmpty starts a partition for which no replica has any state, as when all nodes stopped
+// right after the topic was created. After a gap in the shard, all replicas might instead have
+// missed operations. The replica then stays behind for an operator to investigate, unless it is
+// the only one (sole) and its log is empty.
 func (s *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.Newborn(s.local.key, s.shard.Covered(), false)
 	s.mu.Lock()
@@ -207,19 +203,19 @@ func (s *replicatedOrderer) startEmpty(sole bool) bool {
 	return ok
 }
 
-// bufferSequence is the shard's sequence from which on every operation is kept.
+// bufferSequence returns the stream sequence after which all operations are buffered.
 func (s *replicatedOrderer) bufferSequence() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return journal.SequenceOf(s.bufferAfter)
 }
 
-// applyChunk appends a piece, which was asked for from an offset on; at the end of
-// their log it takes over their state and carries out what was kept since. done: the
-// replica follows again. Else it is to be asked for from next on.
+// applyChunk appends a chunk that was requested from offset at. At the end of the peer's log it
+// adopts the peer's state and applies the buffer. Unless done is true, the caller requests the
+// chunk at next.
 //
-// Until it is whole nothing has to be durable: what the checkpoint file says of a replica
-// that is behind, or was whole when it fell behind, stays true while bytes are appended.
+// The appends need no fsync until the replica is in sync, because they do not invalidate its last
+// checkpoint.
 func (s *replicatedOrderer) applyChunk(p copyChunk, at int64) (done bool, next int64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -246,15 +242,15 @@ func (s *replicatedOrderer) applyChunk(p copyChunk, at int64) (done bool, next i
 	}
 	if end := log.End(); end < p.state.LogEnd {
 		if len(p.batches) == 0 {
-			return false, 0, fmt.Errorf("node %d has nothing of %s from %d on, its log ends at %d", p.from, s.local.key, end, p.state.LogEnd)
+			return false, 0, fmt.Errorf("node %d returned no data for %s at offset %d, although its log ends at %d", p.from, s.local.key, end, p.state.LogEnd)
 		}
 		return false, end, nil
 	} else if end > p.state.LogEnd {
-		return false, 0, fmt.Errorf("the log of %s on node %d ends at %d, that of another one at %d already", s.local.key, p.from, p.state.LogEnd, end)
+		return false, 0, fmt.Errorf("the log of %s on node %d ends at %d, before the local copy at %d", s.local.key, p.from, p.state.LogEnd, end)
 	}
 	state, ok := journal.Install(p.state, p.position, s.bufferAfter)
 	if !ok {
-		return false, log.End(), nil // more was dropped meanwhile: what they have got since is asked for
+		return false, log.End(), nil // the buffer overflowed meanwhile, so a newer state is needed
 	}
 	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
 	s.local.state, s.local.truncations, s.cause = state, p.truncations, nil
@@ -264,8 +260,8 @@ func (s *replicatedOrderer) applyChunk(p copyChunk, at int64) (done bool, next i
 	return s.status == inSync, log.End(), s.cause
 }
 
-// beginCopyLocked empties a log that isn't the beginning of the other one. It begins
-// with their first batch, which may start below their log start.
+// beginCopyLocked empties a log that is not a prefix of the peer's. The new log starts at the
+// peer's first batch, which can begin below the peer's log start offset.
 func (s *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	start := p.state.LogStart
 	if len(p.batches) > 0 {
@@ -278,7 +274,7 @@ func (s *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	if err := s.quarantineMissedLocked(p.state, s.local.log.End()); err != nil {
 		return err
 	}
-	// Behind the restart the log is a beginning of theirs, as of the last cut or later.
+	// The empty log is a prefix of the peer's log at any time since the peer's last truncation.
 	begun := s.local.state
 	begun.Sequence = max(p.state.CutAt, 1)
 	cp := s.local.checkpoint(begun)
@@ -312,7 +308,7 @@ func (s *replicatedOrderer) appendChunkLocked(p copyChunk) error {
 	return nil
 }
 
-// readChunk is this replica's side of Copy.
+// readChunk serves a peer's Copy request from this replica.
 func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequence uint64) (copyChunk, error) {
 	if err := s.shard.WaitApplied(ctx, sequence); err != nil {
 		return copyChunk{}, err
@@ -335,12 +331,12 @@ func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 	}
 	again, err := s.snapshot()
 	if err == nil && again.state.CutAt != p.state.CutAt {
-		err = fmt.Errorf("%s was cut: %w", s.local.key, messages.ErrNotLeader)
+		err = fmt.Errorf("%s was truncated during the read: %w", s.local.key, messages.ErrNotLeader)
 	}
 	return p, err
 }
 
-// snapshot is the state and the position up to which it is whole.
+// snapshot returns a chunk without batches that describes this replica's current state.
 func (s *replicatedOrderer) snapshot() (copyChunk, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -351,7 +347,7 @@ func (s *replicatedOrderer) snapshot() (copyChunk, error) {
 		return copyChunk{}, err
 	}
 	if s.origin == originSingleNode {
-		return copyChunk{}, fmt.Errorf("%s isn't in the journal yet: %w", s.local.key, messages.ErrNotLeader)
+		return copyChunk{}, fmt.Errorf("%s has no baseline in the journal yet: %w", s.local.key, messages.ErrNotLeader)
 	}
 	state := s.local.state
 	state.LogStart = max(state.LogStart, s.local.log.LogStart())

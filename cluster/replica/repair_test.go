@@ -16,21 +16,20 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestBlankReplica: when nobody has anything of a partition, a replica begins at
-// nothing only if no operation can have been missed, or if its own log was the only
-// one.
+// If no replica has any state, a replica starts empty only if it cannot have missed operations or
+// is the only one.
 func TestBlankReplica(t *testing.T) {
 	for name, row := range map[string]struct {
 		covered           int64
 		sole, bytes, want bool
 	}{
-		"no hole since the topic was created":        {covered: 0, want: true},
-		"a hole before it":                           {covered: testKey.CreatedAt, want: true},
-		"a hole since":                               {covered: testKey.CreatedAt + 1, want: false},
-		"a hole of which it isn't known yet":         {covered: math.MaxInt64, want: false},
-		"a hole since, but there is no other copy":   {covered: math.MaxInt64, sole: true, want: true},
-		"bytes of which nothing can be of this life": {covered: 0, bytes: true, want: true},
-		"the only bytes":                             {covered: math.MaxInt64, sole: true, bytes: true, want: false},
+		"no gap":                           {covered: 0, want: true},
+		"gap before the topic was created": {covered: testKey.CreatedAt, want: true},
+		"gap after the topic was created":  {covered: testKey.CreatedAt + 1, want: false},
+		"gap of unknown extent":            {covered: math.MaxInt64, want: false},
+		"gap on the only replica":          {covered: math.MaxInt64, sole: true, want: true},
+		"records of an earlier topic":      {covered: 0, bytes: true, want: true},
+		"only replica has records":         {covered: math.MaxInt64, sole: true, bytes: true, want: false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cps, err := OpenCheckpoints(persistence.OSFS{}, t.TempDir(), zap.NewNop())
@@ -58,8 +57,8 @@ type coveredShard struct {
 
 func (s coveredShard) Covered() int64 { return s.from }
 
-// TestCopierNobody: that there is no other replica may only be said when it is known; a
-// replica without a checkpoint begins at nothing then.
+// The copier must not report "only replica" while the assignment is unknown, because the replica
+// would then start empty.
 func TestCopierNobody(t *testing.T) {
 	copier := func(nodes []messages.NodeID) *BusCopier {
 		return NewCopier(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
@@ -75,7 +74,7 @@ func TestCopierNobody(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoReplica)
 }
 
-// trimAll has a node trim all streams as if the others were dead for good.
+// trimAll trims all streams as if the other nodes were dead.
 func (n *clusterNode) trimAll() {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.journal.Checkpoint())
@@ -95,7 +94,7 @@ func (n *clusterNode) trimAll() {
 	}
 }
 
-// create writes a topic of one partition through node n; its replicas may be down.
+// create creates a single-partition topic through node n. Its replicas may be down.
 func (n *clusterNode) create(name string, id byte, replicas ...messages.NodeID) {
 	n.s.t.Helper()
 	r := wire.NewPtrTopicRecord()
@@ -103,9 +102,8 @@ func (n *clusterNode) create(name string, id byte, replicas ...messages.NodeID) 
 	n.change(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 }
 
-// TestSeveralBlankBehindATrim: the streams were trimmed past nodes that are down, then a
-// topic was created on just these. They find a hole and nobody who has anything, but
-// nothing of the topic can be in that hole.
+// Streams are trimmed past two stopped nodes, and then topics are assigned to only those nodes.
+// The mark shows them that the gap cannot affect these topics, so they start empty.
 func TestSeveralBlankBehindATrim(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.awaitMetadata = true
@@ -119,7 +117,7 @@ func TestSeveralBlankBehindATrim(t *testing.T) {
 	for range 20 {
 		s.nodes[1].append("t", "b")
 	}
-	require.Eventually(t, func() bool { // every shard has something to trim
+	require.Eventually(t, func() bool { // wait until every shard has messages to trim
 		for id, st := range s.streams {
 			if _, last, _ := st.Bounds(t.Context()); id != journal.MetadataShard && s.nodes[1].journal.shards[id].Applied() < 30 || last < 30 {
 				return false
@@ -141,5 +139,5 @@ func TestSeveralBlankBehindATrim(t *testing.T) {
 			return err == nil && r.order.ready() && r.order.State().LogEnd == 1
 		}, 20*time.Second, time.Millisecond, name)
 	}
-	require.Positive(t, s.nodes[2].journal.Shard(0).Stats().Gaps, "the streams were trimmed past it")
+	require.Positive(t, s.nodes[2].journal.Shard(0).Stats().Gaps, "node 2 must have skipped a gap")
 }

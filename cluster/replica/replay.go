@@ -14,9 +14,9 @@ import (
 	"kagami/messages"
 )
 
-// replayStream carries out what was missed and the stream still has, because the shard's
-// record was held for this replica. It reports whether the replica follows again;
-// without that and an error it has to be copied.
+// replayStream rereads missed operations, which the stream still has if this replica pinned the
+// shard record. It reports whether the replica is in sync. False without an error means that it
+// must be copied.
 func (s *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	s.mu.Lock()
 	from, to, ok := s.replayFrom, journal.SequenceOf(s.bufferAfter), s.status == missingOperations && s.pin != unpinned && !s.closed
@@ -42,9 +42,9 @@ func (s *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	case s.pin == unpinned: // an operation showed that the replica has to be copied
 		err = nil
 	case err != nil:
-		err = fmt.Errorf("read %s again: %w", s.local.key, err)
+		err = fmt.Errorf("replay %s: %w", s.local.key, err)
 	case s.closed || journal.SequenceOf(s.bufferAfter) > to:
-		err = fmt.Errorf("read %s again: more was dropped meanwhile", s.local.key)
+		err = fmt.Errorf("replay %s: the buffer overflowed meanwhile", s.local.key)
 	default:
 		s.status, s.cause = buffering, nil
 		s.applyBufferLocked()
@@ -65,7 +65,7 @@ func (s *replicatedOrderer) replayOperationLocked(position int64, op journal.Ope
 	case s.closed:
 		return cluster.ErrClosed
 	case s.status != missingOperations || s.pin == unpinned:
-		return fmt.Errorf("read %s again: it isn't needed any more", s.local.key)
+		return fmt.Errorf("replay %s: no longer needed", s.local.key)
 	case position <= s.local.state.Sequence || position > s.bufferAfter:
 		return nil
 	}
@@ -80,12 +80,12 @@ func (s *replicatedOrderer) replayOperationLocked(position int64, op journal.Ope
 	return nil
 }
 
-// pinnedRoundsMin is for how many checkpoint rounds a shard's record is held for a replica
-// before it is asked whether another one is as good.
+// pinnedRoundsMin is the number of checkpoint rounds that a replica pins its shard record before
+// it looks for a peer to copy from instead.
 const pinnedRoundsMin = 12
 
-// releasePinIfCopyable finds out whether another replica has what this one can't carry out. Then
-// that costs this partition a copy, and its shard nothing any more.
+// releasePinIfCopyable releases a long-held pin if a peer has the data. The partition then needs a
+// copy, but the shard's stream can be trimmed again.
 func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, from copier) {
 	s.mu.Lock()
 	due, at := s.pinsRecordLocked() && s.pinnedRounds >= pinnedRoundsMin && !s.closed, s.bufferAfter
@@ -95,8 +95,8 @@ func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, from copie
 	}
 	_, err := from.Copy(ctx, s.local.key, s.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
-		s.shard.log.Error("the only replica in order can't be written: the journal keeps what comes until its disk is good again",
-			zap.Stringer("replica", s.local.key), zap.NamedError("no other", err))
+		s.shard.log.Error("the only up-to-date replica is not writable; the journal cannot be trimmed until its disk recovers",
+			zap.Stringer("replica", s.local.key), zap.NamedError("peer_error", err))
 		return
 	}
 	s.mu.Lock()
@@ -107,8 +107,7 @@ func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, from copie
 	}
 }
 
-// pinUnopened notes a replica that couldn't be opened: the shard's record stays where it is until
-// it is, or another one is as good.
+// pinUnopened pins the shard record until a replica opens or a peer is known to have its data.
 func (s *shardReplicas) pinUnopened(key messages.PartitionKey) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
@@ -118,8 +117,8 @@ func (s *shardReplicas) pinUnopened(key messages.PartitionKey) {
 	s.unopened[key] = struct{}{}
 }
 
-// pinnedFor reports whether the record is held for a replica, and from where on the stream has
-// what it misses.
+// pinnedFor reports whether an unopened replica pins the shard record, and returns the first
+// sequence to replay.
 func (s *shardReplicas) pinnedFor(key messages.PartitionKey) (from uint64, ok bool) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
@@ -127,7 +126,6 @@ func (s *shardReplicas) pinnedFor(key messages.PartitionKey) (from uint64, ok bo
 	return s.firstNeeded(), ok
 }
 
-// unpin ends that the record is held for a replica.
 func (s *shardReplicas) unpin(keys ...messages.PartitionKey) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
@@ -142,8 +140,8 @@ func (s *shardReplicas) unopenedKeys() []messages.PartitionKey {
 	return slices.Collect(maps.Keys(s.unopened))
 }
 
-// abandonUnopened makes durable that replicas which couldn't be opened are passed by: they are
-// copied when they can be.
+// abandonUnopened durably marks unopened replicas as behind and releases their pins. They are
+// copied from a peer once they open.
 func (rep *Journal) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
 	if len(keys) == 0 {
 		return nil
@@ -168,8 +166,8 @@ func (rep *Journal) abandonUnopened(s *shardReplicas, keys ...messages.Partition
 	return err
 }
 
-// releaseUnopened ends that the record is held for a replica which can't be opened, if it isn't
-// this node's any more or another one is as good.
+// releaseUnopened releases the pin of an unopened replica if it is no longer assigned to this node
+// (ours is false) or a peer has its data.
 func (rep *Journal) releaseUnopened(ctx context.Context, key messages.PartitionKey, ours bool) {
 	s := rep.shardOf(key)
 	if _, ok := s.pinnedFor(key); !ok {
@@ -183,6 +181,6 @@ func (rep *Journal) releaseUnopened(ctx context.Context, key messages.PartitionK
 		err = rep.abandonUnopened(s, key)
 	}
 	if err != nil && ctx.Err() == nil {
-		rep.log.Error("the only replica in order can't be opened: the journal keeps what comes for it", zap.Stringer("replica", key), zap.Error(err))
+		rep.log.Error("the only up-to-date replica failed to open; the journal cannot be trimmed until it does", zap.Stringer("replica", key), zap.Error(err))
 	}
 }

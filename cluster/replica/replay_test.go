@@ -14,11 +14,11 @@ import (
 	"kagami/persistence"
 )
 
-// brokenLogs is a store of logs, some of which can't be opened or synced.
+// brokenLogs is a LogStore that can fail to open or flush a topic's logs.
 type brokenLogs struct {
 	LogStore
 
-	unopened, unsynced atomic.Pointer[string] // topics
+	unopened, unsynced atomic.Pointer[string] // names of the failing topics
 }
 
 var errBrokenDisk = errors.New("the disk is broken")
@@ -54,7 +54,7 @@ func (l *brokenLog) Flush() error {
 	return l.Log.Flush()
 }
 
-// crash ends the node so that its folder is what it was when it was called.
+// crash stops the node and discards everything that its clean shutdown wrote.
 func (n *clusterNode) crash() {
 	n.s.t.Helper()
 	was := n.s.t.TempDir()
@@ -63,13 +63,13 @@ func (n *clusterNode) crash() {
 	n.dir = was
 }
 
-// needs is what a node needs of a topic's shard.
+// needs returns the first sequence that the node needs from a topic's shard.
 func (n *clusterNode) needs(id byte) uint64 {
 	key := messages.PartitionKey{TopicID: messages.TopicID{id}}
 	return n.journal.shardOf(key).firstNeeded()
 }
 
-// advanceAndCheckpoint waits until the journal's shards have some more messages, and makes checkpoints.
+// advanceAndCheckpoint waits for a few more messages in every shard and runs a checkpoint round.
 func (n *clusterNode) advanceAndCheckpoint() {
 	n.s.t.Helper()
 	for id, s := range n.journal.shards {
@@ -87,9 +87,8 @@ func (n *clusterNode) awaitLeader(topic string) {
 	}, 20*time.Second, time.Millisecond, topic)
 }
 
-// TestSeveralOnlyReplicaUnopened: what the only replica of a partition has acknowledged,
-// and not made a checkpoint of, is nowhere but in the stream. When its log can't be opened
-// after a crash the stream has to keep that, and the log gets it when it can be.
+// After a crash, the latest acknowledged records of a sole replica exist only in the stream. If
+// its log fails to open, the stream must retain them until it does.
 func TestSeveralOnlyReplicaUnopened(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true
@@ -109,11 +108,11 @@ func TestSeveralOnlyReplicaUnopened(t *testing.T) {
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
 	before := n.needs(7)
 	n.advanceAndCheckpoint()
-	require.True(t, n.replicas.retryUnopened(), "it isn't open")
+	require.True(t, n.replicas.retryUnopened(), "the replica must still be unopened")
 	n.advanceAndCheckpoint()
-	require.Equal(t, before, n.needs(7), "the stream must keep what is nowhere else")
+	require.Equal(t, before, n.needs(7), "the stream must retain the only copy")
 	require.True(t, NewBehindSet(n.journal.Behind(), testShards).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
-		"nobody may take it for one in order")
+		"the replica must be reported as behind")
 
 	n.broken.unopened.Store(nil)
 	n.replicas.retryUnopened()
@@ -128,8 +127,7 @@ func TestSeveralOnlyReplicaUnopened(t *testing.T) {
 	require.EqualValues(t, 4, n.get("t").State().End)
 }
 
-// TestSeveralSpareReplicaUnopened: one that isn't the only one costs a copy of itself, and
-// its shard nothing.
+// An unopened replica releases the shard record if a peer has its data, and is copied later.
 func TestSeveralSpareReplicaUnopened(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true
@@ -159,7 +157,8 @@ func TestSeveralSpareReplicaUnopened(t *testing.T) {
 	s.awaitEqual(2, "t")
 }
 
-// TestSeveralLogUnsynced: a log that can't be synced costs its partition, not its shard.
+// A replica that cannot flush pins the shard record only temporarily, unless it is the only
+// replica.
 func TestSeveralLogUnsynced(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	n := s.nodes[1]
@@ -179,16 +178,16 @@ func TestSeveralLogUnsynced(t *testing.T) {
 		n.advanceAndCheckpoint()
 		require.False(t, n.get(name).order.ready(), name)
 		if name == "t" {
-			require.Equal(t, before, n.needs(id), "it may be well again soon")
+			require.Equal(t, before, n.needs(id), "the record stays pinned at first")
 			require.Eventually(t, func() bool {
 				n.advanceAndCheckpoint()
 				return n.needs(id) > before
-			}, 30*time.Second, time.Millisecond, "the other replica is as good")
+			}, 30*time.Second, time.Millisecond, "the pin is released because a peer has the data")
 		} else {
 			for range pinnedRoundsMin + 3 {
 				n.advanceAndCheckpoint()
 			}
-			require.Equal(t, before, n.needs(id), "there is no other one")
+			require.Equal(t, before, n.needs(id), "the only replica keeps its pin")
 		}
 		n.broken.unsynced.Store(nil)
 		require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond, name)

@@ -16,18 +16,14 @@ import (
 	"kagami/persistence"
 )
 
-// Replica is this node's copy of one partition and the only way to change it.
+// Replica is this node's copy of a partition, and all changes to its log go through it. It is safe
+// for concurrent use. Changes are serialized, while Log and State never wait for a writer. An idle
+// replica has no goroutine and uses less than 1.5 KB besides its log.
 //
-// Changes are serialised by the replica and may be asked for from any
-// goroutine; readers use Log and State, which never wait for a writer. A
-// replica of a partition that nothing happens to holds no goroutine, no buffer
-// and, beyond its log, well below 1.5 KB.
-//
-// Errors of all changes: a stale generation, or a replica that isn't led here
-// (never claimed, closed, deleted) wraps messages.ErrNotLeader; a stale epoch
-// messages.ErrFencedLeaderEpoch; a closed gate or a mode that doesn't take the
-// batches messages.ErrReadOnlyTopic; a failing disk persistence.ErrStorage or
-// messages.ErrStorage.
+// Changes fail with messages.ErrNotLeader if the generation is stale or this node is not the
+// leader, and with messages.ErrFencedLeaderEpoch for a stale epoch. They fail with
+// messages.ErrReadOnlyTopic if the write gate or the mode rejects the batches. Disk errors wrap
+// persistence.ErrStorage or messages.ErrStorage.
 type Replica struct {
 	suspensions atomic.Int32 // see SuspendCleanup
 
@@ -38,33 +34,34 @@ type Replica struct {
 	checkpoints *Checkpoints
 	logger      *zap.Logger
 
-	quarantine *nodeQuarantine // nil: removed records are not kept
+	quarantine *nodeQuarantine // nil if removed records are not quarantined
 
-	mu    sync.Mutex // held for the whole of a change
+	mu    sync.Mutex // held for the duration of each change
 	order orderer
-	// localStart: the log start is this node's own business, with a stream too.
+	// localStart means that each node advances its log start independently, as for the metadata
+	// log.
 	localStart bool
-	claimed    atomic.Bool   // by this process; what a checkpoint says is history. Written under pubMu
-	resigned   atomic.Uint64 // so many times; written under pubMu
+	claimed    atomic.Bool   // true only after a claim by this process; written under pubMu
+	resigned   atomic.Uint64 // number of resignations; written under pubMu
 	closed     atomic.Bool
-	leadership atomic.Uint64 // see Tenure; written under pubMu
+	leadership atomic.Uint64 // see LeadershipVersion; written under pubMu
 
 	gate     atomic.Uint32
-	retained atomic.Int64 // log end at open, or when retention last looked
+	retained atomic.Int64 // log end at open or at the last retention check
 	// sourceStart is the source's log start as last reported in this generation; 0 if unknown.
 	sourceStart atomic.Int64
 
-	// Counts of cuts, see cuts.go.
-	truncationsAtOpen  atomic.Pointer[TruncationCount] // nil without any
-	truncationsStored  atomic.Pointer[TruncationCount] // not yet taken over by the journal
+	// Truncation totals; see truncate.go.
+	truncationsAtOpen  atomic.Pointer[TruncationCount] // nil if there were none
+	truncationsStored  atomic.Pointer[TruncationCount] // the coordinator's totals, not yet merged into the orderer's
 	hasTruncations     atomic.Bool
-	truncatedSinceOpen atomic.Bool // this process has cut
+	truncatedSinceOpen atomic.Bool
 	watchers           atomic.Pointer[[]*watcher]
-	watchMu            sync.Mutex // held to change watchers
+	watchMu            sync.Mutex // serializes updates of watchers
 	guards             txnGuards
 
-	// The published state, a sequence lock: version is odd while it is written.
-	// pubMu is held to write it.
+	// The fields below publish the state to readers through a seqlock. Writers hold pubMu, and
+	// version is odd during a write.
 	pubMu      sync.Mutex
 	version    atomic.Uint64
 	epoch      atomic.Int32
@@ -76,36 +73,34 @@ type Replica struct {
 
 type watcher struct{ f func() }
 
-// The gate in front of client writes.
-//
-//	forced  the image says that the topic is being mirrored or paused: closed,
-//	        whatever a partition actor believes, for its belief may be older
-//	admit   the partition actor knows STOPPED, or the topic is no mirror topic
+// The write gate accepts client writes only if gateAdmit alone is set. gateAdmit means that the
+// topic is not mirrored or that its partition actor has reached STOPPED. gateForced means that the
+// metadata shows the topic as mirroring or paused. It overrides the actor, whose view may be
+// stale.
 const (
 	gateAdmit  uint32 = 1
 	gateForced uint32 = 2
 )
 
-// Options of OpenReplica; all fields are required.
+// Options configures a Replica. All exported fields are required.
 type Options struct {
 	Key         messages.PartitionKey
 	Partition   messages.TopicPartition
-	Node        messages.NodeID // this node
-	Log         persistence.Log // owned by the replica from now on
+	Node        messages.NodeID
+	Log         persistence.Log // the replica takes ownership
 	Checkpoints *Checkpoints
-	Admit       bool // gate open: true for everything but mirror topics
+	Admit       bool // accept client writes initially; false for mirror topics
 	Logger      *zap.Logger
 
 	quarantine *nodeQuarantine
 
-	shard        *shardReplicas // nil: the journal is direct
-	startsEmpty  bool           // its topic was created just now: there was no operation yet
-	shardStarted bool           // the shard is followed already: operations may have been missed
+	shard        *shardReplicas // nil in a single-node cluster
+	startsEmpty  bool           // the partition is new and has had no operations
+	shardStarted bool           // the shard is already running, so operations may have been missed
 }
 
-// Open makes a replica out of a log and its checkpoint; a cut that a
-// crash interrupted is finished here. Nothing can be appended before Claim.
-// [Replicas] does this for topics; the metadata log's owner does it itself.
+// Open restores a replica from its log and checkpoint, and completes a truncation that a crash has
+// interrupted. Appends fail until Claim succeeds.
 func Open(o Options) (*Replica, error) {
 	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine}
 	if err := r.openOrder(o); err != nil {
@@ -141,23 +136,23 @@ func (r *Replica) openOrder(o Options) error {
 	return nil
 }
 
-// replicated: changes go through a stream that other replicas follow too.
+// replicated reports whether the replica belongs to a multi-node cluster.
 func (r *Replica) replicated() bool {
 	_, ok := r.order.(*replicatedOrderer)
 	return ok
 }
 
-// Key names this life of the partition.
+// Key identifies the partition. A recreated topic has different keys.
 func (r *Replica) Key() messages.PartitionKey { return r.key }
 
-// TopicPartition names the partition for people and clients.
+// TopicPartition returns the topic name and partition number.
 func (r *Replica) TopicPartition() messages.TopicPartition { return r.tp }
 
-// Log is for reading. Whoever writes to it directly breaks the journal.
+// Log returns the log for reading. Writing to it directly would bypass the journal.
 func (r *Replica) Log() persistence.Log { return r.log }
 
-// State is a consistent snapshot; it takes no lock. LeaderEpoch is the epoch
-// last claimed by anybody, NoEpoch before the first claim.
+// State returns a consistent snapshot without locking. LeaderEpoch is the last epoch claimed by
+// any node, or NoEpoch.
 func (r *Replica) State() persistence.ReplicaState {
 	for {
 		v := r.version.Load()
@@ -169,7 +164,7 @@ func (r *Replica) State() persistence.ReplicaState {
 			End:         r.end.Load(),
 		}
 		if v&1 == 1 || r.version.Load() != v {
-			runtime.Gosched() // a writer is between a few stores; it never waits there
+			runtime.Gosched() // the writer never blocks, so this spin is short
 			continue
 		}
 		s.HighWatermark = s.End
@@ -197,14 +192,15 @@ func (r *Replica) publish() {
 	}
 }
 
-// propose runs one operation under the lock and publishes what came of it. The
-// caller calls notify after unlocking.
+// proposeLocked proposes one operation and publishes the resulting state. The caller must call
+// notify after unlocking.
 func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Applied, error) {
 	if r.closed.Load() {
 		return Applied{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
 	}
 	if op.Kind != journal.OpClaim && r.replicated() {
-		// The generation may be another node's by now, whose operations are its own.
+		// The current generation may belong to another node's claim, and this node must not
+		// propose under it.
 		if s := r.order.State(); s.Generation == op.Generation {
 			if err := r.checkLeader(s); err != nil {
 				return Applied{}, fmt.Errorf("%s: %w", op.Kind, err)
@@ -219,14 +215,13 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 	return done, nil
 }
 
-// change is propose for operations that need nothing else under the lock. An
-// op without generation goes under the current one.
+// change proposes op under the current generation and notifies the watchers.
 func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, error) {
 	r.mu.Lock()
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
 	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
-		op.Generation = now // a cut that had found no room was finished first
+		op.Generation = now // a retried truncation has just started a new generation
 		done, err = r.proposeLocked(ctx, op)
 	}
 	r.mu.Unlock()
@@ -236,10 +231,9 @@ func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, er
 	return done, err
 }
 
-// SetMode is durable before it returns. Its result is the offset of the seal
-// for ModeSealed (the log end when the partition was sealed: a repeated seal
-// gives the first one's offset, also after a restart, so that LME is the same
-// however often it is computed), and the log end for the other modes.
+// SetMode durably changes the mode and returns the log end. For ModeSealed it returns the offset
+// at which the partition was first sealed, even after a restart, so that the last mirror epoch can
+// be recomputed with the same result.
 func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64, err error) {
 	done, err := r.change(ctx, journal.Operation{Kind: journal.OpMode, Mode: mode})
 	if err != nil {
@@ -251,8 +245,8 @@ func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64
 	return done.State.LogEnd, nil
 }
 
-// RaiseLogStart moves the log start up to offset, never down and at most to the
-// log end, durably. The gate is the caller's business (DeleteRecords).
+// RaiseLogStart durably advances the log start to offset, capped at the log end. It does not check
+// the write gate, so the DeleteRecords handler must.
 func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	if offset <= r.logStart.Load() {
 		return nil
@@ -264,21 +258,21 @@ func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	return err
 }
 
-// Roll begins a new segment of this node's copy, see [persistence.Log].
+// Roll starts a new segment in the local log only.
 func (r *Replica) Roll(context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
-		return fmt.Errorf("begin a new segment of %s: %w", r.tp, cluster.ErrClosed)
+		return fmt.Errorf("roll %s: %w", r.tp, cluster.ErrClosed)
 	}
 	if err := r.log.Roll(); err != nil {
-		return fmt.Errorf("begin a new segment of %s: %w", r.tp, err)
+		return fmt.Errorf("roll %s: %w", r.tp, err)
 	}
 	return nil
 }
 
-// raiseLocalLogStart moves the log start of this node's copy alone: its snapshot covers what
-// goes, another node's perhaps not yet.
+// raiseLocalLogStart advances the log start on this node only. Other nodes may not have a snapshot
+// of the removed metadata yet.
 func (r *Replica) raiseLocalLogStart(offset int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -291,8 +285,8 @@ func (r *Replica) raiseLocalLogStart(offset int64) error {
 	return nil
 }
 
-// Flush makes everything appended so far durable against power loss. What came back
-// from a stream is: a quorum has it as durable as it ever gets.
+// Flush makes all appends survive a power failure. It does nothing in a multi-node cluster, where
+// a quorum has already stored them in the journal.
 func (r *Replica) Flush(context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -308,20 +302,20 @@ func (r *Replica) Flush(context.Context) error {
 	return nil
 }
 
-// SetConfig changes the log's segment and flush settings from the next batch on.
-// It doesn't wait for changes on their way.
+// SetConfig applies new segment and flush settings from the next batch on. It does not wait for
+// operations in flight.
 func (r *Replica) SetConfig(c persistence.Config) {
 	if !r.closed.Load() {
 		r.log.SetConfig(c)
 	}
 }
 
-// SetAdmit opens or closes the gate for client writes of a mirror topic. Its
-// partition actor calls it: true whenever it finds the partition STOPPED and
-// the topic's desired state stopped, again after each new image, for a start
-// that was taken back closes the gate without any change of state. While the
-// image says that the topic is mirrored or paused the gate stays closed and
-// true is ignored.
+// SetAdmit opens or closes the write gate of a mirror topic. Opening is ignored while the metadata
+// shows the topic as mirroring or paused.
+//
+// The partition actor opens the gate when both its state and the desired state are stopped. It
+// must repeat that after every metadata change, because a start that is quickly reverted closes
+// the gate without a state transition.
 func (r *Replica) SetAdmit(admit bool) {
 	r.setGate(func(g uint32) uint32 {
 		if admit && g&gateForced == 0 {
@@ -331,8 +325,7 @@ func (r *Replica) SetAdmit(admit bool) {
 	})
 }
 
-// forceGate is what a new image says about the gate. Entering force takes back
-// every earlier admission.
+// forceGate sets or clears gateForced. Setting it also revokes an earlier SetAdmit(true).
 func (r *Replica) forceGate(closed bool) {
 	r.setGate(func(g uint32) uint32 {
 		if closed {
@@ -356,9 +349,9 @@ func (r *Replica) setGate(f func(uint32) uint32) {
 	}
 }
 
-// Watch has f called after high watermark, log start, epoch, mode or gate
-// changed, and when the replica is closed. f must not block and must not change
-// the replica. It may still be running once when cancel returns.
+// Watch calls f after the high watermark, log start, epoch, mode or write gate changes, and when
+// the replica closes. f must not block or change the replica. One call may still be running when
+// cancel returns.
 func (r *Replica) Watch(f func()) (cancel func()) {
 	w := &watcher{f: f}
 	r.setWatchers(func(ws []*watcher) []*watcher { return append(ws, w) })
@@ -397,7 +390,7 @@ func (r *Replica) notify() {
 	}
 }
 
-// Close closes the log and writes the checkpoint. It may be called twice.
+// Close closes the log and writes the checkpoint. It is idempotent.
 func (r *Replica) Close() error {
 	cp, dirty, err := r.closeLog()
 	if dirty {
@@ -411,15 +404,15 @@ func (r *Replica) Close() error {
 	return err
 }
 
-// closeLog closes the log and returns the checkpoint to write, so that Replicas can
-// write many at once.
+// closeLog closes the log and returns its final checkpoint, so that Replicas can write many with
+// one fsync.
 func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 	if !r.retire() {
 		return Checkpoint{}, false, nil
 	}
 	if err := r.log.Close(); err != nil {
 		if s, ok := r.order.(*replicatedOrderer); ok {
-			s.shard.pinnedAtClose.Store(true) // its stream is applied again from the last round on
+			s.shard.pinnedAtClose.Store(true) // the next start replays the stream from the last checkpoint round
 		}
 		return Checkpoint{}, false, fmt.Errorf("close %s: %w", r.tp, err)
 	}
@@ -427,11 +420,10 @@ func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 	return cp, dirty, nil
 }
 
-// retire ends all changes and lets go of the log, which whoever deletes it
-// closes. It reports whether it was the first to do so.
+// retire rejects all further changes but leaves the log open. It returns true on the first call.
 func (r *Replica) retire() bool {
 	first := r.closed.CompareAndSwap(false, true)
-	r.order.end() // nothing new after it
+	r.order.end()
 	r.order.abort(fmt.Errorf("%s is closed: %w", r.tp, messages.ErrNotLeader))
 	r.mu.Lock()
 	r.publish()

@@ -22,7 +22,7 @@ import (
 
 var testKey = messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3}, CreatedAt: 77, Partition: 0}
 
-// replicaFixture is a data folder with one partition, which can be opened again and again.
+// replicaFixture is a data directory with one partition that can be reopened.
 type replicaFixture struct {
 	t           testing.TB
 	dir         string
@@ -56,7 +56,7 @@ func (g *replicaFixture) tryOpen() (err error) {
 	return err
 }
 
-// kill drops the process: nothing is written any more.
+// kill simulates a process crash by closing the checkpoint file without a final write.
 func (g *replicaFixture) kill() {
 	g.t.Helper()
 	require.NoError(g.t, g.checkpoints.file.Close())
@@ -70,7 +70,7 @@ func (g *replicaFixture) mode(m messages.Mode) int64 {
 	return offset
 }
 
-// records is one batch of n records at base.
+// records returns a batch of n records that starts at offset base.
 func records(base int64, n int, epoch int32) []byte {
 	rs := make([]batch.Record, n)
 	for i := range rs {
@@ -122,13 +122,13 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 		{"sealed", func(g *replicaFixture) { g.mode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
 		{"mirroring", func(g *replicaFixture) { g.mode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
 		{"control batch", nil, batch.AbortMarker(1, 0, 0, 0), anyEpoch, messages.ErrInvalidRequest},
-		{"offsets with holes", nil, holes, anyEpoch, messages.ErrInvalidRequest},
+		{"offsets with gaps", nil, holes, anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch first of two", nil, append(idempotent(), records(0, 1, 0)...), anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch second of two", nil, append(records(0, 1, 0), idempotent()...), anyEpoch, messages.ErrInvalidRequest},
 		{"duplicate", func(g *replicaFixture) { g.log.duplicateOf = func(batch.Header) error { return dup } }, idempotent(), anyEpoch, dup},
 		{"no bytes", nil, nil, anyEpoch, messages.ErrInvalidRequest},
-		{"cut off", nil, records(0, 1, 0)[:60], anyEpoch, batch.ErrCorrupt},
-		{"cut off in the records", nil, records(0, 1, 0)[:64], anyEpoch, batch.ErrCorrupt},
+		{"incomplete header", nil, records(0, 1, 0)[:60], anyEpoch, batch.ErrCorrupt},
+		{"incomplete records", nil, records(0, 1, 0)[:64], anyEpoch, batch.ErrCorrupt},
 		{"disk fails", func(g *replicaFixture) { g.log.failAppend = persistence.ErrStorage }, records(0, 1, 0), anyEpoch, persistence.ErrStorage},
 		{"closed", func(g *replicaFixture) { require.NoError(t, g.r.Close()) }, records(0, 1, 0), anyEpoch, messages.ErrNotLeader},
 	} {
@@ -163,7 +163,7 @@ func TestReplicaNeedsAClaim(t *testing.T) {
 func TestReplicaAppendMirror(t *testing.T) {
 	g := newReplicaFixture(t)
 	g.mode(messages.ModeMirroring)
-	want := append(records(3, 2, 1), records(9, 1, 5)...) // begins and goes on with a gap
+	want := append(records(3, 2, 1), records(9, 1, 5)...) // each batch follows an offset gap
 	info, err := g.r.AppendMirror(t.Context(), 0, bytes.Clone(want))
 	require.NoError(t, err)
 	require.Equal(t, persistence.AppendInfo{FirstOffset: 3, LastOffset: 9, End: 10, MaxEpoch: 5, Bytes: len(want), Batches: 2}, info)
@@ -183,14 +183,13 @@ func TestReplicaAppendMirror(t *testing.T) {
 	require.ErrorAs(t, err, &ahead)
 	require.Equal(t, int32(6), ahead.BatchEpoch)
 	require.Equal(t, int32(5), ahead.Claimed)
-	require.Equal(t, int64(10), g.r.State().End, "refused as a whole")
+	require.Equal(t, int64(10), g.r.State().End, "no batch of a rejected append is stored")
 
 	_, err = g.r.AppendInternal(t.Context(), records(0, 1, 0))
 	require.ErrorIs(t, err, messages.ErrReadOnlyTopic)
 }
 
-// Epochs in a log never go back: a partition that was mirrored up to epoch 5 and
-// is led under less takes nothing of ours.
+// A leader whose epoch is below the latest epoch in the log cannot append.
 func TestReplicaEpochsNeverGoBack(t *testing.T) {
 	g := newReplicaFixture(t)
 	_, err := g.log.Append(records(0, 1, 6), persistence.AppendOptions{})
@@ -207,8 +206,7 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A worker that was forgotten comes back after the partition was cut and filled
-// up again to the very offset that it had fetched at.
+// A stale fetcher is fenced even if the log was truncated and has grown back to its fetch offset.
 func TestReplicaFencesForgottenWorkers(t *testing.T) {
 	g := newReplicaFixture(t)
 	g.mode(messages.ModeMirroring)
@@ -252,8 +250,8 @@ func TestReplicaTruncate(t *testing.T) {
 	require.Equal(t, int64(500), s.End)
 }
 
-// TestReplicaCountsCuts: what was cut in a mirror and isn't stored is known to
-// the next process, whatever else is written meanwhile, and to no other mirror.
+// Truncations that the coordinator has not stored are reported after a restart, and only to the
+// same mirror.
 func TestReplicaCountsCuts(t *testing.T) {
 	g := newReplicaFixture(t)
 	again := func() {
@@ -275,14 +273,14 @@ func TestReplicaCountsCuts(t *testing.T) {
 	none := persistence.Cut{}
 	require.Zero(t, g.r.CountCuts("m", none))
 	first := truncation(3)
-	require.Zero(t, g.r.CountCuts("m", none), "this process has told of its own")
+	require.Zero(t, g.r.CountCuts("m", none), "this process has already reported its truncations")
 	again()
 	require.Equal(t, first, g.r.CountCuts("m", none))
 	require.Zero(t, g.r.CountCuts("m", first), "stored")
 	second := truncation(3)
 	g.mode(messages.ModeWritable)
 	again()
-	require.Equal(t, second, g.r.CountCuts("m", first), "what is stored counts as well")
+	require.Equal(t, second, g.r.CountCuts("m", first), "stored totals are subtracted")
 
 	require.Zero(t, g.r.CountCuts("other", none))
 	third := truncation(3)
@@ -290,12 +288,12 @@ func TestReplicaCountsCuts(t *testing.T) {
 	require.Zero(t, g.r.CountCuts("m", first))
 	require.Equal(t, third, g.r.CountCuts("other", none))
 
-	// A restart above the end is no cut, but its gap isn't lost (C12).
+	// A restart above the log end does not count as a truncation, but its gap is still reported.
 	require.Equal(t, int64(3), g.r.State().End)
 	_, _, err := g.r.RestartAt(t.Context(), 10, testRemoval)
 	require.NoError(t, err)
 	_, _, ok := g.r.GapAtOpen("other")
-	require.False(t, ok, "this process tells of it")
+	require.False(t, ok, "this process has already reported the gap")
 	again()
 	from, to, ok := g.r.GapAtOpen("other")
 	require.Equal(t, []any{int64(3), int64(10), true}, []any{from, to, ok})
@@ -318,7 +316,7 @@ func TestReplicaSealIsRepeatable(t *testing.T) {
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 3))
 	require.NoError(t, err)
 	require.Equal(t, int64(10), g.mode(messages.ModeSealed))
-	require.Equal(t, int64(10), g.log.synced, "a seal is a promise about synced bytes")
+	require.Equal(t, int64(10), g.log.synced, "sealing must flush the log")
 	require.NoError(t, g.r.Claim(t.Context(), 8))
 	_, err = g.r.AppendInternal(t.Context(), batch.AbortMarker(1, 0, 0, 0))
 	require.NoError(t, err)
@@ -327,7 +325,7 @@ func TestReplicaSealIsRepeatable(t *testing.T) {
 	g.kill()
 	g.open()
 	_, err = g.r.AppendInternal(t.Context(), batch.AbortMarker(1, 0, 0, 0))
-	require.ErrorIs(t, err, messages.ErrNotLeader, "an old claim is none")
+	require.ErrorIs(t, err, messages.ErrNotLeader, "a claim does not survive a restart")
 	require.Equal(t, int64(10), g.mode(messages.ModeSealed), "after a crash as well")
 	require.Equal(t, int32(8), g.r.State().LeaderEpoch)
 	require.Equal(t, int64(11), g.mode(messages.ModeWritable))
@@ -339,10 +337,10 @@ func TestReplicaGate(t *testing.T) {
 	require.False(t, readOnly())
 	g.r.forceGate(true)
 	require.True(t, readOnly())
-	g.r.SetAdmit(true) // of an actor that hasn't seen the image
+	g.r.SetAdmit(true) // simulates an actor with stale metadata
 	require.True(t, readOnly())
 	g.r.forceGate(false)
-	require.True(t, readOnly(), "an admission from before doesn't count")
+	require.True(t, readOnly(), "an earlier SetAdmit must not reopen the gate")
 	g.r.SetAdmit(true)
 	require.False(t, readOnly())
 	g.mode(messages.ModeSealed)
@@ -376,19 +374,19 @@ func TestReplicaWatch(t *testing.T) {
 	require.Nil(t, g.r.watchers.Load())
 }
 
-// TestReplicaCrash: power is lost at each point around a cut.
+// The power fails at each stage of a truncation.
 func TestReplicaCrash(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		crash   func(*replicaFixture)
 		wantEnd int64
 	}{
-		{"before the cut", func(g *replicaFixture) {
+		{"before the truncation", func(g *replicaFixture) {
 			g.log.beforeTruncate = func() error { return errFault }
 			_, err := g.r.Truncate(t.Context(), 10, testRemoval)
 			require.ErrorIs(t, err, errFault)
 			_, err = g.r.AppendMirror(t.Context(), g.log.End(), records(30, 1, 1))
-			require.ErrorIs(t, err, errFault, "nothing is appended behind a cut that isn't done")
+			require.ErrorIs(t, err, errFault, "appends must fail while a truncation is incomplete")
 			g.log.beforeTruncate = nil
 		}, 10},
 		{"before a restart", func(g *replicaFixture) {
@@ -397,7 +395,7 @@ func TestReplicaCrash(t *testing.T) {
 			require.ErrorIs(t, err, errFault)
 			g.log.beforeTruncate = nil
 		}, 1000},
-		{"after the cut, refilled", func(g *replicaFixture) {
+		{"after the truncation and new appends", func(g *replicaFixture) {
 			_, err := g.r.Truncate(t.Context(), 10, testRemoval)
 			require.NoError(t, err)
 			_, err = g.r.AppendMirror(t.Context(), 10, records(10, 40, 2))
@@ -426,10 +424,10 @@ func TestReplicaCrash(t *testing.T) {
 			require.Equal(t, messages.ModeMirroring, s.Mode)
 			require.Equal(t, int32(5), s.LeaderEpoch)
 			require.NoError(t, g.r.Claim(t.Context(), 5))
-			require.Greater(t, g.r.State().Generation, generation, "no generation comes twice")
+			require.Greater(t, g.r.State().Generation, generation, "generations must not repeat")
 			_, err := g.r.AppendMirror(t.Context(), tc.wantEnd, records(tc.wantEnd, 1, 1))
 			require.NoError(t, err)
-			// A second crash repeats nothing.
+			// A second crash must not repeat the truncation.
 			require.NoError(t, g.log.Flush())
 			g.kill()
 			g.open()

@@ -18,47 +18,44 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// LogStore owns the logs in a data folder; *persistence.Manager is one. All
-// methods may be called from many goroutines for different partitions.
+// LogStore manages the logs in a data directory. *persistence.Manager implements it. Calls for
+// different partitions may be concurrent.
 type LogStore interface {
-	// Infos lists what is on disk.
+	// Infos lists the logs on disk.
 	Infos() []persistence.Info
 	// Open opens a log. It wraps persistence.ErrNotFound if there is none.
 	Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error)
 	// Create makes an empty log. It wraps persistence.ErrExists if there is one.
 	Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error)
-	// Delete removes a log; an open one is closed first.
+	// Delete closes a log if it is open and removes it.
 	Delete(ctx context.Context, tp messages.TopicPartition) error
 }
 
-// ReplicasOptions of NewReplicas. Node, Logs, Checkpoints and Logger are
-// required.
+// ReplicasOptions configures Replicas. Node, Logs, Checkpoints and Logger are required.
 type ReplicasOptions struct {
 	Node        messages.NodeID
 	Logs        LogStore
 	Checkpoints *Checkpoints
-	// Journal of a node of several; nil: each partition's journal is direct.
+	// Replicator is nil in a single-node cluster.
 	Journal *Journal
-	// Metadata is the metadata log's replica of a node that is alone; with the others it
-	// is brought back after a failure of the disk. May be nil.
+	// Metadata is the optional metadata replica. A single node recovers it after a disk failure
+	// along with the other logs.
 	Metadata *Replica
 	// Quarantine keeps the records that mirroring removes. If nil, they are not kept.
 	Quarantine *quarantine.Store
-	// Static is the node's own configuration, with Kafka's key names.
+	// Static is the node's static broker configuration, by Kafka config name.
 	Static map[string]string
-	// FlushAlways syncs every append of data too. Internal topics always are. With a
-	// Journal neither is: what isn't synced here is in the stream.
+	// FlushAlways syncs every append, which otherwise only internal topics do. It has no effect
+	// with a Replicator, because the journal provides durability.
 	FlushAlways bool
 	// RetentionInterval is log.retention.check.interval.ms. Default 5 minutes.
 	RetentionInterval time.Duration
-	// Parallel is how many partitions are opened, claimed or closed at a time.
-	// Default 32: they wait for the disk and share its syncs. With a Journal more are
-	// claimed at a time.
+	// Parallel is the number of partitions that are opened, claimed or closed concurrently.
+	// Default 32. With a Replicator, up to claimsMax are claimed concurrently.
 	Parallel int
 	// ClaimTimeout bounds one claim. Default 10 s.
 	ClaimTimeout time.Duration
-	// ClaimRetry is when a claim that came to nothing is tried again, at the latest.
-	// Default 1 s.
+	// ClaimRetry is the longest wait before a failed claim is retried. Default 1 s.
 	ClaimRetry time.Duration
 	Clock      clock.Clock // default clock.Wall
 	Logger     *zap.Logger
@@ -75,16 +72,13 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 	return o
 }
 
-// Replicas owns all replicas of topics on this node and keeps them in step with
-// the metadata image: it opens, creates and deletes their logs, claims them
-// under new leader epochs, closes the gate the moment mirror.name appears, sets
-// configs and runs retention. The metadata log's own replica isn't among them.
+// Replicas owns the topic replicas on this node, much like Kafka's ReplicaManager. Following the
+// metadata image, it opens, creates, configures and deletes logs, claims leadership, closes write
+// gates and runs retention. It does not own the metadata log's replica.
 //
-// Apply only takes note; one goroutine opens, configures, resigns and deletes,
-// always towards the newest image, and never waits for the journal; a second one
-// claims, which may wait for it. WaitApplied tells when both are done. A partition
-// that can't be opened costs its neighbours nothing and is tried again, after seconds
-// at first.
+// Apply only queues an image. reconcileLoop opens and deletes logs and never waits for the
+// journal. claimLoop then claims leadership, which does wait for it. A partition that fails to
+// open is retried and does not affect the others.
 type Replicas struct {
 	opts ReplicasOptions
 	log  *zap.Logger
@@ -94,39 +88,38 @@ type Replicas struct {
 	mu     sync.RWMutex
 	byName map[string]*topicReplicas
 	byID   map[messages.TopicID]*topicReplicas
-	latest *metadata.Image // newest image seen; gates follow it at once
+	latest *metadata.Image // newest image received; write gates follow it immediately
 
-	work          sync.Mutex // guards what follows
+	work          sync.Mutex // guards the fields below
 	todo          map[string]struct{}
-	target        *metadata.Image               // to be applied with todo; nil = nothing to do
-	newest        *metadata.Image               // last target
-	brokerChanged bool                          // broker configs changed: all topics' configs
-	wake          chan struct{}                 // capacity 1
-	wanted        map[messages.TopicID]struct{} // topics that the journal waits for
+	target        *metadata.Image // next image to reconcile, or nil
+	newest        *metadata.Image // most recent value of target
+	brokerChanged bool            // broker configs changed, so every topic must be reconfigured
+	wake          chan struct{}
+	wanted        map[messages.TopicID]struct{} // topics for which a shard is waiting
 	opened        int64                         // offset of the last image whose replicas are open
-	done          int64                         // offset of the last image applied: claimed as well
-	progressed    chan struct{}                 // closed and replaced when opened or done moved
-	claims        claimWork                     // handed from the opening goroutine to the claiming one
+	done          int64                         // offset of the last image whose claims were also attempted
+	progressed    chan struct{}                 // closed and replaced whenever reconciliation makes progress
+	claims        claimWork                     // passed from reconcileLoop to claimLoop
 	subs          []*subscriber
 	closed        bool
 
 	stop          context.CancelCauseFunc
 	running       sync.WaitGroup
-	shardsStarted bool            // the journal follows; worker only
-	previous      *metadata.Image // of the round before; worker only
-	straysChecked bool            // logs without a topic have been looked for; worker only
+	shardsStarted bool            // used only by reconcileLoop
+	previous      *metadata.Image // last reconciled image; used only by reconcileLoop
+	straysChecked bool            // used only by reconcileLoop
 
 	diskMu sync.Mutex
-	disk   map[messages.TopicPartition]persistence.Info // found at start, not yet opened or deleted
+	disk   map[messages.TopicPartition]persistence.Info // logs found at startup that are not yet opened or deleted
 }
 
-// topicReplicas is one topic's replicas. It is replaced, never changed, but for
-// what the replicas do themselves.
+// topicReplicas holds the replicas of one topic. It is immutable once published.
 type topicReplicas struct {
 	topic    *metadata.Topic
 	settings topicSettings
-	replicas []*Replica // by partition; nil: not on this node, or failed
-	failed   []error    // why an own one couldn't be opened; nil if none
+	replicas []*Replica // indexed by partition; nil if not assigned to this node or not open
+	failed   []error    // open errors by partition; nil if there are none
 }
 
 type subscriber struct {
@@ -134,16 +127,16 @@ type subscriber struct {
 	initialized bool
 }
 
-// AppliedImage is an image whose changes the replicas have carried out.
+// AppliedImage is a metadata image that the local replicas now reflect.
 type AppliedImage struct {
 	Image *metadata.Image
-	// Topics that were created, changed or deleted since the last call; nil at the
-	// first, which stands for all.
+	// Topics names the topics created, changed or deleted since the last notification. It is nil
+	// in the first one, meaning all topics.
 	Topics map[string]struct{}
 }
 
-// NewReplicas starts with none. Subscribe Apply to the metadata store; ctx
-// carries values only, the replicas live until Close.
+// NewReplicas returns an empty Replicas, whose Apply the caller subscribes to the metadata store.
+// It runs until Close, even if ctx is cancelled.
 func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	o = o.withDefaults()
 	ctx, stop := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -165,9 +158,9 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	return rs
 }
 
-// Get returns a replica of this node. It wraps messages.ErrNotLeader if the
-// partition isn't on this node, messages.ErrUnknownTopicOrPartition if there is
-// none, and messages.ErrStorage if its log can't be opened.
+// Get returns a local replica. It fails with messages.ErrUnknownTopicOrPartition, with
+// messages.ErrNotLeader if the partition is not on this node, or with messages.ErrStorage if its
+// log failed to open.
 func (rs *Replicas) Get(tp messages.TopicPartition) (*Replica, error) {
 	rs.mu.RLock()
 	t := rs.byName[tp.Topic]
@@ -175,7 +168,7 @@ func (rs *Replicas) Get(tp messages.TopicPartition) (*Replica, error) {
 	return t.get(tp.Topic, tp.Partition)
 }
 
-// ByID is Get by topic id; an unknown one wraps messages.ErrUnknownTopicID.
+// ByID is like Get but takes a topic ID. An unknown ID returns messages.ErrUnknownTopicID.
 func (rs *Replicas) ByID(id messages.TopicID, partition int32) (*Replica, error) {
 	rs.mu.RLock()
 	t := rs.byID[id]
@@ -186,9 +179,8 @@ func (rs *Replicas) ByID(id messages.TopicID, partition int32) (*Replica, error)
 	return t.get(t.topic.Name, partition)
 }
 
-// byKey is the replica that a journal's operation is for, nil if this node has
-// none. It waits until the image knows the partition and the topic is open, which
-// comes before others then.
+// byKey returns the replica for a journal entry, or nil if this node has none. It waits until the
+// topic is open and moves it to the front of the queue.
 func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
 	if r, _, ok := rs.lookup(key); ok {
 		return r, nil
@@ -205,7 +197,7 @@ func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Repl
 		case ok:
 			return r, nil
 		case opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt):
-			return nil, nil // deleted since
+			return nil, nil // the topic has been deleted
 		}
 		select {
 		case <-moved:
@@ -215,8 +207,8 @@ func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Repl
 	}
 }
 
-// lookup is the replica of a partition (nil: not on this node) if its topic is open,
-// and what is open under the topic's id.
+// lookup is the non-blocking part of byKey. ok is true if the partition has been reconciled. t is
+// the topic that currently has the key's topic ID.
 func (rs *Replicas) lookup(key messages.PartitionKey) (r *Replica, t *topicReplicas, ok bool) {
 	rs.mu.RLock()
 	defer rs.mu.RUnlock()
@@ -227,8 +219,8 @@ func (rs *Replicas) lookup(key messages.PartitionKey) (r *Replica, t *topicRepli
 	return nil, t, false
 }
 
-// Leading is Get for whoever serves clients: the replica is led by this node,
-// and id, when not zero, is its topic's id (else messages.ErrUnknownTopicID).
+// Leading is like Get but also requires this node to be the leader. A non-zero id must match the
+// topic's ID, or it returns messages.ErrUnknownTopicID.
 func (rs *Replicas) Leading(tp messages.TopicPartition, id messages.TopicID) (*Replica, error) {
 	r, err := rs.Get(tp)
 	switch {
@@ -256,7 +248,7 @@ func (t *topicReplicas) get(topic string, partition int32) (*Replica, error) {
 	return nil, fmt.Errorf("%s-%d is not on this node: %w", topic, partition, messages.ErrNotLeader)
 }
 
-// Range calls f with every replica, in no order, until f returns false.
+// Range calls f for every replica, in no particular order, until f returns false.
 func (rs *Replicas) Range(f func(*Replica) bool) {
 	for _, t := range rs.all() {
 		for _, r := range t.replicas {
@@ -277,9 +269,8 @@ func (rs *Replicas) all() []*topicReplicas {
 	return out
 }
 
-// Apply takes note of a change of the image; it doesn't block. Gates of
-// existing replicas follow before it returns: from then on no client write gets
-// into a topic that is being mirrored or paused.
+// Apply queues a metadata change without blocking. It updates the write gates before it returns,
+// so a topic rejects client writes as soon as it is mirroring or paused.
 func (rs *Replicas) Apply(d metadata.Delta) {
 	for _, g := range rs.gateChanges(d.New, d.Topics) {
 		g.r.forceGate(g.close)
@@ -307,7 +298,7 @@ func (rs *Replicas) wakeLocked() {
 	}
 }
 
-// gateChange is what an image says about one replica's gate.
+// gateChange is the write gate setting that an image requires for a replica.
 type gateChange struct {
 	r            *Replica
 	close, admit bool
@@ -332,8 +323,8 @@ func (rs *Replicas) gateChanges(img *metadata.Image, topics map[string]struct{})
 	return out
 }
 
-// gateFor is the gate of r by the image's topic. A topic that is gone, or came
-// again, closes the replicas of its old life.
+// gateFor derives r's write gate from its topic's metadata. The gate closes if the topic was
+// deleted or recreated.
 func gateFor(r *Replica, t *metadata.Topic) gateChange {
 	if t == nil || t.ID != r.key.TopicID || t.CreatedAt != r.key.CreatedAt {
 		return gateChange{r: r, close: true}
@@ -345,19 +336,18 @@ func gateFor(r *Replica, t *metadata.Topic) gateChange {
 	}
 }
 
-// WaitApplied waits until the replicas have carried out an image at or above
-// offset. It returns the cause of ctx, or ErrClosed.
+// WaitApplied waits until the replicas reflect an image at or above offset. It fails with the
+// cause of ctx or cluster.ErrClosed.
 func (rs *Replicas) WaitApplied(ctx context.Context, offset int64) error {
 	return rs.waitFor(ctx, offset, func() int64 { return rs.done })
 }
 
-// WaitOpened waits until the replicas of an image at or above offset are open,
-// but perhaps not claimed. Errors as WaitApplied.
+// WaitOpened is like WaitApplied but does not wait for leadership claims.
 func (rs *Replicas) WaitOpened(ctx context.Context, offset int64) error {
 	return rs.waitFor(ctx, offset, func() int64 { return rs.opened })
 }
 
-// waitFor waits for a progress, which is read under the lock.
+// waitFor waits until progress, which it calls with rs.work held, reaches offset.
 func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() int64) error {
 	for {
 		rs.work.Lock()
@@ -377,10 +367,9 @@ func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() i
 	}
 }
 
-// Subscribe calls f after each round of changes, in order, first with the image
-// that is applied already (or as soon as there is one): from then on Get finds
-// what the image has, claimed under its epochs. f must not block and must not
-// call WaitApplied or Close. f may still be running once when cancel returns.
+// Subscribe calls f after each applied image, in order, starting with the current one. By then the
+// image's replicas are open and their claims were attempted. f must not block or call WaitApplied
+// or Close. One call may still be running when cancel returns.
 func (rs *Replicas) Subscribe(f func(AppliedImage)) (cancel func()) {
 	s := &subscriber{f: f}
 	rs.work.Lock()
@@ -399,8 +388,8 @@ func (rs *Replicas) Subscribe(f func(AppliedImage)) (cancel func()) {
 	}
 }
 
-// Close stops, closes all logs and writes their checkpoints, durably. It may be
-// called twice.
+// Close stops the background work, closes all logs and durably writes their checkpoints. It is
+// idempotent.
 func (rs *Replicas) Close() error {
 	rs.work.Lock()
 	if rs.closed {
@@ -442,10 +431,9 @@ func (rs *Replicas) Close() error {
 	return err
 }
 
-// parallel calls f for 0 to n-1 in Parallel goroutines and waits.
 func (rs *Replicas) parallel(n int, f func(i int)) { inParallel(rs.opts.Parallel, n, f) }
 
-// inParallel calls f for 0 to n-1 in at most that many goroutines and waits.
+// inParallel calls f(0) to f(n-1) with limited concurrency and waits for them.
 func inParallel(goroutines, n int, f func(i int)) {
 	if n == 1 {
 		f(0)
@@ -467,7 +455,7 @@ func inParallel(goroutines, n int, f func(i int)) {
 	workers.Wait()
 }
 
-// latestOffset is the metadata offset of the newest image seen.
+// latestOffset returns the offset of the newest metadata image received.
 func (rs *Replicas) latestOffset() int64 {
 	rs.mu.RLock()
 	defer rs.mu.RUnlock()

@@ -22,7 +22,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// fakeStore is a data folder of fakeLogs that outlives its process.
+// fakeStore is a LogStore of fakeLogs that survives simulated restarts.
 type fakeStore struct {
 	mu      sync.Mutex
 	logs    map[messages.TopicPartition]*fakeLog
@@ -88,7 +88,7 @@ func (s *fakeStore) config(tp messages.TopicPartition) persistence.Config {
 	return s.configs[tp]
 }
 
-// replicasFixture is a node's replicas with a metadata image that the test writes.
+// replicasFixture drives a Replicas with metadata images that the test builds.
 type replicasFixture struct {
 	t           testing.TB
 	dir         string
@@ -131,7 +131,6 @@ func (w *replicasFixture) stop() {
 	require.NoError(w.t, w.checkpoints.Close())
 }
 
-// applyAsync hands a change to Apply without waiting.
 func (w *replicasFixture) applyAsync(records ...metadata.Record) {
 	w.t.Helper()
 	d, err := w.img.Apply(w.img.Offset()+1, records)
@@ -216,7 +215,7 @@ func TestReplicasFollowTheImage(t *testing.T) {
 
 	w.apply(metadata.PartitionRecord(id, 2, metadata.Partition{Leader: 1, LeaderEpoch: 3, Replicas: []messages.NodeID{1}}))
 	require.Equal(t, int32(3), w.get("a", 2).State().LeaderEpoch)
-	require.Same(t, r, w.get("a", 1), "the others stay")
+	require.Same(t, r, w.get("a", 1), "existing replicas are kept")
 
 	away := wire.NewPtrPartitionChangeRecord()
 	away.TopicID, away.PartitionID, away.Leader = id, 2, 5
@@ -240,8 +239,7 @@ func TestReplicasFollowTheImage(t *testing.T) {
 	require.Len(t, w.store.Infos(), 1)
 }
 
-// TestC11ReplicasOfATopicMadeAgain: the same name, and even the same id, is a
-// new life without the old one's records.
+// A recreated topic starts empty, even with the same name and ID.
 func TestC11ReplicasOfATopicMadeAgain(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
@@ -250,13 +248,13 @@ func TestC11ReplicasOfATopicMadeAgain(t *testing.T) {
 	require.NoError(t, err)
 	id := w.img.Topic("a").ID
 	w.applyAsync(removeTopic(id))
-	w.apply(topicRecords("a", 1, 1)...) // perhaps both in one round
+	w.apply(topicRecords("a", 1, 1)...) // both changes may be reconciled together
 	r := w.get("a", 0)
 	require.NotSame(t, old, r)
 	require.Zero(t, r.State().End)
 	require.Equal(t, id, r.Key().TopicID)
 
-	// Again, with the node down between the two, and once without the second.
+	// While the node is down, recreate topic a and delete topic b.
 	_, err = r.AppendClient(t.Context(), records(0, 5, 0), anyEpoch)
 	require.NoError(t, err)
 	w.apply(topicRecords("b", 2, 1)...)
@@ -275,12 +273,12 @@ func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
 	before := w.img
 	w.apply(topicRecords("b", 2, 1)...)
 	w.stop()
-	w.img = before // an older copy of the metadata folder was put back
+	w.img = before // simulate restoring the metadata from a backup
 	w.start()
 	require.Len(t, w.store.Infos(), 2)
-	w.apply(topicRecords("x", 3, 1)...) // moves the log on
+	w.apply(topicRecords("x", 3, 1)...) // advances the metadata offset
 	w.apply(topicRecords("b", 4, 1)...)
-	require.Equal(t, w.img.Topic("b").Key(0), w.store.infos[messages.TopicPartition{Topic: "b"}].Key, "another b takes the place")
+	require.Equal(t, w.img.Topic("b").Key(0), w.store.infos[messages.TopicPartition{Topic: "b"}].Key, "the new topic b replaces the old log")
 }
 
 func TestReplicasDeleteWhatNeverOpened(t *testing.T) {
@@ -303,8 +301,7 @@ func TestReplicasDeleteWhatNeverOpened(t *testing.T) {
 	require.Zero(t, w.get("a", 0).State().End)
 }
 
-// TestC33GateClosesWithTheImage: client writes end when mirror.name appears,
-// before any worker has run.
+// Client writes fail as soon as the image has mirror.name, before any background work runs.
 func TestC33GateClosesWithTheImage(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
@@ -316,7 +313,7 @@ func TestC33GateClosesWithTheImage(t *testing.T) {
 	}
 	w.applyAsync(topicConfig("a", messages.MirrorNameConfig, "m"))
 	refused()
-	r.SetAdmit(true) // of an actor that hasn't seen the image
+	r.SetAdmit(true) // simulates an actor with stale metadata
 	refused()
 	_, err := r.SetMode(t.Context(), messages.ModeMirroring)
 	require.NoError(t, err)
@@ -404,7 +401,7 @@ func TestReplicasRetention(t *testing.T) {
 		require.Equal(t, int64(3), w.get("old", 0).State().LogStart)
 		require.Zero(t, w.get("kept", 0).State().LogStart)
 
-		// Idle since the start: looked at once in a while.
+		// A log that has been idle since startup is still checked within idleRounds.
 		_, err := w.get("old", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		w.stop()
@@ -430,9 +427,8 @@ func TestReplicasClose(t *testing.T) {
 	require.Error(t, w.rs.WaitApplied(ctx, 1<<40))
 }
 
-// TestReplicasUnderLoad: appends, state readers and watchers go on while topics
-// come, go, are bumped and reconfigured. An acknowledged record is in the log of
-// its topic's life, and nobody is told anything but a refusal otherwise.
+// Appends, reads and watchers run while topics are created, deleted and reconfigured. Every
+// acknowledged record must be in the log, and only expected errors may occur.
 func TestReplicasUnderLoad(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("steady", 1, 4)...)
@@ -490,7 +486,7 @@ func TestReplicasUnderLoad(t *testing.T) {
 	require.Len(t, w.store.Infos(), 4)
 }
 
-// TestReplicasRestartOfManyPartitions: an idle partition costs no durable write.
+// Restarting with idle partitions writes no checkpoints.
 func TestReplicasRestartOfManyPartitions(t *testing.T) {
 	w := newReplicasFixture(t)
 	var all []metadata.Record
@@ -543,8 +539,7 @@ func BenchmarkReplicaAppend(b *testing.B) {
 	}
 }
 
-// The metadata store runs on a replica, and images that it makes drive the
-// replicas of topics.
+// The metadata store runs on a replica, and its images drive the topic replicas.
 func TestMetadataReplica(t *testing.T) {
 	store, dataDir := newFakeStore(), t.TempDir()
 	var offset int64
@@ -555,7 +550,7 @@ func TestMetadataReplica(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, store.config(r.TopicPartition()).FlushAlways)
 		_, err = r.AppendInternal(t.Context(), records(0, 1, 0))
-		require.ErrorIs(t, err, messages.ErrNotLeader, "not before the controller's claim")
+		require.ErrorIs(t, err, messages.ErrNotLeader, "appends must fail before the controller's claim")
 		require.NoError(t, r.Claim(t.Context(), int32(round)))
 		ms, err := metadata.Open(t.Context(), metadata.Options{Journal: r, Source: r, Dir: t.TempDir(), Now: func() int64 { return 1 }, Logger: zap.NewNop()})
 		require.NoError(t, err)
@@ -579,8 +574,8 @@ func TestMetadataReplica(t *testing.T) {
 	}
 }
 
-// TestTopicsInParts: a round opens topics part by part, first what the journal waits for,
-// then in the order of all nodes, and each of them once.
+// Each topic is opened once. Topics for which a shard is waiting go first, and the rest keep their
+// order.
 func TestTopicsInParts(t *testing.T) {
 	rs := &Replicas{wanted: make(map[messages.TopicID]struct{})}
 	left := map[messages.TopicID]*metadata.Topic{}
@@ -599,7 +594,7 @@ func TestTopicsInParts(t *testing.T) {
 			break
 		}
 		rs.wanted[want] = struct{}{}
-		rs.wanted[messages.NewTopicID()] = struct{}{} // of an image to come
+		rs.wanted[messages.NewTopicID()] = struct{}{} // a topic from a future image
 		before := len(left)
 		var part []*metadata.Topic
 		first := slices.IndexFunc(order, func(topic *metadata.Topic) bool { return !seen[topic.ID] && topic.ID != want })
@@ -621,7 +616,7 @@ func TestTopicsInParts(t *testing.T) {
 	require.Len(t, seen, topics)
 }
 
-// TestStreamedTopicsAreNotSynced: the journal is what makes them durable.
+// In a multi-node cluster the journal provides durability, so appends are not synced.
 func TestStreamedTopicsAreNotSynced(t *testing.T) {
 	internal := &metadata.Topic{Name: messages.MirrorStateTopic}
 	single, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Journal: &Journal{}}}

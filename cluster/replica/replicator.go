@@ -101,7 +101,6 @@ func (rep *Journal) attached() (meta *Replica, data *Replicas) {
 	return rep.meta, rep.data
 }
 
-// shardOf is the shard of a partition: for good, whatever nodes come and go.
 func (rep *Journal) shardOf(key messages.PartitionKey) *shardReplicas {
 	if key.TopicID == MetadataTopicID {
 		return rep.shards[journal.MetadataShard]
@@ -109,7 +108,7 @@ func (rep *Journal) shardOf(key messages.PartitionKey) *shardReplicas {
 	return rep.shards[journal.ShardOf(key, rep.opts.Shards)]
 }
 
-// StartMetadata begins to follow the metadata log's shard.
+// StartMetadata starts applying the metadata shard to meta.
 func (rep *Journal) StartMetadata(meta *Replica) {
 	rep.mu.Lock()
 	rep.meta = meta
@@ -118,9 +117,9 @@ func (rep *Journal) StartMetadata(meta *Replica) {
 	rep.attach(meta)
 }
 
-// markAbsentBehind makes durable that replicas which the first image has no place for are passed
-// by from here on. For those that couldn't be opened the shards' records are held: what
-// this node has acknowledged of them may be nowhere but in the stream.
+// markAbsentBehind durably marks the checkpoints of replicas that are not in the first image as
+// behind, because their operations will be skipped. Replicas that failed to open pin their shard
+// record instead, since their acknowledged writes may exist only in the stream.
 func (rep *Journal) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
 	var pins []messages.PartitionKey
 	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
@@ -142,12 +141,11 @@ func (rep *Journal) markAbsentBehind(unopened map[messages.PartitionKey]struct{}
 	return err
 }
 
-// startData begins to follow the data shards; the replicas of the first image are
-// open.
+// startData starts the data shards. The replicas of the first image must be open.
 func (rep *Journal) startData(ctx context.Context, rs *Replicas) {
 	unopened := rs.unopened()
 	for err := rep.markAbsentBehind(unopened); err != nil; err = rep.markAbsentBehind(unopened) {
-		rep.log.Error("note replicas that aren't opened, tried again", zap.Error(err))
+		rep.log.Error("marking unopened replicas as behind failed; will retry", zap.Error(err))
 		if rep.clock.Sleep(ctx, rep.opts.FollowRetry) != nil {
 			return
 		}
@@ -160,7 +158,8 @@ func (rep *Journal) startData(ctx context.Context, rs *Replicas) {
 	}
 }
 
-// attach says that the follower finds the replica from now on.
+// attach is called once the shard can find a newly opened replica. It schedules a repair if one is
+// needed.
 func (rep *Journal) attach(r *Replica) {
 	o := r.order.(*replicatedOrderer)
 	if o.attach(); o.isBehind() {
@@ -169,8 +168,7 @@ func (rep *Journal) attach(r *Replica) {
 	o.shard.unpin(r.key)
 }
 
-// checkpointNew makes the checkpoints of newborn replicas durable: that nothing was
-// applied to them is known from here on.
+// checkpointNew writes a durable initial checkpoint for the replicas of newly created partitions.
 func (rep *Journal) checkpointNew(opened []*Replica) error {
 	cps := make([]Checkpoint, 0, len(opened))
 	for _, r := range opened {
@@ -187,7 +185,7 @@ func (rep *Journal) checkpointNew(opened []*Replica) error {
 	return rep.checkpoints.Put(true, cps...)
 }
 
-// replicas calls f with the replicas of a shard on this node.
+// replicas calls f for each local replica of a shard.
 func (rep *Journal) replicas(id int32, f func(*Replica)) {
 	rep.everyReplica(func(r *Replica) {
 		if rep.shardOf(r.key).id == id {
@@ -196,7 +194,7 @@ func (rep *Journal) replicas(id int32, f func(*Replica)) {
 	})
 }
 
-// everyReplica calls f with the replicas on this node, that of the metadata log first.
+// everyReplica calls f for each local replica, starting with the metadata log.
 func (rep *Journal) everyReplica(f func(*Replica)) {
 	meta, data := rep.attached()
 	if meta != nil {
@@ -207,11 +205,10 @@ func (rep *Journal) everyReplica(f func(*Replica)) {
 	}
 }
 
-// startsEmpty says how a replica begins that has neither log nor checkpoint: as a
-// newborn when this node follows the shard from before its topic was created.
-//
-// What was created before a cluster of one grew has a history that no stream has: the
-// metadata log's own baseline says until where. (Its mode never changes after it.)
+// startsEmpty reports whether this node has seen a partition's entire history, so that a new
+// replica need not be copied. That is never true for topics created before a single-node cluster
+// grew. The metadata log's ModeOffset marks that point, because its mode never changes after its
+// baseline.
 func (rep *Journal) startsEmpty(key messages.PartitionKey) bool {
 	meta, _ := rep.attached()
 	covered := rep.shardOf(key).Covered()
@@ -221,8 +218,8 @@ func (rep *Journal) startsEmpty(key messages.PartitionKey) bool {
 	return journal.Newborn(key, covered, false)
 }
 
-// WaitCaughtUp waits until this node has applied what a shard had when it was
-// called, and its replica is in order. It is for the metadata log at the start.
+// WaitCaughtUp waits until this node has applied everything that a shard held at the time of the
+// call, and the shard's local replicas are in sync.
 func (rep *Journal) WaitCaughtUp(ctx context.Context, shard int32) error {
 	if err := rep.Shard(shard).CatchUp(ctx); err != nil {
 		return err
@@ -239,11 +236,10 @@ func (rep *Journal) WaitCaughtUp(ctx context.Context, shard int32) error {
 	}
 }
 
-// caughtUpPoll is how often WaitCaughtUp looks at copies that are being made.
 const caughtUpPoll = 20 * time.Millisecond
 
-// Alone is the metadata offset below which a cluster of one wrote before it grew; 0 if
-// this was one of several from the start. The metadata log has to be followed.
+// SingleNodeEnd returns the metadata offset at which the cluster grew from a single node, or 0 if
+// it always had several. It is valid after StartMetadata.
 func (rep *Journal) Alone() int64 {
 	meta, _ := rep.attached()
 	if meta == nil {

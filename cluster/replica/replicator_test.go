@@ -27,17 +27,17 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// testCluster is a cluster of nodes with real segments over streams in memory.
+// testCluster is a multi-node cluster with real segments and in-memory streams.
 type testCluster struct {
 	t             *testing.T
 	streams       map[int32]*journaltest.Stream
 	nodes         map[messages.NodeID]*clusterNode
-	awaitMetadata bool        // nodes start with the metadata of now, as processes do
-	noTimers      bool        // nothing happens by a timer of the journal's or of claims
-	noCopies      atomic.Bool // no replica of a topic is copied from another node
+	awaitMetadata bool        // nodes catch up with the metadata at startup, as in production
+	noTimers      bool        // disables periodic heartbeats and claim retries
+	noCopies      atomic.Bool // makes copies of topic replicas fail
 
-	unsynced     *atomic.Pointer[string] // if set, files of all nodes that can't be synced
-	checkpointFS persistence.FS          // if set, what the checkpoint files of all nodes are on
+	unsynced     *atomic.Pointer[string] // optional; see failingFS
+	checkpointFS persistence.FS          // optional file system for the checkpoint files
 }
 
 const testShards = 3
@@ -66,7 +66,7 @@ func (s *testCluster) begin(nodes ...messages.NodeID) *testCluster {
 	return s
 }
 
-// clusterNode is one node; it can be stopped and started again.
+// clusterNode is a restartable node of a testCluster.
 type clusterNode struct {
 	clock       bustest.SkewedClock
 	s           *testCluster
@@ -77,7 +77,7 @@ type clusterNode struct {
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
 	journal     *Journal
-	serving     atomic.Pointer[Journal] // the same while the node runs, for other nodes
+	serving     atomic.Pointer[Journal] // read by peers; nil while the node is stopped
 	meta        *Replica
 	store       *metadata.Store
 	replicas    *Replicas
@@ -85,7 +85,7 @@ type clusterNode struct {
 	cancel      func()
 }
 
-// Copy asks the other nodes in the same process.
+// Copy implements copier by calling the other nodes directly.
 func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	if n.s.noCopies.Load() && key.TopicID != MetadataTopicID {
 		return copyChunk{}, ErrNoReplica
@@ -121,7 +121,7 @@ func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	return copyChunk{}, ErrNoReplica
 }
 
-// holds reports whether a node is to have a replica, as far as node n knows.
+// holds reports whether n's metadata assigns the partition to node id.
 func (n *clusterNode) holds(id messages.NodeID, key messages.PartitionKey) bool {
 	if key.TopicID == MetadataTopicID {
 		return true
@@ -208,7 +208,7 @@ func (n *clusterNode) change(records ...metadata.Record) {
 	}
 }
 
-// topic creates a topic of one partition on all nodes, led by the first.
+// topic creates a single-partition topic whose first replica is the leader.
 func (s *testCluster) topic(name string, id byte, replicas ...messages.NodeID) {
 	s.t.Helper()
 	r := wire.NewPtrTopicRecord()
@@ -255,7 +255,7 @@ func (n *clusterNode) bytes(topic string) []byte {
 	return out
 }
 
-// awaitEqual waits until all running nodes have the topic's bytes that node by has.
+// awaitEqual waits until the topic's log on every running node is identical to that on node by.
 func (s *testCluster) awaitEqual(by messages.NodeID, topic string) {
 	s.t.Helper()
 	want := s.nodes[by].get(topic).order.State()
@@ -289,7 +289,7 @@ func TestSeveralReplicate(t *testing.T) {
 	require.Eventually(t, s.nodes[2].get("t").Leads, 20*time.Second, time.Millisecond)
 	require.Eventually(t, func() bool { return s.nodes[1].get("t").order.State().Node == 2 }, 20*time.Second, time.Millisecond)
 	_, err = s.nodes[1].get("t").SetMode(t.Context(), messages.ModeSealed)
-	require.ErrorIs(t, err, messages.ErrNotLeader, "under the generation of another node's claim")
+	require.ErrorIs(t, err, messages.ErrNotLeader, "a former leader must not use the new leader's generation")
 	_, err = s.nodes[1].get("t").AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
 	require.ErrorIs(t, err, messages.ErrNotLeader)
 	for i := range 50 {
@@ -299,8 +299,7 @@ func TestSeveralReplicate(t *testing.T) {
 	require.EqualValues(t, 100, s.nodes[3].get("t").State().End)
 }
 
-// TestSeveralRestart: a node that was away applies what it missed; one that finds
-// it purged copies.
+// A restarted node replays what it missed, or copies from a peer if the stream was purged.
 func TestSeveralRestart(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		t.Run(fmt.Sprint("purged=", purged), func(t *testing.T) {
@@ -329,7 +328,6 @@ func TestSeveralRestart(t *testing.T) {
 	}
 }
 
-// TestSeveralCutsAndModes: the operations of a start and a stop, on every replica.
 func TestSeveralCutsAndModes(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
@@ -358,8 +356,6 @@ func TestSeveralCutsAndModes(t *testing.T) {
 	require.EqualValues(t, 100, s.nodes[2].get("t").Log().LogStart())
 }
 
-// TestSeveralNewReplica: a node that becomes a replica later copies, while the
-// leader goes on.
 func TestSeveralNewReplica(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1)
@@ -391,8 +387,7 @@ func TestSeveralNewReplica(t *testing.T) {
 	s.awaitEqual(1, "t")
 }
 
-// TestSeveralIsolated: a leader whose beats don't come back leads no longer, and
-// again when they do.
+// A leader stops leading while its heartbeats do not return, and resumes when they do.
 func TestSeveralIsolated(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
@@ -410,8 +405,7 @@ func TestSeveralIsolated(t *testing.T) {
 	require.EqualValues(t, 2, r.State().End)
 }
 
-// TestSeveralLost: messages on their way to a stream leader that dies vanish. That a
-// later beat comes back tells, long before any time-out.
+// A lost message is resent as soon as a later heartbeat overtakes it.
 func TestSeveralLost(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
@@ -423,8 +417,7 @@ func TestSeveralLost(t *testing.T) {
 	require.EqualValues(t, 2, s.nodes[1].get("t").State().End)
 }
 
-// TestShardAloneAtOnce: a process that was stopped knows that it leads nothing before
-// its next round of beats.
+// A process that resumes from a pause stops leading without waiting for the next heartbeat round.
 func TestShardAloneAtOnce(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
@@ -432,7 +425,7 @@ func TestShardAloneAtOnce(t *testing.T) {
 	r := s.nodes[1].get("t")
 	sh := s.nodes[1].journal.shardOf(r.Key())
 	st := s.streams[sh.id]
-	st.Stall(true) // no beat comes back any more
+	st.Stall(true)
 	s.nodes[1].clock.SetAhead(time.Minute)
 	require.False(t, r.Leads())
 	_, err := r.AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
@@ -441,7 +434,6 @@ func TestShardAloneAtOnce(t *testing.T) {
 	require.Eventually(t, r.Leads, 20*time.Second, time.Millisecond)
 }
 
-// TestSeveralGrow: the folder of a cluster of one goes on as one of several.
 func TestSeveralGrow(t *testing.T) {
 	dataDir := t.TempDir()
 	single := startNode(t, dataDir)
@@ -467,7 +459,7 @@ func TestSeveralGrow(t *testing.T) {
 	s.nodes[1].change(r)
 	s.awaitEqual(1, "t")
 	require.EqualValues(t, 21, s.nodes[2].get("t").Log().End())
-	for range 2 { // and it starts as one of several from now on
+	for range 2 { // later restarts use the replicated checkpoint
 		s.nodes[1].stop()
 		s.nodes[1].start()
 		s.nodes[1].awaitLeader("t")

@@ -11,13 +11,14 @@ import (
 	"kagami/messages"
 )
 
-// behindMax bounds the replicas that a beat names. Of a node that is behind with more,
-// the shards with the most of them are named instead ([ExpandBehind]).
+// behindMax limits the replicas listed in a heartbeat. Above it, whole shards are listed instead;
+// see [ExpandBehind].
 const behindMax = 1024
 
 const behindKeySize = 28
 
-// Behind is the replicas of this node that can't lead, for its beat's extension.
+// Behind encodes the local replicas that are out of sync or failed to open, for the heartbeat
+// extension. The controller does not make them leaders.
 func (rep *Journal) Behind() []byte {
 	rep.mu.Lock()
 	keys := make([]messages.PartitionKey, 0, len(rep.repairs))
@@ -46,7 +47,8 @@ func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
 	return out
 }
 
-// byShard names whole shards, those with the most keys first, until few enough are left.
+// byShard replaces partition keys with shard keys, largest shard first, until at most behindMax
+// remain.
 func byShard(keys []messages.PartitionKey, shards int32) []messages.PartitionKey {
 	in := make(map[int32][]messages.PartitionKey)
 	for _, key := range keys {
@@ -74,13 +76,13 @@ func compareKeys(a, b messages.PartitionKey) int {
 	return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.CreatedAt, b.CreatedAt), cmp.Compare(a.Partition, b.Partition))
 }
 
-// BehindSet is what a beat says of replicas that can't lead.
+// BehindSet is the set of replicas that a node's heartbeat reports as unable to lead.
 type BehindSet struct {
 	keys   map[messages.PartitionKey]bool
 	shards int32
 }
 
-// NewBehindSet reads the extension of a beat.
+// NewBehindSet decodes a heartbeat extension.
 func NewBehindSet(extension []byte, shards int32) BehindSet {
 	b := BehindSet{keys: make(map[messages.PartitionKey]bool), shards: shards}
 	for _, key := range DecodeBehind(extension) {
@@ -89,13 +91,13 @@ func NewBehindSet(extension []byte, shards int32) BehindSet {
 	return b
 }
 
-// Has reports whether the replica of a topic's partition is named, or its shard.
+// Has reports whether the set includes the partition or its whole shard.
 func (b BehindSet) Has(key messages.PartitionKey) bool {
 	return len(b.keys) > 0 && (b.keys[key] || b.keys[shardKey(journal.ShardOf(key, b.shards))])
 }
 
-// ExpandBehind puts the partitions of a shard in place of its name: whoever names a
-// shard is taken to be behind with all of it. all are the partitions that are asked about.
+// ExpandBehind replaces each shard key in keys with the partitions from all that belong to that
+// shard.
 func ExpandBehind(keys []messages.PartitionKey, shards int32, all iter.Seq[messages.PartitionKey]) []messages.PartitionKey {
 	named := make(map[int32]bool)
 	keys = slices.DeleteFunc(keys, func(key messages.PartitionKey) bool {
@@ -116,7 +118,8 @@ func ExpandBehind(keys []messages.PartitionKey, shards int32, all iter.Seq[messa
 	return slices.Compact(keys)
 }
 
-// DecodeBehind reads the extension of a beat; [ExpandBehind] what it says of whole shards.
+// DecodeBehind returns the sorted keys in a heartbeat extension. Use [ExpandBehind] to resolve
+// shard keys.
 func DecodeBehind(b []byte) []messages.PartitionKey {
 	out := make([]messages.PartitionKey, 0, len(b)/behindKeySize)
 	for ; len(b) >= behindKeySize; b = b[behindKeySize:] {
@@ -129,20 +132,18 @@ func DecodeBehind(b []byte) []messages.PartitionKey {
 	return out
 }
 
-// What the placement of leaders has to know of a node's journal and replicas.
-
-// openedSize is that of an offset behind the replicas in a beat's extension, which are
-// longer: programs that don't know it pass it by.
+// openedSize is the size of the offset that follows the keys in a heartbeat extension. It is
+// shorter than a key, so older versions ignore it.
 const openedSize = 8
 
-// AppendOpened adds to a beat's extension how far this node's replicas follow the
-// metadata (Replicas.Opened, read before [Journal.Behind]): of replicas that it got
-// later the beat says nothing.
+// AppendOpened appends the result of Replicas.Opened to a heartbeat extension. The heartbeat says
+// nothing about replicas assigned after that offset. Read the offset before calling
+// Replicator.Behind.
 func AppendOpened(extension []byte, offset int64) []byte {
 	return binary.BigEndian.AppendUint64(extension, uint64(offset))
 }
 
-// OpenedOf is what AppendOpened added; ok is false for a beat of an older program.
+// OpenedOf returns the offset that AppendOpened added. ok is false if the extension has none.
 func OpenedOf(extension []byte) (offset int64, ok bool) {
 	if len(extension)%behindKeySize != openedSize {
 		return 0, false
@@ -150,8 +151,8 @@ func OpenedOf(extension []byte) (offset int64, ok bool) {
 	return int64(binary.BigEndian.Uint64(extension[len(extension)-openedSize:])), true
 }
 
-// Opened is the metadata offset of the last image whose replicas on this node are open
-// and, as far as they lack something, told of by [Journal.Behind].
+// Opened returns the offset of the last metadata image whose local replicas have been opened.
+// Replicator.Behind includes those of them that are out of sync.
 func (rs *Replicas) Opened() int64 {
 	rs.work.Lock()
 	defer rs.work.Unlock()

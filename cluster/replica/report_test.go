@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// TestBehindOfMany: a beat has room for some keys; more than that come out as all of
-// their shards, so that nobody takes one for whole that isn't.
+// When too many replicas are behind to list, their shards are listed, so that none appears to be
+// in sync.
 func TestBehindOfMany(t *testing.T) {
 	const shards = 16
 	for _, n := range []int{0, 3, behindMax, behindMax + 1, 20_000} {
@@ -27,13 +27,13 @@ func TestBehindOfMany(t *testing.T) {
 		set := NewBehindSet(b, shards)
 		for _, key := range keys {
 			if _, ok := slices.BinarySearchFunc(got, key, compareKeys); !ok || !set.Has(key) {
-				t.Fatalf("of %d: %s isn't named", n, key)
+				t.Fatalf("with %d keys, %s is not reported", n, key)
 			}
 		}
 		if n <= behindMax {
 			require.Len(t, got, n)
 			require.False(t, set.Has(all[len(all)-1]))
 		}
-		require.Equal(t, b, encodeBehind(slices.Clone(keys), shards), "the same each time")
+		require.Equal(t, b, encodeBehind(slices.Clone(keys), shards), "the encoding must be deterministic")
 	}
 }

@@ -14,14 +14,11 @@ import (
 	"kagami/persistence"
 )
 
-// idleRounds: retention looks at a log that nothing was appended to once in
-// that many rounds, at another one each time. Looking at a log loads it (files,
-// indexes, about 1 KB), and a node's idle logs should not all be loaded within
-// minutes of a start. With the default interval an idle log's records go at
-// most an hour late.
+// idleRounds spreads the retention checks of idle logs over this many rounds. A check loads the
+// log's files and indexes, which should not happen to all logs soon after startup. With the
+// default interval, records expire at most an hour late.
 const idleRounds = 12
 
-// retentionLoop runs retention again and again.
 func (rs *Replicas) retentionLoop(ctx context.Context) {
 	for round := 0; rs.opts.Clock.Sleep(ctx, rs.opts.RetentionInterval) == nil; round++ {
 		rs.expireProducers(ctx)
@@ -31,8 +28,8 @@ func (rs *Replicas) retentionLoop(ctx context.Context) {
 	}
 }
 
-// expireProducers has all logs forget their idle producers, those that keep their records
-// for ever, too.
+// expireProducers expires idle producer state in all logs, including those with unlimited
+// retention.
 func (rs *Replicas) expireProducers(ctx context.Context) {
 	now := rs.opts.Clock.Now().UnixMilli()
 	for _, t := range rs.all() {
@@ -47,8 +44,8 @@ func (rs *Replicas) expireProducers(ctx context.Context) {
 	}
 }
 
-// RetainNow is one round of retention over all logs; it returns how many
-// segments went. A failing log is logged and passed over.
+// RetainNow applies retention to all logs and returns the number of deleted segments. Errors are
+// logged.
 func (rs *Replicas) RetainNow(ctx context.Context) (deleted int) {
 	return rs.retainIf(ctx, func(*Replica) bool { return true })
 }
@@ -96,7 +93,7 @@ func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas)
 		}
 	}
 	if err != nil && !errors.Is(err, cluster.ErrClosed) && ctx.Err() == nil {
-		rs.log.Warn("apply retention", zap.Stringer("log", r.tp), zap.Error(err))
+		rs.log.Warn("applying retention failed", zap.Stringer("log", r.tp), zap.Error(err))
 	}
 	return n
 }
@@ -109,8 +106,8 @@ func (r *Replica) SetSourceLogStart(offset int64) {
 	}
 }
 
-// ApplyRetention deletes old segments by p and returns how many went. The
-// high watermark is filled in here. A sealed replica keeps everything.
+// ApplyRetention deletes the segments that p expires and returns their number. It sets
+// p.HighWatermark itself and skips sealed replicas.
 func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
 	return r.applyRetention(ctx, p, false)
 }
@@ -122,7 +119,7 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 		r.mu.Unlock()
 		return 0, fmt.Errorf("retention of %s: %w", r.tp, cluster.ErrClosed)
 	}
-	if r.sealed() || r.replicated() && !r.Leads() { // a follower takes the leader's log start
+	if r.sealed() || r.replicated() && !r.Leads() { // followers receive the leader's log start through the journal
 		r.mu.Unlock()
 		return 0, nil
 	}

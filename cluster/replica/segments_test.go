@@ -18,7 +18,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// singleNode is a data folder with real segments, metadata store and replicas.
+// singleNode is a single-node cluster with real segments, metadata store and replicas.
 type singleNode struct {
 	tb          testing.TB
 	dir         string
@@ -29,7 +29,7 @@ type singleNode struct {
 	replicas    *Replicas
 	cancel      func()
 	claims      int32
-	unsynced    *atomic.Pointer[string] // if set, files that can't be synced
+	unsynced    *atomic.Pointer[string] // optional; see failingFS
 }
 
 func startNode(tb testing.TB, dataDir string) *singleNode {
@@ -94,7 +94,7 @@ func heapBytes() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// TestC15OffsetsReusedAfterCuts on real segments, with restarts.
+// Offsets that are reused after a truncation hold the new records, also after restarts.
 func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.change(topicRecords("t", 1, 1, messages.MirrorNameConfig, "m")...)
@@ -156,8 +156,7 @@ func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 	n.stop()
 }
 
-// TestC01ResetForgetsForeignProducers: after a stop, a producer with an id that
-// the source used too starts afresh.
+// After a failover, a local producer can reuse a producer ID from the source cluster.
 func TestC01ResetForgetsForeignProducers(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.change(topicRecords("t", 1, 1)...)
@@ -195,8 +194,7 @@ func TestC01ResetForgetsForeignProducers(t *testing.T) {
 	n.stop()
 }
 
-// BenchmarkNodeStart: a node with many idle partitions starts in well under a
-// second, and an idle replica is small.
+// BenchmarkNodeStart measures startup time and heap use with many idle partitions.
 func BenchmarkNodeStart(b *testing.B) {
 	for _, partitions := range []int{1000, 10_000} {
 		b.Run(fmt.Sprintf("partitions=%d", partitions), func(b *testing.B) {
@@ -215,7 +213,7 @@ func BenchmarkNodeStart(b *testing.B) {
 				b.StartTimer()
 				n.start()
 			}
-			b.ReportMetric(per, "heap-B/partition") // log and image included
+			b.ReportMetric(per, "heap-B/partition") // includes the log and the metadata image
 			n.stop()
 		})
 	}
@@ -254,8 +252,8 @@ func BenchmarkSegmentsAppend(b *testing.B) {
 	}
 }
 
-// TestPlannedCutIsExact: what is written down before a cut is what the cut removes,
-// however large it is: after a crash in between, the plan is what is told.
+// The plan must match the actual truncation at any size, because it is what gets reported after a
+// crash.
 func TestPlannedCutIsExact(t *testing.T) {
 	for _, op := range []journal.Operation{
 		{Kind: journal.OpTruncate, Offset: 30},

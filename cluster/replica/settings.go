@@ -9,12 +9,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// topicSettings is what a topic's effective configs mean for its logs.
+// topicSettings holds the log settings derived from a topic's effective configs.
 type topicSettings struct {
 	log             persistence.Config
 	deletes         bool  // cleanup.policy has delete
-	retentionMillis int64 // -1: no limit
-	retentionBytes  int64 // -1: no limit
+	retentionMillis int64 // -1 means unlimited
+	retentionBytes  int64 // -1 means unlimited
 	compacts        bool  // cleanup.policy has compact
 	compaction      CompactionSettings
 	pending         bool // the source's settings are not known yet: no retention, no compaction
@@ -24,17 +24,15 @@ func (s topicSettings) retains() bool {
 	return !s.pending && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
 }
 
-// mayExpire spares logs from being looked at that can't have anything to delete.
+// mayExpire reports whether retention could delete anything from a log of this size.
 func (s topicSettings) mayExpire(sizeBytes int64) bool {
 	return sizeBytes > 0 && (s.retentionMillis >= 0 || sizeBytes > s.retentionBytes)
 }
 
-// producerExpiry is the node config that bounds producer state, in ms.
 const producerExpiry = "producer.id.expiration.ms"
 
-// settingsOf reads the configs of t over those of the node. Internal topics are
-// synced in every append, whatever the configs say; others with flush.messages=1
-// or flush.ms=0. On a node of several the journal does that, see settings.
+// settingsOf resolves a topic's configs against the broker defaults. Every append is synced for
+// internal topics and with flush.messages=1 or flush.ms=0.
 func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) topicSettings {
 	v := config.TopicValues(t.Configs, node)
 	s := topicSettings{
@@ -55,9 +53,8 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 	return s
 }
 
-// settings are those of a topic's replicas. A stream has what isn't synced here: after
-// a crash the log is cut back to its checkpoint, whatever else was synced, and the
-// stream is applied again from there.
+// settings is like settingsOf but disables the fsync per append in a multi-node cluster. Recovery
+// there truncates the log to its checkpoint and replays the stream anyway.
 func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSettings {
 	s := settingsOf(t, node, rs.opts.FlushAlways)
 	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Journal == nil

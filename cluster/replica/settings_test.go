@@ -7,7 +7,6 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TestFlushSettings: which topics are synced in every append.
 func TestFlushSettings(t *testing.T) {
 	for _, tc := range []struct {
 		name        string

@@ -25,10 +25,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// tortureSpeed is how much faster the time of the nodes runs.
+// tortureSpeed is the factor by which the nodes' clock runs faster than real time.
 const tortureSpeed = 20
 
-// fastClock is the nodes' clock.
 type fastClock struct{ began time.Time }
 
 func (c fastClock) Now() time.Time { return c.began.Add(time.Since(c.began) * tortureSpeed) }
@@ -41,29 +40,28 @@ func (fastClock) Sleep(ctx context.Context, d time.Duration) error {
 	return clock.Wall{}.Sleep(ctx, d/tortureSpeed)
 }
 
-// sleep is for a time of the nodes.
+// sleep waits for d on the nodes' clock.
 func (x *torture) sleep(d time.Duration) { time.Sleep(d / tortureSpeed) }
 
 func (x *torture) within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, d/tortureSpeed, messages.ErrTimedOut)
 }
 
-// torture is a cluster of three nodes whose time runs fast: the real engine with real
-// segments in a file system that loses what a crash may lose, over streams that
-// lose, delay, double and reorder, while everything that changes partitions runs.
-// An oracle reads the streams beside it and says what every replica must hold.
+// torture runs random operations on three nodes with real replicas and segments. Their file system
+// loses unsynced data in crashes, and their streams lose, delay, duplicate and reorder messages.
+// An oracle computes from the streams what every replica must hold.
 type torture struct {
 	t             *testing.T
 	seed          uint64
 	oracle        *tortureOracle
 	shared        map[int32]*tortureStream
 	nodes         []*tortureNode
-	names         int            // of topics so far
-	ops, late     sync.WaitGroup // operations, and what the streams still do
-	quiet         atomic.Bool    // no more faults
-	rewound       atomic.Bool    // a stream was put back
+	names         int            // number of topics created
+	ops, late     sync.WaitGroup // running operations, and delayed stream callbacks
+	quiet         atomic.Bool    // disables fault injection
+	rewound       atomic.Bool    // set by rewindStream
 	clock         fastClock
-	steps         strings.Builder // in a letter each
+	steps         strings.Builder // names of the steps taken
 	acked, copied atomic.Int64
 	trace         tortureTrace
 
@@ -77,7 +75,7 @@ func (x *torture) intn(n int) int {
 	return x.rnd.IntN(n)
 }
 
-// percent is true in n of 100 cases, and never while the cluster heals.
+// percent returns true with a probability of n percent, and false while faults are disabled.
 func (x *torture) percent(n int) bool { return !x.quiet.Load() && x.intn(100) < n }
 
 func (x *torture) errorf(format string, args ...any) {
@@ -87,9 +85,9 @@ func (x *torture) errorf(format string, args ...any) {
 	x.t.Errorf("seed %d at %s: %s", x.seed, time.Since(x.clock.began), text)
 }
 
-// TestTorture runs random histories; KAGAMI_TORTURE_SEEDS is how many, from
-// KAGAMI_TORTURE_FIRST on, KAGAMI_TORTURE_SEED is one to run alone. A seed chooses what is done; what meets
-// what is up to the scheduler, so that a failing one may need several runs (-count).
+// TestReplicasSurviveRandomFaults runs KAGAMI_TORTURE_SEEDS seeds starting at
+// KAGAMI_TORTURE_FIRST, or only KAGAMI_TORTURE_SEED. A seed does not fix goroutine scheduling, so
+// reproducing a failure may take several runs.
 func TestTorture(t *testing.T) {
 	first, n := uint64(1), 16
 	if s := os.Getenv("KAGAMI_TORTURE_SEEDS"); s != "" {
@@ -107,7 +105,7 @@ func TestTorture(t *testing.T) {
 			t.Parallel()
 			runTorture(t, seed)
 			if t.Failed() {
-				t.Logf("again with: KAGAMI_TORTURE_SEED=%d go test -race -count 5 -run TestTorture ./cluster", seed)
+				t.Logf("reproduce with: KAGAMI_TORTURE_SEED=%d go test -tags integration -race -count 5 -run TestReplicasSurviveRandomFaults ./cluster/replica", seed)
 			}
 		})
 	}
@@ -130,14 +128,14 @@ func runTorture(t *testing.T, seed uint64) {
 	x.restartAll()
 	for tries := 0; !x.change(func(img *metadata.Image) []metadata.Record {
 		if img.ClusterID() != "" {
-			return nil // it was written, and nobody knew
+			return nil // an earlier attempt succeeded without an acknowledgement
 		}
 		r := wire.NewPtrClusterRecord()
 		r.ClusterID = "torture"
 		return []metadata.Record{r}
 	}); tries++ {
 		if x.sleep(200 * time.Millisecond); tries > 200 {
-			t.Fatal("no node takes the first record of the metadata")
+			t.Fatal("no node accepted the first metadata record")
 		}
 	}
 	for range 3 {
@@ -171,10 +169,10 @@ func runTorture(t *testing.T, seed uint64) {
 	for _, n := range x.nodes {
 		quarantined(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged an entry
 	}
-	t.Logf("%s; %d messages, %d appends acknowledged, %d pieces copied", &x.steps, x.oracle.messages, x.acked.Load(), x.copied.Load())
+	t.Logf("%s; %d messages, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.acked.Load(), x.copied.Load())
 }
 
-// step does one random thing.
+// step performs one random action and checks the replicas.
 func (x *torture) step() {
 	n := x.nodes[x.intn(len(x.nodes))]
 	for k, i := x.intn(100), 0; i < len(tortureSteps); i++ {
@@ -228,7 +226,7 @@ var tortureSteps = []struct {
 	{"sleep", 5, func(x *torture, _ *tortureNode) { x.sleep(time.Duration(x.intn(6000)) * time.Millisecond) }},
 }
 
-// heal ends all faults, and waits until every replica is what the oracle says.
+// heal stops all faults and waits until every replica matches the oracle.
 func (x *torture) heal() {
 	x.quiet.Store(true)
 	x.note(traceStep + "heal")
@@ -249,7 +247,7 @@ func (x *torture) heal() {
 	}
 	x.ops.Wait()
 	x.restartAll()
-	x.sleep(6 * time.Second) // what comes late has come
+	x.sleep(6 * time.Second) // let delayed messages arrive
 	var why, last string
 	began := time.Now()
 	since, applied := began, x.appliedBy()
@@ -268,17 +266,16 @@ func (x *torture) heal() {
 	x.errorf("not healed: %s", why)
 }
 
-// A cluster doesn't heal any more when the same is wrong for stuckFor of the wall's time
-// and every node has applied stuckMessages more in every shard: a slow machine does the
-// one without the other. (A repair is tried every minute of the nodes at least, that is
-// 3 s, and beats come by the ten a second.) healMax is for one that stands still.
+// The cluster is stuck if the same mismatch persists for stuckFor of real time while every shard
+// applies stuckMessages more messages. Requiring both avoids false alarms on slow machines.
+// healMax catches a cluster that makes no progress at all.
 const (
 	stuckFor      = 20 * time.Second
 	stuckMessages = 500
 	healMax       = 150 * time.Second
 )
 
-// appliedBy is how far the node and shard that is the least so has applied the streams.
+// appliedBy returns the lowest applied sequence over all nodes and shards.
 func (x *torture) appliedBy() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range x.nodes {
@@ -306,7 +303,7 @@ func (x *torture) restartAll() {
 	starting.Wait()
 }
 
-// unhealed says what isn't as it must become, empty if everything is.
+// unhealed describes the first deviation from the expected state, or returns "".
 func (x *torture) unhealed() string {
 	for _, n := range x.nodes {
 		run := n.run.Load()
@@ -354,12 +351,12 @@ func (x *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	return ""
 }
 
-// compare compares bytes.
+// compare checks the bytes of every in-sync replica against the oracle.
 func (x *torture) compare() {
 	for _, n := range x.nodes {
 		run := n.run.Load()
 		run.each(func(r *Replica) {
-			if !r.order.(*replicatedOrderer).isBehind() { // one that no image names any more has nobody to ask
+			if !r.order.(*replicatedOrderer).isBehind() { // an unassigned replica can stay behind forever
 				x.compareOne(n, r)
 			}
 		})
@@ -390,8 +387,7 @@ func (x *torture) compareOne(n *tortureNode, r *Replica) {
 	}
 }
 
-// inspect compares what replicas that aren't behind are right now with what the
-// journal says of their position.
+// inspect checks each in-sync replica against the oracle's state at the same position.
 func (x *torture) inspect() {
 	for _, n := range x.nodes {
 		run := n.run.Load()

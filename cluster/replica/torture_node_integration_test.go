@@ -27,7 +27,8 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// tortureLog fails the test on messages that must never come.
+// tortureLog returns a logger that adds to the trace and fails the test on messages that indicate
+// data loss.
 func (x *torture) tortureLog(id messages.NodeID) *zap.Logger {
 	c := zap.NewDevelopmentEncoderConfig()
 	c.TimeKey = zapcore.OmitKey
@@ -40,11 +41,11 @@ type tortureWriter struct {
 }
 
 func (w tortureWriter) Write(b []byte) (int, error) {
-	if bytes.Contains(b, []byte("log ends elsewhere than its checkpoint")) || bytes.Contains(b, []byte("another message is at")) && !w.x.rewound.Load() {
+	if bytes.Contains(b, []byte("log end does not match its checkpoint")) || bytes.Contains(b, []byte("a different message is at")) && !w.x.rewound.Load() {
 		w.x.errorf("node %d: %s", w.id, b)
 	}
-	if bytes.Contains(b, []byte("claim partition, tried again")) && w.x.quiet.Load() {
-		return len(b), nil // again and again
+	if bytes.Contains(b, []byte("claiming partition leadership failed; will retry")) && w.x.quiet.Load() {
+		return len(b), nil // too repetitive for the trace
 	}
 	w.x.note("node %d: %s", w.id, bytes.TrimSpace(b))
 	return len(b), nil
@@ -55,22 +56,22 @@ type tortureNode struct {
 	x              *torture
 	id             messages.NodeID
 	fs             *faultfs.FS
-	crashCountdown atomic.Int64 // effects until the process dies; negative: never
+	crashCountdown atomic.Int64 // disk operations until the crash; negative for never
 	dead           atomic.Bool
-	diskFull       atomic.Int32 // writes that find no room
-	needsRestart   bool         // a fault may have left a log that only a restart makes good
+	diskFull       atomic.Int32 // number of upcoming writes that fail with ENOSPC
+	needsRestart   bool         // a disk fault may have left a log unusable
 	run            atomic.Pointer[tortureRun]
 	paused         atomic.Bool
 	resumed        chan struct{} // closed when not paused
 	frozen         freezer
-	truncating     atomic.Bool // see cutAndCrash
+	truncating     atomic.Bool // see truncateAndCrash
 	holdMu         sync.Mutex
 	held           []func()
-	progress       atomic.Pointer[[]journal.ShardProgress] // the last one heard
+	progress       atomic.Pointer[[]journal.ShardProgress] // last progress that peers have seen
 	image          atomic.Pointer[metadata.Image]
 }
 
-// tortureRun is a running node.
+// tortureRun holds the components of a running node.
 type tortureRun struct {
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
@@ -86,14 +87,13 @@ func (run *tortureRun) each(f func(*Replica)) {
 	run.replicas.Range(func(r *Replica) bool { f(r); return true })
 }
 
-// disk gives the node a file system.
 func (n *tortureNode) disk(fs *faultfs.FS) {
 	n.fs = fs
 	fs.SpaceLeft = -1
 	n.crashCountdown.Store(-1)
 	n.dead.Store(false)
 	fs.OnSync = func(string) {
-		// Something is applied meanwhile.
+		// Slow the fsync down, so that operations race with it.
 		if n.frozen.wait(); n.truncating.Load() && n.x.percent(70) {
 			time.Sleep(time.Duration(1+n.x.intn(3)) * time.Millisecond)
 		} else if n.x.percent(8) {
@@ -117,7 +117,7 @@ func (n *tortureNode) disk(fs *faultfs.FS) {
 	}
 }
 
-// Copy is that of [BusCopier] without a bus.
+// Copy behaves like BusCopier.Copy but calls the other nodes directly and injects faults.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	if n.frozen.wait(); n.x.percent(5) || n.paused.Load() {
 		return copyChunk{}, messages.ErrTimedOut
@@ -176,7 +176,7 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	return copyChunk{}, err
 }
 
-// start starts the node if it is down. It waits for the metadata as a process does.
+// start starts the node if it is down and waits for it to catch up with the metadata.
 func (n *tortureNode) start() bool {
 	if n.run.Load() != nil {
 		return true
@@ -248,7 +248,7 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	return nil
 }
 
-// close ends what runs, in order, and returns what went wrong.
+// close shuts down the components that were opened.
 func (run *tortureRun) close() (err error) {
 	if run.cancel != nil {
 		run.cancel()
@@ -277,7 +277,7 @@ func (run *tortureRun) close() (err error) {
 	return err
 }
 
-// stop ends the node as a process that is told to.
+// stop shuts the node down cleanly.
 func (n *tortureNode) stop() {
 	n.freeze(false)
 	n.x.image()
@@ -294,14 +294,14 @@ func (n *tortureNode) stop() {
 	}
 }
 
-// crashIn lets the process die after some more effects.
+// crashIn schedules a crash after the given number of disk operations.
 func (n *tortureNode) crashIn(effects int) {
 	if n.run.Load() != nil {
 		n.crashCountdown.Store(int64(effects))
 	}
 }
 
-// crash ends the node at once, and its machine too in some cases.
+// crash kills the node, sometimes with a power failure.
 func (n *tortureNode) crash() {
 	n.x.image()
 	run := n.run.Swap(nil)
@@ -320,12 +320,12 @@ func (n *tortureNode) reboot() {
 	n.x.checkShardRecords(n, loss)
 }
 
-// checkShardRecords: what a crash has left of the checkpoint file says of no shard that it is past an
-// operation of a replica which hasn't had it.
+// checkShardRecords verifies after a crash that no shard record is past an operation which an
+// in-sync replica's checkpoint lacks.
 func (x *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	b, err := n.fs.ReadFile("/data/" + CheckpointFileName)
 	if err != nil {
-		return // it crashed before there was one
+		return // the node crashed before it created the file
 	}
 	live, _, damaged, err := replayCheckpoints(b)
 	if err != nil {
@@ -344,7 +344,7 @@ func (x *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	}
 }
 
-// pause cuts the node off from all others, or ends that.
+// pause disconnects the node from the network, or reconnects it.
 func (n *tortureNode) pause(on bool) {
 	n.holdMu.Lock()
 	var held []func()
@@ -360,7 +360,7 @@ func (n *tortureNode) pause(on bool) {
 	}
 }
 
-// trimView is what the node would know of the others by their beats.
+// trimView simulates what the node would learn from membership heartbeats.
 func (n *tortureNode) trimView() shard.TrimView {
 	v := shard.TrimView{Turn: n.run.Load() != nil && !n.x.quiet.Load(), Nodes: []messages.NodeID{1, 2, 3}}
 	v.Progress = func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
@@ -382,7 +382,7 @@ func (n *tortureNode) trimView() shard.TrimView {
 	return v
 }
 
-// image is the newest that any node has had.
+// image returns the newest metadata image that any node has seen.
 func (x *torture) image() *metadata.Image {
 	newest := &metadata.Image{}
 	for _, n := range x.nodes {
@@ -396,7 +396,7 @@ func (x *torture) image() *metadata.Image {
 	return newest
 }
 
-// sole: no live node but id has all of id's replicas in a shard whole.
+// sole implements TrimView.Sole from the actual state of the nodes.
 func (x *torture) sole(id messages.NodeID, shard int32) bool {
 	whole := func(other *tortureNode, key messages.PartitionKey) bool {
 		run := other.run.Load()
@@ -422,12 +422,12 @@ func (x *torture) sole(id messages.NodeID, shard int32) bool {
 	return false
 }
 
-// freezer stops a process in its tracks: whatever it does with its disk, its clock or the
-// streams waits there, while time goes on.
+// freezer simulates SIGSTOP by blocking a node's disk, timer and stream calls while time
+// continues.
 type freezer struct {
 	mu    sync.Mutex
-	thaw  chan struct{} // closed at the end; nil: it isn't frozen
-	since time.Time     // of the nodes' clock
+	thaw  chan struct{} // closed to resume; nil while not frozen
+	since time.Time     // measured on the nodes' clock
 }
 
 func (f *freezer) active() bool {
@@ -445,11 +445,10 @@ func (f *freezer) wait() {
 	}
 }
 
-// tortureIsolatedAfter is the nodes' [JournalOptions.IsolatedAfter].
 const tortureIsolatedAfter = 3 * time.Second
 
-// freeze begins or ends that. Who wakes up after longer than the others wait for it leads
-// nothing: they may have gone on with another leader.
+// freeze suspends or resumes the node. After a long suspension, it checks that the node leads no
+// partition.
 func (n *tortureNode) freeze(on bool) {
 	n.frozen.mu.Lock()
 	defer n.frozen.mu.Unlock()
@@ -471,12 +470,10 @@ func (n *tortureNode) freeze(on bool) {
 	}
 }
 
-// unreachable: nobody hears of the node.
 func (n *tortureNode) unreachable() bool {
 	return n.paused.Load() || n.dead.Load() || n.frozen.active()
 }
 
-// clock is that of the node's process.
 func (n *tortureNode) clock() clock.Clock { return frozenClock{n.x.clock, &n.frozen} }
 
 type frozenClock struct {
@@ -494,8 +491,8 @@ func (c frozenClock) Sleep(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// pendingWork says what a node still waits for though all has been answered: a message that
-// got lost and was taken for stored would be in flight for ever.
+// pendingWork describes proposals that are still queued or in flight. On a healed cluster they
+// indicate a lost message that was never resent.
 func (run *tortureRun) pendingWork() string {
 	for id := range run.journal.shards {
 		if s := run.journal.Shard(id).Stats(); s.InFlightMessages > 0 || s.InFlightBytes > 0 || s.QueuedEntries > 0 {

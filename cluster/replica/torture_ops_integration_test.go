@@ -16,7 +16,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// change writes metadata through some running node that can; false if none could.
+// change writes metadata through a random running node and reports whether it succeeded.
 func (x *torture) change(build func(img *metadata.Image) []metadata.Record) bool {
 	for range 3 {
 		n := x.nodes[x.intn(len(x.nodes))]
@@ -73,7 +73,7 @@ func (x *torture) someNodes() []messages.NodeID {
 	return ids[:1+x.intn(3)]
 }
 
-// deleteTopic deletes one; mostly it comes again at once, with its old id.
+// deleteTopic deletes a random topic and usually recreates it with the same ID.
 func (x *torture) deleteTopic() {
 	again := x.intn(3) > 0
 	x.change(func(img *metadata.Image) []metadata.Record {
@@ -116,7 +116,7 @@ func (x *torture) moveLeader() {
 	})
 }
 
-// changeReplicas adds a replica, or removes one if another one is whole.
+// changeReplicas adds a replica, or removes one if another is in sync.
 func (x *torture) changeReplicas() {
 	x.change(func(img *metadata.Image) []metadata.Record {
 		t := x.anyTopic(img)
@@ -144,7 +144,7 @@ func (x *torture) changeReplicas() {
 	})
 }
 
-// inSync: the node runs, and its replica is whole and as far as the journal is.
+// inSync reports whether the node is reachable and its replica has applied every operation.
 func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	n := x.nodes[id-1]
 	run := n.run.Load()
@@ -158,7 +158,7 @@ func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	shard := x.shardOf(key)
 	st := x.shared[shard]
 	st.mu.Lock()
-	gap := run.journal.shards[shard].Applied()+1 < st.first // it hasn't met it yet
+	gap := run.journal.shards[shard].Applied()+1 < st.first // the node has not noticed this gap yet
 	st.mu.Unlock()
 	if gap {
 		return false
@@ -167,7 +167,7 @@ func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == x.oracle.now(key).Sequence
 }
 
-// operation begins one operation of a partition, mostly on its leader.
+// operation starts a random operation on a partition, usually on its leader.
 func (x *torture) operation() {
 	n := x.nodes[x.intn(len(x.nodes))]
 	run := n.run.Load()
@@ -215,8 +215,8 @@ func (x *torture) operate(ctx context.Context, r *Replica, kind int) {
 	}
 }
 
-// append appends by the class that the mode takes, sometimes another one. The bytes
-// are overwritten when they come back to us.
+// append appends a batch, usually of a class that the mode accepts. It then overwrites the buffer
+// to expose code that retains it.
 func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaState) {
 	rs := make([]batch.Record, 1+x.intn(4))
 	for i := range rs {
@@ -246,8 +246,8 @@ func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaS
 	}
 }
 
-// truncateAndCrash cuts logs of a node while its checkpoint rounds go on, and has it crash
-// soon after: of a cut and a round that began before it the cut must win.
+// truncateAndCrash races truncations with checkpoint rounds and then crashes the node. A round
+// that started earlier must not overwrite a truncation's checkpoint.
 func (x *torture) truncateAndCrash(n *tortureNode) {
 	run := n.run.Load()
 	if run == nil || n.unreachable() {
@@ -278,9 +278,8 @@ func (x *torture) truncateAndCrash(n *tortureNode) {
 	n.truncating.Store(false)
 }
 
-// rewindStream is the end of a history: while all nodes are down a stream is put back to an
-// older copy, and others write what they lack. No node may take the new messages for the
-// ones that it followed: its logs, and what it acknowledged, would be a mixture.
+// rewindStream stops all nodes and replaces the tail of a stream with different messages. Every
+// node must detect this and refuse to continue, or its logs would mix two histories.
 func (x *torture) rewindStream() {
 	id := int32(x.intn(testShards))
 	st := x.shared[id]
@@ -290,11 +289,11 @@ func (x *torture) rewindStream() {
 	for _, n := range x.nodes {
 		last = min(last, n.run.Load().journal.shards[id].Applied())
 	}
-	keep := last - 1 - uint64(x.intn(20)) // every node has followed what comes behind
+	keep := last - 1 - uint64(x.intn(20)) // every node has applied messages after this one
 	if last < 22 || keep < first {
 		return
 	}
-	x.note(traceStep+"shard %d is put back to %d", id, keep)
+	x.note(traceStep+"shard %d is rewound to %d", id, keep)
 	before := make(map[messages.NodeID]map[messages.PartitionKey]journal.State)
 	for _, n := range x.nodes {
 		states := make(map[messages.PartitionKey]journal.State)
@@ -331,11 +330,11 @@ func (x *torture) rewindStream() {
 			}
 			if now := r.order.State(); now != was || r.Leads() {
 				x.blame(r.key, r.tp.String())
-				x.errorf("node %d went on with another journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
+				x.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
 			}
 		})
 		if s := run.journal.shards[id]; !s.Isolated() {
-			x.errorf("node %d follows shard %d, which was put back", n.id, id)
+			x.errorf("node %d follows shard %d, which was rewound", n.id, id)
 		}
 	}
 }

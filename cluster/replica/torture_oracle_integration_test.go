@@ -16,7 +16,7 @@ import (
 	"kagami/messages/batch"
 )
 
-// tortureOracle applies what the streams got.
+// tortureOracle computes the expected logs from the messages that the streams store.
 type tortureOracle struct {
 	mu       sync.Mutex
 	messages int
@@ -24,10 +24,10 @@ type tortureOracle struct {
 }
 
 type oracleLog struct {
-	states   []journal.State // after each operation
+	states   []journal.State // the state after each operation
 	ops      []oracleOp
 	batches  []oracleBatch
-	accepted map[uint64]bool // appends, by hash of base and bytes
+	accepted map[uint64]bool // hashes of the accepted appends
 }
 
 type oracleBatch struct {
@@ -45,7 +45,6 @@ func appendHash(b []byte) uint64 {
 	return h.Sum64()
 }
 
-// apply takes one message of a stream.
 func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 	m, err := journal.Parse(payload)
 	if err != nil {
@@ -121,7 +120,7 @@ func (o *tortureOracle) bytes(key messages.PartitionKey, start, end int64) (out 
 	return out
 }
 
-// acknowledged checks that an append which was answered is in the journal.
+// acknowledged checks that an acknowledged append is in the journal.
 func (x *torture) acknowledged(key messages.PartitionKey, b []byte) {
 	x.oracle.mu.Lock()
 	l := x.oracle.logs[key]
@@ -133,22 +132,19 @@ func (x *torture) acknowledged(key messages.PartitionKey, b []byte) {
 	}
 }
 
-// tortureTrace is what is told of a history that went wrong: what was done, what the
-// nodes logged, and what the journal has of the partitions that it went wrong with.
+// tortureTrace collects steps and log messages to print after a failure.
 type tortureTrace struct {
 	mu    sync.Mutex
 	lines []string
-	bad   map[messages.PartitionKey]string // name of the partition
+	bad   map[messages.PartitionKey]string // names of the partitions that failed a check
 }
 
-// storyLinesMax bounds the lines that are remembered, storyOpsMax the operations of a
-// partition that are printed.
+// traceLinesMax limits the retained lines, and traceOpsMax the operations printed per partition.
 const (
 	traceLinesMax = 20000
 	traceOpsMax   = 60
 )
 
-// note adds a line to the story.
 func (x *torture) note(format string, args ...any) {
 	line := fmt.Sprintf("%7.3fs ", time.Since(x.clock.began).Seconds()*tortureSpeed) + fmt.Sprintf(format, args...)
 	x.trace.mu.Lock()
@@ -159,7 +155,7 @@ func (x *torture) note(format string, args ...any) {
 	x.trace.lines = append(x.trace.lines, line)
 }
 
-// blame remembers that something is wrong with a partition.
+// blame includes a partition in the failure report.
 func (x *torture) blame(key messages.PartitionKey, name string) {
 	x.trace.mu.Lock()
 	defer x.trace.mu.Unlock()
@@ -169,7 +165,7 @@ func (x *torture) blame(key messages.PartitionKey, name string) {
 	x.trace.bad[key] = name
 }
 
-// printTrace prints the story of the partitions that something is wrong with.
+// printTrace prints the history of the partitions that failed a check.
 func (x *torture) printTrace() {
 	x.trace.mu.Lock()
 	defer x.trace.mu.Unlock()
@@ -191,11 +187,11 @@ func (x *torture) printTrace() {
 			out.WriteByte('\n')
 		}
 	}
-	x.t.Logf("what was done and logged, in the nodes' seconds:\n%s", &out)
+	x.t.Logf("steps and logs, timed by the nodes' clock:\n%s", &out)
 }
 
-// relevant reports whether a line is about one of the partitions or their shards, or about
-// all of them. KAGAMI_TORTURE_LOG set: every line.
+// relevant reports whether a line concerns a failed partition, its shard or a whole node. Set
+// KAGAMI_TORTURE_LOG to print every line.
 func (s *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 	if os.Getenv("KAGAMI_TORTURE_LOG") != "" {
 		return true
@@ -227,7 +223,7 @@ func (x *torture) shardOf(key messages.PartitionKey) int32 {
 	return journal.ShardOf(key, testShards)
 }
 
-// describe is a replica and its shard as a node has them.
+// describe formats the state of a replica and its shard on this node.
 func (run *tortureRun) describe(key messages.PartitionKey) string {
 	s := run.journal.shardOf(key)
 	_, record := s.Records()
@@ -252,7 +248,7 @@ func formatPosition(at int64) string {
 	return fmt.Sprintf("%d.%d", journal.SequenceOf(at), at-journal.At(journal.SequenceOf(at), 0))
 }
 
-// history is the last operations of a partition.
+// history formats the most recent operations of a partition.
 func (o *tortureOracle) history(key messages.PartitionKey) string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -271,7 +267,7 @@ func (o *tortureOracle) history(key messages.PartitionKey) string {
 	return out.String()
 }
 
-// oracleOp is one operation that a stream got; without its batches.
+// oracleOp is a stored operation without its batches.
 type oracleOp struct {
 	position int64
 	author   messages.NodeID

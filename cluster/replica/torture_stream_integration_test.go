@@ -12,8 +12,7 @@ import (
 	"kagami/cluster/journal"
 )
 
-// tortureStream is a stream of [torture]: what it has stored it keeps and gives out in
-// order, all else goes wrong.
+// tortureStream guarantees only that stored messages are retained and delivered in order.
 type tortureStream struct {
 	x       *torture
 	mu      sync.Mutex
@@ -26,10 +25,9 @@ type tortureStream struct {
 	held    []func()
 }
 
-var errTorture = errors.New("the stream doesn't answer")
+var errTorture = errors.New("injected stream failure")
 
-// store stores a message and returns its sequence; one that is known by its id mostly
-// isn't stored again.
+// store appends a message and returns its sequence. Deduplication sometimes fails on purpose.
 func (s *tortureStream) store(id string, payload []byte) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +57,7 @@ func (s *tortureStream) Stall(on bool) {
 	}
 }
 
-// hold keeps f for the end of a stall; false if there is none.
+// hold defers f until the current stall ends. It returns false if the stream is not stalled.
 func (s *tortureStream) hold(f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,7 +76,7 @@ func (n *tortureNode) hold(f func()) bool {
 	return n.paused.Load()
 }
 
-// nodeStream is a stream as one node reaches it.
+// nodeStream is one node's unreliable connection to a stream.
 type nodeStream struct {
 	s *tortureStream
 	n *tortureNode
@@ -110,7 +108,7 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 			v.s.store("", payload)
 		}
 		if x.percent(4) {
-			later(0, response) // it was stored, and nobody will know
+			later(0, response) // the message is stored, but its acknowledgement is lost
 			return
 		}
 		late := time.Duration(x.intn(3)) * time.Millisecond
@@ -122,7 +120,7 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	switch {
 	case x.percent(3):
 		later(0, response)
-	case x.percent(3): // it is given up and arrives later
+	case x.percent(3): // the publish fails, but the message arrives later
 		later(time.Duration(x.intn(3000))*time.Millisecond, arrive)
 		later(0, response)
 	default:
@@ -162,7 +160,7 @@ func (v *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 			v.n.frozen.wait()
 			err := f(from, b)
 			for i := range b {
-				b[i] = 0xdd // nobody may keep it
+				b[i] = 0xdd // expose code that retains the payload
 			}
 			if err != nil {
 				return err

@@ -13,24 +13,22 @@ import (
 	"kagami/persistence"
 )
 
-// txnGuards are the producers whose first batch of a transaction is about to come
-// into a partition: from before their coordinator is asked until the batch is
-// stored. A marker takes the guard away, so that what it ended can't go on behind it
-// (KIP-890). The guard of a batch that was refused stays: a later one of a producer that
-// sends several at a time may not come before it (KAFKA-14920).
+// txnGuards tracks producers whose transaction is being verified with its coordinator, like
+// Kafka's VerificationGuard. A marker removes the guard, so a late batch cannot reopen a completed
+// transaction (KIP-890). The guard of a rejected batch stays, so that later pipelined batches
+// cannot overtake its retry (KAFKA-14920).
 type txnGuards struct {
 	mu    sync.Mutex
 	users map[*persistence.TxnGuard]int
 	byID  map[int64]*persistence.TxnGuard
 }
 
-// txnGuardsRefusedMax bounds the guards of refused batches in a partition.
+// txnGuardsRefusedMax limits the guards that a partition keeps for rejected batches.
 const txnGuardsRefusedMax = 1000
 
-// GuardTxn is called before the coordinator is asked whether a producer's
-// transaction includes the partition, with the sequence of the batch to come. The
-// guard goes with the append and is released after it; nil: the transaction is open
-// here already, nobody needs to be asked.
+// GuardTxn must be called before verifying a transaction with its coordinator. sequence is the
+// batch's base sequence. Pass the guard to the append and then to ReleaseTxn. A nil guard means
+// that the transaction is already open here and needs no verification.
 func (r *Replica) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
 	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
 		return nil
@@ -51,7 +49,7 @@ func (r *Replica) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *per
 	return guard
 }
 
-// ReleaseTxn lets go of a guard; nil is none.
+// ReleaseTxn releases a guard from GuardTxn, which may be nil.
 func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	if guard == nil {
 		return
@@ -65,12 +63,12 @@ func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	delete(g.users, guard)
 	e, ok := r.log.Producer(id)
 	if g.byID[id] == guard && ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch {
-		delete(g.byID, id) // it is stored
+		delete(g.byID, id) // the batch was appended
 	}
 	g.evictLocked()
 }
 
-// evictLocked drops refused ones where there are too many.
+// evictLocked drops unused guards in excess of txnGuardsRefusedMax.
 func (g *txnGuards) evictLocked() {
 	for id, guard := range g.byID {
 		if len(g.byID)-len(g.users) <= txnGuardsRefusedMax {
@@ -82,8 +80,8 @@ func (g *txnGuards) evictLocked() {
 	}
 }
 
-// HoldsTxn reports whether a producer's transaction is open here, or its guard still
-// stands.
+// HoldsTxn reports whether the producer has an open transaction in this partition or its guard is
+// still valid.
 func (r *Replica) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
 	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
 		return true
@@ -92,9 +90,9 @@ func (r *Replica) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
 	return ok
 }
 
-// EndTxnGuard takes the guard of a transaction away that a marker ends. The marker of
-// a transaction with an epoch of its own has the next one, with which a producer may
-// be about to write again.
+// EndTxnGuard invalidates the guard of the transaction that m ends. With transaction version 2 the
+// marker carries the next epoch, so a guard at that epoch belongs to the next transaction and
+// stays.
 func (r *Replica) EndTxnGuard(m txns.Marker) {
 	g := &r.guards
 	g.mu.Lock()
@@ -104,7 +102,7 @@ func (r *Replica) EndTxnGuard(m txns.Marker) {
 	}
 }
 
-// holds reports whether a guard still stands, and the lowest sequence that waits.
+// holds reports whether a guard is still valid and returns the lowest sequence registered with it.
 func (g *txnGuards) holds(id int64, guard *persistence.TxnGuard) (lowest int32, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -114,8 +112,8 @@ func (g *txnGuards) holds(id int64, guard *persistence.TxnGuard) (lowest int32, 
 	return guard.LowestSequence, true
 }
 
-// checkTxn has Kafka's rules for a transactional batch: its transaction is open here,
-// or the coordinator has said so and no marker came since.
+// checkTxn accepts a transactional batch if its transaction is open here, or if it was verified
+// and no marker has been written since.
 func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
 	e, known := r.log.Producer(h.ProducerID)
 	if known && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == h.ProducerEpoch {
@@ -132,10 +130,9 @@ func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
 	}
 }
 
-// AppendMarker ends a producer's transaction in this partition. Besides the errors at
-// [Replica], for a partition of a mirror too: persistence.ErrInvalidProducerEpoch
-// where the producer has gone on, messages.ErrTxnCoordinatorFenced where a later
-// coordinator has spoken.
+// AppendMarker ends a producer's transaction in this partition. Besides the errors of [Replica],
+// it returns persistence.ErrInvalidProducerEpoch for a stale producer epoch and
+// messages.ErrTxnCoordinatorFenced for a stale coordinator epoch.
 func (r *Replica) AppendMarker(ctx context.Context, m txns.Marker, millis int64) error {
 	r.mu.Lock()
 	_, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendMarkerLocked(ctx, m, millis) })
@@ -166,7 +163,7 @@ func (r *Replica) appendMarkerLocked(ctx context.Context, m txns.Marker, millis 
 	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassInternal, Base: s.LogEnd, End: s.LogEnd + 1, Batches: b})
 }
 
-// CheckMarker has Kafka's rules for a marker that a coordinator sends.
+// CheckMarker validates a marker's producer and coordinator epochs as Kafka does.
 func CheckMarker(log persistence.Log, m txns.Marker) error {
 	e, ok := log.Producer(m.ID)
 	if !ok {
@@ -174,20 +171,21 @@ func CheckMarker(log persistence.Log, m txns.Marker) error {
 	}
 	bad := m.Epoch < e.ProducerEpoch
 	if m.Version.Bumps() && m.Epoch == e.ProducerEpoch {
-		// The present transaction has this epoch; without one it is a repetition.
+		// An open transaction at this epoch is newer than the marker. Without one, the marker is a
+		// harmless retry.
 		bad = e.TxnFirstOffset != messages.NoOffset && m.Epoch != math.MaxInt16
 	}
 	switch {
 	case bad:
 		return fmt.Errorf("%w: marker of producer %d with epoch %d, its epoch is %d", persistence.ErrInvalidProducerEpoch, m.ID, m.Epoch, e.ProducerEpoch)
 	case e.CoordinatorEpoch > m.CoordinatorEpoch:
-		return fmt.Errorf("%w: marker of producer %d by coordinator epoch %d, one came from %d", messages.ErrTxnCoordinatorFenced, m.ID, m.CoordinatorEpoch, e.CoordinatorEpoch)
+		return fmt.Errorf("%w: marker of producer %d has coordinator epoch %d, the latest is %d", messages.ErrTxnCoordinatorFenced, m.ID, m.CoordinatorEpoch, e.CoordinatorEpoch)
 	default:
 		return nil
 	}
 }
 
-// MarkerBatch is the control batch of a marker.
+// MarkerBatch encodes a marker as a control batch.
 func MarkerBatch(m txns.Marker, millis int64) []byte {
 	if m.Commit {
 		return batch.CommitMarker(m.ID, m.Epoch, m.CoordinatorEpoch, millis)

@@ -14,7 +14,7 @@ import (
 	"kagami/persistence"
 )
 
-// sequenced is a producer's batch of n records.
+// sequenced returns a batch of n records from an idempotent producer.
 func sequenced(p txns.Producer, sequence int32, attributes int16, n int) []byte {
 	rs := make([]batch.Record, n)
 	for i := range rs {
@@ -23,8 +23,7 @@ func sequenced(p txns.Producer, sequence int32, attributes int16, n int) []byte 
 	return batch.Append(nil, batch.Props{ProducerID: p.ID, ProducerEpoch: p.Epoch, BaseSequence: sequence, Attributes: attributes}, rs...)
 }
 
-// TestTxnGuards: the first batch of a transaction needs a guard that no marker has
-// taken away (KIP-890).
+// The first batch of a transaction needs a guard that no marker has invalidated (KIP-890).
 func TestTxnGuards(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
@@ -46,14 +45,14 @@ func TestTxnGuards(t *testing.T) {
 	require.ErrorIs(t, write(me, 3, guard), persistence.ErrOutOfOrderSequence, "a transaction begins at 0")
 	require.NoError(t, write(me, 0, guard))
 	r.ReleaseTxn(me.ID, guard)
-	require.Nil(t, r.GuardTxn(me, txns.V2, 1), "it is open")
+	require.Nil(t, r.GuardTxn(me, txns.V2, 1), "an open transaction needs no guard")
 	require.NoError(t, write(me, 1, nil))
 	require.NoError(t, mark(3, txns.V2))
 
 	next := txns.Producer{ID: 7, Epoch: 3}
 	guard = r.GuardTxn(next, txns.V2, 0)
-	require.NoError(t, mark(3, txns.V2), "a repetition of the marker before")
-	require.True(t, r.HoldsTxn(next, guard), "it isn't that of the transaction to come")
+	require.NoError(t, mark(3, txns.V2), "a retry of the previous marker")
+	require.True(t, r.HoldsTxn(next, guard), "the retried marker must not affect the next transaction")
 	require.NoError(t, write(next, 0, guard))
 	require.ErrorIs(t, mark(3, txns.V2), persistence.ErrInvalidProducerEpoch, "the epoch is that of the open transaction")
 	require.NoError(t, mark(4, txns.V2))
@@ -64,15 +63,14 @@ func TestTxnGuards(t *testing.T) {
 	guard = r.GuardTxn(old, txns.V0, 0)
 	require.NoError(t, mark(4, txns.V0))
 	require.False(t, r.HoldsTxn(old, guard))
-	require.ErrorIs(t, write(old, 0, guard), persistence.ErrInvalidTxnState, "ended between the question and the append")
+	require.ErrorIs(t, write(old, 0, guard), persistence.ErrInvalidTxnState, "the transaction ended between verification and append")
 	r.ReleaseTxn(old.ID, guard)
 	require.Empty(t, r.guards.byID)
 	require.Empty(t, r.guards.users)
 }
 
-// TestRefusedBatchKeepsItsPlace: of an older client that sends several batches at a time,
-// the first is refused while its coordinator can't be asked; the second may not come
-// before it (KAFKA-14920). What is kept for that is bounded, and goes with the marker.
+// If a producer's first batch fails verification, its second batch must not overtake it
+// (KAFKA-14920). The guards kept for this are bounded and removed by markers.
 func TestRefusedBatchKeepsItsPlace(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
@@ -87,7 +85,7 @@ func TestRefusedBatchKeepsItsPlace(t *testing.T) {
 		_, err := r.AppendClient(t.Context(), sequenced(me, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
-	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0)) // the coordinator wasn't there
+	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0)) // simulates an unavailable coordinator
 	require.ErrorIs(t, write(1), persistence.ErrOutOfOrderSequence)
 	require.NoError(t, write(0))
 	require.NoError(t, write(1))
@@ -104,7 +102,8 @@ func TestRefusedBatchKeepsItsPlace(t *testing.T) {
 	require.Empty(t, r.guards.byID)
 }
 
-// TestMarkersAreFenced: by the producer's epoch, by the coordinator's, and by mirrors.
+// Markers are rejected for a stale producer epoch, a stale coordinator epoch and read-only mirror
+// partitions.
 func TestMarkersAreFenced(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
@@ -129,17 +128,16 @@ func TestMarkersAreFenced(t *testing.T) {
 	require.Equal(t, before, r.State().End)
 }
 
-// produceResult is what a producer was told of a batch.
 type produceResult struct {
-	first int64 // offset
+	first int64 // base offset
 	err   error
 }
 
-// producerModel has Kafka's rules for the sequences of one producer.
+// producerModel implements Kafka's sequence number rules for one producer.
 type producerModel struct {
 	known   bool
 	epoch   int16
-	batches []modelBatch // the last five
+	batches []modelBatch // the five most recent batches
 }
 
 type modelBatch struct {
@@ -174,19 +172,18 @@ func (m *producerModel) produce(epoch int16, first int32, n int, end int64) prod
 	return produceResult{first: end}
 }
 
-// after is a sequence n later: they wrap around at 2^31.
+// after adds n to a sequence number, wrapping at 2^31.
 func after(sequence int32, n int) int32 { return int32((int64(sequence) + int64(n)) & math.MaxInt32) }
 
-// TestIdempotenceAgainstModel: producers with batches in flight that arrive twice,
-// late or never, epochs that grow and fall back, sequences that wrap around, with
-// restarts of the node, cuts of the log and new leader epochs in between.
+// The replica must agree with the model under duplicate and missing batches, producer epoch
+// changes, sequence wraparound, restarts, truncations and leader epoch bumps.
 func TestIdempotenceAgainstModel(t *testing.T) {
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		n := startNode(t, t.TempDir())
 		n.change(topicRecords("t", 1, 1)...)
 		part := n.get("t", 0)
-		var history []map[int64]producerModel // by the number of appends, to go back to
+		var history []map[int64]producerModel // model states after each append, for rolling back
 		var ends []int64
 		models := map[int64]*producerModel{}
 		remember := func() {
@@ -213,7 +210,7 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				}
 				history, ends = nil, nil
 				remember()
-			case k < 6 && len(history) > 1: // what an unclean end or a failback cuts
+			case k < 6 && len(history) > 1: // truncate, as a failback would
 				i := r.IntN(len(history))
 				_, err := part.SetMode(t.Context(), messages.ModeSealed)
 				require.NoError(t, err)
@@ -225,7 +222,8 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				for id, e := range history[i] {
 					models[id] = &e
 				}
-				// What a rebuild knows beyond the last batches depends on its snapshot.
+				// The number of batches that the log remembers after a rebuild depends on its
+				// snapshot.
 				for id, m := range models {
 					e, ok := part.Log().Producer(id)
 					require.True(t, ok)
@@ -247,9 +245,9 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				}
 				switch r.IntN(8) {
 				case 0:
-					first = after(first, r.IntN(3)) // a hole, perhaps
+					first = after(first, r.IntN(3)) // may skip sequence numbers
 				case 1:
-					if k := len(m.batches); k > 0 { // again
+					if k := len(m.batches); k > 0 { // resend an earlier batch
 						b := m.batches[r.IntN(k)]
 						first, count = b.first, int(after(b.last, 1)-b.first)
 						if count <= 0 {

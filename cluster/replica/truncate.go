@@ -12,33 +12,32 @@ import (
 	"kagami/persistence"
 )
 
-// planTruncation is what op is going to remove. It shows after a crash in the middle of a
-// cut; that, and nothing else, depends on it.
+// planTruncation computes what op will remove. The result is used only to report a truncation that
+// a crash has interrupted.
 func (d *directOrderer) planTruncation(op journal.Operation) persistence.Cut {
 	at := op.Offset
 	if op.Kind == journal.OpRestartAt {
 		at = d.log.LogStart()
 	}
 	plan, err := d.log.PlanCut(at)
-	if err != nil { // damaged: offsets are an upper bound
+	if err != nil { // the log is unreadable, so use the offset range as an upper bound
 		plan = persistence.Cut{Records: max(0, d.log.End()-max(at, d.log.LogStart()))}
 	}
 	plan.From, plan.To = op.Offset, d.log.End()
 	return plan
 }
 
-// TruncationCount is what was cut from a partition in the life of a mirror.
+// TruncationCount sums up what was truncated from a partition while it belonged to one mirror.
 type TruncationCount struct {
 	Mirror uint64 // hash of the mirror's name
-	// Cut has sums of records and bytes, and the offsets of the last cut. All zero
-	// = none. From > To: the last one was a restart above the log end To, which is
-	// no cut but leaves a gap up to From.
+	// Records and Bytes are totals, while From and To describe the last truncation. From > To
+	// means that the log was restarted above its end To, which left a gap up to From.
 	persistence.Cut
 }
 
-// plus counts one more cut. One of nothing isn't any, and neither is a restart
-// above the log end (fsm counts them alike): of that one only the place is kept,
-// until the next cut, so that a crash doesn't hide the gap.
+// plus adds a truncation. As in package fsm, empty truncations and restarts above the log end do
+// not count. A restart's offsets are still kept until the next truncation, so that a crash cannot
+// hide the gap.
 func (c TruncationCount) plus(truncation persistence.Cut) TruncationCount {
 	switch {
 	case truncation.To == truncation.From, truncation.To == 0:
@@ -47,7 +46,7 @@ func (c TruncationCount) plus(truncation persistence.Cut) TruncationCount {
 		c.From, c.To = truncation.From, truncation.To
 		return c
 	case c.From > c.To && truncation.Records == 0:
-		return c // the restart is corrected to the beginning of a batch
+		return c // this only realigns an earlier restart to a batch boundary
 	}
 	truncation.Records += c.Records
 	truncation.Bytes += c.Bytes
@@ -57,14 +56,13 @@ func (c TruncationCount) plus(truncation persistence.Cut) TruncationCount {
 
 func mirrorHash(mirror string) uint64 {
 	h := fnv.New64a()
-	_, _ = h.Write([]byte(mirror)) // never fails
+	_, _ = h.Write([]byte(mirror))
 	return h.Sum64()
 }
 
-// CountCuts says what the mirror's coordinator has stored of the partition's cuts,
-// and returns what it hasn't: cuts that an earlier process made, and died before
-// it could have them stored. (A count is durable together with its cut.) It takes
-// no lock. A partition that has no state yet in the mirror: see ForgetCuts.
+// ReconcileTruncations compares the local totals with those stored by the mirror coordinator. It
+// returns the truncations that an earlier process performed but crashed before reporting. It does
+// not block. For a partition that is new to the mirror, call ResetTruncations instead.
 func (r *Replica) CountCuts(mirror string, stored persistence.Cut) (missing persistence.Cut) {
 	hash := mirrorHash(mirror)
 	r.truncationsStored.Store(&TruncationCount{Mirror: hash, Cut: stored})
@@ -75,9 +73,9 @@ func (r *Replica) CountCuts(mirror string, stored persistence.Cut) (missing pers
 	return persistence.Cut{From: c.From, To: c.To, Records: max(0, c.Records-stored.Records), Bytes: max(0, c.Bytes-stored.Bytes)}
 }
 
-// GapAtOpen is where an earlier process restarted the log above its end: offsets
-// [from, to) were never copied, which it perhaps died before it could have stored.
-// ok is false if there was none, or another cut came after it. It takes no lock.
+// GapAtOpen returns the offsets [from, to) that an earlier process skipped by restarting the log
+// above its end, and may not have reported. ok is false if there is no such gap or the log was
+// truncated since. It does not block.
 func (r *Replica) GapAtOpen(mirror string) (from, to int64, ok bool) {
 	c := r.truncationsAtOpen.Load()
 	if c == nil || r.truncatedSinceOpen.Load() || c.Mirror != mirrorHash(mirror) || c.From <= c.To {
@@ -86,13 +84,13 @@ func (r *Replica) GapAtOpen(mirror string) (from, to int64, ok bool) {
 	return c.To, c.From, true
 }
 
-// truncationRetrier is an orderer that repeats a cut which found no room.
+// truncationRetrier is an orderer that retries truncations that failed on a full disk.
 type truncationRetrier interface{ retriedTruncations() *persistence.Cut }
 
 func (d *directOrderer) retriedTruncations() *persistence.Cut { return &d.retried }
 
-// TakeFinished returns, once, the cuts that were refused because the disk was full
-// and have been finished since; nobody else has heard of them.
+// TakeRetriedTruncations returns and clears the truncations that failed on a full disk and were
+// completed later. Their original callers saw only the error.
 func (r *Replica) TakeFinished() persistence.Cut {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -105,26 +103,26 @@ func (r *Replica) TakeFinished() persistence.Cut {
 	return truncation
 }
 
-// hasRetriedLocked reports whether there are such cuts. Each has begun a generation.
+// hasRetriedLocked reports whether a retried truncation has completed, which starts a new
+// generation.
 func (r *Replica) hasRetriedLocked() bool {
 	f, ok := r.order.(truncationRetrier)
 	return ok && *f.retriedTruncations() != persistence.Cut{}
 }
 
-// HasCuts reports whether any cut is counted. It takes no lock.
+// HasTruncations reports whether any truncation has been counted. It does not block.
 func (r *Replica) HasCuts() bool { return r.hasTruncations.Load() }
 
-// ForgetCuts begins to count cuts from nothing, for a mirror in which the
-// partition has no state yet; it must return before the first one is stored. It
-// writes only if there is something to forget.
+// ResetTruncations zeroes the totals when the partition joins a mirror. It must return before the
+// partition's first mirror state is stored.
 func (r *Replica) ForgetCuts(_ context.Context, mirror string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
-		return fmt.Errorf("forget cuts of %s: replica is closed: %w", r.tp, messages.ErrNotLeader)
+		return fmt.Errorf("reset truncation totals of %s: replica is closed: %w", r.tp, messages.ErrNotLeader)
 	}
 	if err := r.order.resetTruncations(mirrorHash(mirror)); err != nil {
-		return fmt.Errorf("forget cuts of %s: %w", r.tp, err)
+		return fmt.Errorf("reset truncation totals of %s: %w", r.tp, err)
 	}
 	r.truncationsAtOpen.Store(nil)
 	r.truncationsStored.Store(nil)
@@ -161,10 +159,9 @@ func (d *directOrderer) resetTruncations(mirror uint64) error {
 	return err
 }
 
-// Truncate cuts the log to offset, whole batches only, so the new end may be
-// lower; why travels to every replica. The cut is durable before it returns,
-// and once begun it is finished, after a crash when the replica is opened
-// again. A writable partition wraps ErrWritable: seal it first.
+// Truncate durably removes the records from offset on. It removes whole batches, so the new log
+// end may be lower. Every replica receives why for its quarantine. A truncation that has started
+// completes even across a crash. A writable partition returns ErrWritable.
 func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpTruncate, r.batchBoundary(offset), why)
@@ -173,9 +170,9 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Remov
 	return done.Cut, err
 }
 
-// RestartAt removes everything and goes on empty at offset, because retention
-// on the source overtook this copy. Otherwise like Truncate. It returns the
-// generation that begins with it, for an append that belongs to the restart.
+// RestartAt removes all records and continues with an empty log at offset, for example when the
+// source's retention has overtaken the mirror. It returns the new generation for the next append.
+// Otherwise it behaves like Truncate.
 func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)
@@ -196,16 +193,15 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 	r.hasTruncations.Store(r.order.truncationCount().To > 0)
 	r.truncatedSinceOpen.Store(true)
 	if c := done.Cut; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
-		r.logger.Info("cut the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
+		r.logger.Info("truncated the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 			zap.Int64("from", c.From), zap.Int64("to", c.To), zap.Int64("records", c.Records), zap.Int64("bytes", c.Bytes))
 	}
 	return done, err
 }
 
-// batchBoundary moves a cut down to the end that it leaves, so that the operation
-// names that end and every replica comes to the same. A damaged or closed log
-// keeps the offset: the log cuts whole batches itself.
+// batchBoundary rounds a truncation offset down to the resulting log end, so that all replicas
+// agree on it. If the log is unreadable, it returns offset unchanged.
 func (r *Replica) batchBoundary(offset int64) int64 {
 	plan, err := r.log.PlanCut(offset)
 	if err != nil || plan.From == plan.To {

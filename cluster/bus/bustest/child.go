@@ -18,8 +18,7 @@ import (
 	"kagami/messages"
 )
 
-// Some servers of a test are processes of their own, that can be killed and
-// stopped: the test binary again, which finds its options in the environment.
+// childEnv passes server options to a child process, which is the test binary run again.
 const childEnv = "KAGAMI_TEST_CHILD_SERVER"
 
 type childOptions struct {
@@ -27,7 +26,7 @@ type childOptions struct {
 	Cluster bus.Options
 }
 
-// runChild is a child's main; it ends with its parent.
+// runChild is the main function of a child process. It returns when stdin is closed.
 func runChild(text string, inChild ChildFunc) int {
 	var o childOptions
 	if err := json.Unmarshal([]byte(text), &o); err != nil {
@@ -58,7 +57,7 @@ type Child struct {
 	stdout  *bufio.Reader
 }
 
-// StartChild starts a node of the cluster as a process.
+// StartChild runs a node's server in a separate process. The package's TestMain must call Main.
 func (c *Cluster) StartChild(id messages.NodeID) *Child {
 	c.tb.Helper()
 	text, err := json.Marshal(childOptions{id, *c.Options(id).Cluster})
@@ -89,7 +88,7 @@ func (p *Child) Signal(s syscall.Signal) {
 	require.NoError(p.tb, p.command.Process.Signal(s))
 }
 
-// Kill ends it at once, and may be called twice.
+// Kill terminates the process with SIGKILL. It is idempotent.
 func (p *Child) Kill() {
 	if p.command.ProcessState != nil {
 		return

@@ -20,7 +20,7 @@ import (
 	"kagami/messages"
 )
 
-// Cluster is servers on loopback with folders that outlive them.
+// Cluster is a group of servers on loopback whose directories survive restarts.
 type Cluster struct {
 	tb      testing.TB
 	Dir     string
@@ -29,8 +29,8 @@ type Cluster struct {
 	Servers map[messages.NodeID]*bus.Server
 }
 
-// WaitMax bounds every wait for something that must happen; the machine
-// of a CI run may be slow and elections take seconds.
+// WaitMax bounds every wait. It is generous because CI machines can be slow and elections take
+// seconds.
 const WaitMax = 90 * time.Second
 
 func FreeAddress(tb testing.TB) string {
@@ -40,8 +40,8 @@ func FreeAddress(tb testing.TB) string {
 	return a
 }
 
-// NewCluster prepares n nodes from 1 on and starts none. Its test runs beside
-// others: what such tests wait for is timers of elections.
+// NewCluster configures nodes 1 to n without starting them. It marks the test as parallel, because
+// such tests mostly wait for elections.
 func NewCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster {
 	tb.Helper()
 	if t, ok := tb.(*testing.T); ok {
@@ -98,22 +98,24 @@ func (c *Cluster) Stop(id messages.NodeID) {
 	delete(c.Servers, id)
 }
 
-// Bus opens a bus of a node and closes it before the servers.
+// Bus opens a bus on a running node. It is closed before the servers.
 func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
 	return Open(c.tb, func(o *bus.BusOptions) { o.Node, o.Server = id, c.Servers[id] })
 }
 
-// Eventually repeats f until it reports true. f may end the test.
+// Eventually polls f until it returns true. f runs in the test's goroutine, so it may fail the
+// test.
 func Eventually(tb testing.TB, what string, f func() bool) {
 	tb.Helper()
 	for end := time.Now().Add(WaitMax); !f(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
-			tb.Fatalf("never came: %s", what)
+			tb.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// Context ends with the wait of the test, not with its cleanup.
+// Context returns a context that expires after WaitMax. Unlike tb.Context, it is still valid when
+// cleanup starts.
 func Context(tb testing.TB) context.Context {
 	tb.Helper()
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(tb.Context()), WaitMax, messages.ErrTimedOut)
@@ -142,8 +144,7 @@ func Serve(tb testing.TB, b *bus.Bus, subject string, h bus.Handler) (stop func(
 	return stop
 }
 
-// electionEnv gives all servers of a test process an election timeout: it is the
-// process's, so that tests with one run in a process of their own.
+// electionEnv sets the election timeout of all servers in a test process.
 const electionEnv = "KAGAMI_TEST_ELECTION_TIMEOUT"
 
 func ElectionTimeout(tb testing.TB) time.Duration {

@@ -9,15 +9,15 @@ import (
 	"kagami/cluster/journal"
 )
 
-// Stream is a stream in memory that all nodes of a test share.
+// Stream is an in-memory journal.OrderedStream that several nodes can share.
 type Stream struct {
 	mu       sync.Mutex
 	first    uint64
 	messages [][]byte
 	ids      map[string]uint64
 	moved    chan struct{}
-	stalled  bool // publishes wait in held
-	lose     int  // so many messages with an id vanish: nobody is told
+	stalled  bool // while set, publishes queue up in held
+	lose     int  // number of upcoming messages to discard
 	held     []func()
 }
 

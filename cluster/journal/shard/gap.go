@@ -8,8 +8,8 @@ import (
 	"kagami/cluster/journal"
 )
 
-// findCoverage finds out which topics are younger than a hole in the shard: those that
-// the metadata log doesn't have yet.
+// findCoverage determines in the background which topics cannot have operations in a shard's gap:
+// those created after the current end of the metadata log.
 func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	meta := set.shards[journal.MetadataShard]
 	if s == meta {
@@ -28,27 +28,26 @@ func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	})
 }
 
-// setCoverage says from which metadata offset on topics are young, unless another hole came.
+// setCoverage stores the result of findCoverage, unless another gap has occurred since.
 func (s *Shard) setCoverage(gap, from int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	if s.gaps.Load() == gap {
-		s.covered.Store(min(s.covered.Load(), from)) // a mark may have said more
+		s.covered.Store(min(s.covered.Load(), from)) // a mark may already have set a lower offset
 	}
 }
 
-// applyMark takes what the stream says of a hole that this node has met.
+// applyMark uses a delivered mark to narrow down the topics that the last gap can affect.
 func (s *Shard) applyMark(m journal.Mark) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	s.covered.Store(m.Cover(s.covered.Load(), s.gapEnd))
 }
 
-// markOf is what this node can say of a shard before it trims it; ok is false if that is
-// nothing. It is asked for before the view of the cluster that the trim goes by: that one
-// knows all older topics.
+// markOf builds the mark to publish before a trim. ok is false if this node cannot vouch for one.
+// Call it before TrimView.Sole, so that the view includes every topic older than the mark.
 func (set *Set) markOf(s *Shard) (m journal.Mark, ok bool) {
-	m.Sequence = s.applied.Load() // before the image: that one knows the topics of what is applied
+	m.Sequence = s.applied.Load() // read before the image, which then includes the topics of all applied entries
 	covered := s.covered.Load()
 	image, ok := set.host.ImageOffset()
 	if !ok || covered == math.MaxInt64 || s.id == journal.MetadataShard {
@@ -58,7 +57,7 @@ func (set *Set) markOf(s *Shard) (m journal.Mark, ok bool) {
 	return m, true
 }
 
-// publishMark puts a mark into the stream and waits until it is there.
+// publishMark publishes a mark and waits for its acknowledgement.
 func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
 	stored := make(chan error, 1)
 	message := m.Message(s.set.author)
@@ -74,8 +73,7 @@ func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
 	}
 }
 
-// skip goes on behind sequence: what was in between is gone, and every replica of
-// the shard on this node has to copy. That is durable before anything goes on.
+// skip moves past a gap that ends at sequence, after the Applier has durably recorded it.
 func (s *Shard) skip(ctx context.Context, sequence uint64) error {
 	s.gaps.Add(1)
 	s.recordMu.Lock()
@@ -89,8 +87,8 @@ func (s *Shard) skip(ctx context.Context, sequence uint64) error {
 	}
 	s.mu.Lock()
 	s.proposer.Passed(sequence)
-	// Of what hasn't come back nobody knows whether it was in the hole: a second
-	// landing would be told the verdict of the second.
+	// Any undelivered proposal may have been applied within the gap. A resent copy would report
+	// the wrong result, so fail them all.
 	s.failAllLocked(ErrUnknownOutcome)
 	s.mu.Unlock()
 	s.recordMu.Lock()

@@ -17,28 +17,27 @@ const (
 	linkSteppedDown              // isolated, and the local server was asked to resign as the stream's leader
 )
 
-// pendingHeartbeatsMax is how many beats of a shard are remembered; who hasn't heard the
-// oldest of them is isolated for long.
+// pendingHeartbeatsMax limits the heartbeats tracked per shard. Older ones are too late to end an
+// isolation.
 const pendingHeartbeatsMax = 64
 
-// pendingHeartbeat is a beat that hasn't come back.
+// pendingHeartbeat is a heartbeat that was sent but not yet delivered.
 type pendingHeartbeat struct {
 	number uint64
-	at     int64 // when it was sent, ns
-	// before are the messages that were in flight then. They went the same way in
-	// front of it: if it comes back first, they got lost, as those do that were on
-	// their way to a leader of the stream that died.
+	at     int64 // send time in Unix nanoseconds
+	// before lists the messages that were in flight when the heartbeat was sent. If it overtakes
+	// them, they were lost, typically because the stream's leader died.
 	before []uint64
 }
 
-// alone reports whether the shard's order hasn't reached this node for
-// IsolatedAfter. It looks at the clock: a process that was stopped for a while must
-// know before anything else that it knows nothing, and not at its next beat.
+// Isolated reports whether no heartbeat sent in the last IsolatedAfter has returned. An isolated
+// node must not lead the shard's partitions. The method reads the clock, so that a process that
+// resumes from a pause notices immediately.
 func (s *Shard) Isolated() bool {
 	if s.link.Load() != linkUp {
 		return true
 	}
-	at := s.heartbeatAt.Load() // 0: it isn't followed yet
+	at := s.heartbeatAt.Load() // zero until the shard starts
 	if at == 0 || s.set.clock.Now().UnixNano()-at <= int64(s.set.opts.IsolatedAfter) {
 		return false
 	}
@@ -46,13 +45,11 @@ func (s *Shard) Isolated() bool {
 	return true
 }
 
-// silentIntervals is for how many intervals the next beat is put off while nothing at all
-// comes back. The leader of a stream that hears no other server takes down every beat of
-// its node, and has to undo them one by one, two seconds each, before its copy of the
-// stream is whole again. Until then no other server may be lost.
+// silentIntervals is the number of intervals between heartbeats while nothing is delivered. An
+// isolated stream leader stores each heartbeat and later needs two seconds to roll each back. The
+// stream cannot tolerate another failure during that time.
 const silentIntervals = 4
 
-// heartbeatDue reports whether it is time for a beat.
 func (s *Shard) heartbeatDue(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,7 +57,7 @@ func (s *Shard) heartbeatDue(now time.Time) bool {
 	return out == 0 || s.received || now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.BeatInterval)
 }
 
-// sendHeartbeat sends one beat. It isn't queued behind data that waits to be sent.
+// sendHeartbeat publishes a heartbeat, bypassing the proposal queue.
 func (s *Shard) sendHeartbeat(now time.Time) {
 	s.mu.Lock()
 	s.received = false
@@ -74,10 +71,9 @@ func (s *Shard) sendHeartbeat(now time.Time) {
 	s.stream.Publish("", payload, func(uint64, error) {})
 }
 
-// receiveHeartbeat takes a beat of ours out of the stream. It counts from when it was sent:
-// after a long pause of this process the old ones come first, and say nothing about
-// now. What it overtook is sent again, with its old bytes: harmless if it was only
-// late.
+// receiveHeartbeat handles the delivery of one of this node's heartbeats. It uses the send time,
+// because old heartbeats that arrive after a pause prove nothing about the present. Messages that
+// the heartbeat overtook are resent, which is harmless if they were only late.
 func (s *Shard) receiveHeartbeat(number uint64) {
 	s.mu.Lock()
 	i := 0
@@ -86,11 +82,11 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 	}
 	if i == len(s.heartbeats) || s.heartbeats[i].number != number {
 		s.mu.Unlock()
-		return // too old
+		return // the heartbeat is no longer tracked
 	}
 	b := s.heartbeats[i]
 	s.heartbeats = append(s.heartbeats[:0], s.heartbeats[i+1:]...)
-	s.backoff = 0 // the stream takes messages
+	s.backoff = 0 // the stream is accepting messages again
 	lost := slices.DeleteFunc(b.before, func(message uint64) bool { return !s.proposer.Lost(message) })
 	s.mu.Unlock()
 	s.heartbeatAt.Store(max(s.heartbeatAt.Load(), b.at))
@@ -98,13 +94,11 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 		wake(s.set.heartbeatReturned)
 	}
 	if len(lost) > 0 {
-		s.log.Debug("journal messages got lost", zap.Uint64s("numbers", lost))
+		s.log.Debug("resending lost journal messages", zap.Uint64s("numbers", lost))
 		s.wakePublisher()
 	}
 }
 
-// heartbeatLoop sends a beat through every shard and judges by its return whether the
-// shard's order reaches this node.
 func (set *Set) heartbeatLoop(ctx context.Context) {
 	for set.clock.Sleep(ctx, set.opts.BeatInterval) == nil {
 		set.Heartbeat()
@@ -122,7 +116,7 @@ func (set *Set) Heartbeat() {
 		}
 	}
 	set.mu.Unlock()
-	for _, s := range started { // all of them first: no beat waits for what another's absence means
+	for _, s := range started { // send all heartbeats first, so that handling an isolated shard delays none
 		if now := set.clock.Now(); s.heartbeatDue(now) {
 			s.sendHeartbeat(now)
 		}
@@ -132,8 +126,8 @@ func (set *Set) Heartbeat() {
 	}
 }
 
-// recoveryLoop looks at isolated shards as soon as a beat comes back, and not at the next
-// beat: leaderships wait for it.
+// recoveryLoop rechecks isolated shards as soon as a heartbeat returns, so that leadership resumes
+// without waiting for the next interval.
 func (set *Set) recoveryLoop(ctx context.Context) {
 	for {
 		select {
@@ -149,8 +143,8 @@ func (set *Set) recoveryLoop(ctx context.Context) {
 	}
 }
 
-// checkIsolation judges whether a shard's order reaches this node. What is proposed there is told of
-// a change at once, and its replicas soon.
+// checkIsolation updates a shard's link state. On isolation it fails pending proposals
+// immediately. The host is notified asynchronously.
 func (set *Set) checkIsolation(s *Shard) {
 	set.isolationMu.Lock()
 	defer set.isolationMu.Unlock()
@@ -175,8 +169,8 @@ func (set *Set) checkIsolation(s *Shard) {
 	wake(set.notifyWake)
 }
 
-// notifyLoop has the replicas of shards that look found changed publish again, whoever watches
-// them told, and claims tried again. With many partitions that takes longer than a beat.
+// notifyLoop calls Host.IsolationChanged. It has a separate goroutine because, with many
+// partitions, the call can outlast a heartbeat interval.
 func (set *Set) notifyLoop(ctx context.Context) {
 	for {
 		select {
@@ -195,6 +189,5 @@ func (set *Set) notifyLoop(ctx context.Context) {
 	}
 }
 
-// Isolated reports whether a shard's order hasn't reached this node for
-// IsolatedAfter; it leads nothing there then.
+// Isolated returns Shard.Isolated for the given shard.
 func (set *Set) Isolated(shard int32) bool { return set.shards[shard].Isolated() }

@@ -15,7 +15,7 @@ import (
 	"kagami/messages"
 )
 
-// droppingStream takes messages, and nothing comes of them until it is heard.
+// droppingStream silently drops messages unless connected is set.
 type droppingStream struct {
 	*journaltest.Stream
 	connected    atomic.Bool
@@ -35,8 +35,8 @@ func (m *droppingStream) Resign(context.Context) error {
 	return nil
 }
 
-// isolatedSet is a node whose journal shards are mute. alive says whether it hears
-// another node. over may put something over the streams.
+// isolatedSet returns a Set whose streams drop all messages. alive controls whether a second node
+// appears alive. over optionally wraps each stream.
 func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStream) journal.OrderedStream) (*Set, []*droppingStream) {
 	t.Helper()
 	var streams []*droppingStream
@@ -64,8 +64,7 @@ func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStr
 	return set, streams
 }
 
-// TestForsake: a node that no other one hears gives up the streams that it may lead, once
-// each time; one that hears a majority doesn't.
+// A node steps down once per isolation, and only if it cannot see a majority.
 func TestForsake(t *testing.T) {
 	alive := new(atomic.Bool)
 	alive.Store(true)
@@ -73,7 +72,7 @@ func TestForsake(t *testing.T) {
 	isolated := func() bool { return len(set.awaitingStepDown()) == len(streams) }
 	require.Eventually(t, isolated, 20*time.Second, time.Millisecond)
 	for range 20 {
-		require.Zero(t, streams[0].resignations.Load(), "a majority is there")
+		require.Zero(t, streams[0].resignations.Load(), "must not step down while a majority is alive")
 		require.NoError(t, set.clock.Sleep(t.Context(), time.Millisecond))
 	}
 	for round := int32(1); round <= 2; round++ {
@@ -92,8 +91,8 @@ func TestForsake(t *testing.T) {
 	}
 }
 
-// TestBeatsUnheard: while nothing comes back beats come more seldom, and at their pace
-// again as soon as something does, if only another node's message.
+// Heartbeats slow down while nothing is delivered, and return to their normal rate after any
+// message.
 func TestBeatsUnheard(t *testing.T) {
 	st := &droppingStream{Stream: journaltest.NewStream()}
 	set := &Set{opts: Options{BeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
@@ -118,8 +117,7 @@ func TestBeatsUnheard(t *testing.T) {
 	require.EqualValues(t, 5, st.published.Load())
 }
 
-// TestShardBeatCountsFromSending: a beat that comes late, after a pause of the
-// process, doesn't say that the shard reaches this node now.
+// A delayed heartbeat proves connectivity only for the time at which it was sent.
 func TestShardBeatCountsFromSending(t *testing.T) {
 	sh := &Shard{stream: journaltest.NewStream(), log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	began := time.Unix(1000, 0)

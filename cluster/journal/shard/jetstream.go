@@ -13,26 +13,26 @@ import (
 	"kagami/messages"
 )
 
-// PeersView is what the keeper of the journal's copies has to know of the cluster.
+// PeersView is the cluster state that BalanceStreams needs.
 type PeersView struct {
-	Turn   bool // this node is the controller
-	Nodes, // of the cluster
-	Live, // that aren't about to end
-	Gone []messages.NodeID // that were taken out of the cluster
+	Turn   bool // only the controller rebalances
+	Nodes, // all registered nodes
+	Live, // nodes that are alive and not shutting down
+	Gone []messages.NodeID // nodes that were removed from the cluster
 }
 
-// peersAction is one step; at most one of the fields is set, NoNode is none.
+// peersAction is one rebalancing step. All but one of its node fields are NoNode.
 type peersAction struct {
-	remove messages.NodeID // this server, for good
+	remove messages.NodeID // remove this node's server from JetStream
 
 	shard    int32
-	evacuate messages.NodeID // the copy of the shard on this node goes to another one
-	lead     messages.NodeID // this node shall lead the shard's stream
+	evacuate messages.NodeID // move the shard's stream replica off this node
+	lead     messages.NodeID // make this node the leader of the shard's stream
 }
 
-// decidePeers is the next step, if there is one: dead servers of nodes that were taken
-// out go, and while all servers are there and all copies are whole, copies and then
-// leads of the streams are evened out, one at a time.
+// decidePeers returns the next rebalancing step, if any. It first removes the dead servers of
+// removed nodes. Then, only while all servers and stream replicas are healthy, it balances
+// replicas and finally leaders.
 func decidePeers(v PeersView, servers []messages.NodeID, streams map[int32]journal.StreamState) (peersAction, bool) {
 	none := peersAction{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
 	copies, leads := map[messages.NodeID]int{}, map[messages.NodeID]int{}
@@ -79,9 +79,8 @@ func decidePeers(v PeersView, servers []messages.NodeID, streams map[int32]journ
 	return none, false
 }
 
-// KeepPeers keeps the copies and leads of the journal's streams on the servers that are
-// there, until ctx ends. With an external cluster it does nothing: its servers are
-// somebody else's to keep.
+// BalanceStreams keeps the streams' replicas and leaders evenly spread over the nodes until ctx is
+// cancelled. It does nothing with external NATS.
 func (set *Set) KeepPeers(ctx context.Context, every time.Duration, view func() PeersView) {
 	if set.opts.Streams == nil || !set.opts.Streams.Server().Embedded() {
 		return
@@ -92,7 +91,7 @@ func (set *Set) KeepPeers(ctx context.Context, every time.Duration, view func() 
 			continue
 		}
 		if err := set.balanceOnce(ctx, v); err != nil && ctx.Err() == nil {
-			set.log.Warn("keep the journal's copies on the servers that are there, tried again", zap.Error(err))
+			set.log.Warn("rebalancing journal streams failed; will retry", zap.Error(err))
 		}
 	}
 }
@@ -100,7 +99,7 @@ func (set *Set) KeepPeers(ctx context.Context, every time.Duration, view func() 
 func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
-	// One that comes again has its server there before its first beat.
+	// A rejoining node connects before its first heartbeat and must not be removed again.
 	connected := set.opts.Streams.Server().Connected()
 	v.Gone = slices.DeleteFunc(slices.Clone(v.Gone), func(id messages.NodeID) bool { return slices.Contains(connected, id) })
 	known := slices.Concat(v.Nodes, v.Live, v.Gone)
@@ -113,7 +112,7 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 	for id, s := range set.shards {
 		if states[id], err = s.stream.State(ctx); err != nil {
 			if a, ok := decidePeers(v, servers, nil); ok {
-				return set.applyPeersAction(ctx, a) // a server that is gone may be why
+				return set.applyPeersAction(ctx, a) // a removed node's server may be causing the error
 			}
 			return err
 		}
@@ -127,35 +126,36 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 func (set *Set) applyPeersAction(ctx context.Context, a peersAction) error {
 	switch {
 	case a.remove != messages.NoNode:
-		set.log.Info("the journal's server of a node that was taken out is removed", zap.Int32("node", int32(a.remove)))
+		set.log.Info("removing the JetStream server of a removed node", zap.Int32("node", int32(a.remove)))
 		return set.opts.Streams.Server().RemoveServer(ctx, a.remove)
 	case a.evacuate != messages.NoNode:
 		st, ok := set.shards[a.shard].stream.(*stream.Stream)
 		if !ok {
 			return nil
 		}
-		set.log.Info("a copy of a journal stream moves to another server", zap.Int32("shard", a.shard), zap.Int32("from", int32(a.evacuate)))
+		set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", a.shard), zap.Int32("from", int32(a.evacuate)))
 		return st.Evacuate(ctx, a.evacuate)
 	case a.lead != messages.NoNode:
 		st, ok := set.shards[a.shard].stream.(*stream.Stream)
 		if !ok {
 			return nil
 		}
-		set.log.Info("another server leads a journal stream", zap.Int32("shard", a.shard), zap.Int32("node", int32(a.lead)))
+		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", a.shard), zap.Int32("node", int32(a.lead)))
 		return st.StepDown(ctx, a.lead)
 	default:
 		return nil
 	}
 }
 
-// revive starts this node's part of the journal again if it has stopped.
+// MaintainServer restarts the local JetStream if a full disk has stopped it. Call it periodically
+// from one goroutine.
 func (set *Set) MaintainServer() {
 	if set.opts.Streams == nil {
 		return
 	}
 	if done, err := set.opts.Streams.Server().RestartJetStream(); err != nil {
-		set.log.Error("journal server, tried again", zap.Error(err))
+		set.log.Error("restarting JetStream failed; will retry", zap.Error(err))
 	} else if done {
-		set.log.Info("the journal's folder has room again: this node takes part in it")
+		set.log.Info("restarted JetStream after disk space became available")
 	}
 }

@@ -15,8 +15,7 @@ import (
 	"kagami/messages"
 )
 
-// Copies and leads of the streams follow the servers: a fourth and a fifth get their
-// share, and give it back when they are taken out.
+// Stream replicas and leaders spread to added nodes and move off removed ones.
 func TestJournalCopiesFollowServers(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := connectStreams(t, c.Servers[1])
@@ -30,7 +29,7 @@ func TestJournalCopiesFollowServers(t *testing.T) {
 	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
 		t.Helper()
 		v.Nodes, v.Live = nodes, nodes
-		bustest.Eventually(t, fmt.Sprint("copies on ", nodes), func() bool {
+		bustest.Eventually(t, fmt.Sprint("balanced replicas on ", nodes), func() bool {
 			err := set.balanceOnce(bustest.Context(t), v)
 			require.True(t, err == nil || stream.Retriable(err), "%v", err)
 			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
@@ -83,16 +82,16 @@ func TestDecidePeers(t *testing.T) {
 		streams map[int32]journal.StreamState
 		want    *peersAction
 	}{
-		"even":                        {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), even, nil},
-		"taken out":                   {PeersView{Live: nodes(1, 2), Gone: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
-		"taken out, another is away":  {PeersView{Live: nodes(1), Gone: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
-		"taken out and alive":         {PeersView{Live: nodes(1, 2, 3), Gone: nodes(3)}, nodes(1, 2, 3), even, nil},
-		"taken out already":           {PeersView{Live: nodes(1, 2, 3), Gone: nodes(9)}, nodes(1, 2, 3), even, nil},
-		"a fourth":                    {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), even, act(func(a *peersAction) { a.shard, a.evacuate = 0, 2 })},
-		"a fourth, another is away":   {PeersView{Live: nodes(1, 2, 4)}, nodes(1, 2, 3, 4), even, nil},
-		"a fourth, one moves already": {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: moving}, nil},
-		"a copy isn't whole":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: current(1, 1, 2)}, nil},
-		"leads":                       {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), map[int32]journal.StreamState{0: current(1, 1, 2, 3), 1: current(1, 1, 2, 3)}, act(func(a *peersAction) { a.shard, a.lead = 0, 2 })},
+		"even":                               {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), even, nil},
+		"removed node":                       {PeersView{Live: nodes(1, 2), Gone: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
+		"removed node while another is down": {PeersView{Live: nodes(1), Gone: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
+		"removed node is still alive":        {PeersView{Live: nodes(1, 2, 3), Gone: nodes(3)}, nodes(1, 2, 3), even, nil},
+		"server is already removed":          {PeersView{Live: nodes(1, 2, 3), Gone: nodes(9)}, nodes(1, 2, 3), even, nil},
+		"a fourth":                           {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), even, act(func(a *peersAction) { a.shard, a.evacuate = 0, 2 })},
+		"fourth node while another is down":  {PeersView{Live: nodes(1, 2, 4)}, nodes(1, 2, 3, 4), even, nil},
+		"fourth node during a move":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: moving}, nil},
+		"stream replica is lagging":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: current(1, 1, 2)}, nil},
+		"leads":                              {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), map[int32]journal.StreamState{0: current(1, 1, 2, 3), 1: current(1, 1, 2, 3)}, act(func(a *peersAction) { a.shard, a.lead = 0, 2 })},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, ok := decidePeers(row.v, row.servers, row.streams)

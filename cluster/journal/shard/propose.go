@@ -13,11 +13,11 @@ import (
 	"kagami/messages"
 )
 
-// proposal is one operation that somebody waits for.
+// Proposal is the pending result of one proposed entry.
 type Proposal struct {
-	ticket journal.Ticket // under the shard's lock
+	ticket journal.Ticket // guarded by Shard.mu
 	once   sync.Once
-	done   chan outcome // capacity 1
+	done   chan outcome
 }
 
 type outcome struct {
@@ -34,10 +34,13 @@ func (p *Proposal) Resolve(result any, err error) {
 	p.once.Do(func() { p.done <- outcome{result, err} })
 }
 
-// ErrUnknownOutcome: the operation may have been applied.
-var ErrUnknownOutcome = fmt.Errorf("%w: whether the operation was applied isn't known", messages.ErrTimedOut)
+// ErrUnknownOutcome means that the operation may or may not be applied. It wraps
+// messages.ErrTimedOut.
+var ErrUnknownOutcome = fmt.Errorf("%w: the outcome of the operation is unknown", messages.ErrTimedOut)
 
-// propose queues an entry and waits for its verdict.
+// Propose publishes an entry and waits until p is resolved, normally by the Applier. It returns
+// messages.ErrNotLeader if the shard is isolated or closed, and ErrUnknownOutcome if ctx is
+// cancelled first.
 func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any, error) {
 	s.mu.Lock()
 	if s.closed || s.Isolated() {
@@ -46,7 +49,7 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 		if closed {
 			return nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, cluster.ErrClosed, messages.ErrNotLeader)
 		}
-		return nil, fmt.Errorf("%s: journal shard %d doesn't reach this node: %w", e.Op.Kind, s.id, messages.ErrNotLeader)
+		return nil, fmt.Errorf("%s: node is isolated from journal shard %d: %w", e.Op.Kind, s.id, messages.ErrNotLeader)
 	}
 	p.ticket = s.proposer.Add(e)
 	s.waiting[p.ticket] = p
@@ -59,19 +62,19 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 	case <-ctx.Done():
 		s.forget(p)
 		p.Resolve(nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, ErrUnknownOutcome, context.Cause(ctx)))
-		v := <-p.done // one that came in time counts
+		v := <-p.done // a result that arrived first takes precedence
 		return v.result, v.err
 	}
 }
 
-// forget drops a proposal that nobody waits for any more.
+// forget abandons a proposal that is no longer awaited.
 func (s *Shard) forget(p *Proposal) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.waiting[p.ticket] == p {
 		delete(s.waiting, p.ticket)
 		s.proposer.Abandon(p.ticket)
-		s.wakePublisher() // a lost message that is given up makes room
+		s.wakePublisher() // abandoning a lost message frees in-flight capacity
 	}
 }
 
@@ -79,7 +82,7 @@ func (s *Shard) wakePublisher() {
 	wake(s.publishWake)
 }
 
-// publishLoop publishes what the proposer gives out, in order.
+// publishLoop publishes the proposer's messages in order.
 func (s *Shard) publishLoop(ctx context.Context) {
 	for {
 		select {
@@ -108,15 +111,16 @@ func (s *Shard) publishLoop(ctx context.Context) {
 	}
 }
 
-// awaitWindow has the pump woken when there is room for so many bytes; 0: it needn't be.
+// awaitWindow arranges to wake the publisher when the window has space for bytes. Zero cancels
+// that.
 func (s *Shard) awaitWindow(bytes int) {
 	s.awaitingWindow.Store(bytes > 0)
-	if bytes > 0 && s.set.window.Fits(bytes) { // it came before anybody could know
+	if bytes > 0 && s.set.window.Fits(bytes) { // space may have been freed before the flag was set
 		s.wakePublisher()
 	}
 }
 
-// windowFreed wakes the pumps that wait for room: some of this shard's may be free.
+// windowFreed wakes this shard's publisher and those that are waiting for the shared window.
 func (s *Shard) windowFreed() {
 	s.wakePublisher()
 	for _, other := range s.set.shards {
@@ -126,7 +130,7 @@ func (s *Shard) windowFreed() {
 	}
 }
 
-// published takes the stream's answer to a message.
+// published handles the acknowledgement or failure of a publish.
 func (s *Shard) published(number, sequence uint64, err error) {
 	s.mu.Lock()
 	retried := false
@@ -143,20 +147,19 @@ func (s *Shard) published(number, sequence uint64, err error) {
 	}
 	s.mu.Unlock()
 	if retried {
-		s.log.Warn("journal message is sent again", zap.Uint64("number", number), zap.Error(err))
+		s.log.Warn("publishing a journal message failed; resending", zap.Uint64("number", number), zap.Error(err))
 	}
 	s.windowFreed()
 }
 
-// failIsolated fails everything that waits: the shard's order doesn't reach this node.
+// failIsolated fails all pending proposals when the shard becomes isolated.
 func (s *Shard) failIsolated() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.failAllLocked(fmt.Errorf("journal shard %d doesn't reach this node: %w: %w", s.id, messages.ErrNotLeader, ErrUnknownOutcome))
+	s.failAllLocked(fmt.Errorf("node is isolated from journal shard %d: %w: %w", s.id, messages.ErrNotLeader, ErrUnknownOutcome))
 }
 
-// failAllLocked fails everything that waits. What was sent may still land; of what
-// wasn't, nothing is read any more.
+// failAllLocked fails all pending proposals. Those already sent may still be delivered.
 func (s *Shard) failAllLocked(err error) {
 	for t, p := range s.waiting {
 		delete(s.waiting, t)
@@ -174,7 +177,8 @@ func (s *Shard) failLocked(tickets []journal.Ticket, err error) {
 	}
 }
 
-// takeProposals matches a message of ours with its proposals; nil if it isn't awaited.
+// takeProposals removes and returns the proposals that wait for m, by entry index. It returns nil
+// if m is not awaited.
 func (s *Shard) takeProposals(m journal.Message) []*Proposal {
 	s.mu.Lock()
 	defer s.mu.Unlock()

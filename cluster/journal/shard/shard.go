@@ -15,50 +15,47 @@ import (
 	"kagami/messages"
 )
 
-// shard carries the operations of its partitions through one stream: a pump
-// publishes what is proposed, a follower applies what comes back. Both goroutines
-// belong to the [Journal].
+// Shard is this node's connection to one stream. One goroutine publishes proposals and another
+// delivers messages to the Applier. It is safe for concurrent use.
 type Shard struct {
 	set     *Set
 	id      int32
 	stream  journal.OrderedStream
 	log     *zap.Logger
 	applier Applier       // set before ready is closed
-	ready   chan struct{} // closed when the shard is to be followed
+	ready   chan struct{} // closed by Set.Start
 
 	mu             sync.Mutex
 	proposer       *journal.Proposer
 	waiting        map[journal.Ticket]*Proposal
 	closed         bool
-	publishWake    chan struct{}             // capacity 1
-	backoff        time.Duration             // of the pump after a message that got lost
-	lastSeen       map[messages.NodeID]int64 // when a message of a node came last, ns
-	heartbeats     []pendingHeartbeat        // of ours, oldest first
-	received       bool                      // something has come since the last of them
-	awaitingWindow atomic.Bool               // the pump waits for room in the node's window
-	sending        uint64                    // number of the message that the pump has but may not have published yet; 0 for none
+	publishWake    chan struct{}
+	backoff        time.Duration             // delay before each publish after a lost message
+	lastSeen       map[messages.NodeID]int64 // time of each node's last message, in Unix nanoseconds
+	heartbeats     []pendingHeartbeat        // sent but not yet delivered, oldest first
+	received       bool                      // a message was delivered since the last heartbeat was sent
+	awaitingWindow atomic.Bool               // the publisher is waiting for space in the node's window
+	sending        uint64                    // number of the message that is about to be published, or 0
 
 	applied     atomic.Uint64 // sequence of the last message applied
 	advanced    atomic.Pointer[chan struct{}]
-	startedAt   atomic.Int64 // when this node began to follow, ns
-	heartbeatAt atomic.Int64 // when the last own beat that came back was sent, ns
+	startedAt   atomic.Int64 // Unix nanoseconds
+	heartbeatAt atomic.Int64 // send time of the last heartbeat that returned, in Unix nanoseconds
 	link        atomic.Int32 // linkUp, linkIsolated or linkSteppedDown
-	// lapsed: alone was true without isolated, so that replicas may have published that
-	// they don't lead. They publish again at the next look.
+	// lapsed records that Isolated returned true between two checks. Replicas may have dropped
+	// leadership because of it, so the next check must notify the host.
 	lapsed    atomic.Bool
-	notifyDue atomic.Bool // the replicas are to publish again
-	// covered: topics created at that metadata offset or above had no operation
-	// before this node began to follow.
-	covered atomic.Int64
-	gaps    atomic.Int64 // that this process has met
+	notifyDue atomic.Bool
+	covered   atomic.Int64
+	gaps      atomic.Int64 // number of gaps that this process has skipped
 
 	recordMu     sync.Mutex
-	gapEnd       uint64              // end of the last hole, or a sequence behind it; 0 for none
-	last         journal.ShardRecord // of the last message applied
-	checkpointed journal.ShardRecord // durable
+	gapEnd       uint64              // a sequence at or after the end of the last gap
+	last         journal.ShardRecord // position of the last applied message
+	checkpointed journal.ShardRecord // last position that is durable on this node
 }
 
-// run waits until the shard is to be followed, then runs f.
+// run calls f once the shard has started.
 func (s *Shard) run(ctx context.Context, f func(context.Context)) {
 	select {
 	case <-s.ready:
@@ -67,9 +64,8 @@ func (s *Shard) run(ctx context.Context, f func(context.Context)) {
 	}
 }
 
-// follow applies the stream until ctx ends. It begins with the message that the
-// record names: a stream that has another one there isn't the one that this node
-// followed.
+// follow delivers the stream's messages until ctx is cancelled. It first rereads the last applied
+// message and compares its fingerprint, to detect a stream that was restored or recreated.
 func (s *Shard) follow(ctx context.Context) {
 	if s.covered.Load() == math.MaxInt64 {
 		s.set.findCoverage(ctx, s)
@@ -82,7 +78,7 @@ func (s *Shard) follow(ctx context.Context) {
 		err := s.stream.Follow(ctx, last.Needs(), func(sequence uint64, payload []byte) error {
 			if known && sequence == last.Sequence {
 				if last.Compare(sequence, sequence, payload) == journal.StartRewound {
-					return fmt.Errorf("%w: another message is at %d", journal.ErrJournalRewound, sequence)
+					return fmt.Errorf("%w: a different message is at sequence %d", journal.ErrJournalRewound, sequence)
 				}
 				return nil
 			}
@@ -92,21 +88,21 @@ func (s *Shard) follow(ctx context.Context) {
 			return
 		}
 		if gap := (*journal.GapError)(nil); errors.As(err, &gap) {
-			s.log.Warn("journal messages are gone: replicas are copied", zap.Uint64("next", gap.Next), zap.Uint64("first", gap.First))
+			s.log.Warn("journal was trimmed past this node's position; copying replicas from peers", zap.Uint64("next", gap.Next), zap.Uint64("first", gap.First))
 			if err = s.skip(ctx, gap.First-1); err == nil {
 				continue
 			}
 		}
 		if errors.Is(err, journal.ErrJournalRewound) {
-			s.log.Error("journal shard isn't the one that this node followed: it leads nothing there. Put the newer journal folder back, or empty this node's data folder to copy from the others", zap.Error(err))
+			s.log.Error("journal shard was rewound, so this node cannot lead its partitions; restore the newer journal directory, or empty this node's data directory to copy from peers", zap.Error(err))
 		} else {
-			s.log.Error("follow journal shard, tried again", zap.Error(err))
+			s.log.Error("reading a journal shard failed; will retry", zap.Error(err))
 		}
 		_ = s.set.clock.Sleep(ctx, s.set.opts.FollowRetry)
 	}
 }
 
-// apply carries out one message.
+// apply delivers the entries of one message and advances the shard.
 func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) error {
 	m, err := journal.Parse(payload)
 	if err != nil {
@@ -142,7 +138,7 @@ func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) erro
 	return nil
 }
 
-// advance says that everything up to the record's message is applied.
+// advance records the last applied message and wakes WaitApplied.
 func (s *Shard) advance(at journal.ShardRecord) {
 	s.recordMu.Lock()
 	s.last = at
@@ -153,7 +149,7 @@ func (s *Shard) advance(at journal.ShardRecord) {
 	}
 }
 
-// WaitApplied waits until everything up to sequence is applied here.
+// WaitApplied waits until this node has applied all messages up to sequence.
 func (s *Shard) WaitApplied(ctx context.Context, sequence uint64) error {
 	for s.applied.Load() < sequence {
 		ch := s.advanced.Load()

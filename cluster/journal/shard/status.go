@@ -10,23 +10,22 @@ import (
 	"kagami/messages"
 )
 
-// Status is a shard as operators see it from one node.
+// Status describes a shard, as seen from this node, for operators.
 type Status struct {
-	Name string // of the shard: meta, or its number
+	Name string // the shard number, or "meta"
 	journal.StreamState
-	Err      error  // why the stream's own numbers aren't known
-	Applied  uint64 // by this node
-	Stable   uint64 // first sequence that this node still needs after a crash
-	Isolated bool   // the shard's order doesn't reach this node: it leads nothing there
+	Err      error  // set if StreamState could not be read
+	Applied  uint64 // last sequence applied on this node
+	Stable   uint64 // first sequence that this node would need after a crash
+	Isolated bool   // see Shard.Isolated
 }
 
-// statusTimeout bounds how long a stream without a leader is asked.
+// statusTimeout bounds the wait for a stream that has no leader.
 const statusTimeout = 2 * time.Second
 
-// States asks every shard's stream for its numbers, the metadata log's first. A
-// shard that doesn't answer has Err set.
+// States returns the status of every shard, starting with the metadata shard.
 func (set *Set) States(ctx context.Context) []Status {
-	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, errors.New("no leader of the stream answers"))
+	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, errors.New("no response from the stream's leader"))
 	defer cancel()
 	out := make([]Status, 0, len(set.shards))
 	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
@@ -44,8 +43,8 @@ func (set *Set) States(ctx context.Context) []Status {
 	return out
 }
 
-// Silence is how long no message of a node came through a shard; since the start of
-// this node, if there was none.
+// Silence returns the time since the shard last delivered a message from node, or since the shard
+// started if it never has.
 func (set *Set) Silence(shard int32, node messages.NodeID) time.Duration {
 	s := set.shards[shard]
 	s.mu.Lock()

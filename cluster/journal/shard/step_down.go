@@ -10,18 +10,17 @@ import (
 	"kagami/messages"
 )
 
-// resigner is a stream whose lead can be given up.
+// resigner is a stream whose local server can resign as leader.
 type resigner interface {
 	Resign(ctx context.Context) error
 }
 
-// stepDownTimeout bounds one try: who leads a stream here answers at once.
+// stepDownTimeout is short because a local stream leader responds immediately.
 const stepDownTimeout = time.Second
 
-// stepDownWhenIsolated has this node's server give up the streams that it leads while it hears no
-// other one: what such a leader takes down is never committed, and it undoes it message
-// by message, two seconds each, before its copy is whole again. By itself it gives up
-// after ten seconds at the earliest.
+// stepDownWhenIsolated resigns stream leadership while this node cannot reach a majority. An
+// isolated leader accepts messages that can never commit, and later needs two seconds to roll back
+// each one. JetStream itself would step down only after ten seconds or more.
 func (set *Set) stepDownWhenIsolated(ctx context.Context) {
 	for {
 		select {
@@ -41,7 +40,7 @@ func (set *Set) stepDownWhenIsolated(ctx context.Context) {
 	}
 }
 
-// awaitingStepDown are the isolated shards whose streams weren't given up yet.
+// awaitingStepDown returns the isolated shards for which no step-down was attempted yet.
 func (set *Set) awaitingStepDown() (out []*Shard) {
 	for _, s := range set.shards {
 		if s.link.Load() == linkIsolated {
@@ -51,7 +50,7 @@ func (set *Set) awaitingStepDown() (out []*Shard) {
 	return out
 }
 
-// lacksMajority: this node hears of no majority of the nodes.
+// lacksMajority reports whether at most half of the nodes, including this one, appear alive.
 func (set *Set) lacksMajority() bool {
 	v := set.opts.Trim()
 	live := 0
@@ -74,8 +73,8 @@ func (set *Set) stepDown(ctx context.Context, shards []*Shard) {
 		}
 		all.Go(func() {
 			if err := st.Resign(ctx); err == nil {
-				set.log.Info("nobody hears this node: it gives up the lead of a journal stream", zap.Int32("shard", s.id))
-			} // else another one leads it, or nobody
+				set.log.Info("node is isolated; stepped down as leader of a journal stream", zap.Int32("shard", s.id))
+			} // an error normally means that this node was not the leader
 		})
 	}
 	all.Wait()

@@ -11,39 +11,39 @@ import (
 	"kagami/messages"
 )
 
-// TrimView is what trimming has to know of the cluster.
+// TrimView is the cluster state that trimming needs.
 type TrimView struct {
-	// Turn: this node trims; one at a time is enough, two do no harm.
+	// IsController selects the node that trims. It is harmless if two nodes do.
 	Turn bool
-	// Nodes that follow the journal, this one included.
+	// Nodes lists all nodes, including this one.
 	Nodes []messages.NodeID
-	// Beat is a node's newest, live whether it still comes.
+	// Progress returns the positions in a node's last membership heartbeat and whether the node is
+	// alive. ok is false if it never sent one.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// Sole reports whether a node has a replica in a shard that no other live node has
-	// whole. It is asked about dead nodes when a stream is too large.
+	// Sole computes journal.Progress.Sole. It is called only for dead nodes when a stream is too
+	// large.
 	Sole func(node messages.NodeID, shard int32) bool
 }
 
-// trimLoop removes from the streams what every node has checkpointed.
 func (set *Set) trimLoop(ctx context.Context) {
 	for set.clock.Sleep(ctx, set.opts.TrimInterval) == nil {
 		if v := set.opts.Trim(); v.Turn {
 			for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 				if err := set.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
-					set.log.Warn("trim journal shard, tried again", zap.Int32("shard", id), zap.Error(err))
+					set.log.Warn("trimming a journal shard failed; will retry", zap.Int32("shard", id), zap.Error(err))
 				}
 			}
 		}
 	}
 }
 
-// scalable is a stream that can have more copies.
+// scalable is a stream whose replication factor can change.
 type scalable interface {
 	Scale(ctx context.Context, replicas int) error
 }
 
-// scaleUp gives a stream that was made when there were fewer nodes the copies that it
-// shall have, once that many nodes are there. It never takes any away.
+// scaleUp raises a stream's replication factor to the configured one once enough nodes are alive.
+// It never lowers it.
 func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal.StreamState) error {
 	st, ok := set.shards[id].stream.(scalable)
 	if !ok || state.Replicas == 0 || state.Replicas >= set.opts.Replicas || state.Moving {
@@ -58,11 +58,12 @@ func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal
 	if live < set.opts.Replicas {
 		return nil
 	}
-	set.log.Info("journal stream gets more copies", zap.Int32("shard", id), zap.Int("from", state.Replicas), zap.Int("to", set.opts.Replicas))
+	set.log.Info("increasing the replication factor of a journal stream", zap.Int32("shard", id), zap.Int("from", state.Replicas), zap.Int("to", set.opts.Replicas))
 	return st.Scale(ctx, set.opts.Replicas)
 }
 
-// trim is one look at one shard.
+// Trim purges the messages of one shard that no node needs any more; see journal.Trim. The Set
+// calls it every TrimInterval on the controller.
 func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -88,13 +89,13 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 				}
 			}
 		}
-		// With metadata that may be old nobody is given up.
+		// Never abandon a node on the basis of stale metadata.
 		p.Sole = !p.Live && tooLarge && (old || v.Sole(node, id))
 		nodes = append(nodes, p)
 	}
 	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), set.opts.TrimBytes, nodes)
 	for _, node := range abandoned {
-		set.log.Warn("journal is too large to wait for a dead node: it has to copy when it is back",
+		set.log.Warn("journal is too large to wait for a dead node; it must copy its replicas when it returns",
 			zap.Int32("shard", id), zap.Int32("node", int32(node)), zap.Uint64("bytes", state.Bytes))
 	}
 	if keep <= state.First {
@@ -102,13 +103,13 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	}
 	if id != journal.MetadataShard {
 		if !marks || mark.Sequence < keep-1 {
-			return nil // a node with a hole of its own says nothing of it until it knows more
+			return nil // this node cannot publish a mark that covers the trim yet
 		}
 		expanded, err := set.shards[id].forceMark(ctx, mark)
 		if expanded != nil {
 			defer func() {
 				if err := expanded.SetExtraCapacity(ctx, 0); err != nil {
-					set.log.Warn("a full journal stream was given room for a trim and keeps it", zap.Int32("shard", id), zap.Error(err))
+					set.log.Warn("restoring the size limit of a journal stream after a trim failed", zap.Int32("shard", id), zap.Error(err))
 				}
 			}()
 		}
@@ -119,9 +120,8 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	return st.Purge(ctx, keep-1)
 }
 
-// metadataStale reports whether what this node knows of the cluster may be old. A full
-// stream takes no beats, so that its shard looks isolated; but a leader that hears a quorum
-// says whether this node has everything.
+// metadataStale reports whether this node may have missed metadata. A full stream rejects
+// heartbeats and so looks isolated. In that case the stream's bounds decide.
 func (set *Set) metadataStale(ctx context.Context) bool {
 	if !set.Isolated(journal.MetadataShard) {
 		return false
@@ -131,17 +131,17 @@ func (set *Set) metadataStale(ctx context.Context) bool {
 	return err != nil || meta.applied.Load() < last
 }
 
-// expandable is a stream that can be given more room than it was made with.
+// expandable is a stream whose size limit can be raised temporarily.
 type expandable interface {
-	// SetExtraCapacity sets the room beyond that, in bytes.
 	SetExtraCapacity(ctx context.Context, bytes int64) error
 }
 
-// markExtraBytes is what a full stream gets so that it takes a mark, without which it can't be
-// trimmed. Others may be faster to use it.
+// markExtraBytes is the extra capacity that lets a full stream accept the mark needed to trim it.
+// Other publishers may use it up first.
 const markExtraBytes = 256 << 10
 
-// forceMark is mark, for a full stream too: then it returns what has more room now.
+// forceMark publishes a mark, raising the size limit if the stream is full. In that case it
+// returns the stream, and the caller must restore the limit.
 func (s *Shard) forceMark(ctx context.Context, m journal.Mark) (expandable, error) {
 	err := s.publishMark(ctx, m)
 	w, ok := s.stream.(expandable)
@@ -154,5 +154,4 @@ func (s *Shard) forceMark(ctx context.Context, m journal.Mark) (expandable, erro
 	return w, s.publishMark(ctx, m)
 }
 
-// trimTimeout bounds the look at one shard.
 const trimTimeout = 10 * time.Second

@@ -14,7 +14,7 @@ import (
 	"kagami/messages"
 )
 
-// fullStream takes nothing, until it has room.
+// fullStream rejects messages unless it has extra capacity.
 type fullStream struct {
 	*journaltest.Stream
 	room   atomic.Int64
@@ -45,9 +45,8 @@ func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 	return nil
 }
 
-// TestTrimFull: streams that are full, and take no beats either, are trimmed as soon as a
-// dead node may be given up: the metadata's, and one of data, which has to take a mark
-// first. Metadata that is really old lets nobody be given up.
+// Full streams can be trimmed past a dead node although they reject heartbeats and marks. No node
+// is abandoned while the metadata is stale.
 func TestTrimFull(t *testing.T) {
 	streams := map[int32]*fullStream{}
 	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {
@@ -77,7 +76,7 @@ func TestTrimFull(t *testing.T) {
 	}
 	set.shards[journal.MetadataShard].applied.Store(8)
 	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))
-	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "this node may not know the newest")
+	require.EqualValues(t, 2, streams[journal.MetadataShard].purged.Load(), "stale metadata must not abandon a node")
 	set.shards[journal.MetadataShard].applied.Store(10)
 	for id, f := range streams {
 		require.NoError(t, set.Trim(t.Context(), v, id))
@@ -86,5 +85,5 @@ func TestTrimFull(t *testing.T) {
 	}
 	_, last, err := streams[0].Bounds(t.Context())
 	require.NoError(t, err)
-	require.EqualValues(t, 11, last, "the mark")
+	require.EqualValues(t, 11, last, "the mark must be stored")
 }

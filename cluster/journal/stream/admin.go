@@ -9,7 +9,7 @@ import (
 	"kagami/messages"
 )
 
-// SetExtraCapacity gives the stream so many bytes of room beyond its limit.
+// SetExtraCapacity sets the stream's size limit to bytes above the configured one.
 func (st *Stream) SetExtraCapacity(ctx context.Context, bytes int64) error {
 	info, err := st.leaderInfo(ctx)
 	if err == nil {
@@ -18,12 +18,12 @@ func (st *Stream) SetExtraCapacity(ctx context.Context, bytes int64) error {
 		err = st.update(ctx, c)
 	}
 	if err != nil {
-		return fmt.Errorf("give journal %s room: %w", st.name, err)
+		return fmt.Errorf("change the size limit of journal %s: %w", st.name, err)
 	}
 	return nil
 }
 
-// Leader is the node that leads the stream.
+// Leader returns the node that leads the stream.
 func (st *Stream) Leader(ctx context.Context) (messages.NodeID, error) {
 	info, err := st.leaderInfo(ctx)
 	if err != nil {
@@ -31,14 +31,14 @@ func (st *Stream) Leader(ctx context.Context) (messages.NodeID, error) {
 	}
 	id, ok := bus.NodeOfServer(info.Cluster.Leader)
 	if !ok {
-		return 0, fmt.Errorf("find leader of journal %s: server %s is no node", st.name, info.Cluster.Leader)
+		return 0, fmt.Errorf("find leader of journal %s: server %s is not a Kagami node", st.name, info.Cluster.Leader)
 	}
 	return id, nil
 }
 
-// StepDown moves the lead to a node, or away from the leader if preferred is
-// negative. It does nothing if that node leads, and with an external cluster, whose
-// servers aren't nodes, it does nothing for a node.
+// StepDown moves leadership to the preferred node, or to any other server if preferred is
+// negative. It does nothing if that node already leads, or if a node is named while NATS is
+// external.
 func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error {
 	request := struct {
 		Placement any `json:"placement,omitempty"`
@@ -53,19 +53,19 @@ func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error
 		request.Placement = map[string]string{"preferred": bus.ServerName(preferred)}
 	}
 	if err := st.streams.api(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, request, nil); err != nil {
-		return fmt.Errorf("move lead of journal %s to node %s: %w", st.name, strconv.Itoa(int(preferred)), err)
+		return fmt.Errorf("move leadership of journal %s to node %s: %w", st.name, strconv.Itoa(int(preferred)), err)
 	}
 	return nil
 }
 
-// Resign has the embedded server of this node give up the lead of the stream, if it has
-// it. It asks once.
+// Resign makes one attempt to have the stream's leader step down. An isolated node calls it, so
+// only the local server can receive it. It does nothing with external NATS.
 func (st *Stream) Resign(ctx context.Context) error {
 	if !st.streams.server.Embedded() {
 		return nil
 	}
 	if err := st.streams.tryAPI(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, struct{}{}, nil); err != nil {
-		return fmt.Errorf("give up the lead of journal %s: %w", st.name, err)
+		return fmt.Errorf("resign leadership of journal %s: %w", st.name, err)
 	}
 	return nil
 }
@@ -88,14 +88,14 @@ func (st *Stream) Scale(ctx context.Context, replicas int) error {
 	return nil
 }
 
-// Evacuate has another server take the copy of a node, which leaves when that one has
-// caught up. It returns when the move was accepted.
+// Evacuate moves a node's stream replica to another server. It returns once JetStream accepts the
+// request. The old replica stays until the new one has caught up.
 func (st *Stream) Evacuate(ctx context.Context, node messages.NodeID) error {
 	request := struct {
 		Peer string `json:"peer"`
 	}{bus.ServerName(node)}
 	if err := st.streams.api(ctx, "STREAM.PEER.EVACUATE."+st.stream, request, nil); err != nil {
-		return fmt.Errorf("move the copy of journal %s away from node %d: %w", st.name, node, err)
+		return fmt.Errorf("move the replica of journal %s off node %d: %w", st.name, node, err)
 	}
 	return nil
 }

@@ -18,29 +18,29 @@ import (
 	"kagami/messages"
 )
 
-// Codes of JetStream's API that we act on.
+// Error codes of the JetStream API.
 const (
-	codeNoPeers        jetstream.ErrorCode = 10005 // not enough servers for the replicas, yet
-	codeNotAvailable   jetstream.ErrorCode = 10008 // no meta leader
+	codeNoPeers        jetstream.ErrorCode = 10005 // not enough servers for the requested replicas
+	codeNotAvailable   jetstream.ErrorCode = 10008 // the meta group has no leader
 	codeNotLeader      jetstream.ErrorCode = 10009
 	codeNoResources    jetstream.ErrorCode = 10023
 	codeNoMessage      jetstream.ErrorCode = 10037
 	codeMessageSize    jetstream.ErrorCode = 10054 // above the stream's max_msg_size
-	codeStreamExists   jetstream.ErrorCode = 10058 // with a different configuration
+	codeStreamExists   jetstream.ErrorCode = 10058 // the stream exists with a different configuration
 	codeStreamNotFound jetstream.ErrorCode = 10059
-	codeStoreFailed    jetstream.ErrorCode = 10077 // among others: maximum bytes exceeded
+	codeStoreFailed    jetstream.ErrorCode = 10077 // includes "maximum bytes exceeded"
 	codeStreamOffline  jetstream.ErrorCode = 10118
 	codeTooMany        jetstream.ErrorCode = 10167
 )
 
-// isAPIError reports whether err is one of those answers.
+// isAPIError reports whether err is a JetStream error with one of the codes.
 func isAPIError(err error, codes ...jetstream.ErrorCode) bool {
 	var e *jetstream.APIError
 	return errors.As(err, &e) && slices.Contains(codes, e.ErrorCode)
 }
 
-// Retriable tells what goes away by itself: no leader, no quorum, peers that
-// aren't connected yet, no answer, a connection that is made anew.
+// Retriable reports whether err is transient, such as a missing leader or quorum, a timeout or a
+// reconnect.
 func Retriable(err error) bool {
 	return isAPIError(err, codeNoPeers, codeNotAvailable, codeNotLeader, codeNoResources, codeStreamOffline) ||
 		errors.Is(err, nats.ErrNoResponders) || errors.Is(err, errAttemptTimedOut) || errors.Is(err, bus.ErrNoLeader) ||
@@ -48,18 +48,17 @@ func Retriable(err error) bool {
 }
 
 var (
-	errAttemptTimedOut = errors.New("no answer in time")
+	errAttemptTimedOut = errors.New("request timed out")
 )
 
-// Waits between two tries.
 const (
 	retryWaitMin   = 20 * time.Millisecond
 	retryWaitMax   = 500 * time.Millisecond
 	retryWarnAfter = 5 * time.Second // longer than most elections
 )
 
-// retry calls f until it succeeds, fails for good, or ctx ends; then the error
-// has both the cause and the last failure.
+// retry calls f until it succeeds or fails permanently. If ctx is cancelled, the error wraps both
+// its cause and the last failure.
 func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) error {
 	began, warned := s.opts.Clock.Now(), false
 	for wait := retryWaitMin; ; wait = min(2*wait, retryWaitMax) {
@@ -69,7 +68,7 @@ func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) 
 		}
 		if !warned && s.opts.Clock.Now().Sub(began) > retryWarnAfter {
 			warned = true
-			s.log.Warn("the journal doesn't do what it is asked for, tried again", zap.Error(err))
+			s.log.Warn("JetStream request keeps failing; still retrying", zap.Error(err))
 		}
 		if cause := s.opts.Clock.Sleep(ctx, wait); cause != nil {
 			return fmt.Errorf("%w (last: %w)", cause, err)
@@ -77,7 +76,7 @@ func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) 
 	}
 }
 
-// api asks JetStream's API and repeats what is retriable. answer may be nil.
+// api calls the JetStream API with retries. response may be nil.
 func (s *Streams) api(ctx context.Context, subject string, request, response any) error {
 	return s.retry(ctx, func(ctx context.Context) error { return s.tryAPI(ctx, subject, request, response) })
 }
@@ -98,7 +97,7 @@ func (s *Streams) tryAPI(ctx context.Context, subject string, request, response 
 		Error *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(reply.Data, &outcome); err != nil {
-		return fmt.Errorf("read answer to %s: %w", subject, err)
+		return fmt.Errorf("decode response to %s: %w", subject, err)
 	}
 	if outcome.Error != nil {
 		return outcome.Error
@@ -107,12 +106,12 @@ func (s *Streams) tryAPI(ctx context.Context, subject string, request, response 
 		return nil
 	}
 	if err := json.Unmarshal(reply.Data, response); err != nil {
-		return fmt.Errorf("read answer to %s: %w", subject, err)
+		return fmt.Errorf("decode response to %s: %w", subject, err)
 	}
 	return nil
 }
 
-// request is one try.
+// request makes a single attempt, bounded by RequestTimeout.
 func (s *Streams) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
 	try, cancel := context.WithTimeoutCause(ctx, s.opts.RequestTimeout, errAttemptTimedOut)
 	defer cancel()
@@ -127,7 +126,7 @@ func (s *Streams) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
 	case errors.Is(err, nats.ErrConnectionClosed):
 		return nil, cluster.ErrClosed
 	default:
-		return nil, err // no responders
+		return nil, err
 	}
 }
 
@@ -139,15 +138,14 @@ func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return info, nil
 }
 
-// leaderInfo is the info of the stream's leader. Others answer too: any peer while
-// there is no leader, and for 10 s after its start the peer that the stream's
-// assignment prefers, before it has caught up.
+// leaderInfo retries until the stream's leader responds. Other peers can respond with stale data:
+// any peer during an election, and the preferred peer for 10 s after it starts.
 func (st *Stream) leaderInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return st.infoIf(ctx, fromLeader)
 }
 
-// quorumInfo is the info of a leader that heard a quorum lately: one that was cut
-// off or paused doesn't know yet that it was deposed.
+// quorumInfo is like leaderInfo but also requires recent contact with a quorum. A partitioned or
+// paused leader may not know that it was replaced.
 func (st *Stream) quorumInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return st.infoIf(ctx, func(info *jetstream.StreamInfo) bool { return fromLeader(info) && hasQuorum(info) })
 }
@@ -173,14 +171,15 @@ func (st *Stream) infoIf(ctx context.Context, accept func(*jetstream.StreamInfo)
 	return info, nil
 }
 
-// fromLeader: the replicas of an info are the peers but the one that answers.
+// fromLeader reports whether the leader sent info. The responding server omits itself from the
+// replica list.
 func fromLeader(info *jetstream.StreamInfo) bool {
 	return info.Cluster != nil && info.Cluster.Leader != "" &&
 		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == info.Cluster.Leader })
 }
 
-// quorumAge is how old an answer of a peer may be. Leaders send something every
-// second; an election takes four at least.
+// quorumAge is how recently a peer must have responded to count towards a quorum. By default,
+// leaders send a heartbeat every second and an election takes at least four.
 const quorumAge = 3500 * time.Millisecond
 
 func hasQuorum(info *jetstream.StreamInfo) bool {
@@ -193,7 +192,7 @@ func hasQuorum(info *jetstream.StreamInfo) bool {
 	return heard > peers/2
 }
 
-// State asks the stream's leader for its numbers.
+// State returns the stream's size and replication status from its leader.
 func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 	info, err := st.leaderInfo(ctx)
 	if err != nil {
@@ -203,7 +202,7 @@ func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 	out.First, out.Last = bounds(info)
 	var isNode bool
 	if out.Leader, isNode = bus.NodeOfServer(info.Cluster.Leader); !isNode {
-		out.Leader = messages.NoNode // of an external cluster
+		out.Leader = messages.NoNode // external servers are not nodes
 	}
 	if isNode {
 		out.Current = []messages.NodeID{out.Leader}

@@ -16,9 +16,8 @@ import (
 	"kagami/cluster/bus/bustest"
 )
 
-// BenchmarkStreamOwn is from publish to the author's own follower, three servers
-// on this machine. With one in flight it is the latency (p50, p99 are reported),
-// with 2 MiB in flight the throughput.
+// BenchmarkStreamRoundTrip measures the path from publish to local delivery on three servers. One
+// message in flight shows latency, and 2 MiB in flight shows throughput.
 func BenchmarkStreamOwn(b *testing.B) {
 	for _, tc := range []struct{ bytes, inFlight int }{{1 << 10, 1}, {64 << 10, 1}, {64 << 10, 32}, {256 << 10, 8}} {
 		b.Run(fmt.Sprintf("payload=%dKiB/inflight=%d", tc.bytes>>10, tc.inFlight), func(b *testing.B) {
@@ -26,7 +25,7 @@ func BenchmarkStreamOwn(b *testing.B) {
 			s := openTestStreams(b, c.Servers[1], nil)
 			st, err := s.Open(bustest.Context(b), "0", 3)
 			require.NoError(b, err)
-			publishSafely(b, st, "first") // what takes messages isn't known here at once
+			publishSafely(b, st, "first") // wait until the stream accepts messages
 			payload := make([]byte, tc.bytes)
 			ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
 			credits := make(chan struct{}, 2*tc.inFlight)
@@ -44,7 +43,7 @@ func BenchmarkStreamOwn(b *testing.B) {
 					defer acknowledged.Done()
 					if err != nil {
 						b.Error(err)
-						credits <- struct{}{} // it may never come
+						credits <- struct{}{} // the message may never be delivered
 					}
 				})
 			}
@@ -65,10 +64,10 @@ func BenchmarkStreamOwn(b *testing.B) {
 			for range tc.inFlight {
 				<-credits
 			}
-			acknowledged.Wait() // an own message may come before its acknowledgement
+			acknowledged.Wait() // delivery can precede the acknowledgement
 			b.ReportMetric((cpuTime()-cpu).Seconds()/(float64(n*tc.bytes)/1e9), "cpu-s/GB")
 			slices.Sort(took)
-			if tc.inFlight == 1 { // each waits for the one before
+			if tc.inFlight == 1 { // only then does each sample equal one round trip
 				b.ReportMetric(float64(took[len(took)/2].Microseconds()), "p50-us")
 				b.ReportMetric(float64(took[len(took)*99/100].Microseconds()), "p99-us")
 			}
@@ -78,9 +77,8 @@ func BenchmarkStreamOwn(b *testing.B) {
 	}
 }
 
-// BenchmarkStreamsIdle is what 17 streams of three replicas cost three servers
-// and their 51 followers while nothing is written: CPU time per second and
-// memory, all three nodes together.
+// BenchmarkStreamsIdle measures the total CPU and memory use of three nodes that each follow 17
+// idle streams.
 func BenchmarkStreamsIdle(b *testing.B) {
 	c := bustest.StartCluster(b, 3, nil)
 	base := heap()
@@ -119,9 +117,8 @@ func heap() uint64 {
 	return m.HeapInuse + m.StackInuse
 }
 
-// BenchmarkStreamPieces is the time until 1 MiB has come back, sent as one message and
-// as pieces one behind the other, in turns: their ratio is what counts. Every write is
-// synced, as in a cluster by default.
+// BenchmarkStreamChunks compares the delivery latency of 1 MiB sent as 1, 4 and 16 messages. Every
+// write is synced, as in the default configuration.
 func BenchmarkStreamPieces(b *testing.B) {
 	c := bustest.StartCluster(b, 3, func(o *bus.ServerOptions) { o.Cluster.SyncInterval = 0 })
 	var of []*Stream

@@ -7,8 +7,8 @@ var (
 	ErrExists = errors.New("stream already exists")
 	// ErrTooFewServers means that not enough servers are connected to hold a stream's replicas.
 	ErrTooFewServers = errors.New("too few servers")
-	// ErrOutcomeUnknown: a message was published and may be stored or not.
+	// ErrOutcomeUnknown means that a published message may or may not have been stored.
 	ErrOutcomeUnknown = errors.New("outcome is unknown")
-	// ErrNoStream: the journal has no stream of that name.
+	// ErrNoStream means that the named stream does not exist.
 	ErrNoStream = errors.New("no such journal")
 )

@@ -23,8 +23,7 @@ import (
 	"kagami/messages"
 )
 
-// TestStreamSurvivesNodes: elections, restarts and reconnects cost a follower
-// nothing, and what was published with an unknown outcome is there once.
+// A follower receives every message exactly once across elections, restarts and reconnects.
 func TestStreamSurvivesNodes(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -57,7 +56,7 @@ func TestStreamSurvivesNodes(t *testing.T) {
 	publish(10)
 	require.Equal(t, want, f.wait(t, len(want)))
 
-	// The last nodes but one leave: no quorum, an outcome that nobody knows.
+	// Without a quorum, the outcome of a publish is unknown.
 	c.Stop(2)
 	c.Stop(3)
 	require.ErrorIs(t, publishAll(st, "lonely")[0].err, ErrOutcomeUnknown)
@@ -66,7 +65,6 @@ func TestStreamSurvivesNodes(t *testing.T) {
 	require.Equal(t, append(want, "lonely"), f.wait(t, len(want)+1))
 }
 
-// TestRequestOverReconnect: a request that waits as its connection goes is made again.
 func TestRequestOverReconnect(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -89,7 +87,7 @@ func TestRequestOverReconnect(t *testing.T) {
 	require.Equal(t, 2, requests)
 }
 
-// TestStreamWentBack: journal folders that were put back to an older copy.
+// Follow detects that the journal directories were restored from a backup.
 func TestStreamWentBack(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	ids := []messages.NodeID{1, 2, 3}
@@ -130,7 +128,7 @@ func TestStreamWentBack(t *testing.T) {
 	require.Equal(t, []string{"other"}, ahead.wait(t, 1))
 }
 
-// TestStreamScale: a stream of one node becomes one of three, which outlives it.
+// A stream scaled from one replica to three survives the loss of its original node.
 func TestStreamScale(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -154,8 +152,7 @@ func TestStreamScale(t *testing.T) {
 	require.Equal(t, numbered(1, 20), f.wait(t, 20))
 }
 
-// TestStreamLosesOneInside: a message that even the leader doesn't have any more,
-// between others that are there.
+// Messages missing from the middle of the stream are reported as a gap.
 func TestStreamLosesOneInside(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -173,7 +170,7 @@ func TestStreamLosesOneInside(t *testing.T) {
 	require.Equal(t, numbered(5, 6), follow(t, st, 5, false).wait(t, 2))
 }
 
-// TestStreamWithoutDirectGet: no replica answers, so the leader does.
+// If direct gets fail, the follower reads from the leader.
 func TestStreamWithoutDirectGet(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -187,7 +184,7 @@ func TestStreamWithoutDirectGet(t *testing.T) {
 	require.Equal(t, numbered(1, 5), follow(t, st, 1, false).wait(t, 5))
 }
 
-// TestStreamClosedWhileInFlight: every publish has one outcome.
+// Every publish completes exactly once when the client is closed.
 func TestStreamClosedWhileInFlight(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[2], nil)
@@ -217,15 +214,14 @@ func TestStreamClosedWhileInFlight(t *testing.T) {
 	require.True(t, slices.IsSortedFunc(texts, func(a, b string) int { return len(a) - len(b) }))
 }
 
-// replaceDir puts a copy of a folder in the place of another.
+// replaceDir replaces the directory to with a copy of from.
 func replaceDir(tb testing.TB, from, to string) {
 	tb.Helper()
 	require.NoError(tb, os.RemoveAll(to))
 	require.NoError(tb, os.CopyFS(to, os.DirFS(from)))
 }
 
-// TestStreamSurvivesKills: the stream's leader is killed, and another is stopped
-// for longer than an election and goes on believing that it leads.
+// No message is lost when one stream leader is killed and the next is suspended past an election.
 func TestStreamSurvivesKills(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
 	srv, second, third := c.Start(1), c.StartChild(2), c.StartChild(3)
@@ -241,7 +237,7 @@ func TestStreamSurvivesKills(t *testing.T) {
 	}
 	lead := func(id messages.NodeID) {
 		t.Helper()
-		bustest.Eventually(t, "the lead of a node", func() bool {
+		bustest.Eventually(t, "the leadership transfer", func() bool {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
 			if st.StepDown(ctx, id) != nil {
@@ -269,10 +265,10 @@ func TestStreamSurvivesKills(t *testing.T) {
 	c.StartChild(3)
 	publish(10)
 	require.Equal(t, want, f.wait(t, len(want)))
-	require.Equal(t, want, follow(t, st, 1, false).wait(t, len(want)), "as it is stored")
+	require.Equal(t, want, follow(t, st, 1, false).wait(t, len(want)), "a new reader must see the same messages")
 }
 
-// peersOf are the nodes whose servers have a copy of a stream.
+// peersOf returns the nodes that have a replica of the stream, and its leader.
 func peersOf(t *testing.T, st *Stream) (peers []messages.NodeID, leader messages.NodeID) {
 	t.Helper()
 	info := new(jetstream.StreamInfo)
@@ -289,8 +285,8 @@ func peersOf(t *testing.T, st *Stream) (peers []messages.NodeID, leader messages
 	return slices.Compact(peers), leader
 }
 
-// A dead server is taken out: its streams get other copies, two of the three that are
-// left are a majority again, and an empty one of its name is let in again.
+// After a dead server is removed, its stream replicas move, two of the remaining three form a
+// quorum, and an empty server can rejoin under its name.
 func TestServerRemoved(t *testing.T) {
 	c := bustest.StartCluster(t, 4, nil)
 	all := []messages.NodeID{1, 2, 3, 4}
@@ -314,7 +310,7 @@ func TestServerRemoved(t *testing.T) {
 	require.Equal(t, all, members)
 
 	c.Stop(4)
-	bustest.Eventually(t, "node 4 is taken out", func() bool {
+	bustest.Eventually(t, "the removal of node 4", func() bool {
 		if err := c.Servers[1].RemoveServer(bustest.Context(t), 4); err != nil {
 			t.Log(err)
 			return false
@@ -324,20 +320,20 @@ func TestServerRemoved(t *testing.T) {
 	})
 	require.NoError(t, c.Servers[1].RemoveServer(bustest.Context(t), 4), "again")
 	for _, st := range streams {
-		bustest.Eventually(t, "copies of "+st.Name(), func() bool {
+		bustest.Eventually(t, "replicas of "+st.Name(), func() bool {
 			peers, _ := peersOf(t, st)
 			state, err := st.State(bustest.Context(t))
 			return slices.Equal(peers, []messages.NodeID{1, 2, 3}) && err == nil && len(state.Current) == 3
 		})
 	}
-	c.Stop(3) // two of three make streams
+	c.Stop(3) // two of three servers can still create streams
 	_, err = s.Open(bustest.Context(t), "two", 1)
 	require.NoError(t, err)
 	c.Start(3)
 
-	c.Dir = t.TempDir() // node 4 comes with an empty folder
+	c.Dir = t.TempDir() // node 4 returns with an empty directory
 	c.Start(4)
-	bustest.Eventually(t, "node 4 is one of them again", func() bool {
+	bustest.Eventually(t, "node 4 to rejoin", func() bool {
 		members, err := c.Servers[1].JournalServers(all)
 		return err == nil && slices.Equal(members, all)
 	})

@@ -16,31 +16,27 @@ import (
 	"kagami/cluster/journal"
 )
 
-// Limits of catching up: what one request brings.
+// A catch-up request returns at most catchUpMessages messages and catchUpBytes bytes.
 const (
 	catchUpMessages = 2048
 	catchUpBytes    = 4 << 20
-	// catchUpTries is how often a message that must be there isn't, before the
-	// leader itself is asked for it. Any replica answers a direct get, one that
-	// lags has less.
+	// catchUpTries is the number of empty direct gets before the follower reads from the leader.
+	// Any replica can serve a direct get, even a lagging one.
 	catchUpTries = 3
-	// catchUpTriesMax is how often the leader has less than is due before that is
-	// looked at as such.
+	// catchUpTriesMax is the number of empty reads before the follower suspects that the stream
+	// was rewound.
 	catchUpTriesMax = 10
 )
 
-// Follow calls f with every message from a sequence on, exactly once, in order
-// and without a gap, until ctx ends or f fails; it returns ctx's cause or f's
-// error. It runs in the caller's goroutine and starts none; payload belongs to f.
+// Follow calls f for every message starting at from, exactly once and in order, until ctx is
+// cancelled or f fails. It runs in the caller's goroutine, and f may keep the payload.
 //
-// New messages come by the stream's republish, a copy that the leader sends when
-// a message is stored by a quorum. It may lose some (a slow follower, an
-// election, a reconnect), so the sequence decides: what is missing is read by
-// direct gets, and a follower that hears nothing compares its place with the
-// stream's bounds every CheckInterval.
+// New messages arrive through JetStream's republish feature, which can drop some during elections,
+// reconnects or overload. Follow detects that from the sequence numbers and fetches the missing
+// ones with direct gets. When idle, it checks the stream's bounds every CheckInterval.
 //
-// It returns a *HoleError if the next message was purged, also when nothing
-// comes after it, and ErrJournalWentBack if the stream ends below sequence-1.
+// It returns a *journal.GapError if the next message was purged, and journal.ErrJournalRewound if
+// the stream ends before a message that was already read.
 func (st *Stream) Follow(ctx context.Context, from uint64, f func(sequence uint64, payload []byte) error) error {
 	sub, err := st.streams.read.SubscribeSync(st.follow)
 	if err != nil {
@@ -48,7 +44,7 @@ func (st *Stream) Follow(ctx context.Context, from uint64, f func(sequence uint6
 	}
 	defer func() {
 		if err := sub.Unsubscribe(); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
-			st.streams.log.Debug("end follower", zap.String("journal", st.name), zap.Error(err))
+			st.streams.log.Debug("unsubscribing from a journal stream failed", zap.String("journal", st.name), zap.Error(err))
 		}
 	}()
 	if err := sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, st.streams.opts.FollowBytesMax); err != nil {
@@ -71,22 +67,23 @@ func (st *Stream) followError(ctx context.Context, err error) error {
 	return fmt.Errorf("follow journal %s: %w", st.name, err)
 }
 
-// follower is one Follow; its fields belong to that call's goroutine.
+// follower holds the state of one Follow call.
 type follower struct {
 	stream  *Stream
 	streams *Streams
 	sub     *nats.Subscription
 	apply   func(uint64, []byte) error
-	next    uint64 // sequence that is due
+	next    uint64 // next sequence to deliver
 	checkAt time.Time
 	dropped bool // the subscription dropped messages
-	// rewinds counts looks in a row that saw the stream end at backLast, below next-1.
+	// rewinds counts consecutive checks in which the stream ended at rewindLast, before the last
+	// delivered message.
 	rewinds    int
 	rewindLast uint64
 }
 
-// rewindChecks prove that the journal went back. One doesn't: a replica may have
-// applied more than its leader, and the messages of a replica were read.
+// rewindChecks is the number of checks that prove a rewind. One is not enough, because the
+// follower may have read from a replica that was briefly ahead of its leader.
 const rewindChecks = 3
 
 func (fo *follower) run(ctx context.Context) error {
@@ -94,7 +91,7 @@ func (fo *follower) run(ctx context.Context) error {
 		m, err := fo.receive(ctx)
 		switch {
 		case errors.Is(err, nats.ErrSlowConsumer):
-			fo.dropped = true // what wasn't dropped is still there
+			fo.dropped = true // the messages still queued remain valid
 			continue
 		case err != nil:
 			return err
@@ -106,14 +103,14 @@ func (fo *follower) run(ctx context.Context) error {
 		}
 		sequence, ok := fo.sequence(m)
 		if !ok || sequence < fo.next {
-			continue // seen already: read as a hole was filled, or sent late by a former leader
+			continue // already delivered by a catch-up, or sent late by a former leader
 		}
 		if sequence > fo.next {
 			if err := fo.catchUp(ctx, sequence-1); err != nil {
 				return err
 			}
 			if sequence != fo.next {
-				continue // it came with the others, or what is before it can't be had
+				continue // the catch-up either included this message or stopped short of it
 			}
 		}
 		if err := fo.deliver(sequence, m.Data); err != nil {
@@ -122,8 +119,8 @@ func (fo *follower) run(ctx context.Context) error {
 	}
 }
 
-// receive waits until the next check at most; no message says that it is due.
-// It never is while messages wait here: those may be purged by now, and count.
+// receive returns the next republished message, or nil when a bounds check is due. Queued messages
+// come first, because a check could report them as purged.
 func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
 	n, _, err := fo.sub.Pending()
 	if err != nil {
@@ -133,7 +130,7 @@ func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
 		return nil, context.Cause(ctx)
 	}
 	if n > 0 {
-		return fo.sub.NextMsg(time.Minute) // it is there; no timer
+		return fo.sub.NextMsg(time.Minute) // returns immediately
 	}
 	due := fo.checkAt.Sub(fo.streams.opts.Clock.Now())
 	if fo.dropped || due <= 0 {
@@ -153,8 +150,7 @@ func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
 }
 
 func (fo *follower) sequence(m *nats.Msg) (uint64, bool) {
-	// Not Header.Get: the header is as the server wrote it, and this is the one
-	// look-up per message.
+	// Index the header directly, because this runs for every message.
 	values := m.Header[jetstream.SequenceHeader]
 	if len(values) == 0 {
 		return 0, false
@@ -163,7 +159,6 @@ func (fo *follower) sequence(m *nats.Msg) (uint64, bool) {
 	return n, err == nil
 }
 
-// deliver hands the due message over.
 func (fo *follower) deliver(sequence uint64, payload []byte) error {
 	if err := fo.apply(sequence, payload); err != nil {
 		return err
@@ -173,11 +168,11 @@ func (fo *follower) deliver(sequence uint64, payload []byte) error {
 	return nil
 }
 
-// checkWait bounds a look at the bounds: without a leader there is no answer, and
-// messages of the next leader wait meanwhile.
+// checkWait is short because a leaderless stream does not respond, and new messages queue up
+// during a check.
 const checkWait = 500 * time.Millisecond
 
-// check compares the place with the stream's bounds and reads what is missing.
+// check compares the follower's position with the stream's bounds and fetches missed messages.
 func (fo *follower) check(ctx context.Context) error {
 	checkCtx, cancel := context.WithTimeout(ctx, checkWait)
 	first, last, err := fo.stream.Bounds(checkCtx)
@@ -210,15 +205,14 @@ func (fo *follower) noteRewind(last uint64) error {
 	if fo.rewinds++; fo.rewinds < rewindChecks {
 		return nil
 	}
-	return fmt.Errorf("%w: it ends at %d, %d was seen", journal.ErrJournalRewound, last, fo.next-1)
+	return fmt.Errorf("%w: it ends at %d, but %d was already read", journal.ErrJournalRewound, last, fo.next-1)
 }
 
 func (fo *follower) gap(first uint64) error {
 	return &journal.GapError{Journal: fo.stream.name, Next: fo.next, First: first}
 }
 
-// catchUp reads what is due up to a sequence that the stream has had. It may
-// read more.
+// catchUp fetches and delivers messages at least up to the sequence upTo.
 func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 	wait := retryWaitMin
 	for emptyReads := 0; fo.next <= upTo; {
@@ -239,7 +233,7 @@ func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 			return fo.gap(first)
 		}
 		if emptyReads++; emptyReads >= catchUpTriesMax && last < fo.next {
-			fo.checkAt = time.Time{} // the journal may have gone back
+			fo.checkAt = time.Time{} // check immediately whether the stream was rewound
 			return nil
 		}
 		if emptyReads >= catchUpTries {
@@ -258,8 +252,8 @@ func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 	return nil
 }
 
-// batch asks any replica for what is due and takes what comes. jump is the first
-// sequence that came instead of the one that was due, or 0.
+// batch delivers the result of one direct get. If the response skips the expected message, jump is
+// the sequence that arrived instead.
 func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 	inbox := fo.streams.read.NewRespInbox()
 	sub, err := fo.streams.read.SubscribeSync(inbox)
@@ -267,7 +261,7 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 		return 0, err
 	}
 	defer sub.Unsubscribe()                              //nolint:errcheck // fails on a closed connection only, which the next request tells
-	if err := sub.SetPendingLimits(-1, -1); err != nil { // the request has limits
+	if err := sub.SetPendingLimits(-1, -1); err != nil { // the request already limits the response size
 		return 0, err
 	}
 	request, err := json.Marshal(map[string]uint64{"seq": fo.next, "batch": catchUpMessages, "max_bytes": catchUpBytes})
@@ -287,9 +281,9 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 		case errors.Is(err, nats.ErrConnectionClosed), errors.Is(err, nats.ErrBadSubscription):
 			return 0, err
 		case err != nil:
-			return 0, nil // no answer in time, or no replica: asked again
+			return 0, nil // timeout or no replica available; the caller retries
 		case m.Header.Get("Status") != "":
-			return jump, nil // end of batch, not found, nobody there
+			return jump, nil // end of batch, message not found, or no responders
 		}
 		sequence, ok := fo.sequence(m)
 		switch {
@@ -304,9 +298,8 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 	}
 }
 
-// fromLeader reads the due message from the leader. If even the leader doesn't
-// have it although it should, it is lost inside the stream: a hole like any
-// other, up to jump.
+// fromLeader reads the next message from the leader. If it is missing there although it is within
+// the bounds, fromLeader reports a gap up to jump.
 func (fo *follower) fromLeader(ctx context.Context, jump uint64) error {
 	var response struct {
 		Message struct {

@@ -21,27 +21,22 @@ import (
 	"kagami/messages"
 )
 
-// publish is a message whose answer is awaited.
+// publish is a message that is waiting for its acknowledgement.
 type publish struct {
 	done    func(sequence uint64, err error)
 	expires time.Time
 }
 
-// statusNoResponders: no leader of the stream was there to take the message.
+// statusNoResponders is the NATS status for a publish to a stream without a leader.
 const statusNoResponders = "503"
 
-// Publish sends a message and returns; done is called once, from a goroutine of
-// Streams or by Streams.Close, when the outcome is known, and must not block.
-// Messages of one goroutine reach the stream in the order of their calls if all
-// do. A message with an id that the stream remembers isn't stored again; its
-// sequence is the first one's. Errors:
+// Publish sends a message asynchronously and calls done exactly once. done must not block.
+// Messages are stored in call order unless one is lost. A duplicate id is not stored again and
+// reports the original sequence.
 //
-//   - ErrOutcomeUnknown: it may be stored or not, now or soon. Repeat it with the
-//     same id and bytes, or look what comes by Follow. Without a leader the error
-//     also wraps ErrNoResponders, and it isn't stored.
-//   - ErrJournalFull: refused, not stored.
-//   - ErrTooLarge: not stored, and it never will be.
-//   - ErrClosed: Close was called; outcome unknown.
+// After ErrOutcomeUnknown or cluster.ErrClosed the message may be stored, so retry with the same
+// id and payload. After journal.ErrJournalFull, messages.ErrTooLarge or bus.ErrNoResponders it was
+// not stored.
 func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, err error)) {
 	s := st.streams
 	done = withStreamName(st, done)
@@ -109,7 +104,7 @@ func (s *Streams) receiveAcks() error {
 	s.acks = s.send.NewRespInbox() + "."
 	sub, err := s.send.Subscribe(s.acks+"*", s.acknowledged)
 	if err == nil {
-		err = sub.SetPendingLimits(-1, -1) // one small answer per publish that waits
+		err = sub.SetPendingLimits(-1, -1) // bounded by the number of publishes in flight
 	}
 	if err == nil {
 		err = s.send.Flush()
@@ -120,21 +115,20 @@ func (s *Streams) receiveAcks() error {
 	return nil
 }
 
-// acknowledged runs in the subscription's goroutine.
 func (s *Streams) acknowledged(m *nats.Msg) {
 	number, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, s.acks), 10, 64)
 	if err != nil {
-		s.log.Warn("acknowledgement of an unknown form", zap.String("subject", m.Subject))
+		s.log.Warn("ignoring a JetStream acknowledgement with a malformed subject", zap.String("subject", m.Subject))
 		return
 	}
 	p := s.take(number)
 	if p == nil {
-		return // given up
+		return // the publish has already timed out
 	}
 	p.done(parseAck(m))
 }
 
-// parseAck is the one place that reads answers to publishes.
+// parseAck converts JetStream's acknowledgement into a sequence or an error.
 func parseAck(m *nats.Msg) (uint64, error) {
 	if len(m.Data) == 0 && m.Header.Get("Status") == statusNoResponders {
 		return 0, fmt.Errorf("%w: no leader: %w", ErrOutcomeUnknown, bus.ErrNoResponders)
@@ -144,14 +138,14 @@ func parseAck(m *nats.Msg) (uint64, error) {
 		Error    *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &ack); err != nil {
-		return 0, fmt.Errorf("%w: read answer: %w", ErrOutcomeUnknown, err)
+		return 0, fmt.Errorf("%w: decode acknowledgement: %w", ErrOutcomeUnknown, err)
 	}
 	e := ack.Error
 	switch {
 	case e == nil && ack.Sequence > 0:
 		return ack.Sequence, nil
 	case e == nil:
-		return 0, fmt.Errorf("%w: answer without a sequence", ErrOutcomeUnknown)
+		return 0, fmt.Errorf("%w: acknowledgement has no sequence", ErrOutcomeUnknown)
 	case e.ErrorCode == codeMessageSize:
 		return 0, fmt.Errorf("%w: remove max_msg_size from the JetStream stream: %w", messages.ErrTooLarge, e)
 	case e.ErrorCode == codeTooMany, e.ErrorCode == codeStoreFailed && e.Description == "maximum bytes exceeded":
@@ -172,15 +166,15 @@ func orClosed(err error) error {
 	return err
 }
 
-// expire ends publishes that got no answer.
+// expire fails publishes that exceed PublishTimeout.
 func (s *Streams) expire(ctx context.Context) {
 	for s.opts.Clock.Sleep(ctx, s.opts.PublishTimeout/8) == nil {
 		now := s.opts.Clock.Now()
-		s.failWaiting(fmt.Errorf("%w: no answer in %v", ErrOutcomeUnknown, s.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })
+		s.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, s.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })
 	}
 }
 
-// failWaiting ends those publishes, in their order.
+// failWaiting fails the selected publishes in the order they were sent.
 func (s *Streams) failWaiting(err error, which func(*publish) bool) {
 	var failed []*publish
 	s.mu.Lock()

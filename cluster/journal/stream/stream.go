@@ -18,26 +18,24 @@ import (
 	"kagami/messages"
 )
 
-// StreamsOptions of OpenStreams. Logger is required.
+// ClientOptions configures a Client. Logger is required.
 type StreamsOptions struct {
-	// BytesMax limits what a stream holds; more is refused with ErrJournalFull.
-	// Default 8 GiB.
+	// BytesMax limits the size of each stream. Beyond it, publishes fail with
+	// journal.ErrJournalFull. Default 8 GiB.
 	BytesMax int64
 	// DuplicateWindow is how long a stream remembers the ids of messages.
 	// Default 2 min.
 	DuplicateWindow time.Duration
-	// PublishTimeout is after how long without an answer the outcome of a publish
-	// counts as unknown. Default 3 s: what a leader took in as it stepped down or
-	// died is never answered, and later ones are refused at once until there is
-	// another leader.
+	// PublishTimeout is how long a publish waits for its acknowledgement before the outcome is
+	// unknown. A leader that dies or steps down never acknowledges its last messages. Default 3 s.
 	PublishTimeout time.Duration
-	// RequestTimeout is for one try of anything else. Default 2 s.
+	// RequestTimeout bounds one attempt of any other request. Default 2 s.
 	RequestTimeout time.Duration
-	// CheckInterval is how long a follower hears nothing new before it compares
-	// its place with the stream's bounds. Default 2 s.
+	// CheckInterval is how long Follow stays idle before it checks for missed messages. Default 2
+	// s.
 	CheckInterval time.Duration
-	// FollowBytesMax limits what waits for one follower in memory; what is beyond
-	// it is read again. Default 24 MiB, at least one message of the largest size.
+	// FollowBytesMax limits the messages buffered for one Follow call. Any excess is dropped and
+	// fetched again. Default 24 MiB, and never less than the largest message.
 	FollowBytesMax int
 	Clock          clock.Clock // default clock.Wall
 	Logger         *zap.Logger
@@ -56,19 +54,17 @@ func (o StreamsOptions) withDefaults() StreamsOptions {
 	return o
 }
 
-// Streams are the journal's streams on the JetStream of a clustered server. It
-// has two connections to the server inside the process, so that what is
-// published never waits behind what is read, and one goroutine that ends
-// publishes without an answer. All methods may be called from any goroutine.
+// Client gives access to the journal's streams on JetStream. It uses two connections, so that
+// publishes never queue behind reads. It is safe for concurrent use.
 type Streams struct {
 	opts   StreamsOptions
 	log    *zap.Logger
 	server *bus.Server
-	send   *nats.Conn // publishes, their answers
-	read   *nats.Conn // followers, catching up, the API
+	send   *nats.Conn // for publishes and their acknowledgements
+	read   *nats.Conn // for reads and the JetStream API
 
 	sendMu sync.Mutex // keeps publishes in the order of their calls
-	acks   string     // subject prefix of answers
+	acks   string     // subject prefix of acknowledgements
 
 	mu      sync.Mutex
 	last    uint64 // number of the last publish
@@ -80,12 +76,12 @@ type Streams struct {
 	closing sync.Once
 }
 
-// OpenStreams connects to the JetStream of a clustered server. ctx carries
-// values only; the streams live until Close, which comes before the server's.
+// Connect returns a Client for a clustered server. It runs until Close, even if ctx is cancelled.
+// Close it before the server.
 func OpenStreams(ctx context.Context, srv *bus.Server, o StreamsOptions) (*Streams, error) {
 	o = o.withDefaults()
 	if !srv.Clustered() {
-		return nil, errors.New("open journal streams: the server is alone and has no JetStream")
+		return nil, errors.New("open journal streams: a single-node server has no JetStream")
 	}
 	s := &Streams{opts: o, log: o.Logger.Named("streams"), server: srv, waiting: make(map[uint64]*publish)}
 	s.opts.FollowBytesMax = max(o.FollowBytesMax, srv.PayloadBytesMax())
@@ -94,7 +90,7 @@ func OpenStreams(ctx context.Context, srv *bus.Server, o StreamsOptions) (*Strea
 	if err != nil {
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
-	if s.read, err = srv.Connect("journal-read", zap.NewNop()); err != nil { // its slow consumers are expected
+	if s.read, err = srv.Connect("journal-read", zap.NewNop()); err != nil { // slow consumer errors are expected here and not logged
 		s.send.Close()
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
@@ -109,8 +105,8 @@ func OpenStreams(ctx context.Context, srv *bus.Server, o StreamsOptions) (*Strea
 	return s, nil
 }
 
-// Close ends what is in flight with ErrClosed. Followers are ended by their own
-// contexts, before. It may be called twice.
+// Close fails the publishes in flight with cluster.ErrClosed. Cancel all Follow calls first. It is
+// idempotent.
 func (s *Streams) Close() error {
 	s.closing.Do(func() {
 		s.mu.Lock()
@@ -125,31 +121,30 @@ func (s *Streams) Close() error {
 	return nil
 }
 
-// Options say how a stream is made if it isn't there.
+// Options describes a stream to create.
 type Options struct {
-	// Name of the journal: a shard's number, or "meta".
+	// Name is the shard number, or "meta".
 	Name string
-	// Replicas is 1 or 3.
+	// Replicas is the replication factor.
 	Replicas int
-	// Leader is asked to lead the stream when it is made, and holds it alone if
-	// Replicas is 1. nil: any.
+	// Leader is the optional preferred initial leader. With one replica, the stream is placed on
+	// that node.
 	Leader *messages.NodeID
-	// Metadata is stored with the stream when it is made.
+	// Metadata is stored with the stream when it is created.
 	Metadata map[string]string
 }
 
-// Stream is one totally ordered journal: messages that a quorum has stored, with
-// the sequences 1, 2, 3 and so on. All methods may be called from any goroutine.
+// Stream implements journal.OrderedStream. It holds the messages that a quorum has stored,
+// numbered from 1.
 type Stream struct {
 	streams *Streams
-	name    string // of the journal
-	stream  string // of the JetStream stream
-	subject string // publishes
-	follow  string // what is stored, again
+	name    string // shard name
+	stream  string // JetStream stream name
+	subject string // subject to publish to
+	follow  string // subject on which JetStream republishes stored messages
 }
 
-// Names of streams and subjects. They don't have the cluster's id: it is found
-// out with the first stream, and other clusters are kept away by the server.
+// Stream names and subjects omit the cluster ID, because nodes learn it from the first stream.
 const (
 	streamPrefix  = "KAGAMI-"
 	journalPrefix = "kagami.journal."
@@ -161,15 +156,14 @@ func (s *Streams) stream(name string) *Stream {
 	return &Stream{streams: s, name: name, stream: streamPrefix + token, subject: journalPrefix + token, follow: followPrefix + token}
 }
 
-// Open returns the stream of a journal, which it makes with that many replicas
-// if it isn't there. It tries until ctx ends: just after the start no leader is
-// there yet, and three replicas need three nodes.
+// Open returns the named stream and creates it if necessary. It retries until ctx is cancelled,
+// because JetStream may still lack a leader or enough servers.
 func (s *Streams) Open(ctx context.Context, name string, replicas int) (*Stream, error) {
 	return s.OpenStream(ctx, Options{Name: name, Replicas: replicas})
 }
 
-// OpenStream is Open with all options. The limits of an existing stream become
-// those of the options of OpenStreams, its replicas stay.
+// OpenStream is like Open with more options. An existing stream gets the client's limits but keeps
+// its replication factor.
 func (s *Streams) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	st := s.stream(o.Name)
 	info, err := st.info(ctx)
@@ -185,7 +179,7 @@ func (s *Streams) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	return st, nil
 }
 
-// Lookup is Open without making: ErrNoStream if it isn't there.
+// Lookup returns an existing stream, or ErrNoStream.
 func (s *Streams) Lookup(ctx context.Context, name string) (*Stream, error) {
 	st := s.stream(name)
 	if _, err := st.info(ctx); isAPIError(err, codeStreamNotFound) {
@@ -212,8 +206,7 @@ func (st *Stream) config(o Options) jetstream.StreamConfig {
 	return c
 }
 
-// create makes the stream. Somebody else may be first: with other metadata or
-// replicas that is code 10058, and theirs is taken.
+// create creates the stream, or adopts it if another node has just created it.
 func (st *Stream) create(ctx context.Context, o Options) error {
 	var info jetstream.StreamInfo
 	err := st.streams.api(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
@@ -226,23 +219,23 @@ func (st *Stream) create(ctx context.Context, o Options) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("make journal %s: %w", st.name, err)
+		return fmt.Errorf("create journal %s: %w", st.name, err)
 	}
 	if o.Leader == nil || o.Replicas == 1 {
 		return nil
 	}
 	if err := st.StepDown(ctx, *o.Leader); err != nil {
-		st.streams.log.Info("new journal isn't led by the preferred node", zap.String("journal", st.name), zap.Error(err))
+		st.streams.log.Info("moving a new journal stream to its preferred leader failed", zap.String("journal", st.name), zap.Error(err))
 	}
 	return nil
 }
 
-// adopt checks that a stream is one of ours and sets its limits.
+// adopt verifies that an existing stream is configured as a journal and updates its limits.
 func (st *Stream) adopt(ctx context.Context, info *jetstream.StreamInfo) error {
 	c, want := info.Config, st.config(Options{})
 	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil || c.RePublish.Destination != st.follow ||
 		c.Discard != jetstream.DiscardNew || c.MaxAge != 0 || !c.AllowDirect {
-		return fmt.Errorf("%w: stream %s was made by somebody else", cluster.ErrBadOption, st.stream)
+		return fmt.Errorf("%w: stream %s was not created by Kagami", cluster.ErrBadOption, st.stream)
 	}
 	if c.MaxBytes == want.MaxBytes && c.Duplicates == want.Duplicates {
 		return nil
@@ -255,13 +248,12 @@ func (st *Stream) update(ctx context.Context, c jetstream.StreamConfig) error {
 	return st.streams.api(ctx, "STREAM.UPDATE."+st.stream, c, &jetstream.StreamInfo{})
 }
 
-// Name of the journal.
+// Name returns the name that the stream was opened with.
 func (st *Stream) Name() string { return st.name }
 
-// Bounds are the first sequence that the stream has and the last one. Without a
-// message first is last+1. They come from the stream's leader while it hears a
-// quorum: everything that a leader acknowledged before is below last. A replica
-// may be ahead of its leader for a moment.
+// Bounds returns the first and last sequence. For an empty stream, first is last+1. The result
+// comes from a leader with a quorum, so it includes every acknowledged message. A stream replica
+// can briefly be ahead of it.
 func (st *Stream) Bounds(ctx context.Context) (first, last uint64, err error) {
 	info, err := st.quorumInfo(ctx)
 	if err != nil {
@@ -278,9 +270,8 @@ func bounds(info *jetstream.StreamInfo) (first, last uint64) {
 	return info.State.FirstSeq, info.State.LastSeq
 }
 
-// Purge removes every message up to that sequence, which included. 0 does
-// nothing, and it never removes what is above the last sequence: JetStream
-// takes the first for "everything" and moves the last forward for the second.
+// Purge removes all messages up to and including upTo. It checks upTo against the bounds, because
+// JetStream treats zero as "everything" and advances the sequence when purging past the end.
 func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 	first, last, err := st.Bounds(ctx)
 	if err != nil {
@@ -291,7 +282,7 @@ func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 		return nil
 	}
 	request := struct {
-		Sequence uint64 `json:"seq"` // the first to stay
+		Sequence uint64 `json:"seq"` // first sequence to keep
 	}{upTo + 1}
 	if err := st.streams.api(ctx, "STREAM.PURGE."+st.stream, request, nil); err != nil {
 		return fmt.Errorf("purge journal %s up to %d: %w", st.name, upTo, err)

@@ -32,7 +32,6 @@ func openTestStreams(tb testing.TB, srv *bus.Server, change func(*StreamsOptions
 	return s
 }
 
-// published is one message of a test and what became of it.
 type published struct {
 	sequence uint64
 	err      error
@@ -53,7 +52,7 @@ func publishAll(st *Stream, texts ...string) []published {
 	return out
 }
 
-// publishSafely repeats what has an unknown outcome until it is stored.
+// publishSafely retries each message until it is acknowledged.
 func publishSafely(tb testing.TB, st *Stream, texts ...string) (last uint64) {
 	tb.Helper()
 	for _, text := range texts {
@@ -77,7 +76,6 @@ func numbered(from, to int) []string {
 	return out
 }
 
-// following collects what a follower gets.
 type following struct {
 	mu      sync.Mutex
 	next    uint64
@@ -85,7 +83,7 @@ type following struct {
 	err     error
 	ended   chan struct{}
 	stop    context.CancelFunc
-	proceed chan struct{} // nil, or one for each message
+	proceed chan struct{} // if set, each delivery waits for a token
 }
 
 func follow(tb testing.TB, st *Stream, from uint64, slow bool) *following {
@@ -132,7 +130,7 @@ func (f *following) count() int {
 	return len(f.texts)
 }
 
-// wait until n messages came and return them.
+// wait returns the delivered messages once there are at least n.
 func (f *following) wait(tb testing.TB, n int) []string {
 	tb.Helper()
 	bustest.Eventually(tb, fmt.Sprintf("%d messages", n), func() bool {
@@ -148,13 +146,12 @@ func (f *following) wait(tb testing.TB, n int) []string {
 	return append([]string(nil), f.texts...)
 }
 
-// result waits for the end of the follower.
 func (f *following) result(tb testing.TB) error {
 	tb.Helper()
 	select {
 	case <-f.ended:
 	case <-time.After(bustest.WaitMax):
-		tb.Fatal("the follower doesn't end")
+		tb.Fatal("Follow did not return")
 	}
 	return f.err
 }
@@ -171,20 +168,20 @@ func TestStreamPublishAndFollow(t *testing.T) {
 	bustest.Eventually(t, "preferred leader", func() bool { got, err := first.Leader(t.Context()); return err == nil && got == leader })
 
 	early := follow(t, first, 1, false)
-	publishSafely(t, first, numbered(1, 1)...) // until the leader's interest has travelled, nobody is there
+	publishSafely(t, first, numbered(1, 1)...) // publishes fail until the new leader's subscription has propagated
 	got := publishAll(first, numbered(1, 500)...)
 	for i, p := range got {
 		require.Equal(t, published{uint64(i + 1), nil}, p)
 	}
 	require.Equal(t, numbered(1, 500), early.wait(t, 500))
 
-	// Other nodes see the same, from any place on, and may write.
+	// Other nodes can read from any sequence and can publish.
 	third, err := streams[3].Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
 	late := follow(t, third, 401, false)
 	require.Equal(t, numbered(401, 500), late.wait(t, 100))
 	require.Equal(t, published{501, nil}, publishAll(third, "m501")[0])
-	require.Equal(t, published{7, nil}, publishAll(third, "m7")[0], "an id that is known isn't stored twice")
+	require.Equal(t, published{7, nil}, publishAll(third, "m7")[0], "a duplicate ID must not be stored again")
 	require.Equal(t, numbered(1, 501), early.wait(t, 501))
 	require.Equal(t, numbered(401, 501), late.wait(t, 101))
 
@@ -199,7 +196,7 @@ func TestStreamPublishAndFollow(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoStream)
 }
 
-// TestStreamHoles: what was purged is told, also when nothing comes after it.
+// Follow reports purged messages, even if the stream is now empty.
 func TestStreamHoles(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -207,7 +204,7 @@ func TestStreamHoles(t *testing.T) {
 	require.NoError(t, err)
 	publishSafely(t, st, numbered(1, 10)...)
 
-	// A follower that is held up while what it hasn't seen goes away.
+	// This follower is blocked while its unread messages are purged.
 	slow := follow(t, st, 1, true)
 	slow.proceed <- struct{}{}
 	slow.wait(t, 1)
@@ -215,7 +212,7 @@ func TestStreamHoles(t *testing.T) {
 	require.NoError(t, st.Purge(bustest.Context(t), 0))
 	lo, hi, err := st.Bounds(bustest.Context(t))
 	require.NoError(t, err)
-	require.Equal(t, []uint64{1, 10}, []uint64{lo, hi}, "a purge up to nothing")
+	require.Equal(t, []uint64{1, 10}, []uint64{lo, hi}, "purging up to 0 removes nothing")
 	require.NoError(t, st.Purge(bustest.Context(t), 4))
 	for _, tc := range []struct{ from, first uint64 }{{1, 5}, {4, 5}} {
 		err = follow(t, st, tc.from, false).result(t)
@@ -239,7 +236,7 @@ func TestStreamHoles(t *testing.T) {
 	require.Equal(t, []string{"m11"}, follow(t, st, 11, false).wait(t, 1))
 }
 
-// TestStreamSlowFollower: what doesn't fit into memory is read again.
+// Messages that overflow a follower's buffer are fetched again.
 func TestStreamSlowFollower(t *testing.T) {
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) { o.MessageBytesMax = 64 << 10 })
 	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.FollowBytesMax, o.CheckInterval = 1, time.Hour })
@@ -249,7 +246,7 @@ func TestStreamSlowFollower(t *testing.T) {
 	slow := follow(t, st, 1, true)
 	slow.proceed <- struct{}{}
 	publishSafely(t, st, "m1")
-	slow.wait(t, 1) // it is subscribed and waits in its next message
+	slow.wait(t, 1) // the follower is now subscribed
 
 	var texts []string
 	for i := range 200 {
@@ -258,7 +255,7 @@ func TestStreamSlowFollower(t *testing.T) {
 	for _, p := range publishAll(st, texts...) {
 		require.NoError(t, p.err)
 	}
-	// It makes room, so that it gets some that come later: a gap is before them.
+	// Free some buffer space, so that later messages arrive after dropped ones.
 	for range 10 {
 		slow.proceed <- struct{}{}
 	}
@@ -273,7 +270,7 @@ func TestStreamSlowFollower(t *testing.T) {
 	require.Equal(t, append([]string{"m1"}, texts...), slow.wait(t, 203))
 }
 
-// TestStreamFull: a full stream refuses and says so; a purge helps.
+// A full stream rejects messages until it is purged.
 func TestStreamFull(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.BytesMax = 64 << 10 })
@@ -312,7 +309,7 @@ func TestStreamPublishErrors(t *testing.T) {
 	p = publishAll(none, strings.Repeat("x", 21<<20))[0]
 	require.ErrorIs(t, p.err, messages.ErrTooLarge)
 
-	// Somebody takes it and never answers.
+	// This subscriber receives the message but never acknowledges it.
 	listener, err := c.Servers[1].Connect("ear", zap.NewNop())
 	require.NoError(t, err)
 	defer listener.Close()
@@ -332,14 +329,13 @@ func TestStreamPublishErrors(t *testing.T) {
 	require.ErrorIs(t, none.Follow(t.Context(), 1, nil), cluster.ErrClosed)
 }
 
-// TestStreamWiden: a full stream takes something again when it is given room.
 func TestStreamWiden(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.BytesMax = 64 << 10 })
 	st, err := s.Open(bustest.Context(t), "wide", 1)
 	require.NoError(t, err)
 	fill := func() (err error) {
-		ctx := bustest.Context(t) // a stream that is new or was changed may have no leader for a moment
+		ctx := bustest.Context(t) // a new or updated stream can briefly lack a leader
 		for err == nil || errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil {
 			err = publishAll(st, fmt.Sprint(time.Now().UnixNano(), strings.Repeat("x", 1000)))[0].err
 		}
@@ -368,11 +364,11 @@ func TestStreamWhoseInfoCounts(t *testing.T) {
 		leader, trusted bool
 	}{
 		{"no cluster", nil, false, false},
-		{"nobody leads", &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
-		{"a follower answers", &jetstream.ClusterInfo{Leader: "b", Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
+		{"no leader", &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
+		{"response from a follower", &jetstream.ClusterInfo{Leader: "b", Replicas: []*jetstream.PeerInfo{peer("b", 0, false), peer("c", 0, false)}}, false, false},
 		{"leader, all there", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Second, false), peer("c", 0, false)}}, true, true},
 		{"leader, one lost", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", time.Hour, false), peer("c", 0, false)}}, true, true},
-		{"leader cut off", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", 4*time.Second, false), peer("c", 0, true)}}, true, false},
+		{"isolated leader", &jetstream.ClusterInfo{Leader: "a", Replicas: []*jetstream.PeerInfo{peer("b", 4*time.Second, false), peer("c", 0, true)}}, true, false},
 		{"one replica", &jetstream.ClusterInfo{Leader: "a"}, true, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
