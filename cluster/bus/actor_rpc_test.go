@@ -43,7 +43,7 @@ func TestActorRPC(t *testing.T) {
 		actor   string
 		wantErr error
 	}{
-		{"answer", 1, "echo", nil},
+		{"response", 1, "echo", nil},
 		{"unknown actor", 1, "partition/AAAA/0", bus.ErrUnknownActor},
 		{"not leader", 1, "follower", messages.ErrNotLeader},
 		{"loading", 1, "loading", bus.ErrNotReady},

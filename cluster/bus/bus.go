@@ -1,3 +1,7 @@
+// Package bus connects the nodes of a cluster over NATS. [Server] is the embedded NATS server,
+// or the connection settings of an external one. [Bus] provides request-reply messaging on it,
+// and [ActorRPC] routes requests to named actors. Start with Bus.Request and Bus.Serve.
+// subjects.go lists the kinds of requests.
 package bus
 
 import (

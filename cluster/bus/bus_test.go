@@ -39,7 +39,7 @@ func TestBusRequest(t *testing.T) {
 		want    string
 		wantErr error
 	}{
-		{"answer", b.MirrorRead(7, 4), []byte("x"), time.Minute, "re:x", nil},
+		{"response", b.MirrorRead(7, 4), []byte("x"), time.Minute, "re:x", nil},
 		{"empty payload", b.MirrorRead(7, 4), nil, time.Minute, "re:", nil},
 		{"no responders", b.MirrorRead(8, 4), nil, time.Minute, "", bus.ErrNoResponders},
 		{"payload too large", b.MirrorRead(7, 4), make([]byte, 1<<20+1), time.Minute, "", messages.ErrTooLarge},
@@ -67,7 +67,7 @@ func TestBusLargestMessagesPass(t *testing.T) {
 	require.True(t, bytes.Equal(want, got))
 }
 
-func TestBusStopAnswersWhatArrived(t *testing.T) {
+func TestBusStopCompletesReceivedRequests(t *testing.T) {
 	b := bustest.Open(t, func(o *bus.BusOptions) { o.HandlersMax = 2 })
 	const n = 20
 	arrived, release := make(chan struct{}, n), make(chan struct{})
@@ -123,7 +123,7 @@ func TestBusCloseEndsHandlers(t *testing.T) {
 	require.ErrorIs(t, err, cluster.ErrClosed)
 }
 
-func TestBusStartIsQuiet(t *testing.T) {
+func TestBusStartLogsNothing(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	bustest.Open(t, func(o *bus.BusOptions) { o.Logger = zap.New(core) })
 	require.Empty(t, logs.All())

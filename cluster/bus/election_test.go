@@ -13,7 +13,7 @@ import (
 
 // The linked variables must be the ones that nats-server uses. An upgrade of the library could
 // break that.
-func TestElectionTimersAreTheServers(t *testing.T) {
+func TestElectionTimersAreLinked(t *testing.T) {
 	want := bus.DefaultElectionTimers
 	if d := bustest.ElectionTimeout(t); d > 0 {
 		c := bustest.NewCluster(t, 2, nil)
@@ -24,7 +24,7 @@ func TestElectionTimersAreTheServers(t *testing.T) {
 }
 
 // A process cannot use two different election timeouts.
-func TestElectionTimeoutOfProcess(t *testing.T) {
+func TestElectionTimeoutIsProcessWide(t *testing.T) {
 	o := bustest.NewCluster(t, 2, nil).Options(1)
 	require.NoError(t, bus.SetElectionTimeout(bustest.ElectionTimeout(t)))
 	o.Cluster.ElectionTimeout = 3 * time.Second
@@ -38,5 +38,5 @@ func TestElectionTimeoutOfProcess(t *testing.T) {
 }
 
 func TestElectionTimeoutOptionTakesEffect(t *testing.T) {
-	bustest.RunWithShortElections(t, "TestElectionTimersAreTheServers", "TestElectionTimeoutOfProcess")
+	bustest.RunWithShortElections(t, "TestElectionTimersAreLinked", "TestElectionTimeoutIsProcessWide")
 }

@@ -236,7 +236,7 @@ func reconnectOptions(log *zap.Logger, other nats.ErrHandler) []nats.Option {
 	var logged atomic.Value // last error logged; reconnects happen many times per second
 	lost := func(conn *nats.Conn, err error) {
 		if logged.Swap(err.Error()) != err.Error() {
-			log.Warn("connection to NATS lost; reconnecting", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("check", connectHint(err)))
+			log.Warn("connection to NATS lost; reconnecting", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("hint", connectHint(err)))
 		}
 	}
 	return []nats.Option{

@@ -50,7 +50,7 @@ func (l natsLogger) Errorf(format string, v ...any) {
 		level = zap.WarnLevel // the server retries until the peer is up
 	}
 	if text := fmt.Sprintf(format, v...); routeErrorHint(text) != "" {
-		l.log.Log(level, "connection between nodes refused: "+routeErrorHint(text), zap.String("text", text))
+		l.log.Log(level, "connection between nodes refused", zap.String("hint", routeErrorHint(text)), zap.String("text", text))
 	} else {
 		l.write(level, format, v)
 	}

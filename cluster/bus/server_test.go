@@ -28,7 +28,7 @@ import (
 	"kagami/messages"
 )
 
-func TestServerAlone(t *testing.T) {
+func TestSingleNodeServerHasNoListener(t *testing.T) {
 	s, err := bus.OpenServer(t.Context(), bus.ServerOptions{Node: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	defer s.Close()
@@ -71,7 +71,7 @@ func TestServerClusterBusAcrossRoutes(t *testing.T) {
 	}
 }
 
-func TestServerRefusesStrangers(t *testing.T) {
+func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 	ca, other := newTestCA(t), newTestCA(t)
 	for _, tc := range []struct {
 		name          string
@@ -94,7 +94,7 @@ func TestServerRefusesStrangers(t *testing.T) {
 				}
 			})
 			right, both, outsider := c.Bus(1), c.Bus(2), c.Bus(3)
-			for id, link := range map[string]*bus.Bus{"right": right, "stranger": outsider} {
+			for id, link := range map[string]*bus.Bus{"right": right, "outsider": outsider} {
 				bustest.Serve(t, link, id, func(context.Context, []byte) []byte { return nil })
 			}
 			bustest.Eventually(t, "the correctly configured nodes to connect", func() bool {
@@ -106,7 +106,7 @@ func TestServerRefusesStrangers(t *testing.T) {
 			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
 			_, err := outsider.Request(bustest.Context(t), "right", nil)
 			require.ErrorIs(t, err, bus.ErrNoResponders)
-			_, err = right.Request(bustest.Context(t), "stranger", nil)
+			_, err = right.Request(bustest.Context(t), "outsider", nil)
 			require.ErrorIs(t, err, bus.ErrNoResponders)
 		})
 	}
@@ -167,7 +167,7 @@ func TestClusterOptionsValidate(t *testing.T) {
 		{"a password in the clear", func(o *bus.Options) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
 		{"a peer elsewhere", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "node2:7000"}; o.AllowClear = true }, []string{"neither TLS nor credentials"}},
 		{"name", func(o *bus.Options) { o.Name = "a b" }, []string{"white space"}},
-		{"beats", func(o *bus.Options) { o.DeadAfter = 300 * time.Millisecond }, []string{"two heartbeats"}},
+		{"heartbeats", func(o *bus.Options) { o.DeadAfter = 300 * time.Millisecond }, []string{"two heartbeats"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			o := good

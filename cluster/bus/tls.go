@@ -17,7 +17,7 @@ import (
 // used from the next handshake on. The CA is read only once.
 func (o Options) tlsConfig(log *zap.Logger) (*tls.Config, error) {
 	if o.TLSCert == "" {
-		return nil, nil //nolint:nilnil // no TLS is no fault
+		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}
 	own := &reloadingCertificate{certFile: o.TLSCert, keyFile: o.TLSKey, log: log}
 	if _, err := own.get(); err != nil {

@@ -46,7 +46,7 @@ func (ca *testCA) issueUntil(name string, until time.Time) (certFile, keyFile st
 }
 
 // Both sides log why a connection was rejected, and the log contains no secrets.
-func TestServerRefusalsAreTold(t *testing.T) {
+func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 	ca, other := newTestCA(t), newTestCA(t)
 	const secret, wrong = "right-4711", "wrong-0815"
 	for _, tc := range []struct {
@@ -73,7 +73,7 @@ func TestServerRefusalsAreTold(t *testing.T) {
 			bustest.Eventually(t, "the correctly configured nodes to connect", func() bool { return len(c.Servers[1].Connected()) == 1 })
 			logged := func(at messages.NodeID) bool {
 				for _, e := range logs.FilterFieldKey("text").All() {
-					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") && strings.Contains(e.Message, tc.want) {
+					if e.ContextMap()["at"] == int32(at) && strings.Contains(e.Message, "between nodes refused") && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), tc.want) {
 						return true
 					}
 				}

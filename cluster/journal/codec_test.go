@@ -109,7 +109,7 @@ func TestMessageBatchesAreNotCopied(t *testing.T) {
 	require.Equal(t, len(batches), cap(batches), "an append to the batches would write over the next entry")
 }
 
-func TestMessageBeat(t *testing.T) {
+func TestHeartbeatMessage(t *testing.T) {
 	m := Message{Author: testAuthor(1), Number: 5}
 	back, err := Parse(m.AppendTo(nil))
 	require.NoError(t, err)

@@ -15,7 +15,7 @@ func TestMark(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, m, got)
 	_, ok = MarkOf(Message{Author: Author{Node: 2}})
-	require.False(t, ok, "a beat")
+	require.False(t, ok, "a heartbeat")
 	_, ok = MarkOf(Message{Entries: []Entry{{Op: Operation{Kind: OpClaim}}}})
 	require.False(t, ok)
 

@@ -110,7 +110,7 @@ func TestProposerGathersUnderLoad(t *testing.T) {
 	mustNext(t, p, small+4, 14)
 }
 
-func TestProposerLimitOfFlight(t *testing.T) {
+func TestProposerLimitsBytesInFlight(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1, InFlightBytesMax: 2500})
 	for i := range int32(4) {
 		p.Add(appendOf(i, 1000))
@@ -191,7 +191,7 @@ func TestProposerAbandon(t *testing.T) {
 	require.Zero(t, messages+size)
 }
 
-func TestProposerPassed(t *testing.T) {
+func TestProposerSkipsGap(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1})
 	var tickets []Ticket
 	for i := range int32(4) {
@@ -207,7 +207,7 @@ func TestProposerPassed(t *testing.T) {
 	require.Equal(t, 2, messages)
 }
 
-func TestProposerBeat(t *testing.T) {
+func TestProposerHeartbeat(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{})
 	for want := range uint64(2) {
 		number, payload := p.Beat()

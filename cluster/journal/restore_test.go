@@ -47,7 +47,7 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-func TestNewborn(t *testing.T) {
+func TestStartsEmpty(t *testing.T) {
 	key := messages.PartitionKey{CreatedAt: 50}
 	require.True(t, Newborn(key, 50, false))
 	require.False(t, Newborn(key, 51, false), "it may have had operations before")
@@ -62,7 +62,7 @@ func TestExtends(t *testing.T) {
 		end      int64
 		want     bool
 	}{
-		{"a beginning", 60, 150, true},
+		{"prefix", 60, 150, true},
 		{"identical log", 40, 200, true},
 		{"older than the peer's truncation", 39, 150, false},
 		{"ends below the peer's start", 60, 99, false},

@@ -11,7 +11,7 @@ import (
 
 // A node that never reported, such as a misconfigured peer, does not prevent abandoning a dead
 // node.
-func TestTrimGivesUpBesideTheUnknown(t *testing.T) {
+func TestTrimAbandonsDeadNodeDespiteUnreportedPeer(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 90, Live: true}, {Node: 2, Needs: 20}, {Node: 3, Needs: 50}, {Node: 9}}
 	keep, abandoned := Trim(10, 200, 100, nodes)
 	if keep != 50 || !slices.Equal(abandoned, []messages.NodeID{9, 2}) {
@@ -27,7 +27,7 @@ func TestTrimGivesUpBesideTheUnknown(t *testing.T) {
 
 // No node is abandoned while a live node has an unnoticed gap, because its replicas only appear to
 // be in sync.
-func TestTrimBesideAnUnknownHole(t *testing.T) {
+func TestTrimWaitsForUnnoticedGap(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 40}, {Node: 2, Needs: 90, Live: true}, {Node: 3, Needs: 20, Live: true}}
 	keep, abandoned := Trim(30, 100, 10, nodes)
 	if keep != 40 || len(abandoned) > 0 {

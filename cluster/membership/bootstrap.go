@@ -182,7 +182,7 @@ func (f *bootstrapper) run(ctx context.Context) (Formation, error) {
 		}
 		switch d.action {
 		case actionJoin:
-			f.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("founder", int32(existing.Founder)))
+			f.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Founder)))
 			return existing, nil
 		case actionCreate:
 			created, reason, err := f.tryCreate(ctx, cmp.Or(d.id, f.newID))
@@ -190,7 +190,7 @@ func (f *bootstrapper) run(ctx context.Context) (Formation, error) {
 				return Formation{}, err
 			}
 			if created != "" {
-				f.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("because", d.reason))
+				f.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
 				return Formation{ClusterID: created, Founder: f.status.Node, Founded: true, On: f.origin()}, nil
 			}
 			d.reason = reason
@@ -208,7 +208,7 @@ func (f *bootstrapper) wait(reason string) {
 		return
 	}
 	f.waitReason = reason
-	f.log.Info("waiting for the cluster", zap.String("because", reason))
+	f.log.Info("waiting for the cluster", zap.String("reason", reason))
 	f.opts.OnWait(reason)
 }
 

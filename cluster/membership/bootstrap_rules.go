@@ -62,7 +62,7 @@ func (a bootstrapAction) String() string {
 	case actionJoin:
 		return "join"
 	case actionCreate:
-		return "found"
+		return "create"
 	default:
 		return fmt.Sprintf("action %d", int(a))
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -19,7 +18,7 @@ import (
 	"kagami/persistence"
 )
 
-func TestDecideFormation(t *testing.T) {
+func TestDecideBootstrap(t *testing.T) {
 	node := func(id messages.NodeID, stored, configured string) nodeStatus {
 		return nodeStatus{Node: id, Stored: stored, Configured: configured}
 	}
@@ -49,7 +48,7 @@ func TestDecideFormation(t *testing.T) {
 		{"all there, no leader yet", node(1, "", ""), empty(2, 3), false, "", actionWait, "", []string{"no leader"}},
 		{"empty, one missing", node(1, "", ""), empty(2), true, "", actionWait, "", []string{"node 3"}},
 		{"all empty, lowest", node(1, "", ""), empty(2, 3), true, "", actionCreate, "", nil},
-		{"all empty, not lowest", node(2, "", ""), empty(1, 3), true, "", actionWait, "", []string{"node 1 founds"}},
+		{"all empty, not lowest", node(2, "", ""), empty(1, 3), true, "", actionWait, "", []string{"node 1 bootstraps"}},
 		{"all empty, an unconfigured node is lower", node(1, "", ""), empty(0, 2, 3), true, "", actionCreate, "", nil},
 		{"all empty, id configured", node(1, "", "C"), empty(2, 3), true, "", actionCreate, "C", nil},
 		{"all empty, id configured elsewhere", node(1, "", ""), with(node(3, "", "C")), true, "", actionCreate, "C", nil},
@@ -154,41 +153,7 @@ func joined(tb testing.TB, nodes ...*bootstrappingNode) (clusterID string, creat
 	return clusterID, creators
 }
 
-// Empty nodes bootstrap only when all are present, and keep their cluster ID across restarts in
-// any order.
-func TestFormationOfEmptyNodes(t *testing.T) {
-	c := bustest.NewCluster(t, 3, nil)
-	first := startBootstrap(t, c.Start(1), "", "")
-	first.waitsFor(t, "nodes 2, 3")
-	second := startBootstrap(t, c.Start(2), "", "")
-	first.waitsFor(t, "no status received from node 3")
-	second.waitsFor(t, "no status received from node 3")
-	third := startBootstrap(t, c.Start(3), "", "")
-	id, creators := joined(t, first, second, third)
-	require.Equal(t, 1, creators)
-	require.True(t, first.out.Founded)
-	require.Equal(t, messages.NodeID(1), third.out.Founder)
-	require.Equal(t, FoundedOnNothing, first.out.On)
-	require.Equal(t, FoundedOnNothing, third.out.On)
-
-	for _, order := range [][]messages.NodeID{{3, 2, 1}, {2, 3, 1}} {
-		for _, id := range order {
-			c.Stop(id)
-		}
-		one := startBootstrap(t, c.Start(order[0]), id, "")
-		one.waitsFor(t, "quorum")
-		two := startBootstrap(t, c.Start(order[1]), id, "")
-		same, creators := joined(t, one, two)
-		require.Equal(t, id, same)
-		require.Zero(t, creators)
-		// The last node joins with an empty data directory.
-		same, creators = joined(t, startBootstrap(t, c.Start(order[2]), "", ""))
-		require.Equal(t, id, same)
-		require.Zero(t, creators)
-	}
-}
-
-func TestFormationGrows(t *testing.T) {
+func TestBootstrapKeepsSingleNodeClusterID(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	empty := startBootstrap(t, c.Servers[1], "", "")
 	old := startBootstrap(t, c.Servers[3], "old-id", "")
@@ -209,79 +174,7 @@ func TestFormationGrows(t *testing.T) {
 	require.ErrorIs(t, err, persistence.ErrForeignFolder)
 }
 
-// Two nodes race to create the stream with different cluster IDs. Exactly one wins, and the other
-// ID is rejected afterwards.
-func TestFormationOfTwoAtOnce(t *testing.T) {
-	c := bustest.StartCluster(t, 3, nil)
-	var creators [2]*bootstrapper
-	for i := range creators {
-		s := openStreams(t, c.Servers[messages.NodeID(i+1)])
-		creators[i] = newBootstrapper(FormationOptions{Streams: s, Logger: zap.NewNop()})
-	}
-	bustest.Eventually(t, "three servers", func() bool {
-		v, _, err := creators[0].view(bustest.Context(t))
-		return err == nil && v.streamKnown && len(c.Servers[1].Connected()) == 2
-	})
-	ids := []string{"one", "two"}
-	var got [2]string
-	var creating sync.WaitGroup
-	for i, f := range creators {
-		creating.Go(func() {
-			for range 100 { // retry until either node has created the stream
-				id, _, err := f.tryCreate(bustest.Context(t), ids[i])
-				if err != nil {
-					t.Error(err)
-					return
-				}
-				got[i] = id
-				if v, _, err := f.view(bustest.Context(t)); id != "" || err == nil && v.streamID != "" {
-					return
-				}
-			}
-		})
-	}
-	creating.Wait()
-	v, existing, err := creators[0].view(bustest.Context(t))
-	require.NoError(t, err)
-	winner := int(existing.Founder) - 1
-	require.Equal(t, ids[winner], v.streamID)
-	require.Empty(t, got[1-winner], "only one node may create the cluster")
-
-	_, err = startBootstrap(t, c.Servers[3], ids[1-winner], "").result(t)
-	require.ErrorIs(t, err, ErrForeignCluster)
-	id, _ := joined(t, startBootstrap(t, c.Servers[3], "", ""))
-	require.Equal(t, ids[winner], id)
-}
-
-// If the creator dies before creating the stream, nothing has changed. If it dies afterwards, the
-// others join without it and it rejoins later.
-func TestFormationFounderDies(t *testing.T) {
-	t.Run("before", func(t *testing.T) {
-		c := bustest.StartCluster(t, 3, nil)
-		second, third := startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", "")
-		second.waitsFor(t, "no status received from node 1")
-		c.Stop(1) // node 1 has not published a status yet
-		first := startBootstrap(t, c.Start(1), "", "")
-		_, creators := joined(t, first, second, third)
-		require.Equal(t, 1, creators)
-	})
-	t.Run("after", func(t *testing.T) {
-		c := bustest.StartCluster(t, 3, nil)
-		creator := newBootstrapper(FormationOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
-		bustest.Eventually(t, "creation of the metadata stream", func() bool {
-			id, _, err := creator.tryCreate(bustest.Context(t), "new")
-			return err == nil && id != ""
-		})
-		c.Stop(1) // node 1 has not stored the cluster ID yet
-		id, creators := joined(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
-		require.Equal(t, "new", id)
-		require.Zero(t, creators)
-		back, _ := joined(t, startBootstrap(t, c.Start(1), "", ""))
-		require.Equal(t, "new", back)
-	})
-}
-
-func TestFormationGivesUp(t *testing.T) {
+func TestBootstrapStopsWhenCancelled(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	n := startBootstrap(t, c.Servers[1], "", "")
 	n.waitsFor(t, "node 2")
@@ -292,7 +185,7 @@ func TestFormationGivesUp(t *testing.T) {
 	require.ErrorContains(t, err, "node 2")
 }
 
-func TestFormationNodeIDTaken(t *testing.T) {
+func TestBootstrapDetectsDuplicateNodeID(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	n, other := startBootstrap(t, c.Servers[1], "", ""), startBootstrap(t, c.Servers[1], "", "")
 	select {

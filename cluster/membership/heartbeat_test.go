@@ -18,7 +18,7 @@ func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Beat 
 }
 
 // Version 1 has a fixed encoding, and the next version is rejected.
-func TestBeatGolden(t *testing.T) {
+func TestHeartbeatGolden(t *testing.T) {
 	b := &Beat{
 		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"), Leaving: true, Starting: true, final: true,
 		Shards: []journal.ShardProgress{{Shard: -1, Applied: 5, Checkpointed: 4}, {Shard: 12, Applied: 1 << 40, Checkpointed: 0}},
@@ -42,7 +42,7 @@ func TestBeatGolden(t *testing.T) {
 }
 
 // FuzzHeartbeat checks that decoding never panics and that decoded heartbeats round-trip.
-func FuzzBeat(f *testing.F) {
+func FuzzHeartbeat(f *testing.F) {
 	f.Add((&Beat{Node: 1, Number: 1, Shards: []journal.ShardProgress{{Shard: 0, Applied: 1, Checkpointed: 1}}, Extension: []byte("x")}).encode())
 	f.Add(testHeartbeat(-1, 1, 1<<60).encode())
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -58,18 +58,18 @@ func FuzzBeat(f *testing.F) {
 }
 
 // Each step delivers a heartbeat or advances time, and then checks which nodes are alive.
-func TestBeatTable(t *testing.T) {
+func TestLivenessFollowsHeartbeats(t *testing.T) {
 	type step struct {
-		after time.Duration
-		beat  *Beat // nil runs a sweep instead
-		live  []messages.NodeID
-		out   heartbeatOutcome
+		after     time.Duration
+		heartbeat *Beat // nil runs a sweep instead
+		live      []messages.NodeID
+		out       heartbeatOutcome
 	}
 	final := testHeartbeat(2, 1, 3)
 	final.final = true
 	duplicateFinal := testHeartbeat(1, 9, 3)
 	duplicateFinal.final = true
-	nobody, two, twoThree := []messages.NodeID{}, []messages.NodeID{2}, []messages.NodeID{2, 3}
+	none, two, twoThree := []messages.NodeID{}, []messages.NodeID{2}, []messages.NodeID{2, 3}
 	changed, taken := heartbeatOutcome{changed: true}, heartbeatOutcome{duplicateID: true}
 	for _, tc := range []struct {
 		name  string
@@ -80,15 +80,15 @@ func TestBeatTable(t *testing.T) {
 			{900 * time.Millisecond, nil, two, heartbeatOutcome{}},
 			{0, testHeartbeat(2, 1, 2), two, heartbeatOutcome{}},
 			{900 * time.Millisecond, nil, two, heartbeatOutcome{}},
-			{100 * time.Millisecond, nil, nobody, changed},
+			{100 * time.Millisecond, nil, none, changed},
 			{0, testHeartbeat(2, 1, 3), two, changed},
 		}},
 		{"stale heartbeat does not extend liveness", []step{
 			{0, testHeartbeat(2, 1, 5), two, changed},
 			{999 * time.Millisecond, testHeartbeat(2, 1, 4), two, heartbeatOutcome{}},
-			{time.Millisecond, nil, nobody, changed},
+			{time.Millisecond, nil, none, changed},
 		}},
-		{"goodbye", []step{
+		{"final heartbeat", []step{
 			{0, testHeartbeat(2, 1, 1), two, changed},
 			{0, testHeartbeat(3, 1, 1), twoThree, changed},
 			{0, final, []messages.NodeID{3}, changed},
@@ -109,11 +109,11 @@ func TestBeatTable(t *testing.T) {
 			{0, testHeartbeat(2, 1, 3), two, taken},
 		}},
 		{"another process uses the local node ID", []step{
-			{0, testHeartbeat(1, 1, 1), nobody, heartbeatOutcome{}}, // we are incarnation 1
-			{0, testHeartbeat(1, 9, 1), nobody, heartbeatOutcome{}},
-			{2 * time.Second, testHeartbeat(1, 9, 2), nobody, heartbeatOutcome{}}, // the previous duplicate has expired
-			{0, duplicateFinal, nobody, heartbeatOutcome{}},
-			{0, testHeartbeat(1, 9, 4), nobody, taken},
+			{0, testHeartbeat(1, 1, 1), none, heartbeatOutcome{}}, // we are incarnation 1
+			{0, testHeartbeat(1, 9, 1), none, heartbeatOutcome{}},
+			{2 * time.Second, testHeartbeat(1, 9, 2), none, heartbeatOutcome{}}, // the previous duplicate has expired
+			{0, duplicateFinal, none, heartbeatOutcome{}},
+			{0, testHeartbeat(1, 9, 4), none, taken},
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -122,10 +122,10 @@ func TestBeatTable(t *testing.T) {
 			for i, s := range tc.steps {
 				now = now.Add(s.after)
 				var out heartbeatOutcome
-				if s.beat == nil {
+				if s.heartbeat == nil {
 					out.changed = table.sweep(now)
 				} else {
-					out = table.receive(now, s.beat)
+					out = table.receive(now, s.heartbeat)
 				}
 				require.Equal(t, s.out, out, "step %d", i)
 				require.Equal(t, s.live, table.live(), "step %d", i)
@@ -134,7 +134,7 @@ func TestBeatTable(t *testing.T) {
 	}
 }
 
-func TestBeatTableBack(t *testing.T) {
+func TestLivenessRestartsAfterSuspension(t *testing.T) {
 	table := newLivenessTable(1, messages.TopicID{1}, time.Second)
 	start := time.Unix(1000, 0)
 	require.True(t, table.sent(start, testHeartbeat(1, 1, 1)))

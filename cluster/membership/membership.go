@@ -1,3 +1,7 @@
+// Package membership determines which cluster a node belongs to and which of its nodes are alive.
+// At startup, [Probe] checks the peers' cluster ID and [Bootstrap] joins or creates the cluster.
+// [Membership] then exchanges a [Heartbeat] with every node. The controller uses these to place
+// replicas and leaders. The pure decisions are in bootstrap_rules.go and liveness.go.
 package membership
 
 import (
@@ -259,7 +263,7 @@ func (m *Membership) run(ctx context.Context) {
 	for m.opts.Clock.Sleep(ctx, m.opts.Interval) == nil {
 		now := m.opts.Clock.Now()
 		if suspended := elapsed(last, now); suspended >= m.opts.DeadAfter {
-			m.log.Warn("process was suspended for longer than the heartbeat timeout", zap.Duration("away", suspended))
+			m.log.Warn("process was suspended for longer than the heartbeat timeout", zap.Duration("duration", suspended))
 			m.mu.Lock()
 			m.table.resumed(now)
 			m.mu.Unlock()

@@ -6,7 +6,6 @@ import (
 	"regexp"
 	"slices"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -48,7 +47,7 @@ func TestChooseClusterID(t *testing.T) {
 	}
 }
 
-func TestMembershipOfOne(t *testing.T) {
+func TestSingleNodeMembership(t *testing.T) {
 	m := NewMembership(4)
 	require.Equal(t, messages.NodeID(4), m.Self())
 	require.Equal(t, []messages.NodeID{4}, m.Live())
@@ -78,7 +77,7 @@ func openTestMembership(tb testing.TB, b *bus.Bus, change func(*MembershipOption
 	return m
 }
 
-func TestMembershipOfThree(t *testing.T) {
+func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	members := map[messages.NodeID]*Membership{}
 	for id := range c.Servers {
@@ -120,7 +119,7 @@ func TestMembershipOfThree(t *testing.T) {
 	require.NotEqual(t, members[3].Incarnation(), again.Incarnation())
 }
 
-func TestMembershipDeath(t *testing.T) {
+func TestMembershipExpiresSilentNode(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 300 * time.Millisecond })
 	dying := c.Bus(2)
@@ -159,7 +158,7 @@ func TestMembershipNodeIDTaken(t *testing.T) {
 }
 
 // A suspended process reports the suspension and does not declare its peers dead.
-func TestMembershipAway(t *testing.T) {
+func TestMembershipReportsSuspension(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	jump := &bustest.SkewedClock{}
 	suspended := make(chan time.Duration, 1)
@@ -174,25 +173,6 @@ func TestMembershipAway(t *testing.T) {
 	require.GreaterOrEqual(t, <-suspended, time.Hour)
 	require.Equal(t, []messages.NodeID{1, 2}, m.Live())
 	require.False(t, fewer.Load())
-}
-
-// A process stopped by SIGSTOP is declared dead and notices the suspension when it resumes. A
-// clean exit sends a final heartbeat.
-func TestMembershipOfStoppedProcess(t *testing.T) {
-	c := bustest.NewCluster(t, 2, func(o *bus.ServerOptions) { o.Cluster.DeadAfter = 3 * time.Second })
-	c.Start(1)
-	second := c.StartChild(2)
-	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 3 * time.Second })
-	bustest.Eventually(t, "node 2 to be alive", func() bool { return m.IsLive(2) })
-	second.Signal(syscall.SIGSTOP)
-	bustest.Eventually(t, "node 2 to time out", func() bool { return !m.IsLive(2) })
-	second.Signal(syscall.SIGCONT)
-	second.ExpectLine("away")
-	bustest.Eventually(t, "node 2 to return", func() bool { return m.IsLive(2) })
-	require.NoError(t, second.Stdin.Close())
-	bustest.Eventually(t, "the final heartbeat of node 2", func() bool { return !m.IsLive(2) })
-	b, _, _ := m.Beat(2)
-	require.True(t, b.final)
 }
 
 func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }

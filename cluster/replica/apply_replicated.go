@@ -139,7 +139,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 			s.replayFrom, s.pin = from, pinned
 		}
 	}
-	o.Logger.Debug("opening a replica at its checkpoint", zap.Stringer("key", o.Key), zap.Int64("sequence", cp.State.Sequence), zap.Bool("behind", s.status != inSync), zap.Bool("held", s.pin != unpinned))
+	o.Logger.Debug("opening a replica at its checkpoint", zap.Stringer("key", o.Key), zap.Int64("sequence", cp.State.Sequence), zap.Bool("behind", s.status != inSync), zap.Bool("pinned", s.pin != unpinned))
 	if err := s.restore(cp, o.Logger); err != nil {
 		return nil, err
 	}

@@ -274,7 +274,7 @@ func (f orderedFile) Sync() error {
 
 // A shard record must not share an fsync with the checkpoints that it covers, or a power failure
 // could keep only the record.
-func TestRecordAfterCheckpoints(t *testing.T) {
+func TestShardRecordIsWrittenAfterCheckpoints(t *testing.T) {
 	order := &checkpointOrder{pending: map[string]bool{}}
 	s := &testCluster{t: t, checkpointFS: orderedFS{order: order}, noTimers: true}
 	s.begin(1)

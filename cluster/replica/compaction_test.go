@@ -116,7 +116,7 @@ func (s *testCluster) awaitEnds(by messages.NodeID, topic string) {
 
 // Replicas compact independently but agree on the log end and the latest values, also after a
 // restart, a leader change and a truncation.
-func TestSeveralCompact(t *testing.T) {
+func TestReplicasCompactIndependently(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2, 3)
 	for i := range 200 {
@@ -257,7 +257,7 @@ func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
 }
 
 // Repeating a truncation into a compacted gap, as recovery does, gives the same log end.
-func TestFilledCutIsRepeatable(t *testing.T) {
+func TestTruncationIntoCompactedGapIsRepeatable(t *testing.T) {
 	l := logtest.NewLog(t)
 	for _, at := range []int64{0, 10} {
 		b := batch.Single(5, []byte("k"), []byte("v"))
@@ -277,7 +277,7 @@ func TestFilledCutIsRepeatable(t *testing.T) {
 
 // A replica that missed a tombstone which was since purged must not keep the deleted key. A new
 // replica can copy a compacted log.
-func TestSeveralCopyOfACompactedLog(t *testing.T) {
+func TestRepairCopiesCompactedLog(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.compacted("t", 7, 1, 2)
 	for i := range 40 {
@@ -313,7 +313,7 @@ func TestSeveralCopyOfACompactedLog(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-func TestCopyOfAPurgedPiece(t *testing.T) {
+func TestCopyChunkCarriesPurgedOffset(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{1}, Partition: 2}
 	for _, purged := range []int64{0, 77} {
 		sent := copyChunk{from: 3, position: 9, state: journal.NewState(), purged: purged, batches: []byte("batches")}

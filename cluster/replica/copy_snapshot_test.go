@@ -27,11 +27,11 @@ func TestFetchSnapshot(t *testing.T) {
 	whole := []byte("0123456789")
 	offset := func(request []byte) int { return int(binary.BigEndian.Uint64(request[1:])) }
 	for node, tc := range []struct {
-		name   string
-		answer func(requests int, request []byte) []byte
-		want   string
+		name    string
+		respond func(requests int, request []byte) []byte
+		want    string
 	}{
-		{"pieces", func(_ int, r []byte) []byte { return chunk(10, "s", whole[offset(r):min(offset(r)+3, 10)]) }, ""},
+		{"chunks", func(_ int, r []byte) []byte { return chunk(10, "s", whole[offset(r):min(offset(r)+3, 10)]) }, ""},
 		{"ends early", func(_ int, r []byte) []byte { return chunk(10, "s", whole[min(offset(r), 6):6]) }, "ends at 6 of 10"},
 		{"replaced", func(requests int, r []byte) []byte {
 			if requests == 0 {
@@ -48,7 +48,7 @@ func TestFetchSnapshot(t *testing.T) {
 			id, requests := messages.NodeID(node+10), 0
 			bustest.Serve(t, b, b.NodeSnapshot(id), func(_ context.Context, r []byte) []byte {
 				defer func() { requests++ }()
-				return tc.answer(requests, r)
+				return tc.respond(requests, r)
 			})
 			name, content, err := fetchSnapshot(bustest.Context(t), b, id)
 			if tc.want != "" {

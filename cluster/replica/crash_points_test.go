@@ -199,7 +199,7 @@ func runFaultScript(ctx context.Context, fsys *faultfs.FS) (acked, wanted faultM
 
 // A crash or power failure before any disk operation never undoes an acknowledged change, never
 // restores truncated records, and leaves a usable partition.
-func TestC29ReplicaCrashesAtEveryEffect(t *testing.T) {
+func TestReplicaSurvivesCrashAtEveryDiskOperation(t *testing.T) {
 	clean := newFaultFS(t)
 	first := clean.Effects() + 1
 	_, _, err := runFaultScript(t.Context(), clean)

@@ -90,7 +90,7 @@ func TestDiskFullDuringChanges(t *testing.T) {
 
 // Each write of a truncation fails once with ENOSPC. The next change completes the truncation, and
 // it is reported exactly once.
-func TestC29DiskFullDuringReplicaCut(t *testing.T) {
+func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 	truncations := map[string]func(r *Replica) (persistence.Cut, error){
 		"truncate": func(r *Replica) (persistence.Cut, error) { return r.Truncate(t.Context(), 7, testRemoval) },
 		"restart": func(r *Replica) (persistence.Cut, error) {

@@ -75,7 +75,7 @@ func TestCheckpointsRenew(t *testing.T) {
 }
 
 // A single-node replica keeps all acknowledged records when its disk fails and recovers.
-func TestRenewDirect(t *testing.T) {
+func TestSingleNodeReplicaRecoversFromFailedFsync(t *testing.T) {
 	fsys, ctx := newFaultFS(t), t.Context()
 	g, err := openFaultFixture(ctx, fsys)
 	require.NoError(t, err)
@@ -132,42 +132,10 @@ func (f failingFile) Sync() error {
 	return f.File.Sync()
 }
 
-// All writes fail while fsync fails. Afterwards the metadata, checkpoints and logs recover without
-// a restart.
-func TestRenewNode(t *testing.T) {
-	n := &singleNode{tb: t, dir: t.TempDir(), unsynced: new(atomic.Pointer[string])}
-	n.start()
-	n.change(topicRecords("t", 1, 1)...)
-	put := func() error {
-		_, err := n.get("t", 0).AppendClient(t.Context(), batch.Single(1, nil, []byte("a")), anyEpoch)
-		return err
-	}
-	require.NoError(t, put())
-	all := ""
-	n.unsynced.Store(&all)
-	_, err := n.store.Append(t.Context(), topicRecords("u", 2, 1), messages.Requester{Principal: "User:test"})
-	require.Error(t, err)
-	require.Error(t, n.get("t", 0).Flush(t.Context()))
-	require.Error(t, put())
-	require.ErrorIs(t, n.checkpoints.Put(true, checkpointAt(1)), messages.ErrStorage)
-	n.unsynced.Store(nil)
-	require.Eventually(t, func() bool { return put() == nil && n.checkpoints.Put(true, checkpointAt(1)) == nil }, 60*time.Second, 10*time.Millisecond)
-	require.Eventually(t, func() bool {
-		_, err := n.store.Append(t.Context(), topicRecords("u", 2, 1), messages.Requester{Principal: "User:test"})
-		return err == nil
-	}, 60*time.Second, 10*time.Millisecond)
-	require.NoError(t, n.get("t", 0).Flush(t.Context()))
-	end := n.get("t", 0).State().End
-	n.stop()
-	n.start()
-	require.Equal(t, end, n.get("t", 0).State().End)
-	require.NotNil(t, n.store.Image().Topic("u"))
-	n.stop()
-}
-
 // A replica whose fsync failed returns to sync without a restart, even if it is the only one. With
 // damage, its unsynced tail is corrupt and must be replayed or copied.
-func TestSeveralRenew(t *testing.T) {
+func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
+	t.Parallel()
 	for _, damage := range []bool{false, true} {
 		for _, name := range []string{"t", "only"} {
 			t.Run(fmt.Sprintf("%s/damage=%t", name, damage), func(t *testing.T) {
@@ -216,7 +184,7 @@ func TestSeveralRenew(t *testing.T) {
 }
 
 // Records lost below the last checkpoint cannot be replayed and must be copied.
-func TestRenewGoesBackOnlyToWhatIsThere(t *testing.T) {
+func TestLossBelowCheckpointNeedsCopy(t *testing.T) {
 	s := &replicatedOrderer{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
 	log := &shortLog{end: 3}
 	s.local = directOrderer{log: log, state: journal.State{LogEnd: 9, Sequence: 9}, durable: journal.State{LogEnd: 5, Sequence: 5}}

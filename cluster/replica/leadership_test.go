@@ -14,7 +14,8 @@ import (
 
 // The leadership version changes when another node claims the partition, even without a metadata
 // update, and on isolation. An epoch bump by the leader leaves it unchanged.
-func TestTenure(t *testing.T) {
+func TestLeadershipVersionTracksChanges(t *testing.T) {
+	t.Parallel()
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
@@ -48,7 +49,7 @@ func TestTenure(t *testing.T) {
 
 // A replica can observe a brief isolation between two checks and stop leading. The next check must
 // restore its leadership.
-func TestTenureAfterLateBeat(t *testing.T) {
+func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
 	one := s.nodes[1].get("t")
@@ -117,7 +118,7 @@ func TestResignBeforeAClaimEnds(t *testing.T) {
 
 // A claim that failed during isolation is retried as soon as a heartbeat returns, without waiting
 // for a timer.
-func TestLeadsAtTheReturnOfABeat(t *testing.T) {
+func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
 	two := s.nodes[2].get("t")
@@ -142,7 +143,7 @@ func TestLeadsAtTheReturnOfABeat(t *testing.T) {
 }
 
 // A claim that failed because the replica was behind is retried as soon as the repair completes.
-func TestLeadsWhenItHasCaughtUp(t *testing.T) {
+func TestClaimIsRetriedAfterRepair(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].awaitLeader("t")

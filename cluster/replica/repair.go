@@ -122,7 +122,7 @@ func (rep *Journal) finishRepair(job *repairJob, err error) {
 		level = zap.ErrorLevel
 	}
 	rep.log.Log(level, "repairing an out-of-sync replica failed; will retry", zap.Stringer("replica", job.replica.local.key),
-		zap.Duration("in", job.wait), zap.Duration("behind_for", rep.clock.Now().Sub(job.began)), zap.Error(err))
+		zap.Duration("backoff", job.wait), zap.Duration("behind_for", rep.clock.Now().Sub(job.began)), zap.Error(err))
 	rep.clock.AfterFunc(job.wait, func() {
 		rep.mu.Lock()
 		defer rep.mu.Unlock()

@@ -18,7 +18,7 @@ import (
 
 // If no replica has any state, a replica starts empty only if it cannot have missed operations or
 // is the only one.
-func TestBlankReplica(t *testing.T) {
+func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 	for name, row := range map[string]struct {
 		covered           int64
 		sole, bytes, want bool
@@ -59,7 +59,7 @@ func (s coveredShard) Covered() int64 { return s.from }
 
 // The copier must not report "only replica" while the assignment is unknown, because the replica
 // would then start empty.
-func TestCopierNobody(t *testing.T) {
+func TestCopierWithoutPeers(t *testing.T) {
 	copier := func(nodes []messages.NodeID) *BusCopier {
 		return NewCopier(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
 	}
@@ -104,7 +104,7 @@ func (n *clusterNode) create(name string, id byte, replicas ...messages.NodeID) 
 
 // Streams are trimmed past two stopped nodes, and then topics are assigned to only those nodes.
 // The mark shows them that the gap cannot affect these topics, so they start empty.
-func TestSeveralBlankBehindATrim(t *testing.T) {
+func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.awaitMetadata = true
 	s.topic("t", 7, 1, 2, 3)

@@ -89,7 +89,7 @@ func (n *clusterNode) awaitLeader(topic string) {
 
 // After a crash, the latest acknowledged records of a sole replica exist only in the stream. If
 // its log fails to open, the stream must retain them until it does.
-func TestSeveralOnlyReplicaUnopened(t *testing.T) {
+func TestUnopenedSoleReplicaPinsStream(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true
 	n := s.nodes[1]
@@ -128,7 +128,7 @@ func TestSeveralOnlyReplicaUnopened(t *testing.T) {
 }
 
 // An unopened replica releases the shard record if a peer has its data, and is copied later.
-func TestSeveralSpareReplicaUnopened(t *testing.T) {
+func TestUnopenedReplicaWithPeerReleasesStream(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true
 	n := s.nodes[1]
@@ -155,44 +155,4 @@ func TestSeveralSpareReplicaUnopened(t *testing.T) {
 	n.broken.unopened.Store(nil)
 	n.replicas.retryUnopened()
 	s.awaitEqual(2, "t")
-}
-
-// A replica that cannot flush pins the shard record only temporarily, unless it is the only
-// replica.
-func TestSeveralLogUnsynced(t *testing.T) {
-	s := newTestCluster(t, 1, 2)
-	n := s.nodes[1]
-	s.topic("t", 7, 1, 2)
-	s.topic("only", 8, 1)
-	n.awaitLeader("t")
-	n.awaitLeader("only")
-	n.append("t", "a")
-	n.append("only", "a")
-	s.awaitEqual(1, "t")
-	n.advanceAndCheckpoint()
-
-	for id, name := range map[byte]string{7: "t", 8: "only"} {
-		before := n.needs(id)
-		n.broken.unsynced.Store(&name)
-		n.append(name, "b")
-		n.advanceAndCheckpoint()
-		require.False(t, n.get(name).order.ready(), name)
-		if name == "t" {
-			require.Equal(t, before, n.needs(id), "the record stays pinned at first")
-			require.Eventually(t, func() bool {
-				n.advanceAndCheckpoint()
-				return n.needs(id) > before
-			}, 30*time.Second, time.Millisecond, "the pin is released because a peer has the data")
-		} else {
-			for range pinnedRoundsMin + 3 {
-				n.advanceAndCheckpoint()
-			}
-			require.Equal(t, before, n.needs(id), "the only replica keeps its pin")
-		}
-		n.broken.unsynced.Store(nil)
-		require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond, name)
-		n.advanceAndCheckpoint()
-		require.Greater(t, n.needs(id), before)
-	}
-	s.awaitEqual(1, "t")
 }

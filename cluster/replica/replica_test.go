@@ -106,8 +106,8 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 	idempotent := func() []byte {
 		return batch.Append(nil, batch.Props{ProducerID: 7, BaseSequence: 0}, batch.Record{Value: []byte("x")})
 	}
-	holes := records(0, 3, 0)
-	binary.BigEndian.PutUint32(holes[23:], 5)
+	gapped := records(0, 3, 0)
+	binary.BigEndian.PutUint32(gapped[23:], 5)
 	dup := &persistence.DuplicateError{FirstOffset: 1, LastOffset: 2}
 	for _, tc := range []struct {
 		name    string
@@ -122,7 +122,7 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 		{"sealed", func(g *replicaFixture) { g.mode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
 		{"mirroring", func(g *replicaFixture) { g.mode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
 		{"control batch", nil, batch.AbortMarker(1, 0, 0, 0), anyEpoch, messages.ErrInvalidRequest},
-		{"offsets with gaps", nil, holes, anyEpoch, messages.ErrInvalidRequest},
+		{"offsets with gaps", nil, gapped, anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch first of two", nil, append(idempotent(), records(0, 1, 0)...), anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch second of two", nil, append(records(0, 1, 0), idempotent()...), anyEpoch, messages.ErrInvalidRequest},
 		{"duplicate", func(g *replicaFixture) { g.log.duplicateOf = func(batch.Header) error { return dup } }, idempotent(), anyEpoch, dup},
@@ -207,7 +207,7 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 }
 
 // A stale fetcher is fenced even if the log was truncated and has grown back to its fetch offset.
-func TestReplicaFencesForgottenWorkers(t *testing.T) {
+func TestReplicaFencesStaleFetchers(t *testing.T) {
 	g := newReplicaFixture(t)
 	g.mode(messages.ModeMirroring)
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 1))
@@ -252,7 +252,7 @@ func TestReplicaTruncate(t *testing.T) {
 
 // Truncations that the coordinator has not stored are reported after a restart, and only to the
 // same mirror.
-func TestReplicaCountsCuts(t *testing.T) {
+func TestReplicaCountsTruncations(t *testing.T) {
 	g := newReplicaFixture(t)
 	again := func() {
 		t.Helper()
@@ -363,7 +363,7 @@ func TestReplicaWatch(t *testing.T) {
 	did("epoch", func() { require.NoError(t, g.r.Claim(t.Context(), 6)) })
 	did("gate", func() { g.r.SetAdmit(false) })
 	did("mode", func() { g.mode(messages.ModeSealed) })
-	did("cut", func() { _, err := g.r.Truncate(t.Context(), 0, testRemoval); require.NoError(t, err) })
+	did("truncate", func() { _, err := g.r.Truncate(t.Context(), 0, testRemoval); require.NoError(t, err) })
 	did("close", func() { require.NoError(t, g.r.Close()) })
 	cancel()
 	cancel()

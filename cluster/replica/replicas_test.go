@@ -240,7 +240,7 @@ func TestReplicasFollowTheImage(t *testing.T) {
 }
 
 // A recreated topic starts empty, even with the same name and ID.
-func TestC11ReplicasOfATopicMadeAgain(t *testing.T) {
+func TestRecreatedTopicStartsEmpty(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	old := w.get("a", 0)
@@ -302,7 +302,7 @@ func TestReplicasDeleteWhatNeverOpened(t *testing.T) {
 }
 
 // Client writes fail as soon as the image has mirror.name, before any background work runs.
-func TestC33GateClosesWithTheImage(t *testing.T) {
+func TestWriteGateClosesWithMetadata(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	r := w.get("a", 0)
@@ -576,7 +576,7 @@ func TestMetadataReplica(t *testing.T) {
 
 // Each topic is opened once. Topics for which a shard is waiting go first, and the rest keep their
 // order.
-func TestTopicsInParts(t *testing.T) {
+func TestTopicsOpenInGroups(t *testing.T) {
 	rs := &Replicas{wanted: make(map[messages.TopicID]struct{})}
 	left := map[messages.TopicID]*metadata.Topic{}
 	var order []*metadata.Topic
@@ -617,7 +617,7 @@ func TestTopicsInParts(t *testing.T) {
 }
 
 // In a multi-node cluster the journal provides durability, so appends are not synced.
-func TestStreamedTopicsAreNotSynced(t *testing.T) {
+func TestReplicatedLogsSkipFsync(t *testing.T) {
 	internal := &metadata.Topic{Name: messages.MirrorStateTopic}
 	single, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Journal: &Journal{}}}
 	require.True(t, single.settings(internal, nil).log.FlushAlways)

@@ -275,7 +275,7 @@ func (s *testCluster) awaitEqual(by messages.NodeID, topic string) {
 	}
 }
 
-func TestSeveralReplicate(t *testing.T) {
+func TestAppendsReplicateAcrossLeaderChange(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
 	for i := range 50 {
@@ -300,7 +300,7 @@ func TestSeveralReplicate(t *testing.T) {
 }
 
 // A restarted node replays what it missed, or copies from a peer if the stream was purged.
-func TestSeveralRestart(t *testing.T) {
+func TestRestartedReplicaCatchesUp(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		t.Run(fmt.Sprint("purged=", purged), func(t *testing.T) {
 			s := newTestCluster(t, 1, 2, 3)
@@ -328,7 +328,7 @@ func TestSeveralRestart(t *testing.T) {
 	}
 }
 
-func TestSeveralCutsAndModes(t *testing.T) {
+func TestTruncationsAndModesReplicate(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1, 2, 3)
 	for i := range 30 {
@@ -356,7 +356,7 @@ func TestSeveralCutsAndModes(t *testing.T) {
 	require.EqualValues(t, 100, s.nodes[2].get("t").Log().LogStart())
 }
 
-func TestSeveralNewReplica(t *testing.T) {
+func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.topic("t", 7, 1)
 	for i := range 300 {
@@ -388,7 +388,8 @@ func TestSeveralNewReplica(t *testing.T) {
 }
 
 // A leader stops leading while its heartbeats do not return, and resumes when they do.
-func TestSeveralIsolated(t *testing.T) {
+func TestIsolatedLeaderStopsLeading(t *testing.T) {
+	t.Parallel()
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
@@ -406,7 +407,7 @@ func TestSeveralIsolated(t *testing.T) {
 }
 
 // A lost message is resent as soon as a later heartbeat overtakes it.
-func TestSeveralLost(t *testing.T) {
+func TestLostMessageIsResent(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
@@ -418,7 +419,7 @@ func TestSeveralLost(t *testing.T) {
 }
 
 // A process that resumes from a pause stops leading without waiting for the next heartbeat round.
-func TestShardAloneAtOnce(t *testing.T) {
+func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.topic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
@@ -434,7 +435,7 @@ func TestShardAloneAtOnce(t *testing.T) {
 	require.Eventually(t, r.Leads, 20*time.Second, time.Millisecond)
 }
 
-func TestSeveralGrow(t *testing.T) {
+func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	dataDir := t.TempDir()
 	single := startNode(t, dataDir)
 	single.change(topicRecords("t", 7, 1, "", "")...)

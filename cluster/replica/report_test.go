@@ -11,7 +11,7 @@ import (
 
 // When too many replicas are behind to list, their shards are listed, so that none appears to be
 // in sync.
-func TestBehindOfMany(t *testing.T) {
+func TestBehindReportFallsBackToShards(t *testing.T) {
 	const shards = 16
 	for _, n := range []int{0, 3, behindMax, behindMax + 1, 20_000} {
 		var keys, all []messages.PartitionKey

@@ -95,7 +95,7 @@ func heapBytes() int64 {
 }
 
 // Offsets that are reused after a truncation hold the new records, also after restarts.
-func TestC15OffsetsReusedAfterCuts(t *testing.T) {
+func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.change(topicRecords("t", 1, 1, messages.MirrorNameConfig, "m")...)
 	ctx := t.Context()
@@ -157,7 +157,7 @@ func TestC15OffsetsReusedAfterCuts(t *testing.T) {
 }
 
 // After a failover, a local producer can reuse a producer ID from the source cluster.
-func TestC01ResetForgetsForeignProducers(t *testing.T) {
+func TestProducerResetForgetsSourceProducers(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.change(topicRecords("t", 1, 1)...)
 	ctx := t.Context()
@@ -177,7 +177,7 @@ func TestC01ResetForgetsForeignProducers(t *testing.T) {
 	sealed, err := r.SetMode(ctx, messages.ModeSealed)
 	require.NoError(t, err)
 	require.Equal(t, int64(4), sealed)
-	require.Equal(t, int32(2), r.Log().EpochForOffset(sealed-1), "LME")
+	require.Equal(t, int32(2), r.Log().EpochForOffset(sealed-1), "last mirror epoch")
 	require.NoError(t, r.Claim(ctx, 4))
 	_, err = r.AppendInternal(ctx, batch.MirrorPIDReset(4, 1, "src"))
 	require.NoError(t, err)
@@ -254,7 +254,7 @@ func BenchmarkSegmentsAppend(b *testing.B) {
 
 // The plan must match the actual truncation at any size, because it is what gets reported after a
 // crash.
-func TestPlannedCutIsExact(t *testing.T) {
+func TestPlannedTruncationIsExact(t *testing.T) {
 	for _, op := range []journal.Operation{
 		{Kind: journal.OpTruncate, Offset: 30},
 		{Kind: journal.OpTruncate, Offset: 2},

@@ -88,7 +88,7 @@ func (x *torture) errorf(format string, args ...any) {
 // TestReplicasSurviveRandomFaults runs KAGAMI_TORTURE_SEEDS seeds starting at
 // KAGAMI_TORTURE_FIRST, or only KAGAMI_TORTURE_SEED. A seed does not fix goroutine scheduling, so
 // reproducing a failure may take several runs.
-func TestTorture(t *testing.T) {
+func TestReplicasSurviveRandomFaults(t *testing.T) {
 	first, n := uint64(1), 16
 	if s := os.Getenv("KAGAMI_TORTURE_SEEDS"); s != "" {
 		n, _ = strconv.Atoi(s)
@@ -203,7 +203,7 @@ var tortureSteps = []struct {
 	{"delete", 3, func(x *torture, _ *tortureNode) { x.deleteTopic() }},
 	{"stop", 4, func(_ *torture, n *tortureNode) { n.stop() }},
 	{"crash", 5, func(_ *torture, n *tortureNode) { n.crash() }},
-	{"cut", 3, func(x *torture, n *tortureNode) { x.truncateAndCrash(n) }},
+	{"truncate", 3, func(x *torture, n *tortureNode) { x.truncateAndCrash(n) }},
 	{"fuse", 2, func(x *torture, n *tortureNode) { n.crashIn(x.intn(40)) }},
 	{"full", 2, func(x *torture, n *tortureNode) {
 		n.diskFull.Store(int32(x.intn(6)))

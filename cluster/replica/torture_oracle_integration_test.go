@@ -227,7 +227,7 @@ func (x *torture) shardOf(key messages.PartitionKey) int32 {
 func (run *tortureRun) describe(key messages.PartitionKey) string {
 	s := run.journal.shardOf(key)
 	_, record := s.Records()
-	shard := fmt.Sprintf("shard applied %d, record %+v, covered %d, holes %d", s.Applied(), record, s.Covered(), run.journal.Shard(s.id).Stats().Gaps)
+	shard := fmt.Sprintf("shard applied %d, record %+v, covered %d, gaps %d", s.Applied(), record, s.Covered(), run.journal.Shard(s.id).Stats().Gaps)
 	if t := run.store.Image().TopicByID(key.TopicID); t != nil {
 		if p, ok := t.Partition(key.Partition); ok {
 			shard += fmt.Sprintf("; image %d has leader %d, epoch %d, replicas %v", run.store.Image().Offset(), p.Leader, p.LeaderEpoch, p.Replicas)

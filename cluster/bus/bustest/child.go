@@ -32,7 +32,7 @@ func runChild(text string, inChild ChildFunc) int {
 	if err := json.Unmarshal([]byte(text), &o); err != nil {
 		return 2
 	}
-	s, err := bus.OpenServer(context.Background(), bus.ServerOptions{Node: o.Node, Cluster: &o.Cluster, Logger: zap.NewNop()})
+	s, err := bus.OpenServer(context.Background(), bus.ServerOptions{Node: o.Node, Cluster: &o.Cluster, Logger: zap.NewNop()}) //nolint:forbidigo // test support code
 	if err != nil {
 		_, _ = os.Stdout.WriteString(err.Error() + "\n")
 		return 1
@@ -50,6 +50,7 @@ func runChild(text string, inChild ChildFunc) int {
 	return 0
 }
 
+// Child is a server in a separate process, which tests can kill or suspend.
 type Child struct {
 	tb      testing.TB
 	command *exec.Cmd
@@ -62,7 +63,7 @@ func (c *Cluster) StartChild(id messages.NodeID) *Child {
 	c.tb.Helper()
 	text, err := json.Marshal(childOptions{id, *c.Options(id).Cluster})
 	require.NoError(c.tb, err)
-	p := &Child{tb: c.tb, command: exec.Command(os.Args[0])}
+	p := &Child{tb: c.tb, command: exec.Command(os.Args[0])} //nolint:gosec // runs the test binary itself
 	p.command.Env = append(os.Environ(), childEnv+"="+string(text))
 	stdin, err := p.command.StdinPipe()
 	require.NoError(c.tb, err)
@@ -76,6 +77,7 @@ func (c *Cluster) StartChild(id messages.NodeID) *Child {
 	return p
 }
 
+// ExpectLine requires text to be the next line of the process's output.
 func (p *Child) ExpectLine(text string) {
 	p.tb.Helper()
 	line, err := p.stdout.ReadString('\n')
@@ -83,6 +85,7 @@ func (p *Child) ExpectLine(text string) {
 	require.Equal(p.tb, text+"\n", line)
 }
 
+// Signal sends a signal to the process.
 func (p *Child) Signal(s syscall.Signal) {
 	p.tb.Helper()
 	require.NoError(p.tb, p.command.Process.Signal(s))

@@ -1,3 +1,4 @@
+// Package bustest runs clusters of embedded NATS servers for tests. Start with [StartCluster].
 package bustest
 
 import (
@@ -33,6 +34,7 @@ type Cluster struct {
 // seconds.
 const WaitMax = 90 * time.Second
 
+// FreeAddress returns an unused loopback address.
 func FreeAddress(tb testing.TB) string {
 	tb.Helper()
 	a, err := ports.FreeAddr()
@@ -61,6 +63,7 @@ func NewCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster 
 	return c
 }
 
+// StartCluster is like NewCluster but also starts every node.
 func StartCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster {
 	tb.Helper()
 	c := NewCluster(tb, n, change)
@@ -70,6 +73,7 @@ func StartCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluste
 	return c
 }
 
+// Options returns the options of a node's server.
 func (c *Cluster) Options(id messages.NodeID) bus.ServerOptions {
 	o := bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.Options{
 		Listen: c.Peers[id], Peers: c.Peers, StoreDir: c.StoreDir(id), SyncInterval: time.Minute,
@@ -81,10 +85,12 @@ func (c *Cluster) Options(id messages.NodeID) bus.ServerOptions {
 	return o
 }
 
+// StoreDir returns a node's JetStream directory.
 func (c *Cluster) StoreDir(id messages.NodeID) string {
 	return filepath.Join(c.Dir, bus.ServerName(id))
 }
 
+// Start starts a node's server in this process.
 func (c *Cluster) Start(id messages.NodeID) *bus.Server {
 	c.tb.Helper()
 	s, err := bus.OpenServer(c.tb.Context(), c.Options(id))
@@ -93,6 +99,7 @@ func (c *Cluster) Start(id messages.NodeID) *bus.Server {
 	return s
 }
 
+// Stop shuts a node's server down.
 func (c *Cluster) Stop(id messages.NodeID) {
 	c.Servers[id].Close()
 	delete(c.Servers, id)
@@ -107,8 +114,8 @@ func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
 // test.
 func Eventually(tb testing.TB, what string, f func() bool) {
 	tb.Helper()
-	for end := time.Now().Add(WaitMax); !f(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
+	for end := time.Now().Add(WaitMax); !f(); time.Sleep(20 * time.Millisecond) { //nolint:forbidigo // test support code
+		if time.Now().After(end) { //nolint:forbidigo // test support code
 			tb.Fatalf("timed out waiting for %s", what)
 		}
 	}
@@ -123,8 +130,10 @@ func Context(tb testing.TB) context.Context {
 	return ctx
 }
 
+// ClusterID is the cluster ID of every test bus.
 const ClusterID = "lBq12jYZRp-9wF3M9MPopg"
 
+// Open opens a bus that is closed with the test. change may adjust its configuration.
 func Open(tb testing.TB, change func(*bus.BusOptions)) *bus.Bus {
 	tb.Helper()
 	o := bus.BusOptions{ClusterID: ClusterID, Node: 1, Logger: zap.NewNop()}
@@ -137,6 +146,7 @@ func Open(tb testing.TB, change func(*bus.BusOptions)) *bus.Bus {
 	return b
 }
 
+// Serve registers a handler and fails the test on error.
 func Serve(tb testing.TB, b *bus.Bus, subject string, h bus.Handler) (stop func()) {
 	tb.Helper()
 	stop, err := b.Serve(subject, h)
@@ -147,6 +157,7 @@ func Serve(tb testing.TB, b *bus.Bus, subject string, h bus.Handler) (stop func(
 // electionEnv sets the election timeout of all servers in a test process.
 const electionEnv = "KAGAMI_TEST_ELECTION_TIMEOUT"
 
+// ElectionTimeout returns the timeout that RunWithShortElections set for this process, or 0.
 func ElectionTimeout(tb testing.TB) time.Duration {
 	tb.Helper()
 	text := os.Getenv(electionEnv)

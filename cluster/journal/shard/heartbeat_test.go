@@ -65,7 +65,7 @@ func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStr
 }
 
 // A node steps down once per isolation, and only if it cannot see a majority.
-func TestForsake(t *testing.T) {
+func TestIsolatedNodeStepsDown(t *testing.T) {
 	alive := new(atomic.Bool)
 	alive.Store(true)
 	set, streams := isolatedSet(t, alive, nil)
@@ -93,7 +93,7 @@ func TestForsake(t *testing.T) {
 
 // Heartbeats slow down while nothing is delivered, and return to their normal rate after any
 // message.
-func TestBeatsUnheard(t *testing.T) {
+func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 	st := &droppingStream{Stream: journaltest.NewStream()}
 	set := &Set{opts: Options{BeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
 	s := &Shard{set: set, stream: st, log: set.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
@@ -118,7 +118,7 @@ func TestBeatsUnheard(t *testing.T) {
 }
 
 // A delayed heartbeat proves connectivity only for the time at which it was sent.
-func TestShardBeatCountsFromSending(t *testing.T) {
+func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
 	sh := &Shard{stream: journaltest.NewStream(), log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	began := time.Unix(1000, 0)
 	for i := range 3 {

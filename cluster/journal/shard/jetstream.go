@@ -159,3 +159,10 @@ func (set *Set) MaintainServer() {
 		set.log.Info("restarted JetStream after disk space became available")
 	}
 }
+
+// These capabilities are found by type assertion, so a renamed method would silently disable them.
+var _ interface {
+	resigner
+	scalable
+	expandable
+} = (*stream.Stream)(nil)

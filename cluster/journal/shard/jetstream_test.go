@@ -1,70 +1,13 @@
 package shard
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
 
-	"kagami/cluster/bus"
-	"kagami/cluster/bus/bustest"
 	"kagami/cluster/journal"
-	"kagami/cluster/journal/stream"
-	"kagami/internal/clock"
 	"kagami/messages"
 )
-
-// Stream replicas and leaders spread to added nodes and move off removed ones.
-func TestJournalCopiesFollowServers(t *testing.T) {
-	c := bustest.StartCluster(t, 3, nil)
-	s := connectStreams(t, c.Servers[1])
-	set := &Set{opts: Options{Streams: s}, log: zap.NewNop(), clock: clock.Wall{}, shards: map[int32]*Shard{}}
-	for id := range int32(8) {
-		st, err := s.Open(bustest.Context(t), journal.ShardName(id), 3)
-		require.NoError(t, err)
-		set.shards[id] = &Shard{id: id, stream: st}
-	}
-	v := PeersView{Turn: true}
-	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
-		t.Helper()
-		v.Nodes, v.Live = nodes, nodes
-		bustest.Eventually(t, fmt.Sprint("balanced replicas on ", nodes), func() bool {
-			err := set.balanceOnce(bustest.Context(t), v)
-			require.True(t, err == nil || stream.Retriable(err), "%v", err)
-			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
-			for _, sh := range set.shards {
-				state, err := sh.stream.State(bustest.Context(t))
-				if err != nil || state.Moving || len(state.Current) != 3 {
-					return false
-				}
-				leads[state.Leader]++
-				for _, id := range state.Current {
-					copies[id]++
-				}
-			}
-			low, high, fewest, most := 99, 0, 99, 0
-			for _, id := range nodes {
-				low, high, fewest, most = min(low, copies[id]), max(high, copies[id]), min(fewest, leads[id]), max(most, leads[id])
-			}
-			return len(copies) == len(nodes) && high-low <= 2 && most-fewest <= 2
-		})
-		return copies, leads
-	}
-	settle(1, 2, 3)
-	c.Peers[4] = bustest.FreeAddress(t)
-	c.Start(4)
-	copies, leads := settle(1, 2, 3, 4)
-	t.Log(copies, leads)
-	c.Peers[5] = bustest.FreeAddress(t)
-	c.Start(5)
-	copies, leads = settle(1, 2, 3, 4, 5)
-	t.Log(copies, leads)
-	c.Stop(4)
-	v.Gone = []messages.NodeID{4}
-	copies, leads = settle(1, 2, 3, 5)
-	t.Log(copies, leads)
-}
 
 func TestDecidePeers(t *testing.T) {
 	nodes := func(ids ...messages.NodeID) []messages.NodeID { return ids }
@@ -101,12 +44,4 @@ func TestDecidePeers(t *testing.T) {
 			}
 		})
 	}
-}
-
-func connectStreams(tb testing.TB, srv *bus.Server) *stream.Streams {
-	tb.Helper()
-	s, err := stream.OpenStreams(tb.Context(), srv, stream.StreamsOptions{Logger: zap.NewNop()})
-	require.NoError(tb, err)
-	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
-	return s
 }

@@ -47,7 +47,7 @@ func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 
 // Full streams can be trimmed past a dead node although they reject heartbeats and marks. No node
 // is abandoned while the metadata is stale.
-func TestTrimFull(t *testing.T) {
+func TestFullStreamCanBeTrimmed(t *testing.T) {
 	streams := map[int32]*fullStream{}
 	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {
 		f := &fullStream{Stream: m.Stream}

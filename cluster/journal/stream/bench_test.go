@@ -18,7 +18,7 @@ import (
 
 // BenchmarkStreamRoundTrip measures the path from publish to local delivery on three servers. One
 // message in flight shows latency, and 2 MiB in flight shows throughput.
-func BenchmarkStreamOwn(b *testing.B) {
+func BenchmarkStreamRoundTrip(b *testing.B) {
 	for _, tc := range []struct{ bytes, inFlight int }{{1 << 10, 1}, {64 << 10, 1}, {64 << 10, 32}, {256 << 10, 8}} {
 		b.Run(fmt.Sprintf("payload=%dKiB/inflight=%d", tc.bytes>>10, tc.inFlight), func(b *testing.B) {
 			c := bustest.StartCluster(b, 3, nil)
@@ -119,7 +119,7 @@ func heap() uint64 {
 
 // BenchmarkStreamChunks compares the delivery latency of 1 MiB sent as 1, 4 and 16 messages. Every
 // write is synced, as in the default configuration.
-func BenchmarkStreamPieces(b *testing.B) {
+func BenchmarkStreamChunks(b *testing.B) {
 	c := bustest.StartCluster(b, 3, func(o *bus.ServerOptions) { o.Cluster.SyncInterval = 0 })
 	var of []*Stream
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
@@ -135,10 +135,10 @@ func BenchmarkStreamPieces(b *testing.B) {
 		following.Go(func() { _ = st.Follow(ctx, 1, deliver) })
 	}
 	number := 0
-	send := func(pieces int) time.Duration {
-		payload := make([]byte, 1<<20/pieces)
+	send := func(chunks int) time.Duration {
+		payload := make([]byte, 1<<20/chunks)
 		begun := time.Now()
-		for range pieces {
+		for range chunks {
 			number++
 			of[0].Publish(fmt.Sprint(number), payload, func(_ uint64, err error) {
 				if err != nil {
@@ -146,7 +146,7 @@ func BenchmarkStreamPieces(b *testing.B) {
 				}
 			})
 		}
-		for range pieces {
+		for range chunks {
 			<-delivered
 		}
 		return time.Since(begun)
@@ -156,16 +156,16 @@ func BenchmarkStreamPieces(b *testing.B) {
 	}
 	took, cpu := map[int][]time.Duration{}, map[int]time.Duration{}
 	for b.Loop() {
-		for _, pieces := range []int{1, 4, 16} {
+		for _, chunks := range []int{1, 4, 16} {
 			before := cpuTime()
-			took[pieces] = append(took[pieces], send(pieces))
-			cpu[pieces] += cpuTime() - before
+			took[chunks] = append(took[chunks], send(chunks))
+			cpu[chunks] += cpuTime() - before
 		}
 	}
-	for pieces, all := range took {
+	for chunks, all := range took {
 		slices.Sort(all)
-		b.ReportMetric(float64(all[len(all)/2].Microseconds()), fmt.Sprintf("p50-us/%d", pieces))
-		b.ReportMetric(cpu[pieces].Seconds()/(float64(len(all))*(1<<20)/1e9), fmt.Sprintf("cpu-s/GB/%d", pieces))
+		b.ReportMetric(float64(all[len(all)/2].Microseconds()), fmt.Sprintf("p50-us/%d", chunks))
+		b.ReportMetric(cpu[chunks].Seconds()/(float64(len(all))*(1<<20)/1e9), fmt.Sprintf("cpu-s/GB/%d", chunks))
 	}
 	cancel()
 	following.Wait()

@@ -4,9 +4,12 @@ package stream
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -24,7 +27,7 @@ import (
 )
 
 // A follower receives every message exactly once across elections, restarts and reconnects.
-func TestStreamSurvivesNodes(t *testing.T) {
+func TestStreamSurvivesRestarts(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	st, err := s.Open(bustest.Context(t), "0", 3)
@@ -59,13 +62,13 @@ func TestStreamSurvivesNodes(t *testing.T) {
 	// Without a quorum, the outcome of a publish is unknown.
 	c.Stop(2)
 	c.Stop(3)
-	require.ErrorIs(t, publishAll(st, "lonely")[0].err, ErrOutcomeUnknown)
+	require.ErrorIs(t, publishAll(st, "isolated")[0].err, ErrOutcomeUnknown)
 	c.Start(2)
-	publishSafely(t, st, "lonely")
-	require.Equal(t, append(want, "lonely"), f.wait(t, len(want)+1))
+	publishSafely(t, st, "isolated")
+	require.Equal(t, append(want, "isolated"), f.wait(t, len(want)+1))
 }
 
-func TestRequestOverReconnect(t *testing.T) {
+func TestRequestIsRetriedAfterReconnect(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	other := openTestStreams(t, c.Servers[1], nil)
@@ -88,7 +91,7 @@ func TestRequestOverReconnect(t *testing.T) {
 }
 
 // Follow detects that the journal directories were restored from a backup.
-func TestStreamWentBack(t *testing.T) {
+func TestStreamDetectsRewind(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	ids := []messages.NodeID{1, 2, 3}
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -153,7 +156,7 @@ func TestStreamScale(t *testing.T) {
 }
 
 // Messages missing from the middle of the stream are reported as a gap.
-func TestStreamLosesOneInside(t *testing.T) {
+func TestStreamReportsInteriorGap(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	st := s.stream("0")
@@ -287,7 +290,7 @@ func peersOf(t *testing.T, st *Stream) (peers []messages.NodeID, leader messages
 
 // After a dead server is removed, its stream replicas move, two of the remaining three form a
 // quorum, and an empty server can rejoin under its name.
-func TestServerRemoved(t *testing.T) {
+func TestRemovedServerIsReplacedAndCanRejoin(t *testing.T) {
 	c := bustest.StartCluster(t, 4, nil)
 	all := []messages.NodeID{1, 2, 3, 4}
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -346,4 +349,27 @@ func TestServerRemoved(t *testing.T) {
 
 func TestStreamLosesNothingWithShortElections(t *testing.T) {
 	bustest.RunWithShortElections(t, "TestStreamSurvivesKills", "TestStreamScale")
+}
+
+func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
+	c := bustest.StartCluster(t, 2, nil)
+	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.BytesMax = 64 << 10 })
+	st, err := s.Open(bustest.Context(t), "wide", 1)
+	require.NoError(t, err)
+	fill := func() (err error) {
+		ctx := bustest.Context(t) // a new or updated stream can briefly lack a leader
+		for err == nil || errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil {
+			err = publishAll(st, fmt.Sprint(time.Now().UnixNano(), strings.Repeat("x", 1000)))[0].err
+		}
+		return err
+	}
+	require.ErrorIs(t, fill(), journal.ErrJournalFull)
+	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 64<<10))
+	publishSafely(t, st, "after")
+	require.ErrorIs(t, fill(), journal.ErrJournalFull)
+	_, last, err := st.Bounds(bustest.Context(t))
+	require.NoError(t, err)
+	require.NoError(t, st.Purge(bustest.Context(t), last-1))
+	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 0))
+	publishSafely(t, st, "narrow")
 }

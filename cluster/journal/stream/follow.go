@@ -135,7 +135,7 @@ func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
 	due := fo.checkAt.Sub(fo.streams.opts.Clock.Now())
 	if fo.dropped || due <= 0 {
 		fo.dropped = false
-		return nil, nil //nolint:nilnil // nothing new is a result
+		return nil, nil //nolint:nilnil // nil means that a bounds check is due
 	}
 	wait, cancel := context.WithTimeout(ctx, due)
 	defer cancel()
@@ -144,7 +144,7 @@ func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
 		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)
 		}
-		return nil, nil //nolint:nilnil // nothing new is a result
+		return nil, nil //nolint:nilnil // nil means that a bounds check is due
 	}
 	return m, err
 }
@@ -260,7 +260,7 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer sub.Unsubscribe()                              //nolint:errcheck // fails on a closed connection only, which the next request tells
+	defer sub.Unsubscribe()                              //nolint:errcheck // the next request reports a closed connection
 	if err := sub.SetPendingLimits(-1, -1); err != nil { // the request already limits the response size
 		return 0, err
 	}

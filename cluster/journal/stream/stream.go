@@ -1,3 +1,6 @@
+// Package stream implements the journal's ordered streams on NATS JetStream. A [Client] holds the
+// connections and opens one [Stream] per shard. Payloads are opaque here. Start with
+// Stream.Publish and Stream.Follow.
 package stream
 
 import (

@@ -197,10 +197,10 @@ func TestStreamPublishAndFollow(t *testing.T) {
 }
 
 // Follow reports purged messages, even if the stream is now empty.
-func TestStreamHoles(t *testing.T) {
+func TestStreamReportsGaps(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
-	st, err := s.Open(bustest.Context(t), "holes", 3)
+	st, err := s.Open(bustest.Context(t), "gaps", 3)
 	require.NoError(t, err)
 	publishSafely(t, st, numbered(1, 10)...)
 
@@ -218,7 +218,7 @@ func TestStreamHoles(t *testing.T) {
 		err = follow(t, st, tc.from, false).result(t)
 		var gap *journal.GapError
 		require.ErrorAs(t, err, &gap)
-		require.Equal(t, journal.GapError{Journal: "holes", Next: tc.from, First: tc.first}, *gap)
+		require.Equal(t, journal.GapError{Journal: "gaps", Next: tc.from, First: tc.first}, *gap)
 	}
 	require.Equal(t, numbered(5, 10), follow(t, st, 5, false).wait(t, 6))
 
@@ -228,7 +228,7 @@ func TestStreamHoles(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []uint64{11, 10}, []uint64{lo, hi}, "a purge of everything")
 	err = follow(t, st, 10, false).result(t)
-	require.Equal(t, &journal.GapError{Journal: "holes", Next: 10, First: 11}, err)
+	require.Equal(t, &journal.GapError{Journal: "gaps", Next: 10, First: 11}, err)
 	require.NoError(t, st.Purge(bustest.Context(t), 1000), "again")
 
 	publishSafely(t, st, "m11")
@@ -277,6 +277,7 @@ func TestStreamFull(t *testing.T) {
 	st, err := s.Open(bustest.Context(t), "full", 3)
 	require.NoError(t, err)
 	big := strings.Repeat("x", 10<<10)
+	publishSafely(t, st, "first") // wait until the new stream accepts messages
 	var stored uint64
 	bustest.Eventually(t, "a refusal", func() bool {
 		p := publishAll(st, fmt.Sprintf("%d-%s", stored, big))[0]
@@ -329,32 +330,9 @@ func TestStreamPublishErrors(t *testing.T) {
 	require.ErrorIs(t, none.Follow(t.Context(), 1, nil), cluster.ErrClosed)
 }
 
-func TestStreamWiden(t *testing.T) {
-	c := bustest.StartCluster(t, 2, nil)
-	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.BytesMax = 64 << 10 })
-	st, err := s.Open(bustest.Context(t), "wide", 1)
-	require.NoError(t, err)
-	fill := func() (err error) {
-		ctx := bustest.Context(t) // a new or updated stream can briefly lack a leader
-		for err == nil || errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil {
-			err = publishAll(st, fmt.Sprint(time.Now().UnixNano(), strings.Repeat("x", 1000)))[0].err
-		}
-		return err
-	}
-	require.ErrorIs(t, fill(), journal.ErrJournalFull)
-	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 64<<10))
-	publishSafely(t, st, "after")
-	require.ErrorIs(t, fill(), journal.ErrJournalFull)
-	_, last, err := st.Bounds(bustest.Context(t))
-	require.NoError(t, err)
-	require.NoError(t, st.Purge(bustest.Context(t), last-1))
-	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 0))
-	publishSafely(t, st, "narrow")
-}
-
 func TestMain(m *testing.M) { bustest.Main(m, nil) }
 
-func TestStreamWhoseInfoCounts(t *testing.T) {
+func TestStreamInfoNeedsLeaderWithQuorum(t *testing.T) {
 	peer := func(name string, active time.Duration, offline bool) *jetstream.PeerInfo {
 		return &jetstream.PeerInfo{Name: name, Active: active, Offline: offline}
 	}

@@ -1,0 +1,142 @@
+//go:build integration
+
+package membership
+
+import (
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
+	"kagami/messages"
+)
+
+// Empty nodes bootstrap only when all are present, and keep their cluster ID across restarts in
+// any order.
+func TestBootstrapWaitsForAllEmptyNodes(t *testing.T) {
+	c := bustest.NewCluster(t, 3, nil)
+	first := startBootstrap(t, c.Start(1), "", "")
+	first.waitsFor(t, "nodes 2, 3")
+	second := startBootstrap(t, c.Start(2), "", "")
+	first.waitsFor(t, "no status received from node 3")
+	second.waitsFor(t, "no status received from node 3")
+	third := startBootstrap(t, c.Start(3), "", "")
+	id, creators := joined(t, first, second, third)
+	require.Equal(t, 1, creators)
+	require.True(t, first.out.Founded)
+	require.Equal(t, messages.NodeID(1), third.out.Founder)
+	require.Equal(t, FoundedOnNothing, first.out.On)
+	require.Equal(t, FoundedOnNothing, third.out.On)
+
+	for _, order := range [][]messages.NodeID{{3, 2, 1}, {2, 3, 1}} {
+		for _, id := range order {
+			c.Stop(id)
+		}
+		one := startBootstrap(t, c.Start(order[0]), id, "")
+		one.waitsFor(t, "quorum")
+		two := startBootstrap(t, c.Start(order[1]), id, "")
+		same, creators := joined(t, one, two)
+		require.Equal(t, id, same)
+		require.Zero(t, creators)
+		// The last node joins with an empty data directory.
+		same, creators = joined(t, startBootstrap(t, c.Start(order[2]), "", ""))
+		require.Equal(t, id, same)
+		require.Zero(t, creators)
+	}
+}
+
+// Two nodes race to create the stream with different cluster IDs. Exactly one wins, and the other
+// ID is rejected afterwards.
+func TestBootstrapRaceHasOneWinner(t *testing.T) {
+	c := bustest.StartCluster(t, 3, nil)
+	var creators [2]*bootstrapper
+	for i := range creators {
+		s := openStreams(t, c.Servers[messages.NodeID(i+1)])
+		creators[i] = newBootstrapper(FormationOptions{Streams: s, Logger: zap.NewNop()})
+	}
+	bustest.Eventually(t, "three servers", func() bool {
+		v, _, err := creators[0].view(bustest.Context(t))
+		return err == nil && v.streamKnown && len(c.Servers[1].Connected()) == 2
+	})
+	ids := []string{"one", "two"}
+	var got [2]string
+	var creating sync.WaitGroup
+	for i, f := range creators {
+		creating.Go(func() {
+			for range 100 { // retry until either node has created the stream
+				id, _, err := f.tryCreate(bustest.Context(t), ids[i])
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				got[i] = id
+				if v, _, err := f.view(bustest.Context(t)); id != "" || err == nil && v.streamID != "" {
+					return
+				}
+			}
+		})
+	}
+	creating.Wait()
+	v, existing, err := creators[0].view(bustest.Context(t))
+	require.NoError(t, err)
+	winner := int(existing.Founder) - 1
+	require.Equal(t, ids[winner], v.streamID)
+	require.Empty(t, got[1-winner], "only one node may create the cluster")
+
+	_, err = startBootstrap(t, c.Servers[3], ids[1-winner], "").result(t)
+	require.ErrorIs(t, err, ErrForeignCluster)
+	id, _ := joined(t, startBootstrap(t, c.Servers[3], "", ""))
+	require.Equal(t, ids[winner], id)
+}
+
+// If the creator dies before creating the stream, nothing has changed. If it dies afterwards, the
+// others join without it and it rejoins later.
+func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
+	t.Run("before", func(t *testing.T) {
+		c := bustest.StartCluster(t, 3, nil)
+		second, third := startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", "")
+		second.waitsFor(t, "no status received from node 1")
+		c.Stop(1) // node 1 has not published a status yet
+		first := startBootstrap(t, c.Start(1), "", "")
+		_, creators := joined(t, first, second, third)
+		require.Equal(t, 1, creators)
+	})
+	t.Run("after", func(t *testing.T) {
+		c := bustest.StartCluster(t, 3, nil)
+		creator := newBootstrapper(FormationOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
+		bustest.Eventually(t, "creation of the metadata stream", func() bool {
+			id, _, err := creator.tryCreate(bustest.Context(t), "new")
+			return err == nil && id != ""
+		})
+		c.Stop(1) // node 1 has not stored the cluster ID yet
+		id, creators := joined(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
+		require.Equal(t, "new", id)
+		require.Zero(t, creators)
+		back, _ := joined(t, startBootstrap(t, c.Start(1), "", ""))
+		require.Equal(t, "new", back)
+	})
+}
+
+// A process stopped by SIGSTOP is declared dead and notices the suspension when it resumes. A
+// clean exit sends a final heartbeat.
+func TestMembershipDetectsStoppedProcess(t *testing.T) {
+	c := bustest.NewCluster(t, 2, func(o *bus.ServerOptions) { o.Cluster.DeadAfter = 3 * time.Second })
+	c.Start(1)
+	second := c.StartChild(2)
+	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 3 * time.Second })
+	bustest.Eventually(t, "node 2 to be alive", func() bool { return m.IsLive(2) })
+	second.Signal(syscall.SIGSTOP)
+	bustest.Eventually(t, "node 2 to time out", func() bool { return !m.IsLive(2) })
+	second.Signal(syscall.SIGCONT)
+	second.ExpectLine("away")
+	bustest.Eventually(t, "node 2 to return", func() bool { return m.IsLive(2) })
+	require.NoError(t, second.Stdin.Close())
+	bustest.Eventually(t, "the final heartbeat of node 2", func() bool { return !m.IsLive(2) })
+	b, _, _ := m.Beat(2)
+	require.True(t, b.final)
+}

@@ -1,0 +1,89 @@
+//go:build integration
+
+package replica
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// All writes fail while fsync fails. Afterwards the metadata, checkpoints and logs recover without
+// a restart.
+func TestSingleNodeStorageRecoversWithoutRestart(t *testing.T) {
+	t.Parallel()
+	n := &singleNode{tb: t, dir: t.TempDir(), unsynced: new(atomic.Pointer[string])}
+	n.start()
+	n.change(topicRecords("t", 1, 1)...)
+	put := func() error {
+		_, err := n.get("t", 0).AppendClient(t.Context(), batch.Single(1, nil, []byte("a")), anyEpoch)
+		return err
+	}
+	require.NoError(t, put())
+	all := ""
+	n.unsynced.Store(&all)
+	_, err := n.store.Append(t.Context(), topicRecords("u", 2, 1), messages.Requester{Principal: "User:test"})
+	require.Error(t, err)
+	require.Error(t, n.get("t", 0).Flush(t.Context()))
+	require.Error(t, put())
+	require.ErrorIs(t, n.checkpoints.Put(true, checkpointAt(1)), messages.ErrStorage)
+	n.unsynced.Store(nil)
+	require.Eventually(t, func() bool { return put() == nil && n.checkpoints.Put(true, checkpointAt(1)) == nil }, 60*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool {
+		_, err := n.store.Append(t.Context(), topicRecords("u", 2, 1), messages.Requester{Principal: "User:test"})
+		return err == nil
+	}, 60*time.Second, 10*time.Millisecond)
+	require.NoError(t, n.get("t", 0).Flush(t.Context()))
+	end := n.get("t", 0).State().End
+	n.stop()
+	n.start()
+	require.Equal(t, end, n.get("t", 0).State().End)
+	require.NotNil(t, n.store.Image().Topic("u"))
+	n.stop()
+}
+
+// A replica that cannot flush pins the shard record only temporarily, unless it is the only
+// replica.
+func TestFailedFlushPinsStreamUntilPeerHasData(t *testing.T) {
+	t.Parallel()
+	s := newTestCluster(t, 1, 2)
+	n := s.nodes[1]
+	s.topic("t", 7, 1, 2)
+	s.topic("only", 8, 1)
+	n.awaitLeader("t")
+	n.awaitLeader("only")
+	n.append("t", "a")
+	n.append("only", "a")
+	s.awaitEqual(1, "t")
+	n.advanceAndCheckpoint()
+
+	for id, name := range map[byte]string{7: "t", 8: "only"} {
+		before := n.needs(id)
+		n.broken.unsynced.Store(&name)
+		n.append(name, "b")
+		n.advanceAndCheckpoint()
+		require.False(t, n.get(name).order.ready(), name)
+		if name == "t" {
+			require.Equal(t, before, n.needs(id), "the record stays pinned at first")
+			require.Eventually(t, func() bool {
+				n.advanceAndCheckpoint()
+				return n.needs(id) > before
+			}, 30*time.Second, time.Millisecond, "the pin is released because a peer has the data")
+		} else {
+			for range pinnedRoundsMin + 3 {
+				n.advanceAndCheckpoint()
+			}
+			require.Equal(t, before, n.needs(id), "the only replica keeps its pin")
+		}
+		n.broken.unsynced.Store(nil)
+		require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond, name)
+		n.advanceAndCheckpoint()
+		require.Greater(t, n.needs(id), before)
+	}
+	s.awaitEqual(1, "t")
+}

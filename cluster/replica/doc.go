@@ -1,0 +1,21 @@
+// Package replica manages the partitions stored on this node.
+//
+// A [Replica] is the local copy of one partition. It turns every append, truncation and
+// leadership claim into a journal operation, and changes its log only by applying one. [Replicas]
+// opens, claims and deletes replicas as the metadata image dictates. In a multi-node cluster,
+// [Replicator] connects them to the journal's shards. [Checkpoints] stores their journal state.
+// Package journal defines the terms generation, shard record and gap.
+//
+// To follow a write, read the first four entries in order:
+//
+//	append.go            validates batches and proposes an operation
+//	shard.go             the interface to the journal, in both directions
+//	apply_replicated.go  handles delivered operations; states of a replica that is behind
+//	apply.go             changes the log; a single node calls it directly
+//	checkpoint_round.go  makes applied operations durable, so the journal can be trimmed
+//	repair.go            brings a replica back in sync, using replay.go and copy.go
+//	reconcile.go         opens and deletes replicas after metadata changes
+//	leadership.go        claims and resigns leadership
+//
+// The package does not choose leaders and never contacts a source cluster.
+package replica
