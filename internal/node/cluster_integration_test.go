@@ -401,7 +401,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	nodetest.AwaitFor(t, nodetest.ClusterTimeout, "all nodes log the journal mismatch", func() error {
 		logged := map[any]bool{}
 		for _, e := range c.Logs.All() {
-			if strings.Contains(e.Message, "isn't the one that this node followed") && strings.Contains(e.Message, "Put the newer journal folder back") {
+			if strings.Contains(e.Message, "journal shard was rewound") && strings.Contains(e.Message, "restore the newer journal directory") {
 				logged[e.ContextMap()["test_node"]] = true
 			}
 		}

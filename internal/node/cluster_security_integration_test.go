@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,7 +58,7 @@ func TestInterNodeTLSAndPassword(t *testing.T) {
 			defer cancel()
 			err := c.TryStartContext(ctx, 4, foreign...)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
-			require.ErrorContains(t, err, "form cluster")
+			require.ErrorContains(t, err, "bootstrap cluster")
 		})
 	}
 	require.Len(t, c.Nodes[1].Members.Live(), 3)
@@ -66,7 +67,7 @@ func TestInterNodeTLSAndPassword(t *testing.T) {
 		line := fmt.Sprint(e.Message, e.ContextMap())
 		require.NotContains(t, line, "right-4711")
 		require.NotContains(t, line, "wrong-0815")
-		refused = refused || e.Message == "connection between nodes refused: cluster.user and cluster.password, or TLS itself, aren't the same on both"
+		refused = refused || e.Message == "connection between nodes refused" && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), "cluster.user, cluster.password")
 	}
 	require.True(t, refused)
 	c.Start(4) // with the correct settings

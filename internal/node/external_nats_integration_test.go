@@ -187,7 +187,7 @@ func TestNodeSurvivesNATSAuthenticationOutage(t *testing.T) {
 	s.WaitForShutdown()
 	s = startNATS(t, dir, address, `authorization { token: "another" }`)
 	nodetest.Await(t, "the rejection is logged", func() error {
-		for _, e := range c.Logs.FilterMessage("connection to NATS is lost, tried again").All() {
+		for _, e := range c.Logs.FilterMessage("connection to NATS lost; reconnecting").All() {
 			if text := fmt.Sprint(e.ContextMap()); strings.Contains(text, "authorization violation") {
 				require.NotContains(t, text, "-4711")
 				return nil
