@@ -57,9 +57,9 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	require.Equal(t, int64(8), again[0].Offset, "a new member starts at the last commit")
 }
 
-// dialRetriably reports a refused connection as a timeout. franz-go does not retry a heartbeat
-// whose connection is refused: it abandons its session and rewinds to the committed offset,
-// even though the group still considers it a member.
+// dialRetriably reports a refused connection as a timeout, which franz-go retries. The client
+// may send FindCoordinator to the stopped node. If that dial is refused, it fails the heartbeat,
+// abandons its session and rewinds to the committed offset.
 func dialRetriably(ctx context.Context, network, host string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, host)
 	if err != nil {
