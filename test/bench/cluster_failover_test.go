@@ -222,7 +222,7 @@ func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 	require.NoError(t, watch.run(ctx, start))
 	l.CPU = cpuOf(t, survivors) - before
 	for _, n := range survivors {
-		if at := firstLogged(n.Process().Log(), start, "live nodes"); !at.IsZero() && (l.Detected == 0 || at.Sub(start) < l.Detected) {
+		if at := firstLogged(n.Process().Log(), start, "live nodes changed"); !at.IsZero() && (l.Detected == 0 || at.Sub(start) < l.Detected) {
 			l.Detected = at.Sub(start)
 		}
 	}
