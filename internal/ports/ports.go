@@ -1,55 +1,60 @@
-// Package ports finds ports for nodes and brokers that this process starts on its
-// own machine: of tests and of the demo.
+// Package ports finds free local ports for the nodes and brokers that tests and the demo start.
 package ports
 
 import (
-	"crypto/rand"
-	"encoding/binary"
 	"fmt"
 	"net"
 	"strconv"
 	"sync"
 )
 
-// The ports handed out lie below the range from which Linux takes the near end of
-// outgoing connections (32768 up): else a client's connection could sit on the
-// port of a broker that is down for a moment and is to come back.
+// The range is below Linux's ephemeral ports (32768 and up). Otherwise an outgoing connection
+// could take the port of a broker while it restarts.
 const portMin, portMax = 12000, 32000
 
-// handed remembers ports that this process has given away.
-var handed sync.Map
+// blockSize is the number of consecutive ports that a process reserves at a time.
+const blockSize = 100
 
-// Free returns n different ports on 127.0.0.1 that nobody listens on.
-func Free(n int) ([]int, error) {
-	ports := make([]int, 0, n)
-	for range 100 * (n + 1) {
-		if len(ports) == n {
-			return ports, nil
-		}
-		var at [4]byte
-		if _, err := rand.Read(at[:]); err != nil {
-			return nil, fmt.Errorf("choose a port: %w", err)
-		}
-		port := portMin + int(binary.NativeEndian.Uint32(at[:])%(portMax-portMin))
-		if _, taken := handed.LoadOrStore(port, true); taken {
-			continue
-		}
-		l, err := net.Listen("tcp4", Addr(port))
-		if err != nil {
-			continue
-		}
-		if err := l.Close(); err != nil {
-			continue
-		}
-		ports = append(ports, port)
-	}
-	return nil, fmt.Errorf("find %d free ports: only %d", n, len(ports))
+// allocator prevents concurrent processes from choosing a port whose server has not started
+// yet or is restarting. A process reserves a block of TCP ports by keeping the UDP port with
+// the block's first number open until it exits.
+var allocator struct {
+	sync.Mutex
+	next         int // offset from portMin
+	reservations []net.PacketConn
 }
 
-// Addr is 127.0.0.1:port.
+// Free returns n distinct unused ports on 127.0.0.1. No other call returns the same ports,
+// in any process, while this process runs.
+func Free(n int) ([]int, error) {
+	allocator.Lock()
+	defer allocator.Unlock()
+	ports := make([]int, 0, n)
+	for len(ports) < n {
+		port := portMin + allocator.next
+		if port >= portMax {
+			return nil, fmt.Errorf("find %d free ports: only %d available", n, len(ports))
+		}
+		if allocator.next%blockSize == 0 {
+			reservation, err := net.ListenPacket("udp4", Addr(port))
+			if err != nil {
+				allocator.next += blockSize
+				continue
+			}
+			allocator.reservations = append(allocator.reservations, reservation)
+		}
+		allocator.next++
+		if l, err := net.Listen("tcp4", Addr(port)); err == nil && l.Close() == nil {
+			ports = append(ports, port)
+		}
+	}
+	return ports, nil
+}
+
+// Addr returns 127.0.0.1:port.
 func Addr(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// FreeAddr is 127.0.0.1 with a port that nobody listens on.
+// FreeAddr returns a loopback address with an unused port.
 func FreeAddr() (string, error) {
 	ports, err := Free(1)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"kagami/test/kafka"
 )
 
-func TestRun(t *testing.T) {
+func TestRunCommandWithKafka(t *testing.T) {
 	kafka.Require(t)
 	rows := []struct {
 		name   string
