@@ -20,6 +20,7 @@ import (
 	"kagami/fsm"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -195,6 +196,21 @@ func TestManyPartitions(t *testing.T) {
 	states, err := c.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{last})
 	require.NoError(t, err)
 	require.Equal(t, messages.StateStopped, states[last].State)
+}
+
+func TestDeletingATopicStopsItsActorsWhenPartitionZeroIsLedElsewhere(t *testing.T) {
+	c := &memoryNode{log: &actortest.StateLog{}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 2), replicas: []*idleReplica{{}, {}}}
+	c.image.Topic("t").Partitions[0].Leader = 2
+	c.replicas[1].epoch.Store(5)
+	c.start(t, func(tp messages.TopicPartition) (Replica, error) { return c.replicas[tp.Partition], nil })
+	wait := &node{t: t, partitions: c.partitions}
+	c.partitions.Apply(c.image, nil)
+	wait.until("partition 1 mirrors", func() bool { return c.count(messages.StateMirroring) == 1 })
+
+	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{&wire.RemoveTopicRecord{TopicID: c.image.Topic("t").ID}})
+	require.NoError(t, err)
+	c.partitions.Apply(d.New, d.Topics)
+	wait.until("its actor is gone", func() bool { return c.count(messages.StateMirroring) == 0 })
 }
 
 // inUse returns the heap and stack bytes in use after garbage collection.

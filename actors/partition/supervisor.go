@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -63,15 +64,16 @@ func (p *supervisor) recheck(c actor.Context, tp messages.TopicPartition) {
 
 func (p *supervisor) apply(c actor.Context, m imageApplied) {
 	toggled := p.image != nil && p.image.MirrorVersion() != m.image.MirrorVersion()
+	previous := cmp.Or(p.image, m.image)
 	p.image = m.image
 	if m.topics != nil && !toggled {
 		for name := range m.topics {
-			p.reconcileTopic(c, name)
+			p.reconcileTopic(c, name, previous)
 		}
 		return
 	}
 	for _, t := range m.image.Topics() {
-		p.reconcileTopic(c, t.Name)
+		p.reconcileTopic(c, t.Name, previous)
 	}
 	for tp, h := range p.children {
 		if m.image.Topic(tp.Topic) == nil {
@@ -85,22 +87,21 @@ func (p *supervisor) apply(c actor.Context, m imageApplied) {
 	}
 }
 
-func (p *supervisor) reconcileTopic(c actor.Context, name string) {
-	t := p.image.Topic(name)
+// reconcileTopic starts and stops the actors of a topic, including those of partitions that
+// exist only in the previous image.
+func (p *supervisor) reconcileTopic(c actor.Context, name string, previous *metadata.Image) {
 	count := 0
-	if t != nil {
+	if t := p.image.Topic(name); t != nil {
 		count = len(t.Partitions)
 		for n := range t.Partitions {
 			p.reconcile(c, t, int32(n))
 		}
 	}
-	for n := int32(count); ; n++ { // stop the partitions of a deleted topic
-		tp := messages.TopicPartition{Topic: name, Partition: n}
-		h, w := p.children[tp], p.watches[tp]
-		if h == nil && w == nil {
-			return
-		}
-		if p.unwatch(tp); h != nil {
+	old := previous.Topic(name)
+	for n := count; old != nil && n < len(old.Partitions); n++ {
+		tp := messages.TopicPartition{Topic: name, Partition: int32(n)}
+		p.unwatch(tp)
+		if h := p.children[tp]; h != nil {
 			p.stop(c, h)
 		}
 	}
