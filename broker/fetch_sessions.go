@@ -151,7 +151,8 @@ func (c *sessionCache) newIDLocked() int32 {
 	}
 }
 
-// resized updates the cache's count of a session's partitions.
+// resized updates the cache's count of a session's partitions. It evicts a session that has
+// outgrown the cache; its client then falls back to full fetches.
 func (c *sessionCache) resized(s *fetchSession, size int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -160,6 +161,9 @@ func (c *sessionCache) resized(s *fetchSession, size int) {
 	}
 	c.total += size - s.size
 	s.size = size
+	if c.total > sessionPartitionsMax {
+		c.removeLocked(s)
+	}
 }
 
 func (c *sessionCache) len() int {

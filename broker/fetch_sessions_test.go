@@ -155,6 +155,8 @@ func TestFetchSessionEviction(t *testing.T) {
 	c.remove(a.id, "u")
 	c.remove(a.id, "u")
 	require.Equal(t, 1, c.total)
+	c.resized(d, sessionPartitionsMax+1)
+	require.Zero(t, c.len(), "a session cannot grow past the limit")
 }
 
 // Another user must not be able to guess, use or close a fetch session.

@@ -59,9 +59,14 @@ func (b *memoryBudget) acquire(ctx context.Context, n int) (taken int64, err err
 	return taken, nil
 }
 
-// swap replaces a reservation of held bytes with one of n bytes. On error the old reservation
-// remains.
+// swap replaces a reservation of held bytes with one of n bytes. It returns the bytes that the
+// caller now holds, also on error.
 func (b *memoryBudget) swap(ctx context.Context, held int64, n int) (int64, error) {
+	if b.sem != nil && held+int64(n) > b.limit {
+		// Both reservations can never fit together, so the request would wait for itself.
+		b.release(held)
+		held = 0
+	}
 	taken, err := b.acquire(ctx, n)
 	if err != nil {
 		return held, err

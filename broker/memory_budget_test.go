@@ -49,6 +49,8 @@ func TestBudget(t *testing.T) {
 	cancel(errOverloaded)
 	_, err = b.acquire(ctx, 90<<10)
 	require.ErrorIs(t, err, errOverloaded)
+	held, err = b.swap(t.Context(), held, 90<<10)
+	require.NoError(t, err, "a growing request does not wait for its own reservation")
 	b.release(held)
 	all, err := b.acquire(ctx, 1<<30)
 	require.NoError(t, err, "an oversized request reserves the entire budget")
