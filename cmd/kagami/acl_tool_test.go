@@ -55,6 +55,7 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
 		"--add --cluster-mirror m --operation Read --allow-principal User:a":                   "only supports operations",
 		"--add --cluster-mirror m --operation Alter":                                           "--allow-principal",
 		"--add --operation Alter --allow-principal User:a":                                     "at least one resource",
+		"--remove --topic t --operation Read":                                                  "to select ACLs",
 		"--add --list --topic t":                                                               "exactly one action",
 		"--add --topic t --operation Fly --allow-principal User:a":                             "Fly",
 		"--add --topic t --resource-pattern-type match --operation Read --allow-principal U:a": "not valid when adding",

@@ -119,6 +119,8 @@ func (t *aclsTool) check() error {
 		return &usageError{"You must specify at least one resource: --topic <topic> or --cluster or --group <group> or --transactional-id <id> or --cluster-mirror <mirror>", true}
 	case *t.add && len(*t.allow)+len(*t.deny) == 0:
 		return &usageError{"You must specify one of: --allow-principal, --deny-principal when trying to add ACLs.", true}
+	case *t.remove && len(*t.allow)+len(*t.deny) == 0 && len(t.ops)+len(*t.allowHosts)+len(*t.denyHosts)+len(*t.principals) > 0:
+		return usagef("--remove needs --allow-principal or --deny-principal to select ACLs. To remove every ACL of a resource, name only the resource.")
 	}
 	return t.checkOperations()
 }
