@@ -53,7 +53,7 @@ format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
 vet:
-	$(GO) vet -tags integration ./...
+	$(GO) vet -tags integration,bench ./...
 
 lint:
 	$(GO) run $(LINT) run
@@ -69,7 +69,7 @@ fuzz:
 
 bench:
 	$(GO) test -run '^$$' -bench . -benchmem ./fetch/... ./persistence/... ./cluster/... ./broker/...
-	KAGAMI_BENCH=1 $(GO) test -count=1 -timeout 120m -v ./test/bench/...
+	$(GO) test -tags bench -count=1 -timeout 120m -v ./test/bench/...
 
 ## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
 ##      at SEED. A failing seed prints a minimal script for test/sim/testdata.
