@@ -1,5 +1,5 @@
 // Package quarantine keeps the records that mirroring removes from this node's logs, so
-// that an operator can read them later. See docs/quarantine.md.
+// that an operator can read them later. See docs/design/quarantine.md.
 //
 //	quarantine/
 //	  policies.json        current and recent cleanup settings of mirror topics
