@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
@@ -35,9 +36,7 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 func TestRoutes(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for _, tc := range []struct {
 		name, path, want string
@@ -54,14 +53,10 @@ func TestRoutes(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			resp, err := client.Get("http://" + s.Addr() + tc.path)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer resp.Body.Close()
 			b, err := io.ReadAll(resp.Body)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if resp.StatusCode != tc.status || !strings.Contains(string(b), tc.want) {
 				t.Errorf("got %d %q, want %d with %q", resp.StatusCode, b, tc.status, tc.want)
 			}

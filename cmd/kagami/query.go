@@ -45,17 +45,10 @@ func runQuery(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	}
 	what := fs.Arg(0)
 	params := url.Values{}
-	if *mirror != "" {
-		params.Set("mirror", *mirror)
-	}
-	if *topic != "" {
-		params.Set("topic", *topic)
-	}
-	if *group != "" {
-		params.Set("group", *group)
-	}
-	if *prefix != "" {
-		params.Set("prefix", *prefix)
+	for name, value := range map[string]string{"mirror": *mirror, "topic": *topic, "group": *group, "prefix": *prefix} {
+		if value != "" {
+			params.Set(name, value)
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()

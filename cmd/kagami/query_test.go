@@ -41,18 +41,12 @@ func TestQuery(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			code, out, errs := runKagami(t, append([]string{"query"}, tc.args...)...)
-			if code != tc.code {
-				t.Errorf("exit code %d, want %d: %s", code, tc.code, errs)
-			}
+			require.Equal(t, tc.code, code, errs)
 			for _, w := range tc.want {
-				if !strings.Contains(out+errs, w) {
-					t.Errorf("%q isn't in:\n%s%s", w, out, errs)
-				}
+				require.Contains(t, out+errs, w)
 			}
 			for _, w := range tc.not {
-				if strings.Contains(out, w) {
-					t.Errorf("%q is in:\n%s", w, out)
-				}
+				require.NotContains(t, out, w)
 			}
 		})
 	}

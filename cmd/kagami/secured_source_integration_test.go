@@ -128,8 +128,7 @@ func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 		}
 		return nil
 	})
-	res2, err := adm.StopMirrorTopics(t.Context(), "m", []string{"t"})
-	require.NoError(t, errors.Join(err, res2.Err()))
+	nodetest.StopTopics(t, adm, "t")
 	nodetest.Await(t, "deleted", func() error { return adm.DeleteClusterMirror(t.Context(), "m") })
 	nodetest.Await(t, "no ACL is owned by a mirror", func() error {
 		for _, s := range dst.Store.Image().ACLs() {

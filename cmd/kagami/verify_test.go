@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,8 +40,7 @@ func TestVerify(t *testing.T) {
 			require.Contains(t, errs, tc.want)
 		})
 	}
-	res, err := p.Mirrors.StopMirrorTopics(t.Context(), "m", []string{"t"})
-	require.NoError(t, errors.Join(err, res.Err()))
+	nodetest.StopTopics(t, p.Mirrors, "t")
 	nodetest.Await(t, "t is writable", func() error {
 		r := &kgo.Record{Topic: "t", Value: []byte("local write")}
 		return p.DstClient.ProduceSync(t.Context(), r).FirstErr()

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -20,7 +19,7 @@ func TestLoadConfig(t *testing.T) {
 		set        []string
 		listeners  []broker.Listener
 		advertised []messages.Endpoint
-		faults     []string // substrings of the error; empty if the config is valid
+		wantErrors []string // substrings of the error; empty if the config is valid
 	}{
 		{
 			name: "one listener", set: []string{"listeners=PLAINTEXT://127.0.0.1:9094"},
@@ -33,61 +32,55 @@ func TestLoadConfig(t *testing.T) {
 			listeners:  []broker.Listener{{Name: "IN", Protocol: "PLAINTEXT", Address: "0.0.0.0:9094"}, {Name: "OUT", Protocol: "PLAINTEXT", Address: "[::1]:9095"}},
 			advertised: []messages.Endpoint{{Listener: "IN", Protocol: "PLAINTEXT", Host: "node.example", Port: 19094}, {Listener: "OUT", Protocol: "PLAINTEXT", Host: "::1", Port: 9095}},
 		},
-		{name: "wildcard host without advertised.listeners", set: []string{"listeners=PLAINTEXT://:9094"}, faults: []string{"binds to all interfaces"}},
-		{name: "expanded IPv6 wildcard", set: []string{"listeners=PLAINTEXT://[0:0:0:0:0:0:0:0]:9094"}, faults: []string{"binds to all interfaces"}},
-		{name: "IPv6 without brackets", set: []string{"listeners=PLAINTEXT://::1:9094"}, faults: []string{"NAME://host:port"}},
+		{name: "wildcard host without advertised.listeners", set: []string{"listeners=PLAINTEXT://:9094"}, wantErrors: []string{"binds to all interfaces"}},
+		{name: "expanded IPv6 wildcard", set: []string{"listeners=PLAINTEXT://[0:0:0:0:0:0:0:0]:9094"}, wantErrors: []string{"binds to all interfaces"}},
+		{name: "IPv6 without brackets", set: []string{"listeners=PLAINTEXT://::1:9094"}, wantErrors: []string{"NAME://host:port"}},
 		{
 			name: "advertised IPv6 address", set: []string{"listeners=PLAINTEXT://[::]:9094", "advertised.listeners=PLAINTEXT://[2001:db8::1]:9094"},
 			listeners:  []broker.Listener{{Name: "PLAINTEXT", Protocol: "PLAINTEXT", Address: "[::]:9094"}},
 			advertised: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "2001:db8::1", Port: 9094}},
 		},
-		{name: "advertised without a host", set: []string{"advertised.listeners=PLAINTEXT://:9094"}, faults: []string{"has no host"}},
-		{name: "advertised listener does not exist", set: []string{"advertised.listeners=X://h:1"}, faults: []string{"there is no listener X"}},
-		{name: "twice", set: []string{"listeners=PLAINTEXT://127.0.0.1:1,PLAINTEXT://127.0.0.1:2"}, faults: []string{"is listed twice"}},
-		{name: "unknown protocol", set: []string{"listeners=QUIC://127.0.0.1:9094"}, faults: []string{"QUIC", "none of PLAINTEXT, SSL"}},
-		{name: "no port", set: []string{"listeners=PLAINTEXT://127.0.0.1"}, faults: []string{"PLAINTEXT://127.0.0.1", "NAME://host:port"}},
-		{name: "port too high", set: []string{"listeners=PLAINTEXT://127.0.0.1:99999"}, faults: []string{"99999"}},
-		{name: "no listener", set: []string{"listeners="}, faults: []string{"listeners"}},
-		{name: "two directories", set: []string{"log.dirs=/a,/b"}, faults: []string{"exactly one directory"}},
-		{name: "log level", set: []string{"kagami.log.level=loud"}, faults: []string{"kagami.log.level"}},
-		{name: "admin address", set: []string{"kagami.admin.listen=9644"}, faults: []string{"kagami.admin.listen"}},
-		{name: "not key=value", set: []string{"nonsense"}, faults: []string{"not key=value"}},
+		{name: "advertised without a host", set: []string{"advertised.listeners=PLAINTEXT://:9094"}, wantErrors: []string{"has no host"}},
+		{name: "advertised listener does not exist", set: []string{"advertised.listeners=X://h:1"}, wantErrors: []string{"there is no listener X"}},
+		{name: "twice", set: []string{"listeners=PLAINTEXT://127.0.0.1:1,PLAINTEXT://127.0.0.1:2"}, wantErrors: []string{"is listed twice"}},
+		{name: "unknown protocol", set: []string{"listeners=QUIC://127.0.0.1:9094"}, wantErrors: []string{"QUIC", "none of PLAINTEXT, SSL"}},
+		{name: "no port", set: []string{"listeners=PLAINTEXT://127.0.0.1"}, wantErrors: []string{"PLAINTEXT://127.0.0.1", "NAME://host:port"}},
+		{name: "port too high", set: []string{"listeners=PLAINTEXT://127.0.0.1:99999"}, wantErrors: []string{"99999"}},
+		{name: "no listener", set: []string{"listeners="}, wantErrors: []string{"listeners"}},
+		{name: "two directories", set: []string{"log.dirs=/a,/b"}, wantErrors: []string{"exactly one directory"}},
+		{name: "log level", set: []string{"kagami.log.level=loud"}, wantErrors: []string{"kagami.log.level"}},
+		{name: "admin address", set: []string{"kagami.admin.listen=9644"}, wantErrors: []string{"kagami.admin.listen"}},
+		{name: "not key=value", set: []string{"nonsense"}, wantErrors: []string{"not key=value"}},
 		{name: "loopback by default", listeners: []broker.Listener{{Name: "PLAINTEXT", Protocol: "PLAINTEXT", Address: "localhost:9094"}}, advertised: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "localhost", Port: 9094}}},
-		{name: "TLS without a key", set: []string{"listeners=SSL://127.0.0.1:9094"}, faults: []string{"SSL", "ssl.keystore.location"}},
-		{name: "SASL without a mechanism", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094"}, faults: []string{"sasl.enabled.mechanisms"}},
-		{name: "unsupported mechanism", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=GSSAPI"}, faults: []string{"GSSAPI"}},
-		{name: "PLAIN without users", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=PLAIN"}, faults: []string{"PLAIN", "sasl.jaas.config", "user_<name>"}},
-		{name: "OAUTHBEARER without JWKS", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=OAUTHBEARER"}, faults: []string{"sasl.oauthbearer.jwks.endpoint.url"}},
-		{name: "missing JWKS file", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url=file:///not/there"}, faults: []string{"sasl.oauthbearer.jwks.endpoint.url", "/not/there"}},
-		{name: "JWKS over plain HTTP", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url=http://idp.example/keys"}, faults: []string{"https://"}},
-		{name: "settings for an unknown listener", set: []string{"listener.name.other.ssl.client.auth=none"}, faults: []string{"there is no listener other"}},
-		{name: "a Java class", set: []string{"principal.builder.class=x.Y"}, faults: []string{"principal.builder.class", "Java"}},
-		{name: "another authorizer", set: []string{"authorizer.class.name=x.Y"}, faults: []string{"authorizer.class.name"}},
-		{name: "super users", set: []string{"super.users=admin"}, faults: []string{"super.users", "User:name"}},
-		{name: "admin user without a password", set: []string{"kagami.admin.user=ops"}, faults: []string{"kagami.admin.user", "kagami.admin.password"}},
-		{name: "invalid bootstrap user", set: []string{"kagami.bootstrap.scram=SCRAM-SHA-1=[name=a,password=b]"}, faults: []string{"kagami.bootstrap.scram"}},
+		{name: "TLS without a key", set: []string{"listeners=SSL://127.0.0.1:9094"}, wantErrors: []string{"SSL", "ssl.keystore.location"}},
+		{name: "SASL without a mechanism", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094"}, wantErrors: []string{"sasl.enabled.mechanisms"}},
+		{name: "unsupported mechanism", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=GSSAPI"}, wantErrors: []string{"GSSAPI"}},
+		{name: "PLAIN without users", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=PLAIN"}, wantErrors: []string{"PLAIN", "sasl.jaas.config", "user_<name>"}},
+		{name: "OAUTHBEARER without JWKS", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=OAUTHBEARER"}, wantErrors: []string{"sasl.oauthbearer.jwks.endpoint.url"}},
+		{name: "missing JWKS file", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url=file:///not/there"}, wantErrors: []string{"sasl.oauthbearer.jwks.endpoint.url", "/not/there"}},
+		{name: "JWKS over plain HTTP", set: []string{"listeners=SASL_PLAINTEXT://127.0.0.1:9094", "sasl.enabled.mechanisms=OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url=http://idp.example/keys"}, wantErrors: []string{"https://"}},
+		{name: "settings for an unknown listener", set: []string{"listener.name.other.ssl.client.auth=none"}, wantErrors: []string{"there is no listener other"}},
+		{name: "a Java class", set: []string{"principal.builder.class=x.Y"}, wantErrors: []string{"principal.builder.class", "Java"}},
+		{name: "another authorizer", set: []string{"authorizer.class.name=x.Y"}, wantErrors: []string{"authorizer.class.name"}},
+		{name: "super users", set: []string{"super.users=admin"}, wantErrors: []string{"super.users", "User:name"}},
+		{name: "admin user without a password", set: []string{"kagami.admin.user=ops"}, wantErrors: []string{"kagami.admin.user", "kagami.admin.password"}},
+		{name: "invalid bootstrap user", set: []string{"kagami.bootstrap.scram=SCRAM-SHA-1=[name=a,password=b]"}, wantErrors: []string{"kagami.bootstrap.scram"}},
 		{
-			name:   "all errors are reported together",
-			set:    []string{"listeners=X://h", "log.dirs=", "kagami.admin.listen=x", "node.id=one", "mirror.num.replica.fetchers=0"},
-			faults: []string{"listeners", "log.dirs", "kagami.admin.listen", "node.id", "mirror.num.replica.fetchers"},
+			name:       "all errors are reported together",
+			set:        []string{"listeners=X://h", "log.dirs=", "kagami.admin.listen=x", "node.id=one", "mirror.num.replica.fetchers=0"},
+			wantErrors: []string{"listeners", "log.dirs", "kagami.admin.listen", "node.id", "mirror.num.replica.fetchers"},
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, err := LoadConfig("", append([]string{"log.dirs=/data"}, tc.set...))
-			if (err == nil) != (len(tc.faults) == 0) {
-				t.Fatalf("error %v, want %q", err, tc.faults)
-			}
-			if err != nil {
-				if !errors.Is(err, ErrConfigValue) {
-					t.Errorf("error %v isn't %v", err, ErrConfigValue)
-				}
-				for _, f := range tc.faults {
-					if !strings.Contains(err.Error(), f) {
-						t.Errorf("error doesn't name %q:\n%v", f, err)
-					}
+			if len(tc.wantErrors) > 0 {
+				require.ErrorIs(t, err, ErrConfigValue)
+				for _, want := range tc.wantErrors {
+					require.ErrorContains(t, err, want)
 				}
 				return
 			}
+			require.NoError(t, err)
 			if d := cmp.Diff(tc.listeners, s.listeners); d != "" {
 				t.Errorf("listeners (-want +got):\n%s", d)
 			}

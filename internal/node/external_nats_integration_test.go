@@ -44,14 +44,7 @@ accounts {
 }
 system_account: SYS
 `, i, address, strings.Join(addresses, `", "nats-route://`), filepath.Join(dir, fmt.Sprint("js", i)), cert, key), 0o600))
-		o, err := server.ProcessConfigFile(file)
-		require.NoError(t, err)
-		o.NoSigs, o.NoLog = true, true
-		s, err := server.NewServer(o)
-		require.NoError(t, err)
-		s.Start()
-		t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-		require.True(t, s.ReadyForConnections(10*time.Second))
+		s := runNATS(t, file)
 		servers = append(servers, s)
 		urls = append(urls, "tls://"+s.Addr().String())
 	}
@@ -160,6 +153,11 @@ func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "nats.conf")
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "listen: %q, max_payload: 32MB\njetstream { store_dir: %q, max_file_store: 1TB }\n%s", listen, dir, config), 0o600))
+	return runNATS(t, file)
+}
+
+func runNATS(t *testing.T, file string) *server.Server {
+	t.Helper()
 	o, err := server.ProcessConfigFile(file)
 	require.NoError(t, err)
 	o.NoSigs, o.NoLog = true, true

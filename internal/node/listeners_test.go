@@ -295,18 +295,6 @@ func TestDelegationTokensRefused(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,USERS://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,USERS:SASL_PLAINTEXT",
 		"sasl.enabled.mechanisms=PLAIN", "listener.name.users.plain.sasl.jaas.config="+nodetest.PlainUsers)
-	code := func(resp kmsg.Response) int16 {
-		switch resp := resp.(type) {
-		case *kmsg.CreateDelegationTokenResponse:
-			return resp.ErrorCode
-		case *kmsg.RenewDelegationTokenResponse:
-			return resp.ErrorCode
-		case *kmsg.ExpireDelegationTokenResponse:
-			return resp.ErrorCode
-		default:
-			return resp.(*kmsg.DescribeDelegationTokenResponse).ErrorCode
-		}
-	}
 	for listener, want := range map[string]*kerr.Error{"PLAINTEXT": kerr.DelegationTokenRequestNotAllowed, "USERS": kerr.DelegationTokenAuthDisabled} {
 		opts := []kgo.Opt{}
 		if listener == "USERS" {
@@ -318,7 +306,7 @@ func TestDelegationTokensRefused(t *testing.T) {
 		} {
 			resp, err := cl.Broker(1).Request(t.Context(), req)
 			require.NoError(t, err, "%s %s", listener, kmsg.NameForKey(req.Key()))
-			require.Equal(t, want.Code, code(resp), "%s %s", listener, kmsg.NameForKey(req.Key()))
+			require.Equal(t, want.Code, errorCode(resp), "%s %s", listener, kmsg.NameForKey(req.Key()))
 		}
 	}
 }

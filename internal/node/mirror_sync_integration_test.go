@@ -250,18 +250,14 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 // commitGroups commits an offset in every partition of topic t, for the named groups and one share
 // group.
 func commitGroups(ctx context.Context, adm *kadm.Client, names []string, partitions int32, offset int64) error {
-	for _, name := range names {
-		var all kadm.Offsets
-		for p := range partitions {
-			all.AddOffset("t", p, offset, -1)
-		}
-		if err := adm.CommitAllOffsets(ctx, name, all); err != nil {
-			return err
-		}
-	}
 	var all kadm.Offsets
 	for p := range partitions {
 		all.AddOffset("t", p, offset, -1)
+	}
+	for _, name := range names {
+		if err := adm.CommitAllOffsets(ctx, name, all); err != nil {
+			return err
+		}
 	}
 	res, err := adm.AlterShareGroupOffsets(ctx, "shares", all)
 	return errors.Join(err, res.Error())

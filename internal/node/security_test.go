@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"net/http"
+	"reflect"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -20,33 +21,9 @@ import (
 func mirrorCodes(t *testing.T, resp kmsg.Response) (top, inner int16) {
 	t.Helper()
 	switch r := resp.(type) {
-	case *wire.CreateClusterMirrorResponse:
-		return r.ErrorCode, 0
-	case *wire.StartMirrorTopicsResponse:
-		return r.ErrorCode, 0
-	case *wire.StopMirrorTopicsResponse:
-		return r.ErrorCode, 0
-	case *wire.PauseMirrorTopicsResponse:
-		return r.ErrorCode, 0
-	case *wire.ResumeMirrorTopicsResponse:
-		return r.ErrorCode, 0
-	case *wire.RecoverMirrorTopicsResponse:
-		return r.ErrorCode, 0
-	case *wire.DeleteClusterMirrorResponse:
-		return r.ErrorCode, 0
 	case *wire.DescribeClusterMirrorsResponse:
 		require.Len(t, r.Mirrors, 1)
 		return r.ErrorCode, r.Mirrors[0].ErrorCode
-	case *wire.PlanMirrorStartResponse:
-		return r.ErrorCode, 0
-	case *wire.ReadMetadataLogResponse:
-		return r.ErrorCode, 0
-	case *wire.ReadMirrorStatesResponse:
-		return r.ErrorCode, 0
-	case *wire.WriteMirrorStatesResponse:
-		return r.ErrorCode, 0
-	case *wire.BumpLeaderEpochsResponse:
-		return r.ErrorCode, 0
 	case *kmsg.DescribeConfigsResponse:
 		return 0, r.Resources[0].ErrorCode
 	case *kmsg.IncrementalAlterConfigsResponse:
@@ -54,8 +31,7 @@ func mirrorCodes(t *testing.T, resp kmsg.Response) (top, inner int16) {
 	case *kmsg.AlterConfigsResponse:
 		return 0, r.Resources[0].ErrorCode
 	default:
-		t.Fatalf("unexpected response type %T", resp)
-		return 0, 0
+		return errorCode(resp), 0
 	}
 }
 
@@ -234,4 +210,9 @@ func TestUserNamesWithSpecialCharacters(t *testing.T) {
 	require.NoError(t, described.Error())
 	_, err = kadm.NewClient(as["user*"]).DescribeUserSCRAMs(t.Context())
 	require.ErrorIs(t, err, kerr.ClusterAuthorizationFailed)
+}
+
+// errorCode returns the top-level error code of a response that has one.
+func errorCode(resp kmsg.Response) int16 {
+	return int16(reflect.ValueOf(resp).Elem().FieldByName("ErrorCode").Int())
 }
