@@ -7,10 +7,10 @@ import (
 	"unicode/utf8"
 )
 
-// ACLOperation is an operation that rights are about, with Kafka's numbers.
+// ACLOperation is an operation that an ACL allows or denies. The values are Kafka's.
 type ACLOperation int8
 
-// The operations. Any stands in filters only, All in entries.
+// ACL operations. ACLAny is valid only in filters.
 const (
 	ACLAny             ACLOperation = 1
 	ACLAll             ACLOperation = 2
@@ -34,13 +34,13 @@ var aclOperationNames = []string{
 	"DESCRIBE_CONFIGS", "ALTER_CONFIGS", "IDEMPOTENT_WRITE", "CREATE_TOKENS", "DESCRIBE_TOKENS", "TWO_PHASE_COMMIT",
 }
 
-// String is Kafka's name.
-func (o ACLOperation) String() string { return named(aclOperationNames, int(o), "ACLOperation") }
+// String returns Kafka's name for the operation.
+func (o ACLOperation) String() string { return enumName(aclOperationNames, int(o), "ACLOperation") }
 
-// ACLResourceType is a kind of resource, with Kafka's numbers.
+// ACLResourceType is the type of resource that an ACL applies to. The values are Kafka's.
 type ACLResourceType int8
 
-// The resource types. Any stands in filters only; ClusterMirror is KIP-1279's.
+// ACL resource types. ACLAnyResource is valid only in filters. KIP-1279 adds ACLClusterMirror.
 const (
 	ACLAnyResource     ACLResourceType = 1
 	ACLTopic           ACLResourceType = 2
@@ -54,13 +54,16 @@ const (
 
 var aclResourceNames = []string{"UNKNOWN", "ANY", "TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID", "DELEGATION_TOKEN", "USER", "CLUSTER_MIRROR"}
 
-// String is Kafka's name.
-func (t ACLResourceType) String() string { return named(aclResourceNames, int(t), "ACLResourceType") }
+// String returns Kafka's name for the resource type.
+func (t ACLResourceType) String() string {
+	return enumName(aclResourceNames, int(t), "ACLResourceType")
+}
 
-// ACLPattern says how an entry's resource name is meant, with Kafka's numbers.
+// ACLPattern is Kafka's PatternType, which defines how a resource name is matched.
 type ACLPattern int8
 
-// The patterns. Any and Match stand in filters only: Match finds what counts for a name.
+// ACL pattern types. The first two are valid only in filters. ACLPatternMatch selects every
+// literal, wildcard and prefixed ACL that applies to a name.
 const (
 	ACLPatternAny   ACLPattern = 1
 	ACLPatternMatch ACLPattern = 2
@@ -68,27 +71,27 @@ const (
 	ACLPrefixed     ACLPattern = 4
 )
 
-// String is Kafka's name.
+// String returns Kafka's name for the pattern type.
 func (p ACLPattern) String() string {
-	return named([]string{"UNKNOWN", "ANY", "MATCH", "LITERAL", "PREFIXED"}, int(p), "ACLPattern")
+	return enumName([]string{"UNKNOWN", "ANY", "MATCH", "LITERAL", "PREFIXED"}, int(p), "ACLPattern")
 }
 
-// ACLPermission is what an entry says, with Kafka's numbers.
+// ACLPermission is Kafka's AclPermissionType.
 type ACLPermission int8
 
-// The permissions. Any stands in filters only.
+// ACL permission types. ACLPermissionAny is valid only in filters.
 const (
 	ACLPermissionAny ACLPermission = 1
 	ACLDeny          ACLPermission = 2
 	ACLAllow         ACLPermission = 3
 )
 
-// String is Kafka's name.
+// String returns Kafka's name for the permission type.
 func (p ACLPermission) String() string {
-	return named([]string{"UNKNOWN", "ANY", "DENY", "ALLOW"}, int(p), "ACLPermission")
+	return enumName([]string{"UNKNOWN", "ANY", "DENY", "ALLOW"}, int(p), "ACLPermission")
 }
 
-func named(names []string, n int, kind string) string {
+func enumName(names []string, n int, kind string) string {
 	if n < 0 || n >= len(names) {
 		return fmt.Sprintf("%s(%d)", kind, n)
 	}
@@ -96,17 +99,15 @@ func named(names []string, n int, kind string) string {
 }
 
 const (
-	// ACLWildcard is the name that stands for every resource, host, or (behind "User:")
-	// every user.
+	// ACLWildcard matches every resource or host, and as "User:*" every user.
 	ACLWildcard = "*"
 	// ACLClusterName is the only resource of type ACLCluster.
 	ACLClusterName = "kafka-cluster"
-	// aclTextMax bounds names, principals and hosts of entries.
+	// aclTextMax is the maximum length of a resource name, principal or host, in bytes.
 	aclTextMax = 4096
 )
 
-// ACL is one entry: who may, or may not, do what with which resources, from where. It can
-// be compared.
+// ACL is an ACL binding. It is comparable and can be used as a map key.
 type ACL struct {
 	Type       ACLResourceType
 	Pattern    ACLPattern
@@ -117,13 +118,13 @@ type ACL struct {
 	Permission ACLPermission
 }
 
-// Compare orders entries, for lists.
+// Compare defines a total order on ACLs, starting with the resource.
 func (a ACL) Compare(o ACL) int {
 	return cmp.Or(cmp.Compare(a.Type, o.Type), cmp.Compare(a.Name, o.Name), cmp.Compare(a.Pattern, o.Pattern), cmp.Compare(a.Principal, o.Principal),
 		cmp.Compare(a.Host, o.Host), cmp.Compare(a.Operation, o.Operation), cmp.Compare(a.Permission, o.Permission))
 }
 
-// String is the entry in one line, for logs and audits.
+// String formats the ACL on one line, for logs and audits.
 func (a ACL) String() string {
 	name := a.Name
 	if a.Pattern == ACLPrefixed {
@@ -132,7 +133,6 @@ func (a ACL) String() string {
 	return fmt.Sprintf("%s %s %s %s %s from %s", a.Permission, a.Principal, a.Operation, a.Type, name, a.Host)
 }
 
-// aclOperations are the operations that make sense on a type, beside All.
 var aclOperations = map[ACLResourceType][]ACLOperation{
 	ACLTopic:           {ACLRead, ACLWrite, ACLCreate, ACLDescribe, ACLDelete, ACLAlter, ACLDescribeConfigs, ACLAlterConfigs},
 	ACLGroup:           {ACLRead, ACLDescribe, ACLDelete, ACLDescribeConfigs, ACLAlterConfigs},
@@ -143,11 +143,10 @@ var aclOperations = map[ACLResourceType][]ACLOperation{
 	ACLClusterMirror:   {ACLCreate, ACLAlter, ACLDescribe, ACLDelete, ACLAlterConfigs, ACLDescribeConfigs},
 }
 
-// ACLOperations lists the operations that make sense on a type, beside All.
+// ACLOperations returns the operations that apply to a resource type, not including ACLAll.
 func ACLOperations(t ACLResourceType) []ACLOperation { return aclOperations[t] }
 
-// Check returns nil if the entry may be stored, else an error that wraps
-// ErrInvalidRequest.
+// Check validates the ACL. The error wraps ErrInvalidRequest.
 func (a ACL) Check() error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", ErrInvalidRequest, fmt.Sprintf(format, args...))
@@ -173,12 +172,12 @@ func (a ACL) Check() error {
 	case len(a.Name) > aclTextMax || len(a.Principal) > aclTextMax || len(a.Host) > aclTextMax:
 		return bad("resource name, principal or host is longer than %d bytes", aclTextMax)
 	case !utf8.ValidString(a.Name) || !utf8.ValidString(a.Principal) || !utf8.ValidString(a.Host):
-		return bad("resource name, principal or host isn't UTF-8") // another one on the other side of the wire
+		return bad("resource name, principal or host isn't UTF-8") // JSON encoding between nodes would alter it
 	}
 	return nil
 }
 
-// ACLFilter finds entries. Nil texts are any.
+// ACLFilter selects ACLs. A nil field matches any value.
 type ACLFilter struct {
 	Type       ACLResourceType
 	Pattern    ACLPattern
@@ -189,8 +188,7 @@ type ACLFilter struct {
 	Permission ACLPermission
 }
 
-// Check returns nil if the filter can be asked for, else an error that wraps
-// ErrInvalidRequest.
+// Check validates the filter. The error wraps ErrInvalidRequest.
 func (f ACLFilter) Check() error {
 	switch {
 	case f.Type != ACLAnyResource && aclOperations[f.Type] == nil:
@@ -205,7 +203,7 @@ func (f ACLFilter) Check() error {
 	return nil
 }
 
-// Matches reports whether the filter finds the entry.
+// Matches reports whether the filter selects a.
 func (f ACLFilter) Matches(a ACL) bool {
 	switch {
 	case f.Type != ACLAnyResource && f.Type != a.Type:
@@ -225,7 +223,7 @@ func (f ACLFilter) Matches(a ACL) bool {
 	return f.Name == nil || *f.Name == a.Name
 }
 
-// Covers reports whether the entry is about a resource of that name.
+// Covers reports whether the ACL's resource pattern matches name.
 func (a ACL) Covers(name string) bool {
 	if a.Pattern == ACLPrefixed {
 		return strings.HasPrefix(name, a.Name)
@@ -233,25 +231,24 @@ func (a ACL) Covers(name string) bool {
 	return a.Name == name || a.Name == ACLWildcard
 }
 
-// CreateACLs adds an operator's entries; one item per entry in the answer. One that is
-// there already is no fault.
+// CreateACLs creates ACLs on behalf of an operator. An existing ACL is not an error. The outcome
+// has one item per ACL.
 type CreateACLs struct{ Entries []ACL }
 
-// DeleteACLs removes what filters find; one item per filter in the answer, with the
-// entries in ACLs.
+// DeleteACLs deletes the ACLs that match the filters. The outcome has one item per filter, which
+// lists the deleted ACLs.
 type DeleteACLs struct{ Filters []ACLFilter }
 
-// FollowACLs is what a mirror changes to follow its source's entries, in this order; one
-// item per change in the answer. Only entries that mirrors made are ever changed or
-// removed (OP-31), and none about cluster mirrors is made.
+// FollowACLs applies the ACL changes of a mirror's source in order. It never changes an operator's
+// ACLs and never creates ACLs on cluster mirrors. The outcome has one item per change.
 type FollowACLs struct {
 	Mirror  string
 	Changes []ACLChange
-	// Expect is as in [AlterConfigs]: what was read of an earlier source doesn't count.
+	// Expect rejects changes read from a previous source; see [AlterConfigs].
 	Expect map[string]string
 }
 
-// ACLChange is an entry that a mirror's source has, or (Gone) has no more.
+// ACLChange is an ACL that exists on the source or, if Gone is set, was deleted there.
 type ACLChange struct {
 	ACL
 	Gone bool

@@ -1,7 +1,7 @@
 package messages
 
-// Command is a change that only the controller makes: it turns a command and
-// the current image into metadata records. The list below is closed.
+// Command is a request to the controller to change the cluster's metadata. The controller responds
+// with an [Outcome].
 type Command interface{ command() }
 
 // ResourceType is Kafka's config resource type.
@@ -10,8 +10,8 @@ type ResourceType int8
 // The config resource types that this cluster knows.
 const (
 	ResourceTopic         ResourceType = 2
-	ResourceBroker        ResourceType = 4  // name "" = the default of all nodes
-	ResourceBrokerLogger  ResourceType = 8  // levels of a node's log; not stored
+	ResourceBroker        ResourceType = 4  // the name "" selects the cluster-wide defaults
+	ResourceBrokerLogger  ResourceType = 8  // log levels, which are not persisted
 	ResourceClientMetrics ResourceType = 16 // a subscription (KIP-714)
 	ResourceGroup         ResourceType = 32
 	ResourceClusterMirror ResourceType = 64
@@ -28,8 +28,8 @@ const (
 	ConfigSubtract ConfigOp = 3
 )
 
-// ConfigChange is one operation on one key. Value nil with ConfigSet is refused
-// except at mirror creation, where it means the default.
+// ConfigChange is an operation on one config key. ConfigSet with a nil Value is valid only in
+// CreateMirror, where it selects the default.
 type ConfigChange struct {
 	Name  string
 	Op    ConfigOp
@@ -39,15 +39,15 @@ type ConfigChange struct {
 // NewTopic describes a topic to create.
 type NewTopic struct {
 	Name              string
-	ID                TopicID // zero: a random one
-	Partitions        int32   // -1: num.partitions of the cluster
-	ReplicationFactor int16   // -1: default.replication.factor
+	ID                TopicID // the zero ID requests a random one
+	Partitions        int32   // -1 selects num.partitions
+	ReplicationFactor int16   // -1 selects default.replication.factor
 	Assignment        map[int32][]NodeID
 	Configs           map[string]*string
 }
 
-// CreateTopics creates ordinary topics. Answer: one item per topic, in order,
-// with TopicID, Partitions and ReplicationFactor set on success.
+// CreateTopics creates topics that are not mirrored. The outcome has one item per topic, with
+// TopicID, Partitions and Replication set on success.
 type CreateTopics struct {
 	Topics       []NewTopic
 	ValidateOnly bool
@@ -59,64 +59,63 @@ type DeleteTopics struct {
 	IDs   []TopicID
 }
 
-// CreatePartitions raises partition counts. Mirror says that the mirror
-// manager asks, which may grow read-only topics; clients may not (OP-23).
+// CreatePartitions increases partition counts. Mirror marks a request that follows the source.
+// Only such a request may add partitions to a read-only mirror topic.
 type CreatePartitions struct {
 	Topics       []PartitionCount
 	ValidateOnly bool
 	Mirror       bool
 }
 
-// PartitionCount is the new total of a topic.
+// PartitionCount is the new total number of partitions of a topic.
 type PartitionCount struct {
 	Topic      string
 	Count      int32
-	Assignment [][]NodeID // for the new partitions only; nil: automatic
+	Assignment [][]NodeID // replicas of the new partitions; nil assigns them automatically
 }
 
-// AlterConfigs changes configs of topics, brokers and mirrors; one item per
-// resource in the answer. Replace: the full set is replaced (AlterConfigs 33).
+// AlterConfigs changes dynamic configs. With Replace, it replaces all configs of each resource,
+// like Kafka's non-incremental AlterConfigs. The outcome has one item per resource.
 type AlterConfigs struct {
 	Resources    []ResourceChange
 	Replace      bool
 	ValidateOnly bool
-	Internal     bool // the mirror manager asks: copied keys, mirror.source.cluster.id
-	// Expect, if not nil, is what is set of a mirror's connection settings where the
-	// change was decided: when it isn't any more, the mirror is left as it is
-	// ([ErrSettingsChanged]).
+	Internal     bool // sent by config sync, which may set keys that clients cannot
+	// Expect, if not nil, holds the mirror's connection settings on which the change is based. If
+	// they have changed since, the command fails with [ErrSettingsChanged].
 	Expect map[string]string
 }
 
-// ResourceChange is the changes of one resource.
+// ResourceChange lists the config changes of one resource.
 type ResourceChange struct {
 	Type    ResourceType
 	Name    string
 	Changes []ConfigChange
 }
 
-// CreateMirror is workflows.md "Create mirror".
+// CreateMirror creates a cluster mirror without any topics.
 type CreateMirror struct {
 	Name    string
 	Configs []ConfigChange
 }
 
-// DeleteMirror is workflows.md "Delete mirror", step 2 on. The caller has
-// checked that every partition is STOPPED.
+// DeleteMirror deletes a cluster mirror. The caller must have checked that all its partitions are
+// STOPPED.
 type DeleteMirror struct {
 	Name       string
-	LastEpochs map[string]Epochs // by topic; kept with the topics, see [StartCheck]
+	LastEpochs map[string]Epochs // last mirror epochs by topic, preserved for a later [StartCheck]
 }
 
-// MirrorTopic names a topic in a mirror request. NumPartitions is used by start
-// only: the source's count, 0 or negative = do not create.
+// MirrorTopic identifies a topic in a mirror request. Only a start uses NumPartitions, the
+// source's partition count. If it is not positive, a missing topic is not created.
 type MirrorTopic struct {
 	Name          string
 	ID            TopicID
 	NumPartitions int32
 }
 
-// StartMirrorTopics is workflows.md "Start", steps 4 and 5. The caller has
-// checked partition states (step 3) and loops (OP-35).
+// StartMirrorTopics adds topics to a mirror, creates the missing ones and updates the mirror's
+// patterns. The caller must have checked the partition states and ruled out a mirroring loop.
 type StartMirrorTopics struct {
 	Mirror  string
 	Topics  []MirrorTopic
@@ -132,14 +131,15 @@ type StartMirrorTopics struct {
 	LastEpochs map[string]Epochs
 }
 
-// StopMirrorTopics is workflows.md "Stop", steps 2 and 3.
+// StopMirrorTopics marks topics as stopped, which begins their failover. It moves Patterns from
+// the mirror's include list to its exclude list.
 type StopMirrorTopics struct {
 	Mirror   string
 	Topics   []MirrorTopic
 	Patterns []string
 }
 
-// PauseMirrorTopics and ResumeMirrorTopics are workflows.md "Pause and resume".
+// PauseMirrorTopics suspends mirroring of topics. They stay read-only.
 type PauseMirrorTopics struct {
 	Mirror string
 	Topics []MirrorTopic
@@ -151,47 +151,50 @@ type ResumeMirrorTopics struct {
 	Topics []MirrorTopic
 }
 
-// BumpLeaderEpochs is workflows.md "Bumping leader epochs": new epoch =
-// max(MinLeaderEpoch, current) + 1. Items answer in the order of Bumps.
+// BumpLeaderEpochs sets each partition's leader epoch to max(MinLeaderEpoch, current) + 1. The
+// outcome has one item per bump.
 type BumpLeaderEpochs struct{ Bumps []EpochBump }
 
-// EpochBump asks for one partition.
+// EpochBump is one partition of a BumpLeaderEpochs command.
 type EpochBump struct {
 	TopicID        TopicID
 	Partition      int32
 	MinLeaderEpoch int32
 }
 
-// AllocateProducerIDs takes a block of producer ids; the answer's only item has
+// AllocateProducerIDs reserves a block of producer IDs. The outcome has one item, with
 // FirstProducerID and Count.
 type AllocateProducerIDs struct{ Count int32 }
 
-// RegisterNode tells the controller that a node is there, with its listeners.
+// RegisterNode adds a node to the cluster or updates its listeners.
 type RegisterNode struct{ Node Node }
 
-// UnregisterNode takes a dead node out of the cluster for good: its replicas go to
-// other nodes. A live one is refused.
+// UnregisterNode permanently removes a dead node, whose replicas are then reassigned. It fails for
+// a live node.
 type UnregisterNode struct{ ID NodeID }
 
-// PlaceLeaders has the controller look at who leads what: partitions whose leader
-// isn't live go to a live replica, at most Back leaderships go back to their
-// preferred replica or, while all nodes are there, from a node that leads too much to
-// another one, replicas of nodes that were unregistered go to others, and
-// partitions of internal and mirror topics that have fewer replicas than configured
-// get more, as nodes are there. Its item counts changes.
+// PlaceLeaders makes the controller repair and balance partition assignments. The controller:
+//
+//   - elects new leaders for partitions whose leader is dead;
+//   - moves up to Back leaderships to preferred replicas or, if all nodes are live, away from
+//     overloaded nodes;
+//   - reassigns the replicas of unregistered nodes;
+//   - adds replicas to internal and mirror topics that have fewer than configured.
+//
+// The outcome's only item counts the changes.
 type PlaceLeaders struct {
-	// Live nodes, as the controller sees them.
+	// Live lists the nodes that the controller considers alive.
 	Live []NodeID
-	// Behind are replicas that can't lead now, by partition.
+	// Behind lists, for each node, the replicas that are not ready to lead.
 	Behind map[NodeID][]PartitionKey
-	// Lagging nodes are alive and not where the others are, or don't serve yet: they
-	// keep what they lead, and get more only if nobody else can.
+	// Lagging lists live nodes that are catching up or not serving yet. They keep their
+	// leaderships, but gain new ones only as a last resort.
 	Lagging []NodeID
-	// Alone: topics created below this offset of the metadata log were made by a
-	// cluster of one, where one replica was all there could be; they get more, too.
+	// Alone is the metadata offset up to which the cluster had a single node. Topics created
+	// before it could have only one replica, so they gain replicas too.
 	Alone int64
 	Back  int
-	// Max bounds the changes of one command; there may be more to do.
+	// Max limits the number of changes. The remaining ones need another command.
 	Max int
 }
 
@@ -227,12 +230,12 @@ func (RegisterNode) command()        {}
 func (UnregisterNode) command()      {}
 func (PlaceLeaders) command()        {}
 
-// Outcome is the controller's answer to a command. Err refuses the whole
-// command; otherwise each item stands for itself.
+// Outcome is the controller's response to a command. Err means that the entire command failed.
+// Otherwise each item succeeds or fails independently.
 type Outcome struct {
 	Err    error
 	Items  []Item
-	Offset int64 // metadata offset after the change: an image at or above it shows it
+	Offset int64 // an image at or above this metadata offset includes the change
 }
 
 // Item is the outcome for one topic, resource or partition.
@@ -246,5 +249,5 @@ type Item struct {
 	RemovedRecords  int64 // see [StartCheck]
 	FirstProducerID int64
 	Count           int32
-	ACLs            []ACL // that a filter of DeleteACLs has found
+	ACLs            []ACL // the ACLs deleted by one DeleteACLs filter
 }

@@ -1,9 +1,10 @@
-// Package messages holds what the parts of Kagami say to one another:
-// identifiers, epochs, states, commands and their outcomes, refusals and the
-// names of log fields.
+// Package messages defines the values that Kagami's components exchange: identifiers such as
+// [TopicPartition], the mirror partition [State], each controller [Command] with its [Outcome],
+// and sentinel errors. Start with state.go and commands.go.
 //
-// Its two main types are [TopicPartition] and [State]. Every value here is
-// immutable by convention: a receiver never changes what it was sent, maps and
-// slices included. The package owns no state, starts nothing, and imports
-// nothing of this module but internal packages.
+// Values are immutable by convention. A receiver never modifies them, including their maps and
+// slices.
+//
+// The subpackages hold coordinator requests (groups, txns) and encodings: record batches (batch),
+// Kafka protocol extensions and stored records (wire), and actor RPC (proto).
 package messages

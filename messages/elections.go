@@ -1,22 +1,22 @@
 package messages
 
-// ElectLeaders makes replicas the leaders of their partitions, as an operator asks; one
-// item per election. The caller has checked that each is alive and has everything.
+// ElectLeaders moves partition leaderships at an operator's request. The caller must have checked
+// that each new leader is alive and in sync. The outcome has one item per election.
 type ElectLeaders struct{ Elections []Election }
 
-// Election asks for one partition.
+// Election names the new leader of one partition.
 type Election struct {
 	TopicID   TopicID
 	Partition int32
 	Node      NodeID
 }
 
-// ReassignPartitions changes the replicas of partitions, as an operator asks; one item per
-// change.
+// ReassignPartitions changes replica assignments at an operator's request. The outcome has one
+// item per change.
 type ReassignPartitions struct{ Changes []Reassignment }
 
-// Reassignment is the new replicas of one partition, preferred leader first. InSync are
-// those of now that have everything; Resize allows another number of replicas.
+// Reassignment lists a partition's new replicas, preferred leader first. InSync lists its current
+// in-sync replicas. Resize allows the replication factor to change.
 type Reassignment struct {
 	TopicID   TopicID
 	Partition int32

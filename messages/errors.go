@@ -2,8 +2,8 @@ package messages
 
 import "errors"
 
-// Refusals that a client can be told. A part wraps one of them with a text that
-// names the thing and the way out; broker.errorCode turns them into Kafka codes.
+// Errors that are reported to clients. Components wrap them with details, and package broker maps
+// them to Kafka error codes. Their texts are part of the protocol between nodes; see wireErrors.
 var (
 	ErrUnknownTopicOrPartition = errors.New("unknown topic or partition")
 	ErrUnknownTopicID          = errors.New("unknown topic id")
@@ -33,8 +33,8 @@ var (
 	ErrInvalidUpdateVersion    = errors.New("invalid update version")
 	ErrSettingsChanged         = errors.New("decided on what has changed meanwhile")
 
-	// ErrReadOnlyTopic: a write to a mirror topic that isn't STOPPED. Ordinary
-	// clients are told POLICY_VIOLATION (OP-23).
+	// ErrReadOnlyTopic rejects a write to a mirror topic that is not STOPPED. Producers receive it
+	// as POLICY_VIOLATION, because they do not know KIP-1279's error code.
 	ErrReadOnlyTopic        = errors.New("READ_ONLY_TOPIC")
 	ErrInvalidMirrorName    = errors.New("invalid cluster mirror name")
 	ErrMirrorExists         = errors.New("cluster mirror already exists")
@@ -52,14 +52,14 @@ var (
 	ErrSecurityDisabled     = errors.New("No Authorizer is configured.") //nolint:staticcheck // Kafka's own text, which tools show
 )
 
-// Refusals of group coordinators.
+// Errors of the group coordinator.
 var (
 	ErrGroupNotAuthorized     = errors.New("group authorization failed")
 	ErrInvalidGroupID         = errors.New("invalid group id")
 	ErrUnknownGroup           = errors.New("group id not found")
 	ErrNonEmptyGroup          = errors.New("group is not empty")
 	ErrGroupSubscribed        = errors.New("group is subscribed to the topic")
-	ErrGroupFull              = errors.New("group has reached its largest size")
+	ErrGroupFull              = errors.New("group has reached its maximum size")
 	ErrUnknownMember          = errors.New("unknown member")
 	ErrMemberIDRequired       = errors.New("member id required")
 	ErrFencedInstance         = errors.New("fenced instance id")
@@ -68,14 +68,14 @@ var (
 	ErrInvalidSessionTimeout  = errors.New("invalid session timeout")
 	ErrRebalanceInProgress    = errors.New("rebalance in progress")
 	ErrOffsetMetadataTooLarge = errors.New("offset metadata too large")
-	ErrUnstableOffset         = errors.New("an open transaction has offsets there")
+	ErrUnstableOffset         = errors.New("an open transaction has pending offset commits")
 	ErrFencedMemberEpoch      = errors.New("fenced member epoch")
 	ErrStaleMemberEpoch       = errors.New("stale member epoch")
 	ErrUnreleasedInstance     = errors.New("unreleased instance id")
 	ErrUnsupportedAssignor    = errors.New("unsupported assignor")
 )
 
-// Refusals of transaction coordinators, and about transactions.
+// Errors of the transaction coordinator and of transactional writes.
 var (
 	ErrProducerFenced           = errors.New("producer is fenced")
 	ErrInvalidProducerIDMapping = errors.New("invalid producer id mapping")

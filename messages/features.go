@@ -1,24 +1,22 @@
 package messages
 
-// Feature is one of the cluster's features: what level it may have, and has where
-// nobody has set one (KIP-584).
+// Feature describes a cluster-wide versioned feature (KIP-584).
 type Feature struct {
 	Name     string
-	Min, Max int16 // levels that this build supports; Min 0: it can be turned off
-	Default  int16 // level of a cluster that has no record of it
-	Fixed    bool  // it can't be changed
+	Min, Max int16 // supported levels; level 0 disables the feature
+	Default  int16 // level if none has been set
+	Fixed    bool  // the level cannot be changed
 }
 
 // MirrorVersionFeature turns mirroring on.
 const MirrorVersionFeature = "mirror.version"
 
-// Features are the features of this build, by name.
+// Features returns the supported features, sorted by name.
 //
-// metadata.version says which release of Kafka's requests are understood: the metadata log's
-// records are the cluster's own, so there is nothing to raise. group.version 1 is the
-// consumer protocol (KIP-848). transaction.version 2 is an epoch per transaction (KIP-890):
-// clients look at it, and speak as older ones do where it is less. Coordinators go by what a
-// request says, whatever the level.
+// metadata.version only advertises the Kafka release whose requests Kagami understands.
+// group.version 1 enables the consumer protocol (KIP-848). transaction.version 2 makes clients use
+// a new epoch for each transaction (KIP-890); the coordinator follows the version of each request
+// regardless of the level.
 func Features() []Feature {
 	const (
 		kafka44      = 33
@@ -34,7 +32,7 @@ func Features() []Feature {
 	}
 }
 
-// FeatureByName is the feature of that name; ok is false for an unknown one.
+// FeatureByName returns the feature of that name; ok is false for an unknown one.
 func FeatureByName(name string) (f Feature, ok bool) {
 	for _, f := range Features() {
 		if f.Name == name {
@@ -44,24 +42,23 @@ func FeatureByName(name string) (f Feature, ok bool) {
 	return Feature{}, false
 }
 
-// UpgradeType says what a change of a feature's level may do (UpdateFeatures), with Kafka's
-// numbers.
+// UpgradeType is the UpgradeType field of Kafka's UpdateFeatures request.
 type UpgradeType int8
 
-// The kinds of change.
+// Upgrade types.
 const (
-	FeatureUpgrade         UpgradeType = 1 // higher levels only
-	FeatureSafeDowngrade   UpgradeType = 2 // lower ones that lose nothing
+	FeatureUpgrade         UpgradeType = 1 // allows only a higher level
+	FeatureSafeDowngrade   UpgradeType = 2 // allows a downgrade that loses no metadata
 	FeatureUnsafeDowngrade UpgradeType = 3
 )
 
-// UpdateFeatures changes levels of features, all or none; one item per update.
+// UpdateFeatures changes feature levels atomically. The outcome has one item per update.
 type UpdateFeatures struct {
 	Updates      []FeatureUpdate
 	ValidateOnly bool
 }
 
-// FeatureUpdate asks for the level of one feature. Level 0 turns it off.
+// FeatureUpdate sets the level of one feature. Level 0 disables it.
 type FeatureUpdate struct {
 	Name  string
 	Level int16

@@ -13,7 +13,7 @@ type TopicID [16]byte
 // IsZero reports whether id is the zero id, which names no topic.
 func (id TopicID) IsZero() bool { return id == TopicID{} }
 
-// String is the form that Kafka's tools print: base64 for URLs, no padding.
+// String returns unpadded URL-safe base64, as Kafka's tools print it.
 func (id TopicID) String() string { return base64.RawURLEncoding.EncodeToString(id[:]) }
 
 // MarshalText makes JSON show what String prints.
@@ -60,30 +60,29 @@ func NewTopicID() TopicID {
 // 2147483647; -1 means none.
 type NodeID int32
 
-// NoNode is the id of no node: a partition without a leader.
+// NoNode means that there is no node, for example as the leader of an offline partition.
 const NoNode NodeID = -1
 
-// TopicPartition names a partition for people and for Kafka clients.
+// TopicPartition identifies a partition by topic name.
 type TopicPartition struct {
 	Topic     string
 	Partition int32
 }
 
-// String is topic-partition, the name of the partition's folder as well.
+// String returns "topic-partition", which is also the name of the log directory.
 func (tp TopicPartition) String() string {
 	return tp.Topic + "-" + strconv.Itoa(int(tp.Partition))
 }
 
-// PartitionKey names one life of a partition: a mirror topic that was deleted
-// may come back with the same id, so the metadata offset of the creation tells
-// the lives apart. The journal names partitions by it.
+// PartitionKey identifies one incarnation of a partition. The topic ID alone is not enough,
+// because a deleted mirror topic is recreated with the same ID as on the source.
 type PartitionKey struct {
 	TopicID   TopicID
 	CreatedAt int64 // offset of the TopicRecord in the metadata log
 	Partition int32
 }
 
-// String is topic id/partition@creation.
+// String returns "<topic ID>/<partition>@<creation offset>".
 func (k PartitionKey) String() string {
 	return fmt.Sprintf("%s/%d@%d", k.TopicID, k.Partition, k.CreatedAt)
 }

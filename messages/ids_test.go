@@ -16,6 +16,6 @@ func TestTopicIDAsText(t *testing.T) {
 		t.Fatalf("got %v, %v", back, err)
 	}
 	if err := json.Unmarshal([]byte(`"short"`), &id); err == nil {
-		t.Fatal("a short id was read")
+		t.Fatal("a short ID was accepted")
 	}
 }

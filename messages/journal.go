@@ -2,8 +2,8 @@ package messages
 
 import "fmt"
 
-// Class says whose batches an append carries; a partition's [Mode] decides which
-// classes are valid (design: Journal).
+// Class is the origin of appended batches. A partition's [Mode] determines which classes it
+// accepts.
 type Class int8
 
 // The classes of an append.
@@ -13,7 +13,7 @@ const (
 	ClassInternal                  // control batches and records of internal topics
 )
 
-// String is the class in lower case.
+// String returns the class in lower case.
 func (c Class) String() string {
 	switch c {
 	case ClassClient:
@@ -27,18 +27,18 @@ func (c Class) String() string {
 	}
 }
 
-// Mode of a partition's journal: which classes of append it takes.
+// Mode determines which classes of append a partition accepts.
 type Mode int8
 
-// The modes. A new partition is writable. Writable takes client and internal
-// appends, sealed takes internal ones only, mirroring takes mirror ones only.
+// Partition modes. A new partition is writable, and accepts client and internal appends. A sealed
+// partition accepts only internal appends, and a mirroring partition only mirror appends.
 const (
 	ModeWritable Mode = iota + 1
 	ModeSealed
 	ModeMirroring
 )
 
-// String is the mode in lower case.
+// String returns the mode in lower case.
 func (m Mode) String() string {
 	switch m {
 	case ModeWritable:
@@ -52,7 +52,7 @@ func (m Mode) String() string {
 	}
 }
 
-// Takes reports whether a partition in mode m accepts appends of class c.
+// Accepts reports whether a partition in mode m accepts appends of class c.
 func (m Mode) Takes(c Class) bool {
 	switch m {
 	case ModeWritable:

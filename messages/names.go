@@ -6,8 +6,7 @@ import (
 	"unicode/utf16"
 )
 
-// JavaHash is String.hashCode of Java over UTF-16 code units, which Kafka
-// shards by (spec: records.md, Coordinator partition).
+// JavaHash returns Java's String.hashCode, which Kafka uses to choose a coordinator partition.
 func JavaHash(s string) int32 {
 	var h int32
 	for _, c := range utf16.Encode([]rune(s)) {
@@ -16,8 +15,8 @@ func JavaHash(s string) int32 {
 	return h
 }
 
-// JavaAbs is the absolute value with abs(-2147483648) = 0, as Kafka has it. It
-// isn't a bit mask: the two differ for negative hashes.
+// JavaAbs returns Kafka's Utils.abs: the absolute value, except that math.MinInt32 yields 0. Masking
+// the sign bit would give different results.
 func JavaAbs(v int32) int32 {
 	if v == -1<<31 {
 		return 0
@@ -28,14 +27,14 @@ func JavaAbs(v int32) int32 {
 	return v
 }
 
-// CoordinatorShard is the partition of __mirror_state that holds a mirror.
+// CoordinatorShard returns the partition of __mirror_state that holds a mirror.
 // shards is the partition count of that topic, at least 1.
 func CoordinatorShard(mirror string, shards int32) int32 {
 	return JavaAbs(JavaHash(mirror)) % shards
 }
 
-// FetcherNumber spreads the partitions of a mirror over its fetchers.
-// fetchers is mirror.num.replica.fetchers, at least 1 (spec: fetcher.md, Workers).
+// FetcherNumber returns the index of the fetcher that copies tp. fetchers is
+// mirror.num.replica.fetchers, and at least 1.
 func FetcherNumber(tp TopicPartition, fetchers int32) int32 {
 	return JavaAbs(31*JavaHash(tp.Topic)+tp.Partition) % fetchers
 }
@@ -45,16 +44,16 @@ const nameLengthMax = 249
 // CheckTopicName returns nil for a legal topic name, else an error that wraps
 // [ErrInvalidTopic] and says what is wrong.
 func CheckTopicName(name string) error {
-	if why := nameFault(name); why != "" {
+	if why := nameProblem(name); why != "" {
 		return fmt.Errorf("%w: topic name %s", ErrInvalidTopic, why)
 	}
 	return nil
 }
 
-// CheckMirrorName returns nil for a legal mirror name, else an error that wraps
-// [ErrInvalidMirrorName] (spec: protocol.md, Validation rules).
+// CheckMirrorName validates a mirror name. The rules are those for topic names, and it must not
+// end in a state suffix. The error wraps [ErrInvalidMirrorName].
 func CheckMirrorName(name string) error {
-	why := nameFault(name)
+	why := nameProblem(name)
 	if why == "" && (strings.HasSuffix(name, StoppedSuffix) || strings.HasSuffix(name, PausedSuffix)) {
 		why = fmt.Sprintf("%q ends in %s or %s, which mark stopped and paused topics", name, StoppedSuffix, PausedSuffix)
 	}
@@ -64,7 +63,7 @@ func CheckMirrorName(name string) error {
 	return nil
 }
 
-func nameFault(name string) string {
+func nameProblem(name string) string {
 	switch {
 	case name == "":
 		return "is empty"
@@ -80,10 +79,4 @@ func nameFault(name string) string {
 		}
 	}
 	return ""
-}
-
-// TopicNamesCollide reports whether two different names become one where dots
-// are replaced by underscores, as Kafka's metric names do.
-func TopicNamesCollide(a, b string) bool {
-	return a != b && strings.ReplaceAll(a, ".", "_") == strings.ReplaceAll(b, ".", "_")
 }

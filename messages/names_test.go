@@ -2,8 +2,7 @@ package messages
 
 import "testing"
 
-// TestD25CoordinatorShard is the hash table of records.md, negative hashes included.
-func TestD25CoordinatorShard(t *testing.T) {
+func TestCoordinatorShardMatchesKafka(t *testing.T) {
 	for _, tc := range []struct {
 		mirror      string
 		hash        int32
@@ -31,7 +30,7 @@ func TestD25CoordinatorShard(t *testing.T) {
 	}
 }
 
-func TestD25JavaHashBeyondASCII(t *testing.T) {
+func TestJavaHashBeyondASCII(t *testing.T) {
 	// "é" is one UTF-16 unit, the clef is two (a surrogate pair).
 	if got, want := JavaHash("é"), int32(233); got != want {
 		t.Errorf("JavaHash = %d, want %d", got, want)

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// The mirror configs that select topics, and the default of the exclude list.
+// The mirror configs that select topics, and the default exclude list.
 const (
 	MirrorTopicsIncludeConfig  = "mirror.topics.include"
 	MirrorTopicsExcludeConfig  = "mirror.topics.exclude"
@@ -15,8 +15,8 @@ const (
 	MirrorTopicsExcludeDefault = "__.*"
 )
 
-// ParseList splits a list value: comma separated items, each trimmed, empty
-// ones and repeats dropped, in order.
+// ParseList splits a comma-separated config value. It trims the items and drops empty and
+// duplicate ones.
 func ParseList(value string) []string {
 	var out []string
 	for item := range strings.SplitSeq(value, ",") {
@@ -27,11 +27,11 @@ func ParseList(value string) []string {
 	return out
 }
 
-// FormatList is the value that ParseList reads.
+// FormatList is the inverse of [ParseList].
 func FormatList(items []string) string { return strings.Join(items, ",") }
 
-// Patterns is a list of regular expressions (RE2 syntax), of which one must
-// match a whole name. The zero value and nil match nothing.
+// Patterns is a list of RE2 expressions, each anchored at both ends. The zero value and nil match
+// nothing.
 type Patterns struct {
 	items []string
 	res   []*regexp.Regexp
@@ -70,7 +70,7 @@ func compilePattern(item string) (*regexp.Regexp, error) {
 	case strings.Contains(item, ","):
 		return nil, fmt.Errorf("%w: pattern %q has a comma, which separates patterns", ErrInvalidRegex, item)
 	}
-	if _, err := regexp.Compile(item); err != nil { // alone: "a)(b" must not pass inside the brackets
+	if _, err := regexp.Compile(item); err != nil { // "a)(b" is invalid, but would compile inside the anchoring group
 		return nil, fmt.Errorf("%w: pattern %q: %w", ErrInvalidRegex, item, err)
 	}
 	re, err := regexp.Compile(`\A(?:` + item + `)\z`)
@@ -110,15 +110,14 @@ func (p *Patterns) Items() []string {
 type TopicPatterns struct {
 	Include []string
 	Exclude []string
-	// History lists, oldest first, the exclude patterns that stops added ("-pattern") and
-	// the include patterns of later starts ("+pattern"). A stop's pattern only keeps
-	// discovery away, and a later start overrides it for the topics that it selects.
+	// History lists, oldest first, the exclude patterns added by stops ("-pattern") and the
+	// include patterns of later starts ("+pattern"). A stop's pattern only blocks discovery, and a
+	// later start overrides it for the topics that it selects.
 	History []string
 }
 
-// EffectiveTopicPatterns reads the lists from the configs set on a mirror, with
-// the default exclude list where none is set (OP-10). A list set to the empty
-// value is empty.
+// EffectiveTopicPatterns reads the lists from a mirror's configs. The default exclude list applies
+// if that config is unset, but not if it is empty.
 func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 	exclude, ok := configs[MirrorTopicsExcludeConfig]
 	if !ok {
@@ -129,9 +128,8 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 	}.pruned()
 }
 
-// Start returns the lists after a start request (workflows.md, Start, step 4):
-// every include pattern is added to Include and removed from Exclude, then every
-// exclude pattern is added to Exclude and removed from Include.
+// Start returns the lists after a start request. It moves the include patterns to Include, and
+// then the exclude patterns to Exclude.
 func (l TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	out := l.move(include, true).move(exclude, false)
 	for _, p := range include {
@@ -140,13 +138,13 @@ func (l TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	return out.pruned()
 }
 
-// StartSelector selects the topics that a start with these patterns names.
+// StartSelector returns the selector for the topics of a start request with these patterns.
 func (l TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
 	return TopicPatterns{Include: include, Exclude: l.Start(include, exclude).configuredExcludes()}.Compile()
 }
 
-// Stop returns the lists after a stop request (OP-16): every pattern is removed
-// from Include and added to Exclude.
+// Stop returns the lists after a stop request. It moves the patterns to Exclude, so that discovery
+// does not select those topics again.
 func (l TopicPatterns) Stop(patterns []string) TopicPatterns {
 	out, configured := l.move(patterns, false), l.configuredExcludes()
 	for _, p := range patterns {
@@ -157,7 +155,7 @@ func (l TopicPatterns) Stop(patterns []string) TopicPatterns {
 	return out.pruned()
 }
 
-// configuredExcludes are the exclude patterns that no stop added.
+// configuredExcludes returns the exclude patterns that no stop added.
 func (l TopicPatterns) configuredExcludes() []string {
 	return slices.DeleteFunc(slices.Clone(l.Exclude), func(p string) bool { return slices.Contains(l.History, "-"+p) })
 }
@@ -191,7 +189,7 @@ func (l TopicPatterns) move(patterns []string, toInclude bool) TopicPatterns {
 	return out
 }
 
-// Compile makes a selector of the lists.
+// Compile returns the selector for the lists.
 func (l TopicPatterns) Compile() (TopicSelector, error) {
 	include, err := CompilePatterns(l.Include)
 	if err != nil {
@@ -212,11 +210,11 @@ func (l TopicPatterns) Compile() (TopicSelector, error) {
 	return s, nil
 }
 
-// TopicSelector decides which topics a mirror takes. Exclude wins, and internal
-// topics are never taken.
+// TopicSelector decides which source topics are mirrored. Exclude takes precedence over Include,
+// and internal topics are never selected.
 type TopicSelector struct {
 	Include *Patterns
-	Exclude *Patterns        // without the patterns of stops
+	Exclude *Patterns        // omits the patterns added by stop requests
 	history []requestPattern // newest first
 }
 
@@ -225,12 +223,12 @@ type requestPattern struct {
 	stop bool
 }
 
-// Excludes reports whether only the excludes keep discovery from taking that topic.
+// Excludes reports whether the topic would be selected but for an exclude pattern.
 func (s TopicSelector) Excludes(topic string) bool {
 	return s.Include.Match(topic) && s.Exclude.Match(topic) && !IsInternalTopic(topic)
 }
 
-// Discovers reports whether discovery takes a source topic of that name.
+// Discovers reports whether discovery should start mirroring the source topic.
 func (s TopicSelector) Discovers(topic string) bool {
 	if !s.Include.Match(topic) || s.Exclude.Match(topic) || IsInternalTopic(topic) {
 		return false

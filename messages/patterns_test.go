@@ -50,13 +50,13 @@ func TestTopicPatternsEditing(t *testing.T) {
 		start map[string]string
 		want  lists
 	}{
-		{"OP-10 default stays", func(l lists) lists { return l.Start([]string{"a"}, []string{"b"}) }, nil,
+		{"default exclude is kept", func(l lists) lists { return l.Start([]string{"a"}, []string{"b"}) }, nil,
 			lists{Include: []string{"a"}, Exclude: []string{"__.*", "b"}}},
-		{"D38", func(l lists) lists { return l.Start([]string{"orders-.*"}, []string{"orders-internal"}) }, nil,
+		{"start adds both patterns", func(l lists) lists { return l.Start([]string{"orders-.*"}, []string{"orders-internal"}) }, nil,
 			lists{Include: []string{"orders-.*"}, Exclude: []string{"__.*", "orders-internal"}}},
-		{"D39 stop moves", func(l lists) lists { return l.Stop([]string{".*"}) }, map[string]string{MirrorTopicsIncludeConfig: ".*"},
+		{"stop moves the pattern to exclude", func(l lists) lists { return l.Stop([]string{".*"}) }, map[string]string{MirrorTopicsIncludeConfig: ".*"},
 			lists{Include: []string{}, Exclude: []string{"__.*", ".*"}}},
-		{"D39 start moves back", func(l lists) lists { return l.Stop([]string{".*"}).Start([]string{".*"}, nil) },
+		{"start moves the pattern back", func(l lists) lists { return l.Stop([]string{".*"}).Start([]string{".*"}, nil) },
 			map[string]string{MirrorTopicsIncludeConfig: "x, .*"}, lists{Include: []string{"x", ".*"}, Exclude: []string{"__.*"}}},
 		{"both lists in one request: exclude last", func(l lists) lists { return l.Start([]string{"a"}, []string{"a"}) }, nil,
 			lists{Include: []string{}, Exclude: []string{"__.*", "a"}}},
@@ -84,7 +84,7 @@ func TestTopicSelectorDiscovers(t *testing.T) {
 		}
 	}
 	if (TopicSelector{}).Discovers("a") {
-		t.Error("no include pattern, yet discovered")
+		t.Error("a topic was discovered without an include pattern")
 	}
 }
 

@@ -1,26 +1,26 @@
 package messages
 
-// PlannedStart is what a start would do to one partition; nothing has happened.
+// PlannedStart is the result of a dry run of a start request for one partition.
 type PlannedStart struct {
 	Topic       string
 	Partition   int32
-	LogEnd      int64 // log end here; NoOffset = there is no such partition yet
-	CutTo       int64 // log end after all cuts of the start; NoOffset = not known
-	Records     int64 // that go, control records included; -1 = not known
+	LogEnd      int64 // local log end, or NoOffset if the partition does not exist yet
+	CutTo       int64 // log end after truncation, or NoOffset if unknown
+	Records     int64 // records to remove, including control records; -1 if unknown
 	DataRecords int64 // Records without control records; not sent to clients
-	Bytes       int64 // of their batches; -1 = not known
-	LME         int32 // last mirror epoch that the source has; NoEpoch = none
+	Bytes       int64 // bytes to remove; -1 if unknown
+	LME         int32 // last mirror epoch reported by the source, or NoEpoch
 	Reason      string
-	Unknown     bool // Reason says why the plan isn't known
-	Refused     bool // Reason says why the topic wouldn't start
+	Unknown     bool // the effect could not be determined; see Reason
+	Refused     bool // the start would be rejected; see Reason
 }
 
-// StartCheck is the verdict on starting one topic.
+// StartCheck is the result of checking whether a topic may be started.
 type StartCheck struct {
 	Err error // why the topic must not start
 	// RemovedRecords is how many data records the start removes; -1 if that is not known.
 	RemovedRecords int64
-	// LastEpochs are this cluster's own last mirror epochs. They tell a failback from a
+	// LastEpochs are this cluster's own last mirror epochs. They distinguish a failback from a
 	// start in the wrong direction.
 	LastEpochs Epochs
 }

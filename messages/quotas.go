@@ -8,16 +8,16 @@ import (
 	"slices"
 )
 
-// Entity types of quotas, by Kafka's names (KIP-546).
+// Quota entity types (KIP-546).
 const (
 	QuotaUser     = "user"
 	QuotaClientID = "client-id"
 	QuotaIP       = "ip"
 )
 
-// What quotas limit, by Kafka's names: bytes per second that a client sends and gets,
-// the share of the node's request time in percent of one processor, partitions created and
-// deleted per second, connections opened per second.
+// Quota names. They limit, in order: bytes produced and fetched per second, request handling time
+// as a percentage of one CPU, partitions created or deleted per second, and new connections per
+// second.
 const (
 	QuotaProduceRate  = "producer_byte_rate"
 	QuotaFetchRate    = "consumer_byte_rate"
@@ -26,21 +26,20 @@ const (
 	QuotaConnections  = "connection_creation_rate"
 )
 
-// QuotaPart is one part of a QuotaEntity: not there, the default of all without their
-// own, or a name.
+// QuotaPart is one component of a QuotaEntity. It is either absent, the default entity, or a name.
 type QuotaPart struct {
 	Set     bool
 	Default bool
 	Name    string
 }
 
-// QuotaEntity is whom a quota is for: a user, a client id, both, or an address. It can be
-// compared.
+// QuotaEntity is the subject of a quota: a user, a client ID, both, or an IP address. It can be
+// used as a map key.
 type QuotaEntity struct {
 	User, ClientID, IP QuotaPart
 }
 
-// Part is one part by its type, nil for an unknown type.
+// Part returns the component for an entity type, or nil if the type is unknown.
 func (e *QuotaEntity) Part(entityType string) *QuotaPart {
 	switch entityType {
 	case QuotaUser:
@@ -54,10 +53,10 @@ func (e *QuotaEntity) Part(entityType string) *QuotaPart {
 	}
 }
 
-// QuotaTypes are the entity types in order.
+// QuotaTypes returns the entity types in order.
 func QuotaTypes() []string { return []string{QuotaUser, QuotaClientID, QuotaIP} }
 
-// Compare orders entities, for lists.
+// Compare orders entities by user, client ID and IP address.
 func (e QuotaEntity) Compare(o QuotaEntity) int {
 	part := func(a, b QuotaPart) int {
 		return cmp.Or(compareBool(a.Set, b.Set), compareBool(a.Default, b.Default), cmp.Compare(a.Name, b.Name))
@@ -85,17 +84,17 @@ func CheckQuota(e QuotaEntity, key string, value float64) error {
 	}
 	if e.IP.Set && !e.IP.Default {
 		if _, err := netip.ParseAddr(e.IP.Name); err != nil {
-			return fmt.Errorf("%w: %q is no address", ErrInvalidRequest, e.IP.Name)
+			return fmt.Errorf("%w: %q is not an IP address", ErrInvalidRequest, e.IP.Name)
 		}
 	}
 	if !slices.Contains(allowed, key) {
-		return fmt.Errorf("%w: quota %q can't be set here, only %v", ErrInvalidRequest, key, allowed)
+		return fmt.Errorf("%w: quota %q does not apply to this entity, want one of %v", ErrInvalidRequest, key, allowed)
 	}
-	whole := key != QuotaRequests && key != QuotaMutationRate
+	integral := key != QuotaRequests && key != QuotaMutationRate
 	switch {
 	case math.IsNaN(value) || math.IsInf(value, 0) || value <= 0:
 		return fmt.Errorf("%w: quota %s is %v, want a number above 0", ErrInvalidRequest, key, value)
-	case whole && value != math.Trunc(value):
+	case integral && value != math.Trunc(value):
 		return fmt.Errorf("%w: quota %s is %v, want a whole number", ErrInvalidRequest, key, value)
 	case key == QuotaConnections && value > math.MaxInt32, value > math.MaxInt64:
 		return fmt.Errorf("%w: quota %s is %v, which is out of range", ErrInvalidRequest, key, value)
@@ -103,19 +102,19 @@ func CheckQuota(e QuotaEntity, key string, value float64) error {
 	return nil
 }
 
-// AlterClientQuotas sets and removes quotas; one item per entry in the answer.
+// AlterClientQuotas sets and removes quotas. The outcome has one item per entry.
 type AlterClientQuotas struct {
 	Entries      []QuotaEntry
 	ValidateOnly bool
 }
 
-// QuotaEntry is the changes of one entity. A nil value removes.
+// QuotaEntry lists the quota changes of one entity.
 type QuotaEntry struct {
 	Entity QuotaEntity
 	Values []QuotaValue
 }
 
-// QuotaValue is one limit.
+// QuotaValue sets one quota, or removes it if Value is nil.
 type QuotaValue struct {
 	Key   string
 	Value *float64

@@ -39,8 +39,8 @@ type Removal struct {
 	Principal string
 	// Detail is one sentence for operators, with the offsets involved.
 	Detail string
-	// SourceEnd is the source's high watermark, or 0 if unknown. With RemovalSourceDeleted it
-	// tells retention by size from an early removal while the copy lags. It is not stored.
+	// SourceEnd is the source's high watermark, or 0 if unknown. While the copy lags, it is needed
+	// to distinguish retention by size from an early deletion. It is not stored.
 	SourceEnd int64
 }
 
@@ -52,7 +52,7 @@ func (r Removal) String() string { return fmt.Sprintf("%s: %s", r.Reason, r.Deta
 // that the partition is not held. The values are stored in __mirror_state.
 type Hold string
 
-// The holds.
+// Reasons for holding a partition.
 const (
 	// HoldSourceDiverged means that the source's log is shorter than the copy or differs from it.
 	HoldSourceDiverged Hold = "source-diverged"

@@ -1,15 +1,15 @@
 package messages
 
-// Requester says who asked, for authorization and for the audit headers of
-// __mirror_state records (OP-37). It never holds a secret.
+// Requester identifies the origin of a request, for authorization and the audit trail. It contains
+// no secrets.
 type Requester struct {
 	Principal string // "User:ANONYMOUS" without authentication, "User:node-<id>" for a node itself
 	ClientID  string
 	Host      string // client address without the port
-	RequestID string // unique text per request
+	RequestID string // unique for each request
 }
 
-// Names of zap fields, so that one thing has one name in every log line.
+// Log field keys that are shared by all packages.
 const (
 	FieldMirror    = "mirror"
 	FieldTopic     = "topic"

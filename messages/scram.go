@@ -7,22 +7,22 @@ import (
 	"fmt"
 )
 
-// ScramMechanism is a SCRAM mechanism, with Kafka's numbers.
+// ScramMechanism is a SCRAM mechanism. The values are Kafka's.
 type ScramMechanism int8
 
-// The mechanisms.
+// Supported SCRAM mechanisms.
 const (
 	ScramSHA256 ScramMechanism = 1
 	ScramSHA512 ScramMechanism = 2
 )
 
-// Bounds of iterations, as in Kafka.
+// Limits on the SCRAM iteration count, as in Kafka.
 const (
 	ScramIterationsMin = 4096
 	ScramIterationsMax = 16384
 )
 
-// String is the name of the mechanism.
+// String returns the name of the mechanism.
 func (m ScramMechanism) String() string {
 	switch m {
 	case ScramSHA256:
@@ -34,7 +34,7 @@ func (m ScramMechanism) String() string {
 	}
 }
 
-// KeySize is the bytes of a key, 0 of an unknown mechanism.
+// KeySize returns the key length in bytes, or 0 for an unknown mechanism.
 func (m ScramMechanism) KeySize() int {
 	switch m {
 	case ScramSHA256:
@@ -46,20 +46,20 @@ func (m ScramMechanism) KeySize() int {
 	}
 }
 
-// ScramCredential is what is kept of a user's password: not the password. It is a secret
-// all the same: who has it can pretend to be the server.
+// ScramCredential is the stored form of a password (RFC 5802). It is still a secret, because it
+// allows impersonating the server.
 type ScramCredential struct {
 	Salt, StoredKey, ServerKey []byte
 	Iterations                 int32
 }
 
-// String and GoString keep keys out of logs.
+// String omits the keys, to keep them out of logs.
 func (c ScramCredential) String() string { return fmt.Sprintf("scram(%d iterations)", c.Iterations) }
 
-// GoString is String.
+// GoString omits the keys from %#v output.
 func (c ScramCredential) GoString() string { return c.String() }
 
-// ScramChange sets the credentials of a user for a mechanism, or takes them away.
+// ScramChange sets or deletes a user's credential for one mechanism.
 type ScramChange struct {
 	User      string
 	Mechanism ScramMechanism
@@ -67,8 +67,8 @@ type ScramChange struct {
 	Set       ScramCredential
 }
 
-// AlterScram changes credentials; one item per change in the answer. OnlyFirst: nothing
-// is done when there are credentials of anybody.
+// AlterScram changes SCRAM credentials. With OnlyFirst, it does nothing if any credential already
+// exists. The outcome has one item per change.
 type AlterScram struct {
 	Changes   []ScramChange
 	OnlyFirst bool
@@ -76,14 +76,13 @@ type AlterScram struct {
 
 func (AlterScram) command() {}
 
-// ResealSecrets has secrets of the metadata log that aren't under the controller's first
-// key written again, as many as one change may have. The controller gives it to itself; it
-// never travels.
+// ResealSecrets re-encrypts one batch of stored secrets with the primary key. The controller
+// issues it internally, so it has no wire form.
 type ResealSecrets struct{}
 
 func (ResealSecrets) command() {}
 
-// Refusals about SCRAM credentials.
+// Errors of SCRAM credential requests.
 var (
 	ErrResourceNotFound       = errors.New("resource not found")
 	ErrDuplicateResource      = errors.New("duplicate resource")
@@ -91,7 +90,7 @@ var (
 	ErrUnsupportedSASL        = errors.New("unsupported SASL mechanism")
 )
 
-// CheckScram returns nil if the change can be made, whoever has what.
+// CheckScram validates a change without regard to the existing credentials.
 func CheckScram(c ScramChange) error {
 	switch {
 	case c.User == "":
@@ -105,9 +104,9 @@ func CheckScram(c ScramChange) error {
 	case c.Set.Iterations > ScramIterationsMax:
 		return fmt.Errorf("%w: Too many iterations", ErrUnacceptableCredential)
 	case len(c.Set.Salt) == 0:
-		return fmt.Errorf("%w: there is no salt", ErrUnacceptableCredential)
+		return fmt.Errorf("%w: the salt is empty", ErrUnacceptableCredential)
 	case len(c.Set.StoredKey) != c.Mechanism.KeySize() || len(c.Set.ServerKey) != c.Mechanism.KeySize():
-		return fmt.Errorf("%w: keys of %s have %d bytes", ErrUnacceptableCredential, c.Mechanism, c.Mechanism.KeySize())
+		return fmt.Errorf("%w: %s keys must have %d bytes", ErrUnacceptableCredential, c.Mechanism, c.Mechanism.KeySize())
 	}
 	return nil
 }

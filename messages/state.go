@@ -5,12 +5,11 @@ import (
 	"strings"
 )
 
-// State is what one partition of a mirror topic is actually doing. The codes
-// are those of the records in __mirror_state (spec: states.md, Codes).
+// State is the actual state of a mirror partition (KIP-1279). The values are stored in
+// __mirror_state.
 type State int8
 
-// The states. StateUnknown is never stored: it says that nothing is cached or
-// stored, and as a previous state that none was recorded.
+// Mirror partition states. StateUnknown means that no state has been recorded.
 const (
 	StateLogTruncation State = 0
 	StateEpochFencing  State = 1
@@ -31,7 +30,7 @@ func States() []State {
 	}
 }
 
-// String is the name that DescribeClusterMirrors and the tools show.
+// String returns the name that DescribeClusterMirrors and the tools show.
 func (s State) String() string {
 	switch s {
 	case StateLogTruncation:
@@ -57,13 +56,14 @@ func (s State) String() string {
 	}
 }
 
-// Storable reports whether s may stand as the state of a stored record.
+// Storable reports whether s is valid as the current state in a __mirror_state record.
 func (s State) Storable() bool { return s >= StateLogTruncation && s <= StateFailed }
 
-// Desired is what the operator asked for, read from the suffix of mirror.name.
+// Desired is the state that the operator requested for a topic. It is encoded in the suffix of the
+// mirror.name config.
 type Desired int8
 
-// The wishes. DesiredNone: the topic is in no mirror.
+// Desired states. DesiredNone means that the topic belongs to no mirror.
 const (
 	DesiredNone Desired = iota + 1
 	DesiredActive
@@ -71,7 +71,7 @@ const (
 	DesiredStopped
 )
 
-// String is the wish in lower case.
+// String returns the desired state in lower case.
 func (d Desired) String() string {
 	switch d {
 	case DesiredNone:
@@ -87,15 +87,15 @@ func (d Desired) String() string {
 	}
 }
 
-// The topic config that holds membership and wish, and its two suffixes.
+// The topic config that holds the mirror name, and the suffixes that encode the desired state.
 const (
 	MirrorNameConfig = "mirror.name"
 	PausedSuffix     = ".paused"
 	StoppedSuffix    = ".stopped"
 )
 
-// ParseMirrorName splits a value of mirror.name. It looks at the suffix only,
-// from the right, and strips at most one. An empty value is no mirror.
+// ParseMirrorName splits a mirror.name value into the mirror and the desired state. It strips at
+// most one suffix. An empty value yields DesiredNone.
 func ParseMirrorName(value string) (mirror string, desired Desired) {
 	if value == "" {
 		return "", DesiredNone
@@ -109,7 +109,7 @@ func ParseMirrorName(value string) (mirror string, desired Desired) {
 	return value, DesiredActive
 }
 
-// FormatMirrorName is the value of mirror.name for a mirror and a wish.
+// FormatMirrorName is the inverse of [ParseMirrorName].
 func FormatMirrorName(mirror string, desired Desired) string {
 	switch desired {
 	case DesiredActive:
@@ -125,33 +125,33 @@ func FormatMirrorName(mirror string, desired Desired) string {
 	}
 }
 
-// PartitionState is what the coordinator knows of one partition: the content of
-// its last MirrorPartitionState record, its last mirror epoch, and the private
-// facts of OP-37.
+// PartitionState is the coordinator's record of a mirror partition: KIP-1279's state and last
+// mirror epoch, plus Kagami's diagnostics.
 type PartitionState struct {
 	State        State
-	Previous     State // state before FAILED; StateUnknown = not recorded
-	RetryAttempt int16 // failures in a row, 1 on the first
+	Previous     State // state before FAILED, or StateUnknown
+	RetryAttempt int16 // consecutive failures, starting at 1
 	LME          int32 // last mirror epoch, NoEpoch if none
 	Hold         Hold  // why a FAILED partition is not retried; empty if it is not held
 
 	Error       string // text of the last failure, empty if none
-	CutRecords  int64  // records removed by truncation in this mirror's life
+	CutRecords  int64  // total records removed by truncation under this mirror
 	CutBytes    int64
-	CutFrom     int64 // offsets of the last cut, [CutFrom, CutTo); NoOffset if none
+	CutFrom     int64 // start of the last truncated offset range, or NoOffset
 	CutTo       int64
-	GapFrom     int64 // offsets never copied, [GapFrom, GapTo); NoOffset if none
+	GapFrom     int64 // start of the last offset range that was never copied, or NoOffset
 	GapTo       int64
-	GapAtMillis int64 // when the gap was met, ms since 1970
+	GapAtMillis int64 // when the gap was detected, in Unix milliseconds
 
-	Progress Progress // as of the last record
+	Progress Progress // as of the last state write
 
-	// LeaderEpoch and WriteNumber of the last accepted write (OP-42).
+	// LeaderEpoch and WriteNumber identify the last accepted write. The coordinator uses them to
+	// fence old leaders and detect retries.
 	LeaderEpoch int32
 	WriteNumber int64
 }
 
-// UnknownPartitionState is the answer for a partition of which nothing is stored.
+// UnknownPartitionState returns the state of a partition that has no record.
 func UnknownPartitionState() PartitionState {
 	return PartitionState{
 		State: StateUnknown, Previous: StateUnknown, LME: NoEpoch,

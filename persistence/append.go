@@ -12,25 +12,24 @@ import (
 	"kagami/messages/batch"
 )
 
-// run is a stretch of batches that goes into one segment by one write.
-type run struct {
+// segmentWrite is the part of an append that goes into one segment.
+type segmentWrite struct {
 	seg      *segment
 	created  bool
-	from, to int // bytes of the call's batches
-	h0, h1   int // headers
+	from, to int // byte range within the appended batches
+	h0, h1   int // index range within their headers
 }
 
-// pendingIndexBytes is how much of an index is kept in memory before it is written.
+// pendingIndexBytes is how many bytes of index entries are buffered before they are written.
 const pendingIndexBytes = 4096
 
-// Append writes whole batches at the end; see [Log].
-func (l *segLog) Append(batches []byte, opts AppendOptions) (AppendInfo, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
+func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	if err := l.writable(); err != nil {
 		return AppendInfo{}, err
 	}
-	if err := l.ensureLocked(); err != nil {
+	if err := l.ensureLoadedLocked(); err != nil {
 		return AppendInfo{}, err
 	}
 	info, err := l.parse(batches, opts)
@@ -40,9 +39,9 @@ func (l *segLog) Append(batches []byte, opts AppendOptions) (AppendInfo, error) 
 	if info.Batches == 0 {
 		return emptyAppend(l.End()), nil
 	}
-	// A gap of 2^31 offsets inside one call makes two of it: nothing else could
-	// be all or nothing there, and a mirror has to get over it.
-	all := l.hs
+	// Indexes store 32-bit relative offsets, so a gap of 2^31 offsets needs a durable roll.
+	// Splitting the append there gives up atomicity, but a mirror must be able to copy such a log.
+	all := l.headers
 	from, n := 0, 0
 	for i, h := range all {
 		if i > n && h.LastOffset()-all[i-1].LastOffset() > math.MaxInt32 {
@@ -66,8 +65,8 @@ func sizeOf(hs []batch.Header) (n int) {
 	return n
 }
 
-// appendParsed writes and publishes batches whose headers are hs.
-func (l *segLog) appendParsed(batches []byte, hs []batch.Header) error {
+// appendParsed writes validated batches and makes them visible to readers. hs holds their headers.
+func (l *segmentLog) appendParsed(batches []byte, hs []batch.Header) error {
 	cfg := l.config()
 	runs, err := l.plan(hs, len(batches), cfg)
 	if err != nil {
@@ -76,14 +75,14 @@ func (l *segLog) appendParsed(batches []byte, hs []batch.Header) error {
 	if err := l.write(batches, runs, cfg.FlushAlways); err != nil {
 		return err
 	}
-	l.touched.Store(true)
+	l.modified.Store(true)
 	for _, s := range l.publish(batches, hs, runs, cfg) {
 		if err := writeFileAtomic(l.m.fs, l.snapshotName(s.offset), s.data, false); err != nil {
-			l.log().Warn("producer snapshot not written", zap.Int64("offset", s.offset), zap.Error(err))
+			l.logger().Warn("cannot write producer snapshot", zap.Int64("offset", s.offset), zap.Error(err))
 		}
 	}
 	if err := l.writeIndexes(l.activeNow(), pendingIndexBytes); err != nil {
-		l.log().Warn("index not written, kept in memory", zap.Error(err))
+		l.logger().Warn("cannot write index entries; keeping them in memory", zap.Error(err))
 	}
 	l.m.markDirty(l)
 	if cfg.FlushAlways {
@@ -92,24 +91,24 @@ func (l *segLog) appendParsed(batches []byte, hs []batch.Header) error {
 	return nil
 }
 
-func (l *segLog) config() Config {
+func (l *segmentLog) config() Config {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.cfg
 }
 
-// parse reads and checks all headers into l.hs.
-func (l *segLog) parse(b []byte, opts AppendOptions) (AppendInfo, error) {
-	if cap(l.hs) > 1024 {
-		l.hs = nil // don't keep what one huge call needed
+// parse validates the batches and stores their headers in l.headers.
+func (l *segmentLog) parse(b []byte, opts AppendOptions) (AppendInfo, error) {
+	if cap(l.headers) > 1024 {
+		l.headers = nil // release the buffer of an unusually large append
 	}
-	hs, info, err := parseBatches(l.hs[:0], b, l.End(), opts)
-	l.hs = hs
+	hs, info, err := parseBatches(l.headers[:0], b, l.End(), opts)
+	l.headers = hs
 	return info, err
 }
 
-// parseBatches checks that b is whole batches with growing offsets at or above
-// end, and sums them up. Both implementations of Log use it.
+// parseBatches checks that b consists of complete batches with increasing offsets at or above end.
+// It appends their headers to hs.
 func parseBatches(hs []batch.Header, b []byte, end int64, opts AppendOptions) ([]batch.Header, AppendInfo, error) {
 	info := AppendInfo{End: end, MaxTimestamp: noTimestamp, MaxEpoch: -1, Bytes: len(b)}
 	for pos := 0; pos < len(b); {
@@ -118,7 +117,7 @@ func parseBatches(hs []batch.Header, b []byte, end int64, opts AppendOptions) ([
 		case err != nil:
 			return hs, info, err
 		case h.Size() > len(b)-pos:
-			return hs, info, fmt.Errorf("%w: batch at offset %d is cut off", ErrCorrupt, h.BaseOffset)
+			return hs, info, fmt.Errorf("%w: batch at offset %d is incomplete", ErrCorrupt, h.BaseOffset)
 		case h.LastOffset() < h.BaseOffset || h.LastOffset() == math.MaxInt64:
 			return hs, info, fmt.Errorf("%w: batch at offset %d ends beyond the largest offset", ErrCorrupt, h.BaseOffset)
 		case h.BaseOffset < info.End && len(hs) == 0:
@@ -144,16 +143,16 @@ func parseBatches(hs []batch.Header, b []byte, end int64, opts AppendOptions) ([
 	return hs, info, nil
 }
 
-// plan splits the batches hs over the active segment and new ones. A new
-// segment is named by the log end, not by its first batch: recovery can then
-// tell a lost segment from a gap in the offsets.
-func (l *segLog) plan(hs []batch.Header, total int, cfg Config) ([]run, error) {
+// plan distributes the batches over the active segment and any new ones. A new segment's base
+// offset is the previous log end rather than the offset of its first batch. That lets recovery
+// distinguish a lost segment from a gap in the offsets.
+func (l *segmentLog) plan(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	l.mu.RLock()
 	seg := l.active()
 	size, firstTS, full := seg.size, seg.firstTS, seg.indexFull(cfg)
 	l.mu.RUnlock()
 	limit := min(cfg.SegmentBytes, math.MaxInt32)
-	runs := []run{{seg: seg}}
+	runs := []segmentWrite{{seg: seg}}
 	end, pos := l.End(), 0
 	for i, h := range hs {
 		roll := size > 0 && size+int64(h.Size()) > int64(limit)
@@ -162,14 +161,14 @@ func (l *segLog) plan(hs []batch.Header, total int, cfg Config) ([]run, error) {
 		roll = roll || (size > 0 && firstTS >= 0 && h.MaxTimestamp-firstTS > cfg.SegmentMillis)
 		if h.LastOffset()-runs[len(runs)-1].seg.base > math.MaxInt32 {
 			if h.LastOffset()-end > math.MaxInt32 {
-				// too wide a gap for a segment that starts at the end
-				return l.jump(hs, total, cfg)
+				// the relative offset would overflow even in a new segment
+				return l.rollOverGap(hs, total, cfg)
 			}
 			roll = true
 		}
 		r := &runs[len(runs)-1]
 		if roll {
-			runs = append(runs, run{seg: newEmptySegment(l.dir, end), created: true, from: pos, h0: i})
+			runs = append(runs, segmentWrite{seg: newEmptySegment(l.dir, end), created: true, from: pos, h0: i})
 			r = &runs[len(runs)-1]
 			size, firstTS = 0, noTimestamp
 		}
@@ -187,10 +186,10 @@ func (l *segLog) plan(hs []batch.Header, total int, cfg Config) ([]run, error) {
 	return runs, nil
 }
 
-// jump makes room for a batch more than 2^31 offsets above the end, the first
-// of hs. All before it is flushed, and the recovery point moves over the gap, so
-// that recovery knows that nothing is missing there.
-func (l *segLog) jump(hs []batch.Header, total int, cfg Config) ([]run, error) {
+// rollOverGap starts a segment for hs[0], which is more than 2^31 offsets above the log end. It
+// flushes the log and moves the recovery point past the gap, so that recovery does not mistake the
+// gap for a lost segment.
+func (l *segmentLog) rollOverGap(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	if err := l.flush(nil); err != nil {
 		return nil, err
 	}
@@ -200,29 +199,29 @@ func (l *segLog) jump(hs []batch.Header, total int, cfg Config) ([]run, error) {
 	return l.plan(hs, total, cfg)
 }
 
-// rollTo starts an empty active segment at base >= End and makes that durable.
-// The caller holds wmu.
-func (l *segLog) rollTo(base int64) error {
+// rollTo durably starts an empty active segment at base, which must be at least the log end. The
+// caller holds writeMu.
+func (l *segmentLog) rollTo(base int64) error {
 	seg := newEmptySegment(l.dir, base)
 	if err := l.createLog(seg); err != nil {
 		return l.fail(err)
 	}
 	l.mu.Lock()
-	l.active().addTime()
+	l.active().indexMaxTimestamp()
 	l.segs = append(slices.Clip(l.segs), seg)
-	snap := l.prod.encode()
+	snap := l.producers.encode()
 	l.mu.Unlock()
 	if err := writeFileAtomic(l.m.fs, l.snapshotName(base), snap, true); err != nil {
 		return l.fail(storageError("write", l.snapshotName(base), err))
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	l.st.recoveryPoint = base
-	l.rp.Store(base)
-	if err := writeState(l.m.fs, l.dir, &l.st, true); err != nil {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	l.state.recoveryPoint = base
+	l.recoveryPoint.Store(base)
+	if err := writeState(l.m.fs, l.dir, &l.state, true); err != nil {
 		return l.fail(err)
 	}
-	l.stSaved = base
+	l.savedRecoveryPoint = base
 	return nil
 }
 
@@ -231,7 +230,7 @@ func (s *segment) indexFull(cfg Config) bool {
 		s.time.entries() >= int64(cfg.IndexBytesMax/timeEntrySize)-1
 }
 
-func (l *segLog) createLog(s *segment) error {
+func (l *segmentLog) createLog(s *segment) error {
 	f, err := l.m.cache.acquire(s.log, true)
 	if err != nil {
 		return storageError("create", s.log.path(), err)
@@ -247,8 +246,8 @@ func (l *segLog) createLog(s *segment) error {
 	return nil
 }
 
-// write puts the bytes into the files; when it fails nothing has changed.
-func (l *segLog) write(b []byte, runs []run, sync bool) error {
+// write writes the batches to their segment files, and rolls back if any write fails.
+func (l *segmentLog) write(b []byte, runs []segmentWrite, sync bool) error {
 	for i, r := range runs {
 		err := l.writeRun(b, r, sync)
 		if err != nil {
@@ -258,7 +257,7 @@ func (l *segLog) write(b []byte, runs []run, sync bool) error {
 	return nil
 }
 
-func (l *segLog) writeRun(b []byte, r run, sync bool) error {
+func (l *segmentLog) writeRun(b []byte, r segmentWrite, sync bool) error {
 	if r.created {
 		if err := l.ensureIdentity(); err != nil {
 			return err
@@ -284,9 +283,9 @@ func (l *segLog) writeRun(b []byte, r run, sync bool) error {
 	return nil
 }
 
-// undo takes back what write did before it failed. If that works the log goes
-// on (a full disk may have room again later), else it takes no more writes.
-func (l *segLog) undo(runs []run, cause error) error {
+// undo rolls back a failed write. If the rollback succeeds, the log stays writable, because a full
+// disk may have space again later. Otherwise the log is marked as failed.
+func (l *segmentLog) undo(runs []segmentWrite, cause error) error {
 	var errs error
 	for _, r := range runs {
 		if r.created {
@@ -311,24 +310,24 @@ type snapshotBytes struct {
 	data   []byte
 }
 
-// publish makes the written batches visible. It returns the producer snapshots
-// that belong to the starts of new segments.
-func (l *segLog) publish(b []byte, hs []batch.Header, runs []run, cfg Config) []snapshotBytes {
+// publish makes written batches visible to readers. It returns a producer snapshot for the base
+// offset of each new segment.
+func (l *segmentLog) publish(b []byte, hs []batch.Header, runs []segmentWrite, cfg Config) []snapshotBytes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var snaps []snapshotBytes
 	for _, r := range runs {
 		if r.created {
-			l.active().addTime()
-			snaps = append(snaps, snapshotBytes{r.seg.base, l.prod.encode()})
+			l.active().indexMaxTimestamp()
+			snaps = append(snaps, snapshotBytes{r.seg.base, l.producers.encode()})
 			l.segs = append(slices.Clip(l.segs), r.seg)
-			l.namesDirty = true
+			l.dirDirty = true
 		}
 		pos := r.from
 		for _, h := range hs[r.h0:r.h1] {
 			r.seg.add(h, cfg.IndexIntervalBytes)
 			l.epochsDirty = l.epochs.assign(h.LeaderEpoch, h.BaseOffset) || l.epochsDirty
-			for _, t := range l.prod.apply(h, b[pos:pos+h.Size()]) {
+			for _, t := range l.producers.apply(h, b[pos:pos+h.Size()]) {
 				r.seg.txn.pending = appendTxnEntry(r.seg.txn.pending, t)
 			}
 			pos += h.Size()
@@ -336,19 +335,18 @@ func (l *segLog) publish(b []byte, hs []batch.Header, runs []run, cfg Config) []
 	}
 	l.end.Store(hs[len(hs)-1].LastOffset() + 1)
 	l.size.Add(int64(len(b)))
-	l.latest.Store(l.epochs.latest())
+	l.latestEpoch.Store(l.epochs.latest())
 	return snaps
 }
 
-// writeIndexes writes pending index entries of s if there are at least atLeast
-// bytes of them. The caller owns the segment's writing side: wmu for the active
-// segment, fmu for others.
-func (l *segLog) writeIndexes(s *segment, atLeast int) error {
+// writeIndexes writes each index of s that has atLeast bytes or more buffered. The caller holds
+// writeMu for the active segment and flushMu for any other.
+func (l *segmentLog) writeIndexes(s *segment, atLeast int) error {
 	l.mu.RLock()
 	v := s.view(l.m.cache)
 	l.mu.RUnlock()
 	if len(v.time.pending) > 0 && v.off.n() == 0 && v.time.count == 0 {
-		// Kafka's tool wants an offset index beside a time index, if an empty one
+		// kafka-dump-log needs an offset index next to a time index, even an empty one.
 		if _, err := l.m.cache.acquire(&s.off.cf, true); err != nil {
 			return storageError("create", s.off.cf.path(), err)
 		}
@@ -363,7 +361,7 @@ func (l *segLog) writeIndexes(s *segment, atLeast int) error {
 		}
 		l.mu.Lock()
 		if iv.count == 0 {
-			l.namesDirty = true // the file may be new
+			l.dirDirty = true // the write may have created the file
 		}
 		iv.ix.count = iv.n()
 		iv.ix.pending = nil

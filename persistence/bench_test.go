@@ -39,7 +39,7 @@ var batchSizes = []struct {
 	size int
 }{{"batch=1KiB", 1 << 10}, {"batch=64KiB", 64 << 10}, {"batch=1MiB", 1 << 20}}
 
-// BenchmarkAppend appends one batch per call; segments are dropped as they fill.
+// BenchmarkAppend appends one batch per call, and deletes old segments to limit disk usage.
 func BenchmarkAppend(b *testing.B) {
 	for _, c := range batchSizes {
 		b.Run(c.name, func(b *testing.B) {
@@ -60,8 +60,7 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-// BenchmarkAppendFlushed appends 1 MiB at a time for a while under the background
-// flush; the longest append shows what a flush holds up.
+// BenchmarkAppendFlushed measures how long the background flush stalls appends of 1 MiB.
 func BenchmarkAppendFlushed(b *testing.B) {
 	m, err := persistence.Open(b.Context(), b.TempDir(), persistence.Options{ClusterID: "c", NodeID: 1, FlushInterval: 200 * time.Millisecond})
 	require.NoError(b, err)
@@ -102,8 +101,7 @@ func filled(b *testing.B, size int) persistence.Log {
 	return l
 }
 
-// BenchmarkRead finds file ranges of up to 1 MiB: one after the other, as a
-// consumer does, and at random places.
+// BenchmarkRead measures locating up to 1 MiB of batches, sequentially and at random offsets.
 func BenchmarkRead(b *testing.B) {
 	for _, c := range batchSizes {
 		l := filled(b, c.size)
@@ -137,11 +135,10 @@ func BenchmarkRead(b *testing.B) {
 	}
 }
 
-var reopenLogs = flag.Int("reopen.logs", 10000, "logs of BenchmarkReopen")
+var reopenLogs = flag.Int("reopen.logs", 10000, "number of logs in BenchmarkReopen")
 
-// BenchmarkReopen opens a folder of 10,000 logs, and every log in it: after a
-// clean shutdown; the same and one read of each; after a crash. It reports the
-// heap per log that is open and idle.
+// BenchmarkReopen measures the time and heap needed to open many logs after a clean shutdown (with
+// and without a first read) and after a crash.
 func BenchmarkReopen(b *testing.B) {
 	logs := *reopenLogs
 	dir := b.TempDir()
@@ -195,8 +192,7 @@ func heap() int64 {
 	return int64(s.HeapAlloc)
 }
 
-// BenchmarkCompact cleans a log of 64 MiB in batches of 100 records, of which one in
-// ten is the last of its key.
+// BenchmarkCompact compacts a 64 MiB log in which nine out of ten records are superseded.
 func BenchmarkCompact(b *testing.B) {
 	const size = 64 << 20
 	value := make([]byte, 200)

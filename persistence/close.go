@@ -2,41 +2,40 @@ package persistence
 
 import "fmt"
 
-// Close flushes, writes side files and closes; see [Log].
-func (l *segLog) Close() error {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+func (l *segmentLog) Close() error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if l.readable() != nil {
 		return nil
 	}
-	line, err := l.closeLocked()
-	l.shut()
-	l.m.released(l, line)
+	encoded, err := l.closeLocked()
+	l.closeFiles()
+	l.m.logClosed(l, encoded)
 	if err != nil {
 		return fmt.Errorf("close %s: %w", l.info.TopicPartition, err)
 	}
 	return nil
 }
 
-// closeLocked brings everything to disk and describes the result; no line for a
-// log that failed: it must be recovered.
-func (l *segLog) closeLocked() ([]byte, error) {
+// closeLocked flushes the log and returns its manifest entry. A failed log gets no entry, which
+// forces recovery when it is next opened.
+func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.mu.RLock()
-	failure, line := l.failure, l.line
+	failure, encoded := l.failure, l.manifestEntry
 	l.mu.RUnlock()
 	switch {
 	case failure != nil:
-		return nil, nil //nolint:nilerr // it was reported when it happened; without a line the log is recovered
+		return nil, nil //nolint:nilerr // the failure was already reported
 	case !l.loaded.Load():
-		return line, nil
+		return encoded, nil
 	}
-	if l.touched.Load() {
+	if l.modified.Load() {
 		l.mu.Lock()
-		l.active().addTime()
+		l.active().indexMaxTimestamp()
 		l.mu.Unlock()
-		at, err := l.sidesNow()
+		at, err := l.prepareCheckpoint()
 		if err != nil {
 			return nil, err
 		}
@@ -44,12 +43,12 @@ func (l *segLog) closeLocked() ([]byte, error) {
 			return nil, err
 		}
 	}
-	return l.manifestLine()
+	return l.encodeManifestEntry()
 }
 
-// shut closes the log's files; chunks that are out keep theirs. The caller
-// holds wmu and fmu.
-func (l *segLog) shut() {
+// closeFiles marks the log closed and releases its files. Unreleased chunks keep their files open.
+// The caller holds writeMu and flushMu.
+func (l *segmentLog) closeFiles() {
 	l.mu.Lock()
 	l.closed = true
 	segs := l.segs
@@ -61,11 +60,11 @@ func (l *segLog) shut() {
 	}
 }
 
-// abandon closes a log whose files are about to go: nothing is written.
-func (l *segLog) abandon() {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	l.shut()
+// abandon closes a log that is about to be deleted, without flushing it.
+func (l *segmentLog) abandon() {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	l.closeFiles()
 }

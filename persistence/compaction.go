@@ -12,70 +12,71 @@ import (
 	"kagami/persistence/compact"
 )
 
-// CompactionPolicy of Compact: the topic's configs, and what the caller knows.
+// CompactionPolicy holds the parameters of [Log.Compact].
 type CompactionPolicy struct {
 	NowMillis             int64
-	Rule                  compact.Rule // zero: by key
+	Rule                  compact.Rule // defaults to compact.ByKey
 	DeleteRetentionMillis int64        // delete.retention.ms
-	MinLagMillis          int64        // min.compaction.lag.ms: a segment with a younger record stays as it is
-	MaxLagMillis          int64        // max.compaction.lag.ms; 0 = none
+	MinLagMillis          int64        // min.compaction.lag.ms; segments with newer records are not compacted
+	MaxLagMillis          int64        // max.compaction.lag.ms; 0 means no limit
 	MinDirtyRatio         float64      // min.cleanable.dirty.ratio
-	// Force cleans whatever the ratio is, if there is a segment to clean: a dirty one, or
-	// with a rule for the whole log any.
+	// Force ignores MinDirtyRatio. With Rule.FromStart, it also compacts a log that has no dirty
+	// segment.
 	Force bool
-	// HighWatermark: nothing at or above is read, nor what is above the first open transaction.
+	// HighWatermark is the offset at which compaction stops at the latest.
 	HighWatermark int64
-	MapBytes      int // bounds the offset map; default 128 MiB
-	// Pace is called with the bytes read or written since the last call, so that the
-	// caller can hold up the work. An error ends it. Nil: full speed.
+	MapBytes      int // memory limit of the offset map; default 128 MiB
+	// Pace, if set, throttles compaction. It receives the bytes read or written since the previous
+	// call and may block. An error aborts the compaction.
 	Pace func(ctx context.Context, bytes int) error
-	// Durable is called once before a segment is replaced. What is below the offset
-	// must be there after any crash when it returns. Nil: nothing beside the log counts.
+	// Durable, if set, is called before each pass. When it returns, the caller's own state for the
+	// records below offset must survive a crash.
 	Durable func(offset int64) error
 }
 
-// Compaction is what Compact did.
+// Compaction is the result of [Log.Compact].
 type Compaction struct {
-	Passes     int // 0: it wasn't due
-	Segments   int // replaced
+	Passes     int // 0 if compaction was not due
+	Segments   int // number of segments replaced
 	Stats      compact.Stats
-	DirtyBytes int64 // of segments that may be cleaned, before
+	DirtyBytes int64 // size of the cleanable dirty segments before compaction
 	DirtyRatio float64
-	CleanedTo  int64 // everything below has been read into a map once
-	// NextDue is when it may be due without an append, ms; 0 = never.
+	CleanedTo  int64 // first dirty offset after compaction
+	// NextDue is the Unix time in milliseconds at which compaction may become due without further
+	// appends, or 0 for never.
 	NextDue int64
 }
 
-// errSegmentsMoved: the log was cut or its start raised while it was cleaned.
-var errSegmentsMoved = errors.New("segments have changed meanwhile")
+// errSegmentsChanged means that the log was truncated or its start offset advanced during
+// compaction.
+var errSegmentsChanged = errors.New("segments changed during compaction")
 
-// compactionPlan is what one pass works on.
+// compactionPlan describes the input of one cleaner pass.
 type compactionPlan struct {
-	segs     []*segment // from the log's first on, all below the bound
-	sums     []segmentSummary
-	from     int64 // first dirty offset
-	dirty    int   // index of the first segment with dirty records
-	bound    int64 // offset behind the last of segs
-	start    int64
-	cuts     uint64
-	result   Compaction
-	due      bool
-	earliest int64 // time of the first dirty record, noTimestamp if not asked for
+	segs        []*segment // all segments below bound
+	summaries   []segmentSummary
+	from        int64 // first dirty offset
+	dirty       int   // index of the first segment with dirty records
+	bound       int64 // end offset of the last segment in segs
+	start       int64
+	truncations uint64
+	result      Compaction
+	due         bool
+	earliest    int64 // timestamp of the first dirty batch; noTimestamp without max.compaction.lag.ms
 }
 
-// Compact removes superseded records; see [Log].
-func (l *segLog) Compact(ctx context.Context, p CompactionPolicy) (Compaction, error) {
+func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compaction, error) {
 	if p.Rule.Identity == nil {
 		p.Rule = compact.ByKey()
 	}
 	if p.MapBytes <= 0 {
 		p.MapBytes = 128 << 20
 	}
-	if err := l.ensure(); err != nil {
+	if err := l.ensureLoaded(); err != nil {
 		return Compaction{}, err
 	}
-	l.cmu.Lock()
-	defer l.cmu.Unlock()
+	l.compactMu.Lock()
+	defer l.compactMu.Unlock()
 	var total Compaction
 	for {
 		plan, err := l.planCompaction(p)
@@ -83,7 +84,7 @@ func (l *segLog) Compact(ctx context.Context, p CompactionPolicy) (Compaction, e
 		if err == nil && (plan.due || total.Passes > 0) && plan.from < plan.bound {
 			done, more, err = l.compactOnce(ctx, p, plan)
 		}
-		if err != nil && l.movedSince(plan) {
+		if err != nil && l.changedSince(plan) {
 			done.NextDue, err = p.NowMillis, nil
 		}
 		total.Segments += done.Segments
@@ -102,10 +103,10 @@ func (l *segLog) Compact(ctx context.Context, p CompactionPolicy) (Compaction, e
 	}
 }
 
-// compactOnce is one pass: as much of the dirty part as the map takes. more: there
-// is dirt left that another pass would get.
-func (l *segLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compactionPlan) (_ Compaction, more bool, err error) {
-	if err := l.settleBelow(); err != nil {
+// compactOnce runs one pass over as many dirty records as fit into the offset map. more reports
+// that another pass is needed.
+func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compactionPlan) (_ Compaction, more bool, err error) {
+	if err := l.flushForCompaction(); err != nil {
 		return plan.result, false, err
 	}
 	if p.Durable != nil {
@@ -128,12 +129,12 @@ func (l *segLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compa
 	if err != nil || end <= plan.from {
 		return plan.result, false, err
 	}
-	if err := l.cleaning(plan.cuts, end); err != nil {
+	if err := l.recordPassStart(plan.truncations, end); err != nil {
 		return plan.result, false, err
 	}
 	out := plan.result
 	out.Passes = 1
-	pass.Filtering()
+	pass.StartFiltering()
 	out.Segments, err = l.rewrite(ctx, p, plan, pass)
 	out.Stats = pass.Stats()
 	if due := pass.NextDue(); due > 0 && (out.NextDue == 0 || due < out.NextDue) {
@@ -143,20 +144,19 @@ func (l *segLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compa
 		return out, false, err
 	}
 	out.CleanedTo = end
-	if err := l.cleaned(plan.cuts, end); err != nil {
+	if err := l.recordPassEnd(plan.truncations, end); err != nil {
 		return out, false, err
 	}
-	l.log().Info("log compacted", zap.Int64("to", end), zap.Int("segments", out.Segments), zap.Int64("records", out.Stats.Records),
+	l.logger().Info("log compacted", zap.Int64("to", end), zap.Int("segments", out.Segments), zap.Int64("records", out.Stats.Records),
 		zap.Int64("kept", out.Stats.RecordsKept), zap.Int64("bytes", out.Stats.Bytes), zap.Int64("bytes_kept", out.Stats.BytesKept))
 	return out, full, nil
 }
 
-// settleBelow brings all that stands below the active segment to disk, with side files
-// and a durable state that say so: recovery then neither walks over what is replaced
-// nor takes its holes for segments that a crash has lost.
-func (l *segLog) settleBelow() error {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+// flushForCompaction makes the inactive segments, their indexes and the state file durable.
+// Recovery then does not rescan them, and so cannot mistake compaction gaps for lost segments.
+func (l *segmentLog) flushForCompaction() error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if err := l.writable(); err != nil {
 		return err
 	}
@@ -166,24 +166,24 @@ func (l *segLog) settleBelow() error {
 	return l.trySaveState(true)
 }
 
-// movedSince: the log was cut, its start raised, or it was closed since the plan was
-// made. What was done of it is whole; an error says no more than that.
-func (l *segLog) movedSince(plan compactionPlan) bool {
+// changedSince reports whether the log was truncated or closed, or its start offset advanced,
+// since the plan was made. Errors of the pass are then expected and harmless.
+func (l *segmentLog) changedSince(plan compactionPlan) bool {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.closed || l.takenBack != plan.cuts || l.start.Load() != plan.start
+	return l.closed || l.truncations != plan.truncations || l.start.Load() != plan.start
 }
 
-// planCompaction finds out what may be cleaned, and whether that is due.
-func (l *segLog) planCompaction(p CompactionPolicy) (compactionPlan, error) {
-	l.fmu.Lock()
-	cleaned := l.st.cleanedTo
-	l.fmu.Unlock()
+// planCompaction selects the cleanable segments and decides whether compaction is due.
+func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) {
+	l.flushMu.Lock()
+	cleaned := l.state.cleanedTo
+	l.flushMu.Unlock()
 	l.mu.RLock()
-	plan := compactionPlan{cuts: l.takenBack, earliest: noTimestamp}
+	plan := compactionPlan{truncations: l.truncations, earliest: noTimestamp}
 	segs, active := l.segs[:len(l.segs)-1], l.active().base
 	bound := min(active, p.HighWatermark)
-	if unstable, ok := l.prod.firstUnstable(l.start.Load()); ok {
+	if unstable, ok := l.producers.firstUnstable(l.start.Load()); ok {
 		bound = min(bound, unstable)
 	}
 	start := l.start.Load()
@@ -209,7 +209,7 @@ func (l *segLog) planCompaction(p CompactionPolicy) (compactionPlan, error) {
 			clean += v.size
 			plan.dirty = i + 1
 		} else {
-			if young := p.NowMillis - v.maxTS; p.MinLagMillis > 0 && young < p.MinLagMillis {
+			if age := p.NowMillis - v.maxTS; p.MinLagMillis > 0 && age < p.MinLagMillis {
 				plan.result.NextDue = v.maxTS + p.MinLagMillis
 				break
 			}
@@ -221,10 +221,10 @@ func (l *segLog) planCompaction(p CompactionPolicy) (compactionPlan, error) {
 			dirty += v.size
 		}
 		plan.segs, plan.bound = segs[:i+1], next
-		plan.sums = append(plan.sums, segmentSummary{base: v.base, next: next, size: v.size})
+		plan.summaries = append(plan.summaries, segmentSummary{base: v.base, next: next, size: v.size})
 	}
 	plan.decide(p, clean, dirty)
-	if p.Rule.Whole {
+	if p.Rule.FromStart {
 		plan.due = plan.due || p.Force && clean > 0
 		plan.from, plan.dirty = start, 0
 	}
@@ -247,8 +247,8 @@ func (plan *compactionPlan) decide(p CompactionPolicy, clean, dirty int64) {
 	}
 }
 
-// firstTime is the time of a segment's first batch.
-func (l *segLog) firstTime(v segView) (int64, error) {
+// firstTime returns the max timestamp of a segment's first batch.
+func (l *segmentLog) firstTime(v segView) (int64, error) {
 	if v.size == 0 {
 		return noTimestamp, nil
 	}
@@ -261,15 +261,15 @@ func (l *segLog) firstTime(v segView) (int64, error) {
 	return h.MaxTimestamp, err
 }
 
-// activeProducers are those whose last sequence has to stay. Others expire here, for
-// nothing else looks at a log that is compacted only.
-func (l *segLog) activeProducers(now int64) map[int64]compact.Active {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
+// activeProducers returns the producers whose last batch must be retained. It first expires idle
+// producers, because retention never runs on a compact-only log.
+func (l *segmentLog) activeProducers(now int64) map[int64]compact.Active {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.prod.expire(now - l.cfg.ProducerExpiryMs)
-	return l.prod.active()
+	l.producers.expire(now - l.cfg.ProducerExpiryMs)
+	return l.producers.active()
 }
 
 func (s *producerState) active() map[int64]compact.Active {
@@ -284,63 +284,62 @@ func (s *producerState) active() map[int64]compact.Active {
 	return out
 }
 
-// cleaning durably records the end of a pass before the pass removes any record.
-func (l *segLog) cleaning(cuts uint64, to int64) error {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	if err := l.unchanged(cuts); err != nil {
+// recordPassStart durably records the end offset of a pass before the pass removes any record.
+func (l *segmentLog) recordPassStart(truncations uint64, to int64) error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	if err := l.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	l.st.cleaningTo = max(l.st.cleaningTo, to)
+	l.state.cleaningTo = max(l.state.cleaningTo, to)
 	return l.trySaveState(true)
 }
 
-// cleaned notes how far the log is clean now, unless it was cut meanwhile.
-func (l *segLog) cleaned(cuts uint64, to int64) error {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	if err := l.unchanged(cuts); err != nil {
+// recordPassEnd advances the first dirty offset, unless the log was truncated during the pass.
+func (l *segmentLog) recordPassEnd(truncations uint64, to int64) error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	if err := l.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	if l.st.cleanedTo = max(l.st.cleanedTo, to); l.st.cleaningTo <= to {
-		l.st.cleaningTo = 0
+	if l.state.cleanedTo = max(l.state.cleanedTo, to); l.state.cleaningTo <= to {
+		l.state.cleaningTo = 0
 	}
 	return l.trySaveState(false)
 }
 
-// unchanged reports whether nothing was cut since. The caller holds fmu.
-func (l *segLog) unchanged(cuts uint64) error {
+// checkNotTruncated fails if the log is not writable or its truncation count has changed. The
+// caller holds flushMu.
+func (l *segmentLog) checkNotTruncated(truncations uint64) error {
 	if err := l.writable(); err != nil {
 		return err
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	if l.takenBack != cuts {
-		return errSegmentsMoved
+	if l.truncations != truncations {
+		return errSegmentsChanged
 	}
 	return nil
 }
 
-// PurgedTo is [Log.PurgedTo].
-func (l *segLog) PurgedTo() int64 {
-	if l.ensure() != nil {
+func (l *segmentLog) PurgedTo() int64 {
+	if l.ensureLoaded() != nil {
 		return math.MaxInt64
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	return l.st.purgedTo
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	return l.state.purgedTo
 }
 
-// CleanerDependsOn is [Log.CleanerDependsOn].
-func (l *segLog) CleanerDependsOn(offset int64) (bool, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if err := l.ensureLocked(); err != nil {
+func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.ensureLoadedLocked(); err != nil {
 		return false, err
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	return cleanerDependsOn(offset, l.LogStart(), max(l.st.cleanedTo, l.st.cleaningTo), l.End(), func() (producerState, error) {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	return cleanerDependsOn(offset, l.LogStart(), max(l.state.cleanedTo, l.state.cleaningTo), l.End(), func() (producerState, error) {
 		snapshot, err := l.pickSnapshot(offset, l.segs[0].base)
 		if err != nil {
 			return producerState{}, err
@@ -349,8 +348,8 @@ func (l *segLog) CleanerDependsOn(offset int64) (bool, error) {
 	})
 }
 
-// cleanerDependsOn decides for a log [start, end) that is cleaned up to cleaned.
-// producers returns the producer state at offset.
+// cleanerDependsOn implements [Log.CleanerDependsOn] for a log [start, end) whose first dirty
+// offset is cleaned. producers returns the producer state at offset.
 func cleanerDependsOn(offset, start, cleaned, end int64, producers func() (producerState, error)) (bool, error) {
 	if offset <= start || offset >= end || cleaned <= start {
 		return false, nil

@@ -1,284 +1,375 @@
 package persistence_test
 
 import (
+	"bytes"
+	"context"
 	"errors"
-	"flag"
 	"fmt"
-	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/faultfs"
 	"kagami/persistence/logtest"
 )
 
-var compactSeeds = flag.Uint64("compact.seeds", 1, "histories of the compaction tests")
-
-var compactConfig = persistence.Config{SegmentBytes: 900, IndexIntervalBytes: 100}
-
-// compactHistory is a run of operations on a log that is compacted, beside one
-// with the same history that never is.
-type compactHistory struct {
-	t       testing.TB
-	rng     *rand.Rand
-	keyed   *logtest.Keyed
-	log     persistence.Log
-	batches [][]byte
-	start   int64
-	cleaned int64
-	durable int64 // what must survive a loss of power
-	died    int64 // what must survive the death of the process
-	what    string
-	removed int64 // records
+// keyedBatch builds a batch of one record. An empty value makes it a tombstone.
+func keyedBatch(offset, millis int64, key, value string) []byte {
+	p := batch.Plain()
+	p.BaseOffset = offset
+	r := batch.Record{Timestamp: millis, Key: []byte(key), Value: []byte(value)}
+	if value == "" {
+		r.Value = nil
+	}
+	return batch.Append(nil, p, r)
 }
 
-func newCompactHistory(tb testing.TB, rng *rand.Rand, l persistence.Log) *compactHistory {
+// fillKeyed appends n records that cycle through the given number of keys. Each value has size
+// bytes.
+func fillKeyed(tb testing.TB, l persistence.Log, n, keys, size int) {
 	tb.Helper()
-	return &compactHistory{t: tb, rng: rng, keyed: logtest.NewKeyed(rng), log: l}
-}
-
-func (h *compactHistory) end() int64 {
-	if n := len(h.batches); n > 0 {
-		hd, _ := batch.ParseHeader(h.batches[n-1])
-		return hd.LastOffset() + 1
+	for i := range n {
+		b := keyedBatch(l.End(), int64(1000+i), fmt.Sprint("key ", i%keys), strings.Repeat("v", size))
+		_, err := l.Append(b, persistence.AppendOptions{})
+		require.NoError(tb, err)
 	}
-	return h.start
 }
 
-// twin is the log as it would be without compaction, with the batches below end.
-func (h *compactHistory) twin(end, start int64) persistence.Log {
-	h.t.Helper()
-	twin := persistence.NewModelLog(compactConfig)
-	for _, b := range h.batches {
-		if hd, _ := batch.ParseHeader(b); hd.LastOffset() < end {
-			_, err := twin.Append(b, persistence.AppendOptions{})
-			require.NoError(h.t, err)
-		}
+func forced(l persistence.Log) persistence.CompactionPolicy {
+	return persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: l.End()}
+}
+
+func newDiskLog(t *testing.T, cfg persistence.Config) persistence.Log {
+	t.Helper()
+	m, err := persistence.Open(t.Context(), t.TempDir(), options(nil))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, m.Close()) })
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, cfg)
+	require.NoError(t, err)
+	return l
+}
+
+func recordsIn(tb testing.TB, l persistence.Log) (n int) {
+	tb.Helper()
+	for _, b := range logtest.Split(logtest.Contents(tb, l, 1<<20)) {
+		h, err := batch.ParseHeader(b)
+		require.NoError(tb, err)
+		n += int(h.Records)
 	}
-	require.NoError(h.t, twin.RaiseLogStart(start))
-	return twin
+	return n
 }
 
-func (h *compactHistory) policy() persistence.CompactionPolicy {
-	p := persistence.CompactionPolicy{NowMillis: h.keyed.Now, DeleteRetentionMillis: 150, Force: true, HighWatermark: h.log.End()}
-	if h.rng.IntN(3) == 0 {
-		p.MinLagMillis = 40
-	}
-	return p
+// Truncating to the first dirty offset must leave the log end exactly there, although compaction
+// has removed records.
+func TestCompactionKeepsEnd(t *testing.T) {
+	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+	fillKeyed(t, l, 40, 3, 10)
+	c, err := l.Compact(t.Context(), forced(l))
+	require.NoError(t, err)
+	require.Equal(t, 1, c.Passes)
+	result, err := l.Truncate(c.CleanedTo)
+	require.NoError(t, err)
+	require.Equal(t, c.CleanedTo, result.From)
+	require.Equal(t, c.CleanedTo, l.End())
+	require.Equal(t, 3, recordsIn(t, l))
 }
 
-// step does one operation and returns its error.
-func (h *compactHistory) step(kind int) (err error) {
-	switch kind {
-	case 0, 1, 2:
-		h.what = "compact"
-		var c persistence.Compaction
-		c, err = h.log.Compact(h.t.Context(), h.policy())
-		if err == nil {
-			h.removed += c.Stats.Records - c.Stats.RecordsKept
-		}
-		h.cleaned = max(h.cleaned, c.CleanedTo)
-		if err != nil { // it may have gone as far as it could
-			h.cleaned = h.end()
-		}
-	case 3:
-		h.what = "flush"
-		end := h.end()
-		if err = h.log.Flush(); err == nil {
-			h.durable = end
-		}
-	case 4:
-		to := h.start + h.rng.Int64N((h.end()-h.start)/4+1)
-		h.what = fmt.Sprint("raise ", to)
-		h.start = max(h.start, to)
-		err = h.log.RaiseLogStart(to)
-	default:
-		h.what = "append"
-		b := h.keyed.Batch(h.end())
-		h.batches = append(h.batches, b)
-		if _, err = h.log.Append(b, persistence.AppendOptions{CheckCRC: true}); err == nil {
-			h.died = h.end()
-		}
-	}
-	return err
-}
-
-func (h *compactHistory) check(strict bool) {
-	h.t.Helper()
-	got := h.log
-	logtest.Compacted{Cleaned: h.cleaned, Strict: strict}.Check(h.t, h.twin(got.End(), got.LogStart()), got)
-}
-
-// TestCompactionRandom holds a compacted log against one that isn't, through clean
-// and unclean restarts, on a disk and in memory.
-func TestCompactionRandom(t *testing.T) {
-	for seed := range 8 * *compactSeeds {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			fsys := faultfs.New()
-			m, l, err := openCompact(t, fsys)
+func TestCompactionTriggers(t *testing.T) {
+	const first, end = 1000, 1039 // timestamps of the first and last record
+	for _, c := range []struct {
+		name string
+		p    persistence.CompactionPolicy
+		due  bool
+		next int64
+	}{
+		{"all of it is dirty", persistence.CompactionPolicy{NowMillis: 5000, MinDirtyRatio: 0.99}, true, 0},
+		{"dirty ratio does not exceed the minimum", persistence.CompactionPolicy{NowMillis: 5000, MinDirtyRatio: 1}, false, 0},
+		{"younger than min.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: end, MinLagMillis: 1000}, false, 2000},
+		{"partly older than min.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: end, MinLagMillis: 25}, true, 0},
+		{"within max.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: first + 500, MinDirtyRatio: 1, MaxLagMillis: 500}, false, first + 501},
+		{"older than max.compaction.lag.ms", persistence.CompactionPolicy{NowMillis: first + 501, MinDirtyRatio: 1, MaxLagMillis: 500}, true, 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+			fillKeyed(t, l, 40, 3, 10)
+			c.p.HighWatermark = l.End()
+			got, err := l.Compact(t.Context(), c.p)
 			require.NoError(t, err)
-			rng := rand.New(rand.NewPCG(seed, 3))
-			h := newCompactHistory(t, rng, l)
-			for i := range 120 {
-				require.NoError(t, h.step(rng.IntN(24)), h.what)
-				if i%6 == 5 {
-					h.check(false)
-				}
-				switch i % 40 {
-				case 19:
-					require.NoError(t, m.Close())
-					m, h.log, err = openCompact(t, fsys)
-				case 39:
-					fsys = fsys.Restart(faultfs.LoseNothing, nil)
-					m, h.log, err = openCompact(t, fsys)
-				}
-				require.NoError(t, err)
+			require.Equal(t, c.due, got.Passes > 0)
+			if c.next > 0 {
+				require.InDelta(t, c.next, got.NextDue, 6) // a segment spans about 6 ms
 			}
-			h.finish()
-			require.Positive(t, h.removed)
-			require.NoError(t, m.Close())
+			if !c.due {
+				require.Equal(t, 40, recordsIn(t, l))
+				return
+			}
+			again, err := l.Compact(t.Context(), persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: got.CleanedTo})
+			require.NoError(t, err)
+			require.Zero(t, again.Passes, "no records were appended since the last compaction")
 		})
 	}
 }
 
-// finish ends what is open and cleans, behind every delete horizon, and looks that
-// nothing is left that may go.
-func (h *compactHistory) finish() {
-	h.t.Helper()
-	for range 3 {
-		for range 20 {
-			require.NoError(h.t, h.step(9))
-		}
-		if b := h.keyed.EndAll(h.end()); len(b) > 0 {
-			h.batches = append(h.batches, logtest.Split(b)...)
-			_, err := h.log.Append(b, persistence.AppendOptions{})
-			require.NoError(h.t, err)
-		}
-		h.keyed.Now += 1000
-		p := h.policy()
-		p.MinLagMillis = 0
-		c, err := h.log.Compact(h.t.Context(), p)
-		require.NoError(h.t, err)
-		require.Positive(h.t, c.Passes)
-		h.removed += c.Stats.Records - c.Stats.RecordsKept
-		h.cleaned = c.CleanedTo
-		h.check(true)
-	}
-	h.sameProducers()
+// Compaction must stop at the high watermark and at the first open transaction.
+func TestCompactionBounds(t *testing.T) {
+	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+	fillKeyed(t, l, 40, 1, 10)
+	p := forced(l)
+	p.HighWatermark = 20
+	c, err := l.Compact(t.Context(), p)
+	require.NoError(t, err)
+	require.LessOrEqual(t, c.CleanedTo, int64(20))
+	require.Greater(t, c.CleanedTo, int64(10))
+	require.Equal(t, 40-int(c.CleanedTo)+1, recordsIn(t, l))
+	txn := logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Time: 2000, Producer: 5, Txn: true})
+	open := l.End()
+	_, err = l.Append(txn, persistence.AppendOptions{})
+	require.NoError(t, err)
+	fillKeyed(t, l, 40, 1, 10)
+	c, err = l.Compact(t.Context(), forced(l))
+	require.NoError(t, err)
+	require.LessOrEqual(t, c.CleanedTo, open)
 }
 
-// sameProducers: whoever reads the compacted batches from the start, as a recovery or
-// a new replica does, comes to the same producers.
-func (h *compactHistory) sameProducers() {
-	h.t.Helper()
-	fresh := persistence.NewModelLog(compactConfig)
-	_, err := fresh.Append(logtest.Contents(h.t, h.log, 1<<20), persistence.AppendOptions{CheckCRC: true})
-	require.NoError(h.t, err)
-	known := map[int64]persistence.ProducerEntry{}
-	for _, p := range fresh.Producers() {
-		known[p.ProducerID] = p
-	}
-	for _, p := range h.log.Producers() {
-		n := len(p.Batches)
-		if n == 0 || p.Batches[n-1].LastOffset < h.log.LogStart() {
-			continue
-		}
-		g := known[p.ProducerID].Batches
-		require.NotEmpty(h.t, g, "producer %d", p.ProducerID)
-		require.Equal(h.t, p.Batches[n-1].LastSequence, g[len(g)-1].LastSequence, "producer %d", p.ProducerID)
-	}
-}
-
-func openCompact(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, persistence.Log, error) {
-	tb.Helper()
-	m, err := persistence.Open(tb.Context(), "/data", options(fsys))
-	if err != nil {
-		return nil, nil, err
-	}
-	l, err := m.Open(tb.Context(), crashTP, compactConfig)
-	if errors.Is(err, persistence.ErrNotFound) {
-		info := persistence.Info{TopicPartition: crashTP, Key: messages.PartitionKey{TopicID: messages.TopicID{9}, CreatedAt: 3}}
-		l, err = m.Create(tb.Context(), info, compactConfig)
-	}
-	return m, l, err
-}
-
-// runCompactCrash runs one history until the crash, restarts, checks, cleans again
-// and checks once more. It returns the number of effects.
-func runCompactCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (effects int, removed int64) {
-	t.Helper()
-	rng := rand.New(rand.NewPCG(seed, 5))
-	chance := rand.New(rand.NewPCG(seed, uint64(at)))
-	fsys := faultfs.New()
-	fsys.CrashAt = at
-	_, l, err := openCompact(t, fsys)
-	h := newCompactHistory(t, rng, l)
-	for i := 0; i < 60 && err == nil; i++ {
-		kind := 9
-		if i > 25 {
-			kind = rng.IntN(12)
-		}
-		err = h.step(kind)
-	}
-	if err != nil {
-		require.ErrorIs(t, err, faultfs.ErrCrashed, h.what)
-	}
-	effects = fsys.Effects()
-	if again > 0 {
-		fsys = fsys.Restart(loss, chance)
-		fsys.CrashAt = again
-		_, _, _ = openCompact(t, fsys)
-	}
-	fsys = fsys.Restart(loss, chance)
-	_, l, err = openCompact(t, fsys)
-	require.NoError(t, err, "after %s", h.what)
-	floor := h.durable
-	if loss == faultfs.LoseNothing {
-		floor = h.died
-	}
-	require.GreaterOrEqual(t, l.End(), floor, "after %s", h.what)
-	require.LessOrEqual(t, l.LogStart(), h.start)
-	if l.End() == l.LogStart() {
-		return effects, h.removed // nothing is left, the log start apart
-	}
-	h.log, h.start = l, l.LogStart()
-	var kept [][]byte
-	for _, b := range h.batches {
-		if hd, _ := batch.ParseHeader(b); hd.LastOffset() < l.End() {
-			kept = append(kept, b)
+// A log with more keys than the offset map can hold is compacted in several passes.
+func TestCompactionInPasses(t *testing.T) {
+	m, err := persistence.Open(t.Context(), t.TempDir(), options(nil))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, m.Close()) }()
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 20_000})
+	require.NoError(t, err)
+	fillKeyed(t, l, 6000, 2500, 1)
+	p := forced(l)
+	p.MapBytes = 1
+	c, err := l.Compact(t.Context(), p)
+	require.NoError(t, err)
+	require.Greater(t, c.Passes, 3)
+	seen := map[string]bool{}
+	for _, b := range logtest.Split(logtest.Contents(t, l, 1<<20)) {
+		for r := range batch.Records(b) {
+			require.False(t, seen[string(r.Key)] && r.Offset < c.CleanedTo, "duplicate of %s at offset %d", r.Key, r.Offset)
+			seen[string(r.Key)] = true
 		}
 	}
-	h.batches = kept
-	h.cleaned = min(h.cleaned, l.End())
-	h.check(false)
-	return effects, h.removed
+	require.Len(t, seen, 2500)
 }
 
-// TestCompactionCrashAtEveryEffect: whatever effect is the last one before a crash,
-// and whatever a loss of power takes of what wasn't synced, the log opens with every
-// record that counts, and nothing twice or out of order.
-func TestCompactionCrashAtEveryEffect(t *testing.T) {
-	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
-		t.Run(loss.String(), func(t *testing.T) {
-			for seed := range *compactSeeds {
-				total, removed := runCompactCrash(t, seed, 0, loss, 0)
-				require.Positive(t, removed)
-				for at := 1; at <= total; at++ {
-					ok := t.Run(fmt.Sprintf("seed=%d/at=%d", seed, at), func(t *testing.T) {
-						runCompactCrash(t, seed, at, loss, 0)
-						if at%3 == 0 { // and another one during the recovery
-							runCompactCrash(t, seed, at, loss, 1+at/3%19)
-						}
-					})
-					if !ok {
-						return
+// Compaction must not disturb concurrent reads, concurrent appends or an unreleased chunk.
+func TestCompactionUnderReaders(t *testing.T) {
+	o := options(nil)
+	o.OpenFilesMax = 1
+	m, err := persistence.Open(t.Context(), t.TempDir(), o)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, m.Close()) }()
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 2000})
+	require.NoError(t, err)
+	fillKeyed(t, l, 200, 10, 10)
+	chunk, err := l.Read(0, 600, l.End(), true)
+	require.NoError(t, err)
+	before, err := chunk.ReadAll()
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	failed := make(chan error, 3)
+	for range 2 {
+		go func() { failed <- readRepeatedly(ctx, l) }()
+	}
+	more := make(chan struct{}, 60)
+	go func() {
+		failed <- func() error {
+			for i := 0; ; i++ {
+				if i%20 == 0 { // limit the appends per compaction, so that each compaction ends
+					select {
+					case <-more:
+					case <-ctx.Done():
+						return nil
 					}
 				}
+				if _, err := l.Append(keyedBatch(l.End(), 5000, fmt.Sprint("key ", i%10), "new"), persistence.AppendOptions{}); err != nil {
+					return err
+				}
 			}
+		}()
+	}()
+	for range cap(more) {
+		more <- struct{}{}
+		_, err := l.Compact(t.Context(), forced(l))
+		require.NoError(t, err)
+	}
+	stop()
+	for range 3 {
+		require.NoError(t, <-failed)
+	}
+	after, err := chunk.ReadAll()
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(before, after))
+	chunk.Release()
+	require.Less(t, m.Stats().OpenFiles, 5)
+}
+
+// readRepeatedly reads the log from start to end until ctx is done, checking CRCs and offset
+// order.
+func readRepeatedly(ctx context.Context, l persistence.Log) error {
+	for ctx.Err() == nil {
+		for off := l.LogStart(); off < l.End(); {
+			c, err := l.Read(off, 700, l.End(), true)
+			if err != nil {
+				return err
+			}
+			b, err := c.ReadAll()
+			c.Release()
+			if err != nil {
+				return err
+			}
+			if len(b) == 0 {
+				break
+			}
+			for len(b) > 0 {
+				h, whole, rest, err := batch.Next(b)
+				if err == nil {
+					err = batch.CheckCRC(whole)
+				}
+				if err != nil || h.LastOffset() < off {
+					return fmt.Errorf("batch at %d for %d: %w", h.BaseOffset, off, err)
+				}
+				off, b = h.LastOffset()+1, rest
+			}
+		}
+	}
+	return nil
+}
+
+func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
+	fsys := faultfs.New()
+	m, l, err := openCompact(t, fsys)
+	require.NoError(t, err)
+	fillKeyed(t, l, 59, 40, 10)
+	before := logtest.Contents(t, l, 1<<20)
+	require.NoError(t, l.Flush())
+	fsys.Fault = func(op faultfs.Op) error {
+		if op.Kind == "write" && strings.Contains(op.Name, ".cleaned") {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	_, err = l.Compact(t.Context(), forced(l))
+	require.ErrorIs(t, err, persistence.ErrStorage)
+	require.ErrorIs(t, err, syscall.ENOSPC)
+	require.True(t, bytes.Equal(before, logtest.Contents(t, l, 1<<20)))
+	fillKeyed(t, l, 1, 40, 10)
+	fsys.Fault = nil
+	c, err := l.Compact(t.Context(), forced(l))
+	require.NoError(t, err)
+	require.Positive(t, c.Segments)
+	require.Less(t, len(logtest.Contents(t, l, 1<<20)), len(before))
+	require.NoError(t, m.Close())
+}
+
+// A disk error after the swap is committed makes the log read-only. Recovery completes the swap.
+func TestCompactionFailsInTheSwap(t *testing.T) {
+	for _, kind := range []string{"remove", "rename"} {
+		t.Run(kind, func(t *testing.T) {
+			fsys := faultfs.New()
+			_, l, err := openCompact(t, fsys)
+			require.NoError(t, err)
+			fillKeyed(t, l, 60, 3, 10)
+			if kind == "remove" { // the second compaction merges small segments, which removes files
+				_, err := l.Compact(t.Context(), forced(l))
+				require.NoError(t, err)
+				fillKeyed(t, l, 20, 3, 10)
+			}
+			require.NoError(t, l.Flush())
+			committed := false
+			fsys.Fault = func(op faultfs.Op) error {
+				if committed && op.Kind == kind {
+					return syscall.EIO
+				}
+				committed = committed || strings.Contains(op.Name, ".swap")
+				return nil
+			}
+			_, err = l.Compact(t.Context(), forced(l))
+			require.ErrorIs(t, err, persistence.ErrStorage)
+			want := logtest.Contents(t, l, 300)
+			_, err = l.Append(keyedBatch(l.End(), 1, "k", "v"), persistence.AppendOptions{})
+			require.ErrorIs(t, err, persistence.ErrStorage)
+			_, l, err = openCompact(t, fsys.Restart(faultfs.LoseUnsynced, nil))
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(want, logtest.Contents(t, l, 1<<20)))
 		})
 	}
+}
+
+func TestCompactionDoesNotRewriteCorruptBatch(t *testing.T) {
+	dir := t.TempDir()
+	m, err := persistence.Open(t.Context(), dir, options(nil))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, m.Close()) }()
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 500})
+	require.NoError(t, err)
+	fillKeyed(t, l, 30, 3, 10)
+	require.NoError(t, l.Flush())
+	f, err := os.OpenFile(filepath.Join(dir, "t-0", "00000000000000000000.log"), os.O_RDWR, 0)
+	require.NoError(t, err)
+	_, err = f.WriteAt([]byte{0xff}, 100)
+	require.NoError(t, errors.Join(err, f.Close()))
+	content := func() []byte {
+		c, err := l.Read(0, 400, l.End(), true)
+		require.NoError(t, err)
+		defer c.Release()
+		b, err := c.ReadAll()
+		require.NoError(t, err)
+		return b
+	}
+	before := content()
+	_, err = l.Compact(t.Context(), forced(l))
+	require.ErrorIs(t, err, persistence.ErrCorrupt)
+	require.True(t, bytes.Equal(before, content()))
+	left, err := filepath.Glob(filepath.Join(dir, "t-0", "*.cleaned"))
+	require.NoError(t, err)
+	require.Empty(t, left)
+}
+
+// The cleaned and purged offsets survive a clean restart and a crash, and a truncation lowers
+// them.
+func TestCompactionSurvivesRestart(t *testing.T) {
+	fsys := faultfs.New()
+	m, l, err := openCompact(t, fsys)
+	require.NoError(t, err)
+	fillKeyed(t, l, 20, 3, 10)
+	_, err = l.Append(keyedBatch(l.End(), 1000, "key 1", ""), persistence.AppendOptions{})
+	require.NoError(t, err)
+	fillKeyed(t, l, 21, 1, 10)
+	p := forced(l)
+	_, err = l.Compact(t.Context(), p)
+	require.NoError(t, err)
+	require.Zero(t, l.PurgedTo())
+	fillKeyed(t, l, 21, 1, 10)
+	p.HighWatermark = l.End()
+	c, err := l.Compact(t.Context(), p)
+	require.NoError(t, err)
+	require.Equal(t, int64(21), l.PurgedTo())
+	require.NoError(t, m.Close())
+	for range 2 {
+		_, l, err = openCompact(t, fsys)
+		require.NoError(t, err)
+		require.Equal(t, int64(21), l.PurgedTo())
+		p.HighWatermark = c.CleanedTo
+		again, err := l.Compact(t.Context(), p)
+		require.NoError(t, err)
+		require.Zero(t, again.Passes, "%+v", again)
+		require.Equal(t, c.CleanedTo, again.CleanedTo)
+		fillKeyed(t, l, 1, 1, 10)
+		require.NoError(t, l.Flush())
+		fsys = fsys.Restart(faultfs.LoseNothing, nil)
+	}
+	_, l, err = openCompact(t, fsys)
+	require.NoError(t, err)
+	_, err = l.Truncate(15)
+	require.NoError(t, err)
+	require.LessOrEqual(t, l.PurgedTo(), int64(15))
 }

@@ -20,15 +20,15 @@ import (
 
 var crashTP = messages.TopicPartition{Topic: "t", Partition: 0}
 
-// lineage is what a log should hold: every batch since the last restart at an
-// offset, in order, with the log start.
-type lineage struct {
-	base    int64 // where the log was restarted last
+// expectedLog lists every batch appended since the last RestartAt, and the expected log start
+// offset.
+type expectedLog struct {
+	base    int64 // offset of the last RestartAt
 	start   int64
 	batches [][]byte
 }
 
-func (l lineage) end() int64 {
+func (l expectedLog) end() int64 {
 	end := l.base
 	if n := len(l.batches); n > 0 {
 		h, _ := batch.ParseHeader(l.batches[n-1])
@@ -37,50 +37,42 @@ func (l lineage) end() int64 {
 	return max(end, l.start)
 }
 
-func (l lineage) twin(tb testing.TB, end, start int64) persistence.Log {
+func (l expectedLog) model(tb testing.TB, end, start int64) persistence.Log {
 	tb.Helper()
-	twin := persistence.NewModelLog(crashConfig)
-	_, err := twin.RestartAt(l.base)
+	model := persistence.NewModelLog(crashConfig)
+	_, err := model.RestartAt(l.base)
 	require.NoError(tb, err)
 	for _, b := range l.batches {
 		if h, _ := batch.ParseHeader(b); h.LastOffset() < end {
-			_, err := twin.Append(b, persistence.AppendOptions{})
+			_, err := model.Append(b, persistence.AppendOptions{})
 			require.NoError(tb, err)
 		}
 	}
-	require.NoError(tb, twin.RaiseLogStart(min(start, twin.End())))
-	return twin
+	require.NoError(tb, model.RaiseLogStart(min(start, model.End())))
+	return model
 }
 
-var crashSeeds = flag.Uint64("crash.seeds", 1, "histories of the crash test")
+var crashSeeds = flag.Uint64("crash.seeds", 1, "number of random histories in the crash tests")
 
 var crashConfig = persistence.Config{SegmentBytes: 700, IndexIntervalBytes: 100}
 
-// history is a run of operations on a log, with what must hold after a crash.
+// history applies random operations to a log and tracks what must survive a crash.
 type history struct {
 	t       testing.TB
 	rng     *rand.Rand
 	script  *logtest.Script
 	log     persistence.Log
-	now     lineage
-	before  lineage // when the operation under way began
-	durable int64   // everything below must survive a loss of power
-	died    int64   // everything below must survive the death of the process
+	now     expectedLog
+	before  expectedLog // state before the current operation
+	durable int64       // offsets below this must survive a power loss
+	written int64       // offsets below this must survive a process crash
 	what    string
 	lost    bool
-	stop    error        // what ends it; default ErrCrashed
-	redo    func() error // repeats the last operation, if it is a cut
+	stop    error        // the expected injected error; ErrCrashed if nil
+	redo    func() error // retries the last operation if it was Truncate or RestartAt
 }
 
-func split(b []byte) (out [][]byte) {
-	for len(b) > 0 {
-		_, whole, rest, _ := batch.Next(b)
-		out, b = append(out, whole), rest
-	}
-	return out
-}
-
-// step does one operation; false after the crash.
+// step runs one operation and reports whether it succeeded.
 func (h *history) step(kind int) bool {
 	h.before, h.redo = h.now, nil
 	end := h.now.end()
@@ -100,16 +92,16 @@ func (h *history) step(kind int) bool {
 			}
 		}
 		h.now = after
-		h.durable, h.died = min(h.durable, after.end()), min(h.died, after.end())
+		h.durable, h.written = min(h.durable, after.end()), min(h.written, after.end())
 		h.redo = func() error { _, err := h.log.Truncate(to); return err }
 		err = h.redo()
 	case 1:
 		h.what = "restart"
-		h.now = lineage{base: end + 5, start: end + 5}
+		h.now = expectedLog{base: end + 5, start: end + 5}
 		h.redo = func() error { _, err := h.log.RestartAt(end + 5); return err }
 		err = h.redo()
 		if err == nil {
-			h.durable, h.died = end+5, end+5
+			h.durable, h.written = end+5, end+5
 		}
 	case 2:
 		to := h.now.start + h.rng.Int64N(end-h.now.start+1)
@@ -121,7 +113,7 @@ func (h *history) step(kind int) bool {
 		p := persistence.RetentionPolicy{Millis: -1, Bytes: 1500, HighWatermark: end}
 		_, err = h.log.ApplyRetention(h.t.Context(), p)
 		if h.now.start = max(h.now.start, h.log.LogStart()); err != nil {
-			h.now.start = end // it is written down before it can be seen
+			h.now.start = end // the new log start may be on disk although it was not visible yet
 		}
 	case 4:
 		h.what = "flush"
@@ -135,9 +127,9 @@ func (h *history) step(kind int) bool {
 	default:
 		h.what = "append"
 		b := h.script.Batches(end)
-		h.now.batches = append(slices.Clip(h.now.batches), split(b)...)
+		h.now.batches = append(slices.Clip(h.now.batches), logtest.Split(b)...)
 		if _, err = h.log.Append(b, persistence.AppendOptions{}); err == nil {
-			h.died = h.now.end()
+			h.written = h.now.end()
 		}
 	}
 	if err != nil {
@@ -150,27 +142,28 @@ func (h *history) step(kind int) bool {
 	return err == nil
 }
 
-// check holds the recovered log against what may and must be there.
+// check verifies that the recovered log matches the state before or after the interrupted
+// operation.
 func (h *history) check(got persistence.Log, loss faultfs.Loss) {
 	h.t.Helper()
 	floor := h.durable
 	if loss == faultfs.LoseNothing {
-		floor = h.died
+		floor = h.written
 	}
 	content := logtest.Contents(h.t, got, 1<<20)
 	var why error
-	for _, l := range []lineage{h.now, h.before} {
+	for _, l := range []expectedLog{h.now, h.before} {
 		if err := l.matches(got, content, floor); err != nil {
 			why = errors.Join(why, err)
 			continue
 		}
-		twin := l.twin(h.t, got.End(), got.LogStart())
-		if twin.LogStart() != got.LogStart() {
-			h.lost = true // nothing is left: the log start survived, and unsynced batches below it didn't
+		model := l.model(h.t, got.End(), got.LogStart())
+		if model.LogStart() != got.LogStart() {
+			h.lost = true // the log start survived but unsynced batches below it did not, so the log is empty
 			return
 		}
-		logtest.Compare(h.t, twin, got)
-		h.now = lineage{base: l.base, start: got.LogStart()}
+		logtest.Compare(h.t, model, got)
+		h.now = expectedLog{base: l.base, start: got.LogStart()}
 		for _, b := range l.batches {
 			if hd, _ := batch.ParseHeader(b); hd.LastOffset() < got.End() {
 				h.now.batches = append(h.now.batches, b)
@@ -181,7 +174,7 @@ func (h *history) check(got persistence.Log, loss faultfs.Loss) {
 	h.t.Fatalf("after %s: %v", h.what, why)
 }
 
-func (l lineage) matches(got persistence.Log, content []byte, floor int64) error {
+func (l expectedLog) matches(got persistence.Log, content []byte, floor int64) error {
 	start, end := got.LogStart(), got.End()
 	switch {
 	case start < l.base || start > l.start:
@@ -210,23 +203,28 @@ func (l lineage) matches(got persistence.Log, content []byte, floor int64) error
 
 func openCrash(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, persistence.Log, error) {
 	tb.Helper()
+	return openOrCreate(tb, fsys, crashConfig)
+}
+
+func openOrCreate(tb testing.TB, fsys *faultfs.FS, cfg persistence.Config) (*persistence.Manager, persistence.Log, error) {
+	tb.Helper()
 	m, err := persistence.Open(tb.Context(), "/data", options(fsys))
 	if err != nil {
 		return nil, nil, err
 	}
-	l, err := m.Open(tb.Context(), crashTP, crashConfig)
+	l, err := m.Open(tb.Context(), crashTP, cfg)
 	if errors.Is(err, persistence.ErrNotFound) {
 		info := persistence.Info{TopicPartition: crashTP, Key: messages.PartitionKey{TopicID: messages.TopicID{9}, CreatedAt: 3}}
-		l, err = m.Create(tb.Context(), info, crashConfig)
+		l, err = m.Create(tb.Context(), info, cfg)
 	}
 	return m, l, err
 }
 
-// kinds of operations: appends are the most, all others come often enough.
+// nextKind picks an operation for step. Most values select an append.
 func nextKind(rng *rand.Rand) int { return rng.IntN(14) }
 
-// runCrash runs one history until the crash, restarts, checks, and goes on: with
-// a crash during the recovery too if again is set.
+// runCrash runs a history that crashes at file system operation at, then verifies the recovered
+// log. If again is positive, the first recovery also crashes, at that operation.
 func runCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (effects int) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 7))
@@ -264,13 +262,13 @@ func runCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (
 	if h.check(l, loss); h.lost {
 		return effects
 	}
-	// go on, lose power once more
-	h.log, h.durable, h.died = l, 0, 0
+	// The recovered log must accept writes and survive another power loss.
+	h.log, h.durable, h.written = l, 0, 0
 	for range 6 {
 		require.True(t, h.step(5))
 	}
 	require.NoError(t, l.Flush())
-	h.durable, h.died, h.before = h.now.end(), h.now.end(), h.now
+	h.durable, h.written, h.before = h.now.end(), h.now.end(), h.now
 	h.what = "six appends and a flush"
 	fsys = fsys.Restart(faultfs.LoseUnsynced, nil)
 	_, l, err = openCrash(t, fsys)
@@ -279,11 +277,11 @@ func runCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (
 	return effects
 }
 
-// TestCrashAtEveryEffect (C29): whatever effect is the last one before a crash,
-// and whatever a loss of power takes of what wasn't synced, the log opens as a
-// prefix of what was appended, with everything flushed, nothing that was cut,
-// and side files that agree with the batches.
-func TestC29CrashAtEveryEffect(t *testing.T) {
+// TestCrashAtEveryEffect crashes at every file system operation, with each kind of data loss. The
+// recovered log must be a prefix of what was appended, contain all flushed and no truncated
+// records, and agree with its indexes.
+func TestCrashAtEveryEffect(t *testing.T) {
+	t.Parallel()
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 		t.Run(loss.String(), func(t *testing.T) {
 			for seed := range *crashSeeds {
@@ -291,7 +289,7 @@ func TestC29CrashAtEveryEffect(t *testing.T) {
 				for at := 1; at <= total; at++ {
 					ok := t.Run(fmt.Sprintf("seed=%d/at=%d", seed, at), func(t *testing.T) {
 						runCrash(t, seed, at, loss, 0)
-						if at%3 == 0 { // and another one during the recovery
+						if at%3 == 0 { // also crash during recovery
 							runCrash(t, seed, at, loss, 1+at/3%19)
 						}
 					})

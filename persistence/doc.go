@@ -1,18 +1,22 @@
-// Package persistence keeps partition logs on local disk in Kafka's own
-// formats: segments, offset, time and transaction indexes, producer snapshots,
-// the leader epoch checkpoint and partition.metadata.
+// Package persistence stores partition logs on local disk in Kafka's formats: segments, offset,
+// time and transaction indexes, producer snapshots, the leader epoch checkpoint and
+// partition.metadata.
 //
-// Its two main types are [Log], the contract of one replica's log, and
-// [Manager], which owns a data folder: it opens, creates, lists and deletes
-// logs, holds the folder's lock, flushes, ages out, and bounds open files. The
-// bytes on disk are the truth; whatever a Log holds in memory is rebuilt from
-// them at open; a clean shutdown leaves a manifest that saves the look, and a
-// crash costs a walk from the last point at which side files were synced (see
-// recover.go for the order). [Memory] is the twin of the Manager without a disk;
-// package faultfs is a disk that fails, package logtest the suite for all of
-// them. Logs are changed only by the journal (package cluster), which
-// decides what is valid; this package never assigns offsets and opens a compressed
-// batch only to look up a time or to compact. Batches stay byte for byte what they
-// were until a log is compacted (package compact, compaction.go): then whole segments
-// are replaced by ones with fewer records at the same offsets.
+// [Log] is the contract of one replica's log; start reading there. segmentLog implements it, with
+// one file per operation (append.go, read.go, truncate.go, retention.go, compaction.go, flush.go,
+// recovery.go). [Manager] owns a data directory. It creates, opens and deletes logs, flushes them
+// in the background and limits the number of open files.
+//
+// The package never assigns offsets, and only compaction changes the bytes of a batch.
+//
+// # Recovery
+//
+// Each log records two offsets in its state file (state.go):
+//
+//	recovery point    batches below it are synced
+//	index checkpoint  indexes, epochs and a producer snapshot are synced up to it
+//
+// After a crash, recovery rebuilds indexes and producer state from the index checkpoint and
+// verifies CRCs from the recovery point. A clean shutdown writes a manifest (manifest.go), which
+// makes recovery unnecessary.
 package persistence

@@ -10,16 +10,15 @@ import (
 	"kagami/messages"
 )
 
-// epochCache is the leader epoch history of a log: epochs and start offsets
-// both grow. It follows Kafka's LeaderEpochFileCache, with one difference: it
-// is fed by batches only. The caller holds the log's lock.
+// epochCache is the leader epoch history of a log. Epochs and start offsets are strictly
+// increasing. Unlike Kafka's LeaderEpochFileCache, it gains entries only from batches, not from
+// elections. It is guarded by segmentLog.mu.
 type epochCache struct {
 	entries []EpochEntry
 }
 
-// assign notes that the batch at offset carries epoch. A lower epoch than the
-// newest one drops the newer ones, as in Kafka: the batch says what is true.
-// It reports whether anything changed.
+// assign records the epoch of the batch at offset and reports whether the cache changed. As in
+// Kafka, it first removes any entries that conflict with the batch.
 func (c *epochCache) assign(epoch int32, offset int64) bool {
 	if epoch < 0 {
 		return false
@@ -72,8 +71,8 @@ func (c *epochCache) truncateEnd(offset int64) bool {
 	return changed
 }
 
-// truncateStart drops entries below start; the newest one at or below start
-// stays and then starts there.
+// truncateStart drops the epochs that end at or before start, and moves the start offset of the
+// epoch that contains start up to it.
 func (c *epochCache) truncateStart(start int64) bool {
 	i := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].StartOffset > start })
 	if i == 0 || (i == 1 && c.entries[0].StartOffset == start) {
@@ -87,8 +86,8 @@ func (c *epochCache) truncateStart(start int64) bool {
 
 func (c *epochCache) clone() []EpochEntry { return slices.Clone(c.entries) }
 
-// The file leader-epoch-checkpoint, version 0, is text: the version, the number
-// of entries, then one line "epoch startOffset" each.
+// encodeEpochs returns Kafka's leader-epoch-checkpoint format: the version, the entry count, and
+// one "epoch startOffset" line per entry.
 
 func encodeEpochs(entries []EpochEntry) []byte {
 	b := fmt.Appendf(nil, "0\n%d\n", len(entries))
@@ -108,7 +107,7 @@ func decodeEpochs(name string, data []byte) ([]EpochEntry, error) {
 	}
 	n, err := strconv.Atoi(string(lines[1]))
 	if err != nil || n != len(lines)-2 {
-		return bad("entry count and lines differ")
+		return bad("entry count does not match the number of lines")
 	}
 	out := make([]EpochEntry, 0, n)
 	for _, line := range lines[2:] {

@@ -7,7 +7,7 @@ import (
 	"kagami/messages/batch"
 )
 
-// Sentinels of this package; see [Log] for when they come.
+// Errors returned by [Log] and [Manager].
 var (
 	ErrCorrupt              = batch.ErrCorrupt
 	ErrStorage              = errors.New("storage failure")
@@ -15,27 +15,27 @@ var (
 	ErrClosed               = errors.New("log is closed")
 	ErrExists               = errors.New("log exists")
 	ErrNotFound             = errors.New("log not found")
-	ErrLocked               = errors.New("data folder is in use by another process")
-	ErrForeignFolder        = errors.New("data folder belongs to another cluster or node")
+	ErrLocked               = errors.New("data directory is in use by another process")
+	ErrForeignFolder        = errors.New("data directory belongs to another cluster or node")
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
 	ErrUnknownProducer      = errors.New("unknown producer id")
 	ErrInvalidTxnState      = errors.New("invalid transaction state")
 )
 
-// DuplicateError says that the batch is stored already, at these offsets.
+// DuplicateError reports that a producer's batch is already in the log, at the given offsets.
 type DuplicateError struct {
 	FirstOffset int64
 	LastOffset  int64
 	Timestamp   int64
 }
 
-// Error says where the batch stands.
+// Error returns a message with the offsets of the stored batch.
 func (e *DuplicateError) Error() string {
 	return fmt.Sprintf("duplicate batch: stored at offsets %d to %d", e.FirstOffset, e.LastOffset)
 }
 
-// CorruptError says which file is damaged, at which offset and byte, and how.
+// CorruptError describes the location and kind of corruption in a file.
 type CorruptError struct {
 	File   string
 	Pos    int64 // byte position in the file, -1 if unknown
@@ -43,7 +43,7 @@ type CorruptError struct {
 	Reason string
 }
 
-// Error describes the damage.
+// Error returns a message with the file, position and reason.
 func (e *CorruptError) Error() string {
 	return fmt.Sprintf("corrupt data in %s at byte %d, offset %d: %s", e.File, e.Pos, e.Offset, e.Reason)
 }
@@ -51,16 +51,16 @@ func (e *CorruptError) Error() string {
 // Unwrap makes errors.Is(err, ErrCorrupt) true.
 func (e *CorruptError) Unwrap() error { return ErrCorrupt }
 
-// unwrittenError is a failure to write something beside the data, on a full disk
-// mostly, that left on the disk what was there before. It is tried again with the
-// next flush; a failed sync or rename is never one, for those leave doubt.
-type unwrittenError struct{ err error }
+// retriableWriteError is a failed write of an index, snapshot or state file that left the previous
+// content intact, usually because the disk is full. The next flush retries it. Failures that leave
+// the content on disk unknown must not use this type.
+type retriableWriteError struct{ err error }
 
-func (e *unwrittenError) Error() string { return e.err.Error() }
-func (e *unwrittenError) Unwrap() error { return e.err }
+func (e *retriableWriteError) Error() string { return e.err.Error() }
+func (e *retriableWriteError) Unwrap() error { return e.err }
 
-func isUnwritten(err error) bool {
-	var u *unwrittenError
+func isRetriableWrite(err error) bool {
+	var u *retriableWriteError
 	return errors.As(err, &u)
 }
 

@@ -13,15 +13,14 @@ type Extent struct {
 	From, To  int64
 }
 
-// WithExtents is [Log.WithExtents].
-func (l *segLog) WithExtents(from, to int64, use func([]Extent) error) error {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if err := l.ensureLocked(); err != nil {
+func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.ensureLoadedLocked(); err != nil {
 		return err
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if err := l.writable(); err != nil {
 		return err
 	}
@@ -34,7 +33,7 @@ func (l *segLog) WithExtents(from, to int64, use func([]Extent) error) error {
 		}
 		e := Extent{Path: s.log.path(), Size: s.size, From: from, To: min(to, next)}
 		if e.From > s.base || e.To < next {
-			// Damage must not block a removal: the extent then stays the whole segment.
+			// Corruption must not block a removal, so fall back to the entire segment.
 			if err := l.narrow(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
 				return err
 			}
@@ -45,7 +44,7 @@ func (l *segLog) WithExtents(from, to int64, use func([]Extent) error) error {
 }
 
 // narrow reduces an extent from the whole segment to the batches in its offset range.
-func (l *segLog) narrow(s *segment, e *Extent) error {
+func (l *segmentLog) narrow(s *segment, e *Extent) error {
 	v, err := l.view(s)
 	if err != nil {
 		return err

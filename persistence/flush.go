@@ -6,25 +6,23 @@ import (
 	"go.uber.org/zap"
 )
 
-// flushKind says how much a flush does.
 type flushKind int
 
 const (
-	flushData flushKind = iota + 1 // the active segment is synced already; the state slot can wait
-	flushAll                       // sync everything, write the state slot
+	flushData flushKind = iota + 1 // the active segment is already synced, and the state file write may be skipped
+	flushAll                       // sync all segments and write the state file
 )
 
 const (
-	// stateEveryBytes is how far the recovery point may run ahead of the one in
-	// the state slot when every append is flushed: so much is read again after a crash.
+	// stateEveryBytes is how much a FlushAlways log appends between writes of the state file. It
+	// limits how much recovery has to verify.
 	stateEveryBytes = 8 << 20
-	// sidesEveryBytes is how much may be appended before indexes and producers
-	// are made durable in the background: so much is walked after a crash.
-	sidesEveryBytes = 64 << 20
+	// checkpointEveryBytes is how much is appended between index checkpoints. It limits how much
+	// recovery has to scan.
+	checkpointEveryBytes = 64 << 20
 )
 
-// Flush makes everything appended durable and moves the recovery point.
-func (l *segLog) Flush() error {
+func (l *segmentLog) Flush() error {
 	if !l.loaded.Load() {
 		return l.readable()
 	}
@@ -34,14 +32,14 @@ func (l *segLog) Flush() error {
 	return nil
 }
 
-// Sync makes everything appended durable. Epochs and the recovery point are left
-// to the next flush: the data that they follow from is there.
-func (l *segLog) Sync() error {
+// Sync leaves the epoch checkpoint and the recovery point to the next flush, because recovery can
+// derive both from the batches.
+func (l *segmentLog) Sync() error {
 	if !l.loaded.Load() {
 		return l.readable()
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	err := l.writable()
 	if err == nil {
 		err = l.syncLocked()
@@ -52,13 +50,13 @@ func (l *segLog) Sync() error {
 	return nil
 }
 
-func (l *segLog) syncLocked() error {
+func (l *segmentLog) syncLocked() error {
 	l.mu.RLock()
 	n := len(l.segs)
 	active := l.segs[n-1]
-	names, pending := l.namesDirty, active.size > 0 && l.end.Load() > l.rp.Load()
+	dirDirty, pending := l.dirDirty, active.size > 0 && l.end.Load() > l.recoveryPoint.Load()
 	l.mu.RUnlock()
-	if !l.identity || names || l.stStart || n > 1 && !l.segs[n-2].synced { // more than one file
+	if !l.identitySynced || dirDirty || l.startUnsynced || n > 1 && !l.segs[n-2].synced { // syncing the active segment alone is not enough
 		return l.flushLocked(flushAll, nil)
 	}
 	if !pending {
@@ -70,17 +68,17 @@ func (l *segLog) syncLocked() error {
 	return nil
 }
 
-// sides is the log at one moment, with what a side point there needs.
-type sides struct {
-	seg       *segment // the active one
+// indexCheckpoint captures the state from which a flush writes an index checkpoint.
+type indexCheckpoint struct {
+	seg       *segment // the active segment
 	end, size int64
-	cuts      uint64
+	version   uint64
 	producers []byte
 }
 
-// sidesNow writes the index entries that are pending and looks at the log. The
-// caller holds wmu; syncing what was written needs no lock of his.
-func (l *segLog) sidesNow() (*sides, error) {
+// prepareCheckpoint writes the buffered index entries and captures the producer state. The caller
+// holds writeMu, but may release it before the flush.
+func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
 	if err := l.writable(); err != nil {
 		return nil, err
 	}
@@ -88,34 +86,34 @@ func (l *segLog) sidesNow() (*sides, error) {
 	active := l.active()
 	l.mu.RUnlock()
 	if err := l.writeIndexes(active, 0); err != nil {
-		return nil, l.failUnless(err)
+		return nil, l.failUnlessRetriable(err)
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return &sides{seg: active, end: l.end.Load(), size: active.size, cuts: l.cuts, producers: l.prod.encode()}, nil
+	return &indexCheckpoint{seg: active, end: l.end.Load(), size: active.size, version: l.version, producers: l.producers.encode()}, nil
 }
 
-// flush syncs files in an order that keeps the state slot true at any moment:
-// first data, names and epochs, then the slot that says so. at may be nil; else
-// it makes a side point there, unless the log was cut or rolled since.
-func (l *segLog) flush(at *sides) error {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+// flush syncs segments, directory entries and epochs before it writes the state file, so the state
+// file never claims more than is durable. If at is not nil, flush also writes that index
+// checkpoint, unless the log has since been truncated or rolled.
+func (l *segmentLog) flush(at *indexCheckpoint) error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if err := l.writable(); err != nil {
 		return err
 	}
 	return l.flushLocked(flushAll, at)
 }
 
-// flushLocked is flush for a caller who holds fmu.
-func (l *segLog) flushLocked(kind flushKind, at *sides) error {
+// flushLocked is like flush, but the caller holds flushMu.
+func (l *segmentLog) flushLocked(kind flushKind, at *indexCheckpoint) error {
 	l.mu.RLock()
-	segs, end, cuts := l.segs, l.end.Load(), l.cuts
+	segs, end, version := l.segs, l.end.Load(), l.version
 	active := segs[len(segs)-1]
 	size := active.size
 	l.mu.RUnlock()
-	rp := l.rp.Load()
-	if at != nil && (at.cuts != cuts || at.seg != active || at.end < l.start.Load()) {
+	rp := l.recoveryPoint.Load()
+	if at != nil && (at.version != version || at.seg != active || at.end < l.start.Load()) {
 		at = nil
 	}
 	if err := l.syncIdentity(); err != nil {
@@ -123,7 +121,7 @@ func (l *segLog) flushLocked(kind flushKind, at *sides) error {
 	}
 	sealed, err := l.syncSealed(segs[:len(segs)-1])
 	if err != nil {
-		return l.failUnless(err)
+		return l.failUnlessRetriable(err)
 	}
 	if kind != flushData && (end > rp || sealed) && size > 0 {
 		if err := l.m.cache.sync(active.log); err != nil {
@@ -131,44 +129,44 @@ func (l *segLog) flushLocked(kind flushKind, at *sides) error {
 		}
 	}
 	if at != nil {
-		if err := l.syncSides(at); err != nil {
-			return l.failUnless(err)
+		if err := l.syncCheckpoint(at); err != nil {
+			return l.failUnlessRetriable(err)
 		}
 	}
-	if l.stStart { // the epochs below begin at the log start
+	if l.startUnsynced { // the epoch checkpoint written next depends on the new log start
 		if err := l.trySaveState(true); err != nil {
 			return err
 		}
 	}
-	if err := l.syncNamesAndEpochs(end); err != nil {
-		return l.failUnless(err)
+	if err := l.syncDirAndEpochs(end); err != nil {
+		return l.failUnlessRetriable(err)
 	}
 	l.mu.Lock()
-	if l.cuts != cuts { // offsets were taken back meanwhile: the cut set the points itself
+	if l.version != version { // a concurrent truncation has already set the recovery point
 		l.mu.Unlock()
 		return nil
 	}
-	l.rp.Store(max(end, rp))
+	l.recoveryPoint.Store(max(end, rp))
 	l.mu.Unlock()
-	l.st.recoveryPoint = max(end, rp)
-	if old := l.st.sidePoint; sealed && old < active.base {
-		l.st.sidePoint = active.base
+	l.state.recoveryPoint = max(end, rp)
+	if old := l.state.indexCheckpoint; sealed && old < active.base {
+		l.state.indexCheckpoint = active.base
 		if err := l.dropSnapshot(old); err != nil {
 			return l.fail(err)
 		}
 	}
 	if at != nil {
-		l.st.sidePoint, l.sideBytes = at.end, at.size
+		l.state.indexCheckpoint, l.checkpointPos = at.end, at.size
 	}
-	if kind == flushData && !sealed && end-l.stSaved < 1<<16 && l.size.Load()-l.stBytes < stateEveryBytes {
+	if kind == flushData && !sealed && end-l.savedRecoveryPoint < 1<<16 && l.size.Load()-l.savedSize < stateEveryBytes {
 		return nil
 	}
 	return l.trySaveState(false)
 }
 
-// saveState writes the state slot, or the log takes no more writes. The caller
-// holds fmu.
-func (l *segLog) saveState(sync bool) error {
+// saveState writes the state file and marks the log as failed on any error. The caller holds
+// flushMu.
+func (l *segmentLog) saveState(sync bool) error {
 	err := l.trySaveState(sync)
 	if err != nil {
 		return l.fail(err)
@@ -176,28 +174,29 @@ func (l *segLog) saveState(sync bool) error {
 	return nil
 }
 
-// trySaveState is saveState where a later one makes up for a full disk.
-func (l *segLog) trySaveState(sync bool) error { return l.trySaveStart(l.start.Load(), sync) }
+// trySaveState is like saveState, but a retriable error such as a full disk leaves the log
+// writable.
+func (l *segmentLog) trySaveState(sync bool) error { return l.trySaveStart(l.start.Load(), sync) }
 
-// trySaveStart is trySaveState for a log that is about to start at start.
-func (l *segLog) trySaveStart(start int64, sync bool) error {
-	before := l.st.logStart
-	l.st.logStart = start
-	if err := writeState(l.m.fs, l.dir, &l.st, sync); err != nil {
-		l.st.logStart = before
-		return l.failUnless(err)
+// trySaveStart is like trySaveState, but records start as the log start offset.
+func (l *segmentLog) trySaveStart(start int64, sync bool) error {
+	before := l.state.logStart
+	l.state.logStart = start
+	if err := writeState(l.m.fs, l.dir, &l.state, sync); err != nil {
+		l.state.logStart = before
+		return l.failUnlessRetriable(err)
 	}
-	l.stSaved, l.stBytes = l.st.recoveryPoint, l.size.Load()
+	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
 	if sync {
-		l.stStart = false
+		l.startUnsynced = false
 	}
 	return nil
 }
 
-// syncIdentity makes durable, once in a log's life, that this folder exists and
-// whose it is. Before that no data counts as durable.
-func (l *segLog) syncIdentity() error {
-	if l.identity {
+// syncIdentity syncs the log's directory, partition.metadata and state file on its first call. No
+// batch counts as durable before that.
+func (l *segmentLog) syncIdentity() error {
+	if l.identitySynced {
 		return nil
 	}
 	for _, name := range []string{partitionFile, stateFile} {
@@ -208,18 +207,18 @@ func (l *segLog) syncIdentity() error {
 	if err := l.m.fs.SyncDir(l.dir); err != nil {
 		return storageError("sync", l.dir, err)
 	}
-	if err := l.m.syncNames(l.createdAs); err != nil {
+	if err := l.m.syncDataDir(l.creationNumber); err != nil {
 		return err
 	}
-	l.identity = true
+	l.identitySynced = true
 	return nil
 }
 
-// ensureIdentity is syncIdentity before a log's second segment is made: of an
-// unsynced folder a crash may keep the second and lose the first.
-func (l *segLog) ensureIdentity() error {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+// ensureIdentity must run before the second segment is created. In an unsynced directory, a crash
+// could keep the second segment and lose the first.
+func (l *segmentLog) ensureIdentity() error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if err := l.syncIdentity(); err != nil {
 		return l.fail(err)
 	}
@@ -238,9 +237,9 @@ func syncFile(fsys FS, name string) error {
 	return err
 }
 
-// syncSealed syncs what stands behind the active segment: data, indexes and the
-// producer snapshot at the end of each. It reports whether there was any.
-func (l *segLog) syncSealed(segs []*segment) (bool, error) {
+// syncSealed syncs the unsynced inactive segments with their indexes and producer snapshots. It
+// reports whether there were any.
+func (l *segmentLog) syncSealed(segs []*segment) (bool, error) {
 	n := len(segs)
 	for n > 0 && !segs[n-1].synced {
 		n--
@@ -260,14 +259,14 @@ func (l *segLog) syncSealed(segs []*segment) (bool, error) {
 	return n < len(segs), nil
 }
 
-func (l *segLog) syncSegment(s *segment) error {
+func (l *segmentLog) syncSegment(s *segment) error {
 	if err := l.m.cache.sync(s.log); err != nil {
 		return storageError("sync", s.log.path(), err)
 	}
 	return l.syncIndexes(s)
 }
 
-func (l *segLog) syncIndexes(s *segment) error {
+func (l *segmentLog) syncIndexes(s *segment) error {
 	var files []*cachedFile
 	l.mu.RLock()
 	for _, ix := range s.indexes() {
@@ -284,9 +283,9 @@ func (l *segLog) syncIndexes(s *segment) error {
 	return nil
 }
 
-// syncSnapshot syncs the producer snapshot at offset; a missing one is a
-// nuisance after a crash, no failure.
-func (l *segLog) syncSnapshot(offset int64) error {
+// syncSnapshot syncs the producer snapshot at offset. A missing snapshot only slows down recovery,
+// so it is not an error.
+func (l *segmentLog) syncSnapshot(offset int64) error {
 	name := l.snapshotName(offset)
 	if _, err := l.m.fs.Stat(name); isNotExist(err) {
 		return nil
@@ -297,10 +296,10 @@ func (l *segLog) syncSnapshot(offset int64) error {
 	return nil
 }
 
-// syncSides makes indexes and producers durable as they were at that moment. The
-// data below is synced already. What appends add to the indexes meanwhile does no
-// harm: behind a side point they are made anew after a crash.
-func (l *segLog) syncSides(at *sides) error {
+// syncCheckpoint makes the indexes and the captured producer state durable. The batches must
+// already be synced. Index entries from concurrent appends are harmless, because recovery rebuilds
+// everything after the checkpoint.
+func (l *segmentLog) syncCheckpoint(at *indexCheckpoint) error {
 	if err := l.syncIndexes(at.seg); err != nil {
 		return err
 	}
@@ -308,15 +307,15 @@ func (l *segLog) syncSides(at *sides) error {
 	if err := writeFileAtomic(l.m.fs, name, at.producers, true); err != nil {
 		return storageError("write", name, err)
 	}
-	if l.st.sidePoint != at.end {
-		return l.dropSnapshot(l.st.sidePoint)
+	if l.state.indexCheckpoint != at.end {
+		return l.dropSnapshot(l.state.indexCheckpoint)
 	}
 	return nil
 }
 
-// dropSnapshot removes the producer snapshot of an old side point, unless it
-// stands at the start of a segment: those stay as long as the segment.
-func (l *segLog) dropSnapshot(offset int64) error {
+// dropSnapshot deletes the producer snapshot of an old index checkpoint. A snapshot at a segment's
+// base offset is kept as long as the segment.
+func (l *segmentLog) dropSnapshot(offset int64) error {
 	l.mu.RLock()
 	keep := l.startsAt(offset)
 	l.mu.RUnlock()
@@ -329,48 +328,48 @@ func (l *segLog) dropSnapshot(offset int64) error {
 	return nil
 }
 
-// syncNamesAndEpochs makes the folder's names and the epochs below end durable.
-// Epochs at or above may belong to batches that aren't synced.
-func (l *segLog) syncNamesAndEpochs(end int64) error {
+// syncDirAndEpochs makes the directory entries and the epochs that start below end durable. Later
+// epochs may belong to unsynced batches.
+func (l *segmentLog) syncDirAndEpochs(end int64) error {
 	l.mu.Lock()
-	names, dirty, c := l.namesDirty, l.epochsDirty, epochCache{entries: l.epochs.clone()}
-	l.namesDirty = false
+	dirDirty, dirty, c := l.dirDirty, l.epochsDirty, epochCache{entries: l.epochs.clone()}
+	l.dirDirty = false
 	l.epochsDirty = c.truncateEnd(max(end, l.start.Load()+1))
 	l.mu.Unlock()
 	if dirty {
 		name := l.dir + "/" + epochFile
 		if err := writeFileAtomic(l.m.fs, name, encodeEpochs(c.entries), true); err != nil {
 			l.mu.Lock()
-			l.epochsDirty, l.namesDirty = true, l.namesDirty || names
+			l.epochsDirty, l.dirDirty = true, l.dirDirty || dirDirty
 			l.mu.Unlock()
 			return storageError("write", name, err)
 		}
-		return nil // which synced the folder as well
+		return nil // writeFileAtomic also synced the directory
 	}
-	if names {
+	if dirDirty {
 		return l.syncDir()
 	}
 	return nil
 }
 
-// flushAppended is the flush behind an append whose bytes are synced already. On a
-// full disk the rest of it can wait, but for names of new files: the recovery
-// point stays where it is, and a crash reads again from there.
-func (l *segLog) flushAppended() error {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+// flushAppended completes a FlushAlways append whose batches are already synced. On a full disk it
+// only syncs the directory. The append is still durable, because recovery scans forward from the
+// old recovery point.
+func (l *segmentLog) flushAppended() error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if err := l.writable(); err != nil {
 		return err
 	}
 	err := l.flushLocked(flushData, nil)
-	if !isUnwritten(err) {
+	if !isRetriableWrite(err) {
 		return err
 	}
 	l.mu.Lock()
-	names := l.namesDirty
-	l.namesDirty = false
+	dirDirty := l.dirDirty
+	l.dirDirty = false
 	l.mu.Unlock()
-	if names {
+	if dirDirty {
 		if err := l.syncDir(); err != nil {
 			return l.fail(err)
 		}
@@ -378,54 +377,54 @@ func (l *segLog) flushAppended() error {
 	return nil
 }
 
-// flushDue is a flush that now and then makes a side point. Appends are held up
-// while the log is looked at, and never by a sync.
-func (l *segLog) flushDue() error {
-	if !l.sidesDue() {
+// flushAndCheckpoint flushes the log and writes an index checkpoint if one is due. Appends are
+// blocked only while the checkpoint is captured, never during a sync.
+func (l *segmentLog) flushAndCheckpoint() error {
+	if !l.checkpointDue() {
 		return l.flush(nil)
 	}
-	l.wmu.Lock()
-	at, err := l.sidesNow()
-	l.wmu.Unlock()
+	l.writeMu.Lock()
+	at, err := l.prepareCheckpoint()
+	l.writeMu.Unlock()
 	if flushErr := l.flush(at); flushErr != nil {
 		return flushErr
 	}
 	return err
 }
 
-// background is the flush of the manager's interval.
-func (l *segLog) background() {
+// backgroundFlush is called by the manager once per flush interval while the log is dirty.
+func (l *segmentLog) backgroundFlush() {
 	l.dirty.Store(false)
-	err := l.flushDue()
+	err := l.flushAndCheckpoint()
 	if l.readable() != nil {
 		return
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	again := isUnwritten(err)
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	retry := isRetriableWrite(err)
 	switch {
-	case again && !l.putOff:
-		l.log().Warn("flush put off: it is tried again until there is room", zap.Error(err))
-	case err != nil && !again && l.writable() != nil:
-		l.log().Error("flush failed: the log takes no writes until it is opened again", zap.Error(err))
-	case err == nil && l.putOff:
-		l.log().Info("flush caught up")
+	case retry && !l.flushDeferred:
+		l.logger().Warn("cannot flush log, the disk may be full; will retry", zap.Error(err))
+	case err != nil && !retry && l.writable() != nil:
+		l.logger().Error("flush failed; the log rejects writes until it is recovered", zap.Error(err))
+	case err == nil && l.flushDeferred:
+		l.logger().Info("flush succeeded after earlier failures")
 	}
-	l.putOff = again
-	if again {
+	l.flushDeferred = retry
+	if retry {
 		l.m.markDirty(l)
 	}
 }
 
-func (l *segLog) sidesDue() bool {
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+func (l *segmentLog) checkpointDue() bool {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	a := l.active()
 	from := int64(0)
-	if l.st.sidePoint > a.base {
-		from = l.sideBytes
+	if l.state.indexCheckpoint > a.base {
+		from = l.checkpointPos
 	}
-	return a.size-from >= sidesEveryBytes
+	return a.size-from >= checkpointEveryBytes
 }

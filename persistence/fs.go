@@ -12,29 +12,28 @@ import (
 	"kagami/internal/invariant"
 )
 
-// FS is all that this package asks of a file system, so that a faulty one can
-// be put under it (package faultfs). Names are paths. A missing file is
-// reported by an error that wraps [fs.ErrNotExist]. All methods may be called
-// concurrently.
+// FS abstracts the file system so that tests can inject faults (see package faultfs). Errors for
+// missing files wrap [fs.ErrNotExist]. All methods are safe for concurrent use.
 //
-// Durability is POSIX's: written bytes are safe after Sync of the file, and
-// names (created, renamed, removed) after SyncDir of their folder.
+// Durability follows POSIX. Written bytes are durable after File.Sync. Creations, renames and
+// removals are durable after SyncDir of the parent directory.
 type FS interface {
 	// OpenFile opens a file for reading and writing, and creates it if create is set.
 	OpenFile(name string, create bool) (File, error)
 	ReadFile(name string) ([]byte, error)
 	Stat(name string) (FileInfo, error)
-	// ReadDir lists a folder in no particular order.
+	// ReadDir lists a directory in no particular order.
 	ReadDir(dir string) ([]FileInfo, error)
 	MkdirAll(dir string) error
 	Rename(from, to string) error
-	// Link gives a file a second name. SameFile reports whether two names share a file.
+	// Link creates a hard link.
 	Link(from, to string) error
 	SameFile(a, b string) bool
 	Remove(name string) error
 	RemoveAll(dir string) error
 	SyncDir(dir string) error
-	// Lock takes an exclusive lock that ends with the process; ErrLocked if another holds it.
+	// Lock takes an exclusive lock that is released when the process exits. It returns ErrLocked
+	// if the lock is already held.
 	Lock(name string) (io.Closer, error)
 }
 
@@ -47,19 +46,19 @@ type File interface {
 	// Sync makes content and size durable.
 	Sync() error
 	Close() error
-	// OS is the operating system's file, for sendfile; nil if there is none.
+	// OS returns the underlying file for use with sendfile, or nil if there is none.
 	OS() *os.File
 }
 
-// FileInfo is one entry of a folder. ReadDir may leave Size and ModMillis zero.
+// FileInfo is a directory entry. ReadDir may leave Size and ModMillis zero.
 type FileInfo struct {
 	Name      string // last element of the path
 	Size      int64
-	ModMillis int64 // 0 = unknown
+	ModMillis int64 // modification time in Unix milliseconds; 0 if unknown
 	Dir       bool
 }
 
-// OSFS is the file system of the machine.
+// OSFS implements [FS] with the operating system's file system.
 type OSFS struct{}
 
 type osFile struct{ *os.File }
@@ -73,7 +72,6 @@ func (f osFile) Size() (int64, error) {
 	return st.Size(), nil
 }
 
-// WriteAt is os.File's. With fault points it comes in two halves.
 func (f osFile) WriteAt(b []byte, at int64) (int, error) {
 	if invariant.FaultPoints {
 		return writeInHalves(f.File, b, at)
@@ -81,7 +79,6 @@ func (f osFile) WriteAt(b []byte, at int64) (int, error) {
 	return f.File.WriteAt(b, at)
 }
 
-// Truncate is os.File's.
 func (f osFile) Truncate(size int64) error {
 	reachedFile("truncate", f.Name(), "before")
 	err := f.File.Truncate(size)
@@ -89,13 +86,12 @@ func (f osFile) Truncate(size int64) error {
 	return err
 }
 
-// Sync is os.File's.
 func (f osFile) Sync() error {
 	reachedFile("sync", f.Name(), "before")
 	return f.File.Sync()
 }
 
-// OpenFile is os.OpenFile for reading and writing.
+// OpenFile calls os.OpenFile for reading and writing.
 func (OSFS) OpenFile(name string, create bool) (File, error) {
 	flag := os.O_RDWR
 	if create {
@@ -111,10 +107,10 @@ func (OSFS) OpenFile(name string, create bool) (File, error) {
 	return osFile{f}, nil
 }
 
-// ReadFile is os.ReadFile.
+// ReadFile calls os.ReadFile.
 func (OSFS) ReadFile(name string) ([]byte, error) { return os.ReadFile(name) }
 
-// Stat is os.Stat.
+// Stat calls os.Stat.
 func (OSFS) Stat(name string) (FileInfo, error) {
 	st, err := os.Stat(name)
 	if err != nil {
@@ -123,13 +119,13 @@ func (OSFS) Stat(name string) (FileInfo, error) {
 	return FileInfo{Name: st.Name(), Size: st.Size(), ModMillis: st.ModTime().UnixMilli(), Dir: st.IsDir()}, nil
 }
 
-// ReadDir lists names and kinds only, without a stat per entry.
+// ReadDir fills in only Name and Dir, which avoids a stat call per entry.
 func (OSFS) ReadDir(dir string) ([]FileInfo, error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close() //nolint:errcheck // read only
+	defer f.Close() //nolint:errcheck // the directory was only read
 	list, err := f.ReadDir(-1)
 	if err != nil {
 		return nil, err
@@ -141,14 +137,14 @@ func (OSFS) ReadDir(dir string) ([]FileInfo, error) {
 	return out, nil
 }
 
-// MkdirAll is os.MkdirAll.
+// MkdirAll calls os.MkdirAll.
 func (OSFS) MkdirAll(dir string) error {
 	err := os.MkdirAll(dir, 0o700)
 	reachedFile("mkdir", dir, "after")
 	return err
 }
 
-// Rename is os.Rename.
+// Rename calls os.Rename.
 func (OSFS) Rename(from, to string) error {
 	reachedFile("rename", to, "before")
 	err := os.Rename(from, to)
@@ -156,17 +152,17 @@ func (OSFS) Rename(from, to string) error {
 	return err
 }
 
-// Link is os.Link.
+// Link calls os.Link.
 func (OSFS) Link(from, to string) error { return os.Link(from, to) }
 
-// SameFile is os.SameFile for two names.
+// SameFile calls os.SameFile for two names.
 func (OSFS) SameFile(a, b string) bool {
 	x, errA := os.Stat(a)
 	y, errB := os.Stat(b)
 	return errA == nil && errB == nil && os.SameFile(x, y)
 }
 
-// Remove is os.Remove.
+// Remove calls os.Remove.
 func (OSFS) Remove(name string) error {
 	reachedFile("remove", name, "before")
 	err := os.Remove(name)
@@ -174,10 +170,10 @@ func (OSFS) Remove(name string) error {
 	return err
 }
 
-// RemoveAll is os.RemoveAll.
+// RemoveAll calls os.RemoveAll.
 func (OSFS) RemoveAll(dir string) error { return os.RemoveAll(dir) }
 
-// SyncDir makes the names in dir durable.
+// SyncDir makes the entries of dir durable.
 func (OSFS) SyncDir(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -187,7 +183,7 @@ func (OSFS) SyncDir(dir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// Lock takes flock on name, which it creates.
+// Lock creates the file if necessary and locks it with flock.
 func (OSFS) Lock(name string) (io.Closer, error) {
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -207,13 +203,13 @@ func ReplaceFile(fsys FS, name string, data []byte) error {
 	return writeFileAtomic(fsys, name, data, true)
 }
 
-// writeFileAtomic replaces name by data: readers see the old or the new
-// content, after a crash too if sync is set (else possibly neither, or half).
+// writeFileAtomic replaces a file through a rename, so readers see either the old or the new
+// content. That guarantee holds across a power loss only if sync is set.
 func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 	tmp := name + ".tmp"
 	f, err := fsys.OpenFile(tmp, true)
 	if err != nil {
-		return &unwrittenError{err}
+		return &retriableWriteError{err}
 	}
 	err = f.Truncate(0)
 	if err == nil {
@@ -223,7 +219,7 @@ func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		return &unwrittenError{err} // the file of that name is what it was
+		return &retriableWriteError{err} // the target file is untouched
 	}
 	if err := fsys.Rename(tmp, name); err != nil {
 		return err

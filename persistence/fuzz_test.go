@@ -14,7 +14,8 @@ import (
 	"kagami/persistence/logtest"
 )
 
-// fuzzLog makes a log of some segments and side files, and what it holds.
+// fuzzLog writes a log of several segments. It returns the log's files, its batches and the
+// flushed offset.
 func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batches [][]byte, flushed int64) {
 	t.Helper()
 	fsys = faultfs.New()
@@ -46,10 +47,8 @@ func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batche
 	return fsys.Restart(faultfs.LoseNothing, nil), names, batches, flushed
 }
 
-// FuzzStoreRecover damages the files of a log and opens it. Invariants: no
-// panic; no batch with a bad CRC is served; what is served was appended, in
-// order; a read either works or says corrupt; nothing flushed is lost that
-// stands before the first damaged byte of a .log file.
+// FuzzStoreRecover corrupts the files of a log and opens it. Each read must return intact batches
+// in order, or ErrCorrupt. Flushed batches before the first corrupted segment byte must survive.
 func FuzzStoreRecover(f *testing.F) {
 	f.Add([]byte{0, 0, 10, 1, 1, 1, 0, 200, 0x80, 0}, true)
 	f.Add([]byte{3, 0, 0, 1, 0, 7, 1, 0, 0, 1}, false)
@@ -57,14 +56,14 @@ func FuzzStoreRecover(f *testing.F) {
 	f.Fuzz(func(t *testing.T, script []byte, clean bool) {
 		fsys, names, batches, flushed := fuzzLog(t, clean)
 		slices.Sort(names)
-		damaged := int64(1) << 40 // lowest offset that a .log file may have lost
+		damaged := int64(1) << 40 // lowest offset whose batch may be corrupted
 		for ; len(script) >= 5; script = script[5:] {
 			name := names[int(script[0])%len(names)]
 			st, err := fsys.Stat(name)
 			require.NoError(t, err)
 			pos := int64(binary.BigEndian.Uint16(script[1:])) % max(st.Size, 1)
 			if script[4]%4 == 0 {
-				require.NoError(t, fsys.Cut(name, pos))
+				require.NoError(t, fsys.Shorten(name, pos))
 			} else {
 				require.NoError(t, fsys.Flip(name, pos, script[3]))
 			}
@@ -101,7 +100,7 @@ func checkServed(t *testing.T, l persistence.Log, batches [][]byte, must int64) 
 			break
 		}
 		require.NoError(t, batch.CheckCRC(c.Bytes))
-		require.True(t, wasAppended(batches, c.Bytes), "batch at %d is none that was appended", c.FirstOffset)
+		require.True(t, wasAppended(batches, c.Bytes), "batch at offset %d was never appended", c.FirstOffset)
 		require.GreaterOrEqual(t, c.FirstOffset, next-1)
 		next = c.NextOffset
 	}
@@ -111,10 +110,10 @@ func checkServed(t *testing.T, l persistence.Log, batches [][]byte, must int64) 
 			want = h.LastOffset() + 1
 		}
 	}
-	require.GreaterOrEqual(t, next, want, "flushed data before the damage")
+	require.GreaterOrEqual(t, next, want, "flushed batches before the corruption must survive")
 }
 
-// wasAppended compares all but offset and epoch, which no checksum covers.
+// wasAppended ignores the base offset and leader epoch, which the CRC does not cover.
 func wasAppended(batches [][]byte, got []byte) bool {
 	for _, b := range batches {
 		if bytes.Equal(b[16:], got[16:]) {
@@ -135,7 +134,7 @@ func logBase(name string) (int64, bool) {
 	return base, true
 }
 
-// offsetAt is the first offset of the batch at a byte of the segment at base.
+// offsetAt returns the base offset of the batch that contains byte pos of the given segment.
 func offsetAt(batches [][]byte, base, pos int64) int64 {
 	at := int64(0)
 	for _, b := range batches {
@@ -150,8 +149,8 @@ func offsetAt(batches [][]byte, base, pos int64) int64 {
 	return 1 << 40
 }
 
-// FuzzRecordBatch appends arbitrary bytes. Invariants: no panic; both
-// implementations agree; what is taken is read back unchanged, and survives.
+// FuzzRecordBatch appends arbitrary bytes. The log must accept the same input as the model, and
+// return it unchanged after a crash.
 func FuzzRecordBatch(f *testing.F) {
 	f.Add(logtest.Build(logtest.Spec{Count: 3, Producer: 5, Txn: true}))
 	f.Add(append(batch.MirrorPIDReset(1, 2, "x"), logtest.Build(logtest.Spec{Base: 1, Count: 1})...))
@@ -160,15 +159,15 @@ func FuzzRecordBatch(f *testing.F) {
 		fsys := faultfs.New()
 		_, l, err := openCrash(t, fsys)
 		require.NoError(t, err)
-		twin := persistence.NewModelLog(crashConfig)
-		_, err = twin.Append(b, persistence.AppendOptions{CheckCRC: true})
+		model := persistence.NewModelLog(crashConfig)
+		_, err = model.Append(b, persistence.AppendOptions{CheckCRC: true})
 		_, got := l.Append(b, persistence.AppendOptions{CheckCRC: true})
-		require.Equal(t, err == nil, got == nil, "%v and %v", err, got)
+		require.Equal(t, err == nil, got == nil, "model returned %v, log returned %v", err, got)
 		if err != nil {
 			require.EqualValues(t, 0, l.End())
 			return
 		}
-		require.Equal(t, twin.End(), l.End())
+		require.Equal(t, model.End(), l.End())
 		if l.End() > 1<<31 {
 			return
 		}

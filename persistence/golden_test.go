@@ -12,8 +12,8 @@ import (
 	"kagami/messages"
 )
 
-// The formats on disk, byte by byte. Kafka's kafka-dump-log reads all of them
-// but the last two, which are ours.
+// TestGoldenFormats pins the on-disk formats. The state slot and the manifest are Kagami's; the
+// others are Kafka's.
 func TestGoldenFormats(t *testing.T) {
 	hexOf := func(b []byte) string { return hex.EncodeToString(b) }
 	id := messages.TopicID{0x75, 0x98, 0xd2, 0x4e, 0x6f, 0x8b, 0x45, 0x4a, 0x93, 0x1c, 0x88, 0x67, 0x9c, 0x4c, 0xab, 0x37}
@@ -23,10 +23,10 @@ func TestGoldenFormats(t *testing.T) {
 	p.batches = []ProducerBatch{{FirstSequence: 5, LastSequence: 9, FirstOffset: 41, LastOffset: 45, Timestamp: 0x0102030405}}
 	prod.get(8)
 	st := newLogState(messages.PartitionKey{TopicID: id, CreatedAt: 9, Partition: 3}, 4)
-	st.number, st.cleanedTo, st.purgedTo = 6, 7, 5
+	st.sequence, st.cleanedTo, st.purgedTo = 6, 7, 5
 	line := (&manifestLog{
-		topic: "t", partition: 1, topicID: id, createdAt: 2, number: 3, start: 4, end: 5, hasProducers: true,
-		epochs: []EpochEntry{{6, 4}}, segs: []manifestSegment{{4, 70, 5, 100, 4, 0}}, firstTS: 100, lastTimeTS: 100,
+		topic: "t", partition: 1, topicID: id, createdAt: 2, sequence: 3, start: 4, end: 5, hasProducers: true,
+		epochs: []EpochEntry{{6, 4}}, segs: []manifestSegment{{4, 70, 5, 100, 4, 0}}, firstTS: 100, lastIndexedTS: 100,
 	}).encode()
 	for _, c := range []struct{ name, got, want string }{
 		{"segment name", segmentName(12, logSuffix), "00000000000000000012.log"},
@@ -77,11 +77,11 @@ func TestNextVersionsAreRefused(t *testing.T) {
 
 func TestRoundTrips(t *testing.T) {
 	st := newLogState(messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1 << 50, Partition: 9}, 1<<40)
-	st.cutTo, st.restartAt, st.number = 5, 6, 7
+	st.truncateTo, st.restartAt, st.sequence = 5, 6, 7
 	got, ok := decodeSlot(st.encode())
 	require.True(t, ok)
 	require.Equal(t, st, got)
-	e := &manifestLog{topic: "a", folder: "b", segs: []manifestSegment{{1, 2, 3, -1, 1, 4}, {5, 6, 7, 8, 9, 0}}, firstTS: -1, lastTimeTS: -1}
+	e := &manifestLog{topic: "a", dirName: "b", segs: []manifestSegment{{1, 2, 3, -1, 1, 4}, {5, 6, 7, 8, 9, 0}}, firstTS: -1, lastIndexedTS: -1}
 	back, err := decodeManifestLog(e.encode())
 	require.NoError(t, err)
 	require.Equal(t, e, back)
@@ -89,22 +89,22 @@ func TestRoundTrips(t *testing.T) {
 	require.Equal(t, int32(2), sequenceBefore(5, 3))
 }
 
-func TestFolderNames(t *testing.T) {
+func TestLogDirNames(t *testing.T) {
 	long := strings.Repeat("n", 249)
 	for _, tp := range []messages.TopicPartition{
 		{Topic: "a-0", Partition: 1}, {Topic: "a.b_c", Partition: 2147483647}, {Topic: long, Partition: 99999}, {Topic: long, Partition: 100000},
 	} {
-		name := folderName(tp)
+		name := logDirName(tp)
 		require.LessOrEqual(t, len(name), 255)
-		got, shortened, ok := parseFolderName(name)
+		got, shortened, ok := parseLogDirName(name)
 		require.True(t, ok)
 		require.Equal(t, !shortened, got == tp)
 		require.LessOrEqual(t, len(scratchName(name, deleteSuffix)), 255)
-		require.True(t, leftover(scratchName(name, deleteSuffix)))
-		require.False(t, leftover(name))
+		require.True(t, isScratchName(scratchName(name, deleteSuffix)))
+		require.False(t, isScratchName(name))
 	}
 	for _, bad := range []string{"a", "-1", "a-", "a-01", "a-x", "a-2147483648", "a b-0"} {
-		_, _, ok := parseFolderName(bad)
+		_, _, ok := parseLogDirName(bad)
 		require.False(t, ok, bad)
 	}
 	require.Equal(t, "/x/00000000000000000003.log", (&cachedFile{dir: "/x", base: 3, suffix: logSuffix}).path())

@@ -10,28 +10,27 @@ import (
 //
 //	.index      relative offset int32 | position int32
 //	.timeindex  timestamp int64 | relative offset int32
-//	.txnindex   version int16 = 0 | producer id | first offset | last offset | last stable offset, int64 each
+//	.txnindex   version int16 = 0 | producer ID, first, last and last stable offset, int64 each
 //
-// An offset index entry is the last offset of a batch and where the batch
-// starts. A time index entry says: no batch up to this offset (a batch's last)
-// is newer than this time. Both grow strictly.
+// An offset index entry maps the last offset of a batch to the batch's position. A time index
+// entry holds the largest timestamp up to its offset. Both indexes are strictly increasing.
 const (
 	offsetEntrySize = 8
 	timeEntrySize   = 12
 	txnEntrySize    = 34
 )
 
-// indexFile is one index of one segment: count entries in the file and, behind
-// them, pending ones in memory. Guarded by the log's lock; the slice pending is
-// appended to or replaced, never overwritten, so that a view stays valid.
+// indexFile is one index of a segment: count entries on disk, followed by the pending entries in
+// memory. It is guarded by segmentLog.mu. The bytes of pending are never overwritten, so existing
+// views stay valid.
 type indexFile struct {
 	cf      cachedFile
 	entry   int
-	count   int64 // entries in the file; -1 = not looked at yet
+	count   int64 // entries on disk; -1 until stat has run
 	pending []byte
 }
 
-// indexView is what a reader needs of an index, taken under the log's lock.
+// indexView is a snapshot of an index that can be read without the log's lock.
 type indexView struct {
 	cache   *fileCache
 	ix      *indexFile
@@ -62,20 +61,20 @@ func (ix *indexFile) stat(c *fileCache) error {
 
 func (ix *indexFile) entries() int64 { return max(ix.count, 0) + int64(len(ix.pending)/ix.entry) }
 
-// writePending moves the pending entries into the file. Only the owner of the
-// segment's writing side calls it; set publishes the result under the log's lock.
+// writePending writes the pending entries to the file. The caller then updates the indexFile under
+// the log's lock.
 func (v indexView) writePending() error {
 	if len(v.pending) == 0 {
 		return nil
 	}
 	f, err := v.cache.acquire(&v.ix.cf, true)
 	if err != nil {
-		return storageError("open", v.ix.cf.path(), &unwrittenError{err})
+		return storageError("open", v.ix.cf.path(), &retriableWriteError{err})
 	}
 	_, err = f.WriteAt(v.pending, v.count*int64(v.ix.entry))
 	v.cache.release(&v.ix.cf, true)
 	if err != nil {
-		return storageError("write", v.ix.cf.path(), &unwrittenError{err})
+		return storageError("write", v.ix.cf.path(), &retriableWriteError{err})
 	}
 	return nil
 }
@@ -105,10 +104,11 @@ func (v indexView) read(from, to int64) ([]byte, error) {
 	return b, nil
 }
 
-// indexBlock is how many entries are read at once when a search has come close.
+// indexBlock is the number of entries at which a binary search reads the remaining range in one
+// call.
 const indexBlock = 512
 
-// search finds the number of leading entries for which less holds, as sort.Search.
+// search returns the number of leading entries for which less is true, using binary search.
 func (v indexView) search(less func(entry []byte) bool) (int64, error) {
 	size := v.ix.entry
 	lo, hi := int64(0), v.n()
@@ -143,7 +143,7 @@ func (v indexView) search(less func(entry []byte) bool) (int64, error) {
 }
 
 type offsetEntry struct {
-	offset int64 // absolute
+	offset int64 // absolute, unlike in the file
 	pos    int64
 }
 
@@ -158,7 +158,7 @@ func appendOffsetEntry(b []byte, base int64, e offsetEntry) []byte {
 
 type timeEntry struct {
 	ts     int64
-	offset int64 // absolute
+	offset int64 // absolute, unlike in the file
 }
 
 func decodeTimeEntry(base int64, b []byte) timeEntry {

@@ -18,29 +18,30 @@ import (
 	"kagami/messages"
 )
 
-// Options of a data folder.
+// Options configures a [Manager].
 type Options struct {
-	// ClusterID and NodeID own the folder: a new one is marked with them, a
-	// marked one must have the same. An empty ClusterID is neither checked nor written.
+	// ClusterID and NodeID are written to meta.properties in a new directory, and must match it in
+	// an existing one. An empty ClusterID is neither checked nor written.
 	ClusterID string
 	NodeID    messages.NodeID
-	// Clock paces the background flush; default the wall clock.
+	// Clock schedules the background flush. The default is the wall clock.
 	Clock clock.Clock
-	// Logger; default none.
+	// Logger defaults to a no-op logger.
 	Logger *zap.Logger
-	// FS under the folder; default the machine's.
+	// FS defaults to [OSFS].
 	FS FS
-	// OpenFilesMax bounds the files kept open; default 4096. Files in use at the
-	// same moment may exceed it.
+	// OpenFilesMax limits the number of cached open files. Files that are in use may exceed it.
+	// The default is 4096.
 	OpenFilesMax int
-	// FlushInterval of logs with unsynced data; default 1 s, negative = never.
+	// FlushInterval is the period of the background flush. The default is one second, and a
+	// negative value disables it.
 	FlushInterval time.Duration
-	// Parallel is how many logs are recovered at once; default 8.
+	// Parallel is how many log directories Open inspects concurrently. The default is 8.
 	Parallel int
-	// FlushParallel is how many logs are flushed or closed at once; default 256:
-	// they hardly compute, and share syncs.
+	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is
+	// high because concurrent flushes share syncs.
 	FlushParallel int
-	// VerifyReads checks the CRC of every batch read. Chunks are then always bytes.
+	// VerifyReads checks the CRC of every batch that is read, which rules out sendfile.
 	VerifyReads bool
 }
 
@@ -69,57 +70,58 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Manager owns a data folder and the logs in it. Its methods may be called
-// concurrently; of one partition only one call at a time.
+// Manager owns a data directory and the logs in it. It is safe for concurrent use, but calls for
+// the same partition must not overlap.
 type Manager struct {
 	dir   string
 	opts  Options
 	fs    FS
 	cache *fileCache
 	log   *zap.Logger
-	group *groupSync // nil = every sync for itself
+	group *groupSync // nil if syncs are not grouped
 	lock  io.Closer
 
 	mu      sync.Mutex
 	entries map[messages.TopicPartition]*entry
 	closed  bool
-	created uint64 // number of the last creation
+	created uint64 // number of logs created so far
 
-	namesMu sync.Mutex
-	synced  uint64 // creations up to this number are durable; namesMu
+	dirSyncMu sync.Mutex
+	synced    uint64 // value of created at the last directory sync; guarded by dirSyncMu
 
 	dirtyMu   sync.Mutex
-	dirtyLogs []*segLog // dirtyMu
+	dirtyLogs []*segmentLog // guarded by dirtyMu
 
 	stop context.CancelFunc
 	wait sync.WaitGroup
 	sem  chan struct{} // limits background removals
 }
 
-// entry is a log in the folder, opened or not. Guarded by Manager.mu.
+// entry describes a log in the data directory, which may or may not be open. It is guarded by
+// Manager.mu.
 type entry struct {
-	key    messages.PartitionKey
-	folder string // empty = topic-partition
-	line   []byte // manifest line; nil = must be recovered
-	crash  bool   // found without a manifest line that holds: see Recovered
-	log    *segLog
-	busy   bool // being opened, created or deleted
+	key           messages.PartitionKey
+	dirName       string // set only if it differs from "topic-partition"
+	manifestEntry []byte // encoded manifestLog; nil if the log needs recovery
+	unclean       bool   // the log had no valid manifest entry at startup
+	log           *segmentLog
+	busy          bool // being opened, created or deleted
 }
 
-// Open takes a data folder: it locks it (ErrLocked), checks its owner
-// (ErrForeignFolder), finds the logs in it and starts the background flush. No
-// log is opened. The caller must Close the manager.
+// Open locks a data directory, lists its logs without opening them, and starts the background
+// flush. It returns ErrLocked if another process uses the directory, and ErrForeignDir if it
+// belongs to another cluster or node. The caller must close the manager.
 func Open(ctx context.Context, dir string, opts Options) (*Manager, error) {
 	opts = opts.withDefaults()
 	m := &Manager{
 		dir: dir, opts: opts, fs: opts.FS,
 		log: opts.Logger.Named("persistence"), entries: make(map[messages.TopicPartition]*entry),
-		sem: make(chan struct{}, 4), // removals at once: enough to keep a disk busy
+		sem: make(chan struct{}, 4), // four concurrent removals keep a disk busy
 	}
 	if err := m.makeDir(); err != nil {
 		return nil, err
 	}
-	if _, machine := opts.FS.(OSFS); machine {
+	if _, isOS := opts.FS.(OSFS); isOS {
 		if group := newGroupFS(dir); group != nil {
 			m.fs, m.group = group, group.g
 		}
@@ -134,7 +136,7 @@ func Open(ctx context.Context, dir string, opts Options) (*Manager, error) {
 		return nil, storageError("lock", dir, err)
 	}
 	m.lock = lock
-	if err := m.openFolder(ctx); err != nil {
+	if err := m.loadDataDir(ctx); err != nil {
 		m.group.close()
 		return nil, errors.Join(err, lock.Close())
 	}
@@ -146,8 +148,8 @@ func Open(ctx context.Context, dir string, opts Options) (*Manager, error) {
 	return m, nil
 }
 
-// makeDir creates the data folder. Its name is synced each time: a crash may
-// have come between the two.
+// makeDir creates the data directory. It syncs the parent even if the directory exists, because an
+// earlier process may have crashed before that sync.
 func (m *Manager) makeDir() error {
 	if err := m.fs.MkdirAll(m.dir); err != nil {
 		return storageError("create", m.dir, err)
@@ -158,7 +160,7 @@ func (m *Manager) makeDir() error {
 	return nil
 }
 
-func (m *Manager) openFolder(ctx context.Context) error {
+func (m *Manager) loadDataDir(ctx context.Context) error {
 	if err := checkMeta(m.fs, m.dir, Meta{m.opts.ClusterID, m.opts.NodeID}); err != nil {
 		return err
 	}
@@ -166,25 +168,25 @@ func (m *Manager) openFolder(ctx context.Context) error {
 	if err != nil {
 		return storageError("list", m.dir, err)
 	}
-	folders := make(map[string]bool, len(list))
+	dirs := make(map[string]bool, len(list))
 	for _, f := range list {
 		switch {
 		case !f.Dir:
-		case leftover(f.Name):
+		case isScratchName(f.Name):
 			m.removeLater(filepath.Join(m.dir, f.Name))
 		default:
-			folders[f.Name] = true
+			dirs[f.Name] = true
 		}
 	}
-	if err := m.readManifest(folders); err != nil {
+	if err := m.readManifest(dirs); err != nil {
 		return err
 	}
-	return m.readFolders(ctx, folders)
+	return m.readLogDirs(ctx, dirs)
 }
 
-// readManifest believes the manifest for folders that are there, takes them out
-// of folders, and removes the manifest before any log can change.
-func (m *Manager) readManifest(folders map[string]bool) error {
+// readManifest registers the logs that the manifest lists and removes them from dirs. It then
+// deletes the manifest, which would become stale as soon as a log changes.
+func (m *Manager) readManifest(dirs map[string]bool) error {
 	name := filepath.Join(m.dir, manifestFile)
 	b, err := m.fs.ReadFile(name)
 	if isNotExist(err) {
@@ -194,27 +196,27 @@ func (m *Manager) readManifest(folders map[string]bool) error {
 		return storageError("read", name, err)
 	}
 	topic := ""
-	for _, line := range decodeManifest(b) {
-		e, err := decodeManifestLog(line)
+	for _, encoded := range decodeManifest(b) {
+		e, err := decodeManifestLog(encoded)
 		if err != nil {
-			continue // recovered like a log without a line
+			continue // this log will be recovered
 		}
 		if e.topic == topic {
-			e.topic = topic // one string for all partitions of a topic
+			e.topic = topic // share one string among the partitions of a topic
 		}
 		topic = e.topic
 		tp := messages.TopicPartition{Topic: topic, Partition: e.partition}
-		folder := e.folder
-		if folder == "" {
-			folder = tp.String()
+		logDir := e.dirName
+		if logDir == "" {
+			logDir = tp.String()
 		}
-		if !folders[folder] {
+		if !dirs[logDir] {
 			continue
 		}
-		delete(folders, folder)
+		delete(dirs, logDir)
 		m.entries[tp] = &entry{
-			key:    messages.PartitionKey{TopicID: e.topicID, CreatedAt: e.createdAt, Partition: e.partition},
-			folder: e.folder, line: line,
+			key:     messages.PartitionKey{TopicID: e.topicID, CreatedAt: e.createdAt, Partition: e.partition},
+			dirName: e.dirName, manifestEntry: encoded,
 		}
 	}
 	if err := m.fs.Remove(name); err != nil {
@@ -226,12 +228,12 @@ func (m *Manager) readManifest(folders map[string]bool) error {
 	return nil
 }
 
-// readFolders looks into folders that the manifest doesn't have.
-func (m *Manager) readFolders(ctx context.Context, folders map[string]bool) error {
+// readLogDirs registers the logs that the manifest does not list.
+func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(m.opts.Parallel)
-	for name := range folders {
-		tp, shortened, ok := parseFolderName(name)
+	for name := range dirs {
+		tp, shortened, ok := parseLogDirName(name)
 		if !ok {
 			continue
 		}
@@ -241,12 +243,12 @@ func (m *Manager) readFolders(ctx context.Context, folders map[string]bool) erro
 			}
 			info, err := readInfo(m.fs, m.dir, tp, shortened)
 			if err != nil {
-				m.log.Error("folder is no log that can be opened", zap.String("folder", name), zap.Error(err))
-				return nil // its neighbours go on
+				m.log.Error("skipping unreadable log directory", zap.String("directory", name), zap.Error(err))
+				return nil // one bad log must not block the others
 			}
-			e := &entry{key: info.Key, crash: true}
+			e := &entry{key: info.Key, unclean: true}
 			if shortened {
-				e.folder = name
+				e.dirName = name
 			}
 			m.mu.Lock()
 			m.entries[info.TopicPartition] = e
@@ -257,12 +259,11 @@ func (m *Manager) readFolders(ctx context.Context, folders map[string]bool) erro
 	return g.Wait()
 }
 
-// Dir is the data folder.
+// Dir returns the path of the data directory.
 func (m *Manager) Dir() string { return m.dir }
 
-// Infos lists the logs in the folder, opened or not, in no particular order. A
-// zero topic id means that the folder doesn't say: its creation never became
-// durable, or it came from elsewhere.
+// Infos lists all logs, open or not, in no particular order. The topic ID is zero if the directory
+// does not record it, for example after a crash during creation.
 func (m *Manager) Infos() []Info {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -273,9 +274,9 @@ func (m *Manager) Infos() []Info {
 	return out
 }
 
-// Stats of a data folder.
+// Stats counts the logs and open files of a data directory.
 type Stats struct {
-	Logs      int // in the folder
+	Logs      int // open or not
 	OpenLogs  int
 	OpenFiles int
 }
@@ -293,7 +294,7 @@ func (m *Manager) Stats() Stats {
 	return s
 }
 
-// claim marks the entry of tp busy. With make set there must be none yet.
+// claim marks the entry of tp as busy. With create, it adds the entry, which must not exist yet.
 func (m *Manager) claim(tp messages.TopicPartition, create bool) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -313,8 +314,8 @@ func (m *Manager) claim(tp messages.TopicPartition, create bool) (*entry, error)
 	return e, nil
 }
 
-// Create makes an empty log that starts at offset 0 and opens it. It wraps
-// ErrExists if there is one. The log's existence is durable with its first flush.
+// Create creates and opens an empty log that starts at offset 0. The log becomes durable with its
+// first flush. The error wraps ErrExists if the partition already has a log.
 func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error) {
 	tp := info.TopicPartition
 	info.Key.Partition = tp.Partition
@@ -325,7 +326,7 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 	if err != nil {
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
-	l := m.newLog(info, folderName(tp), cfg)
+	l := m.newLog(info, logDirName(tp), cfg)
 	err = l.create()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -335,27 +336,28 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
 	e.key, e.log = info.Key, l
-	if f := folderName(tp); f != tp.String() {
-		e.folder = f
+	if f := logDirName(tp); f != tp.String() {
+		e.dirName = f
 	}
 	return l, nil
 }
 
-func (m *Manager) newLog(info Info, folder string, cfg Config) *segLog {
-	l := &segLog{m: m, dir: filepath.Join(m.dir, folder), info: info, cfg: cfg.withDefaults()}
-	l.latest.Store(messages.NoEpoch)
+func (m *Manager) newLog(info Info, logDir string, cfg Config) *segmentLog {
+	l := &segmentLog{m: m, dir: filepath.Join(m.dir, logDir), info: info, cfg: cfg.withDefaults()}
+	l.latestEpoch.Store(messages.NoEpoch)
 	return l
 }
 
-// create makes the folder under another name first: a folder is a whole log.
-func (l *segLog) create() error {
+// create builds the log directory under a temporary name, so that a crash cannot leave a
+// half-created log.
+func (l *segmentLog) create() error {
 	m := l.m
 	final := l.dir
 	l.dir = filepath.Join(m.dir, scratchName(filepath.Base(final), newSuffix))
 	if err := m.fs.MkdirAll(l.dir); err != nil {
 		return storageError("create", l.dir, err)
 	}
-	l.st = newLogState(l.info.Key, 0)
+	l.state = newLogState(l.info.Key, 0)
 	s := newEmptySegment(l.dir, 0)
 	err := l.createLog(s)
 	m.cache.drop(s.log)
@@ -366,7 +368,7 @@ func (l *segLog) create() error {
 		err = m.createFile(filepath.Join(l.dir, topicFile), []byte(l.info.TopicPartition.Topic))
 	}
 	if err == nil {
-		err = writeState(m.fs, l.dir, &l.st, false)
+		err = writeState(m.fs, l.dir, &l.state, false)
 	}
 	if err == nil {
 		if err = m.fs.Rename(l.dir, final); err != nil {
@@ -378,10 +380,10 @@ func (l *segLog) create() error {
 	}
 	l.dir = final
 	l.segs = []*segment{newEmptySegment(final, 0)}
-	l.namesDirty, l.epochsDirty = true, true
+	l.dirDirty, l.epochsDirty = true, true
 	m.mu.Lock()
 	m.created++
-	l.createdAs = m.created
+	l.creationNumber = m.created
 	m.mu.Unlock()
 	l.loaded.Store(true)
 	return nil
@@ -399,11 +401,11 @@ func (m *Manager) createFile(name string, data []byte) error {
 	return nil
 }
 
-// syncNames makes the folders of creations up to number durable; many creations
+// syncDataDir makes the directories of the first number created logs durable. Concurrent creations
 // share one sync.
-func (m *Manager) syncNames(number uint64) error {
-	m.namesMu.Lock()
-	defer m.namesMu.Unlock()
+func (m *Manager) syncDataDir(number uint64) error {
+	m.dirSyncMu.Lock()
+	defer m.dirSyncMu.Unlock()
 	if m.synced >= number && number > 0 {
 		return nil
 	}
@@ -417,9 +419,8 @@ func (m *Manager) syncNames(number uint64) error {
 	return nil
 }
 
-// Open opens a log that is in the folder: at once if it was closed cleanly,
-// else by recovering it. It wraps ErrNotFound if there is none and ErrExists if
-// it is open already.
+// Open opens an existing log, and recovers it unless it was closed cleanly. The error wraps
+// ErrNotFound if there is no such log, and ErrExists if it is already open.
 func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Config) (Log, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
@@ -429,17 +430,17 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
 	m.mu.Lock()
-	isOpen, line, folder, key := e.log != nil, e.line, e.folder, e.key
+	isOpen, encoded, logDir, key := e.log != nil, e.manifestEntry, e.dirName, e.key
 	m.mu.Unlock()
-	if folder == "" {
-		folder = tp.String()
+	if logDir == "" {
+		logDir = tp.String()
 	}
-	var l *segLog
+	var l *segmentLog
 	if isOpen {
 		err = fmt.Errorf("%w and is open", ErrExists)
 	} else {
-		l = m.newLog(Info{tp, key}, folder, cfg)
-		err = l.open(line)
+		l = m.newLog(Info{tp, key}, logDir, cfg)
+		err = l.open(encoded)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -447,32 +448,31 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
-	e.log, e.line = l, nil
-	e.crash = e.crash || line != nil && l.line == nil
+	e.log, e.manifestEntry = l, nil
+	e.unclean = e.unclean || encoded != nil && l.manifestEntry == nil
 	return l, nil
 }
 
-// Recovered reports whether the log was in the folder without having been closed
-// cleanly before this manager: power loss may have taken batches off its end that
-// others have read.
+// Recovered reports whether the log was found at startup without having been closed cleanly. A
+// power loss may then have removed batches that were already served to readers.
 func (m *Manager) Recovered(tp messages.TopicPartition) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e := m.entries[tp]
-	return e != nil && e.crash
+	return e != nil && e.unclean
 }
 
-func (l *segLog) open(line []byte) error {
-	if line != nil && l.trust(line) {
+func (l *segmentLog) open(encoded []byte) error {
+	if encoded != nil && l.openFromManifest(encoded) {
 		return nil
 	}
-	return l.ensure()
+	return l.ensureLoaded()
 }
 
-// trust takes the offsets out of a manifest line, if the active segment has the
-// size that it says.
-func (l *segLog) trust(line []byte) bool {
-	e, err := decodeManifestLog(line)
+// openFromManifest takes the log's offsets from its manifest entry. It returns false if the size
+// of the active segment does not match the entry.
+func (l *segmentLog) openFromManifest(encoded []byte) bool {
+	e, err := decodeManifestLog(encoded)
 	if err != nil {
 		return false
 	}
@@ -481,17 +481,17 @@ func (l *segLog) trust(line []byte) bool {
 	if st, err := l.m.fs.Stat(name); err != nil || st.Size != a.size {
 		return false
 	}
-	l.line = line
+	l.manifestEntry = encoded
 	l.start.Store(e.start)
 	l.end.Store(e.end)
-	l.rp.Store(e.end)
+	l.recoveryPoint.Store(e.end)
 	l.size.Store(e.size())
-	l.latest.Store(e.latestEpoch())
+	l.latestEpoch.Store(e.latestEpoch())
 	return true
 }
 
-// Delete removes a log, opened or not: it is gone, durably, when Delete
-// returns; its files go in the background. It wraps ErrNotFound if there is none.
+// Delete durably deletes a log, which may be open. Its files are removed in the background. The
+// error wraps ErrNotFound if there is no such log.
 func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error {
 	if err := context.Cause(ctx); err != nil {
 		return fmt.Errorf("delete log %s: %w", tp, err)
@@ -501,21 +501,21 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 		return fmt.Errorf("delete log %s: %w", tp, err)
 	}
 	m.mu.Lock()
-	l, folder := e.log, e.folder
+	l, logDir := e.log, e.dirName
 	m.mu.Unlock()
-	if folder == "" {
-		folder = tp.String()
+	if logDir == "" {
+		logDir = tp.String()
 	}
 	if l != nil {
 		l.abandon()
 	}
-	gone := filepath.Join(m.dir, scratchName(folder, deleteSuffix))
-	err = m.fs.Rename(filepath.Join(m.dir, folder), gone)
+	deletedDir := filepath.Join(m.dir, scratchName(logDir, deleteSuffix))
+	err = m.fs.Rename(filepath.Join(m.dir, logDir), deletedDir)
 	if err == nil {
 		err = m.fs.SyncDir(m.dir)
 	}
 	m.mu.Lock()
-	e.busy, e.log, e.line = false, nil, nil
+	e.busy, e.log, e.manifestEntry = false, nil, nil
 	if err == nil {
 		delete(m.entries, tp)
 	}
@@ -523,7 +523,7 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 	if err != nil {
 		return storageError("delete log", tp.String(), err)
 	}
-	m.removeLater(gone)
+	m.removeLater(deletedDir)
 	return nil
 }
 
@@ -532,12 +532,12 @@ func (m *Manager) removeLater(dir string) {
 		m.sem <- struct{}{}
 		defer func() { <-m.sem }()
 		if err := m.fs.RemoveAll(dir); err != nil {
-			m.log.Warn("folder not removed, the next start tries again", zap.String("folder", dir), zap.Error(err))
+			m.log.Warn("cannot remove log directory; will retry at the next startup", zap.String("directory", dir), zap.Error(err))
 		}
 	})
 }
 
-func (m *Manager) markDirty(l *segLog) {
+func (m *Manager) markDirty(l *segmentLog) {
 	if l.dirty.Swap(true) {
 		return
 	}
@@ -561,13 +561,13 @@ func (m *Manager) flushDirty() {
 	var g errgroup.Group
 	g.SetLimit(m.opts.FlushParallel)
 	for _, l := range logs {
-		g.Go(func() error { l.background(); return nil })
+		g.Go(func() error { l.backgroundFlush(); return nil })
 	}
 	_ = g.Wait()
 }
 
-// Close closes all logs, leaves the mark of a clean shutdown and unlocks the
-// folder. It may be called twice.
+// Close closes all logs, writes the clean-shutdown manifest and unlocks the directory. It is
+// idempotent.
 func (m *Manager) Close() error {
 	m.mu.Lock()
 	if m.closed {
@@ -575,7 +575,7 @@ func (m *Manager) Close() error {
 		return nil
 	}
 	m.closed = true
-	var logs []*segLog
+	var logs []*segmentLog
 	for _, e := range m.entries {
 		if e.log != nil {
 			logs = append(logs, e.log)
@@ -614,8 +614,8 @@ func (m *Manager) writeManifest() error {
 	m.mu.Lock()
 	var list []keyed
 	for tp, e := range m.entries {
-		if e.line != nil && !e.busy {
-			list = append(list, keyed{tp, e.line})
+		if e.manifestEntry != nil && !e.busy {
+			list = append(list, keyed{tp, e.manifestEntry})
 		}
 	}
 	m.mu.Unlock()
@@ -625,22 +625,22 @@ func (m *Manager) writeManifest() error {
 		}
 		return int(a.tp.Partition) - int(b.tp.Partition)
 	})
-	lines := make([][]byte, len(list))
+	entries := make([][]byte, len(list))
 	for i, k := range list {
-		lines[i] = k.line
+		entries[i] = k.line
 	}
 	name := filepath.Join(m.dir, manifestFile)
-	if err := writeFileAtomic(m.fs, name, encodeManifest(lines), true); err != nil {
+	if err := writeFileAtomic(m.fs, name, encodeManifest(entries), true); err != nil {
 		return storageError("write", name, err)
 	}
 	return nil
 }
 
-// released takes a closed log's manifest line back; nil if it must be recovered.
-func (m *Manager) released(l *segLog, line []byte) {
+// logClosed stores the manifest entry of a closed log. The entry is nil if the log needs recovery.
+func (m *Manager) logClosed(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e := m.entries[l.info.TopicPartition]; e != nil && e.log == l {
-		e.log, e.line = nil, line
+		e.log, e.manifestEntry = nil, encoded
 	}
 }

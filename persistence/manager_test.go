@@ -24,7 +24,7 @@ import (
 	"kagami/persistence/logtest"
 )
 
-func TestFolderIsLockedAndOwned(t *testing.T) {
+func TestDataDirIsLockedAndOwned(t *testing.T) {
 	dir := t.TempDir()
 	m, err := persistence.Open(t.Context(), dir, options(nil))
 	require.NoError(t, err)
@@ -40,7 +40,7 @@ func TestFolderIsLockedAndOwned(t *testing.T) {
 		require.ErrorIs(t, err, persistence.ErrForeignFolder, name)
 	}
 	m, err = persistence.Open(t.Context(), dir, persistence.Options{NodeID: 1})
-	require.NoError(t, err, "no cluster id: not compared")
+	require.NoError(t, err, "an empty cluster ID is not compared")
 	require.NoError(t, m.Close())
 	meta, ok, err := persistence.ReadMeta(persistence.OSFS{}, dir)
 	require.NoError(t, err)
@@ -83,9 +83,7 @@ func TestFlushAlways(t *testing.T) {
 	require.Len(t, l.Epochs(), 3)
 }
 
-// TestDiskFull: an append that finds no room changes nothing, and works again
-// when there is room.
-func TestDiskFull(t *testing.T) {
+func TestAppendRollsBackOnFullDisk(t *testing.T) {
 	fsys := faultfs.New()
 	_, l, err := openCrash(t, fsys)
 	require.NoError(t, err)
@@ -107,9 +105,7 @@ func TestDiskFull(t *testing.T) {
 	require.Equal(t, append(x, y...), logtest.Contents(t, l, 1000))
 }
 
-// TestFailedSync: after a sync that failed nothing is written until the log is
-// opened anew; what was durable before is there.
-func TestFailedSync(t *testing.T) {
+func TestFailedSyncRejectsWritesUntilReopen(t *testing.T) {
 	fsys := faultfs.New()
 	m, l, err := openCrash(t, fsys)
 	require.NoError(t, err)
@@ -140,32 +136,33 @@ func TestFailedSync(t *testing.T) {
 	require.NoError(t, put())
 }
 
-// TestMissingSideFiles: any side file may be missing or damaged, after a clean
-// shutdown or a crash; the answers stay the same.
-func TestMissingSideFiles(t *testing.T) {
+// The log must return the same results if any file other than a segment is missing or corrupt,
+// after both a clean shutdown and a crash.
+func TestCorruptAuxiliaryFilesAreRebuilt(t *testing.T) {
 	for _, clean := range []bool{true, false} {
-		for _, how := range []string{"remove", "flip", "cut"} {
-			names := sideFiles(t, clean)
+		for _, how := range []string{"remove", "flip", "truncate"} {
+			names := auxiliaryFiles(t, clean)
 			require.Greater(t, len(names), 10)
 			for _, name := range names {
 				t.Run(fmt.Sprintf("clean=%t/%s/%s", clean, how, filepath.Base(name)), func(t *testing.T) {
-					fsys, twin := sideLog(t, clean)
-					damage(t, fsys, name, how)
+					fsys, model := transactionalLog(t, clean)
+					corruptFile(t, fsys, name, how)
 					_, l, err := openCrash(t, fsys)
 					require.NoError(t, err)
 					if strings.HasSuffix(name, ".txnindex") && !clean && how != "flip" {
-						// below the side point nothing says how long it was: like Kafka
-						require.Equal(t, logtest.Contents(t, twin, 1000), logtest.Contents(t, l, 1000))
+						// As in Kafka, entries missing from a transaction index below the
+						// checkpoint cannot be detected.
+						require.Equal(t, logtest.Contents(t, model, 1000), logtest.Contents(t, l, 1000))
 						return
 					}
-					logtest.Compare(t, twin, l)
+					logtest.Compare(t, model, l)
 				})
 			}
 		}
 	}
 }
 
-func damage(t *testing.T, fsys *faultfs.FS, name, how string) {
+func corruptFile(t *testing.T, fsys *faultfs.FS, name, how string) {
 	t.Helper()
 	st, err := fsys.Stat(name)
 	require.NoError(t, err)
@@ -178,14 +175,14 @@ func damage(t *testing.T, fsys *faultfs.FS, name, how string) {
 				require.NoError(t, fsys.Flip(name, pos, 0x11))
 			}
 		}
-	case "cut":
-		require.NoError(t, fsys.Cut(name, st.Size/2))
+	case "truncate":
+		require.NoError(t, fsys.Shorten(name, st.Size/2))
 	}
 }
 
-func sideFiles(t *testing.T, clean bool) (names []string) {
+func auxiliaryFiles(t *testing.T, clean bool) (names []string) {
 	t.Helper()
-	fsys, _ := sideLog(t, clean)
+	fsys, _ := transactionalLog(t, clean)
 	list, err := fsys.ReadDir("/data/t-0")
 	require.NoError(t, err)
 	for _, f := range list {
@@ -199,33 +196,32 @@ func sideFiles(t *testing.T, clean bool) (names []string) {
 	return names
 }
 
-func sideLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
+func transactionalLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
 	t.Helper()
 	fsys := faultfs.New()
 	m, l, err := openCrash(t, fsys)
 	require.NoError(t, err)
-	twin := persistence.NewModelLog(crashConfig)
+	model := persistence.NewModelLog(crashConfig)
 	for i := range int64(60) {
 		x := logtest.Build(logtest.Spec{Base: 2 * i, Count: 2, Epoch: int32(i / 10), Time: 1000 + i*3, Producer: 1 + i%3, Seq: int32(i/3) * 2, Txn: true})
 		if i%7 == 6 {
 			x = batch.AbortMarker(1+i%3, 0, 1, 1000+i*3)
 			batch.SetOffsetAndEpoch(x, 2*i, int32(i/10))
 		}
-		for _, l := range []persistence.Log{l, twin} {
+		for _, l := range []persistence.Log{l, model} {
 			_, err := l.Append(x, persistence.AppendOptions{})
 			require.NoError(t, err)
 		}
 	}
 	if clean {
 		require.NoError(t, m.Close())
-		return fsys.Restart(faultfs.LoseNothing, nil), twin
+		return fsys.Restart(faultfs.LoseNothing, nil), model
 	}
 	require.NoError(t, l.Flush())
-	return fsys.Restart(faultfs.LoseNothing, nil), twin
+	return fsys.Restart(faultfs.LoseNothing, nil), model
 }
 
-// TestReadersDuringChanges: readers that run against appends and cuts see whole
-// batches with good checksums that follow one another, or a clean error.
+// Reads that race with appends and truncations must return intact batches or ErrOffsetOutOfRange.
 func TestReadersDuringChanges(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{NodeID: 1, OpenFilesMax: 4, FlushInterval: time.Millisecond})
@@ -283,7 +279,7 @@ func readForever(ctx context.Context, t *testing.T, l persistence.Log, off int64
 		}
 		c.Release()
 		if _, _, err := l.OffsetForTimestamp(1); err != nil {
-			t.Errorf("time: %v", err)
+			t.Errorf("lookup by timestamp: %v", err)
 		}
 	}
 }
@@ -305,8 +301,7 @@ func TestOpenFilesAreBounded(t *testing.T) {
 	require.Zero(t, m.Stats().OpenFiles)
 }
 
-// TestLeftoversGo: folders of a creation or deletion that a crash cut short.
-func TestLeftoversGo(t *testing.T) {
+func TestOpenRemovesScratchDirs(t *testing.T) {
 	dir := t.TempDir()
 	id := strings.Repeat("0a", 16)
 	for _, name := range []string{"t-0." + id + ".new", "t-0." + id + "-delete"} {
@@ -328,10 +323,9 @@ func TestLeftoversGo(t *testing.T) {
 	require.Equal(t, []string{"not a log"}, names)
 }
 
-// TestDiskFullBesideTheData: what is written beside the data (indexes, snapshots,
-// epochs, the state slot) finds no room. Once there is room the log goes on by
-// itself, and a crash at any of these points loses nothing that was stored.
-func TestDiskFullBesideTheData(t *testing.T) {
+// The disk fills up while an index, snapshot, epoch or state file is written. The log must work
+// again once there is space, and lose nothing in a crash at that point.
+func TestDiskFullWhileWritingAuxiliaryFiles(t *testing.T) {
 	put := func(l persistence.Log, epoch int32, count int) error {
 		for range count {
 			b := logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Epoch: epoch, Value: strings.Repeat("v", 40)})
@@ -346,8 +340,8 @@ func TestDiskFullBesideTheData(t *testing.T) {
 	always.FlushAlways = true
 	for name, row := range map[string]struct {
 		config persistence.Config
-		loss   faultfs.Loss // of the crash
-		most   int64        // bytes of room that are tried
+		loss   faultfs.Loss // what the crash loses
+		most   int64        // largest amount of free space to try, in bytes
 		step   func(l persistence.Log) error
 	}{
 		"flush":           {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error { return l.Flush() }},
@@ -358,7 +352,7 @@ func TestDiskFullBesideTheData(t *testing.T) {
 		"roll and raise": {config: small, loss: faultfs.LoseNothing, most: 600, step: func(l persistence.Log) error {
 			return errors.Join(l.Roll(), l.RaiseLogStart(l.End()))
 		}},
-		"cut, no room": {config: small, loss: faultfs.LoseNothing, step: func(l persistence.Log) error { _, err := l.Truncate(20); return err }},
+		"truncate without any space": {config: small, loss: faultfs.LoseNothing, step: func(l persistence.Log) error { _, err := l.Truncate(20); return err }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for left := int64(0); left <= row.most; left += 7 {
@@ -399,12 +393,11 @@ func TestDiskFullBesideTheData(t *testing.T) {
 	}
 }
 
-// TestRecovered: only logs that were there and weren't closed cleanly count.
-func TestRecovered(t *testing.T) {
+func TestRecoveredOnlyAfterUncleanShutdown(t *testing.T) {
 	fsys := faultfs.New()
 	m, _, err := openCrash(t, fsys)
 	require.NoError(t, err)
-	require.False(t, m.Recovered(crashTP), "just made")
+	require.False(t, m.Recovered(crashTP), "newly created")
 	fsys.Crash()
 	_ = m.Close()
 	fsys = fsys.Restart(faultfs.LoseNothing, rand.New(rand.NewPCG(1, 1)))

@@ -8,16 +8,13 @@ import (
 	"kagami/messages"
 )
 
-// The manifest is the mark of a clean shutdown and lets a folder with very many
-// logs open without looking into them: the file kagami.manifest holds one line
-// per log, with all that its side files would say. It is removed before the
-// first log is opened; after a crash there is none, or none for that log, and
-// logs are recovered one by one. A line counts only if the active segment's
-// file has the size that it names.
+// The manifest marks a clean shutdown, and lets a node open many logs without reading their files.
+// It has one entry per cleanly closed log and is deleted at startup. A log is recovered if it has
+// no entry, or if the size of its active segment does not match.
 //
-//	magic "KGMF" | version uint16 (1) | count uint32 | (length uvarint | line)* | CRC32C of all before
+//	magic "KGMF" | version uint16 (1) | count uint32 | (length uvarint | entry)* | CRC32C
 //
-// A line is varints, see manifestLog.encode.
+// manifestLog.encode defines the format of an entry.
 const (
 	manifestFile    = "kagami.manifest"
 	manifestMagic   = "KGMF"
@@ -25,28 +22,28 @@ const (
 	manifestHeader  = 10
 )
 
-// manifestLog is one line of the manifest.
+// manifestLog is the manifest entry of one log.
 type manifestLog struct {
-	topic        string
-	partition    int32
-	folder       string // empty = topic-partition
-	topicID      messages.TopicID
-	createdAt    int64
-	number       uint64 // of the state slot
-	start, end   int64
-	hasProducers bool
-	epochs       []EpochEntry
-	segs         []manifestSegment
-	firstTS      int64 // of the active segment
-	lastTimeTS   int64 // of the active segment
-	cleanedTo    int64 // see logState
-	purgedTo     int64
-	cleaningTo   int64
+	topic         string
+	partition     int32
+	dirName       string // set only if it differs from "topic-partition"
+	topicID       messages.TopicID
+	createdAt     int64
+	sequence      uint64 // sequence number of the last state slot
+	start, end    int64
+	hasProducers  bool
+	epochs        []EpochEntry
+	segs          []manifestSegment
+	firstTS       int64 // segment.firstTS of the active segment
+	lastIndexedTS int64 // segment.lastIndexedTS of the active segment
+	cleanedTo     int64 // see logState
+	purgedTo      int64
+	cleaningTo    int64
 }
 
 type manifestSegment struct {
 	base, size, next, maxTS, maxTSOffset int64
-	txns                                 int64 // entries of the transaction index
+	txns                                 int64 // number of transaction index entries
 }
 
 func (e *manifestLog) encode() []byte {
@@ -58,13 +55,13 @@ func (e *manifestLog) encode() []byte {
 		}
 	}
 	str(e.topic)
-	str(e.folder)
+	str(e.dirName)
 	b = append(b, e.topicID[:]...)
 	has := int64(0)
 	if e.hasProducers {
 		has = 1
 	}
-	num(int64(e.partition), e.createdAt, int64(e.number), e.start, e.end, has, e.firstTS, e.lastTimeTS)
+	num(int64(e.partition), e.createdAt, int64(e.sequence), e.start, e.end, has, e.firstTS, e.lastIndexedTS)
 	num(int64(len(e.epochs)))
 	for _, x := range e.epochs {
 		num(int64(x.Epoch), x.StartOffset)
@@ -82,12 +79,12 @@ func (e *manifestLog) encode() []byte {
 	return b
 }
 
-type lineReader struct {
+type entryReader struct {
 	b   []byte
 	bad bool
 }
 
-func (r *lineReader) num() int64 {
+func (r *entryReader) num() int64 {
 	v, n := binary.Varint(r.b)
 	if n <= 0 {
 		r.bad, r.b = true, nil
@@ -97,7 +94,7 @@ func (r *lineReader) num() int64 {
 	return v
 }
 
-func (r *lineReader) bytes(n uint64) []byte {
+func (r *entryReader) bytes(n uint64) []byte {
 	if n > uint64(len(r.b)) {
 		r.bad, r.b = true, nil
 		return nil
@@ -107,7 +104,7 @@ func (r *lineReader) bytes(n uint64) []byte {
 	return out
 }
 
-func (r *lineReader) str() string {
+func (r *entryReader) str() string {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
 		r.bad, r.b = true, nil
@@ -117,13 +114,13 @@ func (r *lineReader) str() string {
 	return string(r.bytes(v))
 }
 
-func decodeManifestLog(line []byte) (*manifestLog, error) {
-	r := lineReader{b: line}
-	e := &manifestLog{topic: r.str(), folder: r.str()}
+func decodeManifestLog(encoded []byte) (*manifestLog, error) {
+	r := entryReader{b: encoded}
+	e := &manifestLog{topic: r.str(), dirName: r.str()}
 	copy(e.topicID[:], r.bytes(uint64(len(e.topicID))))
-	e.partition, e.createdAt, e.number = int32(r.num()), r.num(), uint64(r.num())
+	e.partition, e.createdAt, e.sequence = int32(r.num()), r.num(), uint64(r.num())
 	e.start, e.end, e.hasProducers = r.num(), r.num(), r.num() == 1
-	e.firstTS, e.lastTimeTS = r.num(), r.num()
+	e.firstTS, e.lastIndexedTS = r.num(), r.num()
 	for n := r.num(); n > 0 && !r.bad; n-- {
 		e.epochs = append(e.epochs, EpochEntry{int32(r.num()), r.num()})
 	}
@@ -140,7 +137,7 @@ func decodeManifestLog(line []byte) (*manifestLog, error) {
 		e.cleaningTo = r.num()
 	}
 	if r.bad || len(e.segs) == 0 {
-		return nil, &CorruptError{File: manifestFile, Pos: -1, Offset: -1, Reason: "malformed line"}
+		return nil, &CorruptError{File: manifestFile, Pos: -1, Offset: -1, Reason: "malformed entry"}
 	}
 	return e, nil
 }
@@ -165,53 +162,53 @@ func (e *manifestLog) segments(dir string) []*segment {
 		segs[i] = s
 	}
 	a := segs[len(segs)-1]
-	a.firstTS, a.lastTimeTS, a.synced = e.firstTS, e.lastTimeTS, false
+	a.firstTS, a.lastIndexedTS, a.synced = e.firstTS, e.lastIndexedTS, false
 	return segs
 }
 
 func (e *manifestLog) state(key messages.PartitionKey) logState {
 	st := newLogState(key, e.start)
-	st.number, st.recoveryPoint, st.sidePoint = e.number, e.end, e.end
+	st.sequence, st.recoveryPoint, st.indexCheckpoint = e.sequence, e.end, e.end
 	st.cleanedTo, st.purgedTo, st.cleaningTo = e.cleanedTo, e.purgedTo, e.cleaningTo
 	return st
 }
 
-// manifestLine describes a loaded log whose side files are all on disk. The
-// caller holds wmu and fmu.
-func (l *segLog) manifestLine() ([]byte, error) {
+// encodeManifestEntry describes a loaded and fully flushed log. The caller holds writeMu and
+// flushMu.
+func (l *segmentLog) encodeManifestEntry() ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e := manifestLog{
 		topic: l.info.TopicPartition.Topic, partition: l.info.TopicPartition.Partition,
-		topicID: l.info.Key.TopicID, createdAt: l.info.Key.CreatedAt, number: l.st.number,
-		start: l.start.Load(), end: l.end.Load(), hasProducers: len(l.prod.entries) > 0, epochs: l.epochs.entries,
-		cleanedTo: l.st.cleanedTo, purgedTo: l.st.purgedTo, cleaningTo: l.st.cleaningTo,
+		topicID: l.info.Key.TopicID, createdAt: l.info.Key.CreatedAt, sequence: l.state.sequence,
+		start: l.start.Load(), end: l.end.Load(), hasProducers: len(l.producers.entries) > 0, epochs: l.epochs.entries,
+		cleanedTo: l.state.cleanedTo, purgedTo: l.state.purgedTo, cleaningTo: l.state.cleaningTo,
 	}
 	if f := filepath.Base(l.dir); f != l.info.TopicPartition.String() {
-		e.folder = f
+		e.dirName = f
 	}
 	for _, s := range l.segs {
-		if err := s.learn(l.m.cache); err != nil {
+		if err := s.loadStats(l.m.cache); err != nil {
 			return nil, err
 		}
 		e.segs = append(e.segs, manifestSegment{s.base, s.size, s.next, s.maxTS, s.maxTSOffset, s.txn.count})
 	}
 	a := l.active()
-	e.firstTS, e.lastTimeTS = a.firstTS, a.lastTimeTS
+	e.firstTS, e.lastIndexedTS = a.firstTS, a.lastIndexedTS
 	return e.encode(), nil
 }
 
-func encodeManifest(lines [][]byte) []byte {
+func encodeManifest(entries [][]byte) []byte {
 	b := append([]byte(manifestMagic), 0, manifestVersion)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(lines)))
-	for _, l := range lines {
+	b = binary.BigEndian.AppendUint32(b, uint32(len(entries)))
+	for _, l := range entries {
 		b = append(binary.AppendUvarint(b, uint64(len(l))), l...)
 	}
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-// decodeManifest returns the lines, which share b's memory; none if b isn't a
-// whole manifest of this version.
+// decodeManifest returns the entries as slices of b. It returns nil if b is corrupt or has an
+// unknown version.
 func decodeManifest(b []byte) [][]byte {
 	be := binary.BigEndian
 	n := len(b) - 4
@@ -220,17 +217,17 @@ func decodeManifest(b []byte) [][]byte {
 		return nil
 	}
 	count := int(be.Uint32(b[6:]))
-	lines := make([][]byte, 0, count)
+	entries := make([][]byte, 0, count)
 	for b = b[manifestHeader:n]; len(b) > 0; {
 		size, k := binary.Uvarint(b)
 		if k <= 0 || size > uint64(len(b)-k) {
 			return nil
 		}
-		lines = append(lines, b[k:k+int(size):k+int(size)])
+		entries = append(entries, b[k:k+int(size):k+int(size)])
 		b = b[k+int(size):]
 	}
-	if len(lines) != count {
+	if len(entries) != count {
 		return nil
 	}
-	return lines
+	return entries
 }

@@ -38,13 +38,13 @@ func (l *modelLog) Append(b []byte, opts AppendOptions) (AppendInfo, error) {
 	pos := 0
 	for i, h := range hs {
 		l.roll(h, len(b), i == 0)
-		l.take(modelBatch{h, append([]byte(nil), b[pos:pos+h.Size()]...)})
+		l.applyBatch(modelBatch{h, append([]byte(nil), b[pos:pos+h.Size()]...)})
 		pos += h.Size()
 	}
 	return info, nil
 }
 
-func (l *modelLog) take(b modelBatch) {
+func (l *modelLog) applyBatch(b modelBatch) {
 	l.batches = append(l.batches, b)
 	l.epochs.assign(b.h.LeaderEpoch, b.h.BaseOffset)
 	l.aborted = append(l.aborted, l.prod.apply(b.h, b.body)...)
@@ -77,7 +77,7 @@ func (l *modelLog) summaries() []segmentSummary {
 	i := 0
 	for _, b := range l.batches {
 		if b.h.BaseOffset < out[0].base {
-			continue // in a segment that is gone
+			continue // the batch's segment was deleted
 		}
 		for i+1 < len(out) && b.h.BaseOffset >= out[i+1].base {
 			i++
@@ -124,17 +124,17 @@ func (l *modelLog) Truncate(offset int64) (Cut, error) {
 }
 
 func (l *modelLog) truncate(offset int64) Cut {
-	cut := Cut{To: l.end}
+	result := Cut{To: l.end}
 	old := l.batches
-	epochs := l.epochs // compaction may have left nothing of some
+	epochs := l.epochs
 	l.batches, l.end, l.prod, l.aborted = nil, l.segBases[0], producerState{}, nil
 	for _, b := range old {
 		if b.h.LastOffset() >= offset {
-			cut.Records += int64(b.h.Records)
-			cut.Bytes += int64(b.h.Size())
+			result.Records += int64(b.h.Records)
+			result.Bytes += int64(b.h.Size())
 			continue
 		}
-		l.take(b)
+		l.applyBatch(b)
 	}
 	l.end = max(l.end, l.start)
 	l.epochs = epochs
@@ -142,8 +142,8 @@ func (l *modelLog) truncate(offset int64) Cut {
 	for n := len(l.segBases); n > 1 && l.segBases[n-1] > l.end; n-- {
 		l.segBases = l.segBases[:n-1]
 	}
-	cut.From = l.end
-	return cut
+	result.From = l.end
+	return result
 }
 
 func (l *modelLog) RestartAt(offset int64) (Cut, error) {
@@ -154,17 +154,17 @@ func (l *modelLog) restart(offset int64) (Cut, error) {
 	if offset < 0 {
 		return Cut{}, ErrOffsetOutOfRange
 	}
-	cut := Cut{From: offset, To: l.end}
+	result := Cut{From: offset, To: l.end}
 	for _, b := range l.batches {
 		if b.h.LastOffset() >= l.start {
-			cut.Records += int64(b.h.Records)
-			cut.Bytes += int64(b.h.Size())
+			result.Records += int64(b.h.Records)
+			result.Bytes += int64(b.h.Size())
 		}
 	}
 	l.batches, l.prod, l.aborted, l.epochs = nil, producerState{}, nil, epochCache{}
 	l.segBases = []int64{offset}
 	l.start, l.end = offset, offset
-	return cut, nil
+	return result, nil
 }
 
 func (l *modelLog) Roll() error {

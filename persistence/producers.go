@@ -11,16 +11,15 @@ import (
 )
 
 const (
-	noProducerID       = -1
 	noSequence         = -1
-	producerBatchesMax = 5 // Kafka remembers as many, the most that a client may have in flight
+	producerBatchesMax = 5 // as in Kafka: the in-flight request limit of an idempotent producer
 )
 
-// producerState is what the batches of a log say about its producers. It
-// follows Kafka's ProducerStateManager. The caller holds the log's lock.
+// producerState tracks producers and open transactions, like Kafka's ProducerStateManager. It is
+// guarded by segmentLog.mu.
 type producerState struct {
 	entries map[int64]*producer
-	open    []OpenTransaction // by first offset
+	open    []OpenTransaction // ordered by first offset
 }
 
 type producer struct {
@@ -31,19 +30,18 @@ type producer struct {
 	batches       []ProducerBatch
 }
 
-// apply takes the batch with header h into account; body is the whole batch,
-// needed for control batches only. It returns the transactions that the batch
-// aborts, to be written to the transaction index.
+// apply updates the state for an appended batch and returns the transactions that it aborts. body
+// is the complete batch, and is needed only for control batches.
 func (s *producerState) apply(h batch.Header, body []byte) []AbortedTxn {
 	if !h.IsControl() {
 		if h.ProducerID >= 0 {
-			s.data(h)
+			s.applyData(h)
 		}
 		return nil
 	}
 	c, err := batch.ParseControl(body)
 	if err != nil {
-		return nil // an emptied control batch: all of its transaction was compacted away
+		return nil // compaction removed the marker along with its transaction
 	}
 	switch c.Type {
 	case batch.ControlAbort, batch.ControlCommit:
@@ -70,7 +68,7 @@ func (s *producerState) get(id int64) *producer {
 	return p
 }
 
-func (s *producerState) data(h batch.Header) {
+func (s *producerState) applyData(h batch.Header) {
 	p := s.get(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
 	if len(p.batches) == producerBatchesMax {
@@ -120,14 +118,14 @@ func (s *producerState) stableAfter(last int64) int64 {
 	return last + 1
 }
 
-// reset is MIRROR_PID_RESET: every entry goes. A stop aborts open transactions
-// before it; should one be open all the same, it counts as aborted here, since
-// no marker that ends it can be told from a new producer's.
+// reset handles MIRROR_PID_RESET by removing all producers. A failover aborts open transactions
+// first. Any that is still open is aborted here, because a later marker could belong to a new
+// producer with the same ID.
 func (s *producerState) reset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {
 		stable := h.LastOffset() + 1
-		if i+1 < len(s.open) { // as if they ended one after the other: readers stop at a last stable offset
+		if i+1 < len(s.open) { // abort them in order, because abortedIn stops at the last stable offset
 			stable = s.open[i+1].FirstOffset
 		}
 		aborted = append(aborted, AbortedTxn{
@@ -138,14 +136,14 @@ func (s *producerState) reset(h batch.Header) []AbortedTxn {
 	return aborted
 }
 
-// check has Kafka's rules for a client's batch (ProducerAppendInfo).
+// check validates a client's batch, like Kafka's ProducerAppendInfo.
 func (s *producerState) check(h batch.Header) error {
 	if h.ProducerID < 0 || h.IsControl() {
 		return nil
 	}
 	p := s.entries[h.ProducerID]
 	if p == nil {
-		return nil // Kafka takes any sequence from a producer that it doesn't know
+		return nil // Kafka accepts any sequence from an unknown producer
 	}
 	first, last := h.BaseSequence, h.LastSequence()
 	if h.ProducerEpoch == p.epoch {
@@ -182,7 +180,7 @@ func (p *producer) lastSequence() int32 {
 	return p.batches[len(p.batches)-1].LastSequence
 }
 
-// expire drops producers without an open transaction whose last batch is older.
+// expire removes producers that have no open transaction and last wrote before the given time.
 func (s *producerState) expire(before int64) {
 	for id, p := range s.entries {
 		if p.txnFirst < 0 && p.lastTimestamp < before {
@@ -212,7 +210,7 @@ func (s *producerState) list() []ProducerEntry {
 	return out
 }
 
-// firstUnstable is the start of the oldest open transaction, at least logStart.
+// firstUnstable returns the start of the oldest open transaction, at least logStart.
 func (s *producerState) firstUnstable(logStart int64) (int64, bool) {
 	if len(s.open) == 0 {
 		return messages.NoOffset, false
@@ -224,7 +222,7 @@ func sortOpen(open []OpenTransaction) {
 	slices.SortFunc(open, func(a, b OpenTransaction) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 }
 
-// openList is a copy with the producers' current epochs.
+// openList returns a copy of the open transactions, with each producer's current epoch.
 func (s *producerState) openList() []OpenTransaction {
 	out := slices.Clone(s.open)
 	for i := range out {

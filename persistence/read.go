@@ -10,22 +10,21 @@ import (
 	"kagami/messages/batch"
 )
 
-// readAttempts bounds how often a read that met a concurrent truncation or a
-// bad index starts again.
+// readAttempts limits how often a read is retried after a concurrent truncation or an index
+// rebuild.
 const readAttempts = 16
 
-// Read returns whole batches from the one that contains offset on; see [Log].
-func (l *segLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
-	if err := l.ensure(); err != nil {
+func (l *segmentLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
+	if err := l.ensureLoaded(); err != nil {
 		return Chunk{}, err
 	}
 	for range readAttempts {
-		c, cuts, seg, err := l.readOnce(offset, maxBytes, upTo, minOne)
+		c, version, seg, err := l.readOnce(offset, maxBytes, upTo, minOne)
 		l.mu.RLock()
-		moved := l.cuts != cuts
+		changed := l.version != version
 		l.mu.RUnlock()
 		switch {
-		case moved:
+		case changed:
 			c.Release()
 		case errors.Is(err, errBadIndex):
 			if err := l.rebuildIndexes(seg); err != nil {
@@ -38,24 +37,24 @@ func (l *segLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chun
 	return Chunk{}, storageError("read", l.dir, errBadIndex)
 }
 
-func (l *segLog) readOnce(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, uint64, *segment, error) {
+func (l *segmentLog) readOnce(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, uint64, *segment, error) {
 	empty := Chunk{FirstOffset: offset, NextOffset: offset}
 	l.mu.RLock()
-	closed, cuts, segs := l.closed, l.cuts, l.segs
+	closed, version, segs := l.closed, l.version, l.segs
 	start, end := l.start.Load(), l.end.Load()
 	l.mu.RUnlock()
 	switch {
 	case closed:
-		return Chunk{}, cuts, nil, fmt.Errorf("%s: %w", l.info.TopicPartition, ErrClosed)
+		return Chunk{}, version, nil, fmt.Errorf("%s: %w", l.info.TopicPartition, ErrClosed)
 	case offset < start || offset > end:
-		return Chunk{}, cuts, nil, fmt.Errorf("read %s at %d: %w [%d, %d]", l.info.TopicPartition, offset, ErrOffsetOutOfRange, start, end)
+		return Chunk{}, version, nil, fmt.Errorf("read %s at %d: %w [%d, %d]", l.info.TopicPartition, offset, ErrOffsetOutOfRange, start, end)
 	case offset == end || offset >= upTo:
-		return empty, cuts, nil, nil
+		return empty, version, nil, nil
 	}
 	for _, s := range segs[segAt(segs, offset):] {
 		v, err := l.view(s)
 		if err != nil {
-			return Chunk{}, cuts, s, err
+			return Chunk{}, version, s, err
 		}
 		if v.size == 0 || v.next <= offset {
 			continue
@@ -64,13 +63,13 @@ func (l *segLog) readOnce(offset int64, maxBytes int, upTo int64, minOne bool) (
 		if errors.Is(err, io.EOF) {
 			continue // the rest of the segment was compacted away
 		}
-		return c, cuts, s, err
+		return c, version, s, err
 	}
-	return empty, cuts, nil, nil
+	return empty, version, nil, nil
 }
 
 // readSegment finds the range to return within one segment.
-func (l *segLog) readSegment(v segView, offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
+func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
 	f, err := l.m.cache.acquire(v.log, false)
 	if err != nil {
 		return Chunk{}, storageError("open", v.log.path(), err)
@@ -102,8 +101,8 @@ func (l *segLog) readSegment(v segView, offset int64, maxBytes int, upTo int64, 
 	return l.finishChunk(v, c)
 }
 
-// rangeEnd goes on from the boundary pos, before which the last offset is
-// next-1, to the last boundary at or below limit with all offsets below upTo.
+// rangeEnd extends a read that ends at byte pos and offset next. It returns the position and
+// offset after the last batch that ends within byte limit and below offset upTo.
 func (v segView) rangeEnd(f File, pos, next, limit, upTo int64) (int64, int64, error) {
 	if limit == v.size && upTo >= v.next {
 		return v.size, v.next, nil
@@ -116,7 +115,7 @@ func (v segView) rangeEnd(f File, pos, next, limit, upTo int64) (int64, int64, e
 		return 0, 0, err
 	}
 	from := pos
-	if n >= 2 { // not the last one: its batch may not fit, and then next is unknown
+	if n >= 2 { // start one entry earlier, because the last entry's batch may not fit
 		e, err := v.entryPos(f, n-2)
 		if err != nil {
 			return 0, 0, err
@@ -140,15 +139,15 @@ func (v segView) rangeEnd(f File, pos, next, limit, upTo int64) (int64, int64, e
 	}
 }
 
-// finishChunk gives the chunk its file or its bytes.
-func (l *segLog) finishChunk(v segView, c Chunk) (Chunk, error) {
+// finishChunk attaches the segment file to the chunk, or reads the batches into memory.
+func (l *segmentLog) finishChunk(v segView, c Chunk) (Chunk, error) {
 	f, err := l.m.cache.acquireChunk(v.log, c.Pos+int64(c.Len))
 	if err != nil {
 		return Chunk{}, storageError("open", v.log.path(), err)
 	}
 	release := func() { l.m.cache.releaseChunk(v.log) }
-	// A chunk keeps its file open until it is sent, and one Fetch can name more
-	// partitions than the process may open files.
+	// Fall back to a copy when too many files are open. A chunk keeps its file open until it is
+	// sent, and one Fetch can cover more partitions than the file descriptor limit.
 	if of := f.OS(); of != nil && !l.m.opts.VerifyReads && l.m.cache.openFiles() <= l.m.opts.OpenFilesMax {
 		c.File = of
 		return NewChunk(c, release), nil
@@ -174,40 +173,39 @@ func (l *segLog) finishChunk(v segView, c Chunk) (Chunk, error) {
 	return c, nil
 }
 
-// hint remembers where the last reads ended, which is where the next ones
-// begin: consumers read on.
+// hint caches the file position at which a read ended, so that a sequential consumer needs no
+// index lookup.
 type hint struct {
-	seg    *segment
-	cuts   uint64
-	offset int64
-	pos    int64
+	seg     *segment
+	version uint64
+	offset  int64
+	pos     int64
 }
 
 const hintSlots = 4
 
-func (l *segLog) hint(v segView, offset int64) (int64, bool) {
+func (l *segmentLog) hint(v segView, offset int64) (int64, bool) {
 	h := l.hints[offset%hintSlots].Load()
-	if h == nil || h.seg != v.seg || h.cuts != v.cuts || h.offset != offset {
+	if h == nil || h.seg != v.seg || h.version != v.version || h.offset != offset {
 		return 0, false
 	}
 	return h.pos, true
 }
 
-func (l *segLog) setHint(v segView, offset, pos int64) {
-	l.hints[offset%hintSlots].Store(&hint{v.seg, v.cuts, offset, pos})
+func (l *segmentLog) setHint(v segView, offset, pos int64) {
+	l.hints[offset%hintSlots].Store(&hint{v.seg, v.version, offset, pos})
 }
 
-// rebuildIndexes makes offset and time index of a segment anew by walking its
-// headers: they were missing or didn't fit.
-func (l *segLog) rebuildIndexes(s *segment) error {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+// rebuildIndexes rebuilds a segment's offset and time indexes from its batch headers.
+func (l *segmentLog) rebuildIndexes(s *segment) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	if !l.has(s) {
-		return nil // it was cut away or replaced meanwhile: what has its name now is another one
+		return nil // the segment was removed, and a new one may be using its file name
 	}
-	l.log().Warn("index is rebuilt", zap.String("file", s.log.path()))
+	l.logger().Warn("rebuilding missing or corrupt offset and time indexes", zap.String("file", s.log.path()))
 	l.mu.RLock()
 	interval, size := l.cfg.IndexIntervalBytes, s.size
 	l.mu.RUnlock()
@@ -230,16 +228,16 @@ func (l *segLog) rebuildIndexes(s *segment) error {
 		fresh.add(h, interval)
 	}
 	if s != l.active() {
-		fresh.addTime()
+		fresh.indexMaxTimestamp()
 	}
 	if err := l.replaceIndexes(s, fresh); err != nil {
-		return l.failUnless(err)
+		return l.failUnlessRetriable(err)
 	}
 	return nil
 }
 
 // replaceIndexes writes the indexes of fresh over those of s.
-func (l *segLog) replaceIndexes(s, fresh *segment) error {
+func (l *segmentLog) replaceIndexes(s, fresh *segment) error {
 	for _, ix := range []*indexFile{fresh.off, fresh.time} {
 		if err := writeFileAtomic(l.m.fs, ix.cf.path(), ix.pending, true); err != nil {
 			return storageError("write", ix.cf.path(), err)
@@ -248,7 +246,7 @@ func (l *segLog) replaceIndexes(s, fresh *segment) error {
 	}
 	l.mu.Lock()
 	old := [2]*indexFile{s.off, s.time}
-	s.off, s.time, s.sinceIndex, s.lastTimeTS = fresh.off, fresh.time, fresh.sinceIndex, fresh.lastTimeTS
+	s.off, s.time, s.sinceIndex, s.lastIndexedTS = fresh.off, fresh.time, fresh.sinceIndex, fresh.lastIndexedTS
 	s.maxTS, s.maxTSOffset, s.firstTS, s.tsKnown = fresh.maxTS, fresh.maxTSOffset, fresh.firstTS, true
 	l.mu.Unlock()
 	for _, ix := range old {

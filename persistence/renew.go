@@ -8,31 +8,28 @@ import (
 	"go.uber.org/zap"
 )
 
-// errCleaning: whoever compacts the log ends soon, as it takes no writes.
+// errCleaning is temporary, because compaction stops soon on a failed log.
 var errCleaning = errors.New("the log is being compacted")
 
-// Renew brings a log back that takes no writes since its disk failed; see [Log].
-//
-// What a failed sync leaves in the page cache looks written to everybody, the system
-// included: no later sync writes it. So the log is recovered as after a crash, and what
-// lies above the recovery point, which may be nowhere but in that cache, is checked and
-// written once more.
-func (l *segLog) Renew() error {
+// Renew runs crash recovery on a failed log and rewrites its unsynced batches. The rewrite is
+// needed because the kernel marks pages clean after a failed fsync: they remain readable from the
+// page cache, but no later fsync writes them.
+func (l *segmentLog) Renew() error {
 	l.mu.RLock()
 	failure, closed := l.failure, l.closed
 	l.mu.RUnlock()
 	if failure == nil || closed {
 		return nil
 	}
-	if !l.cmu.TryLock() {
+	if !l.compactMu.TryLock() {
 		return fmt.Errorf("renew %s: %w", l.info.TopicPartition, errCleaning)
 	}
-	defer l.cmu.Unlock()
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	if l.readable() != nil || l.unfinished != nil { // such a cut goes on by the same call
+	defer l.compactMu.Unlock()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	if l.readable() != nil || l.unfinished != nil { // the caller completes a pending truncation by repeating it
 		return nil
 	}
 	if err := l.renewLocked(); err != nil {
@@ -41,26 +38,26 @@ func (l *segLog) Renew() error {
 	return nil
 }
 
-func (l *segLog) renewLocked() error {
+func (l *segmentLog) renewLocked() error {
 	l.mu.Lock()
-	l.cuts++ // readers of now look again
+	l.version++ // make concurrent reads retry
 	old, before, failure := l.segs, l.end.Load(), l.failure
 	l.mu.Unlock()
-	if !l.identity {
+	if !l.identitySynced {
 		if err := l.m.createFile(l.dir+"/"+partitionFile, encodePartitionMetadata(l.info.Key.TopicID)); err != nil {
 			return err
 		}
 	}
-	fresh := &segLog{m: l.m, dir: l.dir, info: l.info, cfg: l.config()}
-	fresh.dirty.Store(true) // nobody flushes it but this call
-	r := &recovery{l: fresh, cutLimit: math.MaxInt64, renew: true, endMax: before}
+	fresh := &segmentLog{m: l.m, dir: l.dir, info: l.info, cfg: l.config()}
+	fresh.dirty.Store(true) // keep it out of the background flush
+	r := &recovery{l: fresh, truncateTo: math.MaxInt64, renew: true, endMax: before}
 	for _, s := range old {
 		for _, cf := range s.files() {
-			l.m.cache.drop(cf) // readers keep theirs
+			l.m.cache.drop(cf) // files stay open for current readers
 		}
 	}
 	if err := r.run(); err != nil {
-		fresh.shut()
+		fresh.closeFiles()
 		return err
 	}
 	l.adopt(fresh)
@@ -69,33 +66,33 @@ func (l *segLog) renewLocked() error {
 	}
 	l.m.markDirty(l)
 	end := l.end.Load()
-	l.log().Warn("log renewed after a failure of its disk", zap.NamedError("failure", failure), zap.Int64("end", end), zap.Int64("end before", before))
+	l.logger().Warn("log recovered after disk failure", zap.NamedError("failure", failure), zap.Int64("end", end), zap.Int64("previous_end", before))
 	return nil
 }
 
-// adopt takes over what the recovery of the same folder found. The caller holds wmu
-// and fmu.
-func (l *segLog) adopt(fresh *segLog) {
+// adopt replaces the log's state with the recovered one. The caller holds writeMu and flushMu.
+func (l *segmentLog) adopt(fresh *segmentLog) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.st, l.stSaved, l.stStart, l.stBytes = fresh.st, fresh.stSaved, true, fresh.stBytes
-	l.putOff, l.sideBytes, l.unfinished = false, fresh.sideBytes, nil
-	l.segs, l.epochs, l.prod = fresh.segs, fresh.epochs, fresh.prod
-	l.epochsDirty, l.namesDirty, l.failure = true, true, nil
-	l.cuts++
+	l.state, l.savedRecoveryPoint, l.startUnsynced, l.savedSize = fresh.state, fresh.savedRecoveryPoint, true, fresh.savedSize
+	l.flushDeferred, l.checkpointPos, l.unfinished = false, fresh.checkpointPos, nil
+	l.segs, l.epochs, l.producers = fresh.segs, fresh.epochs, fresh.producers
+	l.epochsDirty, l.dirDirty, l.failure = true, true, nil
+	l.version++
 	if fresh.end.Load() < l.end.Load() {
-		l.takenBack++
+		l.truncations++
 	}
 	l.start.Store(fresh.start.Load())
 	l.end.Store(fresh.end.Load())
-	l.rp.Store(fresh.rp.Load())
+	l.recoveryPoint.Store(fresh.recoveryPoint.Load())
 	l.updateTotals()
-	l.touched.Store(true)
+	l.modified.Store(true)
 }
 
-// again writes a batch where it stands, if no sync is known to have written it.
-func (r *recovery) again(sc *scanner, f File, last, pos int64, size int) error {
-	if !r.renew || last < r.st.recoveryPoint {
+// rewriteBatch writes a batch above the recovery point again in place. It applies only during
+// Renew.
+func (r *recovery) rewriteBatch(sc *scanner, f File, last, pos int64, size int) error {
+	if !r.renew || last < r.state.recoveryPoint {
 		return nil
 	}
 	b, err := sc.body(pos, size)
@@ -108,9 +105,9 @@ func (r *recovery) again(sc *scanner, f File, last, pos int64, size int) error {
 	return nil
 }
 
-// sizeAgain has the next sync of a file write its size too, which a cut may have changed
-// before a sync failed.
-func (r *recovery) sizeAgain(f File, size int64) error {
+// rewriteSize forces the next fsync to write the file size, which a truncation may have changed
+// before the failed sync. It applies only during Renew.
+func (r *recovery) rewriteSize(f File, size int64) error {
 	if !r.renew {
 		return nil
 	}

@@ -13,9 +13,9 @@ import (
 	"kagami/persistence/logtest"
 )
 
-// runRenew runs one history in which the disk fails: effect number at and those that come
-// right after it, so many in all. The log is renewed in place, goes on, and then the power
-// goes: everything that it said to be durable is there.
+// runRenew runs a history in which failures consecutive file system operations fail, starting with
+// number at. It renews the log, continues, and checks that all flushed batches survive a power
+// loss.
 func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 11))
@@ -40,7 +40,7 @@ func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool
 			if err := l.Renew(); err == nil {
 				break
 			}
-			require.Less(t, try, many, "the disk is well again")
+			require.Less(t, try, many, "Renew must succeed once the disk works again")
 		}
 		fsys.Fault = nil
 		if h.redo != nil {
@@ -51,12 +51,12 @@ func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool
 			return fsys.Effects() - opened, failed
 		}
 		h.before = h.now
-		require.True(t, h.step(5), "it takes writes")
+		require.True(t, h.step(5), "the renewed log must accept writes")
 	}
 	fsys.Fault = nil
-	require.NoError(t, l.Renew(), "what failed without being told")
+	require.NoError(t, l.Renew(), "Renew must also clear a failure that no call reported")
 	require.NoError(t, l.Flush())
-	h.durable, h.died, h.before = h.now.end(), h.now.end(), h.now
+	h.durable, h.written, h.before = h.now.end(), h.now.end(), h.now
 	h.what = "a flush"
 	effects = fsys.Effects() - opened
 	_, l, err = openCrash(t, fsys.Restart(faultfs.LoseUnsynced, nil))
@@ -65,9 +65,8 @@ func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool
 	return effects, failed
 }
 
-// TestRenewAfterEveryFailure: whatever call to the disk fails, the log can be renewed in
-// place, with everything that it had acknowledged, and what it says to be durable
-// afterwards is, though the system has dropped what the failed syncs were to write.
+// TestRenewAfterEveryFailure fails each file system operation in turn. Renew must keep all
+// acknowledged batches and make them durable, although a failed sync drops its writes.
 func TestRenewAfterEveryFailure(t *testing.T) {
 	failures := 0
 	for seed := range *crashSeeds {
@@ -88,9 +87,7 @@ func TestRenewAfterEveryFailure(t *testing.T) {
 	require.Greater(t, failures, 50)
 }
 
-// TestRenewOfDamage: what a failed sync has left in the cache and the cache has lost
-// since ends the log.
-func TestRenewOfDamage(t *testing.T) {
+func TestRenewTruncatesCorruptUnsyncedBatch(t *testing.T) {
 	fsys := faultfs.New()
 	h := &history{t: t, rng: rand.New(rand.NewPCG(1, 1)), stop: syscall.EIO}
 	h.script = logtest.NewScript(h.rng)

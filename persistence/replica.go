@@ -7,31 +7,31 @@ import (
 
 // ReplicaState is a snapshot of a replica as its leader sees it.
 type ReplicaState struct {
-	LeaderEpoch   int32 // claimed leader epoch (DLE)
-	Generation    int64 // journal sequence of the last valid Claim, Truncate, RestartAt, Mode or Baseline
+	LeaderEpoch   int32 // leader epoch in this cluster, not the source's
+	Generation    int64 // changes on a new leader, truncation or mode; fences appends prepared before that
 	Mode          messages.Mode
 	LogStart      int64
 	HighWatermark int64
 	End           int64
-	ReadOnly      bool // client writes are refused: a mirror topic that isn't STOPPED
+	ReadOnly      bool // client writes are rejected because the mirror partition is not STOPPED
 }
 
-// ClientAppend says how a producer's batches are to be stored.
+// ClientAppend holds the options for appending a producer's batches.
 type ClientAppend struct {
-	// LeaderEpoch that the caller believes in; NoEpoch = don't check.
+	// LeaderEpoch is the expected leader epoch. NoEpoch skips the check.
 	LeaderEpoch int32
 	// LogAppendTime stamps batches with NowMillis (message.timestamp.type).
 	LogAppendTime bool
 	NowMillis     int64
-	// Txn is the guard under which the coordinator was asked about a transactional
-	// batch; nil where the transaction is open in the partition.
+	// Txn is the guard that was taken before the transaction was verified with its coordinator. It
+	// is nil if the transaction is already open in the partition.
 	Txn *TxnGuard
 }
 
-// TxnGuard is held while the first batch of a transaction is on its way into a
-// partition. It belongs to the replica.
+// TxnGuard detects that a transaction ended between its verification and the append of its first
+// batch, like Kafka's VerificationGuard (KIP-890). The replica owns it.
 type TxnGuard struct {
 	Epoch          int16
-	LowestSequence int32 // of the batches that wait
+	LowestSequence int32 // lowest sequence among the batches that await verification
 	Version        txns.Version
 }

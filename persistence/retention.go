@@ -6,70 +6,67 @@ import (
 	"slices"
 )
 
-// ApplyRetention deletes old segments; see [Log].
-func (l *segLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
+func (l *segmentLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	if err := l.beginChange(); err != nil {
 		return 0, err
 	}
 	l.mu.Lock()
-	l.prod.expire(p.NowMillis - l.cfg.ProducerExpiryMs)
+	l.producers.expire(p.NowMillis - l.cfg.ProducerExpiryMs)
 	segs := l.segs
 	l.mu.Unlock()
-	start, err := l.expired(ctx, segs, p)
+	start, err := l.retentionStart(ctx, segs, p)
 	if err != nil {
 		return 0, fmt.Errorf("apply retention to %s: %w", l.info.TopicPartition, err)
 	}
 	if start <= l.LogStart() {
 		return 0, nil
 	}
-	if start > segs[len(segs)-1].base { // everything is old: the active segment becomes an old one
-		l.fmu.Lock()
+	if start > segs[len(segs)-1].base { // the active segment has expired too, so roll it first
+		l.flushMu.Lock()
 		err := l.rollLocked()
-		l.fmu.Unlock()
+		l.flushMu.Unlock()
 		if err != nil {
 			return 0, err
 		}
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
 	return l.raiseLocked(start)
 }
 
-// PlanRetention is [Log.PlanRetention].
-func (l *segLog) PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if err := l.ensureLocked(); err != nil {
+func (l *segmentLog) PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.ensureLoadedLocked(); err != nil {
 		return 0, err
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	return l.expired(ctx, l.segs, p)
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	return l.retentionStart(ctx, l.segs, p)
 }
 
-// ExpireProducers forgets idle producers; see [Log].
-func (l *segLog) ExpireProducers(nowMillis int64) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
+func (l *segmentLog) ExpireProducers(nowMillis int64) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	if !l.loaded.Load() {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.prod.expire(nowMillis - l.cfg.ProducerExpiryMs)
+	l.producers.expire(nowMillis - l.cfg.ProducerExpiryMs)
 }
 
-// segmentSummary is what retention wants to know of a segment.
+// segmentSummary holds the properties of a segment that retention and compaction need.
 type segmentSummary struct {
 	base, next, size int64
 	maxTS            int64 // noTimestamp if its records have none
 	firstTS          int64
 }
 
-// expired is the log start that the policy wants.
-func (l *segLog) expired(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
+// retentionStart returns the log start offset that the policy calls for.
+func (l *segmentLog) retentionStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
 	list := make([]segmentSummary, 0, len(segs))
 	for i, s := range segs {
 		if err := context.Cause(ctx); err != nil {
@@ -88,14 +85,15 @@ func (l *segLog) expired(ctx context.Context, segs []*segment, p RetentionPolicy
 		}
 		list = append(list, sum)
 		if p.Bytes < 0 && sum.maxTS >= p.NowMillis-p.Millis {
-			break // by time alone nothing behind this one goes
+			break // without a size limit, later segments cannot be deleted either
 		}
 	}
 	return expiredStart(list, l.LogStart(), l.End(), p), nil
 }
 
-// expiredStart is the first offset behind the leading segments that are too old
-// or that leave at least p.Bytes behind them. The last one goes by time only.
+// expiredStart returns the offset after the leading segments that retention deletes. A segment is
+// deleted if it is too old, or if at least p.Bytes remain without it. The last segment is deleted
+// only by age.
 func expiredStart(segs []segmentSummary, start, end int64, p RetentionPolicy) int64 {
 	excess := -p.Bytes
 	for _, s := range segs {
@@ -114,8 +112,9 @@ func expiredStart(segs []segmentSummary, start, end int64, p RetentionPolicy) in
 	return start
 }
 
-// fileTime stands in for records without a timestamp, as in Kafka; -1 if unknown.
-func (l *segLog) fileTime(v segView) int64 {
+// fileTime returns the segment's modification time, or -1 if it is unknown. As in Kafka, retention
+// uses it for records without timestamps.
+func (l *segmentLog) fileTime(v segView) int64 {
 	st, err := l.m.fs.Stat(v.log.path())
 	if err != nil || st.ModMillis <= 0 {
 		return -1
@@ -124,8 +123,8 @@ func (l *segLog) fileTime(v segView) int64 {
 }
 
 // rollLocked starts an empty active segment at the log end, if the active one
-// isn't empty. The caller holds wmu and fmu.
-func (l *segLog) rollLocked() error {
+// isn't empty. The caller holds writeMu and flushMu.
+func (l *segmentLog) rollLocked() error {
 	end := l.End()
 	if l.active().size == 0 {
 		return nil
@@ -135,13 +134,84 @@ func (l *segLog) rollLocked() error {
 		return err
 	}
 	l.mu.Lock()
-	l.active().addTime()
+	l.active().indexMaxTimestamp()
 	l.segs = append(slices.Clip(l.segs), seg)
-	l.namesDirty = true
-	snap := l.prod.encode()
+	l.dirDirty = true
+	snap := l.producers.encode()
 	l.mu.Unlock()
 	if err := writeFileAtomic(l.m.fs, l.snapshotName(end), snap, false); err != nil {
-		return l.failUnless(storageError("write", l.snapshotName(end), err))
+		return l.failUnlessRetriable(storageError("write", l.snapshotName(end), err))
 	}
 	return nil
+}
+
+func (l *segmentLog) Roll() error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.beginChange(); err != nil {
+		return err
+	}
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	return l.rollLocked()
+}
+
+// RaiseLogStart syncs the new log start offset before it deletes a segment. If no segment is
+// deleted, the sync is left to the next flush.
+func (l *segmentLog) RaiseLogStart(offset int64) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.beginChange(); err != nil {
+		return err
+	}
+	switch {
+	case offset <= l.LogStart():
+		return nil
+	case offset > l.End():
+		return fmt.Errorf("raise log start of %s to %d: %w: log end is %d", l.info.TopicPartition, offset, ErrOffsetOutOfRange, l.End())
+	}
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	_, err := l.raiseLocked(offset)
+	return err
+}
+
+func (l *segmentLog) raiseLocked(offset int64) (int, error) {
+	n := 0
+	for n < len(l.segs)-1 && l.segs[n+1].base <= offset {
+		n++
+	}
+	if n > 0 {
+		// Epochs and producer state must be durable before the batches they derive from are
+		// deleted.
+		if err := l.flushLocked(flushAll, nil); err != nil {
+			return 0, err
+		}
+		if err := l.ensureDurableSnapshot(l.segs[n].base); err != nil {
+			return 0, l.failUnlessRetriable(err)
+		}
+	}
+	// Write the state file first, so that a full disk leaves the log unchanged.
+	if err := l.trySaveStart(offset, n > 0); err != nil {
+		return 0, err
+	}
+	l.mu.Lock()
+	gone := l.segs[:n]
+	l.segs = slices.Clone(l.segs[n:])
+	l.start.Store(offset)
+	l.epochsDirty = l.epochs.truncateStart(offset) || l.epochsDirty
+	l.updateTotals()
+	l.mu.Unlock()
+	l.startUnsynced = n == 0
+	l.m.markDirty(l)
+	if n == 0 {
+		return 0, nil
+	}
+	if err := l.removeSegments(gone); err != nil {
+		return 0, l.fail(err)
+	}
+	if err := l.removeSnapshots(func(off int64) bool { return off < l.segs[0].base }); err != nil {
+		return 0, l.fail(err)
+	}
+	return n, nil
 }

@@ -9,34 +9,34 @@ import (
 	"kagami/messages/batch"
 )
 
-// scanner walks the batches of one .log file from pos to end.
+// scanner iterates over the batches of a segment file between the bytes pos and end.
 type scanner struct {
 	f    io.ReaderAt
-	name string // for errors
+	name string // file name, for error messages
 	pos  int64
 	end  int64
 
 	ahead  int    // bytes to read at once
-	buf    []byte // bytes of the file from bufPos on
+	buf    []byte // file content starting at bufPos
 	bufPos int64
 	space  *[scanBufferBytes]byte
-	last   int // size of the batch before
+	last   int // size of the previous batch
 }
 
 const (
 	scanBufferBytes = 64 << 10
-	probeBytes      = 8 << 10 // for look-ups: index entries are about half of it apart
-	scanHopBytes    = 4 << 10 // read so much only where batches are larger than the buffer
+	probeBytes      = 8 << 10 // read-ahead for lookups: twice the default index interval
+	scanHopBytes    = 4 << 10 // read-ahead when skipping over batches that exceed the buffer
 )
 
 var scanBuffers = sync.Pool{New: func() any { return new([scanBufferBytes]byte) }}
 
-// newScanner walks far; close gives its buffer back.
+// newScanner returns a scanner for long sequential reads. The caller must close it.
 func newScanner(f io.ReaderAt, name string, pos, end int64) *scanner {
 	return &scanner{f: f, name: name, pos: pos, end: end, ahead: scanBufferBytes}
 }
 
-// newProbe looks at a few batches only.
+// newProbe returns a scanner with a small read-ahead, for lookups.
 func newProbe(f io.ReaderAt, name string, pos, end int64) *scanner {
 	return &scanner{f: f, name: name, pos: pos, end: end, ahead: probeBytes}
 }
@@ -52,9 +52,8 @@ func (s *scanner) corrupt(offset int64, reason string) error {
 	return &CorruptError{File: s.name, Pos: s.pos, Offset: offset, Reason: reason}
 }
 
-// next returns the header of the batch at pos and its position, and moves on
-// to the batch behind it. io.EOF at the end; a batch that isn't whole, isn't
-// valid, or (with crc) has a wrong checksum is a [CorruptError].
+// next returns the header and position of the next batch, or io.EOF at the end. It returns a
+// [CorruptError] if the batch is incomplete or invalid. The CRC is verified only if crc is set.
 func (s *scanner) next(crc bool) (batch.Header, int64, error) {
 	if s.pos >= s.end {
 		return batch.Header{}, s.pos, io.EOF
@@ -102,7 +101,7 @@ func (s *scanner) peek(pos int64, n int) ([]byte, error) {
 	if m < n {
 		s.buf = nil
 		if err == nil || errors.Is(err, io.EOF) {
-			return nil, s.corrupt(-1, "the file is shorter than it was")
+			return nil, s.corrupt(-1, "the file is shorter than expected")
 		}
 		return nil, storageError("read", s.name, err)
 	}
@@ -111,7 +110,7 @@ func (s *scanner) peek(pos int64, n int) ([]byte, error) {
 }
 
 func (s *scanner) checkCRC(h batch.Header) error {
-	const skip = 21 // the checksum covers everything from the attributes on
+	const skip = 21 // the CRC covers the bytes from the attributes field to the end
 	sum := uint32(0)
 	pos, left := s.pos+skip, int64(h.Size()-skip)
 	s.last, s.ahead = 0, scanBufferBytes
@@ -130,7 +129,6 @@ func (s *scanner) checkCRC(h batch.Header) error {
 	return nil
 }
 
-// body reads a whole batch.
 func (s *scanner) body(pos int64, size int) ([]byte, error) {
 	b := make([]byte, size)
 	if _, err := s.f.ReadAt(b, pos); err != nil {
@@ -146,4 +144,27 @@ func headerAt(f io.ReaderAt, name string, pos, end int64) (batch.Header, error) 
 	defer s.close()
 	h, _, err := s.next(false)
 	return h, err
+}
+
+// scan walks the batches of s from byte from to byte to.
+func (l *segmentLog) scan(s *segment, from, to int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
+	f, err := l.m.cache.acquire(s.log, false)
+	if err != nil {
+		return storageError("open", s.log.path(), err)
+	}
+	defer l.m.cache.release(s.log, false)
+	sc := newScanner(f, s.log.path(), from, to)
+	defer sc.close()
+	for {
+		h, at, err := sc.next(crc)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := visit(h, at, sc); err != nil {
+			return err
+		}
+	}
 }

@@ -15,40 +15,39 @@ const (
 	timeSuffix     = ".timeindex"
 	txnSuffix      = ".txnindex"
 	snapshotSuffix = ".snapshot"
-	cutSuffix      = ".cut" // a .log being rewritten by a truncation
+	truncateSuffix = ".cut" // temporary copy of a segment that is being truncated
 )
 
-// segment is one .log file with its indexes. Its fields are guarded by the
-// log's lock, but for synced.
+// segment is a .log file with its indexes. All fields except synced are guarded by segmentLog.mu.
 type segment struct {
 	base int64
 	log  *cachedFile
 	size int64
 	next int64 // offset after the last batch; base while empty
 
-	tsKnown     bool  // the next two are known
+	tsKnown     bool  // maxTS and maxTSOffset are valid
 	maxTS       int64 // largest batch timestamp, noTimestamp if none
-	maxTSOffset int64 // last offset of the first batch that has it
+	maxTSOffset int64 // last offset of the first batch with maxTS
 	firstTS     int64 // largest timestamp of the first batch
 
 	off, time, txn *indexFile
 	sinceIndex     int   // bytes since the last offset index entry
-	lastTimeTS     int64 // of the last time index entry
+	lastIndexedTS  int64 // timestamp of the last time index entry
 
-	synced bool // log and indexes are on disk; for segments behind the active one; guarded by fmu
+	synced bool // the inactive segment and its indexes are durable; guarded by flushMu
 }
 
 func newSegment(dir string, base int64) *segment {
 	return &segment{
 		base: base, next: base, log: &cachedFile{dir: dir, base: base, suffix: logSuffix},
-		maxTS: noTimestamp, maxTSOffset: base, firstTS: noTimestamp, lastTimeTS: noTimestamp,
+		maxTS: noTimestamp, maxTSOffset: base, firstTS: noTimestamp, lastIndexedTS: noTimestamp,
 		off:  newIndexFile(dir, base, indexSuffix, offsetEntrySize),
 		time: newIndexFile(dir, base, timeSuffix, timeEntrySize),
 		txn:  newIndexFile(dir, base, txnSuffix, txnEntrySize),
 	}
 }
 
-// newEmptySegment is a segment whose files don't exist yet.
+// newEmptySegment returns a segment whose files don't exist yet.
 func newEmptySegment(dir string, base int64) *segment {
 	s := newSegment(dir, base)
 	s.tsKnown = true
@@ -62,8 +61,8 @@ func (s *segment) files() [4]*cachedFile {
 
 func (s *segment) indexes() [3]*indexFile { return [3]*indexFile{s.off, s.time, s.txn} }
 
-// add takes the batch with header h, which stands at the segment's end, into
-// account: size, timestamps and index entries, as Kafka's LogSegment.append.
+// add updates the size, timestamps and indexes for a batch at the segment's end, like Kafka's
+// LogSegment.append.
 func (s *segment) add(h batch.Header, interval int) {
 	if s.size == 0 {
 		s.firstTS = h.MaxTimestamp
@@ -73,7 +72,7 @@ func (s *segment) add(h batch.Header, interval int) {
 	}
 	if s.sinceIndex > interval {
 		s.off.pending = appendOffsetEntry(s.off.pending, s.base, offsetEntry{h.LastOffset(), s.size})
-		s.addTime()
+		s.indexMaxTimestamp()
 		s.sinceIndex = 0
 	}
 	s.size += int64(h.Size())
@@ -81,21 +80,21 @@ func (s *segment) add(h batch.Header, interval int) {
 	s.next = h.LastOffset() + 1
 }
 
-// addTime appends a time index entry if there is news.
-func (s *segment) addTime() {
-	if s.maxTS > s.lastTimeTS {
+// indexMaxTimestamp appends a time index entry if the largest timestamp has increased.
+func (s *segment) indexMaxTimestamp() {
+	if s.maxTS > s.lastIndexedTS {
 		s.time.pending = appendTimeEntry(s.time.pending, s.base, timeEntry{s.maxTS, s.maxTSOffset})
-		s.lastTimeTS = s.maxTS
+		s.lastIndexedTS = s.maxTS
 	}
 }
 
-// segView is what a reader needs of a segment, taken under the log's lock.
+// segView is a snapshot of a segment that can be read without the log's lock.
 type segView struct {
 	seg              *segment
 	base, size, next int64
 	log              *cachedFile
 	maxTS, maxTSOff  int64
-	cuts             uint64 // of the log when the view was taken
+	version          uint64 // segmentLog.version when the view was taken
 	off, time, txn   indexView
 }
 
@@ -108,13 +107,14 @@ func (s *segment) view(c *fileCache) segView {
 	}
 }
 
-// known reports whether a view can be taken: index sizes and times are there.
-func (s *segment) known() bool {
+// statsLoaded reports whether the index sizes and the largest timestamp are known.
+func (s *segment) statsLoaded() bool {
 	return s.tsKnown && s.off.count >= 0 && s.time.count >= 0 && s.txn.count >= 0
 }
 
-// learn finds out what view needs. The caller holds the log's lock.
-func (s *segment) learn(c *fileCache) error {
+// loadStats reads the index sizes and the largest timestamp from disk. The caller holds the log's
+// lock.
+func (s *segment) loadStats(c *fileCache) error {
 	for _, ix := range s.indexes() {
 		if err := ix.stat(c); err != nil {
 			return err
@@ -130,7 +130,7 @@ func (s *segment) learn(c *fileCache) error {
 	defer c.release(s.log, false)
 	v := s.view(c)
 	from := int64(0)
-	// the last time index entry covers everything before its batch
+	// Only batches after the last time index entry can have a larger timestamp.
 	if n := v.time.n(); n > 0 {
 		if e, pos, ok := v.timeEntryAt(f, n-1); ok {
 			s.maxTS, s.maxTSOffset, from = e.ts, e.offset, pos
@@ -141,7 +141,7 @@ func (s *segment) learn(c *fileCache) error {
 	for {
 		h, _, err := sc.next(false)
 		if _, damaged := asCorrupt(err); damaged || errors.Is(err, io.EOF) {
-			break // a read of the damaged batch says so; others go on
+			break // corruption should fail only the reads of that batch
 		}
 		if err != nil {
 			return err
@@ -154,10 +154,10 @@ func (s *segment) learn(c *fileCache) error {
 	return nil
 }
 
-var errBadIndex = errors.New("index doesn't fit its segment")
+var errBadIndex = errors.New("index does not match its segment")
 
-// timeEntryAt reads time index entry i and finds its batch; ok is false if the
-// two don't fit together.
+// timeEntryAt returns time index entry i and the position of its batch. ok is false if the entry
+// does not match the batch.
 func (v segView) timeEntryAt(f File, i int64) (e timeEntry, pos int64, ok bool) {
 	b, err := v.time.read(i, i+1)
 	if err != nil {
@@ -171,8 +171,8 @@ func (v segView) timeEntryAt(f File, i int64) (e timeEntry, pos int64, ok bool) 
 	return e, pos, true
 }
 
-// floor is the position of a batch that starts at or below offset: the largest
-// offset index entry, checked against the batch it points to; 0 without one.
+// floor returns the position of the last indexed batch that ends at or below offset, or 0 if there
+// is none. It verifies the index entry against the batch.
 func (v segView) floor(f File, offset int64) (int64, error) {
 	i, err := v.off.search(func(b []byte) bool { return decodeOffsetEntry(v.base, b).offset <= offset })
 	if err != nil {

@@ -9,36 +9,34 @@ import (
 	"kagami/messages"
 )
 
-// logState is what a log has to know before it looks at its segments. It lives
-// in kagami.state, a file of our own that Kafka's tools ignore: two slots, in
-// disk sectors of their own, written in turn; the valid one with the higher
-// number counts.
+// logState is the content of kagami.state, a file that Kafka's tools ignore. The file has two
+// slots in separate disk sectors, which are written alternately. The valid slot with the higher
+// sequence number wins. A slot has this layout, by byte position:
 //
-//	0   magic "KGST"      4  version uint16 (1)   6  unused
-//	8   number uint64     16 topic id             32 partition int32
-//	36  unused            40 created at int64     48 log start int64
-//	56  recovery point    64 side point           72 cut to
-//	80  restart at        88 cleaning to          96 CRC32C of bytes 0 to 95
-//	128 magic "KGCL"      132 unused              136 number uint64
-//	144 cleaned to int64  152 purged to int64     160 CRC32C of bytes 128 to 159
+//	  0 magic "KGST"     4 version uint16 (1)   6 unused
+//	  8 sequence        16 topic ID            32 partition int32
+//	 36 unused          40 created at          48 log start
+//	 56 recovery point  64 index checkpoint    72 truncate to
+//	 80 restart at      88 cleaning to         96 CRC32C of bytes 0 to 95
+//	128 magic "KGCL"   132 unused             136 sequence
+//	144 cleaned to     152 purged to          160 CRC32C of bytes 128 to 159
 //
-// The second part is about compaction; it counts if its number is the slot's.
+// The compaction section at byte 128 is valid only if both sequence numbers match.
 //
-// What a slot says is durable by itself already when the slot is written (data
-// below the recovery point is synced, and so on), so a slot need not be synced,
-// apart from the intentions, which are: while cutTo or restartAt is set, a
-// truncation is under way, and opening the log finishes it.
+// A slot normally describes data that is already durable, so it needs no sync. The exceptions are
+// intents such as truncateTo and restartAt. They are synced before the operation begins, so that
+// recovery can complete it.
 type logState struct {
-	number        uint64
-	key           messages.PartitionKey
-	logStart      int64
-	recoveryPoint int64
-	sidePoint     int64 // indexes, epochs and a producer snapshot are durable up to here
-	cutTo         int64 // NoOffset = none
-	restartAt     int64 // NoOffset = none
-	cleanedTo     int64 // compaction has read everything below
-	purgedTo      int64 // below it tombstones and markers may be gone
-	cleaningTo    int64 // end of a cleaner pass that may have replaced segments and has not finished; 0 = none
+	sequence        uint64
+	key             messages.PartitionKey
+	logStart        int64
+	recoveryPoint   int64
+	indexCheckpoint int64 // indexes, epochs and a producer snapshot are durable up to here
+	truncateTo      int64 // target of a Truncate in progress, or NoOffset
+	restartAt       int64 // target of a RestartAt in progress, or NoOffset
+	cleanedTo       int64 // first dirty offset for compaction
+	purgedTo        int64 // see Log.PurgedTo
+	cleaningTo      int64 // end of a cleaner pass that may have replaced segments and has not finished; 0 = none
 }
 
 const (
@@ -56,8 +54,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func newLogState(key messages.PartitionKey, start int64) logState {
 	return logState{
-		key: key, logStart: start, recoveryPoint: start, sidePoint: start,
-		cutTo: messages.NoOffset, restartAt: messages.NoOffset,
+		key: key, logStart: start, recoveryPoint: start, indexCheckpoint: start,
+		truncateTo: messages.NoOffset, restartAt: messages.NoOffset,
 	}
 }
 
@@ -66,31 +64,31 @@ func (s logState) encode() []byte {
 	b := make([]byte, stateSizeMax)
 	copy(b, stateMagic)
 	be.PutUint16(b[4:], stateVersion)
-	be.PutUint64(b[8:], s.number)
+	be.PutUint64(b[8:], s.sequence)
 	copy(b[16:], s.key.TopicID[:])
 	be.PutUint32(b[32:], uint32(s.key.Partition))
-	for i, v := range []int64{s.key.CreatedAt, s.logStart, s.recoveryPoint, s.sidePoint, s.cutTo, s.restartAt, s.cleaningTo} {
+	for i, v := range []int64{s.key.CreatedAt, s.logStart, s.recoveryPoint, s.indexCheckpoint, s.truncateTo, s.restartAt, s.cleaningTo} {
 		be.PutUint64(b[40+8*i:], uint64(v))
 	}
 	be.PutUint32(b[96:], crc32.Checksum(b[:96], castagnoli))
 	c := b[stateCleanPos:]
 	copy(c, stateClean)
-	be.PutUint64(c[8:], s.number)
+	be.PutUint64(c[8:], s.sequence)
 	be.PutUint64(c[16:], uint64(s.cleanedTo))
 	be.PutUint64(c[24:], uint64(s.purgedTo))
 	be.PutUint32(c[32:], crc32.Checksum(c[:32], castagnoli))
 	return b
 }
 
-// decodeClean reads the part about compaction, which older files don't have: then
-// nothing was ever cleaned.
+// decodeClean reads the compaction section. Older files lack it, and their logs count as never
+// compacted.
 func (s *logState) decodeClean(b []byte) {
 	be := binary.BigEndian
 	if len(b) < stateSizeMax {
 		return
 	}
 	c := b[stateCleanPos:]
-	if string(c[:4]) == stateClean && be.Uint64(c[8:]) == s.number && crc32.Checksum(c[:32], castagnoli) == be.Uint32(c[32:]) {
+	if string(c[:4]) == stateClean && be.Uint64(c[8:]) == s.sequence && crc32.Checksum(c[:32], castagnoli) == be.Uint32(c[32:]) {
 		s.cleanedTo, s.purgedTo = int64(be.Uint64(c[16:])), int64(be.Uint64(c[24:]))
 	}
 }
@@ -103,8 +101,8 @@ func decodeSlot(b []byte) (logState, bool) {
 	}
 	i64 := func(i int) int64 { return int64(be.Uint64(b[i:])) }
 	s := logState{
-		number: be.Uint64(b[8:]), logStart: i64(48), recoveryPoint: i64(56), sidePoint: i64(64),
-		cutTo: i64(72), restartAt: i64(80), cleaningTo: i64(88),
+		sequence: be.Uint64(b[8:]), logStart: i64(48), recoveryPoint: i64(56), indexCheckpoint: i64(64),
+		truncateTo: i64(72), restartAt: i64(80), cleaningTo: i64(88),
 	}
 	copy(s.key.TopicID[:], b[16:])
 	s.key.Partition = int32(be.Uint32(b[32:]))
@@ -126,27 +124,26 @@ func readState(fsys FS, dir string) (s logState, ok bool, err error) {
 		if len(b) < i*stateSlotStep {
 			break
 		}
-		if t, valid := decodeSlot(b[i*stateSlotStep:]); valid && (!ok || t.number > s.number) {
+		if t, valid := decodeSlot(b[i*stateSlotStep:]); valid && (!ok || t.sequence > s.sequence) {
 			s, ok = t, true
 		}
 	}
 	return s, ok, nil
 }
 
-// writeState writes the next slot; s.number is the last one used and grows. A
-// failed write may have spoilt that slot, never the one before: the same slot is
-// written next.
+// writeState increments s.sequence and writes the next slot. After a failed write it restores the
+// sequence, so that a retry cannot overwrite the only intact slot.
 func writeState(fsys FS, dir string, s *logState, sync bool) error {
-	s.number++
+	s.sequence++
 	name := filepath.Join(dir, stateFile)
 	f, err := fsys.OpenFile(name, true)
 	if err != nil {
-		s.number--
-		return storageError("write state", dir, &unwrittenError{err})
+		s.sequence--
+		return storageError("write state", dir, &retriableWriteError{err})
 	}
-	if _, err = f.WriteAt(s.encode(), int64(s.number%2)*stateSlotStep); err != nil {
-		s.number--
-		return storageError("write state", dir, &unwrittenError{errors.Join(err, f.Close())})
+	if _, err = f.WriteAt(s.encode(), int64(s.sequence%2)*stateSlotStep); err != nil {
+		s.sequence--
+		return storageError("write state", dir, &retriableWriteError{errors.Join(err, f.Close())})
 	}
 	if sync {
 		err = f.Sync()

@@ -7,13 +7,12 @@ import (
 	"kagami/messages/batch"
 )
 
-// recordBytesMax bounds what a compressed batch may grow to when it is opened
-// for a look-up by time. A batch beyond it is answered by its first offset.
+// recordBytesMax limits the decompressed size of a batch in a lookup by timestamp. For a larger
+// batch, the lookup returns its first offset.
 const recordBytesMax = 256 << 20
 
-// OffsetForTimestamp finds the first record at or after ts; see [Log].
-func (l *segLog) OffsetForTimestamp(ts int64) (TimestampOffset, bool, error) {
-	return l.byTime(func(v segView, start int64) (TimestampOffset, bool, error) {
+func (l *segmentLog) OffsetForTimestamp(ts int64) (TimestampOffset, bool, error) {
+	return l.searchSegments(func(v segView, start int64) (TimestampOffset, bool, error) {
 		if v.maxTS < ts {
 			return TimestampOffset{}, false, nil
 		}
@@ -21,11 +20,10 @@ func (l *segLog) OffsetForTimestamp(ts int64) (TimestampOffset, bool, error) {
 	})
 }
 
-// MaxTimestamp finds the first record with the largest timestamp; see [Log].
-func (l *segLog) MaxTimestamp() (TimestampOffset, bool, error) {
+func (l *segmentLog) MaxTimestamp() (TimestampOffset, bool, error) {
 	var best TimestampOffset
 	found := false
-	_, _, err := l.byTime(func(v segView, start int64) (TimestampOffset, bool, error) {
+	_, _, err := l.searchSegments(func(v segView, start int64) (TimestampOffset, bool, error) {
 		if v.size == 0 || (found && v.maxTS <= best.Timestamp) {
 			return TimestampOffset{}, false, nil
 		}
@@ -38,10 +36,10 @@ func (l *segLog) MaxTimestamp() (TimestampOffset, bool, error) {
 	return best, found, err
 }
 
-// byTime visits segments until one has an answer, and starts again when the log
-// was cut meanwhile.
-func (l *segLog) byTime(visit func(v segView, start int64) (TimestampOffset, bool, error)) (TimestampOffset, bool, error) {
-	if err := l.ensure(); err != nil {
+// searchSegments visits the segments in order until one returns a result. It retries if the log is
+// truncated or compacted meanwhile.
+func (l *segmentLog) searchSegments(visit func(v segView, start int64) (TimestampOffset, bool, error)) (TimestampOffset, bool, error) {
+	if err := l.ensureLoaded(); err != nil {
 		return TimestampOffset{}, false, err
 	}
 	if err := l.readable(); err != nil {
@@ -49,13 +47,13 @@ func (l *segLog) byTime(visit func(v segView, start int64) (TimestampOffset, boo
 	}
 	for range readAttempts {
 		l.mu.RLock()
-		segs, cuts, start := l.segs, l.cuts, l.start.Load()
+		segs, version, start := l.segs, l.version, l.start.Load()
 		l.mu.RUnlock()
 		t, ok, bad, err := l.visitSegments(segs, start, visit)
 		l.mu.RLock()
-		moved := l.cuts != cuts
+		changed := l.version != version
 		l.mu.RUnlock()
-		if moved {
+		if changed {
 			continue
 		}
 		if errors.Is(err, errBadIndex) {
@@ -69,7 +67,7 @@ func (l *segLog) byTime(visit func(v segView, start int64) (TimestampOffset, boo
 	return TimestampOffset{}, false, storageError("look up time in", l.dir, errBadIndex)
 }
 
-func (l *segLog) visitSegments(segs []*segment, start int64, visit func(segView, int64) (TimestampOffset, bool, error)) (TimestampOffset, bool, *segment, error) {
+func (l *segmentLog) visitSegments(segs []*segment, start int64, visit func(segView, int64) (TimestampOffset, bool, error)) (TimestampOffset, bool, *segment, error) {
 	for _, s := range segs {
 		v, err := l.view(s)
 		if err != nil {
@@ -83,9 +81,9 @@ func (l *segLog) visitSegments(segs []*segment, start int64, visit func(segView,
 	return TimestampOffset{}, false, nil, nil
 }
 
-// firstAt finds the first record of a segment at or after ts. The time index
-// says from where on: everything up to an entry's batch is no newer than it.
-func (l *segLog) firstAt(v segView, ts, start int64) (TimestampOffset, bool, error) {
+// firstAt returns the segment's first record with a timestamp of at least ts. It uses the time
+// index to skip older batches.
+func (l *segmentLog) firstAt(v segView, ts, start int64) (TimestampOffset, bool, error) {
 	f, err := l.m.cache.acquire(v.log, false)
 	if err != nil {
 		return TimestampOffset{}, false, storageError("open", v.log.path(), err)
@@ -105,9 +103,9 @@ func (l *segLog) firstAt(v segView, ts, start int64) (TimestampOffset, bool, err
 		func(r batch.Record) bool { return r.Timestamp >= ts })
 }
 
-// firstRecord walks from byte from on to the first record at or above start
-// that both functions want. A batch that can't be opened counts as a whole: no
-// codec may stand in the way of a look-up.
+// firstRecord scans from byte from to the first record at or above offset start that satisfies
+// both predicates. A matching batch that cannot be decompressed yields its first offset instead of
+// an error.
 func (v segView) firstRecord(f File, from, start int64, wantBatch func(batch.Header) bool, want func(batch.Record) bool) (TimestampOffset, bool, error) {
 	sc := newScanner(f, v.log.path(), from, v.size)
 	defer sc.close()
@@ -122,14 +120,14 @@ func (v segView) firstRecord(f File, from, start int64, wantBatch func(batch.Hea
 		if h.LastOffset() < start || !wantBatch(h) {
 			continue
 		}
-		whole := TimestampOffset{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, start), Epoch: h.LeaderEpoch}
+		fallback := TimestampOffset{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, start), Epoch: h.LeaderEpoch}
 		body, err := sc.body(at, h.Size())
 		if err != nil {
 			return TimestampOffset{}, false, err
 		}
 		for r, err := range batch.DecompressRecords(body, recordBytesMax) {
 			if err != nil {
-				return whole, true, nil
+				return fallback, true, nil
 			}
 			if r.Offset >= start && want(r) {
 				return TimestampOffset{Timestamp: r.Timestamp, Offset: r.Offset, Epoch: h.LeaderEpoch}, true, nil
@@ -139,7 +137,7 @@ func (v segView) firstRecord(f File, from, start int64, wantBatch func(batch.Hea
 }
 
 // maxIn finds the first record with the segment's largest timestamp at or above start.
-func (l *segLog) maxIn(v segView, start int64) (TimestampOffset, bool, error) {
+func (l *segmentLog) maxIn(v segView, start int64) (TimestampOffset, bool, error) {
 	f, err := l.m.cache.acquire(v.log, false)
 	if err != nil {
 		return TimestampOffset{}, false, storageError("open", v.log.path(), err)
@@ -147,7 +145,7 @@ func (l *segLog) maxIn(v segView, start int64) (TimestampOffset, bool, error) {
 	defer l.m.cache.release(v.log, false)
 	best, from := v.maxTS, int64(0)
 	if v.maxTS < 0 || v.maxTSOff < start {
-		// the newest batch is below the log start, or no batch has a time
+		// The largest timestamp is below the log start, or no batch has a timestamp.
 		if best, err = v.maxAbove(f, start); err != nil {
 			return TimestampOffset{}, false, err
 		}

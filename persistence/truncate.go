@@ -13,14 +13,13 @@ import (
 	"kagami/messages/batch"
 )
 
-// Truncate cuts the log; see [Log]. The intention is durable before the first
-// file is touched, and taken back, durably, after the last: a crash in between
-// is finished when the log is opened, and a full disk by the same call again.
-func (l *segLog) Truncate(offset int64) (Cut, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if cut, same, err := l.finishAgain(false, offset); same || err != nil {
-		return cut, err
+// Truncate records its intent in the state file before it changes any segment, and clears it
+// afterwards. Recovery can therefore complete a truncation that a crash interrupted.
+func (l *segmentLog) Truncate(offset int64) (Cut, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if result, same, err := l.resumeTruncation(false, offset); same || err != nil {
+		return result, err
 	}
 	if err := l.beginChange(); err != nil {
 		return Cut{}, err
@@ -32,42 +31,42 @@ func (l *segLog) Truncate(offset int64) (Cut, error) {
 	if offset < l.LogStart() {
 		return l.restartLocked(false, offset)
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	cut, err := l.truncateLocked(offset)
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	result, err := l.truncateLocked(offset)
 	if err != nil {
 		return Cut{}, fmt.Errorf("truncate %s to %d: %w", l.info.TopicPartition, offset, err)
 	}
-	l.log().Info("log truncated", zap.Int64("from", cut.To), zap.Int64("to", cut.From), zap.Int64("records", cut.Records))
-	return cut, nil
+	l.logger().Info("log truncated", zap.Int64("from", result.To), zap.Int64("to", result.From), zap.Int64("records", result.Records))
+	return result, nil
 }
 
-func (l *segLog) beginChange() error {
+func (l *segmentLog) beginChange() error {
 	if err := l.writable(); err != nil {
 		return err
 	}
-	if err := l.ensureLocked(); err != nil {
+	if err := l.ensureLoadedLocked(); err != nil {
 		return err
 	}
-	l.touched.Store(true)
+	l.modified.Store(true)
 	return nil
 }
 
-// cutPoint is where a truncation meets the segments.
-type cutPoint struct {
-	keep    int // segments that stay, the last of them cut at pos
+// truncationPoint locates a truncation within the segments.
+type truncationPoint struct {
+	keep    int // number of segments that remain; the last one is truncated at byte pos
 	pos     int64
 	end     int64 // new log end
 	records int64
 	bytes   int64
 }
 
-func (l *segLog) truncateLocked(offset int64) (Cut, error) {
-	// what stays must be durable before the epochs that go with it are
+func (l *segmentLog) truncateLocked(offset int64) (Cut, error) {
+	// The remaining batches must be durable before the epoch checkpoint that refers to them.
 	if err := l.flushLocked(flushAll, nil); err != nil {
 		return Cut{}, err
 	}
-	p, err := l.findCut(offset)
+	p, err := l.findTruncationPoint(offset)
 	if err != nil {
 		return Cut{}, err
 	}
@@ -75,29 +74,30 @@ func (l *segLog) truncateLocked(offset int64) (Cut, error) {
 	if err != nil {
 		return Cut{}, err
 	}
-	to, before := l.End(), l.st
-	l.st.cutTo = offset
-	l.st.recoveryPoint = min(l.st.recoveryPoint, p.end)
-	l.st.sidePoint = min(l.st.sidePoint, snap)
-	l.st.cleanedTo, l.st.purgedTo = min(l.st.cleanedTo, p.end), min(l.st.purgedTo, p.end)
-	l.st.cleaningTo = min(l.st.cleaningTo, p.end)
-	if err := l.announce(before); err != nil {
+	to, before := l.End(), l.state
+	l.state.truncateTo = offset
+	l.state.recoveryPoint = min(l.state.recoveryPoint, p.end)
+	l.state.indexCheckpoint = min(l.state.indexCheckpoint, snap)
+	l.state.cleanedTo, l.state.purgedTo = min(l.state.cleanedTo, p.end), min(l.state.purgedTo, p.end)
+	l.state.cleaningTo = min(l.state.cleaningTo, p.end)
+	if err := l.saveIntent(before); err != nil {
 		return Cut{}, err
 	}
 	removed := l.hideAbove(p)
-	u := &unfinishedCut{
-		offset: offset, cut: Cut{From: p.end, To: to, Records: p.records, Bytes: p.bytes},
-		finish: func() error { return l.cutAway(offset, p, snap, removed) },
+	u := &pendingTruncation{
+		offset: offset, result: Cut{From: p.end, To: to, Records: p.records, Bytes: p.bytes},
+		finish: func() error { return l.completeTruncation(offset, p, snap, removed) },
 	}
 	if err := l.finishLocked(u); err != nil {
 		return Cut{}, err
 	}
-	return u.cut, nil
+	return u.result, nil
 }
 
-// cutAway removes what is out of sight already. It can be done again.
-func (l *segLog) cutAway(offset int64, p cutPoint, snap int64, removed []*segment) error {
-	if err := l.cutFiles(p, removed); err != nil {
+// completeTruncation deletes the data that hideAbove hid, rebuilds the producer state and clears
+// the intent. It is idempotent.
+func (l *segmentLog) completeTruncation(offset int64, p truncationPoint, snap int64, removed []*segment) error {
+	if err := l.truncateFiles(p, removed); err != nil {
 		return err
 	}
 	prod, err := l.producersAt(snap, p.end)
@@ -105,36 +105,36 @@ func (l *segLog) cutAway(offset int64, p cutPoint, snap int64, removed []*segmen
 		return err
 	}
 	l.mu.Lock()
-	l.prod = prod
+	l.producers = prod
 	l.epochsDirty = l.epochs.truncateEnd(p.end) || l.epochsDirty
 	l.updateTotals()
 	l.mu.Unlock()
-	if err := l.syncNamesAndEpochs(p.end); err != nil {
+	if err := l.syncDirAndEpochs(p.end); err != nil {
 		return err
 	}
-	l.st.cutTo = messages.NoOffset
+	l.state.truncateTo = messages.NoOffset
 	if err := l.trySaveState(true); err != nil {
-		l.st.cutTo = offset
+		l.state.truncateTo = offset
 		return err
 	}
 	return nil
 }
 
-// announce writes down what a cut is going to do. Without room for that nothing
-// happens: the state in memory is the one before again.
-func (l *segLog) announce(before logState) error {
+// saveIntent syncs the state file before a truncation. If the disk is full, it restores the
+// previous in-memory state.
+func (l *segmentLog) saveIntent(before logState) error {
 	err := l.trySaveState(true)
-	if isUnwritten(err) {
-		l.st = before
+	if isRetriableWrite(err) {
+		l.state = before
 	}
 	return err
 }
 
-// findCut finds the first batch whose last offset is at or above offset, and
-// counts what stands from there on.
-func (l *segLog) findCut(offset int64) (cutPoint, error) {
+// findTruncationPoint locates the first batch whose last offset is at or above offset, and counts
+// what would be removed.
+func (l *segmentLog) findTruncationPoint(offset int64) (truncationPoint, error) {
 	i := segAt(l.segs, offset)
-	p := cutPoint{keep: i + 1, end: l.segs[i].base}
+	p := truncationPoint{keep: i + 1, end: l.segs[i].base}
 	v, err := l.view(l.segs[i])
 	if err != nil {
 		return p, err
@@ -169,13 +169,12 @@ func (l *segLog) findCut(offset int64) (cutPoint, error) {
 		p.end, p.pos = h.LastOffset()+1, sc.pos
 	}
 	p.end = max(p.end, l.LogStart())
-	return l.countCut(p)
+	return l.countRemoved(p)
 }
 
-// countCut counts what stands from the cut on, header by header, but for batches
-// wholly below the log start: those were removed before. Damaged bytes count as
-// bytes, and are cut like others.
-func (l *segLog) countCut(p cutPoint) (cutPoint, error) {
+// countRemoved counts the records and bytes from p to the log end, except for batches entirely
+// below the log start. Corrupt data counts as bytes only.
+func (l *segmentLog) countRemoved(p truncationPoint) (truncationPoint, error) {
 	from, start := p.pos, l.LogStart()
 	for _, s := range l.segs[p.keep-1:] {
 		p.bytes += s.size - from
@@ -196,36 +195,13 @@ func (l *segLog) countCut(p cutPoint) (cutPoint, error) {
 	return p, nil
 }
 
-// scan walks the batches of s from byte from to byte to.
-func (l *segLog) scan(s *segment, from, to int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
-	f, err := l.m.cache.acquire(s.log, false)
-	if err != nil {
-		return storageError("open", s.log.path(), err)
-	}
-	defer l.m.cache.release(s.log, false)
-	sc := newScanner(f, s.log.path(), from, to)
-	defer sc.close()
-	for {
-		h, at, err := sc.next(crc)
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if err := visit(h, at, sc); err != nil {
-			return err
-		}
-	}
-}
-
-// hideAbove takes everything above the cut out of sight of readers. It returns
-// the segments that are gone.
-func (l *segLog) hideAbove(p cutPoint) (removed []*segment) {
+// hideAbove hides the batches after p from readers. It returns the segments that it took out of
+// the log.
+func (l *segmentLog) hideAbove(p truncationPoint) (removed []*segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.cuts++
-	l.takenBack++
+	l.version++
+	l.truncations++
 	removed = l.segs[p.keep:]
 	l.segs = slices.Clone(l.segs[:p.keep])
 	s := l.active()
@@ -235,26 +211,25 @@ func (l *segLog) hideAbove(p cutPoint) (removed []*segment) {
 	}
 	s.tsKnown = false
 	l.end.Store(p.end)
-	l.rp.Store(min(l.rp.Load(), p.end))
+	l.recoveryPoint.Store(min(l.recoveryPoint.Load(), p.end))
 	return removed
 }
 
-// cutFiles does the work on disk: segments above go, the cut one is shortened
-// with its indexes, producer snapshots above go. While a chunk is out that reaches
-// above the cut, the file itself must not be changed.
-func (l *segLog) cutFiles(p cutPoint, removed []*segment) error {
+// truncateFiles removes the segments, index entries and producer snapshots after p from disk. If
+// an unreleased chunk extends past p, the segment is copied instead of being truncated in place.
+func (l *segmentLog) truncateFiles(p truncationPoint, removed []*segment) error {
 	if err := l.removeSegments(removed); err != nil {
 		return err
 	}
 	s := l.active()
-	if l.m.cache.readAbove(s.log, p.pos) {
+	if l.m.cache.hasReaderAbove(s.log, p.pos) {
 		if err := l.copyPrefix(s, p.pos); err != nil {
 			return err
 		}
 	} else if err := l.shorten(s.log, p.pos); err != nil {
 		return err
 	}
-	if err := l.cutIndexes(s, p); err != nil {
+	if err := l.truncateIndexes(s, p); err != nil {
 		return err
 	}
 	if err := l.removeSnapshots(func(off int64) bool { return off > p.end }); err != nil {
@@ -264,14 +239,14 @@ func (l *segLog) cutFiles(p cutPoint, removed []*segment) error {
 	return l.syncDir()
 }
 
-func (l *segLog) syncDir() error {
+func (l *segmentLog) syncDir() error {
 	if err := l.m.fs.SyncDir(l.dir); err != nil {
 		return storageError("sync", l.dir, err)
 	}
 	return nil
 }
 
-func (l *segLog) shorten(cf *cachedFile, size int64) error {
+func (l *segmentLog) shorten(cf *cachedFile, size int64) error {
 	f, err := l.m.cache.acquire(cf, false)
 	if err != nil {
 		return storageError("open", cf.path(), err)
@@ -286,24 +261,24 @@ func (l *segLog) shorten(cf *cachedFile, size int64) error {
 	return nil
 }
 
-// copyPrefix puts a copy of the first size bytes in the place of the segment's
-// file: readers that hold the old one go on with bytes that never change.
-func (l *segLog) copyPrefix(s *segment, size int64) error {
+// copyPrefix replaces the segment file with a copy of its first size bytes. Readers that have the
+// old file open are not affected.
+func (l *segmentLog) copyPrefix(s *segment, size int64) error {
 	name := s.log.path()
 	src, err := l.m.cache.acquire(s.log, false)
 	if err != nil {
 		return storageError("open", name, err)
 	}
 	defer l.m.cache.release(s.log, false)
-	tmp, err := l.m.fs.OpenFile(name+cutSuffix, true)
+	tmp, err := l.m.fs.OpenFile(name+truncateSuffix, true)
 	if err == nil {
 		err = copyBytes(tmp, src, size)
 		err = errors.Join(err, tmp.Close())
 	}
 	if err != nil {
-		return storageError("copy", name, &unwrittenError{err})
+		return storageError("copy", name, &retriableWriteError{err})
 	}
-	if err := l.m.fs.Rename(name+cutSuffix, name); err != nil {
+	if err := l.m.fs.Rename(name+truncateSuffix, name); err != nil {
 		return storageError("copy", name, err)
 	}
 	l.m.cache.drop(s.log)
@@ -331,8 +306,8 @@ func copyBytes(dst, src File, size int64) error {
 	return dst.Sync()
 }
 
-// cutIndexes drops the entries of s at or above the cut.
-func (l *segLog) cutIndexes(s *segment, p cutPoint) error {
+// truncateIndexes drops the index entries of s at or after p.
+func (l *segmentLog) truncateIndexes(s *segment, p truncationPoint) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, ix := range s.indexes() {
@@ -349,7 +324,7 @@ func (l *segLog) cutIndexes(s *segment, p cutPoint) error {
 		txnBelow(p.end),
 	}
 	for i, ix := range s.indexes() {
-		if err := l.cutIndex(ix, below[i]); err != nil {
+		if err := l.truncateIndex(ix, below[i]); err != nil {
 			return err
 		}
 	}
@@ -364,8 +339,8 @@ func txnBelow(offset int64) func(b []byte) bool {
 	}
 }
 
-// cutIndex keeps the leading entries for which below holds. The caller holds mu.
-func (l *segLog) cutIndex(ix *indexFile, below func(b []byte) bool) error {
+// truncateIndex keeps the leading entries for which below is true. The caller holds mu.
+func (l *segmentLog) truncateIndex(ix *indexFile, below func(b []byte) bool) error {
 	n, err := indexView{l.m.cache, ix, ix.count, ix.pending}.search(below)
 	if err != nil {
 		return err
@@ -382,11 +357,11 @@ func (l *segLog) cutIndex(ix *indexFile, below func(b []byte) bool) error {
 	return nil
 }
 
-// reloadTimes sets what the active segment needs for the next append. The
-// caller holds mu.
-func (l *segLog) reloadTimes(s *segment) error {
-	s.maxTS, s.maxTSOffset, s.firstTS, s.lastTimeTS, s.tsKnown = noTimestamp, s.base, noTimestamp, noTimestamp, false
-	if err := s.learn(l.m.cache); err != nil {
+// reloadTimes recomputes the timestamp fields of the active segment from disk. The caller holds
+// mu.
+func (l *segmentLog) reloadTimes(s *segment) error {
+	s.maxTS, s.maxTSOffset, s.firstTS, s.lastIndexedTS, s.tsKnown = noTimestamp, s.base, noTimestamp, noTimestamp, false
+	if err := s.loadStats(l.m.cache); err != nil {
 		return err
 	}
 	tv := s.view(l.m.cache).time
@@ -395,7 +370,7 @@ func (l *segLog) reloadTimes(s *segment) error {
 		if err != nil {
 			return err
 		}
-		s.lastTimeTS = decodeTimeEntry(s.base, b).ts
+		s.lastIndexedTS = decodeTimeEntry(s.base, b).ts
 	}
 	if s.size == 0 {
 		return nil
@@ -410,12 +385,11 @@ func (l *segLog) reloadTimes(s *segment) error {
 	return err
 }
 
-// RestartAt removes everything and goes on at offset; see [Log].
-func (l *segLog) RestartAt(offset int64) (Cut, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if cut, same, err := l.finishAgain(true, offset); same || err != nil {
-		return cut, err
+func (l *segmentLog) RestartAt(offset int64) (Cut, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if result, same, err := l.resumeTruncation(true, offset); same || err != nil {
+		return result, err
 	}
 	if err := l.beginChange(); err != nil {
 		return Cut{}, err
@@ -423,61 +397,62 @@ func (l *segLog) RestartAt(offset int64) (Cut, error) {
 	return l.restartLocked(true, offset)
 }
 
-func (l *segLog) restartLocked(restart bool, offset int64) (Cut, error) {
+func (l *segmentLog) restartLocked(restart bool, offset int64) (Cut, error) {
 	if offset < 0 || offset == math.MaxInt64 {
 		return Cut{}, fmt.Errorf("restart %s at %d: %w", l.info.TopicPartition, offset, ErrOffsetOutOfRange)
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	p, err := l.countCut(cutPoint{keep: 1, end: l.LogStart()})
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	p, err := l.countRemoved(truncationPoint{keep: 1, end: l.LogStart()})
 	if err != nil {
 		return Cut{}, err
 	}
 	if err := l.syncIdentity(); err != nil {
 		return Cut{}, l.fail(err)
 	}
-	cut := Cut{From: offset, To: l.End(), Records: p.records, Bytes: p.bytes}
-	before := l.st
-	l.st.restartAt = offset
-	if err := l.announce(before); err != nil {
+	result := Cut{From: offset, To: l.End(), Records: p.records, Bytes: p.bytes}
+	before := l.state
+	l.state.restartAt = offset
+	if err := l.saveIntent(before); err != nil {
 		return Cut{}, err
 	}
 	fresh := newEmptySegment(l.dir, offset)
 	l.mu.Lock()
-	l.cuts++
-	l.takenBack++
+	l.version++
+	l.truncations++
 	old := l.segs
 	l.segs = []*segment{fresh}
-	l.prod, l.epochs, l.epochsDirty = producerState{}, epochCache{}, true
+	l.producers, l.epochs, l.epochsDirty = producerState{}, epochCache{}, true
 	l.start.Store(offset)
 	l.end.Store(offset)
-	l.rp.Store(offset)
+	l.recoveryPoint.Store(offset)
 	l.updateTotals()
 	l.mu.Unlock()
-	u := &unfinishedCut{restart: restart, offset: offset, cut: cut, finish: func() error { return l.restartAway(old, fresh) }}
+	u := &pendingTruncation{restart: restart, offset: offset, result: result, finish: func() error { return l.completeRestart(old, fresh) }}
 	if err := l.finishLocked(u); err != nil {
 		return Cut{}, err
 	}
-	l.log().Info("log restarted", zap.Int64("offset", offset), zap.Int64("end before", cut.To))
-	return cut, nil
+	l.logger().Info("log emptied and restarted at a new offset", zap.Int64("offset", offset), zap.Int64("previous_end", result.To))
+	return result, nil
 }
 
-// restartAway removes what is out of sight already. It can be done again.
-func (l *segLog) restartAway(old []*segment, fresh *segment) error {
+// completeRestart deletes the old segments, creates the new one and clears the intent. It is
+// idempotent.
+func (l *segmentLog) completeRestart(old []*segment, fresh *segment) error {
 	if err := l.restartFiles(old, fresh); err != nil {
 		return err
 	}
-	before := l.st
-	l.st = newLogState(l.info.Key, fresh.base)
-	l.st.number = before.number
+	before := l.state
+	l.state = newLogState(l.info.Key, fresh.base)
+	l.state.sequence = before.sequence
 	if err := l.trySaveState(true); err != nil {
-		l.st = before
+		l.state = before
 		return err
 	}
 	return nil
 }
 
-func (l *segLog) restartFiles(old []*segment, fresh *segment) error {
+func (l *segmentLog) restartFiles(old []*segment, fresh *segment) error {
 	if err := l.removeSegments(old); err != nil {
 		return err
 	}
@@ -485,106 +460,33 @@ func (l *segLog) restartFiles(old []*segment, fresh *segment) error {
 		return err
 	}
 	if err := l.createLog(fresh); err != nil {
-		return &unwrittenError{err} // an empty file: nothing can be in doubt
+		return &retriableWriteError{err} // creating an empty file is safe to retry
 	}
 	if err := l.m.cache.sync(fresh.log); err != nil {
 		return storageError("sync", fresh.log.path(), err)
 	}
-	return l.syncNamesAndEpochs(fresh.base)
+	return l.syncDirAndEpochs(fresh.base)
 }
 
-// RaiseLogStart moves the start up and removes segments below; see [Log]. The
-// new start is durable before a file goes. Without files to remove it is
-// written, and synced with the next flush.
-func (l *segLog) RaiseLogStart(offset int64) error {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if err := l.beginChange(); err != nil {
-		return err
-	}
-	switch {
-	case offset <= l.LogStart():
-		return nil
-	case offset > l.End():
-		return fmt.Errorf("raise log start of %s to %d: %w: log end is %d", l.info.TopicPartition, offset, ErrOffsetOutOfRange, l.End())
-	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	_, err := l.raiseLocked(offset)
-	return err
-}
-
-// Roll begins a new segment; see [Log].
-func (l *segLog) Roll() error {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if err := l.beginChange(); err != nil {
-		return err
-	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	return l.rollLocked()
-}
-
-func (l *segLog) raiseLocked(offset int64) (int, error) {
-	n := 0
-	for n < len(l.segs)-1 && l.segs[n+1].base <= offset {
-		n++
-	}
-	if n > 0 {
-		// what stays must be durable: it may hold what the new start has to say of epochs
-		if err := l.flushLocked(flushAll, nil); err != nil {
-			return 0, err
-		}
-		if err := l.secureSnapshot(l.segs[n].base); err != nil {
-			return 0, l.failUnless(err)
-		}
-	}
-	// The state says so first: without room for that nothing has changed.
-	if err := l.trySaveStart(offset, n > 0); err != nil {
-		return 0, err
-	}
-	l.mu.Lock()
-	gone := l.segs[:n]
-	l.segs = slices.Clone(l.segs[n:])
-	l.start.Store(offset)
-	l.epochsDirty = l.epochs.truncateStart(offset) || l.epochsDirty
-	l.updateTotals()
-	l.mu.Unlock()
-	l.stStart = n == 0
-	l.m.markDirty(l)
-	if n == 0 {
-		return 0, nil
-	}
-	if err := l.removeSegments(gone); err != nil {
-		return 0, l.fail(err)
-	}
-	if err := l.removeSnapshots(func(off int64) bool { return off < l.segs[0].base }); err != nil {
-		return 0, l.fail(err)
-	}
-	return n, nil
-}
-
-// PlanCut is [Log.PlanCut].
-func (l *segLog) PlanCut(offset int64) (Cut, error) {
-	l.wmu.Lock()
-	defer l.wmu.Unlock()
-	if err := l.ensureLocked(); err != nil {
+func (l *segmentLog) PlanCut(offset int64) (Cut, error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.ensureLoadedLocked(); err != nil {
 		return Cut{}, err
 	}
 	end := l.End()
 	if offset >= end {
 		return Cut{From: end, To: end}, nil
 	}
-	l.fmu.Lock()
-	defer l.fmu.Unlock()
-	var p cutPoint
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	var p truncationPoint
 	var err error
 	from := offset
 	if offset < l.LogStart() {
-		p, err = l.countCut(cutPoint{keep: 1})
+		p, err = l.countRemoved(truncationPoint{keep: 1})
 	} else {
-		p, err = l.findCut(offset)
+		p, err = l.findTruncationPoint(offset)
 		from = p.end
 	}
 	if err != nil {

@@ -1,7 +1,5 @@
-// Package clock is the only place that asks for the time. Its main types are
-// [Clock], which the rest of the module takes as an argument, and [Wall], the
-// real one. Tests run under testing/synctest or bring a clock of their own. The
-// package owns no state and starts no goroutine of its own.
+// Package clock makes time injectable. Components take a [Clock] instead of calling package time.
+// Production code passes [Wall], and tests use either a fake or Wall under testing/synctest.
 package clock
 
 import (
@@ -9,27 +7,27 @@ import (
 	"time"
 )
 
-// Clock tells the time and wakes up later.
+// Clock provides the current time and timers.
 type Clock interface {
 	// Now is the current time.
 	Now() time.Time
 	// AfterFunc calls f once in its own goroutine after d, unless stop is called
 	// first; stop reports whether it prevented the call.
 	AfterFunc(d time.Duration, f func()) (stop func() bool)
-	// Sleep waits for d or until ctx ends; then it returns ctx's cause.
+	// Sleep waits for d and returns nil. If ctx ends first, it returns the context's cause.
 	Sleep(ctx context.Context, d time.Duration) error
 }
 
-// Wall is the clock of the machine.
+// Wall is the system clock.
 type Wall struct{}
 
-// Now is time.Now.
+// Now calls time.Now.
 func (Wall) Now() time.Time { return time.Now() }
 
-// AfterFunc is time.AfterFunc.
+// AfterFunc calls time.AfterFunc.
 func (Wall) AfterFunc(d time.Duration, f func()) func() bool { return time.AfterFunc(d, f).Stop }
 
-// Sleep waits on a timer and on ctx.
+// Sleep implements [Clock].
 func (Wall) Sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

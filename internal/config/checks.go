@@ -11,7 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// check is a rule on top of the type: fn returns what is wrong, "" if nothing.
+// check restricts values beyond their type. text describes the valid values for the reference. fn
+// returns the problem with a value, or "".
 type check struct {
 	text string
 	fn   func(value string) string
@@ -22,7 +23,7 @@ const maxLong = "9223372036854775807"
 func number(value string) float64 {
 	n, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
 	if err != nil {
-		return math.NaN() // the type check has refused it
+		return math.NaN() // the type check has already rejected the value
 	}
 	return n
 }
@@ -47,8 +48,7 @@ func between(least, most float64) check {
 	}}
 }
 
-// levels is a compression level: -1 stands for the codec's default where the
-// range itself doesn't hold it.
+// levels accepts a compression level in the given range, or -1 for the codec's default.
 func levels(least, most float64) check {
 	c := between(least, most)
 	return check{c.text + ", or -1", func(v string) string {
@@ -62,24 +62,24 @@ func levels(least, most float64) check {
 func oneOf(values ...string) check {
 	names := slices.Clone(values)
 	if i := slices.Index(names, ""); i >= 0 {
-		names[i] = "nothing"
+		names[i] = `""`
 	}
 	all := strings.Join(names, ", ")
 	return check{"one of " + all, func(v string) string {
 		if !slices.Contains(values, v) {
-			return "is none of " + all
+			return "is not one of " + all
 		}
 		return ""
 	}}
 }
 
-// someOf is a list of values that must be among those given, without repeats.
+// someOf accepts a list whose items are all among values.
 func someOf(values ...string) check {
 	all := strings.Join(values, ", ")
 	return check{"any of " + all, func(v string) string {
 		for _, item := range messages.ParseList(v) {
 			if !slices.Contains(values, item) {
-				return fmt.Sprintf("has %q, which is none of %s", item, all)
+				return fmt.Sprintf("has %q, which is not one of %s", item, all)
 			}
 		}
 		return ""
@@ -95,7 +95,7 @@ func (c check) notEmpty() check {
 	}}
 }
 
-// unsupported refuses everything but one value of a key that Kafka has.
+// unsupported accepts only the value that disables an unsupported Kafka feature.
 func unsupported(allowed, what string) check {
 	return check{"only " + allowed, func(v string) string {
 		if !strings.EqualFold(strings.TrimSpace(v), allowed) {
@@ -105,8 +105,8 @@ func unsupported(allowed, what string) check {
 	}}
 }
 
-// throttledReplicas is Kafka's list of partition:broker, or *, or the tool's
-// form in brackets.
+// throttledReplicas accepts "*", "none" or a list of partition:broker pairs, optionally in the
+// brackets that kafka-configs uses.
 func throttledReplicas() check {
 	return check{"partition:broker items, or *", func(v string) string {
 		v = strings.TrimSpace(v)
@@ -125,7 +125,6 @@ func throttledReplicas() check {
 	}}
 }
 
-// regexList is a list of patterns (configs.md, Selection and filters).
 func regexList() check {
 	return check{"regular expressions (RE2), comma separated", func(v string) string {
 		if _, err := messages.CompilePatterns(messages.ParseList(v)); err != nil {
@@ -135,16 +134,16 @@ func regexList() check {
 	}}
 }
 
-// bootstrap is a list of host:port, at least one.
+// bootstrap accepts a non-empty list of host:port addresses.
 func bootstrap() check {
 	return check{"host:port items, at least one", func(v string) string {
 		items := messages.ParseList(v)
 		if len(items) == 0 {
-			return "is empty, want host:port of one broker of the source at least"
+			return "is empty, want host:port of at least one source broker"
 		}
 		for _, item := range items {
 			if _, addr, ok := strings.Cut(item, "://"); ok {
-				item = addr // Kafka clients take PLAINTEXT://host:port as well
+				item = addr // Kafka clients also accept PLAINTEXT://host:port
 			}
 			host, port, err := net.SplitHostPort(item)
 			n, err2 := strconv.ParseUint(port, 10, 16)
@@ -156,7 +155,6 @@ func bootstrap() check {
 	}}
 }
 
-// aclRules checks mirror.acl.include.
 func aclRules() check {
 	return check{"rules type;name;operation;permission;principal, or *", func(v string) string {
 		if _, err := CompileACLRules(messages.ParseList(v)); err != nil {
@@ -166,7 +164,6 @@ func aclRules() check {
 	}}
 }
 
-// listeners is a list of NAME://host:port.
 func listenerList() check {
 	return check{"NAME://host:port items", func(v string) string {
 		for _, item := range messages.ParseList(v) {

@@ -11,10 +11,10 @@ import (
 	"kagami/messages"
 )
 
-// Type is the type of a value, with Kafka's numbers (DescribeConfigs v3).
+// Type is the type of a config value. The numbers are those of DescribeConfigs v3.
 type Type int8
 
-// The types.
+// Config value types.
 const (
 	TypeBoolean  Type = 1
 	TypeString   Type = 2
@@ -27,7 +27,7 @@ const (
 	TypePassword Type = 9
 )
 
-// String is Kafka's name of the type.
+// String returns Kafka's name of the type.
 func (t Type) String() string {
 	switch t {
 	case TypeBoolean:
@@ -53,30 +53,30 @@ func (t Type) String() string {
 	}
 }
 
-// Change says when a new value of a key takes effect.
+// Change describes where and when a config can be set.
 type Change int8
 
-// The ways to change a key.
 const (
-	// ChangeAlways: at run time; on brokers per node or as the default of all.
+	// ChangeAlways configs can be set at run time. Node configs can also be set in the properties
+	// file.
 	ChangeAlways Change = iota + 1
-	// ChangeRestart: in the node's file only, read at start.
+	// ChangeRestart configs are read from the properties file at startup.
 	ChangeRestart
-	// ChangeDynamicOnly: at run time only, refused in the file.
+	// ChangeDynamicOnly configs can be set only at run time.
 	ChangeDynamicOnly
-	// ChangeNever: set by the cluster itself, shown read-only.
+	// ChangeNever configs are maintained by the cluster and are read-only for clients.
 	ChangeNever
 )
 
-// String is the word used in the reference.
+// String returns the text for the "Dynamic" column of the reference.
 func (c Change) String() string {
 	switch c {
 	case ChangeAlways:
 		return "yes"
 	case ChangeRestart:
-		return "no, in the file"
+		return "no"
 	case ChangeDynamicOnly:
-		return "only, not in the file"
+		return "dynamic only"
 	case ChangeNever:
 		return "read-only"
 	default:
@@ -84,17 +84,16 @@ func (c Change) String() string {
 	}
 }
 
-// Def is one key. Definitions are shared: nobody changes them.
+// Def defines a config key. Definitions are shared and must not be modified.
 type Def struct {
 	Name    string
 	Type    Type
-	Default *string // nil: no value
+	Default *string // nil if there is no default
 	Doc     string
 	Change  Change
-	// High marks the keys that most users look at (importance HIGH; else LOW).
+	// High marks a config of high importance.
 	High bool
-	// Synonyms are the broker configs that stand in for a topic config that isn't
-	// set, best first. The last one's default is the default.
+	// Synonyms are the node configs that apply if this config is not set, in order of precedence.
 	Synonyms []Synonym
 	// Internal keys are left out of lists and of the reference.
 	Internal bool
@@ -105,7 +104,7 @@ type Def struct {
 // Synonym is a broker config whose value, times Factor, is used.
 type Synonym struct {
 	Name   string
-	Factor int64 // 0 = 1; e.g. 3600000 for hours
+	Factor int64 // converts units, such as 3600000 for hours; 0 means 1
 }
 
 // Sensitive reports whether the value must never be shown or logged.
@@ -114,35 +113,35 @@ func (d *Def) Sensitive() bool { return d.Type == TypePassword }
 // ReadOnly reports whether clients can't set it at run time.
 func (d *Def) ReadOnly() bool { return d.Change == ChangeRestart || d.Change == ChangeNever }
 
-// Valid is a text that says which values are allowed, "" if all of the type are.
+// Valid describes the allowed values. It is empty if only the type restricts them.
 func (d *Def) Valid() string { return d.check.text }
 
-// valueBytesMax is Kafka's limit on a config value (configs.md, Limits).
+// valueBytesMax is Kafka's limit on the length of a config value.
 const valueBytesMax = 32767
 
 // Check returns nil if value may be set, else an error that wraps
 // messages.ErrInvalidConfig, names the key, and never shows a password.
 func (d *Def) Check(value string) error {
 	if len(value) > valueBytesMax {
-		return d.fault("the value has %d bytes, at most %d are allowed", len(value), valueBytesMax)
+		return d.errorf("the value has %d bytes, at most %d are allowed", len(value), valueBytesMax)
 	}
-	if why := d.typeFault(value); why != "" {
-		return d.fault("%s %s", d.shown(value), why)
+	if why := d.typeProblem(value); why != "" {
+		return d.errorf("%s %s", d.quote(value), why)
 	}
 	if d.check.fn == nil {
 		return nil
 	}
 	if why := d.check.fn(value); why != "" {
-		return d.fault("%s %s", d.shown(value), why)
+		return d.errorf("%s %s", d.quote(value), why)
 	}
 	return nil
 }
 
-func (d *Def) fault(format string, args ...any) error {
+func (d *Def) errorf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s: %s", messages.ErrInvalidConfig, d.Name, fmt.Sprintf(format, args...))
 }
 
-func (d *Def) shown(value string) string {
+func (d *Def) quote(value string) string {
 	if d.Sensitive() {
 		return "the value"
 	}
@@ -153,7 +152,7 @@ func (d *Def) shown(value string) string {
 	return strconv.Quote(value)
 }
 
-func (d *Def) typeFault(value string) string {
+func (d *Def) typeProblem(value string) string {
 	v := strings.TrimSpace(value)
 	var err error
 	switch d.Type {
@@ -182,7 +181,7 @@ func (d *Def) typeFault(value string) string {
 	return ""
 }
 
-// Set is all keys of one kind of resource.
+// Set holds the config definitions of one resource type.
 type Set struct {
 	kind  string
 	defs  map[string]*Def
@@ -206,13 +205,13 @@ func newSet(kind string, cross func(Values) []error, groups ...[]Def) *Set {
 	return s
 }
 
-// Kind is what kind of resource the keys are of: "topic", "group" ...
+// Kind returns the name of the resource type, such as "topic".
 func (s *Set) Kind() string { return s.kind }
 
-// Names lists the keys in order, internal ones too.
+// Names returns all keys in sorted order, including internal ones.
 func (s *Set) Names() []string { return s.names }
 
-// Lookup returns the definition of a key, nil if it isn't known.
+// Lookup returns the definition of a key, or nil if it isn't known.
 func (s *Set) Lookup(name string) *Def { return s.defs[name] }
 
 // Check checks one value: an unknown key or a bad value wraps
@@ -229,9 +228,8 @@ func (s *Set) unknown(name string) error {
 	return fmt.Errorf("%w: unknown %s config %q", messages.ErrInvalidConfig, s.kind, name)
 }
 
-// Validate checks a whole map and reports every fault, in the order of the
-// keys; each wraps messages.ErrInvalidConfig. It doesn't ask who set what: see
-// [Set.Settable].
+// Validate checks all configs and reports every error in key order, each wrapping
+// messages.ErrInvalidConfig. Use [Set.Settable] to check whether a client may set a key.
 func (s *Set) Validate(configs map[string]string) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(configs)) {
@@ -253,9 +251,9 @@ func (s *Set) Settable(name string) error {
 	case d == nil:
 		return s.unknown(name)
 	case d.Change == ChangeNever:
-		return d.fault("it is set by the cluster only")
+		return d.errorf("it is set by the cluster only")
 	case d.Change == ChangeRestart:
-		return d.fault("it can't be changed at run time: set it in the node's file and restart the node")
+		return d.errorf("it can't be changed at run time: set it in the node's file and restart the node")
 	default:
 		return nil
 	}

@@ -1,15 +1,10 @@
-// Package config defines every configuration key that this cluster knows: of
-// topics, of nodes (Kafka's "broker configs") and of cluster mirrors.
+// Package config defines and validates the configs of nodes, topics, mirrors and groups.
 //
-// Its two main types are [Def], one key with its type, default, check and
-// documentation, and [Set], all keys of one kind of resource. A Set validates
-// values and whole maps, reporting every fault, and works out the effective
-// value of a key and where it comes from. The reference docs/reference/configuration.md is
-// generated from the definitions.
+// A [Def] describes one key, and a [Set] holds all keys of one resource type. [Values] provides
+// typed access to effective values. Start with def.go; broker.go, topic.go and mirror.go hold most
+// definitions. After changing one, run `go generate` to update the configuration reference.
 //
-// The package owns no state: what is set on which resource stands in the
-// metadata log, what a node's file says in that node's memory. It opens no
-// files and never prints the value of a password.
+// The package stores no values itself, and its errors never include passwords.
 package config
 
 //go:generate go test . -run TestReferenceIsUpToDate -update

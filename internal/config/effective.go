@@ -9,10 +9,10 @@ import (
 	"kagami/messages"
 )
 
-// Source says where a value comes from, with Kafka's numbers (DescribeConfigs).
+// Source is the origin of a config value. The numbers are those of DescribeConfigs.
 type Source int8
 
-// The sources. Kafka has no number for the settings of a mirror: 0, unknown.
+// Config sources. Kafka defines none for mirror configs, so they are reported as UNKNOWN.
 const (
 	SourceMirror        Source = 0
 	SourceTopic         Source = 1
@@ -25,7 +25,7 @@ const (
 	SourceGroup         Source = 8
 )
 
-// String is Kafka's name of the source.
+// String returns Kafka's name of the source.
 func (s Source) String() string {
 	switch s {
 	case SourceMirror:
@@ -51,27 +51,27 @@ func (s Source) String() string {
 	}
 }
 
-// Layer is what one source sets. Of several layers the first wins.
+// Layer holds the values from one source. Earlier layers take precedence over later ones.
 type Layer struct {
 	Source Source
 	Values map[string]string
 }
 
-// Candidate is one value of a key: the key it was set under (a topic config may
-// come from a broker config), the value in the unit of the key that was asked for
-// (nil: none) and the source.
+// Candidate is one possible value of a config, like a synonym in DescribeConfigs. Name is the key
+// under which it was set. Value is converted to the unit of the requested key, and is nil if there
+// is no value.
 type Candidate struct {
 	Name   string
 	Value  *string
 	Source Source
-	// Written is the value in the unit of Name, which may count in hours what is asked
-	// for in ms. nil: there is none, or it is a default that Name doesn't have as such.
+	// Written is the value in the unit of Name, such as hours. It is nil if there is no value, or
+	// if Kafka would not report this default.
 	Written *string
 }
 
-// Candidates lists every value of a key, the effective one first, the default
-// last; nil for an unknown key. own are the layers of the resource itself, node
-// the broker layers, where a topic's synonyms are looked up.
+// Candidates returns all values of a key in order of precedence, ending with the default, or nil
+// for an unknown key. own holds the resource's layers, and node the layers in which synonyms are
+// looked up.
 func (s *Set) Candidates(name string, own, node []Layer) []Candidate {
 	d := s.defs[name]
 	if d == nil {
@@ -96,14 +96,15 @@ func (s *Set) Candidates(name string, own, node []Layer) []Candidate {
 	}
 	written := d.Default
 	if scaled {
-		if written = nil; ofNode { // Kafka tells it then, too
+		if written = nil; ofNode { // Kafka lists the default in hours only if a node synonym is set
 			written = Broker().defs[last].Default
 		}
 	}
 	return append(out, Candidate{last, d.Default, SourceDefault, written})
 }
 
-// multiply keeps what isn't a number, and -1, which means "no limit".
+// multiply scales a number by factor. Negative values, which mean no limit, and non-numbers are
+// returned unchanged.
 func multiply(value string, factor int64) string {
 	n, err := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
 	if factor <= 1 || err != nil || n < 0 {
@@ -112,7 +113,7 @@ func multiply(value string, factor int64) string {
 	return strconv.FormatInt(n*factor, 10)
 }
 
-// BrokerMap is the configs of a node in one map: dynamic ones over its file's.
+// BrokerMap merges a node's configs into a new map. Dynamic values override static ones.
 func BrokerMap(dynamic, static map[string]string) map[string]string {
 	out := maps.Clone(static)
 	if out == nil {
@@ -122,15 +123,15 @@ func BrokerMap(dynamic, static map[string]string) map[string]string {
 	return out
 }
 
-// Values reads values that were validated when they were set. A key that isn't
-// set, or can't be read as asked, has its default.
+// Values provides typed access to validated configs. A missing key or an unparsable number yields
+// the default.
 type Values struct {
 	set    *Set
 	values map[string]string
 }
 
-// TopicValues are the effective configs of a topic: its own, over the node's
-// (see [BrokerMap]), over the defaults. Asked for by topic key.
+// TopicValues returns a topic's effective configs. Topic values override node values (see
+// [BrokerMap]), which override the defaults.
 func TopicValues(topic, node map[string]string) Values {
 	out := make(map[string]string, len(topicSet.names))
 	own, broker := []Layer{{SourceTopic, topic}}, []Layer{{SourceStatic, node}}
@@ -145,12 +146,12 @@ func TopicValues(topic, node map[string]string) Values {
 // MirrorValues reads the configs of a mirror.
 func MirrorValues(configs map[string]string) Values { return Values{set: mirrorSet, values: configs} }
 
-// BrokerValues reads the configs of a node: dynamic ones over its file's.
+// BrokerValues returns a node's effective configs. Dynamic values override static ones.
 func BrokerValues(dynamic, static map[string]string) Values {
 	return Values{set: brokerSet, values: BrokerMap(dynamic, static)}
 }
 
-// String is the value, "" for none.
+// String returns the value, or "" for none.
 func (v Values) String(name string) string {
 	if s, ok := v.values[name]; ok {
 		return s
@@ -158,7 +159,7 @@ func (v Values) String(name string) string {
 	return v.fallback(name)
 }
 
-// Int64 is the value of an int, short or long.
+// Int64 returns the value of an int, short or long.
 func (v Values) Int64(name string) int64 {
 	n, err := strconv.ParseInt(strings.TrimSpace(v.String(name)), 10, 64)
 	if err != nil {
@@ -170,7 +171,7 @@ func (v Values) Int64(name string) int64 {
 // Int is Int64 for values that fit an int.
 func (v Values) Int(name string) int { return int(v.Int64(name)) }
 
-// Float is the value of a double.
+// Float returns the value of a double.
 func (v Values) Float(name string) float64 {
 	n, err := strconv.ParseFloat(strings.TrimSpace(v.String(name)), 64)
 	if err != nil {
@@ -179,12 +180,12 @@ func (v Values) Float(name string) float64 {
 	return n
 }
 
-// Bool is the value of a boolean.
+// Bool returns the value of a boolean.
 func (v Values) Bool(name string) bool {
 	return strings.EqualFold(strings.TrimSpace(v.String(name)), "true")
 }
 
-// List is the items of a list, see messages.ParseList.
+// List returns the items of a list, see messages.ParseList.
 func (v Values) List(name string) []string { return messages.ParseList(v.String(name)) }
 
 func (v Values) fallback(name string) string {

@@ -1,6 +1,6 @@
 package config
 
-// Keys of nodes for consumer groups.
+// Node config keys of the group and share coordinators.
 const (
 	OffsetsTopicPartitions     = "offsets.topic.num.partitions"
 	OffsetsTopicRF             = "offsets.topic.replication.factor"
@@ -35,36 +35,35 @@ const (
 
 func brokerGroupDefs() []Def {
 	return []Def{
-		{Name: OffsetsTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Partitions of __consumer_offsets. Read when the topic is created; must never change afterwards."},
-		{Name: OffsetsTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replicas of __consumer_offsets: at most as many as there are live nodes when it is created."},
-		{Name: OffsetsTopicSegmentBytes, Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "segment.bytes of __consumer_offsets, read when the topic is created."},
-		{Name: OffsetsRetentionMinutes, Type: TypeInt, Default: new("10080"), Change: ChangeRestart, check: atLeast(1), Doc: "How long, minutes, committed offsets of a group without members are kept, and those of topics that no member reads any more."},
-		{Name: OffsetsRetentionCheck, Type: TypeLong, Default: new("600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Pause, ms, between two looks for offsets that are too old."},
-		{Name: OffsetMetadataMaxBytes, Type: TypeInt, Default: new("4096"), Change: ChangeRestart, check: atLeast(0), Doc: "Largest metadata, bytes, that a client may commit with an offset."},
-		{Name: GroupMinSessionTimeout, Type: TypeInt, Default: new("6000"), Change: ChangeRestart, check: atLeast(0), Doc: "Shortest session timeout, ms, that a member of a group may ask for."},
-		{Name: GroupMaxSessionTimeout, Type: TypeInt, Default: new("1800000"), Change: ChangeRestart, check: atLeast(0), Doc: "Longest session timeout, ms."},
-		{Name: GroupInitialRebalanceDelay, Type: TypeInt, Default: new("3000"), Change: ChangeRestart, check: atLeast(0), Doc: "How long, ms, an empty group waits for more members before its first generation begins."},
-		{Name: GroupMaxSize, Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Most members of a group of the classic protocol."},
-		{Name: ConsumerSessionTimeout, Type: TypeInt, Default: new("45000"), Change: ChangeRestart, check: atLeast(1), Doc: "How long, ms, a member of a group of the consumer protocol may be silent. Groups may have their own."},
-		{Name: ConsumerMinSessionTimeout, Type: TypeInt, Default: new("45000"), Change: ChangeRestart, check: atLeast(1), Doc: "Shortest session timeout, ms, that a group may have of its own."},
-		{Name: ConsumerMaxSessionTimeout, Type: TypeInt, Default: new("60000"), Change: ChangeRestart, check: atLeast(1), Doc: "Longest session timeout, ms, that a group may have of its own."},
-		{Name: ConsumerHeartbeatInterval, Type: TypeInt, Default: new("5000"), Change: ChangeRestart, check: atLeast(1), Doc: "Pause, ms, between two heartbeats of a member of a group of the consumer protocol. Groups may have their own."},
-		{Name: ConsumerMinHeartbeatInterval, Type: TypeInt, Default: new("5000"), Change: ChangeRestart, check: atLeast(1), Doc: "Shortest heartbeat interval, ms, that a group may have of its own."},
-		{Name: ConsumerMaxHeartbeatInterval, Type: TypeInt, Default: new("15000"), Change: ChangeRestart, check: atLeast(1), Doc: "Longest heartbeat interval, ms, that a group may have of its own."},
-		{Name: ConsumerAssignmentInterval, Type: TypeInt, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Shortest time, ms, between two assignments of a group of the consumer protocol: what changes meanwhile waits for the next one. Groups may have their own."},
-		{Name: ConsumerMinAssignmentInterval, Type: TypeInt, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Shortest such time, ms, that a group may have of its own."},
-		{Name: ConsumerMaxAssignmentInterval, Type: TypeInt, Default: new("15000"), Change: ChangeRestart, check: atLeast(0), Doc: "Longest such time, ms, that a group may have of its own."},
-		{Name: ConsumerMaxSize, Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Most members of a group of the consumer protocol."},
-		{Name: ConsumerAssignors, Type: TypeList, Default: new("uniform,range"), Change: ChangeRestart, check: someOf("uniform", "range").notEmpty(), Doc: "Assignors that members of the consumer protocol may ask for. The first one is the default."},
-		{Name: ConsumerMigrationPolicy, Type: TypeString, Default: new("bidirectional"), Change: ChangeRestart, check: oneOf("disabled", "upgrade", "downgrade", "bidirectional"), Doc: "Whether groups with members may change from the classic to the consumer protocol (upgrade), back (downgrade), or both."},
-		{Name: ShareStateTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Partitions of __share_group_state. Read when the topic is created; must never change afterwards."},
-		{Name: ShareStateTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replicas of __share_group_state: at most as many as there are live nodes when it is created."},
-		{Name: ShareStateTopicSegmentBytes, Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(14), Doc: "segment.bytes of __share_group_state, read when the topic is created."},
+		{Name: OffsetsTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Number of partitions of __consumer_offsets. It must not change after the topic is created."},
+		{Name: OffsetsTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replication factor of __consumer_offsets. At creation, it is limited to the number of live nodes."},
+		{Name: OffsetsTopicSegmentBytes, Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "Segment size with which __consumer_offsets is created."},
+		{Name: OffsetsRetentionMinutes, Type: TypeInt, Default: new("10080"), Change: ChangeRestart, check: atLeast(1), Doc: "How long committed offsets are kept once a group has no members or no longer subscribes to the topic."},
+		{Name: OffsetsRetentionCheck, Type: TypeLong, Default: new("600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Interval between checks for expired offsets."},
+		{Name: OffsetMetadataMaxBytes, Type: TypeInt, Default: new("4096"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum size of the metadata in an offset commit."},
+		{Name: GroupMinSessionTimeout, Type: TypeInt, Default: new("6000"), Change: ChangeRestart, check: atLeast(0), Doc: "Minimum session timeout that a classic-protocol member may request."},
+		{Name: GroupMaxSessionTimeout, Type: TypeInt, Default: new("1800000"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum session timeout that a classic-protocol member may request."},
+		{Name: GroupInitialRebalanceDelay, Type: TypeInt, Default: new("3000"), Change: ChangeRestart, check: atLeast(0), Doc: "How long an empty group waits for more members before its first rebalance."},
+		{Name: GroupMaxSize, Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of members in a classic-protocol group."},
+		{Name: ConsumerSessionTimeout, Type: TypeInt, Default: new("45000"), Change: ChangeRestart, check: atLeast(1), Doc: "Default session timeout of consumer-protocol groups (KIP-848)."},
+		{Name: ConsumerMinSessionTimeout, Type: TypeInt, Default: new("45000"), Change: ChangeRestart, check: atLeast(1), Doc: "Minimum for the group config consumer.session.timeout.ms."},
+		{Name: ConsumerMaxSessionTimeout, Type: TypeInt, Default: new("60000"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum for the group config consumer.session.timeout.ms."},
+		{Name: ConsumerHeartbeatInterval, Type: TypeInt, Default: new("5000"), Change: ChangeRestart, check: atLeast(1), Doc: "Default heartbeat interval of consumer-protocol groups."},
+		{Name: ConsumerMinHeartbeatInterval, Type: TypeInt, Default: new("5000"), Change: ChangeRestart, check: atLeast(1), Doc: "Minimum for the group config consumer.heartbeat.interval.ms."},
+		{Name: ConsumerMaxHeartbeatInterval, Type: TypeInt, Default: new("15000"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum for the group config consumer.heartbeat.interval.ms."},
+		{Name: ConsumerAssignmentInterval, Type: TypeInt, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Default minimum time between assignments in a consumer-protocol group. Changes in between wait for the next assignment."},
+		{Name: ConsumerMinAssignmentInterval, Type: TypeInt, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Minimum for the group config consumer.assignment.interval.ms."},
+		{Name: ConsumerMaxAssignmentInterval, Type: TypeInt, Default: new("15000"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum for the group config consumer.assignment.interval.ms."},
+		{Name: ConsumerMaxSize, Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of members in a consumer-protocol group."},
+		{Name: ConsumerAssignors, Type: TypeList, Default: new("uniform,range"), Change: ChangeRestart, check: someOf("uniform", "range").notEmpty(), Doc: "Server-side assignors that consumer-protocol members may choose. The first is the default."},
+		{Name: ConsumerMigrationPolicy, Type: TypeString, Default: new("bidirectional"), Change: ChangeRestart, check: oneOf("disabled", "upgrade", "downgrade", "bidirectional"), Doc: "Whether a group with members may convert from the classic to the consumer protocol (upgrade), back (downgrade), or both ways."},
+		{Name: ShareStateTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Number of partitions of __share_group_state. It must not change after the topic is created."},
+		{Name: ShareStateTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replication factor of __share_group_state. At creation, it is limited to the number of live nodes."},
+		{Name: ShareStateTopicSegmentBytes, Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(14), Doc: "Segment size with which __share_group_state is created."},
 	}
 }
 
-// Keys of groups of the consumer protocol; a synonym is the node's key that counts
-// where the group has none.
+// Config keys of consumer-protocol groups.
 const (
 	GroupSessionTimeout    = "consumer.session.timeout.ms"
 	GroupHeartbeatInterval = "consumer.heartbeat.interval.ms"
@@ -73,19 +72,20 @@ const (
 )
 
 var groupSet = newSet("group", nil, []Def{
-	{Name: GroupSessionTimeout, Type: TypeInt, Default: new("45000"), Synonyms: syn(ConsumerSessionTimeout), check: atLeast(1), Doc: "How long, ms, a member of the group may be silent. Taken as at least and at most what the nodes allow."},
-	{Name: GroupHeartbeatInterval, Type: TypeInt, Default: new("5000"), Synonyms: syn(ConsumerHeartbeatInterval), check: atLeast(1), Doc: "Pause, ms, between two heartbeats of a member. Taken as at least and at most what the nodes allow."},
-	{Name: GroupAssignmentInterval, Type: TypeInt, Default: new("1000"), Synonyms: syn(ConsumerAssignmentInterval), check: atLeast(0), Doc: "Shortest time, ms, between two assignments. Taken as at least and at most what the nodes allow."},
+	{Name: GroupSessionTimeout, Type: TypeInt, Default: new("45000"), Synonyms: syn(ConsumerSessionTimeout), check: atLeast(1), Doc: "Time without a heartbeat after which a member is removed. It is limited by group.consumer.min.session.timeout.ms and group.consumer.max.session.timeout.ms."},
+	{Name: GroupHeartbeatInterval, Type: TypeInt, Default: new("5000"), Synonyms: syn(ConsumerHeartbeatInterval), check: atLeast(1), Doc: "Interval between a member's heartbeats. It is limited by group.consumer.min.heartbeat.interval.ms and group.consumer.max.heartbeat.interval.ms."},
+	{Name: GroupAssignmentInterval, Type: TypeInt, Default: new("1000"), Synonyms: syn(ConsumerAssignmentInterval), check: atLeast(0), Doc: "Minimum time between assignments. It is limited by group.consumer.min.assignment.interval.ms and group.consumer.max.assignment.interval.ms."},
 })
 
-// Group is the set of configs of a consumer group.
+// Group returns the set of configs of a consumer group.
 func Group() *Set { return groupSet }
 
-// GroupTimes are configs of a group, ms.
+// GroupTimes holds a group's session timeout, heartbeat interval and assignment interval in
+// milliseconds.
 type GroupTimes struct{ Session, Heartbeat, Assignment int64 }
 
-// GroupValues are what is set on a group, in the bounds that the node gives; a key that
-// isn't set has the node's value.
+// GroupValues returns a group's effective settings: its overrides clamped to the node's limits, or
+// else the node's defaults.
 func GroupValues(own map[string]string, node Values) GroupTimes {
 	v := Values{set: groupSet, values: own}
 	bounded := func(name, fallback, least, most string) int64 {

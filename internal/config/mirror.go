@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// Keys of mirrors that other parts of this module name.
+// Mirror config keys.
 const (
 	BootstrapServers             = "bootstrap.servers"
 	MirrorTopicsInclude          = messages.MirrorTopicsIncludeConfig
@@ -20,8 +20,8 @@ const (
 	MirrorTopicPropertiesExclude = "mirror.topic.properties.exclude"
 	MirrorLogStartFollow         = "mirror.log.start.follow"
 
-	// MirrorSourceClusterID is the id of the first source cluster that answered
-	// (OP-36). The controller removes it when a connection setting changes.
+	// MirrorSourceClusterID pins the mirror to the first source cluster that responded. The
+	// controller clears it when a connection setting changes.
 	MirrorSourceClusterID = "mirror.source.cluster.id"
 )
 
@@ -37,8 +37,7 @@ func NeverCopied(topicConfig string) bool {
 	return strings.HasPrefix(topicConfig, "mirror.")
 }
 
-// CopyExcluded reports whether a mirror with these configs leaves a topic config
-// of its source alone.
+// CopyExcluded reports whether config sync skips a topic config, given the mirror's configs.
 func CopyExcluded(mirror map[string]string, topicConfig string) bool {
 	return NeverCopied(topicConfig) || slices.Contains(MirrorValues(mirror).List(MirrorTopicPropertiesExclude), topicConfig)
 }
@@ -53,8 +52,7 @@ func ControlsCleanup(topicConfig string) bool {
 	return false
 }
 
-// ReconnectNeeded reports whether a change of a mirror config touches the
-// connection: all but the filters, the sync settings and the remembered cluster id.
+// ReconnectNeeded reports whether changing a mirror config requires new connections to the source.
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID,
@@ -64,59 +62,59 @@ func ReconnectNeeded(key string) bool {
 	return true
 }
 
-// ConnectionSetting reports whether a mirror config says where the source is or
-// how to log in there. A change of one clears mirror.source.cluster.id (OP-36).
+// ConnectionSetting reports whether a mirror config defines the source's address or credentials.
+// Changing one clears mirror.source.cluster.id.
 func ConnectionSetting(key string) bool {
 	return ReconnectNeeded(key) && key != MirrorTopicPropertiesExclude
 }
 
 var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorStoreDefs(), mirrorFilterDefs())
 
-// Mirror is the set of cluster mirror configs.
+// Mirror returns the set of cluster mirror configs.
 func Mirror() *Set { return mirrorSet }
 
 func mirrorConnectionDefs() []Def {
-	const javaClass = "Java class name: stored; a connection is refused while it is set, because this server has no equivalent."
+	const javaClass = "Java classes are not supported. The value is stored, but the mirror does not connect while it is set."
 	return []Def{
 		{Name: BootstrapServers, Type: TypeList, High: true, check: bootstrap(),
-			Doc: "Brokers of the source to start from. Required."},
+			Doc: "Brokers for the initial connection to the source cluster. Required."},
 		{Name: "security.protocol", Type: TypeString, Default: new("PLAINTEXT"), High: true,
-			check: oneOf("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"), Doc: "How to connect to the source."},
+			check: oneOf("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"), Doc: "Security protocol for connections to the source."},
 		{Name: "sasl.mechanism", Type: TypeString, Default: new("PLAIN"),
 			check: oneOf("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "GSSAPI", "OAUTHBEARER"),
-			Doc:   "SASL mechanism towards the source."},
-		{Name: SASLJAAS, Type: TypePassword, Doc: "One JAAS login entry: username and password; of OAUTHBEARER clientId, clientSecret and, if need be, scope, extension_NAME and ssl.* for the token endpoint; of GSSAPI useKeyTab=true, keyTab and principal."},
-		{Name: "sasl.oauthbearer.token.endpoint.url", Type: TypeString, Doc: "OAUTHBEARER: where tokens are got by the client's credentials, https:// or http://. A token is used again until four fifths of its life are over."},
-		{Name: "sasl.kerberos.service.name", Type: TypeString, Doc: "GSSAPI: the first part of the principals of the source's brokers. KDCs are read from the node's /etc/krb5.conf, or the file that its environment names in KRB5_CONFIG."},
+			Doc:   "SASL mechanism for authenticating to the source."},
+		{Name: SASLJAAS, Type: TypePassword, Doc: "One JAAS entry with the credentials for the source. PLAIN and SCRAM need username and password. OAUTHBEARER needs clientId and clientSecret, and accepts scope, extension_NAME and ssl.* options for the token endpoint. GSSAPI needs useKeyTab=true, keyTab and principal."},
+		{Name: "sasl.oauthbearer.token.endpoint.url", Type: TypeString, Doc: "HTTP or HTTPS URL of the OAuth token endpoint for the client credentials grant. A token is reused for 80% of its lifetime."},
+		{Name: "sasl.kerberos.service.name", Type: TypeString, Doc: "Kerberos service name of the source's brokers. Each node reads the KDC addresses from the file named by KRB5_CONFIG, or from /etc/krb5.conf."},
 		{Name: "sasl.client.callback.handler.class", Type: TypeClass, Doc: javaClass},
-		{Name: "sasl.login.callback.handler.class", Type: TypeClass, Doc: javaClass + " Kafka's OAuthBearerLoginCallbackHandler is taken with OAUTHBEARER."},
+		{Name: "sasl.login.callback.handler.class", Type: TypeClass, Doc: javaClass + " The exception is Kafka's OAuthBearerLoginCallbackHandler, which is accepted with OAUTHBEARER."},
 		{Name: "sasl.login.class", Type: TypeClass, Doc: javaClass},
 	}
 }
 
 func mirrorStoreDefs() []Def {
-	const javaOnly = "Java only: stored, without effect."
+	const javaOnly = "Ignored. It applies only to Java clients."
 	storeType := oneOf("JKS", "PKCS12", "PEM")
 	return []Def{
 		{Name: SSLProtocol, Type: TypeString, Default: new("TLSv1.3"), check: oneOf("TLSv1.2", "TLSv1.3", "TLS"),
-			Doc: "Newest TLS version to use."},
+			Doc: "Highest TLS version for connections to the source."},
 		{Name: SSLProtocols, Type: TypeList, Default: new("TLSv1.2,TLSv1.3"), check: someOf("TLSv1.2", "TLSv1.3").notEmpty(),
-			Doc: "TLS versions to use."},
-		{Name: SSLCiphers, Type: TypeList, Doc: "Cipher suites by their IANA names; a version of TLS that none of them belongs to isn't spoken. Of TLS 1.3 all three have to be named, or none. Not set: the safe ones."},
+			Doc: "TLS versions allowed for connections to the source."},
+		{Name: SSLCiphers, Type: TypeList, Doc: "Allowed cipher suites, by IANA name. A TLS version without a listed suite is disabled. List either all three TLS 1.3 suites or none. Defaults to Go's secure suites."},
 		{Name: "ssl.endpoint.identification.algorithm", Type: TypeString, Default: new("https"), check: oneOf("https", ""),
-			Doc: "https: the broker's certificate must name its host; empty: no such check."},
+			Doc: "With https, a source broker's certificate must match its host name. An empty value disables this check."},
 		{Name: SSLTruststoreType, Type: TypeString, Default: new("JKS"), check: storeType,
-			Doc: "Type of the trust store: JKS, PKCS12 or PEM. Of the first two the file decides."},
-		{Name: SSLTruststoreLocation, Type: TypeString, Doc: "File with the certificates to trust, on every node. Read with every new connection."},
-		{Name: SSLTruststorePassword, Type: TypePassword, Doc: "Password of the trust store. A PEM one has none."},
-		{Name: SSLTruststoreCerts, Type: TypePassword, Doc: "Certificates to trust, as PEM text, with type PEM."},
+			Doc: "Format of the trust store. JKS and PKCS12 files are accepted under either name."},
+		{Name: SSLTruststoreLocation, Type: TypeString, Doc: "Trust store for verifying the source's brokers. The file must exist on every node, and is read for each new connection."},
+		{Name: SSLTruststorePassword, Type: TypePassword, Doc: "Password of the trust store. Not used with PEM."},
+		{Name: SSLTruststoreCerts, Type: TypePassword, Doc: "Trusted certificates as PEM text, instead of a file. Requires ssl.truststore.type=PEM."},
 		{Name: SSLKeystoreType, Type: TypeString, Default: new("JKS"), check: storeType,
-			Doc: "Type of the key store: JKS, PKCS12 or PEM. Of the first two the file decides."},
-		{Name: SSLKeystoreLocation, Type: TypeString, Doc: "File with private key and certificate chain, on every node. Read with every new connection."},
-		{Name: SSLKeystorePassword, Type: TypePassword, Doc: "Password of the key store. A PEM one has none of its own."},
-		{Name: SSLKeyPassword, Type: TypePassword, Doc: "Password of the private key in a JKS, if it is another than the store's, or of an encrypted PEM key (PKCS #8, PBES2)."},
-		{Name: SSLKeystoreKey, Type: TypePassword, Doc: "Private key, as PEM text, with type PEM."},
-		{Name: SSLKeystoreChain, Type: TypePassword, Doc: "Certificate chain, as PEM text, with type PEM."},
+			Doc: "Format of the key store. JKS and PKCS12 files are accepted under either name."},
+		{Name: SSLKeystoreLocation, Type: TypeString, Doc: "Key store with the client key and certificate chain for mutual TLS. The file must exist on every node, and is read for each new connection."},
+		{Name: SSLKeystorePassword, Type: TypePassword, Doc: "Password of the key store. Not used with PEM."},
+		{Name: SSLKeyPassword, Type: TypePassword, Doc: "Password of an encrypted PEM key (PKCS #8, PBES2), or of a JKS key if it differs from the store's password."},
+		{Name: SSLKeystoreKey, Type: TypePassword, Doc: "Client private key as PEM text, instead of a file. Requires ssl.keystore.type=PEM."},
+		{Name: SSLKeystoreChain, Type: TypePassword, Doc: "Certificate chain for ssl.keystore.key, as PEM text."},
 		{Name: "ssl.provider", Type: TypeString, Doc: javaOnly},
 		{Name: "ssl.keymanager.algorithm", Type: TypeString, Doc: javaOnly},
 		{Name: "ssl.trustmanager.algorithm", Type: TypeString, Doc: javaOnly},
@@ -129,27 +127,27 @@ func mirrorStoreDefs() []Def {
 func mirrorFilterDefs() []Def {
 	return []Def{
 		{Name: MirrorTopicsInclude, Type: TypeList, Default: new(""), High: true, check: regexList(),
-			Doc: "Topics to discover on the source. Each pattern must match the whole name."},
+			Doc: "Source topics to mirror, including those created later. A pattern must match the entire topic name."},
 		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), High: true, check: regexList(),
-			Doc: "Topics never mirrored; active topics that match are stopped. Wins over include, except that a start overrides the patterns of an earlier stop."},
+			Doc: "Source topics not to mirror. Matching topics that are being mirrored are stopped. It takes precedence over mirror.topics.include, except that a start overrides patterns added by an earlier stop."},
 		{Name: MirrorTopicsHistory, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Order in which stop and start requests added their patterns."},
 		{Name: MirrorGroupsInclude, Type: TypeList, Default: new(".*"), check: regexList(),
-			Doc: "Groups of any type whose offsets are copied."},
+			Doc: "Consumer and share groups whose offsets are copied from the source."},
 		{Name: MirrorGroupsExclude, Type: TypeList, Default: new(""), check: regexList(),
-			Doc: "Groups whose offsets are not copied. Wins over include."},
+			Doc: "Groups whose offsets are not copied. It takes precedence over mirror.groups.include."},
 		{Name: MirrorGroupsSyncInterval, Type: TypeInt, Default: new("1000"), check: atLeast(1),
-			Doc: "Pause, ms, between two syncs of group offsets. It is stretched for a source that has many groups or responds slowly."},
+			Doc: "Interval between syncs of group offsets. It grows automatically if the source has many groups or responds slowly."},
 		{Name: MirrorACLInclude, Type: TypeList, Default: new("*"), check: aclRules(),
-			Doc: "ACLs to copy: resourceType;resourceName;operation;permissionType;principal, trailing * left out. Empty: none."},
+			Doc: "ACLs to copy from the source, as rules of the form resourceType;resourceName;operation;permissionType;principal. Omitted trailing parts match anything. An empty list copies no ACLs."},
 		{Name: MirrorTopicPropertiesExclude, Type: TypeList,
 			Default: new("follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 				"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +
 				"unclean.leader.election.enable,min.insync.replicas,mirror.name"),
-			Doc: "Topic configs that are not copied from the source. min.insync.replicas, message.timestamp.before.max.ms, message.timestamp.after.max.ms and all mirror.* keys never are."},
+			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas, message.timestamp.before.max.ms, message.timestamp.after.max.ms and mirror.* configs are never copied."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
-			Doc: "Whether records that the source removes are removed here too. With false, only local retention applies and reductions of retention are not copied."},
+			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
 		{Name: MirrorSourceClusterID, Type: TypeString, Change: ChangeNever,
-			Doc: "Id of the source cluster, remembered from its first answer. Cleared when the connection settings change."},
+			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. It is cleared when a connection setting changes."},
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"kagami/messages"
 )
 
-// CheckGroup checks what is set on a group against the limits in a node's settings.
+// CheckGroup validates a group's configs against the node's minimum and maximum settings.
 func CheckGroup(group map[string]string, node Values) error {
 	for _, k := range []struct{ key, least, most string }{
 		{GroupSessionTimeout, ConsumerMinSessionTimeout, ConsumerMaxSessionTimeout},
@@ -20,20 +20,20 @@ func CheckGroup(group map[string]string, node Values) error {
 		}
 		v := Values{set: groupSet, values: group}.Int64(k.key)
 		if low, high := node.Int64(k.least), node.Int64(k.most); v < low || v > high {
-			return groupSet.Lookup(k.key).fault("%d isn't from %d to %d, see %s and %s of the nodes", v, low, high, k.least, k.most)
+			return groupSet.Lookup(k.key).errorf("%d is not between %d and %d; see the node settings %s and %s", v, low, high, k.least, k.most)
 		}
 	}
 	return nil
 }
 
 var clientMetricsSet = newSet("client metrics", nil, []Def{
-	{Name: "interval.ms", Type: TypeInt, Default: new("300000"), check: between(100, 3600000), Doc: "Pause, ms, between two reports of a client."},
-	{Name: "match", Type: TypeList, Default: new(""), check: matchList(), Doc: "Which clients are meant, as key=pattern."},
-	{Name: "metrics", Type: TypeList, Default: new(""), Doc: "Prefixes of the metrics that are wanted."},
+	{Name: "interval.ms", Type: TypeInt, Default: new("300000"), check: between(100, 3600000), Doc: "Interval at which clients push metrics."},
+	{Name: "match", Type: TypeList, Default: new(""), check: matchList(), Doc: "Clients that the subscription applies to, as key=pattern items."},
+	{Name: "metrics", Type: TypeList, Default: new(""), Doc: "Name prefixes of the subscribed metrics."},
 })
 
-// ClientMetrics is the set of configs of a subscription of client metrics (KIP-714). They
-// are kept for the tools; nodes don't collect metrics of clients.
+// ClientMetrics returns the configs of a client metrics subscription (KIP-714). They are stored
+// for compatibility with Kafka's tools, but nodes do not collect client metrics.
 func ClientMetrics() *Set { return clientMetricsSet }
 
 func matchList() check {
@@ -52,12 +52,12 @@ func matchList() check {
 	}}
 }
 
-// RootLogger is the only logger of a node, by Kafka's name.
+// RootLogger is the name of a node's only configurable logger.
 const RootLogger = "root"
 
 var loggerSet = newSet("broker logger", nil, []Def{
-	{Name: RootLogger, Type: TypeString, check: oneOf("ERROR", "WARN", "INFO", "DEBUG"), Doc: "Least level of the node's own log."},
+	{Name: RootLogger, Type: TypeString, check: oneOf("ERROR", "WARN", "INFO", "DEBUG"), Doc: "Minimum level of the messages that the node logs."},
 })
 
-// Logger is the set of the loggers of a node, with their levels as values.
+// Logger returns the BROKER_LOGGER configs, which map logger names to levels.
 func Logger() *Set { return loggerSet }

@@ -9,18 +9,18 @@ import (
 	"kagami/messages"
 )
 
-// Keys of listeners' security, some of which a mirror's connection has too, and of who
-// may do what.
+// Config keys for TLS, authentication and authorization. Mirrors use some of the same keys for
+// their source connection.
 const (
 	SSLKeystoreType         = "ssl.keystore.type"
 	SSLKeystoreLocation     = "ssl.keystore.location"
-	SSLKeystorePassword     = "ssl.keystore.password" //nolint:gosec // the name of a setting
+	SSLKeystorePassword     = "ssl.keystore.password" //nolint:gosec // a config key, not a credential
 	SSLKeyPassword          = "ssl.key.password"
 	SSLKeystoreKey          = "ssl.keystore.key"
 	SSLKeystoreChain        = "ssl.keystore.certificate.chain"
 	SSLTruststoreType       = "ssl.truststore.type"
 	SSLTruststoreLocation   = "ssl.truststore.location"
-	SSLTruststorePassword   = "ssl.truststore.password" //nolint:gosec // the name of a setting
+	SSLTruststorePassword   = "ssl.truststore.password" //nolint:gosec // a config key, not a credential
 	SSLTruststoreCerts      = "ssl.truststore.certificates"
 	SSLClientAuth           = "ssl.client.auth"
 	SSLProtocol             = "ssl.protocol"
@@ -46,87 +46,88 @@ const (
 	AdminAllowClear         = "kagami.admin.allow.clear"
 	AdminAllowAnonymous     = "kagami.admin.allow.anonymous"
 	AdminUser               = "kagami.admin.user"
-	AdminPassword           = "kagami.admin.password" //nolint:gosec // the name of a setting
+	AdminPassword           = "kagami.admin.password" //nolint:gosec // a config key, not a credential
 	BootstrapScram          = "kagami.bootstrap.scram"
-	SecretsKeyFile          = "kagami.secrets.key.file"         //nolint:gosec // the name of a setting
-	SecretsUnreadable       = "kagami.secrets.unreadable.allow" //nolint:gosec // the name of a setting
+	SecretsKeyFile          = "kagami.secrets.key.file"         //nolint:gosec // a config key, not a credential
+	SecretsUnreadable       = "kagami.secrets.unreadable.allow" //nolint:gosec // a config key, not a credential
 	InterBrokerListenerName = "inter.broker.listener.name"
 )
 
-// StandardAuthorizer is the only authorizer, by Kafka's name of it.
+// StandardAuthorizer is the only supported value of authorizer.class.name.
 const StandardAuthorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
-// listenerPrefix begins the keys of one listener: listener.name.<listener>.[<mechanism>.]key,
-// all of it but the key in lower case.
+// listenerPrefix starts a per-listener override: listener.name.<listener>.[<mechanism>.]<key>. The
+// listener and mechanism are in lower case.
 const listenerPrefix = "listener.name."
 
 // adminPrefix begins the ssl.* keys of the admin server.
 const adminPrefix = "kagami.admin."
 
-// Mechanisms that a listener may take, in the order they are offered in.
+// Mechanisms returns the SASL mechanisms that listeners support, in the order in which they are
+// advertised.
 func Mechanisms() []string {
 	return []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"}
 }
 
-const forListener = " Of all listeners, or of one: `listener.name.<listener>.` in front."
+const forListener = " Use the prefix `listener.name.<listener>.` to set it for one listener."
 
 func brokerListenerDefs() []Def {
 	return []Def{
-		{Name: SSLKeystoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart, check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Form of the key store." + forListener},
-		{Name: SSLKeystoreLocation, Type: TypeString, Change: ChangeRestart, Doc: "File with the key and the certificates that a listener with TLS shows. It is read again when it has changed." + forListener},
-		{Name: SSLKeystorePassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of that file; none for PEM." + forListener},
-		{Name: SSLKeyPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of the key in it, if it has another one; of an encrypted PEM key." + forListener},
-		{Name: SSLKeystoreKey, Type: TypePassword, Change: ChangeRestart, Doc: "The key itself as PEM text, in place of a file, with type PEM." + forListener},
-		{Name: SSLKeystoreChain, Type: TypeString, Change: ChangeRestart, Doc: "Its certificates as PEM text." + forListener},
-		{Name: SSLTruststoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart, check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Form of the trust store." + forListener},
-		{Name: SSLTruststoreLocation, Type: TypeString, Change: ChangeRestart, Doc: "File with the certificates that clients' certificates must be signed by. It is read again when it has changed. Not set: the system's." + forListener},
-		{Name: SSLTruststorePassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of that file; none for PEM." + forListener},
-		{Name: SSLTruststoreCerts, Type: TypeString, Change: ChangeRestart, Doc: "Those certificates as PEM text, in place of a file." + forListener},
-		{Name: SSLClientAuth, Type: TypeString, Default: new("none"), Change: ChangeRestart, check: oneOf("none", "requested", "required"), Doc: "Whether clients have to show a certificate." + forListener},
-		{Name: SSLProtocol, Type: TypeString, Default: new("TLSv1.3"), Change: ChangeRestart, check: oneOf("TLSv1.2", "TLSv1.3", "TLS"), Doc: "Newest version of TLS." + forListener},
-		{Name: SSLProtocols, Type: TypeList, Default: new("TLSv1.2,TLSv1.3"), Change: ChangeRestart, check: someOf("TLSv1.2", "TLSv1.3").notEmpty(), Doc: "Versions of TLS." + forListener},
-		{Name: SSLCiphers, Type: TypeList, Change: ChangeRestart, Doc: "Cipher suites by their IANA names; a version of TLS that none of them belongs to isn't spoken. Of TLS 1.3 all three have to be named, or none. Not set: the safe ones." + forListener},
-		{Name: SSLPrincipalRules, Type: TypeString, Default: new("DEFAULT"), Change: ChangeRestart, Doc: "How a user's name is made of the subject of a certificate: DEFAULT, or RULE:pattern/replacement/[LU], comma separated. Patterns are RE2." + forListener},
-		{Name: SASLMechanisms, Type: TypeList, Change: ChangeRestart, check: someOf(Mechanisms()...), Doc: "SASL mechanisms of listeners with SASL." + forListener},
-		{Name: SASLJAAS, Type: TypePassword, Change: ChangeRestart, Doc: "Users of PLAIN: `listener.name.<listener>.plain.sasl.jaas.config` = `org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>=\"<password>\" ...;`."},
-		{Name: SASLMaxReauth, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Time, ms, after which a client has to authenticate again on its connection, else it is closed. 0: never." + forListener},
-		{Name: SASLMaxReceive, Type: TypeInt, Default: new("524288"), Change: ChangeRestart, check: atLeast(1024), Doc: "Largest request, bytes, of a client that hasn't authenticated yet." + forListener},
-		{Name: SASLFailureDelay, Type: TypeInt, Default: new("100"), Change: ChangeRestart, check: between(0, 10000), Doc: "Wait, ms, before a client is told that it couldn't be authenticated."},
-		{Name: OAuthJWKS, Type: TypeString, Change: ChangeRestart, Doc: "Public keys that OAUTHBEARER tokens are signed with (JWKS): file:///path or https://host/path." + forListener},
-		{Name: OAuthJWKSRefresh, Type: TypeLong, Default: new("3600000"), Change: ChangeRestart, check: atLeast(1000), Doc: "Time, ms, after which they are read again." + forListener},
-		{Name: OAuthAudience, Type: TypeList, Change: ChangeRestart, Doc: "Audiences, one of which a token must name. Not set: any." + forListener},
-		{Name: OAuthIssuer, Type: TypeString, Change: ChangeRestart, Doc: "Issuer that a token must name. Not set: any." + forListener},
-		{Name: OAuthClockSkew, Type: TypeInt, Default: new("30"), Change: ChangeRestart, check: between(0, 3600), Doc: "Seconds that the clocks of issuer and node may differ." + forListener},
-		{Name: OAuthUserClaim, Type: TypeString, Default: new("sub"), Change: ChangeRestart, Doc: "Claim of a token that is the user's name." + forListener},
-		{Name: "security.inter.broker.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Accepted and ignored: nodes don't use Kafka listeners among themselves."},
-		{Name: "sasl.mechanism.inter.broker.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Accepted and ignored, for the same reason."},
+		{Name: SSLKeystoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart, check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Format of the key store." + forListener},
+		{Name: SSLKeystoreLocation, Type: TypeString, Change: ChangeRestart, Doc: "Key store with the private key and certificate chain of TLS listeners. The file is reloaded when it changes." + forListener},
+		{Name: SSLKeystorePassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of the key store. Not used with PEM." + forListener},
+		{Name: SSLKeyPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of an encrypted PEM key, or of a JKS key if it differs from the store's password." + forListener},
+		{Name: SSLKeystoreKey, Type: TypePassword, Change: ChangeRestart, Doc: "Private key as PEM text, instead of a file. Requires ssl.keystore.type=PEM." + forListener},
+		{Name: SSLKeystoreChain, Type: TypeString, Change: ChangeRestart, Doc: "Certificate chain for ssl.keystore.key, as PEM text." + forListener},
+		{Name: SSLTruststoreType, Type: TypeString, Default: new("JKS"), Change: ChangeRestart, check: oneOf("JKS", "PKCS12", "PEM"), Doc: "Format of the trust store." + forListener},
+		{Name: SSLTruststoreLocation, Type: TypeString, Change: ChangeRestart, Doc: "Trust store for verifying client certificates. The file is reloaded when it changes. Defaults to the system's trust store." + forListener},
+		{Name: SSLTruststorePassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of the trust store. Not used with PEM." + forListener},
+		{Name: SSLTruststoreCerts, Type: TypeString, Change: ChangeRestart, Doc: "Trusted certificates as PEM text, instead of a file." + forListener},
+		{Name: SSLClientAuth, Type: TypeString, Default: new("none"), Change: ChangeRestart, check: oneOf("none", "requested", "required"), Doc: "Whether clients must present a certificate." + forListener},
+		{Name: SSLProtocol, Type: TypeString, Default: new("TLSv1.3"), Change: ChangeRestart, check: oneOf("TLSv1.2", "TLSv1.3", "TLS"), Doc: "Highest TLS version that listeners accept." + forListener},
+		{Name: SSLProtocols, Type: TypeList, Default: new("TLSv1.2,TLSv1.3"), Change: ChangeRestart, check: someOf("TLSv1.2", "TLSv1.3").notEmpty(), Doc: "TLS versions that listeners accept." + forListener},
+		{Name: SSLCiphers, Type: TypeList, Change: ChangeRestart, Doc: "Allowed cipher suites, by IANA name. A TLS version without a listed suite is disabled. List either all three TLS 1.3 suites or none. Defaults to Go's secure suites." + forListener},
+		{Name: SSLPrincipalRules, Type: TypeString, Default: new("DEFAULT"), Change: ChangeRestart, Doc: "Comma-separated rules that map a certificate's subject to a user name. Each is DEFAULT or RULE:pattern/replacement/[LU], with an RE2 pattern." + forListener},
+		{Name: SASLMechanisms, Type: TypeList, Change: ChangeRestart, check: someOf(Mechanisms()...), Doc: "Mechanisms that SASL listeners offer." + forListener},
+		{Name: SASLJAAS, Type: TypePassword, Change: ChangeRestart, Doc: "Defines the users of SASL/PLAIN. Set `listener.name.<listener>.plain.sasl.jaas.config` to `org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>=\"<password>\" ...;`."},
+		{Name: SASLMaxReauth, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Time within which a SASL client must reauthenticate to keep its connection. 0 disables reauthentication." + forListener},
+		{Name: SASLMaxReceive, Type: TypeInt, Default: new("524288"), Change: ChangeRestart, check: atLeast(1024), Doc: "Maximum size in bytes of a request from a client that has not authenticated yet." + forListener},
+		{Name: SASLFailureDelay, Type: TypeInt, Default: new("100"), Change: ChangeRestart, check: between(0, 10000), Doc: "Delay before a failed authentication is reported to the client."},
+		{Name: OAuthJWKS, Type: TypeString, Change: ChangeRestart, Doc: "Location of the JSON Web Key Set used to verify OAUTHBEARER tokens: file:///path or https://host/path." + forListener},
+		{Name: OAuthJWKSRefresh, Type: TypeLong, Default: new("3600000"), Change: ChangeRestart, check: atLeast(1000), Doc: "Interval at which the JSON Web Key Set is reloaded." + forListener},
+		{Name: OAuthAudience, Type: TypeList, Change: ChangeRestart, Doc: "Accepted token audiences. If unset, the audience is not checked." + forListener},
+		{Name: OAuthIssuer, Type: TypeString, Change: ChangeRestart, Doc: "Required token issuer. If unset, the issuer is not checked." + forListener},
+		{Name: OAuthClockSkew, Type: TypeInt, Default: new("30"), Change: ChangeRestart, check: between(0, 3600), Doc: "Tolerated clock difference between the token issuer and this node." + forListener},
+		{Name: OAuthUserClaim, Type: TypeString, Default: new("sub"), Change: ChangeRestart, Doc: "Token claim that holds the user name." + forListener},
+		{Name: "security.inter.broker.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Use the cluster.tls.* settings to secure traffic between nodes."},
+		{Name: "sasl.mechanism.inter.broker.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Use cluster.user and cluster.password for authentication between nodes."},
 	}
 }
 
-func brokerRightsDefs() []Def {
+func brokerAccessDefs() []Def {
 	return []Def{
-		{Name: AuthorizerClass, Type: TypeString, Default: new(""), High: true, Change: ChangeRestart, check: oneOf("", StandardAuthorizer), Doc: "Who decides what clients may do: empty, everybody may do everything; or Kafka's name of the authorizer by ACLs."},
-		{Name: SuperUsers, Type: TypeString, Default: new(""), Change: ChangeRestart, check: principalList(), Doc: "Users that may do everything: User:name, separated by semicolons."},
-		{Name: AllowEveryoneIfNoACL, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether everybody may use a resource that no ACL is about."},
-		{Name: BootstrapScram, Type: TypePassword, Change: ChangeRestart, Doc: "A user that is made while the cluster has no SCRAM credentials at all, as kafka-storage --add-scram has it: `SCRAM-SHA-256=[name=admin,password=...]`. Take it away afterwards."},
-		{Name: AdminProtocol, Type: TypeString, Default: new("PLAINTEXT"), Change: ChangeRestart, check: oneOf("PLAINTEXT", "SSL"), Doc: "PLAINTEXT: the admin server speaks http. SSL: https, with the ssl.* settings of listeners, each of which may be set for it alone with `kagami.admin.` in front (`kagami.admin.ssl.keystore.location`). `kagami.admin.ssl.client.auth` counts with that prefix only; required asks for a certificate but for /healthz and /readyz."},
-		{Name: AdminAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether the admin server may listen without TLS on an address that isn't loopback. Otherwise the node doesn't start."},
-		{Name: AdminAllowAnonymous, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether it may do so without asking for a password or a certificate. Otherwise the node doesn't start."},
-		{Name: SecretsKeyFile, Type: TypeString, Change: ChangeRestart, Doc: "File with the keys that passwords of mirrors and keys of SCRAM users are encrypted with in the metadata log: base64 of 32 bytes a line, as `kagami secrets new-key` makes them; the first one encrypts, all decrypt. `clear` as the first line: nothing is encrypted, what is gets decrypted. Only its owner may be able to read it. Not set: the environment variable KAGAMI_SECRETS_KEY has the same text; without either nothing is encrypted."},
-		{Name: SecretsUnreadable, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether the node starts though there are secrets that none of its keys opens. Their mirrors and users don't work then until they are set again."},
-		{Name: AdminUser, Type: TypeString, Change: ChangeRestart, Doc: "User that the admin HTTP server asks for (basic authentication), but for /healthz and /readyz. Not set: it asks for nobody."},
-		{Name: AdminPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password of that user."},
+		{Name: AuthorizerClass, Type: TypeString, Default: new(""), High: true, Change: ChangeRestart, check: oneOf("", StandardAuthorizer), Doc: "Set this to Kafka's StandardAuthorizer to enforce ACLs. If it is empty, every client may perform every operation."},
+		{Name: SuperUsers, Type: TypeString, Default: new(""), Change: ChangeRestart, check: principalList(), Doc: "Principals that bypass ACL checks."},
+		{Name: AllowEveryoneIfNoACL, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether all clients may access a resource that has no ACLs."},
+		{Name: BootstrapScram, Type: TypePassword, Change: ChangeRestart, Doc: "Initial SCRAM user, created only if the cluster has no SCRAM credentials. The format is that of kafka-storage --add-scram: `SCRAM-SHA-256=[name=admin,password=...]`. Remove the setting once the user exists."},
+		{Name: AdminProtocol, Type: TypeString, Default: new("PLAINTEXT"), Change: ChangeRestart, check: oneOf("PLAINTEXT", "SSL"), Doc: "Whether the admin server uses HTTP (PLAINTEXT) or HTTPS (SSL). HTTPS uses the ssl.* settings, which can be overridden with the prefix `kagami.admin.`. Client certificates are required only with `kagami.admin.ssl.client.auth=required`, and never for /healthz and /readyz."},
+		{Name: AdminAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the admin server to listen on a non-loopback address without TLS. If false, such a node does not start."},
+		{Name: AdminAllowAnonymous, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the admin server to listen on a non-loopback address without requiring a password or client certificate. If false, such a node does not start."},
+		{Name: SecretsKeyFile, Type: TypeString, Change: ChangeRestart, Doc: "File with the keys that encrypt mirror passwords and SCRAM credentials in the metadata log. It holds one key from `kagami secrets new-key` per line, and must be readable only by its owner. The first key encrypts, and all keys decrypt. A first line of `clear` converts the secrets back to plaintext. If unset, the keys come from the environment variable KAGAMI_SECRETS_KEY. Without keys, secrets are stored in plaintext."},
+		{Name: SecretsUnreadable, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows the node to start even if it cannot decrypt some secrets. The affected mirrors and users do not work until their secrets are set again."},
+		{Name: AdminUser, Type: TypeString, Change: ChangeRestart, Doc: "User name for HTTP basic authentication on the admin server, except for /healthz and /readyz. If unset, no password is required."},
+		{Name: AdminPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password for kagami.admin.user."},
 	}
 }
 
-// principalList is Type:name, separated by semicolons.
+// principalList accepts Type:name items separated by semicolons.
 func principalList() check {
 	return check{"User:name items, separated by semicolons", func(v string) string {
 		for _, p := range ParseSuperUsers(v) {
 			if kind, name, ok := strings.Cut(p, ":"); !ok || kind == "" || name == "" {
 				return fmt.Sprintf("has %q, want User:name", p)
 			}
-			if strings.Contains(p, ",User:") { // a comma alone may be part of a certificate's name
+			if strings.Contains(p, ",User:") { // other commas may be part of a distinguished name
 				return fmt.Sprintf("has %q: separate users by semicolons", p)
 			}
 		}
@@ -147,7 +148,7 @@ func ParseSuperUsers(v string) []string {
 
 // Listener reads the settings of one listener.
 type Listener struct {
-	prefix string // of keys that are its own
+	prefix string // prefix of this listener's overrides
 	values map[string]string
 }
 
@@ -161,8 +162,9 @@ func AdminValues(static map[string]string) Listener {
 	return Listener{prefix: adminPrefix, values: static}
 }
 
-// Of is the values that count for a mechanism on this listener, "" for none. Of several
-// places the nearest wins: listener and mechanism, listener, mechanism, the plain key.
+// ForMechanism returns the listener's effective settings for a SASL mechanism, which may be empty.
+// In descending precedence, a key is prefixed with listener and mechanism, listener, mechanism, or
+// nothing.
 func (l Listener) Of(mechanism string) Values {
 	mechanism = strings.ToLower(mechanism)
 	out := make(map[string]string)
@@ -180,7 +182,7 @@ func (l Listener) Of(mechanism string) Values {
 	return Values{set: brokerSet, values: out}
 }
 
-// Has reports whether the listener itself, or the mechanism on it, has the key.
+// Has reports whether key is set with exactly this listener and mechanism prefix.
 func (l Listener) Has(mechanism, key string) bool {
 	prefix := l.prefix
 	if mechanism != "" {
@@ -190,8 +192,8 @@ func (l Listener) Has(mechanism, key string) bool {
 	return ok
 }
 
-// listenerKey finds the definition behind a key of one listener, or of one mechanism. Its
-// text is what may be said of it: known keys only.
+// listenerKey returns the definition of a key with a listener, mechanism or admin prefix. It
+// returns nil for any other key.
 func listenerKey(key string) *Def {
 	if rest, ok := strings.CutPrefix(key, adminPrefix); ok && strings.HasPrefix(rest, "ssl.") && rest != SSLPrincipalRules {
 		return listenerSet[rest]
@@ -214,7 +216,7 @@ func listenerKey(key string) *Def {
 	return listenerSet[rest]
 }
 
-// listenerSet is the keys that a listener may have of its own.
+// listenerSet holds the configs that can be overridden per listener.
 var listenerSet = func() map[string]*Def {
 	out := make(map[string]*Def)
 	for _, d := range brokerListenerDefs() {
@@ -225,9 +227,9 @@ var listenerSet = func() map[string]*Def {
 	return out
 }()
 
-// javaClass reports whether a key names a class that decides who clients are. To go on
-// without it would let in whom it keeps out.
-func javaClass(key string) bool {
+// isAuthPlugin reports whether key configures a Java class that takes part in authentication.
+// Ignoring such a key could admit clients that the class would reject.
+func isAuthPlugin(key string) bool {
 	for _, name := range []string{"principal.builder.class", "sasl.server.callback.handler.class", "ssl.engine.factory.class"} {
 		if key == name || strings.HasSuffix(key, "."+name) {
 			return true
@@ -236,8 +238,8 @@ func javaClass(key string) bool {
 	return false
 }
 
-// checkListenerKeys checks the keys of listeners and of the admin server; handled are those
-// it knows.
+// checkListenerKeys validates the listener and admin server overrides. handled lists the keys that
+// it recognized.
 func checkListenerKeys(static map[string]string) (handled map[string]bool, errs []error) {
 	handled = make(map[string]bool)
 	names := make(map[string]bool)
@@ -250,9 +252,9 @@ func checkListenerKeys(static map[string]string) (handled map[string]bool, errs 
 		names[strings.ToLower(name)] = true
 	}
 	for _, key := range slices.Sorted(maps.Keys(static)) {
-		if javaClass(key) && static[key] != "" {
+		if isAuthPlugin(key) && static[key] != "" {
 			handled[key] = true
-			errs = append(errs, fmt.Errorf("%w: %s: Java classes can't be used here: remove it", messages.ErrInvalidConfig, key))
+			errs = append(errs, fmt.Errorf("%w: %s: Java classes are not supported; remove this setting", messages.ErrInvalidConfig, key))
 			continue
 		}
 		d := listenerKey(key)
@@ -267,7 +269,7 @@ func checkListenerKeys(static map[string]string) (handled map[string]bool, errs 
 		}
 		if rest, ok := strings.CutPrefix(key, listenerPrefix); ok {
 			if name, _, _ := strings.Cut(rest, "."); !names[name] {
-				errs = append(errs, as.fault("there is no listener %s: names stand here in lower case", name))
+				errs = append(errs, as.errorf("there is no listener %s (the name must be in lower case)", name))
 			}
 		}
 	}

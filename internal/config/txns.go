@@ -1,6 +1,6 @@
 package config
 
-// Keys of nodes for transactions.
+// Node config keys of the transaction coordinator.
 const (
 	TransactionTopicPartitions   = "transaction.state.log.num.partitions"
 	TransactionTopicRF           = "transaction.state.log.replication.factor"
@@ -15,14 +15,14 @@ const (
 
 func brokerTxnDefs() []Def {
 	return []Def{
-		{Name: TransactionTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Partitions of __transaction_state. Read when the topic is created; must never change afterwards."},
-		{Name: TransactionTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replicas of __transaction_state: at most as many as there are live nodes when it is created."},
-		{Name: TransactionTopicSegmentBytes, Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "segment.bytes of __transaction_state, read when the topic is created."},
-		{Name: TransactionMaxTimeout, Type: TypeInt, Default: new("900000"), Change: ChangeRestart, check: atLeast(1), Doc: "Longest transaction.timeout.ms that a producer may ask for."},
-		{Name: TransactionalIDExpiration, Type: TypeInt, Default: new("604800000"), Change: ChangeRestart, check: atLeast(1), Doc: "How long, ms, a transactional id without a transaction is kept."},
-		{Name: TransactionalIDCheck, Type: TypeInt, Default: new("3600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Pause, ms, between two looks for transactional ids that are too old."},
-		{Name: TransactionVerification, Type: TypeBoolean, Default: new("true"), Change: ChangeRestart, Doc: "Ask the coordinator, before the first record of a transaction is stored in a partition, whether the transaction is open and includes the partition."},
-		{Name: TransactionAddBackoff, Type: TypeInt, Default: new("20"), Change: ChangeRestart, check: atLeast(1), Doc: "Longest pause, ms, before a partition that couldn't be added to a transaction, because the one before it is still being ended, is added again for the producer."},
-		{Name: TransactionAddBackoffMax, Type: TypeInt, Default: new("100"), Change: ChangeRestart, check: atLeast(0), Doc: "How long, ms, that is tried before the producer is told to try itself."},
+		{Name: TransactionTopicPartitions, Type: TypeInt, Default: new("50"), Change: ChangeRestart, check: atLeast(1), Doc: "Number of partitions of __transaction_state. It must not change after the topic is created."},
+		{Name: TransactionTopicRF, Type: TypeShort, Default: new("3"), Change: ChangeRestart, check: atLeast(1), Doc: "Replication factor of __transaction_state. At creation, it is limited to the number of live nodes."},
+		{Name: TransactionTopicSegmentBytes, Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "Segment size with which __transaction_state is created."},
+		{Name: TransactionMaxTimeout, Type: TypeInt, Default: new("900000"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum transaction.timeout.ms that a producer may request."},
+		{Name: TransactionalIDExpiration, Type: TypeInt, Default: new("604800000"), Change: ChangeRestart, check: atLeast(1), Doc: "Time after which an idle transactional ID expires."},
+		{Name: TransactionalIDCheck, Type: TypeInt, Default: new("3600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Interval between checks for expired transactional IDs."},
+		{Name: TransactionVerification, Type: TypeBoolean, Default: new("true"), Change: ChangeRestart, Doc: "Whether a partition verifies with the coordinator that it belongs to an open transaction before it accepts the transaction's first batch. This prevents hanging transactions (KIP-890)."},
+		{Name: TransactionAddBackoff, Type: TypeInt, Default: new("20"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum delay between attempts to add a partition to a transaction while the producer's previous transaction is still completing."},
+		{Name: TransactionAddBackoffMax, Type: TypeInt, Default: new("100"), Change: ChangeRestart, check: atLeast(0), Doc: "How long a node retries adding a partition to a transaction before it returns the error to the producer."},
 	}
 }

@@ -1,11 +1,11 @@
-// Package invariant holds what tests and production builds see differently.
+// Package invariant provides assertions and fault injection that depend on build tags.
 //
-// [Violated] reports a broken invariant, something that the code around it has
-// made impossible: it panics in builds with -race or -tags invariants and returns
-// an error elsewhere, so that tests stop at once and a production node fails one
-// partition at most. [Reached] names a point between two effects, where a build
-// with -tags faultpoints can be told by its environment to end as kill -9 would.
-// In all other builds it is nothing, and the package owns no state.
+// [Violated] reports a state that should be impossible. It panics under -race or -tags invariants,
+// so that tests fail at once. Otherwise it returns an error, so that a production node keeps
+// running.
+//
+// [Reached] marks a fault point, at which tests can kill or pause a process built with -tags
+// faultpoints. In other builds it does nothing.
 package invariant
 
 import "fmt"

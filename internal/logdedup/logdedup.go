@@ -121,7 +121,7 @@ func (c *cause) report(now time.Time) bool {
 	}
 	c.fields = append(c.fields, zap.Int("repeated", c.repeats), zap.Time("last_seen", c.entry.Time))
 	c.entry.Time = now
-	_ = c.core.Write(c.entry, c.fields) // a broken log cannot be logged
+	_ = c.core.Write(c.entry, c.fields) // there is nowhere to report a logging failure
 	return true
 }
 
@@ -150,7 +150,7 @@ func causeKey(e zapcore.Entry, fields []zap.Field) string {
 
 // isError also recognises the fields in which errors are logged as text.
 func isError(f zap.Field) bool {
-	return f.Type == zapcore.ErrorType || f.Key == "why" || f.Key == "text"
+	return f.Type == zapcore.ErrorType || slices.Contains([]string{"error", "error_message", "why", "text"}, f.Key)
 }
 
 func valueOf(f zap.Field) any {

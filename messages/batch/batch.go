@@ -23,9 +23,9 @@ import (
 //	57 record count int32
 //	61 records
 const (
-	// Overhead is the bytes before the part that Length counts.
+	// Overhead is the size of the offset and length fields, which Length does not include.
 	Overhead = 12
-	// HeaderSize is the fixed part in front of the records.
+	// HeaderSize is the number of bytes before the first record.
 	HeaderSize = 61
 )
 
@@ -57,14 +57,15 @@ type Header struct {
 	Records         int32
 }
 
-// Size is the whole batch in bytes.
+// Size returns the size of the batch in bytes, including the header.
 func (h Header) Size() int { return int(h.Length) + Overhead }
 
-// LastOffset is the offset of the batch's last record, also when compaction
+// LastOffset returns the offset of the batch's last record, also when compaction
 // removed that record.
 func (h Header) LastOffset() int64 { return h.BaseOffset + int64(h.LastOffsetDelta) }
 
-// LastSequence wraps around at 2147483647 as Kafka's does; -1 without sequences.
+// LastSequence returns the last record's sequence number, which wraps after math.MaxInt32, or -1
+// if there is none.
 func (h Header) LastSequence() int32 {
 	if h.BaseSequence < 0 {
 		return -1
@@ -72,16 +73,15 @@ func (h Header) LastSequence() int32 {
 	return int32((int64(h.BaseSequence) + int64(h.LastOffsetDelta)) % (1 << 31))
 }
 
-// IsControl reports a control batch (markers, MIRROR_PID_RESET).
+// IsControl reports whether the batch holds a control record, such as a transaction marker.
 func (h Header) IsControl() bool { return h.Attributes&AttrControl != 0 }
 
-// IsTransactional reports a batch of a transaction.
+// IsTransactional reports whether the batch is part of a transaction.
 func (h Header) IsTransactional() bool { return h.Attributes&AttrTransactional != 0 }
 
-// ParseHeader reads the header at the start of b. It checks only what it
-// needs to go on: enough bytes for the header, magic 2, a length that can hold
-// the header, offset delta and record count not negative. The whole batch need
-// not be in b.
+// ParseHeader decodes the header at the start of b, which need not contain the records. It checks
+// the magic byte and the ranges of the length, offsets and record count, but not the CRC. Errors
+// wrap [ErrCorrupt].
 func ParseHeader(b []byte) (Header, error) {
 	if len(b) < HeaderSize {
 		return Header{}, fmt.Errorf("%w: %d bytes are too few for a batch header", ErrCorrupt, len(b))
@@ -104,7 +104,7 @@ func ParseHeader(b []byte) (Header, error) {
 	}
 	switch {
 	case h.Magic != 2:
-		return h, fmt.Errorf("%w: magic %d at offset %d, only 2 is known", ErrCorrupt, h.Magic, h.BaseOffset)
+		return h, fmt.Errorf("%w: magic %d at offset %d, only 2 is supported", ErrCorrupt, h.Magic, h.BaseOffset)
 	case h.Length < HeaderSize-Overhead:
 		return h, fmt.Errorf("%w: batch length %d at offset %d", ErrCorrupt, h.Length, h.BaseOffset)
 	case h.BaseOffset < 0 || h.LastOffsetDelta < 0 || h.Records < 0:
@@ -113,14 +113,14 @@ func ParseHeader(b []byte) (Header, error) {
 	return h, nil
 }
 
-// CheckCRC compares the CRC of the whole batch b with its header.
+// CheckCRC verifies the CRC of the batch at the start of b.
 func CheckCRC(b []byte) error {
 	h, err := ParseHeader(b)
 	if err != nil {
 		return err
 	}
 	if len(b) < h.Size() {
-		return fmt.Errorf("%w: batch at offset %d cut off: %d of %d bytes", ErrCorrupt, h.BaseOffset, len(b), h.Size())
+		return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes", ErrCorrupt, h.BaseOffset, len(b), h.Size())
 	}
 	if got := crc32.Checksum(b[21:h.Size()], castagnoli); got != h.CRC {
 		return fmt.Errorf("%w: CRC of batch at offset %d is %08x, header says %08x", ErrCorrupt, h.BaseOffset, got, h.CRC)
@@ -135,8 +135,8 @@ func SetOffsetAndEpoch(b []byte, base int64, epoch int32) {
 	binary.BigEndian.PutUint32(b[12:], uint32(epoch))
 }
 
-// SetLogAppendTime stamps the batch at the start of b with broker time:
-// attribute bit, max timestamp and the CRC that covers them.
+// SetLogAppendTime sets the timestamp type and max timestamp of the batch at the start of b, and
+// updates its CRC.
 func SetLogAppendTime(b []byte, millis int64) {
 	be := binary.BigEndian
 	be.PutUint16(b[21:], be.Uint16(b[21:])|AttrLogAppendTime)

@@ -5,32 +5,30 @@ import (
 	"hash/crc32"
 )
 
-// NoProducer is the producer id of a batch without one; the epoch is -1 then.
+// NoProducer is the producer ID of a batch that is neither idempotent nor transactional.
 const NoProducer int64 = -1
 
-// Props are the header fields that a builder doesn't work out by itself.
+// Props holds the header fields that [Append] cannot derive from the records.
 type Props struct {
 	BaseOffset    int64
 	LeaderEpoch   int32
-	Attributes    int16 // AttrTransactional, AttrControl; never a codec
-	ProducerID    int64 // NoProducer without one
+	Attributes    int16 // must not include a compression codec
+	ProducerID    int64 // NoProducer if there is none
 	ProducerEpoch int16 // -1 without a producer
 	BaseSequence  int32 // -1 without sequences
 }
 
-// Plain are the properties of a batch of an internal topic: no producer, offset
-// and leader epoch 0, to be stamped by [SetOffsetAndEpoch] at the append.
+// Plain returns the properties of a batch without a producer, at offset 0 and leader epoch 0.
 func Plain() Props { return Props{ProducerID: NoProducer, ProducerEpoch: -1, BaseSequence: -1} }
 
-// Single builds an uncompressed batch of one record with create time millis.
-// Key or value nil is null.
+// Single builds an uncompressed batch of one record with timestamp millis. A nil key or value is
+// encoded as null.
 func Single(millis int64, key, value []byte, headers ...RecordHeader) []byte {
 	return Append(nil, Plain(), Record{Timestamp: millis, Key: key, Value: value, Headers: headers})
 }
 
-// Append appends an uncompressed batch of the records, of which there must be
-// at least one. Offsets are counted up from props.BaseOffset: those in the
-// records are ignored, like Sequence and Size.
+// Append encodes one or more records as an uncompressed batch and appends it to dst. It numbers
+// them from props.BaseOffset and ignores their Offset, Sequence and Size fields.
 func Append(dst []byte, props Props, records ...Record) []byte {
 	start := len(dst)
 	dst = append(dst, make([]byte, HeaderSize)...)

@@ -13,7 +13,7 @@ import (
 	"github.com/pierrec/lz4/v4"
 )
 
-// DefaultLevel is Kafka's default compression level of a codec.
+// DefaultLevel returns Kafka's default compression level of a codec.
 func DefaultLevel(codec Codec) int {
 	switch codec {
 	case CodecGzip:
@@ -27,10 +27,8 @@ func DefaultLevel(codec Codec) int {
 	return 0
 }
 
-// Recompress returns the sound batch b with its records compressed by another codec,
-// at a level of that codec. The records themselves stay byte for byte: a batch is its
-// header and one compressed run of them. Length, codec bits and CRC change. limit
-// bounds the decompressed bytes.
+// Recompress returns a copy of the valid batch b with another codec and level. The encoded records
+// do not change. limit is the maximum decompressed size in bytes.
 func Recompress(b []byte, h Header, codec Codec, level, limit int) ([]byte, error) {
 	plain, err := Decompress(h.Codec(), b[HeaderSize:], limit)
 	if err != nil {
@@ -39,7 +37,7 @@ func Recompress(b []byte, h Header, codec Codec, level, limit int) ([]byte, erro
 	return pack(b[:HeaderSize], plain, codec, level)
 }
 
-// pack makes a batch of a header and the records behind it.
+// pack compresses the encoded records, prepends header, and sets the length, codec and CRC.
 func pack(header, plain []byte, codec Codec, level int) ([]byte, error) {
 	out := bytes.NewBuffer(make([]byte, 0, HeaderSize+len(plain)/2))
 	out.Write(header)
@@ -84,7 +82,7 @@ func compressInto(dst *bytes.Buffer, plain []byte, codec Codec, level int) error
 	return w.Close()
 }
 
-// lz4Level maps Kafka's 1 to 17 on the levels of the library: fast, 1 to 9.
+// lz4Level maps Kafka's levels 1 to 17 to those of the lz4 library.
 func lz4Level(level int) lz4.CompressionLevel {
 	levels := []lz4.CompressionLevel{lz4.Fast, lz4.Level1, lz4.Level2, lz4.Level3, lz4.Level4, lz4.Level5, lz4.Level6, lz4.Level7, lz4.Level8, lz4.Level9}
 	return levels[max(0, min((level-1)/2, len(levels)-1))]

@@ -10,14 +10,14 @@ import (
 //	key: version int16 | type int16
 type ControlType int16
 
-// The kinds that matter here. Others are skipped by whoever meets them.
+// The control types that Kagami acts on. It ignores all others.
 const (
 	ControlAbort          ControlType = 0
 	ControlCommit         ControlType = 1
 	ControlMirrorPIDReset ControlType = 7
 )
 
-// String is the name that Kafka's dump tool prints.
+// String returns the name that Kafka's dump tool prints.
 func (t ControlType) String() string {
 	switch t {
 	case ControlAbort:
@@ -41,11 +41,11 @@ func (t ControlType) String() string {
 	}
 }
 
-// Control is what a control batch says.
+// Control is a decoded control record.
 type Control struct {
 	Type             ControlType
-	CoordinatorEpoch int32  // ABORT and COMMIT; -1 otherwise
-	Value            []byte // the record's value, into the batch
+	CoordinatorEpoch int32  // set for ABORT and COMMIT; otherwise -1
+	Value            []byte // aliases the batch's memory
 }
 
 // AbortMarker builds the control batch that aborts the open transaction of a
@@ -54,12 +54,13 @@ func AbortMarker(producerID int64, producerEpoch int16, coordinatorEpoch int32, 
 	return endMarker(ControlAbort, producerID, producerEpoch, coordinatorEpoch, millis)
 }
 
-// CommitMarker builds the control batch that commits it.
+// CommitMarker builds the control batch that commits a producer's open transaction.
 func CommitMarker(producerID int64, producerEpoch int16, coordinatorEpoch int32, millis int64) []byte {
 	return endMarker(ControlCommit, producerID, producerEpoch, coordinatorEpoch, millis)
 }
 
-// value of a marker: version int16 = 0 | coordinator epoch int32
+// endMarker builds a transaction marker. Its value is an int16 version and the int32 coordinator
+// epoch.
 func endMarker(kind ControlType, producerID int64, producerEpoch int16, coordinatorEpoch int32, millis int64) []byte {
 	props := Plain()
 	props.Attributes = AttrControl | AttrTransactional
@@ -68,10 +69,10 @@ func endMarker(kind ControlType, producerID int64, producerEpoch int16, coordina
 	return Append(nil, props, Record{Timestamp: millis, Key: controlKey(kind), Value: value})
 }
 
-// MirrorPIDReset builds the control batch that drops all producer state of a
-// partition (records.md). leaderEpoch is the bumped one, millis is now.
+// MirrorPIDReset builds KIP-1279's control batch that clears a partition's producer state at
+// failover. leaderEpoch is the epoch after the bump. The record value is:
 //
-//	value: version int16 = 0 | source cluster id compact string | tags
+//	version int16 = 0 | source cluster ID compact string | tagged fields
 func MirrorPIDReset(leaderEpoch int32, millis int64, sourceClusterID string) []byte {
 	props := Plain()
 	props.Attributes, props.LeaderEpoch = AttrControl, leaderEpoch
@@ -84,16 +85,15 @@ func controlKey(kind ControlType) []byte {
 	return binary.BigEndian.AppendUint16([]byte{0, 0}, uint16(kind))
 }
 
-// ParseControl reads the control record of the control batch b. Unknown
-// versions and types are no error; a batch that is no control batch, has no
-// record or a broken key is one, and wraps [ErrCorrupt].
+// ParseControl decodes the record of a control batch. It accepts unknown versions and types. The
+// error wraps [ErrCorrupt] if b is not a control batch, is empty or is malformed.
 func ParseControl(b []byte) (Control, error) {
 	h, err := ParseHeader(b)
 	if err != nil {
 		return Control{}, err
 	}
 	if !h.IsControl() {
-		return Control{}, fmt.Errorf("%w: batch at offset %d is no control batch", ErrCorrupt, h.BaseOffset)
+		return Control{}, fmt.Errorf("%w: batch at offset %d is not a control batch", ErrCorrupt, h.BaseOffset)
 	}
 	for r, err := range Records(b) {
 		if err != nil {

@@ -25,7 +25,7 @@ const (
 	CodecZstd   Codec = 4
 )
 
-// String is Kafka's name of the codec.
+// String returns Kafka's name of the codec.
 func (c Codec) String() string {
 	switch c {
 	case CodecNone:
@@ -43,20 +43,19 @@ func (c Codec) String() string {
 	}
 }
 
-// Codec is the batch's compression.
+// Codec returns the batch's compression.
 func (h Header) Codec() Codec { return Codec(h.Attributes & AttrCompressionMask) }
 
-// DecompressRecords walks the records of one batch, decompressing it when it
-// is compressed. limit bounds the decompressed bytes: a batch beyond it is
-// refused before it is in memory. Errors as [Records] has them.
+// DecompressRecords is like [Records], but also accepts compressed batches. It fails if a batch
+// decompresses to more than limit bytes.
 func DecompressRecords(b []byte, limit int) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		h, whole, _, err := Next(b)
+		h, first, _, err := Next(b)
 		if err != nil {
 			yield(Record{}, err)
 			return
 		}
-		payload := whole[HeaderSize:]
+		payload := first[HeaderSize:]
 		if h.Codec() != CodecNone {
 			if payload, err = Decompress(h.Codec(), payload, limit); err != nil {
 				yield(Record{}, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err))
@@ -67,9 +66,8 @@ func DecompressRecords(b []byte, limit int) iter.Seq2[Record, error] {
 	}
 }
 
-// Decompress returns the decompressed payload, at most limit bytes of it. More,
-// broken data and unknown codecs wrap [ErrCorrupt]. It may be called from
-// several goroutines.
+// Decompress decompresses the records section of a batch. The error wraps [ErrCorrupt] for
+// malformed data, an unknown codec, or a result of more than limit bytes.
 func Decompress(codec Codec, payload []byte, limit int) ([]byte, error) {
 	var out []byte
 	var err error
@@ -150,7 +148,7 @@ func snappyBlock(dst, block []byte, limit int) ([]byte, error) {
 		return nil, tooLarge(limit)
 	}
 	if int64(n) > 64*int64(len(block))+64 {
-		// no snappy block can grow that much: don't allocate on its word
+		// snappy cannot expand this much, so do not allocate the claimed size
 		return nil, s2.ErrCorrupt
 	}
 	plain, err := s2.Decode(nil, block)

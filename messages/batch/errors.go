@@ -3,11 +3,9 @@ package batch
 import "errors"
 
 var (
-	// ErrCorrupt means bytes that are no whole, valid batch. Errors that wrap it say
-	// which offset and why.
+	// ErrCorrupt means that a batch is incomplete or invalid.
 	ErrCorrupt = errors.New("corrupt data")
 
-	// ErrCompressed means that the records of a compressed batch were asked for where
-	// nothing is decompressed.
+	// ErrCompressed is returned by [Records] for a compressed batch.
 	ErrCompressed = errors.New("batch is compressed")
 )

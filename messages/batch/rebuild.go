@@ -8,9 +8,8 @@ import (
 // NoHorizon stands for a batch without a delete horizon.
 const NoHorizon int64 = -1
 
-// DeleteHorizon is the time, ms, from which compaction may remove the batch's
-// tombstones or its marker (KIP-534). It stands in the place of the base timestamp,
-// which record timestamps are relative to all the same.
+// DeleteHorizon returns the Unix time in milliseconds after which compaction may remove the
+// batch's tombstones or marker. KIP-534 stores it in the base timestamp field.
 func (h Header) DeleteHorizon() (millis int64, ok bool) {
 	if h.Attributes&AttrDeleteHorizon == 0 {
 		return NoHorizon, false
@@ -18,11 +17,10 @@ func (h Header) DeleteHorizon() (millis int64, ok bool) {
 	return h.BaseTimestamp, true
 }
 
-// Rebuild makes the batch with header h anew with those of its records that stay, at
-// least one, in the same codec. Everything else is kept: base offset and last offset,
-// so that there are holes, producer, sequences, epoch, time type. With a horizon that
-// isn't NoHorizon the batch says from when on its tombstones may go. As Kafka, the
-// largest timestamp becomes that of the records that stay, unless it is the broker's.
+// Rebuild re-encodes a batch with the given non-empty subset of its records, for compaction. It
+// preserves the offset range, producer fields, leader epoch and codec, and sets the delete horizon
+// unless that is NoHorizon. As in Kafka, the max timestamp is recomputed unless the batch uses
+// LogAppendTime.
 func Rebuild(h Header, records []Record, horizon int64) ([]byte, error) {
 	base, latest := records[0].Timestamp, records[0].Timestamp
 	if horizon != NoHorizon {
@@ -46,8 +44,8 @@ func Rebuild(h Header, records []Record, horizon int64) ([]byte, error) {
 	return pack(h.encode(), plain, h.Codec(), DefaultLevel(h.Codec()))
 }
 
-// Emptied is the batch with header h without any record: it keeps the offsets, the
-// producer's last sequence and the time.
+// Emptied returns a batch without records that preserves the offset range, producer fields and max
+// timestamp of h.
 func Emptied(h Header) []byte {
 	h.Attributes &^= AttrDeleteHorizon | AttrCompressionMask
 	h.BaseTimestamp, h.Records, h.Length = h.MaxTimestamp, 0, HeaderSize-Overhead
@@ -56,8 +54,7 @@ func Emptied(h Header) []byte {
 	return b
 }
 
-// Filler is an empty batch that takes the offsets from base to last: it says that
-// nothing is there.
+// Filler returns an empty batch that occupies the offsets [base, last].
 func Filler(base, last int64, epoch int32, millis int64) []byte {
 	return Emptied(Header{
 		BaseOffset: base, LastOffsetDelta: int32(last - base), LeaderEpoch: epoch, Magic: 2, MaxTimestamp: millis,
@@ -65,7 +62,7 @@ func Filler(base, last int64, epoch int32, millis int64) []byte {
 	})
 }
 
-// encode is the header's bytes; length and CRC are the caller's business.
+// encode serializes the header without recomputing its length or CRC.
 func (h Header) encode() []byte {
 	b, be := make([]byte, HeaderSize), binary.BigEndian
 	be.PutUint64(b, uint64(h.BaseOffset))

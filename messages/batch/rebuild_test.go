@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRebuild: in every codec the records that stay keep offset, time and content,
-// and the batch its offsets, with and without a delete horizon (KIP-534).
+// Rebuild preserves the retained records and the batch's offset range for every codec, with and
+// without a delete horizon.
 func TestRebuild(t *testing.T) {
 	props := Plain()
 	props.BaseOffset, props.LeaderEpoch, props.Attributes = 100, 7, AttrTransactional
@@ -48,7 +48,6 @@ func TestRebuild(t *testing.T) {
 	}
 }
 
-// TestRebuildKeepsBrokerTime: with LogAppendTime every record's time is the batch's.
 func TestRebuildKeepsBrokerTime(t *testing.T) {
 	b := Append(nil, Plain(), sample()...)
 	SetLogAppendTime(b, 77)
@@ -61,8 +60,7 @@ func TestRebuildKeepsBrokerTime(t *testing.T) {
 	require.Equal(t, int64(77), rs[0].Timestamp)
 }
 
-// TestEmptied: what is left of a batch whose records are all gone.
-func TestEmptied(t *testing.T) {
+func TestEmptiedKeepsOffsetsAndSequence(t *testing.T) {
 	props := Plain()
 	props.BaseOffset, props.LeaderEpoch = 100, 7
 	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 40

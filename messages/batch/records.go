@@ -15,10 +15,10 @@ type Record struct {
 	Key       []byte
 	Value     []byte
 	Headers   []RecordHeader
-	Size      int // of the record without its length field, bytes; ignored by builders
+	Size      int // encoded size without the length prefix; ignored when encoding
 }
 
-// RecordHeader is a header of a record. Value nil is null.
+// RecordHeader is a record header. A nil Value is encoded as null.
 type RecordHeader struct {
 	Key   string
 	Value []byte
@@ -34,15 +34,15 @@ func (r Record) Header(key string) (value []byte, ok bool) {
 	return nil, false
 }
 
-// Next splits the first whole batch off b. A batch that is cut off, or no
-// batch, wraps [ErrCorrupt]; the CRC isn't checked.
-func Next(b []byte) (h Header, whole, rest []byte, err error) {
+// Next splits b after its first batch, without checking the CRC. The error wraps [ErrCorrupt] if
+// the batch is incomplete or malformed.
+func Next(b []byte) (h Header, first, rest []byte, err error) {
 	h, err = ParseHeader(b)
 	if err != nil {
 		return h, nil, nil, err
 	}
 	if len(b) < h.Size() {
-		return h, nil, nil, fmt.Errorf("%w: batch at offset %d cut off: %d of %d bytes", ErrCorrupt, h.BaseOffset, len(b), h.Size())
+		return h, nil, nil, fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes", ErrCorrupt, h.BaseOffset, len(b), h.Size())
 	}
 	return h, b[:h.Size():h.Size()], b[h.Size():], nil
 }
@@ -52,7 +52,7 @@ func Next(b []byte) (h Header, whole, rest []byte, err error) {
 // batch. The CRC isn't checked.
 func Records(b []byte) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		h, whole, _, err := Next(b)
+		h, first, _, err := Next(b)
 		if err == nil && h.Codec() != CodecNone {
 			err = fmt.Errorf("%w: batch at offset %d with %s", ErrCompressed, h.BaseOffset, h.Codec())
 		}
@@ -60,7 +60,7 @@ func Records(b []byte) iter.Seq2[Record, error] {
 			yield(Record{}, err)
 			return
 		}
-		walk(h, whole[HeaderSize:], yield)
+		walk(h, first[HeaderSize:], yield)
 	}
 }
 
@@ -113,7 +113,7 @@ func (p *parser) span(n int64) []byte {
 	return b
 }
 
-// nullable reads a length and as many bytes; -1 is null.
+// nullable reads length-prefixed bytes. A length of -1 yields nil.
 func (p *parser) nullable() []byte {
 	n := p.varint()
 	if n == -1 {

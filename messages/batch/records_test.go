@@ -41,9 +41,9 @@ func TestAppendAndRecords(t *testing.T) {
 	props.BaseOffset, props.LeaderEpoch = 100, 7
 	b := Append([]byte("before"), props, sample()...)[6:]
 	require.NoError(t, CheckCRC(b))
-	h, whole, rest, err := Next(append(b, 1, 2))
+	h, first, rest, err := Next(append(b, 1, 2))
 	require.NoError(t, err)
-	require.Equal(t, b, whole)
+	require.Equal(t, b, first)
 	require.Equal(t, []byte{1, 2}, rest)
 	require.Equal(t, int64(102), h.LastOffset())
 	require.Equal(t, int64(5000), h.BaseTimestamp)
@@ -51,7 +51,7 @@ func TestAppendAndRecords(t *testing.T) {
 	require.Equal(t, int32(-1), h.LastSequence())
 	require.Empty(t, cmp.Diff(sample(), collect(t, b)))
 
-	var k kmsg.RecordBatch // another reader sees the same
+	var k kmsg.RecordBatch // cross-check with an independent decoder
 	require.NoError(t, k.ReadFrom(b))
 	require.Equal(t, int32(3), k.NumRecords)
 	require.Equal(t, int32(7), k.PartitionLeaderEpoch)
@@ -134,7 +134,7 @@ func TestDecompressRecords(t *testing.T) {
 				require.ErrorIs(t, err, ErrCompressed)
 			}
 			_, err := Decompress(c.codec, c.pack(bytes.Repeat([]byte("a"), 1<<20)), 1<<20-1)
-			require.ErrorIs(t, err, ErrCorrupt, "a limit is a limit")
+			require.ErrorIs(t, err, ErrCorrupt, "one byte over the limit is rejected")
 			out, err := Decompress(c.codec, c.pack(bytes.Repeat([]byte("a"), 1<<20)), 1<<20)
 			require.NoError(t, err)
 			require.Len(t, out, 1<<20)
@@ -146,8 +146,7 @@ func TestDecompressRecords(t *testing.T) {
 	require.ErrorIs(t, err, ErrCorrupt)
 }
 
-// D24: the control record of records.md, byte for byte.
-func TestD24MirrorPIDReset(t *testing.T) {
+func TestMirrorPIDResetEncoding(t *testing.T) {
 	b := MirrorPIDReset(12, 4711, "lBq12jYZRp-9wF3M9MPopg")
 	require.NoError(t, CheckCRC(b))
 	h, err := ParseHeader(b)
@@ -185,8 +184,8 @@ func TestMarkers(t *testing.T) {
 	require.ErrorIs(t, err, ErrCorrupt)
 }
 
-// FuzzRecordBatch: any bytes give records or an error, never a panic; records
-// that come out stay inside the batch's offsets.
+// FuzzRecordBatch checks that decoding never panics, and that decoded records agree with the
+// header's offset range and count.
 func FuzzRecordBatch(f *testing.F) {
 	plain := Append(nil, Plain(), sample()...)
 	f.Add(plain)

@@ -6,11 +6,11 @@ import (
 	"kagami/messages"
 )
 
-// ErrNone goes with the refusal of a commit to a group that doesn't exist; the versions
-// of the request name it differently.
+// ErrNoSuchGroup accompanies the rejection of a commit to a group that does not exist. The Kafka
+// error code for that depends on the request version.
 var ErrNone = errors.New("the group doesn't exist")
 
-// TopicPartitions are partitions of one topic, in rising order.
+// TopicPartitions lists partitions of one topic in ascending order.
 type TopicPartitions struct {
 	Topic      messages.TopicID
 	Partitions []int32
@@ -19,50 +19,50 @@ type TopicPartitions struct {
 	Epochs []int32
 }
 
-// Beat is ConsumerGroupHeartbeat (KIP-848); the answer is *Beaten.
+// ConsumerHeartbeat is a ConsumerGroupHeartbeat request (KIP-848). The response is
+// *ConsumerHeartbeatResponse.
 type Beat struct {
 	Group  string
-	Member string // "" asks for an id, in version 0 alone
-	// Epoch is the member's; 0 joins, EpochLeaves and EpochAway leave.
+	Member string // in version 0, "" makes the coordinator generate an ID
+	// Epoch is the member epoch, or one of EpochJoin, EpochLeave and EpochStaticLeave.
 	Epoch    int32
 	Instance string // group.instance.id of a static member, else ""
-	Rack     string // "" if there is none, or it is as it was
-	// RebalanceMillis is how long the member may take to give partitions up; -1 is as
-	// it was.
+	Rack     string // "" if there is none or it is unchanged
+	// RebalanceMillis is how long the member may take to revoke partitions, or -1 if unchanged.
 	RebalanceMillis int32
-	Topics          []string // subscribed by name; nil is as it was
-	Regex           *string  // subscribed topics in RE2, "" for none; nil is as it was
-	Assignor        *string  // nil is as it was
-	// Owned is what the member has; nil is as it was.
+	Topics          []string // subscribed topic names; nil if unchanged
+	Regex           *string  // subscribed RE2 pattern; "" for none, nil if unchanged
+	Assignor        *string  // nil if unchanged
+	// Owned lists the partitions that the member owns, or is nil if unchanged.
 	Owned      []TopicPartitions
 	ClientID   string
 	ClientHost string
-	// Visible tells which topics the member may know of; nil is all.
+	// Visible reports whether the member is authorized to describe a topic. Nil allows all topics.
 	Visible func(topic string) bool
 }
 
-// Member epochs with a meaning of their own.
+// Special member epochs in a heartbeat.
 const (
 	EpochJoins  int32 = 0
 	EpochLeaves int32 = -1
-	EpochAway   int32 = -2 // of a static member that will come back
+	EpochAway   int32 = -2 // a static member leaves and intends to rejoin
 )
 
-// Beaten answers Beat.
+// ConsumerHeartbeatResponse is the response to ConsumerHeartbeat.
 type Beaten struct {
 	Err            error
 	Member         string
 	Epoch          int32
 	IntervalMillis int32
-	// Assigned is what the member may work on; nil if it is as it was.
+	// Assigned is the member's assignment, or nil if unchanged.
 	Assigned []TopicPartitions
 }
 
-// DescribeConsumer is ConsumerGroupDescribe for one group; the answer is
+// DescribeConsumer is a ConsumerGroupDescribe request for one group. The response is
 // *ConsumerDescribed.
 type DescribeConsumer struct{ Group string }
 
-// ConsumerDescribed answers DescribeConsumer.
+// ConsumerDescribed is the response to DescribeConsumer.
 type ConsumerDescribed struct {
 	Err         error
 	State       string
@@ -72,7 +72,7 @@ type ConsumerDescribed struct {
 	Members     []ConsumerDescribedMember
 }
 
-// ConsumerDescribedMember is a member as an administrator sees it.
+// ConsumerDescribedMember is a member in ConsumerDescribed.
 type ConsumerDescribedMember struct {
 	ConsumerMember
 	Member   string
@@ -84,7 +84,7 @@ type ConsumerDescribedMember struct {
 // ConsumerGroup is the value of a ConsumerGroupMetadata record.
 type ConsumerGroup struct {
 	Epoch int32
-	Hash  int64 // of what the group's topics look like
+	Hash  int64 // hash of the subscribed topics' metadata
 }
 
 // ConsumerMember is the value of a ConsumerGroupMemberMetadata record.
@@ -97,11 +97,10 @@ type ConsumerMember struct {
 	Regex           string
 	RebalanceMillis int32
 	Assignor        string
-	Classic         *ClassicMember // of a member that speaks the classic protocol
+	Classic         *ClassicMember // set if the member uses the classic protocol
 }
 
-// ClassicMember is what is kept of a member of the classic protocol in a group of
-// the consumer protocol.
+// ClassicMember holds the extra state of a classic-protocol member in a consumer-protocol group.
 type ClassicMember struct {
 	SessionMillis int32
 	Protocols     []Protocol
@@ -110,7 +109,7 @@ type ClassicMember struct {
 // TargetEpoch is the value of a ConsumerGroupTargetAssignmentMetadata record.
 type TargetEpoch struct {
 	Epoch  int32
-	Millis int64 // when it was computed
+	Millis int64 // when the assignment was computed
 }
 
 // Target is the value of a ConsumerGroupTargetAssignmentMember record.
@@ -119,24 +118,24 @@ type Target struct{ Partitions []TopicPartitions }
 // Current is the value of a ConsumerGroupCurrentMemberAssignment record.
 type Current struct {
 	Epoch    int32
-	Previous int32 // epoch before; the member may not have heard of Epoch
+	Previous int32 // previous epoch, in case the member missed the last response
 	State    MemberStage
 	Assigned []TopicPartitions
-	Revoking []TopicPartitions // the member still has them, and is to give them up
+	Revoking []TopicPartitions // partitions that the member must revoke
 }
 
-// MemberStage is where a member of a consumer group is on its way to the target,
-// with Kafka's numbers.
+// MemberStage is a member's progress towards its target assignment. The values are those of
+// Kafka's MemberState.
 type MemberStage int8
 
-// The stages.
+// Reconciliation stages of a member.
 const (
 	StageStable     MemberStage = 0
-	StageUnrevoked  MemberStage = 1 // has partitions that it must give up first
-	StageUnreleased MemberStage = 2 // waits for partitions that others have
+	StageUnrevoked  MemberStage = 1 // the member must revoke partitions first
+	StageUnreleased MemberStage = 2 // the member waits for other members to revoke partitions
 )
 
-// String is for logs and descriptions.
+// String returns a readable name for the stage.
 func (s MemberStage) String() string {
 	switch s {
 	case StageStable:
@@ -152,19 +151,19 @@ func (s MemberStage) String() string {
 
 // Regex is the value of a ConsumerGroupRegularExpression record.
 type Regex struct {
-	Topics  []string // that match
-	Version int64    // of the topics that were looked at
-	Millis  int64    // when
+	Topics  []string // topics that match the pattern
+	Version int64    // metadata version against which it was resolved
+	Millis  int64    // when it was resolved
 }
 
-// TypeConsumer is the type of groups whose coordinator assigns.
+// TypeConsumer is the type of groups that use the consumer protocol (KIP-848).
 const TypeConsumer = "consumer"
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r Beat) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r DescribeConsumer) GroupID() string { return r.Group }
 
-func (*Beaten) answer()            {}
-func (*ConsumerDescribed) answer() {}
+func (*Beaten) response()            {}
+func (*ConsumerDescribed) response() {}

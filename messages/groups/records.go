@@ -1,11 +1,11 @@
 package groups
 
-// Record is one record of __consumer_offsets. Exactly one of the pointers is set
-// where Gone is false; a tombstone has the key alone.
+// Record is a decoded record of __consumer_offsets. Unless it is a tombstone, the value pointer
+// that corresponds to Kind is set.
 type Record struct {
 	Group string
-	// Offset records are keyed by group, topic and partition, those of a member by the
-	// group and the member, regular expressions by themselves, others by the group alone.
+	// Kind determines which of Topic, Partition, Member and Pattern are part of the key, in
+	// addition to Group.
 	Kind      RecordKind
 	Topic     string
 	Partition int32
@@ -26,15 +26,15 @@ type Record struct {
 	SharePartitions *SharePartitions
 }
 
-// RecordKind is what a record is about.
+// RecordKind is the type of a __consumer_offsets record.
 type RecordKind int8
 
-// The kinds.
+// Record kinds.
 const (
 	KindOffset RecordKind = iota + 1
 	KindGroup
 	KindConsumer           // a group of the consumer protocol
-	KindConsumerPartitions // topics of such a group, as Kafka 4.0 stored them; carries no value here
+	KindConsumerPartitions // written by Kafka 4.0; its value is ignored
 	KindConsumerMember
 	KindTargetEpoch
 	KindTarget
@@ -44,7 +44,7 @@ const (
 	KindSharePartitions
 )
 
-// String is for logs.
+// String returns a readable name for the kind.
 func (k RecordKind) String() string {
 	switch k {
 	case KindOffset:
@@ -80,11 +80,12 @@ type Offset struct {
 	LeaderEpoch  int32 // -1 if not known
 	Metadata     string
 	CommitMillis int64
-	// ExpireMillis is what clients asked for up to OffsetCommit v4; -1 is the rule.
+	// ExpireMillis is the expiry time requested with OffsetCommit v4 or older, or -1 for the
+	// broker's default retention.
 	ExpireMillis int64
 }
 
-// State is the value of a group record: a generation that is settled.
+// State is the value of a classic group's record, which describes a completed generation.
 type State struct {
 	ProtocolType string
 	Generation   int32
@@ -102,6 +103,6 @@ type MemberState struct {
 	ClientHost      string
 	RebalanceMillis int32
 	SessionMillis   int32
-	Metadata        []byte // of the group's protocol
+	Metadata        []byte // the member's metadata for the selected protocol
 	Assignment      []byte
 }

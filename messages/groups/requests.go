@@ -1,28 +1,28 @@
-// Package groups holds what clients ask of a group coordinator and what it
-// answers, free of the protocol's versions, and the records of
-// __consumer_offsets. Its two main types are [Request] and [Record]. Values are
-// immutable by convention; the package owns no state and never decides anything:
-// that is fsm/group.
+// Package groups defines the version-independent requests and responses of the group coordinator,
+// and the records of __consumer_offsets. Start with [Request] and [Record].
+//
+// Values are immutable by convention. The coordinator's logic is in fsm/group, and the record
+// encoding in messages/wire.
 package groups
 
 import "kagami/messages/txns"
 
-// Request is something that the coordinator of one group is asked.
+// Request is a request to a group coordinator.
 type Request interface {
-	// GroupID names the group, which names the coordinator.
+	// GroupID returns the group, which determines the coordinator.
 	GroupID() string
 }
 
-// Answer is what comes back: the type that goes with the request.
-type Answer interface{ answer() }
+// Response is a coordinator's response. Each request documents its response type.
+type Answer interface{ response() }
 
-// Protocol is one of the ways to assign that a member can do, best first.
+// Protocol is an assignment protocol that a member supports.
 type Protocol struct {
 	Name     string
 	Metadata []byte
 }
 
-// Join is JoinGroup; the answer is *Joined.
+// Join is a JoinGroup request. The response is *Joined.
 type Join struct {
 	Group           string
 	Member          string // "" for a new member
@@ -33,13 +33,13 @@ type Join struct {
 	Protocols       []Protocol
 	ClientID        string
 	ClientHost      string
-	// NeedsID: a new dynamic member is told its id first and joins again (KIP-394).
+	// NeedsID makes a new dynamic member rejoin with an assigned member ID (KIP-394).
 	NeedsID bool
-	// MaySkip: the member understands a leader that needs not assign (KIP-814).
+	// SupportsSkipAssignment means that the client understands Joined.SkipAssignment (KIP-814).
 	MaySkip bool
 }
 
-// Joined answers Join. Members are for the leader alone.
+// Joined is the response to Join. Only the group leader receives Members.
 type Joined struct {
 	Err            error
 	Generation     int32
@@ -58,7 +58,7 @@ type JoinedMember struct {
 	Metadata []byte
 }
 
-// Who names a member that speaks, and the generation it believes in.
+// Sender identifies the member that sent a request, and its generation.
 type Who struct {
 	Group      string
 	Generation int32
@@ -66,19 +66,19 @@ type Who struct {
 	Instance   string // "" for a dynamic member
 }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (w Who) GroupID() string { return w.Group }
 
-// Sync is SyncGroup; the answer is *Synced.
+// Sync is a SyncGroup request. The response is *Synced.
 type Sync struct {
 	Who
 	// ProtocolType and Protocol are checked when not nil.
 	ProtocolType *string
 	Protocol     *string
-	Assignments  map[string][]byte // by member, from the leader
+	Assignments  map[string][]byte // by member ID; sent only by the leader
 }
 
-// Synced answers Sync.
+// Synced is the response to Sync.
 type Synced struct {
 	Err          error
 	ProtocolType string
@@ -86,29 +86,30 @@ type Synced struct {
 	Assignment   []byte
 }
 
-// Heartbeat is Heartbeat; the answer is *Done.
+// Heartbeat is a Heartbeat request of the classic protocol. The response is *Done.
 type Heartbeat struct{ Who }
 
-// Leave is LeaveGroup; the answer is *Left.
+// Leave is a LeaveGroup request. The response is *Left.
 type Leave struct {
 	Group   string
 	Members []Leaver
 }
 
-// Leaver is a member that leaves; Member may be "" for a static one, which an
-// administrator removes.
+// LeavingMember identifies a member in Leave. An administrator can remove a static member by
+// Instance alone.
 type Leaver struct {
 	Member   string
 	Instance string
 }
 
-// Left answers Leave: one error per member, in order. Err is for all.
+// Left is the response to Leave. Err fails the entire request; otherwise Members has one result
+// per member.
 type Left struct {
 	Err     error
 	Members []error
 }
 
-// Position is a committed position in a partition. Err is of one that is asked for.
+// Position is a committed offset. Err is used only in responses.
 type Position struct {
 	Err         error
 	Topic       string
@@ -118,30 +119,31 @@ type Position struct {
 	Metadata    string
 }
 
-// Commit is OffsetCommit; the answer is *Committed. Generation -1 and no member
-// is a commit from outside the group.
+// Commit is an OffsetCommit request. A client that is not a member sends generation -1 and no
+// member ID. The response is *Committed.
 type Commit struct {
 	Who
-	// RetentionMillis is how long the positions are kept, as old clients may say; -1 is
-	// the rule.
+	// RetentionMillis is the offset retention requested by old clients, or -1 for the broker's
+	// default.
 	RetentionMillis int64
-	Old             bool // a version that doesn't know member epochs
+	Old             bool // the request version predates member epochs
 	Positions       []Position
-	// Txn is the producer whose transaction commits this (TxnOffsetCommit); nil without.
+	// Txn is the producer of a TxnOffsetCommit request, and nil otherwise.
 	Txn *txns.Producer
-	// Holds reports, at the coordinator, whether the transaction is still open in its
-	// partition, or as it was when that was verified. Set with Txn.
+	// TxnValid is set together with Txn. The coordinator calls it to check that the transaction
+	// has not ended since it was verified.
 	Holds func() bool
 }
 
-// EndTxn stores a marker of a transaction coordinator in the partition of its group
-// coordinator, which it is handed to; the answer is *Done.
+// EndTxn writes a transaction marker to the coordinator's partition of __consumer_offsets. The
+// response is *Done.
 type EndTxn struct{ Marker txns.Marker }
 
-// GroupID names none.
+// GroupID is empty, because the request addresses a shard.
 func (r EndTxn) GroupID() string { return "" }
 
-// Committed answers Commit: one error per position, in order. Err is for all.
+// Committed is the response to Commit. Err fails the entire request; otherwise Positions has one
+// result per position.
 type Committed struct {
 	Err       error
 	Positions []error
@@ -153,37 +155,37 @@ type Partitions struct {
 	Partitions []int32
 }
 
-// Fetch is OffsetFetch; the answer is *Fetched.
+// Fetch is an OffsetFetch request. The response is *Fetched.
 type Fetch struct {
 	Group string
-	// Member and Epoch are checked in a group of the consumer protocol; "" and -1 ask
-	// from outside.
+	// Member and Epoch are validated for consumer-protocol groups. A client that is not a member
+	// sends "" and -1.
 	Member string
 	Epoch  int32
-	// RequireStable: a position that an open transaction may change is an error.
+	// RequireStable fails positions that have a pending transactional commit.
 	RequireStable bool
-	All           bool // everything that is committed; Topics is empty
+	All           bool // return all committed offsets instead of Topics
 	Topics        []Partitions
 }
 
-// Fetched answers Fetch: a position for each that was asked for, in order,
-// Offset -1 where there is none; with All what there is, sorted.
+// Fetched is the response to Fetch. Positions are in request order, or sorted for Fetch.All. A
+// partition without a committed offset has offset -1.
 type Fetched struct {
 	Err       error
 	Positions []Position
 }
 
-// DeleteOffsets is OffsetDelete; the answer is *Committed, its errors in the
-// order of topics and partitions.
+// DeleteOffsets is an OffsetDelete request. The response is *Committed, with results in request
+// order.
 type DeleteOffsets struct {
 	Group  string
 	Topics []Partitions
 }
 
-// Describe is DescribeGroups for one group; the answer is *Described.
+// Describe is a DescribeGroups request for one group. The response is *Described.
 type Describe struct{ Group string }
 
-// Described answers Describe.
+// Described is the response to Describe.
 type Described struct {
 	Err          error
 	State        string
@@ -192,7 +194,7 @@ type Described struct {
 	Members      []DescribedMember
 }
 
-// DescribedMember is a member as an administrator sees it.
+// DescribedMember is a member in Described.
 type DescribedMember struct {
 	Member     string
 	Instance   string
@@ -202,10 +204,10 @@ type DescribedMember struct {
 	Assignment []byte
 }
 
-// Delete is DeleteGroups for one group; the answer is *Done.
+// Delete is a DeleteGroups request for one group. The response is *Done.
 type Delete struct{ Group string }
 
-// Done is an answer that says no more than whether it worked.
+// Done is a response that reports only success or failure.
 type Done struct{ Err error }
 
 // Listed is a group in ListGroups.
@@ -219,36 +221,36 @@ type Listed struct {
 	Epoch        int32 // generation, or group epoch
 }
 
-// TypeClassic is the type of groups whose members assign among themselves.
+// TypeClassic is the type of groups that use JoinGroup and SyncGroup.
 const TypeClassic = "classic"
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r Join) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r Leave) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r Fetch) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r DeleteOffsets) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r Describe) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r Delete) GroupID() string { return r.Group }
 
-func (*Joined) answer()    {}
-func (*Synced) answer()    {}
-func (*Left) answer()      {}
-func (*Committed) answer() {}
-func (*Fetched) answer()   {}
-func (*Described) answer() {}
-func (*Done) answer()      {}
+func (*Joined) response()    {}
+func (*Synced) response()    {}
+func (*Left) response()      {}
+func (*Committed) response() {}
+func (*Fetched) response()   {}
+func (*Described) response() {}
+func (*Done) response()      {}
 
-// Refusal is the answer to a request that isn't carried out at all.
+// ErrorResponse returns a response of the right type that fails r with err.
 func Refusal(r Request, err error) Answer {
 	switch r := r.(type) {
 	case Join:

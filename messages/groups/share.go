@@ -15,60 +15,61 @@ type ShareGroup struct {
 	Hash  int64
 }
 
-// SharePartitions is the value of a ShareGroupStatePartitionMetadata record: the
-// partitions that the group has a state of.
+// SharePartitions is the value of a ShareGroupStatePartitionMetadata record. It lists the
+// partitions whose share state is initialized.
 type SharePartitions struct{ Topics []ShareTopic }
 
-// ShareTopic is partitions of a topic, in rising order.
+// ShareTopic lists partitions of one topic in ascending order.
 type ShareTopic struct {
 	ID         messages.TopicID
 	Name       string
 	Partitions []int32
 }
 
-// LookShare asks for a share group; the answer is *ShareLooked.
+// LookupShare reads a share group. The response is *LookupShareResponse.
 type LookShare struct{ Group string }
 
-// ShareLooked answers LookShare. Err wraps ErrUnknownGroup if there is no share group
-// of that name.
+// LookupShareResponse is the response to LookupShare. Err wraps ErrUnknownGroup if the share group
+// does not exist.
 type ShareLooked struct {
 	Err    error
 	State  string
 	Epoch  int32
-	Topics []ShareTopic // that the group has a state of
+	Topics []ShareTopic // partitions with initialized share state
 }
 
-// AlterShare notes which partitions a share group without members has a state of; the
-// answer is *Done. A group that isn't there is made, unless there is nothing to add.
+// AlterShare updates the initialized partitions of a share group that has no members. It creates
+// the group if necessary, unless Add is empty. The response is *Done.
 type AlterShare struct {
 	Group  string
 	Add    []ShareTopic
 	Remove []messages.TopicID
 }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r LookShare) GroupID() string { return r.Group }
 
-// GroupID names the group.
+// GroupID implements [Request].
 func (r AlterShare) GroupID() string { return r.Group }
 
-func (*ShareLooked) answer() {}
+func (*ShareLooked) response() {}
 
-// ShareKey names the state of a share group in a partition.
+// ShareKey identifies a share-partition: the state of one share group in one partition.
 type ShareKey struct {
 	Group     string
 	Topic     messages.TopicID
 	Partition int32
 }
 
-// String is what Kafka finds the partition of __share_group_state by.
+// String returns the coordinator key that Kafka hashes to choose a partition of
+// __share_group_state.
 func (k ShareKey) String() string { return fmt.Sprintf("%s:%s:%d", k.Group, k.Topic, k.Partition) }
 
 // ShareState is the value of a ShareSnapshot record.
 type ShareState struct {
 	SnapshotEpoch, StateEpoch, LeaderEpoch int32
-	Start                                  int64 // where the group begins, NoOffset if it has no state
-	Complete                               int32 // offsets from there on that are done with, -1 if not known
+	Start                                  int64 // share-partition start offset, or NoOffset if uninitialized
+	Complete                               int32 // records after Start whose delivery is complete; -1 if unknown
 	CreatedMillis, WrittenMillis           int64
 }
 
@@ -78,23 +79,23 @@ type ShareRecord struct {
 	State *ShareState
 }
 
-// ShareStates asks a coordinator of share states; the answer is *ShareStated. All is
-// done together.
+// ShareStates is a batch of operations for a share coordinator. The response is
+// *ShareStatesResponse.
 type ShareStates struct {
 	Set    []ShareSet
 	Forget []ShareKey
 	Get    []ShareKey
-	// Clamp lowers the start of every group on a partition; its Key.Group is ignored.
+	// Clamp lowers the start offset of every share group on a partition. Its Key.Group is ignored.
 	Clamp *ShareSet
 }
 
-// ShareSet begins the state of a group in a partition anew.
+// ShareSet resets a share-partition to a start offset.
 type ShareSet struct {
 	Key   ShareKey
 	Start int64
 }
 
-// ShareStated answers ShareStates: the states of Get, in order.
+// ShareStatesResponse holds one state for each key in ShareStates.Get.
 type ShareStated struct {
 	Err    error
 	States []ShareState

@@ -19,11 +19,10 @@ const (
 	valueVersion = 1
 )
 
-// ErrOtherRecord is about a record of a kind or version that this build doesn't
-// know.
+// ErrUnknownRecord means that a record has an unsupported type or version.
 var ErrOtherRecord = errors.New("transaction record of an unknown kind")
 
-// Encode is the key and the value of a record, nil for a tombstone.
+// Encode returns a record's key and value. The value is nil for a tombstone.
 func Encode(r Record) (key, value []byte) {
 	k := kmsg.TxnMetadataKey{Version: keyVersion, TransactionalID: r.ID}
 	key = k.AppendTo(nil)
@@ -41,7 +40,7 @@ func Encode(r Record) (key, value []byte) {
 	return key, v.AppendTo(nil)
 }
 
-// topicsOf groups partitions that are in order.
+// topicsOf groups sorted partitions by topic.
 func topicsOf(partitions []messages.TopicPartition) []kmsg.TxnMetadataValueTopic {
 	out := []kmsg.TxnMetadataValueTopic{}
 	for _, p := range partitions {
@@ -56,8 +55,7 @@ func topicsOf(partitions []messages.TopicPartition) []kmsg.TxnMetadataValueTopic
 	return out
 }
 
-// Decode reads a record of __transaction_state. The result doesn't point into key
-// and value.
+// Decode decodes a record of __transaction_state. The result shares no memory with the input.
 func Decode(key, value []byte) (Record, error) {
 	if len(key) < 2 || binary.BigEndian.Uint16(key) != keyVersion {
 		return Record{}, fmt.Errorf("%w: key of %d bytes", ErrOtherRecord, len(key))

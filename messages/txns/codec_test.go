@@ -9,8 +9,7 @@ import (
 	"kagami/messages"
 )
 
-// TestCodec: golden bytes of Kafka's format (TransactionLogKey 0, TransactionLogValue 1);
-// kafka-dump-log reads the same ones in test/e2e.
+// TestCodec pins the encoding of Kafka's TransactionLogKey v0 and TransactionLogValue v1.
 func TestCodec(t *testing.T) {
 	rows := []struct {
 		name, key, value string
@@ -47,18 +46,17 @@ func TestCodec(t *testing.T) {
 	require.Equal(t, []int64{NoProducer, NoProducer}, []int64{back.State.PreviousID, back.State.NextID})
 }
 
-// TestDecodeRefuses: what a newer build wrote, and damage.
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeRejectsNewerAndCorruptRecords(t *testing.T) {
 	key, value := Encode(Record{ID: "x", State: &State{Producer: Producer{5, 3}, PreviousID: -1, NextID: -1, Status: Ongoing}})
 	for _, row := range []struct {
 		name       string
 		key, value []byte
 	}{
 		{"no key", nil, value},
-		{"next key", append([]byte{0, 1}, key[2:]...), value},
-		{"cut key", key[:4], value},
-		{"next value", key, append([]byte{0, 2}, value[2:]...)},
-		{"cut value", key, value[:20]},
+		{"newer key version", append([]byte{0, 1}, key[2:]...), value},
+		{"truncated key", key[:4], value},
+		{"newer value version", key, append([]byte{0, 2}, value[2:]...)},
+		{"truncated value", key, value[:20]},
 		{"no value", key, []byte{}},
 		{"status", key, append(append([]byte{}, value[:16]...), append([]byte{9}, value[17:]...)...)},
 	} {

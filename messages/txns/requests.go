@@ -2,53 +2,53 @@ package txns
 
 import "kagami/messages"
 
-// Request is something that the coordinator of one transactional id is asked.
+// Request is a request to a transaction coordinator.
 type Request interface {
-	// TransactionalID names the id, which names the coordinator.
+	// TransactionalID returns the ID that determines the coordinator.
 	TransactionalID() string
 }
 
-// Answer is what comes back: the type that goes with the request.
-type Answer interface{ answer() }
+// Response is a coordinator's response. Each request documents its response type.
+type Answer interface{ response() }
 
 // Txn is a transactional id, as part of a request.
 type Txn string
 
-// TransactionalID names the id.
+// TransactionalID implements [Request].
 func (t Txn) TransactionalID() string { return string(t) }
 
-// Init is InitProducerId; the answer is *Inited.
+// Init is an InitProducerId request. The response is *Initialized.
 type Init struct {
 	Txn
 	TimeoutMillis int32
-	// Producer is what the client believes to be (KIP-360), None for a new one.
+	// Producer is the client's current ID and epoch (KIP-360), or None for a new producer.
 	Producer
 }
 
-// Inited answers Init with the producer to be.
+// Initialized is the response to Init, with the producer ID and epoch to use.
 type Inited struct {
 	Err error
 	Producer
 }
 
-// Add is AddPartitionsToTxn, and what produce requests and offset commits imply;
-// the answer is *Added.
+// Add is an AddPartitionsToTxn request, either explicit or implied by a produce or offset commit.
+// The response is *Added.
 type Add struct {
 	Txn
 	Producer
 	Version    Version
-	VerifyOnly bool // nothing is added
+	VerifyOnly bool // only check that the partitions are in the transaction
 	Partitions []messages.TopicPartition
 }
 
-// Added answers Add. Partitions has the errors, in order, of a verification; Err is
-// for all.
+// Added is the response to Add. Err fails the entire request. For VerifyOnly, Partitions has one
+// result per partition.
 type Added struct {
 	Err        error
 	Partitions []error
 }
 
-// End is EndTxn; the answer is *Ended.
+// End is an EndTxn request. The response is *Ended.
 type End struct {
 	Txn
 	Producer
@@ -56,17 +56,17 @@ type End struct {
 	Commit  bool
 }
 
-// Ended answers End. Producer is that of the next transaction, for V2.
+// Ended is the response to End. With V2, Producer is the ID and epoch for the next transaction.
 type Ended struct {
 	Err error
 	Producer
 }
 
-// Describe is DescribeTransactions for one id; the answer is *Described.
+// Describe is a DescribeTransactions request for one ID. The response is *Described.
 type Describe struct{ Txn }
 
-// Described answers Describe. While a transaction ends, Partitions are those
-// without their marker.
+// Described is the response to Describe. While a transaction is ending, Partitions lists those
+// that still lack a marker.
 type Described struct {
 	Err error
 	State
@@ -80,12 +80,12 @@ type Listed struct {
 	StartedMillis int64 // -1 without a transaction
 }
 
-func (*Inited) answer()    {}
-func (*Added) answer()     {}
-func (*Ended) answer()     {}
-func (*Described) answer() {}
+func (*Inited) response()    {}
+func (*Added) response()     {}
+func (*Ended) response()     {}
+func (*Described) response() {}
 
-// Refusal is the answer to a request that isn't carried out at all.
+// ErrorResponse returns a response of the right type that fails r with err.
 func Refusal(r Request, err error) Answer {
 	switch r.(type) {
 	case Init:

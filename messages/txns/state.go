@@ -6,7 +6,7 @@ import (
 	"kagami/messages"
 )
 
-// Status is where a transactional id stands, with the numbers of Kafka's records.
+// Status is the state of a transactional ID. The values are those of Kafka's TransactionState.
 type Status int8
 
 // The statuses. PrepareEpochFence is never stored.
@@ -26,7 +26,7 @@ const (
 
 var statusNames = [...]string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
 
-// String is the name that clients see.
+// String returns the name that clients see.
 func (s Status) String() string {
 	if s < 0 || int(s) >= len(statusNames) {
 		return fmt.Sprintf("Status(%d)", int8(s))
@@ -44,23 +44,23 @@ func StatusOf(name string) (Status, bool) {
 	return 0, false
 }
 
-// Preparing reports that the outcome is decided and markers are on their way.
+// Preparing reports whether the outcome is decided but its markers are not all written.
 func (s Status) Preparing() bool { return s == PrepareCommit || s == PrepareAbort }
 
-// Version is the level of the feature transaction.version that a client works
-// with: from V2 on each transaction has an epoch of its own (KIP-890 part 2).
+// Version is the transaction.version level that a client uses. With V2, every transaction has a
+// new producer epoch (KIP-890).
 type Version int8
 
-// The versions that matter.
+// The transaction versions that differ in client behaviour.
 const (
 	V0 Version = 0
 	V2 Version = 2
 )
 
-// Bumps reports that the epoch grows with each transaction.
+// Bumps reports whether the producer epoch is bumped after every transaction.
 func (v Version) Bumps() bool { return v >= V2 }
 
-// Values that mean none.
+// The producer ID and epoch of an absent producer.
 const (
 	NoProducer int64 = -1
 	NoEpoch    int16 = -1
@@ -72,19 +72,19 @@ type Producer struct {
 	Epoch int16
 }
 
-// None is no producer.
+// None returns the absent producer.
 func None() Producer { return Producer{ID: NoProducer, Epoch: NoEpoch} }
 
-// State is the value of a record: all that is stored of a transactional id.
+// State is the stored state of a transactional ID.
 type State struct {
 	Producer
-	PreviousID    int64 // producer id before the present one; NoProducer without
-	NextID        int64 // that takes over when the transaction has ended; NoProducer without
+	PreviousID    int64 // previous producer ID, or NoProducer
+	NextID        int64 // producer ID to use after this transaction, or NoProducer
 	TimeoutMillis int32
 	Status        Status
-	Partitions    []messages.TopicPartition // of the transaction, in order of topic and partition
+	Partitions    []messages.TopicPartition // partitions in the transaction, sorted
 	UpdatedMillis int64
-	StartedMillis int64 // of the transaction; -1 without
+	StartedMillis int64 // start time of the transaction, or -1
 	Version       Version
 }
 

@@ -11,18 +11,18 @@ import (
 	"kagami/messages"
 )
 
-// codec is what every generated message has.
+// codec is implemented by every generated message.
 type codec interface {
 	AppendTo(dst []byte) []byte
 	ReadFrom(src []byte) error
 	Default()
 }
 
-// prealloc caps what an array length makes a decoder allocate at once; longer
-// arrays grow as their elements really come.
+// prealloc limits the initial capacity of a decoded array, so that a forged length cannot force a
+// large allocation.
 const prealloc = 256
 
-// reader decodes and remembers its first error; after one it returns zeros.
+// reader decodes primitive values. After the first error, all reads return zero values.
 type reader struct {
 	src []byte
 	err error
@@ -50,7 +50,7 @@ func (r *reader) complete(name string) error {
 
 func (r *reader) version(name string, v, lo, hi int16) {
 	if r.err == nil && (v < lo || v > hi) {
-		r.err = fmt.Errorf("%w: %s version %d, known are %d to %d", ErrVersion, name, v, lo, hi)
+		r.err = fmt.Errorf("%w: %s version %d, want %d to %d", ErrVersion, name, v, lo, hi)
 		r.src = nil
 	}
 }
@@ -64,7 +64,7 @@ func (r *reader) recordType(want int16) {
 
 func (r *reader) span(n int) []byte {
 	if n < 0 || n > len(r.src) {
-		r.fail("%d bytes wanted, %d are there", n, len(r.src))
+		r.fail("need %d bytes, have %d", n, len(r.src))
 		return nil
 	}
 	b := r.src[:n:n]
@@ -114,7 +114,7 @@ func (r *reader) uuid() (id messages.TopicID) {
 func (r *reader) uvarint() uint32 {
 	v, n := kbin.Uvarint(r.src)
 	if n <= 0 {
-		r.fail("broken varint")
+		r.fail("invalid varint")
 		return 0
 	}
 	r.src = r.src[n:]
@@ -188,7 +188,7 @@ func (r *reader) nullableArrayLen(size int, null, flex bool) int {
 	return n
 }
 
-// tagIter walks a tag section; tags must rise, as KIP-482 says.
+// tagIter iterates over tagged fields. It rejects tags that are not ascending (KIP-482).
 type tagIter struct {
 	left  uint32
 	last  int64
@@ -214,7 +214,7 @@ func (it *tagIter) next(r *reader) bool {
 	return r.err == nil
 }
 
-// done hands the fault of a known tag's value on to r.
+// done checks that the tag's value was fully decoded, and passes any error to r.
 func (it *tagIter) done(r *reader) {
 	if it.value.err == nil && len(it.value.src) > 0 {
 		it.value.fail("%d bytes left over in tag %d", len(it.value.src), it.tag)
@@ -236,7 +236,7 @@ func (r *reader) unknownTags(into *kmsg.Tags) {
 	}
 }
 
-// tagWriter gathers the known tags of one struct, in rising order.
+// tagWriter collects the known tagged fields of a struct, in ascending order.
 type tagWriter struct {
 	buf  []byte
 	tags []taggedValue
@@ -244,7 +244,7 @@ type tagWriter struct {
 
 type taggedValue struct {
 	tag uint32
-	end int // of the value in buf; it starts where the one before ends
+	end int // end of the value in buf; it starts at the end of the previous one
 }
 
 func (t *tagWriter) end(tag uint32) { t.tags = append(t.tags, taggedValue{tag, len(t.buf)}) }
@@ -298,7 +298,7 @@ func appendString(dst []byte, s string, flex bool) []byte {
 		return kbin.AppendCompactString(dst, s)
 	}
 	if len(s) > math.MaxInt16 {
-		s = s[:math.MaxInt16] // can't be expressed; cut rather than write a length that lies
+		s = s[:math.MaxInt16] // a longer string would overflow the length field
 	}
 	return kbin.AppendString(dst, s)
 }

@@ -1,7 +1,7 @@
 package wire
 
-// API keys: the prototype's numbers plus 2000 (README OP-22). When a Kafka
-// release assigns final numbers they are added here as a second set.
+// API keys of KIP-1279. Kafka has not assigned final numbers, so these are the KIP prototype's
+// numbers plus 2000, which cannot collide with released Kafka APIs.
 const (
 	KeyCreateClusterMirror    int16 = 2094
 	KeyStartMirrorTopics      int16 = 2095
@@ -16,8 +16,7 @@ const (
 	KeyBumpLeaderEpochs       int16 = 2105
 	KeyRecoverMirrorTopics    int16 = 2106
 
-	// Requests of our own tools, private to this project: the KIP has none for
-	// what they ask. Their numbers keep clear of the KIP's.
+	// Kagami's tools use these additional APIs, which are not in the KIP.
 	KeyReadMetadataLog int16 = 2190
 	KeyPlanMirrorStart int16 = 2191
 	KeyListQuarantine  int16 = 2192
@@ -25,7 +24,7 @@ const (
 	KeyDropQuarantine  int16 = 2194
 )
 
-// Keys lists the API keys in rising order. Every one has version 0 only.
+// Keys returns this package's API keys in ascending order. All have only version 0.
 func Keys() []int16 {
 	return []int16{
 		KeyCreateClusterMirror, KeyStartMirrorTopics, KeyStopMirrorTopics, KeyListClusterMirrors,
@@ -35,7 +34,7 @@ func Keys() []int16 {
 	}
 }
 
-// KeyName is the name of one of [Keys], "" for any other key.
+// KeyName returns the name of one of [Keys], or "" for any other key.
 func KeyName(key int16) string {
 	switch key {
 	case KeyCreateClusterMirror:
@@ -77,8 +76,8 @@ func KeyName(key int16) string {
 	}
 }
 
-// RaiseMaxVersions tells a version table (kgo's *kversion.Versions) the KIP's
-// keys. kgo refuses to send a key that its table lacks:
+// RaiseMaxVersions adds this package's API keys to a kgo version table. kgo does not send requests
+// that are missing from its table.
 //
 //	v := kversion.Stable()
 //	wire.RaiseMaxVersions(v)
@@ -89,7 +88,7 @@ func RaiseMaxVersions(table interface{ SetMaxKeyVersion(key, version int16) }) {
 	}
 }
 
-// Error codes of the KIP (README OP-22). None is retriable.
+// Error codes of KIP-1279, offset by 2000 like the API keys. None is retriable.
 const (
 	CodeReadOnlyTopic                    int16 = 2134
 	CodeInvalidClusterMirrorName         int16 = 2135
@@ -105,22 +104,14 @@ const (
 	CodeInvalidClusterMirrorStates       int16 = 2145
 )
 
-// Type numbers of the KIP in Kafka's enumerations (protocol.md, Type numbers).
+// KIP-1279's FindCoordinator key type and __mirror_state record types.
 const (
-	ConfigResourceClusterMirror  int8  = 64
-	ACLResourceClusterMirror     int8  = 8
 	CoordinatorTypeClusterMirror int8  = 3
-	ControlTypeAbort             int16 = 0
-	ControlTypeCommit            int16 = 1
-	ControlTypeMirrorPidReset    int16 = 7
 	RecordTypeLastMirrorEpochs   int16 = 1
 	RecordTypePartitionState     int16 = 2
 )
 
-// MirrorVersionFeature is the feature that turns mirroring on (level 1).
-const MirrorVersionFeature = "mirror.version"
-
-// Headers of __mirror_state records: who asked for a transition and why (OP-37).
+// Header keys of __mirror_state records. They make up the audit trail of a transition.
 const (
 	HeaderCause     = "cause"
 	HeaderPrincipal = "principal"

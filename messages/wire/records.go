@@ -10,12 +10,12 @@ import (
 
 // MetadataRecord is any record of the metadata log.
 type MetadataRecord interface {
-	Key() int16 // record type, KRaft's number where KRaft has the record
+	Key() int16 // record type; the same as in KRaft for records that KRaft has
 	MaxVersion() int16
 	SetVersion(v int16)
 	GetVersion() int16
-	AppendTo(dst []byte) []byte // the body without the frame
-	ReadFrom(src []byte) error  // of the body
+	AppendTo(dst []byte) []byte // encodes the body without the frame
+	ReadFrom(src []byte) error  // decodes the body without the frame
 	Default()
 }
 
@@ -41,7 +41,7 @@ func ReadMetadataRecord(src []byte) (MetadataRecord, error) {
 	case r.err != nil:
 		return nil, fmt.Errorf("decode metadata record: %w", r.err)
 	case frame != metadataFrame:
-		return nil, fmt.Errorf("decode metadata record: %w: frame version %d, known is %d", ErrVersion, frame, metadataFrame)
+		return nil, fmt.Errorf("decode metadata record: %w: frame version %d, want %d", ErrVersion, frame, metadataFrame)
 	case key > math.MaxInt16:
 		return nil, fmt.Errorf("decode metadata record: %w: %d", ErrUnknownType, key)
 	case version > math.MaxInt16:
@@ -58,13 +58,12 @@ func ReadMetadataRecord(src []byte) (MetadataRecord, error) {
 	return rec, nil
 }
 
-// MetadataRecordName is the schema's name of a record type, such as
+// MetadataRecordName returns the schema's name of a record type, such as
 // TopicRecord, or "" for an unknown type.
 func MetadataRecordName(key int16) string { return metadataRecordName(key) }
 
-// MirrorStateType reads the record type in front of a key of __mirror_state:
-// [RecordTypeLastMirrorEpochs], [RecordTypePartitionState], or one that this
-// build doesn't know.
+// MirrorStateType returns the record type at the start of a __mirror_state key. The known types
+// are [RecordTypeLastMirrorEpochs] and [RecordTypePartitionState].
 func MirrorStateType(key []byte) (int16, error) {
 	if len(key) < 2 {
 		return 0, fmt.Errorf("decode __mirror_state key: %w: %d bytes", ErrMalformed, len(key))
@@ -72,12 +71,11 @@ func MirrorStateType(key []byte) (int16, error) {
 	return int16(binary.BigEndian.Uint16(key)), nil
 }
 
-// longPartitionState turns the short form of a MirrorPartitionState value,
-// which ends after State and the tag byte, into the form of version 0: early
-// builds wrote it (records.md, Type 2).
+// longPartitionState converts an early, shorter encoding of MirrorPartitionStateValue to the
+// current one. Both have version 0.
 //
-//	short: version 2 | name 1..5+n | partition 4 | state 1 |                 | tags 1 (0x00)
-//	long:  version 2 | name 1..5+n | partition 4 | state 1 | previous 1 | retry 2 | tags
+//	short: version | topic | partition | state | tags
+//	long:  version | topic | partition | state | previous state | retry attempt | tags
 func longPartitionState(src []byte) []byte {
 	r := reader{src: src}
 	version := r.int16()

@@ -9,7 +9,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// Subscription is what a consumer of the classic protocol tells as its metadata.
+// Subscription is the JoinGroup metadata of a classic-protocol consumer.
 type Subscription struct {
 	Version int16
 	Topics  []string
@@ -20,9 +20,8 @@ type Subscription struct {
 // subscriptionMax is the newest version of subscriptions and assignments.
 const subscriptionMax = 3
 
-// SubscribedTopics reads the topics of a consumer's subscription, which is the
-// metadata of a member of protocol type "consumer"; false if it isn't one. What
-// follows the topics depends on the version, and some clients get it wrong.
+// SubscribedTopics returns the topics of an encoded subscription, or false if it is malformed. It
+// ignores the later fields, which some clients encode incorrectly.
 func SubscribedTopics(metadata []byte) ([]string, bool) {
 	r := kbin.Reader{Src: metadata}
 	r.Int16()
@@ -37,8 +36,8 @@ func SubscribedTopics(metadata []byte) ([]string, bool) {
 	return topics, r.Ok()
 }
 
-// DecodeSubscription reads a consumer's subscription; of one that is only right up
-// to its topics nothing else is known. False if it isn't one.
+// DecodeSubscription decodes a subscription. It returns only the topics if the later fields are
+// malformed, and false if the topics are.
 func DecodeSubscription(metadata []byte) (Subscription, bool) {
 	topics, ok := SubscribedTopics(metadata)
 	if !ok {
@@ -48,14 +47,14 @@ func DecodeSubscription(metadata []byte) (Subscription, bool) {
 	if err := v.ReadFrom(slices.Clone(metadata)); err != nil {
 		return Subscription{Topics: topics}, true
 	}
-	out := Subscription{Version: v.Version, Topics: topics, Rack: text(v.Rack)}
+	out := Subscription{Version: v.Version, Topics: topics, Rack: orEmpty(v.Rack)}
 	for _, o := range v.OwnedPartitions {
 		out.Owned = append(out.Owned, groups.Partitions{Topic: o.Topic, Partitions: o.Partitions})
 	}
 	return out, true
 }
 
-// EncodeAssignment is a consumer's assignment in the version of its subscription.
+// EncodeAssignment encodes a consumer's assignment in the version of its subscription.
 func EncodeAssignment(version int16, topics []groups.Partitions) []byte {
 	v := kmsg.NewConsumerMemberAssignment()
 	v.Version = max(0, min(version, subscriptionMax))
@@ -67,8 +66,8 @@ func EncodeAssignment(version int16, topics []groups.Partitions) []byte {
 	return v.AppendTo(nil)
 }
 
-// DecodeAssignment reads a consumer's assignment; false if it isn't one. An empty one
-// is no partitions.
+// DecodeAssignment decodes a consumer's assignment, or returns false if it is malformed. Empty
+// input is an empty assignment.
 func DecodeAssignment(b []byte) ([]groups.Partitions, bool) {
 	if len(b) == 0 {
 		return nil, true

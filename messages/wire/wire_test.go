@@ -26,7 +26,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// The generated types are what kgo takes.
+// The generated types must implement kgo's interfaces.
 var (
 	_ kmsg.Request             = (*StartMirrorTopicsRequest)(nil)
 	_ kmsg.Response            = (*StartMirrorTopicsResponse)(nil)
@@ -46,7 +46,7 @@ func names() []string {
 	return out
 }
 
-// fill gives every field a value of its own that isn't the default.
+// fill sets every field to a distinct, non-default value.
 func fill(v reflect.Value, n *int) {
 	switch v.Kind() {
 	case reflect.Struct:
@@ -127,8 +127,7 @@ func readGolden(tb testing.TB, name string, version int16) []byte {
 	return b
 }
 
-// TestGolden: every message in every version has the bytes it always had, and
-// decodes to what was encoded.
+// TestGolden pins the encoding of every message version and decodes it again.
 func TestGolden(t *testing.T) {
 	for _, name := range names() {
 		for _, version := range versionsOf(allMessages()[name]) {
@@ -156,9 +155,8 @@ func TestGolden(t *testing.T) {
 	}
 }
 
-// Every message: defaults round-trip, every cut is refused, a byte too many is
-// refused, the next version is refused with its sentinel.
-func TestRefusals(t *testing.T) {
+// Every decoder rejects truncated input, trailing bytes and the next version.
+func TestDecodersRejectMalformedInput(t *testing.T) {
 	for _, name := range names() {
 		t.Run(name, func(t *testing.T) {
 			c := allMessages()[name]
@@ -211,7 +209,7 @@ func TestHostileLengths(t *testing.T) {
 			}
 		}
 	}
-	// One long array of the smallest elements: the worst a sender can do.
+	// The worst case is a long array of minimal elements.
 	const size = 1 << 20
 	b := append([]byte{0, 0, 0, 0, 0, 0, 0}, binary.AppendUvarint(nil, size+1)...)
 	b = append(b, make([]byte, size*3)...)
@@ -219,11 +217,10 @@ func TestHostileLengths(t *testing.T) {
 	_ = NewPtrReadMirrorStatesResponse().ReadFrom(b)
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; got > 256*uint64(len(b)) {
-		t.Errorf("%d bytes of input made %d bytes of garbage", len(b), got)
+		t.Errorf("%d bytes of input caused %d bytes of allocations", len(b), got)
 	}
 }
 
-// Byte fields are in no schema today; Kafka's definitions have them.
 func TestBytesFields(t *testing.T) {
 	for _, flex := range []bool{true, false} {
 		b := appendBytes(nil, []byte("ab"), flex)
@@ -268,8 +265,7 @@ func TestUnknownTagsAreKept(t *testing.T) {
 	require.ErrorIs(t, r.err, ErrMalformed)
 }
 
-// TestD24 is the byte examples of records.md (cases D24).
-func TestD24RecordExamples(t *testing.T) {
+func TestMirrorRecordEncodings(t *testing.T) {
 	epochs := NewPtrLastMirrorEpochsValue()
 	epochs.Topics = []LastMirrorEpochsValueTopicEpochs{{Name: "my-topic", Partitions: []LastMirrorEpochsValuePartitionEpoch{
 		{PartitionIndex: 0, LastMirrorEpoch: 5}, {PartitionIndex: 1, LastMirrorEpoch: 7},
@@ -303,7 +299,7 @@ func TestD24RecordExamples(t *testing.T) {
 	}
 }
 
-func TestD24ShortPartitionState(t *testing.T) {
+func TestShortPartitionStateIsDecoded(t *testing.T) {
 	short, err := hex.DecodeString("0000096d792d746f7069630000000004" + "00")
 	require.NoError(t, err)
 	require.Len(t, short, 17)
@@ -316,7 +312,7 @@ func TestD24ShortPartitionState(t *testing.T) {
 	require.Error(t, got.ReadFrom(short[:16]))
 }
 
-// What the wire looks like by hand, field by field, for one request of each shape.
+// TestBytesByHand compares with hand-written encodings, which are independent of the generator.
 func TestBytesByHand(t *testing.T) {
 	start := NewPtrStartMirrorTopicsRequest()
 	start.MirrorName = "m"
@@ -389,7 +385,7 @@ func TestKeys(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("%T", resp), fmt.Sprintf("%T", req.ResponseKind()))
 		require.Equal(t, fmt.Sprintf("%T", req), fmt.Sprintf("%T", resp.RequestKind()))
 		require.True(t, req.IsFlexible())
-		require.Nil(t, kmsg.RequestForKey(key), "Kafka has this key by now")
+		require.Nil(t, kmsg.RequestForKey(key), "the key collides with a Kafka API")
 	}
 	require.Nil(t, RequestForKey(2097))
 	require.Empty(t, KeyName(0))
@@ -404,7 +400,7 @@ func TestErrorForCode(t *testing.T) {
 		require.Equal(t, code, e.Code)
 		require.Equal(t, e.Name, ErrorName(code))
 		require.NotNil(t, errors.Unwrap(err))
-		require.NotEqual(t, code, kerr.TypedErrorForCode(code).Code, "Kafka has this code by now")
+		require.NotEqual(t, code, kerr.TypedErrorForCode(code).Code, "the code collides with a Kafka error")
 	}
 	require.ErrorIs(t, ErrorForCode(2137, "no such mirror"), messages.ErrUnknownMirror)
 	require.EqualError(t, ErrorForCode(2137, "no such mirror"), "no such mirror")
@@ -414,8 +410,7 @@ func TestErrorForCode(t *testing.T) {
 	require.Equal(t, "UNKNOWN_9999", ErrorName(9999))
 }
 
-// FuzzRequest: whatever the bytes, a decoder doesn't panic; what it accepts,
-// it encodes, decodes again and encodes to the same bytes.
+// FuzzRequest checks that decoders never panic, and that accepted input has a stable re-encoding.
 func FuzzRequest(f *testing.F) {
 	all := names()
 	for i, name := range all {

@@ -9,9 +9,9 @@ import (
 	"kagami/messages"
 )
 
-// AccessControlEntryRecord is: A right is given or denied. A record with the id of an entry that is there replaces who it belongs to.
+// AccessControlEntryRecord creates an ACL, or updates the Mirrors of the ACL with the same ID.
 type AccessControlEntryRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Id of the entry.
@@ -22,18 +22,18 @@ type AccessControlEntryRecord struct {
 	ResourceName string `json:"resourceName"`
 	// 3 literal, 4 prefixed.
 	PatternType int8 `json:"patternType"`
-	// Who, as User:name.
+	// Principal, as User:name.
 	Principal string `json:"principal"`
-	// From where: an address, or *.
+	// Client IP address, or * for any.
 	Host string `json:"host"`
 	// The operation.
 	Operation int8 `json:"operation"`
 	// 2 deny, 3 allow.
 	PermissionType int8 `json:"permissionType"`
-	// Cluster mirrors that copied it from their sources; none: an operator made it.
+	// Mirrors that copied the ACL from their sources; empty if an operator created it.
 	Mirrors []string `json:"mirrors"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -129,7 +129,7 @@ func (m *AccessControlEntryRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *AccessControlEntryRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("AccessControlEntryRecord", m.Version, 0, 0)

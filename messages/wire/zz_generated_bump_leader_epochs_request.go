@@ -11,17 +11,17 @@ import (
 	"kagami/messages"
 )
 
-// BumpLeaderEpochsRequest is: raises leader epochs.
+// BumpLeaderEpochsRequest raises leader epochs.
 type BumpLeaderEpochsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Topics to bump.
 	Topics []BumpLeaderEpochsRequestTopicBump `json:"topics"`
-	// Node that asks, for the audit (OP-37). Tag 2000. Default -1.
+	// ID of the requesting node, for the audit trail. Tag 2000. Default -1.
 	NodeID int32 `json:"nodeId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -109,7 +109,7 @@ func (m *BumpLeaderEpochsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *BumpLeaderEpochsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("BumpLeaderEpochsRequest", m.Version, 0, 0)
@@ -136,14 +136,14 @@ func (m *BumpLeaderEpochsRequest) RequestWith(ctx context.Context, r kmsg.Reques
 	return resp.(*BumpLeaderEpochsResponse), nil
 }
 
-// BumpLeaderEpochsRequestTopicBump is: topics to bump.
+// BumpLeaderEpochsRequestTopicBump is part of [BumpLeaderEpochsRequest].
 type BumpLeaderEpochsRequestTopicBump struct {
 	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
 	// Partitions to bump.
 	Partitions []BumpLeaderEpochsRequestPartitionBump `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -189,14 +189,14 @@ func (m *BumpLeaderEpochsRequestTopicBump) read(r *reader, v int16) {
 
 }
 
-// BumpLeaderEpochsRequestPartitionBump is: partitions to bump.
+// BumpLeaderEpochsRequestPartitionBump is part of [BumpLeaderEpochsRequest].
 type BumpLeaderEpochsRequestPartitionBump struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
 	// The new epoch is above this one. Default -1.
 	MinLeaderEpoch int32 `json:"minLeaderEpoch"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

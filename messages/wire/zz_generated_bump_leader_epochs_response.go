@@ -7,19 +7,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// BumpLeaderEpochsResponse is: answer to BumpLeaderEpochsRequest.
+// BumpLeaderEpochsResponse is the response to BumpLeaderEpochsRequest.
 type BumpLeaderEpochsResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// In the order of the request.
+	// Topics in the order of the request.
 	Topics []BumpLeaderEpochsResponseTopicResult `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -98,7 +98,7 @@ func (m *BumpLeaderEpochsResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *BumpLeaderEpochsResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("BumpLeaderEpochsResponse", m.Version, 0, 0)
@@ -122,14 +122,14 @@ func (m *BumpLeaderEpochsResponse) Throttle() (int32, bool) { return m.ThrottleT
 // SetThrottle sets the throttle time, ms.
 func (m *BumpLeaderEpochsResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// BumpLeaderEpochsResponseTopicResult is: in the order of the request.
+// BumpLeaderEpochsResponseTopicResult is part of [BumpLeaderEpochsResponse].
 type BumpLeaderEpochsResponseTopicResult struct {
 	// Topic name, empty for an unknown id.
 	TopicName string `json:"topicName"`
 	// Partitions in the order of the request.
 	Partitions []BumpLeaderEpochsResponsePartitionResult `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -175,14 +175,14 @@ func (m *BumpLeaderEpochsResponseTopicResult) read(r *reader, v int16) {
 
 }
 
-// BumpLeaderEpochsResponsePartitionResult is: partitions in the order of the request.
+// BumpLeaderEpochsResponsePartitionResult is part of [BumpLeaderEpochsResponse].
 type BumpLeaderEpochsResponsePartitionResult struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
 	// Error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -7,21 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ClientQuotaRecord is: A quota of a user, a client id or an address, or of those without their own.
+// ClientQuotaRecord sets or removes a client quota.
 type ClientQuotaRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// Whom it is for: one or two parts.
+	// The one or two components of the quota entity.
 	Entity []ClientQuotaRecordEntityData `json:"entity"`
-	// What is limited, producer_byte_rate for example.
+	// Quota name, such as producer_byte_rate.
 	Limited string `json:"limited"`
 	// The limit.
 	Value float64 `json:"value"`
-	// The quota is taken away.
+	// Whether to remove the quota.
 	Remove bool `json:"remove"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -103,7 +103,7 @@ func (m *ClientQuotaRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ClientQuotaRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ClientQuotaRecord", m.Version, 0, 0)
@@ -114,14 +114,14 @@ func (m *ClientQuotaRecord) ReadFrom(src []byte) error {
 	return r.complete("ClientQuotaRecord")
 }
 
-// ClientQuotaRecordEntityData is: whom it is for: one or two parts.
+// ClientQuotaRecordEntityData is part of [ClientQuotaRecord].
 type ClientQuotaRecordEntityData struct {
 	// user, client-id or ip.
 	EntityType string `json:"entityType"`
-	// The name, null for all that have no quota of their own.
+	// Entity name, or null for the default entity.
 	EntityName *string `json:"entityName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

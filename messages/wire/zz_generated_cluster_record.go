@@ -6,15 +6,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ClusterRecord is: the identity of the cluster: the first record of every metadata log.
+// ClusterRecord sets the cluster ID. It is the first record of every metadata log.
 type ClusterRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The cluster id, 22 characters of URL base64.
 	ClusterID string `json:"clusterId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -76,7 +76,7 @@ func (m *ClusterRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ClusterRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ClusterRecord", m.Version, 0, 0)

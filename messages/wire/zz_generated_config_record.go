@@ -7,12 +7,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConfigRecord is: A dynamic config of a topic, a node (empty name: all nodes) or a cluster mirror.
+// ConfigRecord sets or removes a dynamic config. An empty broker name selects the cluster-wide default.
 type ConfigRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// 2 topic, 4 node, 64 cluster mirror.
+	// 2 topic, 4 broker, 16 client metrics, 32 group, 64 cluster mirror.
 	ResourceType int8 `json:"resourceType"`
 	// Name of the resource.
 	ResourceName string `json:"resourceName"`
@@ -21,7 +21,7 @@ type ConfigRecord struct {
 	// The value, null to remove the key.
 	Value *string `json:"value"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -92,7 +92,7 @@ func (m *ConfigRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConfigRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ConfigRecord", m.Version, 0, 0)

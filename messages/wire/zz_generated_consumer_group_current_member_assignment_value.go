@@ -9,23 +9,23 @@ import (
 	"kagami/messages"
 )
 
-// ConsumerGroupCurrentMemberAssignmentValue is: what a member has, and what it is to give up.
+// ConsumerGroupCurrentMemberAssignmentValue holds a member's current assignment.
 type ConsumerGroupCurrentMemberAssignmentValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The member's epoch.
 	MemberEpoch int32 `json:"memberEpoch"`
-	// Epoch before, if the member hasn't heard of the newest.
+	// Previous member epoch, in case the member missed the last response.
 	PreviousMemberEpoch int32 `json:"previousMemberEpoch"`
-	// Stage of the member.
+	// Reconciliation state of the member.
 	State int8 `json:"state"`
-	// Partitions that it has.
+	// Partitions assigned to the member.
 	AssignedPartitions []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions `json:"assignedPartitions"`
-	// Partitions that it must give up.
+	// Partitions that the member must revoke.
 	PartitionsPendingRevocation []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions `json:"partitionsPendingRevocation"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -122,7 +122,7 @@ func (m *ConsumerGroupCurrentMemberAssignmentValue) AppendTo(dst []byte) []byte 
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupCurrentMemberAssignmentValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()
@@ -134,7 +134,7 @@ func (m *ConsumerGroupCurrentMemberAssignmentValue) ReadFrom(src []byte) error {
 	return r.complete("ConsumerGroupCurrentMemberAssignmentValue")
 }
 
-// ConsumerGroupCurrentMemberAssignmentValueTopicPartitions is part of ConsumerGroupCurrentMemberAssignmentValue.
+// ConsumerGroupCurrentMemberAssignmentValueTopicPartitions is part of [ConsumerGroupCurrentMemberAssignmentValue].
 type ConsumerGroupCurrentMemberAssignmentValueTopicPartitions struct {
 	// The topic's id.
 	TopicID messages.TopicID `json:"topicId"`
@@ -143,7 +143,7 @@ type ConsumerGroupCurrentMemberAssignmentValueTopicPartitions struct {
 	// Member epochs at which the partitions were assigned. Tag 0.
 	AssignmentEpochs []int32 `json:"assignmentEpochs"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

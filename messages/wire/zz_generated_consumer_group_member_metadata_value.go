@@ -7,16 +7,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConsumerGroupMemberMetadataValue is: A member.
+// ConsumerGroupMemberMetadataValue holds a member's client details and subscription.
 type ConsumerGroupMemberMetadataValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The instance id of a static member.
 	InstanceID *string `json:"instanceId"`
 	// The rack.
 	RackID *string `json:"rackId"`
-	// The client's name.
+	// Client ID.
 	ClientID string `json:"clientId"`
 	// The client's host.
 	ClientHost string `json:"clientHost"`
@@ -24,14 +24,14 @@ type ConsumerGroupMemberMetadataValue struct {
 	SubscribedTopicNames []string `json:"subscribedTopicNames"`
 	// Regular expression of subscribed topics.
 	SubscribedTopicRegex *string `json:"subscribedTopicRegex"`
-	// Time to give partitions up, ms. Default -1.
+	// Time that the member may take to revoke partitions, in milliseconds. Default -1.
 	RebalanceTimeoutMs int32 `json:"rebalanceTimeoutMs"`
 	// The assignor that the member wants.
 	ServerAssignor *string `json:"serverAssignor"`
-	// What a member of the classic protocol has told. Tag 0.
+	// Set if the member uses the classic protocol. Tag 0.
 	ClassicMemberMetadata *ConsumerGroupMemberMetadataValueClassicMemberMetadata `json:"classicMemberMetadata"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -148,7 +148,7 @@ func (m *ConsumerGroupMemberMetadataValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupMemberMetadataValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()
@@ -160,14 +160,14 @@ func (m *ConsumerGroupMemberMetadataValue) ReadFrom(src []byte) error {
 	return r.complete("ConsumerGroupMemberMetadataValue")
 }
 
-// ConsumerGroupMemberMetadataValueClassicMemberMetadata is: what a member of the classic protocol has told.
+// ConsumerGroupMemberMetadataValueClassicMemberMetadata is part of [ConsumerGroupMemberMetadataValue].
 type ConsumerGroupMemberMetadataValueClassicMemberMetadata struct {
 	// Session timeout, ms.
 	SessionTimeoutMs int32 `json:"sessionTimeoutMs"`
-	// Protocols, best first.
+	// Supported protocols, in order of preference.
 	SupportedProtocols []ConsumerGroupMemberMetadataValueClassicProtocol `json:"supportedProtocols"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -213,14 +213,14 @@ func (m *ConsumerGroupMemberMetadataValueClassicMemberMetadata) read(r *reader, 
 
 }
 
-// ConsumerGroupMemberMetadataValueClassicProtocol is: protocols, best first.
+// ConsumerGroupMemberMetadataValueClassicProtocol is part of [ConsumerGroupMemberMetadataValue].
 type ConsumerGroupMemberMetadataValueClassicProtocol struct {
 	// Name of the protocol.
 	Name string `json:"name"`
-	// The member's metadata for it.
+	// The member's metadata for this protocol.
 	Metadata []byte `json:"metadata"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

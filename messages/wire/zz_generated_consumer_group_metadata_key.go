@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ConsumerGroupMetadataKey is: key of a group of the consumer protocol.
+// ConsumerGroupMetadataKey identifies a consumer-protocol group.
 type ConsumerGroupMetadataKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
 }
 
@@ -51,7 +51,7 @@ func (m *ConsumerGroupMetadataKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupMetadataKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(3)

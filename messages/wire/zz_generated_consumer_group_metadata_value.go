@@ -7,17 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConsumerGroupMetadataValue is: A group of the consumer protocol.
+// ConsumerGroupMetadataValue holds the epoch of a consumer-protocol group.
 type ConsumerGroupMetadataValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The group's epoch.
 	Epoch int32 `json:"epoch"`
-	// Hash of what the group's topics look like. Tag 0.
+	// Hash of the subscribed topics' metadata. Tag 0.
 	MetadataHash int64 `json:"metadataHash"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -95,7 +95,7 @@ func (m *ConsumerGroupMetadataValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupMetadataValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ConsumerGroupPartitionMetadataKey is: key of the partition metadata that Kafka 4.0 kept.
+// ConsumerGroupPartitionMetadataKey identifies the partition metadata that Kafka 4.0 stored for a group.
 type ConsumerGroupPartitionMetadataKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
 }
 
@@ -51,7 +51,7 @@ func (m *ConsumerGroupPartitionMetadataKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupPartitionMetadataKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(4)

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ConsumerGroupRegularExpressionKey is: key of a regular expression.
+// ConsumerGroupRegularExpressionKey identifies a regular expression that group members subscribe to.
 type ConsumerGroupRegularExpressionKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
 	// The expression.
 	RegularExpression string `json:"regularExpression"`
@@ -56,7 +56,7 @@ func (m *ConsumerGroupRegularExpressionKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupRegularExpressionKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(16)

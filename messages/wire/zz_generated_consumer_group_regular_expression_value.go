@@ -7,19 +7,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConsumerGroupRegularExpressionValue is: topics that match a regular expression.
+// ConsumerGroupRegularExpressionValue lists the topics that match a regular expression.
 type ConsumerGroupRegularExpressionValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The topics.
 	Topics []string `json:"topics"`
-	// Version of the metadata that was looked at.
+	// Metadata version against which the expression was resolved.
 	MetadataVersion int64 `json:"metadataVersion"`
-	// When, ms.
+	// When the expression was resolved, in Unix milliseconds.
 	Timestamp int64 `json:"timestamp"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -98,7 +98,7 @@ func (m *ConsumerGroupRegularExpressionValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupRegularExpressionValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()

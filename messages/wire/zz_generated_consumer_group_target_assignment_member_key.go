@@ -6,11 +6,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ConsumerGroupTargetAssignmentMemberKey is: key of a member's target assignment.
+// ConsumerGroupTargetAssignmentMemberKey identifies a member's target assignment.
 type ConsumerGroupTargetAssignmentMemberKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
-	// The member.
+	// Member ID.
 	MemberID string `json:"memberId"`
 }
 
@@ -56,7 +56,7 @@ func (m *ConsumerGroupTargetAssignmentMemberKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupTargetAssignmentMemberKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(7)

@@ -9,15 +9,15 @@ import (
 	"kagami/messages"
 )
 
-// ConsumerGroupTargetAssignmentMemberValue is: A member's target assignment.
+// ConsumerGroupTargetAssignmentMemberValue holds a member's target assignment.
 type ConsumerGroupTargetAssignmentMemberValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The partitions.
 	TopicPartitions []ConsumerGroupTargetAssignmentMemberValueTopicPartition `json:"topicPartitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -91,7 +91,7 @@ func (m *ConsumerGroupTargetAssignmentMemberValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupTargetAssignmentMemberValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()
@@ -103,14 +103,14 @@ func (m *ConsumerGroupTargetAssignmentMemberValue) ReadFrom(src []byte) error {
 	return r.complete("ConsumerGroupTargetAssignmentMemberValue")
 }
 
-// ConsumerGroupTargetAssignmentMemberValueTopicPartition is: the partitions.
+// ConsumerGroupTargetAssignmentMemberValueTopicPartition is part of [ConsumerGroupTargetAssignmentMemberValue].
 type ConsumerGroupTargetAssignmentMemberValueTopicPartition struct {
 	// The topic's id.
 	TopicID messages.TopicID `json:"topicId"`
 	// The partitions.
 	Partitions []int32 `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ConsumerGroupTargetAssignmentMetadataKey is: key of the target assignment's epoch.
+// ConsumerGroupTargetAssignmentMetadataKey identifies a group's target assignment.
 type ConsumerGroupTargetAssignmentMetadataKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
 }
 
@@ -51,7 +51,7 @@ func (m *ConsumerGroupTargetAssignmentMetadataKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupTargetAssignmentMetadataKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(6)

@@ -7,17 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConsumerGroupTargetAssignmentMetadataValue is: the target assignment's epoch.
+// ConsumerGroupTargetAssignmentMetadataValue holds the epoch of a group's target assignment.
 type ConsumerGroupTargetAssignmentMetadataValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Group epoch that the assignment is for.
 	AssignmentEpoch int32 `json:"assignmentEpoch"`
-	// When it was computed, ms. Tag 0.
+	// When the assignment was computed, in Unix milliseconds. Tag 0.
 	AssignmentTimestamp int64 `json:"assignmentTimestamp"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -95,7 +95,7 @@ func (m *ConsumerGroupTargetAssignmentMetadataValue) AppendTo(dst []byte) []byte
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ConsumerGroupTargetAssignmentMetadataValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()

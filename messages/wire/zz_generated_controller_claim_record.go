@@ -7,17 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ControllerClaimRecord is: A node is the controller from here on. Batches of an older claim that come later are ignored by everybody.
+// ControllerClaimRecord makes a node the controller. Later batches from an older controller epoch are ignored.
 type ControllerClaimRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The controller.
 	NodeID int32 `json:"nodeId"`
-	// Its epoch, one above the last claim's.
+	// The new controller epoch, which is one above the previous one.
 	Epoch int32 `json:"epoch"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -82,7 +82,7 @@ func (m *ControllerClaimRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ControllerClaimRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ControllerClaimRecord", m.Version, 0, 0)

@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// CreateClusterMirrorRequest is: creates a mirror.
+// CreateClusterMirrorRequest creates a mirror.
 type CreateClusterMirrorRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
@@ -18,7 +18,7 @@ type CreateClusterMirrorRequest struct {
 	// Settings of the mirror.
 	Config []CreateClusterMirrorRequestClusterMirrorConfig `json:"config"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -94,7 +94,7 @@ func (m *CreateClusterMirrorRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *CreateClusterMirrorRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("CreateClusterMirrorRequest", m.Version, 0, 0)
@@ -121,14 +121,14 @@ func (m *CreateClusterMirrorRequest) RequestWith(ctx context.Context, r kmsg.Req
 	return resp.(*CreateClusterMirrorResponse), nil
 }
 
-// CreateClusterMirrorRequestClusterMirrorConfig is: settings of the mirror.
+// CreateClusterMirrorRequestClusterMirrorConfig is part of [CreateClusterMirrorRequest].
 type CreateClusterMirrorRequestClusterMirrorConfig struct {
 	// Config key.
 	Name string `json:"name"`
-	// Value; null = default.
+	// Config value, or null for the default.
 	Value *string `json:"value"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

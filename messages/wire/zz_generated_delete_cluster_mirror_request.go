@@ -8,15 +8,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// DeleteClusterMirrorRequest is: deletes a mirror whose partitions are all STOPPED.
+// DeleteClusterMirrorRequest deletes a mirror whose partitions are all STOPPED.
 type DeleteClusterMirrorRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -78,7 +78,7 @@ func (m *DeleteClusterMirrorRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *DeleteClusterMirrorRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("DeleteClusterMirrorRequest", m.Version, 0, 0)

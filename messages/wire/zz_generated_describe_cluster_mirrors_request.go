@@ -9,17 +9,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// DescribeClusterMirrorsRequest is: describes the mirror partitions that the asked node leads.
+// DescribeClusterMirrorsRequest describes the mirror partitions that the receiving node leads.
 type DescribeClusterMirrorsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// Mirrors to describe; null or empty = all.
+	// Mirrors to describe; null or empty for all.
 	MirrorNames []string `json:"mirrorNames"`
 	// Whether to fill AuthorizedOperations.
 	IncludeAuthorizedOperations bool `json:"includeAuthorizedOperations"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -94,7 +94,7 @@ func (m *DescribeClusterMirrorsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *DescribeClusterMirrorsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("DescribeClusterMirrorsRequest", m.Version, 0, 0)

@@ -7,21 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// DescribeClusterMirrorsResponse is: answer to DescribeClusterMirrorsRequest.
+// DescribeClusterMirrorsResponse is the response to DescribeClusterMirrorsRequest.
 type DescribeClusterMirrorsResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
 	// The mirrors.
 	Mirrors []DescribeClusterMirrorsResponseDescribedMirror `json:"mirrors"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -103,7 +103,7 @@ func (m *DescribeClusterMirrorsResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *DescribeClusterMirrorsResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("DescribeClusterMirrorsResponse", m.Version, 0, 0)
@@ -127,13 +127,13 @@ func (m *DescribeClusterMirrorsResponse) Throttle() (int32, bool) { return m.Thr
 // SetThrottle sets the throttle time, ms.
 func (m *DescribeClusterMirrorsResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// DescribeClusterMirrorsResponseDescribedMirror is: the mirrors.
+// DescribeClusterMirrorsResponseDescribedMirror is part of [DescribeClusterMirrorsResponse].
 type DescribeClusterMirrorsResponseDescribedMirror struct {
 	// Error code of this mirror, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
-	// Bit field of allowed operations; the default = not requested. Default -2147483648.
+	// Bit field of the authorized operations, if requested. Default -2147483648.
 	AuthorizedOperations int32 `json:"authorizedOperations"`
 	// Cluster id of the source; empty if it is not known. Tag 2120.
 	SourceClusterID string `json:"sourceClusterId"`
@@ -142,7 +142,7 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -227,14 +227,14 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 
 }
 
-// DescribeClusterMirrorsResponseTopicPartitions is: topics of the mirror.
+// DescribeClusterMirrorsResponseTopicPartitions is part of [DescribeClusterMirrorsResponse].
 type DescribeClusterMirrorsResponseTopicPartitions struct {
 	// Topic name.
 	TopicName string `json:"topicName"`
-	// Partitions that the asked node leads.
+	// Partitions that the responding node leads.
 	Partitions []DescribeClusterMirrorsResponsePartitionDetail `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -280,57 +280,57 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 
 }
 
-// DescribeClusterMirrorsResponsePartitionDetail is: partitions that the asked node leads.
+// DescribeClusterMirrorsResponsePartitionDetail is part of [DescribeClusterMirrorsResponse].
 type DescribeClusterMirrorsResponsePartitionDetail struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
-	// High watermark of the source leader, -1 = unknown. Default -1.
+	// High watermark of the source leader, or -1 if unknown. Default -1.
 	SourceOffset int64 `json:"sourceOffset"`
-	// Log end offset on the destination, -1 = unknown. Default -1.
+	// Log end offset on the destination, or -1 if unknown. Default -1.
 	DestinationOffset int64 `json:"destinationOffset"`
-	// Source minus destination offset, -1 = unknown. Default -1.
+	// SourceOffset minus DestinationOffset, or -1 if unknown. Default -1.
 	Lag int64 `json:"lag"`
 	// State name.
 	State string `json:"state"`
 	// Last mirror epoch, -1 if none. Default -1.
 	LastMirrorEpoch int32 `json:"lastMirrorEpoch"`
-	// Text of the last error, empty if none (OP-37). Tag 2000.
+	// Message of the last error; empty if there is none. Tag 2000.
 	ErrorText string `json:"errorText"`
 	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
 	Hold string `json:"hold"`
-	// Failures in a row while FAILED (OP-37). Tag 2001.
+	// Number of consecutive failures. Tag 2001.
 	RetryAttempt int16 `json:"retryAttempt"`
-	// Records removed by truncation in this mirror's life (OP-37). Tag 2002.
+	// Total records removed by truncation under this mirror. Tag 2002.
 	CutRecords int64 `json:"cutRecords"`
-	// Bytes removed by truncation in this mirror's life (OP-37). Tag 2003.
+	// Total bytes removed by truncation under this mirror. Tag 2003.
 	CutBytes int64 `json:"cutBytes"`
-	// First offset of the last cut (OP-37). Tag 2004. Default -1.
+	// First offset removed by the last truncation. Tag 2004. Default -1.
 	CutFrom int64 `json:"cutFrom"`
-	// Offset after the last cut (OP-37). Tag 2005. Default -1.
+	// Log end offset before the last truncation. Tag 2005. Default -1.
 	CutTo int64 `json:"cutTo"`
-	// First offset that was never copied (OP-37). Tag 2006. Default -1.
+	// First offset of the last range that was never copied. Tag 2006. Default -1.
 	GapFrom int64 `json:"gapFrom"`
-	// Offset after the gap (OP-37). Tag 2007. Default -1.
+	// Offset after the last range that was never copied. Tag 2007. Default -1.
 	GapTo int64 `json:"gapTo"`
-	// When the gap was met, ms since 1970 (OP-37). Tag 2008.
+	// When the gap was detected, in Unix milliseconds. Tag 2008.
 	GapAtMs int64 `json:"gapAtMs"`
-	// Transactions open in the destination log, -1 = not known. Tag 2009. Default -1.
+	// Number of open transactions in the destination log, or -1 if unknown. Tag 2009. Default -1.
 	OpenTransactions int32 `json:"openTransactions"`
-	// Leader epoch of the destination partition, -1 = not known. Tag 2010. Default -1.
+	// Leader epoch of the destination partition, or -1 if unknown. Tag 2010. Default -1.
 	LeaderEpoch int32 `json:"leaderEpoch"`
-	// Log end offset on the destination in every state, -1 = not known. Tag 2011. Default -1.
+	// Log end offset on the destination, reported in every state; -1 if unknown. Tag 2011. Default -1.
 	LogEnd int64 `json:"logEnd"`
-	// High watermark of the source when it last answered, in every state, -1 = never. Tag 2012. Default -1.
+	// Last known high watermark of the source, reported in every state; -1 if the source never responded. Tag 2012. Default -1.
 	SeenSourceOffset int64 `json:"seenSourceOffset"`
-	// How long ago that was, ms, -1 = never. Tag 2013. Default -1.
+	// Age of SeenSourceOffset in milliseconds, or -1. Tag 2013. Default -1.
 	SeenSourceAgeMs int64 `json:"seenSourceAgeMs"`
-	// Last known lag, of age SeenSourceAgeMs; -1 = none. Tag 2200. Default -1.
+	// Lag at the time of SeenSourceOffset, or -1. Tag 2200. Default -1.
 	SeenLag int64 `json:"seenLag"`
 	// SourceOffset and Lag are -1 because they are over 15 s old. ErrorText has the cause. Tag 2201.
 	Stale bool `json:"stale"`
 	// The partition is not known to be caught up and made no progress for 60 s. ErrorText has the cause. Tag 2202.
 	Stalled bool `json:"stalled"`
-	// Last known lag at the stop, -1 = none. Tag 2203. Default -1.
+	// Last known lag when the partition was stopped, or -1. Tag 2203. Default -1.
 	StopLag int64 `json:"stopLag"`
 	// Age of StopLag at the stop, ms. Tag 2204. Default -1.
 	StopLagAgeMs int64 `json:"stopLagAgeMs"`
@@ -339,7 +339,7 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

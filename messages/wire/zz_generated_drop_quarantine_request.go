@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// DropQuarantineRequest is: deletes one node's copy of a quarantine entry; private to this project.
+// DropQuarantineRequest deletes one node's copy of a quarantine entry. It is a Kagami extension.
 type DropQuarantineRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Topic of the entry.
@@ -18,7 +18,7 @@ type DropQuarantineRequest struct {
 	// Id of the entry.
 	EntryID string `json:"entryId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -83,7 +83,7 @@ func (m *DropQuarantineRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *DropQuarantineRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("DropQuarantineRequest", m.Version, 0, 0)

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// DropQuarantineResponse is: response to DropQuarantineRequest.
+// DropQuarantineResponse is the response to DropQuarantineRequest.
 type DropQuarantineResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
@@ -19,7 +19,7 @@ type DropQuarantineResponse struct {
 	// Error text.
 	ErrorMessage *string `json:"errorMessage"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -87,7 +87,7 @@ func (m *DropQuarantineResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *DropQuarantineResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("DropQuarantineResponse", m.Version, 0, 0)

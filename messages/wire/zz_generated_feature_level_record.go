@@ -7,17 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// FeatureLevelRecord is: the level of a feature of the whole cluster.
+// FeatureLevelRecord sets the cluster-wide level of a feature.
 type FeatureLevelRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The feature.
 	Name string `json:"name"`
-	// Its level, 0 = off.
+	// Feature level; 0 disables the feature.
 	FeatureLevel int16 `json:"featureLevel"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -82,7 +82,7 @@ func (m *FeatureLevelRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *FeatureLevelRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("FeatureLevelRecord", m.Version, 0, 0)

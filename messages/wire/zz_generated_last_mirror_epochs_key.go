@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// LastMirrorEpochsKey is: key of LastMirrorEpochs records in __mirror_state.
+// LastMirrorEpochsKey is the key of LastMirrorEpochs records in __mirror_state.
 type LastMirrorEpochsKey struct {
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
@@ -51,7 +51,7 @@ func (m *LastMirrorEpochsKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *LastMirrorEpochsKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(1)

@@ -7,15 +7,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// LastMirrorEpochsValue is: all last mirror epochs of a mirror.
+// LastMirrorEpochsValue holds all last mirror epochs of a mirror.
 type LastMirrorEpochsValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Topics of the mirror.
 	Topics []LastMirrorEpochsValueTopicEpochs `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -89,7 +89,7 @@ func (m *LastMirrorEpochsValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *LastMirrorEpochsValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()
@@ -101,14 +101,14 @@ func (m *LastMirrorEpochsValue) ReadFrom(src []byte) error {
 	return r.complete("LastMirrorEpochsValue")
 }
 
-// LastMirrorEpochsValueTopicEpochs is: topics of the mirror.
+// LastMirrorEpochsValueTopicEpochs is part of [LastMirrorEpochsValue].
 type LastMirrorEpochsValueTopicEpochs struct {
 	// Topic name.
 	Name string `json:"name"`
 	// Partitions with an epoch.
 	Partitions []LastMirrorEpochsValuePartitionEpoch `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -154,14 +154,14 @@ func (m *LastMirrorEpochsValueTopicEpochs) read(r *reader, v int16) {
 
 }
 
-// LastMirrorEpochsValuePartitionEpoch is: partitions with an epoch.
+// LastMirrorEpochsValuePartitionEpoch is part of [LastMirrorEpochsValue].
 type LastMirrorEpochsValuePartitionEpoch struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
 	// Last mirror epoch.
 	LastMirrorEpoch int32 `json:"lastMirrorEpoch"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -7,21 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ListClusterMirrorsResponse is: answer to ListClusterMirrorsRequest.
+// ListClusterMirrorsResponse is the response to ListClusterMirrorsRequest.
 type ListClusterMirrorsResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
 	// The mirrors.
 	Mirrors []ListClusterMirrorsResponseListedMirror `json:"mirrors"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -103,7 +103,7 @@ func (m *ListClusterMirrorsResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ListClusterMirrorsResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ListClusterMirrorsResponse", m.Version, 0, 0)
@@ -127,18 +127,18 @@ func (m *ListClusterMirrorsResponse) Throttle() (int32, bool) { return m.Throttl
 // SetThrottle sets the throttle time, ms.
 func (m *ListClusterMirrorsResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// ListClusterMirrorsResponseListedMirror is: the mirrors.
+// ListClusterMirrorsResponseListedMirror is part of [ListClusterMirrorsResponse].
 type ListClusterMirrorsResponseListedMirror struct {
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// bootstrap.servers of the mirror.
 	SourceBootstrap string `json:"sourceBootstrap"`
-	// Cluster id of the source; empty = not learned yet.
+	// Cluster ID of the source; empty until the source has responded.
 	SourceClusterID string `json:"sourceClusterId"`
-	// Topics of the mirror, paused and stopped ones included (OP-18).
+	// Number of topics in the mirror, including paused and stopped ones.
 	TopicCount int32 `json:"topicCount"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

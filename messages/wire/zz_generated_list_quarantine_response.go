@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ListQuarantineResponse is: response to ListQuarantineRequest.
+// ListQuarantineResponse is the response to ListQuarantineRequest.
 type ListQuarantineResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
@@ -23,7 +23,7 @@ type ListQuarantineResponse struct {
 	// Entries on this node.
 	Entries []ListQuarantineResponseEntry `json:"entries"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -118,7 +118,7 @@ func (m *ListQuarantineResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ListQuarantineResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ListQuarantineResponse", m.Version, 0, 0)
@@ -142,7 +142,7 @@ func (m *ListQuarantineResponse) Throttle() (int32, bool) { return m.ThrottleTim
 // SetThrottle sets the throttle time, ms.
 func (m *ListQuarantineResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// ListQuarantineResponseEntry is: entries on this node.
+// ListQuarantineResponseEntry is part of [ListQuarantineResponse].
 type ListQuarantineResponseEntry struct {
 	// Topic of the entry.
 	Topic string `json:"topic"`
@@ -165,7 +165,7 @@ type ListQuarantineResponseEntry struct {
 	// Explanation for operators.
 	Detail string `json:"detail"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// MirrorPartitionStateKey is: key of MirrorPartitionState records in __mirror_state.
+// MirrorPartitionStateKey is the key of MirrorPartitionState records in __mirror_state.
 type MirrorPartitionStateKey struct {
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
@@ -51,7 +51,7 @@ func (m *MirrorPartitionStateKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *MirrorPartitionStateKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(2)

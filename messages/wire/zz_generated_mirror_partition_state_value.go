@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// MirrorPartitionStateValue is: state of one partition, written on every transition.
+// MirrorPartitionStateValue holds the state of one partition. It is written on every transition.
 type MirrorPartitionStateValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Topic name.
@@ -18,12 +18,12 @@ type MirrorPartitionStateValue struct {
 	Partition int32 `json:"partition"`
 	// State code.
 	State int8 `json:"state"`
-	// State before this transition; 16 = not recorded. Default 16.
+	// State before this transition, or 16 (UNKNOWN) if not recorded. Default 16.
 	PreviousState int8 `json:"previousState"`
 	// Retry attempts while FAILED.
 	RetryAttempt int16 `json:"retryAttempt"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -98,7 +98,7 @@ func (m *MirrorPartitionStateValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *MirrorPartitionStateValue) ReadFrom(src []byte) error {
 	src = longPartitionState(src)
 	r := reader{src: src}

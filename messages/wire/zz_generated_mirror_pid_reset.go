@@ -7,14 +7,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// MirrorPidReset is: value of the control record that drops all producer state of a partition.
+// MirrorPidReset is the value of the control record that clears a partition's producer state.
 type MirrorPidReset struct {
 	// Version of the message, 0.
 	Version int16 `json:"version"`
 	// Cluster id of the source.
 	SourceClusterID string `json:"sourceClusterId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -63,7 +63,7 @@ func (m *MirrorPidReset) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *MirrorPidReset) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	if r.err == nil {

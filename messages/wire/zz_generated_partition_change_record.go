@@ -9,31 +9,31 @@ import (
 	"kagami/messages"
 )
 
-// PartitionChangeRecord is: A change of a partition. The partition epoch grows by one.
+// PartitionChangeRecord changes a partition and increments its partition epoch.
 type PartitionChangeRecord struct {
-	// Version of the encoding, 0 to 3. New sets the newest.
+	// Version is the encoding version, 0 to 3. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The partition number. Default -1.
 	PartitionID int32 `json:"partitionId"`
-	// The topic.
+	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
 	// The new in-sync replicas, null if they don't change. Tag 0.
 	Isr []int32 `json:"isr"`
-	// -1 if there is none now, -2 if it doesn't change. A change raises the leader epoch by one. Tag 1. Default -2.
+	// New leader, -1 for none, or -2 if unchanged. A change increments the leader epoch. Tag 1. Default -2.
 	Leader int32 `json:"leader"`
 	// The new replicas, null if they don't change. Tag 2.
 	Replicas []int32 `json:"replicas"`
-	// Replicas that are going, null if unchanged. Tag 3.
+	// Replicas being removed, or null if unchanged. Tag 3.
 	RemovingReplicas []int32 `json:"removingReplicas"`
-	// Replicas that are coming, null if unchanged. Tag 4.
+	// Replicas being added, or null if unchanged. Tag 4.
 	AddingReplicas []int32 `json:"addingReplicas"`
 	// -1 if unchanged. Tag 5. Default -1.
 	LeaderRecoveryState int8 `json:"leaderRecoveryState"`
-	// KIP-1279: 0 or above raises the leader epoch to max(this, current) + 1, leader unchanged. -1: no bump. Versions 3+. Default -1.
+	// If not negative, sets the leader epoch to max(MinLeaderEpoch, current) + 1 (KIP-1279). Versions 3+. Default -1.
 	MinLeaderEpoch int32 `json:"minLeaderEpoch"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -200,7 +200,7 @@ func (m *PartitionChangeRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *PartitionChangeRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("PartitionChangeRecord", m.Version, 0, 3)

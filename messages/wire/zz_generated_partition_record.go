@@ -9,22 +9,22 @@ import (
 	"kagami/messages"
 )
 
-// PartitionRecord is: A partition of a topic, whole.
+// PartitionRecord creates a partition or replaces its state.
 type PartitionRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The partition number. Default -1.
 	PartitionID int32 `json:"partitionId"`
-	// The topic.
+	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
 	// The replicas, preferred leader first.
 	Replicas []int32 `json:"replicas"`
 	// The in-sync replicas.
 	Isr []int32 `json:"isr"`
-	// Replicas that are going.
+	// Replicas being removed.
 	RemovingReplicas []int32 `json:"removingReplicas"`
-	// Replicas that are coming.
+	// Replicas being added.
 	AddingReplicas []int32 `json:"addingReplicas"`
 	// The leader, -1 if none. Default -1.
 	Leader int32 `json:"leader"`
@@ -32,10 +32,10 @@ type PartitionRecord struct {
 	LeaderRecoveryState int8 `json:"leaderRecoveryState"`
 	// The leader epoch. Default -1.
 	LeaderEpoch int32 `json:"leaderEpoch"`
-	// Grows with every change of the partition. Default -1.
+	// Incremented by every change of the partition. Default -1.
 	PartitionEpoch int32 `json:"partitionEpoch"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -176,7 +176,7 @@ func (m *PartitionRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *PartitionRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("PartitionRecord", m.Version, 0, 0)

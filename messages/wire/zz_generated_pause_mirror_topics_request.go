@@ -10,9 +10,9 @@ import (
 	"kagami/messages"
 )
 
-// PauseMirrorTopicsRequest is: pauses mirroring of topics.
+// PauseMirrorTopicsRequest pauses mirroring of topics.
 type PauseMirrorTopicsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
@@ -20,7 +20,7 @@ type PauseMirrorTopicsRequest struct {
 	// Topics named by the request.
 	Topics []PauseMirrorTopicsRequestTopicData `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -96,7 +96,7 @@ func (m *PauseMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *PauseMirrorTopicsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("PauseMirrorTopicsRequest", m.Version, 0, 0)
@@ -123,14 +123,14 @@ func (m *PauseMirrorTopicsRequest) RequestWith(ctx context.Context, r kmsg.Reque
 	return resp.(*PauseMirrorTopicsResponse), nil
 }
 
-// PauseMirrorTopicsRequestTopicData is: topics named by the request.
+// PauseMirrorTopicsRequestTopicData is part of [PauseMirrorTopicsRequest].
 type PauseMirrorTopicsRequestTopicData struct {
 	// Topic id, zero if not known.
 	TopicID messages.TopicID `json:"topicId"`
 	// Topic name.
 	TopicName string `json:"topicName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

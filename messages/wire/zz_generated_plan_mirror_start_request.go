@@ -9,21 +9,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// PlanMirrorStartRequest is: asks what a StartMirrorTopics would cut, of the partitions that the asked node leads; private to this project. It changes nothing.
+// PlanMirrorStartRequest reports what StartMirrorTopics would truncate in the partitions that the receiving node leads. It is a Kagami extension.
 type PlanMirrorStartRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
-	// Topics of the start: names or regular expressions.
+	// Names or regular expressions of the topics to start.
 	IncludePatterns []string `json:"includePatterns"`
-	// And what would be excluded.
+	// Names or regular expressions of the topics to exclude.
 	ExcludePatterns []string `json:"excludePatterns"`
 	// Plan a forced start. Tag 2120.
 	Force bool `json:"force"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -126,7 +126,7 @@ func (m *PlanMirrorStartRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *PlanMirrorStartRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("PlanMirrorStartRequest", m.Version, 0, 0)

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// PlanMirrorStartResponse is: answer to PlanMirrorStartRequest.
+// PlanMirrorStartResponse is the response to PlanMirrorStartRequest.
 type PlanMirrorStartResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
@@ -18,10 +18,10 @@ type PlanMirrorStartResponse struct {
 	ErrorCode int16 `json:"errorCode"`
 	// Top-level error text.
 	ErrorMessage *string `json:"errorMessage"`
-	// Topics that the start would name.
+	// Topics that the start would select.
 	Topics []PlanMirrorStartResponsePlannedTopic `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -103,7 +103,7 @@ func (m *PlanMirrorStartResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *PlanMirrorStartResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("PlanMirrorStartResponse", m.Version, 0, 0)
@@ -127,14 +127,14 @@ func (m *PlanMirrorStartResponse) Throttle() (int32, bool) { return m.ThrottleTi
 // SetThrottle sets the throttle time, ms.
 func (m *PlanMirrorStartResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// PlanMirrorStartResponsePlannedTopic is: topics that the start would name.
+// PlanMirrorStartResponsePlannedTopic is part of [PlanMirrorStartResponse].
 type PlanMirrorStartResponsePlannedTopic struct {
 	// Topic name.
 	TopicName string `json:"topicName"`
-	// Partitions that the asked node leads, or that don't exist yet.
+	// Partitions that the responding node leads or that do not exist yet.
 	Partitions []PlanMirrorStartResponsePlannedPartition `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -180,28 +180,28 @@ func (m *PlanMirrorStartResponsePlannedTopic) read(r *reader, v int16) {
 
 }
 
-// PlanMirrorStartResponsePlannedPartition is: partitions that the asked node leads, or that don't exist yet.
+// PlanMirrorStartResponsePlannedPartition is part of [PlanMirrorStartResponse].
 type PlanMirrorStartResponsePlannedPartition struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
-	// Log end here, -1 = no such partition yet. Default -1.
+	// Local log end offset, or -1 if the partition does not exist yet. Default -1.
 	LogEnd int64 `json:"logEnd"`
-	// Log end after the cuts of the start, -1 = not known. Default -1.
+	// Log end offset after truncation, or -1 if unknown. Default -1.
 	CutTo int64 `json:"cutTo"`
-	// Records that go, -1 = not known. Default -1.
+	// Records that would be removed, or -1 if unknown. Default -1.
 	Records int64 `json:"records"`
-	// Their bytes, -1 = not known. Default -1.
+	// Bytes that would be removed, or -1 if unknown. Default -1.
 	Bytes int64 `json:"bytes"`
-	// What the source knows, -1 = nothing. Default -1.
+	// Last mirror epoch reported by the source, or -1. Default -1.
 	LastMirrorEpoch int32 `json:"lastMirrorEpoch"`
-	// Why that much goes, in words.
+	// Explanation for operators.
 	Reason string `json:"reason"`
-	// Reason says why the plan isn't known.
+	// The effect could not be determined; see Reason.
 	Unknown bool `json:"unknown"`
-	// Reason says why the topic wouldn't start.
+	// The start would be rejected; see Reason.
 	Refused bool `json:"refused"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ProducerIdsRecord is: A block of producer ids has been given out.
+// ProducerIdsRecord allocates a block of producer IDs.
 type ProducerIdsRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The node that got the block.
@@ -19,7 +19,7 @@ type ProducerIdsRecord struct {
 	// The first id that is still free.
 	NextProducerID int64 `json:"nextProducerId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -87,7 +87,7 @@ func (m *ProducerIdsRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ProducerIdsRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ProducerIdsRecord", m.Version, 0, 0)

@@ -9,23 +9,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ReadMetadataLogRequest is: reads a page of the metadata log, for audits; private to this project.
+// ReadMetadataLogRequest reads a page of the metadata log for audits. It is a Kagami extension.
 type ReadMetadataLogRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// First offset wanted.
+	// First offset to return.
 	Offset int64 `json:"offset"`
-	// Snapshot to go on with, -1 = none. Default -1.
+	// End offset of the snapshot to continue reading, or -1 to read the log. Default -1.
 	SnapshotOffset int64 `json:"snapshotOffset"`
-	// Its epoch. Default -1.
+	// Epoch of the snapshot. Default -1.
 	SnapshotEpoch int32 `json:"snapshotEpoch"`
-	// Where to go on in it.
+	// Byte position in the snapshot at which to continue.
 	SnapshotPosition int64 `json:"snapshotPosition"`
-	// Bytes wanted; one batch may be more. Default 1048576.
+	// Size limit of the page, which a single batch may exceed. Default 1048576.
 	MaxBytes int32 `json:"maxBytes"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -99,7 +99,7 @@ func (m *ReadMetadataLogRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ReadMetadataLogRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("ReadMetadataLogRequest", m.Version, 0, 0)

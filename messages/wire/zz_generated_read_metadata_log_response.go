@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ReadMetadataLogResponse is: answer to ReadMetadataLogRequest.
+// ReadMetadataLogResponse is the response to ReadMetadataLogRequest.
 type ReadMetadataLogResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
@@ -18,20 +18,20 @@ type ReadMetadataLogResponse struct {
 	ErrorCode int16 `json:"errorCode"`
 	// Error text.
 	ErrorMessage *string `json:"errorMessage"`
-	// First offset that is kept. Default -1.
+	// First offset that can be read. Default -1.
 	LogStart int64 `json:"logStart"`
-	// Offset of the next record. Default -1.
+	// High watermark of the metadata log. Default -1.
 	End int64 `json:"end"`
-	// The batches are of the snapshot that stands for everything below this offset; -1 = of the log. Default -1.
+	// End offset of the snapshot that the batches come from, or -1 if they come from the log. Default -1.
 	SnapshotOffset int64 `json:"snapshotOffset"`
-	// Its epoch. Default -1.
+	// Epoch of the snapshot. Default -1.
 	SnapshotEpoch int32 `json:"snapshotEpoch"`
-	// Where to go on in it, -1 = it ends here. Default -1.
+	// Byte position for the next request, or -1 at the end of the snapshot. Default -1.
 	SnapshotPosition int64 `json:"snapshotPosition"`
-	// Whole batches. Values of secrets, and of settings that the node doesn't know, are replaced.
+	// Record batches, with the values of secret and unknown configs redacted.
 	Batches []byte `json:"batches"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -117,7 +117,7 @@ func (m *ReadMetadataLogResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ReadMetadataLogResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ReadMetadataLogResponse", m.Version, 0, 0)

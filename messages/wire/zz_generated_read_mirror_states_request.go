@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ReadMirrorStatesRequest is: reads partition states from the mirror coordinator.
+// ReadMirrorStatesRequest reads partition states from the mirror coordinator.
 type ReadMirrorStatesRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
@@ -19,7 +19,7 @@ type ReadMirrorStatesRequest struct {
 	// Topics to read.
 	Topics []ReadMirrorStatesRequestTopicStates `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -95,7 +95,7 @@ func (m *ReadMirrorStatesRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ReadMirrorStatesRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("ReadMirrorStatesRequest", m.Version, 0, 0)
@@ -122,16 +122,16 @@ func (m *ReadMirrorStatesRequest) RequestWith(ctx context.Context, r kmsg.Reques
 	return resp.(*ReadMirrorStatesResponse), nil
 }
 
-// ReadMirrorStatesRequestTopicStates is: topics to read.
+// ReadMirrorStatesRequestTopicStates is part of [ReadMirrorStatesRequest].
 type ReadMirrorStatesRequestTopicStates struct {
 	// Topic name.
 	Name string `json:"name"`
 	// Partitions to read.
 	Partitions []ReadMirrorStatesRequestPartitionRef `json:"partitions"`
-	// Metadata offset at which the sender's topic was created, to tell a recreated topic from its predecessor; 0 = not checked. Tag 2000.
+	// Metadata offset at which the topic was created, to detect a recreated topic; 0 skips the check. Tag 2000.
 	CreatedAt int64 `json:"createdAt"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -192,16 +192,16 @@ func (m *ReadMirrorStatesRequestTopicStates) read(r *reader, v int16) {
 
 }
 
-// ReadMirrorStatesRequestPartitionRef is: partitions to read.
+// ReadMirrorStatesRequestPartitionRef is part of [ReadMirrorStatesRequest].
 type ReadMirrorStatesRequestPartitionRef struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
-	// Leader epoch of a reader that leads the partition: writes of older leaders are refused from here on; -1 = a mere reader (OP-42). Tag 2000. Default -1.
+	// The sender's leader epoch, which fences writes from older leaders; -1 for a read without fencing. Tag 2000. Default -1.
 	LeaderEpoch int32 `json:"leaderEpoch"`
-	// The reader's writes have higher numbers; lower ones under its epoch are refused from here on (OP-42). Tag 2001.
+	// Fences delayed writes with lower numbers in the same leader epoch. The sender's next writes use higher numbers. Tag 2001.
 	WriteNumber int64 `json:"writeNumber"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -7,21 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ReadMirrorStatesResponse is: answer to ReadMirrorStatesRequest.
+// ReadMirrorStatesResponse is the response to ReadMirrorStatesRequest.
 type ReadMirrorStatesResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
-	// Topics as asked.
+	// Results for the requested topics.
 	Topics []ReadMirrorStatesResponseTopicStates `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -103,7 +103,7 @@ func (m *ReadMirrorStatesResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ReadMirrorStatesResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ReadMirrorStatesResponse", m.Version, 0, 0)
@@ -127,14 +127,14 @@ func (m *ReadMirrorStatesResponse) Throttle() (int32, bool) { return m.ThrottleT
 // SetThrottle sets the throttle time, ms.
 func (m *ReadMirrorStatesResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// ReadMirrorStatesResponseTopicStates is: topics as asked.
+// ReadMirrorStatesResponseTopicStates is part of [ReadMirrorStatesResponse].
 type ReadMirrorStatesResponseTopicStates struct {
 	// Topic name.
 	Name string `json:"name"`
-	// Partitions as asked.
+	// Results for the requested partitions.
 	Partitions []ReadMirrorStatesResponsePartitionStateData `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -180,48 +180,48 @@ func (m *ReadMirrorStatesResponseTopicStates) read(r *reader, v int16) {
 
 }
 
-// ReadMirrorStatesResponsePartitionStateData is: partitions as asked.
+// ReadMirrorStatesResponsePartitionStateData is part of [ReadMirrorStatesResponse].
 type ReadMirrorStatesResponsePartitionStateData struct {
 	// Partition number, set even with an error.
 	PartitionIndex int32 `json:"partitionIndex"`
 	// Last mirror epoch, -1 if none. Default -1.
 	LastMirrorEpoch int32 `json:"lastMirrorEpoch"`
-	// State code; 16 = none.
+	// State code, or 16 (UNKNOWN) if none is stored.
 	State int8 `json:"state"`
 	// Error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
 	// State before FAILED. Tag 0. Default 16.
 	PreviousState int8 `json:"previousState"`
-	// Attempts while FAILED. Tag 1.
+	// Number of consecutive failures. Tag 1.
 	RetryAttempt int16 `json:"retryAttempt"`
-	// Text of the last error, empty if none (OP-37). Tag 2000.
+	// Message of the last error; empty if there is none. Tag 2000.
 	ErrorText string `json:"errorText"`
 	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
 	Hold string `json:"hold"`
-	// Records removed by truncation in this mirror's life (OP-37). Tag 2001.
+	// Total records removed by truncation under this mirror. Tag 2001.
 	CutRecords int64 `json:"cutRecords"`
-	// Bytes removed by truncation in this mirror's life (OP-37). Tag 2002.
+	// Total bytes removed by truncation under this mirror. Tag 2002.
 	CutBytes int64 `json:"cutBytes"`
-	// First offset of the last cut (OP-37). Tag 2003. Default -1.
+	// First offset removed by the last truncation. Tag 2003. Default -1.
 	CutFrom int64 `json:"cutFrom"`
-	// Offset after the last cut (OP-37). Tag 2004. Default -1.
+	// Log end offset before the last truncation. Tag 2004. Default -1.
 	CutTo int64 `json:"cutTo"`
-	// First offset that was never copied (OP-37). Tag 2005. Default -1.
+	// First offset of the last range that was never copied. Tag 2005. Default -1.
 	GapFrom int64 `json:"gapFrom"`
-	// Offset after the gap (OP-37). Tag 2006. Default -1.
+	// Offset after the last range that was never copied. Tag 2006. Default -1.
 	GapTo int64 `json:"gapTo"`
-	// When the gap was met, ms since 1970 (OP-37). Tag 2007.
+	// When the gap was detected, in Unix milliseconds. Tag 2007.
 	GapAtMs int64 `json:"gapAtMs"`
-	// Leader epoch of the last accepted write (OP-42). Tag 2008. Default -1.
+	// Leader epoch of the last accepted write. Tag 2008. Default -1.
 	LeaderEpoch int32 `json:"leaderEpoch"`
-	// Number of the last accepted write (OP-42). Tag 2009.
+	// Sequence number of the last accepted write. Tag 2009.
 	WriteNumber int64 `json:"writeNumber"`
-	// Ticket for writes that build on this answer (OP-42). Tag 2010.
+	// Fencing token for writes that are based on this response. Tag 2010.
 	Ticket int64 `json:"ticket"`
 	// What the leader last knew about the source, as in the record header `progress`. Tag 2200.
 	Progress string `json:"progress"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ReadQuarantineRequest is: reads a page of a quarantine entry; private to this project.
+// ReadQuarantineRequest reads a page of a quarantine entry. It is a Kagami extension.
 type ReadQuarantineRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Topic of the entry.
@@ -25,7 +25,7 @@ type ReadQuarantineRequest struct {
 	// Omit markers and aborted or open transactions.
 	CommittedOnly bool `json:"committedOnly"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -99,7 +99,7 @@ func (m *ReadQuarantineRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ReadQuarantineRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("ReadQuarantineRequest", m.Version, 0, 0)

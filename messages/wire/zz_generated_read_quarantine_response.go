@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ReadQuarantineResponse is: response to ReadQuarantineRequest.
+// ReadQuarantineResponse is the response to ReadQuarantineRequest.
 type ReadQuarantineResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
@@ -29,7 +29,7 @@ type ReadQuarantineResponse struct {
 	// Whole record batches; may be empty.
 	Batches []byte `json:"batches"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -112,7 +112,7 @@ func (m *ReadQuarantineResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ReadQuarantineResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ReadQuarantineResponse", m.Version, 0, 0)

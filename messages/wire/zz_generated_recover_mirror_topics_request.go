@@ -11,9 +11,9 @@ import (
 	"kagami/messages"
 )
 
-// RecoverMirrorTopicsRequest is: puts FAILED partitions back to their previous state with a fresh counter (OP-25).
+// RecoverMirrorTopicsRequest returns FAILED partitions to their previous state and resets their retry counters.
 type RecoverMirrorTopicsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
@@ -23,7 +23,7 @@ type RecoverMirrorTopicsRequest struct {
 	// Follow the source even if local records must be removed. Needs DELETE on the topics. Tag 2120.
 	Force bool `json:"force"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -114,7 +114,7 @@ func (m *RecoverMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *RecoverMirrorTopicsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("RecoverMirrorTopicsRequest", m.Version, 0, 0)
@@ -141,14 +141,14 @@ func (m *RecoverMirrorTopicsRequest) RequestWith(ctx context.Context, r kmsg.Req
 	return resp.(*RecoverMirrorTopicsResponse), nil
 }
 
-// RecoverMirrorTopicsRequestTopicData is: topics named by the request.
+// RecoverMirrorTopicsRequestTopicData is part of [RecoverMirrorTopicsRequest].
 type RecoverMirrorTopicsRequestTopicData struct {
 	// Topic id, zero if not known.
 	TopicID messages.TopicID `json:"topicId"`
 	// Topic name.
 	TopicName string `json:"topicName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

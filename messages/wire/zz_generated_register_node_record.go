@@ -9,21 +9,21 @@ import (
 	"kagami/messages"
 )
 
-// RegisterNodeRecord is: A node is there, with its listeners. A newer record of the same node replaces the older one.
+// RegisterNodeRecord registers a node with its listeners, replacing any earlier registration.
 type RegisterNodeRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The node.
 	NodeID int32 `json:"nodeId"`
 	// The rack, empty if none.
 	Rack string `json:"rack"`
-	// Random id of this start of the node.
+	// Random ID that changes whenever the node restarts.
 	Incarnation messages.TopicID `json:"incarnation"`
 	// The advertised listeners.
 	Endpoints []RegisterNodeRecordNodeEndpoint `json:"endpoints"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -105,7 +105,7 @@ func (m *RegisterNodeRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *RegisterNodeRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("RegisterNodeRecord", m.Version, 0, 0)
@@ -116,7 +116,7 @@ func (m *RegisterNodeRecord) ReadFrom(src []byte) error {
 	return r.complete("RegisterNodeRecord")
 }
 
-// RegisterNodeRecordNodeEndpoint is: the advertised listeners.
+// RegisterNodeRecordNodeEndpoint is part of [RegisterNodeRecord].
 type RegisterNodeRecordNodeEndpoint struct {
 	// Name of the listener.
 	Listener string `json:"listener"`
@@ -127,7 +127,7 @@ type RegisterNodeRecordNodeEndpoint struct {
 	// The port.
 	Port int32 `json:"port"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

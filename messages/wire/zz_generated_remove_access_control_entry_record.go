@@ -8,15 +8,15 @@ import (
 	"kagami/messages"
 )
 
-// RemoveAccessControlEntryRecord is: an entry was removed.
+// RemoveAccessControlEntryRecord deletes an ACL.
 type RemoveAccessControlEntryRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Id of the entry.
 	ID messages.TopicID `json:"id"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -78,7 +78,7 @@ func (m *RemoveAccessControlEntryRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *RemoveAccessControlEntryRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("RemoveAccessControlEntryRecord", m.Version, 0, 0)

@@ -8,15 +8,15 @@ import (
 	"kagami/messages"
 )
 
-// RemoveTopicRecord is: A topic is gone, with its partitions and configs.
+// RemoveTopicRecord deletes a topic with its partitions and configs.
 type RemoveTopicRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// The topic.
+	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -78,7 +78,7 @@ func (m *RemoveTopicRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *RemoveTopicRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("RemoveTopicRecord", m.Version, 0, 0)

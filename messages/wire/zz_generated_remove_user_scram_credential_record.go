@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// RemoveUserScramCredentialRecord is: A user has no password for the mechanism any more.
+// RemoveUserScramCredentialRecord deletes a user's SCRAM credential for one mechanism.
 type RemoveUserScramCredentialRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The user.
@@ -17,7 +17,7 @@ type RemoveUserScramCredentialRecord struct {
 	// 1 SCRAM-SHA-256, 2 SCRAM-SHA-512.
 	Mechanism int8 `json:"mechanism"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -82,7 +82,7 @@ func (m *RemoveUserScramCredentialRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *RemoveUserScramCredentialRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("RemoveUserScramCredentialRecord", m.Version, 0, 0)

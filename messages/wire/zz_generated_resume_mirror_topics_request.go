@@ -10,9 +10,9 @@ import (
 	"kagami/messages"
 )
 
-// ResumeMirrorTopicsRequest is: resumes paused topics.
+// ResumeMirrorTopicsRequest resumes paused topics.
 type ResumeMirrorTopicsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
@@ -20,7 +20,7 @@ type ResumeMirrorTopicsRequest struct {
 	// Topics named by the request.
 	Topics []ResumeMirrorTopicsRequestTopicData `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -96,7 +96,7 @@ func (m *ResumeMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ResumeMirrorTopicsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("ResumeMirrorTopicsRequest", m.Version, 0, 0)
@@ -123,14 +123,14 @@ func (m *ResumeMirrorTopicsRequest) RequestWith(ctx context.Context, r kmsg.Requ
 	return resp.(*ResumeMirrorTopicsResponse), nil
 }
 
-// ResumeMirrorTopicsRequestTopicData is: topics named by the request.
+// ResumeMirrorTopicsRequestTopicData is part of [ResumeMirrorTopicsRequest].
 type ResumeMirrorTopicsRequestTopicData struct {
 	// Topic id, zero if not known.
 	TopicID messages.TopicID `json:"topicId"`
 	// Topic name.
 	TopicName string `json:"topicName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

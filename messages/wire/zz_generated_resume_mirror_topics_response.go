@@ -7,23 +7,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ResumeMirrorTopicsResponse is: answer to ResumeMirrorTopicsRequest.
+// ResumeMirrorTopicsResponse is the response to ResumeMirrorTopicsRequest.
 type ResumeMirrorTopicsResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// One result per topic.
 	Topics []ResumeMirrorTopicsResponseTopicResult `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -108,7 +108,7 @@ func (m *ResumeMirrorTopicsResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ResumeMirrorTopicsResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("ResumeMirrorTopicsResponse", m.Version, 0, 0)
@@ -132,14 +132,14 @@ func (m *ResumeMirrorTopicsResponse) Throttle() (int32, bool) { return m.Throttl
 // SetThrottle sets the throttle time, ms.
 func (m *ResumeMirrorTopicsResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// ResumeMirrorTopicsResponseTopicResult is: one result per topic.
+// ResumeMirrorTopicsResponseTopicResult is part of [ResumeMirrorTopicsResponse].
 type ResumeMirrorTopicsResponseTopicResult struct {
 	// Topic name.
 	Name string `json:"name"`
-	// Error code, 0 = accepted.
+	// Error code, or 0 if the topic was accepted.
 	ErrorCode int16 `json:"errorCode"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

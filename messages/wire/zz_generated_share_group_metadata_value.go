@@ -7,17 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ShareGroupMetadataValue is: A share group.
+// ShareGroupMetadataValue holds the epoch of a share group.
 type ShareGroupMetadataValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The group's epoch.
 	Epoch int32 `json:"epoch"`
-	// Hash of what the group's topics look like.
+	// Hash of the subscribed topics' metadata.
 	MetadataHash int64 `json:"metadataHash"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -83,7 +83,7 @@ func (m *ShareGroupMetadataValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ShareGroupMetadataValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ShareGroupStatePartitionMetadataKey is: key of the partitions that a share group has a state of.
+// ShareGroupStatePartitionMetadataKey identifies a share group's list of initialized partitions.
 type ShareGroupStatePartitionMetadataKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
 }
 
@@ -51,7 +51,7 @@ func (m *ShareGroupStatePartitionMetadataKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ShareGroupStatePartitionMetadataKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(15)

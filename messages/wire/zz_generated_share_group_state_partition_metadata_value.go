@@ -9,19 +9,19 @@ import (
 	"kagami/messages"
 )
 
-// ShareGroupStatePartitionMetadataValue is: partitions that a share group has a state of, in __share_group_state.
+// ShareGroupStatePartitionMetadataValue lists the partitions for which a share group has state in __share_group_state.
 type ShareGroupStatePartitionMetadataValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// Topics whose state is being made.
+	// Topics whose share state is being initialized.
 	InitializingTopics []ShareGroupStatePartitionMetadataValueTopicPartitionsInfo `json:"initializingTopics"`
-	// Topics that have a state.
+	// Topics whose share state is initialized.
 	InitializedTopics []ShareGroupStatePartitionMetadataValueTopicPartitionsInfo `json:"initializedTopics"`
 	// Topics whose state is being deleted.
 	DeletingTopics []ShareGroupStatePartitionMetadataValueTopicInfo `json:"deletingTopics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -123,7 +123,7 @@ func (m *ShareGroupStatePartitionMetadataValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ShareGroupStatePartitionMetadataValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()
@@ -135,16 +135,16 @@ func (m *ShareGroupStatePartitionMetadataValue) ReadFrom(src []byte) error {
 	return r.complete("ShareGroupStatePartitionMetadataValue")
 }
 
-// ShareGroupStatePartitionMetadataValueTopicPartitionsInfo is part of ShareGroupStatePartitionMetadataValue.
+// ShareGroupStatePartitionMetadataValueTopicPartitionsInfo is part of [ShareGroupStatePartitionMetadataValue].
 type ShareGroupStatePartitionMetadataValueTopicPartitionsInfo struct {
-	// The topic.
+	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
-	// Its name.
+	// Topic name.
 	TopicName string `json:"topicName"`
-	// Partitions of it.
+	// Partition numbers.
 	Partitions []int32 `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -192,14 +192,14 @@ func (m *ShareGroupStatePartitionMetadataValueTopicPartitionsInfo) read(r *reade
 
 }
 
-// ShareGroupStatePartitionMetadataValueTopicInfo is part of ShareGroupStatePartitionMetadataValue.
+// ShareGroupStatePartitionMetadataValueTopicInfo is part of [ShareGroupStatePartitionMetadataValue].
 type ShareGroupStatePartitionMetadataValueTopicInfo struct {
-	// The topic.
+	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
-	// Its name.
+	// Topic name.
 	TopicName string `json:"topicName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -8,11 +8,11 @@ import (
 	"kagami/messages"
 )
 
-// ShareSnapshotKey is: key of the state of a share group in a partition.
+// ShareSnapshotKey identifies a share-partition.
 type ShareSnapshotKey struct {
-	// The group.
+	// Group ID.
 	GroupID string `json:"groupId"`
-	// The topic.
+	// Topic id.
 	TopicID messages.TopicID `json:"topicId"`
 	// The partition.
 	Partition int32 `json:"partition"`
@@ -63,7 +63,7 @@ func (m *ShareSnapshotKey) AppendTo(dst []byte) []byte {
 	return m.append(dst, 0)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ShareSnapshotKey) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.recordType(0)

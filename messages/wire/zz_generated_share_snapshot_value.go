@@ -7,29 +7,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ShareSnapshotValue is: state of a share group in a partition.
+// ShareSnapshotValue holds the state of a share-partition.
 type ShareSnapshotValue struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
-	// Grows with each snapshot.
+	// Incremented with each snapshot.
 	SnapshotEpoch int32 `json:"snapshotEpoch"`
-	// Grows when the state is made anew.
+	// Incremented when the state is reinitialized.
 	StateEpoch int32 `json:"stateEpoch"`
-	// Leader epoch of who wrote it.
+	// Leader epoch of the writer.
 	LeaderEpoch int32 `json:"leaderEpoch"`
-	// Where the group begins.
+	// Share-partition start offset.
 	StartOffset int64 `json:"startOffset"`
-	// Offsets from there on that are done with, -1 if not known. Tag 0. Default -1.
+	// Number of records after StartOffset whose delivery is complete, or -1 if unknown. Tag 0. Default -1.
 	DeliveryCompleteCount int32 `json:"deliveryCompleteCount"`
-	// When the state was made.
+	// When the state was created, in Unix milliseconds.
 	CreateTimestamp int64 `json:"createTimestamp"`
-	// When it was written.
+	// When the snapshot was written, in Unix milliseconds.
 	WriteTimestamp int64 `json:"writeTimestamp"`
-	// What was delivered, from the start offset on.
+	// Delivery state of the offset ranges after StartOffset.
 	StateBatches []ShareSnapshotValueStateBatch `json:"stateBatches"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -136,7 +136,7 @@ func (m *ShareSnapshotValue) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *ShareSnapshotValue) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	m.Version = r.int16()
@@ -148,7 +148,7 @@ func (m *ShareSnapshotValue) ReadFrom(src []byte) error {
 	return r.complete("ShareSnapshotValue")
 }
 
-// ShareSnapshotValueStateBatch is: what was delivered, from the start offset on.
+// ShareSnapshotValueStateBatch is part of [ShareSnapshotValue].
 type ShareSnapshotValueStateBatch struct {
 	// The first offset.
 	FirstOffset int64 `json:"firstOffset"`
@@ -156,10 +156,10 @@ type ShareSnapshotValueStateBatch struct {
 	LastOffset int64 `json:"lastOffset"`
 	// 0 available, 2 acknowledged, 4 archived.
 	DeliveryState int8 `json:"deliveryState"`
-	// How often it was delivered.
+	// Number of delivery attempts.
 	DeliveryCount int16 `json:"deliveryCount"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

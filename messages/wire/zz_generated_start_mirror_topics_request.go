@@ -11,23 +11,23 @@ import (
 	"kagami/messages"
 )
 
-// StartMirrorTopicsRequest is: starts mirroring of topics.
+// StartMirrorTopicsRequest starts mirroring of topics.
 type StartMirrorTopicsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// Topics named by the request.
 	Topics []StartMirrorTopicsRequestTopicData `json:"topics"`
-	// Added to mirror.topics.include.
+	// Patterns to add to mirror.topics.include.
 	IncludePatterns []string `json:"includePatterns"`
-	// Added to mirror.topics.exclude.
+	// Patterns to add to mirror.topics.exclude.
 	ExcludePatterns []string `json:"excludePatterns"`
 	// Start even if local records must be removed. Needs DELETE on the topics. Tag 2120.
 	Force bool `json:"force"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -144,7 +144,7 @@ func (m *StartMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *StartMirrorTopicsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("StartMirrorTopicsRequest", m.Version, 0, 0)
@@ -171,16 +171,16 @@ func (m *StartMirrorTopicsRequest) RequestWith(ctx context.Context, r kmsg.Reque
 	return resp.(*StartMirrorTopicsResponse), nil
 }
 
-// StartMirrorTopicsRequestTopicData is: topics named by the request.
+// StartMirrorTopicsRequestTopicData is part of [StartMirrorTopicsRequest].
 type StartMirrorTopicsRequestTopicData struct {
 	// Topic id, zero if not known.
 	TopicID messages.TopicID `json:"topicId"`
 	// Topic name.
 	TopicName string `json:"topicName"`
-	// Partition count on the source; 0 or negative = do not create.
+	// Partition count on the source. If it is not positive, a missing topic is not created.
 	NumPartitions int32 `json:"numPartitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -7,23 +7,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// StartMirrorTopicsResponse is: answer to StartMirrorTopicsRequest.
+// StartMirrorTopicsResponse is the response to StartMirrorTopicsRequest.
 type StartMirrorTopicsResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// One result per topic.
 	Topics []StartMirrorTopicsResponseTopicResult `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -108,7 +108,7 @@ func (m *StartMirrorTopicsResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *StartMirrorTopicsResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("StartMirrorTopicsResponse", m.Version, 0, 0)
@@ -132,16 +132,16 @@ func (m *StartMirrorTopicsResponse) Throttle() (int32, bool) { return m.Throttle
 // SetThrottle sets the throttle time, ms.
 func (m *StartMirrorTopicsResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// StartMirrorTopicsResponseTopicResult is: one result per topic.
+// StartMirrorTopicsResponseTopicResult is part of [StartMirrorTopicsResponse].
 type StartMirrorTopicsResponseTopicResult struct {
 	// Topic name.
 	Name string `json:"name"`
-	// Error code, 0 = accepted.
+	// Error code, or 0 if the topic was accepted.
 	ErrorCode int16 `json:"errorCode"`
 	// Data records that the start removes from the local log; -1 if the source could not be compared. Tag 2120.
 	RemovedRecords int64 `json:"removedRecords"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -10,19 +10,19 @@ import (
 	"kagami/messages"
 )
 
-// StopMirrorTopicsRequest is: stops mirroring of topics (failover).
+// StopMirrorTopicsRequest stops mirroring of topics (failover).
 type StopMirrorTopicsRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// Topics named by the request.
 	Topics []StopMirrorTopicsRequestTopicData `json:"topics"`
-	// Patterns to take out of the include list and put on the exclude list.
+	// Patterns to move from the include list to the exclude list.
 	Patterns []string `json:"patterns"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -111,7 +111,7 @@ func (m *StopMirrorTopicsRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *StopMirrorTopicsRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("StopMirrorTopicsRequest", m.Version, 0, 0)
@@ -138,14 +138,14 @@ func (m *StopMirrorTopicsRequest) RequestWith(ctx context.Context, r kmsg.Reques
 	return resp.(*StopMirrorTopicsResponse), nil
 }
 
-// StopMirrorTopicsRequestTopicData is: topics named by the request.
+// StopMirrorTopicsRequestTopicData is part of [StopMirrorTopicsRequest].
 type StopMirrorTopicsRequestTopicData struct {
 	// Topic id, zero if not known.
 	TopicID messages.TopicID `json:"topicId"`
 	// Topic name.
 	TopicName string `json:"topicName"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

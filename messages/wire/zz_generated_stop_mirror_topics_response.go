@@ -7,23 +7,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// StopMirrorTopicsResponse is: answer to StopMirrorTopicsRequest.
+// StopMirrorTopicsResponse is the response to StopMirrorTopicsRequest.
 type StopMirrorTopicsResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// One result per topic.
 	Topics []StopMirrorTopicsResponseTopicResult `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -108,7 +108,7 @@ func (m *StopMirrorTopicsResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *StopMirrorTopicsResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("StopMirrorTopicsResponse", m.Version, 0, 0)
@@ -132,18 +132,18 @@ func (m *StopMirrorTopicsResponse) Throttle() (int32, bool) { return m.ThrottleT
 // SetThrottle sets the throttle time, ms.
 func (m *StopMirrorTopicsResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// StopMirrorTopicsResponseTopicResult is: one result per topic.
+// StopMirrorTopicsResponseTopicResult is part of [StopMirrorTopicsResponse].
 type StopMirrorTopicsResponseTopicResult struct {
 	// Topic name.
 	Name string `json:"name"`
-	// Error code, 0 = accepted.
+	// Error code, or 0 if the topic was accepted.
 	ErrorCode int16 `json:"errorCode"`
 	// Group offsets were copied from the source as part of this stop. Tag 2250.
 	FinalOffsetSync bool `json:"finalOffsetSync"`
 	// Age of the copied group offsets, at least 1 ms; -1 if unknown, 0 if not reported. Tag 2251.
 	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -9,9 +9,9 @@ import (
 	"kagami/messages"
 )
 
-// TopicRecord is: A topic is created. Its partitions follow in the same batch.
+// TopicRecord creates a topic. Its partitions follow in the same batch.
 type TopicRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The topic name.
@@ -21,7 +21,7 @@ type TopicRecord struct {
 	// In snapshots only: the offset of the original record in the metadata log, -1 in the log itself. Tag 2000. Default -1.
 	CreatedAt int64 `json:"createdAt"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -101,7 +101,7 @@ func (m *TopicRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *TopicRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("TopicRecord", m.Version, 0, 0)

@@ -7,15 +7,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// UnregisterNodeRecord is: A node was taken out of the cluster for good. A newer RegisterNodeRecord puts it in again.
+// UnregisterNodeRecord removes a node from the cluster until it registers again.
 type UnregisterNodeRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The node.
 	NodeID int32 `json:"nodeId"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -77,7 +77,7 @@ func (m *UnregisterNodeRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *UnregisterNodeRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("UnregisterNodeRecord", m.Version, 0, 0)

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// UserScramCredentialRecord is: what a user's SCRAM password is checked against.
+// UserScramCredentialRecord sets a user's SCRAM credential for one mechanism.
 type UserScramCredentialRecord struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// The user.
@@ -20,12 +20,12 @@ type UserScramCredentialRecord struct {
 	Salt []byte `json:"salt"`
 	// The key that the client's proof is checked against.
 	StoredKey []byte `json:"storedKey"`
-	// The key that the server proves itself with.
+	// The key with which the server authenticates itself to the client.
 	ServerKey []byte `json:"serverKey"`
-	// How often the password was hashed.
+	// SCRAM iteration count.
 	Iterations int32 `json:"iterations"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -102,7 +102,7 @@ func (m *UserScramCredentialRecord) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *UserScramCredentialRecord) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("UserScramCredentialRecord", m.Version, 0, 0)

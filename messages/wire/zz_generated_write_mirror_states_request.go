@@ -9,19 +9,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// WriteMirrorStatesRequest is: writes partition states and last mirror epochs at the mirror coordinator.
+// WriteMirrorStatesRequest writes partition states and last mirror epochs at the mirror coordinator.
 type WriteMirrorStatesRequest struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Name of the mirror.
 	MirrorName string `json:"mirrorName"`
 	// Topics to write.
 	Topics []WriteMirrorStatesRequestTopicStates `json:"topics"`
-	// Topics to be stopped; always empty today.
+	// Topics to stop. Kagami always sends an empty list.
 	StoppedTopics []string `json:"stoppedTopics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -110,7 +110,7 @@ func (m *WriteMirrorStatesRequest) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *WriteMirrorStatesRequest) ReadFrom(src []byte) error {
 	r := reader{src: src, nullIsEmpty: true}
 	r.version("WriteMirrorStatesRequest", m.Version, 0, 0)
@@ -137,16 +137,16 @@ func (m *WriteMirrorStatesRequest) RequestWith(ctx context.Context, r kmsg.Reque
 	return resp.(*WriteMirrorStatesResponse), nil
 }
 
-// WriteMirrorStatesRequestTopicStates is: topics to write.
+// WriteMirrorStatesRequestTopicStates is part of [WriteMirrorStatesRequest].
 type WriteMirrorStatesRequestTopicStates struct {
 	// Topic name.
 	Name string `json:"name"`
 	// Partitions to write.
 	Partitions []WriteMirrorStatesRequestPartitionStateData `json:"partitions"`
-	// Metadata offset at which the sender's topic was created, to tell a recreated topic from its predecessor; 0 = not checked. Tag 2000.
+	// Metadata offset at which the topic was created, to detect a recreated topic; 0 skips the check. Tag 2000.
 	CreatedAt int64 `json:"createdAt"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -207,48 +207,48 @@ func (m *WriteMirrorStatesRequestTopicStates) read(r *reader, v int16) {
 
 }
 
-// WriteMirrorStatesRequestPartitionStateData is: partitions to write.
+// WriteMirrorStatesRequestPartitionStateData is part of [WriteMirrorStatesRequest].
 type WriteMirrorStatesRequestPartitionStateData struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
-	// Last mirror epoch to store, -1 = none. Default -1.
+	// Last mirror epoch to store, or -1 for none. Default -1.
 	LastMirrorEpoch int32 `json:"lastMirrorEpoch"`
-	// New state; 16 = keep; 16 with epoch -1 = reset write.
+	// New state. 16 (UNKNOWN) keeps the stored state; together with LastMirrorEpoch -1 it resets the retry counter.
 	State int8 `json:"state"`
-	// Leader epoch of the sender; lower ones than stored are refused (OP-42). Tag 2000. Default -1.
+	// The sender's leader epoch. The write is rejected if the stored epoch is higher. Tag 2000. Default -1.
 	LeaderEpoch int32 `json:"leaderEpoch"`
-	// Number of the write; a repeat gets the same answer (OP-42). Tag 2001.
+	// Sequence number of the write. A retry with the same number gets the same response. Tag 2001.
 	WriteNumber int64 `json:"writeNumber"`
-	// Text of the last error, empty if none (OP-37). Tag 2002.
+	// Message of the last error; empty if there is none. Tag 2002.
 	ErrorText string `json:"errorText"`
 	// Why a FAILED partition is not retried; empty if it is not held. Tag 2120.
 	Hold string `json:"hold"`
-	// Records removed by truncation in this mirror's life (OP-37). Tag 2003.
+	// Total records removed by truncation under this mirror. Tag 2003.
 	CutRecords int64 `json:"cutRecords"`
-	// Bytes removed by truncation in this mirror's life (OP-37). Tag 2004.
+	// Total bytes removed by truncation under this mirror. Tag 2004.
 	CutBytes int64 `json:"cutBytes"`
-	// First offset of the last cut (OP-37). Tag 2005. Default -1.
+	// First offset removed by the last truncation. Tag 2005. Default -1.
 	CutFrom int64 `json:"cutFrom"`
-	// Offset after the last cut (OP-37). Tag 2006. Default -1.
+	// Log end offset before the last truncation. Tag 2006. Default -1.
 	CutTo int64 `json:"cutTo"`
-	// First offset that was never copied (OP-37). Tag 2007. Default -1.
+	// First offset of the last range that was never copied. Tag 2007. Default -1.
 	GapFrom int64 `json:"gapFrom"`
-	// Offset after the gap (OP-37). Tag 2008. Default -1.
+	// Offset after the last range that was never copied. Tag 2008. Default -1.
 	GapTo int64 `json:"gapTo"`
-	// When the gap was met, ms since 1970 (OP-37). Tag 2009.
+	// When the gap was detected, in Unix milliseconds. Tag 2009.
 	GapAtMs int64 `json:"gapAtMs"`
-	// What caused the transition, for the audit headers (OP-37). Tag 2010.
+	// Cause of the transition, for the audit trail. Tag 2010.
 	Cause string `json:"cause"`
-	// Who asked for it (OP-37). Tag 2011.
+	// Principal that requested the transition. Tag 2011.
 	Principal string `json:"principal"`
-	// Id of the request that asked for it (OP-37). Tag 2012.
+	// ID of the request that caused the transition. Tag 2012.
 	RequestID string `json:"requestId"`
-	// Ticket of the read that the write builds on; 0 = none, another one is refused (OP-42). Tag 2013.
+	// Fencing token from the preceding read, or 0 for none. An outdated token is rejected. Tag 2013.
 	Ticket int64 `json:"ticket"`
 	// What the leader last knew about the source, as in the record header `progress`. Tag 2200.
 	Progress string `json:"progress"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

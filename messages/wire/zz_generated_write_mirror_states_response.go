@@ -7,21 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// WriteMirrorStatesResponse is: answer to WriteMirrorStatesRequest.
+// WriteMirrorStatesResponse is the response to WriteMirrorStatesRequest.
 type WriteMirrorStatesResponse struct {
-	// Version of the encoding, 0 to 0. New sets the newest.
+	// Version is the encoding version, 0 to 0. The constructors set the newest.
 	Version int16 `json:"-"`
 
 	// Time the request was throttled, ms.
 	ThrottleTimeMs int32 `json:"throttleTimeMs"`
 	// Top-level error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Top-level error text; refused topics give one line `topic: text` each.
+	// Top-level error message. It has one `topic: message` line per rejected topic.
 	ErrorMessage *string `json:"errorMessage"`
-	// Topics as written.
+	// Results for the written topics.
 	Topics []WriteMirrorStatesResponseTopicResult `json:"topics"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -103,7 +103,7 @@ func (m *WriteMirrorStatesResponse) AppendTo(dst []byte) []byte {
 	return m.append(dst, m.Version)
 }
 
-// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.
+// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *WriteMirrorStatesResponse) ReadFrom(src []byte) error {
 	r := reader{src: src}
 	r.version("WriteMirrorStatesResponse", m.Version, 0, 0)
@@ -127,14 +127,14 @@ func (m *WriteMirrorStatesResponse) Throttle() (int32, bool) { return m.Throttle
 // SetThrottle sets the throttle time, ms.
 func (m *WriteMirrorStatesResponse) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }
 
-// WriteMirrorStatesResponseTopicResult is: topics as written.
+// WriteMirrorStatesResponseTopicResult is part of [WriteMirrorStatesResponse].
 type WriteMirrorStatesResponseTopicResult struct {
 	// Topic name.
 	Name string `json:"name"`
-	// Partitions as written.
+	// Results for the written partitions.
 	Partitions []WriteMirrorStatesResponsePartitionResult `json:"partitions"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 
@@ -180,20 +180,20 @@ func (m *WriteMirrorStatesResponseTopicResult) read(r *reader, v int16) {
 
 }
 
-// WriteMirrorStatesResponsePartitionResult is: partitions as written.
+// WriteMirrorStatesResponsePartitionResult is part of [WriteMirrorStatesResponse].
 type WriteMirrorStatesResponsePartitionResult struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
 	// Error code, 0 if none.
 	ErrorCode int16 `json:"errorCode"`
-	// Why it was refused (OP-37). Tag 2000.
+	// Why the write was rejected. Tag 2000.
 	ErrorMessage string `json:"errorMessage"`
-	// Stored state before FAILED, as the coordinator computed it (OP-12). Tag 2001. Default 16.
+	// State before FAILED, as stored by the coordinator. Tag 2001. Default 16.
 	PreviousState int8 `json:"previousState"`
-	// Stored retry counter, as the coordinator computed it (OP-12). Tag 2002.
+	// Retry counter, as stored by the coordinator. Tag 2002.
 	RetryAttempt int16 `json:"retryAttempt"`
 
-	// UnknownTags are tagged fields that this build doesn't know; they are kept.
+	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
 }
 

@@ -1,8 +1,7 @@
-// Package compact decides what a compacted log keeps, as Kafka's cleaner does
-// (cleanup.policy=compact, KIP-98 for transactions, KIP-534 for delete horizons).
+// Package compact decides which records a compacted log retains. It follows Kafka's log cleaner,
+// including transactions (KIP-98) and delete horizons (KIP-534).
 //
-// Its two main types are [Map], which remembers in bounded memory the last offset of
-// every key, and [Filter], which says of one batch after the other what stays of it.
-// It reads no file and no clock and owns nothing but what it is given; package
-// persistence walks the segments and puts the result in their place.
+// Start with [Pass], which collects the latest offset of each key in a [Map] and then filters the
+// batches. A [Rule] defines what counts as a key. The package does no I/O; package persistence
+// reads and replaces the segments.
 package compact

@@ -7,47 +7,48 @@ import (
 	"kagami/messages/batch"
 )
 
-// BatchBytesMax bounds what a compressed batch may grow to when it is opened.
+// BatchBytesMax limits the decompressed size of a batch.
 const BatchBytesMax = 256 << 20
 
-// Options of one pass over a log.
+// Options configures a [Pass].
 type Options struct {
 	Rule      Rule
 	NowMillis int64
-	// DeleteRetentionMillis is delete.retention.ms: how long tombstones and markers
-	// stay after the pass that found nothing else left for them to do.
+	// DeleteRetentionMillis is delete.retention.ms: how long a tombstone or marker is retained
+	// after the pass that first finds it removable.
 	DeleteRetentionMillis int64
-	// Producers are the active ones: what holds their last sequence stays, if without records.
+	// Producers are the active producers. The last batch of each is retained, even if it becomes
+	// empty, to preserve its sequence number.
 	Producers map[int64]Active
 	// MapBytes bounds the offset map.
 	MapBytes int
 }
 
-// Pass is one cleaning of a log: first its dirty part is read into the map, then
-// everything from the log start on goes through a filter. Both read whole batches in
-// the order of the log. Not for concurrent use.
+// Pass is one run of the cleaner. The caller passes the dirty batches to Collect, calls
+// StartFiltering, and then passes all batches from the log start to Filter, each time in offset
+// order. A Pass is not safe for concurrent use.
 type Pass struct {
 	o    Options
 	keys *Map
-	txns *transactions // of the half that is under way
+	txns *transactions // reset between the two phases
 
 	kept    []Aborted
-	within  map[string]struct{} // wider identities of which a record has stayed
+	parents map[string]struct{} // parent identities that still have a retained record
 	nextDue int64
 	purged  int64
 	stats   Stats
-	records []batch.Record // scratch
+	records []batch.Record // scratch buffer
 }
 
-// Stats of what went through the filter.
+// Stats counts the input and output of [Pass.Filter].
 type Stats struct {
 	Batches, BatchesKept int
 	Records, RecordsKept int64
 	Bytes, BytesKept     int64
-	Keyless              int64 // records without key, which don't stay
+	Keyless              int64 // records dropped because they have no key
 }
 
-// Plus is the sum.
+// Plus returns the sum of s and o.
 func (s Stats) Plus(o Stats) Stats {
 	return Stats{
 		Batches: s.Batches + o.Batches, BatchesKept: s.BatchesKept + o.BatchesKept,
@@ -56,24 +57,24 @@ func (s Stats) Plus(o Stats) Stats {
 	}
 }
 
-// NewPass begins with the map.
+// NewPass returns a pass that is ready for Collect.
 func NewPass(o Options) *Pass {
-	return &Pass{o: o, keys: NewMap(o.MapBytes), txns: newTransactions(func(Aborted) {}), within: map[string]struct{}{}, purged: messages.NoOffset}
+	return &Pass{o: o, keys: NewMap(o.MapBytes), txns: newTransactions(func(Aborted) {}), parents: map[string]struct{}{}, purged: messages.NoOffset}
 }
 
-// Aborted says which aborted transactions overlap with the segment that is read next,
-// which begins at base.
+// Aborted supplies the aborted transactions that overlap the next segment, whose base offset is
+// base.
 func (p *Pass) Aborted(base int64, list []Aborted) {
-	p.txns.passed(base)
+	p.txns.forgetBelow(base)
 	p.txns.add(list)
 }
 
-// Collect reads a batch of the dirty part, whose records at or above from count. It
-// reports false if the map was full somewhere inside: the pass goes as far as [Pass.End].
+// Collect adds the batch's records at or above offset from to the offset map. It returns false if
+// the map is full, in which case the pass cleans only up to [Pass.End].
 func (p *Pass) Collect(h batch.Header, b []byte, from int64) (bool, error) {
 	if h.IsControl() {
-		p.txns.control(h, b)
-	} else if !p.txns.data(h) {
+		p.txns.onControl(h, b)
+	} else if !p.txns.onData(h) {
 		for r, err := range batch.DecompressRecords(b, BatchBytesMax) {
 			if err != nil {
 				return false, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
@@ -91,8 +92,7 @@ func (p *Pass) Collect(h batch.Header, b []byte, from int64) (bool, error) {
 	return true, nil
 }
 
-// End is the offset up to which the log will be clean after the pass, NoOffset if not
-// even the first record fitted.
+// End returns the offset after the last collected record, or NoOffset if none was collected.
 func (p *Pass) End() int64 {
 	if p.keys.newest == messages.NoOffset {
 		return messages.NoOffset
@@ -100,13 +100,13 @@ func (p *Pass) End() int64 {
 	return p.keys.newest + 1
 }
 
-// Filtering goes on with the second half of the pass.
-func (p *Pass) Filtering() {
+// StartFiltering ends the collection phase.
+func (p *Pass) StartFiltering() {
 	p.txns = newTransactions(func(a Aborted) { p.kept = append(p.kept, a) })
 }
 
-// TakeAborted returns the aborted transactions whose markers were met since the last
-// call and of which something is left: they belong into the index of that segment.
+// TakeAborted returns the transaction index entries to keep for the batches filtered since the
+// previous call.
 func (p *Pass) TakeAborted() []Aborted {
 	out := p.kept
 	p.kept = nil
@@ -116,16 +116,16 @@ func (p *Pass) TakeAborted() []Aborted {
 // Stats counts what Filter has seen.
 func (p *Pass) Stats() Stats { return p.stats }
 
-// Purged is the offset below which tombstones or markers went that another copy of
-// the log may still need, NoOffset if none did.
+// Purged returns the offset after the last tombstone or marker that the pass removed, or NoOffset
+// if it removed none.
 func (p *Pass) Purged() int64 { return p.purged }
 
-// NextDue is the earliest time, ms, at which a pass could remove something that was
-// only too young for this one; 0 if nothing was.
+// NextDue returns the earliest Unix time in milliseconds at which a record kept by
+// Rule.SupersededMillis becomes removable, or 0 if there is none.
 func (p *Pass) NextDue() int64 { return p.nextDue }
 
-// Filter returns what stays of a batch: b itself, a batch with fewer records, or nil.
-// With last, at least the batch's header stays: the log must not end earlier than it did.
+// Filter returns b, a rewritten batch, or nil if the batch is dropped. If last is set, at least
+// the header is retained, so that the segment keeps its end offset.
 func (p *Pass) Filter(h batch.Header, b []byte, last bool) ([]byte, error) {
 	p.stats.Batches++
 	p.stats.Bytes += int64(len(b))
@@ -143,15 +143,15 @@ func (p *Pass) Filter(h batch.Header, b []byte, last bool) ([]byte, error) {
 
 func (p *Pass) filter(h batch.Header, b []byte, last bool) ([]byte, error) {
 	horizon, marked := h.DeleteHorizon()
-	past := marked && p.o.NowMillis >= horizon
-	done, discard := false, false // the transaction has nothing left; so the records go
+	horizonPassed := marked && p.o.NowMillis >= horizon
+	done, discard := false, false // done: the marker's transaction has no records left
 	if h.IsControl() {
-		done = p.txns.control(h, b)
-		if discard = done && (past || h.Records == 0); discard && h.Records > 0 {
+		done = p.txns.onControl(h, b)
+		if discard = done && (horizonPassed || h.Records == 0); discard && h.Records > 0 {
 			p.purge(h.LastOffset())
 		}
 	} else {
-		discard = p.txns.data(h)
+		discard = p.txns.onData(h)
 	}
 	retain := last
 	if a, ok := p.o.Producers[h.ProducerID]; ok && h.ProducerID >= 0 {
@@ -164,7 +164,7 @@ func (p *Pass) filter(h batch.Header, b []byte, last bool) ([]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			if !h.IsControl() && !p.stays(r, past) {
+			if !h.IsControl() && !p.retains(r, horizonPassed) {
 				continue
 			}
 			mark = mark || !h.IsControl() && r.Value == nil && r.Offset <= p.keys.newest
@@ -189,41 +189,42 @@ func (p *Pass) filter(h batch.Header, b []byte, last bool) ([]byte, error) {
 
 func (p *Pass) purge(offset int64) { p.purged = max(p.purged, offset+1) }
 
-// stays decides over one record of a batch; past: the batch's delete horizon is over.
-func (p *Pass) stays(r batch.Record, past bool) bool {
+// retains reports whether a record is kept. horizonPassed refers to the delete horizon of its
+// batch.
+func (p *Pass) retains(r batch.Record, horizonPassed bool) bool {
 	if r.Offset > p.keys.newest {
 		return true
 	}
-	id, within := p.o.Rule.Identity(r)
+	id, parent := p.o.Rule.Identity(r)
 	if id == nil {
-		if !p.o.Rule.KeepNameless {
+		if !p.o.Rule.KeepUnidentified {
 			p.stats.Keyless++
 		}
-		return p.o.Rule.KeepNameless
+		return p.o.Rule.KeepUnidentified
 	}
 	at, ok := p.keys.Latest(id)
 	superseded := ok && r.Offset < at
-	if within != nil && !superseded {
-		at, ok = p.keys.Latest(within)
+	if parent != nil && !superseded {
+		at, ok = p.keys.Latest(parent)
 		superseded = ok && r.Offset < at
 	}
 	keep := true
-	switch _, needed := p.within[string(id)]; {
+	switch _, needed := p.parents[string(id)]; {
 	case superseded:
-		keep = p.young(r)
-	case r.Value == nil && past && !needed:
-		if keep = p.young(r); !keep {
+		keep = p.tooRecent(r)
+	case r.Value == nil && horizonPassed && !needed:
+		if keep = p.tooRecent(r); !keep {
 			p.purge(r.Offset)
 		}
 	}
-	if keep && within != nil {
-		p.within[string(within)] = struct{}{}
+	if keep && parent != nil {
+		p.parents[string(parent)] = struct{}{}
 	}
 	return keep
 }
 
-// young: the rule keeps a record for its age.
-func (p *Pass) young(r batch.Record) bool {
+// tooRecent reports whether Rule.SupersededMillis still protects the record, and updates nextDue.
+func (p *Pass) tooRecent(r batch.Record) bool {
 	age := p.o.Rule.SupersededMillis
 	if age <= 0 {
 		return age < 0

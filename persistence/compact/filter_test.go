@@ -12,15 +12,15 @@ import (
 	"kagami/messages/batch"
 )
 
-// logOf is a log for tests: batches and the aborted transactions in them.
-type logOf struct {
+// testLog is a list of batches with their aborted transactions.
+type testLog struct {
 	batches [][]byte
 	aborted []Aborted
 	end     int64
 	now     int64
 }
 
-func (l *logOf) add(p batch.Props, records ...batch.Record) *logOf {
+func (l *testLog) add(p batch.Props, records ...batch.Record) *testLog {
 	p.BaseOffset = l.end
 	for i := range records {
 		if records[i].Timestamp == 0 {
@@ -30,7 +30,7 @@ func (l *logOf) add(p batch.Props, records ...batch.Record) *logOf {
 	return l.raw(batch.Append(nil, p, records...))
 }
 
-func (l *logOf) raw(b []byte) *logOf {
+func (l *testLog) raw(b []byte) *testLog {
 	batch.SetOffsetAndEpoch(b, l.end, 0)
 	h, err := batch.ParseHeader(b)
 	if err != nil {
@@ -58,7 +58,7 @@ func producer(id int64, seq int32, txn bool) batch.Props {
 }
 
 // run cleans the log in one pass, in place.
-func (l *logOf) run(tb testing.TB, o Options) *Pass {
+func (l *testLog) run(tb testing.TB, o Options) *Pass {
 	tb.Helper()
 	if o.Rule.Identity == nil {
 		o.Rule = ByKey()
@@ -73,7 +73,7 @@ func (l *logOf) run(tb testing.TB, o Options) *Pass {
 		require.True(tb, full)
 	}
 	require.Equal(tb, l.end, p.End())
-	p.Filtering()
+	p.StartFiltering()
 	p.Aborted(0, l.aborted)
 	var kept [][]byte
 	for i, b := range l.batches {
@@ -90,8 +90,8 @@ func (l *logOf) run(tb testing.TB, o Options) *Pass {
 	return p
 }
 
-// show is the log as text: a batch is its offsets, its delete horizon and its records.
-func (l *logOf) show(tb testing.TB) string {
+// show formats each batch as its offset range, delete horizon and records.
+func (l *testLog) show(tb testing.TB) string {
 	tb.Helper()
 	var out []string
 	for _, b := range l.batches {
@@ -114,10 +114,9 @@ func (l *logOf) show(tb testing.TB) string {
 	return strings.Join(out, " | ")
 }
 
-// TestTombstones: a tombstone stays until delete.retention.ms after the pass that
-// found it the last word (KIP-534), and its key is gone by then.
+// A tombstone is retained for delete.retention.ms after the first pass that sees it (KIP-534).
 func TestTombstones(t *testing.T) {
-	l := (&logOf{now: 5}).add(batch.Plain(), rec("a", "1"), rec("b", "1")).add(batch.Plain(), rec("a", ""), rec("c", "1")).add(batch.Plain(), rec("end", "1"))
+	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "1"), rec("b", "1")).add(batch.Plain(), rec("a", ""), rec("c", "1")).add(batch.Plain(), rec("end", "1"))
 	p := l.run(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
 	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.show(t))
 	require.Equal(t, messages.NoOffset, p.Purged())
@@ -127,24 +126,23 @@ func TestTombstones(t *testing.T) {
 	p = l.run(t, Options{NowMillis: 1100, DeleteRetentionMillis: 100})
 	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 3:c=1 | 4-4 4:end=1", l.show(t))
 	require.Equal(t, int64(3), p.Purged())
-	for _, b := range l.batches { // the horizon didn't move the records' times
+	for _, b := range l.batches { // the delete horizon must not change record timestamps
 		for r := range batch.Records(b) {
 			require.Equal(t, int64(5), r.Timestamp)
 		}
 	}
 }
 
-// TestMarkers: a marker stays as long as anything of its transaction does, and then
-// until its horizon; the index tells of an aborted one as long as the marker stands.
+// A marker is retained while its transaction has records, and then until its delete horizon.
 func TestMarkers(t *testing.T) {
-	l := &logOf{now: 5}
+	l := &testLog{now: 5}
 	l.add(producer(7, 0, true), rec("a", "aborted")).raw(batch.AbortMarker(7, 0, 1, 5))
 	l.aborted = []Aborted{{ProducerID: 7, FirstOffset: 0, LastOffset: 1, LastStableOffset: 2}}
 	l.add(producer(8, 0, true), rec("a", "1")).raw(batch.CommitMarker(8, 0, 1, 5))
 	l.add(batch.Plain(), rec("end", "1"))
 	l.run(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
 	require.Equal(t, "1-1 ABORT | 2-2 2:a=1 | 3-3 COMMIT | 4-4 4:end=1", l.show(t))
-	require.Len(t, l.aborted, 1, "its records were met in this pass")
+	require.Len(t, l.aborted, 1, "the index entry is kept because this pass saw the transaction's records")
 	l.add(batch.Plain(), rec("a", "2"))
 	l.run(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
 	require.Equal(t, "1-1 until 1100 ABORT | 3-3 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.show(t))
@@ -158,10 +156,10 @@ func TestMarkers(t *testing.T) {
 	require.Equal(t, "4-4 4:end=1 | 5-5 5:a=2", l.show(t))
 }
 
-// TestLastSequences: the batch with an active producer's last sequence stays without
-// records, and so does the last marker of one of which nothing else is known.
+// An active producer's last batch is retained as an empty batch. If the producer has no data
+// batch, its last marker is retained instead.
 func TestLastSequences(t *testing.T) {
-	l := &logOf{now: 5}
+	l := &testLog{now: 5}
 	l.add(producer(7, 0, false), rec("a", "1")).add(producer(7, 1, false), rec("a", "2")).add(producer(8, 4, false), rec("a", "3"))
 	l.raw(batch.CommitMarker(9, 0, 1, 5)).add(batch.Plain(), rec("a", "4"))
 	active := map[int64]Active{7: {LastOffset: 1}, 9: {LastOffset: messages.NoOffset, Epoch: 0}}
@@ -173,28 +171,25 @@ func TestLastSequences(t *testing.T) {
 	require.Equal(t, []int64{7, 1}, []int64{h.ProducerID, int64(h.LastSequence())})
 }
 
-// TestEndStays: the last batch of what is cleaned stays, so that a log that loses what
-// is behind it ends where it did.
-func TestEndStays(t *testing.T) {
-	l := (&logOf{now: 5}).add(batch.Plain(), rec("a", "1")).add(batch.Plain(), rec("b", ""))
+// The last cleaned batch is retained even if empty, so that the segment keeps its end offset.
+func TestLastBatchIsRetained(t *testing.T) {
+	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "1")).add(batch.Plain(), rec("b", ""))
 	l.run(t, Options{NowMillis: 1000})
 	l.run(t, Options{NowMillis: 1000})
 	require.Equal(t, "0-0 0:a=1 | 1-1", l.show(t))
 }
 
-// TestKeyless: records without a key don't stay in a compacted topic; of a reset of
-// producers (MIRROR_PID_RESET) nothing ever goes.
+// Records without a key are dropped, but MIRROR_PID_RESET is always retained.
 func TestKeyless(t *testing.T) {
-	l := (&logOf{now: 5}).add(batch.Plain(), batch.Record{Value: []byte("x")}, rec("a", "1")).raw(batch.MirrorPIDReset(0, 5, "source")).add(batch.Plain(), rec("b", "1"))
+	l := (&testLog{now: 5}).add(batch.Plain(), batch.Record{Value: []byte("x")}, rec("a", "1")).raw(batch.MirrorPIDReset(0, 5, "source")).add(batch.Plain(), rec("b", "1"))
 	for range 3 {
 		l.run(t, Options{NowMillis: 1000})
 	}
 	require.Equal(t, "0-1 1:a=1 | 2-2 MIRROR_PID_RESET | 3-3 3:b=1", l.show(t))
 }
 
-// TestResetEndsTransactions: what a reset of producers found open counts as aborted.
-func TestResetEndsTransactions(t *testing.T) {
-	l := &logOf{now: 5}
+func TestPIDResetAbortsOpenTransactions(t *testing.T) {
+	l := &testLog{now: 5}
 	l.add(producer(7, 0, true), rec("a", "open")).raw(batch.MirrorPIDReset(0, 5, "source"))
 	l.aborted = []Aborted{{ProducerID: 7, FirstOffset: 0, LastOffset: 1, LastStableOffset: 2}}
 	l.add(producer(7, 0, true), rec("a", "new")).raw(batch.CommitMarker(7, 0, 1, 5)).add(batch.Plain(), rec("end", "1"))
@@ -203,9 +198,9 @@ func TestResetEndsTransactions(t *testing.T) {
 	require.Len(t, l.aborted, 1)
 }
 
-// TestMapLimit: a full map ends the pass early, and what is beyond it stays.
+// A full offset map ends the pass early, and all later records are retained.
 func TestMapLimit(t *testing.T) {
-	l := &logOf{now: 5}
+	l := &testLog{now: 5}
 	const keys = 2000
 	for i := range keys {
 		l.add(batch.Plain(), rec("again", fmt.Sprint(i)), rec(fmt.Sprint("key ", i), "x"))
@@ -223,8 +218,8 @@ func TestMapLimit(t *testing.T) {
 	}
 	require.Greater(t, read, 500)
 	require.Less(t, read, slotsMin)
-	require.Equal(t, int64(2*read)+1, p.End(), "the key that came again still fitted")
-	p.Filtering()
+	require.Equal(t, int64(2*read)+1, p.End(), "a full map still updates an existing key")
+	p.StartFiltering()
 	kept := int64(0)
 	for _, b := range l.batches {
 		h, _ := batch.ParseHeader(b)
@@ -260,11 +255,10 @@ func mirrorState(topic string, partition int32, state int8) []byte {
 	return append(b, byte(state), 16, 0, 0, 0)
 }
 
-// TestMirrorStateRule: topic and partition belong to the identity of a state (OP-1), a
-// tombstone stands for all states of the mirror, and history stays until the audit
-// retention has passed (OP-27, D50).
+// States are compacted per mirror, topic and partition. A tombstone deletes all states of its
+// mirror. Superseded records are kept for the audit retention.
 func TestMirrorStateRule(t *testing.T) {
-	l := &logOf{}
+	l := &testLog{}
 	state := func(at int64, mirror, topic string, partition int32, s int8) {
 		l.add(batch.Plain(), batch.Record{Timestamp: at, Key: mirrorKey(2, mirror), Value: mirrorState(topic, partition, s)})
 	}
@@ -295,14 +289,13 @@ func TestMirrorStateRule(t *testing.T) {
 	run(1000, 1060)
 	require.Equal(t, []int64{1, 5, 6, 7, 8}, offsets())
 	run(1000, 5000)
-	require.Equal(t, []int64{1, 5, 7, 8}, offsets(), "nothing is left that the tombstone hides")
+	require.Equal(t, []int64{1, 5, 7, 8}, offsets(), "all states that the tombstone deletes are gone")
 }
 
-// TestMirrorStateTombstoneWaits: a tombstone stays as long as a state that it hides
-// does, whatever their times are.
+// A tombstone must outlive the states that it deletes, whatever their timestamps.
 func TestMirrorStateTombstoneWaits(t *testing.T) {
-	l := &logOf{}
-	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)}) // a clock ran ahead
+	l := &testLog{}
+	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)}) // written by a node whose clock was ahead
 	l.add(batch.Plain(), batch.Record{Timestamp: 70, Key: mirrorKey(2, "m")}).add(batch.Plain(), batch.Record{Timestamp: 71, Key: mirrorKey(1, "x"), Value: []byte("x")})
 	l.run(t, Options{Rule: MirrorState(100), NowMillis: 500})
 	l.run(t, Options{Rule: MirrorState(100), NowMillis: 600})

@@ -7,31 +7,31 @@ import (
 	"kagami/messages"
 )
 
-// Map holds the last offset of each identity, by a hash of 128 bits: as Kafka's
-// SkimpyOffsetMap, it takes two different keys for one with a chance that can be
-// forgotten. It grows as needed up to a limit.
+// Map holds the latest offset of each record identity. Like Kafka's SkimpyOffsetMap, it stores
+// only a 128-bit hash and accepts the negligible risk of a collision. It grows on demand up to a
+// memory limit.
 type Map struct {
 	seeds  [2]maphash.Seed
 	slots  []slot
 	used   int
-	max    int // slots
+	max    int // limit on the number of slots
 	newest int64
 }
 
 type slot struct {
 	hash   [2]uint64
-	offset int64 // +1; 0 = free
+	offset int64 // offset plus one; 0 marks a free slot
 }
 
 const (
 	slotBytes = 24
 	slotsMin  = 1024
-	// fill is how full the table may get, in eighths.
-	fill = 6
+	// loadEighthsMax is the maximum load factor, in eighths.
+	loadEighthsMax = 6
 )
 
-// NewMap returns an empty map that takes at most about bytesMax of memory, growing
-// included, and at least room for some 700 keys.
+// NewMap returns an empty map that uses at most about bytesMax of memory, even while it grows. It
+// always has room for 768 keys.
 func NewMap(bytesMax int) *Map {
 	return &Map{
 		seeds: [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()},
@@ -39,10 +39,9 @@ func NewMap(bytesMax int) *Map {
 	}
 }
 
-// Put notes that identity id is at offset, which is above all before. It reports
-// false, having changed nothing, if there is no room for another one.
+// Put records the latest offset of id. It returns false if id is new and the map is full.
 func (m *Map) Put(id []byte, offset int64) bool {
-	if m.used >= len(m.slots)/8*fill && !m.grow() {
+	if m.used >= len(m.slots)/8*loadEighthsMax && !m.grow() {
 		if s := m.find(m.hash(id)); s.offset == 0 {
 			return false
 		}
@@ -56,23 +55,20 @@ func (m *Map) Put(id []byte, offset int64) bool {
 	return true
 }
 
-// Latest is the last offset of an identity; ok is false if it isn't in the map.
+// Latest returns the last offset of an identity; ok is false if it isn't in the map.
 func (m *Map) Latest(id []byte) (offset int64, ok bool) {
 	s := m.find(m.hash(id))
 	return s.offset - 1, s.offset > 0
 }
 
-// Len is the number of identities.
+// Len returns the number of identities.
 func (m *Map) Len() int { return m.used }
-
-// Newest is the last offset that was read into the map, NoOffset at first.
-func (m *Map) Newest() int64 { return m.newest }
 
 func (m *Map) hash(id []byte) [2]uint64 {
 	return [2]uint64{maphash.Bytes(m.seeds[0], id), maphash.Bytes(m.seeds[1], id)}
 }
 
-// find is the slot of a hash, or the free one where it belongs.
+// find returns the slot that holds h, or the free slot in which to insert it.
 func (m *Map) find(h [2]uint64) *slot {
 	i, _ := bits.Mul64(h[0], uint64(len(m.slots)))
 	for {
@@ -85,8 +81,7 @@ func (m *Map) find(h [2]uint64) *slot {
 	}
 }
 
-// grow doubles the table, or less where old and new one wouldn't fit into the limit
-// together.
+// grow doubles the table. It grows less if the old and new tables together would exceed the limit.
 func (m *Map) grow() bool {
 	size := min(2*len(m.slots), m.max-len(m.slots))
 	if size < len(m.slots)/8*10 {

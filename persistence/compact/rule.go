@@ -6,39 +6,40 @@ import (
 	"kagami/messages/batch"
 )
 
-// Rule says which records of a log are about the same thing.
+// Rule defines which records supersede each other.
 type Rule struct {
-	// Identity of a record: of two with the same one the later one counts. Nil: the
-	// record has none. A second identity, wider, which only a record without value
-	// has as its own: that one takes the place of everything within.
-	Identity func(r batch.Record) (id, within []byte)
-	// KeepNameless keeps records without an identity; else they go, as in Kafka.
-	KeepNameless bool
-	// SupersededMillis is the age from which a superseded record, or a record without
-	// value that has nothing left to delete, may go. 0 at once, -1 never.
+	// Identity returns a record's compaction key, or nil if it has none. A record is superseded by
+	// a later one with the same id. It is also superseded by a later tombstone whose id equals its
+	// optional parent.
+	Identity func(r batch.Record) (id, parent []byte)
+	// KeepUnidentified retains records without an identity. Otherwise they are dropped, as in
+	// Kafka.
+	KeepUnidentified bool
+	// SupersededMillis is the minimum age at which a superseded record or an expired tombstone is
+	// removed. 0 means at once, and -1 never.
 	SupersededMillis int64
-	// Whole reads the log from its start each time: what was superseded and too young
-	// the last time may be old enough now.
-	Whole bool
+	// FromStart builds the offset map from the log start in every pass, to find superseded records
+	// that have become old enough to remove.
+	FromStart bool
 }
 
-// ByKey is the rule of every Kafka topic.
+// ByKey returns Kafka's standard rule, which identifies a record by its key.
 func ByKey() Rule {
-	return Rule{Identity: func(r batch.Record) (id, within []byte) { return r.Key, nil }}
+	return Rule{Identity: func(r batch.Record) (id, parent []byte) { return r.Key, nil }}
 }
 
-// Types of records of __mirror_state (records.md).
+// mirrorPartitionState is the key type of partition state records in __mirror_state.
 const mirrorPartitionState = 2
 
-// MirrorState is the rule of __mirror_state. The key of a partition's state is only
-// its mirror's, so topic and partition from the value belong to its identity; a
-// tombstone takes the place of all states of the mirror (OP-1). What is superseded
-// stays until the audit retention has passed (OP-27): auditMillis, -1 = for ever.
+// MirrorState returns the rule for __mirror_state. KIP-1279 keys a partition state by mirror name
+// only, so the identity also includes the topic and partition from the value. A tombstone deletes
+// all states of its mirror. Superseded records are kept as an audit trail for auditMillis, or
+// forever if it is -1.
 func MirrorState(auditMillis int64) Rule {
-	return Rule{Identity: mirrorIdentity, KeepNameless: true, SupersededMillis: auditMillis, Whole: true}
+	return Rule{Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, FromStart: true}
 }
 
-func mirrorIdentity(r batch.Record) (id, within []byte) {
+func mirrorIdentity(r batch.Record) (id, parent []byte) {
 	if len(r.Key) < 2 {
 		return nil, nil
 	}
@@ -48,7 +49,7 @@ func mirrorIdentity(r batch.Record) (id, within []byte) {
 	// version int16 | topic compact string | partition int32 | ...
 	v := r.Value
 	if len(v) < 2 || binary.BigEndian.Uint16(v) != 0 {
-		return nil, nil // of a later version: it stays
+		return nil, nil // keep records of an unknown version
 	}
 	size, n := binary.Uvarint(v[2:])
 	if n <= 0 || size == 0 || size-1 > uint64(len(v)) || len(v) < 2+n+int(size-1)+4 {

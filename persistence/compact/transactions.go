@@ -13,32 +13,31 @@ import (
 type Aborted struct {
 	ProducerID       int64
 	FirstOffset      int64
-	LastOffset       int64 // of the marker
+	LastOffset       int64 // offset of the ABORT marker
 	LastStableOffset int64
 }
 
-// transactions follows the transactions of a log while its batches are read in
-// order, as Kafka's CleanedTransactionMetadata: what was aborted goes, and a marker
-// as soon as nothing of its transaction is left.
+// transactions tracks transactions while batches are read in order, like Kafka's
+// CleanedTransactionMetadata. It identifies aborted batches, and markers whose transaction has no
+// batches left.
 type transactions struct {
-	known     map[[2]int64]struct{} // producer and last offset of those in aborted or ongoing, or done
-	aborted   []Aborted             // by first offset, not reached yet
-	ongoing   map[int64]*ongoing    // by producer
-	committed map[int64]struct{}    // producers with a batch of a transaction that wasn't aborted
-	keep      func(Aborted)         // the index must go on telling of it
+	known     map[[2]int64]struct{} // producer ID and marker offset of every transaction added
+	aborted   []Aborted             // not reached yet, ordered by first offset
+	ongoing   map[int64]*ongoing    // aborted transactions at the current offset, by producer ID
+	committed map[int64]struct{}    // producers that have a non-aborted batch awaiting its marker
+	keep      func(Aborted)         // receives the entries for the new transaction index
 }
 
 type ongoing struct {
 	Aborted
-	seen bool // a batch of it was met
+	seen bool // a batch of the transaction was read
 }
 
 func newTransactions(keep func(Aborted)) *transactions {
 	return &transactions{known: map[[2]int64]struct{}{}, ongoing: map[int64]*ongoing{}, committed: map[int64]struct{}{}, keep: keep}
 }
 
-// add takes aborted transactions that overlap with what is read next; those that
-// are known already are passed over.
+// add registers aborted transactions and ignores duplicates.
 func (t *transactions) add(list []Aborted) {
 	for _, a := range list {
 		k := [2]int64{a.ProducerID, a.LastOffset}
@@ -50,8 +49,8 @@ func (t *transactions) add(list []Aborted) {
 	slices.SortStableFunc(t.aborted, func(a, b Aborted) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 }
 
-// passed forgets what ends below offset, which won't be added again.
-func (t *transactions) passed(offset int64) {
+// forgetBelow frees the duplicate tracking of transactions that end below offset.
+func (t *transactions) forgetBelow(offset int64) {
 	for k := range t.known {
 		if k[1] < offset {
 			delete(t.known, k)
@@ -59,8 +58,8 @@ func (t *transactions) passed(offset int64) {
 	}
 }
 
-// reach starts the aborted transactions that begin at or below offset.
-func (t *transactions) reach(offset int64) {
+// advanceTo starts the aborted transactions that begin at or below offset.
+func (t *transactions) advanceTo(offset int64) {
 	n := 0
 	for n < len(t.aborted) && t.aborted[n].FirstOffset <= offset {
 		t.ongoing[t.aborted[n].ProducerID] = &ongoing{Aborted: t.aborted[n]}
@@ -69,9 +68,9 @@ func (t *transactions) reach(offset int64) {
 	t.aborted = t.aborted[n:]
 }
 
-// data reports whether the records of a data batch were aborted.
-func (t *transactions) data(h batch.Header) bool {
-	t.reach(h.LastOffset())
+// onData reports whether the records of a data batch were aborted.
+func (t *transactions) onData(h batch.Header) bool {
+	t.advanceTo(h.LastOffset())
 	if !h.IsTransactional() {
 		return false
 	}
@@ -83,16 +82,16 @@ func (t *transactions) data(h batch.Header) bool {
 	return false
 }
 
-// control reports whether nothing is left of what a control batch ends. An emptied
-// one has done its work. b is the whole batch.
-func (t *transactions) control(h batch.Header, b []byte) bool {
-	t.reach(h.LastOffset())
+// onControl reports whether control batch b is removable because it is empty or its transaction
+// has no batches left.
+func (t *transactions) onControl(h batch.Header, b []byte) bool {
+	t.advanceTo(h.LastOffset())
 	if h.Records == 0 {
 		return true
 	}
 	c, err := batch.ParseControl(b)
 	if err != nil {
-		return false // not ours to judge
+		return false // keep a control batch that cannot be parsed
 	}
 	switch c.Type {
 	case batch.ControlAbort:
@@ -101,7 +100,7 @@ func (t *transactions) control(h batch.Header, b []byte) bool {
 		_, seen := t.committed[h.ProducerID]
 		delete(t.committed, h.ProducerID)
 		return !seen
-	case batch.ControlMirrorPIDReset: // ends whatever is open, and stays
+	case batch.ControlMirrorPIDReset: // ends all open transactions and is never removed
 		for _, id := range t.openProducers() {
 			if t.ongoing[id].LastOffset <= h.LastOffset() {
 				t.end(id, h.LastOffset())
@@ -112,7 +111,7 @@ func (t *transactions) control(h batch.Header, b []byte) bool {
 	return false
 }
 
-// end closes an aborted transaction and reports whether anything of it was met.
+// end closes an aborted transaction and reports whether any of its batches was read.
 func (t *transactions) end(producer, marker int64) (seen bool) {
 	o := t.ongoing[producer]
 	delete(t.ongoing, producer)
@@ -134,9 +133,9 @@ func (t *transactions) openProducers() []int64 {
 	return ids
 }
 
-// Active is what is remembered of a producer's last write.
+// Active describes the last write of an active producer.
 type Active struct {
-	LastOffset int64 // of its last data batch; messages.NoOffset if none is known
+	LastOffset int64 // last offset of its last data batch, or messages.NoOffset
 	Epoch      int16
 }
 

@@ -15,35 +15,30 @@ import (
 	"kagami/persistence"
 )
 
-// ErrCrashed comes from every call after the crash.
+// ErrCrashed is returned by every call after the simulated crash.
 var ErrCrashed = errors.New("the process has crashed")
 
-// Op is one effect, a call that changes something.
+// Op describes an effect: a call that changes the file system.
 type Op struct {
-	Number int // from 1
+	Number int // starts at 1
 	Kind   string
 	Name   string
 }
 
-// String is for failure messages.
+// String formats the operation for failure messages.
 func (o Op) String() string { return fmt.Sprintf("%d %s %s", o.Number, o.Kind, o.Name) }
 
-// FS is the file system. Set the fields before use, or while nothing runs.
+// FS is an in-memory file system. Set its exported fields only while no call is running.
 type FS struct {
-	// CrashAt is the number of the effect that doesn't happen any more; 0 = never.
+	// CrashAt is the number of the first effect that fails with ErrCrashed. Zero means never.
 	CrashAt int
-	// Fault is asked before each effect; an error comes back instead of the
-	// effect. It must not call the FS.
+	// Fault, if set, is called before each effect. If it returns an error, the call fails with
+	// that error. It must not call the FS.
 	Fault func(Op) error
-	// OnSync, if set, is told of each Sync of a file before it begins. It may take its
-	// time, and use the FS.
+	// OnSync, if set, is called before each file sync. It may block and may call the FS.
 	OnSync func(name string)
-	// LoseSyncs makes Sync and SyncDir succeed without doing anything.
-	LoseSyncs bool
 	// SpaceLeft is how many bytes files may still grow by; negative = no limit.
 	SpaceLeft int64
-	// Trace, if set, gets every effect. It must not call the FS.
-	Trace func(Op)
 
 	mu      sync.Mutex
 	root    *node
@@ -52,27 +47,27 @@ type FS struct {
 	locks   map[string]bool
 }
 
-// node is a file or a folder.
+// node is a file or a directory.
 type node struct {
 	dir bool
-	// file
+	// These fields are used by files.
 	data    []byte
 	durable []byte
-	writes  []change // since the last sync
-	// folder
+	writes  []change // changes since the last sync
+	// These fields are used by directories.
 	names       map[string]*node
 	durableName map[string]*node
-	changes     []nameChange // since the last SyncDir
+	changes     []nameChange // changes since the last SyncDir
 }
 
 type change struct {
-	pos  int64 // of data, or the new size with data nil
+	pos  int64 // write position, or the new file size if data is nil
 	data []byte
 }
 
 type nameChange struct {
 	name string
-	to   *node // nil = removed
+	to   *node // nil if the entry was removed
 }
 
 // New returns an empty file system without a space limit.
@@ -84,7 +79,7 @@ func newDir() *node {
 	return &node{dir: true, names: make(map[string]*node), durableName: make(map[string]*node)}
 }
 
-// Effects is the number of effects so far.
+// Effects returns the number of effects so far.
 func (f *FS) Effects() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,16 +100,13 @@ func (f *FS) Crash() {
 	f.crashed = true
 }
 
-// effect counts a change and says whether it may happen.
+// effect counts a mutating call and returns the error to inject, if any.
 func (f *FS) effect(kind, name string) error {
 	if f.crashed {
 		return ErrCrashed
 	}
 	f.effects++
 	op := Op{f.effects, kind, name}
-	if f.Trace != nil {
-		f.Trace(op)
-	}
 	if f.effects == f.CrashAt {
 		f.crashed = true
 		return ErrCrashed
@@ -191,7 +183,7 @@ func (f *FS) ReadFile(name string) ([]byte, error) {
 	return append([]byte(nil), n.data...), nil
 }
 
-// Stat describes a file or folder; times are unknown.
+// Stat describes a file or directory. Modification times are not tracked.
 func (f *FS) Stat(name string) (persistence.FileInfo, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -202,7 +194,7 @@ func (f *FS) Stat(name string) (persistence.FileInfo, error) {
 	return persistence.FileInfo{Name: filepath.Base(name), Size: int64(len(n.data)), Dir: n.dir}, nil
 }
 
-// ReadDir lists a folder.
+// ReadDir lists a directory.
 func (f *FS) ReadDir(dir string) ([]persistence.FileInfo, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -217,7 +209,7 @@ func (f *FS) ReadDir(dir string) ([]persistence.FileInfo, error) {
 	return out, nil
 }
 
-// MkdirAll makes a folder and those above it.
+// MkdirAll creates a directory and its parents.
 func (f *FS) MkdirAll(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -236,7 +228,7 @@ func (f *FS) MkdirAll(dir string) error {
 	return nil
 }
 
-// Rename moves a file or folder, replacing a file.
+// Rename moves a file or directory, replacing an existing file.
 func (f *FS) Rename(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -263,7 +255,7 @@ func (f *FS) Rename(from, to string) error {
 	return nil
 }
 
-// Link gives a file a second name.
+// Link creates a hard link.
 func (f *FS) Link(from, to string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -309,7 +301,7 @@ func (f *FS) Remove(name string) error {
 	return nil
 }
 
-// RemoveAll removes a folder with everything in it, in one effect.
+// RemoveAll removes a directory and its content as a single effect.
 func (f *FS) RemoveAll(dir string) error {
 	err := f.Remove(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -318,7 +310,7 @@ func (f *FS) RemoveAll(dir string) error {
 	return err
 }
 
-// SyncDir makes the names in a folder durable.
+// SyncDir makes the entries of a directory durable.
 func (f *FS) SyncDir(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -326,7 +318,7 @@ func (f *FS) SyncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := f.effect("syncdir", dir); err != nil || f.LoseSyncs {
+	if err := f.effect("syncdir", dir); err != nil {
 		return err
 	}
 	n.syncNames(len(n.changes))
@@ -348,7 +340,7 @@ func (n *node) applyName(c nameChange) {
 	}
 }
 
-// Lock is exclusive within this file system.
+// Lock takes an exclusive lock, or returns persistence.ErrLocked.
 func (f *FS) Lock(name string) (io.Closer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -374,7 +366,6 @@ func (l *lock) Close() error {
 	return nil
 }
 
-// file is an open file.
 type file struct {
 	fs   *FS
 	n    *node
@@ -409,7 +400,7 @@ func (f *file) ReadAt(b []byte, pos int64) (int, error) {
 	return n, nil
 }
 
-// WriteAt writes all, or with too little space left a part.
+// WriteAt makes a partial write and returns ENOSPC if SpaceLeft is too small.
 func (f *file) WriteAt(b []byte, pos int64) (int, error) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
@@ -457,8 +448,8 @@ func (f *file) Truncate(size int64) error {
 	return nil
 }
 
-// Sync makes the file durable. When Fault fails it, by another error than ErrCrashed, the
-// writes since the last sync stay visible and are never written: what some systems do.
+// Sync makes the file durable. After an injected sync error, the unsynced writes stay visible but
+// never become durable, as on Linux.
 func (f *file) Sync() error {
 	if f.fs.OnSync != nil {
 		f.fs.OnSync(f.name)
@@ -471,10 +462,8 @@ func (f *file) Sync() error {
 		}
 		return err
 	}
-	if f.fs.LoseSyncs {
-		return nil
-	}
-	// Not all of data: what a failed sync has dropped isn't written by the next one.
+	// Replay the writes instead of copying data, which may include writes that a failed sync
+	// dropped.
 	f.n.durable = append([]byte(nil), f.n.durable...)
 	for _, w := range f.n.writes {
 		f.n.durable = w.apply(f.n.durable)

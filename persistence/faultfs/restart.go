@@ -8,22 +8,20 @@ import (
 	"slices"
 )
 
-// Loss says what a restart finds.
+// Loss selects which unsynced changes a crash loses.
 type Loss int
 
-// The kinds of loss.
 const (
-	// LoseNothing: the process died, the system lived.
+	// LoseNothing simulates a process crash, which the page cache survives.
 	LoseNothing Loss = iota + 1
-	// LoseUnsynced: the power went, and nothing unsynced had been written.
+	// LoseUnsynced simulates a power loss that discards all unsynced changes.
 	LoseUnsynced
-	// LoseSome: the power went. Of the names in each folder, each has made some of
-	// its changes; of each file, a part of the writes has happened, the last of
-	// them perhaps in part, or some and not others.
+	// LoseSome simulates a power loss that keeps a random subset of the unsynced changes, possibly
+	// with a torn write.
 	LoseSome
 )
 
-// String is for the names of tests.
+// String returns a name for use in subtests.
 func (l Loss) String() string {
 	switch l {
 	case LoseNothing:
@@ -37,8 +35,8 @@ func (l Loss) String() string {
 	}
 }
 
-// Restart returns the file system that a restart finds after a crash now. The
-// old one fails every call from then on. rng may be nil unless loss is LoseSome.
+// Restart crashes f and returns a new file system with the surviving content. rng is needed only
+// for LoseSome.
 func (f *FS) Restart(loss Loss, rng *rand.Rand) *FS {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -49,7 +47,7 @@ func (f *FS) Restart(loss Loss, rng *rand.Rand) *FS {
 	return out
 }
 
-// survive copies what is left of a node. A file under two names stays one file.
+// survive copies the part of a node that survives the crash. It preserves hard links.
 func survive(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *node {
 	if c := seen[n]; c != nil {
 		return c
@@ -71,7 +69,7 @@ func survive(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *node {
 	switch loss {
 	case LoseNothing:
 		c.data = append([]byte(nil), n.data...)
-		// still not durable: a later loss of power may take it
+		// Unsynced writes stay unsynced, so a later power loss can still discard them.
 		c.durable = append([]byte(nil), n.durable...)
 		c.writes = append([]change(nil), n.writes...)
 		return c
@@ -84,7 +82,7 @@ func survive(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *node {
 	return c
 }
 
-// keepPending carries over which names aren't durable yet.
+// keepPending copies the unsynced directory changes of old.
 func (n *node) keepPending(old *node, seen map[*node]*node) {
 	clear(n.durableName)
 	for name, o := range old.durableName {
@@ -107,7 +105,7 @@ func (n *node) survivors(loss Loss, rng *rand.Rand) map[string]*node {
 	case LoseSome:
 	}
 	names := maps.Clone(n.durableName)
-	// each name has made a number of its changes, whatever the others did
+	// Each entry independently keeps a prefix of its changes.
 	stop := make(map[string]bool)
 	for _, c := range n.changes {
 		if !stop[c.name] && rng.IntN(4) == 0 {
@@ -125,8 +123,8 @@ func (n *node) survivors(loss Loss, rng *rand.Rand) map[string]*node {
 	return names
 }
 
-// someWrites applies a part of the unsynced writes: up to a point, the last one
-// torn, or some of them here and there.
+// someWrites applies either a random subset of the unsynced writes, or a prefix that ends in a
+// torn write.
 func (n *node) someWrites(rng *rand.Rand) []byte {
 	data := append([]byte(nil), n.durable...)
 	scattered := rng.IntN(3) == 0
@@ -155,7 +153,7 @@ func sortedNames(m map[string]*node) []string {
 	return out
 }
 
-// Flip changes one stored byte of a file; out of range does nothing.
+// Flip durably XORs one byte of a file with mask. It ignores a position outside the file.
 func (f *FS) Flip(name string, pos int64, mask byte) error {
 	return f.change(name, func(n *node) {
 		if pos >= 0 && pos < int64(len(n.data)) {
@@ -164,8 +162,8 @@ func (f *FS) Flip(name string, pos int64, mask byte) error {
 	})
 }
 
-// Cut shortens a stored file, if it is longer.
-func (f *FS) Cut(name string, size int64) error {
+// Shorten durably truncates a file if it is longer than size.
+func (f *FS) Shorten(name string, size int64) error {
 	return f.change(name, func(n *node) {
 		if size >= 0 && size < int64(len(n.data)) {
 			n.data = n.data[:size:size]
@@ -181,7 +179,7 @@ func (f *FS) change(name string, do func(*node)) error {
 		return err
 	}
 	if n.dir {
-		return &fs.PathError{Op: "change", Path: name, Err: errors.New("is a folder")}
+		return &fs.PathError{Op: "change", Path: name, Err: errors.New("is a directory")}
 	}
 	do(n)
 	n.durable, n.writes = append([]byte(nil), n.data...), nil

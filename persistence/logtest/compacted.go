@@ -6,22 +6,20 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages/batch"
 	"kagami/persistence"
 )
 
-// view is what a reader of committed records sees of a log.
+// view is a log's content as a read_committed consumer sees it.
 type view struct {
-	records []batch.Record // of ended transactions and of none, in order
+	records []batch.Record // committed and non-transactional records, in offset order
 	aborted []batch.Record
 	last    map[string]batch.Record
 }
 
-// viewOf reads batches as a consumer with isolation level read_committed does, with
-// the transaction index it is given; open says which producers have one open.
+// viewOf classifies the records of batches, given the aborted and open transactions.
 func viewOf(tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, open []persistence.OpenTransaction) view {
 	tb.Helper()
 	v := view{last: map[string]batch.Record{}}
@@ -53,16 +51,15 @@ func viewOf(tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, o
 	return v
 }
 
-// Compacted holds a log that was compacted against an uncompacted one with the same
-// history. Below cleaned, superseded records, what transactions aborted and old
-// tombstones may be gone; with strict they must be (tombstones apart). Everything
-// from cleaned on is the same byte for byte.
+// Compacted compares a compacted log with an uncompacted one that has the same history. Below
+// offset Cleaned, superseded records, aborted records and tombstones may be missing. With Strict,
+// the first two must be missing. From Cleaned on, the logs must be identical.
 type Compacted struct {
 	Cleaned int64
 	Strict  bool
 }
 
-// Check compares; the logs aren't changed.
+// Check fails the test unless got is a valid compaction of want.
 func (c Compacted) Check(tb testing.TB, want, got persistence.Log) {
 	tb.Helper()
 	require.Equal(tb, want.End(), got.End(), "end")
@@ -80,7 +77,7 @@ func (c Compacted) Check(tb testing.TB, want, got persistence.Log) {
 	c.sameRecords(tb, w, g)
 	c.sameState(tb, w, g)
 	c.strict(tb, g)
-	rightTimes(tb, left, got)
+	checkTimestampLookups(tb, left, got)
 }
 
 func (c Compacted) sameAbove(tb testing.TB, want, got [][]byte) {
@@ -96,7 +93,7 @@ func (c Compacted) sameAbove(tb testing.TB, want, got [][]byte) {
 	require.True(tb, bytes.Equal(above(want), above(got)), "batches from %d on", c.Cleaned)
 }
 
-// sameRecords: what is left is what was there, at the same offset.
+// sameRecords checks that every retained record is unchanged and has its original offset.
 func (c Compacted) sameRecords(tb testing.TB, want, got view) {
 	tb.Helper()
 	was := map[int64]batch.Record{}
@@ -106,12 +103,11 @@ func (c Compacted) sameRecords(tb testing.TB, want, got view) {
 	for _, r := range got.records {
 		o, ok := was[r.Offset]
 		require.True(tb, ok, "record at %d was never committed: %s", r.Offset, r.Key)
-		require.Empty(tb, cmp.Diff(o, r), "record at %d", r.Offset)
+		require.Equal(tb, o, r, "record at %d", r.Offset)
 	}
 }
 
-// sameState: the last word on each key is the same, but that a deletion may be
-// without a trace.
+// sameState checks that every key has the same latest record, unless that is a purged tombstone.
 func (c Compacted) sameState(tb testing.TB, want, got view) {
 	tb.Helper()
 	for key, r := range want.last {
@@ -120,7 +116,7 @@ func (c Compacted) sameState(tb testing.TB, want, got view) {
 			continue
 		}
 		require.True(tb, ok, "%s at %d is gone", key, r.Offset)
-		require.Equal(tb, r.Offset, g.Offset, "last of %s", key)
+		require.Equal(tb, r.Offset, g.Offset, "latest record of %s", key)
 	}
 	require.LessOrEqual(tb, len(got.last), len(want.last))
 }
@@ -141,8 +137,8 @@ func (c Compacted) strict(tb testing.TB, got view) {
 	}
 }
 
-// rightTimes compares look-ups by time with the records themselves.
-func rightTimes(tb testing.TB, batches [][]byte, l persistence.Log) {
+// checkTimestampLookups compares OffsetForTimestamp with a linear search of the records.
+func checkTimestampLookups(tb testing.TB, batches [][]byte, l persistence.Log) {
 	tb.Helper()
 	var all []batch.Record
 	top := int64(-1)
@@ -165,14 +161,14 @@ func rightTimes(tb testing.TB, batches [][]byte, l persistence.Log) {
 	}
 }
 
-// Split cuts bytes into whole batches.
+// Split divides b into its batches. It panics if b is malformed.
 func Split(b []byte) (out [][]byte) {
 	for len(b) > 0 {
-		_, whole, rest, err := batch.Next(b)
+		_, encoded, rest, err := batch.Next(b)
 		if err != nil {
-			panic(err) // only whole batches come here
+			panic(err)
 		}
-		out, b = append(out, whole), rest
+		out, b = append(out, encoded), rest
 	}
 	return out
 }

@@ -1,7 +1,6 @@
-// Package logtest is the conformance suite of [persistence.Log]: one set of
-// tests that every implementation passes, on every file system.
+// Package logtest supports tests that use a [persistence.Log].
 //
-// Its main entry points are [Run], the whole suite, and [Compare], which holds
-// two logs against each other by every question that the contract has. The
-// package owns no state; logs come from the [Harness] that a test hands in.
+// [NewLog] returns a log that needs no disk. [Build], [Script] and [Keyed] generate batches.
+// [Compare] and [Compacted] check a log against a reference model. [Run] is the conformance suite,
+// which package persistence runs on each file system.
 package logtest

@@ -1,6 +1,10 @@
 package logtest
 
 import (
+	"bytes"
+	"errors"
+	"fmt"
+	"reflect"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -23,17 +27,17 @@ func NewLog(tb testing.TB) persistence.Log {
 	return l
 }
 
-// Harness gives a test its store. Open opens what the last store that it gave
-// has left after its Close. Crash, if set, ends the current store as a process
-// that dies, which loses nothing that was appended.
+// Harness connects the suite to a file system. NewModel returns an empty reference model. Open
+// opens the same data directory on every call. Crash, which is optional, simulates a process crash
+// without data loss.
 type Harness struct {
 	NewModel func(persistence.Config) persistence.Log
 	Open     func(t testing.TB) *persistence.Manager
 	Crash    func(t testing.TB, s *persistence.Manager)
 }
 
-// bench is one log under test, reopened now and then.
-type bench struct {
+// fixture is a log under test that can be closed and reopened.
+type fixture struct {
 	t   testing.TB
 	h   Harness
 	s   *persistence.Manager
@@ -44,9 +48,9 @@ type bench struct {
 
 var small = persistence.Config{SegmentBytes: 1500, IndexIntervalBytes: 150}
 
-func newBench(tb testing.TB, h Harness, cfg persistence.Config) *bench {
+func newFixture(tb testing.TB, h Harness, cfg persistence.Config) *fixture {
 	tb.Helper()
-	b := &bench{t: tb, h: h, s: h.Open(tb), cfg: cfg, tp: messages.TopicPartition{Topic: "t", Partition: 0}}
+	b := &fixture{t: tb, h: h, s: h.Open(tb), cfg: cfg, tp: messages.TopicPartition{Topic: "t", Partition: 0}}
 	tb.Cleanup(func() { _ = b.s.Close() })
 	info := persistence.Info{TopicPartition: b.tp, Key: messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 5}}
 	l, err := b.s.Create(tb.Context(), info, cfg)
@@ -56,14 +60,14 @@ func newBench(tb testing.TB, h Harness, cfg persistence.Config) *bench {
 }
 
 // reopen closes cleanly and opens again.
-func (b *bench) reopen() {
+func (b *fixture) reopen() {
 	b.t.Helper()
 	require.NoError(b.t, b.s.Close())
 	b.open()
 }
 
-// crash is reopen after the death of the process, where the harness has it.
-func (b *bench) crash() {
+// crash reopens the log after a process crash, or cleanly if the harness cannot crash.
+func (b *fixture) crash() {
 	b.t.Helper()
 	if b.h.Crash == nil {
 		b.reopen()
@@ -73,7 +77,7 @@ func (b *bench) crash() {
 	b.open()
 }
 
-func (b *bench) open() {
+func (b *fixture) open() {
 	b.t.Helper()
 	b.s = b.h.Open(b.t)
 	l, err := b.s.Open(b.t.Context(), b.tp, b.cfg)
@@ -81,7 +85,7 @@ func (b *bench) open() {
 	b.log = l
 }
 
-func (b *bench) append(batches ...[]byte) persistence.AppendInfo {
+func (b *fixture) append(batches ...[]byte) persistence.AppendInfo {
 	b.t.Helper()
 	var all []byte
 	for _, x := range batches {
@@ -94,24 +98,24 @@ func (b *bench) append(batches ...[]byte) persistence.AppendInfo {
 
 // Spec describes a batch for [Build].
 type Spec struct {
-	Base     int64
-	Count    int // records
-	Delta    int // last offset delta; 0 = Count-1
-	Epoch    int32
-	Time     int64 // of the first record; the others follow by 1 ms
-	Producer int64 // 0 = none
-	ProdEp   int16
-	Seq      int32
-	Txn      bool
-	Value    string
+	Base          int64
+	Count         int // number of records
+	Delta         int // last offset delta; 0 = Count-1
+	Epoch         int32
+	Time          int64 // timestamp of the first record; each further one adds 1 ms
+	Producer      int64 // producer ID; 0 for none
+	ProducerEpoch int16
+	Seq           int32
+	Txn           bool
+	Value         string
 }
 
-// Build makes the batch of a spec.
+// Build encodes the batch that s describes.
 func Build(s Spec) []byte {
 	p := batch.Plain()
 	p.BaseOffset, p.LeaderEpoch = s.Base, s.Epoch
 	if s.Producer != 0 {
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = s.Producer, s.ProdEp, s.Seq
+		p.ProducerID, p.ProducerEpoch, p.BaseSequence = s.Producer, s.ProducerEpoch, s.Seq
 	}
 	if s.Txn {
 		p.Attributes |= batch.AttrTransactional
@@ -127,8 +131,8 @@ func Build(s Spec) []byte {
 	return b
 }
 
-// Contents reads a log from its start to its end, and checks on the way that
-// chunks are whole batches that follow one another.
+// Contents returns all batches of a log, read in chunks of maxBytes. It verifies their CRCs and
+// order.
 func Contents(tb testing.TB, l persistence.Log, maxBytes int) []byte {
 	tb.Helper()
 	var out []byte
@@ -145,29 +149,42 @@ func Contents(tb testing.TB, l persistence.Log, maxBytes int) []byte {
 
 func readChunk(tb testing.TB, l persistence.Log, off int64, maxBytes int, upTo int64, minOne bool) ([]byte, int64) {
 	tb.Helper()
-	c, err := l.Read(off, maxBytes, upTo, minOne)
-	require.NoError(tb, err)
-	defer c.Release()
-	b, err := c.ReadAll()
-	require.NoError(tb, err)
-	require.Len(tb, b, c.Len)
-	next := off
-	for rest, first := b, true; len(rest) > 0; first = false {
-		h, whole, tail, err := batch.Next(rest)
-		require.NoError(tb, err)
-		require.NoError(tb, batch.CheckCRC(whole))
-		require.Less(tb, h.LastOffset(), upTo)
-		if first {
-			require.Equal(tb, h.BaseOffset, c.FirstOffset)
-		}
-		next, rest = h.LastOffset()+1, tail
-	}
-	require.GreaterOrEqual(tb, c.NextOffset, next, "next offset of a read at %d", off)
+	b, next, err := checkedRead(l, off, maxBytes, upTo, minOne)
+	require.NoError(tb, err, "read at %d", off)
 	return b, next
 }
 
-// Compare asks both logs everything and expects the same answers. Of producers
-// only the last batch counts: a snapshot keeps no more.
+// checkedRead reads and validates one chunk. It takes no testing.TB, because the crash tests
+// call it so often that the stack walks of Helper would dominate their run time.
+func checkedRead(l persistence.Log, off int64, maxBytes int, upTo int64, minOne bool) ([]byte, int64, error) {
+	c, err := l.Read(off, maxBytes, upTo, minOne)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer c.Release()
+	b, err := c.ReadAll()
+	if err != nil {
+		return nil, 0, err
+	}
+	next := off
+	for rest := b; len(rest) > 0; {
+		h, _, tail, err := batch.Next(rest)
+		if err = errors.Join(err, batch.CheckCRC(rest)); err != nil {
+			return nil, 0, err
+		}
+		if h.LastOffset() >= upTo || len(rest) == len(b) && h.BaseOffset != c.FirstOffset {
+			return nil, 0, fmt.Errorf("chunk for [%d, %d) holds batch %+v", c.FirstOffset, upTo, h)
+		}
+		next, rest = h.LastOffset()+1, tail
+	}
+	if len(b) != c.Len || c.NextOffset < next {
+		return nil, 0, fmt.Errorf("chunk has Len %d and NextOffset %d, but holds %d bytes up to %d", c.Len, c.NextOffset, len(b), next)
+	}
+	return b, next, nil
+}
+
+// Compare fails the test unless both logs return the same results for all queries. It compares
+// only the last batch of each producer, which is all that a snapshot stores.
 func Compare(tb testing.TB, want, got persistence.Log) {
 	tb.Helper()
 	require.Equal(tb, want.LogStart(), got.LogStart(), "log start")
@@ -184,8 +201,10 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	step := max((end-start)/40, 1)
 	for off := start; off <= end; off += step {
 		for _, limit := range []int{1, 400, 1 << 20} {
-			sameRead(tb, want, got, off, limit, end, true)
-			sameRead(tb, want, got, off, limit, off+(end-off)/2, limit > 1)
+			err := errors.Join(sameRead(want, got, off, limit, end, true), sameRead(want, got, off, limit, off+(end-off)/2, limit > 1))
+			if err != nil {
+				tb.Fatalf("read at %d: %v", off, err)
+			}
 		}
 		we, wend, wok := want.EpochEndOffset(want.EpochForOffset(off))
 		ge, gend, gok := got.EpochEndOffset(got.EpochForOffset(off))
@@ -196,11 +215,11 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 		require.NoError(tb, err)
 		same(tb, "aborted transactions", wa, ga)
 	}
-	CompareTimes(tb, want, got)
+	compareTimes(tb, want, got)
 }
 
-// CompareTimes compares look-ups by time.
-func CompareTimes(tb testing.TB, want, got persistence.Log) {
+// compareTimes compares lookups by timestamp.
+func compareTimes(tb testing.TB, want, got persistence.Log) {
 	tb.Helper()
 	wm, wok, err := want.MaxTimestamp()
 	require.NoError(tb, err)
@@ -216,20 +235,22 @@ func CompareTimes(tb testing.TB, want, got persistence.Log) {
 	}
 }
 
-// sameRead compares reads as far as both go: one may stop earlier, at the end
-// of a segment, but never with nothing.
-func sameRead(tb testing.TB, want, got persistence.Log, off int64, limit int, upTo int64, minOne bool) {
-	tb.Helper()
-	w, _ := readChunk(tb, want, off, limit, upTo, minOne)
-	g, _ := readChunk(tb, got, off, limit, upTo, minOne)
-	require.Equal(tb, len(w) == 0, len(g) == 0, "read at %d of %d bytes up to %d", off, limit, upTo)
-	n := min(len(w), len(g))
-	require.Equal(tb, w[:n], g[:n], "read at %d", off)
+// sameRead compares the common prefix of two reads, because a read may stop at a segment boundary.
+func sameRead(want, got persistence.Log, off int64, limit int, upTo int64, minOne bool) error {
+	w, _, wantErr := checkedRead(want, off, limit, upTo, minOne)
+	g, _, gotErr := checkedRead(got, off, limit, upTo, minOne)
+	if err := errors.Join(wantErr, gotErr); err != nil {
+		return err
+	}
+	if n := min(len(w), len(g)); (len(w) == 0) != (len(g) == 0) || !bytes.Equal(w[:n], g[:n]) {
+		return fmt.Errorf("read of %d bytes up to %d returned %x, want %x", limit, upTo, g, w)
+	}
+	return nil
 }
 
 func same[T any](tb testing.TB, what string, want, got []T) {
 	tb.Helper()
-	if len(want) == 0 && len(got) == 0 {
+	if len(want) == 0 && len(got) == 0 || reflect.DeepEqual(want, got) {
 		return
 	}
 	if d := cmp.Diff(want, got); d != "" {
@@ -242,7 +263,7 @@ func lastBatches(l persistence.Log) []persistence.ProducerEntry {
 	for i := range out {
 		if n := len(out[i].Batches); n > 0 {
 			out[i].Batches = out[i].Batches[n-1:]
-			// a snapshot has the producer's time in place of the batch's
+			// A snapshot stores the producer's last timestamp, not that of the batch.
 			out[i].Batches[0].Timestamp = out[i].LastTimestamp
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// Keyed makes the batches of a compacted topic: a few keys again and again,
-// tombstones, transactions that end either way, idempotent producers, codecs.
+// Keyed generates random batches for a compacted topic, with repeated keys, tombstones,
+// transactions, idempotent producers and compression.
 type Keyed struct {
 	Now int64 // time of the next record, ms
 
@@ -19,12 +19,12 @@ type Keyed struct {
 	count int
 }
 
-// NewKeyed starts a history.
+// NewKeyed returns a generator that draws from rng.
 func NewKeyed(rng *rand.Rand) *Keyed {
 	return &Keyed{Now: 1000, rng: rng, seq: map[int64]int32{}, open: map[int64]bool{}}
 }
 
-// Batch makes one batch at end.
+// Batch returns a batch whose base offset is at or above end.
 func (s *Keyed) Batch(end int64) []byte {
 	if s.rng.IntN(15) == 0 {
 		s.epoch++
@@ -64,10 +64,10 @@ func (s *Keyed) Batch(end int64) []byte {
 			recs[i].Headers = []batch.RecordHeader{{Key: "h", Value: []byte("x")}}
 		}
 	}
-	return s.dress(batch.Append(nil, p, recs...))
+	return s.varyEncoding(batch.Append(nil, p, recs...))
 }
 
-// EndAll ends the transactions that are open.
+// EndAll returns a COMMIT or ABORT marker for every open transaction.
 func (s *Keyed) EndAll(end int64) (out []byte) {
 	for pid := int64(1); pid < 4; pid++ {
 		if s.open[pid] {
@@ -92,8 +92,8 @@ func (s *Keyed) sequence(pid int64, n int) int32 {
 	return at
 }
 
-// dress compresses some batches and gives some the broker's time.
-func (s *Keyed) dress(b []byte) []byte {
+// varyEncoding randomly applies compression and LogAppendTime to a batch.
+func (s *Keyed) varyEncoding(b []byte) []byte {
 	if s.rng.IntN(6) == 0 {
 		batch.SetLogAppendTime(b, s.Now)
 	}
@@ -103,7 +103,7 @@ func (s *Keyed) dress(b []byte) []byte {
 		b, err = batch.Recompress(b, h, codec, batch.DefaultLevel(codec), 1<<20)
 	}
 	if err != nil {
-		panic(err) // only what Append makes comes here
+		panic(err)
 	}
 	return b
 }

@@ -11,8 +11,7 @@ import (
 	"kagami/persistence"
 )
 
-// Script makes the changes of a random history: what a mirror and clients do to
-// a log, in an order that no one would think of.
+// Script generates a random sequence of appends, truncations and other log operations.
 type Script struct {
 	rng   *rand.Rand
 	epoch int32
@@ -21,19 +20,19 @@ type Script struct {
 	now   int64
 }
 
-// NewScript starts a history.
+// NewScript returns a generator that draws from rng.
 func NewScript(rng *rand.Rand) *Script {
 	return &Script{rng: rng, seq: make(map[int64]int32), open: make(map[int64]bool), now: 1000}
 }
 
-// Batches makes one to four batches that fit at end.
+// Batches returns one to four batches that start at or above end.
 func (s *Script) Batches(end int64) []byte {
 	var out []byte
 	for range 1 + s.rng.IntN(4) {
 		b := s.batch(end)
 		h, err := batch.ParseHeader(b)
 		if err != nil {
-			panic(err) // only what Build makes comes here
+			panic(err)
 		}
 		out, end = append(out, b...), h.LastOffset()+1
 	}
@@ -78,7 +77,7 @@ func (s *Script) batch(end int64) []byte {
 	return Build(spec)
 }
 
-// Step makes one random change to both logs. It returns what it did.
+// Step applies the same random operation to all logs and returns its description.
 func (s *Script) Step(tb testing.TB, logs ...persistence.Log) string {
 	tb.Helper()
 	l := logs[0]
@@ -124,13 +123,13 @@ func (s *Script) pick(tb testing.TB, start, end, within int64) (string, func(per
 	}
 }
 
-// testRandom holds a log against the memory twin through a random history with
-// clean and unclean restarts.
+// testRandom compares a log with the model through random operations and clean and unclean
+// restarts.
 func testRandom(t *testing.T, h Harness) {
 	t.Helper()
 	for seed := range uint64(3) {
-		b := newBench(t, h, persistence.Config{SegmentBytes: 1500, IndexIntervalBytes: 150, SegmentMillis: 2000})
-		twin := h.NewModel(b.cfg)
+		b := newFixture(t, h, persistence.Config{SegmentBytes: 1500, IndexIntervalBytes: 150, SegmentMillis: 2000})
+		model := h.NewModel(b.cfg)
 		script := NewScript(rand.New(rand.NewPCG(seed, 1)))
 		var history []string
 		ok := false
@@ -140,7 +139,7 @@ func testRandom(t *testing.T, h Harness) {
 			}
 		}()
 		for i := range 150 {
-			history = append(history, script.Step(t, twin, b.log))
+			history = append(history, script.Step(t, model, b.log))
 			switch {
 			case i%20 == 19:
 				history = append(history, "crash")
@@ -150,7 +149,7 @@ func testRandom(t *testing.T, h Harness) {
 				b.reopen()
 			}
 			if i%5 == 4 {
-				Compare(t, twin, b.log)
+				Compare(t, model, b.log)
 			}
 		}
 		ok = true

@@ -14,9 +14,9 @@ import (
 // noLeaderChange in PartitionChangeRecord.Leader keeps the leader, as in KRaft.
 const noLeaderChange = -2
 
-// Apply returns what records change when they stand in the log from offset base
-// on, as one batch. i itself stays as it is. A record that contradicts the image
-// wraps ErrBadRecord. The controller uses it to look ahead of the log.
+// Apply returns the effect of appending records as one batch at offset base, without modifying i.
+// The controller uses it to build on changes that are not committed yet. A record that contradicts
+// the image yields ErrBadRecord.
 func (i *Image) Apply(base int64, records []Record) (Delta, error) {
 	b := newBuilder(i)
 	for n, r := range records {
@@ -27,24 +27,24 @@ func (i *Image) Apply(base int64, records []Record) (Delta, error) {
 	return b.finish(base + int64(len(records)) - 1), nil
 }
 
-// builder makes the next image. It copies what it changes, once: maps of topics
-// per change, partitions only of the topics it touches.
+// builder derives a new image by copy-on-write. The copied fields track which parts it has already
+// cloned and may therefore modify.
 type builder struct {
-	old      *Image
-	img      *Image
-	delta    Delta
-	ownTopic map[*Topic]topicOwn
-	ownMaps  bool
-	ownNodes bool
-	ownMirr  map[string]*Mirror // mirrors that were copied; nil value: deleted
-	ownBrok  map[string]bool
-	ownGroup map[string]bool
-	ownACLs  bool
-	ownScram bool
-	ownSubs  map[string]bool // subscriptions of client metrics that were copied
+	old             *Image
+	img             *Image
+	delta           Delta
+	copiedTopics    map[*Topic]copiedParts
+	copiedTopicMaps bool
+	copiedNodes     bool
+	copiedMirrors   map[string]*Mirror
+	copiedBrokers   copiedConfigs
+	copiedGroups    copiedConfigs
+	copiedACLs      bool
+	copiedScram     bool
+	copiedMetrics   copiedConfigs
 }
 
-type topicOwn struct{ partitions, configs bool }
+type copiedParts struct{ partitions, configs bool }
 
 func newBuilder(old *Image) *builder {
 	img := *old
@@ -56,7 +56,7 @@ func newBuilder(old *Image) *builder {
 	}
 }
 
-// apply changes the image being built by one record at an offset of the log.
+// apply applies the record at the given log offset.
 func (b *builder) apply(offset int64, r Record) error {
 	switch r := r.(type) {
 	case *wire.TopicRecord:
@@ -119,9 +119,9 @@ func (b *builder) createTopic(offset int64, r *wire.TopicRecord) error {
 	if r.CreatedAt >= 0 {
 		offset = r.CreatedAt
 	}
-	b.ownTopicMaps()
+	b.copyTopicMaps()
 	t := &Topic{Name: r.Name, ID: r.TopicID, CreatedAt: offset, Desired: messages.DesiredNone}
-	b.ownTopic[t] = topicOwn{partitions: true}
+	b.copiedTopics[t] = copiedParts{partitions: true}
 	b.putTopic(t)
 	return nil
 }
@@ -179,7 +179,7 @@ func (b *builder) removeTopic(r *wire.RemoveTopicRecord) error {
 	if t == nil {
 		return fmt.Errorf("%w: removal of topic id %s", ErrBadRecord, r.TopicID)
 	}
-	b.ownTopicMaps()
+	b.copyTopicMaps()
 	delete(b.img.topics, t.Name)
 	delete(b.img.byID, t.ID)
 	b.touch(t.Name)
@@ -191,15 +191,15 @@ func (b *builder) setConfig(r *wire.ConfigRecord) error {
 	case messages.ResourceTopic:
 		return b.setTopicConfig(r)
 	case messages.ResourceBroker:
-		b.setBrokerConfig(r)
+		b.img.brokers, b.delta.Brokers = b.copiedBrokers.apply(b.img.brokers, r), true
 	case messages.ResourceClusterMirror:
 		b.setMirrorConfig(r)
 	case messages.ResourceGroup:
-		b.setGroupConfig(r)
+		b.img.groups, b.delta.Groups = b.copiedGroups.apply(b.img.groups, r), true
 	case messages.ResourceClientMetrics:
-		b.setClientMetrics(r)
+		b.img.metrics, b.delta.ClientMetrics = b.copiedMetrics.apply(b.img.metrics, r), true
 	case messages.ResourceBrokerLogger:
-		return fmt.Errorf("%w: the level of a logger isn't kept", ErrUnknownRecord)
+		return fmt.Errorf("%w: logger levels are not stored in the metadata log", ErrUnknownRecord)
 	default:
 		return fmt.Errorf("%w: config resource type %d", ErrUnknownRecord, r.ResourceType)
 	}
@@ -215,10 +215,10 @@ func (b *builder) setTopicConfig(r *wire.ConfigRecord) error {
 	if err != nil {
 		return err
 	}
-	if own := b.ownTopic[t]; !own.configs {
+	if own := b.copiedTopics[t]; !own.configs {
 		t.Configs = maps.Clone(t.Configs)
 		own.configs = true
-		b.ownTopic[t] = own
+		b.copiedTopics[t] = own
 	}
 	t.Configs = put(t.Configs, r.Name, r.Value)
 	if r.Name == messages.MirrorNameConfig {
@@ -227,55 +227,38 @@ func (b *builder) setTopicConfig(r *wire.ConfigRecord) error {
 	return nil
 }
 
-func (b *builder) setBrokerConfig(r *wire.ConfigRecord) {
-	if b.ownBrok == nil {
-		b.ownBrok = make(map[string]bool)
-		b.img.brokers = maps.Clone(b.img.brokers)
-		if b.img.brokers == nil {
-			b.img.brokers = make(map[string]map[string]string)
-		}
-	}
-	m := b.img.brokers[r.ResourceName]
-	if !b.ownBrok[r.ResourceName] {
-		m = maps.Clone(m)
-		b.ownBrok[r.ResourceName] = true
-	}
-	b.img.brokers[r.ResourceName] = put(m, r.Name, r.Value)
-	b.delta.Brokers = true
-}
+// copiedConfigs records the resources whose config maps a builder has cloned.
+type copiedConfigs map[string]bool
 
-func (b *builder) setGroupConfig(r *wire.ConfigRecord) {
-	if b.ownGroup == nil {
-		b.ownGroup = make(map[string]bool)
-		b.img.groups = maps.Clone(b.img.groups)
-		if b.img.groups == nil {
-			b.img.groups = make(map[string]map[string]string)
-		}
+// apply applies r to the configs by resource name, cloning each map before its first change.
+// It drops a resource that has no configs left.
+func (c *copiedConfigs) apply(configs map[string]map[string]string, r *wire.ConfigRecord) map[string]map[string]string {
+	if *c == nil {
+		*c, configs = copiedConfigs{}, maps.Collect(maps.All(configs))
 	}
-	m := b.img.groups[r.ResourceName]
-	if !b.ownGroup[r.ResourceName] {
-		m = maps.Clone(m)
-		b.ownGroup[r.ResourceName] = true
+	m := configs[r.ResourceName]
+	if !(*c)[r.ResourceName] {
+		m, (*c)[r.ResourceName] = maps.Clone(m), true
 	}
 	if m = put(m, r.Name, r.Value); len(m) == 0 {
-		delete(b.img.groups, r.ResourceName)
+		delete(configs, r.ResourceName)
 	} else {
-		b.img.groups[r.ResourceName] = m
+		configs[r.ResourceName] = m
 	}
-	b.delta.Groups = true
+	return configs
 }
 
 func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
-	if b.ownMirr == nil {
-		b.ownMirr = make(map[string]*Mirror)
+	if b.copiedMirrors == nil {
+		b.copiedMirrors = make(map[string]*Mirror)
 	}
-	m := b.ownMirr[r.ResourceName]
+	m := b.copiedMirrors[r.ResourceName]
 	if m == nil {
 		m = &Mirror{Name: r.ResourceName}
 		if old := b.old.Mirror(r.ResourceName); old != nil {
 			m.Configs = maps.Clone(old.Configs)
 		}
-		b.ownMirr[r.ResourceName] = m
+		b.copiedMirrors[r.ResourceName] = m
 	}
 	if secretConfig(messages.ResourceClusterMirror, r.Name) {
 		old, had := m.Configs[r.Name]
@@ -290,8 +273,8 @@ func (b *builder) registerNode(r *wire.RegisterNodeRecord) {
 	for _, e := range r.Endpoints {
 		n.Endpoints = append(n.Endpoints, messages.Endpoint{Listener: e.Listener, Protocol: e.Protocol, Host: e.Host, Port: e.Port})
 	}
-	if !b.ownNodes {
-		b.img.nodes, b.ownNodes = slices.Clone(b.img.nodes), true
+	if !b.copiedNodes {
+		b.img.nodes, b.copiedNodes = slices.Clone(b.img.nodes), true
 	}
 	at, found := slices.BinarySearchFunc(b.img.nodes, n.ID, compareNode)
 	if found {
@@ -299,37 +282,37 @@ func (b *builder) registerNode(r *wire.RegisterNodeRecord) {
 	} else {
 		b.img.nodes = slices.Insert(b.img.nodes, at, n)
 	}
-	if at, gone := slices.BinarySearch(b.img.gone, n.ID); gone {
-		b.img.gone = slices.Delete(slices.Clone(b.img.gone), at, at+1)
+	if at, gone := slices.BinarySearch(b.img.unregistered, n.ID); gone {
+		b.img.unregistered = slices.Delete(slices.Clone(b.img.unregistered), at, at+1)
 	}
 	b.delta.Brokers = true
 }
 
-// unregisterNode drops a node, which is remembered as gone.
+// unregisterNode removes a node and adds it to the list of unregistered nodes.
 func (b *builder) unregisterNode(id messages.NodeID) {
-	if at, gone := slices.BinarySearch(b.img.gone, id); !gone {
-		b.img.gone = slices.Insert(slices.Clone(b.img.gone), at, id)
+	if at, gone := slices.BinarySearch(b.img.unregistered, id); !gone {
+		b.img.unregistered = slices.Insert(slices.Clone(b.img.unregistered), at, id)
 	}
 	at, found := slices.BinarySearchFunc(b.img.nodes, id, compareNode)
 	if !found {
 		return
 	}
-	if !b.ownNodes {
-		b.img.nodes, b.ownNodes = slices.Clone(b.img.nodes), true
+	if !b.copiedNodes {
+		b.img.nodes, b.copiedNodes = slices.Clone(b.img.nodes), true
 	}
 	b.img.nodes = slices.Delete(b.img.nodes, at, at+1)
 	b.delta.Brokers = true
 }
 
-// topic returns the topic as a copy that may be changed, its partitions too if
-// asked.
+// topic returns a mutable copy of a topic. If partitions is set, its partition slice is mutable
+// too.
 func (b *builder) topic(id messages.TopicID, partitions bool) (*Topic, error) {
 	t := b.img.byID[id]
 	if t == nil {
 		return nil, fmt.Errorf("%w: topic id %s does not exist", ErrBadRecord, id)
 	}
-	b.ownTopicMaps()
-	own, ours := b.ownTopic[t]
+	b.copyTopicMaps()
+	own, ours := b.copiedTopics[t]
 	if !ours {
 		c := *t
 		t = &c
@@ -338,17 +321,17 @@ func (b *builder) topic(id messages.TopicID, partitions bool) (*Topic, error) {
 		t.Partitions = slices.Clone(t.Partitions)
 		own.partitions = true
 	}
-	b.ownTopic[t] = own
+	b.copiedTopics[t] = own
 	b.putTopic(t)
 	return t, nil
 }
 
-func (b *builder) ownTopicMaps() {
-	if b.ownMaps {
+func (b *builder) copyTopicMaps() {
+	if b.copiedTopicMaps {
 		return
 	}
-	b.ownMaps = true
-	b.ownTopic = make(map[*Topic]topicOwn)
+	b.copiedTopicMaps = true
+	b.copiedTopics = make(map[*Topic]copiedParts)
 	if b.img.topics == nil {
 		b.img.topics = make(map[string]*Topic)
 		b.img.byID = make(map[messages.TopicID]*Topic)
@@ -372,13 +355,13 @@ func (b *builder) finish(offset int64) Delta {
 		b.img.sorted = mergeSorted(b.old.sorted, b.delta.Topics, func(t *Topic) string { return t.Name },
 			func(name string) *Topic { return b.img.topics[name] })
 	}
-	if len(b.ownMirr) > 0 {
+	if len(b.copiedMirrors) > 0 {
 		b.img.mirrors = mergeSorted(b.old.mirrors, b.delta.Mirrors, func(m *Mirror) string { return m.Name },
 			func(name string) *Mirror {
-				if m := b.ownMirr[name]; len(m.Configs) > 0 {
+				if m := b.copiedMirrors[name]; len(m.Configs) > 0 {
 					return m
 				}
-				return nil // the last config is gone: so is the mirror
+				return nil // a mirror exists only while it has configs
 			})
 	}
 	b.delta.New = b.img

@@ -10,9 +10,8 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// TestStoreSnapshotCrashes cuts the power, or kills the process, at every single
-// effect of writing snapshots: the image that comes back is always that of the
-// log, whatever is left of the files.
+// TestStoreSnapshotCrashes crashes at every file system operation of writing snapshots. The
+// reloaded image must always match the log.
 func TestStoreSnapshotCrashes(t *testing.T) {
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 		for crashAt := 1; ; crashAt++ {
@@ -40,7 +39,7 @@ func TestStoreSnapshotCrashes(t *testing.T) {
 			after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(crashAt), 1)))
 			s := openStore(t, p, func(o *Options) { o.FS, o.Dir = after, "/d" })
 			if !bytes.Equal(dump(t, s.Image()), want) {
-				t.Fatalf("loss %v, crash at effect %d: another image", loss, crashAt)
+				t.Fatalf("loss %v, crash at effect %d: the reloaded image differs", loss, crashAt)
 			}
 			s.Close()
 			if done {
@@ -53,8 +52,8 @@ func TestStoreSnapshotCrashes(t *testing.T) {
 	}
 }
 
-// FuzzSnapshot: a damaged file gives an error that the loader knows, never a
-// panic and never half an image.
+// FuzzSnapshot checks that a corrupt snapshot yields ErrCorrupt or ErrBadRecord, never a partial
+// image.
 func FuzzSnapshot(f *testing.F) {
 	var good bytes.Buffer
 	img, err := EmptyImage().Apply(0, append(topicRecords("a", 1, 3), claim(1, 1)))
@@ -66,12 +65,12 @@ func FuzzSnapshot(f *testing.F) {
 	}
 	f.Add(uint16(0), byte(0), uint16(0))
 	f.Add(uint16(100), byte(4), uint16(9))
-	f.Fuzz(func(t *testing.T, pos uint16, mask byte, cut uint16) {
+	f.Fuzz(func(t *testing.T, pos uint16, mask byte, trim uint16) {
 		b := bytes.Clone(good.Bytes())
 		if int(pos) < len(b) {
 			b[pos] ^= mask
 		}
-		b = b[:max(0, len(b)-int(cut))]
+		b = b[:max(0, len(b)-int(trim))]
 		fsys := faultfs.New()
 		name := "/d/" + snapshotName(5, 1)
 		if err := fsys.MkdirAll("/d"); err != nil {
@@ -89,7 +88,7 @@ func FuzzSnapshot(f *testing.F) {
 		case err != nil && !errors.Is(err, persistence.ErrCorrupt) && !errors.Is(err, ErrBadRecord):
 			t.Fatal(err)
 		case err == nil && len(got.Topics()) != 1:
-			t.Fatal("half an image")
+			t.Fatal("loaded a partial image")
 		}
 	})
 }

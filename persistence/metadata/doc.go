@@ -1,14 +1,12 @@
-// Package metadata keeps the cluster's metadata: topics, partitions, leaders
-// and their epochs, configs, cluster mirrors, nodes, producer id blocks and who
-// the controller is.
+// Package metadata stores the cluster's metadata: topics, partitions, configs, mirrors, nodes,
+// ACLs, credentials and the current controller.
 //
-// The truth is the metadata log, Kafka-format batches of typed records
-// (spec: records.md, Metadata log records); one batch is one change, whole or
-// not at all. Its two main types are [Image], an immutable replay of that log up
-// to an offset, and [Store], which appends to the log, replays it, tells
-// subscribers what changed as a [Delta], and writes and loads snapshots.
+// As in KRaft, the source of truth is a log of typed records in which each batch is one atomic
+// change. An [Image] is the immutable result of replaying that log up to an offset. [Store]
+// appends to the log, replays it, sends each [Delta] to subscribers and manages snapshots. Start
+// with store.go and image.go.
 //
-// The controller is the only one that appends; everybody reads images. The
-// package decides nothing: it never judges whether a change is allowed, and it
-// never changes an image that somebody could have seen.
+// Only the controller appends, and it decides which changes are allowed. A node becomes controller
+// by appending a claim with a higher epoch. Replay ignores later batches from an older epoch,
+// which fences the previous controller.
 package metadata

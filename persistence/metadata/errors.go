@@ -2,20 +2,18 @@ package metadata
 
 import "errors"
 
-// Sentinels of this package.
 var (
-	// ErrClosed: the store was closed.
+	// ErrClosed is returned after [Store.Close].
 	ErrClosed = errors.New("metadata store is closed")
-	// ErrUnknownRecord: a record type or version that this build doesn't know. The
-	// log was written by a newer one; going on would lose changes.
+	// ErrUnknownRecord means that a newer release wrote a record type or version that this one
+	// does not know. Replay stops, because skipping the record would lose a change.
 	ErrUnknownRecord = errors.New("unknown metadata record")
-	// ErrBadRecord: a record that contradicts the image it is applied to, such as
-	// a partition of a topic that doesn't exist.
-	ErrBadRecord = errors.New("metadata record does not fit")
-	// ErrMissed: the log starts above the image: it was copied from another node after
-	// this one had missed changes. A new store begins with a snapshot that reaches it.
-	ErrMissed = errors.New("the metadata log goes on above what is known of it")
-	// ErrStale: the batch came back under a claim that is no longer the newest and
-	// was ignored by everybody.
-	ErrStale = errors.New("metadata change of an older controller claim")
+	// ErrBadRecord means that a record contradicts the image, such as a partition of a topic that
+	// does not exist.
+	ErrBadRecord = errors.New("inconsistent metadata record")
+	// ErrMissed means that the log starts after the image ends. This happens when a lagging node
+	// has copied the log from a peer, and it then needs the peer's snapshot too.
+	ErrMissed = errors.New("the metadata log starts after the last applied offset")
+	// ErrStale means that a change was ignored because a newer controller had taken over.
+	ErrStale = errors.New("metadata change from a stale controller epoch")
 )

@@ -11,18 +11,18 @@ import (
 	"kagami/persistence"
 )
 
-// fakePartition is the metadata partition in memory: journal and source.
+// fakePartition is an in-memory Journal and Source.
 type fakePartition struct {
 	mu       sync.Mutex
 	bytes    []byte
 	start    int64
 	end      int64
-	hw       int64 // -1: follows end
+	hw       int64 // high watermark; -1 means the log end
 	watchers map[int]func()
 	next     int
 	appends  int
 	onRoll   func()
-	fail     error // next AppendInternal fails with it, nothing stored
+	fail     error // returned by the next AppendInternal
 }
 
 func newFakePartition() *fakePartition {

@@ -10,11 +10,12 @@ import (
 	"testing"
 
 	"kagami/messages"
+	"kagami/messages/batch"
 )
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-// goldenImage has something of everything.
+// goldenImage returns an image with a topic, a node, a mirror, configs and a controller.
 func goldenImage(t *testing.T) *Image {
 	t.Helper()
 	records := topicRecords("orders", 7, 2)
@@ -31,7 +32,7 @@ func goldenImage(t *testing.T) *Image {
 	return d.New
 }
 
-// TestGoldenBytes: the stored form of a change and of a snapshot stays readable.
+// TestGoldenBytes pins the on-disk format of a change and of a snapshot.
 func TestGoldenBytes(t *testing.T) {
 	change, err := appendBatch(nil, Change{
 		Records: append(topicRecords("orders", 7, 1), bump(7, 0, 4)), Claim: 3,
@@ -72,7 +73,7 @@ func TestNewerRecordsAreRefused(t *testing.T) {
 		"record version": {1, 9, 1, 0, 0},
 	} {
 		p := newFakePartition()
-		b := appendRawBatch(nil, rawBatch{millis: 1, values: [][]byte{value}})
+		b := batch.Single(1, nil, value)
 		if _, err := p.AppendInternal(t.Context(), b); err != nil {
 			t.Fatal(err)
 		}
@@ -83,8 +84,7 @@ func TestNewerRecordsAreRefused(t *testing.T) {
 	}
 }
 
-// FuzzReadChange: any bytes give an error or records, never a panic, and what is
-// read is written back alike.
+// FuzzReadChange checks that decoding never panics and that decoded changes survive a round trip.
 func FuzzReadChange(f *testing.F) {
 	for _, name := range []string{"testdata/change.hex", "testdata/snapshot.hex"} {
 		text, err := os.ReadFile(name)

@@ -10,18 +10,17 @@ import (
 	"kagami/persistence"
 )
 
-// Step is what one batch of the metadata log did to an image, and who asked for
-// it. For tools and audits, which replay a log without a [Store].
+// Step is one batch of the metadata log together with its effect. Audit tools use it to replay a
+// log without a [Store].
 type Step struct {
 	Change
 	Delta Delta
-	// Stale: the batch stands under an older claim, so nobody applied it; New is
-	// Old but for the offset.
+	// Stale means that the batch came from a fenced controller, so only the offset advanced.
 	Stale bool
 }
 
-// Replay applies one whole batch of the log, as the store does. A batch that i
-// has applied already, or a control batch, is a step without records.
+// Replay applies one batch of the log in the same way as the store. A control batch or an already
+// applied batch yields a step without records.
 func (i *Image) Replay(b []byte) (Step, error) {
 	h, err := batch.ParseHeader(b)
 	if err == nil {
@@ -57,9 +56,9 @@ func (i *Image) Replay(b []byte) (Step, error) {
 	return s, nil
 }
 
-// ImageBefore is the image to replay a log on that begins at logStart: empty for
-// a whole log, else the oldest good snapshot in dir that reaches the log. It
-// writes nothing. Without such a snapshot the error wraps persistence.ErrCorrupt.
+// ImageBefore returns the image from which to replay a log that starts at logStart. That is the
+// empty image if logStart is 0, and otherwise the oldest valid snapshot in dir that ends at or
+// after logStart. If there is none, the error wraps persistence.ErrCorrupt.
 func ImageBefore(fsys persistence.FS, dir string, logStart int64) (*Image, error) {
 	if logStart <= 0 {
 		return EmptyImage(), nil
@@ -68,14 +67,14 @@ func ImageBefore(fsys persistence.FS, dir string, logStart int64) (*Image, error
 	if err != nil {
 		return nil, err
 	}
-	var faults []error
+	var errs []error
 	for _, name := range slices.Backward(names) {
 		img, err := readSnapshotFile(fsys, filepath.Join(dir, name))
 		if err == nil && img.Offset()+1 >= logStart {
 			return img, nil
 		}
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
-	return nil, fmt.Errorf("%w: the metadata log in %s starts at offset %d and no good snapshot reaches it: %w",
-		persistence.ErrCorrupt, dir, logStart, errors.Join(faults...))
+	return nil, fmt.Errorf("%w: the metadata log in %s starts at offset %d and no valid snapshot covers the earlier records: %w",
+		persistence.ErrCorrupt, dir, logStart, errors.Join(errs...))
 }

@@ -12,13 +12,13 @@ import (
 	"kagami/persistence"
 )
 
-// replayed is the image of a partition's bytes on top of base.
+// replayed applies the batches in log to base.
 func replayed(t *testing.T, base *Image, log []byte) *Image {
 	t.Helper()
 	for len(log) > 0 {
-		_, whole, rest, err := batch.Next(log)
+		_, content, rest, err := batch.Next(log)
 		require.NoError(t, err)
-		step, err := base.Replay(whole)
+		step, err := base.Replay(content)
 		require.NoError(t, err)
 		require.Same(t, base, step.Delta.Old)
 		base, log = step.Delta.New, rest
@@ -26,9 +26,7 @@ func replayed(t *testing.T, base *Image, log []byte) *Image {
 	return base
 }
 
-// TestReplayIsTheStore: batch by batch without a store gives the store's image,
-// older claims and snapshots included.
-func TestReplayIsTheStore(t *testing.T) {
+func TestReplayMatchesStore(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
 	mustAppend(t, s, claim(1, 1))
@@ -40,10 +38,10 @@ func TestReplayIsTheStore(t *testing.T) {
 	got := replayed(t, EmptyImage(), p.bytes)
 	require.Equal(t, dump(t, s.Image()), dump(t, got))
 	require.Equal(t, s.Image().Offset(), got.Offset())
-	require.Equal(t, dump(t, got), dump(t, replayed(t, got, p.bytes)), "what is applied already changes nothing")
+	require.Equal(t, dump(t, got), dump(t, replayed(t, got, p.bytes)), "replaying applied batches changes nothing")
 }
 
-func TestReplaySaysWhoAsked(t *testing.T) {
+func TestReplayReportsRequester(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
 	who := messages.Requester{Principal: "User:alice", ClientID: "c", Host: "h", RequestID: "r"}
@@ -68,17 +66,17 @@ func TestImageBefore(t *testing.T) {
 	mustAppend(t, s, topicConfig("t", "retention.ms", "2"))
 	require.NoError(t, s.writeSnapshot(t.Context(), s.Image(), 1, false))
 
-	whole, err := ImageBefore(persistence.OSFS{}, dir, 0)
+	content, err := ImageBefore(persistence.OSFS{}, dir, 0)
 	require.NoError(t, err)
-	require.Equal(t, messages.NoOffset, whole.Offset(), "nothing is gone")
+	require.Equal(t, messages.NoOffset, content.Offset(), "a complete log needs no snapshot")
 	got, err := ImageBefore(persistence.OSFS{}, dir, 1)
 	require.NoError(t, err)
-	require.Equal(t, first.Offset(), got.Offset(), "the oldest one, so that most of the log is told")
+	require.Equal(t, first.Offset(), got.Offset(), "the oldest snapshot leaves the most history to replay")
 	require.Equal(t, dump(t, first), dump(t, got))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, snapshotName(first.Offset()+1, 1)), []byte("x"), 0o600))
 	got, err = ImageBefore(persistence.OSFS{}, dir, 1)
 	require.NoError(t, err)
-	require.Equal(t, s.Image().Offset(), got.Offset(), "the next one that is good")
+	require.Equal(t, s.Image().Offset(), got.Offset(), "a corrupt snapshot is skipped")
 	_, err = ImageBefore(persistence.OSFS{}, dir, 100)
 	require.ErrorIs(t, err, persistence.ErrCorrupt)
 }

@@ -8,9 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// Image is the metadata of the cluster at one offset of the metadata log. It
-// never changes: everybody may read it at any time and keep it, and nobody may
-// write into what its methods return (slices and maps are shared).
+// Image is the cluster's metadata at one offset of the metadata log. It is immutable and safe for
+// concurrent use. Callers must not modify the slices, maps and structs that its methods return.
 type Image struct {
 	offset          int64
 	clusterID       string
@@ -19,20 +18,20 @@ type Image struct {
 	features        map[string]int16
 	nextProducerID  int64
 
-	nodes   []messages.Node   // by id
-	gone    []messages.NodeID // taken out and not registered since, in order
-	topics  map[string]*Topic
-	byID    map[messages.TopicID]*Topic
-	sorted  []*Topic // by name
-	mirrors []*Mirror
+	nodes        []messages.Node   // sorted by ID
+	unregistered []messages.NodeID // sorted
+	topics       map[string]*Topic
+	byID         map[messages.TopicID]*Topic
+	sorted       []*Topic // sorted by name
+	mirrors      []*Mirror
 
-	// brokers holds dynamic broker configs: "" is the default of all nodes, else
-	// the node id in decimal.
+	// brokers holds the dynamic broker configs by decimal node ID. The key "" holds the
+	// cluster-wide defaults.
 	brokers map[string]map[string]string
-	groups  map[string]map[string]string // configs of groups, by name
-	metrics map[string]map[string]string // subscriptions of client metrics, by name
-	quotas  []Quota                      // by entity
-	acls    []StoredACL                  // in order
+	groups  map[string]map[string]string // group configs by group ID
+	metrics map[string]map[string]string // client metrics subscriptions by name
+	quotas  []Quota                      // sorted by entity
+	acls    []StoredACL                  // sorted by ACL.Compare
 	scram   map[ScramUser]messages.ScramCredential
 }
 
@@ -41,17 +40,16 @@ type Topic struct {
 	Name       string
 	ID         messages.TopicID
 	CreatedAt  int64             // offset of its TopicRecord in the metadata log
-	Partitions []Partition       // index = partition number
-	Configs    map[string]string // set on the topic itself, mirror.name included
+	Partitions []Partition       // indexed by partition number
+	Configs    map[string]string // topic-level overrides, including mirror.name
 
-	// Mirror and Desired are read from the config mirror.name: "" and DesiredNone
-	// for a topic that is in no mirror.
+	// Mirror and Desired are parsed from the mirror.name config. They are "" and DesiredNone for a
+	// topic that is not mirrored.
 	Mirror  string
 	Desired messages.Desired
 }
 
-// Partition is one partition of a topic. Its number is its place in
-// Topic.Partitions.
+// Partition holds the leader and replicas of a partition.
 type Partition struct {
 	Leader         messages.NodeID // NoNode if there is none
 	LeaderEpoch    int32
@@ -60,14 +58,13 @@ type Partition struct {
 	ISR            []messages.NodeID
 }
 
-// Mirror is one cluster mirror: its name and the configs set on it, secrets
-// included (never log them).
+// Mirror is a cluster mirror. Its configs include secrets and must not be logged.
 type Mirror struct {
 	Name    string
 	Configs map[string]string
 }
 
-// Key names the life of one partition of t.
+// Key returns the partition's key, which changes if the topic is recreated.
 func (t *Topic) Key(partition int32) messages.PartitionKey {
 	return messages.PartitionKey{TopicID: t.ID, CreatedAt: t.CreatedAt, Partition: partition}
 }
@@ -80,34 +77,31 @@ func (t *Topic) Partition(n int32) (p Partition, ok bool) {
 	return t.Partitions[n], true
 }
 
-// EmptyImage is the image of an empty log: offset -1, no cluster id.
+// EmptyImage returns the image of an empty log: offset -1, no cluster id.
 func EmptyImage() *Image {
 	return &Image{offset: messages.NoOffset, controller: messages.NoNode}
 }
 
-// Offset is the offset of the last applied record, -1 if there is none.
+// Offset returns the offset of the last applied record, or -1 if there is none.
 func (i *Image) Offset() int64 { return i.offset }
 
-// ClusterID is "" until the first record of the log is written.
+// ClusterID returns "" until the first record of the log is written.
 func (i *Image) ClusterID() string { return i.clusterID }
 
-// Controller is the node of the newest claim, NoNode before the first.
+// Controller returns the current controller, or NoNode if there has never been one.
 func (i *Image) Controller() messages.NodeID { return i.controller }
 
-// ControllerEpoch is the epoch of the newest claim, 0 before the first.
+// ControllerEpoch returns the current controller's epoch, or 0 if there has never been one.
 func (i *Image) ControllerEpoch() int32 { return i.controllerEpoch }
 
-// Feature is the level of a feature, 0 if it was never set.
-func (i *Image) Feature(name string) int16 { return i.features[name] }
-
-// MirrorVersion is the level of the feature mirror.version: 0 turns every
-// mirror request off.
+// MirrorVersion returns the level of the mirror.version feature. Level 0 disables all mirror
+// requests.
 func (i *Image) MirrorVersion() int16 { return i.features[MirrorVersionFeature] }
 
 // MirrorVersionFeature is the feature that turns mirroring on.
 const MirrorVersionFeature = messages.MirrorVersionFeature
 
-// FeatureLevel is the level that a feature has: the one set, or its default.
+// FeatureLevel returns the level of f, or its default if none was set.
 func (i *Image) FeatureLevel(f messages.Feature) int16 {
 	if level, ok := i.features[f.Name]; ok {
 		return level
@@ -115,20 +109,19 @@ func (i *Image) FeatureLevel(f messages.Feature) int16 {
 	return f.Default
 }
 
-// NextProducerID is the first producer id that has not been given out.
+// NextProducerID returns the first unallocated producer ID.
 func (i *Image) NextProducerID() int64 { return i.nextProducerID }
 
-// Topic returns the topic of that name, nil if there is none.
+// Topic returns the topic of that name, or nil if there is none.
 func (i *Image) Topic(name string) *Topic { return i.topics[name] }
 
-// TopicByID returns the topic of that id, nil if there is none.
+// TopicByID returns the topic of that id, or nil if there is none.
 func (i *Image) TopicByID(id messages.TopicID) *Topic { return i.byID[id] }
 
-// Topics lists all topics by name.
+// Topics returns all topics, sorted by name.
 func (i *Image) Topics() []*Topic { return i.sorted }
 
-// TopicsOfMirror lists the topics of a mirror by name, whatever is desired of
-// them (active, paused or stopped).
+// TopicsOfMirror returns a mirror's active, paused and stopped topics, sorted by name.
 func (i *Image) TopicsOfMirror(mirror string) []*Topic {
 	if mirror == "" {
 		return nil
@@ -142,7 +135,7 @@ func (i *Image) TopicsOfMirror(mirror string) []*Topic {
 	return out
 }
 
-// Mirror returns the mirror of that name, nil if there is none.
+// Mirror returns the mirror of that name, or nil if there is none.
 func (i *Image) Mirror(name string) *Mirror {
 	n, ok := slices.BinarySearchFunc(i.mirrors, name, compareMirror)
 	if !ok {
@@ -151,10 +144,10 @@ func (i *Image) Mirror(name string) *Mirror {
 	return i.mirrors[n]
 }
 
-// Mirrors lists all mirrors by name.
+// Mirrors returns all mirrors, sorted by name.
 func (i *Image) Mirrors() []*Mirror { return i.mirrors }
 
-// Node returns the registered node with that id, nil if there is none.
+// Node returns the registered node with that id, or nil if there is none.
 func (i *Image) Node(id messages.NodeID) *messages.Node {
 	n, ok := slices.BinarySearchFunc(i.nodes, id, compareNode)
 	if !ok {
@@ -163,14 +156,15 @@ func (i *Image) Node(id messages.NodeID) *messages.Node {
 	return &i.nodes[n]
 }
 
-// Gone lists the nodes that were taken out of the cluster and haven't registered again.
-func (i *Image) Gone() []messages.NodeID { return i.gone }
+// UnregisteredNodes returns the nodes that were removed from the cluster and have not registered
+// again.
+func (i *Image) Gone() []messages.NodeID { return i.unregistered }
 
-// Nodes lists the registered nodes by id.
+// Nodes returns the registered nodes, sorted by ID.
 func (i *Image) Nodes() []messages.Node { return i.nodes }
 
-// BrokerConfig is the dynamic configs of a node: its own over the cluster-wide
-// defaults. The map is a fresh copy.
+// BrokerConfig returns a new map with the cluster-wide dynamic configs, overridden by those of the
+// node.
 func (i *Image) BrokerConfig(node messages.NodeID) map[string]string {
 	out := maps.Clone(i.brokers[""])
 	if out == nil {
@@ -180,19 +174,18 @@ func (i *Image) BrokerConfig(node messages.NodeID) map[string]string {
 	return out
 }
 
-// BrokerOwnConfig is the dynamic configs set on one node, BrokerDefaultConfig
-// those set for all nodes. Both are nil when nothing is set.
+// BrokerOwnConfig returns the dynamic configs set on one node, or nil.
 func (i *Image) BrokerOwnConfig(node messages.NodeID) map[string]string {
 	return i.brokers[brokerName(node)]
 }
 
-// GroupConfigs is what is set on groups, by name. It must not be changed.
+// GroupConfigs returns the configs set on groups, by group ID.
 func (i *Image) GroupConfigs() map[string]map[string]string { return i.groups }
 
-// BrokerDefaultConfig is described with BrokerOwnConfig.
+// BrokerDefaultConfig returns the cluster-wide dynamic broker configs, or nil.
 func (i *Image) BrokerDefaultConfig() map[string]string { return i.brokers[""] }
 
-// Delta is one change of the image, as subscribers get it.
+// Delta describes the difference between two consecutive images.
 type Delta struct {
 	Old, New *Image
 
@@ -201,17 +194,16 @@ type Delta struct {
 	// the ids and CreatedAt of Old and New.
 	Topics  map[string]struct{}
 	Mirrors map[string]struct{}
-	// Brokers: a node registered or a dynamic broker config changed.
+	// Brokers is true if a node registration or a dynamic broker config changed.
 	Brokers bool
-	// Groups: a config of a group changed. Quotas: a quota changed. ClientMetrics: a
-	// subscription changed.
+	// These are true if a group config, a quota or a client metrics subscription changed.
 	Groups, Quotas, ClientMetrics bool
-	// Controller: there is a new claim. Features: a level changed.
+	// These are true if the controller, a feature level or an ACL changed.
 	Controller bool
 	Features   bool
-	ACLs       bool // an entry came or went
-	// Secrets: a secret was set or removed. Rekeyed: one that was in clear, or under a
-	// key, is under another: what the log had of it below should go.
+	ACLs       bool
+	// Secrets is true if a secret was set or removed. Rekeyed is true if a secret's encryption key
+	// changed, so that its older copies must be purged.
 	Secrets, Rekeyed bool
 }
 

@@ -15,49 +15,49 @@ import (
 	"kagami/persistence"
 )
 
-// HiddenValue stands for the value of a secret in a [Page], and of a setting that
-// this build doesn't know: it might be one.
+// HiddenValue replaces secrets in a [Page]. It also replaces the values of unknown configs, which
+// might be secrets.
 const HiddenValue = "(hidden)"
 
-// SnapshotPlace is a place in a snapshot: that of everything below Offset, from
-// byte Position on.
+// SnapshotCursor is a byte Position in the snapshot identified by Offset and Epoch.
 type SnapshotPlace struct {
-	Offset   int64 // NoOffset: no snapshot
+	Offset   int64 // end offset of the snapshot, or NoOffset for none
 	Epoch    int32
 	Position int64
 }
 
-// PageRequest asks for a page of the log's history.
+// PageRequest selects a [Page].
 type PageRequest struct {
-	Offset   int64         // first offset wanted
-	Snapshot SnapshotPlace // go on with this one; its Offset is NoOffset for the log
-	BytesMax int           // of the page; one batch may be more
+	Offset   int64         // first log offset to return
+	Snapshot SnapshotPlace // snapshot to continue; set its Offset to NoOffset to read the log
+	BytesMax int           // size limit, which a single batch may exceed
 }
 
-// Page is a part of the log, or of the snapshot that stands for what is gone of
-// it, with secrets replaced by [HiddenValue]: whoever replays it learns who did
-// what, and no password. Begin with offset 0 and go on with Snapshot while its
-// Position isn't NoOffset, then with the offset after what came.
+// Page is a part of the metadata history with secrets redacted, for audits.
+//
+// Start reading at offset 0. If the beginning of the log has been deleted, the first pages come
+// from a snapshot. Pass Snapshot back until its Position is NoOffset, then continue with the log
+// from the snapshot's offset.
 type Page struct {
 	LogStart int64         // first offset that can be read
 	End      int64         // high watermark
-	Snapshot SnapshotPlace // Offset NoOffset: of the log. Position NoOffset: it ends here
-	Batches  []byte        // whole batches
+	Snapshot SnapshotPlace // Offset is NoOffset if the batches come from the log
+	Batches  []byte
 }
 
-// ErrSnapshotGone means that a newer one took the place of the snapshot that was being
-// read. Begin again.
-var ErrSnapshotGone = errors.New("metadata snapshot is gone")
+// ErrSnapshotGone means that the snapshot being read was deleted. The reader must start over.
+var ErrSnapshotGone = errors.New("metadata snapshot was deleted")
 
-// ReadPage reads a page. Any number of goroutines may read. An offset above the
-// end wraps persistence.ErrOffsetOutOfRange.
+// ReadPage returns one page. An offset above the high watermark yields
+// persistence.ErrOffsetOutOfRange.
 func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	log := s.opts.Source.Log()
 	files, err := s.logFiles()
 	if err != nil {
 		return Page{}, err
 	}
-	// Files may reach below the log start, as an audit of the folder has it.
+	// The first segment may begin below the log start. Include those records, as an offline audit
+	// of the directory does.
 	page := Page{LogStart: log.LogStart(), End: s.opts.Source.State().HighWatermark, Snapshot: SnapshotPlace{Offset: messages.NoOffset}}
 	kept := page.LogStart
 	if len(files) > 0 {
@@ -96,7 +96,7 @@ func logPage(log persistence.Log, req PageRequest, page *Page) error {
 	return err
 }
 
-// logFile is a segment of the log in the store's folder.
+// logFile is a segment file of the metadata log.
 type logFile struct {
 	name string
 	base int64
@@ -118,27 +118,26 @@ func (s *Store) logFiles() ([]logFile, error) {
 	return out, nil
 }
 
-// filePage reads what is still in a file below the log start: its segment holds
-// records above, too.
+// filePage reads batches that are below the log start but still present in a segment file.
 func (s *Store) filePage(files []logFile, req PageRequest, upTo int64, page *Page) error {
 	i := len(files) - 1
 	for i > 0 && files[i].base > req.Offset {
 		i--
 	}
-	return s.eachBatch(files[i].name, 0, func(h batch.Header, whole func() ([]byte, error)) (bool, error) {
+	return s.eachBatch(files[i].name, 0, func(h batch.Header, content func() ([]byte, error)) (bool, error) {
 		if h.LastOffset() < req.Offset {
 			return true, nil
 		}
 		if h.BaseOffset >= upTo || len(page.Batches) > 0 && len(page.Batches)+h.Size() > req.BytesMax {
 			return false, nil
 		}
-		b, err := whole()
+		b, err := content()
 		page.Batches = append(page.Batches, b...)
 		return true, err
 	})
 }
 
-// oldestSnapshot is the one that [ImageBefore] takes.
+// oldestSnapshot locates the snapshot that [ImageBefore] would load.
 func (s *Store) oldestSnapshot(logStart int64) (SnapshotPlace, error) {
 	names, err := listSnapshots(s.opts.FS, s.opts.Dir)
 	if err != nil {
@@ -153,7 +152,7 @@ func (s *Store) oldestSnapshot(logStart int64) (SnapshotPlace, error) {
 			return SnapshotPlace{Offset: offset, Epoch: epoch}, nil
 		}
 	}
-	return SnapshotPlace{}, fmt.Errorf("%w: the metadata log starts at offset %d and no good snapshot reaches it", persistence.ErrCorrupt, logStart)
+	return SnapshotPlace{}, fmt.Errorf("%w: the metadata log starts at offset %d and no valid snapshot covers the earlier records", persistence.ErrCorrupt, logStart)
 }
 
 func (s *Store) snapshotPage(at SnapshotPlace, bytesMax int, page *Page) error {
@@ -164,29 +163,28 @@ func (s *Store) snapshotPage(at SnapshotPlace, bytesMax int, page *Page) error {
 		return fmt.Errorf("%w: %s: %w", ErrSnapshotGone, name, err)
 	}
 	pos := at.Position
-	return s.eachBatch(name, pos, func(h batch.Header, whole func() ([]byte, error)) (bool, error) {
+	return s.eachBatch(name, pos, func(h batch.Header, content func() ([]byte, error)) (bool, error) {
 		if len(page.Batches) > 0 && len(page.Batches)+h.Size() > bytesMax {
 			page.Snapshot.Position = pos
 			return false, nil
 		}
-		b, err := whole()
+		b, err := content()
 		page.Batches = append(page.Batches, b...)
 		pos += int64(h.Size())
 		return true, err
 	})
 }
 
-// eachBatch visits the batches of a file from pos on until visit wants no more
-// or the last whole one was visited.
-func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, whole func() ([]byte, error)) (more bool, err error)) error {
+// eachBatch calls visit for every complete batch from byte pos until visit returns false.
+func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, content func() ([]byte, error)) (more bool, err error)) error {
 	f, err := s.opts.FS.OpenFile(name, false)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", name, err)
 	}
-	defer func() { _ = f.Close() }() // read only
+	defer func() { _ = f.Close() }()
 	size, err := f.Size()
 	if err != nil {
-		return fmt.Errorf("look at %s: %w", name, err)
+		return fmt.Errorf("stat %s: %w", name, err)
 	}
 	head := make([]byte, batch.HeaderSize)
 	for pos+batch.HeaderSize <= size {
@@ -195,7 +193,7 @@ func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, who
 		}
 		h, err := batch.ParseHeader(head)
 		if err != nil || h.Size() < batch.HeaderSize || pos+int64(h.Size()) > size {
-			return nil // a batch that is still being written, or what a crash left
+			return nil // the batch is still being written, or a crash left it incomplete
 		}
 		more, err := visit(h, func() ([]byte, error) {
 			b := make([]byte, h.Size())
@@ -212,61 +210,54 @@ func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, who
 	return nil
 }
 
-// hideSecrets replaces the values of settings that may be secret. A batch that
-// has none keeps its bytes.
+// hideSecrets redacts secret configs and SCRAM credentials. Other batches are copied unchanged.
 func hideSecrets(b []byte) ([]byte, error) {
 	var out []byte
 	for len(b) > 0 {
-		h, whole, rest, err := batch.Next(b)
+		h, content, rest, err := batch.Next(b)
 		if err != nil {
 			return nil, fmt.Errorf("hide secrets: %w", err)
 		}
-		if whole, err = hideInBatch(h, whole); err != nil {
+		if content, err = hideInBatch(h, content); err != nil {
 			return nil, fmt.Errorf("hide secrets of the batch at offset %d: %w", h.BaseOffset, err)
 		}
-		out, b = append(out, whole...), rest
+		out, b = append(out, content...), rest
 	}
 	return out, nil
 }
 
-func hideInBatch(h batch.Header, whole []byte) ([]byte, error) {
+func hideInBatch(h batch.Header, content []byte) ([]byte, error) {
 	if h.IsControl() {
-		return whole, nil
+		return content, nil
 	}
-	raw, err := readRecords(h, whole)
+	raw, err := readRecords(h, content)
 	if err != nil {
 		return nil, err
 	}
 	changed := false
-	fresh := rawBatch{base: h.BaseOffset, epoch: h.LeaderEpoch, millis: h.MaxTimestamp, attrs: h.Attributes}
 	for i, r := range raw {
-		if i == 0 {
-			fresh.headers = r.headers
-		}
-		rec, err := readFrame(r.value)
+		rec, err := readFrame(r.Value)
 		if err != nil {
 			return nil, err
 		}
-		value := r.value
-		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil && !shown(messages.ResourceType(c.ResourceType), c.Name) {
+		if c, ok := rec.(*wire.ConfigRecord); ok && c.Value != nil && !isPublicConfig(messages.ResourceType(c.ResourceType), c.Name) {
 			text := HiddenValue
 			c.Value, changed = &text, true
-			value = appendFrame(nil, c)
+			raw[i].Value = appendFrame(nil, c)
 		}
 		if c, ok := rec.(*wire.UserScramCredentialRecord); ok {
 			c.Salt, c.StoredKey, c.ServerKey, changed = nil, nil, nil, true
-			value = appendFrame(nil, c)
+			raw[i].Value = appendFrame(nil, c)
 		}
-		fresh.values = append(fresh.values, value)
 	}
 	if !changed {
-		return whole, nil
+		return content, nil
 	}
-	return appendRawBatch(nil, fresh), nil
+	return batch.Append(nil, batchProps(h.BaseOffset, h.LeaderEpoch, h.Attributes), raw...), nil
 }
 
-// shown: a setting that this build knows, and not as a secret.
-func shown(kind messages.ResourceType, name string) bool {
+// isPublicConfig reports whether a config is known and not sensitive.
+func isPublicConfig(kind messages.ResourceType, name string) bool {
 	set := configSet(kind)
 	if set == nil {
 		return false
@@ -275,8 +266,7 @@ func shown(kind messages.ResourceType, name string) bool {
 	return def != nil && !def.Sensitive()
 }
 
-// ReplaySnapshot is the image of a snapshot that was read in pages, of everything
-// below offset.
+// ReplaySnapshot builds an image from the concatenated pages of the snapshot that ends at offset.
 func ReplaySnapshot(batches []byte, offset int64) (*Image, error) {
 	return replaySnapshot("pages of a snapshot", batches, offset)
 }

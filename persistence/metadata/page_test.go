@@ -43,9 +43,8 @@ func readPages(t *testing.T, s *Store, bytesMax int) (img *Image, log, all []byt
 	}
 }
 
-// TestPagesAreTheLog: whoever replays the pages has the store's image, without
-// the secrets, whether the log is whole or a snapshot stands for its beginning.
-func TestPagesAreTheLog(t *testing.T) {
+// Replaying all pages yields the store's image without its secrets, with or without a snapshot.
+func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 	for _, every := range []int64{-1, 10} {
 		t.Run(fmt.Sprintf("snapshot every %d", every), func(t *testing.T) {
 			p := newFakePartition()
@@ -69,7 +68,7 @@ func TestPagesAreTheLog(t *testing.T) {
 				require.Equal(t, map[string]string{"sasl.jaas.config": HiddenValue, "of.another.build": HiddenValue, "bootstrap.servers": "h:1"}, img.Mirror("m").Configs)
 				require.Len(t, img.Topics(), 30)
 				if bytesMax == 1 && every < 0 {
-					require.Greater(t, pages, 60, "a batch a page")
+					require.Greater(t, pages, 60, "each page holds one batch")
 				}
 				if every < 0 {
 					require.Len(t, log, len(all))
@@ -80,7 +79,7 @@ func TestPagesAreTheLog(t *testing.T) {
 	}
 }
 
-func TestPageFaults(t *testing.T) {
+func TestReadPageErrors(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
 	mustAppend(t, s, claim(1, 1))
@@ -94,5 +93,5 @@ func TestPageFaults(t *testing.T) {
 	require.Empty(t, page.Batches)
 	require.NoError(t, p.RaiseLogStart(t.Context(), 1))
 	_, err = s.ReadPage(PageRequest{Snapshot: none, BytesMax: 1})
-	require.ErrorIs(t, err, persistence.ErrCorrupt, "no snapshot stands for what is gone")
+	require.ErrorIs(t, err, persistence.ErrCorrupt, "no snapshot covers the deleted records")
 }

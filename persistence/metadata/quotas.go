@@ -9,16 +9,16 @@ import (
 	"kagami/messages/wire"
 )
 
-// Quota is what is limited for one entity.
+// Quota holds the limits of one quota entity.
 type Quota struct {
 	Entity messages.QuotaEntity
-	Limits map[string]float64 // by messages.QuotaProduceRate etc.
+	Limits map[string]float64 // keyed by quota name, such as messages.QuotaProduceRate
 }
 
-// Quotas lists all quotas by entity.
+// Quotas returns all quotas, sorted by entity.
 func (i *Image) Quotas() []Quota { return i.quotas }
 
-// QuotaOf is the limits of one entity, nil for none.
+// QuotaOf returns the limits of one entity, or nil for none.
 func (i *Image) QuotaOf(e messages.QuotaEntity) map[string]float64 {
 	if at, ok := slices.BinarySearchFunc(i.quotas, e, compareQuota); ok {
 		return i.quotas[at].Limits
@@ -28,10 +28,10 @@ func (i *Image) QuotaOf(e messages.QuotaEntity) map[string]float64 {
 
 func compareQuota(q Quota, e messages.QuotaEntity) int { return q.Entity.Compare(e) }
 
-// ClientMetrics is the subscriptions of client metrics by name, with what is set on each.
+// ClientMetrics returns the configs of each client metrics subscription, by name.
 func (i *Image) ClientMetrics() map[string]map[string]string { return i.metrics }
 
-// QuotaRecord is the record that sets a limit; a nil limit removes it.
+// QuotaRecord returns the record that sets a limit; a nil limit removes it.
 func QuotaRecord(e messages.QuotaEntity, key string, limit *float64) *wire.ClientQuotaRecord {
 	r := wire.NewPtrClientQuotaRecord()
 	for _, typ := range messages.QuotaTypes() {
@@ -66,7 +66,7 @@ func (b *builder) setQuota(r *wire.ClientQuotaRecord) error {
 		}
 	}
 	b.delta.Quotas = true
-	// Quotas are few and change seldom: all of the list is copied.
+	// Quotas are few and rarely change, so copying the list for each record is cheap.
 	quotas := slices.Clone(b.img.quotas)
 	at, found := slices.BinarySearchFunc(quotas, e, compareQuota)
 	if !found {
@@ -87,26 +87,4 @@ func (b *builder) setQuota(r *wire.ClientQuotaRecord) error {
 	}
 	b.img.quotas = quotas
 	return nil
-}
-
-// setClientMetrics sets a config of a subscription; one without any isn't kept.
-func (b *builder) setClientMetrics(r *wire.ConfigRecord) {
-	if b.ownSubs == nil {
-		b.ownSubs = make(map[string]bool)
-		b.img.metrics = maps.Clone(b.img.metrics)
-		if b.img.metrics == nil {
-			b.img.metrics = make(map[string]map[string]string)
-		}
-	}
-	m := b.img.metrics[r.ResourceName]
-	if !b.ownSubs[r.ResourceName] {
-		m = maps.Clone(m)
-		b.ownSubs[r.ResourceName] = true
-	}
-	if m = put(m, r.Name, r.Value); len(m) == 0 {
-		delete(b.img.metrics, r.ResourceName)
-	} else {
-		b.img.metrics[r.ResourceName] = m
-	}
-	b.delta.ClientMetrics = true
 }

@@ -8,7 +8,6 @@ import (
 	"kagami/messages"
 )
 
-// TestQuotasAndClientMetricsInSnapshots: what a snapshot holds builds the same image.
 func TestQuotasAndResourcesInSnapshots(t *testing.T) {
 	e := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}, ClientID: messages.QuotaPart{Set: true, Name: "c"}}
 	u := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: "u"}}
@@ -23,7 +22,7 @@ func TestQuotasAndResourcesInSnapshots(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !d.Quotas || !d.ClientMetrics {
-		t.Fatalf("delta says nothing: %+v", d)
+		t.Fatalf("delta lacks the change flags: %+v", d)
 	}
 	img := d.New
 	want := []Quota{{Entity: u, Limits: map[string]float64{messages.QuotaProduceRate: 2}}, {Entity: e, Limits: map[string]float64{messages.QuotaFetchRate: 1.5}}}
@@ -45,6 +44,6 @@ func TestQuotasAndResourcesInSnapshots(t *testing.T) {
 	r := QuotaRecord(u, "k", new(1.0))
 	r.Entity[0].EntityType = "planet"
 	if _, err := img.Apply(9, []Record{r}); err == nil {
-		t.Fatal("an unknown entity type is taken")
+		t.Fatal("an unknown entity type was accepted")
 	}
 }

@@ -14,10 +14,10 @@ import (
 	"kagami/persistence"
 )
 
-// readBytes is how much of the log one read takes.
+// readBytes is the size limit of one log read.
 const readBytes = 1 << 20
 
-// load builds the first image: the newest good snapshot, then the log.
+// load builds the initial image from the newest valid snapshot and the log after it.
 func (s *Store) load(ctx context.Context) error {
 	log := s.opts.Source.Log()
 	if err := s.removeParts(); err != nil {
@@ -29,10 +29,10 @@ func (s *Store) load(ctx context.Context) error {
 	}
 	switch start, end := log.LogStart(), log.End(); {
 	case img.Offset()+1 < start:
-		return fmt.Errorf("%w: the metadata log starts at offset %d, the newest good snapshot ends before %d",
+		return fmt.Errorf("%w: the metadata log starts at offset %d, but the newest valid snapshot ends at %d",
 			persistence.ErrCorrupt, start, img.Offset()+1)
 	case img.Offset()+1 > end:
-		return fmt.Errorf("%w: the metadata log ends at offset %d, below the snapshot at %d: the folder was put together from different times",
+		return fmt.Errorf("%w: the metadata log ends at offset %d, before the snapshot at %d; the directory mixes files from different points in time",
 			persistence.ErrCorrupt, end, img.Offset()+1)
 	}
 	s.snap.last = img.Offset()
@@ -47,9 +47,9 @@ func (s *Store) load(ctx context.Context) error {
 			break
 		}
 	}
-	left, err := s.oldSecrets()
+	left, err := s.hasOutdatedSecrets()
 	if left {
-		s.snap.forgetUpTo(s.Image().Offset() + 1)
+		s.snap.requestPurge(s.Image().Offset() + 1)
 	}
 	return err
 }
@@ -65,13 +65,13 @@ func (s *Store) run(ctx context.Context) {
 			return
 		case <-s.wake:
 		}
-		s.greet()
+		s.sendInitial()
 		for {
 			more, err := s.step(ctx)
 			if err != nil {
 				s.fail(err)
 				if ctx.Err() == nil {
-					s.log.Error("metadata log can't be applied", zap.Error(err))
+					s.log.Error("cannot apply the metadata log; metadata on this node no longer updates", zap.Error(err))
 					s.opts.Failed(err)
 				}
 				return
@@ -84,7 +84,7 @@ func (s *Store) run(ctx context.Context) {
 	}
 }
 
-// step applies one read of the log; more is false at the high watermark.
+// step reads and applies the next chunk of the log. more is false at the high watermark.
 func (s *Store) step(ctx context.Context) (more bool, err error) {
 	if ctx.Err() != nil {
 		return false, context.Cause(ctx)
@@ -95,7 +95,7 @@ func (s *Store) step(ctx context.Context) (more bool, err error) {
 		return false, nil
 	}
 	if start := s.opts.Source.Log().LogStart(); start > from {
-		return true, s.jump(ctx, start)
+		return true, s.skipToSnapshot(ctx, start)
 	}
 	chunk, err := s.opts.Source.Log().Read(from, readBytes, upTo, true)
 	if err != nil {
@@ -125,15 +125,15 @@ func (s *Store) step(ctx context.Context) (more bool, err error) {
 	return true, nil
 }
 
-// jump goes on from a snapshot of another node: the log was copied, and what it had
-// between the image and its start is gone. Subscribers are told all of it as one change.
-func (s *Store) jump(ctx context.Context, start int64) error {
+// skipToSnapshot loads a peer's snapshot when the log starts after the current image. Subscribers
+// receive all skipped changes as one delta.
+func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	old := s.Image()
 	missed := fmt.Errorf("%w: it starts at offset %d, the image is at %d", ErrMissed, start, old.Offset())
 	if s.opts.Missed == nil {
 		return missed
 	}
-	s.log.Warn("metadata goes on from a snapshot of another node", zap.Error(missed))
+	s.log.Warn("metadata log has a gap; loading a snapshot from another node", zap.Error(missed))
 	if err := s.opts.Missed(ctx); err != nil {
 		return fmt.Errorf("%w: %w", missed, err)
 	}
@@ -142,27 +142,27 @@ func (s *Store) jump(ctx context.Context, start int64) error {
 		return fmt.Errorf("%w: %w", missed, err)
 	}
 	if img.Offset() <= old.Offset() || img.ClusterID() != old.ClusterID() {
-		return fmt.Errorf("%w: the newest snapshot ends at %d, of cluster %s", missed, img.Offset(), img.ClusterID())
+		return fmt.Errorf("%w: the newest snapshot ends at %d and belongs to cluster %s", missed, img.Offset(), img.ClusterID())
 	}
 	s.mu.Lock()
-	s.jumpedFrom, s.jumpedOver = old.Offset(), img.Offset()
+	s.skippedFrom, s.skippedTo = old.Offset(), img.Offset()
 	s.mu.Unlock()
 	s.snap.wait()
 	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
-	s.snap.forgetUpTo(img.Offset() + 1) // the other node's snapshot may have come over a change of keys
-	s.publish(wholeDelta(old, img))
+	s.snap.requestPurge(img.Offset() + 1) // the skipped changes may include a key rotation
+	s.publish(fullDelta(old, img))
 	return nil
 }
 
-// unseen reports whether a change was jumped over.
-func (s *Store) unseen(offset int64) bool {
+// skipped reports whether skipToSnapshot skipped the given offset.
+func (s *Store) skipped(offset int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return offset > s.jumpedFrom && offset <= s.jumpedOver
+	return offset > s.skippedFrom && offset <= s.skippedTo
 }
 
-// wholeDelta says of everything in two images that it may have changed.
-func wholeDelta(old, img *Image) Delta {
+// fullDelta returns a delta that marks everything in either image as changed.
+func fullDelta(old, img *Image) Delta {
 	d := Delta{
 		Old: old, New: img, Topics: make(map[string]struct{}), Mirrors: make(map[string]struct{}),
 		Brokers: true, Groups: true, Quotas: true, ClientMetrics: true, Controller: true, Features: true, ACLs: true, Secrets: true,
@@ -178,12 +178,12 @@ func wholeDelta(old, img *Image) Delta {
 	return d
 }
 
-// applyBatch moves the image by one batch and tells the subscribers. Batches of
-// an older claim, and control batches, move only the offset.
+// applyBatch applies one batch and notifies the subscribers. Control batches and batches from a
+// fenced controller only advance the offset.
 func (s *Store) applyBatch(h batch.Header, b []byte) error {
 	old := s.Image()
 	if h.LastOffset() <= old.Offset() {
-		return nil // the snapshot ends inside the first batch that was read
+		return nil // the snapshot already covers this batch
 	}
 	if h.BaseOffset <= old.Offset() {
 		return fmt.Errorf("%w: image at offset %d ends inside it", ErrBadRecord, old.Offset())
@@ -199,8 +199,8 @@ func (s *Store) applyBatch(h batch.Header, b []byte) error {
 		}
 		if claim := claimOf(raw, records); claim < old.ControllerEpoch() {
 			s.noteStale(h.LastOffset())
-			s.log.Warn("metadata batch of an older claim ignored", zap.Int64(messages.FieldOffset, h.BaseOffset),
-				zap.Int32("claim", claim), zap.Int32("newest", old.ControllerEpoch()))
+			s.log.Warn("ignoring metadata batch from a fenced controller", zap.Int64(messages.FieldOffset, h.BaseOffset),
+				zap.Int32("batch_controller_epoch", claim), zap.Int32("controller_epoch", old.ControllerEpoch()))
 			records = nil
 		}
 	}
@@ -215,16 +215,16 @@ func (s *Store) applyBatch(h batch.Header, b []byte) error {
 	s.snap.epoch = h.LeaderEpoch
 	delta := bld.finish(h.LastOffset())
 	if delta.Rekeyed {
-		s.snap.forgetUpTo(h.LastOffset() + 1)
+		s.snap.requestPurge(h.LastOffset() + 1)
 	}
 	s.publish(delta)
 	return nil
 }
 
-func decodeRecords(raw []rawRecord) ([]Record, error) {
+func decodeRecords(raw []batch.Record) ([]Record, error) {
 	out := make([]Record, len(raw))
 	for i, r := range raw {
-		rec, err := readFrame(r.value)
+		rec, err := readFrame(r.Value)
 		if err != nil {
 			return nil, err
 		}
@@ -233,21 +233,21 @@ func decodeRecords(raw []rawRecord) ([]Record, error) {
 	return out, nil
 }
 
-// claimOf is the claim a batch stands under. Batches written without one are
-// never ignored: theirs is the largest number. A claim itself counts as the
-// epoch below its own, so that the second of two equal claims is ignored.
-func claimOf(raw []rawRecord, records []Record) int32 {
+// claimOf returns the controller epoch under which a batch was written, or MaxInt32 if it has
+// none. A controller claim counts as written under the previous epoch, so the second of two
+// competing claims is ignored.
+func claimOf(raw []batch.Record, records []Record) int32 {
 	for _, r := range records {
 		if c, ok := r.(*wire.ControllerClaimRecord); ok {
 			return c.Epoch - 1
 		}
 	}
 	if len(raw) > 0 {
-		for _, h := range raw[0].headers {
-			if h.key != HeaderClaim {
+		for _, h := range raw[0].Headers {
+			if h.Key != HeaderClaim {
 				continue
 			}
-			if n, err := strconv.ParseInt(h.value, 10, 32); err == nil {
+			if n, err := strconv.ParseInt(string(h.Value), 10, 32); err == nil {
 				return int32(n)
 			}
 		}
@@ -255,8 +255,8 @@ func claimOf(raw []rawRecord, records []Record) int32 {
 	return math.MaxInt32
 }
 
-// publish makes the new image visible, then calls the subscribers, then wakes
-// who waits: after WaitFor returns, every subscriber has seen the change.
+// publish stores the new image, calls the subscribers and then wakes the waiters. This order
+// guarantees that every subscriber has seen a change when WaitFor returns.
 func (s *Store) publish(d Delta) {
 	s.image.Store(d.New)
 	s.mu.Lock()
@@ -264,9 +264,9 @@ func (s *Store) publish(d Delta) {
 	s.mu.Unlock()
 	for _, sub := range subs {
 		switch {
-		case !sub.greeted: // it came since the last look: what it is told includes d
-			sub.greet(d.New)
-		case !sub.gone.Load():
+		case !sub.initialized: // a new subscriber's initial delta includes d
+			sub.sendInitial(d.New)
+		case !sub.canceled.Load():
 			sub.f(d)
 		}
 	}
@@ -277,26 +277,26 @@ func (s *Store) publish(d Delta) {
 	s.mu.Unlock()
 }
 
-// greet calls new subscribers with everything that is there already.
-func (s *Store) greet() {
+// sendInitial sends the current image to new subscribers.
+func (s *Store) sendInitial() {
 	s.mu.Lock()
 	subs := s.subs
 	s.mu.Unlock()
 	img := s.Image()
 	for _, sub := range subs {
-		if !sub.greeted {
-			sub.greet(img)
+		if !sub.initialized {
+			sub.sendInitial(img)
 		}
 	}
 }
 
-// greet tells a new subscriber all that img has, as one delta from nothing.
-func (sub *subscription) greet(img *Image) {
-	sub.greeted = true
-	if sub.gone.Load() {
+// sendInitial sends img as a delta from the empty image.
+func (sub *subscription) sendInitial(img *Image) {
+	sub.initialized = true
+	if sub.canceled.Load() {
 		return
 	}
-	sub.f(wholeDelta(EmptyImage(), img))
+	sub.f(fullDelta(EmptyImage(), img))
 }
 
 func (s *Store) fail(err error) {
@@ -309,8 +309,8 @@ func (s *Store) fail(err error) {
 	s.changed = make(chan struct{})
 }
 
-// noteStale remembers that the batch that ends at offset was ignored, for the
-// Append that waits for it. Offsets nobody asks for are dropped.
+// noteStale records that the batch ending at offset was ignored, so that a waiting Append can
+// return ErrStale. The set is bounded, because batches from other nodes have no waiter.
 func (s *Store) noteStale(offset int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

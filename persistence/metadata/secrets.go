@@ -13,11 +13,12 @@ import (
 	"kagami/messages/wire"
 )
 
-// Secrets of the log are the values of password settings and the keys of SCRAM users. The
-// controller seals them before it writes ([Seal]); images, snapshots and copies have them
-// as the log has. Who uses one opens it then ([OpenConfigs], [OpenScram]).
+// The log's secrets are password configs and SCRAM keys. The controller encrypts them with [Seal]
+// before it appends. They stay encrypted in images and snapshots, and are decrypted only at the
+// point of use, with [OpenConfigs] or [OpenScram].
 
-// configSet is the settings of a kind of resource, nil for none.
+// configSet returns the config definitions of a resource type, or nil if its configs are not
+// stored.
 func configSet(kind messages.ResourceType) *config.Set {
 	switch kind {
 	case messages.ResourceTopic:
@@ -46,13 +47,13 @@ func secretConfig(kind messages.ResourceType, name string) bool {
 	return def != nil && def.Sensitive()
 }
 
-func configPlace(kind messages.ResourceType, resource, name string) secrets.Place {
-	return secrets.Place{"config", strconv.Itoa(int(kind)), resource, name}
+func configBinding(kind messages.ResourceType, resource, name string) secrets.Binding {
+	return secrets.Binding{"config", strconv.Itoa(int(kind)), resource, name}
 }
 
-// scramPlace binds a key to its user and to what it was made with.
-func scramPlace(u ScramUser, which string, salt []byte, iterations int32) secrets.Place {
-	return secrets.Place{"scram", u.Name, u.Mechanism.String(), which, string(salt), strconv.Itoa(int(iterations))}
+// scramBinding binds an encrypted SCRAM key to its user, salt and iteration count.
+func scramBinding(u ScramUser, which string, salt []byte, iterations int32) secrets.Binding {
+	return secrets.Binding{"scram", u.Name, u.Mechanism.String(), which, string(salt), strconv.Itoa(int(iterations))}
 }
 
 const (
@@ -60,8 +61,8 @@ const (
 	scramServer = "server key"
 )
 
-// Seal returns records with their secrets encrypted by the first key of a ring. Records
-// that are given stay as they are; without such a key they come back.
+// Seal returns the records with their secrets encrypted by the ring's primary key, if it has one.
+// It does not modify its input.
 func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 	if ring.Primary() == "" {
 		return records, nil
@@ -74,16 +75,16 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 			if r.Value != nil && secretConfig(messages.ResourceType(r.ResourceType), r.Name) {
 				c := *r
 				var sealed string
-				sealed, err = ring.Seal(*r.Value, configPlace(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
+				sealed, err = ring.Seal(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 				c.Value, out[i] = &sealed, &c
 			}
 		case *wire.UserScramCredentialRecord:
 			c := *r
 			u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}
 			var stored, server string
-			stored, err = ring.Seal(string(r.StoredKey), scramPlace(u, scramStored, r.Salt, r.Iterations))
+			stored, err = ring.Seal(string(r.StoredKey), scramBinding(u, scramStored, r.Salt, r.Iterations))
 			if err == nil {
-				server, err = ring.Seal(string(r.ServerKey), scramPlace(u, scramServer, r.Salt, r.Iterations))
+				server, err = ring.Seal(string(r.ServerKey), scramBinding(u, scramServer, r.Salt, r.Iterations))
 			}
 			c.StoredKey, c.ServerKey, out[i] = []byte(stored), []byte(server), &c
 		}
@@ -99,7 +100,7 @@ func HasSecrets(records []Record) bool {
 	return slices.ContainsFunc(records, func(r Record) bool { return len(recordSecrets(r)) > 0 })
 }
 
-// recordSecrets are the secrets of a record, as it has them.
+// recordSecrets returns a record's secrets in their stored form.
 func recordSecrets(r Record) []string {
 	switch r := r.(type) {
 	case *wire.ConfigRecord:
@@ -112,10 +113,9 @@ func recordSecrets(r Record) []string {
 	return nil
 }
 
-// OpenConfigs returns settings of a resource with their secrets in clear: the map itself
-// where none is sealed, else a copy. What can't be opened is left out, and told in the
-// error, which names the settings and keys and wraps [secrets.ErrNoKey] or
-// [secrets.ErrDamaged].
+// OpenConfigs returns a resource's configs with the secrets decrypted. It does not modify values,
+// but returns that same map if nothing is encrypted. Secrets that cannot be decrypted are omitted
+// and named in the error, which wraps [secrets.ErrNoKey] or [secrets.ErrCorrupt].
 func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string, values map[string]string) (map[string]string, error) {
 	out, own := values, false
 	var errs []error
@@ -126,7 +126,7 @@ func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string
 		if !own {
 			out, own = maps.Clone(values), true
 		}
-		opened, err := ring.Open(values[name], configPlace(kind, resource, name))
+		opened, err := ring.Open(values[name], configBinding(kind, resource, name))
 		if err != nil {
 			delete(out, name)
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
@@ -137,13 +137,13 @@ func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string
 	return out, errors.Join(errs...)
 }
 
-// OpenScram returns the credentials of a user with their keys in clear.
+// OpenScram returns a user's credential with its keys decrypted.
 func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (messages.ScramCredential, error) {
-	stored, err := ring.Open(string(c.StoredKey), scramPlace(u, scramStored, c.Salt, c.Iterations))
+	stored, err := ring.Open(string(c.StoredKey), scramBinding(u, scramStored, c.Salt, c.Iterations))
 	if err != nil {
 		return messages.ScramCredential{}, fmt.Errorf("%s keys of user %s: %w", u.Mechanism, u.Name, err)
 	}
-	server, err := ring.Open(string(c.ServerKey), scramPlace(u, scramServer, c.Salt, c.Iterations))
+	server, err := ring.Open(string(c.ServerKey), scramBinding(u, scramServer, c.Salt, c.Iterations))
 	if err != nil {
 		return messages.ScramCredential{}, fmt.Errorf("%s keys of user %s: %w", u.Mechanism, u.Name, err)
 	}
@@ -151,7 +151,7 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 	return c, nil
 }
 
-// secretRecords calls add with the records that may have secrets, and some more.
+// secretRecords calls add for all mirror configs, broker configs and SCRAM credentials.
 func (i *Image) secretRecords(add func(Record)) {
 	i.mirrorAndBrokerRecords(add)
 	for _, u := range i.ScramUsers() {
@@ -159,7 +159,7 @@ func (i *Image) secretRecords(add func(Record)) {
 	}
 }
 
-// noteSecret says in the delta that a secret changed, and whether it changed its key.
+// noteSecret sets the delta's Secrets and Rekeyed flags.
 func (b *builder) noteSecret(old string, had bool, now []string) {
 	b.delta.Secrets = true
 	if !had || len(now) == 0 {
@@ -170,7 +170,8 @@ func (b *builder) noteSecret(old string, had bool, now []string) {
 	b.delta.Rekeyed = b.delta.Rekeyed || was != is
 }
 
-// SecretCounts is how many secrets stand under which key, by its id; "" is in clear.
+// SecretCounts returns the number of secrets by encryption key ID. The ID "" counts plaintext
+// secrets.
 func (i *Image) SecretCounts() map[string]int {
 	out := make(map[string]int)
 	i.secretRecords(func(r Record) {
@@ -182,7 +183,7 @@ func (i *Image) SecretCounts() map[string]int {
 	return out
 }
 
-// Unopened describes the secrets that a ring doesn't open, one error each.
+// Undecryptable returns an error for each mirror and user whose secrets the ring cannot decrypt.
 func (i *Image) Unopened(ring *secrets.Ring) []error {
 	var out []error
 	for _, m := range i.mirrors {
@@ -198,16 +199,17 @@ func (i *Image) Unopened(ring *secrets.Ring) []error {
 	return out
 }
 
-// A change of all secrets could be larger than a message between nodes may be: it is made in
-// pieces. A piece ends with the record that brings it to resealBytes, counted as resealRecord and
-// the secrets as they stand, which grow by a third at most.
+// Re-encrypting all secrets at once could exceed the message size limit between nodes. Reseal
+// therefore stops at resealBytes, counting each record as its secrets plus resealRecordOverhead.
+// Encryption then adds about a third.
 const (
-	resealBytes  = 4 << 20
-	resealRecord = 512
+	resealBytes          = 4 << 20
+	resealRecordOverhead = 512
 )
 
-// Reseal are records, in clear, of the secrets that aren't under the first key of a ring, for
-// [Seal]: as many as one change may have. A nil ring changes nothing. What doesn't open is left.
+// Reseal returns plaintext records for secrets that are not encrypted with the ring's primary key.
+// Pass them to [Seal], append them, and repeat until none are left. It skips secrets that cannot
+// be decrypted, and returns nothing for a nil ring.
 func (i *Image) Reseal(ring *secrets.Ring) []Record {
 	if ring == nil {
 		return nil
@@ -219,7 +221,7 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 		for _, s := range recordSecrets(now) {
 			size += len(s)
 		}
-		size += resealRecord
+		size += resealRecordOverhead
 	}
 	i.secretRecords(func(r Record) {
 		due := size < resealBytes && slices.ContainsFunc(recordSecrets(r), func(s string) bool {
@@ -231,7 +233,7 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 		}
 		switch r := r.(type) {
 		case *wire.ConfigRecord:
-			value, err := ring.Open(*r.Value, configPlace(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
+			value, err := ring.Open(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
 			if err == nil {
 				take(r, ConfigRecord(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name, &value))
 			}

@@ -43,7 +43,7 @@ func applied(t *testing.T, img *Image, records []Record) Delta {
 	return d
 }
 
-// TestSealRecords: secrets of records are sealed, nothing else is; what is given stays.
+// Seal encrypts only secrets, and does not modify its input.
 func TestSealRecords(t *testing.T) {
 	ring, given := secretstest.Ring(t, 1, 2), secretRecords()
 	sealed, err := Seal(ring, given)
@@ -58,7 +58,7 @@ func TestSealRecords(t *testing.T) {
 	values, err := OpenConfigs(ring, messages.ResourceClusterMirror, "m", img.Mirror("m").Configs)
 	require.NoError(t, err)
 	require.Equal(t, jaasText, values["sasl.jaas.config"])
-	require.NotContains(t, img.Mirror("m").Configs["sasl.jaas.config"], "hunter", "the image keeps what the log has")
+	require.NotContains(t, img.Mirror("m").Configs["sasl.jaas.config"], "hunter", "the image keeps the secret encrypted")
 	values, err = OpenConfigs(secretstest.Ring(t, 3), messages.ResourceClusterMirror, "m", img.Mirror("m").Configs)
 	require.ErrorIs(t, err, secrets.ErrNoKey)
 	require.ErrorContains(t, err, "sasl.jaas.config")
@@ -70,8 +70,7 @@ func TestSealRecords(t *testing.T) {
 	require.NotContains(t, snapshot.String(), strings.Repeat("s", 32))
 }
 
-// TestMovedSecrets: what is put at another mirror, setting, user or number of iterations
-// doesn't open there.
+// A ciphertext cannot be decrypted after it is moved to another mirror, config or credential.
 func TestMovedSecrets(t *testing.T) {
 	ring := secretstest.Ring(t, 1)
 	sealed, err := Seal(ring, secretRecords())
@@ -90,14 +89,13 @@ func TestMovedSecrets(t *testing.T) {
 	} {
 		c, s := config, scram
 		move(&c, &s)
-		faults := applied(t, EmptyImage(), []Record{&c, &s}).New.Unopened(ring)
-		require.Len(t, faults, 1, name)
-		require.ErrorIs(t, faults[0], secrets.ErrDamaged, name)
+		errs := applied(t, EmptyImage(), []Record{&c, &s}).New.Unopened(ring)
+		require.Len(t, errs, 1, name)
+		require.ErrorIs(t, errs[0], secrets.ErrDamaged, name)
 	}
 }
 
-// TestReseal: clear text and older keys come under the first key in one go, and nothing is
-// done twice.
+// Reseal moves plaintext secrets and those under older keys to the primary key, exactly once.
 func TestReseal(t *testing.T) {
 	img := applied(t, EmptyImage(), secretRecords()).New
 	require.Equal(t, map[string]int{"": 3}, img.SecretCounts())
@@ -116,18 +114,18 @@ func TestReseal(t *testing.T) {
 		require.False(t, again.Rekeyed)
 		require.True(t, again.Secrets)
 	}
-	require.Empty(t, img.Reseal(secretstest.Ring(t, 3)), "what doesn't open is left")
+	require.Empty(t, img.Reseal(secretstest.Ring(t, 3)), "undecryptable secrets are skipped")
 }
 
-// TestOldSecretsGo: when clear text comes under a key, no file of the folder has it, nor
-// does a snapshot; a store that is opened again over files that still have it goes on.
-func TestOldSecretsGo(t *testing.T) {
+// After encryption is enabled, no file may contain the plaintext. An interrupted purge resumes
+// after a restart.
+func TestOutdatedSecretsArePurged(t *testing.T) {
 	ring, dir := secretstest.Ring(t, 1), t.TempDir()
 	p := newFakePartition()
-	core, told := observer.New(zapcore.InfoLevel)
-	forgotten := func(times int) {
+	core, observed := observer.New(zapcore.InfoLevel)
+	waitPurged := func(times int) {
 		t.Helper()
-		require.Eventually(t, func() bool { return told.FilterMessage(forgottenTold).Len() == times }, 30*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return observed.FilterMessage(purgedMessage).Len() == times }, 30*time.Second, time.Millisecond)
 	}
 	s := openStore(t, p, func(o *Options) { o.Dir, o.Logger = dir, zap.New(core) })
 	mustAppend(t, s, secretRecords()...)
@@ -135,28 +133,28 @@ func TestOldSecretsGo(t *testing.T) {
 	sealed, err := Seal(ring, s.Image().Reseal(ring))
 	require.NoError(t, err)
 	mustAppend(t, s, sealed...)
-	forgotten(1)
+	waitPurged(1)
 	names, err := listSnapshots(s.opts.FS, dir)
 	require.NoError(t, err)
 	require.Len(t, names, 1)
-	old, err := s.oldSecrets()
+	old, err := s.hasOutdatedSecrets()
 	require.NoError(t, err)
 	require.False(t, old)
 
-	// a crash between the snapshot and the removal of the older one
+	// Simulate a crash before the older snapshot was deleted.
 	clear := applied(t, EmptyImage(), secretRecords()).New
 	require.NoError(t, writeSnapshotFile(s.opts.FS, dir+"/"+snapshotName(clear.Offset()+1, 1), clear, 1, 1))
 	require.NoError(t, s.Close())
 	again := openStore(t, p, func(o *Options) { o.Dir, o.SecretsKey, o.Logger = dir, ring.Primary(), zap.New(core) })
 	mustAppend(t, again, claim(1, 1))
-	forgotten(2)
+	waitPurged(2)
 }
 
-const forgottenTold = "the metadata log's files on this node have no secrets under other keys than now"
+const purgedMessage = "purged outdated secrets from this node's metadata log and snapshots"
 
-// TestKeysChangeWhileForgetting: keys change again while older secrets are going, and just
-// when they are gone, and nothing else is ever changed: the last ones go, too.
-func TestKeysChangeWhileForgetting(t *testing.T) {
+// Keys are rotated during a purge and again just as it finishes. The last purge must run although
+// no further change triggers it.
+func TestKeyRotationDuringPurge(t *testing.T) {
 	rings := []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1), secretstest.Ring(t, 3, 2)}
 	p := newFakePartition()
 	var s *Store
@@ -173,7 +171,7 @@ func TestKeysChangeWhileForgetting(t *testing.T) {
 	}
 	core := zapcore.NewCore(zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig()), zapcore.AddSync(io.Discard), zapcore.InfoLevel)
 	log := zap.New(core, zap.Hooks(func(e zapcore.Entry) error {
-		if e.Message == forgottenTold && lines.Add(1) == 1 {
+		if e.Message == purgedMessage && lines.Add(1) == 1 {
 			rekey(2)
 		}
 		return nil
@@ -192,8 +190,7 @@ func TestKeysChangeWhileForgetting(t *testing.T) {
 	}, 30*time.Second, time.Millisecond)
 }
 
-// TestOnlyMirrorsHaveSecrets: a setting of another kind of resource that is a password and
-// could be set would be sealed, and nobody would open it.
+// Only mirror configs are ever decrypted, so no other resource may have a dynamic password config.
 func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 	for _, kind := range []messages.ResourceType{messages.ResourceTopic, messages.ResourceBroker, messages.ResourceGroup, messages.ResourceClientMetrics} {
 		set := configSet(kind)

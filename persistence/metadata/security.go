@@ -10,18 +10,18 @@ import (
 	"kagami/messages/wire"
 )
 
-// StoredACL is an entry of the image, with its id.
+// StoredACL is an ACL with its ID and origin.
 type StoredACL struct {
 	messages.ACL
 	ID messages.TopicID
-	// Mirrors are the cluster mirrors that copied it; none: it is an operator's.
+	// Mirrors lists the mirrors that copied the ACL. It is empty if an operator created it.
 	Mirrors []string
 }
 
-// ACLs is all entries in order. While they don't change it is the same slice.
+// ACLs returns all ACLs in sorted order. Successive images share the slice until an ACL changes.
 func (i *Image) ACLs() []StoredACL { return i.acls }
 
-// ACL finds an entry, nil if it isn't there.
+// ACL returns the stored form of a, or nil if it does not exist.
 func (i *Image) ACL(a messages.ACL) *StoredACL {
 	if at, ok := slices.BinarySearchFunc(i.acls, a, compareACL); ok {
 		return &i.acls[at]
@@ -31,7 +31,7 @@ func (i *Image) ACL(a messages.ACL) *StoredACL {
 
 func compareACL(s StoredACL, a messages.ACL) int { return s.Compare(a) }
 
-// ScramUser names credentials: those of a user for a mechanism.
+// ScramUser identifies a SCRAM credential by user and mechanism.
 type ScramUser struct {
 	Name      string
 	Mechanism messages.ScramMechanism
@@ -43,14 +43,14 @@ func (i *Image) ScramCredential(u ScramUser) (c messages.ScramCredential, ok boo
 	return c, ok
 }
 
-// ScramUsers is who has credentials, in order.
+// ScramUsers returns the keys of all SCRAM credentials in sorted order.
 func (i *Image) ScramUsers() []ScramUser {
 	return slices.SortedFunc(maps.Keys(i.scram), func(a, b ScramUser) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Mechanism, b.Mechanism))
 	})
 }
 
-// ACLRecord is the record that creates an entry, or says anew whose it is.
+// ACLRecord returns the record that creates an ACL or updates its list of mirrors.
 func ACLRecord(s StoredACL) *wire.AccessControlEntryRecord {
 	r := wire.NewPtrAccessControlEntryRecord()
 	r.ID, r.ResourceType, r.ResourceName, r.PatternType = s.ID, int8(s.Type), s.Name, int8(s.Pattern)
@@ -59,14 +59,14 @@ func ACLRecord(s StoredACL) *wire.AccessControlEntryRecord {
 	return r
 }
 
-// RemoveACLRecord is the record that removes an entry.
+// RemoveACLRecord returns the record that deletes an ACL.
 func RemoveACLRecord(id messages.TopicID) *wire.RemoveAccessControlEntryRecord {
 	r := wire.NewPtrRemoveAccessControlEntryRecord()
 	r.ID = id
 	return r
 }
 
-// ScramRecord is the record that sets the credentials of a user.
+// ScramRecord returns the record that sets the credentials of a user.
 func ScramRecord(u ScramUser, c messages.ScramCredential) *wire.UserScramCredentialRecord {
 	r := wire.NewPtrUserScramCredentialRecord()
 	r.Name, r.Mechanism = u.Name, int8(u.Mechanism)
@@ -74,7 +74,7 @@ func ScramRecord(u ScramUser, c messages.ScramCredential) *wire.UserScramCredent
 	return r
 }
 
-// RemoveScramRecord is the record that removes them.
+// RemoveScramRecord returns the record that deletes a SCRAM credential.
 func RemoveScramRecord(u ScramUser) *wire.RemoveUserScramCredentialRecord {
 	r := wire.NewPtrRemoveUserScramCredentialRecord()
 	r.Name, r.Mechanism = u.Name, int8(u.Mechanism)
@@ -90,9 +90,9 @@ func (i *Image) securityRecords(add func(Record)) {
 	}
 }
 
-func (b *builder) ownSecurity() {
-	if !b.ownACLs {
-		b.img.acls, b.ownACLs = slices.Clone(b.img.acls), true
+func (b *builder) copyACLs() {
+	if !b.copiedACLs {
+		b.img.acls, b.copiedACLs = slices.Clone(b.img.acls), true
 	}
 	b.delta.ACLs = true
 }
@@ -102,13 +102,13 @@ func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
 		Type: messages.ACLResourceType(r.ResourceType), Pattern: messages.ACLPattern(r.PatternType), Name: r.ResourceName,
 		Principal: r.Principal, Host: r.Host, Operation: messages.ACLOperation(r.Operation), Permission: messages.ACLPermission(r.PermissionType),
 	}}
-	b.ownSecurity()
+	b.copyACLs()
 	at, found := slices.BinarySearchFunc(b.img.acls, s.ACL, compareACL)
 	switch {
 	case !found:
 		b.img.acls = slices.Insert(b.img.acls, at, s)
 	case b.img.acls[at].ID != s.ID:
-		return fmt.Errorf("%w: access control entry %s is there with id %s", ErrBadRecord, s.ID, b.img.acls[at].ID)
+		return fmt.Errorf("%w: ACL %s already exists with ID %s", ErrBadRecord, s.ID, b.img.acls[at].ID)
 	default:
 		b.img.acls[at] = s
 	}
@@ -118,16 +118,16 @@ func (b *builder) setACL(r *wire.AccessControlEntryRecord) error {
 func (b *builder) removeACL(r *wire.RemoveAccessControlEntryRecord) error {
 	at := slices.IndexFunc(b.img.acls, func(s StoredACL) bool { return s.ID == r.ID })
 	if at < 0 {
-		return fmt.Errorf("%w: removal of access control entry %s, which isn't there", ErrBadRecord, r.ID)
+		return fmt.Errorf("%w: removal of unknown ACL %s", ErrBadRecord, r.ID)
 	}
-	b.ownSecurity()
+	b.copyACLs()
 	b.img.acls = slices.Delete(b.img.acls, at, at+1)
 	return nil
 }
 
-func (b *builder) ownScramMap() {
-	if !b.ownScram {
-		b.img.scram, b.ownScram = maps.Clone(b.img.scram), true
+func (b *builder) copyScram() {
+	if !b.copiedScram {
+		b.img.scram, b.copiedScram = maps.Clone(b.img.scram), true
 	}
 	if b.img.scram == nil {
 		b.img.scram = make(map[ScramUser]messages.ScramCredential)
@@ -135,7 +135,7 @@ func (b *builder) ownScramMap() {
 }
 
 func (b *builder) setScram(r *wire.UserScramCredentialRecord) {
-	b.ownScramMap()
+	b.copyScram()
 	old, had := b.img.scram[ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}]
 	b.noteSecret(string(old.StoredKey), had, recordSecrets(r))
 	b.img.scram[ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}] = messages.ScramCredential{
@@ -146,9 +146,9 @@ func (b *builder) setScram(r *wire.UserScramCredentialRecord) {
 func (b *builder) removeScram(r *wire.RemoveUserScramCredentialRecord) error {
 	u := ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}
 	if _, ok := b.img.scram[u]; !ok {
-		return fmt.Errorf("%w: removal of the %s credentials of %s, which aren't there", ErrBadRecord, u.Mechanism, u.Name)
+		return fmt.Errorf("%w: removal of unknown %s credential of user %s", ErrBadRecord, u.Mechanism, u.Name)
 	}
-	b.ownScramMap()
+	b.copyScram()
 	b.delta.Secrets = true
 	delete(b.img.scram, u)
 	return nil

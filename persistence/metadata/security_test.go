@@ -10,8 +10,7 @@ import (
 	"kagami/messages"
 )
 
-// TestSecurityInSnapshots: entries and credentials are in a snapshot as in the log, and
-// contradictions are refused.
+// ACLs and SCRAM credentials survive a snapshot, and inconsistent records are rejected.
 func TestSecurityInSnapshots(t *testing.T) {
 	a := StoredACL{ID: messages.TopicID{1}, Mirrors: []string{"m"}, ACL: messages.ACL{
 		Type: messages.ACLClusterMirror, Pattern: messages.ACLPrefixed, Name: "m", Principal: "User:a", Host: "::1", Operation: messages.ACLAll, Permission: messages.ACLDeny,

@@ -21,20 +21,18 @@ import (
 	"kagami/persistence"
 )
 
-// A snapshot is a file beside the log, named like KRaft's:
+// Snapshots are stored next to the log and named as in KRaft:
 //
-//	<offset, 20 digits>-<epoch, 10 digits>.checkpoint
+//	<end offset, 20 digits>-<epoch, 10 digits>.checkpoint
 //
-// offset is the first offset of the log that it does not cover. It holds Kafka
-// batches: a control batch with a SnapshotHeader (control type 3), batches of
-// metadata records, a control batch with a SnapshotFooter (type 4). A file
-// without its footer, or with one wrong CRC, is damaged and never used.
+// A snapshot consists of a SnapshotHeader control batch, batches of metadata records and a
+// SnapshotFooter control batch. A file with a bad CRC or without the footer is ignored.
 //
-// Two snapshots are kept, and the log from the older one on: when the newer one
-// turns out to be damaged, the older one and the log give the same image.
+// The store keeps two snapshots and the log since the older one, so that it can recover if the
+// newer one is corrupt.
 const (
 	snapshotSuffix = ".checkpoint"
-	partSuffix     = ".part" // of a file that is being written
+	partSuffix     = ".part" // marks a snapshot that is still being written
 	snapshotKeep   = 2
 
 	controlSnapshotHeader = 3
@@ -44,52 +42,53 @@ const (
 	snapshotTimeout      = time.Minute
 )
 
-// snapshotter is the applying goroutine's view of snapshots.
+// snapshotter tracks when the next snapshot is due.
 type snapshotter struct {
 	last    int64 // offset of the image in the newest snapshot, -1 if none
-	records int64 // applied since
+	records int64 // records and bytes applied since that snapshot
 	bytes   int64
 	epoch   int32         // leader epoch of the last batch
-	running chan struct{} // closed when the writer has ended; nil if none runs
-	// forget: the log and older snapshots may have secrets under other keys than the image.
-	forget bool
-	// rekeyed is the end of the newest change that has to be forgotten; forgot that of the image
-	// whose writer saw all gone that was older, 0 for none.
-	rekeyed int64
-	forgot  atomic.Int64
+	running chan struct{} // closed when the last snapshot writer exits; nil before the first
+	// purge is set while files may contain outdated secrets; see secrets_purge.go.
+	purge bool
+	// rekeyed is the end offset of the latest key change. purgedTo is set by the writer to the end
+	// offset of a snapshot whose purge succeeded.
+	rekeyed  int64
+	purgedTo atomic.Int64
 }
 
-// forgetUpTo notes that what is below the end of an image may have such secrets.
-func (s *snapshotter) forgetUpTo(end int64) { s.forget, s.rekeyed = true, end }
+// requestPurge schedules a purge of the outdated secrets below offset end.
+func (s *snapshotter) requestPurge(end int64) { s.purge, s.rekeyed = true, end }
 
-// wait waits for a writer.
+// wait blocks until no snapshot is being written.
 func (s *snapshotter) wait() {
 	if s.running != nil {
 		<-s.running
 	}
 }
 
-// snapshotIfDue starts a writer when enough was applied and none runs.
+// snapshotIfDue writes a snapshot in the background if a threshold is reached or a purge is
+// pending.
 func (s *Store) snapshotIfDue(ctx context.Context) {
 	n, b := s.opts.SnapshotRecords, s.opts.SnapshotBytes
 	due := n > 0 && s.snap.records >= n || b > 0 && s.snap.bytes >= b
-	if !due && !s.snap.forget {
+	if !due && !s.snap.purge {
 		return
 	}
 	if s.snap.running != nil {
 		select {
 		case <-s.snap.running:
 		default:
-			return // the writer has it asked again
+			return // the running writer triggers another check when it succeeds
 		}
 	}
-	if end := s.snap.forgot.Swap(0); end > 0 && end >= s.snap.rekeyed && s.snap.forget {
-		s.snap.forget = false
+	if end := s.snap.purgedTo.Swap(0); end > 0 && end >= s.snap.rekeyed && s.snap.purge {
+		s.snap.purge = false
 		if !due {
 			return
 		}
 	}
-	img, epoch, forget := s.Image(), s.snap.epoch, s.snap.forget
+	img, epoch, purge := s.Image(), s.snap.epoch, s.snap.purge
 	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
 	running := make(chan struct{})
 	s.snap.running = running
@@ -98,30 +97,28 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 		defer func() {
 			close(running)
 			if again {
-				s.poke()
+				s.wakeReplay()
 			}
 		}()
 		ctx, cancel := context.WithTimeoutCause(ctx, snapshotTimeout, errors.New("snapshot took too long"))
 		defer cancel()
-		err := s.writeSnapshot(ctx, img, epoch, forget)
-		if forget && err == nil {
-			err = s.checkForgotten(img.Offset() + 1)
+		err := s.writeSnapshot(ctx, img, epoch, purge)
+		if purge && err == nil {
+			err = s.verifyPurge(img.Offset() + 1)
 		}
-		if again = err == nil || errors.Is(err, errNotForgotten) && s.Image().Offset() > img.Offset(); again {
-			return // keys may have changed meanwhile, or stand in the segment that was left
+		if again = err == nil || errors.Is(err, errPurgeIncomplete) && s.Image().Offset() > img.Offset(); again {
+			return // check again, because records that arrived meanwhile may need another purge
 		}
 		if err != nil {
-			s.log.Warn("metadata snapshot not finished, the log stays as it is", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
+			s.log.Warn("cannot complete metadata snapshot; keeping older log segments", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
 		}
 	}()
 }
 
-// writeSnapshot writes and syncs the file under a temporary name, renames it,
-// and only then lets go of what the older snapshot and the log below it cover.
-//
-// To forget, the older snapshots go at once, and the segment that is written to is left, so
-// that it can go, too.
-func (s *Store) writeSnapshot(ctx context.Context, img *Image, epoch int32, forget bool) error {
+// writeSnapshot durably writes a snapshot, then deletes the snapshots and segments that are no
+// longer needed. With purge, it keeps only the new snapshot, and rolls the log so that the active
+// segment can be deleted too.
+func (s *Store) writeSnapshot(ctx context.Context, img *Image, epoch int32, purge bool) error {
 	name := snapshotName(img.Offset()+1, epoch)
 	path := filepath.Join(s.opts.Dir, name)
 	if err := writeSnapshotFile(s.opts.FS, path, img, epoch, s.opts.Now()); err != nil {
@@ -133,7 +130,7 @@ func (s *Store) writeSnapshot(ctx context.Context, img *Image, epoch int32, forg
 		return err
 	}
 	keep := snapshotKeep
-	if forget {
+	if purge {
 		keep = 1
 		if err := s.opts.Journal.Roll(ctx); err != nil {
 			return fmt.Errorf("begin a new segment of the metadata log: %w", err)
@@ -150,7 +147,7 @@ func (s *Store) writeSnapshot(ctx context.Context, img *Image, epoch int32, forg
 	for _, n := range names[keep:] {
 		errs = append(errs, s.opts.FS.Remove(filepath.Join(s.opts.Dir, n)))
 	}
-	if forget { // what is told to be gone must not be back after a power cut
+	if purge { // purged secrets must not reappear after a power loss
 		errs = append(errs, s.opts.FS.SyncDir(s.opts.Dir))
 	}
 	return errors.Join(errs...)
@@ -175,7 +172,7 @@ func writeSnapshotFile(fsys persistence.FS, path string, img *Image, epoch int32
 		return fmt.Errorf("rename snapshot: %w", err)
 	}
 	if err := fsys.SyncDir(filepath.Dir(path)); err != nil {
-		return fmt.Errorf("sync snapshot folder: %w", err)
+		return fmt.Errorf("sync snapshot directory: %w", err)
 	}
 	return nil
 }
@@ -192,46 +189,44 @@ func encodeSnapshot(w io.Writer, img *Image, epoch int32, nowMillis int64) error
 	return enc.err
 }
 
-// snapshotEncoder gathers records into batches; err sticks.
+// snapshotEncoder groups records into batches. It stops writing after the first error.
 type snapshotEncoder struct {
-	w      io.Writer
-	epoch  int32
-	millis int64
-	base   int64
-	values [][]byte
-	err    error
+	w       io.Writer
+	epoch   int32
+	millis  int64
+	base    int64
+	pending []batch.Record
+	err     error
 }
 
 func (e *snapshotEncoder) add(r Record) {
-	if e.values = append(e.values, appendFrame(nil, r)); len(e.values) == snapshotBatchRecords {
+	e.pending = append(e.pending, batch.Record{Timestamp: e.millis, Value: appendFrame(nil, r)})
+	if len(e.pending) == snapshotBatchRecords {
 		e.flush()
 	}
 }
 
 func (e *snapshotEncoder) flush() {
-	if len(e.values) > 0 {
-		e.write(rawBatch{base: e.base, epoch: e.epoch, millis: e.millis, values: e.values})
+	if len(e.pending) > 0 {
+		e.write(0, e.pending...)
 	}
-	e.values = e.values[:0]
+	e.pending = e.pending[:0]
 }
 
 func (e *snapshotEncoder) control(kind byte, value []byte) {
-	e.write(rawBatch{
-		base: e.base, epoch: e.epoch, millis: e.millis, attrs: batch.AttrControl,
-		keys: [][]byte{{0, 0, 0, kind}}, values: [][]byte{value},
-	})
+	e.write(batch.AttrControl, batch.Record{Timestamp: e.millis, Key: []byte{0, 0, 0, kind}, Value: value})
 }
 
-func (e *snapshotEncoder) write(b rawBatch) {
+func (e *snapshotEncoder) write(attributes int16, records ...batch.Record) {
 	if e.err != nil {
 		return
 	}
-	_, e.err = e.w.Write(appendRawBatch(nil, b))
-	e.base += int64(len(b.values))
+	_, e.err = e.w.Write(batch.Append(nil, batchProps(e.base, e.epoch, attributes), records...))
+	e.base += int64(len(records))
 }
 
-// removeParts removes what a crash left of snapshots that were being written: nobody reads
-// them, and they may have secrets in clear. Nobody may be writing one.
+// removeParts deletes partial snapshots left by a crash, which may contain plaintext secrets. It
+// must not run while a snapshot is being written.
 func (s *Store) removeParts() error {
 	entries, err := s.opts.FS.ReadDir(s.opts.Dir)
 	if err != nil {
@@ -248,8 +243,8 @@ func (s *Store) removeParts() error {
 	return errors.Join(errs...)
 }
 
-// loadSnapshot returns the image of the newest good snapshot, the empty image
-// if there is none. Damaged ones are logged and passed over.
+// loadSnapshot returns the image of the newest valid snapshot, or the empty image if there is
+// none.
 func (s *Store) loadSnapshot() (*Image, error) {
 	names, err := listSnapshots(s.opts.FS, s.opts.Dir)
 	if err != nil {
@@ -261,7 +256,7 @@ func (s *Store) loadSnapshot() (*Image, error) {
 		case err == nil:
 			return img, nil
 		case errors.Is(err, persistence.ErrCorrupt), errors.Is(err, ErrBadRecord):
-			s.log.Error("metadata snapshot is damaged, trying an older one", zap.String("file", name), zap.Error(err))
+			s.log.Error("metadata snapshot is corrupt; trying an older one", zap.String("file", name), zap.Error(err))
 		default:
 			return nil, fmt.Errorf("load snapshot %s: %w", name, err)
 		}
@@ -273,7 +268,7 @@ func (s *Store) loadSnapshot() (*Image, error) {
 func readSnapshotFile(fsys persistence.FS, path string) (*Image, error) {
 	offset, _, ok := parseSnapshotName(filepath.Base(path))
 	if !ok {
-		return nil, fmt.Errorf("%w: %s is no snapshot name", persistence.ErrCorrupt, path)
+		return nil, fmt.Errorf("%w: %s is not a snapshot name", persistence.ErrCorrupt, path)
 	}
 	b, err := fsys.ReadFile(path)
 	if err != nil {
@@ -282,7 +277,7 @@ func readSnapshotFile(fsys persistence.FS, path string) (*Image, error) {
 	return replaySnapshot(path, b, offset)
 }
 
-// replaySnapshot is the image of a snapshot's bytes; name stands in errors.
+// replaySnapshot builds an image from a snapshot's content. path is used only in errors.
 func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 	bld := newBuilder(EmptyImage())
 	var last byte // control type of the last control batch
@@ -299,8 +294,8 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: err.Error()}
 		}
 		switch {
-		case h.IsControl() && len(raw) == 1 && len(raw[0].key) == 4 && last != controlSnapshotFooter:
-			last = raw[0].key[3]
+		case h.IsControl() && len(raw) == 1 && len(raw[0].Key) == 4 && last != controlSnapshotFooter:
+			last = raw[0].Key[3]
 		case h.IsControl() || last != controlSnapshotHeader:
 			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: "batches out of order"}
 		default:
@@ -316,7 +311,7 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 	return bld.finish(offset - 1).New, nil
 }
 
-func applyRaw(bld *builder, raw []rawRecord) error {
+func applyRaw(bld *builder, raw []batch.Record) error {
 	records, err := decodeRecords(raw)
 	if err != nil {
 		return err
@@ -344,7 +339,7 @@ func parseSnapshotName(name string) (offset int64, epoch int32, ok bool) {
 	return offset, int32(e32), err1 == nil && err2 == nil
 }
 
-// listSnapshots lists the snapshots of a folder, newest first.
+// listSnapshots returns the names of the snapshots in dir, newest first.
 func listSnapshots(fsys persistence.FS, dir string) ([]string, error) {
 	entries, err := fsys.ReadDir(dir)
 	if err != nil {

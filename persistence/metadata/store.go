@@ -14,61 +14,59 @@ import (
 	"kagami/persistence"
 )
 
-// Journal changes the metadata partition; *cluster.Replica is one.
+// Journal is the write side of the metadata partition's local replica.
 type Journal interface {
 	// AppendInternal appends whole batches, assigns their offsets and leader epoch,
 	// and returns when they are committed and durable.
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
 	// RaiseLogStart drops the log below offset, which snapshots cover.
 	RaiseLogStart(ctx context.Context, offset int64) error
-	// Roll begins a new segment of this node's copy, so that the old one can go.
+	// Roll starts a new segment on this node, so that the previous one can be deleted.
 	Roll(ctx context.Context) error
 }
 
-// Source reads the metadata partition; *cluster.Replica is one.
+// Source is the read side of the metadata partition's local replica.
 type Source interface {
 	Log() persistence.Log
-	// State tells the high watermark: the store applies only what is below.
+	// State provides the high watermark, up to which the store applies records.
 	State() persistence.ReplicaState
 	// Watch calls f, which never blocks, after the high watermark moved.
 	Watch(f func()) (cancel func())
 }
 
-// Change is one atomic change: records that are written as one batch, and who
-// asked for them (it goes into the record headers, for audits).
+// Change is a set of records that is written atomically, as one batch. The requester is stored in
+// the record headers for audits.
 type Change struct {
 	Records   []Record
 	Requester messages.Requester
-	// Claim is the controller epoch of the author; 0 = the newest claim known
-	// here. A change of an older claim is ignored by everybody: ErrStale.
+	// Claim is the author's controller epoch; 0 stands for the current one. A change with an older
+	// epoch is ignored and fails with ErrStale.
 	Claim int32
 }
 
-// Options of a store. Journal, Source and Dir are required.
+// Options configures a [Store]. Journal, Source, Dir and Now are required.
 type Options struct {
 	Journal Journal
 	Source  Source
-	Dir     string // folder of the snapshots: the partition's own folder
-	// FS under Dir; default the machine's.
+	Dir     string // the partition's log directory, which also holds the snapshots
+	// FS defaults to persistence.OSFS.
 	FS  persistence.FS
-	Now func() int64 // ms since 1970, for batch timestamps
+	Now func() int64 // returns Unix milliseconds, for batch timestamps
 
-	// SnapshotRecords and SnapshotBytes: a snapshot is written once that many
-	// records or bytes were applied since the last one. Zero means the default
-	// (10,000 records, 20 MiB); negative means never for that reason.
+	// SnapshotRecords and SnapshotBytes trigger a snapshot when either amount has been applied
+	// since the last one. They default to 10,000 records and 20 MiB. A negative value disables
+	// that trigger.
 	SnapshotRecords int64
 	SnapshotBytes   int64
 
 	// SecretsKey is the id of the key that secrets are encrypted with, "" for none.
 	SecretsKey string
 
-	// Missed is called, by the applying goroutine, when the log starts above the image,
-	// because it was copied from another node: it puts a snapshot into Dir that reaches
-	// the log's start, and the store goes on from that. Nil, or an error: the log can't
-	// be applied any more. It ends with its ctx.
+	// Missed is called from the replay goroutine when the log starts after the image (see
+	// ErrMissed). It must place a snapshot that covers the gap in Dir. If it is nil or fails,
+	// replay stops permanently.
 	Missed func(ctx context.Context) error
-	// Failed is told why the log can't be applied any more; the image stays as it is
-	// for good. It must not block.
+	// Failed is called with the error that permanently stopped replay. It must not block.
 	Failed func(error)
 	Logger *zap.Logger
 }
@@ -92,7 +90,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Validate reports every fault of o.
+// Validate reports all missing required fields.
 func (o Options) Validate() error {
 	var errs []error
 	if o.Journal == nil {
@@ -102,7 +100,7 @@ func (o Options) Validate() error {
 		errs = append(errs, errors.New("metadata store: no source"))
 	}
 	if o.Dir == "" {
-		errs = append(errs, errors.New("metadata store: no snapshot folder"))
+		errs = append(errs, errors.New("metadata store: no snapshot directory"))
 	}
 	if o.Now == nil {
 		errs = append(errs, errors.New("metadata store: no clock"))
@@ -110,44 +108,42 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Store replays the metadata log into images and appends to it.
-//
-// All methods may be called by any goroutine. The image moves only in the
-// store's own applying goroutine; subscribers are called from it, one after the
-// other, in the order of the log.
+// Store appends to the metadata log and replays it into images. It is safe for concurrent use. A
+// single replay goroutine advances the image and calls the subscribers in log order.
 type Store struct {
 	opts  Options
 	log   *zap.Logger
 	image atomic.Pointer[Image]
 
 	stop    context.CancelCauseFunc
-	wake    chan struct{} // capacity 1: the log has grown
-	done    chan struct{} // closed when the applying goroutine has ended
+	wake    chan struct{} // signals the replay goroutine that there is work
+	done    chan struct{} // closed when the replay goroutine exits
 	unwatch func()
 
 	mu      sync.Mutex
 	applied int64           // offset of the newest image that every subscriber has seen
-	failed  error           // why applying stopped for good; nil while it works
+	failed  error           // the error that stopped replay, if any
 	changed chan struct{}   // closed and replaced whenever applied moved or failed is set
 	subs    []*subscription // in order of subscription
 	stale   map[int64]struct{}
-	// jumpedOver is the offset up to which changes weren't seen one by one, from the one
-	// above jumpedFrom on.
-	jumpedFrom, jumpedOver int64
+	// The offsets (skippedFrom, skippedTo] were loaded from a peer's snapshot instead of being
+	// replayed.
+	skippedFrom, skippedTo int64
 
-	snap snapshotter // touched by the applying goroutine only
+	snap snapshotter // owned by the replay goroutine
 }
 
 type subscription struct {
-	f       func(Delta)
-	gone    atomic.Bool
-	greeted bool // touched by the applying goroutine only
+	f           func(Delta)
+	canceled    atomic.Bool
+	initialized bool // owned by the replay goroutine
 }
 
-// Open loads the newest good snapshot, replays the log up to the high watermark
-// and starts to follow it. The caller closes the store; ctx bounds the loading
-// only. Errors: damaged snapshots with a log that starts above the last good one
-// wrap persistence.ErrCorrupt; a record of a newer build wraps ErrUnknownRecord.
+// Open loads the newest valid snapshot, replays the log up to the high watermark and then follows
+// it until Close. ctx applies only to the initial load.
+//
+// The error wraps persistence.ErrCorrupt if no valid snapshot connects to the log, and
+// ErrUnknownRecord if a newer release wrote the log.
 func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := opts.Validate(); err != nil {
 		return nil, err
@@ -156,25 +152,24 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	s := &Store{
 		opts: opts, log: opts.Logger.Named("metadata"),
 		wake: make(chan struct{}, 1), done: make(chan struct{}), changed: make(chan struct{}),
-		stale: make(map[int64]struct{}), jumpedFrom: messages.NoOffset, jumpedOver: messages.NoOffset,
+		stale: make(map[int64]struct{}), skippedFrom: messages.NoOffset, skippedTo: messages.NoOffset,
 	}
 	if err := s.load(ctx); err != nil {
 		return nil, fmt.Errorf("open metadata store in %s: %w", opts.Dir, err)
 	}
 	runCtx, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	s.stop = stop
-	s.unwatch = opts.Source.Watch(s.poke)
-	s.poke()
+	s.unwatch = opts.Source.Watch(s.wakeReplay)
+	s.wakeReplay()
 	go s.run(runCtx)
 	return s, nil
 }
 
-// Image is the newest image. It never blocks.
+// Image returns the newest image. It never blocks.
 func (s *Store) Image() *Image { return s.image.Load() }
 
-// Append writes records as one atomic batch and returns the offset of its last
-// record, once the image shows them. On error nothing of it is known to be
-// stored, and nothing known not to be: look at a later image.
+// Append writes records as one atomic batch, waits until the image includes them, and returns the
+// last offset. After an error the batch may or may not have been committed.
 func (s *Store) Append(ctx context.Context, records []Record, by messages.Requester) (int64, error) {
 	offsets, err := s.AppendAll(ctx, []Change{{Records: records, Requester: by}})
 	if err != nil {
@@ -183,9 +178,8 @@ func (s *Store) Append(ctx context.Context, records []Record, by messages.Reques
 	return offsets[0], nil
 }
 
-// AppendAll writes several changes in one go, each a batch of its own and
-// atomic for itself, in order, and returns the offset of the last record of each.
-// A crash in the middle keeps the first few, whole.
+// AppendAll writes each change as a separate batch in a single append, and returns the last offset
+// of each. A crash may keep only a prefix of the changes.
 func (s *Store) AppendAll(ctx context.Context, changes []Change) ([]int64, error) {
 	var batches []byte
 	offsets := make([]int64, len(changes))
@@ -209,13 +203,13 @@ func (s *Store) AppendAll(ctx context.Context, changes []Change) ([]int64, error
 	for i := range offsets {
 		offsets[i] += info.FirstOffset
 	}
-	s.poke()
+	s.wakeReplay()
 	if err := s.WaitFor(ctx, info.LastOffset); err != nil {
 		return nil, err
 	}
 	for _, o := range offsets {
-		if s.unseen(o) {
-			return nil, fmt.Errorf("append to the metadata log at offset %d: whether it was of the newest claim isn't known: %w", o, ErrMissed)
+		if s.skipped(o) {
+			return nil, fmt.Errorf("append to the metadata log at offset %d: outcome unknown: %w", o, ErrMissed)
 		}
 		if s.takeStale(o) {
 			return nil, fmt.Errorf("append to the metadata log at offset %d: %w", o, ErrStale)
@@ -224,18 +218,17 @@ func (s *Store) AppendAll(ctx context.Context, changes []Change) ([]int64, error
 	return offsets, nil
 }
 
-// Subscribe has f called with everything that is there, as a delta from the
-// empty image, and then with every change that follows, in order, from the
-// applying goroutine: f must not block and must not call Append, WaitFor or
-// Close. After cancel returns, f may still be running once.
+// Subscribe calls f with the current image, as a delta from the empty image, and then with every
+// later change. f runs on the replay goroutine, so it must not block or call Append, WaitFor or
+// Close. One call of f may still be running when cancel returns.
 func (s *Store) Subscribe(f func(Delta)) (cancel func()) {
 	sub := &subscription{f: f}
 	s.mu.Lock()
 	s.subs = append(slices.Clip(s.subs), sub)
 	s.mu.Unlock()
-	s.poke()
+	s.wakeReplay()
 	return func() {
-		sub.gone.Store(true)
+		sub.canceled.Store(true)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for i, o := range s.subs {
@@ -247,9 +240,8 @@ func (s *Store) Subscribe(f func(Delta)) (cancel func()) {
 	}
 }
 
-// WaitFor waits until the image is at or above offset and every subscriber has
-// been told. It returns the cause of
-// ctx, ErrClosed, or the error that stopped the replay.
+// WaitFor waits until all subscribers have seen an image at or above offset. It fails with the
+// cause of ctx, ErrClosed or the error that stopped replay.
 func (s *Store) WaitFor(ctx context.Context, offset int64) error {
 	for {
 		s.mu.Lock()
@@ -278,7 +270,7 @@ func (s *Store) Close() error {
 	return nil
 }
 
-func (s *Store) poke() {
+func (s *Store) wakeReplay() {
 	select {
 	case s.wake <- struct{}{}:
 	default:

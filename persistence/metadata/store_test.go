@@ -56,7 +56,7 @@ func mustAppend(t *testing.T, s *Store, records ...Record) int64 {
 	return o
 }
 
-// dump is the image as snapshot bytes: equal images give equal bytes.
+// dump encodes an image deterministically, for comparisons.
 func dump(t *testing.T, i *Image) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -90,7 +90,7 @@ func TestStoreAppendsAndReplays(t *testing.T) {
 	}
 	again := openStore(t, p, func(o *Options) { o.Dir = dir })
 	if !bytes.Equal(dump(t, again.Image()), dump(t, img)) {
-		t.Fatal("replay gives another image")
+		t.Fatal("the replayed image differs")
 	}
 	if err := s.WaitFor(t.Context(), 100); !errors.Is(err, ErrClosed) {
 		t.Fatalf("wait on a closed store: %v", err)
@@ -128,13 +128,12 @@ func TestStoreImagesNeverChange(t *testing.T) {
 	}
 }
 
-// TestStoreGroupConfigs: configs of groups are set, told, kept in snapshots and deleted.
 func TestStoreGroupConfigs(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
-	var told []bool // of changes of what groups have
+	var observed []bool // Delta.Groups of each delta that adds or removes a group
 	cancel := s.Subscribe(func(d Delta) {
 		if len(d.Old.GroupConfigs()) != len(d.New.GroupConfigs()) {
-			told = append(told, d.Groups)
+			observed = append(observed, d.Groups)
 		}
 	})
 	value := "50000"
@@ -151,8 +150,8 @@ func TestStoreGroupConfigs(t *testing.T) {
 		t.Fatal("the deletion isn't seen, or an old image changed")
 	}
 	cancel()
-	if fmt.Sprint(told) != "[true true]" {
-		t.Fatalf("subscribers were told %v", told)
+	if fmt.Sprint(observed) != "[true true]" {
+		t.Fatalf("subscriber saw Delta.Groups %v", observed)
 	}
 }
 
@@ -205,7 +204,7 @@ func TestStoreAppliesOnlyBelowHighWatermark(t *testing.T) {
 	p.mu.Lock()
 	p.hw = -1
 	p.mu.Unlock()
-	s.poke()
+	s.wakeReplay()
 	if err := s.WaitFor(t.Context(), 1); err != nil || s.Image().Topic("a") == nil {
 		t.Fatalf("after the high watermark moved: %v", err)
 	}
@@ -247,7 +246,7 @@ func TestStoreAppendFailure(t *testing.T) {
 	mustAppend(t, s, topicRecords("a", 1, 1)...)
 }
 
-func TestStoreStopsAtRecordsThatDoNotFit(t *testing.T) {
+func TestStoreStopsAtInconsistentRecord(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
 	if _, err := s.Append(t.Context(), []Record{bump(9, 0, 0)}, messages.Requester{}); !errors.Is(err, ErrBadRecord) {
 		t.Fatalf("got %v", err)
@@ -270,10 +269,10 @@ func TestStoreSnapshots(t *testing.T) {
 	p, dir := newFakePartition(), t.TempDir()
 	opt := func(o *Options) { o.Dir, o.SnapshotRecords = dir, 10 }
 	var want []byte
-	for round := range 5 { // a store per round: each writes at least one snapshot
+	for round := range 5 { // each round opens a store and writes at least one snapshot
 		s := openStore(t, p, opt)
 		if round > 0 && !bytes.Equal(dump(t, s.Image()), want) {
-			t.Fatalf("round %d: replay gives another image", round)
+			t.Fatalf("round %d: the replayed image differs", round)
 		}
 		fill(t, s, round*4, round*4+4)
 		want = dump(t, s.Image())
@@ -296,11 +295,11 @@ func TestStoreSnapshots(t *testing.T) {
 		t.Fatal(err)
 	}
 	damage := map[string]func([]byte) []byte{
-		"cut in a batch":   func(b []byte) []byte { return b[:len(b)/2] },
-		"no footer":        func(b []byte) []byte { return b[:len(b)-76] },
-		"flipped byte":     func(b []byte) []byte { b[len(b)/2] ^= 1; return b },
-		"empty":            func([]byte) []byte { return nil },
-		"garbage appended": func(b []byte) []byte { return append(b, make([]byte, 100)...) },
+		"truncated inside a batch": func(b []byte) []byte { return b[:len(b)/2] },
+		"no footer":                func(b []byte) []byte { return b[:len(b)-76] },
+		"flipped byte":             func(b []byte) []byte { b[len(b)/2] ^= 1; return b },
+		"empty":                    func([]byte) []byte { return nil },
+		"garbage appended":         func(b []byte) []byte { return append(b, make([]byte, 100)...) },
 	}
 	for name, f := range damage {
 		t.Run(name, func(t *testing.T) {
@@ -309,7 +308,7 @@ func TestStoreSnapshots(t *testing.T) {
 			}
 			s := openStore(t, p, func(o *Options) { opt(o); o.SnapshotRecords = -1 })
 			if !bytes.Equal(dump(t, s.Image()), want) {
-				t.Fatal("the older snapshot and the log give another image")
+				t.Fatal("the image from the older snapshot and the log differs")
 			}
 		})
 	}
@@ -322,7 +321,7 @@ func TestStoreSnapshots(t *testing.T) {
 	}
 }
 
-func TestStoreLeavesHalfWrittenSnapshotsAlone(t *testing.T) {
+func TestStoreIgnoresPartialSnapshots(t *testing.T) {
 	p, dir := newFakePartition(), t.TempDir()
 	s := openStore(t, p, func(o *Options) { o.Dir = dir })
 	fill(t, s, 0, 2)
@@ -332,7 +331,7 @@ func TestStoreLeavesHalfWrittenSnapshotsAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again := openStore(t, p, func(o *Options) { o.Dir = dir }); !bytes.Equal(dump(t, again.Image()), want) {
-		t.Fatal("another image")
+		t.Fatal("the reloaded image differs")
 	}
 }
 

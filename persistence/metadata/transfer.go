@@ -10,9 +10,8 @@ import (
 	"kagami/persistence"
 )
 
-// NewestSnapshot is the name and content of the newest snapshot in a folder that is
-// whole, for a node that comes after the log's beginning is gone. It wraps
-// persistence.ErrNotFound if there is none.
+// NewestSnapshot returns the newest valid snapshot in dir, for transfer to another node. The error
+// wraps persistence.ErrNotFound if there is none.
 func NewestSnapshot(fsys persistence.FS, dir string) (name string, content []byte, err error) {
 	names, err := listSnapshots(fsys, dir)
 	if err != nil {
@@ -22,7 +21,7 @@ func NewestSnapshot(fsys persistence.FS, dir string) (name string, content []byt
 		path := filepath.Join(dir, name)
 		content, err := fsys.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // a newer one took its place just now
+			continue // deleted since it was listed
 		}
 		if err != nil {
 			return "", nil, fmt.Errorf("read snapshot %s: %w", name, err)
@@ -35,13 +34,12 @@ func NewestSnapshot(fsys persistence.FS, dir string) (name string, content []byt
 	return "", nil, fmt.Errorf("newest snapshot in %s: %w", dir, persistence.ErrNotFound)
 }
 
-// PutSnapshot checks a snapshot of another node and puts it into a folder, durably.
-// It returns the offset that the log goes on from. A damaged one wraps
-// persistence.ErrCorrupt.
+// PutSnapshot validates a snapshot from another node, stores it durably in dir and returns its end
+// offset. The error wraps persistence.ErrCorrupt if the snapshot is invalid.
 func PutSnapshot(fsys persistence.FS, dir, name string, content []byte) (end int64, err error) {
 	end, _, ok := parseSnapshotName(name)
 	if !ok || filepath.Base(name) != name {
-		return 0, fmt.Errorf("%w: %q is no snapshot name", persistence.ErrCorrupt, name)
+		return 0, fmt.Errorf("%w: %q is not a snapshot name", persistence.ErrCorrupt, name)
 	}
 	path := filepath.Join(dir, name)
 	if _, err := replaySnapshot(path, content, end); err != nil {
@@ -66,8 +64,7 @@ func putFile(fsys persistence.FS, path string, content []byte) error {
 	return nil
 }
 
-// SnapshotsReach reports whether a log that starts at an offset can be replayed with
-// the snapshots of a folder.
+// SnapshotsReach reports whether the snapshots in dir cover all records below logStart.
 func SnapshotsReach(fsys persistence.FS, dir string, logStart int64) (bool, error) {
 	if logStart == 0 {
 		return true, nil

@@ -13,8 +13,8 @@ import (
 	"kagami/persistence"
 )
 
-// A store whose log was copied over it says so, once, and keeps its image; a new one
-// begins with a snapshot of elsewhere.
+// Without Options.Missed, a gap in the log stops replay and leaves the image unchanged. The store
+// can be reopened with a peer's snapshot.
 func TestStoreMissedChanges(t *testing.T) {
 	from := newFakePartition()
 	dir := t.TempDir()
@@ -62,10 +62,9 @@ func TestStoreMissedChanges(t *testing.T) {
 	require.Empty(t, failed)
 }
 
-// A store whose log was copied over it goes on from a snapshot that it is given, tells
-// its subscribers everything as one change, and doesn't say of an append that it jumped
-// over that it was applied.
-func TestStoreJumpsOverWhatItMissed(t *testing.T) {
+// With Options.Missed, the store bridges a gap with a peer's snapshot. It notifies subscribers
+// once and remembers which offsets it skipped.
+func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	from := newFakePartition()
 	dir, own := t.TempDir(), t.TempDir()
 	p := newFakePartition()
@@ -79,7 +78,7 @@ func TestStoreJumpsOverWhatItMissed(t *testing.T) {
 			return err
 		}
 	})
-	fill(t, s, 100, 102) // topics that are gone later
+	fill(t, s, 100, 102) // these topics are not in the peer's snapshot
 	at := s.Image().Offset()
 	deltas := make(chan Delta, 100)
 	defer s.Subscribe(func(d Delta) { deltas <- d })()
@@ -102,9 +101,9 @@ func TestStoreJumpsOverWhatItMissed(t *testing.T) {
 			require.Contains(t, d.Topics, topic.Name)
 		}
 	}
-	require.True(t, s.unseen(at+1))
-	require.False(t, s.unseen(at))
-	require.False(t, s.unseen(d.New.Offset()+1))
+	require.True(t, s.skipped(at+1))
+	require.False(t, s.skipped(at))
+	require.False(t, s.skipped(d.New.Offset()+1))
 	fill(t, s, 200, 202)
 	require.NotNil(t, s.Image())
 }
@@ -122,9 +121,7 @@ func copyPartition(from, to *fakePartition) {
 	}
 }
 
-// A snapshot that is cut short, has a flipped bit, or a name that isn't its own is
-// refused, and what was there stays.
-func TestPutSnapshotRefusesDamage(t *testing.T) {
+func TestPutSnapshotRejectsInvalidSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	s := openStore(t, newFakePartition(), func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
 	fill(t, s, 0, 10)
@@ -148,7 +145,7 @@ func TestPutSnapshotRefusesDamage(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, left, what)
 	}
-	// A damaged one isn't given to others.
+	// A corrupt snapshot is not offered to other nodes.
 	require.NoError(t, os.WriteFile(filepath.Join(dir, name), flipped, 0o600))
 	if older, _, err := NewestSnapshot(fsys, dir); err == nil && older == name || err != nil && !errors.Is(err, persistence.ErrNotFound) {
 		t.Errorf("%s, %v", older, err)

@@ -17,7 +17,7 @@ const policiesFile = "policies.json"
 // retention time, and within this many milliseconds, of expiring count as expired.
 const clockSkewMillisMax = 60_000
 
-// A retention below this is set to purge a topic, or by mistake.
+// purgeRetentionMillis is the retention below which a setting is treated as a purge or a mistake.
 const purgeRetentionMillis = 1000
 
 // Policy is the cleanup settings of a topic. A limit of -1 means none.
@@ -50,7 +50,7 @@ func (p Policy) FirstKept(log persistence.Log, to, sourceEnd int64, now time.Tim
 	if found || err != nil {
 		return min(first.Offset, to), err
 	}
-	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 { // their age is unknown
+	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 { // records without timestamps cannot be shown to have expired
 		return log.LogStart(), err
 	}
 	return to, nil

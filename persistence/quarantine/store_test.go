@@ -21,8 +21,8 @@ const hourMillis = 3_600_000
 
 var info = persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1}}
 
-// rig is a store and a log with small segments. It is also the store's clock.
-type rig struct {
+// fixture is a store and a log with small segments. It also serves as the store's clock.
+type fixture struct {
 	clock.Wall
 	*Store
 	t    *testing.T
@@ -32,12 +32,12 @@ type rig struct {
 	free int64
 }
 
-func (g *rig) Now() time.Time { return g.now }
+func (g *fixture) Now() time.Time { return g.now }
 
-// newRig writes batches of two records, a minute apart.
-func newRig(t *testing.T, batches int) *rig {
+// newFixture writes batches of two records, a minute apart.
+func newFixture(t *testing.T, batches int) *fixture {
 	t.Helper()
-	g := &rig{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis), free: 1 << 40}
+	g := &fixture{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis), free: 1 << 40}
 	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: g.fs, FlushInterval: -1})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, m.Close()) })
@@ -52,14 +52,14 @@ func newRig(t *testing.T, batches int) *rig {
 	return g
 }
 
-func (g *rig) reopen() {
+func (g *fixture) reopen() {
 	var err error
 	g.Store, err = Open(Options{FS: g.fs, DataDir: "/data", Clock: g, Logger: zap.NewNop(), Disk: func() (int64, int64) { return 1 << 40, g.free }})
 	require.NoError(g.t, err)
 	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: -1})
 }
 
-func (g *rig) append(batches ...[]byte) {
+func (g *fixture) append(batches ...[]byte) {
 	for _, b := range batches {
 		batch.SetOffsetAndEpoch(b, g.log.End(), 0)
 		_, err := g.log.Append(b, persistence.AppendOptions{})
@@ -67,14 +67,14 @@ func (g *rig) append(batches ...[]byte) {
 	}
 }
 
-func (g *rig) keep(reason messages.RemovalReason, from, to int64) (id string) {
+func (g *fixture) keep(reason messages.RemovalReason, from, to int64) (id string) {
 	r := Request{Info: info, From: from, To: to, Removal: messages.Removal{Reason: reason}, Scope: string(reason)}
 	require.NoError(g.t, g.Keep(g.log, r))
 	return r.id()
 }
 
 // committed returns the offsets of an entry's committed records.
-func (g *rig) committed(id string) (offsets []int64) {
+func (g *fixture) committed(id string) (offsets []int64) {
 	m, _ := g.get(id)
 	for at := (Cursor{Offset: m.StartOffset}); at.Offset < m.EndOffset; {
 		page, err := g.Read("t", id, at, true)
@@ -98,7 +98,7 @@ func span(from, to int64) (offsets []int64) {
 
 func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 	for _, links := range []bool{true, false} {
-		g := newRig(t, 20)
+		g := newFixture(t, 20)
 		g.fs.Fault = func(op faultfs.Op) error {
 			if op.Kind == "link" && !links {
 				return syscall.EPERM
@@ -108,7 +108,7 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 		var id string
 		for to := int64(2); to <= 35; to += 3 {
 			g.keep(messages.RemovalSourceDeleted, 1, to)
-			id = g.keep(messages.RemovalSourceDeleted, 1, to) // a journal replay
+			id = g.keep(messages.RemovalSourceDeleted, 1, to) // repeat the request, as a journal replay would
 			require.NoError(t, g.log.RaiseLogStart(to))
 		}
 		g.reopen()
@@ -121,7 +121,7 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 }
 
 func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
-	g := newRig(t, 0)
+	g := newFixture(t, 0)
 	for producer := range int64(5) {
 		g.append(batch.Append(nil, batch.Props{ProducerID: producer, Attributes: batch.AttrTransactional}, batch.Record{}))
 	}
@@ -139,7 +139,7 @@ func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
 }
 
 func TestEvictionSparesTruncatedTails(t *testing.T) {
-	g := newRig(t, 20)
+	g := newFixture(t, 20)
 	tail, gap := g.keep(messages.RemovalFailback, 30, 40), g.keep(messages.RemovalSourceGap, 0, 40)
 	deleted := g.keep(messages.RemovalSourceDeleted, 0, 30)
 	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: 1000})
@@ -160,16 +160,16 @@ func TestEvictionSparesTruncatedTails(t *testing.T) {
 }
 
 func TestEntriesAreDeletedFromDisk(t *testing.T) {
-	for name, end := range map[string]func(g *rig, id string) error{
-		"expired":  func(g *rig, _ string) error { g.now = g.now.Add(time.Hour); return g.Sweep() },
-		"disabled": func(g *rig, _ string) error { g.SetLimits(Limits{}); return g.Sweep() },
-		"dropped":  func(g *rig, id string) error { return g.Drop("t", id, "User:ops") },
-		"topic deleted": func(g *rig, _ string) error {
+	for name, end := range map[string]func(g *fixture, id string) error{
+		"expired":  func(g *fixture, _ string) error { g.now = g.now.Add(time.Hour); return g.Sweep() },
+		"disabled": func(g *fixture, _ string) error { g.SetLimits(Limits{}); return g.Sweep() },
+		"dropped":  func(g *fixture, id string) error { return g.Drop("t", id, "User:ops") },
+		"topic deleted": func(g *fixture, _ string) error {
 			return g.DropDeletedTopics(func(messages.PartitionKey) bool { return true })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newRig(t, 3)
+			g := newFixture(t, 3)
 			require.NoError(t, end(g, g.keep(messages.RemovalFailback, 0, 6)))
 			files, err := g.fs.ReadDir(g.dir)
 			require.NoError(t, err)
@@ -180,7 +180,7 @@ func TestEntriesAreDeletedFromDisk(t *testing.T) {
 }
 
 func TestEntryIsReachableOnlyThroughItsTopic(t *testing.T) {
-	g := newRig(t, 3)
+	g := newFixture(t, 3)
 	id := g.keep(messages.RemovalFailback, 0, 6)
 	_, err := g.Read("other", id, Cursor{}, true)
 	require.ErrorIs(t, err, messages.ErrResourceNotFound)
@@ -190,7 +190,7 @@ func TestEntryIsReachableOnlyThroughItsTopic(t *testing.T) {
 }
 
 func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
-	g := newRig(t, 3)
+	g := newFixture(t, 3)
 	id := g.keep(messages.RemovalFailback, 0, 6)
 	require.NoError(t, g.fs.Flip(g.path(id, segment{}), 100, 1))
 	_, err := g.Read("t", id, Cursor{}, true)
@@ -206,8 +206,8 @@ func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestPolicyTellsEarlyRemovalsFromRetention(t *testing.T) {
-	g := newRig(t, 20)
+func TestPolicyDistinguishesEarlyRemovalFromRetention(t *testing.T) {
+	g := newFixture(t, 20)
 	half := g.log.SizeBytes() / 2
 	for name, row := range map[string]struct{ millis, bytes, sourceEnd, want int64 }{
 		"unlimited":                {-1, -1, 40, 0},
@@ -226,7 +226,7 @@ func TestPolicyTellsEarlyRemovalsFromRetention(t *testing.T) {
 }
 
 func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
-	g := newRig(t, 0)
+	g := newFixture(t, 0)
 	generous, strict := Policy{RetentionMillis: -1}, Policy{RetentionMillis: 5000}
 	for _, p := range []Policy{strict, generous, strict} {
 		g.ObservePolicy("t", info.Key, p)
@@ -242,7 +242,7 @@ func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
 }
 
 func TestPurgeBeforeTheFirstConfigSyncIsEarly(t *testing.T) {
-	g := newRig(t, 0)
+	g := newFixture(t, 0)
 	g.ObservePolicy("t", info.Key, Policy{RetentionMillis: 1})
 	_, replaced := g.Policies("t")
 	require.Equal(t, []Policy{{RetentionMillis: -1, RetentionBytes: -1}}, replaced)

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// FuzzParse: an entry is refused or whole, and an error shows nothing of the text. What was read and is
-// written again is read as the same.
+// FuzzParse checks that errors never quote the input, and that parsed entries survive a round
+// trip.
 func FuzzParse(f *testing.F) {
 	f.Add(`org.apache.kafka.common.security.plain.PlainLoginModule required username="a" password="b;\"c" ;`)
 	f.Add(`m optional a='x' b=y;`)
@@ -18,7 +18,7 @@ func FuzzParse(f *testing.F) {
 		e, err := Parse(text)
 		if err != nil {
 			if len(text) > 40 && strings.Contains(err.Error(), text) {
-				t.Fatal("the text is shown")
+				t.Fatal("the error quotes the input")
 			}
 			return
 		}
@@ -28,7 +28,7 @@ func FuzzParse(f *testing.F) {
 		again := e.Module + " required"
 		for k, v := range e.Options {
 			if quoted := strconv.Quote(v); quoted[1:len(quoted)-1] != v {
-				return // written in another way
+				return // the value would need escaping
 			}
 			again += " " + k + `="` + v + `"`
 		}

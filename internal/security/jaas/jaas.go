@@ -1,6 +1,5 @@
-// Package jaas reads login entries as Kafka's settings have them. An [Entry] is one; it
-// holds a password, which no error of this package shows. It keeps nothing, and never
-// looks at what the login module is.
+// Package jaas parses the value of Kafka's sasl.jaas.config into an [Entry]. It does not interpret
+// the module or its options.
 package jaas
 
 import (
@@ -23,8 +22,7 @@ var (
 	errQuote = errors.New("a quoted value isn't closed")
 )
 
-// Parse reads one login entry. Its errors never show any part of the text,
-// which holds a password.
+// Parse parses a single JAAS entry. Errors never quote the text, which may contain a password.
 func Parse(text string) (Entry, error) {
 	tokens, err := split(text)
 	if err != nil {
@@ -62,8 +60,8 @@ type token struct {
 	quoted bool
 }
 
-// split splits as Java's StreamTokenizer does for login entries: words, '='
-// and ';' for themselves, quoted text with backslash escapes.
+// split tokenizes an entry into words, '=', ';' and quoted strings with backslash escapes, like
+// Java's StreamTokenizer.
 func split(text string) ([]token, error) {
 	var out []token
 	for i := 0; i < len(text); {

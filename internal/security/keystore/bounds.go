@@ -9,29 +9,29 @@ import (
 	"os"
 )
 
-// A file may be anything: cut off while it is renewed, a device, or made to cost much. What the
-// parsers would believe of it is looked at first.
+// A store may be half-written, a device, or crafted to exhaust memory or CPU. These limits are
+// checked before it reaches the third-party parsers, which trust their input.
 const (
-	// fileBytesMax is the largest store. The system's own has some 300 KB.
+	// fileBytesMax is the maximum size of a store. A system trust store has about 300 KB.
 	fileBytesMax = 16 << 20
-	// iterationsMax is the most that a PKCS12 may ask for to make a key of its password, about a
-	// second each time. Usual are 2048 to 600,000.
+	// iterationsMax limits key derivation to about one second. Typical stores use 2,048 to 600,000
+	// iterations.
 	iterationsMax = 5_000_000
 	derDepthMax   = 32
 )
 
-// Faults that files have before they are read.
+// Errors from the checks that precede parsing.
 var (
-	ErrNoFile     = errors.New("it is no ordinary file")
-	ErrLarge      = fmt.Errorf("it has more than %d bytes", fileBytesMax)
-	ErrIterations = fmt.Errorf("it wants more than %d iterations to make a key of the password: write it anew with fewer", iterationsMax)
-	errLength     = errors.New("a length in it is larger than what is left of it")
+	ErrNoFile     = errors.New("not a regular file")
+	ErrLarge      = fmt.Errorf("the file has more than %d bytes", fileBytesMax)
+	ErrIterations = fmt.Errorf("key derivation needs more than %d iterations; recreate the store with fewer", iterationsMax)
+	errLength     = errors.New("a length field exceeds the size of the store")
 )
 
-// ReadFile reads an ordinary file of a size that a store can have, for files that settings name beside
-// stores, too.
+// ReadFile reads a file that a config refers to. It rejects anything but a regular file of at most
+// 16 MiB.
 func ReadFile(path string) ([]byte, error) {
-	info, err := os.Stat(path) // before it is opened: that waits for the other end of a pipe
+	info, err := os.Stat(path) // stat first, because opening a named pipe blocks
 	switch {
 	case err != nil:
 		return nil, err
@@ -56,11 +56,13 @@ const (
 	jksDigest     = 20
 )
 
-// checkJKS walks a JKS: its parser takes as much memory as each length in it says.
+// checkJKS validates the length fields of a JKS file, which the parser would allocate unchecked.
+// The format is:
 //
-//	magic, version, n entries: tag, alias, time, then
-//	  1 a key:  length, bytes, m certificates
-//	  2 trust:  one certificate (from version 2 on its type first)
+//	magic, version, entry count
+//	per entry: tag, alias, time, and
+//	  tag 1 (private key):  length, key, certificate count, certificates
+//	  tag 2 (trusted cert): one certificate, preceded by its type since version 2
 //	SHA-1 digest
 func checkJKS(b []byte) error {
 	w := jksWalk{rest: b}
@@ -81,7 +83,7 @@ func checkJKS(b []byte) error {
 		case jksTrusted:
 			w.certificate()
 		default:
-			return errLength // or something else is wrong before it
+			return errLength // an unknown tag usually follows a wrong length
 		}
 		if w.short {
 			return errLength
@@ -93,7 +95,7 @@ func checkJKS(b []byte) error {
 	return nil
 }
 
-// jksWalk is what is left. Once something was missing everything is.
+// jksWalk is a cursor in a JKS file. Once short is set, all reads return zeros.
 type jksWalk struct {
 	rest    []byte
 	version uint32
@@ -121,16 +123,16 @@ func (w *jksWalk) certificate() {
 	w.skip(w.number())
 }
 
-// checkIterations looks for what a PKCS12 asks for: everywhere in it the number of iterations stands
-// behind the salt, SEQUENCE { ..., OCTET STRING salt, INTEGER iterations, ... }. What is encrypted
-// can't be looked at; a tool that writes one number writes all alike.
+// checkIterations rejects excessive iteration counts in a PKCS12 file. It recognizes a count as an
+// INTEGER that follows an OCTET STRING, the salt. Counts inside encrypted parts are invisible, but
+// tools use the same count throughout.
 func checkIterations(der []byte, depth int) error {
 	var before asn1.RawValue
 	for len(der) > 0 && depth < derDepthMax {
 		var v asn1.RawValue
 		rest, err := asn1.Unmarshal(der, &v)
 		if err != nil {
-			return nil //nolint:nilerr // the parser says what is wrong, or it was no DER but bytes
+			return nil //nolint:nilerr // an OCTET STRING need not contain DER, and the parser reports real errors
 		}
 		switch {
 		case v.Class == asn1.ClassUniversal && v.Tag == asn1.TagInteger && before.Class == asn1.ClassUniversal && before.Tag == asn1.TagOctetString:

@@ -18,8 +18,8 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// TestNoOrdinaryFile: whoever names a file of a node can't have it read for ever.
-func TestNoOrdinaryFile(t *testing.T) {
+// A config that names a device, pipe or huge file must not block the node.
+func TestSpecialFilesAreRejected(t *testing.T) {
 	dir := t.TempDir()
 	pipe, large := filepath.Join(dir, "pipe"), filepath.Join(dir, "large")
 	require.NoError(t, syscall.Mkfifo(pipe, 0o600))
@@ -35,8 +35,8 @@ func TestNoOrdinaryFile(t *testing.T) {
 	}
 }
 
-// TestDamagedJKS: a length that lies costs no memory.
-func TestDamagedJKS(t *testing.T) {
+// A forged length field must not cause a large allocation.
+func TestCorruptJKSIsRejected(t *testing.T) {
 	good, err := os.ReadFile(jksFile(t, pki.SelfSigned(t, pkix.Name{CommonName: "node"}), "storepass", "storepass"))
 	require.NoError(t, err)
 	require.NoError(t, checkJKS(good))
@@ -52,14 +52,13 @@ func TestDamagedJKS(t *testing.T) {
 	}
 	for n := range good {
 		_, err := Store{Type: "JKS", Password: "storepass"}.decodeTrust(good[:n])
-		require.Error(t, err, "%d bytes of it", n)
+		require.Error(t, err, "first %d bytes", n)
 	}
 	runtime.ReadMemStats(&after)
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1<<30), "bytes; one length believed is 4 GB")
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1<<30), "allocated bytes; trusting one forged length would take 4 GB")
 }
 
-// TestManyIterations: a PKCS12 can't have us count for hours.
-func TestManyIterations(t *testing.T) {
+func TestExcessiveIterationsAreRejected(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
 	for name, enc := range map[string]*pkcs12.Encoder{"modern": pkcs12.Modern2026, "2023": pkcs12.Modern2023, "legacy": pkcs12.LegacyDES} {
 		b, err := enc.WithIterations(123_457).Encode(p.Key, p.Cert, nil, "storepass")
@@ -68,7 +67,7 @@ func TestManyIterations(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, checkIterations(b, 0))
 		for _, der := range [][]byte{b, trust} {
-			many := bytes.ReplaceAll(der, []byte{2, 3, 1, 0xe2, 0x41}, []byte{2, 3, 0x7f, 0xff, 0xff}) // 8 million
+			many := bytes.ReplaceAll(der, []byte{2, 3, 1, 0xe2, 0x41}, []byte{2, 3, 0x7f, 0xff, 0xff}) // raise the count to about 8 million
 			require.NotEqual(t, der, many, name)
 			_, err = Store{Type: "PKCS12", Password: "storepass"}.decodeKey(many)
 			require.ErrorIs(t, err, ErrIterations, name)
@@ -78,7 +77,7 @@ func TestManyIterations(t *testing.T) {
 	}
 }
 
-// FuzzStores: no bytes of a file do more than be refused, in little time and memory.
+// FuzzStores checks that arbitrary stores cause neither a panic nor a hang.
 func FuzzStores(f *testing.F) {
 	p := pki.SelfSigned(f, pkix.Name{CommonName: "node"})
 	p12, err := pkcs12.LegacyDES.WithIterations(2).Encode(p.Key, p.Cert, nil, "p")

@@ -1,4 +1,4 @@
-// Package keystore opens key and trust stores as Kafka's ssl.* settings name them: PEM, JKS
-// and PKCS12. A [Store] says which; it is read each time it is asked and keeps nothing
-// open. No password, key or text of a parser shows in an error.
+// Package keystore implements Kafka's ssl.* settings. [Store] loads keys and trusted certificates
+// in the PEM, JKS and PKCS12 formats, and rereads the file on every call. [ParseVersions] selects
+// TLS versions and cipher suites. Errors never contain passwords or key material.
 package keystore

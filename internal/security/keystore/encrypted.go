@@ -12,8 +12,8 @@ import (
 	"github.com/youmark/pkcs8"
 )
 
-// Bounds of what opening an encrypted key may cost. Who may create a mirror gives such
-// keys, and they say themselves how much work they are.
+// Limits on scrypt parameters. A key specifies its own decryption cost, and any user who can
+// create a mirror can supply one.
 const (
 	scryptBytesMax = 256 << 20
 	scryptLanesMax = 16
@@ -31,8 +31,8 @@ type encryptedKey struct {
 	Data      []byte
 }
 
-// clearKey is the PEM text with its key in clear.
-func clearKey(text []byte, password string) ([]byte, error) {
+// decryptPEM returns the private key in text as unencrypted PEM.
+func decryptPEM(text []byte, password string) ([]byte, error) {
 	for rest := text; ; {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {
@@ -53,12 +53,12 @@ func clearKey(text []byte, password string) ([]byte, error) {
 }
 
 func decrypt(der []byte, password string) ([]byte, error) {
-	if err := affordable(der); err != nil {
+	if err := checkEncryption(der); err != nil {
 		return nil, err
 	}
 	key, err := pkcs8.ParsePKCS8PrivateKey(der, []byte(password))
 	switch {
-	case err != nil && strings.Contains(err.Error(), "unsupported"): // it names a cipher or function
+	case err != nil && strings.Contains(err.Error(), "unsupported"): // safe to include: it names only an algorithm
 		return nil, fmt.Errorf("%w: %w", ErrKeyForm, err)
 	case err != nil:
 		return nil, ErrPassword
@@ -74,9 +74,9 @@ func decrypt(der []byte, password string) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// affordable looks at how a key is encrypted: the library takes PBES2 only, any amount of
-// work, and lengths on trust.
-func affordable(der []byte) error {
+// checkEncryption validates a key's algorithms, cost and lengths. The pkcs8 library supports only
+// PBES2 and checks neither cost nor lengths.
+func checkEncryption(der []byte) error {
 	var key encryptedKey
 	if rest, err := asn1.Unmarshal(der, &key); err != nil || len(rest) > 0 {
 		return ErrBadPair
@@ -124,10 +124,10 @@ func affordable(der []byte) error {
 			return ErrBadPair
 		}
 		if p.Cost < 2 || p.R < 1 || p.Lanes < 1 || p.Lanes > scryptLanesMax || p.R > scryptBytesMax/128 || p.Cost > scryptBytesMax/128/p.R {
-			return fmt.Errorf("%w: scrypt with cost %d, block %d, lanes %d is too much work", ErrKeyForm, p.Cost, p.R, p.Lanes)
+			return fmt.Errorf("%w: scrypt with N=%d, r=%d, p=%d is too expensive", ErrKeyForm, p.Cost, p.R, p.Lanes)
 		}
 	default:
-		return fmt.Errorf("%w: its key function is %s", ErrKeyForm, how.Function.Algorithm)
+		return fmt.Errorf("%w: its key derivation function is %s", ErrKeyForm, how.Function.Algorithm)
 	}
 	return nil
 }

@@ -17,7 +17,7 @@ func fixture(tb testing.TB, name string) string {
 	return string(b)
 }
 
-// TestEncryptedKeys: what OpenSSL makes of a key with a password, as texts and as a file.
+// TestEncryptedKeys loads keys that OpenSSL encrypted, both inline and from a file.
 func TestEncryptedKeys(t *testing.T) {
 	cert := fixture(t, "cert.pem")
 	for name, want := range map[string]error{
@@ -48,9 +48,10 @@ func TestEncryptedKeys(t *testing.T) {
 	}
 }
 
-// TestKeyPasswords: of a key that has none, and of one in a PKCS12 file.
+// A key password is rejected for an unencrypted key, and for PKCS12 if it differs from the
+// store's.
 func TestKeyPasswords(t *testing.T) {
-	clear, err := clearKey([]byte(fixture(t, "aes256.key")), "keypass")
+	clear, err := decryptPEM([]byte(fixture(t, "aes256.key")), "keypass")
 	require.NoError(t, err)
 	s := Store{Type: "PEM", Key: string(clear), Chain: fixture(t, "cert.pem")}
 	_, err = s.KeyPair()
@@ -64,7 +65,8 @@ func TestKeyPasswords(t *testing.T) {
 	require.ErrorIs(t, err, ErrPassword)
 }
 
-// FuzzEncryptedKey: no text makes the node panic or work for long, and no error tells of it.
+// FuzzEncryptedKey checks that arbitrary keys cause no panic or hang, and that errors omit the
+// password.
 func FuzzEncryptedKey(f *testing.F) {
 	for _, name := range []string{"aes256.key", "des3.key", "scrypt.key", "pbes1.key", "costly.key"} {
 		block, _ := pem.Decode([]byte(fixture(f, name)))
@@ -73,12 +75,12 @@ func FuzzEncryptedKey(f *testing.F) {
 		_, err := asn1.Unmarshal(block.Bytes, &key)
 		require.NoError(f, err)
 		key.Data = key.Data[:len(key.Data)-3]
-		cut, err := asn1.Marshal(key)
+		truncated, err := asn1.Marshal(key)
 		require.NoError(f, err)
-		f.Add(cut)
+		f.Add(truncated)
 	}
 	f.Fuzz(func(t *testing.T, der []byte) {
-		_, err := clearKey(pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: der}), "keypass")
+		_, err := decryptPEM(pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: der}), "keypass")
 		if err != nil {
 			require.NotContains(t, err.Error(), "keypass")
 		}

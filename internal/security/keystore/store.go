@@ -13,45 +13,43 @@ import (
 	"software.sslmate.com/src/go-pkcs12"
 )
 
-// Faults of stores. They are told with the setting that names the store, and never show
-// what is in it.
+// Errors from loading a store. Each is returned together with ErrStore and the store's name.
 var (
 	ErrStore        = errors.New("bad store")
 	ErrNoKey        = errors.New("it holds no private key")
 	ErrNoCerts      = errors.New("it holds no certificates")
-	ErrKeyPassword  = errors.New("its key is encrypted: set the password of the key")
-	ErrNotEncrypted = errors.New("its key isn't encrypted, but a password of the key is set: remove that, or encrypt the key")
-	ErrLegacyKey    = errors.New("its key is encrypted in the old form (Proc-Type: 4,ENCRYPTED), which is not supported: convert it with openssl pkcs8 -topk8")
-	ErrKeyForm      = errors.New("its key is encrypted in a form that is not supported (PBES2 with PBKDF2, HMAC-SHA1 or -SHA256, and AES-CBC or 3DES is): convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc")
-	ErrTwoPasswords = errors.New("its key has another password than the store, which is not supported for PKCS12: give both the same, or use JKS or PEM")
-	ErrBadPair      = errors.New("private key and certificates don't belong together, or one of them can't be read")
+	ErrKeyPassword  = errors.New("its key is encrypted: set ssl.key.password")
+	ErrNotEncrypted = errors.New("its key is not encrypted, but ssl.key.password is set: remove the password or encrypt the key")
+	ErrLegacyKey    = errors.New("its key uses unsupported legacy encryption (Proc-Type: 4,ENCRYPTED): convert it with openssl pkcs8 -topk8")
+	ErrKeyForm      = errors.New("its key uses unsupported encryption (want PBES2 with PBKDF2, HMAC-SHA1 or HMAC-SHA256, and AES-CBC or 3DES): convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc")
+	ErrTwoPasswords = errors.New("different key and store passwords are not supported for PKCS12: use the same password, or use JKS or PEM")
+	ErrBadPair      = errors.New("the private key and certificate are malformed or do not match")
 	ErrPassword     = errors.New("it can't be opened with the password that is set")
 	ErrNoPassword   = errors.New("it can't be opened without a password, and none is set")
-	ErrType         = errors.New("the type is none of JKS, PKCS12 and PEM")
+	ErrType         = errors.New("the type must be JKS, PKCS12 or PEM")
 	ErrIsPEM        = errors.New("it is PEM: set the type of the store to PEM")
 )
 
-// Store is a key or trust store: a file of a type, or, with type PEM, text.
+// Store describes a key store or trust store, given as a file or as inline PEM text.
 type Store struct {
-	Type        string // JKS, PKCS12 or PEM; of the first two the file decides
+	Type        string // JKS, PKCS12 or PEM; the first two are distinguished by content
 	File        string
 	Password    string
-	KeyPassword string // of the key in it; "" = Password, and with PEM none
-	Key, Chain  string // PEM texts in place of File; of a trust store Chain
+	KeyPassword string // for JKS, defaults to Password
+	Key, Chain  string // inline PEM instead of File; a trust store uses only Chain
 }
 
-// Empty reports whether nothing is named.
+// Empty reports whether neither a file nor inline PEM is configured.
 func (s Store) Empty() bool { return s.File == "" && s.Key == "" && s.Chain == "" }
 
-// jksMagic begins a file of Java's own format.
 var jksMagic = []byte{0xfe, 0xed, 0xfe, 0xed}
 
 var pemMark = []byte("-----BEGIN ")
 
-// Types are the types of stores, by Kafka's names.
+// Types returns the supported values of ssl.keystore.type and ssl.truststore.type.
 func Types() []string { return []string{"JKS", "PKCS12", "PEM"} }
 
-// read is the file's bytes, nil for texts.
+// read returns the file's content, or nil for an inline store.
 func (s Store) read() ([]byte, error) {
 	if s.File == "" {
 		return nil, nil
@@ -63,15 +61,16 @@ func (s Store) read() ([]byte, error) {
 	return b, nil
 }
 
-func (s Store) fault(err error) error {
+func (s Store) wrapError(err error) error {
 	name := s.File
 	if name == "" {
-		name = "the text"
+		name = "inline PEM"
 	}
 	return fmt.Errorf("%w: %s: %w", ErrStore, name, err)
 }
 
-// KeyPair is the key with its chain. Of several keys in a JKS the first by alias is taken.
+// KeyPair loads the private key and its certificate chain. If a JKS has several keys, it uses the
+// first in alias order.
 func (s Store) KeyPair() (tls.Certificate, error) {
 	b, err := s.read()
 	if err != nil {
@@ -79,7 +78,7 @@ func (s Store) KeyPair() (tls.Certificate, error) {
 	}
 	pair, err := s.decodeKey(b)
 	if err != nil {
-		return tls.Certificate{}, s.fault(err)
+		return tls.Certificate{}, s.wrapError(err)
 	}
 	return pair, nil
 }
@@ -106,11 +105,12 @@ func (s Store) decodeKey(b []byte) (tls.Certificate, error) {
 	}
 	key, leaf, chain, err := pkcs12.DecodeChain(b, s.Password)
 	if err != nil {
-		// The store's own password has been checked when the key doesn't open.
+		// The store password is verified first, so a failure to decrypt the key means that it has
+		// a different one.
 		if text := err.Error(); strings.Contains(text, "shrouded key bag") || strings.Contains(text, "private key: ") {
 			err = ErrTwoPasswords
 		}
-		return tls.Certificate{}, s.pkcs12Fault(err)
+		return tls.Certificate{}, s.pkcs12Error(err)
 	}
 	pair := tls.Certificate{PrivateKey: key, Leaf: leaf, Certificate: [][]byte{leaf.Raw}}
 	for _, c := range chain {
@@ -119,7 +119,7 @@ func (s Store) decodeKey(b []byte) (tls.Certificate, error) {
 	return pair, nil
 }
 
-func (s Store) pkcs12Fault(err error) error {
+func (s Store) pkcs12Error(err error) error {
 	switch {
 	case errors.Is(err, pkcs12.ErrIncorrectPassword) && s.Password == "":
 		return ErrNoPassword
@@ -142,7 +142,7 @@ func (s Store) jks(b []byte) (keystore.KeyStore, error) {
 		if s.Password == "" {
 			return ks, ErrNoPassword
 		}
-		return ks, ErrPassword // or it is damaged: its digest doesn't tell which
+		return ks, ErrPassword // a corrupt file causes the same digest mismatch
 	}
 	return ks, nil
 }
@@ -177,7 +177,7 @@ func (s Store) jksPair(b []byte) (tls.Certificate, error) {
 	return tls.Certificate{}, ErrNoKey
 }
 
-// Certificates are those that are trusted.
+// Certificates loads the trusted certificates.
 func (s Store) Certificates() (*x509.CertPool, error) {
 	b, err := s.read()
 	if err != nil {
@@ -185,7 +185,7 @@ func (s Store) Certificates() (*x509.CertPool, error) {
 	}
 	pool, err := s.decodeTrust(b)
 	if err != nil {
-		return nil, s.fault(err)
+		return nil, s.wrapError(err)
 	}
 	return pool, nil
 }
@@ -213,7 +213,7 @@ func (s Store) decodeTrust(b []byte) (*x509.CertPool, error) {
 	}
 	certs, err := pkcs12.DecodeTrustStore(b, s.Password)
 	if err != nil {
-		return nil, s.pkcs12Fault(err)
+		return nil, s.pkcs12Error(err)
 	}
 	if len(certs) == 0 {
 		return nil, ErrNoCerts
@@ -251,9 +251,9 @@ func (s Store) jksTrust(b []byte, pool *x509.CertPool) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// pemPair never returns the parser's own text: it could quote the key.
+// pemPair parses a PEM key and chain. It replaces the parser's errors, which could quote the key.
 func pemPair(key, chain []byte, password string) (tls.Certificate, error) {
-	key, err := clearKey(key, password)
+	key, err := decryptPEM(key, password)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
@@ -269,8 +269,7 @@ func pemPair(key, chain []byte, password string) (tls.Certificate, error) {
 	return tls.Certificate{}, ErrBadPair
 }
 
-// hasBlock reports whether one of the PEM blocks is of that type, "RSA PRIVATE KEY" and
-// such among those of a key.
+// hasBlock reports whether b contains a PEM block whose type ends in suffix.
 func hasBlock(b []byte, suffix string) bool {
 	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
 		if strings.HasSuffix(block.Type, suffix) {

@@ -19,14 +19,12 @@ import (
 
 func write(tb testing.TB, name string, b []byte) string {
 	tb.Helper()
-	tb.Helper()
 	path := filepath.Join(tb.TempDir(), name)
 	require.NoError(tb, os.WriteFile(path, b, 0o600))
 	return path
 }
 
 func jksFile(tb testing.TB, p pki.Pair, storePassword, keyPassword string) string {
-	tb.Helper()
 	tb.Helper()
 	ks := keystore.New()
 	cert := keystore.Certificate{Type: "X509", Content: p.Cert.Raw}
@@ -40,7 +38,7 @@ func jksFile(tb testing.TB, p pki.Pair, storePassword, keyPassword string) strin
 	return path
 }
 
-// blocks are the PEM blocks of a type.
+// blocks returns the PEM blocks of a type.
 func blocks(b []byte, suffix string) string {
 	var out strings.Builder
 	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
@@ -64,32 +62,32 @@ func TestStores(t *testing.T) {
 	keyOnly, certOnly := blocks(p.PEM(t), "PRIVATE KEY"), blocks(p.PEM(t), "CERTIFICATE")
 	for name, tc := range map[string]struct {
 		store, trust Store
-		keyFault     error
+		wantErr      error
 	}{
-		"PEM file":          {store: Store{Type: "PEM", File: pemFile}, trust: Store{Type: "PEM", File: pemFile}},
-		"PEM texts":         {store: Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))}, trust: Store{Type: "PEM", Chain: string(p.PEM(t))}},
-		"JKS":               {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "keypass"}, trust: Store{Type: "JKS", File: jks, Password: "storepass"}},
-		"PKCS12":            {store: Store{Type: "PKCS12", File: p12File, Password: "storepass"}, trust: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}},
-		"PKCS12 said JKS":   {store: Store{Type: "JKS", File: p12File, Password: "storepass"}, trust: Store{Type: "JKS", File: p12TrustFile, Password: "storepass"}},
-		"JKS, wrong":        {store: Store{Type: "JKS", File: jks, Password: "s3cret-wrong", KeyPassword: "keypass"}, keyFault: ErrPassword},
-		"JKS, wrong key":    {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "s3cret-wrong"}, keyFault: ErrPassword},
-		"PKCS12, wrong":     {store: Store{Type: "PKCS12", File: p12File, Password: "s3cret-wrong"}, keyFault: ErrPassword},
-		"PEM of no key":     {store: Store{Type: "PEM", File: write(t, "x", []byte("s3cret-garbage"))}, keyFault: ErrNoKey},
-		"PEM, other key":    {store: Store{Type: "PEM", Key: string(other.PEM(t)), Chain: string(p.PEM(t))}, keyFault: ErrBadPair},
-		"PEM, no key":       {store: Store{Type: "PEM", Key: certOnly, Chain: certOnly}, keyFault: ErrNoKey},
-		"PEM, no chain":     {store: Store{Type: "PEM", Key: keyOnly, Chain: keyOnly}, keyFault: ErrNoCerts},
-		"JKS, none":         {store: Store{Type: "JKS", File: jks, KeyPassword: "keypass"}, keyFault: ErrNoPassword},
-		"PKCS12, none":      {store: Store{Type: "PKCS12", File: p12File}, keyFault: ErrNoPassword},
-		"JKS of no key":     {store: Store{Type: "JKS", File: write(t, "x", []byte("s3cret-garbage"))}, keyFault: ErrStore},
-		"PEM said JKS":      {store: Store{Type: "JKS", File: pemFile, Password: "storepass"}, keyFault: ErrIsPEM},
-		"no file":           {store: Store{Type: "PEM", File: "/does/not/exist"}, keyFault: os.ErrNotExist},
-		"another type":      {store: Store{Type: "BKS", File: pemFile}, keyFault: ErrType},
-		"trust for its key": {store: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}, keyFault: ErrNoKey},
+		"PEM file":                      {store: Store{Type: "PEM", File: pemFile}, trust: Store{Type: "PEM", File: pemFile}},
+		"PEM texts":                     {store: Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))}, trust: Store{Type: "PEM", Chain: string(p.PEM(t))}},
+		"JKS":                           {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "keypass"}, trust: Store{Type: "JKS", File: jks, Password: "storepass"}},
+		"PKCS12":                        {store: Store{Type: "PKCS12", File: p12File, Password: "storepass"}, trust: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}},
+		"PKCS12 declared as JKS":        {store: Store{Type: "JKS", File: p12File, Password: "storepass"}, trust: Store{Type: "JKS", File: p12TrustFile, Password: "storepass"}},
+		"JKS, wrong":                    {store: Store{Type: "JKS", File: jks, Password: "s3cret-wrong", KeyPassword: "keypass"}, wantErr: ErrPassword},
+		"JKS, wrong key":                {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "s3cret-wrong"}, wantErr: ErrPassword},
+		"PKCS12, wrong":                 {store: Store{Type: "PKCS12", File: p12File, Password: "s3cret-wrong"}, wantErr: ErrPassword},
+		"PEM, garbage":                  {store: Store{Type: "PEM", File: write(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrNoKey},
+		"PEM, other key":                {store: Store{Type: "PEM", Key: string(other.PEM(t)), Chain: string(p.PEM(t))}, wantErr: ErrBadPair},
+		"PEM, no key":                   {store: Store{Type: "PEM", Key: certOnly, Chain: certOnly}, wantErr: ErrNoKey},
+		"PEM, no chain":                 {store: Store{Type: "PEM", Key: keyOnly, Chain: keyOnly}, wantErr: ErrNoCerts},
+		"JKS, none":                     {store: Store{Type: "JKS", File: jks, KeyPassword: "keypass"}, wantErr: ErrNoPassword},
+		"PKCS12, none":                  {store: Store{Type: "PKCS12", File: p12File}, wantErr: ErrNoPassword},
+		"JKS, garbage":                  {store: Store{Type: "JKS", File: write(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrStore},
+		"PEM declared as JKS":           {store: Store{Type: "JKS", File: pemFile, Password: "storepass"}, wantErr: ErrIsPEM},
+		"no file":                       {store: Store{Type: "PEM", File: "/does/not/exist"}, wantErr: os.ErrNotExist},
+		"another type":                  {store: Store{Type: "BKS", File: pemFile}, wantErr: ErrType},
+		"trust store used as key store": {store: Store{Type: "PKCS12", File: p12TrustFile, Password: "storepass"}, wantErr: ErrNoKey},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, err := tc.store.KeyPair()
-			if tc.keyFault != nil {
-				require.ErrorIs(t, err, tc.keyFault)
+			if tc.wantErr != nil {
+				require.ErrorIs(t, err, tc.wantErr)
 				require.ErrorIs(t, err, ErrStore)
 				require.NotContains(t, err.Error(), "s3cret")
 				return

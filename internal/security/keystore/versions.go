@@ -7,31 +7,29 @@ import (
 	"strings"
 )
 
-// Versions are the versions and cipher suites of TLS that one side offers, as Kafka's
-// settings name them.
+// Versions holds the TLS versions and cipher suites for a tls.Config.
 type Versions struct {
 	Min, Max uint16
-	Suites   []uint16 // of TLS 1.2; none: the safe ones
+	Suites   []uint16 // TLS 1.2 suites; nil selects Go's defaults
 }
 
-// Fault is what is wrong with a setting.
+// SettingError describes an invalid TLS setting.
 type Fault struct{ Setting, Why string }
 
-// Error names the setting.
+// Error returns the setting's name and the problem.
 func (f Fault) Error() string { return f.Setting + ": " + f.Why }
 
 var versionNames = map[string]uint16{"TLSv1.2": tls.VersionTLS12, "TLSv1.3": tls.VersionTLS13}
 
-// ParseVersions reads ssl.protocol ("" = TLSv1.3), ssl.enabled.protocols (none = both) and
-// ssl.cipher.suites (none = the safe ones), and returns every fault.
+// ParseVersions interprets ssl.protocol, ssl.enabled.protocols and ssl.cipher.suites, and returns
+// all errors. Empty values select TLS 1.2 and 1.3 with Go's default suites.
 //
-// A suite belongs to one version of TLS: a list without any of a version means that this
-// version isn't spoken. Those of TLS 1.3 can't be chosen one by one (crypto/tls), so a list
-// that has some of them only can't be honoured.
+// A suite list disables any TLS version for which it has no suite. crypto/tls cannot restrict TLS
+// 1.3 suites, so listing only some of them is an error.
 func ParseVersions(newest string, protocols, suites []string) (Versions, []Fault) {
-	var faults []Fault
+	var errs []Fault
 	bad := func(setting, format string, args ...any) {
-		faults = append(faults, Fault{setting, fmt.Sprintf(format, args...)})
+		errs = append(errs, Fault{setting, fmt.Sprintf(format, args...)})
 	}
 	out := Versions{Min: tls.VersionTLS12, Max: tls.VersionTLS13}
 	if len(protocols) > 0 {
@@ -47,18 +45,18 @@ func ParseVersions(newest string, protocols, suites []string) (Versions, []Fault
 	}
 	switch newest {
 	case "", "TLS", "TLSv1.3":
-	case "TLSv1.2": // as in Kafka TLS 1.3 isn't spoken then, even if it is enabled
+	case "TLSv1.2": // as in Kafka, this overrides ssl.enabled.protocols
 		out.Max = tls.VersionTLS12
 	default:
-		bad("ssl.protocol", "%q is none of TLSv1.3, TLSv1.2, TLS", newest)
+		bad("ssl.protocol", "%q is not one of TLSv1.3, TLSv1.2, TLS", newest)
 	}
-	if len(faults) == 0 && out.Min > out.Max {
+	if len(errs) == 0 && out.Min > out.Max {
 		bad("ssl.protocol", "is TLSv1.2, but ssl.enabled.protocols has TLSv1.3 only")
 	}
-	return out, append(faults, out.chooseSuites(suites)...)
+	return out, append(errs, out.chooseSuites(suites)...)
 }
 
-func (v *Versions) chooseSuites(names []string) (faults []Fault) {
+func (v *Versions) chooseSuites(names []string) (errs []Fault) {
 	if len(names) == 0 {
 		return nil
 	}
@@ -69,7 +67,7 @@ func (v *Versions) chooseSuites(names []string) (faults []Fault) {
 		}
 	}
 	bad := func(format string, args ...any) {
-		faults = append(faults, Fault{"ssl.cipher.suites", fmt.Sprintf(format, args...)})
+		errs = append(errs, Fault{"ssl.cipher.suites", fmt.Sprintf(format, args...)})
 	}
 	for _, name := range names {
 		i := slices.IndexFunc(tls.CipherSuites(), func(c *tls.CipherSuite) bool { return c.Name == name })
@@ -82,20 +80,20 @@ func (v *Versions) chooseSuites(names []string) (faults []Fault) {
 			v.Suites = append(v.Suites, tls.CipherSuites()[i].ID)
 		}
 	}
-	if len(faults) > 0 {
-		return faults
+	if len(errs) > 0 {
+		return errs
 	}
 	switch {
 	case len(some13) == 0:
 		v.Max = min(v.Max, tls.VersionTLS12)
 	case v.Max >= tls.VersionTLS13 && !slices.Equal(slices.Sorted(slices.Values(some13)), slices.Sorted(slices.Values(all13))):
-		bad("has %s: suites of TLS 1.3 can't be chosen one by one, so name all of %s, or none of them and TLS 1.2 is spoken", strings.Join(some13, ", "), strings.Join(all13, ", "))
+		bad("has %s, but TLS 1.3 suites cannot be chosen one by one: list all of %s, or none of them to use TLS 1.2", strings.Join(some13, ", "), strings.Join(all13, ", "))
 	}
 	if len(v.Suites) == 0 {
 		v.Min = max(v.Min, tls.VersionTLS13)
 	}
-	if len(faults) == 0 && v.Min > v.Max {
+	if len(errs) == 0 && v.Min > v.Max {
 		bad("none of them belongs to an enabled version of TLS")
 	}
-	return faults
+	return errs
 }

@@ -16,7 +16,7 @@ func TestParseVersions(t *testing.T) {
 	for _, tc := range []struct {
 		newest, protocols, suites string
 		min, max                  uint16
-		want                      int // suites of TLS 1.2
+		want                      int // number of TLS 1.2 suites
 		fault                     string
 	}{
 		{min: v12, max: v13},
@@ -45,13 +45,13 @@ func TestParseVersions(t *testing.T) {
 				}
 				return strings.Split(s, ",")
 			}
-			got, faults := ParseVersions(tc.newest, list(tc.protocols), list(tc.suites))
+			got, errs := ParseVersions(tc.newest, list(tc.protocols), list(tc.suites))
 			if tc.fault != "" {
-				require.Len(t, faults, 1)
-				require.ErrorContains(t, faults[0], tc.fault)
+				require.Len(t, errs, 1)
+				require.ErrorContains(t, errs[0], tc.fault)
 				return
 			}
-			require.Empty(t, faults)
+			require.Empty(t, errs)
 			require.Equal(t, tc.min, got.Min)
 			require.Equal(t, tc.max, got.Max)
 			require.Len(t, got.Suites, tc.want)

@@ -1,5 +1,5 @@
-// Package secrets encrypts what the metadata log keeps of passwords. A [Ring] is the keys
-// of a node: it seals values into a text form of their own, each bound to its [Place], and
-// opens them again. It is immutable, reads no files, and no error, text or format of it
-// shows a key or a clear value.
+// Package secrets encrypts the passwords and credentials in the metadata log.
+//
+// A [Ring] holds a node's keys. It seals (encrypts) and opens (decrypts) values, each tied to its
+// location by a [Binding]. Errors and formatted output never contain keys or plaintext.
 package secrets

@@ -14,12 +14,12 @@ import (
 	"strings"
 )
 
-// A sealed value is text, whatever it was:
+// A sealed value has this text form:
 //
-//	kagami-sealed:1:<key id>:<base64 of nonce, ciphertext and tag>
+//	kagami-sealed:1:<key ID>:<base64 of nonce, ciphertext and tag>
 //
-// AES-256-GCM with a random nonce of 12 bytes; the place is the additional data, so that
-// a value that is moved elsewhere opens nowhere. 2^32 values may be sealed by one key.
+// The cipher is AES-256-GCM with a random 12-byte nonce, which is safe for 2^32 values per key.
+// The Binding is the additional authenticated data.
 const (
 	prefix  = "kagami-sealed:"
 	version = "1:"
@@ -28,23 +28,23 @@ const (
 // KeyBytes is the size of a key.
 const KeyBytes = 32
 
-// clearWord in place of a first key: values are written in clear, and opened by the keys
-// that follow.
+// clearWord, as the first line of a key file, disables encryption. The keys after it still
+// decrypt.
 const clearWord = "clear"
 
-// Errors of opening and reading keys.
+// Errors returned by [Ring.Open] and [Parse].
 var (
-	ErrNoKey   = errors.New("there is no key for it here")
-	ErrDamaged = errors.New("it doesn't open with its key: it was changed, or comes from another place")
+	ErrNoKey   = errors.New("this node does not have the key")
+	ErrDamaged = errors.New("decryption failed; the value was modified or copied from another setting")
 	ErrKeys    = errors.New("secrets keys")
 )
 
-// Place is where a value stands: it opens there only. Parts are taken as they are; order
-// and number count.
-type Place []string
+// Binding identifies where a value is stored. A sealed value can be opened only with an identical
+// binding, so it cannot be moved to another config or user.
+type Binding []string
 
-// bytes can't be the same for two places.
-func (p Place) bytes() []byte {
+// bytes prefixes each part with its length, so that different bindings never encode the same.
+func (p Binding) bytes() []byte {
 	var out []byte
 	for _, part := range p {
 		out = binary.AppendUvarint(out, uint64(len(part)))
@@ -58,16 +58,15 @@ type key struct {
 	aead cipher.AEAD
 }
 
-// Ring is the keys of a node: the first seals, all open. A nil ring has none: it leaves
-// values as they are and opens only what isn't sealed.
+// Ring is an immutable list of keys. The first one encrypts, and all of them decrypt. A nil Ring
+// has no keys and passes plaintext through.
 type Ring struct {
 	clear bool
 	keys  []key
 }
 
-// Parse reads keys: base64 of 32 bytes each, one a line; lines that begin with # and empty
-// ones don't count. "clear" in place of the first key has values written in clear, and
-// opened by the keys that follow. Errors wrap [ErrKeys] and show no key.
+// Parse reads one base64-encoded 32-byte key per line, ignoring empty lines and # comments. A line
+// "clear" before the first key disables encryption but not decryption. Errors wrap [ErrKeys].
 func Parse(text string) (*Ring, error) {
 	r := &Ring{}
 	seen := make(map[string]int)
@@ -84,7 +83,7 @@ func Parse(text string) (*Ring, error) {
 		}
 		b, err := base64.StdEncoding.DecodeString(line)
 		if err != nil || len(b) != KeyBytes {
-			return nil, fmt.Errorf("%w: line %d isn't base64 of %d bytes, as `kagami secrets new-key` makes it", ErrKeys, n, KeyBytes)
+			return nil, fmt.Errorf("%w: line %d is not a base64 key of %d bytes; generate one with `kagami secrets new-key`", ErrKeys, n, KeyBytes)
 		}
 		k, err := newKey(b)
 		if err != nil {
@@ -97,7 +96,7 @@ func Parse(text string) (*Ring, error) {
 		r.keys = append(r.keys, k)
 	}
 	if len(r.keys) == 0 {
-		return nil, fmt.Errorf("%w: there is none", ErrKeys)
+		return nil, fmt.Errorf("%w: no key found", ErrKeys)
 	}
 	return r, nil
 }
@@ -111,13 +110,13 @@ func newKey(b []byte) (key, error) {
 	return key{id: keyID(b), aead: aead}, err
 }
 
-// keyID names a key and tells nothing of it.
+// keyID derives an identifier that does not reveal the key.
 func keyID(b []byte) string {
 	sum := sha256.Sum256(append([]byte("kagami secrets key id\n"), b...))
 	return hex.EncodeToString(sum[:6])
 }
 
-// NewKey is a fresh key, as [Parse] reads it.
+// NewKey returns a random key in the format that [Parse] reads.
 func NewKey() (string, error) {
 	b := make([]byte, KeyBytes)
 	if _, err := io.ReadFull(rand.Reader, b); err != nil {
@@ -126,7 +125,7 @@ func NewKey() (string, error) {
 	return base64.StdEncoding.EncodeToString(b), nil
 }
 
-// Primary is the id of the key that seals, "" if values are written in clear.
+// Primary returns the ID of the encryption key, or "" if encryption is disabled.
 func (r *Ring) Primary() string {
 	if r == nil || r.clear {
 		return ""
@@ -134,7 +133,7 @@ func (r *Ring) Primary() string {
 	return r.keys[0].id
 }
 
-// IDs are the ids of all keys, the first one first.
+// IDs returns the IDs of all keys in file order.
 func (r *Ring) IDs() []string {
 	if r == nil {
 		return nil
@@ -146,7 +145,8 @@ func (r *Ring) IDs() []string {
 	return out
 }
 
-// Has reports whether the key of that id is there; "", no key, always is.
+// Has reports whether the ring holds the key. It is always true for "", which stands for
+// plaintext.
 func (r *Ring) Has(id string) bool { return id == "" || r.find(id) != nil }
 
 func (r *Ring) find(id string) *key {
@@ -160,9 +160,8 @@ func (r *Ring) find(id string) *key {
 	return nil
 }
 
-// Seal encrypts a value for its place, or returns it as it is when values are written in
-// clear.
-func (r *Ring) Seal(value string, at Place) (string, error) {
+// Seal encrypts a value with the primary key, or returns it unchanged if encryption is disabled.
+func (r *Ring) Seal(value string, at Binding) (string, error) {
 	if r.Primary() == "" {
 		return value, nil
 	}
@@ -175,9 +174,9 @@ func (r *Ring) Seal(value string, at Place) (string, error) {
 	return prefix + version + k.id + ":" + base64.RawStdEncoding.EncodeToString(sealed), nil
 }
 
-// Open decrypts a value at its place; one that isn't sealed comes back as it is. Errors
-// wrap [ErrNoKey] or [ErrDamaged] and name the key, never the value.
-func (r *Ring) Open(value string, at Place) (string, error) {
+// Open decrypts a sealed value, and returns any other value unchanged. Errors wrap [ErrNoKey] or
+// [ErrCorrupt].
+func (r *Ring) Open(value string, at Binding) (string, error) {
 	if !strings.HasPrefix(value, prefix) {
 		return value, nil
 	}
@@ -200,7 +199,7 @@ func (r *Ring) Open(value string, at Place) (string, error) {
 	return string(opened), nil
 }
 
-// Sealed reports whether a value is in the sealed form, and with which key: "" if it isn't.
+// Sealed reports whether a value is encrypted, and returns the ID of its key.
 func Sealed(value string) (keyID string, ok bool) {
 	if !strings.HasPrefix(value, prefix) {
 		return "", false
@@ -209,7 +208,7 @@ func Sealed(value string) (keyID string, ok bool) {
 	return keyID, true
 }
 
-// Format shows the ids of keys only, whatever the verb.
+// Format prints only the key IDs for every verb, so that keys cannot leak into logs.
 func (r *Ring) Format(f fmt.State, _ rune) {
 	_, _ = fmt.Fprintf(f, "secrets keys %v", r.IDs())
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ring is one of keys made of these bytes.
+// ring returns a ring with one deterministic key per seed.
 func ring(t *testing.T, seeds ...byte) *Ring {
 	t.Helper()
 	var lines []string
@@ -24,8 +24,8 @@ func ring(t *testing.T, seeds ...byte) *Ring {
 	return r
 }
 
-// TestRoundTrip: whatever the bytes and the place, what is sealed opens to the same, there
-// and with the ring's order changed; never twice to the same text.
+// Sealed values can be opened after the keys are reordered, and sealing twice gives different
+// ciphertexts.
 func TestRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	random := func(n int) string {
@@ -37,7 +37,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 	a, turned := ring(t, 1, 2), ring(t, 2, 1)
 	for range 2000 {
-		value, at := random(200), Place{random(20), random(20), random(5)}
+		value, at := random(200), Binding{random(20), random(20), random(5)}
 		sealed, err := a.Seal(value, at)
 		require.NoError(t, err)
 		again, err := a.Seal(value, at)
@@ -55,13 +55,13 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
-	r, at := ring(t, 1), Place{"config", "8", "m", "sasl.jaas.config"}
+func TestOpenRejectsTampering(t *testing.T) {
+	r, at := ring(t, 1), Binding{"config", "8", "m", "sasl.jaas.config"}
 	sealed, err := r.Seal("hunter2", at)
 	require.NoError(t, err)
-	for name, other := range map[string]Place{
+	for name, other := range map[string]Binding{
 		"another mirror": {"config", "8", "n", "sasl.jaas.config"}, "another name": {"config", "8", "m", "ssl.keystore.key"},
-		"parts moved": {"config8", "", "m", "sasl.jaas.config"}, "one less": {"config", "8", "m"}, "none": nil,
+		"parts moved": {"config8", "", "m", "sasl.jaas.config"}, "missing part": {"config", "8", "m"}, "none": nil,
 	} {
 		_, err := r.Open(sealed, other)
 		require.ErrorIs(t, err, ErrDamaged, name)
@@ -71,7 +71,7 @@ func TestRefusals(t *testing.T) {
 	require.ErrorContains(t, err, r.Primary())
 	_, err = (*Ring)(nil).Open(sealed, at)
 	require.ErrorIs(t, err, ErrNoKey)
-	for i := range len(sealed) { // no byte can be changed unseen
+	for i := range len(sealed) { // every modification must be detected
 		b := []byte(sealed)
 		b[i] ^= 1
 		got, err := r.Open(string(b), at)
@@ -86,7 +86,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestClear: no ring and "clear" leave values as they are; the latter opens sealed ones.
+// A nil ring and a "clear" ring do not encrypt, but the latter still decrypts.
 func TestClear(t *testing.T) {
 	r := ring(t, 1)
 	sealed, err := r.Seal("v", nil)
@@ -122,8 +122,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestFormat: no way of printing shows a key.
-func TestFormat(t *testing.T) {
+func TestFormatOmitsKeys(t *testing.T) {
 	r := ring(t, 'k')
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%d", "%x", "%q"} {
 		text := fmt.Sprintf(verb, r)

@@ -1,6 +1,5 @@
-// Command gen makes the .pb.go files of messages/proto from its .proto files,
-// with the compiler and the generator of this module's dependencies instead of
-// protoc. Run it by go generate; it works in the current folder.
+// Command gen compiles the .proto files in the current directory to .pb.go files. It uses Go
+// libraries, so protoc need not be installed. Run it with `go generate ./messages/proto`.
 package main
 
 import (
@@ -32,19 +31,19 @@ func main() {
 	}
 }
 
-// generate returns the generated files of all .proto files in folder, by name.
-func generate(ctx context.Context, folder string) (map[string][]byte, error) {
-	paths, err := filepath.Glob(filepath.Join(folder, "*.proto"))
+// generate compiles the .proto files in dir and returns the output by file name.
+func generate(ctx context.Context, dir string) (map[string][]byte, error) {
+	paths, err := filepath.Glob(filepath.Join(dir, "*.proto"))
 	if err != nil {
-		return nil, fmt.Errorf("list %s: %w", folder, err)
+		return nil, fmt.Errorf("list %s: %w", dir, err)
 	}
 	names := make([]string, len(paths))
 	for i, p := range paths {
 		names[i] = filepath.Base(p)
 	}
 	compiler := protocompile.Compiler{
-		Resolver:       &protocompile.SourceResolver{ImportPaths: []string{folder}},
-		SourceInfoMode: protocompile.SourceInfoStandard, // comments
+		Resolver:       &protocompile.SourceResolver{ImportPaths: []string{dir}},
+		SourceInfoMode: protocompile.SourceInfoStandard, // copy comments to the generated code
 	}
 	compiled, err := compiler.Compile(ctx, names...)
 	if err != nil {

@@ -1,12 +1,7 @@
-// Command gen turns the schema files of messages/wire/schema into Go: structs,
-// defaults, encoders and decoders for every version, and a registry. The files
-// look like Kafka's own message definitions (JSON with // comments), so a
-// schema of Kafka can be dropped in and works.
+// Command gen generates the structs, codecs and registry of package wire from the files in
+// messages/wire/schema, which use Kafka's JSON message format. Run it with `go generate
+// ./messages/wire`. A test fails if the committed output is stale.
 //
-// It is run by `go generate ./messages/wire`; its test fails while the
-// committed files differ from what it would write. It knows the types bool,
-// int8 to int64, uint16, float64, string, bytes, uuid, arrays and structs, nullable
-// strings, bytes and arrays, tagged fields with defaults, version ranges and
-// flexible versions. Nullable structs and records aren't known and
-// are refused.
+// schema.go parses the definitions and rejects unsupported features, such as the records type.
+// emit.go writes the types, and emit_codec.go the encoders and decoders.
 package main

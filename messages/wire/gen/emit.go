@@ -22,7 +22,7 @@ func emitMessage(m *message) ([]byte, error) {
 	e := &emitter{m: m}
 	e.top()
 	for _, s := range m.structs() {
-		e.structType(s.goName, s.about, s.fields, "")
+		e.structType(s.goName, s.fields, "")
 		e.structFuncs(s.goName, s.fields)
 	}
 	return e.finish()
@@ -72,8 +72,8 @@ func importRank(path string) string {
 }
 
 type goStruct struct {
-	goName, about string
-	fields        []*field
+	goName string
+	fields []*field
 }
 
 // structs lists the nested structs, each once, in order of appearance.
@@ -83,14 +83,14 @@ func (m *message) structs() []goStruct {
 	walk = func(fs []*field) {
 		for _, f := range fs {
 			if f.isStruct && len(f.Fields) > 0 {
-				out = append(out, goStruct{f.elem, f.About, f.Fields})
+				out = append(out, goStruct{f.elem, f.Fields})
 				walk(f.Fields)
 			}
 		}
 	}
 	walk(m.Fields)
 	for _, c := range m.CommonStructs {
-		out = append(out, goStruct{m.Name + goName(c.Name), c.About, c.Fields})
+		out = append(out, goStruct{m.Name + goName(c.Name), c.Fields})
 		walk(c.Fields)
 	}
 	return out
@@ -117,13 +117,12 @@ func (e *emitter) versioned() bool {
 	return e.m.Type != "data" && e.m.Type != "coordinator-key"
 }
 
-func (e *emitter) structType(name, about string, fields []*field, first string) {
-	if about == "" {
-		about = "is part of " + e.m.Name + "."
+func (e *emitter) structType(name string, fields []*field, first string) {
+	if name == e.m.Name {
+		e.p("// %s %s", name, lowerFirst(e.m.About)) // a message's "about" starts with a verb
 	} else {
-		about = "is: " + lowerFirst(about)
+		e.p("// %s is part of [%s].", name, e.m.Name)
 	}
-	e.p("// %s %s", name, about)
 	e.p("type %s struct {", name)
 	if first != "" {
 		e.p("%s\n", first)
@@ -145,7 +144,7 @@ func (e *emitter) structType(name, about string, fields []*field, first string) 
 		e.p("%s %s `json:%q`", goName(f.Name), f.goType(), jsonName(f.Name))
 	}
 	if !e.m.flexible.empty() {
-		e.p("\n// UnknownTags are tagged fields that this build doesn't know; they are kept.")
+		e.p("\n// UnknownTags preserves tagged fields that are not in the schema.")
 		e.p("UnknownTags kmsg.Tags `json:\"-\"`")
 	}
 	e.p("}\n")
@@ -161,12 +160,12 @@ func lowerFirst(s string) string {
 func (e *emitter) top() {
 	m, first := e.m, ""
 	if e.versioned() {
-		first = fmt.Sprintf("// Version of the encoding, %d to %d. New sets the newest.\nVersion int16 `json:\"-\"`", m.valid.lo, m.valid.hi)
+		first = fmt.Sprintf("// Version is the encoding version, %d to %d. The constructors set the newest.\nVersion int16 `json:\"-\"`", m.valid.lo, m.valid.hi)
 	}
 	if m.About == "" {
-		m.About = m.Type + " of " + m.Name + "."
+		m.About = "Is a " + m.Type + " message."
 	}
-	e.structType(m.Name, m.About, m.Fields, first)
+	e.structType(m.Name, m.Fields, first)
 	e.structFuncs(m.Name, m.Fields)
 	e.p("// Max%sVersion is the newest version this build knows.\nconst Max%sVersion int16 = %d\n", m.Name, m.Name, m.valid.hi)
 	flexible := fmt.Sprintf("m.Version >= %d", m.flexible.lo)
@@ -213,7 +212,7 @@ func (e *emitter) topCodec() {
 		e.p("dst = kbin.AppendInt16(dst, m.Version)")
 	}
 	e.p("return m.append(dst, %s)\n}\n", v)
-	e.p("// ReadFrom decodes all of src, of which it keeps nothing. On error m is half filled.")
+	e.p("// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.")
 	e.p("func (m *%s) ReadFrom(src []byte) error {", m.Name)
 	if m.Hook != "" {
 		e.p("src = %s(src)", m.Hook)
@@ -288,7 +287,7 @@ func (e *emitter) cond(f *field, body func()) {
 	}
 }
 
-// flex is the Go expression for "this version is flexible".
+// flex returns the Go expression for "this version is flexible".
 func (e *emitter) flex() string {
 	switch {
 	case e.m.flexible.covers(e.m.valid):

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The committed files are what the generator writes today.
 func TestGeneratedFilesAreUpToDate(t *testing.T) {
 	want, err := generate(filepath.Join("..", "schema"))
 	require.NoError(t, err)
@@ -54,8 +55,7 @@ func TestParseSchemaRefuses(t *testing.T) {
 	}
 }
 
-// Everything the generator promises to handle, in one schema: it must give
-// code that formats, with conditions where versions differ.
+// A schema that uses every supported feature must yield valid code with the right version checks.
 func TestEmitMixedVersions(t *testing.T) {
 	m, err := parseSchema([]byte(`{
 		// a comment
@@ -81,4 +81,18 @@ func TestEmitMixedVersions(t *testing.T) {
 			t.Errorf("no %q in\n%s", want, src)
 		}
 	}
+}
+
+func TestRunRemovesStaleFiles(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "schema"), 0o750))
+	schema := `{"type":"data","name":"Thing","validVersions":"0","flexibleVersions":"0+","fields":[{"name":"A","type":"int8","versions":"0+"}]}`
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "schema", "thing.json"), []byte(schema), 0o600))
+	stale := filepath.Join(dir, "zz_generated_gone.go")
+	require.NoError(t, os.WriteFile(stale, nil, 0o600))
+	require.NoError(t, run(dir))
+	require.NoError(t, run(dir), "again")
+	require.FileExists(t, filepath.Join(dir, "zz_generated_thing.go"))
+	_, err := os.Stat(stale)
+	require.True(t, errors.Is(err, fs.ErrNotExist))
 }

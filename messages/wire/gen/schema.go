@@ -23,8 +23,8 @@ type message struct {
 	CommonStructs    []structDef     `json:"commonStructs"`
 	Fields           []*field        `json:"fields"`
 	Listeners        json.RawMessage `json:"listeners"`
-	// Hook names a hand-written func([]byte) []byte of package wire that a
-	// decoder applies first: older or shorter forms become the current one.
+	// Hook names a func([]byte) []byte in package wire that converts legacy encodings before
+	// decoding.
 	Hook string `json:"hook"`
 	// LatestVersionUnstable is Kafka's; it has no effect here.
 	LatestVersionUnstable bool `json:"latestVersionUnstable"`
@@ -56,7 +56,7 @@ type field struct {
 	Fields           []*field        `json:"fields"`
 
 	array                 bool
-	elem                  string // element or own type: a primitive, or a Go struct name
+	elem                  string // primitive or Go struct name of the field, or of its elements
 	isStruct              bool
 	vers, nullable, tagVs versions
 	def                   string // Go literal of the default; for arrays "" or "nil"
@@ -158,7 +158,7 @@ func parseSchema(raw []byte) (*message, error) {
 	return m, m.resolve(m.Fields)
 }
 
-// stripComments removes lines whose first mark is //, as Kafka's files have them.
+// stripComments removes the // comment lines that Kafka's schema files contain.
 func stripComments(raw []byte) []byte {
 	var out []byte
 	for line := range bytes.Lines(raw) {
@@ -220,9 +220,6 @@ func (m *message) resolveField(f *field) error {
 	}
 	f.elem = typ
 	if _, ok := primitives[typ]; ok {
-		if f.array && !f.nullable.empty() && f.def == "" {
-			f.def = ""
-		}
 		return f.resolveDefault()
 	}
 	f.isStruct = true
@@ -239,7 +236,8 @@ func (m *message) resolveField(f *field) error {
 	return m.resolve(f.Fields)
 }
 
-// nullStruct: a struct that may be null, which is a byte before it: 1, or -1 for null.
+// nullStruct reports whether the field is a nullable struct. Its encoding starts with a byte that
+// is 1, or -1 for null.
 func (f *field) nullStruct() bool { return f.isStruct && !f.array && !f.nullable.empty() }
 
 func (m *message) hasCommon(name string) bool {
@@ -276,7 +274,7 @@ func (f *field) resolveDefault() error {
 			if text != "" {
 				return fmt.Errorf("nullable strings with a default text are not supported")
 			}
-			f.def = "nil" // unset and null are one thing here
+			f.def = "nil" // a nullable string without a default starts as null
 		} else {
 			f.def = strconv.Quote(text)
 		}
@@ -313,7 +311,7 @@ func (f *field) resolveDefault() error {
 	return nil
 }
 
-// goName is the exported Go name: Id becomes ID where a word ends.
+// goName returns the exported Go name: Id becomes ID where a word ends.
 func goName(s string) string {
 	s = strings.ToUpper(s[:1]) + s[1:]
 	for i := 0; i+2 <= len(s); i++ {
@@ -328,7 +326,7 @@ func goName(s string) string {
 	return s
 }
 
-// jsonName is the name that Kafka's JSON converters print.
+// jsonName returns the name that Kafka's JSON converters print.
 func jsonName(s string) string { return strings.ToLower(s[:1]) + s[1:] }
 
 func snake(s string) string {

@@ -1,11 +1,6 @@
-// Package wiretest is a small scripted Kafka cluster for tests: it speaks
-// frames, ApiVersions and Metadata by itself and asks a handler for every other
-// key, those of the KIP included.
-//
-// Its main types are [Cluster] and [Handler]. A Cluster owns its listeners and
-// connections; [Cluster.Close] stops and waits for all of them. It never checks
-// what a client is allowed to do, keeps no topics and no records, and is no
-// substitute for a real server.
+// Package wiretest provides a scripted Kafka [Cluster] for client tests. It serves ApiVersions and
+// Metadata itself, and passes all other requests, including those of KIP-1279, to a [Handler]. It
+// stores no records and does no authorization.
 package wiretest
 
 import (
@@ -23,16 +18,16 @@ import (
 	"kagami/messages/wire"
 )
 
-// Handler answers one request at one node. nil closes the connection.
+// Handler returns a node's response to a request. A nil response closes the connection.
 type Handler func(node int32, req kmsg.Request) kmsg.Response
 
-// Topic is a topic of Metadata: its id and the leader of each partition.
+// Topic describes a topic for Metadata responses: its ID and each partition's leader.
 type Topic struct {
 	ID      messages.TopicID
 	Leaders []int32
 }
 
-// frameMax bounds a request, bytes.
+// frameMax is the maximum request size in bytes.
 const frameMax = 16 << 20
 
 // Cluster is a scripted cluster. Its methods may be called from several
@@ -71,7 +66,7 @@ func NewCluster(n int) (*Cluster, error) {
 	return c, nil
 }
 
-// Handle sets the handler of a key; before that the key isn't advertised.
+// Handle sets the handler of an API key and adds the key to ApiVersions.
 func (c *Cluster) Handle(key int16, h Handler) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,7 +80,7 @@ func (c *Cluster) SetTopic(name string, t Topic) {
 	c.topics[name] = t
 }
 
-// Addr is host:port of a node.
+// Addr returns host:port of a node.
 func (c *Cluster) Addr(node int) string { return c.nodes[node].l.Addr().String() }
 
 // Requests lists the requests of a key so far, in order of arrival.
@@ -95,7 +90,7 @@ func (c *Cluster) Requests(key int16) []kmsg.Request {
 	return append([]kmsg.Request(nil), c.seen[key]...)
 }
 
-// Down stops a node: its port is closed, Metadata goes on to name it.
+// Down stops a node. Metadata responses continue to list it.
 func (c *Cluster) Down(id int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,7 +158,7 @@ func (c *Cluster) serve(nd *node, conn net.Conn) {
 		if err != nil {
 			return
 		}
-		resp := c.answer(nd.id, req)
+		resp := c.respond(nd.id, req)
 		if resp == nil {
 			return
 		}
@@ -180,7 +175,7 @@ func (c *Cluster) serve(nd *node, conn net.Conn) {
 	}
 }
 
-var errFrame = errors.New("no request that is known here")
+var errFrame = errors.New("unsupported request")
 
 func parseRequest(frame []byte) (correlation int32, req kmsg.Request, err error) {
 	r := kbin.Reader{Src: frame}
@@ -204,7 +199,7 @@ func parseRequest(frame []byte) (correlation int32, req kmsg.Request, err error)
 	return correlation, req, req.ReadFrom(r.Src)
 }
 
-func (c *Cluster) answer(id int32, req kmsg.Request) kmsg.Response {
+func (c *Cluster) respond(id int32, req kmsg.Request) kmsg.Response {
 	c.mu.Lock()
 	c.seen[req.Key()] = append(c.seen[req.Key()], req)
 	h := c.handlers[req.Key()]
@@ -253,7 +248,7 @@ func (c *Cluster) metadata(req *kmsg.MetadataRequest) kmsg.Response {
 		resp.Brokers = append(resp.Brokers, b)
 	}
 	for name, t := range c.topics {
-		if req.Topics == nil || asks(req, name) {
+		if req.Topics == nil || requestsTopic(req, name) {
 			resp.Topics = append(resp.Topics, metadataTopic(name, t))
 		}
 	}
@@ -269,7 +264,7 @@ func (c *Cluster) metadata(req *kmsg.MetadataRequest) kmsg.Response {
 	return resp
 }
 
-func asks(req *kmsg.MetadataRequest, name string) bool {
+func requestsTopic(req *kmsg.MetadataRequest, name string) bool {
 	for _, t := range req.Topics {
 		if t.Topic != nil && *t.Topic == name {
 			return true

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Made these files once, with OpenSSL 3: keys in every form of encryption, for a certificate
-# that nobody trusts. The password of keys is keypass. two.p12 is of Java: KeyStore.setKeyEntry with
-# keypass, then store with storepass, which keytool refuses.
+# Generates the test keys with OpenSSL 3, one per encryption scheme, with the password "keypass".
+# two.p12 is not generated here, because keytool rejects different key and store passwords. It was
+# written with Java's KeyStore API, using "keypass" for the key and "storepass" for the store.
 set -e
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout clear.key -out cert.pem -days 36500 -subj /CN=stores
 openssl pkcs8 -topk8 -in clear.key -passout pass:keypass -v2 aes-256-cbc -out aes256.key

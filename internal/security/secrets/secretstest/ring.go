@@ -1,4 +1,4 @@
-// Package secretstest makes the keys of tests that encrypt secrets of the metadata log.
+// Package secretstest provides deterministic encryption keys for tests.
 package secretstest
 
 import (
@@ -10,7 +10,7 @@ import (
 	"kagami/internal/security/secrets"
 )
 
-// Ring has a key for each seed, of that byte alone; the first one encrypts.
+// Ring returns a ring with one key per seed. The first is the primary key.
 func Ring(tb testing.TB, seeds ...byte) *secrets.Ring {
 	tb.Helper()
 	var lines []string

@@ -1,0 +1,113 @@
+//go:build faultpoints && unix
+
+package invariant
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+)
+
+// FaultPoints reports whether fault points are enabled. It is a constant so that the compiler can
+// remove code that only builds their names.
+const FaultPoints = true
+
+// points returns the process-wide fault point table, configured from the environment.
+var points = sync.OnceValue(func() *pointTable {
+	t := newPointTable(os.Getenv("KAGAMI_FAULT_POINT"), os.Getenv("KAGAMI_FAULT_LIST"))
+	hold, fifo, _ := strings.Cut(os.Getenv("KAGAMI_FAULT_HOLD"), "=")
+	t.hold, t.fifo = strings.Split(hold, ","), fifo
+	return t
+})
+
+type pointTable struct {
+	die  string   // fault point that kills the process, if any
+	at   int      // the visit on which it does so, starting at 1
+	list string   // file that records every visit, if any
+	hold []string // points ("name" or "name:n") that block on fifo
+	fifo string   // path of a named pipe, if any
+
+	mu      sync.Mutex
+	reached map[string]int
+}
+
+func newPointTable(point, list string) *pointTable {
+	t := &pointTable{die: point, at: 1, list: list, reached: map[string]int{}}
+	if name, n, ok := strings.Cut(point, ":"); ok {
+		at, err := strconv.Atoi(n)
+		if err != nil || at < 1 {
+			panic(fmt.Sprintf("KAGAMI_FAULT_POINT=%q: want name or name:n", point))
+		}
+		t.die, t.at = name, at
+	}
+	return t
+}
+
+// Reached marks a fault point. It is safe for concurrent use. Environment variables control what
+// happens, where "name:n" means the n-th visit:
+//
+//	KAGAMI_FAULT_POINT=name[:n]   kills the process
+//	KAGAMI_FAULT_LIST=file        appends "name:n" to the file on every visit
+//	KAGAMI_FAULT_HOLD=a,b:2=fifo  blocks until a writer opens and closes the named pipe
+func Reached(name string) {
+	t := points()
+	n := t.recordVisit(name)
+	if t.kills(name, n) {
+		die()
+	}
+	if t.fifo != "" && (slices.Contains(t.hold, name) || slices.Contains(t.hold, name+":"+strconv.Itoa(n))) {
+		t.wait()
+	}
+}
+
+// wait blocks until a writer closes the pipe. It returns at once if the pipe does not exist.
+func (t *pointTable) wait() {
+	f, err := os.Open(t.fifo)
+	if errors.Is(err, os.ErrNotExist) {
+		return
+	}
+	if err == nil {
+		_, err = io.Copy(io.Discard, f)
+		err = errors.Join(err, f.Close())
+	}
+	if err != nil {
+		panic(fmt.Sprintf("hold at a fault point: %v", err))
+	}
+}
+
+// kills reports whether the n-th visit of name must kill the process.
+func (t *pointTable) kills(name string, n int) bool { return name == t.die && n == t.at }
+
+// recordVisit records a visit of a fault point and returns its number.
+func (t *pointTable) recordVisit(name string) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.reached[name]++
+	n := t.reached[name]
+	if t.list != "" {
+		f, err := os.OpenFile(t.list, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+		if err == nil {
+			_, err = fmt.Fprintf(f, "%s:%d\n", name, n)
+			_ = f.Close()
+		}
+		if err != nil {
+			panic(fmt.Sprintf("list fault points: %v", err))
+		}
+	}
+	return n
+}
+
+// die sends SIGKILL to this process. It avoids os.FindProcess, whose first call forks and can
+// crash the runtime ("morestack on gsignal") if a signal arrives at that moment.
+func die() {
+	if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
+		panic(fmt.Sprintf("kill process at a fault point: %v", err))
+	}
+	select {} // wait for the signal
+}

@@ -1,0 +1,54 @@
+package groups
+
+// LookupOffsets reads a group's committed offsets for the given topics, without member validation.
+// The response is *LookupOffsetsResponse.
+type Look struct {
+	Group  string
+	Topics map[string]struct{}
+}
+
+// LookupOffsetsResponse is the response to LookupOffsets. Type and State are empty if the group
+// does not exist.
+type Looked struct {
+	Err       error
+	Type      string
+	State     string
+	Live      bool // the group has members
+	Positions []Position
+}
+
+// Follow commits offsets that were copied from a mirror's source. It fails with ErrNonEmptyGroup
+// if the group has members. A position fails with ErrSettingsChanged if its committed offset has
+// changed since the caller read it. The response is *Committed.
+type Follow struct {
+	Group     string
+	Positions []FollowPosition
+	// Follows is called by the coordinator to check that a topic is still being mirrored.
+	Follows func(topic string) bool
+}
+
+// FollowPosition is an offset to commit, with the currently committed offset that the caller
+// expects (-1 for none).
+type FollowPosition struct {
+	Position
+	Was int64
+}
+
+// GroupID implements [Request].
+func (r Look) GroupID() string { return r.Group }
+
+// GroupID implements [Request].
+func (r Follow) GroupID() string { return r.Group }
+
+func (*Looked) response() {}
+
+// Clamp lowers the offsets of all groups of a coordinator shard on one partition to at
+// most End, whether or not they have members. The response is *Committed.
+type Clamp struct {
+	Topic     string
+	Partition int32
+	End       int64
+}
+
+// GroupID is empty: the request addresses a shard.
+func (Clamp) GroupID() string { return "" }

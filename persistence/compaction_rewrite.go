@@ -1,0 +1,284 @@
+package persistence
+
+import (
+	"context"
+	"errors"
+	"math"
+
+	"kagami/messages/batch"
+	"kagami/persistence/compact"
+)
+
+// cleanBufferBytes is the size of the cleaner's write buffer, and the amount of I/O between two
+// calls of CompactionPolicy.Pace.
+const cleanBufferBytes = 1 << 20
+
+// segmentGroup is a run of adjacent segments that compaction merges into one.
+type segmentGroup struct {
+	segs       []*segment
+	first, n   int // index range within compactionPlan.segs
+	base, next int64
+}
+
+// groups combines adjacent segments up to the segment size limit, so that small compacted segments
+// do not accumulate. Kafka's equivalent is groupSegmentsBySize.
+func (plan *compactionPlan) groups(cfg Config) (out []segmentGroup) {
+	limit := min(int64(cfg.SegmentBytes), math.MaxInt32)
+	size := int64(0)
+	for i, sum := range plan.summaries {
+		n := len(out) - 1
+		if n < 0 || size+sum.size > limit || sum.next-out[n].base > math.MaxInt32 {
+			out, size = append(out, segmentGroup{first: i, base: sum.base}), 0
+			n++
+		}
+		g := &out[n]
+		g.n, g.next = g.n+1, sum.next
+		size += sum.size
+	}
+	return out
+}
+
+// collect builds the offset map from the dirty segments. full reports that the map filled up
+// before their end.
+func (l *segmentLog) collect(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (full bool, err error) {
+	r := cleanReader{l: l, ctx: ctx, pace: p.Pace}
+	for i := plan.dirty; i < len(plan.segs) && !full; i++ {
+		err = r.each(plan, i, pass, func(h batch.Header, b []byte, _ int64) error {
+			fits := true
+			if h.LastOffset() < plan.from {
+				return nil
+			}
+			if fits, err = pass.Collect(h, b, plan.from); err == nil && !fits {
+				err = errMapFull
+			}
+			return err
+		})
+		if full = errors.Is(err, errMapFull); err != nil && !full {
+			return false, err
+		}
+	}
+	return full, r.finish()
+}
+
+var errMapFull = errors.New("the offset map is full")
+
+// cleanReader reads batches for the cleaner. It verifies their CRCs and applies the I/O throttle.
+type cleanReader struct {
+	l            *segmentLog
+	ctx          context.Context //nolint:containedctx // the reader lives for a single call
+	pace         func(context.Context, int) error
+	buf          []byte
+	unpacedBytes int
+}
+
+func (r *cleanReader) each(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
+	s, sum := plan.segs[i], plan.summaries[i]
+	if err := context.Cause(r.ctx); err != nil {
+		return err
+	}
+	list, err := r.l.AbortedTxns(sum.base, sum.next)
+	if err != nil {
+		return err
+	}
+	aborted := make([]compact.Aborted, len(list))
+	for k, t := range list {
+		aborted[k] = compact.Aborted(t)
+	}
+	pass.Aborted(sum.base, aborted)
+	return r.l.scan(s, 0, sum.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+		if cap(r.buf) < h.Size() {
+			r.buf = make([]byte, max(h.Size(), scanBufferBytes))
+		}
+		b := r.buf[:h.Size()]
+		if _, err := sc.f.ReadAt(b, pos); err != nil {
+			return storageError("read", sc.name, err)
+		}
+		if err := batch.CheckCRC(b); err != nil {
+			return &CorruptError{File: sc.name, Pos: pos, Offset: h.BaseOffset, Reason: err.Error()}
+		}
+		if err := visit(h, b, pos); err != nil {
+			return err
+		}
+		return r.throttle(h.Size())
+	})
+}
+
+// throttle accounts for I/O and calls the pace function once per cleanBufferBytes.
+func (r *cleanReader) throttle(bytes int) error {
+	if r.unpacedBytes += bytes; r.unpacedBytes < cleanBufferBytes {
+		return nil
+	}
+	return r.finish()
+}
+
+func (r *cleanReader) finish() error {
+	n := r.unpacedBytes
+	r.unpacedBytes = 0
+	if r.pace == nil || n == 0 {
+		return context.Cause(r.ctx)
+	}
+	return r.pace(r.ctx, n)
+}
+
+// rewrite replaces each group of segments with its compacted version. It returns the number of
+// segments replaced.
+func (l *segmentLog) rewrite(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (int, error) {
+	cfg := l.config()
+	r := &cleanReader{l: l, ctx: ctx, pace: p.Pace}
+	replaced := 0
+	for _, g := range plan.groups(cfg) {
+		g.segs = plan.segs[g.first : g.first+g.n]
+		w := &cleanWriter{l: l, reader: r, group: g, interval: cfg.IndexIntervalBytes}
+		err := w.fill(plan, pass)
+		if err == nil && w.fresh != nil {
+			if err = w.seal(pass); err == nil {
+				err = l.swap(plan.truncations, w, pass.Purged())
+			}
+			replaced += len(g.segs)
+		}
+		if err != nil {
+			return replaced, errors.Join(err, w.abandon())
+		}
+	}
+	return replaced, r.finish()
+}
+
+// cleanWriter writes the retained batches of a segment group to .cleaned files. For a group of one
+// segment, it writes nothing until the first batch changes.
+type cleanWriter struct {
+	l        *segmentLog
+	reader   *cleanReader
+	group    segmentGroup
+	interval int
+
+	fresh *segment // nil until the first change
+	file  File
+	buf   []byte
+	at    int64 // bytes written to file
+}
+
+// fill filters the group's batches into the new segment.
+func (w *cleanWriter) fill(plan compactionPlan, pass *compact.Pass) error {
+	first := w.group.first
+	if len(w.group.segs) > 1 {
+		if err := w.begin(0); err != nil {
+			return err
+		}
+	}
+	for i := range w.group.segs {
+		size := plan.summaries[first+i].size
+		// The group's last batch is kept even if it becomes empty. The segment then keeps its end
+		// offset, which matters if all later segments are truncated.
+		last := i == len(w.group.segs)-1
+		err := w.reader.each(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
+			out, err := pass.Filter(h, b, last && pos+int64(h.Size()) == size)
+			if err != nil {
+				return err
+			}
+			same := len(out) == len(b) && &out[0] == &b[0]
+			if w.fresh == nil && !same {
+				err = w.begin(pos)
+			}
+			if err != nil || w.fresh == nil || out == nil {
+				return err
+			}
+			return w.add(out)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// begin creates the .cleaned file and copies the first upTo bytes of the group into it unchanged.
+func (w *cleanWriter) begin(upTo int64) (err error) {
+	base := w.group.segs[0].base
+	w.fresh = newEmptySegment(w.l.dir, base)
+	if w.file, err = w.l.m.fs.OpenFile(w.l.cleanedName(base, logSuffix), true); err != nil {
+		return storageError("create", w.l.cleanedName(base, logSuffix), err)
+	}
+	if err := w.file.Truncate(0); err != nil {
+		return storageError("create", w.l.cleanedName(base, logSuffix), err)
+	}
+	return w.l.scan(w.group.segs[0], 0, upTo, false, func(h batch.Header, pos int64, sc *scanner) error {
+		b, err := sc.body(pos, h.Size())
+		if err != nil {
+			return err
+		}
+		return w.add(b)
+	})
+}
+
+func (w *cleanWriter) add(b []byte) error {
+	h, err := batch.ParseHeader(b)
+	if err != nil {
+		return err
+	}
+	w.fresh.add(h, w.interval)
+	if w.buf = append(w.buf, b...); len(w.buf) < cleanBufferBytes {
+		return nil
+	}
+	return w.write()
+}
+
+func (w *cleanWriter) write() error {
+	n := len(w.buf)
+	if n == 0 {
+		return nil
+	}
+	if _, err := w.file.WriteAt(w.buf, w.at); err != nil {
+		return storageError("write", w.l.cleanedName(w.fresh.base, logSuffix), err)
+	}
+	w.at += int64(n)
+	w.buf = w.buf[:0]
+	return w.reader.throttle(n)
+}
+
+// seal makes the new files durable under their temporary names.
+func (w *cleanWriter) seal(pass *compact.Pass) error {
+	if err := w.write(); err != nil {
+		return err
+	}
+	s, l := w.fresh, w.l
+	s.indexMaxTimestamp()
+	for _, t := range pass.TakeAborted() {
+		s.txn.pending = appendTxnEntry(s.txn.pending, AbortedTxn(t))
+	}
+	if err := w.file.Sync(); err != nil {
+		return storageError("sync", l.cleanedName(s.base, logSuffix), err)
+	}
+	for _, ix := range s.indexes() {
+		name := l.cleanedName(s.base, ix.cf.suffix)
+		if err := l.writeSynced(name, ix.pending); err != nil {
+			return storageError("write", name, err)
+		}
+	}
+	return l.syncDir()
+}
+
+func (l *segmentLog) writeSynced(name string, data []byte) error {
+	f, err := l.m.fs.OpenFile(name, true)
+	if err != nil {
+		return err
+	}
+	err = f.Truncate(0)
+	if err == nil && len(data) > 0 {
+		_, err = f.WriteAt(data, 0)
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// abandon closes and removes the files of an unfinished group. Any that remain are removed by the
+// next compaction or by recovery.
+func (w *cleanWriter) abandon() error {
+	if w.file == nil {
+		return nil
+	}
+	err := w.file.Close()
+	w.file = nil
+	return errors.Join(err, w.l.removeCleaned())
+}

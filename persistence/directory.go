@@ -1,0 +1,185 @@
+package persistence
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"hash/fnv"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"kagami/messages"
+)
+
+const (
+	metaFile     = "meta.properties"
+	lockFile     = ".lock"
+	topicFile    = "kagami.topic" // holds the full topic name if the directory name is shortened
+	deleteSuffix = "-delete"
+	newSuffix    = ".new"
+
+	fileNameMax = 255
+)
+
+// logDirName returns "topic-partition". If that exceeds the file name limit, the end of the topic
+// name is replaced by '~' and a hash. Topic names cannot contain '~'.
+func logDirName(tp messages.TopicPartition) string {
+	s := tp.String()
+	if len(s) <= fileNameMax {
+		return s
+	}
+	h := fnv.New128a()
+	_, _ = h.Write([]byte(tp.Topic))
+	return fmt.Sprintf("%s~%x-%d", tp.Topic[:200], h.Sum(nil), tp.Partition)
+}
+
+// parseLogDirName is the inverse of logDirName. If shortened is true, the topic name must be read
+// from topicFile.
+func parseLogDirName(name string) (tp messages.TopicPartition, shortened, ok bool) {
+	i := strings.LastIndexByte(name, '-')
+	if i <= 0 {
+		return tp, false, false
+	}
+	p, err := strconv.ParseUint(name[i+1:], 10, 31)
+	if err != nil || strconv.FormatUint(p, 10) != name[i+1:] {
+		return tp, false, false
+	}
+	tp = messages.TopicPartition{Topic: name[:i], Partition: int32(p)}
+	if strings.IndexByte(tp.Topic, '~') >= 0 {
+		return tp, true, true
+	}
+	return tp, false, messages.CheckTopicName(tp.Topic) == nil
+}
+
+// isScratchName reports whether name is the temporary directory of a log that was being created or
+// deleted.
+func isScratchName(name string) bool {
+	for _, suffix := range []string{deleteSuffix, newSuffix} {
+		if rest, ok := strings.CutSuffix(name, suffix); ok {
+			i := strings.LastIndexByte(rest, '.')
+			if _, err := hex.DecodeString(rest[i+1:]); err == nil && len(rest)-i-1 == 32 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// scratchName returns a unique temporary name for a log directory.
+func scratchName(logDir, suffix string) string {
+	var id [16]byte
+	_, _ = rand.Read(id[:]) // never fails
+	tail := "." + hex.EncodeToString(id[:]) + suffix
+	return logDir[:min(len(logDir), fileNameMax-len(tail))] + tail
+}
+
+// encodePartitionMetadata returns version 0 of Kafka's PartitionMetadataFile format.
+
+func encodePartitionMetadata(id messages.TopicID) []byte {
+	return fmt.Appendf(nil, "version: 0\ntopic_id: %s\n", id)
+}
+
+// decodePartitionMetadata returns the topic ID, or the zero ID if b is malformed.
+func decodePartitionMetadata(b []byte) messages.TopicID {
+	if !bytes.HasPrefix(b, []byte("version: 0\n")) {
+		return messages.TopicID{}
+	}
+	_, rest, _ := bytes.Cut(b, []byte("topic_id: "))
+	id, err := messages.ParseTopicID(string(bytes.TrimSpace(rest)))
+	if err != nil {
+		return messages.TopicID{}
+	}
+	return id
+}
+
+// readInfo reads the identity of the partition in a log directory.
+func readInfo(fsys FS, dir string, tp messages.TopicPartition, shortened bool) (Info, error) {
+	logDir := filepath.Join(dir, logDirName(tp))
+	if shortened {
+		logDir = filepath.Join(dir, tp.String())
+		b, err := fsys.ReadFile(filepath.Join(logDir, topicFile))
+		if err != nil {
+			return Info{}, storageError("read", logDir, err)
+		}
+		tp.Topic = string(b)
+	}
+	info := Info{TopicPartition: tp, Key: messages.PartitionKey{Partition: tp.Partition}}
+	st, ok, err := readState(fsys, logDir)
+	if err != nil {
+		return info, err
+	}
+	if ok {
+		info.Key = st.key
+		info.Key.Partition = tp.Partition
+	}
+	if info.Key.TopicID.IsZero() {
+		b, err := fsys.ReadFile(filepath.Join(logDir, partitionFile))
+		if err != nil && !isNotExist(err) {
+			return info, storageError("read", logDir, err)
+		}
+		info.Key.TopicID = decodePartitionMetadata(b)
+	}
+	return info, nil
+}
+
+// Meta is the content of meta.properties, which identifies the owner of a data directory.
+type Meta struct {
+	ClusterID string
+	NodeID    messages.NodeID
+}
+
+// ReadMeta reads a data directory's meta.properties. ok is false if the file does not exist.
+func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
+	b, err := fsys.ReadFile(filepath.Join(dir, metaFile))
+	if isNotExist(err) {
+		return Meta{}, false, nil
+	}
+	if err != nil {
+		return Meta{}, false, storageError("read", filepath.Join(dir, metaFile), err)
+	}
+	m.NodeID = messages.NoNode
+	for line := range strings.Lines(string(b)) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		switch key {
+		case "version":
+			if value != "1" {
+				return m, true, fmt.Errorf("%w: %s has version %s, but only version 1 is supported", ErrForeignFolder, metaFile, value)
+			}
+		case "cluster.id":
+			m.ClusterID = value
+		case "node.id":
+			n, err := strconv.ParseInt(value, 10, 32)
+			if err != nil {
+				return m, true, &CorruptError{File: metaFile, Pos: -1, Offset: -1, Reason: "node.id " + value}
+			}
+			m.NodeID = messages.NodeID(n)
+		}
+	}
+	return m, true, nil
+}
+
+// checkMeta verifies that the directory belongs to want, or writes meta.properties if it is
+// missing. An empty cluster ID is neither compared nor written.
+func checkMeta(fsys FS, dir string, want Meta) error {
+	have, ok, err := ReadMeta(fsys, dir)
+	if err != nil {
+		return err
+	}
+	if !ok {
+		if want.ClusterID == "" {
+			return nil
+		}
+		data := fmt.Appendf(nil, "version=1\ncluster.id=%s\nnode.id=%d\n", want.ClusterID, want.NodeID)
+		if err := writeFileAtomic(fsys, filepath.Join(dir, metaFile), data, true); err != nil {
+			return storageError("write", filepath.Join(dir, metaFile), err)
+		}
+		return nil
+	}
+	if (want.ClusterID != "" && have.ClusterID != want.ClusterID) || have.NodeID != want.NodeID {
+		return fmt.Errorf("%w: %s belongs to node %d of cluster %q, this is node %d of %q",
+			ErrForeignFolder, dir, have.NodeID, have.ClusterID, want.NodeID, want.ClusterID)
+	}
+	return nil
+}

@@ -1,0 +1,65 @@
+package persistence
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+
+	"kagami/internal/invariant"
+	"kagami/messages"
+)
+
+// reachedFile triggers the fault point "file.<scope>.<kind>.<op>.<place>", for example
+// "file.data.log.write.half". Deriving the name from the file puts a fault point between any two
+// file operations without listing them all.
+func reachedFile(op, name, place string) {
+	if invariant.FaultPoints {
+		invariant.Reached("file." + fileScope(name) + "." + fileKind(name) + "." + op + "." + place)
+	}
+}
+
+// writeInHalves is WriteAt with fault points before, halfway through and after the write. The
+// middle one simulates a torn write.
+func writeInHalves(f *os.File, b []byte, at int64) (int, error) {
+	reachedFile("write", f.Name(), "before")
+	half := len(b) / 2
+	n, err := f.WriteAt(b[:half], at)
+	if err != nil {
+		return n, err
+	}
+	reachedFile("write", f.Name(), "half")
+	m, err := f.WriteAt(b[half:], at+int64(half))
+	reachedFile("write", f.Name(), "after")
+	return n + m, err
+}
+
+// fileScope classifies a file by the kind of partition that it belongs to.
+func fileScope(name string) string {
+	switch logDir := filepath.Base(filepath.Dir(name)); {
+	case strings.HasPrefix(logDir, messages.ClusterMetadataTopic):
+		return "metadata"
+	case strings.HasPrefix(logDir, messages.MirrorStateTopic):
+		return "states"
+	case strings.HasPrefix(logDir, "__"):
+		return "internal"
+	case strings.Contains(logDir, "-"):
+		return "data"
+	default:
+		return "node" // direct children of the data directory
+	}
+}
+
+// fileKind returns the file's extension, or its name if it has none. A temporary file keeps both
+// extensions, as in "snapshot.tmp".
+func fileKind(name string) string {
+	base := filepath.Base(name)
+	body, tmp := strings.CutSuffix(base, ".tmp")
+	kind := strings.TrimPrefix(filepath.Ext(body), ".")
+	if kind == "" {
+		kind = body
+	}
+	if tmp {
+		kind += ".tmp"
+	}
+	return kind
+}

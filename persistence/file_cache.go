@@ -1,0 +1,256 @@
+package persistence
+
+import (
+	"path/filepath"
+	"strconv"
+	"sync"
+)
+
+// fileCache limits the number of open files by closing the least recently used idle ones.
+//
+// Once a file with unsynced writes is closed, a later fsync may miss its write-back errors. Such a
+// file is therefore covered by a later syncfs, which does report them. Only where syncfs is
+// unavailable is it synced before closing, because with thousands of partitions that adds an fsync
+// to almost every append.
+type fileCache struct {
+	fs    FS
+	max   int
+	group *groupSync // nil if syncfs is unavailable
+
+	mu   sync.Mutex
+	open int
+	// idle is the head of a ring of open, unreferenced files, most recently used first.
+	idle cachedFile
+}
+
+// cachedFile is a file that is opened on demand. dir, base and suffix are immutable. The other
+// fields are guarded by fileCache.mu.
+type cachedFile struct {
+	dir    string
+	base   int64
+	suffix string
+
+	f         File
+	refs      int
+	dirty     bool   // written since the last sync through this handle
+	syncRound uint64 // if closed while dirty, the syncfs round that makes it durable; else 0
+	dropped   bool   // close the file when the last reference is released
+	syncErr   error  // error from syncing or closing on eviction; returned by every later acquire
+	readers   int    // number of unreleased chunks
+	readEnd   int64  // highest end position of those chunks
+	prev      *cachedFile
+	nextIdle  *cachedFile
+}
+
+func newFileCache(fsys FS, limit int, group *groupSync) *fileCache {
+	c := &fileCache{fs: fsys, max: limit, group: group}
+	c.idle.prev, c.idle.nextIdle = &c.idle, &c.idle
+	return c
+}
+
+func segmentName(base int64, suffix string) string {
+	s := strconv.FormatInt(base, 10)
+	const zeros = "00000000000000000000"
+	return zeros[:len(zeros)-len(s)] + s + suffix
+}
+
+func (cf *cachedFile) path() string { return filepath.Join(cf.dir, segmentName(cf.base, cf.suffix)) }
+
+// acquire returns cf's file, opening it if necessary. The caller must call release.
+func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
+	c.mu.Lock()
+	if err := cf.syncErr; err != nil {
+		c.mu.Unlock()
+		return nil, err
+	}
+	if cf.f != nil {
+		c.refLocked(cf)
+		c.mu.Unlock()
+		return cf.f, nil
+	}
+	c.mu.Unlock()
+	f, err := c.fs.OpenFile(cf.path(), create)
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	if cf.f != nil { // another goroutine opened the file first
+		c.refLocked(cf)
+		c.mu.Unlock()
+		return cf.f, f.Close()
+	}
+	cf.f, cf.refs = f, 1
+	c.open++
+	victims := c.victimsLocked()
+	c.mu.Unlock()
+	c.closeAll(victims)
+	return f, nil
+}
+
+func (c *fileCache) refLocked(cf *cachedFile) {
+	if cf.refs == 0 && cf.prev != nil {
+		unlinkIdle(cf)
+	}
+	cf.refs++
+}
+
+// adopt installs an open file as cf and takes a reference. Until that is released, the cache does
+// not open cf by name, so the file may still have a temporary name.
+func (c *fileCache) adopt(cf *cachedFile, f File) {
+	c.mu.Lock()
+	cf.f, cf.refs = f, 1
+	c.open++
+	c.mu.Unlock()
+}
+
+// release drops a reference. wrote marks the file as dirty.
+func (c *fileCache) release(cf *cachedFile, wrote bool) {
+	c.mu.Lock()
+	cf.refs--
+	cf.dirty = cf.dirty || wrote
+	var victims []victim
+	if cf.refs == 0 {
+		if cf.dropped {
+			victims = append(victims, victim{cf: cf, f: cf.f})
+			cf.f = nil
+			c.open--
+		} else {
+			cf.prev, cf.nextIdle = &c.idle, c.idle.nextIdle
+			cf.prev.nextIdle, cf.nextIdle.prev = cf, cf
+			victims = c.victimsLocked()
+		}
+	}
+	c.mu.Unlock()
+	c.closeAll(victims)
+}
+
+// acquireChunk takes a reference for a chunk that ends at byte end.
+func (c *fileCache) acquireChunk(cf *cachedFile, end int64) (File, error) {
+	f, err := c.acquire(cf, false)
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	cf.readers++
+	cf.readEnd = max(cf.readEnd, end)
+	c.mu.Unlock()
+	return f, nil
+}
+
+func (c *fileCache) releaseChunk(cf *cachedFile) {
+	c.mu.Lock()
+	cf.readers--
+	if cf.readers == 0 {
+		cf.readEnd = 0
+	}
+	c.mu.Unlock()
+	c.release(cf, false)
+}
+
+// hasReaderAbove reports whether an unreleased chunk extends beyond byte pos.
+func (c *fileCache) hasReaderAbove(cf *cachedFile, pos int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return cf.readers > 0 && cf.readEnd > pos
+}
+
+// drop closes a deleted or replaced file as soon as it has no references.
+func (c *fileCache) drop(cf *cachedFile) {
+	if cf == nil {
+		return
+	}
+	c.mu.Lock()
+	cf.dropped = true
+	var victims []victim
+	if cf.f != nil && cf.refs == 0 {
+		unlinkIdle(cf)
+		victims = append(victims, victim{cf: cf, f: cf.f})
+		cf.f = nil
+		c.open--
+	}
+	c.mu.Unlock()
+	c.closeAll(victims)
+}
+
+// sync makes the file durable. It also fails if a sync during an earlier eviction failed.
+func (c *fileCache) sync(cf *cachedFile) error {
+	f, err := c.acquire(cf, true)
+	if err != nil {
+		return err
+	}
+	defer c.release(cf, false)
+	return c.syncHeld(cf, f)
+}
+
+// syncHeld is like sync for a file that the caller has already acquired.
+func (c *fileCache) syncHeld(cf *cachedFile, f File) error {
+	c.mu.Lock()
+	late := cf.syncRound
+	cf.dirty, cf.syncRound = false, 0
+	c.mu.Unlock()
+	if late > 0 {
+		if now, err := c.group.waitForRound(late); now || err != nil {
+			return err
+		}
+	}
+	return f.Sync()
+}
+
+func (c *fileCache) openFiles() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.open
+}
+
+type victim struct {
+	cf    *cachedFile
+	f     File
+	sync  bool // fsync the file before closing it
+	wrote bool // the file has unsynced writes
+}
+
+func (c *fileCache) takeLocked(cf *cachedFile) victim {
+	unlinkIdle(cf)
+	v := victim{cf: cf, f: cf.f, wrote: cf.dirty, sync: cf.dirty}
+	if cf.dirty {
+		if number, ok := c.group.covers(cf.path()); ok {
+			v.sync, cf.syncRound = false, number
+		}
+	}
+	cf.f, cf.dirty = nil, false
+	c.open--
+	return v
+}
+
+func (c *fileCache) victimsLocked() []victim {
+	var out []victim
+	for c.open > c.max && c.idle.prev != &c.idle {
+		out = append(out, c.takeLocked(c.idle.prev))
+	}
+	return out
+}
+
+func (c *fileCache) closeAll(victims []victim) {
+	for _, v := range victims {
+		var err error
+		if v.sync {
+			err = v.f.Sync()
+		}
+		if cerr := v.f.Close(); err == nil && v.wrote {
+			err = cerr
+		}
+		if err != nil {
+			c.mu.Lock()
+			v.cf.syncErr = err
+			c.mu.Unlock()
+		}
+	}
+}
+
+func unlinkIdle(cf *cachedFile) {
+	if cf.prev == nil {
+		return
+	}
+	cf.prev.nextIdle, cf.nextIdle.prev = cf.nextIdle, cf.prev
+	cf.prev, cf.nextIdle = nil, nil
+}

@@ -1,0 +1,175 @@
+package persistence
+
+import (
+	"os"
+	"sync"
+
+	"kagami/internal/invariant"
+)
+
+// groupFS is an OSFS that combines concurrent syncs into one syncfs call (group commit).
+//
+// Every fsync costs a file system journal commit, and flushing a log takes three to six of them.
+// That dominates the time when thousands of logs flush at once, as in a failover or shutdown. Up
+// to directSyncsMax syncs therefore use fsync, and any further ones wait for a shared syncfs.
+//
+// A syncfs error does not identify the file, so the waiters then fall back to fsync. syncfs is
+// never used again after that, because the next call would not report the lost write.
+type groupFS struct {
+	OSFS
+	g *groupSync
+}
+
+// directSyncsMax is the number of concurrent fsync calls at which further syncs are grouped. A
+// busy node with few partitions stays below it.
+const directSyncsMax = 16
+
+type groupSync struct {
+	root   *os.File // opened before the first write, because syncfs reports only later errors
+	syncfs func(*os.File) error
+	sameFS func(name string) bool // reports whether a file is on the same file system as root
+
+	mu             sync.Mutex
+	directSyncs    int           // fsync calls in flight
+	requested      uint64        // total number of grouped sync requests
+	synced         uint64        // number of those requests that are complete
+	running        bool          // a syncfs is in flight
+	startedRound   uint64        // last syncfs round that was started
+	succeededRound uint64        // last syncfs round that succeeded
+	ended          chan struct{} // closed when the current round ends
+	broken         bool          // a syncfs failed
+	cause          error         // error of the failed syncfs
+	rounds         int
+}
+
+// newGroupFS returns nil if syncfs does not report errors on this system or dir cannot be opened.
+func newGroupFS(dir string) *groupFS {
+	if invariant.FaultPoints || !canSyncAll() { // fault injection needs each individual fsync
+		return nil
+	}
+	root, err := os.Open(dir)
+	if err != nil {
+		return nil
+	}
+	same, err := sameFileSystem(root)
+	if err != nil {
+		_ = root.Close()
+		return nil
+	}
+	return &groupFS{g: &groupSync{root: root, syncfs: syncAll, sameFS: same, ended: make(chan struct{})}}
+}
+
+// close does nothing if g is nil.
+func (g *groupSync) close() {
+	if g != nil {
+		_ = g.root.Close()
+	}
+}
+
+func (fs *groupFS) OpenFile(name string, create bool) (File, error) {
+	f, err := fs.OSFS.OpenFile(name, create)
+	if err != nil {
+		return nil, err
+	}
+	return groupFile{f, name, fs.g}, nil
+}
+
+func (fs *groupFS) SyncDir(dir string) error {
+	return fs.g.sync(dir, func() error { return fs.OSFS.SyncDir(dir) })
+}
+
+type groupFile struct {
+	File
+	name string
+	g    *groupSync
+}
+
+func (f groupFile) Sync() error { return f.g.sync(f.name, f.File.Sync) }
+
+// sync makes a file durable, either by calling fsync or by waiting for a shared syncfs.
+func (g *groupSync) sync(name string, fsync func() error) error {
+	g.mu.Lock()
+	if g.broken || g.directSyncs < directSyncsMax && !g.running { // do not overtake callers that are waiting for syncfs
+		g.directSyncs++
+		g.mu.Unlock()
+		err := fsync()
+		g.mu.Lock()
+		g.directSyncs--
+		g.mu.Unlock()
+		return err
+	}
+	g.mu.Unlock()
+	if !g.sameFS(name) {
+		return fsync()
+	}
+	g.mu.Lock()
+	synced := g.waitLocked()
+	g.mu.Unlock()
+	if !synced {
+		return fsync()
+	}
+	return nil
+}
+
+// covers reports whether a dirty file may be closed without fsync. If so, passing the returned
+// round to waitForRound makes it durable. g may be nil.
+func (g *groupSync) covers(name string) (round uint64, ok bool) {
+	if g == nil {
+		return 0, false
+	}
+	g.mu.Lock()
+	next, broken := g.startedRound+1, g.broken
+	g.mu.Unlock()
+	return next, !broken && g.sameFS(name)
+}
+
+// waitForRound waits until the given syncfs round or a later one has succeeded. now reports that
+// this round started after the call, and so covers the latest writes too. An error may stem from
+// any file on the file system.
+func (g *groupSync) waitForRound(round uint64) (now bool, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch {
+	case g.succeededRound >= round:
+		return false, nil
+	case g.waitLocked():
+		return true, nil
+	default:
+		return false, g.cause
+	}
+}
+
+// waitLocked waits for a syncfs that starts after the call and reports whether it succeeded. The
+// first waiter runs it on behalf of all others.
+func (g *groupSync) waitLocked() bool {
+	g.requested++
+	ticket := g.requested
+	for g.synced < ticket {
+		switch {
+		case g.broken:
+			return false
+		case g.running:
+			ended := g.ended
+			g.mu.Unlock()
+			<-ended
+			g.mu.Lock()
+		default:
+			g.running = true
+			g.startedRound++
+			upTo, round := g.requested, g.startedRound
+			g.mu.Unlock()
+			err := g.syncfs(g.root)
+			g.mu.Lock()
+			g.running = false
+			g.rounds++
+			if err != nil {
+				g.broken, g.cause = true, err
+			} else {
+				g.synced, g.succeededRound = upTo, round
+			}
+			close(g.ended)
+			g.ended = make(chan struct{})
+		}
+	}
+	return true
+}

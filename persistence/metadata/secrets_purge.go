@@ -1,0 +1,103 @@
+package metadata
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"go.uber.org/zap"
+
+	"kagami/internal/security/secrets"
+	"kagami/messages/batch"
+)
+
+// After secrets are encrypted for the first time or with a new key, old segments and snapshots
+// still contain the previous values. The store purges them by writing a snapshot and deleting
+// everything older. It checks the files again at startup, so a crash only delays the purge.
+
+// errPurgeIncomplete means that an old segment could not be deleted because it also holds records
+// newer than the snapshot.
+var errPurgeIncomplete = errors.New("the metadata log still contains outdated secrets; the next metadata change will purge them")
+
+// verifyPurge checks that no outdated secret is left on disk and logs the success. end is the end
+// offset of the snapshot that was just written.
+func (s *Store) verifyPurge(end int64) error {
+	left, err := s.hasOutdatedSecrets()
+	switch {
+	case err != nil:
+		return err
+	case left:
+		return errPurgeIncomplete
+	}
+	s.snap.purgedTo.Store(end)
+	if s.opts.SecretsKey != "" && s.Image().SecretCounts()[""] > 0 {
+		return nil // Image.Reseal works in batches, and some secrets are still plaintext
+	}
+	s.log.Info("purged outdated secrets from this node's metadata log and snapshots", zap.Any("secrets", s.Image().SecretCounts()))
+	return nil
+}
+
+// hasOutdatedSecrets reports whether a segment or snapshot contains a secret under a key that is
+// no longer in use. Plaintext counts as a key. It returns false if there is neither a configured
+// key nor a current secret.
+func (s *Store) hasOutdatedSecrets() (bool, error) {
+	now := s.Image().SecretCounts()
+	if s.opts.SecretsKey != "" {
+		now[s.opts.SecretsKey]++ // deleted secrets under the current key need no purge
+	}
+	if len(now) == 0 {
+		return false, nil
+	}
+	files, err := s.logFiles()
+	if err != nil {
+		return false, err
+	}
+	paths := make([]string, 0, len(files)+snapshotKeep)
+	for _, f := range files {
+		paths = append(paths, f.name)
+	}
+	names, err := listSnapshots(s.opts.FS, s.opts.Dir)
+	if err != nil {
+		return false, err
+	}
+	for _, n := range names {
+		paths = append(paths, filepath.Join(s.opts.Dir, n))
+	}
+	for _, path := range paths {
+		if old, err := s.fileHasOutdatedSecrets(path, now); old || err != nil {
+			return old, err
+		}
+	}
+	return false, nil
+}
+
+func (s *Store) fileHasOutdatedSecrets(path string, now map[string]int) (old bool, _ error) {
+	err := s.eachBatch(path, 0, func(h batch.Header, content func() ([]byte, error)) (bool, error) {
+		if h.IsControl() {
+			return true, nil
+		}
+		b, err := content()
+		if err != nil {
+			return false, nil //nolint:nilerr // replay reports corruption
+		}
+		raw, err := readRecords(h, b)
+		if err != nil {
+			return false, nil //nolint:nilerr // replay reports corruption
+		}
+		for _, r := range raw {
+			rec, err := readFrame(r.Value)
+			if err != nil {
+				continue
+			}
+			for _, secret := range recordSecrets(rec) {
+				id, _ := secrets.Sealed(secret)
+				old = old || now[id] == 0
+			}
+		}
+		return !old, nil
+	})
+	if err != nil {
+		return false, fmt.Errorf("scan for outdated secrets: %w", err)
+	}
+	return old, nil
+}

@@ -1,0 +1,487 @@
+package persistence
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"kagami/messages/batch"
+)
+
+const (
+	epochFile     = "leader-epoch-checkpoint"
+	partitionFile = "partition.metadata"
+)
+
+// load builds the log's in-memory state from its manifest entry, or by recovery. The caller holds
+// writeMu and flushMu.
+func (l *segmentLog) load() error {
+	if l.manifestEntry != nil {
+		err := l.loadClean()
+		if err == nil {
+			l.manifestEntry = nil
+			return nil
+		}
+		l.logger().Warn("clean-shutdown manifest does not match the files; recovering log", zap.Error(err))
+		l.manifestEntry = nil
+	}
+	return l.recover()
+}
+
+// loadClean loads the log from its manifest entry and its last producer snapshot.
+func (l *segmentLog) loadClean() error {
+	e, err := decodeManifestLog(l.manifestEntry)
+	if err != nil {
+		return err
+	}
+	segs := e.segments(l.dir)
+	for _, ix := range segs[len(segs)-1].indexes() {
+		if err := ix.stat(l.m.cache); err != nil {
+			return err
+		}
+	}
+	var prod producerState
+	if e.hasProducers {
+		name := l.snapshotName(e.end)
+		b, err := l.m.fs.ReadFile(name)
+		if err != nil {
+			return storageError("read", name, err)
+		}
+		if prod, err = decodeProducers(name, b); err != nil {
+			return err
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.segs, l.producers, l.epochs = segs, prod, epochCache{entries: e.epochs}
+	l.state, l.identitySynced = e.state(l.info.Key), true
+	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
+	l.checkpointPos = segs[len(segs)-1].size
+	return nil
+}
+
+// recovery holds the state of one log recovery.
+type recovery struct {
+	l        *segmentLog
+	bases    []int64
+	state    logState
+	hasState bool // a valid state file was found
+	// epochsChanged means that the epoch checkpoint file must be rewritten.
+	epochsChanged bool
+	storedEpochs  []EpochEntry // entries of the epoch checkpoint file, oldest first
+	dirDirty      bool         // files were created or removed, so the directory needs a sync
+	truncateTo    int64        // target of an interrupted truncation; MaxInt64 if there is none
+	// renew is set by Renew, which also rewrites the batches above the recovery point. endMax is
+	// then the log end at the time of the disk failure.
+	renew  bool
+	endMax int64
+}
+
+// recover restores a log after a crash. It keeps all flushed batches, and later ones as far as
+// they are valid:
+//
+//  1. Complete any interrupted RestartAt, truncation or segment swap.
+//  2. Delete the segments below the log start offset.
+//  3. Rebuild indexes, epochs and producer state from the index checkpoint,
+//     and verify CRCs from the recovery point.
+//  4. Truncate the log at the first invalid batch.
+//
+// The caller holds writeMu and flushMu.
+func (l *segmentLog) recover() error {
+	return (&recovery{l: l, truncateTo: math.MaxInt64}).run()
+}
+
+func (r *recovery) run() error {
+	l := r.l
+	if err := r.readDir(); err != nil {
+		return err
+	}
+	if err := r.openSegments(); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	start := max(r.state.logStart, l.segs[0].base)
+	l.start.Store(start)
+	l.mu.Unlock()
+	from, at, err := r.replayStart()
+	if err != nil {
+		return err
+	}
+	if err := r.loadEpochs(from); err != nil {
+		return err
+	}
+	prod, err := l.readSnapshot(from)
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	l.producers = prod
+	l.mu.Unlock()
+	if err := r.replay(from, at); err != nil {
+		return err
+	}
+	return r.finish(from)
+}
+
+// boundary is a position between two batches of a segment.
+type boundary struct {
+	pos      int64
+	next     int64 // offset after the last batch below pos; the segment's base if there is none
+	badIndex bool
+}
+
+// replayStart returns the offset and position at which replay begins. It picks the newest producer
+// snapshot that is neither above the index checkpoint nor beyond the surviving batches.
+func (r *recovery) replayStart() (int64, boundary, error) {
+	l := r.l
+	limit := min(r.state.indexCheckpoint, r.truncateTo)
+	for {
+		from, err := l.pickSnapshot(limit, l.segs[0].base)
+		if err != nil {
+			return 0, boundary{}, err
+		}
+		s := l.segs[segAt(l.segs, from)]
+		at, err := l.boundary(s, from)
+		if _, damaged := asCorrupt(err); err != nil && !damaged {
+			return 0, at, err
+		}
+		if from <= s.base || (err == nil && max(at.next, l.start.Load()) >= from) {
+			return from, at, nil
+		}
+		limit = min(from-1, at.next)
+	}
+}
+
+// boundary finds the first batch in s whose last offset is at or above offset.
+func (l *segmentLog) boundary(s *segment, offset int64) (boundary, error) {
+	b := boundary{next: s.base}
+	if offset <= s.base || s.size == 0 {
+		return b, nil
+	}
+	f, err := l.m.cache.acquire(s.log, false)
+	if err != nil {
+		return b, storageError("open", s.log.path(), err)
+	}
+	defer l.m.cache.release(s.log, false)
+	if err := l.statIndexes(s); err != nil {
+		return b, err
+	}
+	l.mu.RLock()
+	v := s.view(l.m.cache)
+	l.mu.RUnlock()
+	b.pos, err = v.floor(f, offset-1)
+	if errors.Is(err, errBadIndex) || (v.off.n() == 0 && s.size > scanBufferBytes) {
+		b.pos, b.badIndex, err = 0, true, nil
+	}
+	if err != nil {
+		return b, err
+	}
+	sc := newScanner(f, s.log.path(), b.pos, s.size)
+	defer sc.close()
+	for {
+		h, _, err := sc.next(false)
+		if errors.Is(err, io.EOF) || (err == nil && h.LastOffset() >= offset) {
+			return b, nil
+		}
+		if err != nil {
+			return b, err
+		}
+		b.pos, b.next = sc.pos, h.LastOffset()+1
+	}
+}
+
+func (l *segmentLog) statIndexes(s *segment) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, ix := range s.indexes() {
+		if err := ix.stat(l.m.cache); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readDir reads the state file, lists the segments and cleans up after interrupted operations.
+func (r *recovery) readDir() error {
+	l := r.l
+	st, ok, err := readState(l.m.fs, l.dir)
+	if err != nil {
+		return err
+	}
+	if !ok {
+		st = newLogState(l.info.Key, 0)
+		l.logger().Warn("log has no valid state file; scanning all segments")
+	}
+	r.state, r.hasState = st, ok
+	list, err := l.m.fs.ReadDir(l.dir)
+	if err != nil {
+		return storageError("list", l.dir, err)
+	}
+	for _, e := range list {
+		if base, ok := parseSegmentName(e.Name, logSuffix); ok {
+			r.bases = append(r.bases, base)
+			continue
+		}
+		if strings.HasSuffix(e.Name, ".tmp") || strings.HasSuffix(e.Name, truncateSuffix) {
+			if err := r.remove(e.Name); err != nil {
+				return err
+			}
+		}
+	}
+	if st.restartAt < 0 {
+		if err := r.finishSwaps(list); err != nil {
+			return err
+		}
+	}
+	if err := l.removeCleaned(); err != nil {
+		return err
+	}
+	slices.Sort(r.bases)
+	if st.restartAt >= 0 {
+		return r.finishRestart(list)
+	}
+	if st.truncateTo >= 0 {
+		r.truncateTo = st.truncateTo
+	}
+	if r.renew { // bytes above the old log end belong to a failed append
+		r.truncateTo = min(r.truncateTo, r.endMax)
+	}
+	return nil
+}
+
+func (r *recovery) remove(name string) error {
+	r.dirDirty = true
+	name = filepath.Join(r.l.dir, name)
+	if err := r.l.m.fs.Remove(name); err != nil && !isNotExist(err) {
+		return storageError("remove", name, err)
+	}
+	return nil
+}
+
+func (r *recovery) finishRestart(list []FileInfo) error {
+	at := r.state.restartAt
+	for _, e := range list {
+		digits, suffix, _ := strings.Cut(e.Name, ".")
+		if _, ok := parseSegmentName(digits, ""); !ok || suffix == "" {
+			continue
+		}
+		if err := r.remove(e.Name); err != nil {
+			return err
+		}
+	}
+	r.bases = nil
+	if err := r.remove(epochFile); err != nil {
+		return err
+	}
+	n := r.state.sequence
+	r.state = newLogState(r.state.key, at)
+	r.state.sequence = n
+	return nil
+}
+
+// openSegments builds the segment list, and creates a segment if there is none.
+func (r *recovery) openSegments() error {
+	l := r.l
+	for len(r.bases) > 1 && r.bases[1] <= r.state.logStart {
+		if err := r.dropSegment(r.bases[0]); err != nil {
+			return err
+		}
+		r.bases = r.bases[1:]
+	}
+	if r.hasState && len(r.bases) > 0 && r.bases[0] > max(r.state.logStart, r.state.recoveryPoint) {
+		// The crash lost the unsynced first segment, so the later ones would follow a gap.
+		for _, base := range r.bases {
+			if err := r.dropSegment(base); err != nil {
+				return err
+			}
+		}
+		r.bases = nil
+	}
+	var segs []*segment
+	for i, base := range r.bases {
+		s := newSegment(l.dir, base)
+		st, err := l.m.fs.Stat(s.log.path())
+		if err != nil {
+			return storageError("stat", s.log.path(), err)
+		}
+		s.size, s.synced = st.Size, true
+		if i+1 < len(r.bases) {
+			s.next = r.bases[i+1]
+		}
+		segs = append(segs, s)
+	}
+	if len(segs) == 0 {
+		s := newEmptySegment(l.dir, r.state.logStart)
+		if err := l.createLog(s); err != nil {
+			return err
+		}
+		r.dirDirty = true
+		segs = []*segment{s}
+	}
+	l.mu.Lock()
+	l.segs = segs
+	l.mu.Unlock()
+	return nil
+}
+
+func (r *recovery) dropSegment(base int64) error {
+	for _, suffix := range []string{logSuffix, indexSuffix, timeSuffix, txnSuffix, snapshotSuffix} {
+		if err := r.remove(segmentName(base, suffix)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// loadEpochs loads the epochs below from out of the checkpoint file. If the file is missing or
+// contradicts the batches, it rebuilds them from the batch headers.
+func (r *recovery) loadEpochs(from int64) error {
+	l := r.l
+	name := filepath.Join(l.dir, epochFile)
+	b, err := l.m.fs.ReadFile(name)
+	if err != nil && !isNotExist(err) {
+		return storageError("read", name, err)
+	}
+	var entries []EpochEntry
+	if err == nil {
+		entries, err = decodeEpochs(name, b)
+	}
+	r.storedEpochs = entries
+	c := epochCache{entries: slices.Clone(entries)}
+	// Keep an entry at the log start: its batches may be deleted, so replay cannot restore it.
+	c.truncateStart(l.start.Load())
+	c.truncateEnd(max(from, l.start.Load()+1))
+	if err == nil {
+		err = r.checkEpochs(c.entries, from)
+	}
+	if err != nil && from > l.segs[0].base {
+		l.logger().Warn("rebuilding missing or corrupt leader epoch checkpoint", zap.Error(err))
+		if c, err = r.epochsFromBatches(from); err != nil {
+			return err
+		}
+	} else if err != nil {
+		c = epochCache{}
+	}
+	r.epochsChanged = !slices.Equal(c.entries, entries)
+	l.mu.Lock()
+	l.epochs = c
+	l.mu.Unlock()
+	return nil
+}
+
+// checkEpochs verifies each entry against the batches on both sides of its start offset.
+func (r *recovery) checkEpochs(entries []EpochEntry, from int64) error {
+	l := r.l
+	bad := func(e EpochEntry) error {
+		return &CorruptError{File: epochFile, Pos: -1, Offset: e.StartOffset, Reason: fmt.Sprintf("epoch %d does not start at this offset", e.Epoch)}
+	}
+	first := l.segs[0].base
+	if len(entries) == 0 {
+		if from > first {
+			if h, ok, err := l.batchAt(first); err == nil && ok && h.BaseOffset < from && h.LeaderEpoch >= 0 {
+				return bad(EpochEntry{h.LeaderEpoch, first})
+			}
+		}
+		return nil
+	}
+	if e := entries[0]; e.StartOffset > l.start.Load() {
+		h, ok, err := l.batchAt(l.start.Load())
+		if err != nil {
+			return err
+		}
+		if ok && h.BaseOffset < e.StartOffset && h.LeaderEpoch >= 0 {
+			return bad(e)
+		}
+	}
+	for i, e := range entries {
+		h, ok, err := l.batchAt(e.StartOffset)
+		if err != nil {
+			return err
+		}
+		inside := i == 0 && e.StartOffset <= l.start.Load()
+		next := from
+		if i+1 < len(entries) {
+			next = entries[i+1].StartOffset
+		}
+		if ok && h.BaseOffset >= next || !ok && e.StartOffset < r.state.cleanedTo {
+			continue // compaction removed all batches of this epoch
+		}
+		if !ok && inside && len(entries) == 1 {
+			return nil // the log is empty, and only the epoch at its start remains
+		}
+		if !ok || h.LeaderEpoch != e.Epoch || (h.BaseOffset < e.StartOffset && !inside) {
+			return bad(e)
+		}
+		if i > 0 && e.StartOffset > l.segs[0].base {
+			before, ok, err := l.batchAt(e.StartOffset - 1)
+			if err != nil {
+				return err
+			}
+			if ok && before.LastOffset() < e.StartOffset && before.LeaderEpoch != entries[i-1].Epoch {
+				return bad(e)
+			}
+		}
+	}
+	return nil
+}
+
+// batchAt returns the header of the first batch with a last offset at or above offset.
+func (l *segmentLog) batchAt(offset int64) (batch.Header, bool, error) {
+	for _, s := range l.segs[segAt(l.segs, offset):] {
+		if s.size == 0 {
+			continue
+		}
+		h, err := l.headerIn(s, offset)
+		if errors.Is(err, io.EOF) {
+			continue
+		}
+		return h, err == nil, err
+	}
+	return batch.Header{}, false, nil
+}
+
+func (l *segmentLog) headerIn(s *segment, offset int64) (batch.Header, error) {
+	v, err := l.view(s)
+	if err != nil {
+		return batch.Header{}, err
+	}
+	f, err := l.m.cache.acquire(s.log, false)
+	if err != nil {
+		return batch.Header{}, storageError("open", s.log.path(), err)
+	}
+	defer l.m.cache.release(s.log, false)
+	h, _, err := v.locate(f, offset)
+	if errors.Is(err, errBadIndex) {
+		v.off.count, v.off.pending = 0, nil // retry without the index
+		h, _, err = v.locate(f, offset)
+	}
+	return h, err
+}
+
+func (r *recovery) epochsFromBatches(from int64) (epochCache, error) {
+	var c epochCache
+	for _, s := range r.l.segs {
+		if s.base >= from {
+			break
+		}
+		err := r.l.scan(s, 0, s.size, false, func(h batch.Header, _ int64, _ *scanner) error {
+			if h.BaseOffset >= from {
+				return io.EOF
+			}
+			c.assign(h.LeaderEpoch, h.BaseOffset)
+			return nil
+		})
+		var damaged *CorruptError
+		if err != nil && !errors.Is(err, io.EOF) && !errors.As(err, &damaged) {
+			return c, err
+		}
+	}
+	c.truncateStart(r.l.start.Load())
+	return c, nil
+}

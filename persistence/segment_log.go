@@ -1,0 +1,378 @@
+package persistence
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sort"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// segmentLog implements [Log] with segment files. Its locks are taken in this order:
+//
+//	compactMu  serializes compactions
+//	writeMu    serializes appends, truncations, rolls and Close
+//	flushMu    serializes syncs and writes of the state file
+//	mu         guards in-memory state; not held while batches are written or synced
+//
+// Each lock guards the fields that follow it. The offsets are atomic, so that reading them takes
+// no lock. A cleanly closed log is loaded on first use, and until then holds only its offsets and
+// its manifest entry.
+type segmentLog struct {
+	m    *Manager
+	dir  string
+	info Info
+
+	compactMu sync.Mutex
+
+	writeMu sync.Mutex
+	headers []batch.Header // scratch buffer for Append
+
+	flushMu            sync.Mutex
+	state              logState
+	savedRecoveryPoint int64 // recovery point in the state file
+	startUnsynced      bool  // the log start offset in the state file is not synced yet
+	savedSize          int64 // log size when the state file was last written
+	flushDeferred      bool  // the last background flush failed with a retriable error
+	checkpointPos      int64 // position of the index checkpoint, if it is in the active segment
+	identitySynced     bool  // see syncIdentity
+	// unfinished is a truncation that ran out of disk space. failure is set as well.
+	unfinished     *pendingTruncation
+	creationNumber uint64 // see Manager.syncDataDir
+
+	mu            sync.RWMutex
+	cfg           Config
+	segs          []*segment // copy-on-write; never empty once loaded
+	epochs        epochCache
+	epochsDirty   bool
+	dirDirty      bool // files were created or removed since the last directory sync
+	producers     producerState
+	version       uint64 // incremented by truncation and compaction, so that concurrent reads retry
+	truncations   uint64 // incremented by truncation only
+	failure       error
+	closed        bool
+	manifestEntry []byte // set until the log is loaded
+
+	loaded        atomic.Bool
+	dirty         atomic.Bool // queued for the background flush
+	start         atomic.Int64
+	end           atomic.Int64
+	recoveryPoint atomic.Int64
+	size          atomic.Int64
+	latestEpoch   atomic.Int32
+	modified      atomic.Bool // Close has changes to flush
+
+	hints [hintSlots]atomic.Pointer[hint]
+}
+
+func (l *segmentLog) logger() *zap.Logger {
+	return l.m.log.With(zap.String("topic", l.info.TopicPartition.Topic), zap.Int32("partition", l.info.TopicPartition.Partition))
+}
+
+// fail records a disk failure, after which the log rejects writes. It returns err.
+func (l *segmentLog) fail(err error) error {
+	l.mu.Lock()
+	if l.failure == nil {
+		l.failure = err
+	}
+	l.mu.Unlock()
+	return err
+}
+
+// failUnlessRetriable is like fail, but a retriableWriteError leaves the log writable.
+func (l *segmentLog) failUnlessRetriable(err error) error {
+	if isRetriableWrite(err) {
+		return err
+	}
+	return l.fail(err)
+}
+
+// writable returns an error if the log is closed or has failed. The caller holds writeMu or
+// flushMu.
+func (l *segmentLog) writable() error {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	switch {
+	case l.closed:
+		return fmt.Errorf("%s: %w", l.info.TopicPartition, ErrClosed)
+	case l.failure != nil:
+		return fmt.Errorf("%s is read-only after an earlier failure: %w", l.info.TopicPartition, l.failure)
+	}
+	return nil
+}
+
+func (l *segmentLog) readable() error {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if l.closed {
+		return fmt.Errorf("%s: %w", l.info.TopicPartition, ErrClosed)
+	}
+	return nil
+}
+
+// ensureLoaded loads the log on first use.
+func (l *segmentLog) ensureLoaded() error {
+	if l.loaded.Load() {
+		return nil
+	}
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	return l.ensureLoadedLocked()
+}
+
+// ensureLoadedLocked is like ensureLoaded, but the caller holds writeMu.
+func (l *segmentLog) ensureLoadedLocked() error {
+	if l.loaded.Load() {
+		return nil
+	}
+	if err := l.readable(); err != nil {
+		return err
+	}
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	if err := l.load(); err != nil {
+		return fmt.Errorf("load %s: %w", l.info.TopicPartition, err)
+	}
+	l.loaded.Store(true)
+	return nil
+}
+
+func (c Config) withDefaults() Config {
+	def := func(v *int, d int) {
+		if *v <= 0 {
+			*v = d
+		}
+	}
+	def(&c.SegmentBytes, 1<<30)
+	def(&c.IndexBytesMax, 10<<20)
+	def(&c.IndexIntervalBytes, 4096)
+	if c.SegmentMillis <= 0 {
+		c.SegmentMillis = 7 * 24 * 3600 * 1000
+	}
+	if c.ProducerExpiryMs <= 0 {
+		c.ProducerExpiryMs = 24 * 3600 * 1000
+	}
+	return c
+}
+
+func (l *segmentLog) LogStart() int64 { return l.start.Load() }
+
+func (l *segmentLog) End() int64 { return l.end.Load() }
+
+func (l *segmentLog) RecoveryPoint() int64 { return l.recoveryPoint.Load() }
+
+func (l *segmentLog) SizeBytes() int64 { return l.size.Load() }
+
+func (l *segmentLog) LatestEpoch() int32 { return l.latestEpoch.Load() }
+
+func (l *segmentLog) EpochEndOffset(epoch int32) (int32, int64, bool) {
+	if l.ensureLoaded() != nil {
+		return messages.NoEpoch, messages.NoOffset, false
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.epochs.endOffset(epoch, l.end.Load())
+}
+
+func (l *segmentLog) EpochForOffset(offset int64) int32 {
+	if l.ensureLoaded() != nil {
+		return messages.NoEpoch
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.epochs.forOffset(offset)
+}
+
+func (l *segmentLog) Epochs() []EpochEntry {
+	if l.ensureLoaded() != nil {
+		return nil
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.epochs.clone()
+}
+
+func (l *segmentLog) FirstUnstable() (int64, bool) {
+	if l.ensureLoaded() != nil {
+		return messages.NoOffset, false
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.producers.firstUnstable(l.start.Load())
+}
+
+func (l *segmentLog) OpenTransactions() []OpenTransaction {
+	if l.ensureLoaded() != nil {
+		return nil
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.producers.openList()
+}
+
+func (l *segmentLog) Producers() []ProducerEntry {
+	if l.ensureLoaded() != nil {
+		return nil
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.producers.list()
+}
+
+func (l *segmentLog) Producer(id int64) (ProducerEntry, bool) {
+	if l.ensureLoaded() != nil {
+		return ProducerEntry{}, false
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.producers.entry(id)
+}
+
+func (l *segmentLog) CheckProducer(h batch.Header) error {
+	if h.ProducerID < 0 {
+		return nil
+	}
+	if err := l.ensureLoaded(); err != nil {
+		return err
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.producers.check(h)
+}
+
+func (l *segmentLog) SetConfig(c Config) {
+	l.mu.Lock()
+	l.cfg = c.withDefaults()
+	l.mu.Unlock()
+}
+
+// segAt returns the index of the last segment that starts at or below offset, or 0 if none does.
+func segAt(segs []*segment, offset int64) int {
+	i := sort.Search(len(segs), func(i int) bool { return segs[i].base > offset })
+	return max(i-1, 0)
+}
+
+func (l *segmentLog) snapshotName(offset int64) string {
+	return filepath.Join(l.dir, segmentName(offset, snapshotSuffix))
+}
+
+// view returns a snapshot of s. It first loads the segment's index sizes and timestamps if
+// necessary.
+func (l *segmentLog) view(s *segment) (segView, error) {
+	l.mu.RLock()
+	if s.statsLoaded() {
+		v := s.view(l.m.cache)
+		v.version = l.version
+		l.mu.RUnlock()
+		return v, nil
+	}
+	l.mu.RUnlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := s.loadStats(l.m.cache); err != nil {
+		return segView{}, err
+	}
+	v := s.view(l.m.cache)
+	v.version = l.version
+	return v, nil
+}
+
+// activeNow is like active for callers that hold only writeMu. It takes mu because compaction may
+// replace the segment list.
+func (l *segmentLog) activeNow() *segment {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.active()
+}
+
+// updateTotals recomputes the log size and the latest epoch. The caller holds mu.
+func (l *segmentLog) updateTotals() {
+	total := int64(0)
+	for _, s := range l.segs {
+		total += s.size
+	}
+	l.size.Store(total)
+	l.latestEpoch.Store(l.epochs.latest())
+}
+
+// has reports whether s is one of the log's segments now.
+func (l *segmentLog) has(s *segment) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return slices.Contains(l.segs, s)
+}
+
+// active returns the last segment; the caller holds mu, or writeMu and flushMu.
+func (l *segmentLog) active() *segment { return l.segs[len(l.segs)-1] }
+
+// removeSegments deletes the files and producer snapshots of segments that are no longer in
+// l.segs.
+func (l *segmentLog) removeSegments(segs []*segment) error {
+	for _, s := range segs {
+		for _, cf := range s.files() {
+			l.m.cache.drop(cf)
+			if err := l.m.fs.Remove(cf.path()); err != nil && !isNotExist(err) {
+				return storageError("remove", cf.path(), err)
+			}
+		}
+		if err := l.m.fs.Remove(l.snapshotName(s.base)); err != nil && !isNotExist(err) {
+			return storageError("remove", l.snapshotName(s.base), err)
+		}
+	}
+	return nil
+}
+
+// snapshots returns the offsets of the producer snapshots on disk, in ascending order.
+func (l *segmentLog) snapshots() ([]int64, error) {
+	list, err := l.m.fs.ReadDir(l.dir)
+	if err != nil {
+		return nil, storageError("list", l.dir, err)
+	}
+	var out []int64
+	for _, e := range list {
+		if off, ok := parseSegmentName(e.Name, snapshotSuffix); ok {
+			out = append(out, off)
+		}
+	}
+	slices.Sort(out)
+	return out, nil
+}
+
+func (l *segmentLog) removeSnapshots(which func(offset int64) bool) error {
+	list, err := l.snapshots()
+	if err != nil {
+		return err
+	}
+	for _, off := range list {
+		if !which(off) {
+			continue
+		}
+		if err := l.m.fs.Remove(l.snapshotName(off)); err != nil && !isNotExist(err) {
+			return storageError("remove", l.snapshotName(off), err)
+		}
+	}
+	return nil
+}
+
+// parseSegmentName reads the offset out of "00000000000000000012.log".
+func parseSegmentName(name, suffix string) (int64, bool) {
+	digits, ok := strings.CutSuffix(name, suffix)
+	if !ok || len(digits) != 20 {
+		return 0, false
+	}
+	v := int64(0)
+	for _, c := range digits {
+		if c < '0' || c > '9' || v > (1<<63-1-9)/10 {
+			return 0, false
+		}
+		v = v*10 + int64(c-'0')
+	}
+	return v, true
+}

@@ -1,0 +1,215 @@
+package persistence_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/persistence"
+	"kagami/persistence/faultfs"
+	"kagami/persistence/logtest"
+)
+
+// truncationFixture is a log on a faulty disk and a model with the same content.
+type truncationFixture struct {
+	fsys  *faultfs.FS
+	m     *persistence.Manager
+	log   persistence.Log
+	model persistence.Log
+}
+
+func newTruncationFixture(t *testing.T, batches int) *truncationFixture {
+	t.Helper()
+	g := &truncationFixture{fsys: faultfs.New(), model: persistence.NewModelLog(crashConfig)}
+	var err error
+	g.m, g.log, err = openCrash(t, g.fsys)
+	require.NoError(t, err)
+	for _, l := range []persistence.Log{g.log, g.model} {
+		for i := range batches {
+			g.put(t, l, int32(i/10))
+		}
+		require.NoError(t, l.RaiseLogStart(12))
+		require.NoError(t, l.Flush())
+	}
+	return g
+}
+
+func (g *truncationFixture) put(t *testing.T, l persistence.Log, epoch int32) {
+	t.Helper()
+	b := logtest.Build(logtest.Spec{Base: l.End(), Count: 2, Epoch: epoch, Value: strings.Repeat("v", 40)})
+	_, err := l.Append(b, persistence.AppendOptions{})
+	require.NoError(t, err)
+}
+
+func (g *truncationFixture) requireMatchesModel(t *testing.T) {
+	t.Helper()
+	require.Equal(t, []int64{g.model.LogStart(), g.model.End()}, []int64{g.log.LogStart(), g.log.End()})
+	require.Equal(t, logtest.Contents(t, g.model, 1<<20), logtest.Contents(t, g.log, 1<<20))
+	require.Equal(t, g.model.Epochs(), g.log.Epochs())
+	require.Equal(t, g.model.Producers(), g.log.Producers())
+}
+
+// removalCase is an operation that removes records.
+type removalCase struct {
+	name           string
+	do             func(l persistence.Log) (persistence.Cut, error)
+	canStayPending bool // the operation can stay half done instead of rolling back
+}
+
+// Truncate, RestartAt and RaiseLogStart run out of disk space at each of their writes. The
+// remaining records must stay readable, and a retry must complete the operation, also after a
+// crash or restart.
+func TestTruncationResumesAfterDiskFull(t *testing.T) {
+	raise := func(offset int64) func(l persistence.Log) (persistence.Cut, error) {
+		return func(l persistence.Log) (persistence.Cut, error) { return persistence.Cut{}, l.RaiseLogStart(offset) }
+	}
+	for _, c := range []removalCase{
+		{name: "truncate", canStayPending: true, do: func(l persistence.Log) (persistence.Cut, error) { return l.Truncate(31) }},
+		{name: "truncate below start", canStayPending: true, do: func(l persistence.Log) (persistence.Cut, error) { return l.Truncate(5) }},
+		{name: "restart", canStayPending: true, do: func(l persistence.Log) (persistence.Cut, error) { return l.RestartAt(90) }},
+		{name: "raise", do: raise(43)},
+		{name: "raise in a segment", do: raise(13)},
+	} {
+		for _, reopen := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/reopen=%t", c.name, reopen), func(t *testing.T) {
+				refused, unfinished := 0, 0
+				for writes := 0; ; writes++ { // number of writes that succeed
+					g := newTruncationFixture(t, 24)
+					failed, hidden := g.change(t, c, writes, reopen)
+					g.put(t, g.log, 7)
+					g.put(t, g.model, 7)
+					g.reopen(t, writes%2 == 0)
+					g.requireMatchesModel(t)
+					require.NoError(t, g.m.Close())
+					if hidden {
+						unfinished++
+					}
+					if !failed {
+						break
+					}
+					refused++
+				}
+				require.Positive(t, refused)
+				require.Equal(t, c.canStayPending, unfinished > 0)
+			})
+		}
+	}
+}
+
+// change runs c with disk space for the given number of writes, and retries without a limit if it
+// fails.
+func (g *truncationFixture) change(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
+	t.Helper()
+	end := g.log.End()
+	g.limitWrites(writes)
+	result, err := c.do(g.log)
+	want, modelErr := c.do(g.model)
+	require.NoError(t, modelErr)
+	if failed = err != nil; failed {
+		require.ErrorIs(t, err, persistence.ErrStorage)
+		if hidden = g.log.End() != end; hidden {
+			_, err = c.do(g.log)
+			require.ErrorIs(t, err, persistence.ErrStorage, "the disk is still full")
+			require.ErrorIs(t, g.log.Flush(), persistence.ErrStorage)
+			_, err = g.log.Append(logtest.Build(logtest.Spec{Base: g.log.End(), Count: 1}), persistence.AppendOptions{})
+			require.ErrorIs(t, err, persistence.ErrStorage, "appends must fail while a truncation is pending")
+			require.Equal(t, logtest.Contents(t, g.model, 1<<20), logtest.Contents(t, g.log, 1<<20))
+		}
+		g.limitWrites(-1)
+		if reopen {
+			g.reopen(t, writes%2 == 0)
+		}
+		result, err = c.do(g.log)
+		require.NoError(t, err, "after %d writes", writes)
+	}
+	g.limitWrites(-1)
+	if !reopen || !failed { // otherwise recovery may already have removed the records
+		require.Equal(t, want, result, "after %d writes", writes)
+	}
+	g.requireMatchesModel(t)
+	return failed, hidden
+}
+
+// limitWrites returns ENOSPC after the given number of writes and file creations. -1 removes the
+// limit.
+func (g *truncationFixture) limitWrites(writes int) {
+	if writes < 0 {
+		g.fsys.Fault = nil
+		return
+	}
+	g.fsys.Fault = func(op faultfs.Op) error {
+		if op.Kind != "write" && op.Kind != "create" {
+			return nil
+		}
+		if writes--; writes < 0 {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+}
+
+// fullFS returns ENOSPC when a truncation copies a segment.
+type fullFS struct {
+	persistence.OSFS
+	full atomic.Bool
+}
+
+func (f *fullFS) OpenFile(name string, create bool) (persistence.File, error) {
+	if strings.HasSuffix(name, ".log.cut") && f.full.Load() {
+		return nil, syscall.ENOSPC
+	}
+	return f.OSFS.OpenFile(name, create)
+}
+
+func TestChunkSurvivesTruncationOnFullDisk(t *testing.T) {
+	fsys := &fullFS{}
+	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{FS: fsys, FlushInterval: -1})
+	require.NoError(t, err)
+	defer m.Close()
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{})
+	require.NoError(t, err)
+	for range 10 {
+		_, err := l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 2, Value: "value"}), persistence.AppendOptions{})
+		require.NoError(t, err)
+	}
+	chunk, err := l.Read(8, 1<<20, l.End(), true)
+	require.NoError(t, err)
+	require.NotNil(t, chunk.File)
+	want, err := chunk.ReadAll()
+	require.NoError(t, err)
+	below := logtest.Contents(t, l, 1<<20)
+	below = below[:len(below)/10*6]
+	fsys.full.Store(true)
+	_, err = l.Truncate(12)
+	require.ErrorIs(t, err, persistence.ErrStorage)
+	require.Equal(t, below, logtest.Contents(t, l, 1<<20))
+	fsys.full.Store(false)
+	result, err := l.Truncate(12)
+	require.NoError(t, err)
+	require.Equal(t, []int64{12, 20, 8}, []int64{result.From, result.To, result.Records})
+	got, err := chunk.ReadAll()
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+	chunk.Release()
+	require.Equal(t, below, logtest.Contents(t, l, 1<<20))
+}
+
+// reopen reopens the log after a clean shutdown or a crash.
+func (g *truncationFixture) reopen(t *testing.T, clean bool) {
+	t.Helper()
+	if clean {
+		require.NoError(t, g.m.Close())
+	} else {
+		g.fsys.Crash()
+		_ = g.m.Close()
+		g.fsys = g.fsys.Restart(faultfs.LoseNothing, rand.New(rand.NewPCG(1, 1)))
+	}
+	var err error
+	g.m, g.log, err = openCrash(t, g.fsys)
+	require.NoError(t, err)
+}
