@@ -29,7 +29,7 @@ import (
 
 const (
 	crashPassword        = "hunter-two-4711"
-	secretsPurgedMessage = "the metadata log's files on this node have no secrets under other keys than now"
+	secretsPurgedMessage = "purged outdated secrets from this node's metadata log and snapshots"
 )
 
 // plaintextDisk returns the file system of a node that has stored its secrets unencrypted.

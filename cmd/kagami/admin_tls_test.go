@@ -172,7 +172,7 @@ func TestEncryptedKeys(t *testing.T) {
 	require.Contains(t, out, "CONTROLLER")
 	code, _, errs = runKagami(t, "query", "nodes", "--admin", "https://"+n.Admin.Addr(), "--ca", f.caFile, "--certificate", both)
 	require.Equal(t, exitFailed, code)
-	require.Contains(t, errs, "set the password of the key")
+	require.Contains(t, errs, "set ssl.key.password")
 
 	dst := nodetest.Start(t, t.TempDir())
 	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
