@@ -196,6 +196,9 @@ func (l *segmentLog) raiseLocked(offset int64) (int, error) {
 		return 0, err
 	}
 	l.mu.Lock()
+	if n > 0 {
+		l.version++ // a read of a deleted segment must retry instead of reporting a disk error
+	}
 	gone := l.segs[:n]
 	l.segs = slices.Clone(l.segs[n:])
 	l.start.Store(offset)

@@ -54,7 +54,7 @@ type segmentLog struct {
 	epochsDirty   bool
 	dirDirty      bool // files were created or removed since the last directory sync
 	producers     producerState
-	version       uint64 // incremented by truncation and compaction, so that concurrent reads retry
+	version       uint64 // incremented when batches are removed, so that concurrent reads retry
 	truncations   uint64 // incremented by truncation only
 	failure       error
 	closed        bool

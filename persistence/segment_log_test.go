@@ -91,3 +91,29 @@ func TestAppendReadTruncateReopen(t *testing.T) {
 		require.Equal(t, append(want, b...), readAll(t, l))
 	}
 }
+
+// hookFS calls beforeOpen once, before the next file is opened.
+type hookFS struct {
+	OSFS
+	beforeOpen func()
+}
+
+func (f *hookFS) OpenFile(name string, create bool) (File, error) {
+	if hook := f.beforeOpen; hook != nil {
+		f.beforeOpen = nil
+		hook()
+	}
+	return f.OSFS.OpenFile(name, create)
+}
+
+func TestReadOfConcurrentlyDeletedSegmentIsOutOfRange(t *testing.T) {
+	fsys := &hookFS{}
+	m := openTest(t, t.TempDir(), fsys)
+	m.cache.max = 1 // make the read reopen its segment
+	l, err := m.Create(t.Context(), Info{TopicPartition: testTP}, Config{SegmentBytes: 100})
+	require.NoError(t, err)
+	appendNext(t, l.(*segmentLog), 3)
+	fsys.beforeOpen = func() { require.NoError(t, l.RaiseLogStart(2)) }
+	_, err = l.Read(0, 1, l.End(), true)
+	require.ErrorIs(t, err, ErrOffsetOutOfRange)
+}
