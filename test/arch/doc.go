@@ -1,4 +1,3 @@
-// Package arch holds the rules of this repository that a test can check: who
-// may import whom, package comments, file sizes, and that generated files are up
-// to date. It has no code of its own besides tests.
+// Package arch tests the repository's conventions: import direction, package comments, file
+// sizes, log field keys and references in the documentation.
 package arch

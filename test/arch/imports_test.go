@@ -1,0 +1,109 @@
+package arch
+
+import (
+	"path"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// foundation lists the packages that any package may import.
+const foundation = "messages internal/clock internal/config internal/invariant internal/security"
+
+// mayImport lists what a package may import besides the foundation and its parent packages. A
+// path includes its subpackages. A package without an entry uses that of its nearest parent.
+var mayImport = map[string]string{
+	"messages":    "",
+	"internal":    "",
+	"fsm":         "",
+	"admin":       "",
+	"client":      "",
+	"fetch":       "fetch/auth",
+	"persistence": "persistence/compact",
+	"broker":      "broker persistence",
+
+	"cluster":                "",
+	"cluster/journal/stream": "cluster/bus",
+	"cluster/journal/shard":  "cluster/journal/stream",
+	"cluster/membership":     "cluster/bus cluster/journal persistence",
+	"cluster/replica":        "cluster/bus cluster/journal persistence",
+
+	"actors":           "actors/shard cluster fetch fsm persistence",
+	"actors/mirror":    "actors/fetcher cluster/bus fetch fsm persistence/metadata",
+	"actors/partition": "actors/coordinator cluster/replica fetch fsm persistence",
+	"actors/mirroring": "actors cluster fetch fsm persistence",
+
+	"internal/node":      "actors admin broker cluster fetch persistence",
+	"cmd":                "cmd/internal client fetch internal persistence",
+	"cmd/internal/audit": "cmd/internal client actors/coordinator fsm persistence",
+}
+
+// libraryUsers lists the only packages that may import each third-party library.
+var libraryUsers = map[string]string{
+	"github.com/looplab/fsm":                  "fsm",
+	"github.com/asynkron/protoactor-go":       "",
+	"github.com/asynkron/protoactor-go/actor": "actors",
+	"github.com/nats-io":                      "cluster/bus cluster/journal/stream cluster/membership",
+	"github.com/twmb/franz-go":                "fetch client cmd",
+	"github.com/twmb/franz-go/pkg/kmsg":       "messages fetch persistence broker client cmd internal/node",
+	"github.com/twmb/franz-go/pkg/kerr":       "messages fetch persistence broker client cmd internal/node",
+	"github.com/twmb/franz-go/pkg/kbin":       "messages fetch persistence broker",
+	"github.com/twmb/franz-go/pkg/kfake":      "",
+	"github.com/prometheus":                   "admin",
+	"github.com/spf13/pflag":                  "cmd",
+	"github.com/magiconair/properties":        "cmd client internal/node",
+	"github.com/xdg-go/scram":                 "broker/sasl",
+	"github.com/go-jose/go-jose":              "broker/sasl",
+	"golang.org/x/oauth2":                     "fetch/auth",
+	"github.com/jcmturner":                    "fetch/auth",
+	"github.com/pavlo-v-chernykh":             "internal/security",
+	"github.com/youmark/pkcs8":                "internal/security",
+	"software.sslmate.com/src/go-pkcs12":      "internal/security",
+	"github.com/klauspost/compress":           "messages persistence broker cmd",
+	"github.com/pierrec/lz4":                  "messages persistence broker cmd",
+	"C":                                       "",
+}
+
+// within reports whether pkg is at or below one of the space-separated paths.
+func within(pkg, paths string) bool {
+	return slices.ContainsFunc(strings.Fields(paths), func(p string) bool { return strings.HasPrefix(pkg+"/", p+"/") })
+}
+
+// nearest returns the entry of pkg or of its nearest parent.
+func nearest(rules map[string]string, pkg string) (string, bool) {
+	for ; pkg != "."; pkg = path.Dir(pkg) {
+		if rule, ok := rules[pkg]; ok {
+			return rule, true
+		}
+	}
+	return "", false
+}
+
+func isTestSupport(pkg string) bool {
+	return within(pkg, "test persistence/faultfs") || strings.HasSuffix(pkg, "test")
+}
+
+func TestImportDirection(t *testing.T) {
+	for _, p := range packages(t) {
+		from := p.path()
+		if isTestSupport(from) {
+			continue
+		}
+		allowed, ok := nearest(mayImport, from)
+		if !ok {
+			t.Errorf("%s has no entry in mayImport", from)
+		}
+		for _, imp := range p.Imports {
+			to, ours := strings.CutPrefix(imp, module)
+			users, restricted := nearest(libraryUsers, imp)
+			switch {
+			case ours && isTestSupport(to):
+				t.Errorf("%s imports the test support package %s", from, to)
+			case ours && !within(to, foundation+" "+allowed) && !within(from, to):
+				t.Errorf("%s may not import %s", from, to)
+			case restricted && !within(from, users):
+				t.Errorf("%s imports %s, which only [%s] may use", from, imp, users)
+			}
+		}
+	}
+}

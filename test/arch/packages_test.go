@@ -1,0 +1,143 @@
+package arch
+
+import (
+	"encoding/json"
+	"errors"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// listed is the part of `go list -json` that the rules need.
+type listed struct {
+	ImportPath string
+	Dir        string
+	Doc        string
+	Name       string
+	Imports    []string
+	GoFiles    []string
+}
+
+const module = "kagami/"
+
+func (p listed) path() string { return strings.TrimPrefix(p.ImportPath, module) }
+
+func packages(t *testing.T) []listed {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-json=ImportPath,Dir,Doc,Name,Imports,GoFiles", "kagami/...")
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	var all []listed
+	dec := json.NewDecoder(strings.NewReader(string(out)))
+	for {
+		var p listed
+		err := dec.Decode(&p)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, p)
+	}
+	if len(all) < 10 {
+		t.Fatalf("only %d packages listed", len(all))
+	}
+	return all
+}
+
+func TestPackageComments(t *testing.T) {
+	for _, p := range packages(t) {
+		if len(p.GoFiles) == 0 {
+			continue
+		}
+		want := "Package " + p.Name + " "
+		if p.Name == "main" {
+			want = "Command " + filepath.Base(p.Dir) + " "
+		}
+		if !strings.HasPrefix(p.Doc, want) {
+			t.Errorf("%s: package comment starts %q, want %q", p.ImportPath, firstWords(p.Doc), want)
+		}
+	}
+}
+
+func firstWords(s string) string {
+	if len(s) > 40 {
+		return s[:40] + "..."
+	}
+	return s
+}
+
+func TestHandWrittenFilesHaveAtMost800Lines(t *testing.T) {
+	for _, p := range packages(t) {
+		for _, f := range p.GoFiles {
+			b, err := os.ReadFile(filepath.Join(p.Dir, f))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if generated(f, b) {
+				continue
+			}
+			if n := strings.Count(string(b), "\n"); n > 800 {
+				t.Errorf("%s/%s has %d lines, at most 800", p.ImportPath, f, n)
+			}
+		}
+	}
+}
+
+func generated(name string, b []byte) bool {
+	return strings.HasPrefix(name, "zz_") || strings.HasSuffix(name, ".pb.go") || strings.Contains(string(b[:min(len(b), 400)]), "Code generated ")
+}
+
+// An actor accesses its state only in Receive, and state machines are single-threaded.
+func TestNoMutexInActors(t *testing.T) {
+	for _, p := range packages(t) {
+		if !within(p.path(), "actors fsm") || isTestSupport(p.path()) {
+			continue
+		}
+		for _, f := range p.GoFiles {
+			file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ast.Inspect(file, func(n ast.Node) bool {
+				sel, ok := n.(*ast.SelectorExpr)
+				if !ok {
+					return true
+				}
+				if id, ok := sel.X.(*ast.Ident); ok && id.Name == "sync" && strings.Contains(sel.Sel.Name, "Mutex") {
+					t.Errorf("%s/%s uses sync.%s", p.ImportPath, f, sel.Sel.Name)
+				}
+				return true
+			})
+		}
+	}
+}
+
+func TestAPIHandlersDocumentTheirVersions(t *testing.T) {
+	files, err := filepath.Glob("../../broker/[0-9]*_*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range files {
+		if strings.HasSuffix(f, "_test.go") {
+			continue
+		}
+		b, err := os.ReadFile(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		head := string(b[:min(len(b), 1500)])
+		if !strings.Contains(strings.ToLower(head), "version") {
+			t.Errorf("%s: the opening comment does not say which versions are served", f)
+		}
+	}
+}
