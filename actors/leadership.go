@@ -10,15 +10,15 @@ import (
 // metadata image only says which node should lead: that node's claim may be slow or fail, another
 // node may have claimed the partition in between, or the node may be isolated from the journal.
 type Leadership interface {
-	// Tenure is incremented whenever this node gains or loses leadership. It is odd while it leads.
-	Tenure() uint64
+	// LeadershipVersion is incremented whenever this node gains or loses leadership. It is odd while it leads.
+	LeadershipVersion() uint64
 	// Watch calls f after every change of the replica's state, until cancel is called.
 	Watch(f func()) (cancel func())
 }
 
 // Leading returns the replica's leadership counter and whether this node is its leader.
 func Leading(r Leadership) (term uint64, leads bool) {
-	term = r.Tenure()
+	term = r.LeadershipVersion()
 	return term, term&1 == 1
 }
 
@@ -27,9 +27,9 @@ func Leading(r Leadership) (term uint64, leads bool) {
 func WatchLeadership(c actor.Context, r Leadership, message any) (cancel func()) {
 	root, self := c.ActorSystem().Root, c.Self()
 	var notified atomic.Uint64
-	notified.Store(r.Tenure())
+	notified.Store(r.LeadershipVersion())
 	return r.Watch(func() {
-		if term := r.Tenure(); notified.Swap(term) != term {
+		if term := r.LeadershipVersion(); notified.Swap(term) != term {
 			root.Send(self, message)
 		}
 	})

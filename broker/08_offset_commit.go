@@ -31,8 +31,8 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrOffsetCommitResponse()
 	resp.Version = req.Version
 	commit := groups.Commit{
-		Who:             groups.Who{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
-		RetentionMillis: -1, Old: req.Version < commitMemberEpochSince,
+		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
+		RetentionMillis: -1, PreMemberEpoch: req.Version < commitMemberEpochSince,
 	}
 	if req.Version <= commitRetentionVersion {
 		commit.RetentionMillis = req.RetentionTimeMillis
@@ -56,7 +56,7 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 	if err == nil {
 		err = out.Err
 	}
-	if errors.Is(err, groups.ErrNone) && req.Version >= commitNotFoundSince {
+	if errors.Is(err, groups.ErrNoSuchGroup) && req.Version >= commitNotFoundSince {
 		err = messages.ErrUnknownGroup
 	}
 	stored := 0

@@ -32,7 +32,7 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 		Group: req.Group, Member: req.MemberID, Instance: textOf(req.InstanceID),
 		SessionMillis: req.SessionTimeoutMillis, RebalanceMillis: req.RebalanceTimeoutMillis,
 		ProtocolType: req.ProtocolType, ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
-		NeedsID: req.Version >= joinMemberIDSince, MaySkip: req.Version >= joinSkipAssignmentSince,
+		NeedsID: req.Version >= joinMemberIDSince, SupportsSkipAssignment: req.Version >= joinSkipAssignmentSince,
 	}
 	if req.Version < joinRebalanceTimeoutSince || join.RebalanceMillis < 0 {
 		join.RebalanceMillis = req.SessionTimeoutMillis

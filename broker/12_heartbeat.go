@@ -16,7 +16,7 @@ func (s *Server) handleHeartbeat(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.HeartbeatRequest)
 	resp := kmsg.NewPtrHeartbeatResponse()
 	resp.Version = req.Version
-	a, err := callGroupCoordinator[*groups.Done](ctx, s, r, OpRead, groups.Heartbeat{Who: groups.Who{
+	a, err := callGroupCoordinator[*groups.Done](ctx, s, r, OpRead, groups.Heartbeat{Sender: groups.Sender{
 		Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID),
 	}})
 	if err == nil {

@@ -21,10 +21,10 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	leave := groups.Leave{Group: req.Group}
 	if req.Version < leaveMembersSince {
-		leave.Members = []groups.Leaver{{Member: req.MemberID}}
+		leave.Members = []groups.LeavingMember{{Member: req.MemberID}}
 	}
 	for _, m := range req.Members {
-		leave.Members = append(leave.Members, groups.Leaver{Member: m.MemberID, Instance: textOf(m.InstanceID)})
+		leave.Members = append(leave.Members, groups.LeavingMember{Member: m.MemberID, Instance: textOf(m.InstanceID)})
 	}
 	a, err := callGroupCoordinator[*groups.Left](ctx, s, r, OpRead, leave)
 	if err == nil {

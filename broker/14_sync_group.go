@@ -20,7 +20,7 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	resp.Version = req.Version
 	sync := groups.Sync{
-		Who:         groups.Who{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
+		Sender:      groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
 		Assignments: make(map[string][]byte, len(req.GroupAssignment)),
 	}
 	if req.Version >= syncProtocolSince {

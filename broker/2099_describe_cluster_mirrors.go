@@ -84,7 +84,7 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	d := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
 	d.PartitionIndex = p.Partition
 	d.SourceOffset, d.DestinationOffset, d.Lag = p.SourceOffset, p.DestinationOffset, p.Lag
-	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LME
+	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LastMirrorEpoch
 	d.LeaderEpoch, d.OpenTransactions = p.LeaderEpoch, p.OpenTransactions
 	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, -1
 	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
@@ -96,7 +96,7 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	}
 	d.Hold = string(p.State.Hold)
 	d.ErrorText, d.RetryAttempt = p.State.Error, p.State.RetryAttempt
-	d.CutRecords, d.CutBytes, d.CutFrom, d.CutTo = p.State.CutRecords, p.State.CutBytes, p.State.CutFrom, p.State.CutTo
+	d.CutRecords, d.CutBytes, d.CutFrom, d.CutTo = p.State.TruncatedRecords, p.State.TruncatedBytes, p.State.TruncatedFrom, p.State.TruncatedTo
 	d.GapFrom, d.GapTo, d.GapAtMs = p.State.GapFrom, p.State.GapTo, p.State.GapAtMillis
 	return d
 }

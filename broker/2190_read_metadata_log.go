@@ -42,7 +42,7 @@ func (s *Server) readMetadataLog(r *request, req *wire.ReadMetadataLogRequest) (
 	}
 	return s.deps.History.ReadPage(metadata.PageRequest{
 		Offset:   max(0, req.Offset),
-		Snapshot: metadata.SnapshotPlace{Offset: req.SnapshotOffset, Epoch: req.SnapshotEpoch, Position: max(0, req.SnapshotPosition)},
+		Snapshot: metadata.SnapshotCursor{Offset: req.SnapshotOffset, Epoch: req.SnapshotEpoch, Position: max(0, req.SnapshotPosition)},
 		BytesMax: int(min(max(req.MaxBytes, 1), metadataPageMax)),
 	})
 }

@@ -34,8 +34,8 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		d := wire.NewPlanMirrorStartResponsePlannedPartition()
-		d.PartitionIndex, d.LogEnd, d.CutTo, d.Records, d.Bytes = p.Partition, p.LogEnd, p.CutTo, p.Records, p.Bytes
-		d.LastMirrorEpoch, d.Reason, d.Unknown, d.Refused = p.LME, p.Reason, p.Unknown, p.Refused
+		d.PartitionIndex, d.LogEnd, d.CutTo, d.Records, d.Bytes = p.Partition, p.LogEnd, p.TruncateTo, p.Records, p.Bytes
+		d.LastMirrorEpoch, d.Reason, d.Unknown, d.Refused = p.LastMirrorEpoch, p.Reason, p.Unknown, p.Refused
 		t.Partitions = append(t.Partitions, d)
 	}
 	return respond(resp)

@@ -108,7 +108,7 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 		}
 		return codes
 	}
-	handled := s.deps.Transactions.Ask(ctx, add)
+	handled := s.deps.Transactions.Handle(ctx, add)
 	out, ok := handled.(*txns.Added)
 	switch {
 	case !ok:

@@ -32,7 +32,7 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	producer := txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}
 	commit := groups.Commit{
-		Who:             groups.Who{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
+		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
 		RetentionMillis: -1, Txn: &producer,
 	}
 	img := s.image()
@@ -108,7 +108,7 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	}
 	guard := part.GuardTxn(add.Producer, add.Version, 0)
 	defer part.ReleaseTxn(add.Producer.ID, guard)
-	commit.Holds = func() bool { return part.HoldsTxn(add.Producer, guard) }
+	commit.TxnValid = func() bool { return part.HoldsTxn(add.Producer, guard) }
 	if guard != nil && !(add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false") {
 		joined := s.join(ctx, add)
 		err := joined.Err

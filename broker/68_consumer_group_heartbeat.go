@@ -25,7 +25,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	req := r.body.(*kmsg.ConsumerGroupHeartbeatRequest)
 	resp := kmsg.NewPtrConsumerGroupHeartbeatResponse()
 	resp.Version = req.Version
-	heartbeat := groups.Beat{
+	heartbeat := groups.ConsumerHeartbeat{
 		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: textOf(req.InstanceID), Rack: textOf(req.RackID),
 		RebalanceMillis: req.RebalanceTimeoutMillis, Topics: req.SubscribedTopicNames, Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor,
 		ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
@@ -39,7 +39,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	for _, t := range req.Topics {
 		heartbeat.Owned = append(heartbeat.Owned, groups.TopicPartitions{Topic: t.TopicID, Partitions: t.Partitions})
 	}
-	var a *groups.Beaten
+	var a *groups.ConsumerHeartbeatResponse
 	err := s.checkTopicsVisible(r, req.SubscribedTopicNames)
 	if req.Version >= clientMemberIDSince && req.MemberID == "" {
 		err = fmt.Errorf("%w: MemberId can't be empty", messages.ErrInvalidRequest)
@@ -53,7 +53,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 		err = messages.ErrGroupNotAuthorized
 	}
 	if err == nil {
-		a, err = callGroupCoordinator[*groups.Beaten](ctx, s, r, OpRead, heartbeat)
+		a, err = callGroupCoordinator[*groups.ConsumerHeartbeatResponse](ctx, s, r, OpRead, heartbeat)
 	}
 	if err == nil {
 		err = a.Err

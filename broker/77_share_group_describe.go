@@ -24,7 +24,7 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 	for _, id := range limitRepeats(req.GroupIDs) {
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID = id
-		a, err := callGroupCoordinator[*groups.ShareLooked](ctx, s, r, OpDescribe, groups.LookShare{Group: id})
+		a, err := callGroupCoordinator[*groups.LookupShareResponse](ctx, s, r, OpDescribe, groups.LookupShare{Group: id})
 		if err == nil {
 			err = a.Err
 		}

@@ -41,9 +41,9 @@ func (s *Server) shareOffsets(ctx context.Context, r *request, img *metadata.Ima
 	if !s.allowed(r, OpDescribe, KindGroup, g.GroupID) {
 		return nil, messages.ErrGroupNotAuthorized
 	}
-	state, states, err := s.deps.Shares.Look(ctx, g.GroupID)
+	state, states, err := s.deps.Shares.DescribeOffsets(ctx, g.GroupID)
 	if errors.Is(err, messages.ErrUnknownGroup) {
-		state, err = &groups.ShareLooked{}, nil
+		state, err = &groups.LookupShareResponse{}, nil
 	}
 	if err != nil {
 		return nil, err

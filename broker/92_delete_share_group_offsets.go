@@ -30,7 +30,7 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 	err := s.checkShareGroupAccess(r, OpDelete, req.GroupID)
 	var had map[messages.TopicID]bool
 	if err == nil {
-		had, err = s.deps.Shares.Forget(ctx, req.GroupID, ids)
+		had, err = s.deps.Shares.DeleteOffsets(ctx, req.GroupID, ids)
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)

@@ -17,19 +17,19 @@ import (
 
 // AuthStats holds a listener's authentication counters, like Kafka's socket-server-metrics.
 // Without SASL, a TLS handshake counts as an authentication.
-type Logins struct {
+type AuthStats struct {
 	Listener string
 
-	Successful, Failed             LoginCount // initial authentications
-	Reauthenticated, FailedReauths LoginCount // re-authentications (KIP-368)
-	ExpiredKilled                  int64      // connections closed because their session expired
-	HandshakeFailures              int64      // failed TLS handshakes, including those that the client aborted
+	Successful, Failed             AuthCount // initial authentications
+	Reauthenticated, FailedReauths AuthCount // re-authentications (KIP-368)
+	ExpiredKilled                  int64     // connections closed because their session expired
+	HandshakeFailures              int64     // failed TLS handshakes, including those that the client aborted
 	// Expires is the expiry time of the listener's certificate, or zero without TLS.
 	Expires time.Time
 }
 
 // AuthCount is a total since startup and a per-second rate over the last 30 seconds.
-type LoginCount struct {
+type AuthCount struct {
 	Total int64
 	Rate  float64
 }
@@ -44,14 +44,14 @@ type authMetrics struct {
 
 // AuthStats returns the counters of each listener in configuration order. It is safe for
 // concurrent use and returns nothing before Listen.
-func (s *Server) Logins() []Logins {
+func (s *Server) AuthStats() []AuthStats {
 	s.mu.Lock()
 	listeners := s.listeners
 	s.mu.Unlock()
 	now := s.clock.Now()
-	out := make([]Logins, 0, len(listeners))
+	out := make([]AuthStats, 0, len(listeners))
 	for _, l := range listeners {
-		one := Logins{
+		one := AuthStats{
 			Listener: l.Name, Successful: l.auth.successful.count(now), Failed: l.auth.failed.count(now),
 			Reauthenticated: l.auth.reauthenticated.count(now), FailedReauths: l.auth.failedReauths.count(now),
 			ExpiredKilled: l.auth.expiredKilled.Load(), HandshakeFailures: l.auth.handshakeFailures.Load(),
@@ -87,7 +87,7 @@ func (c *rateCounter) add(now time.Time) {
 	}
 }
 
-func (c *rateCounter) count(now time.Time) LoginCount {
+func (c *rateCounter) count(now time.Time) AuthCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var recent int64
@@ -96,7 +96,7 @@ func (c *rateCounter) count(now time.Time) LoginCount {
 			recent += c.n[i]
 		}
 	}
-	return LoginCount{Total: c.total, Rate: float64(recent) / rateSeconds}
+	return AuthCount{Total: c.total, Rate: float64(recent) / rateSeconds}
 }
 
 // logLinesPerMinute limits each log message that clients can trigger, so that they cannot fill the

@@ -59,8 +59,8 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	clk.add(2 * time.Hour)
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
-	eventually(t, "counts", func() bool { return w.srv.Logins()[0].ExpiredKilled == 1 && w.srv.Logins()[0].Failed.Total == 4 })
-	got := w.srv.Logins()[0]
+	eventually(t, "counts", func() bool { return w.srv.AuthStats()[0].ExpiredKilled == 1 && w.srv.AuthStats()[0].Failed.Total == 4 })
+	got := w.srv.AuthStats()[0]
 	require.Equal(t, "PLAINTEXT", got.Listener)
 	require.EqualValues(t, 2, got.Successful.Total)
 	require.EqualValues(t, 1, got.Reauthenticated.Total)
@@ -104,8 +104,8 @@ func TestAuthenticationFailureLogIsSampled(t *testing.T) {
 		require.NoError(t, err)
 		c.requireClosed()
 	}
-	require.EqualValues(t, flood, w.srv.Logins()[0].Failed.Total)
-	require.Positive(t, w.srv.Logins()[0].Failed.Rate)
+	require.EqualValues(t, flood, w.srv.AuthStats()[0].Failed.Total)
+	require.Positive(t, w.srv.AuthStats()[0].Failed.Rate)
 	require.LessOrEqual(t, logs.Len(), 3*2*logLinesPerMinute) // the test may span two sampling periods
 }
 
@@ -125,10 +125,10 @@ func TestRateCounter(t *testing.T) {
 	for range 60 {
 		c.add(at)
 	}
-	require.Equal(t, LoginCount{60, 2}, c.count(at.Add((rateSeconds-1)*time.Second)))
-	require.Equal(t, LoginCount{60, 0}, c.count(at.Add(rateSeconds*time.Second)))
+	require.Equal(t, AuthCount{60, 2}, c.count(at.Add((rateSeconds-1)*time.Second)))
+	require.Equal(t, AuthCount{60, 0}, c.count(at.Add(rateSeconds*time.Second)))
 	c.add(at.Add(rateSeconds * time.Second)) // reuses the first bucket
-	require.Equal(t, LoginCount{61, 1. / rateSeconds}, c.count(at.Add((rateSeconds+1)*time.Second)))
+	require.Equal(t, AuthCount{61, 1. / rateSeconds}, c.count(at.Add((rateSeconds+1)*time.Second)))
 }
 
 // A rejected handshake counts as a failed authentication, but a port probe does not. The log must
@@ -160,8 +160,8 @@ func TestHandshakesCounted(t *testing.T) {
 			require.NoError(t, nc.Close())
 		}
 	}
-	eventually(t, "counts", func() bool { return w.srv.Logins()[0].Failed.Total == 2 && w.srv.Connections() == 0 })
-	got := w.srv.Logins()[0]
+	eventually(t, "counts", func() bool { return w.srv.AuthStats()[0].Failed.Total == 2 && w.srv.Connections() == 0 })
+	got := w.srv.AuthStats()[0]
 	require.EqualValues(t, 1, got.Successful.Total)
 	require.EqualValues(t, 2, got.HandshakeFailures)
 	require.Equal(t, time.Unix(1000, 0), got.Expires)

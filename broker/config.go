@@ -29,7 +29,7 @@ type Config struct {
 	RequestBytesMax      int           // largest Produce request; default 100 MiB (socket.request.max.bytes)
 	SmallRequestBytesMax int           // largest request of any other API; default 8 MiB
 	RequestBytesQueued   int           // total for buffered requests, at least RequestBytesMax; default 256 MiB, negative for unlimited (queued.max.request.bytes)
-	AnswerBytesQueued    int           // total for buffered responses; default 256 MiB, negative for unlimited (kagami.queued.max.answer.bytes)
+	ResponseBytesQueued  int           // total for buffered responses; default 256 MiB, negative for unlimited (kagami.queued.max.answer.bytes)
 	ConnectionsMax       int           // open connections on all listeners; default 10000
 	ConnectionsPerIPMax  int           // open connections per client address; 0 = no limit
 	IdleTimeout          time.Duration // closes idle connections; default 10m (connections.max.idle.ms)
@@ -76,7 +76,7 @@ func (c Config) withDefaults() Config {
 	def(&c.RequestBytesMax, 100<<20)
 	def(&c.SmallRequestBytesMax, 8<<20)
 	def(&c.RequestBytesQueued, max(256<<20, c.RequestBytesMax))
-	def(&c.AnswerBytesQueued, 256<<20)
+	def(&c.ResponseBytesQueued, 256<<20)
 	def(&c.ConnectionsMax, 10000)
 	def(&c.FetchBytesMax, 55<<20)
 	def(&c.FetchSessionsMax, 1000)

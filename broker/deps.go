@@ -150,10 +150,10 @@ type Bus interface {
 
 // Groups gives access to the group coordinators on this node.
 type Groups interface {
-	// Ask sends req to the group's coordinator and waits for the matching response type, which can
+	// Handle sends req to the group's coordinator and waits for the matching response type, which can
 	// take a full rebalance. It gives up when ctx ends or gone is closed. Errors such as
 	// ErrNotCoordinator are returned inside the response.
-	Ask(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Answer
+	Handle(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Response
 	// List returns the groups that this node coordinates, in any order.
 	List(ctx context.Context) ([]groups.Listed, error)
 }
@@ -161,11 +161,11 @@ type Groups interface {
 // Shares gives access to the share groups that this node coordinates. Their partition states may
 // be stored on other nodes. Errors wrap ErrNotCoordinator or ErrUnknownGroup.
 type Shares interface {
-	Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error)
+	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
 	// Alter resets the start offsets of partitions, creating the group if necessary.
 	Alter(ctx context.Context, group string, set []groups.ShareSet) error
-	// Forget deletes the group's state for the topics and reports which of them had any.
-	Forget(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error)
+	// DeleteOffsets deletes the group's state for the topics and reports which of them had any.
+	DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error)
 	Delete(ctx context.Context, group string) error
 }
 

@@ -18,7 +18,7 @@ type fakeGroups struct {
 	mu      sync.Mutex
 	core    *group.Core
 	ticket  group.Ticket
-	waiting map[group.Ticket]chan groups.Answer
+	waiting map[group.Ticket]chan groups.Response
 	err     error                  // if set, every request fails with it
 	image   func() *metadata.Image // needed only for consumer-protocol groups
 }
@@ -55,16 +55,16 @@ func (t fakeTopics) Names() iter.Seq[string] {
 }
 
 func newFakeGroups() *fakeGroups {
-	return &fakeGroups{waiting: map[group.Ticket]chan groups.Answer{}, core: group.New(group.Config{
+	return &fakeGroups{waiting: map[group.Ticket]chan groups.Response{}, core: group.New(group.Config{
 		SessionMin: 1, SessionMax: 1_800_000, SizeMax: 100, MetadataMax: 4096, Retention: 1_000_000,
 		Consumer: group.ConsumerConfig{Session: 45_000, Interval: 5_000}, ConsumerSizeMax: 100, Assignors: []string{group.AssignorUniform, group.AssignorRange}, Migration: group.MigrateBoth,
 	})}
 }
 
-func (f *fakeGroups) Ask(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Answer {
-	reply := make(chan groups.Answer, 1)
+func (f *fakeGroups) Handle(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Response {
+	reply := make(chan groups.Response, 1)
 	if err := f.submit(req, reply); err != nil {
-		return groups.Refusal(req, err)
+		return groups.ErrorResponse(req, err)
 	}
 	select {
 	case a := <-reply:
@@ -72,10 +72,10 @@ func (f *fakeGroups) Ask(ctx context.Context, gone <-chan struct{}, req groups.R
 	case <-gone:
 	case <-ctx.Done():
 	}
-	return groups.Refusal(req, messages.ErrTimedOut)
+	return groups.ErrorResponse(req, messages.ErrTimedOut)
 }
 
-func (f *fakeGroups) submit(req groups.Request, reply chan groups.Answer) error {
+func (f *fakeGroups) submit(req groups.Request, reply chan groups.Response) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err != nil {
@@ -96,7 +96,7 @@ func (f *fakeGroups) submit(req groups.Request, reply chan groups.Answer) error 
 
 func (f *fakeGroups) perform(now int64, e group.Effects) {
 	for _, r := range e.Replies {
-		f.waiting[r.Ticket] <- r.Answer
+		f.waiting[r.Ticket] <- r.Response
 		delete(f.waiting, r.Ticket)
 	}
 	for _, w := range e.Writes {
@@ -113,8 +113,8 @@ func (f *fakeGroups) List(context.Context) ([]groups.Listed, error) {
 // fakeShares stores share groups in fakeGroups. Every start offset is 0.
 type fakeShares struct{ w *fakeNode }
 
-func (f fakeShares) Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error) {
-	a := f.w.groups.Ask(ctx, nil, groups.LookShare{Group: group}).(*groups.ShareLooked)
+func (f fakeShares) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
+	a := f.w.groups.Handle(ctx, nil, groups.LookupShare{Group: group}).(*groups.LookupShareResponse)
 	states := map[groups.ShareKey]groups.ShareState{}
 	for _, t := range a.Topics {
 		for _, p := range t.Partitions {
@@ -129,11 +129,11 @@ func (f fakeShares) Alter(ctx context.Context, group string, set []groups.ShareS
 	for _, s := range set {
 		r.Add = append(r.Add, groups.ShareTopic{ID: s.Key.Topic, Name: f.w.Image().TopicByID(s.Key.Topic).Name, Partitions: []int32{s.Key.Partition}})
 	}
-	return f.w.groups.Ask(ctx, nil, r).(*groups.Done).Err
+	return f.w.groups.Handle(ctx, nil, r).(*groups.Done).Err
 }
 
-func (f fakeShares) Forget(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
-	state, _, err := f.Look(ctx, group)
+func (f fakeShares) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
+	state, _, err := f.DescribeOffsets(ctx, group)
 	had := map[messages.TopicID]bool{}
 	if err != nil {
 		return had, err
@@ -141,12 +141,12 @@ func (f fakeShares) Forget(ctx context.Context, group string, topics []messages.
 	for _, t := range state.Topics {
 		had[t.ID] = true
 	}
-	return had, f.w.groups.Ask(ctx, nil, groups.AlterShare{Group: group, Remove: topics}).(*groups.Done).Err
+	return had, f.w.groups.Handle(ctx, nil, groups.AlterShare{Group: group, Remove: topics}).(*groups.Done).Err
 }
 
 func (f fakeShares) Delete(ctx context.Context, group string) error {
-	if _, _, err := f.Look(ctx, group); err != nil {
+	if _, _, err := f.DescribeOffsets(ctx, group); err != nil {
 		return err
 	}
-	return f.w.groups.Ask(ctx, nil, groups.Delete{Group: group}).(*groups.Done).Err
+	return f.w.groups.Handle(ctx, nil, groups.Delete{Group: group}).(*groups.Done).Err
 }

@@ -18,7 +18,7 @@ type fakeTxns struct {
 	mu        sync.Mutex
 	core      *txn.Core
 	ticket    txn.Ticket
-	responses map[txn.Ticket]txns.Answer
+	responses map[txn.Ticket]txns.Response
 	hold      bool // delay markers until release is called
 	held      []txn.Marking
 	err       error // if set, every request fails with it
@@ -27,14 +27,14 @@ type fakeTxns struct {
 }
 
 func newFakeTxns(w *fakeNode) *fakeTxns {
-	return &fakeTxns{w: w, responses: map[txn.Ticket]txns.Answer{}, next: 7000, core: txn.New(txn.Config{TimeoutMax: 900_000, Expiration: 1 << 40}, 3)}
+	return &fakeTxns{w: w, responses: map[txn.Ticket]txns.Response{}, next: 7000, core: txn.New(txn.Config{TimeoutMax: 900_000, Expiration: 1 << 40}, 3)}
 }
 
-func (f *fakeTxns) Ask(_ context.Context, req txns.Request) txns.Answer {
+func (f *fakeTxns) Handle(_ context.Context, req txns.Request) txns.Response {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err != nil {
-		return txns.Refusal(req, f.err)
+		return txns.ErrorResponse(req, f.err)
 	}
 	f.ticket++
 	now := time.Now().UnixMilli()
@@ -46,7 +46,7 @@ func (f *fakeTxns) Ask(_ context.Context, req txns.Request) txns.Answer {
 
 func (f *fakeTxns) perform(now int64, e txn.Effects) {
 	for _, r := range e.Replies {
-		f.responses[r.Ticket] = r.Answer
+		f.responses[r.Ticket] = r.Response
 	}
 	for _, w := range e.Writes {
 		f.perform(now, f.core.Stored(now, w.ID))
@@ -83,7 +83,7 @@ func (f *fakeTxns) Join(ctx context.Context, req txns.Add) *txns.Added {
 	f.mu.Lock()
 	f.joins = append(f.joins, req)
 	f.mu.Unlock()
-	out, _ := f.Ask(ctx, req).(*txns.Added)
+	out, _ := f.Handle(ctx, req).(*txns.Added)
 	return out
 }
 

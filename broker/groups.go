@@ -11,12 +11,12 @@ import (
 
 // callGroupCoordinator authorizes op on the group and sends req to its coordinator. A is the
 // response type that matches req.
-func callGroupCoordinator[A groups.Answer](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
-	var a groups.Answer
+func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
+	var a groups.Response
 	if s.allowed(r, op, KindGroup, req.GroupID()) {
-		a = s.deps.Groups.Ask(ctx, r.gone, req)
+		a = s.deps.Groups.Handle(ctx, r.gone, req)
 	} else {
-		a = groups.Refusal(req, fmt.Errorf("%w: group %q", messages.ErrGroupNotAuthorized, req.GroupID()))
+		a = groups.ErrorResponse(req, fmt.Errorf("%w: group %q", messages.ErrGroupNotAuthorized, req.GroupID()))
 	}
 	out, ok := a.(A)
 	if !ok {

@@ -166,11 +166,11 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	failed := messages.UnknownPartitionState()
 	failed.State, failed.Error, failed.RetryAttempt, failed.GapFrom, failed.GapTo, failed.GapAtMillis = messages.StateFailed, "no such host", 3, 50, 100, 7
 	stopped := messages.UnknownPartitionState()
-	stopped.State, stopped.LME = messages.StateStopped, 4
+	stopped.State, stopped.LastMirrorEpoch = messages.StateStopped, 4
 	w.described = []MirrorPartition{
 		{Topic: "b", Partition: 0, SourceOffset: -1, DestinationOffset: -1, Lag: -1, State: stopped},
 		{Topic: "a", Partition: 1, SourceOffset: 10, DestinationOffset: 7, Lag: 3, State: failed},
-		{Topic: "a", Partition: 0, SourceOffset: 9, DestinationOffset: 9, State: messages.PartitionState{State: messages.StateMirroring, LME: -1}},
+		{Topic: "a", Partition: 0, SourceOffset: 9, DestinationOffset: 9, State: messages.PartitionState{State: messages.StateMirroring, LastMirrorEpoch: -1}},
 	}
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on.Name == "secret" }
 	c := w.dial()

@@ -23,7 +23,7 @@ func TestOverloadIsBounded(t *testing.T) {
 		memBound = clients*perConn + 2*budget + slack
 	)
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, cfg *Config) {
-		cfg.RequestBytesMax, cfg.RequestBytesQueued, cfg.AnswerBytesQueued = 8<<20, budget, budget
+		cfg.RequestBytesMax, cfg.RequestBytesQueued, cfg.ResponseBytesQueued = 8<<20, budget, budget
 	})
 	topic := w.topic("t", 1, nil)
 	good := w.dial()

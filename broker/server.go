@@ -90,7 +90,7 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 		decoding:        semaphore.NewWeighted(decodeBytesMax),
 
 		requestBudget:  newBudget("requests", int64(cfg.RequestBytesQueued)),
-		responseBudget: newBudget("responses", int64(cfg.AnswerBytesQueued)),
+		responseBudget: newBudget("responses", int64(cfg.ResponseBytesQueued)),
 		preAuthBudget:  newBudget("requests before authentication", preAuthBytesMax),
 		responseSlots:  make(chan struct{}, responseSlotsPerCPU*runtime.GOMAXPROCS(0)),
 

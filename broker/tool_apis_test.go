@@ -21,18 +21,18 @@ func TestReadMetadataLog(t *testing.T) {
 	c := w.dial()
 	req := wire.NewPtrReadMetadataLogRequest()
 	req.Offset, req.MaxBytes = 7, 1<<30
-	w.page = metadata.Page{LogStart: 3, End: 9, Snapshot: metadata.SnapshotPlace{Offset: messages.NoOffset}, Batches: []byte{1, 2}}
+	w.page = metadata.Page{LogStart: 3, End: 9, Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset}, Batches: []byte{1, 2}}
 	resp := c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Zero(t, resp.ErrorCode)
 	require.Equal(t, []int64{3, 9, -1, -1}, []int64{resp.LogStart, resp.End, resp.SnapshotOffset, resp.SnapshotPosition})
 	require.Equal(t, []byte{1, 2}, resp.Batches)
-	require.Equal(t, metadata.PageRequest{Offset: 7, Snapshot: metadata.SnapshotPlace{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax}, w.pageRequest)
+	require.Equal(t, metadata.PageRequest{Offset: 7, Snapshot: metadata.SnapshotCursor{Offset: -1, Epoch: -1}, BytesMax: metadataPageMax}, w.pageRequest)
 
 	req.SnapshotOffset, req.SnapshotEpoch, req.SnapshotPosition, req.Offset, req.MaxBytes = 5, 2, 88, -4, -1
-	w.page.Snapshot = metadata.SnapshotPlace{Offset: 5, Epoch: 2, Position: 99}
+	w.page.Snapshot = metadata.SnapshotCursor{Offset: 5, Epoch: 2, Position: 99}
 	resp = c.call(req).(*wire.ReadMetadataLogResponse)
 	require.Equal(t, []int64{5, 2, 99}, []int64{resp.SnapshotOffset, int64(resp.SnapshotEpoch), resp.SnapshotPosition})
-	require.Equal(t, metadata.PageRequest{Snapshot: metadata.SnapshotPlace{Offset: 5, Epoch: 2, Position: 88}, BytesMax: 1}, w.pageRequest)
+	require.Equal(t, metadata.PageRequest{Snapshot: metadata.SnapshotCursor{Offset: 5, Epoch: 2, Position: 88}, BytesMax: 1}, w.pageRequest)
 
 	w.pageErr = persistence.ErrOffsetOutOfRange
 	require.Equal(t, int16(1), c.call(req).(*wire.ReadMetadataLogResponse).ErrorCode)
@@ -51,8 +51,8 @@ func TestPlanMirrorStart(t *testing.T) {
 	req := wire.NewPtrPlanMirrorStartRequest()
 	req.MirrorName = "m"
 	w.planned = []messages.PlannedStart{
-		{Topic: "a", Partition: 0, LogEnd: 10, CutTo: 8, Records: 2, Bytes: 200, LME: 3, Reason: "r"},
-		{Topic: "a", Partition: 2, LogEnd: 5, CutTo: -1, Records: -1, Bytes: -1, LME: -1, Reason: "gone", Unknown: true},
+		{Topic: "a", Partition: 0, LogEnd: 10, TruncateTo: 8, Records: 2, Bytes: 200, LastMirrorEpoch: 3, Reason: "r"},
+		{Topic: "a", Partition: 2, LogEnd: 5, TruncateTo: -1, Records: -1, Bytes: -1, LastMirrorEpoch: -1, Reason: "gone", Unknown: true},
 		{Topic: "b", LogEnd: -1, Refused: true},
 	}
 	resp := c.call(req).(*wire.PlanMirrorStartResponse)

@@ -13,9 +13,9 @@ import (
 
 // Transactions gives access to the transaction coordinators. Only Join reaches other nodes.
 type Transactions interface {
-	// Ask sends req to the local coordinator of its transactional ID and returns the matching
+	// Handle sends req to the local coordinator of its transactional ID and returns the matching
 	// response type. Errors such as ErrNotCoordinator are returned inside the response.
-	Ask(ctx context.Context, req txns.Request) txns.Answer
+	Handle(ctx context.Context, req txns.Request) txns.Response
 	// Join adds partitions to a transaction, or verifies that they are in it, wherever
 	// its coordinator is.
 	Join(ctx context.Context, req txns.Add) *txns.Added
@@ -28,12 +28,12 @@ type Transactions interface {
 
 // callTxnCoordinator authorizes op on the transactional ID and sends req to its coordinator. A is
 // the response type that matches req.
-func callTxnCoordinator[A txns.Answer](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
-	var a txns.Answer
+func callTxnCoordinator[A txns.Response](ctx context.Context, s *Server, r *request, op Operation, req txns.Request) (A, error) {
+	var a txns.Response
 	if s.allowed(r, op, KindTxn, req.TransactionalID()) {
-		a = s.deps.Transactions.Ask(ctx, req)
+		a = s.deps.Transactions.Handle(ctx, req)
 	} else {
-		a = txns.Refusal(req, fmt.Errorf("%w: transactional id %q", messages.ErrTxnNotAuthorized, req.TransactionalID()))
+		a = txns.ErrorResponse(req, fmt.Errorf("%w: transactional id %q", messages.ErrTxnNotAuthorized, req.TransactionalID()))
 	}
 	out, ok := a.(A)
 	if !ok {

@@ -139,7 +139,7 @@ func TestDescribeMergesNodes(t *testing.T) {
 	})
 	d, err := cl.DescribeClusterMirrors(t.Context(), []string{"m"}, DescribeOptions{IncludeAuthorizedOperations: true})
 	require.NoError(t, err)
-	require.Empty(t, d.Unanswered)
+	require.Empty(t, d.Unreachable)
 	require.Equal(t, []string{"m"}, d.Names())
 	var got []string
 	for _, p := range d.Mirrors["m"].Partitions {
@@ -157,9 +157,9 @@ func TestDescribeListsUnreachableNodes(t *testing.T) {
 	cluster.Down(1)
 	d, err := cl.DescribeClusterMirrors(t.Context(), nil, DescribeOptions{})
 	require.NoError(t, err)
-	require.Len(t, d.Unanswered, 1)
-	require.Equal(t, int32(1), d.Unanswered[0].Node)
-	require.Error(t, d.Unanswered[0].Err)
+	require.Len(t, d.Unreachable, 1)
+	require.Equal(t, int32(1), d.Unreachable[0].Node)
+	require.Error(t, d.Unreachable[0].Err)
 	ps := d.Mirrors["m"].Partitions
 	require.Len(t, ps, 3)
 	require.Equal(t, []string{"MIRRORING", "-", "-"}, []string{ps[0].State, ps[1].State, ps[2].State})
@@ -173,7 +173,7 @@ func TestDescribeShowsPartitionsThatMove(t *testing.T) {
 	oneMirrorTopic(cluster)
 	d, err := cl.DescribeClusterMirrors(t.Context(), nil, DescribeOptions{})
 	require.NoError(t, err)
-	require.Empty(t, d.Unanswered)
+	require.Empty(t, d.Unreachable)
 	ps := d.Mirrors["m"].Partitions
 	require.Len(t, ps, 2)
 	require.Equal(t, []string{"MIRRORING", "-"}, []string{ps[0].State, ps[1].State})

@@ -20,7 +20,7 @@ const nodeTimeout = 10 * time.Second
 
 // StateUnavailable is the [DescribedPartition] state of a partition that no node reported, because
 // its leader is unreachable or changing.
-const StateNotAnswered = "-"
+const StateUnavailable = "-"
 
 // DescribeOptions configures [Client.DescribeClusterMirrors].
 type DescribeOptions struct {
@@ -30,8 +30,8 @@ type DescribeOptions struct {
 // Description is the result of [Client.DescribeClusterMirrors], merged from all nodes. Mirrors is
 // keyed by mirror name.
 type Description struct {
-	Mirrors    map[string]*DescribedMirror
-	Unanswered []NodeError // The nodes that did not respond, sorted by ID.
+	Mirrors     map[string]*DescribedMirror
+	Unreachable []NodeError // The nodes that did not respond, sorted by ID.
 }
 
 // NodeError describes a failed request to one node.
@@ -67,15 +67,15 @@ type DescribedPartition struct {
 	LastMirrorEpoch   int32  // The epoch of the last batch mirrored before a stop, or -1.
 	LeaderEpoch       int32  // The destination's leader epoch, or -1 if unknown.
 
-	RetryAttempt     int16         // The number of consecutive failures.
-	Hold             messages.Hold // Why a FAILED partition is not retried; empty if not held.
-	ErrorText        string        // The most recent error, if any.
-	CutRecords       int64         // The total number of records that this mirror truncated.
-	CutBytes         int64
-	CutFrom, CutTo   int64     // The offset range [from, to) of the last truncation, or -1.
-	GapFrom, GapTo   int64     // The last range that the source deleted before it was mirrored, or -1.
-	GapAt            time.Time // When that gap was detected, or the zero time.
-	OpenTransactions int32     // The number of open transactions, or -1 if unknown.
+	RetryAttempt               int16         // The number of consecutive failures.
+	Hold                       messages.Hold // Why a FAILED partition is not retried; empty if not held.
+	ErrorText                  string        // The most recent error, if any.
+	TruncatedRecords           int64         // The total number of records that this mirror truncated.
+	TruncatedBytes             int64
+	TruncatedFrom, TruncatedTo int64     // The offset range [from, to) of the last truncation, or -1.
+	GapFrom, GapTo             int64     // The last range that the source deleted before it was mirrored, or -1.
+	GapAt                      time.Time // When that gap was detected, or the zero time.
+	OpenTransactions           int32     // The number of open transactions, or -1 if unknown.
 
 	LogEnd int64 // Like DestinationOffset, but reported in every state.
 	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
@@ -113,7 +113,7 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	for _, a := range responses {
 		switch {
 		case a.err != nil:
-			d.Unanswered = append(d.Unanswered, NodeError{a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err})
+			d.Unreachable = append(d.Unreachable, NodeError{a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err})
 		case a.resp.ErrorCode != 0:
 			topErr = topError(a.resp.ErrorCode, a.resp.ErrorMessage)
 		default:
@@ -123,10 +123,10 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	if topErr != nil {
 		return nil, topErr
 	}
-	if len(d.Unanswered) == len(responses) {
-		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unanswered[0].Err)
+	if len(d.Unreachable) == len(responses) {
+		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unreachable[0].Err)
 	}
-	if len(meta.Brokers) > 1 || len(d.Unanswered) > 0 || leaderless(meta) {
+	if len(meta.Brokers) > 1 || len(d.Unreachable) > 0 || leaderless(meta) {
 		if err := d.addMissing(ctx, c, meta, names); err != nil {
 			return nil, err
 		}
@@ -209,7 +209,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		SourceOffset: p.SourceOffset, DestinationOffset: p.DestinationOffset, Lag: p.Lag,
 		State: p.State, LastMirrorEpoch: p.LastMirrorEpoch, LeaderEpoch: p.LeaderEpoch,
 		RetryAttempt: p.RetryAttempt, ErrorText: p.ErrorText, Hold: messages.Hold(p.Hold),
-		CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
+		TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: -1,
 		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk,
@@ -285,9 +285,9 @@ func (d *Description) unreported(topics kadm.TopicDetails) kadm.TopicDetails {
 // partition.
 func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 	m.add(DescribedPartition{
-		Topic: topic, Partition: partition, Node: leader, State: StateNotAnswered,
+		Topic: topic, Partition: partition, Node: leader, State: StateUnavailable,
 		SourceOffset: -1, DestinationOffset: -1, Lag: -1, LastMirrorEpoch: -1, LeaderEpoch: -1,
-		CutFrom: -1, CutTo: -1, GapFrom: -1, GapTo: -1, OpenTransactions: -1,
+		TruncatedFrom: -1, TruncatedTo: -1, GapFrom: -1, GapTo: -1, OpenTransactions: -1,
 		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1,
 	})
 }

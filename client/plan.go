@@ -21,8 +21,8 @@ const planNodeTimeout = 40 * time.Second
 type Plan struct {
 	// Partitions is sorted by topic and partition. It omits partitions that are led by an
 	// unreachable node.
-	Partitions []messages.PlannedStart
-	Unanswered []NodeError
+	Partitions  []messages.PlannedStart
+	Unreachable []NodeError
 }
 
 // PlanMirrorStart is a dry run of [Client.StartMirrorTopics]. For the topics that match the
@@ -58,7 +58,7 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	for i, a := range responses {
 		b := meta.Brokers[i]
 		if a.err != nil {
-			plan.Unanswered = append(plan.Unanswered, NodeError{b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err})
+			plan.Unreachable = append(plan.Unreachable, NodeError{b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err})
 			continue
 		}
 		if err := topError(a.resp.ErrorCode, a.resp.ErrorMessage); err != nil {
@@ -70,8 +70,8 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	if refused != nil && len(rows) == 0 {
 		return nil, refused
 	}
-	if len(plan.Unanswered) == len(responses) && len(responses) > 0 {
-		return nil, fmt.Errorf("plan mirror start: no node responded: %w", plan.Unanswered[0].Err)
+	if len(plan.Unreachable) == len(responses) && len(responses) > 0 {
+		return nil, fmt.Errorf("plan mirror start: no node responded: %w", plan.Unreachable[0].Err)
 	}
 	for _, row := range rows {
 		plan.Partitions = append(plan.Partitions, row)
@@ -92,8 +92,8 @@ func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wir
 				continue
 			}
 			rows[tp] = messages.PlannedStart{
-				Topic: t.TopicName, Partition: p.PartitionIndex, LogEnd: p.LogEnd, CutTo: p.CutTo, Records: p.Records, Bytes: p.Bytes,
-				LME: p.LastMirrorEpoch, Reason: p.Reason, Unknown: p.Unknown, Refused: p.Refused,
+				Topic: t.TopicName, Partition: p.PartitionIndex, LogEnd: p.LogEnd, TruncateTo: p.CutTo, Records: p.Records, Bytes: p.Bytes,
+				LastMirrorEpoch: p.LastMirrorEpoch, Reason: p.Reason, Unknown: p.Unknown, Refused: p.Refused,
 			}
 		}
 	}

@@ -40,7 +40,7 @@ type Quarantine struct {
 	// Entries is sorted by topic, partition and time.
 	Entries []QuarantineEntry
 	// Unreachable lists the nodes that did not respond. They may hold more entries.
-	Unanswered []NodeError
+	Unreachable []NodeError
 }
 
 // ListQuarantine returns the quarantine entries of a topic. If topic is empty, it covers all
@@ -69,7 +69,7 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 	q, byID := &Quarantine{}, map[string]QuarantineEntry{}
 	for i, node := range first.Nodes {
 		if errs[i] != nil {
-			q.Unanswered = append(q.Unanswered, NodeError{Node: node, Err: errs[i]})
+			q.Unreachable = append(q.Unreachable, NodeError{Node: node, Err: errs[i]})
 			continue
 		}
 		for _, e := range responses[i].Entries {
@@ -79,7 +79,7 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 			})
 		}
 	}
-	if err := errors.Join(errs...); err != nil && len(q.Unanswered) == len(errs) {
+	if err := errors.Join(errs...); err != nil && len(q.Unreachable) == len(errs) {
 		return nil, fmt.Errorf("list quarantine: no node responded: %w", err)
 	}
 	q.Entries = slices.SortedFunc(maps.Values(byID), func(a, b QuarantineEntry) int {

@@ -60,7 +60,7 @@ func TestAppendConcurrencyDependsOnSize(t *testing.T) {
 				}
 			})
 			w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) {
-				cfg.Appenders, cfg.AppendersMore, cfg.MaxBytes = few, row.more, 1<<30
+				cfg.Appenders, cfg.AppendersMax, cfg.MaxBytes = few, row.more, 1<<30
 			})
 			gate := &appendGate{open: make(chan struct{})}
 			var sinks []*memSink

@@ -15,7 +15,7 @@ import (
 // The batches exceed the configured fetch sizes, and responses end in a partial batch.
 func TestBatchesLargerThanFetchSize(t *testing.T) {
 	c := oneTopic(t, 2, func(st *stub.State, topic *stub.Topic) {
-		st.CutOffTails = true
+		st.PartialLastBatch = true
 		for _, p := range topic.Partitions {
 			p.Put(stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3000000)}), stub.Build(stub.Spec{Base: 1, Records: recordOfSize(10)}),
 				stub.Build(stub.Spec{Base: 2, Records: recordOfSize(9000000)}))

@@ -53,12 +53,12 @@ func (d *discardSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch
 	return fetch.Appended{End: at}, nil
 }
 
-func (d *discardSink) Truncate(context.Context, int64, messages.Removal) (fetch.Cut, error) {
-	return fetch.Cut{}, nil
+func (d *discardSink) Truncate(context.Context, int64, messages.Removal) (fetch.Truncation, error) {
+	return fetch.Truncation{}, nil
 }
 
-func (d *discardSink) RestartAt(context.Context, int64, messages.Removal) (fetch.Cut, error) {
-	return fetch.Cut{}, nil
+func (d *discardSink) RestartAt(context.Context, int64, messages.Removal) (fetch.Truncation, error) {
+	return fetch.Truncation{}, nil
 }
 func (d *discardSink) RaiseLogStart(context.Context, int64, messages.Removal) error { return nil }
 

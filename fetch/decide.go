@@ -11,7 +11,7 @@ import (
 const epochBumpMargin = 3
 
 // PartitionResponse is the part of a Fetch response that concerns one partition.
-type Reply struct {
+type PartitionResponse struct {
 	Code          int16
 	HighWatermark int64
 	LogStart      int64 // NoOffset before Fetch v5
@@ -25,7 +25,9 @@ type Reply struct {
 }
 
 // isData reports whether the response has neither an error code nor a diverging epoch.
-func (r Reply) isData() bool { return r.Code == 0 && r.DivergingEpoch < 0 && r.DivergingEnd < 0 }
+func (r PartitionResponse) isData() bool {
+	return r.Code == 0 && r.DivergingEpoch < 0 && r.DivergingEnd < 0
+}
 
 // View is the partition state against which [Decide] evaluates a response.
 type View struct {
@@ -59,10 +61,10 @@ const (
 	VerdictTruncate
 	// VerdictAboveLocalEpoch rejects the response because a batch's epoch is above the local
 	// leader epoch.
-	VerdictAboveDLE
+	VerdictAboveLocalEpoch
 	// VerdictAboveSourceEpoch rejects the response because a batch's epoch is above the last known
 	// source leader epoch.
-	VerdictAboveSLE
+	VerdictAboveSourceEpoch
 	// VerdictAppend appends the valid batches, if any. The partition then fails if Decision.Fail
 	// is set.
 	VerdictAppend
@@ -84,7 +86,7 @@ type Decision struct {
 // Decide determines how to handle one partition's response. It has no side effects. The order of
 // its checks matters: a stale response is dropped even if it carries an error, and one batch with
 // too high an epoch rejects the batches before it as well.
-func Decide(v View, r Reply, ends EpochEnds) Decision {
+func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 	if v.FetchOffset != v.Local.End {
 		return Decision{Verdict: VerdictDrop, Reason: fmt.Sprintf("fetched at %d, log end is %d", v.FetchOffset, v.Local.End)}
 	}
@@ -98,10 +100,10 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 	d := Decision{Verdict: VerdictAppend, Scan: s, LogStart: messages.NoOffset, Restart: messages.NoOffset}
 	switch {
 	case s.MaxEpoch > v.Local.LeaderEpoch:
-		d.Verdict = VerdictAboveDLE
+		d.Verdict = VerdictAboveLocalEpoch
 		return d
 	case v.SourceEpoch >= 0 && s.MaxEpoch > v.SourceEpoch:
-		d.Verdict = VerdictAboveSLE
+		d.Verdict = VerdictAboveSourceEpoch
 		return d
 	case s.MinEpoch >= 0 && s.MinEpoch < v.Local.LatestEpoch && v.Local.LogStart < v.Local.End:
 		_, end, _ := ends(s.MinEpoch)
@@ -131,7 +133,7 @@ func Decide(v View, r Reply, ends EpochEnds) Decision {
 	return d
 }
 
-func decideCode(v View, r Reply) Decision {
+func decideCode(v View, r PartitionResponse) Decision {
 	d := Decision{Verdict: VerdictCode, Offset: v.FetchOffset}
 	if policyFor(r.Code).Action != actionLeader {
 		return d
@@ -154,7 +156,7 @@ func decideCode(v View, r Reply) Decision {
 // source, and the end of the latest local epoch that is not newer. The source's offset alone would
 // leave divergent records after two quick elections (KIP-279). If the local log has no epoch that
 // old, all of it diverges.
-func decideDiverging(v View, r Reply, ends EpochEnds) Decision {
+func decideDiverging(v View, r PartitionResponse, ends EpochEnds) Decision {
 	d := Decision{Verdict: VerdictTruncate, Offset: v.Local.LogStart}
 	e, end, found := ends(r.DivergingEpoch)
 	if found {

@@ -50,7 +50,7 @@ func (w *Worker) repeatShortResponse(ctx context.Context, p *partition, requeste
 	if !requested.overlap || p.reportedHW >= end {
 		return
 	}
-	reply := Reply{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
+	reply := PartitionResponse{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
 	if _, wake := p.enqueue(queuedResponse{offset: end, overlap: true, response: reply}, frameBytesMax); wake {
 		w.schedule(ctx, p)
 	}

@@ -156,7 +156,7 @@ func TestSourceDataLossIsHeldUntilForced(t *testing.T) {
 				require.Equal(t, slices.Concat(shared(25)...), s.bytes())
 
 				startMirroring(t, c, s, anyEpoch)
-				require.Equal(t, tc.at, waitEvent[fetch.Truncated](t, s).Cut.From)
+				require.Equal(t, tc.at, waitEvent[fetch.Truncated](t, s).Truncation.From)
 				waitEvent[fetch.FirstSuccess](t, s)
 				s.waitEnd(t, end)
 				require.Equal(t, sourceBytes(c, 0), s.bytes())
@@ -263,7 +263,7 @@ func TestTruncatesAfterTwoQuickElections(t *testing.T) {
 	fill(20, 25, 2)
 	startMirroring(t, c, s, func(a *fetch.Assignment) { a.LeaderEpoch = 3 })
 	truncation := waitEvent[fetch.Truncated](t, s)
-	require.Equal(t, fetch.Cut{From: 18, To: 25, Records: 7, Bytes: truncation.Cut.Bytes}, truncation.Cut)
+	require.Equal(t, fetch.Truncation{From: 18, To: 25, Records: 7, Bytes: truncation.Truncation.Bytes}, truncation.Truncation)
 	s.waitEnd(t, 30)
 	for _, b := range s.batches {
 		if b.h.BaseOffset >= 18 {

@@ -12,14 +12,14 @@ type FirstSuccess struct{}
 
 // BatchEpochAboveLocal reports a batch whose epoch is above the local leader epoch. The worker has
 // discarded the response and removed the partition, which enters EPOCH_FENCING.
-type BatchEpochAboveDLE struct {
+type BatchEpochAboveLocal struct {
 	BatchEpoch  int32
 	LeaderEpoch int32 // local leader epoch
 }
 
 // BatchEpochAboveSource reports a batch whose epoch is above the known source leader epoch. The
 // worker has removed the partition. The owner must refresh the source's metadata.
-type BatchEpochAboveSLE struct {
+type BatchEpochAboveSource struct {
 	BatchEpoch  int32
 	SourceEpoch int32
 }
@@ -61,26 +61,26 @@ type GapSkipped struct {
 	From, To int64
 	// Fresh is set if the local log was new. Mirroring then simply begins at the source's log
 	// start, which is not a loss.
-	Fresh bool
-	Cut   Cut
+	Fresh      bool
+	Truncation Truncation
 }
 
 // Truncated reports that the local log was truncated to match the source.
 type Truncated struct {
-	Cut    Cut
-	Reason string
+	Truncation Truncation
+	Reason     string
 }
 
-func (FirstSuccess) event()       {}
-func (BatchEpochAboveDLE) event() {}
-func (BatchEpochAboveSLE) event() {}
-func (NearEpoch) event()          {}
-func (SourceLeaderMoved) event()  {}
-func (LeaderUnknown) event()      {}
-func (RefreshWanted) event()      {}
-func (Failed) event()             {}
-func (GapSkipped) event()         {}
-func (Truncated) event()          {}
+func (FirstSuccess) event()          {}
+func (BatchEpochAboveLocal) event()  {}
+func (BatchEpochAboveSource) event() {}
+func (NearEpoch) event()             {}
+func (SourceLeaderMoved) event()     {}
+func (LeaderUnknown) event()         {}
+func (RefreshWanted) event()         {}
+func (Failed) event()                {}
+func (GapSkipped) event()            {}
+func (Truncated) event()             {}
 
 // Leader is the leader of a source partition. Host is empty if only the id is known.
 type Leader struct {

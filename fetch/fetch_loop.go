@@ -351,7 +351,7 @@ func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) 
 
 // deliver queues one partition's response and returns the size of its batches in bytes.
 func (w *Worker) deliver(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
-	reply := Reply{
+	reply := PartitionResponse{
 		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset, Batches: kp.RecordBatches,
 		DivergingEpoch: kp.DivergingEpoch.Epoch, DivergingEnd: kp.DivergingEpoch.EndOffset,
 		Leader: Leader{ID: messages.NodeID(kp.CurrentLeader.LeaderID), Epoch: kp.CurrentLeader.LeaderEpoch},

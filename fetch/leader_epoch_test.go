@@ -20,7 +20,7 @@ func TestBatchAboveLocalEpochRejectsResponse(t *testing.T) {
 	s := newMemSink()
 	s.leaderEpoch = 6
 	w, _ := startMirroring(t, c, s, func(a *fetch.Assignment) { a.LeaderEpoch = 7 })
-	require.Equal(t, fetch.BatchEpochAboveDLE{BatchEpoch: 7, LeaderEpoch: 6}, waitEvent[fetch.BatchEpochAboveDLE](t, s))
+	require.Equal(t, fetch.BatchEpochAboveLocal{BatchEpoch: 7, LeaderEpoch: 6}, waitEvent[fetch.BatchEpochAboveLocal](t, s))
 	require.Equal(t, int64(0), s.State().End)
 	require.Zero(t, w.Len())
 	// After the local leader epoch is bumped, the rejected batches are fetched again.
@@ -39,7 +39,7 @@ func TestBatchAboveSourceEpochIsReported(t *testing.T) {
 	})
 	s := newMemSink()
 	startMirroring(t, c, s, nil)
-	require.Equal(t, fetch.BatchEpochAboveSLE{BatchEpoch: 5, SourceEpoch: 0}, waitEvent[fetch.BatchEpochAboveSLE](t, s))
+	require.Equal(t, fetch.BatchEpochAboveSource{BatchEpoch: 5, SourceEpoch: 0}, waitEvent[fetch.BatchEpochAboveSource](t, s))
 	require.Zero(t, s.State().End)
 }
 

@@ -58,6 +58,6 @@ func (w *Worker) skipGap(ctx context.Context, p *partition, v View, start int64)
 	} else {
 		w.log.Warn("source deleted records before they were mirrored", p.logField(), zap.Int64("from_offset", v.FetchOffset), zap.Int64("to_offset", start))
 	}
-	p.notify(GapSkipped{From: v.FetchOffset, To: start, Fresh: fresh, Cut: truncation})
+	p.notify(GapSkipped{From: v.FetchOffset, To: start, Fresh: fresh, Truncation: truncation})
 	p.rewind()
 }

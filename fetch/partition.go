@@ -75,7 +75,7 @@ type partition struct {
 // queuedResponse is a partition's response that is waiting for an appender.
 type queuedResponse struct {
 	offset     int64 // the local log end that the response continues
-	response   Reply
+	response   PartitionResponse
 	version    int16
 	overlap    bool   // the request began one offset lower, to compare the last local batch
 	generation uint64 // the partition's generation when the response arrived

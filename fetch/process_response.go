@@ -63,10 +63,10 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 		w.evict(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)})
 	case VerdictTruncate:
 		w.diverged(ctx, p, local, d.Offset, d.Reason)
-	case VerdictAboveDLE:
-		w.evict(p, BatchEpochAboveDLE{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
-	case VerdictAboveSLE:
-		w.evict(p, BatchEpochAboveSLE{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
+	case VerdictAboveLocalEpoch:
+		w.evict(p, BatchEpochAboveLocal{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
+	case VerdictAboveSourceEpoch:
+		w.evict(p, BatchEpochAboveSource{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
 	case VerdictAppend:
 		w.appendUnlessCompacted(ctx, p, local, queued, d)
 	}
@@ -198,9 +198,9 @@ func (w *Worker) fail(p *partition, err error) {
 }
 
 // reportTruncation notifies the owner of a truncation and resumes at the new log end.
-func (w *Worker) reportTruncation(p *partition, truncation Cut, reason string) {
+func (w *Worker) reportTruncation(p *partition, truncation Truncation, reason string) {
 	w.log.Warn("local log truncated", p.logField(), zap.String("reason", reason), zap.Int64("from_offset", truncation.From), zap.Int64("to_offset", truncation.To), zap.Int64("records", truncation.Records))
-	p.notify(Truncated{Cut: truncation, Reason: reason})
+	p.notify(Truncated{Truncation: truncation, Reason: reason})
 	p.rewind()
 }
 

@@ -40,9 +40,9 @@ type SinkWriter interface {
 	// slice.
 	AppendMirror(ctx context.Context, at int64, batches []byte) (Appended, error)
 	// Truncate removes the batch that contains offset and all later batches.
-	Truncate(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
+	Truncate(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
 	// RestartAt empties the log and sets its start and end to offset.
-	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Cut, error)
+	RestartAt(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
 	// RaiseLogStart moves the log start up to offset.
 	RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
@@ -63,7 +63,7 @@ type Appended struct {
 
 // Truncation describes what Truncate or RestartAt removed. From equals To if the log did not
 // change.
-type Cut struct {
+type Truncation struct {
 	From    int64 // new log end offset
 	To      int64 // previous log end offset
 	Records int64

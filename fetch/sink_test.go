@@ -145,13 +145,13 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 	return fetch.Appended{End: s.end}, nil
 }
 
-func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.holds {
-		return fetch.Cut{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
+		return fetch.Truncation{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
-	truncation := fetch.Cut{To: s.end}
+	truncation := fetch.Truncation{To: s.end}
 	for n := len(s.batches); n > 0 && s.batches[n-1].h.LastOffset() >= offset; n = len(s.batches) {
 		last := s.batches[n-1]
 		s.batches = s.batches[:n-1]
@@ -165,13 +165,13 @@ func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal
 	return truncation, nil
 }
 
-func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.holds {
-		return fetch.Cut{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
+		return fetch.Truncation{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
-	truncation := fetch.Cut{From: offset, To: s.end}
+	truncation := fetch.Truncation{From: offset, To: s.end}
 	s.batches, s.start, s.end = nil, offset, offset
 	s.touchLocked()
 	return truncation, nil

@@ -83,7 +83,7 @@ func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]
 
 // SupportsShareGroups reports whether the first of the given brokers supports
 // DescribeShareGroupOffsets.
-func (s *Source) KnowsShareGroups(ctx context.Context, brokers []Broker) (bool, error) {
+func (s *Source) SupportsShareGroups(ctx context.Context, brokers []Broker) (bool, error) {
 	if len(brokers) == 0 {
 		return false, s.connectionError("DescribeShareGroupOffsets", errors.New("the source's metadata lists no brokers"))
 	}

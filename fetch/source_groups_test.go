@@ -41,7 +41,7 @@ func TestSourceGroups(t *testing.T) {
 			require.Equal(t, int32(2), offsets[tp("t", 0)].LeaderEpoch)
 			brokers, err := s.Brokers(t.Context())
 			require.NoError(t, err)
-			knows, err := s.KnowsShareGroups(t.Context(), brokers)
+			knows, err := s.SupportsShareGroups(t.Context(), brokers)
 			require.NoError(t, err)
 			require.False(t, knows)
 			require.Zero(t, c.Dropped())

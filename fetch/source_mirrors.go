@@ -42,8 +42,8 @@ type SourceMirror struct {
 
 // MirroredPartition is the source's view of a partition that it mirrors itself.
 type MirroredPartition struct {
-	State string // state name, such as "STOPPED"
-	LME   int32  // NoEpoch if there is none
+	State           string // state name, such as "STOPPED"
+	LastMirrorEpoch int32  // NoEpoch if there is none
 }
 
 // LastMirrorEpochs returns the last mirror epochs of the source's STOPPED copy of a
@@ -57,7 +57,7 @@ func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) m
 		}
 		for i := range epochs {
 			if p := sm.Partitions[messages.TopicPartition{Topic: topic, Partition: int32(i)}]; p.State == messages.StateStopped.String() {
-				epochs[i] = p.LME
+				epochs[i] = p.LastMirrorEpoch
 			}
 		}
 	}
@@ -244,10 +244,10 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	for _, t := range m.Topics {
 		for _, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.TopicName, Partition: p.PartitionIndex}
-			if previous, ok := sm.Partitions[tp]; ok && previous.LME > p.LastMirrorEpoch {
+			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue
 			}
-			sm.Partitions[tp] = MirroredPartition{State: p.State, LME: p.LastMirrorEpoch}
+			sm.Partitions[tp] = MirroredPartition{State: p.State, LastMirrorEpoch: p.LastMirrorEpoch}
 		}
 	}
 }

@@ -63,7 +63,7 @@ func TestLastMirrorEpochsCountOnlyForACopyOfThisCluster(t *testing.T) {
 		mirror, copies string
 		want           int32
 	}{{"m", "ours", 3}, {"other", "ours", 3}, {"m", "third", -1}, {"m", "", 3}, {"other", "", -1}} {
-		stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp("t", 0): {State: "STOPPED", LME: 3}}
+		stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp("t", 0): {State: "STOPPED", LastMirrorEpoch: 3}}
 		m := fetch.Mirrors{Mirrors: map[string]fetch.SourceMirror{tc.mirror: {SourceClusterID: tc.copies, Partitions: stopped}}}
 		requireLastMirrorEpoch(t, tc.want, m, tp("t", 0))
 	}

@@ -206,7 +206,7 @@ func (w *Worker) backlogged() bool {
 // appenderLimitLocked returns the number of appenders that may currently run.
 func (w *Worker) appenderLimitLocked() int {
 	if w.appending < AppendersBytes {
-		return w.cfg.AppendersMore
+		return w.cfg.AppendersMax
 	}
 	return w.cfg.Appenders
 }

@@ -48,7 +48,7 @@ type WorkerConfig struct {
 	Appenders int
 	// AppendersMax replaces Appenders while less than AppendersBytes is being appended. It helps
 	// when small appends mostly wait for replication. The default is Appenders.
-	AppendersMore int
+	AppendersMax int
 	// AppendBytesMax splits a response into appends of at most this size; a larger
 	// batch is appended alone. Default: responses are not split.
 	AppendBytesMax int
@@ -92,7 +92,7 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	if c.Appenders == 0 {
 		c.Appenders = 8
 	}
-	c.AppendersMore = max(c.AppendersMore, c.Appenders)
+	c.AppendersMax = max(c.AppendersMax, c.Appenders)
 	if c.Stats == nil {
 		c.Stats = NewStats(c.Clock)
 	}

@@ -98,7 +98,7 @@ func (p *Partition) giveUp() {
 func (p *Partition) onWorkResult(in Input, env Env) {
 	switch in := in.(type) {
 	case Truncated:
-		p.addTruncation(in.Cut)
+		p.addTruncation(in.Truncation)
 		p.truncated = true
 		p.emit(AwaitReplicas{Work: in.Work})
 	case Converged:
@@ -160,7 +160,7 @@ func (p *Partition) onNotification(in Input, env Env) {
 		p.onRefreshed(in.OK, env)
 	case Fault:
 		p.hold(in, env)
-	case FaultOver:
+	case FaultCleared:
 		if p.stored.Hold != "" && !p.stored.Hold.NeedsOperator() {
 			p.fire(EventRecover, env, eventDetails{})
 		}
@@ -201,7 +201,7 @@ func (p *Partition) hold(in Fault, env Env) {
 }
 
 // recordLoss adds a truncation or gap to the diagnostics and stores them if possible.
-func (p *Partition) recordLoss(truncation Cut, gap Gap) {
+func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 	p.addTruncation(truncation)
 	if gap.To > gap.From {
 		p.stored.GapFrom, p.stored.GapTo, p.stored.GapAtMillis = gap.From, gap.To, gap.AtMillis
@@ -212,13 +212,13 @@ func (p *Partition) recordLoss(truncation Cut, gap Gap) {
 	}
 }
 
-func (p *Partition) addTruncation(c Cut) {
+func (p *Partition) addTruncation(c Truncation) {
 	if c.To <= c.From {
 		return
 	}
-	p.stored.CutRecords += c.Records
-	p.stored.CutBytes += c.Bytes
-	p.stored.CutFrom, p.stored.CutTo = c.From, c.To
+	p.stored.TruncatedRecords += c.Records
+	p.stored.TruncatedBytes += c.Bytes
+	p.stored.TruncatedFrom, p.stored.TruncatedTo = c.From, c.To
 	p.unreported = true
 }
 
@@ -228,18 +228,18 @@ func (p *Partition) addTruncation(c Cut) {
 // added instead.
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	s, local := in.State, p.stored
-	if in.Cuts.Records > s.CutRecords || in.Cuts.Bytes > s.CutBytes {
-		s.CutRecords, s.CutBytes = max(s.CutRecords, in.Cuts.Records), max(s.CutBytes, in.Cuts.Bytes)
-		s.CutFrom, s.CutTo = in.Cuts.From, in.Cuts.To
+	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {
+		s.TruncatedRecords, s.TruncatedBytes = max(s.TruncatedRecords, in.Truncations.Records), max(s.TruncatedBytes, in.Truncations.Bytes)
+		s.TruncatedFrom, s.TruncatedTo = in.Truncations.From, in.Truncations.To
 		p.unreported = true
 	}
 	if p.cache == cacheEmpty {
-		local.CutRecords += s.CutRecords
-		local.CutBytes += s.CutBytes
+		local.TruncatedRecords += s.TruncatedRecords
+		local.TruncatedBytes += s.TruncatedBytes
 	}
-	if local.CutRecords > s.CutRecords || local.CutBytes > s.CutBytes {
-		s.CutRecords, s.CutBytes = max(s.CutRecords, local.CutRecords), max(s.CutBytes, local.CutBytes)
-		s.CutFrom, s.CutTo = local.CutFrom, local.CutTo
+	if local.TruncatedRecords > s.TruncatedRecords || local.TruncatedBytes > s.TruncatedBytes {
+		s.TruncatedRecords, s.TruncatedBytes = max(s.TruncatedRecords, local.TruncatedRecords), max(s.TruncatedBytes, local.TruncatedBytes)
+		s.TruncatedFrom, s.TruncatedTo = local.TruncatedFrom, local.TruncatedTo
 		p.unreported = true
 	}
 	if local.GapTo > local.GapFrom && local.GapAtMillis > s.GapAtMillis {

@@ -51,13 +51,13 @@ func FuzzTable(f *testing.F) {
 			switch {
 			case b%32 == 8 && len(inFlight) > 0:
 				plan := s.Plan(inFlight)
-				if err := plan.Answers[0].Err; err != nil {
+				if err := plan.Results[0].Err; err != nil {
 					t.Fatalf("refused: %v", err)
 				}
 				s.Commit(plan)
 				w := inFlight[0]
 				inFlight = nil
-				take(p.Step(fsm.Written{Number: w.Number, Previous: plan.Answers[0].Previous, Attempt: plan.Answers[0].Attempt}, env), true)
+				take(p.Step(fsm.Written{Number: w.Number, Previous: plan.Results[0].Previous, Attempt: plan.Results[0].Attempt}, env), true)
 				continue
 			case b%32 == 0 || b%32 == 1:
 				take(p.Step(in, env), false)
@@ -84,7 +84,7 @@ func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 		p.Step(fsm.Resign{}, fsm.Env{})
 		return fsm.Lead{Epoch: *epoch, Desired: messages.DesiredStopped}
 	case 2:
-		return fsm.Truncated{Work: work, Cut: fsm.Cut{From: 1, To: 3, Records: 2}}
+		return fsm.Truncated{Work: work, Truncation: fsm.Truncation{From: 1, To: 3, Records: 2}}
 	case 3:
 		return fsm.Converged{Work: work, Convergence: fsm.Convergence{Assigned: 1}}
 	case 4:
@@ -124,7 +124,7 @@ func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 	case 22:
 		return fsm.DesiredChanged{Desired: messages.DesiredStopped}
 	case 23:
-		return fsm.Noted{Cut: fsm.Cut{From: 1, To: 2, Records: 1}, Gap: fsm.Gap{From: 2, To: 3}}
+		return fsm.LossObserved{Truncation: fsm.Truncation{From: 1, To: 2, Records: 1}, Gap: fsm.Gap{From: 2, To: 3}}
 	case 24:
 		return fsm.Reconnect{}
 	case 25:
@@ -132,7 +132,7 @@ func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 	case 26:
 		return fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "x"}
 	case 27:
-		return fsm.FaultOver{}
+		return fsm.FaultCleared{}
 	case 28:
 		return fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: "x"}
 	default:

@@ -32,7 +32,7 @@ type (
 		Ticket   int64 // Identifies the coordinator instance; later writes carry it.
 		// Truncations holds the journal's totals. They exceed the stored totals if a leader
 		// crashed before reporting a truncation. The zero value adds nothing.
-		Cuts Cut
+		Truncations Truncation
 	}
 	// DesiredChanged reports that the topic's mirror.name changed.
 	DesiredChanged struct{ Desired messages.Desired }
@@ -52,8 +52,8 @@ type (
 
 	// Truncated reports that the log was truncated to the last mirror epoch.
 	Truncated struct {
-		Work uint32
-		Cut  Cut
+		Work       uint32
+		Truncation Truncation
 	}
 	// Converged reports how many replicas have applied the truncation. It is sent again whenever
 	// the counts change.
@@ -85,9 +85,9 @@ type (
 	FetcherGone struct{ Work uint32 }
 	// LossObserved reports a truncation or gap that occurred while fetching. It has no work number
 	// because it must be recorded however late it arrives.
-	Noted struct {
-		Cut Cut
-		Gap Gap
+	LossObserved struct {
+		Truncation Truncation
+		Gap        Gap
 	}
 	// Sealed is the result of StepDetach: the log accepts no more mirrored batches.
 	Sealed struct {
@@ -121,7 +121,7 @@ type (
 		Text string
 	}
 	// FaultCleared reports that a metadata refresh found nothing wrong with the topic.
-	FaultOver struct{}
+	FaultCleared struct{}
 )
 
 func (Lead) input()           {}
@@ -137,7 +137,7 @@ func (Healthy) input()        {}
 func (EpochAhead) input()     {}
 func (Raised) input()         {}
 func (FetcherGone) input()    {}
-func (Noted) input()          {}
+func (LossObserved) input()   {}
 func (Sealed) input()         {}
 func (StepDone) input()       {}
 func (RetryDue) input()       {}
@@ -146,10 +146,10 @@ func (PolicyChanged) input()  {}
 func (Reconnect) input()      {}
 func (Refreshed) input()      {}
 func (Fault) input()          {}
-func (FaultOver) input()      {}
+func (FaultCleared) input()   {}
 
 // Truncation describes the records removed from the offset range [From, To).
-type Cut struct{ From, To, Records, Bytes int64 }
+type Truncation struct{ From, To, Records, Bytes int64 }
 
 // Gap is an offset range [From, To) that the source deleted before it was mirrored. AtMillis is
 // the Unix time at which it was detected.

@@ -172,8 +172,8 @@ func (p *Partition) step(in Input, env Env) {
 		p.onWritten(in, env)
 	case WriteRefused:
 		p.onWriteRefused(in)
-	case Noted:
-		p.recordLoss(in.Cut, in.Gap)
+	case LossObserved:
+		p.recordLoss(in.Truncation, in.Gap)
 	default:
 		switch {
 		case p.cache != cacheValid:
@@ -350,7 +350,7 @@ func (p *Partition) fire(on Event, env Env, d eventDetails) {
 	}
 	w.Cause = fmt.Sprintf("%s (%s)", what, change.Transition.Name)
 	w.Principal, w.RequestID = d.by.Principal, d.by.RequestID
-	w.Notes.Error = d.text
+	w.Diagnostics.Error = d.text
 	p.send(pw, w)
 }
 
@@ -359,9 +359,9 @@ func (p *Partition) send(pw pendingWrite, w Write) {
 	p.writeNumber++
 	pw.number, pw.epoch = p.writeNumber, p.epoch
 	w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.epoch, p.writeNumber, p.ticket, p.created
-	text := w.Notes.Error
-	w.Notes = Notes{
-		Error: text, CutRecords: p.stored.CutRecords, CutBytes: p.stored.CutBytes, CutFrom: p.stored.CutFrom, CutTo: p.stored.CutTo,
+	text := w.Diagnostics.Error
+	w.Diagnostics = Diagnostics{
+		Error: text, TruncatedRecords: p.stored.TruncatedRecords, TruncatedBytes: p.stored.TruncatedBytes, TruncatedFrom: p.stored.TruncatedFrom, TruncatedTo: p.stored.TruncatedTo,
 		GapFrom: p.stored.GapFrom, GapTo: p.stored.GapTo, GapAtMillis: p.stored.GapAtMillis,
 	}
 	if text != "" {
@@ -391,7 +391,7 @@ func (p *Partition) onWritten(in Written, env Env) {
 	case writeHealth:
 		p.stored.Error = ""
 	case writeLME:
-		p.stored.LME = pw.lme
+		p.stored.LastMirrorEpoch = pw.lme
 		p.stopBump(pw.lme)
 	case writeDiagnostics:
 	}
@@ -420,7 +420,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LME = messages.NoEpoch // The record removed the previous stop's epoch.
+			p.stored.LastMirrorEpoch = messages.NoEpoch // The record removed the previous stop's epoch.
 		}
 		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0
@@ -472,6 +472,6 @@ func (p *Partition) postpone(in Input) {
 // removed regardless.
 func (p *Partition) keepStaleTruncation(in Input) {
 	if t, ok := in.(Truncated); ok {
-		p.recordLoss(t.Cut, Gap{})
+		p.recordLoss(t.Truncation, Gap{})
 	}
 }

@@ -90,7 +90,7 @@ func outputName(o fsm.Output) string {
 
 func (r *fixture) store(o fsm.PersistWrite) {
 	p := r.shard.Plan([]fsm.Write{o.Write})
-	a := p.Answers[0]
+	a := p.Results[0]
 	if a.Err != nil {
 		r.feed(fsm.WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
 		return
@@ -133,7 +133,7 @@ func (r *fixture) stop(lastEpoch int32) {
 
 func (r *fixture) stored() string {
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
-	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LME)
+	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LastMirrorEpoch)
 }
 
 // storeAsOtherLeader stores a state at the coordinator without the partition's knowledge.
@@ -141,7 +141,7 @@ func (r *fixture) storeAsOtherLeader(state messages.State, epoch int32) {
 	w := fsm.NewWrite("m", testPartition)
 	w.State, w.LeaderEpoch, w.Number = state, epoch, 1
 	plan := r.shard.Plan([]fsm.Write{w})
-	require.Len(r.t, plan.Answers, 1)
+	require.Len(r.t, plan.Results, 1)
 	r.shard.Commit(plan)
 }
 
@@ -380,11 +380,11 @@ func TestConvergenceRequiresTruncatedReplicas(t *testing.T) {
 		want bool
 	}{
 		"one replica":                  {fsm.Convergence{Assigned: 1, InSync: 1, MinInSync: 2}, true},
-		"follower not truncated":       {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, false},
-		"entire ISR truncated":         {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, true},
-		"ISR below minimum":            {fsm.Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 2}, false},
-		"unclean, one replica missing": {fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2, Unclean: true}, false},
-		"unclean, all":                 {fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 3, AssignedCut: 3, MinInSync: 2, Unclean: true}, true},
+		"follower not truncated":       {fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, false},
+		"entire ISR truncated":         {fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, true},
+		"ISR below minimum":            {fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 2}, false},
+		"unclean, one replica missing": {fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2, Unclean: true}, false},
+		"unclean, all":                 {fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 2, Unclean: true}, true},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) { require.Equal(t, tt.want, tt.c.Done()) })
@@ -576,7 +576,7 @@ func TestStopWithoutStoredState(t *testing.T) {
 		r.stop(3)
 		require.Equal(t, []string{"STOPPING", "STOPPED"}, r.path)
 		// The log may have been written locally, so its last epoch is not a mirror epoch.
-		require.Equal(t, messages.NoEpoch, r.shard.Get("m", testPartition, messages.NoOffset).LME)
+		require.Equal(t, messages.NoEpoch, r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 	})
 	t.Run("a stored last mirror epoch is kept", func(t *testing.T) {
 		r := newFixture(t, messages.DesiredActive)
@@ -586,7 +586,7 @@ func TestStopWithoutStoredState(t *testing.T) {
 		r.restart()
 		r.stop(3)
 		require.Equal(t, "STOPPED", r.path[len(r.path)-1])
-		require.Equal(t, int32(2), r.shard.Get("m", testPartition, messages.NoOffset).LME)
+		require.Equal(t, int32(2), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 	})
 }
 
@@ -595,24 +595,24 @@ func TestStopWithoutStoredState(t *testing.T) {
 func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.deferWrites = true
-	r.feed(fsm.Noted{Cut: fsm.Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
-	r.feed(fsm.Noted{Gap: fsm.Gap{From: 9, To: 12, AtMillis: 1}})
+	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
+	r.feed(fsm.LossObserved{Gap: fsm.Gap{From: 9, To: 12, AtMillis: 1}})
 	require.Len(t, r.deferred, 1)
 	r.deferWrites = false
 	lost := r.deferred[0].Write.Number
 	r.feed(fsm.WriteRefused{Number: lost, Text: "another coordinator"})
 	s := r.shard.Get("m", testPartition, messages.NoOffset)
-	require.Equal(t, [3]int64{4, 5, 9}, [3]int64{s.CutRecords, s.CutFrom, s.CutTo})
+	require.Equal(t, [3]int64{4, 5, 9}, [3]int64{s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo})
 	require.Equal(t, [2]int64{9, 12}, [2]int64{s.GapFrom, s.GapTo})
 
 	// The journal's count is a total, so it replaces the stored count.
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.millis++
 	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis}, r.env)
-	r.feed(fsm.Noted{Cut: fsm.Cut{From: 2, To: 3, Records: 1}}) // Added to the total once it is read.
-	r.feed(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Cuts: fsm.Cut{From: 4, To: 5, Records: 6}})
+	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}}) // Added to the total once it is read.
+	r.feed(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Truncations: fsm.Truncation{From: 4, To: 5, Records: 6}})
 	s = r.shard.Get("m", testPartition, messages.NoOffset)
-	require.Equal(t, int64(7), s.CutRecords)
+	require.Equal(t, int64(7), s.TruncatedRecords)
 }
 
 // A truncation reported during a stop must not write a second STOPPING record, which would remove
@@ -621,15 +621,15 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredStopped)
 	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 7, ResetEpoch: messages.NoEpoch})
-	r.feed(fsm.Noted{Cut: fsm.Cut{From: 5, To: 9, Records: 4, Bytes: 40}})
-	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LME)
+	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
+	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 
 	w := fsm.NewWrite("m", testPartition) // The coordinator enforces the same rule.
-	w.Notes.CutRecords, w.Notes.CutFrom, w.Notes.CutTo = 9, 0, 9
+	w.Diagnostics.TruncatedRecords, w.Diagnostics.TruncatedFrom, w.Diagnostics.TruncatedTo = 9, 0, 9
 	for _, state := range []messages.State{messages.StateUnknown, messages.StateStopping} {
 		w.State = state
 		r.shard.Commit(r.shard.Plan([]fsm.Write{w}))
-		require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LME)
+		require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 	}
 
 	r.epoch++
@@ -639,8 +639,8 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
 	s := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, messages.StateStopped, s.State)
-	require.Equal(t, int64(4), s.CutRecords)
-	require.Equal(t, int32(7), s.LME)
+	require.Equal(t, int64(4), s.TruncatedRecords)
+	require.Equal(t, int32(7), s.LastMirrorEpoch)
 }
 
 func TestStaleResultsAreDropped(t *testing.T) {
@@ -667,7 +667,7 @@ func TestInputsWaitForPendingWrite(t *testing.T) {
 	r.path = nil
 	r.deferWrites = true
 	r.feed(fsm.Healthy{Work: r.work()})
-	r.feed(fsm.Noted{Cut: fsm.Cut{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
+	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
 	r.fail(fsm.CauseInternal)
 	r.setDesired(messages.DesiredStopped)
 	require.Len(t, r.deferred, 1, "one write at a time")
@@ -676,7 +676,7 @@ func TestInputsWaitForPendingWrite(t *testing.T) {
 	// The stop takes precedence, and the error from MIRRORING is dropped as stale.
 	require.Equal(t, []string{"STOPPING"}, r.path)
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
-	require.Equal(t, int64(2), st.CutRecords)
+	require.Equal(t, int64(2), st.TruncatedRecords)
 	require.Equal(t, int64(50), st.GapFrom)
 }
 

@@ -61,7 +61,7 @@ func TestHoldSurvivesRestartAndOnlyAnOperatorEndsIt(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.feed(fsm.Failed{Work: r.work(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
 	r.restart()
-	for _, in := range []fsm.Input{fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultOver{}, fsm.Refreshed{OK: true}, fsm.PolicyChanged{}} {
+	for _, in := range []fsm.Input{fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultCleared{}, fsm.Refreshed{OK: true}, fsm.PolicyChanged{}} {
 		r.feed(in)
 		require.Equal(t, messages.HoldSourceDiverged, r.part.View().Hold, "after %T", in)
 		require.Zero(t, r.timer.Delay)
@@ -79,6 +79,6 @@ func TestHoldOnAFailedPartitionIsStoredAndEndsWithItsCause(t *testing.T) {
 	r.restart()
 	require.Equal(t, messages.HoldTopicMissing, r.part.View().Hold)
 	require.Zero(t, r.timer.Delay)
-	r.feed(fsm.FaultOver{})
+	r.feed(fsm.FaultCleared{})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 }

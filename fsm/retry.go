@@ -59,12 +59,12 @@ func BumpTarget(sourceEpoch int32) (int32, error) {
 // Convergence counts the replicas that have applied a truncation. A partition stays in
 // LOG_TRUNCATION until [Convergence.Done] is true.
 type Convergence struct {
-	Assigned    int  // The number of assigned replicas.
-	InSync      int  // The size of the ISR.
-	InSyncCut   int  // The ISR members that have truncated.
-	AssignedCut int  // The assigned replicas that have truncated.
-	MinInSync   int  // The topic's min.insync.replicas.
-	Unclean     bool // The topic's mirror.support.unclean.leader.election.
+	Assigned          int  // The number of assigned replicas.
+	InSync            int  // The size of the ISR.
+	InSyncTruncated   int  // The ISR members that have truncated.
+	AssignedTruncated int  // The assigned replicas that have truncated.
+	MinInSync         int  // The topic's min.insync.replicas.
+	Unclean           bool // The topic's mirror.support.unclean.leader.election.
 }
 
 // Done reports whether the partition may enter MIRRORING. The ISR must have its minimum size and
@@ -75,9 +75,9 @@ func (c Convergence) Done() bool {
 	case c.Assigned <= 1:
 		return true
 	case c.Unclean:
-		return c.AssignedCut >= c.Assigned && c.InSync >= c.Assigned
+		return c.AssignedTruncated >= c.Assigned && c.InSync >= c.Assigned
 	default:
-		return c.InSync >= c.MinInSync && c.InSyncCut >= c.InSync
+		return c.InSync >= c.MinInSync && c.InSyncTruncated >= c.InSync
 	}
 }
 

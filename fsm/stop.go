@@ -17,7 +17,7 @@ func (p *Partition) onSealed(in Sealed, env Env) {
 	if p.State() != messages.StateStopping {
 		return
 	}
-	lme := p.stored.LME
+	lme := p.stored.LastMirrorEpoch
 	if in.ResetEpoch != messages.NoEpoch && in.ResetEpoch > lme {
 		p.stopDone(env)
 		return
@@ -35,7 +35,7 @@ func (p *Partition) onSealed(in Sealed, env Env) {
 		p.stopBump(messages.NoEpoch)
 	default:
 		w := NewWrite(p.mirror, p.tp)
-		w.LME, w.Cause = in.LastEpoch, "stop step 2: last mirror epoch"
+		w.LastMirrorEpoch, w.Cause = in.LastEpoch, "stop step 2: last mirror epoch"
 		p.send(pendingWrite{kind: writeLME, lme: in.LastEpoch}, w)
 	}
 }

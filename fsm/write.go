@@ -8,9 +8,9 @@ type Write struct {
 	Mirror    string
 	Partition messages.TopicPartition
 	// State is the state to store. StateUnknown keeps the current state; on a FAILED partition it
-	// also resets the retry attempts, unless LME is set.
-	State messages.State
-	LME   int32 // The last mirror epoch to store, or NoEpoch.
+	// also resets the retry attempts, unless LastMirrorEpoch is set.
+	State           messages.State
+	LastMirrorEpoch int32 // The last mirror epoch to store, or NoEpoch.
 	// Hold is stored with StateFailed and ignored with any other state.
 	Hold messages.Hold
 
@@ -24,7 +24,7 @@ type Write struct {
 
 	// Diagnostics holds totals, not increments. Unset fields keep their stored values. A change
 	// produces a record even if the state stays the same.
-	Notes Notes
+	Diagnostics Diagnostics
 
 	// Progress is included if the write produces a record, but never triggers one.
 	Progress messages.Progress
@@ -39,22 +39,22 @@ type Write struct {
 
 // Diagnostics holds the last error, the truncations and the last gap of a partition. They are a
 // Kagami extension to KIP-1279's state record.
-type Notes struct {
-	Error                string
-	CutRecords, CutBytes int64
-	CutFrom, CutTo       int64
-	GapFrom, GapTo       int64
-	GapAtMillis          int64
+type Diagnostics struct {
+	Error                            string
+	TruncatedRecords, TruncatedBytes int64
+	TruncatedFrom, TruncatedTo       int64
+	GapFrom, GapTo                   int64
+	GapAtMillis                      int64
 }
 
-func emptyDiagnostics() Notes {
-	return Notes{CutFrom: messages.NoOffset, CutTo: messages.NoOffset, GapFrom: messages.NoOffset, GapTo: messages.NoOffset}
+func emptyDiagnostics() Diagnostics {
+	return Diagnostics{TruncatedFrom: messages.NoOffset, TruncatedTo: messages.NoOffset, GapFrom: messages.NoOffset, GapTo: messages.NoOffset}
 }
 
 // NewWrite returns a write with every optional field unset.
 func NewWrite(mirror string, tp messages.TopicPartition) Write {
 	return Write{
-		Mirror: mirror, Partition: tp, State: messages.StateUnknown, LME: messages.NoEpoch,
-		LeaderEpoch: messages.NoEpoch, Notes: emptyDiagnostics(), Created: messages.NoOffset,
+		Mirror: mirror, Partition: tp, State: messages.StateUnknown, LastMirrorEpoch: messages.NoEpoch,
+		LeaderEpoch: messages.NoEpoch, Diagnostics: emptyDiagnostics(), Created: messages.NoOffset,
 	}
 }

@@ -53,7 +53,7 @@ func (m Mode) String() string {
 }
 
 // Accepts reports whether a partition in mode m accepts appends of class c.
-func (m Mode) Takes(c Class) bool {
+func (m Mode) Accepts(c Class) bool {
 	switch m {
 	case ModeWritable:
 		return c == ClassClient || c == ClassInternal

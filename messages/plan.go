@@ -1,18 +1,19 @@
 package messages
 
-// PlannedStart is the result of a dry run of a start request for one partition.
+// PlannedStart is the result of a dry run of a start request for one partition. Nodes exchange
+// it as JSON, so the encoded field names must not change.
 type PlannedStart struct {
-	Topic       string
-	Partition   int32
-	LogEnd      int64 // local log end, or NoOffset if the partition does not exist yet
-	CutTo       int64 // log end after truncation, or NoOffset if unknown
-	Records     int64 // records to remove, including control records; -1 if unknown
-	DataRecords int64 // Records without control records; not sent to clients
-	Bytes       int64 // bytes to remove; -1 if unknown
-	LME         int32 // last mirror epoch reported by the source, or NoEpoch
-	Reason      string
-	Unknown     bool // the effect could not be determined; see Reason
-	Refused     bool // the start would be rejected; see Reason
+	Topic           string
+	Partition       int32
+	LogEnd          int64 // local log end, or NoOffset if the partition does not exist yet
+	TruncateTo      int64 `json:"CutTo"` // log end after truncation, or NoOffset if unknown
+	Records         int64 // records to remove, including control records; -1 if unknown
+	DataRecords     int64 // Records without control records; not sent to clients
+	Bytes           int64 // bytes to remove; -1 if unknown
+	LastMirrorEpoch int32 `json:"LME"` // last mirror epoch reported by the source, or NoEpoch
+	Reason          string
+	Unknown         bool // the effect could not be determined; see Reason
+	Refused         bool // the start would be rejected; see Reason
 }
 
 // StartCheck is the result of checking whether a topic may be started.

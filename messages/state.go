@@ -128,20 +128,20 @@ func FormatMirrorName(mirror string, desired Desired) string {
 // PartitionState is the coordinator's record of a mirror partition: KIP-1279's state and last
 // mirror epoch, plus Kagami's diagnostics.
 type PartitionState struct {
-	State        State
-	Previous     State // state before FAILED, or StateUnknown
-	RetryAttempt int16 // consecutive failures, starting at 1
-	LME          int32 // last mirror epoch, NoEpoch if none
-	Hold         Hold  // why a FAILED partition is not retried; empty if it is not held
+	State           State
+	Previous        State // state before FAILED, or StateUnknown
+	RetryAttempt    int16 // consecutive failures, starting at 1
+	LastMirrorEpoch int32 // last mirror epoch, NoEpoch if none
+	Hold            Hold  // why a FAILED partition is not retried; empty if it is not held
 
-	Error       string // text of the last failure, empty if none
-	CutRecords  int64  // total records removed by truncation under this mirror
-	CutBytes    int64
-	CutFrom     int64 // start of the last truncated offset range, or NoOffset
-	CutTo       int64
-	GapFrom     int64 // start of the last offset range that was never copied, or NoOffset
-	GapTo       int64
-	GapAtMillis int64 // when the gap was detected, in Unix milliseconds
+	Error            string // text of the last failure, empty if none
+	TruncatedRecords int64  // total records removed by truncation under this mirror
+	TruncatedBytes   int64
+	TruncatedFrom    int64 // start of the last truncated offset range, or NoOffset
+	TruncatedTo      int64
+	GapFrom          int64 // start of the last offset range that was never copied, or NoOffset
+	GapTo            int64
+	GapAtMillis      int64 // when the gap was detected, in Unix milliseconds
 
 	Progress Progress // as of the last state write
 
@@ -154,7 +154,7 @@ type PartitionState struct {
 // UnknownPartitionState returns the state of a partition that has no record.
 func UnknownPartitionState() PartitionState {
 	return PartitionState{
-		State: StateUnknown, Previous: StateUnknown, LME: NoEpoch,
-		CutFrom: NoOffset, CutTo: NoOffset, GapFrom: NoOffset, GapTo: NoOffset, LeaderEpoch: NoEpoch,
+		State: StateUnknown, Previous: StateUnknown, LastMirrorEpoch: NoEpoch,
+		TruncatedFrom: NoOffset, TruncatedTo: NoOffset, GapFrom: NoOffset, GapTo: NoOffset, LeaderEpoch: NoEpoch,
 	}
 }

@@ -145,7 +145,7 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		switch key {
 		case "version":
 			if value != "1" {
-				return m, true, fmt.Errorf("%w: %s has version %s, but only version 1 is supported", ErrForeignFolder, metaFile, value)
+				return m, true, fmt.Errorf("%w: %s has version %s, but only version 1 is supported", ErrForeignDir, metaFile, value)
 			}
 		case "cluster.id":
 			m.ClusterID = value
@@ -179,7 +179,7 @@ func checkMeta(fsys FS, dir string, want Meta) error {
 	}
 	if (want.ClusterID != "" && have.ClusterID != want.ClusterID) || have.NodeID != want.NodeID {
 		return fmt.Errorf("%w: %s belongs to node %d of cluster %q, this is node %d of %q",
-			ErrForeignFolder, dir, have.NodeID, have.ClusterID, want.NodeID, want.ClusterID)
+			ErrForeignDir, dir, have.NodeID, have.ClusterID, want.NodeID, want.ClusterID)
 	}
 	return nil
 }

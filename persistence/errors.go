@@ -16,7 +16,7 @@ var (
 	ErrExists               = errors.New("log exists")
 	ErrNotFound             = errors.New("log not found")
 	ErrLocked               = errors.New("data directory is in use by another process")
-	ErrForeignFolder        = errors.New("data directory belongs to another cluster or node")
+	ErrForeignDir           = errors.New("data directory belongs to another cluster or node")
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
 	ErrUnknownProducer      = errors.New("unknown producer id")

@@ -52,11 +52,11 @@ type Log interface {
 	// and producer state. The new End is the end of the last remaining batch, and at least
 	// LogStart, so it may be below offset. An offset at or above End changes nothing. An offset
 	// below LogStart acts like RestartAt.
-	Truncate(offset int64) (Cut, error)
+	Truncate(offset int64) (Truncation, error)
 
 	// PlanTruncation returns what Truncate(offset) would return, without changing the log. The
 	// caller serializes it with writes.
-	PlanCut(offset int64) (Cut, error)
+	PlanTruncation(offset int64) (Truncation, error)
 
 	// WithExtents calls use with the byte ranges of the segment files that hold the offsets [from,
 	// to). No file changes during the call, and use must not call the log.
@@ -64,7 +64,7 @@ type Log interface {
 
 	// RestartAt empties the log and sets both LogStart and End to offset, like Kafka's
 	// truncateFullyAndStartAt.
-	RestartAt(offset int64) (Cut, error)
+	RestartAt(offset int64) (Truncation, error)
 
 	// RaiseLogStart advances the log start offset and deletes the segments and epochs entirely
 	// below it. It ignores an offset below LogStart and rejects one above End.
@@ -218,7 +218,7 @@ func (c *Chunk) ReadAll() ([]byte, error) {
 
 // Truncation describes what Truncate or RestartAt removed. A Truncate that removes nothing has
 // From equal to To.
-type Cut struct {
+type Truncation struct {
 	From    int64 // new log end
 	To      int64 // previous log end
 	Records int64 // records removed, including control records

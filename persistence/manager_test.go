@@ -37,7 +37,7 @@ func TestDataDirIsLockedAndOwned(t *testing.T) {
 		"node":    {ClusterID: "c", NodeID: 2},
 	} {
 		_, err = persistence.Open(t.Context(), dir, o)
-		require.ErrorIs(t, err, persistence.ErrForeignFolder, name)
+		require.ErrorIs(t, err, persistence.ErrForeignDir, name)
 	}
 	m, err = persistence.Open(t.Context(), dir, persistence.Options{NodeID: 1})
 	require.NoError(t, err, "an empty cluster ID is not compared")

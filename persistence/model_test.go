@@ -113,18 +113,18 @@ func (l *modelLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (Ch
 	return c, nil
 }
 
-func (l *modelLog) Truncate(offset int64) (Cut, error) {
+func (l *modelLog) Truncate(offset int64) (Truncation, error) {
 	switch {
 	case offset >= l.end:
-		return Cut{From: l.end, To: l.end}, nil
+		return Truncation{From: l.end, To: l.end}, nil
 	case offset < l.start:
 		return l.restart(offset)
 	}
 	return l.truncate(offset), nil
 }
 
-func (l *modelLog) truncate(offset int64) Cut {
-	result := Cut{To: l.end}
+func (l *modelLog) truncate(offset int64) Truncation {
+	result := Truncation{To: l.end}
 	old := l.batches
 	epochs := l.epochs
 	l.batches, l.end, l.prod, l.aborted = nil, l.segBases[0], producerState{}, nil
@@ -146,15 +146,15 @@ func (l *modelLog) truncate(offset int64) Cut {
 	return result
 }
 
-func (l *modelLog) RestartAt(offset int64) (Cut, error) {
+func (l *modelLog) RestartAt(offset int64) (Truncation, error) {
 	return l.restart(offset)
 }
 
-func (l *modelLog) restart(offset int64) (Cut, error) {
+func (l *modelLog) restart(offset int64) (Truncation, error) {
 	if offset < 0 {
-		return Cut{}, ErrOffsetOutOfRange
+		return Truncation{}, ErrOffsetOutOfRange
 	}
-	result := Cut{From: offset, To: l.end}
+	result := Truncation{From: offset, To: l.end}
 	for _, b := range l.batches {
 		if b.h.LastOffset() >= l.start {
 			result.Records += int64(b.h.Records)

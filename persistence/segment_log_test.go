@@ -67,7 +67,7 @@ func TestAppendReadTruncateReopen(t *testing.T) {
 		require.Equal(t, want, readAll(t, l))
 		result, err := l.Truncate(61)
 		require.NoError(t, err)
-		require.Equal(t, Cut{From: 60, To: 100, Records: 40, Bytes: int64(len(want)) * 20 / 50}, result)
+		require.Equal(t, Truncation{From: 60, To: 100, Records: 40, Bytes: int64(len(want)) * 20 / 50}, result)
 		want = want[:len(want)*30/50]
 		require.True(t, bytes.Equal(want, readAll(t, l)))
 		require.Len(t, l.Epochs(), 3)

@@ -15,18 +15,18 @@ import (
 
 // Truncate records its intent in the state file before it changes any segment, and clears it
 // afterwards. Recovery can therefore complete a truncation that a crash interrupted.
-func (l *segmentLog) Truncate(offset int64) (Cut, error) {
+func (l *segmentLog) Truncate(offset int64) (Truncation, error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	if result, same, err := l.resumeTruncation(false, offset); same || err != nil {
 		return result, err
 	}
 	if err := l.beginChange(); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	end := l.End()
 	if offset >= end {
-		return Cut{From: end, To: end}, nil
+		return Truncation{From: end, To: end}, nil
 	}
 	if offset < l.LogStart() {
 		return l.restartLocked(false, offset)
@@ -35,7 +35,7 @@ func (l *segmentLog) Truncate(offset int64) (Cut, error) {
 	defer l.flushMu.Unlock()
 	result, err := l.truncateLocked(offset)
 	if err != nil {
-		return Cut{}, fmt.Errorf("truncate %s to %d: %w", l.info.TopicPartition, offset, err)
+		return Truncation{}, fmt.Errorf("truncate %s to %d: %w", l.info.TopicPartition, offset, err)
 	}
 	l.logger().Info("log truncated", zap.Int64("from", result.To), zap.Int64("to", result.From), zap.Int64("records", result.Records))
 	return result, nil
@@ -61,18 +61,18 @@ type truncationPoint struct {
 	bytes   int64
 }
 
-func (l *segmentLog) truncateLocked(offset int64) (Cut, error) {
+func (l *segmentLog) truncateLocked(offset int64) (Truncation, error) {
 	// The remaining batches must be durable before the epoch checkpoint that refers to them.
 	if err := l.flushLocked(flushAll, nil); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	p, err := l.findTruncationPoint(offset)
 	if err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	snap, err := l.pickSnapshot(p.end, l.segs[0].base)
 	if err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	to, before := l.End(), l.state
 	l.state.truncateTo = offset
@@ -81,15 +81,15 @@ func (l *segmentLog) truncateLocked(offset int64) (Cut, error) {
 	l.state.cleanedTo, l.state.purgedTo = min(l.state.cleanedTo, p.end), min(l.state.purgedTo, p.end)
 	l.state.cleaningTo = min(l.state.cleaningTo, p.end)
 	if err := l.saveIntent(before); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	removed := l.hideAbove(p)
 	u := &pendingTruncation{
-		offset: offset, result: Cut{From: p.end, To: to, Records: p.records, Bytes: p.bytes},
+		offset: offset, result: Truncation{From: p.end, To: to, Records: p.records, Bytes: p.bytes},
 		finish: func() error { return l.completeTruncation(offset, p, snap, removed) },
 	}
 	if err := l.finishLocked(u); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	return u.result, nil
 }
@@ -385,36 +385,36 @@ func (l *segmentLog) reloadTimes(s *segment) error {
 	return err
 }
 
-func (l *segmentLog) RestartAt(offset int64) (Cut, error) {
+func (l *segmentLog) RestartAt(offset int64) (Truncation, error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	if result, same, err := l.resumeTruncation(true, offset); same || err != nil {
 		return result, err
 	}
 	if err := l.beginChange(); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	return l.restartLocked(true, offset)
 }
 
-func (l *segmentLog) restartLocked(restart bool, offset int64) (Cut, error) {
+func (l *segmentLog) restartLocked(restart bool, offset int64) (Truncation, error) {
 	if offset < 0 || offset == math.MaxInt64 {
-		return Cut{}, fmt.Errorf("restart %s at %d: %w", l.info.TopicPartition, offset, ErrOffsetOutOfRange)
+		return Truncation{}, fmt.Errorf("restart %s at %d: %w", l.info.TopicPartition, offset, ErrOffsetOutOfRange)
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	p, err := l.countRemoved(truncationPoint{keep: 1, end: l.LogStart()})
 	if err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	if err := l.syncIdentity(); err != nil {
-		return Cut{}, l.fail(err)
+		return Truncation{}, l.fail(err)
 	}
-	result := Cut{From: offset, To: l.End(), Records: p.records, Bytes: p.bytes}
+	result := Truncation{From: offset, To: l.End(), Records: p.records, Bytes: p.bytes}
 	before := l.state
 	l.state.restartAt = offset
 	if err := l.saveIntent(before); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	fresh := newEmptySegment(l.dir, offset)
 	l.mu.Lock()
@@ -430,7 +430,7 @@ func (l *segmentLog) restartLocked(restart bool, offset int64) (Cut, error) {
 	l.mu.Unlock()
 	u := &pendingTruncation{restart: restart, offset: offset, result: result, finish: func() error { return l.completeRestart(old, fresh) }}
 	if err := l.finishLocked(u); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	l.logger().Info("log emptied and restarted at a new offset", zap.Int64("offset", offset), zap.Int64("previous_end", result.To))
 	return result, nil
@@ -468,15 +468,15 @@ func (l *segmentLog) restartFiles(old []*segment, fresh *segment) error {
 	return l.syncDirAndEpochs(fresh.base)
 }
 
-func (l *segmentLog) PlanCut(offset int64) (Cut, error) {
+func (l *segmentLog) PlanTruncation(offset int64) (Truncation, error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	if err := l.ensureLoadedLocked(); err != nil {
-		return Cut{}, err
+		return Truncation{}, err
 	}
 	end := l.End()
 	if offset >= end {
-		return Cut{From: end, To: end}, nil
+		return Truncation{From: end, To: end}, nil
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -490,7 +490,7 @@ func (l *segmentLog) PlanCut(offset int64) (Cut, error) {
 		from = p.end
 	}
 	if err != nil {
-		return Cut{}, fmt.Errorf("plan cut of %s to %d: %w", l.info.TopicPartition, offset, err)
+		return Truncation{}, fmt.Errorf("plan cut of %s to %d: %w", l.info.TopicPartition, offset, err)
 	}
-	return Cut{From: from, To: end, Records: p.records, Bytes: p.bytes}, nil
+	return Truncation{From: from, To: end, Records: p.records, Bytes: p.bytes}, nil
 }

@@ -8,7 +8,7 @@ import "fmt"
 type pendingTruncation struct {
 	restart bool // the call was RestartAt rather than Truncate
 	offset  int64
-	result  Cut
+	result  Truncation
 	finish  func() error // idempotent
 }
 
@@ -31,18 +31,18 @@ func (l *segmentLog) finishLocked(u *pendingTruncation) error {
 
 // resumeTruncation completes a pending truncation, if there is one. same reports that it had the
 // given arguments, in which case its result is returned. The caller holds writeMu.
-func (l *segmentLog) resumeTruncation(restart bool, offset int64) (result Cut, same bool, err error) {
+func (l *segmentLog) resumeTruncation(restart bool, offset int64) (result Truncation, same bool, err error) {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	u := l.unfinished
 	if u == nil || l.readable() != nil {
-		return Cut{}, false, nil
+		return Truncation{}, false, nil
 	}
 	if err := l.finishLocked(u); err != nil {
-		return Cut{}, false, fmt.Errorf("%s: %w", l.info.TopicPartition, err)
+		return Truncation{}, false, fmt.Errorf("%s: %w", l.info.TopicPartition, err)
 	}
 	if u.restart != restart || u.offset != offset {
-		return Cut{}, false, nil
+		return Truncation{}, false, nil
 	}
 	return u.result, true, nil
 }

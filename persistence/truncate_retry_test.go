@@ -57,7 +57,7 @@ func (g *truncationFixture) requireMatchesModel(t *testing.T) {
 // removalCase is an operation that removes records.
 type removalCase struct {
 	name           string
-	do             func(l persistence.Log) (persistence.Cut, error)
+	do             func(l persistence.Log) (persistence.Truncation, error)
 	canStayPending bool // the operation can stay half done instead of rolling back
 }
 
@@ -65,13 +65,15 @@ type removalCase struct {
 // remaining records must stay readable, and a retry must complete the operation, also after a
 // crash or restart.
 func TestTruncationResumesAfterDiskFull(t *testing.T) {
-	raise := func(offset int64) func(l persistence.Log) (persistence.Cut, error) {
-		return func(l persistence.Log) (persistence.Cut, error) { return persistence.Cut{}, l.RaiseLogStart(offset) }
+	raise := func(offset int64) func(l persistence.Log) (persistence.Truncation, error) {
+		return func(l persistence.Log) (persistence.Truncation, error) {
+			return persistence.Truncation{}, l.RaiseLogStart(offset)
+		}
 	}
 	for _, c := range []removalCase{
-		{name: "truncate", canStayPending: true, do: func(l persistence.Log) (persistence.Cut, error) { return l.Truncate(31) }},
-		{name: "truncate below start", canStayPending: true, do: func(l persistence.Log) (persistence.Cut, error) { return l.Truncate(5) }},
-		{name: "restart", canStayPending: true, do: func(l persistence.Log) (persistence.Cut, error) { return l.RestartAt(90) }},
+		{name: "truncate", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(31) }},
+		{name: "truncate below start", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(5) }},
+		{name: "restart", canStayPending: true, do: func(l persistence.Log) (persistence.Truncation, error) { return l.RestartAt(90) }},
 		{name: "raise", do: raise(43)},
 		{name: "raise in a segment", do: raise(13)},
 	} {

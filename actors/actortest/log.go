@@ -45,8 +45,8 @@ func (l *StateLog) Log() persistence.Log { return logView{of: l} }
 // Leads reports whether this node is the leader.
 func (l *StateLog) Leads() bool { return !l.Follower.Load() }
 
-// Tenure returns the leadership counter.
-func (l *StateLog) Tenure() uint64 { return 1 + l.changes.Load() }
+// LeadershipVersion returns the leadership counter.
+func (l *StateLog) LeadershipVersion() uint64 { return 1 + l.changes.Load() }
 
 // Watch sets the only function that is notified of leadership changes.
 func (l *StateLog) Watch(f func()) func() {

@@ -98,14 +98,14 @@ const (
 func New(ctx context.Context, config Config) *Cleaner {
 	c := &Cleaner{config: config, log: config.Log.Named("cleaner"), wake: make(chan struct{}, 1), logs: map[messages.PartitionKey]*logState{}}
 	c.counts.Store(&Counts{})
-	c.Settle(metadata.EmptyImage())
+	c.ApplySettings(metadata.EmptyImage())
 	ctx, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	c.done.Go(func() { c.run(ctx) })
 	return c
 }
 
-// Settle applies the node's dynamic settings from a metadata image. It does not block.
-func (c *Cleaner) Settle(image *metadata.Image) {
+// ApplySettings applies the node's dynamic settings from a metadata image. It does not block.
+func (c *Cleaner) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(c.config.Node), c.config.Static)
 	c.current.Store(&cleanerSettings{
 		enabled: v.Bool(config.CleanerEnable), backoff: time.Duration(v.Int64(config.CleanerBackoff)) * time.Millisecond,

@@ -234,7 +234,7 @@ func TestCleanerStartsSlowly(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		require.Equal(t, 250, calls())
-		w.Settle(metadata.EmptyImage())
+		w.ApplySettings(metadata.EmptyImage())
 		synctest.Wait()
 		require.Equal(t, 250, calls())
 	})

@@ -171,7 +171,7 @@ func (a *controllerActor) submit(j appendJob) {
 
 // claim tries to become the controller in the next epoch, if this node is eligible.
 func (a *controllerActor) claim() {
-	if o := a.c.opts.Others; o != nil && !o.Candidate() {
+	if o := a.c.opts.Peers; o != nil && !o.Candidate() {
 		a.rejectPending()
 		return
 	}
@@ -244,7 +244,7 @@ func (a *controllerActor) failInFlight(err error) {
 
 // processPending decides the queued commands and passes their records to the worker.
 func (a *controllerActor) processPending() {
-	if a.state == stateStandby && a.c.opts.Others != nil {
+	if a.state == stateStandby && a.c.opts.Peers != nil {
 		a.rejectPending()
 	}
 	if a.state != stateActive || len(a.pending) == 0 {

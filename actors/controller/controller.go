@@ -39,8 +39,8 @@ type Options struct {
 	Static map[string]string
 	// Secrets encrypts sensitive values in the metadata log. If nil, they are stored in plaintext.
 	Secrets *secrets.Ring
-	// Others is nil in a single-node cluster, where this node is always the controller.
-	Others *Peers
+	// Peers is nil in a single-node cluster, where this node is always the controller.
+	Peers *Peers
 
 	CommandsMax   int           // commands in progress before Submit blocks; default 1000
 	SubmitTimeout time.Duration // limit for one Submit call; default 30 s
@@ -79,10 +79,10 @@ type Peers struct {
 	Remote func(ctx context.Context, node messages.NodeID, command messages.ForwardedCommand) messages.Outcome
 	// WaitFor waits until this node's image is at or above an offset.
 	WaitFor func(ctx context.Context, offset int64) error
-	// Duty returns a command that the active controller should run on its own initiative, such as
+	// Reconcile returns a command that the active controller should run on its own initiative, such as
 	// moving leaders, or nil. It is called every Interval.
-	Duty     func(*metadata.Image) messages.Command
-	Interval time.Duration
+	Reconcile func(*metadata.Image) messages.Command
+	Interval  time.Duration
 }
 
 // Validate reports all invalid options.
@@ -163,7 +163,7 @@ func (c *Controller) WaitClaimed(ctx context.Context) error {
 func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout, fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
 	defer cancel()
-	if c.opts.Others != nil {
+	if c.opts.Peers != nil {
 		return c.submitToActive(ctx, who, cmd)
 	}
 	return c.submitLocal(ctx, who, cmd)

@@ -23,7 +23,7 @@ func (a *controllerActor) rejectPending() {
 }
 
 func (a *controllerActor) scheduleTick() {
-	if o := a.c.opts.Others; o != nil {
+	if o := a.c.opts.Peers; o != nil {
 		a.stopTick = a.c.opts.Clock.AfterFunc(o.Interval, func() { a.c.root.Send(a.self, electionTick{}) })
 	}
 }
@@ -36,7 +36,7 @@ func (a *controllerActor) tick() {
 	}
 	img := a.c.opts.Store.Image()
 	deposed := func() bool {
-		return img.ControllerEpoch() > a.epoch || img.Controller() != a.c.opts.Node || !a.c.opts.Others.Candidate()
+		return img.ControllerEpoch() > a.epoch || img.Controller() != a.c.opts.Node || !a.c.opts.Peers.Candidate()
 	}
 	switch a.state {
 	case stateStandby:
@@ -59,7 +59,7 @@ func (a *controllerActor) tick() {
 
 // reconcile queues the controller's own placement command, if one is needed.
 func (a *controllerActor) reconcile(img *metadata.Image) {
-	cmd := a.c.opts.Others.Duty(img)
+	cmd := a.c.opts.Peers.Reconcile(img)
 	if cmd == nil {
 		return
 	}
@@ -73,21 +73,21 @@ func (a *controllerActor) reconcile(img *metadata.Image) {
 // Candidacy holds the facts from which a node decides whether it may be the controller.
 type Candidacy struct {
 	Node, Incumbent messages.NodeID // Incumbent is the controller in the image, or NoNode
-	Founder         messages.NodeID // the node that bootstrapped the cluster
-	On              membership.FoundedOn
+	BootstrapNode   messages.NodeID // the node that bootstrapped the cluster
+	Origin          membership.Origin
 	HasLog          bool // this node's metadata log is not empty
 	Isolated        bool // this node is cut off from the metadata journal
 	// Silence is the time since the metadata journal last delivered a heartbeat from the incumbent
 	// or, if there is none, from the bootstrap node. That node counts as failed after DeadAfter.
 	Silence, DeadAfter time.Duration
-	Left               bool              // the incumbent has announced its shutdown
+	IncumbentLeaving   bool              // the incumbent has announced its shutdown
 	Live               []messages.NodeID // excludes nodes that are shutting down
 }
 
-// Turn reports whether the node may become or remain the controller. The incumbent keeps the role
+// Eligible reports whether the node may become or remain the controller. The incumbent keeps the role
 // until it misses its heartbeats or shuts down. The highest-ranked live node then takes over. If
 // that has not happened after three times DeadAfter, any node may.
-func (v Candidacy) Turn() bool {
+func (v Candidacy) Eligible() bool {
 	switch {
 	case v.Isolated, len(v.Live) > 0 && !slices.Contains(v.Live, v.Node):
 		return false
@@ -95,7 +95,7 @@ func (v Candidacy) Turn() bool {
 		return v.mayBootstrap()
 	case v.Incumbent == v.Node:
 		return true
-	case v.Silence < v.DeadAfter && !v.Left:
+	case v.Silence < v.DeadAfter && !v.IncumbentLeaving:
 		return false
 	case v.Silence > 3*v.DeadAfter:
 		return true
@@ -109,11 +109,11 @@ func (v Candidacy) Turn() bool {
 // the bootstrap node has been down for long enough.
 func (v Candidacy) mayBootstrap() bool {
 	switch {
-	case v.On == membership.FoundedOnData:
-		return v.Node == v.Founder && v.HasLog
-	case v.Node == v.Founder:
+	case v.Origin == membership.OriginSingleNode:
+		return v.Node == v.BootstrapNode && v.HasLog
+	case v.Node == v.BootstrapNode:
 		return true
-	case v.On != membership.FoundedOnNothing || slices.Contains(v.Live, v.Founder):
+	case v.Origin != membership.OriginEmpty || slices.Contains(v.Live, v.BootstrapNode):
 		return false
 	}
 	return v.Silence > 3*v.DeadAfter && v.ranksFirst() || v.Silence > 6*v.DeadAfter

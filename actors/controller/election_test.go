@@ -180,9 +180,9 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 		cs.nodes[id] = startController(t, nil, func(o *Options) {
 			o.Node, o.Store, o.Claim, o.RetryDelay, o.AppendTimeout, o.SubmitTimeout = id, v, v.claim, 100*time.Millisecond, 5*time.Second, 10*time.Second
 			o.Live = func() []messages.NodeID { return ids }
-			o.Others = &Peers{
+			o.Peers = &Peers{
 				Candidate: func() bool { return cs.isCandidate(id) }, WaitFor: v.WaitFor, Interval: 50 * time.Millisecond,
-				Duty: func(img *metadata.Image) messages.Command {
+				Reconcile: func(img *metadata.Image) messages.Command {
 					cs.mu.Lock()
 					duty := cs.reconcile
 					cs.mu.Unlock()
@@ -256,17 +256,17 @@ func TestControllerEligibility(t *testing.T) {
 		v    Candidacy
 		want bool
 	}{
-		"new cluster: bootstrap node":                           {Candidacy{Node: second, Founder: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
-		"new cluster: other node that ranks first":              {Candidacy{Node: first, Founder: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, false},
-		"new cluster of unknown origin: bootstrap node is down": {Candidacy{Node: first, Founder: second, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
-		"empty cluster: bootstrap node has long been down":      {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3*dead + 1}, true},
-		"empty cluster: bootstrap node is briefly down":         {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3 * dead}, false},
-		"empty cluster: bootstrap node is live but slow":        {Candidacy{Node: first, Founder: second, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
-		"empty cluster: another node ranks first":               {Candidacy{Node: second, Founder: 99, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, false},
-		"empty cluster: first-ranked node does not claim":       {Candidacy{Node: second, Founder: 99, On: membership.FoundedOnNothing, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 6*dead + 1}, true},
-		"expanded cluster: original node has its log":           {Candidacy{Node: second, Founder: second, On: membership.FoundedOnData, HasLog: true, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
-		"expanded cluster: original node lost its log":          {Candidacy{Node: second, Founder: second, On: membership.FoundedOnData, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
-		"expanded cluster: new node":                            {Candidacy{Node: first, Founder: second, On: membership.FoundedOnData, HasLog: true, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
+		"new cluster: bootstrap node":                           {Candidacy{Node: second, BootstrapNode: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
+		"new cluster: other node that ranks first":              {Candidacy{Node: first, BootstrapNode: second, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, false},
+		"new cluster of unknown origin: bootstrap node is down": {Candidacy{Node: first, BootstrapNode: second, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
+		"empty cluster: bootstrap node has long been down":      {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3*dead + 1}, true},
+		"empty cluster: bootstrap node is briefly down":         {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: 3 * dead}, false},
+		"empty cluster: bootstrap node is live but slow":        {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
+		"empty cluster: another node ranks first":               {Candidacy{Node: second, BootstrapNode: 99, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, false},
+		"empty cluster: first-ranked node does not claim":       {Candidacy{Node: second, BootstrapNode: 99, Origin: membership.OriginEmpty, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: 6*dead + 1}, true},
+		"expanded cluster: original node has its log":           {Candidacy{Node: second, BootstrapNode: second, Origin: membership.OriginSingleNode, HasLog: true, Incumbent: messages.NoNode, Live: live, DeadAfter: dead}, true},
+		"expanded cluster: original node lost its log":          {Candidacy{Node: second, BootstrapNode: second, Origin: membership.OriginSingleNode, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Silence: time.Hour}, false},
+		"expanded cluster: new node":                            {Candidacy{Node: first, BootstrapNode: second, Origin: membership.OriginSingleNode, HasLog: true, Incumbent: messages.NoNode, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
 		"the incumbent stays":                                   {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead}, true},
 		"an isolated incumbent steps down":                      {Candidacy{Node: second, Incumbent: second, Live: live, DeadAfter: dead, Isolated: true}, false},
 		"incumbent sends heartbeats":                            {Candidacy{Node: first, Incumbent: second, Live: live, DeadAfter: dead, Silence: dead - 1}, false},
@@ -274,15 +274,15 @@ func TestControllerEligibility(t *testing.T) {
 		"incumbent failed: second-ranked node":                  {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: dead}, false},
 		"first-ranked node is down":                             {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{second}, DeadAfter: dead, Silence: dead}, true},
 		"first-ranked node does not claim in time":              {Candidacy{Node: second, Incumbent: first, Live: live, DeadAfter: dead, Silence: 3*dead + 1}, true},
-		"isolated bootstrap node":                               {Candidacy{Node: first, Founder: first, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Isolated: true}, false},
-		"incumbent is shutting down":                            {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, Left: true}, false},
-		"successor of an incumbent that is shutting down":       {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, Left: true}, true},
-		"incumbent is shutting down without a successor":        {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, Left: true}, true},
+		"isolated bootstrap node":                               {Candidacy{Node: first, BootstrapNode: first, Incumbent: messages.NoNode, Live: live, DeadAfter: dead, Isolated: true}, false},
+		"incumbent is shutting down":                            {Candidacy{Node: second, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentLeaving: true}, false},
+		"successor of an incumbent that is shutting down":       {Candidacy{Node: first, Incumbent: second, Live: []messages.NodeID{first}, DeadAfter: dead, IncumbentLeaving: true}, true},
+		"incumbent is shutting down without a successor":        {Candidacy{Node: second, Incumbent: second, DeadAfter: dead, IncumbentLeaving: true}, true},
 		"candidate is shutting down":                            {Candidacy{Node: second, Incumbent: first, Live: []messages.NodeID{first}, DeadAfter: dead, Silence: time.Hour}, false},
 		"no live node":                                          {Candidacy{Node: first, Incumbent: second, DeadAfter: dead, Silence: dead}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := row.v.Turn(); got != row.want {
+			if got := row.v.Eligible(); got != row.want {
 				t.Fatalf("got %v", got)
 			}
 		})

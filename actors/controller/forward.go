@@ -36,10 +36,10 @@ func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd
 	default:
 		unchanged := func() bool { return c.opts.Store.Image().Controller() == target }
 		out, _ := actors.RequestWhile(ctx, c.opts.Clock, unchanged, errControllerMoved, func(ctx context.Context) (messages.Outcome, error) {
-			return c.opts.Others.Remote(ctx, target, messages.ForwardedCommand{From: c.opts.Node, Who: who, Command: cmd}), nil
+			return c.opts.Peers.Remote(ctx, target, messages.ForwardedCommand{From: c.opts.Node, Who: who, Command: cmd}), nil
 		})
 		if out.Err == nil && out.Offset >= 0 {
-			if err := c.opts.Others.WaitFor(ctx, out.Offset); err != nil {
+			if err := c.opts.Peers.WaitFor(ctx, out.Offset); err != nil {
 				return messages.Outcome{Err: fmt.Errorf("%w: %w", messages.ErrTimedOut, err), Offset: messages.NoOffset}
 			}
 		}

@@ -194,13 +194,13 @@ func writeRequest(mirror string, writes []fsm.Write) []byte {
 			req.Topics = append(req.Topics, t)
 		}
 		p := wire.NewWriteMirrorStatesRequestPartitionStateData()
-		p.PartitionIndex, p.State, p.LastMirrorEpoch = w.Partition.Partition, int8(w.State), w.LME
+		p.PartitionIndex, p.State, p.LastMirrorEpoch = w.Partition.Partition, int8(w.State), w.LastMirrorEpoch
 		p.LeaderEpoch, p.WriteNumber, p.Ticket = w.LeaderEpoch, w.Number, w.Ticket
 		p.Progress = formatProgress(w.Progress)
 		p.Cause, p.Principal, p.RequestID = w.Cause, w.Principal, w.RequestID
 		p.Hold = string(w.Hold)
-		n := w.Notes
-		p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = n.Error, n.CutRecords, n.CutBytes, n.CutFrom, n.CutTo
+		n := w.Diagnostics
+		p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = n.Error, n.TruncatedRecords, n.TruncatedBytes, n.TruncatedFrom, n.TruncatedTo
 		p.GapFrom, p.GapTo, p.GapAtMs = n.GapFrom, n.GapTo, n.GapAtMillis
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}

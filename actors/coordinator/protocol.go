@@ -11,7 +11,7 @@ import (
 )
 
 // writesOf turns a WriteMirrorStates request into the core's writes, in order.
-func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.Lives) []fsm.Write {
+func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLookup) []fsm.Write {
 	var out []fsm.Write
 	for _, t := range req.Topics {
 		created := messages.NoOffset
@@ -20,11 +20,11 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.Lives) []fs
 		}
 		for _, p := range t.Partitions {
 			w := fsm.NewWrite(req.MirrorName, messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex})
-			w.State, w.LME, w.Hold = messages.State(p.State), p.LastMirrorEpoch, messages.Hold(p.Hold)
+			w.State, w.LastMirrorEpoch, w.Hold = messages.State(p.State), p.LastMirrorEpoch, messages.Hold(p.Hold)
 			w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.LeaderEpoch, p.WriteNumber, p.Ticket, created
 			w.Cause, w.Principal, w.RequestID = p.Cause, p.Principal, p.RequestID
-			w.Notes = fsm.Notes{
-				Error: p.ErrorText, CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
+			w.Diagnostics = fsm.Diagnostics{
+				Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 				GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs,
 			}
 			w.Progress = parseProgress(p.Progress)
@@ -35,7 +35,7 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.Lives) []fs
 }
 
 // writeResponse encodes a WriteMirrorStates response from results in the order of writesOf.
-func writeResponse(req *wire.WriteMirrorStatesRequest, responses []mirrorstate.Answer) []byte {
+func writeResponse(req *wire.WriteMirrorStatesRequest, responses []mirrorstate.Result) []byte {
 	resp := wire.NewWriteMirrorStatesResponse()
 	n := 0
 	for _, t := range req.Topics {
@@ -63,7 +63,7 @@ func writeErrorResponse(req *wire.WriteMirrorStatesRequest, err error) []byte {
 	for _, t := range req.Topics {
 		n += len(t.Partitions)
 	}
-	return writeResponse(req, slices.Repeat([]mirrorstate.Answer{{Err: err, Previous: messages.StateUnknown}}, n))
+	return writeResponse(req, slices.Repeat([]mirrorstate.Result{{Err: err, Previous: messages.StateUnknown}}, n))
 }
 
 // readResponse encodes a ReadMirrorStates response. If err is set, every partition fails with it.
@@ -87,9 +87,9 @@ func readResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages.Topic
 }
 
 func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.PartitionState) {
-	p.LastMirrorEpoch, p.State, p.PreviousState, p.RetryAttempt = s.LME, int8(s.State), int8(s.Previous), s.RetryAttempt
+	p.LastMirrorEpoch, p.State, p.PreviousState, p.RetryAttempt = s.LastMirrorEpoch, int8(s.State), int8(s.Previous), s.RetryAttempt
 	p.Hold = string(s.Hold)
-	p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = s.Error, s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo
+	p.ErrorText, p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = s.Error, s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo
 	p.GapFrom, p.GapTo, p.GapAtMs = s.GapFrom, s.GapTo, s.GapAtMillis
 	p.LeaderEpoch, p.WriteNumber = s.LeaderEpoch, s.WriteNumber
 	p.Progress = formatProgress(s.Progress)
@@ -98,8 +98,8 @@ func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.Pa
 // stateOf is the inverse of fillState. Any state code that cannot be stored becomes UNKNOWN.
 func stateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.PartitionState {
 	s := messages.PartitionState{
-		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LME: p.LastMirrorEpoch,
-		Hold: messages.Hold(p.Hold), Error: p.ErrorText, CutRecords: p.CutRecords, CutBytes: p.CutBytes, CutFrom: p.CutFrom, CutTo: p.CutTo,
+		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LastMirrorEpoch: p.LastMirrorEpoch,
+		Hold: messages.Hold(p.Hold), Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, GapAtMillis: p.GapAtMs, LeaderEpoch: p.LeaderEpoch, WriteNumber: p.WriteNumber,
 	}
 	s.Progress = parseProgress(p.Progress)

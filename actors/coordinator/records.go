@@ -95,8 +95,8 @@ func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	if s.Error != "" {
 		add(wire.HeaderError, s.Error)
 	}
-	if s.CutRecords != 0 || s.CutBytes != 0 || s.CutFrom != messages.NoOffset {
-		add(wire.HeaderCut, fmt.Sprintf("records=%d bytes=%d from=%d to=%d", s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo))
+	if s.TruncatedRecords != 0 || s.TruncatedBytes != 0 || s.TruncatedFrom != messages.NoOffset {
+		add(wire.HeaderTruncation, fmt.Sprintf("records=%d bytes=%d from=%d to=%d", s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo))
 	}
 	if s.GapFrom != messages.NoOffset {
 		add(wire.HeaderGap, fmt.Sprintf("from=%d to=%d at=%d", s.GapFrom, s.GapTo, s.GapAtMillis))
@@ -153,8 +153,8 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	s := messages.UnknownPartitionState()
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
 	s.Error, s.Hold = header(rec, wire.HeaderError), messages.Hold(header(rec, headerHold))
-	if n := parseNumbers(header(rec, wire.HeaderCut)); n != nil {
-		s.CutRecords, s.CutBytes, s.CutFrom, s.CutTo = n["records"], n["bytes"], n["from"], n["to"]
+	if n := parseNumbers(header(rec, wire.HeaderTruncation)); n != nil {
+		s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo = n["records"], n["bytes"], n["from"], n["to"]
 	}
 	if n := parseNumbers(header(rec, wire.HeaderGap)); n != nil {
 		s.GapFrom, s.GapTo, s.GapAtMillis = n["from"], n["to"], n["at"]

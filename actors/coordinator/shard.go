@@ -204,7 +204,7 @@ func (s *shardActor) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byte
 // checkCreation makes a leader retry while it and the coordinator know different topics of
 // the same name. Leader epochs restart with a recreated topic, so a state or fence that is
 // attributed to the wrong one would lock out the new topic's leader.
-func checkCreation(lookup mirrorstate.Lives, topic string, createdAt int64) error {
+func checkCreation(lookup mirrorstate.TopicLookup, topic string, createdAt int64) error {
 	if known, _ := lookup(topic); createdAt > 0 && createdAt != known {
 		return fmt.Errorf("topic %s was just created or deleted: %w", topic, messages.ErrCoordinatorLoading)
 	}
@@ -228,7 +228,7 @@ func (s *shardActor) checkAccepting() error {
 }
 
 // topicLookup returns a function that finds a topic's creation offset in the latest image.
-func (s *shardActor) topicLookup() mirrorstate.Lives {
+func (s *shardActor) topicLookup() mirrorstate.TopicLookup {
 	image := s.Image()
 	return func(topic string) (int64, bool) {
 		t := image.Topic(topic)
@@ -325,7 +325,7 @@ func (s *shardActor) finish(err error) {
 	} else if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		err = fmt.Errorf("append mirror states: %w", messages.ErrTimedOut)
 	}
-	responses := g.plan.Answers
+	responses := g.plan.Results
 	for _, r := range g.requests {
 		if err != nil {
 			r.reply <- writeErrorResponse(r.req, err)

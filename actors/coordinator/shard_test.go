@@ -174,8 +174,8 @@ func TestDeletedMirrorIsTombstoned(t *testing.T) {
 
 func TestStateRecordCodec(t *testing.T) {
 	full := messages.PartitionState{
-		State: messages.StateFailed, Previous: messages.StateMirroring, RetryAttempt: 3, LME: messages.NoEpoch, Error: "a = b",
-		CutRecords: 4, CutBytes: 500, CutFrom: 8, CutTo: 12, GapFrom: 1, GapTo: 2, GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
+		State: messages.StateFailed, Previous: messages.StateMirroring, RetryAttempt: 3, LastMirrorEpoch: messages.NoEpoch, Error: "a = b",
+		TruncatedRecords: 4, TruncatedBytes: 500, TruncatedFrom: 8, TruncatedTo: 12, GapFrom: 1, GapTo: 2, GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
 	}
 	tp := messages.TopicPartition{Topic: "my-topic", Partition: 0}
 	tests := map[string]mirrorstate.Record{

@@ -48,7 +48,7 @@ type groupSettings struct {
 func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
 	co.topics.Store(&groupTopics{image: metadata.EmptyImage()})
-	co.Settle(metadata.EmptyImage())
+	co.ApplySettings(metadata.EmptyImage())
 	co.shards = shard.NewSet(ctx, shard.Config{
 		Topic: messages.ConsumerOffsetsTopic, Name: "groups", Kind: "groups", Node: config.Node, Replica: config.Replica,
 		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
@@ -64,8 +64,8 @@ func (co *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) 
 	co.shards.Apply(image, co.shards.DeletesTopic(image, topics))
 }
 
-// Settle applies the node's dynamic settings from a metadata image.
-func (co *Coordinator) Settle(image *metadata.Image) {
+// ApplySettings applies the node's dynamic settings from a metadata image.
+func (co *Coordinator) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
 	of := map[string]group.ConsumerConfig{}
 	for name, own := range image.GroupConfigs() {
@@ -90,21 +90,21 @@ func (co *Coordinator) settings() group.Config { return co.current.Load().Config
 
 func (co *Coordinator) retentionCheck() time.Duration { return co.current.Load().check }
 
-// Ask sends a request to its group's shard and waits for the response, which can take as long as a
+// Handle sends a request to its group's shard and waits for the response, which can take as long as a
 // rebalance. Errors are returned inside the response. It stops waiting when ctx ends or abandoned
 // is closed, but the request may still take effect.
-func (co *Coordinator) Ask(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Answer {
+func (co *Coordinator) Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response {
 	ref, err := co.shards.ForKey(req.GroupID())
 	if err != nil {
-		return groups.Refusal(req, err)
+		return groups.ErrorResponse(req, err)
 	}
 	return co.callShard(ctx, abandoned, ref, req)
 }
 
-func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{}, ref *shard.Ref, req groups.Request) groups.Answer {
-	resp, err := shard.Call[groups.Answer](ctx, ref, req, abandoned)
+func (co *Coordinator) callShard(ctx context.Context, abandoned <-chan struct{}, ref *shard.Ref, req groups.Request) groups.Response {
+	resp, err := shard.Call[groups.Response](ctx, ref, req, abandoned)
 	if err != nil {
-		return groups.Refusal(req, err)
+		return groups.ErrorResponse(req, err)
 	}
 	return resp
 }

@@ -24,9 +24,9 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 		name := q.GetGroups()[i]
 		g := &pb.GroupOffsets{Group: name}
 		out.Groups[i] = g
-		a, ok := co.Ask(ctx, nil, groups.Look{Group: name, Topics: topics}).(*groups.Looked)
+		a, ok := co.Handle(ctx, nil, groups.LookupOffsets{Group: name, Topics: topics}).(*groups.LookupOffsetsResponse)
 		if !ok {
-			a = &groups.Looked{Err: messages.ErrInvalidRequest}
+			a = &groups.LookupOffsetsResponse{Err: messages.ErrInvalidRequest}
 		}
 		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, bus.ErrorStatus(a.Err)
 		for _, p := range a.Positions {
@@ -47,11 +47,11 @@ func (co *Coordinator) commitMirrored(ctx context.Context, q *pb.FollowGroups) *
 		g := q.GetGroups()[i]
 		req := groups.Follow{Group: g.GetGroup(), Follows: follows}
 		for _, o := range g.GetOffsets() {
-			req.Positions = append(req.Positions, groups.FollowPosition{Was: o.GetWas(), Position: groups.Position{
+			req.Positions = append(req.Positions, groups.FollowPosition{Expected: o.GetWas(), Position: groups.Position{
 				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),
 			}})
 		}
-		moved, err := commitOutcome(co.Ask(ctx, nil, req))
+		moved, err := commitOutcome(co.Handle(ctx, nil, req))
 		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: moved, Status: bus.ErrorStatus(err)}
 	})
 	return &pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: out}}
@@ -59,7 +59,7 @@ func (co *Coordinator) commitMirrored(ctx context.Context, q *pb.FollowGroups) *
 
 // commitOutcome interprets the response to a mirrored commit. If the commit was rejected because
 // the group is in use or has changed locally, it reports moved instead of an error.
-func commitOutcome(response groups.Answer) (moved bool, err error) {
+func commitOutcome(response groups.Response) (moved bool, err error) {
 	a, ok := response.(*groups.Committed)
 	if !ok {
 		return false, fmt.Errorf("%w: %T", messages.ErrInvalidRequest, response)

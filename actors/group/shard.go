@@ -20,14 +20,14 @@ import (
 // groupShard is the actor that coordinates the groups of one __consumer_offsets partition. A reload
 // restores the members that are in the log; members that were still joining have to join again.
 type groupShard struct {
-	*shard.Server[group.Core, groups.Request, groups.Answer, group.Write]
+	*shard.Server[group.Core, groups.Request, groups.Response, group.Write]
 	owner *Coordinator
 }
 
 func (co *Coordinator) newShard(env shard.Env) actor.Actor {
 	s := &groupShard{owner: co}
-	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Answer, group.Write]{
-		Replay: s.replay, Reject: groups.Refusal, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheck,
+	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Response, group.Write]{
+		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheck,
 	})
 	return s
 }
@@ -46,7 +46,7 @@ func (s *groupShard) Receive(c actor.Context) {
 		s.prune()
 	case shard.Request[groups.Request]:
 		if err := s.checkTxn(m.Body); err != nil {
-			s.Reply(m.Ticket, groups.Refusal(m.Body, err))
+			s.Reply(m.Ticket, groups.ErrorResponse(m.Body, err))
 			return
 		}
 		s.perform(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(), m.Body))
@@ -69,7 +69,7 @@ func (s *groupShard) Receive(c actor.Context) {
 
 func (s *groupShard) perform(e group.Effects) {
 	for _, r := range e.Replies {
-		s.Reply(int64(r.Ticket), r.Answer)
+		s.Reply(int64(r.Ticket), r.Response)
 	}
 	s.Enqueue(e.Writes)
 }

@@ -22,7 +22,7 @@ func (co *Coordinator) EndTxn(ctx context.Context, partition int32, m txns.Marke
 	if !ok {
 		return fmt.Errorf("groups of shard %d: %w", partition, messages.ErrNotLeader)
 	}
-	resp, err := shard.Call[groups.Answer, groups.Request](ctx, ref, groups.EndTxn{Marker: m}, nil)
+	resp, err := shard.Call[groups.Response, groups.Request](ctx, ref, groups.EndTxn{Marker: m}, nil)
 	if errors.Is(err, messages.ErrNotCoordinator) {
 		return messages.ErrNotLeader
 	}
@@ -56,7 +56,7 @@ func (s *groupShard) checkTxn(req groups.Request) error {
 		if e, ok := s.Replica.Log().Producer(r.Txn.ID); ok && e.ProducerEpoch > r.Txn.Epoch {
 			return fmt.Errorf("%w: producer %d has epoch %d, current is %d", persistence.ErrInvalidProducerEpoch, r.Txn.ID, r.Txn.Epoch, e.ProducerEpoch)
 		}
-		if r.Holds != nil && !r.Holds() {
+		if r.TxnValid != nil && !r.TxnValid() {
 			return fmt.Errorf("%w: the transaction of producer %d has already ended", messages.ErrInvalidTxnState, r.Txn.ID)
 		}
 	}

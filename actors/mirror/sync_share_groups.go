@@ -40,7 +40,7 @@ func (s *syncer) syncShareGroups(ctx context.Context, topics []*metadata.Topic) 
 	if len(names) == 0 && !s.logged.first("share group support") {
 		return errs.join()
 	}
-	switch knows, err := s.source.KnowsShareGroups(ctx, s.view.Brokers); {
+	switch knows, err := s.source.SupportsShareGroups(ctx, s.view.Brokers); {
 	case err != nil:
 		return err
 	case !knows:

@@ -99,7 +99,7 @@ func (n *testNode) start(log *zap.Logger) {
 	})
 	require.NoError(t, err)
 	onStop(n.store.Close)
-	nodeBus, err := bus.OpenBus(ctx, bus.BusOptions{ClusterID: "dest", Node: 1, Clock: clk, Logger: log})
+	nodeBus, err := bus.Open(ctx, bus.Config{ClusterID: "dest", Node: 1, Clock: clk, Logger: log})
 	require.NoError(t, err)
 	onStop(nodeBus.Close)
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: manager, Checkpoints: points, Static: n.static, Clock: clk, Logger: log})
@@ -140,7 +140,7 @@ func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(fu
 	}
 	n.groups = group.New(ctx, group.Config{System: n.system, Node: 1, Static: n.static, Clock: clk, Log: log, Replica: local})
 	onStop(n.groups.Close)
-	n.groups.Settle(n.store.Image())
+	n.groups.ApplySettings(n.store.Image())
 	n.shares = share.New(ctx, share.Config{
 		System: n.system, Node: 1, Groups: n.groups, Bus: nodeBus, Image: n.store.Image, Submit: n.controller.Submit, Replica: local, Clock: clk, Log: log,
 	})

@@ -121,6 +121,6 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	src.Read(func(s *stub.State) { lastMirrorEpoch = s.Topics["t"].Partitions[0].Epoch })
 	src.Update(listing(map[messages.TopicPartition]int32{actortest.TP("t", 0): lastMirrorEpoch}))
 	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
-	truncation := n.Partitions.Get(actortest.TP("t", 0)).Status().CutRecords
+	truncation := n.Partitions.Get(actortest.TP("t", 0)).Status().TruncatedRecords
 	require.LessOrEqual(t, truncation, int64(1), fmt.Sprint("only the MIRROR_PID_RESET marker may be truncated, not ", truncation, " records"))
 }

@@ -175,7 +175,7 @@ func (n *Node) mirrorSettings() mirror.Settings {
 			Budget:            n.config.Budget,
 			Throttle:          n.throttle,
 			Stats:             n.fetches,
-			AppendersMore:     n.appenders(),
+			AppendersMax:      n.appenders(),
 			AppendBytesMax:    n.config.AppendBytesMax,
 		},
 	}

@@ -49,7 +49,7 @@ func (n *Node) peerProgress(ctx context.Context, timeout time.Duration) partitio
 			continue
 		}
 		request, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
-		encoded, err := bus.NewActorRPC(n.config.Bus).AskActor(request, peer.ID, progressActor, nil)
+		encoded, err := bus.NewActorRPC(n.config.Bus).Request(request, peer.ID, progressActor, nil)
 		cancel()
 		if err == nil {
 			err = t.Merge(encoded)

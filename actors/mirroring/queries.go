@@ -128,12 +128,12 @@ func (n *Node) describe(h *partition.Handle) *pb.PartitionState {
 		Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition, TopicId: h.Key.TopicID[:],
 		State: st.State.String(), PreviousState: st.Previous.String(), Desired: st.Desired.String(),
 		RetryAttempt: int32(st.RetryAttempt), LastError: health.Cause, StateSinceMillis: st.Since.UnixMilli(),
-		LeaderEpoch: messages.NoEpoch, SourceLeaderEpoch: messages.NoEpoch, LastMirrorEpoch: st.LME, LatestLogEpoch: messages.NoEpoch,
+		LeaderEpoch: messages.NoEpoch, SourceLeaderEpoch: messages.NoEpoch, LastMirrorEpoch: st.LastMirrorEpoch, LatestLogEpoch: messages.NoEpoch,
 		LogStart: messages.NoOffset, LogEnd: messages.NoOffset, HighWatermark: messages.NoOffset,
 		SourceHighWatermark: health.SourceOffset, Lag: health.Lag, Stalled: health.Stalled,
 		LastKnownSourceOffset: health.SeenOffset, LastKnownLag: health.SeenLag, LastKnownAgeMillis: health.SeenAge.Milliseconds(),
 		Losses: &pb.Losses{
-			CutRecords: st.CutRecords, CutBytes: st.CutBytes, CutFrom: st.CutFrom, CutTo: st.CutTo,
+			CutRecords: st.TruncatedRecords, CutBytes: st.TruncatedBytes, CutFrom: st.TruncatedFrom, CutTo: st.TruncatedTo,
 			GapFrom: st.GapFrom, GapTo: st.GapTo, GapAtMillis: st.GapAtMillis,
 		},
 	}

@@ -146,7 +146,7 @@ func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.E
 			return nil, fmt.Errorf("%w: %s is %s, it must be STOPPED", messages.ErrInvalidMirrorStates, tp, s.State)
 		}
 		if epochs[i] = earlier.At(tp.Partition); ok {
-			epochs[i] = max(epochs[i], s.LME, s.LeaderEpoch-1)
+			epochs[i] = max(epochs[i], s.LastMirrorEpoch, s.LeaderEpoch-1)
 		}
 	}
 	return epochs, nil
@@ -200,7 +200,7 @@ func (n *Node) planLocal(ctx context.Context, r planRequest) ([]messages.Planned
 }
 
 func unplanned(topic string, index int32) messages.PlannedStart {
-	return messages.PlannedStart{Topic: topic, Partition: index, LogEnd: messages.NoOffset, CutTo: messages.NoOffset, Records: -1, Bytes: -1, LME: messages.NoEpoch}
+	return messages.PlannedStart{Topic: topic, Partition: index, LogEnd: messages.NoOffset, TruncateTo: messages.NoOffset, Records: -1, Bytes: -1, LastMirrorEpoch: messages.NoEpoch}
 }
 
 // PlanStart is the dry run of a start with the patterns of cmd. It covers the partitions
@@ -223,7 +223,7 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 			if row.Refused = checks[i].Err != nil; row.Refused {
 				row.Reason = checks[i].Err.Error()
 			} else {
-				row.CutTo, row.Records, row.Bytes, row.Reason = 0, 0, 0, "new partition"
+				row.TruncateTo, row.Records, row.Bytes, row.Reason = 0, 0, 0, "new partition"
 			}
 			rows = append(rows, row)
 		}

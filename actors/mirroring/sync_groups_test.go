@@ -32,7 +32,7 @@ func commitOnSource(src *stub.Cluster, group string, tp messages.TopicPartition,
 // position returns a group's locally committed position, with Offset -1 if there is none.
 func (n *testNode) position(group string, tp messages.TopicPartition) groups.Position {
 	n.t.Helper()
-	a, ok := n.groups.Ask(n.t.Context(), nil, groups.Fetch{Group: group, Epoch: -1, Topics: []groups.Partitions{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}).(*groups.Fetched)
+	a, ok := n.groups.Handle(n.t.Context(), nil, groups.Fetch{Group: group, Epoch: -1, Topics: []groups.Partitions{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}).(*groups.Fetched)
 	require.True(n.t, ok)
 	if a.Err != nil {
 		return groups.Position{Err: a.Err, Offset: messages.NoOffset}
@@ -52,8 +52,8 @@ func (n *testNode) awaitPosition(group string, tp messages.TopicPartition, offse
 
 func (n *testNode) commitLocally(group string, tp messages.TopicPartition, offset int64) {
 	n.t.Helper()
-	a, ok := n.groups.Ask(n.t.Context(), nil, groups.Commit{
-		Who: groups.Who{Group: group, Generation: -1}, RetentionMillis: -1,
+	a, ok := n.groups.Handle(n.t.Context(), nil, groups.Commit{
+		Sender: groups.Sender{Group: group, Generation: -1}, RetentionMillis: -1,
 		Positions: []groups.Position{{Topic: tp.Topic, Partition: tp.Partition, Offset: offset, LeaderEpoch: -1}},
 	}).(*groups.Committed)
 	require.True(n.t, ok)
@@ -140,17 +140,17 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 		n.awaitPosition("quiet", actortest.TP(topic, 0), 5)
 		n.awaitPosition("live", actortest.TP(topic, 0), 5)
 	}
-	heartbeat := func(n *testNode, member string, epoch int32) *groups.Beaten {
-		b := groups.Beat{Group: "live", Member: member, Epoch: epoch, RebalanceMillis: 60_000, ClientID: "c", ClientHost: "/h"}
-		if epoch == groups.EpochJoins {
+	heartbeat := func(n *testNode, member string, epoch int32) *groups.ConsumerHeartbeatResponse {
+		b := groups.ConsumerHeartbeat{Group: "live", Member: member, Epoch: epoch, RebalanceMillis: 60_000, ClientID: "c", ClientHost: "/h"}
+		if epoch == groups.EpochJoin {
 			b.Topics, b.Owned = []string{"t"}, []groups.TopicPartitions{}
 		}
-		a, ok := n.groups.Ask(t.Context(), nil, b).(*groups.Beaten)
+		a, ok := n.groups.Handle(t.Context(), nil, b).(*groups.ConsumerHeartbeatResponse)
 		require.True(t, ok)
 		require.NoError(t, a.Err)
 		return a
 	}
-	heartbeat(n, "member-1", groups.EpochJoins)
+	heartbeat(n, "member-1", groups.EpochJoin)
 	commitOnSource(src, "live", actortest.TP("t", 0), 7)
 	commitOnSource(src, "quiet", actortest.TP("t", 0), 7)
 	n.awaitPosition("quiet", actortest.TP("t", 0), 7)

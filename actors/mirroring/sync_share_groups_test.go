@@ -27,7 +27,7 @@ func shareOnSource(src *stub.Cluster, group string, starts map[messages.TopicPar
 
 // startsAt returns nil if the share group has the given start offset.
 func (n *testNode) startsAt(group string, tp messages.TopicPartition, want int64) error {
-	_, states, err := n.shares.Look(n.t.Context(), group)
+	_, states, err := n.shares.DescribeOffsets(n.t.Context(), group)
 	got := messages.NoOffset
 	if s, ok := states[groups.ShareKey{Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition}]; ok {
 		got = s.Start
@@ -67,12 +67,12 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	n.await("start offset unchanged", func() error { return n.startsAt("s", actortest.TP("t", 0), 7) })
 
 	image := n.store.Image()
-	had, err := n.shares.Forget(t.Context(), "s", []messages.TopicID{image.Topic("t").ID})
+	had, err := n.shares.DeleteOffsets(t.Context(), "s", []messages.TopicID{image.Topic("t").ID})
 	require.NoError(t, err)
 	require.True(t, had[image.Topic("t").ID])
 	require.NoError(t, n.startsAt("s", actortest.TP("t", 0), messages.NoOffset))
 	require.NoError(t, n.shares.Delete(t.Context(), "s"))
-	_, _, err = n.shares.Look(t.Context(), "s")
+	_, _, err = n.shares.DescribeOffsets(t.Context(), "s")
 	require.ErrorIs(t, err, messages.ErrUnknownGroup)
 }
 

@@ -57,8 +57,8 @@ type (
 	jobResult struct {
 		incarnation, number int64
 		in                  fsm.Input
-		opened              uint32          // work number of the OpenPartition output that the job completed, or 0
-		finished            persistence.Cut // a delayed truncation that has completed in the meantime
+		opened              uint32                 // work number of the OpenPartition output that the job completed, or 0
+		finished            persistence.Truncation // a delayed truncation that has completed in the meantime
 	}
 	proactiveBumpDone struct{ incarnation int64 }
 	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether it
@@ -314,27 +314,27 @@ func (p *partitionActor) read(c actor.Context, r fsm.ReadState) {
 // happened just before a crash and never reached the coordinator.
 func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	w := p.worker
-	in := func(missing persistence.Cut) fsm.Input {
+	in := func(missing persistence.Truncation) fsm.Input {
 		s := m.state
 		loaded := fsm.Loaded{State: s, LogEmpty: w.replica.State().End == 0, Ticket: m.ticket}
 		if missing.To > missing.From {
-			loaded.Cuts = fsm.Cut{From: missing.From, To: missing.To, Records: s.CutRecords + missing.Records, Bytes: s.CutBytes + missing.Bytes}
+			loaded.Truncations = fsm.Truncation{From: missing.From, To: missing.To, Records: s.TruncatedRecords + missing.Records, Bytes: s.TruncatedBytes + missing.Bytes}
 		}
 		return loaded
 	}
-	if m.state.State == messages.StateUnknown && w.replica.HasCuts() {
+	if m.state.State == messages.StateUnknown && w.replica.HasTruncations() {
 		// These truncations belong to a previous mirror. Clear them before the first state is
 		// stored, or they would be attributed to this mirror.
 		p.enqueue(c, job{mustFinish: true, read: m.number, run: func(ctx context.Context) fsm.Input {
 			if !w.clearTruncations(ctx) {
 				return nil
 			}
-			return in(persistence.Cut{})
+			return in(persistence.Truncation{})
 		}})
 		return
 	}
 	s := m.state
-	missing := w.replica.CountCuts(w.mirror, persistence.Cut{From: s.CutFrom, To: s.CutTo, Records: s.CutRecords, Bytes: s.CutBytes})
+	missing := w.replica.ReconcileTruncations(w.mirror, persistence.Truncation{From: s.TruncatedFrom, To: s.TruncatedTo, Records: s.TruncatedRecords, Bytes: s.TruncatedBytes})
 	if missing.To > missing.From {
 		p.log.Info("recording a truncation from before the last restart", zap.Int64("from", missing.From), zap.Int64("to", missing.To), zap.Int64("records", missing.Records))
 	}
@@ -345,7 +345,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
 		p.log.Warn("recording an offset gap from before the last restart", zap.Int64("from", from), zap.Int64("to", to))
-		p.feed(c, fsm.Noted{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
+		p.feed(c, fsm.LossObserved{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
 	}
 }
 
@@ -387,7 +387,7 @@ func (p *partitionActor) nextJob(c actor.Context) {
 		outputFaultPoint(j.output, "begun")
 		done := jobResult{incarnation: incarnation, number: number, in: j.run(ctx)}
 		outputFaultPoint(j.output, "after")
-		done.finished = p.worker.replica.TakeFinished()
+		done.finished = p.worker.replica.TakeRetriedTruncations()
 		if ctx.Err() == nil {
 			done.opened = j.open
 		}
@@ -407,8 +407,8 @@ func (p *partitionActor) jobDone(c actor.Context, m jobResult) {
 		p.admit()
 		actors.FaultPoint("partition", "admit", "after")
 	}
-	if m.finished != (persistence.Cut{}) {
-		p.feed(c, fsm.Noted{Cut: fsm.Cut(m.finished)})
+	if m.finished != (persistence.Truncation{}) {
+		p.feed(c, fsm.LossObserved{Truncation: fsm.Truncation(m.finished)})
 	}
 	if m.in != nil && !stale {
 		p.feed(c, m.in)
@@ -443,9 +443,9 @@ func (p *partitionActor) onFetchEvent(c actor.Context, work uint32, e fetch.Even
 	case fetch.FirstSuccess:
 		p.expireGrant()
 		p.feed(c, fsm.Healthy{Work: work})
-	case fetch.BatchEpochAboveDLE:
+	case fetch.BatchEpochAboveLocal:
 		p.feed(c, fsm.EpochAhead{Work: work, BatchEpoch: e.BatchEpoch})
-	case fetch.BatchEpochAboveSLE:
+	case fetch.BatchEpochAboveSource:
 		p.manager.config.Source.Refresh(p.worker.mirror, "a batch is newer than the source's metadata")
 		p.feed(c, fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: describeEvent(e)})
 	case fetch.LeaderUnknown:
@@ -464,12 +464,12 @@ func (p *partitionActor) onFetchEvent(c actor.Context, work uint32, e fetch.Even
 	case fetch.RefreshWanted:
 		p.manager.config.Source.Refresh(p.worker.mirror, "a fetch error indicates stale metadata")
 	case fetch.GapSkipped:
-		noted := fsm.Noted{Cut: fsm.Cut(e.Cut)}
+		noted := fsm.LossObserved{Truncation: fsm.Truncation(e.Truncation)}
 		if !e.Fresh {
 			noted.Gap = fsm.Gap{From: e.From, To: e.To, AtMillis: p.manager.config.Clock.Now().UnixMilli()}
 		}
 		p.feed(c, noted)
 	case fetch.Truncated:
-		p.feed(c, fsm.Noted{Cut: fsm.Cut(e.Cut)})
+		p.feed(c, fsm.LossObserved{Truncation: fsm.Truncation(e.Truncation)})
 	}
 }

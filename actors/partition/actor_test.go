@@ -51,7 +51,7 @@ func (f *fakeSource) respond(ctx context.Context, get func() int32) (int32, erro
 
 func (f *fakeSource) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
 	lastMirrorEpoch, err := f.respond(ctx, func() int32 { return f.lastMirrorEpoch })
-	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {State: "STOPPED", LME: lastMirrorEpoch}}
+	stopped := map[messages.TopicPartition]fetch.MirroredPartition{tp0: {State: "STOPPED", LastMirrorEpoch: lastMirrorEpoch}}
 	return fetch.Mirrors{Supported: true, Mirrors: map[string]fetch.SourceMirror{mirror: {Partitions: stopped}}}, err
 }
 
@@ -142,7 +142,7 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 	n.points, err = replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
 	require.NoError(t, err)
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{Node: 1, Logs: n.logs, Checkpoints: n.points, Logger: zap.NewNop()})
-	n.bus, err = bus.OpenBus(ctx, bus.BusOptions{ClusterID: "c", Node: 1, Logger: zap.NewNop()})
+	n.bus, err = bus.Open(ctx, bus.Config{ClusterID: "c", Node: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	n.coordinators = coordinator.New(ctx, coordinator.Config{
 		System: n.system, Node: 1, Server: n.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
@@ -318,7 +318,7 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	require.Equal(t, int64(6), log.End(), "3 mirrored, ABORT, MIRROR_PID_RESET, ours")
 	require.Equal(t, int32(3), log.EpochForOffset(2))
 	require.Equal(t, int32(6), log.EpochForOffset(3), "markers must carry the raised epoch")
-	require.Equal(t, int32(3), n.status().LME)
+	require.Equal(t, int32(3), n.status().LastMirrorEpoch)
 	_, err := a.Sink.AppendMirror(t.Context(), 6, sourceBatch(6, 3, false))
 	require.ErrorIs(t, err, messages.ErrNotLeader, "a batch fetched before the stop must be rejected")
 	a.Sink.State()
@@ -334,7 +334,7 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	n.setDesired(messages.DesiredActive)
 	n.untilFetching()
 	require.Equal(t, int64(3), n.replica().Log().End())
-	require.Equal(t, int64(3), n.status().CutRecords)
+	require.Equal(t, int64(3), n.status().TruncatedRecords)
 	require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 }
 
@@ -429,7 +429,7 @@ func TestFailuresOfTheSource(t *testing.T) {
 
 	// A batch above the local epoch leads through EPOCH_FENCING back to MIRRORING.
 	n.source.set(func(s *fakeSource) { s.epoch = 8 })
-	a.Notify(fetch.BatchEpochAboveDLE{BatchEpoch: 8, LeaderEpoch: 5})
+	a.Notify(fetch.BatchEpochAboveLocal{BatchEpoch: 8, LeaderEpoch: 5})
 	n.until("raised", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 })
 	n.untilFetching()
 	require.Equal(t, int32(19), n.replica().State().LeaderEpoch, "max(8 + 10, 5) + 1")

@@ -9,9 +9,9 @@ import (
 
 // ReplicaReport describes a replica according to its node's latest heartbeat.
 type ReplicaReport struct {
-	Live   bool // the replica's node is alive
-	Behind bool // the replica is missing records and is being repaired
-	There  bool // the replica has applied the journal position in question
+	Live    bool // the replica's node is alive
+	Behind  bool // the replica is missing records and is being repaired
+	Applied bool // the replica has applied the journal position in question
 }
 
 // ConvergenceView holds the facts that decide whether enough replicas have applied a truncation
@@ -33,12 +33,12 @@ func (v ConvergenceView) Convergence() fsm.Convergence {
 	for _, node := range v.Replicas {
 		r := v.Report(node)
 		healthy := r.Live && !r.Behind
-		if healthy && (r.There || v.Waited < v.LagMax) {
+		if healthy && (r.Applied || v.Waited < v.LagMax) {
 			out.InSync++
 		}
-		if healthy && r.There {
-			out.InSyncCut++
-			out.AssignedCut++
+		if healthy && r.Applied {
+			out.InSyncTruncated++
+			out.AssignedTruncated++
 		}
 	}
 	return out

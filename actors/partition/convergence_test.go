@@ -19,10 +19,10 @@ func reports(of ...ReplicaReport) func(messages.NodeID) ReplicaReport {
 }
 
 var (
-	truncatedReplica = ReplicaReport{Live: true, There: true}
+	truncatedReplica = ReplicaReport{Live: true, Applied: true}
 	laggingReplica   = ReplicaReport{Live: true}
-	repairingReplica = ReplicaReport{Live: true, Behind: true, There: true} // the journal is applied, but the log is incomplete
-	deadReplica      = ReplicaReport{There: true}                           // according to its last heartbeat
+	repairingReplica = ReplicaReport{Live: true, Behind: true, Applied: true} // the journal is applied, but the log is incomplete
+	deadReplica      = ReplicaReport{Applied: true}                           // according to its last heartbeat
 )
 
 func TestConvergenceCounts(t *testing.T) {
@@ -35,21 +35,21 @@ func TestConvergenceCounts(t *testing.T) {
 		done    bool
 	}{
 		"all replicas truncated": {[]ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 2, false, 0,
-			fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 3, AssignedCut: 3, MinInSync: 2}, true},
+			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 2}, true},
 		"one replica lags": {[]ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 1, false, time.Second,
-			fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 2, AssignedCut: 2, MinInSync: 1}, false},
+			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1}, false},
 		"a lagging replica falls out of sync": {[]ReplicaReport{truncatedReplica, laggingReplica, truncatedReplica}, 2, false, 30 * time.Second,
-			fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 2}, true},
+			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 2}, true},
 		"too few in-sync replicas": {[]ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 2, false, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 2}, false},
+			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 2}, false},
 		"dead and repairing replicas are ignored": {[]ReplicaReport{truncatedReplica, deadReplica, repairingReplica}, 1, false, 0,
-			fsm.Convergence{Assigned: 3, InSync: 1, InSyncCut: 1, AssignedCut: 1, MinInSync: 1}, true},
+			fsm.Convergence{Assigned: 3, InSync: 1, InSyncTruncated: 1, AssignedTruncated: 1, MinInSync: 1}, true},
 		"unclean election: one replica is down": {[]ReplicaReport{truncatedReplica, deadReplica, truncatedReplica}, 1, true, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 1, Unclean: true}, false},
+			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true}, false},
 		"unclean election: one replica is being repaired": {[]ReplicaReport{truncatedReplica, repairingReplica, truncatedReplica}, 1, true, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 1, Unclean: true}, false},
+			fsm.Convergence{Assigned: 3, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: true}, false},
 		"unclean election: all replicas truncated": {[]ReplicaReport{truncatedReplica, truncatedReplica, truncatedReplica}, 1, true, time.Hour,
-			fsm.Convergence{Assigned: 3, InSync: 3, InSyncCut: 3, AssignedCut: 3, MinInSync: 1, Unclean: true}, true},
+			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 1, Unclean: true}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, Waited: row.waited, LagMax: 30 * time.Second, Report: reports(row.report...)}.Convergence()

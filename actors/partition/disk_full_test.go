@@ -89,13 +89,13 @@ func TestDiskFullDuringTruncation(t *testing.T) {
 			}
 			n.untilFetching()
 			require.EqualValues(t, 3, n.replica().Log().End())
-			n.until("counted", func() bool { return n.status().CutRecords == end-3 })
+			n.until("counted", func() bool { return n.status().TruncatedRecords == end-3 })
 			require.NoError(t, n.replica().Flush(t.Context()))
 			a = n.untilFetching()
 			a.Sink.State()
 			_, err = a.Sink.AppendMirror(t.Context(), 3, sourceBatch(3, 3, false))
 			require.NoError(t, err)
-			require.EqualValues(t, end-3, n.status().CutRecords, "once")
+			require.EqualValues(t, end-3, n.status().TruncatedRecords, "once")
 		})
 	}
 }

@@ -36,7 +36,7 @@ func writeName(w fsm.Write) string {
 	switch {
 	case w.State != messages.StateUnknown:
 		return w.State.String()
-	case w.LME != messages.NoEpoch:
+	case w.LastMirrorEpoch != messages.NoEpoch:
 		return "LME"
 	default:
 		return "note"

@@ -22,20 +22,20 @@ type replicaReader interface {
 	State() persistence.ReplicaState
 	actors.Leadership
 	// The next three methods do not block, so Receive may call them.
-	CountCuts(mirror string, stored persistence.Cut) (missing persistence.Cut)
+	ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation)
 	GapAtOpen(mirror string) (from, to int64, ok bool)
-	HasCuts() bool
+	HasTruncations() bool
 	TruncationNeedsRecopy(offset int64) bool
-	// TakeFinished returns, only once, the truncations that failed on a full disk and have since
+	// TakeRetriedTruncations returns, only once, the truncations that failed on a full disk and have since
 	// completed.
-	TakeFinished() persistence.Cut
+	TakeRetriedTruncations() persistence.Truncation
 }
 
 type replicaChanger interface {
 	SetMode(ctx context.Context, mode messages.Mode) (int64, error)
-	Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error)
+	Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, error)
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
-	ForgetCuts(ctx context.Context, mirror string) error
+	ResetTruncations(ctx context.Context, mirror string) error
 	SetAdmit(admit bool)
 	SuspendCleanup() (resume func())
 	// Flush makes everything appended durable.
@@ -46,7 +46,7 @@ type replicaCopier interface {
 	SetSourceLogStart(offset int64)
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
 	// RestartAt empties the log, restarts it at offset and also returns the new generation.
-	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error)
+	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error)
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
 

@@ -121,7 +121,7 @@ func holdOf(err error) messages.Hold {
 
 func describeEvent(e fetch.Event) string {
 	switch e := e.(type) {
-	case fetch.BatchEpochAboveSLE:
+	case fetch.BatchEpochAboveSource:
 		return fmt.Sprintf("batch epoch %d is above the last known source leader epoch %d", e.BatchEpoch, e.SourceEpoch)
 	case fetch.LeaderUnknown:
 		return fmt.Sprintf("source leader unknown: %v", e.Err)
@@ -183,7 +183,7 @@ func (w worker) makeWritable(ctx context.Context) {
 // ends first.
 func (w worker) clearTruncations(ctx context.Context) bool {
 	for {
-		err := w.withDiskSlot(ctx, func() error { return w.replica.ForgetCuts(ctx, w.mirror) })
+		err := w.withDiskSlot(ctx, func() error { return w.replica.ResetTruncations(ctx, w.mirror) })
 		if err == nil {
 			return true
 		}

@@ -22,7 +22,9 @@ type toggledReplica struct {
 	last     int
 }
 
-func (h *toggledReplica) Tenure() uint64 { return h.Replica.Tenure() + h.toggles.Load() }
+func (h *toggledReplica) LeadershipVersion() uint64 {
+	return h.Replica.LeadershipVersion() + h.toggles.Load()
+}
 
 func (h *toggledReplica) Watch(f func()) func() {
 	cancel := h.Replica.Watch(f)
@@ -133,4 +135,4 @@ type unclaimedReplica struct {
 	term atomic.Uint64
 }
 
-func (r *unclaimedReplica) Tenure() uint64 { return r.term.Load() }
+func (r *unclaimedReplica) LeadershipVersion() uint64 { return r.term.Load() }

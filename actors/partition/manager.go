@@ -221,7 +221,7 @@ func (ps *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}
 			return true
 		}
 		if _, over := healthy[h.TopicPartition.Topic]; over {
-			root.Send(h.pid, externalInput{in: fsm.FaultOver{}})
+			root.Send(h.pid, externalInput{in: fsm.FaultCleared{}})
 		}
 		root.Send(h.pid, externalInput{in: fsm.Refreshed{OK: ok}})
 		return true

@@ -59,7 +59,7 @@ func (r *idleReplica) Watch(f func()) func() {
 	}
 }
 
-func (r *idleReplica) Tenure() uint64 { return 1 }
+func (r *idleReplica) LeadershipVersion() uint64 { return 1 }
 
 func (r *idleReplica) raiseEpoch(epoch int32) {
 	r.epoch.Store(epoch)
@@ -75,8 +75,8 @@ func (r *idleReplica) SetMode(_ context.Context, m messages.Mode) (int64, error)
 	return 0, nil
 }
 
-func (r *idleReplica) Truncate(context.Context, int64, messages.Removal) (persistence.Cut, error) {
-	return persistence.Cut{}, nil
+func (r *idleReplica) Truncate(context.Context, int64, messages.Removal) (persistence.Truncation, error) {
+	return persistence.Truncation{}, nil
 }
 
 func (r *idleReplica) AppendInternal(context.Context, []byte) (persistence.AppendInfo, error) {
@@ -84,21 +84,25 @@ func (r *idleReplica) AppendInternal(context.Context, []byte) (persistence.Appen
 }
 func (r *idleReplica) SetAdmit(bool) {}
 
-func (r *idleReplica) GapAtOpen(string) (from, to int64, ok bool)        { return 0, 0, false }
-func (r *idleReplica) CountCuts(string, persistence.Cut) persistence.Cut { return persistence.Cut{} }
-func (r *idleReplica) TruncationNeedsRecopy(int64) bool                  { return false }
-func (r *idleReplica) SuspendCleanup() func()                            { return func() {} }
-func (r *idleReplica) HasCuts() bool                                     { return false }
-func (r *idleReplica) TakeFinished() persistence.Cut                     { return persistence.Cut{} }
-func (r *idleReplica) ForgetCuts(context.Context, string) error          { return nil }
-func (r *idleReplica) Flush(context.Context) error                       { return nil }
+func (r *idleReplica) GapAtOpen(string) (from, to int64, ok bool) { return 0, 0, false }
+func (r *idleReplica) ReconcileTruncations(string, persistence.Truncation) persistence.Truncation {
+	return persistence.Truncation{}
+}
+func (r *idleReplica) TruncationNeedsRecopy(int64) bool { return false }
+func (r *idleReplica) SuspendCleanup() func()           { return func() {} }
+func (r *idleReplica) HasTruncations() bool             { return false }
+func (r *idleReplica) TakeRetriedTruncations() persistence.Truncation {
+	return persistence.Truncation{}
+}
+func (r *idleReplica) ResetTruncations(context.Context, string) error { return nil }
+func (r *idleReplica) Flush(context.Context) error                    { return nil }
 
 func (r *idleReplica) AppendMirrorAt(context.Context, int64, int64, []byte) (persistence.AppendInfo, error) {
 	return persistence.AppendInfo{}, nil
 }
 
-func (r *idleReplica) RestartAt(context.Context, int64, messages.Removal) (persistence.Cut, int64, error) {
-	return persistence.Cut{}, 0, nil
+func (r *idleReplica) RestartAt(context.Context, int64, messages.Removal) (persistence.Truncation, int64, error) {
+	return persistence.Truncation{}, 0, nil
 }
 func (r *idleReplica) FollowLogStart(context.Context, int64, messages.Removal) error { return nil }
 

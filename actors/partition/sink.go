@@ -106,28 +106,28 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 }
 
 // Truncate implements [fetch.SinkWriter].
-func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	defer s.replica.SuspendCleanup()()
 	offset, why, err := s.admitTruncation(offset, why)
 	if err != nil {
-		return fetch.Cut{}, err
+		return fetch.Truncation{}, err
 	}
 	end := offset
-	if plan, err := s.replica.Log().PlanCut(offset); err == nil {
+	if plan, err := s.replica.Log().PlanTruncation(offset); err == nil {
 		end = min(end, plan.From) // only whole batches are removed
 	}
-	return s.clampAndRemove(ctx, end, func() (persistence.Cut, error) { return s.replica.Truncate(ctx, offset, why) })
+	return s.clampAndRemove(ctx, end, func() (persistence.Truncation, error) { return s.replica.Truncate(ctx, offset, why) })
 }
 
 // clampAndRemove runs a removal that moves the log end to end. Group offsets are clamped
 // first, so that a crash in between makes consumers repeat records rather than skip them,
 // and again afterwards for commits that arrived in between.
-func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Cut, error)) (fetch.Cut, error) {
+func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Truncation, error)) (fetch.Truncation, error) {
 	state := s.replica.State()
 	shortens := s.manager.config.ClampOffsets != nil && end < state.End && state.Mode != messages.ModeWritable
 	if shortens {
 		if err := s.clamp(ctx, end); err != nil {
-			return fetch.Cut{}, err
+			return fetch.Truncation{}, err
 		}
 	}
 	truncation, err := remove()
@@ -136,7 +136,7 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func
 			s.manager.warn(s.tp, "clamp group offsets after a truncation", err)
 		}
 	}
-	return fetch.Cut(truncation), sinkError(err)
+	return fetch.Truncation(truncation), sinkError(err)
 }
 
 // clampStopGrace is how long clamping group offsets may delay a failover.
@@ -160,11 +160,11 @@ func (s *replicaSink) clamp(ctx context.Context, end int64) error {
 }
 
 // RestartAt implements [fetch.SinkWriter].
-func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Cut, error) {
+func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
-		return fetch.Cut{}, err
+		return fetch.Truncation{}, err
 	}
-	return s.clampAndRemove(ctx, offset, func() (persistence.Cut, error) {
+	return s.clampAndRemove(ctx, offset, func() (persistence.Truncation, error) {
 		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
 		if err == nil {
 			s.generation.Store(generation)

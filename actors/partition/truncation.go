@@ -50,7 +50,7 @@ func (w worker) align(ctx context.Context, work uint32, grant *removalGrant) fsm
 	if w.replica.State().End <= plan.offset {
 		return fsm.Truncated{Work: work}
 	}
-	var truncation fetch.Cut
+	var truncation fetch.Truncation
 	err = w.withDiskSlot(ctx, func() error {
 		truncation, err = w.sink(grant).Truncate(ctx, plan.offset, plan.why)
 		return err
@@ -58,7 +58,7 @@ func (w worker) align(ctx context.Context, work uint32, grant *removalGrant) fsm
 	if err != nil {
 		return failed(work, "truncate", err)
 	}
-	return fsm.Truncated{Work: work, Cut: fsm.Cut(truncation)}
+	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(truncation)}
 }
 
 // reseal seals the log at its current end. Sealing an already sealed log would keep the old
@@ -87,7 +87,7 @@ func (w worker) awaitReplicas(ctx context.Context, work uint32) fsm.Input {
 		}
 		if state != logged && waited >= convergeLogAfter {
 			w.manager.config.Log.Info("waiting for replicas to apply the truncation", zap.String(messages.FieldTopic, w.tp.Topic), zap.Int32(messages.FieldPartition, w.tp.Partition),
-				zap.Int("assigned", state.Assigned), zap.Int("in_sync", state.InSync), zap.Int("truncated", state.AssignedCut), zap.Int("min_in_sync", state.MinInSync), zap.Bool("requires_all_replicas", state.Unclean))
+				zap.Int("assigned", state.Assigned), zap.Int("in_sync", state.InSync), zap.Int("truncated", state.AssignedTruncated), zap.Int("min_in_sync", state.MinInSync), zap.Bool("requires_all_replicas", state.Unclean))
 			logged = state
 		}
 		if w.manager.config.Clock.Sleep(ctx, convergeDelay) != nil {

@@ -186,7 +186,7 @@ func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFact
 	if err != nil {
 		return err
 	}
-	row.LogEnd, row.LME = replica.State().End, facts.Source.At(tp.Partition)
+	row.LogEnd, row.LastMirrorEpoch = replica.State().End, facts.Source.At(tp.Partition)
 	w := worker{manager: ps, replica: replica, tp: tp, mirror: mirror}
 	plan, err := w.planTruncation(ctx, facts)
 	if err != nil {
@@ -198,7 +198,7 @@ func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFact
 			return err
 		}
 	}
-	row.CutTo, row.Records, row.Bytes, row.DataRecords = offset, plan.records, plan.bytes, plan.dataRecords
+	row.TruncateTo, row.Records, row.Bytes, row.DataRecords = offset, plan.records, plan.bytes, plan.dataRecords
 	row.Reason, row.Refused = why.Detail, refusal != nil
 	return nil
 }

@@ -20,7 +20,7 @@ import (
 
 // GroupCoordinator sends a request to the coordinator of a group on this node.
 type GroupCoordinator interface {
-	Ask(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Answer
+	Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response
 }
 
 // Config configures a [Coordinator]. All fields are required.
@@ -93,10 +93,10 @@ func (s *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, erro
 	}
 }
 
-// Look returns a share group that this node coordinates and its state for each partition. The
+// DescribeOffsets returns a share group that this node coordinates and its state for each partition. The
 // error wraps ErrUnknownGroup if the group does not exist.
-func (s *Coordinator) Look(ctx context.Context, group string) (*groups.ShareLooked, map[groups.ShareKey]groups.ShareState, error) {
-	described, err := callGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
+func (s *Coordinator) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
+	described, err := callGroup[*groups.LookupShareResponse](ctx, s.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -117,7 +117,7 @@ func (s *Coordinator) Look(ctx context.Context, group string) (*groups.ShareLook
 // ErrUnknownGroup if a group of another type has that name. The caller checks that the topics
 // exist.
 func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
-	described, err := callGroup[*groups.Looked](ctx, s.config.Groups, groups.Look{Group: group})
+	described, err := callGroup[*groups.LookupOffsetsResponse](ctx, s.config.Groups, groups.LookupOffsets{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -151,9 +151,9 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	return s.execute(ctx, alter)
 }
 
-// Forget deletes a share group's state for the given topics and reports which of them had any.
-func (s *Coordinator) Forget(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
-	described, err := callGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
+// DeleteOffsets deletes a share group's state for the given topics and reports which of them had any.
+func (s *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
+	described, err := callGroup[*groups.LookupShareResponse](ctx, s.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -188,7 +188,7 @@ func keysOf(group string, t groups.ShareTopic) []groups.ShareKey {
 // Delete deletes a share group with its states. The error wraps ErrUnknownGroup if there
 // is none.
 func (s *Coordinator) Delete(ctx context.Context, group string) error {
-	described, err := callGroup[*groups.ShareLooked](ctx, s.config.Groups, groups.LookShare{Group: group})
+	described, err := callGroup[*groups.LookupShareResponse](ctx, s.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -216,8 +216,8 @@ func (s *Coordinator) execute(ctx context.Context, req groups.Request) error {
 	return err
 }
 
-func callGroup[A groups.Answer](ctx context.Context, gs GroupCoordinator, req groups.Request) (A, error) {
-	a, ok := gs.Ask(ctx, nil, req).(A)
+func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req groups.Request) (A, error) {
+	a, ok := gs.Handle(ctx, nil, req).(A)
 	if !ok {
 		return a, fmt.Errorf("%w: unexpected response to %T", messages.ErrInvalidRequest, req)
 	}

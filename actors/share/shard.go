@@ -15,14 +15,16 @@ import (
 
 // shareStateShard is the actor that coordinates one __share_group_state partition.
 type shareStateShard struct {
-	*shard.Server[sharestate.Core, groups.ShareStates, *groups.ShareStated, sharestate.Write]
+	*shard.Server[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]
 }
 
 func newShareShard(env shard.Env) actor.Actor {
 	s := &shareStateShard{}
-	s.Server = shard.NewServer(env, shard.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStated, sharestate.Write]{
+	s.Server = shard.NewServer(env, shard.ServerHooks[sharestate.Core, groups.ShareStates, *groups.ShareStatesResponse, sharestate.Write]{
 		Replay: s.replay, Encode: encodeShareWrites,
-		Reject: func(_ groups.ShareStates, err error) *groups.ShareStated { return &groups.ShareStated{Err: err} },
+		Reject: func(_ groups.ShareStates, err error) *groups.ShareStatesResponse {
+			return &groups.ShareStatesResponse{Err: err}
+		},
 	})
 	return s
 }
@@ -46,7 +48,7 @@ func (s *shareStateShard) Receive(c actor.Context) {
 
 func (s *shareStateShard) perform(e sharestate.Effects) {
 	for _, r := range e.Replies {
-		s.Reply(int64(r.Ticket), r.Answer)
+		s.Reply(int64(r.Ticket), r.Response)
 	}
 	s.Enqueue(e.Writes)
 }

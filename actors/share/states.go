@@ -123,10 +123,10 @@ func (s *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	return out, nil
 }
 
-func (s *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStated {
-	resp, err := shard.Call[*groups.ShareStated](ctx, ref, r, nil)
+func (s *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
+	resp, err := shard.Call[*groups.ShareStatesResponse](ctx, ref, r, nil)
 	if err != nil {
-		return &groups.ShareStated{Err: err}
+		return &groups.ShareStatesResponse{Err: err}
 	}
 	return resp
 }

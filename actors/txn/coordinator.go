@@ -83,7 +83,7 @@ type txnSettings struct {
 // ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
-	co.Settle(metadata.EmptyImage())
+	co.ApplySettings(metadata.EmptyImage())
 	co.shards = shard.NewSet(ctx, shard.Config{
 		Topic: messages.TransactionStateTopic, Name: "txns", Kind: "transactions", Node: config.Node, Replica: config.Replica,
 		NewActor: co.newShard, System: config.System, Clock: config.Clock, Log: config.Log,
@@ -95,8 +95,8 @@ func New(ctx context.Context, config Config) *Coordinator {
 // It does not block.
 func (co *Coordinator) Apply(image *metadata.Image) { co.shards.Apply(image, false) }
 
-// Settle applies the node's dynamic settings from a metadata image.
-func (co *Coordinator) Settle(image *metadata.Image) {
+// ApplySettings applies the node's dynamic settings from a metadata image.
+func (co *Coordinator) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
 	co.current.Store(&txnSettings{
 		Config: txn.Config{TimeoutMax: int32(v.Int(config.TransactionMaxTimeout)), Expiration: v.Int64(config.TransactionalIDExpiration)},
@@ -106,17 +106,17 @@ func (co *Coordinator) Settle(image *metadata.Image) {
 
 func (co *Coordinator) settings() txnSettings { return *co.current.Load() }
 
-// Ask sends a request to the local shard that owns its transactional id and waits for the
+// Handle sends a request to the local shard that owns its transactional id and waits for the
 // response. Errors are returned inside the response. If ctx ends first, the request may still take
 // effect.
-func (co *Coordinator) Ask(ctx context.Context, req txns.Request) txns.Answer {
+func (co *Coordinator) Handle(ctx context.Context, req txns.Request) txns.Response {
 	ref, err := co.shards.ForKey(req.TransactionalID())
 	if err != nil {
-		return txns.Refusal(req, err)
+		return txns.ErrorResponse(req, err)
 	}
-	resp, err := shard.Call[txns.Answer](ctx, ref, req, nil)
+	resp, err := shard.Call[txns.Response](ctx, ref, req, nil)
 	if err != nil {
-		return txns.Refusal(req, err)
+		return txns.ErrorResponse(req, err)
 	}
 	return resp
 }

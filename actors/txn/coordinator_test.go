@@ -97,14 +97,14 @@ func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 }
 
 // call sends a request and retries on the errors that a Kafka client would retry.
-func (w *fixture) call(req txns.Request) txns.Answer {
+func (w *fixture) call(req txns.Request) txns.Response {
 	w.t.Helper()
-	var a txns.Answer
+	var a txns.Response
 	require.Eventually(w.t, func() bool {
-		a = w.coordinator.Ask(w.t.Context(), req)
+		a = w.coordinator.Handle(w.t.Context(), req)
 		var err error
 		switch a := a.(type) {
-		case *txns.Inited:
+		case *txns.Initialized:
 			err = a.Err
 		case *txns.Added:
 			err = a.Err
@@ -128,7 +128,7 @@ func (w *fixture) awaitStatus(want txns.Status) {
 
 func (w *fixture) begin() txns.Producer {
 	w.t.Helper()
-	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Inited)
+	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
 	require.NoError(w.t, in.Err)
 	added := w.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}).(*txns.Added)
 	require.NoError(w.t, added.Err)
@@ -167,7 +167,7 @@ func (w *fixture) initError(req txns.Request) error {
 	w.t.Helper()
 	var err error
 	require.Eventually(w.t, func() bool {
-		in, ok := w.coordinator.Ask(w.t.Context(), req).(*txns.Inited)
+		in, ok := w.coordinator.Handle(w.t.Context(), req).(*txns.Initialized)
 		err = in.Err
 		return ok && !errors.Is(err, messages.ErrCoordinatorLoading) && !errors.Is(err, messages.ErrNotCoordinator)
 	}, 10*time.Second, time.Millisecond)
@@ -202,14 +202,14 @@ func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	require.GreaterOrEqual(t, w.coordinator.Counts().Loads, int64(2))
 
 	log.FailNext(persistence.ErrStorage)
-	in := w.coordinator.Ask(t.Context(), txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Inited)
+	in := w.coordinator.Handle(t.Context(), txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
 	require.ErrorIs(t, in.Err, messages.ErrNotCoordinator)
 	require.Equal(t, int16(2), w.begin().Epoch, "the failed append must not consume a producer epoch")
 }
 
 func TestTxnTimesOut(t *testing.T) {
 	w := newFixture(t, &actortest.StateLog{})
-	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 50, Producer: txns.None()}).(*txns.Inited)
+	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 50, Producer: txns.None()}).(*txns.Initialized)
 	require.NoError(t, in.Err)
 	require.NoError(t, w.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}}}).(*txns.Added).Err)
 	w.awaitStatus(txns.CompleteAbort)

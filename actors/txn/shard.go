@@ -27,7 +27,7 @@ type producerIDs struct {
 
 // txnShard is the actor that coordinates the transactions of one __transaction_state partition.
 type txnShard struct {
-	*shard.Server[txn.Core, txns.Request, txns.Answer, txn.Write]
+	*shard.Server[txn.Core, txns.Request, txns.Response, txn.Write]
 	owner      *Coordinator
 	allocating bool // a request for producer ids is in flight
 	markers    markerQueue
@@ -35,8 +35,8 @@ type txnShard struct {
 
 func (co *Coordinator) newShard(env shard.Env) actor.Actor {
 	s := &txnShard{owner: co}
-	s.Server = shard.NewServer(env, shard.ServerHooks[txn.Core, txns.Request, txns.Answer, txn.Write]{
-		Replay: s.replay, Reject: txns.Refusal, Encode: encodeTxnWrites,
+	s.Server = shard.NewServer(env, shard.ServerHooks[txn.Core, txns.Request, txns.Response, txn.Write]{
+		Replay: s.replay, Reject: txns.ErrorResponse, Encode: encodeTxnWrites,
 		ExpireInterval: func() time.Duration { return co.settings().check },
 		Unloaded: func() {
 			co.counts.pending.Add(-int64(s.markers.pending))
@@ -88,7 +88,7 @@ func (s *txnShard) perform(c actor.Context, e txn.Effects) {
 	// Count the markers before responding, so that a client never sees them missing from Counts.
 	marks := s.track(e.Markers)
 	for _, r := range e.Replies {
-		s.Reply(int64(r.Ticket), r.Answer)
+		s.Reply(int64(r.Ticket), r.Response)
 	}
 	if len(marks) > 0 {
 		s.route(c, marks)

@@ -58,7 +58,7 @@ func (a fileStamps) same(b fileStamps) bool {
 func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	out := &Server{settings: s, log: log}
 	var errs []error
-	var faults []keystore.Fault
+	var faults []keystore.SettingError
 	if out.versions, faults = keystore.ParseVersions(s.Protocol, s.Protocols, s.Ciphers); len(faults) > 0 {
 		for _, f := range faults {
 			errs = append(errs, f)

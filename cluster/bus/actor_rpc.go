@@ -59,9 +59,9 @@ func (a *ActorRPC) Close() {
 	}
 }
 
-// AskActor sends msg to an actor on a node and waits for the response. It returns the errors of
+// Request sends msg to an actor on a node and waits for the response. It returns the errors of
 // [Bus.Request] and [ActorHandler]. ErrNoResponders means that the node is unreachable.
-func (a *ActorRPC) AskActor(ctx context.Context, node messages.NodeID, actor string, msg []byte) ([]byte, error) {
+func (a *ActorRPC) Request(ctx context.Context, node messages.NodeID, actor string, msg []byte) ([]byte, error) {
 	request, err := proto.Marshal(&pb.ActorRequest{Actor: actor, Payload: msg})
 	if err != nil {
 		return nil, fmt.Errorf("call actor %s on node %d: %w", actor, node, err)
@@ -80,13 +80,13 @@ func (a *ActorRPC) AskActor(ctx context.Context, node messages.NodeID, actor str
 	return response.GetPayload(), nil
 }
 
-// Query calls AskActor with a protobuf query and decodes the result.
+// Query calls Request with a protobuf query and decodes the result.
 func (a *ActorRPC) Query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error) {
 	msg, err := proto.Marshal(q)
 	if err != nil {
 		return nil, fmt.Errorf("encode query to %s: %w", actor, err)
 	}
-	reply, err := a.AskActor(ctx, node, actor, msg)
+	reply, err := a.Request(ctx, node, actor, msg)
 	if err != nil {
 		return nil, err
 	}

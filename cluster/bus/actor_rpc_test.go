@@ -53,7 +53,7 @@ func TestActorRPC(t *testing.T) {
 		{"no such node", 2, "echo", bus.ErrNoResponders},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got, err := rpc.AskActor(t.Context(), tc.node, tc.actor, []byte("hi"))
+			got, err := rpc.Request(t.Context(), tc.node, tc.actor, []byte("hi"))
 			require.ErrorIs(t, err, tc.wantErr)
 			if tc.wantErr == nil {
 				require.Equal(t, "hi", string(got))
@@ -67,7 +67,7 @@ func TestActorRPC(t *testing.T) {
 	require.Equal(t, pb.Code_CODE_BAD_REQUEST, response.GetStatus().GetCode())
 	rpc.Close()
 	rpc.Close()
-	_, err = rpc.AskActor(t.Context(), 1, "echo", nil)
+	_, err = rpc.Request(t.Context(), 1, "echo", nil)
 	require.ErrorIs(t, err, bus.ErrNoResponders)
 }
 

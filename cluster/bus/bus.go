@@ -23,7 +23,7 @@ import (
 )
 
 // Config configures a Bus. ClusterID, Node and Logger are required.
-type BusOptions struct {
+type Config struct {
 	ClusterID string
 	Node      messages.NodeID
 	// Server is the server to connect to. The caller closes it after the bus. If it is nil, the
@@ -43,7 +43,7 @@ type BusOptions struct {
 	Logger      *zap.Logger
 }
 
-func (o BusOptions) withDefaults() BusOptions {
+func (o Config) withDefaults() Config {
 	o.MessageBytesMax = cmp.Or(o.MessageBytesMax, batchBytesMax+busHeadroom)
 	o.RequestTimeout = cmp.Or(o.RequestTimeout, 5*time.Second)
 	o.DrainTimeout = cmp.Or(o.DrainTimeout, 5*time.Second)
@@ -70,7 +70,7 @@ const (
 // use.
 type Bus struct {
 	Subjects
-	opts  BusOptions
+	opts  Config
 	log   *zap.Logger
 	owned *Server // nil if the caller supplied the server
 	conn  *nats.Conn
@@ -88,7 +88,7 @@ type Bus struct {
 
 // Open connects to the configured server, or starts one. The bus runs until Close, even if ctx is
 // cancelled.
-func OpenBus(ctx context.Context, o BusOptions) (*Bus, error) {
+func Open(ctx context.Context, o Config) (*Bus, error) {
 	o = o.withDefaults()
 	log := o.Logger.Named("bus")
 	srv, owned := o.Server, (*Server)(nil)

@@ -21,7 +21,7 @@ import (
 )
 
 func TestBusRequest(t *testing.T) {
-	b := bustest.Open(t, func(o *bus.BusOptions) { o.MessageBytesMax = 1 << 20 })
+	b := bustest.Open(t, func(o *bus.Config) { o.MessageBytesMax = 1 << 20 })
 	release := make(chan struct{})
 	bustest.Serve(t, b, b.MirrorRead(7, 4), func(_ context.Context, p []byte) []byte { return append([]byte("re:"), p...) })
 	bustest.Serve(t, b, b.MirrorWrite(7, 4), func(context.Context, []byte) []byte { return make([]byte, 2<<20) })
@@ -68,7 +68,7 @@ func TestBusLargestMessagesPass(t *testing.T) {
 }
 
 func TestBusStopCompletesReceivedRequests(t *testing.T) {
-	b := bustest.Open(t, func(o *bus.BusOptions) { o.HandlersMax = 2 })
+	b := bustest.Open(t, func(o *bus.Config) { o.HandlersMax = 2 })
 	const n = 20
 	arrived, release := make(chan struct{}, n), make(chan struct{})
 	stop := bustest.Serve(t, b, "s", func(context.Context, []byte) []byte {
@@ -96,7 +96,7 @@ func TestBusStopCompletesReceivedRequests(t *testing.T) {
 }
 
 func TestBusCloseEndsHandlers(t *testing.T) {
-	b := bustest.Open(t, func(o *bus.BusOptions) { o.DrainTimeout = 10 * time.Millisecond })
+	b := bustest.Open(t, func(o *bus.Config) { o.DrainTimeout = 10 * time.Millisecond })
 	started := make(chan struct{})
 	stop := bustest.Serve(t, b, "s", func(ctx context.Context, _ []byte) []byte {
 		close(started)
@@ -125,7 +125,7 @@ func TestBusCloseEndsHandlers(t *testing.T) {
 
 func TestBusStartLogsNothing(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
-	bustest.Open(t, func(o *bus.BusOptions) { o.Logger = zap.New(core) })
+	bustest.Open(t, func(o *bus.Config) { o.Logger = zap.New(core) })
 	require.Empty(t, logs.All())
 }
 
@@ -149,7 +149,7 @@ func TestSubjects(t *testing.T) {
 }
 
 func TestBusServesAnyClusterID(t *testing.T) {
-	b := bustest.Open(t, func(o *bus.BusOptions) { o.ClusterID = "a.b >*" })
+	b := bustest.Open(t, func(o *bus.Config) { o.ClusterID = "a.b >*" })
 	bustest.Serve(t, b, b.ControllerBump(1), func(context.Context, []byte) []byte { return []byte("ok") })
 	got, err := b.Request(t.Context(), b.ControllerBump(1), nil)
 	require.NoError(t, err)

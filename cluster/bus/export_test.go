@@ -11,8 +11,8 @@ import (
 var (
 	SetElectionTimeout    = setElectionTimeout
 	DefaultElectionTimers = []time.Duration{electionMinDefault, electionMaxDefault, heartbeatDefault}
-	MayListen             = Options.mayListen
-	TLSConfig             = Options.tlsConfig
+	MayListen             = ClusterOptions.mayListen
+	TLSConfig             = ClusterOptions.tlsConfig
 )
 
 func ElectionTimers() []time.Duration {

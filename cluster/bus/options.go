@@ -18,7 +18,7 @@ import (
 
 // ClusterOptions configures a node of a multi-node cluster. Without it, a node has no inter-node
 // listener and does not run JetStream.
-type Options struct {
+type ClusterOptions struct {
 	// Name is the name of the embedded NATS cluster and must match on all nodes. Default "kagami".
 	Name string
 	// Listen is the host:port of the inter-node listener. Port 0 picks a free port.
@@ -42,7 +42,7 @@ type Options struct {
 	// AllowClear permits plaintext connections on addresses other than loopback.
 	AllowClear bool
 	// HeartbeatInterval is the time between membership heartbeats. Default 250 ms.
-	BeatInterval time.Duration
+	HeartbeatInterval time.Duration
 	// DeadAfter is how long a node may be silent before it counts as dead.
 	// Default 2.5 s.
 	DeadAfter time.Duration
@@ -58,9 +58,9 @@ type Options struct {
 }
 
 // WithDefaults returns a copy in which unset fields have their defaults.
-func (o Options) WithDefaults() Options {
+func (o ClusterOptions) WithDefaults() ClusterOptions {
 	o.Name = cmp.Or(o.Name, "kagami")
-	o.BeatInterval = cmp.Or(o.BeatInterval, 250*time.Millisecond)
+	o.HeartbeatInterval = cmp.Or(o.HeartbeatInterval, 250*time.Millisecond)
 	o.DeadAfter = cmp.Or(o.DeadAfter, 2500*time.Millisecond)
 	o.JournalBytesMax = cmp.Or(o.JournalBytesMax, 8<<30)
 	o.DuplicateWindow = cmp.Or(o.DuplicateWindow, 2*time.Minute)
@@ -69,7 +69,7 @@ func (o Options) WithDefaults() Options {
 
 // Validate returns all problems joined, each wrapping cluster.ErrBadOption. It does not read
 // files.
-func (o Options) Validate(self messages.NodeID) error {
+func (o ClusterOptions) Validate(self messages.NodeID) error {
 	o = o.WithDefaults()
 	var errs []error
 	bad := func(format string, v ...any) {
@@ -80,20 +80,20 @@ func (o Options) Validate(self messages.NodeID) error {
 	} else {
 		o.checkEmbedded(bad, self)
 	}
-	if o.SyncInterval < 0 || o.BeatInterval < 0 || o.JournalBytesMax < 0 || o.DuplicateWindow < 0 {
+	if o.SyncInterval < 0 || o.HeartbeatInterval < 0 || o.JournalBytesMax < 0 || o.DuplicateWindow < 0 {
 		bad("negative value: sync interval %v, heartbeat interval %v, journal bytes %d, duplicate window %v",
-			o.SyncInterval, o.BeatInterval, o.JournalBytesMax, o.DuplicateWindow)
+			o.SyncInterval, o.HeartbeatInterval, o.JournalBytesMax, o.DuplicateWindow)
 	}
 	if e := o.ElectionTimeout; e != 0 && (e < ElectionTimeoutMin || e > electionMinDefault) {
 		bad("election timeout %v is neither 0 nor from %v to %v", e, ElectionTimeoutMin, electionMinDefault)
 	}
-	if o.DeadAfter < 2*o.BeatInterval {
-		bad("a node timeout of %v is too short for a heartbeat interval of %v: it must span at least two heartbeats", o.DeadAfter, o.BeatInterval)
+	if o.DeadAfter < 2*o.HeartbeatInterval {
+		bad("a node timeout of %v is too short for a heartbeat interval of %v: it must span at least two heartbeats", o.DeadAfter, o.HeartbeatInterval)
 	}
 	return errors.Join(errs...)
 }
 
-func (o Options) checkEmbedded(bad func(string, ...any), self messages.NodeID) {
+func (o ClusterOptions) checkEmbedded(bad func(string, ...any), self messages.NodeID) {
 	if strings.ContainsAny(o.Name, " \t\r\n") {
 		bad("cluster name %q has white space", o.Name)
 	}
@@ -121,7 +121,7 @@ func (o Options) checkEmbedded(bad func(string, ...any), self messages.NodeID) {
 	o.checkSecurity(bad, addresses)
 }
 
-func (o Options) checkSecurity(bad func(string, ...any), addresses []string) {
+func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []string) {
 	files := 0
 	for _, f := range []string{o.TLSCert, o.TLSKey, o.TLSCA} {
 		if f != "" {
@@ -154,7 +154,9 @@ func (o Options) checkSecurity(bad func(string, ...any), addresses []string) {
 
 // mayListen reports whether the listener may bind to an address. Plaintext needs loopback or
 // AllowClear.
-func (o Options) mayListen(at net.IP) bool { return o.TLSCert != "" || o.AllowClear || at.IsLoopback() }
+func (o ClusterOptions) mayListen(at net.IP) bool {
+	return o.TLSCert != "" || o.AllowClear || at.IsLoopback()
+}
 
 func checkAddress(bad func(string, ...any), what, address string, zeroPort bool) {
 	host, port, err := net.SplitHostPort(address)
@@ -180,21 +182,21 @@ func isLoopback(address string) bool {
 }
 
 // others returns the sorted IDs of the peers, excluding self.
-func (o Options) others(self messages.NodeID) []messages.NodeID {
+func (o ClusterOptions) others(self messages.NodeID) []messages.NodeID {
 	ids := slices.Sorted(maps.Keys(o.Peers))
 	return slices.DeleteFunc(ids, func(id messages.NodeID) bool { return id == self })
 }
 
 // credentials returns the user and password for routes. NATS routes do not support tokens, so a
 // token becomes the password of a fixed user.
-func (o Options) credentials() (user, password string) {
+func (o ClusterOptions) credentials() (user, password string) {
 	if o.Token != "" {
 		return "token", o.Token
 	}
 	return o.User, o.Password
 }
 
-func (o Options) routes(self messages.NodeID) []*url.URL {
+func (o ClusterOptions) routes(self messages.NodeID) []*url.URL {
 	user, password := o.credentials()
 	var urls []*url.URL
 	for _, id := range o.others(self) {

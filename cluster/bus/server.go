@@ -52,7 +52,7 @@ func NodeOfServer(name string) (messages.NodeID, bool) {
 type ServerOptions struct {
 	Node messages.NodeID
 	// Cluster is nil for a single-node cluster.
-	Cluster *Options
+	Cluster *ClusterOptions
 	// MessageBytesMax limits a message's payload. The default of 20 MiB fits a 16 MiB record.
 	MessageBytesMax int
 	// OnNodeIDTaken is called, possibly repeatedly, when a server with this node's ID tries to

@@ -75,16 +75,16 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 	ca, other := newTestCA(t), newTestCA(t)
 	for _, tc := range []struct {
 		name          string
-		right, change func(o *bus.Options, id messages.NodeID)
+		right, change func(o *bus.ClusterOptions, id messages.NodeID)
 	}{
-		{"password", func(o *bus.Options, _ messages.NodeID) { o.User, o.Password = "u", "right" },
-			func(o *bus.Options, _ messages.NodeID) { o.Password = "wrong" }},
-		{"token", func(o *bus.Options, _ messages.NodeID) { o.Token = "right" },
-			func(o *bus.Options, _ messages.NodeID) { o.Token = "wrong" }},
-		{"cluster name", func(*bus.Options, messages.NodeID) {},
-			func(o *bus.Options, _ messages.NodeID) { o.Name = "other" }},
+		{"password", func(o *bus.ClusterOptions, _ messages.NodeID) { o.User, o.Password = "u", "right" },
+			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Password = "wrong" }},
+		{"token", func(o *bus.ClusterOptions, _ messages.NodeID) { o.Token = "right" },
+			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Token = "wrong" }},
+		{"cluster name", func(*bus.ClusterOptions, messages.NodeID) {},
+			func(o *bus.ClusterOptions, _ messages.NodeID) { o.Name = "other" }},
 		{"TLS CA", ca.issue, other.issue},
-		{"no TLS", ca.issue, func(o *bus.Options, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
+		{"no TLS", ca.issue, func(o *bus.ClusterOptions, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
@@ -148,26 +148,29 @@ func TestServerPortInUse(t *testing.T) {
 }
 
 func TestClusterOptionsValidate(t *testing.T) {
-	good := bus.Options{Listen: "127.0.0.1:1", StoreDir: "d", Peers: map[messages.NodeID]string{1: "127.0.0.1:1", 2: "127.0.0.1:2"}}
+	good := bus.ClusterOptions{Listen: "127.0.0.1:1", StoreDir: "d", Peers: map[messages.NodeID]string{1: "127.0.0.1:1", 2: "127.0.0.1:2"}}
 	require.NoError(t, good.Validate(1))
 	for _, tc := range []struct {
 		name   string
-		change func(*bus.Options)
+		change func(*bus.ClusterOptions)
 		want   []string
 	}{
-		{"nothing set", func(o *bus.Options) { *o = bus.Options{} }, []string{"no directory", `listen address ""`, "no peers"}},
-		{"only itself", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{1: "127.0.0.1:1"} }, []string{"no peers"}},
-		{"bad port", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} }, []string{"node 2 \"127.0.0.1:0\": port"}},
-		{"same address", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
-		{"half TLS", func(o *bus.Options) { o.TLSCert = "c" }, []string{"1 of these 3"}},
-		{"user and token", func(o *bus.Options) { o.User, o.Password, o.Token = "u", "p", "t" }, []string{"token and a user"}},
-		{"user alone", func(o *bus.Options) { o.User = "u" }, []string{"together"}},
-		{"bcrypt", func(o *bus.Options) { o.Token = "$2a$11$x" }, []string{"bcrypt"}},
-		{"open to the world", func(o *bus.Options) { o.Listen = "0.0.0.0:7000" }, []string{"neither TLS nor credentials", "cluster.allow.clear=true"}},
-		{"a password in the clear", func(o *bus.Options) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
-		{"a peer elsewhere", func(o *bus.Options) { o.Peers = map[messages.NodeID]string{2: "node2:7000"}; o.AllowClear = true }, []string{"neither TLS nor credentials"}},
-		{"name", func(o *bus.Options) { o.Name = "a b" }, []string{"white space"}},
-		{"heartbeats", func(o *bus.Options) { o.DeadAfter = 300 * time.Millisecond }, []string{"two heartbeats"}},
+		{"nothing set", func(o *bus.ClusterOptions) { *o = bus.ClusterOptions{} }, []string{"no directory", `listen address ""`, "no peers"}},
+		{"only itself", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{1: "127.0.0.1:1"} }, []string{"no peers"}},
+		{"bad port", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:0"} }, []string{"node 2 \"127.0.0.1:0\": port"}},
+		{"same address", func(o *bus.ClusterOptions) { o.Peers = map[messages.NodeID]string{2: "127.0.0.1:1", 3: "127.0.0.1:1"} }, []string{"nodes 2 and 3"}},
+		{"half TLS", func(o *bus.ClusterOptions) { o.TLSCert = "c" }, []string{"1 of these 3"}},
+		{"user and token", func(o *bus.ClusterOptions) { o.User, o.Password, o.Token = "u", "p", "t" }, []string{"token and a user"}},
+		{"user alone", func(o *bus.ClusterOptions) { o.User = "u" }, []string{"together"}},
+		{"bcrypt", func(o *bus.ClusterOptions) { o.Token = "$2a$11$x" }, []string{"bcrypt"}},
+		{"open to the world", func(o *bus.ClusterOptions) { o.Listen = "0.0.0.0:7000" }, []string{"neither TLS nor credentials", "cluster.allow.clear=true"}},
+		{"a password in the clear", func(o *bus.ClusterOptions) { o.Listen, o.User, o.Password = "[fe80::1]:7000", "u", "p" }, []string{"have no TLS"}},
+		{"a peer elsewhere", func(o *bus.ClusterOptions) {
+			o.Peers = map[messages.NodeID]string{2: "node2:7000"}
+			o.AllowClear = true
+		}, []string{"neither TLS nor credentials"}},
+		{"name", func(o *bus.ClusterOptions) { o.Name = "a b" }, []string{"white space"}},
+		{"heartbeats", func(o *bus.ClusterOptions) { o.DeadAfter = 300 * time.Millisecond }, []string{"two heartbeats"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			o := good
@@ -186,10 +189,10 @@ func TestClusterOptionsValidate(t *testing.T) {
 // The bound address is checked too, in case "localhost" does not resolve to loopback.
 func TestMayListen(t *testing.T) {
 	here, there := net.IPv6loopback, net.IPv4zero
-	require.True(t, bus.MayListen(bus.Options{}, here))
-	require.False(t, bus.MayListen(bus.Options{}, there))
-	require.True(t, bus.MayListen(bus.Options{AllowClear: true}, there))
-	require.True(t, bus.MayListen(bus.Options{TLSCert: "c"}, there))
+	require.True(t, bus.MayListen(bus.ClusterOptions{}, here))
+	require.False(t, bus.MayListen(bus.ClusterOptions{}, there))
+	require.True(t, bus.MayListen(bus.ClusterOptions{AllowClear: true}, there))
+	require.True(t, bus.MayListen(bus.ClusterOptions{TLSCert: "c"}, there))
 }
 
 type testCA struct {
@@ -234,7 +237,7 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 	return cert, key
 }
 
-func (ca *testCA) issue(o *bus.Options, id messages.NodeID) {
+func (ca *testCA) issue(o *bus.ClusterOptions, id messages.NodeID) {
 	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // unique across parallel tests
 	ca.sign(name, ca.cert)
 	o.TLSCert, o.TLSKey, o.TLSCA = filepath.Join(ca.dir, name+".pem"), filepath.Join(ca.dir, name+".key"), filepath.Join(ca.dir, "ca.pem")

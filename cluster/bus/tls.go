@@ -15,7 +15,7 @@ import (
 
 // tlsConfig returns the mutual TLS configuration, or nil if TLS is off. A replaced certificate is
 // used from the next handshake on. The CA is read only once.
-func (o Options) tlsConfig(log *zap.Logger) (*tls.Config, error) {
+func (o ClusterOptions) tlsConfig(log *zap.Logger) (*tls.Config, error) {
 	if o.TLSCert == "" {
 		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}

@@ -51,14 +51,14 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 	const secret, wrong = "right-4711", "wrong-0815"
 	for _, tc := range []struct {
 		name, want string
-		change     func(o *bus.Options, id messages.NodeID)
+		change     func(o *bus.ClusterOptions, id messages.NodeID)
 	}{
-		{"password", "cluster.password", func(o *bus.Options, _ messages.NodeID) { o.Password = wrong }},
+		{"password", "cluster.password", func(o *bus.ClusterOptions, _ messages.NodeID) { o.Password = wrong }},
 		{"TLS CA", "cluster.tls", other.issue},
-		{"expired", "cluster.tls", func(o *bus.Options, _ messages.NodeID) {
+		{"expired", "cluster.tls", func(o *bus.ClusterOptions, _ messages.NodeID) {
 			o.TLSCert, o.TLSKey = ca.issueUntil("expired", time.Now().Add(-time.Hour))
 		}},
-		{"no TLS", "TLS itself", func(o *bus.Options, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
+		{"no TLS", "TLS itself", func(o *bus.ClusterOptions, _ messages.NodeID) { o.TLSCert, o.TLSKey, o.TLSCA = "", "", "" }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			core, logs := observer.New(zap.DebugLevel)
@@ -94,7 +94,7 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 // previous one stays in use.
 func TestServerCertificateReloaded(t *testing.T) {
 	ca := newTestCA(t)
-	o := bus.Options{TLSCA: filepath.Join(ca.dir, "ca.pem")}
+	o := bus.ClusterOptions{TLSCA: filepath.Join(ca.dir, "ca.pem")}
 	o.TLSCert, o.TLSKey = ca.issueUntil("first", time.Now().Add(time.Hour))
 	core, logs := observer.New(zap.ErrorLevel)
 	config, err := bus.TLSConfig(o, zap.New(core))

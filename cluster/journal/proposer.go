@@ -274,7 +274,7 @@ func (p *Proposer) gather() (number uint64, payload []byte, ok bool) {
 
 // Heartbeat returns the next heartbeat message and its number. Heartbeats bypass the queue and are
 // never resent.
-func (p *Proposer) Beat() (number uint64, payload []byte) {
+func (p *Proposer) Heartbeat() (number uint64, payload []byte) {
 	p.heartbeats++
 	m := Message{Author: p.author, Number: p.heartbeats}
 	return p.heartbeats, m.AppendTo(make([]byte, 0, messageHeaderSize))
@@ -338,7 +338,7 @@ func (p *Proposer) Rejected(number uint64) []Ticket {
 }
 
 // Unacknowledged returns the numbers of the messages in flight, oldest first.
-func (p *Proposer) Unanswered() []uint64 {
+func (p *Proposer) Unacknowledged() []uint64 {
 	var out []uint64
 	for i := p.sentHead; i < len(p.sent) && p.unacked > 0; i++ {
 		if p.sent[i].state == sentInFlight {
@@ -370,7 +370,7 @@ func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 // Skipped records that this node has skipped a gap that ends at sequence. It returns the tickets
 // of messages acknowledged within the gap, whose outcome is unknown. Unacknowledged messages are
 // unaffected and may be resent.
-func (p *Proposer) Passed(sequence uint64) (unknown []Ticket) {
+func (p *Proposer) Skipped(sequence uint64) (unknown []Ticket) {
 	p.skippedTo = max(p.skippedTo, sequence)
 	for i := p.sentHead; i < len(p.sent); i++ {
 		if m := &p.sent[i]; m.state == sentAcked && m.sequence <= p.skippedTo {

@@ -200,7 +200,7 @@ func TestProposerSkipsGap(t *testing.T) {
 	}
 	p.Acked(1, 20)
 	p.Acked(2, 31)
-	require.Equal(t, tickets[:1], p.Passed(30))
+	require.Equal(t, tickets[:1], p.Skipped(30))
 	require.Equal(t, tickets[2:3], p.Acked(3, 29), "acknowledgement within the skipped range")
 	require.Empty(t, p.Acked(4, 33))
 	messages, _ := p.InFlight()
@@ -210,7 +210,7 @@ func TestProposerSkipsGap(t *testing.T) {
 func TestProposerHeartbeat(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{})
 	for want := range uint64(2) {
-		number, payload := p.Beat()
+		number, payload := p.Heartbeat()
 		require.Equal(t, want+1, number)
 		m, err := Parse(payload)
 		require.NoError(t, err)

@@ -10,9 +10,9 @@ import (
 // ShardRecord is a node's durable position in a shard. The partition checkpoints include every
 // operation up to Sequence.
 type ShardRecord struct {
-	Sequence uint64 // 0 before the first message
-	Print    uint64 // identifies the message at Sequence; 0 if the node never received it
-	Covered  int64  // see StartsEmpty
+	Sequence    uint64 // 0 before the first message
+	Fingerprint uint64 // identifies the message at Sequence; 0 if the node never received it
+	Covered     int64  // see StartsEmpty
 }
 
 // Fingerprint hashes a message's header, which includes its author, number and checksum.
@@ -52,13 +52,13 @@ func (s Start) String() string {
 
 // AfterGap returns the record of a node that resumes after sequence without having received that
 // message.
-func AfterHole(sequence uint64) ShardRecord {
+func AfterGap(sequence uint64) ShardRecord {
 	return ShardRecord{Sequence: sequence, Covered: math.MaxInt64}
 }
 
 // Needs returns the first sequence that the node reads after a restart.
 func (r ShardRecord) Needs() uint64 {
-	if r.Print == 0 {
+	if r.Fingerprint == 0 {
 		return r.Sequence + 1
 	}
 	return r.Sequence
@@ -71,11 +71,11 @@ func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 	switch {
 	case last < r.Sequence:
 		return StartRewound
-	case r.Print == 0 && first <= r.Sequence+1:
+	case r.Fingerprint == 0 && first <= r.Sequence+1:
 		return StartFollow
 	case first > r.Sequence || payload == nil:
 		return StartCopy
-	case Fingerprint(payload) != r.Print:
+	case Fingerprint(payload) != r.Fingerprint:
 		return StartRewound
 	default:
 		return StartFollow
@@ -90,7 +90,7 @@ func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 // topics. It is zero if the node has read the shard from the start, and at most the metadata log
 // end after a gap. skipped is true if the node saw an operation of the partition while it had no
 // replica.
-func Newborn(key messages.PartitionKey, covered int64, skipped bool) bool {
+func StartsEmpty(key messages.PartitionKey, covered int64, skipped bool) bool {
 	return key.CreatedAt >= covered && !skipped
 }
 
@@ -112,7 +112,7 @@ func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 // Otherwise the copy restarts at peer.LogStart, and local.Sequence must be reset to
 // peer.TruncatedAt. A higher value could make chunks from a stale peer look current.
 func Extends(local State, end int64, peer State) bool {
-	return local.Sequence > 0 && peer.CutAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= end && end <= peer.LogEnd
+	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= end && end <= peer.LogEnd
 }
 
 // Install returns the state to continue with after a copy. The peer's state includes all

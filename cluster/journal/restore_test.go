@@ -13,7 +13,7 @@ func TestCompare(t *testing.T) {
 		m := Message{Author: testAuthor(1), Number: number}
 		return m.AppendTo(nil)
 	}
-	record := ShardRecord{Sequence: 40, Print: Fingerprint(message(1))}
+	record := ShardRecord{Sequence: 40, Fingerprint: Fingerprint(message(1))}
 	for _, tc := range []struct {
 		name        string
 		record      ShardRecord
@@ -40,7 +40,7 @@ func TestCompare(t *testing.T) {
 		})
 	}
 	require.Equal(t, uint64(40), record.Needs())
-	require.Equal(t, uint64(41), AfterHole(40).Needs())
+	require.Equal(t, uint64(41), AfterGap(40).Needs())
 	require.Equal(t, uint64(1), ShardRecord{}.Needs())
 	for s := StartFollow; s <= StartRewound; s++ {
 		require.NotEqual(t, "Start(?)", s.String())
@@ -49,13 +49,13 @@ func TestCompare(t *testing.T) {
 
 func TestStartsEmpty(t *testing.T) {
 	key := messages.PartitionKey{CreatedAt: 50}
-	require.True(t, Newborn(key, 50, false))
-	require.False(t, Newborn(key, 51, false), "it may have had operations before")
-	require.False(t, Newborn(key, 0, true), "it has had operations")
+	require.True(t, StartsEmpty(key, 50, false))
+	require.False(t, StartsEmpty(key, 51, false), "it may have had operations before")
+	require.False(t, StartsEmpty(key, 0, true), "it has had operations")
 }
 
 func TestExtends(t *testing.T) {
-	peer := State{Sequence: 90, CutAt: 40, LogStart: 100, LogEnd: 200}
+	peer := State{Sequence: 90, TruncatedAt: 40, LogStart: 100, LogEnd: 200}
 	for _, tc := range []struct {
 		name     string
 		sequence int64

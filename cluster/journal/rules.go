@@ -84,7 +84,7 @@ type State struct {
 	ModeOffset int64
 	// TruncatedAt is the position of the last accepted Truncate, RestartAt or Baseline. Any copy
 	// of the log taken since then is a prefix of the current log.
-	CutAt int64
+	TruncatedAt int64
 }
 
 // NewState returns the state of a newly created partition.
@@ -171,7 +171,7 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	switch {
 	case op.hasBase() && op.Base != s.LogEnd:
 		return s, RefusedBase
-	case op.Kind == OpAppend && !s.Mode.Takes(op.Class):
+	case op.Kind == OpAppend && !s.Mode.Accepts(op.Class):
 		return s, RefusedMode
 	}
 	return applied(s, seq, op), Accepted
@@ -195,14 +195,14 @@ func applied(s State, seq int64, op Operation) State {
 		s.Epoch, s.Node = op.Epoch, op.Node
 	case OpTruncate:
 		if op.Offset < s.LogEnd {
-			s.CutAt = seq
+			s.TruncatedAt = seq
 		}
 		s.LogEnd = min(s.LogEnd, op.Offset)
 		s.LogStart = min(s.LogStart, s.LogEnd)
 		s.ModeOffset = min(s.ModeOffset, s.LogEnd)
 	case OpRestartAt:
 		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.Offset, op.Offset
-		s.CutAt = seq
+		s.TruncatedAt = seq
 	case OpMode:
 		if op.Mode != s.Mode {
 			// A repeated seal keeps its offset. Markers may have been appended since, and the last
@@ -212,7 +212,7 @@ func applied(s State, seq int64, op Operation) State {
 	case OpBaseline:
 		s.Mode, s.Epoch, s.Node = op.Mode, op.Epoch, op.Node
 		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.End, op.End
-		s.CutAt = seq
+		s.TruncatedAt = seq
 	case opMark: // already refused as malformed
 	}
 	s.Generation = seq

@@ -91,10 +91,10 @@ func (m *model) propose(a *modelAuthor) {
 		}
 		op.record = modelRecord{print: m.rnd.Uint64()}
 		op.op = Operation{Kind: OpAppend, Generation: a.state.Generation, Class: messages.Class(1 + m.rnd.IntN(3)), Base: end, End: end + 1}
-		for m.rnd.IntN(5) > 0 && !a.state.Mode.Takes(op.op.Class) {
+		for m.rnd.IntN(5) > 0 && !a.state.Mode.Accepts(op.op.Class) {
 			op.op.Class = messages.Class(1 + m.rnd.IntN(3))
 		}
-		if a.state.Mode.Takes(op.op.Class) {
+		if a.state.Mode.Accepts(op.op.Class) {
 			a.log = append(a.log, op.record)
 		}
 	}

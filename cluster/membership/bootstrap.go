@@ -32,19 +32,19 @@ const (
 )
 
 // Origin describes what a cluster was bootstrapped from.
-type FoundedOn string
+type Origin string
 
 const (
 	// OriginSingleNode means that a single-node cluster grew. That node supplies the initial
 	// metadata.
-	FoundedOnData FoundedOn = "data"
+	OriginSingleNode Origin = "data"
 	// OriginEmpty means that all nodes were empty, so any of them can write the initial metadata.
-	FoundedOnNothing FoundedOn = "nothing"
+	OriginEmpty Origin = "nothing"
 )
 
 // BootstrapOptions configures Bootstrap. Streams and Logger are required.
-type FormationOptions struct {
-	Streams *stream.Streams
+type BootstrapOptions struct {
+	Streams *stream.Client
 	// Stored is the cluster ID in the data directory, or "" if the directory is empty.
 	Stored string
 	// Configured is the cluster ID in the configuration, or "" to accept any.
@@ -61,31 +61,31 @@ type FormationOptions struct {
 }
 
 // BootstrapResult describes the cluster that the node has joined or created.
-type Formation struct {
+type BootstrapResult struct {
 	ClusterID string
-	Founder   messages.NodeID
-	Founded   bool      // true if this call created the cluster
-	On        FoundedOn // empty for clusters created by older versions
+	Creator   messages.NodeID
+	Created   bool   // true if this call created the cluster
+	Origin    Origin // empty for clusters created by older versions
 }
 
 // Bootstrap joins the peers' cluster or creates it. It waits for the nodes that it needs until ctx
 // is cancelled. Permanent errors wrap ErrForeignCluster or cluster.ErrNodeIDTaken.
 //
 // The caller must store the cluster ID in its data directory before it writes anything else there.
-func Form(ctx context.Context, o FormationOptions) (Formation, error) {
+func Bootstrap(ctx context.Context, o BootstrapOptions) (BootstrapResult, error) {
 	f := newBootstrapper(o)
 	id, err := ChooseClusterID(o.Stored, o.Configured)
 	if err != nil {
-		return Formation{}, fmt.Errorf("bootstrap cluster: %w: %w", ErrForeignCluster, err)
+		return BootstrapResult{}, fmt.Errorf("bootstrap cluster: %w: %w", ErrForeignCluster, err)
 	}
 	f.newID = id
 	sub, err := o.Streams.Conn().Subscribe(statusSubject, f.receiveStatus)
 	if err != nil {
-		return Formation{}, fmt.Errorf("bootstrap cluster: subscribe to node statuses: %w", err)
+		return BootstrapResult{}, fmt.Errorf("bootstrap cluster: subscribe to node statuses: %w", err)
 	}
 	stopProbes, err := serveProbes(o.Streams, f.log, f.status, func(messages.NodeID) bool { return false })
 	if err != nil {
-		return Formation{}, fmt.Errorf("bootstrap cluster: %w", err)
+		return BootstrapResult{}, fmt.Errorf("bootstrap cluster: %w", err)
 	}
 	defer stopProbes()
 	broadcasting, stop := context.WithCancel(ctx)
@@ -98,16 +98,16 @@ func Form(ctx context.Context, o FormationOptions) (Formation, error) {
 		err = unsubscribe
 	}
 	if err != nil {
-		return Formation{}, fmt.Errorf("bootstrap cluster: %w", err)
+		return BootstrapResult{}, fmt.Errorf("bootstrap cluster: %w", err)
 	}
 	return out, nil
 }
 
 // bootstrapper holds the state of one Bootstrap call.
 type bootstrapper struct {
-	opts       FormationOptions
+	opts       BootstrapOptions
 	log        *zap.Logger
-	streams    *stream.Streams
+	streams    *stream.Client
 	status     nodeStatus
 	peers      []messages.NodeID
 	newID      string // cluster ID to use if this node creates the cluster
@@ -118,7 +118,7 @@ type bootstrapper struct {
 	duplicates int // statuses received from other processes with this node's ID
 }
 
-func newBootstrapper(o FormationOptions) *bootstrapper {
+func newBootstrapper(o BootstrapOptions) *bootstrapper {
 	srv := o.Streams.Server()
 	peers := srv.Peers()
 	o.Interval = cmp.Or(o.Interval, 200*time.Millisecond)
@@ -170,35 +170,35 @@ func (f *bootstrapper) receiveStatus(m *nats.Msg) {
 	}
 }
 
-func (f *bootstrapper) run(ctx context.Context) (Formation, error) {
+func (f *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 	for {
 		v, existing, err := f.view(ctx)
 		if err != nil {
-			return Formation{}, err
+			return BootstrapResult{}, err
 		}
 		d, err := decideBootstrap(v)
 		if err != nil {
-			return Formation{}, err
+			return BootstrapResult{}, err
 		}
 		switch d.action {
 		case actionJoin:
-			f.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Founder)))
+			f.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Creator)))
 			return existing, nil
 		case actionCreate:
 			created, reason, err := f.tryCreate(ctx, cmp.Or(d.id, f.newID))
 			if err != nil {
-				return Formation{}, err
+				return BootstrapResult{}, err
 			}
 			if created != "" {
 				f.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
-				return Formation{ClusterID: created, Founder: f.status.Node, Founded: true, On: f.origin()}, nil
+				return BootstrapResult{ClusterID: created, Creator: f.status.Node, Created: true, Origin: f.origin()}, nil
 			}
 			d.reason = reason
 		case actionWait:
 		}
 		f.wait(d.reason)
 		if err := f.opts.Clock.Sleep(ctx, f.opts.Interval); err != nil {
-			return Formation{}, fmt.Errorf("%w, while %s", err, d.reason)
+			return BootstrapResult{}, fmt.Errorf("%w, while %s", err, d.reason)
 		}
 	}
 }
@@ -216,15 +216,15 @@ func (f *bootstrapper) wait(reason string) {
 // could be from a process that has just exited.
 const duplicateStatusesMin = 2
 
-func (f *bootstrapper) origin() FoundedOn {
+func (f *bootstrapper) origin() Origin {
 	if f.status.Stored != "" {
-		return FoundedOnData
+		return OriginSingleNode
 	}
-	return FoundedOnNothing
+	return OriginEmpty
 }
 
 // view combines the metadata stream's state with the statuses received so far.
-func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing Formation, err error) {
+func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing BootstrapResult, err error) {
 	stored, err := f.streams.TryMetadata(ctx, MetadataJournal)
 	switch {
 	case err == nil:
@@ -236,7 +236,7 @@ func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing Form
 		if err != nil {
 			return v, existing, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
 		}
-		existing = Formation{ClusterID: v.streamID, Founder: messages.NodeID(n), On: FoundedOn(stored[metaOrigin])}
+		existing = BootstrapResult{ClusterID: v.streamID, Creator: messages.NodeID(n), Origin: Origin(stored[metaOrigin])}
 	case errors.Is(err, stream.ErrNoStream):
 		v.streamKnown = true
 	case !stream.Retriable(err):

@@ -91,7 +91,7 @@ func TestDecideBootstrap(t *testing.T) {
 
 // bootstrappingNode is a Bootstrap call running in the background.
 type bootstrappingNode struct {
-	out    Formation
+	out    BootstrapResult
 	err    error
 	waits  chan string
 	ended  chan struct{}
@@ -105,7 +105,7 @@ func startBootstrap(tb testing.TB, srv *bus.Server, stored, configured string) *
 	n := &bootstrappingNode{waits: make(chan string, 100), ended: make(chan struct{}), cancel: cancel}
 	go func() {
 		defer close(n.ended)
-		n.out, n.err = Form(ctx, FormationOptions{
+		n.out, n.err = Bootstrap(ctx, BootstrapOptions{
 			Streams: s, Stored: stored, Configured: configured, Interval: 20 * time.Millisecond,
 			OnWait: func(reason string) { n.waits <- reason }, Logger: zap.NewNop(),
 		})
@@ -114,7 +114,7 @@ func startBootstrap(tb testing.TB, srv *bus.Server, stored, configured string) *
 	return n
 }
 
-func (n *bootstrappingNode) result(tb testing.TB) (Formation, error) {
+func (n *bootstrappingNode) result(tb testing.TB) (BootstrapResult, error) {
 	tb.Helper()
 	<-n.ended // bounded by the context's timeout
 	return n.out, n.err
@@ -144,8 +144,8 @@ func joined(tb testing.TB, nodes ...*bootstrappingNode) (clusterID string, creat
 			clusterID = out.ClusterID
 		}
 		require.Equal(tb, clusterID, out.ClusterID)
-		require.Equal(tb, nodes[0].out.Founder, out.Founder)
-		if out.Founded {
+		require.Equal(tb, nodes[0].out.Creator, out.Creator)
+		if out.Created {
 			creators++
 		}
 	}
@@ -161,9 +161,9 @@ func TestBootstrapKeepsSingleNodeClusterID(t *testing.T) {
 	id, creators := joined(t, empty, old, late)
 	require.Equal(t, "old-id", id)
 	require.Equal(t, 1, creators)
-	require.True(t, old.out.Founded)
-	require.Equal(t, FoundedOnData, old.out.On)
-	require.Equal(t, FoundedOnData, empty.out.On)
+	require.True(t, old.out.Created)
+	require.Equal(t, OriginSingleNode, old.out.Origin)
+	require.Equal(t, OriginSingleNode, empty.out.Origin)
 
 	_, err := startBootstrap(t, c.Servers[2], "foreign", "").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
@@ -171,7 +171,7 @@ func TestBootstrapKeepsSingleNodeClusterID(t *testing.T) {
 	require.ErrorContains(t, err, "old-id")
 	_, err = startBootstrap(t, c.Servers[2], "a", "b").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
-	require.ErrorIs(t, err, persistence.ErrForeignFolder)
+	require.ErrorIs(t, err, persistence.ErrForeignDir)
 }
 
 func TestBootstrapStopsWhenCancelled(t *testing.T) {
@@ -198,9 +198,9 @@ func TestBootstrapDetectsDuplicateNodeID(t *testing.T) {
 	require.ErrorContains(t, err, "node 1")
 }
 
-func openStreams(tb testing.TB, srv *bus.Server) *stream.Streams {
+func openStreams(tb testing.TB, srv *bus.Server) *stream.Client {
 	tb.Helper()
-	s, err := stream.OpenStreams(tb.Context(), srv, stream.StreamsOptions{Logger: zap.NewNop()})
+	s, err := stream.Connect(tb.Context(), srv, stream.ClientOptions{Logger: zap.NewNop()})
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
 	return s

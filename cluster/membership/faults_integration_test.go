@@ -28,10 +28,10 @@ func TestBootstrapWaitsForAllEmptyNodes(t *testing.T) {
 	third := startBootstrap(t, c.Start(3), "", "")
 	id, creators := joined(t, first, second, third)
 	require.Equal(t, 1, creators)
-	require.True(t, first.out.Founded)
-	require.Equal(t, messages.NodeID(1), third.out.Founder)
-	require.Equal(t, FoundedOnNothing, first.out.On)
-	require.Equal(t, FoundedOnNothing, third.out.On)
+	require.True(t, first.out.Created)
+	require.Equal(t, messages.NodeID(1), third.out.Creator)
+	require.Equal(t, OriginEmpty, first.out.Origin)
+	require.Equal(t, OriginEmpty, third.out.Origin)
 
 	for _, order := range [][]messages.NodeID{{3, 2, 1}, {2, 3, 1}} {
 		for _, id := range order {
@@ -57,7 +57,7 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 	var creators [2]*bootstrapper
 	for i := range creators {
 		s := openStreams(t, c.Servers[messages.NodeID(i+1)])
-		creators[i] = newBootstrapper(FormationOptions{Streams: s, Logger: zap.NewNop()})
+		creators[i] = newBootstrapper(BootstrapOptions{Streams: s, Logger: zap.NewNop()})
 	}
 	bustest.Eventually(t, "three servers", func() bool {
 		v, _, err := creators[0].view(bustest.Context(t))
@@ -84,7 +84,7 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 	creating.Wait()
 	v, existing, err := creators[0].view(bustest.Context(t))
 	require.NoError(t, err)
-	winner := int(existing.Founder) - 1
+	winner := int(existing.Creator) - 1
 	require.Equal(t, ids[winner], v.streamID)
 	require.Empty(t, got[1-winner], "only one node may create the cluster")
 
@@ -108,7 +108,7 @@ func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 	})
 	t.Run("after", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)
-		creator := newBootstrapper(FormationOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
+		creator := newBootstrapper(BootstrapOptions{Streams: openStreams(t, c.Servers[1]), Logger: zap.NewNop()})
 		bustest.Eventually(t, "creation of the metadata stream", func() bool {
 			id, _, err := creator.tryCreate(bustest.Context(t), "new")
 			return err == nil && id != ""
@@ -128,7 +128,7 @@ func TestMembershipDetectsStoppedProcess(t *testing.T) {
 	c := bustest.NewCluster(t, 2, func(o *bus.ServerOptions) { o.Cluster.DeadAfter = 3 * time.Second })
 	c.Start(1)
 	second := c.StartChild(2)
-	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 3 * time.Second })
+	m := openTestMembership(t, c.Bus(1), func(o *Options) { o.DeadAfter = 3 * time.Second })
 	bustest.Eventually(t, "node 2 to be alive", func() bool { return m.IsLive(2) })
 	second.Signal(syscall.SIGSTOP)
 	bustest.Eventually(t, "node 2 to time out", func() bool { return !m.IsLive(2) })
@@ -137,6 +137,6 @@ func TestMembershipDetectsStoppedProcess(t *testing.T) {
 	bustest.Eventually(t, "node 2 to return", func() bool { return m.IsLive(2) })
 	require.NoError(t, second.Stdin.Close())
 	bustest.Eventually(t, "the final heartbeat of node 2", func() bool { return !m.IsLive(2) })
-	b, _, _ := m.Beat(2)
+	b, _, _ := m.LastHeartbeat(2)
 	require.True(t, b.final)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // Heartbeat is the status that each node broadcasts periodically.
-type Beat struct {
+type Heartbeat struct {
 	Node        messages.NodeID
 	Incarnation messages.TopicID // random ID of the sending process
 	Number      uint64           // counts from 1 within an incarnation
@@ -39,7 +39,7 @@ const (
 
 var errInvalidHeartbeat = errors.New("invalid heartbeat")
 
-func (b *Beat) encode() []byte {
+func (b *Heartbeat) encode() []byte {
 	out := make([]byte, 0, 64+8*len(b.Shards)+len(b.Extension))
 	var flags byte
 	if b.final {
@@ -66,7 +66,7 @@ func (b *Beat) encode() []byte {
 	return append(out, b.Extension...)
 }
 
-func decodeHeartbeat(in []byte) (*Beat, error) {
+func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	if len(in) < 2 {
 		return nil, fmt.Errorf("%w: %d bytes", errInvalidHeartbeat, len(in))
 	}
@@ -74,7 +74,7 @@ func decodeHeartbeat(in []byte) (*Beat, error) {
 		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
 	r := heartbeatReader{rest: in[2:]}
-	b := &Beat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0}
+	b := &Heartbeat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0}
 	b.Node = messages.NodeID(r.signed())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
 	b.Number, b.Leads = r.unsigned(), int(int32(r.unsigned()))

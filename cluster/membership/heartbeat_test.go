@@ -13,13 +13,13 @@ import (
 	"kagami/messages"
 )
 
-func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Beat {
-	return &Beat{Node: node, Incarnation: messages.TopicID{incarnation}, Number: number}
+func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Heartbeat {
+	return &Heartbeat{Node: node, Incarnation: messages.TopicID{incarnation}, Number: number}
 }
 
 // Version 1 has a fixed encoding, and the next version is rejected.
 func TestHeartbeatGolden(t *testing.T) {
-	b := &Beat{
+	b := &Heartbeat{
 		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"), Leaving: true, Starting: true, final: true,
 		Shards: []journal.ShardProgress{{Shard: -1, Applied: 5, Checkpointed: 4}, {Shard: 12, Applied: 1 << 40, Checkpointed: 0}},
 	}
@@ -27,7 +27,7 @@ func TestHeartbeatGolden(t *testing.T) {
 	require.Equal(t, golden, hex.EncodeToString(b.encode()))
 	got, err := decodeHeartbeat(b.encode())
 	require.NoError(t, err)
-	require.Empty(t, cmp.Diff(b, got, cmp.AllowUnexported(Beat{})))
+	require.Empty(t, cmp.Diff(b, got, cmp.AllowUnexported(Heartbeat{})))
 
 	next := b.encode()
 	next[0]++
@@ -43,7 +43,7 @@ func TestHeartbeatGolden(t *testing.T) {
 
 // FuzzHeartbeat checks that decoding never panics and that decoded heartbeats round-trip.
 func FuzzHeartbeat(f *testing.F) {
-	f.Add((&Beat{Node: 1, Number: 1, Shards: []journal.ShardProgress{{Shard: 0, Applied: 1, Checkpointed: 1}}, Extension: []byte("x")}).encode())
+	f.Add((&Heartbeat{Node: 1, Number: 1, Shards: []journal.ShardProgress{{Shard: 0, Applied: 1, Checkpointed: 1}}, Extension: []byte("x")}).encode())
 	f.Add(testHeartbeat(-1, 1, 1<<60).encode())
 	f.Fuzz(func(t *testing.T, in []byte) {
 		b, err := decodeHeartbeat(in)
@@ -61,7 +61,7 @@ func FuzzHeartbeat(f *testing.F) {
 func TestLivenessFollowsHeartbeats(t *testing.T) {
 	type step struct {
 		after     time.Duration
-		heartbeat *Beat // nil runs a sweep instead
+		heartbeat *Heartbeat // nil runs a sweep instead
 		live      []messages.NodeID
 		out       heartbeatOutcome
 	}

@@ -17,7 +17,7 @@ type livenessTable struct {
 
 // nodeLiveness is the entry of one node. The local node has an entry too.
 type nodeLiveness struct {
-	heartbeat Beat
+	heartbeat Heartbeat
 	at        time.Time // when the heartbeat arrived
 	live      bool
 	// former holds the most recent earlier incarnations. If one of them sends heartbeats again,
@@ -45,7 +45,7 @@ func newLivenessTable(self messages.NodeID, incarnation messages.TopicID, deadAf
 	return &livenessTable{self: self, incarnation: incarnation, deadAfter: deadAfter, nodes: make(map[messages.NodeID]*nodeLiveness)}
 }
 
-func (t *livenessTable) receive(now time.Time, b *Beat) heartbeatOutcome {
+func (t *livenessTable) receive(now time.Time, b *Heartbeat) heartbeatOutcome {
 	if b.Node == t.self && b.Incarnation == t.incarnation {
 		return heartbeatOutcome{} // our own heartbeat was recorded when it was sent
 	}
@@ -70,7 +70,7 @@ func (t *livenessTable) receive(now time.Time, b *Beat) heartbeatOutcome {
 	return heartbeatOutcome{changed: n.live != live}
 }
 
-func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Beat) heartbeatOutcome {
+func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Heartbeat) heartbeatOutcome {
 	if b.final {
 		return heartbeatOutcome{}
 	}
@@ -83,7 +83,7 @@ func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Beat) h
 }
 
 // sent records this node's own heartbeat.
-func (t *livenessTable) sent(now time.Time, b *Beat) (changed bool) {
+func (t *livenessTable) sent(now time.Time, b *Heartbeat) (changed bool) {
 	n := t.nodes[t.self]
 	if n == nil {
 		n = &nodeLiveness{}

@@ -36,14 +36,14 @@ func ChooseClusterID(stored, configured string) (string, error) {
 	case stored == "":
 		return configured, nil
 	case configured != "" && configured != stored:
-		return "", fmt.Errorf("cluster id %s is configured, but the data directory has %s: %w", configured, stored, persistence.ErrForeignFolder)
+		return "", fmt.Errorf("cluster id %s is configured, but the data directory has %s: %w", configured, stored, persistence.ErrForeignDir)
 	default:
 		return stored, nil
 	}
 }
 
 // Options configures a Membership. Bus and Logger are required.
-type MembershipOptions struct {
+type Options struct {
 	Bus *bus.Bus
 	// Incarnation identifies this process. The default is random.
 	Incarnation messages.TopicID
@@ -60,20 +60,20 @@ type MembershipOptions struct {
 	// OnSuspended is called before the next heartbeat if this process was suspended for at least
 	// DeadAfter. Its peers consider it dead by then, so it must resign as leader. It must not
 	// block.
-	OnAway func(time.Duration)
-	Clock  clock.Clock // default clock.Wall
-	Logger *zap.Logger
+	OnSuspended func(time.Duration)
+	Clock       clock.Clock // default clock.Wall
+	Logger      *zap.Logger
 }
 
-func (o MembershipOptions) withDefaults() MembershipOptions {
+func (o Options) withDefaults() Options {
 	o.Incarnation = cmp.Or(o.Incarnation, messages.NewTopicID())
 	o.Interval = cmp.Or(o.Interval, 250*time.Millisecond)
 	o.DeadAfter = cmp.Or(o.DeadAfter, 2500*time.Millisecond)
 	if o.OnNodeIDTaken == nil {
 		o.OnNodeIDTaken = func(error) {}
 	}
-	if o.OnAway == nil {
-		o.OnAway = func(time.Duration) {}
+	if o.OnSuspended == nil {
+		o.OnSuspended = func(time.Duration) {}
 	}
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
@@ -85,14 +85,14 @@ func (o MembershipOptions) withDefaults() MembershipOptions {
 // concurrent use.
 type Membership struct {
 	self messages.NodeID
-	opts MembershipOptions
+	opts Options
 	log  *zap.Logger
 	sub  *nats.Subscription // nil in a single-node cluster
 
 	mu            sync.Mutex
 	table         *livenessTable
 	number        uint64 // number of the last heartbeat sent
-	source        func() Beat
+	source        func() Heartbeat
 	starting      bool
 	leaving       bool
 	watchers      map[int]func()
@@ -104,15 +104,15 @@ type Membership struct {
 }
 
 // NewSingleNode returns a Membership in which self is the only node and always alive.
-func NewMembership(self messages.NodeID) *Membership {
+func NewSingleNode(self messages.NodeID) *Membership {
 	m := &Membership{self: self, table: newLivenessTable(self, messages.TopicID{}, 0), watchers: make(map[int]func())}
-	m.table.nodes[self] = &nodeLiveness{live: true, heartbeat: Beat{Node: self}}
+	m.table.nodes[self] = &nodeLiveness{live: true, heartbeat: Heartbeat{Node: self}}
 	return m
 }
 
 // Open starts sending and receiving heartbeats. It continues until Close, even if ctx is
 // cancelled.
-func OpenMembership(ctx context.Context, o MembershipOptions) (*Membership, error) {
+func Open(ctx context.Context, o Options) (*Membership, error) {
 	o = o.withDefaults()
 	m := &Membership{self: o.Bus.Node(), opts: o, log: o.Logger.Named("membership"), watchers: make(map[int]func())}
 	m.table = newLivenessTable(m.self, o.Incarnation, o.DeadAfter)
@@ -188,7 +188,7 @@ func (m *Membership) Incarnation() messages.TopicID { return m.opts.Incarnation 
 
 // SetSource sets the function that supplies each heartbeat's payload. Membership fills in the
 // node, incarnation, number and flags. f must not block.
-func (m *Membership) SetSource(f func() Beat) {
+func (m *Membership) SetSource(f func() Heartbeat) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.source = f
@@ -211,7 +211,7 @@ func (m *Membership) IsLive(node messages.NodeID) bool {
 
 // LastHeartbeat returns a node's most recent heartbeat and its age, even if the node is dead. ok
 // is false if none was received.
-func (m *Membership) Beat(node messages.NodeID) (heartbeat Beat, age time.Duration, ok bool) {
+func (m *Membership) LastHeartbeat(node messages.NodeID) (heartbeat Heartbeat, age time.Duration, ok bool) {
 	if m.sub == nil {
 		return m.singleNodeHeartbeat(node)
 	}
@@ -219,7 +219,7 @@ func (m *Membership) Beat(node messages.NodeID) (heartbeat Beat, age time.Durati
 	defer m.mu.Unlock()
 	n := m.table.nodes[node]
 	if n == nil || n.heartbeat.Number == 0 {
-		return Beat{}, 0, false
+		return Heartbeat{}, 0, false
 	}
 	heartbeat = n.heartbeat
 	heartbeat.Shards, heartbeat.Extension = slices.Clone(heartbeat.Shards), slices.Clone(heartbeat.Extension)
@@ -227,14 +227,14 @@ func (m *Membership) Beat(node messages.NodeID) (heartbeat Beat, age time.Durati
 }
 
 // singleNodeHeartbeat builds a heartbeat on demand, because a single node does not send any.
-func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Beat, time.Duration, bool) {
+func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Heartbeat, time.Duration, bool) {
 	if node != m.self {
-		return Beat{}, 0, false
+		return Heartbeat{}, 0, false
 	}
 	m.mu.Lock()
 	source := m.source
 	m.mu.Unlock()
-	var b Beat
+	var b Heartbeat
 	if source != nil {
 		b = source()
 	}
@@ -267,7 +267,7 @@ func (m *Membership) run(ctx context.Context) {
 			m.mu.Lock()
 			m.table.resumed(now)
 			m.mu.Unlock()
-			m.opts.OnAway(suspended)
+			m.opts.OnSuspended(suspended)
 		}
 		last = now
 		m.mu.Lock()
@@ -288,7 +288,7 @@ func (m *Membership) sendHeartbeat(final bool) {
 	m.mu.Lock()
 	source := m.source
 	m.mu.Unlock()
-	var b Beat
+	var b Heartbeat
 	if source != nil && !final {
 		b = source()
 	}

@@ -28,7 +28,7 @@ func TestChooseClusterID(t *testing.T) {
 		{"stored", "A", "", "A", nil},
 		{"stored and configured match", "A", "A", "A", nil},
 		{"configured", "", "B", "B", nil},
-		{"directory of another cluster", "A", "B", "", persistence.ErrForeignFolder},
+		{"directory of another cluster", "A", "B", "", persistence.ErrForeignDir},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got, err := ChooseClusterID(tc.stored, tc.configured)
@@ -48,30 +48,30 @@ func TestChooseClusterID(t *testing.T) {
 }
 
 func TestSingleNodeMembership(t *testing.T) {
-	m := NewMembership(4)
+	m := NewSingleNode(4)
 	require.Equal(t, messages.NodeID(4), m.Self())
 	require.Equal(t, []messages.NodeID{4}, m.Live())
 	require.True(t, m.IsLive(4))
 	require.False(t, m.IsLive(5))
 	m.Watch(func() {})()
-	m.SetSource(func() Beat { return Beat{Leads: 3} })
-	b, age, ok := m.Beat(4)
-	require.Equal(t, Beat{Node: 4, Leads: 3}, b)
+	m.SetSource(func() Heartbeat { return Heartbeat{Leads: 3} })
+	b, age, ok := m.LastHeartbeat(4)
+	require.Equal(t, Heartbeat{Node: 4, Leads: 3}, b)
 	require.True(t, ok)
 	require.Zero(t, age)
-	_, _, ok = m.Beat(5)
+	_, _, ok = m.LastHeartbeat(5)
 	require.False(t, ok)
 	require.NoError(t, m.Close())
 	require.NoError(t, m.Close())
 }
 
-func openTestMembership(tb testing.TB, b *bus.Bus, change func(*MembershipOptions)) *Membership {
+func openTestMembership(tb testing.TB, b *bus.Bus, change func(*Options)) *Membership {
 	tb.Helper()
-	o := MembershipOptions{Bus: b, Interval: 20 * time.Millisecond, DeadAfter: 10 * time.Second, Logger: zap.NewNop()}
+	o := Options{Bus: b, Interval: 20 * time.Millisecond, DeadAfter: 10 * time.Second, Logger: zap.NewNop()}
 	if change != nil {
 		change(&o)
 	}
-	m, err := OpenMembership(tb.Context(), o)
+	m, err := Open(tb.Context(), o)
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, m.Close()) })
 	return m
@@ -83,24 +83,24 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	for id := range c.Servers {
 		members[id] = openTestMembership(t, c.Bus(id), nil)
 	}
-	members[2].SetSource(func() Beat {
-		return Beat{Node: 77, Leads: 5, Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x")}
+	members[2].SetSource(func() Heartbeat {
+		return Heartbeat{Node: 77, Leads: 5, Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x")}
 	})
 	all := []messages.NodeID{1, 2, 3}
 	for id, m := range members {
 		require.Equal(t, id, m.Self())
 		bustest.Eventually(t, "all alive", func() bool { return slices.Equal(all, m.Live()) })
 	}
-	bustest.Eventually(t, "the heartbeat payload", func() bool { b, _, _ := members[1].Beat(2); return b.Leads == 5 })
-	b, _, ok := members[1].Beat(2)
+	bustest.Eventually(t, "the heartbeat payload", func() bool { b, _, _ := members[1].LastHeartbeat(2); return b.Leads == 5 })
+	b, _, ok := members[1].LastHeartbeat(2)
 	require.True(t, ok)
-	require.Equal(t, Beat{
+	require.Equal(t, Heartbeat{
 		Node: 2, Incarnation: members[2].Incarnation(), Number: b.Number, Leads: 5,
 		Shards: []journal.ShardProgress{{Shard: -1, Applied: 10, Checkpointed: 9}}, Extension: []byte("x"),
 	}, b)
-	_, _, ok = members[1].Beat(4)
+	_, _, ok = members[1].LastHeartbeat(4)
 	require.False(t, ok)
-	own, _, ok := members[2].Beat(2)
+	own, _, ok := members[2].LastHeartbeat(2)
 	require.True(t, ok)
 	require.Equal(t, 5, own.Leads)
 
@@ -121,13 +121,13 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 
 func TestMembershipExpiresSilentNode(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) { o.DeadAfter = 300 * time.Millisecond })
+	m := openTestMembership(t, c.Bus(1), func(o *Options) { o.DeadAfter = 300 * time.Millisecond })
 	dying := c.Bus(2)
 	openTestMembership(t, dying, nil)
 	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
 	require.NoError(t, dying.Close()) // no final heartbeat is sent
 	bustest.Eventually(t, "death", func() bool { return !m.IsLive(2) })
-	_, age, ok := m.Beat(2)
+	_, age, ok := m.LastHeartbeat(2)
 	require.True(t, ok, "a dead node's last heartbeat stays available")
 	require.GreaterOrEqual(t, age, 300*time.Millisecond)
 }
@@ -136,9 +136,9 @@ func TestMembershipExpiresSilentNode(t *testing.T) {
 func TestMembershipNodeIDTaken(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	var errs [3]chan error
-	taken := func(i int) func(*MembershipOptions) {
+	taken := func(i int) func(*Options) {
 		errs[i] = make(chan error, 1)
-		return func(o *MembershipOptions) {
+		return func(o *Options) {
 			o.OnNodeIDTaken = func(err error) {
 				select {
 				case errs[i] <- err:
@@ -162,8 +162,8 @@ func TestMembershipReportsSuspension(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	jump := &bustest.SkewedClock{}
 	suspended := make(chan time.Duration, 1)
-	m := openTestMembership(t, c.Bus(1), func(o *MembershipOptions) {
-		o.Clock, o.OnAway = jump, func(d time.Duration) { suspended <- d }
+	m := openTestMembership(t, c.Bus(1), func(o *Options) {
+		o.Clock, o.OnSuspended = jump, func(d time.Duration) { suspended <- d }
 	})
 	openTestMembership(t, c.Bus(2), nil)
 	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
@@ -178,14 +178,14 @@ func TestMembershipReportsSuspension(t *testing.T) {
 func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }
 
 // joinFromChild makes a child process a member. It prints "away" after it was suspended.
-func joinFromChild(s *bus.Server, o bus.Options) (stop func(), err error) {
-	b, err := bus.OpenBus(context.Background(), bus.BusOptions{ClusterID: bustest.ClusterID, Node: s.Node(), Server: s, Logger: zap.NewNop()})
+func joinFromChild(s *bus.Server, o bus.ClusterOptions) (stop func(), err error) {
+	b, err := bus.Open(context.Background(), bus.Config{ClusterID: bustest.ClusterID, Node: s.Node(), Server: s, Logger: zap.NewNop()})
 	if err != nil {
 		return nil, err
 	}
-	m, err := OpenMembership(context.Background(), MembershipOptions{
+	m, err := Open(context.Background(), Options{
 		Bus: b, Interval: 50 * time.Millisecond, DeadAfter: o.DeadAfter, Logger: zap.NewNop(),
-		OnAway: func(time.Duration) { _, _ = os.Stdout.WriteString("away\n") },
+		OnSuspended: func(time.Duration) { _, _ = os.Stdout.WriteString("away\n") },
 	})
 	return func() { _, _ = m.Close(), b.Close() }, err
 }

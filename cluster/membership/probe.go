@@ -36,7 +36,7 @@ const (
 
 // ReadJournalClusterID returns the cluster ID stored in a journal directory, or "" if there is
 // none.
-func JournalID(fsys persistence.FS, dir string) (string, error) {
+func ReadJournalClusterID(fsys persistence.FS, dir string) (string, error) {
 	b, err := fsys.ReadFile(filepath.Join(dir, journalIDFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
@@ -48,8 +48,8 @@ func JournalID(fsys persistence.FS, dir string) (string, error) {
 }
 
 // WriteJournalClusterID durably stores the cluster ID in a journal directory.
-func MarkJournal(fsys persistence.FS, dir, id string) error {
-	if have, err := JournalID(fsys, dir); err != nil || have == id {
+func WriteJournalClusterID(fsys persistence.FS, dir, id string) error {
+	if have, err := ReadJournalClusterID(fsys, dir); err != nil || have == id {
 		return err
 	}
 	path := filepath.Join(dir, journalIDFile)
@@ -118,7 +118,7 @@ func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock,
 				return fmt.Errorf("node %d has data of cluster %s, but node %d belongs to cluster %s: %w", s.Node(), want, other.Node, other.requiredID(), ErrForeignCluster)
 			}
 			if other.Removed {
-				return fmt.Errorf("node %d, according to node %d: %w", s.Node(), other.Node, ErrTakenOut)
+				return fmt.Errorf("node %d, according to node %d: %w", s.Node(), other.Node, ErrNodeRemoved)
 			}
 			return nil
 		}
@@ -131,11 +131,11 @@ func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock,
 
 // ServeProbes responds to other nodes' probes until stop is called. removed reports whether a node
 // was removed from the cluster and must not block.
-func ServeIdent(s *stream.Streams, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
+func ServeProbes(s *stream.Client, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
 	return serveProbes(s, log, nodeStatus{Version: statusVersion, Node: s.Server().Node(), Stored: clusterID}, removed)
 }
 
-func serveProbes(s *stream.Streams, log *zap.Logger, status nodeStatus, removed func(messages.NodeID) bool) (stop func(), err error) {
+func serveProbes(s *stream.Client, log *zap.Logger, status nodeStatus, removed func(messages.NodeID) bool) (stop func(), err error) {
 	sub, err := s.Conn().Subscribe(probeSubject, func(m *nats.Msg) {
 		var requester nodeStatus
 		response := status

@@ -43,9 +43,9 @@ type orderer interface {
 
 // Applied is the result of an accepted operation.
 type Applied struct {
-	State  journal.State // the state after the operation
-	Append persistence.AppendInfo
-	Cut    persistence.Cut
+	State      journal.State // the state after the operation
+	Append     persistence.AppendInfo
+	Truncation persistence.Truncation
 }
 
 // directOrderer validates operations with journal.Decide and applies them to the log in call
@@ -71,7 +71,7 @@ type directOrderer struct {
 	retry             func() error  // completes that truncation; set together with failed
 	pendingCheckpoint Checkpoint    // the checkpoint that announced that truncation
 	// retried sums up the truncations that failed at first and were completed later.
-	retried persistence.Cut
+	retried persistence.Truncation
 	// replicated means that a stream can redeliver operations after a crash. Only truncations and
 	// baselines then need an immediate checkpoint, and the state never depends on the local log.
 	replicated bool
@@ -125,7 +125,7 @@ func openDirect(o Options) (*directOrderer, error) {
 	if log.End() < cp.State.LogStart {
 		// Offsets that may be in quarantine will be used again, as after a truncation.
 		d.state.Sequence++
-		d.state.CutAt = d.state.Sequence
+		d.state.TruncatedAt = d.state.Sequence
 		return d, d.persist(true)
 	}
 	return d, nil
@@ -172,7 +172,7 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 	case journal.OpRaiseLogStart:
 		err = d.raiseLogStart(next, op)
 	case journal.OpTruncate, journal.OpRestartAt:
-		done.Cut, err = d.applyTruncation(next, op)
+		done.Truncation, err = d.applyTruncation(next, op)
 	case journal.OpClaim, journal.OpMode, journal.OpBaseline: // these do not change the log
 		err = d.persistGeneration(next, op)
 	}
@@ -213,12 +213,12 @@ func (d *directOrderer) checkpoint(s journal.State) Checkpoint {
 }
 
 // applyTruncation truncates the log atomically with respect to crashes.
-func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation) (persistence.Cut, error) {
+func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
 	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
-		return persistence.Cut{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
+		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
 	if err := d.quarantineTruncated(op); err != nil {
-		return persistence.Cut{}, err
+		return persistence.Truncation{}, err
 	}
 	before := d.truncations
 	pending := d.checkpoint(next)
@@ -226,11 +226,11 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	if d.replicated {
 		// Recovery resumes after this operation, so the records that it keeps must be on disk.
 		if err := d.log.Flush(); err != nil {
-			return persistence.Cut{}, fmt.Errorf("flush before truncation: %w", err)
+			return persistence.Truncation{}, fmt.Errorf("flush before truncation: %w", err)
 		}
 	}
 	if err := d.checkpoints.Put(true, pending); err != nil {
-		return persistence.Cut{}, err
+		return persistence.Truncation{}, err
 	}
 	d.faultPoint(op, "checkpointed")
 	made, err := d.finishTruncation(next, op, before, nil)
@@ -245,16 +245,16 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 			return err
 		}
 		d.state, d.failed, d.retry = next, nil, nil
-		d.retried = TruncationCount{Cut: d.retried}.plus(*made).Cut
+		d.retried = TruncationCount{Truncation: d.retried}.plus(*made).Truncation
 		d.adoptLogBounds()
 		return nil
 	}
-	return persistence.Cut{}, d.failed
+	return persistence.Truncation{}, d.failed
 }
 
 // finishTruncation performs an announced truncation and checkpoints its completion. If made is not
 // nil, an earlier attempt has already truncated the log.
-func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, made *persistence.Cut) (*persistence.Cut, error) {
+func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, made *persistence.Truncation) (*persistence.Truncation, error) {
 	if made == nil {
 		truncation, err := d.truncate(op)
 		if err != nil {
@@ -281,7 +281,7 @@ func (d *directOrderer) removesWholeLog(op journal.Operation) bool {
 	return op.Kind == journal.OpRestartAt || op.Offset <= d.log.LogStart()
 }
 
-func (d *directOrderer) truncate(op journal.Operation) (persistence.Cut, error) {
+func (d *directOrderer) truncate(op journal.Operation) (persistence.Truncation, error) {
 	if d.removesWholeLog(op) {
 		return d.log.RestartAt(op.Offset)
 	}

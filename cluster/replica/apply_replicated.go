@@ -113,7 +113,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 			return nil, err
 		}
 		s.local.state, s.local.durable, s.local.truncations, s.origin = d.state, d.durable, d.truncations, originSingleNode
-		s.local.state.Sequence, s.local.state.Generation, s.local.state.CutAt = 0, 0, 0
+		s.local.state.Sequence, s.local.state.Generation, s.local.state.TruncatedAt = 0, 0, 0
 		return s, nil
 	}
 	if !known {

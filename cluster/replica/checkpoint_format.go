@@ -109,7 +109,7 @@ func appendCheckpointRecord(dst []byte, kind byte, c Checkpoint) []byte {
 	be.PutUint64(b[112:], uint64(c.Truncations.From))
 	be.PutUint64(b[120:], uint64(c.Truncations.To))
 	be.PutUint64(b[128:], c.Truncations.Mirror)
-	be.PutUint64(b[136:], uint64(c.State.CutAt))
+	be.PutUint64(b[136:], uint64(c.State.TruncatedAt))
 	be.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
 	return dst
 }
@@ -137,10 +137,10 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 	c.PendingOffset = int64(be.Uint64(b[88:]))
 	if len(b) >= checkpointRecordSize {
 		c.Replicated, c.Behind = b[7]&1 != 0, b[7]&2 != 0
-		c.State.CutAt = int64(be.Uint64(b[136:]))
+		c.State.TruncatedAt = int64(be.Uint64(b[136:]))
 	}
 	if len(b) >= checkpointRecordSize2 {
-		c.Truncations = TruncationCount{Mirror: be.Uint64(b[128:]), Cut: persistence.Cut{
+		c.Truncations = TruncationCount{Mirror: be.Uint64(b[128:]), Truncation: persistence.Truncation{
 			Records: int64(be.Uint64(b[96:])), Bytes: int64(be.Uint64(b[104:])),
 			From: int64(be.Uint64(b[112:])), To: int64(be.Uint64(b[120:])),
 		}}

@@ -30,11 +30,11 @@ func TestCheckpointGolden(t *testing.T) {
 	want := Checkpoint{
 		Key: messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}, CreatedAt: 0x11, Partition: 0x12},
 		State: journal.State{
-			Mode: messages.ModeSealed, Epoch: 0x13, Node: 0x14, Sequence: 0x15, Generation: 0x16, LogStart: 0x17, LogEnd: 0x18, ModeOffset: 0x19, CutAt: 0x20,
+			Mode: messages.ModeSealed, Epoch: 0x13, Node: 0x14, Sequence: 0x15, Generation: 0x16, LogStart: 0x17, LogEnd: 0x18, ModeOffset: 0x19, TruncatedAt: 0x20,
 		},
 		Replicated: true,
 		Pending:    journal.OpTruncate, PendingOffset: 0x1a,
-		Truncations: TruncationCount{Mirror: 0x1f, Cut: persistence.Cut{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}},
+		Truncations: TruncationCount{Mirror: 0x1f, Truncation: persistence.Truncation{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}},
 	}
 	b := appendCheckpointRecord(nil, checkpointPut, want)
 	require.Equal(t, goldenCheckpoint, hex.EncodeToString(b))
@@ -51,7 +51,7 @@ func TestCheckpointGolden(t *testing.T) {
 func TestCheckpointsOlderVersions(t *testing.T) {
 	t.Run("1", func(t *testing.T) { testOlderVersion(t, "00000001", goldenCheckpoint1, TruncationCount{}) })
 	t.Run("2", func(t *testing.T) {
-		testOlderVersion(t, "00000002", goldenCheckpoint2, TruncationCount{Mirror: 0x1f, Cut: persistence.Cut{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}})
+		testOlderVersion(t, "00000002", goldenCheckpoint2, TruncationCount{Mirror: 0x1f, Truncation: persistence.Truncation{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}})
 	})
 }
 
@@ -69,7 +69,7 @@ func testOlderVersion(t *testing.T, version, record string, truncations Truncati
 		require.Equal(t, int64(0x1a), cp.PendingOffset)
 		require.Equal(t, truncations, cp.Truncations)
 		require.False(t, cp.Replicated)
-		require.Zero(t, cp.State.CutAt)
+		require.Zero(t, cp.State.TruncatedAt)
 		require.NoError(t, c.Close())
 		b, err := os.ReadFile(path)
 		require.NoError(t, err)

@@ -15,7 +15,7 @@ import (
 )
 
 // checkpointLoop runs a checkpoint round and server maintenance every CheckpointInterval.
-func (rep *Journal) checkpointLoop(ctx context.Context) {
+func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
 		rep.MaintainServer()
 		if err := rep.Checkpoint(); err != nil && ctx.Err() == nil {
@@ -26,7 +26,7 @@ func (rep *Journal) checkpointLoop(ctx context.Context) {
 
 // Checkpoint runs one checkpoint round. It flushes the changed replicas and then advances the
 // shard records, which allows the streams to be trimmed. Calls must not overlap.
-func (rep *Journal) Checkpoint() error {
+func (rep *Replicator) Checkpoint() error {
 	var ends []Checkpoint
 	var errs []error
 	records := make(map[int32]journal.ShardRecord)
@@ -67,7 +67,7 @@ func (rep *Journal) Checkpoint() error {
 
 // Finish writes the final shard records after the replicas have been closed. If a replica's
 // checkpoint failed, it writes nothing, and the next start replays from the last round.
-func (rep *Journal) Finish() error {
+func (rep *Replicator) Finish() error {
 	if rep.unclean.Load() {
 		return nil
 	}
@@ -137,12 +137,12 @@ func isShardKey(key messages.PartitionKey) bool {
 // shardCheckpoint packs a shard record into the fields of a Checkpoint.
 func shardCheckpoint(id int32, r journal.ShardRecord) Checkpoint {
 	cp := Checkpoint{Key: shardKey(id), State: journal.NewState(), Replicated: true}
-	cp.State.Sequence, cp.State.Generation, cp.State.LogStart = int64(r.Sequence), int64(r.Print), r.Covered
+	cp.State.Sequence, cp.State.Generation, cp.State.LogStart = int64(r.Sequence), int64(r.Fingerprint), r.Covered
 	return cp
 }
 
 func shardRecord(cp Checkpoint) journal.ShardRecord {
-	return journal.ShardRecord{Sequence: uint64(cp.State.Sequence), Print: uint64(cp.State.Generation), Covered: cp.State.LogStart}
+	return journal.ShardRecord{Sequence: uint64(cp.State.Sequence), Fingerprint: uint64(cp.State.Generation), Covered: cp.State.LogStart}
 }
 
 // flushAndCheckpoint flushes the log and writes a checkpoint without syncing it. The flush runs
@@ -177,7 +177,7 @@ func (s *replicatedOrderer) flushAndCheckpoint() (hold bool, err error) {
 		s.markDirtyLocked()
 		return true, nil
 	}
-	if err == nil && (s.local.state.CutAt != cp.State.CutAt || s.local.durable.Sequence > cp.State.Sequence || (s.status != inSync) != cp.Behind || s.local.failed != nil) {
+	if err == nil && (s.local.state.TruncatedAt != cp.State.TruncatedAt || s.local.durable.Sequence > cp.State.Sequence || (s.status != inSync) != cp.Behind || s.local.failed != nil) {
 		err = s.local.log.Flush()
 		cp = s.checkpointLocked()
 	}

@@ -132,7 +132,7 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 }
 
 // ServeCopies serves the copy requests of other nodes until stop is called.
-func (rep *Journal) ServeCopies(link *bus.Bus) (stop func(), err error) {
+func (rep *Replicator) ServeCopies(link *bus.Bus) (stop func(), err error) {
 	return link.Serve(link.NodeCopy(rep.opts.Node), func(ctx context.Context, request []byte) []byte {
 		p, key, err := rep.handleCopy(ctx, request)
 		switch {
@@ -157,7 +157,7 @@ func appendChunk(key messages.PartitionKey, p copyChunk) []byte {
 	return append(b, p.batches...)
 }
 
-func (rep *Journal) handleCopy(ctx context.Context, b []byte) (p copyChunk, key messages.PartitionKey, err error) {
+func (rep *Replicator) handleCopy(ctx context.Context, b []byte) (p copyChunk, key messages.PartitionKey, err error) {
 	if len(b) != copyRequestSize || b[0] != copyVersion {
 		return p, key, fmt.Errorf("copy request has an unsupported version (%d bytes)", len(b))
 	}
@@ -173,7 +173,7 @@ func (rep *Journal) handleCopy(ctx context.Context, b []byte) (p copyChunk, key 
 }
 
 // replica returns the local replica of a partition, or nil.
-func (rep *Journal) replica(key messages.PartitionKey) *Replica {
+func (rep *Replicator) replica(key messages.PartitionKey) *Replica {
 	meta, data := rep.attached()
 	if key.TopicID == MetadataTopicID {
 		return meta

@@ -25,7 +25,7 @@ const snapshotChunkBytesMax = 4 << 20
 
 // ServeSnapshots serves the newest metadata snapshot in dir until stop is called. Nodes need it
 // when the start of the metadata log has been deleted.
-func (rep *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err error) {
+func (rep *Replicator) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err error) {
 	var cache struct {
 		name    string
 		content []byte
@@ -59,7 +59,7 @@ func (rep *Journal) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err 
 // FetchSnapshot downloads a peer's newest snapshot into dir if the local metadata log cannot be
 // replayed without one. It then waits for the log to reach the snapshot's end. It tries nodes in
 // order and retries until ctx is cancelled.
-func (rep *Journal) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {
+func (rep *Replicator) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {
 	rep.mu.Lock()
 	log := rep.meta.log
 	rep.mu.Unlock()
@@ -81,7 +81,7 @@ func (rep *Journal) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func
 	}
 }
 
-func (rep *Journal) copySnapshot(ctx context.Context, link *bus.Bus, nodes []messages.NodeID, log persistence.Log, dir string) error {
+func (rep *Replicator) copySnapshot(ctx context.Context, link *bus.Bus, nodes []messages.NodeID, log persistence.Log, dir string) error {
 	errs := []error{ErrNoReplica}
 	for _, node := range nodes {
 		name, content, err := fetchSnapshot(ctx, link, node)

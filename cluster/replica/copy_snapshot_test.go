@@ -69,7 +69,7 @@ func TestServeSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	single := startNode(t, t.TempDir())
 	defer single.stop()
-	rep := &Journal{opts: JournalOptions{Options: shard.Options{Node: 1}}, log: zap.NewNop(), clock: clock.Wall{}}
+	rep := &Replicator{opts: ReplicatorOptions{Options: shard.Options{Node: 1}}, log: zap.NewNop(), clock: clock.Wall{}}
 	stop, err := rep.ServeSnapshots(b, dir)
 	require.NoError(t, err)
 	defer stop()

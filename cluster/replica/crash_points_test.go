@@ -63,7 +63,9 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 }
 
 // countedTruncations returns what earlier processes truncated for mirror m.
-func countedTruncations(r *Replica) persistence.Cut { return r.CountCuts("m", persistence.Cut{}) }
+func countedTruncations(r *Replica) persistence.Truncation {
+	return r.ReconcileTruncations("m", persistence.Truncation{})
+}
 
 // close ignores errors, which are expected after a simulated crash.
 func (g *faultFixture) close() {

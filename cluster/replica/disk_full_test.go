@@ -91,9 +91,9 @@ func TestDiskFullDuringChanges(t *testing.T) {
 // Each write of a truncation fails once with ENOSPC. The next change completes the truncation, and
 // it is reported exactly once.
 func TestTruncationCompletesAfterDiskFull(t *testing.T) {
-	truncations := map[string]func(r *Replica) (persistence.Cut, error){
-		"truncate": func(r *Replica) (persistence.Cut, error) { return r.Truncate(t.Context(), 7, testRemoval) },
-		"restart": func(r *Replica) (persistence.Cut, error) {
+	truncations := map[string]func(r *Replica) (persistence.Truncation, error){
+		"truncate": func(r *Replica) (persistence.Truncation, error) { return r.Truncate(t.Context(), 7, testRemoval) },
+		"restart": func(r *Replica) (persistence.Truncation, error) {
 			truncation, _, err := r.RestartAt(t.Context(), 3, testRemoval)
 			return truncation, err
 		},
@@ -111,9 +111,9 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 			}
 			_, err = g.r.SetMode(ctx, messages.ModeSealed)
 			require.NoError(t, err)
-			want, err := g.r.Log().PlanCut(7)
+			want, err := g.r.Log().PlanTruncation(7)
 			if name == "restart" {
-				want, err = g.r.Log().PlanCut(0)
+				want, err = g.r.Log().PlanTruncation(0)
 				want.From = 3
 			}
 			require.NoError(t, err)
@@ -133,7 +133,7 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 				require.ErrorIs(t, failed, syscall.ENOSPC, "%s, %d writes", name, writes)
 				_, err := g.r.SetMode(ctx, messages.ModeSealed) // a retried failback starts by sealing
 				require.NoError(t, err, "%s, %d writes", name, writes)
-				if got = g.r.TakeFinished(); got == (persistence.Cut{}) { // the truncation had not started
+				if got = g.r.TakeRetriedTruncations(); got == (persistence.Truncation{}) { // the truncation had not started
 					got, err = do(g.r)
 					require.NoError(t, err)
 				} else {
@@ -141,7 +141,7 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 				}
 			}
 			require.Equal(t, want, got, "%s, %d writes", name, writes)
-			require.Zero(t, g.r.TakeFinished(), "a truncation is reported only once")
+			require.Zero(t, g.r.TakeRetriedTruncations(), "a truncation is reported only once")
 			require.Equal(t, want.From, g.r.State().End)
 			require.NoError(t, g.r.Close())
 			g.close()

@@ -45,7 +45,7 @@ func (rs *Replicas) renew(ctx context.Context) {
 	if err := rs.opts.Checkpoints.Renew(); err != nil {
 		rs.log.Error("checkpoint file is not writable; will retry", zap.Error(err))
 	}
-	if rs.opts.Journal != nil {
+	if rs.opts.Replicator != nil {
 		return
 	}
 	each := func(r *Replica) bool {

@@ -78,15 +78,15 @@ func (l *fakeLog) Read(offset int64, _ int, upTo int64, _ bool) (persistence.Chu
 	return persistence.Chunk{}, nil
 }
 
-func (l *fakeLog) Truncate(offset int64) (persistence.Cut, error) {
+func (l *fakeLog) Truncate(offset int64) (persistence.Truncation, error) {
 	if l.beforeTruncate != nil {
 		if err := l.beforeTruncate(); err != nil {
-			return persistence.Cut{}, err
+			return persistence.Truncation{}, err
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	truncation := persistence.Cut{From: l.end, To: l.end}
+	truncation := persistence.Truncation{From: l.end, To: l.end}
 	if offset >= l.end {
 		return truncation, nil
 	}
@@ -106,10 +106,10 @@ func (l *fakeLog) Truncate(offset int64) (persistence.Cut, error) {
 	return truncation, nil
 }
 
-func (l *fakeLog) PlanCut(offset int64) (persistence.Cut, error) {
+func (l *fakeLog) PlanTruncation(offset int64) (persistence.Truncation, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	plan := persistence.Cut{From: min(offset, l.end), To: l.end}
+	plan := persistence.Truncation{From: min(offset, l.end), To: l.end}
 	for _, b := range l.batches {
 		if b.h.LastOffset() >= offset {
 			plan.From = min(plan.From, b.h.BaseOffset)
@@ -120,15 +120,15 @@ func (l *fakeLog) PlanCut(offset int64) (persistence.Cut, error) {
 	return plan, nil
 }
 
-func (l *fakeLog) RestartAt(offset int64) (persistence.Cut, error) {
+func (l *fakeLog) RestartAt(offset int64) (persistence.Truncation, error) {
 	if l.beforeTruncate != nil {
 		if err := l.beforeTruncate(); err != nil {
-			return persistence.Cut{}, err
+			return persistence.Truncation{}, err
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	truncation := persistence.Cut{From: offset, To: l.end, Records: int64(len(l.batches))}
+	truncation := persistence.Truncation{From: offset, To: l.end, Records: int64(len(l.batches))}
 	l.batches, l.start, l.end, l.synced = nil, offset, offset, offset
 	return truncation, nil
 }

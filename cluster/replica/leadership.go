@@ -111,7 +111,7 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 	}
 	again, unready := make([]bool, len(todo)), make([]bool, len(todo))
 	at := rs.opts.Parallel
-	if rs.opts.Journal != nil {
+	if rs.opts.Replicator != nil {
 		at = max(at, claimsMax)
 	}
 	inParallel(at, len(todo), func(i int) {
@@ -263,7 +263,7 @@ func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.co
 // LeadershipVersion increases whenever this node gains or loses leadership, and is odd while it
 // leads. An unchanged value proves that no other node has led in between. Watchers are notified of
 // changes. It does not block.
-func (r *Replica) Tenure() uint64 { return r.leadership.Load() }
+func (r *Replica) LeadershipVersion() uint64 { return r.leadership.Load() }
 
 // Claim makes this node the leader at the given epoch and starts a new generation, which fences
 // earlier proposals. Repeating the current claim needs no disk write. Claim returns

@@ -21,18 +21,18 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
 	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
 	require.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() }, 20*time.Second, time.Millisecond)
-	require.Equal(t, uint64(1), one.Tenure())
-	require.Equal(t, uint64(0), two.Tenure())
+	require.Equal(t, uint64(1), one.LeadershipVersion())
+	require.Equal(t, uint64(0), two.LeadershipVersion())
 	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // epoch bump
-	require.Equal(t, uint64(1), one.Tenure())
+	require.Equal(t, uint64(1), one.LeadershipVersion())
 
 	reported := make(chan uint64, 100)
-	defer one.Watch(func() { reported <- one.Tenure() })()
+	defer one.Watch(func() { reported <- one.LeadershipVersion() })()
 	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // bypasses the metadata
 	require.Eventually(t, func() bool { return !one.Leads() }, 20*time.Second, time.Millisecond)
 	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
 	require.True(t, one.Leads())
-	require.Equal(t, uint64(3), one.Tenure())
+	require.Equal(t, uint64(3), one.LeadershipVersion())
 	require.Eventually(t, func() bool { return !two.Leads() }, 20*time.Second, time.Millisecond)
 	for seen := uint64(0); seen != 3; seen = <-reported {
 		require.LessOrEqual(t, seen, uint64(3))
@@ -40,11 +40,11 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	for _, st := range s.streams {
 		st.Stall(true)
 	}
-	require.Eventually(t, func() bool { return !one.Leads() && one.Tenure() == 4 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return !one.Leads() && one.LeadershipVersion() == 4 }, 20*time.Second, time.Millisecond)
 	for _, st := range s.streams {
 		st.Stall(false)
 	}
-	require.Eventually(t, func() bool { return one.Leads() && one.Tenure() == 5 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion() == 5 }, 20*time.Second, time.Millisecond)
 }
 
 // A replica can observe a brief isolation between two checks and stop leading. The next check must
@@ -57,9 +57,9 @@ func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	s.nodes[1].clock.SetAhead(2 * time.Hour)
 	one.publish()
 	s.nodes[1].clock.SetAhead(0)
-	require.Equal(t, uint64(2), one.Tenure())
+	require.Equal(t, uint64(2), one.LeadershipVersion())
 	s.nodes[1].journal.Heartbeat()
-	require.Eventually(t, func() bool { return one.Leads() && one.Tenure()%2 == 1 }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion()%2 == 1 }, 20*time.Second, time.Millisecond)
 }
 
 // slowOrder calls meanwhile while a claim is in flight.

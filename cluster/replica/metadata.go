@@ -28,7 +28,7 @@ func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 
 // OpenMetadataReplica opens or creates the metadata log of a multi-node cluster. Pass the result
 // to StartMetadata.
-func (rep *Journal) OpenMetadataReplica(ctx context.Context, logs LogStore) (*Replica, error) {
+func (rep *Replicator) OpenMetadataReplica(ctx context.Context, logs LogStore) (*Replica, error) {
 	return openMetadataReplica(ctx, rep.opts.Node, logs, rep.checkpoints, rep.shards[journal.MetadataShard], rep.opts.Logger)
 }
 

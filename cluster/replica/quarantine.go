@@ -43,9 +43,9 @@ func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	if d.quarantine == nil {
 		return nil
 	}
-	err := d.quarantine.Resolve(d.log, d.key, d.state.CutAt)
+	err := d.quarantine.Resolve(d.log, d.key, d.state.TruncatedAt)
 	if err == nil && r.From < r.To {
-		r.Info, r.Lineage = persistence.Info{TopicPartition: d.tp, Key: d.key}, d.state.CutAt
+		r.Info, r.Lineage = persistence.Info{TopicPartition: d.tp, Key: d.key}, d.state.TruncatedAt
 		if err = d.pinLog(); err == nil {
 			err = d.quarantine.Keep(d.log, r)
 		}
@@ -116,9 +116,9 @@ func (s *replicatedOrderer) quarantineMissedLocked(peer journal.State, to int64)
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
 		return nil
 	}
-	r := quarantine.Request{From: d.log.LogStart(), To: to, Scope: fmt.Sprint("repair ", d.state.Sequence, peer.CutAt > d.state.Sequence)}
+	r := quarantine.Request{From: d.log.LogStart(), To: to, Scope: fmt.Sprint("repair ", d.state.Sequence, peer.TruncatedAt > d.state.Sequence)}
 	switch {
-	case peer.CutAt > d.state.Sequence:
+	case peer.TruncatedAt > d.state.Sequence:
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
 	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
 		current, replaced := d.quarantine.Policies(d.tp.Topic)

@@ -35,7 +35,7 @@ func (rs *Replicas) reconcileLoop(ctx context.Context) {
 			rs.previous = img
 		}
 		rs.handOver(img, topics)
-		if rep := rs.opts.Journal; rep != nil && img != nil && !rs.shardsStarted {
+		if rep := rs.opts.Replicator; rep != nil && img != nil && !rs.shardsStarted {
 			rs.shardsStarted = true
 			rep.startData(ctx, rs)
 		}
@@ -185,10 +185,10 @@ func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 // checkpointNew checkpoints new replicas before any operation reaches them. If that fails they are
 // closed again, because after a crash they would look as if they never had data.
 func (rs *Replicas) checkpointNew(tasks []*task) {
-	if rs.opts.Journal == nil {
+	if rs.opts.Replicator == nil {
 		return
 	}
-	err := rs.opts.Journal.checkpointNew(freshReplicas(tasks))
+	err := rs.opts.Replicator.checkpointNew(freshReplicas(tasks))
 	if err == nil {
 		return
 	}
@@ -202,11 +202,11 @@ func (rs *Replicas) checkpointNew(tasks []*task) {
 
 // attach passes newly opened replicas to the Replicator.
 func (rs *Replicas) attach(tasks []*task) {
-	if rs.opts.Journal == nil {
+	if rs.opts.Replicator == nil {
 		return
 	}
 	for _, r := range freshReplicas(tasks) {
-		rs.opts.Journal.attach(r)
+		rs.opts.Replicator.attach(r)
 	}
 }
 
@@ -245,8 +245,8 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 }
 
 func (rs *Replicas) releaseUnopened(ctx context.Context, k *task, ours bool) {
-	if rs.opts.Journal != nil && rs.shardsStarted {
-		rs.opts.Journal.releaseUnopened(ctx, k.topic.Key(k.p), ours)
+	if rs.opts.Replicator != nil && rs.shardsStarted {
+		rs.opts.Replicator.releaseUnopened(ctx, k.topic.Key(k.p), ours)
 	}
 }
 
@@ -283,23 +283,23 @@ func (rs *Replicas) open(ctx context.Context, k *task) (*Replica, error) {
 }
 
 func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
-	if rs.opts.Journal == nil {
+	if rs.opts.Replicator == nil {
 		return nil
 	}
-	return rs.opts.Journal.shardOf(key)
+	return rs.opts.Replicator.shardOf(key)
 }
 
 // startsEmpty reports whether the partition first appears in this image, so that none of its
 // operations can have been skipped.
 func (rs *Replicas) startsEmpty(k *task) bool {
-	if rs.opts.Journal == nil || rs.previous == nil {
+	if rs.opts.Replicator == nil || rs.previous == nil {
 		return false
 	}
 	t := rs.previous.Topic(k.topic.Name)
 	if t != nil && t.ID == k.topic.ID && t.CreatedAt == k.topic.CreatedAt && int(k.p) < len(t.Partitions) {
 		return false
 	}
-	return rs.opts.Journal.startsEmpty(k.topic.Key(k.p))
+	return rs.opts.Replicator.startsEmpty(k.topic.Key(k.p))
 }
 
 // deleteStaleLog deletes a log that belongs to an earlier topic with the same name. A crash can
@@ -343,7 +343,7 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 // offset is missing: a recreated topic can reuse its ID, and a log without a checkpoint is copied
 // anyway.
 func (rs *Replicas) otherIncarnation(have, want messages.PartitionKey) bool {
-	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Journal != nil {
+	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Replicator != nil {
 		return !rs.opts.Checkpoints.Known(want)
 	}
 	return have.TopicID != want.TopicID || have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt
@@ -382,8 +382,8 @@ func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[
 			err = nil
 		}
 		rs.forgetOnDisk(g.tp)
-		if rs.opts.Journal != nil {
-			rs.opts.Journal.shardOf(g.key).unpin(g.key)
+		if rs.opts.Replicator != nil {
+			rs.opts.Replicator.shardOf(g.key).unpin(g.key)
 		}
 		if err = errors.Join(err, rs.opts.Checkpoints.Delete(g.key)); err != nil {
 			rs.log.Error("deleting a replica failed", zap.Stringer("replica", g.tp), zap.Error(err))

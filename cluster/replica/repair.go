@@ -44,7 +44,7 @@ type repairJob struct {
 }
 
 // scheduleRepair queues a replica for repair unless it is already queued.
-func (rep *Journal) scheduleRepair(o *replicatedOrderer) {
+func (rep *Replicator) scheduleRepair(o *replicatedOrderer) {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
 	if rep.closed || rep.repairs[o] != nil {
@@ -55,12 +55,12 @@ func (rep *Journal) scheduleRepair(o *replicatedOrderer) {
 	rep.queueLocked(job)
 }
 
-func (rep *Journal) queueLocked(job *repairJob) {
+func (rep *Replicator) queueLocked(job *repairJob) {
 	rep.repairable = append(rep.repairable, job)
 	rep.wakeRepairer()
 }
 
-func (rep *Journal) wakeRepairer() {
+func (rep *Replicator) wakeRepairer() {
 	select {
 	case rep.repairWake <- struct{}{}:
 	default:
@@ -68,7 +68,7 @@ func (rep *Journal) wakeRepairer() {
 }
 
 // nextRepair dequeues the oldest job, or returns nil.
-func (rep *Journal) nextRepair() *repairJob {
+func (rep *Replicator) nextRepair() *repairJob {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
 	if len(rep.repairable) == 0 {
@@ -82,7 +82,7 @@ func (rep *Journal) nextRepair() *repairJob {
 	return job
 }
 
-func (rep *Journal) repairLoop(ctx context.Context) {
+func (rep *Replicator) repairLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -99,7 +99,7 @@ func (rep *Journal) repairLoop(ctx context.Context) {
 	}
 }
 
-func (rep *Journal) finishRepair(job *repairJob, err error) {
+func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	gone := job.replica.isClosed()
 	rep.mu.Lock()
 	if err == nil || gone {
@@ -184,7 +184,7 @@ func (s *replicatedOrderer) blankLocked() bool {
 // missed operations. The replica then stays behind for an operator to investigate, unless it is
 // the only one (sole) and its log is empty.
 func (s *replicatedOrderer) startEmpty(sole bool) bool {
-	startsEmpty := journal.Newborn(s.local.key, s.shard.Covered(), false)
+	startsEmpty := journal.StartsEmpty(s.local.key, s.shard.Covered(), false)
 	s.mu.Lock()
 	ok := s.blankLocked() && (startsEmpty || sole && s.local.log.End() == 0)
 	if ok && s.local.log.End() > 0 {
@@ -276,7 +276,7 @@ func (s *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	}
 	// The empty log is a prefix of the peer's log at any time since the peer's last truncation.
 	begun := s.local.state
-	begun.Sequence = max(p.state.CutAt, 1)
+	begun.Sequence = max(p.state.TruncatedAt, 1)
 	cp := s.local.checkpoint(begun)
 	cp.Behind, cp.Pending, cp.PendingOffset = true, journal.OpRestartAt, start
 	if err := s.local.checkpoints.Put(true, cp); err != nil {
@@ -330,7 +330,7 @@ func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 		return p, err
 	}
 	again, err := s.snapshot()
-	if err == nil && again.state.CutAt != p.state.CutAt {
+	if err == nil && again.state.TruncatedAt != p.state.TruncatedAt {
 		err = fmt.Errorf("%s was truncated during the read: %w", s.local.key, messages.ErrNotLeader)
 	}
 	return p, err

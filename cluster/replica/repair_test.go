@@ -80,7 +80,7 @@ func (n *clusterNode) trimAll() {
 	require.NoError(n.s.t, n.journal.Checkpoint())
 	shards := n.journal.Shards()
 	v := shard.TrimView{
-		Turn: true, Nodes: []messages.NodeID{1, 2, 3},
+		IsController: true, Nodes: []messages.NodeID{1, 2, 3},
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			if id == n.id {
 				return shards, true, true

@@ -142,7 +142,7 @@ func (s *shardReplicas) unopenedKeys() []messages.PartitionKey {
 
 // abandonUnopened durably marks unopened replicas as behind and releases their pins. They are
 // copied from a peer once they open.
-func (rep *Journal) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
+func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -168,7 +168,7 @@ func (rep *Journal) abandonUnopened(s *shardReplicas, keys ...messages.Partition
 
 // releaseUnopened releases the pin of an unopened replica if it is no longer assigned to this node
 // (ours is false) or a peer has its data.
-func (rep *Journal) releaseUnopened(ctx context.Context, key messages.PartitionKey, ours bool) {
+func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.PartitionKey, ours bool) {
 	s := rep.shardOf(key)
 	if _, ok := s.pinnedFor(key); !ok {
 		return

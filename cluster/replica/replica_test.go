@@ -260,7 +260,7 @@ func TestReplicaCountsTruncations(t *testing.T) {
 		g.open()
 		require.NoError(t, g.r.Claim(t.Context(), 5))
 	}
-	truncation := func(to int64) persistence.Cut {
+	truncation := func(to int64) persistence.Truncation {
 		t.Helper()
 		end := g.r.State().End
 		g.mode(messages.ModeMirroring)
@@ -270,23 +270,23 @@ func TestReplicaCountsTruncations(t *testing.T) {
 		require.NoError(t, err)
 		return c
 	}
-	none := persistence.Cut{}
-	require.Zero(t, g.r.CountCuts("m", none))
+	none := persistence.Truncation{}
+	require.Zero(t, g.r.ReconcileTruncations("m", none))
 	first := truncation(3)
-	require.Zero(t, g.r.CountCuts("m", none), "this process has already reported its truncations")
+	require.Zero(t, g.r.ReconcileTruncations("m", none), "this process has already reported its truncations")
 	again()
-	require.Equal(t, first, g.r.CountCuts("m", none))
-	require.Zero(t, g.r.CountCuts("m", first), "stored")
+	require.Equal(t, first, g.r.ReconcileTruncations("m", none))
+	require.Zero(t, g.r.ReconcileTruncations("m", first), "stored")
 	second := truncation(3)
 	g.mode(messages.ModeWritable)
 	again()
-	require.Equal(t, second, g.r.CountCuts("m", first), "stored totals are subtracted")
+	require.Equal(t, second, g.r.ReconcileTruncations("m", first), "stored totals are subtracted")
 
-	require.Zero(t, g.r.CountCuts("other", none))
+	require.Zero(t, g.r.ReconcileTruncations("other", none))
 	third := truncation(3)
 	again()
-	require.Zero(t, g.r.CountCuts("m", first))
-	require.Equal(t, third, g.r.CountCuts("other", none))
+	require.Zero(t, g.r.ReconcileTruncations("m", first))
+	require.Equal(t, third, g.r.ReconcileTruncations("other", none))
 
 	// A restart above the log end does not count as a truncation, but its gap is still reported.
 	require.Equal(t, int64(3), g.r.State().End)
@@ -299,15 +299,15 @@ func TestReplicaCountsTruncations(t *testing.T) {
 	require.Equal(t, []any{int64(3), int64(10), true}, []any{from, to, ok})
 	_, _, ok = g.r.GapAtOpen("m")
 	require.False(t, ok)
-	require.Zero(t, g.r.CountCuts("other", third))
+	require.Zero(t, g.r.ReconcileTruncations("other", third))
 
-	require.True(t, g.r.HasCuts())
-	require.NoError(t, g.r.ForgetCuts(t.Context(), "other"))
-	require.False(t, g.r.HasCuts())
-	require.Zero(t, g.r.CountCuts("other", none))
+	require.True(t, g.r.HasTruncations())
+	require.NoError(t, g.r.ResetTruncations(t.Context(), "other"))
+	require.False(t, g.r.HasTruncations())
+	require.Zero(t, g.r.ReconcileTruncations("other", none))
 	again()
-	require.Zero(t, g.r.CountCuts("other", none))
-	require.False(t, g.r.HasCuts())
+	require.Zero(t, g.r.ReconcileTruncations("other", none))
+	require.False(t, g.r.HasTruncations())
 }
 
 func TestReplicaSealIsRepeatable(t *testing.T) {

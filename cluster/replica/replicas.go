@@ -37,7 +37,7 @@ type ReplicasOptions struct {
 	Logs        LogStore
 	Checkpoints *Checkpoints
 	// Replicator is nil in a single-node cluster.
-	Journal *Journal
+	Replicator *Replicator
 	// Metadata is the optional metadata replica. A single node recovers it after a disk failure
 	// along with the other logs.
 	Metadata *Replica
@@ -422,8 +422,8 @@ func (rs *Replicas) Close() error {
 	err := errors.Join(errs...)
 	if len(dirty) > 0 {
 		if put := rs.opts.Checkpoints.Put(true, dirty...); put != nil {
-			if rs.opts.Journal != nil {
-				rs.opts.Journal.unclean.Store(true)
+			if rs.opts.Replicator != nil {
+				rs.opts.Replicator.unclean.Store(true)
 			}
 			err = errors.Join(err, put)
 		}

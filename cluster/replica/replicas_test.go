@@ -619,7 +619,7 @@ func TestTopicsOpenInGroups(t *testing.T) {
 // In a multi-node cluster the journal provides durability, so appends are not synced.
 func TestReplicatedLogsSkipFsync(t *testing.T) {
 	internal := &metadata.Topic{Name: messages.MirrorStateTopic}
-	single, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Journal: &Journal{}}}
+	single, several := &Replicas{}, &Replicas{opts: ReplicasOptions{Replicator: &Replicator{}}}
 	require.True(t, single.settings(internal, nil).log.FlushAlways)
 	require.False(t, several.settings(internal, nil).log.FlushAlways)
 }

@@ -17,8 +17,8 @@ import (
 	"kagami/messages"
 )
 
-// JournalOptions configures a Replicator. Checkpoints and Copier are required.
-type JournalOptions struct {
+// ReplicatorOptions configures a Replicator. Checkpoints and Copier are required.
+type ReplicatorOptions struct {
 	shard.Options
 	Checkpoints *Checkpoints
 	// Copier fetches from other nodes the records that a replica has missed.
@@ -34,12 +34,12 @@ type JournalOptions struct {
 // repairWorkers is the number of replicas that are repaired concurrently.
 const repairWorkers = 4
 
-// Journal connects the replicas of a node in a multi-node cluster to the journal's shards.
+// Replicator connects the replicas of a node in a multi-node cluster to the journal's shards.
 // It applies delivered operations, writes checkpoints and repairs replicas that have fallen
 // behind. It is safe for concurrent use.
-type Journal struct {
+type Replicator struct {
 	*shard.Set
-	opts        JournalOptions
+	opts        ReplicatorOptions
 	log         *zap.Logger
 	clock       clock.Clock
 	checkpoints *Checkpoints
@@ -57,14 +57,14 @@ type Journal struct {
 	repairWake chan struct{}
 }
 
-// NewJournal opens the shards. Delivery begins with StartMetadata and, for data shards, once
+// NewReplicator opens the shards. Delivery begins with StartMetadata and, for data shards, once
 // Replicas has opened its first image. ctx bounds only the opening.
-func NewJournal(ctx context.Context, o JournalOptions) (*Journal, error) {
+func NewReplicator(ctx context.Context, o ReplicatorOptions) (*Replicator, error) {
 	o.Options = o.WithDefaults()
 	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, 5*time.Second)
 	o.RepairRetry = cmp.Or(o.RepairRetry, 500*time.Millisecond)
 	o.copyBytes = cmp.Or(o.copyBytes, copyBytesMax)
-	rep := &Journal{
+	rep := &Replicator{
 		opts: o, log: o.Logger.Named("journal"), clock: o.Clock, checkpoints: o.Checkpoints,
 		shards: make(map[int32]*shardReplicas), repairs: make(map[*replicatedOrderer]*repairJob), repairWake: make(chan struct{}, 1),
 	}
@@ -85,7 +85,7 @@ func NewJournal(ctx context.Context, o JournalOptions) (*Journal, error) {
 
 // Close fails the operations in flight and stops all goroutines. The caller then closes the
 // replicas and calls Finish. Close is idempotent.
-func (rep *Journal) Close() {
+func (rep *Replicator) Close() {
 	rep.mu.Lock()
 	rep.closed = true
 	rep.mu.Unlock()
@@ -95,13 +95,13 @@ func (rep *Journal) Close() {
 }
 
 // attached returns the metadata replica and the topic replicas. Each is nil until its shards start.
-func (rep *Journal) attached() (meta *Replica, data *Replicas) {
+func (rep *Replicator) attached() (meta *Replica, data *Replicas) {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
 	return rep.meta, rep.data
 }
 
-func (rep *Journal) shardOf(key messages.PartitionKey) *shardReplicas {
+func (rep *Replicator) shardOf(key messages.PartitionKey) *shardReplicas {
 	if key.TopicID == MetadataTopicID {
 		return rep.shards[journal.MetadataShard]
 	}
@@ -109,7 +109,7 @@ func (rep *Journal) shardOf(key messages.PartitionKey) *shardReplicas {
 }
 
 // StartMetadata starts applying the metadata shard to meta.
-func (rep *Journal) StartMetadata(meta *Replica) {
+func (rep *Replicator) StartMetadata(meta *Replica) {
 	rep.mu.Lock()
 	rep.meta = meta
 	rep.mu.Unlock()
@@ -120,7 +120,7 @@ func (rep *Journal) StartMetadata(meta *Replica) {
 // markAbsentBehind durably marks the checkpoints of replicas that are not in the first image as
 // behind, because their operations will be skipped. Replicas that failed to open pin their shard
 // record instead, since their acknowledged writes may exist only in the stream.
-func (rep *Journal) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
+func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
 	var pins []messages.PartitionKey
 	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
 		if !cp.Replicated || cp.Behind || isShardKey(cp.Key) {
@@ -142,7 +142,7 @@ func (rep *Journal) markAbsentBehind(unopened map[messages.PartitionKey]struct{}
 }
 
 // startData starts the data shards. The replicas of the first image must be open.
-func (rep *Journal) startData(ctx context.Context, rs *Replicas) {
+func (rep *Replicator) startData(ctx context.Context, rs *Replicas) {
 	unopened := rs.unopened()
 	for err := rep.markAbsentBehind(unopened); err != nil; err = rep.markAbsentBehind(unopened) {
 		rep.log.Error("marking unopened replicas as behind failed; will retry", zap.Error(err))
@@ -160,7 +160,7 @@ func (rep *Journal) startData(ctx context.Context, rs *Replicas) {
 
 // attach is called once the shard can find a newly opened replica. It schedules a repair if one is
 // needed.
-func (rep *Journal) attach(r *Replica) {
+func (rep *Replicator) attach(r *Replica) {
 	o := r.order.(*replicatedOrderer)
 	if o.attach(); o.isBehind() {
 		rep.scheduleRepair(o)
@@ -169,7 +169,7 @@ func (rep *Journal) attach(r *Replica) {
 }
 
 // checkpointNew writes a durable initial checkpoint for the replicas of newly created partitions.
-func (rep *Journal) checkpointNew(opened []*Replica) error {
+func (rep *Replicator) checkpointNew(opened []*Replica) error {
 	cps := make([]Checkpoint, 0, len(opened))
 	for _, r := range opened {
 		o := r.order.(*replicatedOrderer)
@@ -186,7 +186,7 @@ func (rep *Journal) checkpointNew(opened []*Replica) error {
 }
 
 // replicas calls f for each local replica of a shard.
-func (rep *Journal) replicas(id int32, f func(*Replica)) {
+func (rep *Replicator) replicas(id int32, f func(*Replica)) {
 	rep.everyReplica(func(r *Replica) {
 		if rep.shardOf(r.key).id == id {
 			f(r)
@@ -195,7 +195,7 @@ func (rep *Journal) replicas(id int32, f func(*Replica)) {
 }
 
 // everyReplica calls f for each local replica, starting with the metadata log.
-func (rep *Journal) everyReplica(f func(*Replica)) {
+func (rep *Replicator) everyReplica(f func(*Replica)) {
 	meta, data := rep.attached()
 	if meta != nil {
 		f(meta)
@@ -209,18 +209,18 @@ func (rep *Journal) everyReplica(f func(*Replica)) {
 // replica need not be copied. That is never true for topics created before a single-node cluster
 // grew. The metadata log's ModeOffset marks that point, because its mode never changes after its
 // baseline.
-func (rep *Journal) startsEmpty(key messages.PartitionKey) bool {
+func (rep *Replicator) startsEmpty(key messages.PartitionKey) bool {
 	meta, _ := rep.attached()
 	covered := rep.shardOf(key).Covered()
 	if meta != nil {
 		covered = max(covered, meta.order.State().ModeOffset)
 	}
-	return journal.Newborn(key, covered, false)
+	return journal.StartsEmpty(key, covered, false)
 }
 
 // WaitCaughtUp waits until this node has applied everything that a shard held at the time of the
 // call, and the shard's local replicas are in sync.
-func (rep *Journal) WaitCaughtUp(ctx context.Context, shard int32) error {
+func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 	if err := rep.Shard(shard).CatchUp(ctx); err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ const caughtUpPoll = 20 * time.Millisecond
 
 // SingleNodeEnd returns the metadata offset at which the cluster grew from a single node, or 0 if
 // it always had several. It is valid after StartMetadata.
-func (rep *Journal) Alone() int64 {
+func (rep *Replicator) SingleNodeEnd() int64 {
 	meta, _ := rep.attached()
 	if meta == nil {
 		return 0

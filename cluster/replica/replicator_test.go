@@ -76,8 +76,8 @@ type clusterNode struct {
 	broken      brokenLogs
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
-	journal     *Journal
-	serving     atomic.Pointer[Journal] // read by peers; nil while the node is stopped
+	journal     *Replicator
+	serving     atomic.Pointer[Replicator] // read by peers; nil while the node is stopped
 	meta        *Replica
 	store       *metadata.Store
 	replicas    *Replicas
@@ -150,11 +150,11 @@ func (n *clusterNode) start() {
 	}
 	n.checkpoints, err = OpenCheckpoints(under, n.dir, log)
 	require.NoError(t, err)
-	n.journal, err = NewJournal(ctx, JournalOptions{
+	n.journal, err = NewReplicator(ctx, ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: n, CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
-			BeatInterval: heartbeat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,
+			HeartbeatInterval: heartbeat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,
 			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) { return n.s.streams[shard], nil },
 		},
 	})
@@ -171,7 +171,7 @@ func (n *clusterNode) start() {
 	})
 	require.NoError(t, err)
 	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.dir)
-	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.over(n.manager), Checkpoints: n.checkpoints, Journal: n.journal, Logger: log, ClaimRetry: retry})
+	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.over(n.manager), Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	n.running = true
 	n.serving.Store(n.journal)
@@ -340,7 +340,7 @@ func TestTruncationsAndModesReplicate(t *testing.T) {
 	require.EqualValues(t, 30, seal)
 	truncation, err := r.Truncate(t.Context(), 12, testRemoval)
 	require.NoError(t, err)
-	require.Equal(t, persistence.Cut{From: 12, To: 30, Records: 18, Bytes: truncation.Bytes}, truncation)
+	require.Equal(t, persistence.Truncation{From: 12, To: 30, Records: 18, Bytes: truncation.Bytes}, truncation)
 	_, err = r.SetMode(t.Context(), messages.ModeMirroring)
 	require.NoError(t, err)
 	_, err = r.AppendMirror(t.Context(), 12, records(15, 3, 0))

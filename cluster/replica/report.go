@@ -19,7 +19,7 @@ const behindKeySize = 28
 
 // Behind encodes the local replicas that are out of sync or failed to open, for the heartbeat
 // extension. The controller does not make them leaders.
-func (rep *Journal) Behind() []byte {
+func (rep *Replicator) Behind() []byte {
 	rep.mu.Lock()
 	keys := make([]messages.PartitionKey, 0, len(rep.repairs))
 	for o := range rep.repairs {

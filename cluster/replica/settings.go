@@ -57,7 +57,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 // there truncates the log to its checkpoint and replays the stream anyway.
 func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSettings {
 	s := settingsOf(t, node, rs.opts.FlushAlways)
-	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Journal == nil
+	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Replicator == nil
 	return s
 }
 

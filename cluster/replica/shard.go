@@ -33,7 +33,7 @@ type journalShard interface {
 // yet made durable.
 type shardReplicas struct {
 	journalShard
-	replicator    *Journal
+	replicator    *Replicator
 	id            int32
 	log           *zap.Logger
 	pinnedAtClose atomic.Bool // a closed replica still needs the messages since the last checkpoint round
@@ -109,7 +109,7 @@ func (s *shardReplicas) firstNeeded() uint64 {
 }
 
 // shardHost implements shard.Host.
-type shardHost struct{ *Journal }
+type shardHost struct{ *Replicator }
 
 func (h shardHost) LoadRecord(id int32) journal.ShardRecord {
 	cp, _ := h.checkpoints.Take(shardKey(id))

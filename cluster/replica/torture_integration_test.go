@@ -403,7 +403,7 @@ func (x *torture) inspect() {
 				return
 			}
 			want := x.oracle.at(r.key, got.Sequence)
-			if got.LogEnd != want.LogEnd || got.Generation != want.Generation || got.Mode != want.Mode || got.CutAt != want.CutAt || end != got.LogEnd {
+			if got.LogEnd != want.LogEnd || got.Generation != want.Generation || got.Mode != want.Mode || got.TruncatedAt != want.TruncatedAt || end != got.LogEnd {
 				x.blame(r.key, r.tp.String())
 				x.errorf("node %d %s: %+v with a log to %d, want %+v", n.id, r.tp, got, end, want)
 			}

@@ -75,7 +75,7 @@ type tortureNode struct {
 type tortureRun struct {
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
-	journal     *Journal
+	journal     *Replicator
 	meta        *Replica
 	store       *metadata.Store
 	replicas    *Replicas
@@ -208,11 +208,11 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 	if run.checkpoints, err = OpenCheckpoints(n.fs, "/data", log); err != nil {
 		return err
 	}
-	run.journal, err = NewJournal(x.t.Context(), JournalOptions{
+	run.journal, err = NewReplicator(x.t.Context(), ReplicatorOptions{
 		Checkpoints: run.checkpoints, Copier: n, CheckpointInterval: 700 * time.Millisecond, copyBytes: []int{100, 1000, 0}[x.intn(3)],
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
-			BeatInterval: 200 * time.Millisecond, IsolatedAfter: tortureIsolatedAfter, Clock: n.clock(),
+			HeartbeatInterval: 200 * time.Millisecond, IsolatedAfter: tortureIsolatedAfter, Clock: n.clock(),
 			Trim: func() shard.TrimView { return n.trimView() }, TrimInterval: 1500 * time.Millisecond, TrimBytes: 20 << 10,
 			OpenStream: func(_ context.Context, shard int32) (journal.OrderedStream, error) {
 				return &nodeStream{x.shared[shard], n}, nil
@@ -241,7 +241,7 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 		return err
 	}
 	run.replicas = NewReplicas(ctx, ReplicasOptions{
-		Node: n.id, Logs: run.manager, Checkpoints: run.checkpoints, Journal: run.journal, Quarantine: kept, Logger: log,
+		Node: n.id, Logs: run.manager, Checkpoints: run.checkpoints, Replicator: run.journal, Quarantine: kept, Logger: log,
 		ClaimRetry: 200 * time.Millisecond, ClaimTimeout: 3 * time.Second / tortureSpeed, Clock: n.clock(),
 	})
 	run.cancel = run.store.Subscribe(run.replicas.Apply)
@@ -362,7 +362,7 @@ func (n *tortureNode) pause(on bool) {
 
 // trimView simulates what the node would learn from membership heartbeats.
 func (n *tortureNode) trimView() shard.TrimView {
-	v := shard.TrimView{Turn: n.run.Load() != nil && !n.x.quiet.Load(), Nodes: []messages.NodeID{1, 2, 3}}
+	v := shard.TrimView{IsController: n.run.Load() != nil && !n.x.quiet.Load(), Nodes: []messages.NodeID{1, 2, 3}}
 	v.Progress = func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 		other := n.x.nodes[id-1]
 		run := other.run.Load()

@@ -14,14 +14,14 @@ import (
 
 // planTruncation computes what op will remove. The result is used only to report a truncation that
 // a crash has interrupted.
-func (d *directOrderer) planTruncation(op journal.Operation) persistence.Cut {
+func (d *directOrderer) planTruncation(op journal.Operation) persistence.Truncation {
 	at := op.Offset
 	if op.Kind == journal.OpRestartAt {
 		at = d.log.LogStart()
 	}
-	plan, err := d.log.PlanCut(at)
+	plan, err := d.log.PlanTruncation(at)
 	if err != nil { // the log is unreadable, so use the offset range as an upper bound
-		plan = persistence.Cut{Records: max(0, d.log.End()-max(at, d.log.LogStart()))}
+		plan = persistence.Truncation{Records: max(0, d.log.End()-max(at, d.log.LogStart()))}
 	}
 	plan.From, plan.To = op.Offset, d.log.End()
 	return plan
@@ -32,13 +32,13 @@ type TruncationCount struct {
 	Mirror uint64 // hash of the mirror's name
 	// Records and Bytes are totals, while From and To describe the last truncation. From > To
 	// means that the log was restarted above its end To, which left a gap up to From.
-	persistence.Cut
+	persistence.Truncation
 }
 
 // plus adds a truncation. As in package fsm, empty truncations and restarts above the log end do
 // not count. A restart's offsets are still kept until the next truncation, so that a crash cannot
 // hide the gap.
-func (c TruncationCount) plus(truncation persistence.Cut) TruncationCount {
+func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount {
 	switch {
 	case truncation.To == truncation.From, truncation.To == 0:
 		return c
@@ -50,7 +50,7 @@ func (c TruncationCount) plus(truncation persistence.Cut) TruncationCount {
 	}
 	truncation.Records += c.Records
 	truncation.Bytes += c.Bytes
-	c.Cut = truncation
+	c.Truncation = truncation
 	return c
 }
 
@@ -63,14 +63,14 @@ func mirrorHash(mirror string) uint64 {
 // ReconcileTruncations compares the local totals with those stored by the mirror coordinator. It
 // returns the truncations that an earlier process performed but crashed before reporting. It does
 // not block. For a partition that is new to the mirror, call ResetTruncations instead.
-func (r *Replica) CountCuts(mirror string, stored persistence.Cut) (missing persistence.Cut) {
+func (r *Replica) ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation) {
 	hash := mirrorHash(mirror)
-	r.truncationsStored.Store(&TruncationCount{Mirror: hash, Cut: stored})
+	r.truncationsStored.Store(&TruncationCount{Mirror: hash, Truncation: stored})
 	c := r.truncationsAtOpen.Load()
 	if c == nil || c.Mirror != hash || c.Records <= stored.Records && c.Bytes <= stored.Bytes {
-		return persistence.Cut{}
+		return persistence.Truncation{}
 	}
-	return persistence.Cut{From: c.From, To: c.To, Records: max(0, c.Records-stored.Records), Bytes: max(0, c.Bytes-stored.Bytes)}
+	return persistence.Truncation{From: c.From, To: c.To, Records: max(0, c.Records-stored.Records), Bytes: max(0, c.Bytes-stored.Bytes)}
 }
 
 // GapAtOpen returns the offsets [from, to) that an earlier process skipped by restarting the log
@@ -85,21 +85,23 @@ func (r *Replica) GapAtOpen(mirror string) (from, to int64, ok bool) {
 }
 
 // truncationRetrier is an orderer that retries truncations that failed on a full disk.
-type truncationRetrier interface{ retriedTruncations() *persistence.Cut }
+type truncationRetrier interface {
+	retriedTruncations() *persistence.Truncation
+}
 
-func (d *directOrderer) retriedTruncations() *persistence.Cut { return &d.retried }
+func (d *directOrderer) retriedTruncations() *persistence.Truncation { return &d.retried }
 
 // TakeRetriedTruncations returns and clears the truncations that failed on a full disk and were
 // completed later. Their original callers saw only the error.
-func (r *Replica) TakeFinished() persistence.Cut {
+func (r *Replica) TakeRetriedTruncations() persistence.Truncation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f, ok := r.order.(truncationRetrier)
 	if !ok {
-		return persistence.Cut{}
+		return persistence.Truncation{}
 	}
 	truncation := *f.retriedTruncations()
-	*f.retriedTruncations() = persistence.Cut{}
+	*f.retriedTruncations() = persistence.Truncation{}
 	return truncation
 }
 
@@ -107,15 +109,15 @@ func (r *Replica) TakeFinished() persistence.Cut {
 // generation.
 func (r *Replica) hasRetriedLocked() bool {
 	f, ok := r.order.(truncationRetrier)
-	return ok && *f.retriedTruncations() != persistence.Cut{}
+	return ok && *f.retriedTruncations() != persistence.Truncation{}
 }
 
 // HasTruncations reports whether any truncation has been counted. It does not block.
-func (r *Replica) HasCuts() bool { return r.hasTruncations.Load() }
+func (r *Replica) HasTruncations() bool { return r.hasTruncations.Load() }
 
 // ResetTruncations zeroes the totals when the partition joins a mirror. It must return before the
 // partition's first mirror state is stored.
-func (r *Replica) ForgetCuts(_ context.Context, mirror string) error {
+func (r *Replica) ResetTruncations(_ context.Context, mirror string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
@@ -162,23 +164,23 @@ func (d *directOrderer) resetTruncations(mirror uint64) error {
 // Truncate durably removes the records from offset on. It removes whole batches, so the new log
 // end may be lower. Every replica receives why for its quarantine. A truncation that has started
 // completes even across a crash. A writable partition returns ErrWritable.
-func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, error) {
+func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpTruncate, r.batchBoundary(offset), why)
 	r.mu.Unlock()
 	r.notify()
-	return done.Cut, err
+	return done.Truncation, err
 }
 
 // RestartAt removes all records and continues with an empty log at offset, for example when the
 // source's retention has overtaken the mirror. It returns the new generation for the next append.
 // Otherwise it behaves like Truncate.
-func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Cut, int64, error) {
+func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)
 	r.mu.Unlock()
 	r.notify()
-	return done.Cut, done.State.Generation, err
+	return done.Truncation, done.State.Generation, err
 }
 
 func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offset int64, why messages.Removal) (Applied, error) {
@@ -192,7 +194,7 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 	done, err := r.proposeLocked(ctx, journal.Operation{Kind: kind, Generation: s.Generation, Base: s.LogEnd, Offset: offset, Reason: encodeRemoval(why)})
 	r.hasTruncations.Store(r.order.truncationCount().To > 0)
 	r.truncatedSinceOpen.Store(true)
-	if c := done.Cut; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
+	if c := done.Truncation; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
 		r.logger.Info("truncated the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 			zap.Int64("from", c.From), zap.Int64("to", c.To), zap.Int64("records", c.Records), zap.Int64("bytes", c.Bytes))
@@ -203,7 +205,7 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 // batchBoundary rounds a truncation offset down to the resulting log end, so that all replicas
 // agree on it. If the log is unreadable, it returns offset unchanged.
 func (r *Replica) batchBoundary(offset int64) int64 {
-	plan, err := r.log.PlanCut(offset)
+	plan, err := r.log.PlanTruncation(offset)
 	if err != nil || plan.From == plan.To {
 		return offset
 	}

@@ -61,7 +61,7 @@ func describedRows(t *testing.T, adm *client.Client) []auditRow {
 	for _, d := range d.Mirrors["m"].Partitions {
 		r := auditRow{
 			Topic: d.Topic, Partition: d.Partition, State: d.State, LastMirrorEpoch: d.LastMirrorEpoch,
-			Retry: d.RetryAttempt, Error: d.ErrorText, CutRecords: d.CutRecords, CutBytes: d.CutBytes,
+			Retry: d.RetryAttempt, Error: d.ErrorText, CutRecords: d.TruncatedRecords, CutBytes: d.TruncatedBytes,
 		}
 		if d.GapFrom >= 0 {
 			r.GapFrom = &d.GapFrom

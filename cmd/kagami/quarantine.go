@@ -76,7 +76,7 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 	if err != nil {
 		return err
 	}
-	for _, n := range q.Unanswered {
+	for _, n := range q.Unreachable {
 		printf(stderr, "Warning: node %d did not respond and may have further entries: %v\n", n.Node, n.Err)
 	}
 	entries, err := o.selectEntries(q.Entries, stderr)
@@ -101,7 +101,7 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 		}
 		printf(stdout, "Dropped %s (%s-%d)\n", e.ID, e.Topic, e.Partition)
 	}
-	if len(q.Unanswered) > 0 {
+	if len(q.Unreachable) > 0 {
 		return errors.New("nodes that did not respond keep their copies; repeat the command when they are back")
 	}
 	return nil

@@ -146,7 +146,7 @@ func (x *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
 		nodetest.Await(x.t, fmt.Sprint("invariant convergence: start of ", x), func() error {
 			status, err := x.status(p)
-			if err == nil && slices.Contains([]string{"", client.StateNotAnswered, "UNKNOWN", "STOPPED"}, status.State) {
+			if err == nil && slices.Contains([]string{"", client.StateUnavailable, "UNKNOWN", "STOPPED"}, status.State) {
 				return fmt.Errorf("status is %+v", status)
 			}
 			return err

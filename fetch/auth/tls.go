@@ -49,7 +49,7 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 	versions, wrong := keystore.ParseVersions(configs[keyTLSProtocol], messages.ParseList(configs[keyTLSProtocols]), messages.ParseList(configs[keyTLSCiphers]))
 	t.versions = versions
 	for _, f := range wrong {
-		add(invalid(f.Setting, "%s", f.Why))
+		add(invalid(f.Setting, "%s", f.Reason))
 	}
 	add(t.parseTrust(configs))
 	add(t.parseKeys(configs))

@@ -215,7 +215,7 @@ func (c *Core) replaceStatic(now int64, g *group, t Ticket, old, id string, r gr
 			if g.state != Stable || g.generation != generation || m.join != t {
 				return // A rebalance began or the member left during the write.
 			}
-			c.replyToJoin(&m, g.staticRejoinResponse(&m, leader, r.MaySkip))
+			c.replyToJoin(&m, g.staticRejoinResponse(&m, leader, r.SupportsSkipAssignment))
 			c.renewSession(now, &m)
 		}})
 	default:

@@ -25,7 +25,7 @@ func (c *Core) leave(now int64, t Ticket, r groups.Leave) {
 }
 
 // member returns the sender of a request, after checking its generation.
-func (c *Core) member(w groups.Who) (*group, *member, error) {
+func (c *Core) member(w groups.Sender) (*group, *member, error) {
 	if w.Group == "" {
 		return nil, nil, messages.ErrInvalidGroupID
 	}
@@ -46,7 +46,7 @@ func (c *Core) sync(now int64, t Ticket, r groups.Sync) {
 		c.syncConsumer(now, t, g, r)
 		return
 	}
-	g, m, err := c.member(r.Who)
+	g, m, err := c.member(r.Sender)
 	switch {
 	case err != nil:
 	case r.ProtocolType != nil && *r.ProtocolType != g.protocolType, r.Protocol != nil && *r.Protocol != g.protocol:
@@ -104,7 +104,7 @@ func (c *Core) heartbeat(now int64, r groups.Heartbeat) error {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
 		return c.heartbeatClassicMember(now, g, r)
 	}
-	g, m, err := c.member(r.Who)
+	g, m, err := c.member(r.Sender)
 	if err != nil {
 		return err
 	}

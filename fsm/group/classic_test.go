@@ -120,7 +120,7 @@ func TestMemberThatNeverSyncsIsRemoved(t *testing.T) {
 	a, b := w.send(joinRequest("", "")), w.send(joinRequest("", ""))
 	w.advance(2 * delay)
 	ja, jb := responseTo[*groups.Joined](w, a), responseTo[*groups.Joined](w, b)
-	w.send(groups.Sync{Who: who(ja)})
+	w.send(groups.Sync{Sender: who(ja)})
 	require.Equal(t, "Stable", w.state())
 	for range 4 {
 		w.advance(session - 1)
@@ -134,7 +134,7 @@ func TestSyncRefusals(t *testing.T) {
 	w := newFixture(t)
 	m := w.stable(1)[0]
 	syncWith := func(change func(*groups.Sync)) error {
-		s := groups.Sync{Who: who(m)}
+		s := groups.Sync{Sender: who(m)}
 		change(&s)
 		return responseTo[*groups.Synced](w, w.send(s)).Err
 	}
@@ -156,7 +156,7 @@ func TestAssignmentIsStoredFirst(t *testing.T) {
 	w.advance(delay)
 	j := responseTo[*groups.Joined](w, a)
 	w.deferWrites = true
-	s := w.send(groups.Sync{Who: who(j), Assignments: map[string][]byte{j.Member: []byte("x")}})
+	s := w.send(groups.Sync{Sender: who(j), Assignments: map[string][]byte{j.Member: []byte("x")}})
 	require.NotContains(t, w.responses, s)
 	require.Equal(t, "CompletingRebalance", w.state())
 	w.send(joinRequest("", ""))
@@ -169,16 +169,16 @@ func TestAssignmentIsStoredFirst(t *testing.T) {
 func TestLeave(t *testing.T) {
 	w := newFixture(t)
 	m := w.stable(2)
-	left := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: m[0].Member}, {Member: "x"}}}))
+	left := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[0].Member}, {Member: "x"}}}))
 	require.NoError(t, left.Err)
 	require.NoError(t, left.Members[0])
 	require.ErrorIs(t, left.Members[1], messages.ErrUnknownMember)
 	require.ErrorIs(t, w.heartbeat(m[1]), messages.ErrRebalanceInProgress)
 	next := w.settle(w.send(joinRequest(m[1].Member, "")))
 	require.Equal(t, m[1].Member, next[0].Leader)
-	w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: m[1].Member}}})
+	w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[1].Member}}})
 	require.Equal(t, "Empty", w.state())
-	other := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "other", Members: []groups.Leaver{{Member: "x"}}}))
+	other := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "other", Members: []groups.LeavingMember{{Member: "x"}}}))
 	require.ErrorIs(t, other.Members[0], messages.ErrUnknownMember)
 }
 
@@ -195,21 +195,21 @@ func TestStaticMember(t *testing.T) {
 	require.Equal(t, m[0].Generation, back.Generation)
 	require.True(t, back.SkipAssignment, "a returning leader must skip the assignment")
 	require.Len(t, back.Members, 2)
-	old := groups.Heartbeat{Who: who(m[0])}
+	old := groups.Heartbeat{Sender: who(m[0])}
 	old.Instance = "one"
 	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(old)).Err, messages.ErrFencedInstance)
-	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Who: who(back)}))
+	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: who(back)}))
 	require.Equal(t, "for "+m[0].Member, string(s.Assignment), "the member keeps its assignment")
 
 	w.replay()
 	require.NoError(t, w.heartbeat(back))
 	oldClient := joinRequest("", "two")
-	oldClient.MaySkip = false
+	oldClient.SupportsSkipAssignment = false
 	third := responseTo[*groups.Joined](w, w.send(oldClient))
 	require.NoError(t, third.Err)
 	require.Equal(t, back.Member, third.Leader)
 
-	gone := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Instance: "two"}}}))
+	gone := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Instance: "two"}}}))
 	require.NoError(t, gone.Members[0])
 	require.Equal(t, "PreparingRebalance", w.state())
 }

@@ -172,7 +172,7 @@ func (con *consumer) apply(r groups.Record) {
 	case groups.KindConsumer:
 		con.epoch, con.hash = r.Consumer.Epoch, r.Consumer.Hash
 	case groups.KindConsumerMember:
-		if r.Gone {
+		if r.Tombstone {
 			con.deleteMember(r.Member)
 			return
 		}
@@ -183,27 +183,27 @@ func (con *consumer) apply(r groups.Record) {
 		}
 	case groups.KindTargetEpoch:
 		con.targetEpoch, con.targetAt = 0, 0
-		if !r.Gone {
+		if !r.Tombstone {
 			con.targetEpoch, con.targetAt = r.TargetEpoch.Epoch, r.TargetEpoch.Millis
 		}
 	case groups.KindTarget:
 		delete(con.targets, r.Member)
-		if !r.Gone {
+		if !r.Tombstone {
 			con.targets[r.Member] = newPartitionEpochs(r.Target.Partitions, 0).sorted()
 		}
 	case groups.KindCurrent:
-		if !r.Gone {
+		if !r.Tombstone {
 			m := con.member(r.Member)
 			con.setAssignment(m, assignmentState{
 				epoch: r.Current.Epoch, previous: r.Current.Previous, stage: r.Current.State,
 				assigned: newPartitionEpochs(r.Current.Assigned, r.Current.Epoch), revoking: newPartitionEpochs(r.Current.Revoking, r.Current.Previous),
 			})
 		} else if m := con.members[r.Member]; m != nil {
-			con.setAssignment(m, assignmentState{epoch: groups.EpochLeaves, previous: groups.EpochLeaves})
+			con.setAssignment(m, assignmentState{epoch: groups.EpochLeave, previous: groups.EpochLeave})
 		}
 	case groups.KindRegex:
 		delete(con.regexes, r.Pattern)
-		if !r.Gone {
+		if !r.Tombstone {
 			con.regexes[r.Pattern] = *r.Regex
 		}
 	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare, groups.KindSharePartitions:

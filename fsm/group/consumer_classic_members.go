@@ -78,7 +78,7 @@ func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMem
 		return nil, "", fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, r.Instance)
 	case m == nil:
 		return nil, r.Instance + "-" + uniqueID, nil
-	case r.Member == "" && !m.classic() && m.epoch != groups.EpochAway:
+	case r.Member == "" && !m.classic() && m.epoch != groups.EpochStaticLeave:
 		return nil, "", fmt.Errorf("%w: member %s has group.instance.id %q", messages.ErrUnreleasedInstance, m.id, r.Instance)
 	case r.Member == "":
 		return m, r.Instance + "-" + uniqueID, nil
@@ -89,7 +89,7 @@ func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMem
 }
 
 // classicSender returns the classic member that sent a request, after checking its generation.
-func (con *consumer) classicSender(w groups.Who) (*consumerMember, error) {
+func (con *consumer) classicSender(w groups.Sender) (*consumerMember, error) {
 	m := con.members[w.Member]
 	if w.Instance != "" {
 		switch known, ok := con.statics[w.Instance]; {
@@ -111,7 +111,7 @@ func (con *consumer) classicSender(w groups.Who) (*consumerMember, error) {
 // syncConsumer responds to SyncGroup with the member's current assignment.
 func (c *Core) syncConsumer(now int64, t Ticket, g *group, r groups.Sync) {
 	con := g.consumer
-	m, err := con.classicSender(r.Who)
+	m, err := con.classicSender(r.Sender)
 	switch {
 	case err != nil:
 	case r.ProtocolType != nil && *r.ProtocolType != consumerType, r.Protocol != nil && *r.Protocol != m.info.Classic.Protocols[0].Name:
@@ -140,7 +140,7 @@ func (c *Core) mustRejoin(now int64, m *consumerMember) {
 // rejoin to revoke or receive partitions.
 func (c *Core) heartbeatClassicMember(now int64, g *group, r groups.Heartbeat) error {
 	con := g.consumer
-	m, err := con.classicSender(r.Who)
+	m, err := con.classicSender(r.Sender)
 	if err != nil {
 		return err
 	}

@@ -12,8 +12,8 @@ import (
 
 // consumerHeartbeat handles ConsumerGroupHeartbeat (KIP-848). Members use it to join, leave,
 // change their subscription and receive their assignment.
-func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.Beat) {
-	if r.Member == "" && r.Epoch == groups.EpochJoins {
+func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.ConsumerHeartbeat) {
+	if r.Member == "" && r.Epoch == groups.EpochJoin {
 		r.Member = uniqueID
 	}
 	if err := c.validateHeartbeat(r); err != nil {
@@ -29,7 +29,7 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 		c.rejectHeartbeat(t, r, c.leaveConsumer(now, t, g, r))
 		return
 	}
-	if r.Epoch == groups.EpochJoins && (g == nil || g.consumer == nil) {
+	if r.Epoch == groups.EpochJoin && (g == nil || g.consumer == nil) {
 		var err error
 		if g, err = c.makeConsumer(now, r); err != nil {
 			c.rejectHeartbeat(t, r, err)
@@ -53,32 +53,32 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 }
 
 // rejectHeartbeat sends an error response. It does nothing if err is nil.
-func (c *Core) rejectHeartbeat(t Ticket, r groups.Beat, err error) {
+func (c *Core) rejectHeartbeat(t Ticket, r groups.ConsumerHeartbeat, err error) {
 	if err != nil {
-		c.reply(t, &groups.Beaten{Err: err, Member: r.Member, Epoch: r.Epoch})
+		c.reply(t, &groups.ConsumerHeartbeatResponse{Err: err, Member: r.Member, Epoch: r.Epoch})
 	}
 }
 
-func (c *Core) validateHeartbeat(r groups.Beat) error {
+func (c *Core) validateHeartbeat(r groups.ConsumerHeartbeat) error {
 	refuse := func(text string) error { return fmt.Errorf("%w: %s", messages.ErrInvalidRequest, text) }
 	switch {
 	case r.Group == "":
 		return refuse("GroupId can't be empty")
 	case r.Member == "":
 		return refuse("MemberId can't be empty")
-	case r.Epoch < groups.EpochAway:
+	case r.Epoch < groups.EpochStaticLeave:
 		return refuse(fmt.Sprintf("MemberEpoch %d is invalid", r.Epoch))
-	case r.Epoch == groups.EpochAway && r.Instance == "":
+	case r.Epoch == groups.EpochStaticLeave && r.Instance == "":
 		return refuse("InstanceId can't be null")
 	case r.Epoch < 0:
 		return nil
 	case r.Assignor != nil && *r.Assignor != "" && !slices.Contains(c.config.Assignors, *r.Assignor):
 		return fmt.Errorf("%w: ServerAssignor %s is not one of %s", messages.ErrUnsupportedAssignor, *r.Assignor, strings.Join(c.config.Assignors, ", "))
-	case r.Epoch == groups.EpochJoins && r.RebalanceMillis < 0:
+	case r.Epoch == groups.EpochJoin && r.RebalanceMillis < 0:
 		return refuse("RebalanceTimeoutMs must be provided in first request")
-	case r.Epoch == groups.EpochJoins && (r.Owned == nil || len(r.Owned) > 0):
+	case r.Epoch == groups.EpochJoin && (r.Owned == nil || len(r.Owned) > 0):
 		return refuse("TopicPartitions must be empty when (re-)joining")
-	case r.Epoch == groups.EpochJoins && r.Topics == nil && (r.Regex == nil || *r.Regex == ""):
+	case r.Epoch == groups.EpochJoin && r.Topics == nil && (r.Regex == nil || *r.Regex == ""):
 		return refuse("SubscribedTopicNames or SubscribedTopicRegex must be set in first request")
 	case r.Regex != nil && *r.Regex != "":
 		_, err := compileRegex(*r.Regex)
@@ -89,8 +89,8 @@ func (c *Core) validateHeartbeat(r groups.Beat) error {
 
 // heartbeatSender returns the member that sent a heartbeat, or nil for a new member. A static
 // member that rejoins with a new member ID is returned with its old ID.
-func (con *consumer) heartbeatSender(r groups.Beat) (*consumerMember, error) {
-	joins := r.Epoch == groups.EpochJoins
+func (con *consumer) heartbeatSender(r groups.ConsumerHeartbeat) (*consumerMember, error) {
+	joins := r.Epoch == groups.EpochJoin
 	if r.Instance != "" {
 		m := con.members[con.statics[r.Instance]]
 		switch {
@@ -98,7 +98,7 @@ func (con *consumer) heartbeatSender(r groups.Beat) (*consumerMember, error) {
 			return con.members[r.Member], nil
 		case m == nil:
 			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, r.Instance)
-		case joins && m.id != r.Member && m.epoch != groups.EpochAway && !m.classic():
+		case joins && m.id != r.Member && m.epoch != groups.EpochStaticLeave && !m.classic():
 			return nil, fmt.Errorf("%w: member %s has group.instance.id %q", messages.ErrUnreleasedInstance, m.id, r.Instance)
 		case joins:
 			return m, nil
@@ -119,7 +119,7 @@ func (con *consumer) heartbeatSender(r groups.Beat) (*consumerMember, error) {
 
 // checkEpoch accepts the member's current epoch. Because a response can be lost, it also accepts
 // the previous epoch if the member owns only assigned partitions.
-func (m *consumerMember) checkEpoch(r groups.Beat) error {
+func (m *consumerMember) checkEpoch(r groups.ConsumerHeartbeat) error {
 	switch {
 	case r.Epoch == m.epoch:
 		return nil
@@ -131,7 +131,7 @@ func (m *consumerMember) checkEpoch(r groups.Beat) error {
 }
 
 // applyHeartbeat applies a validated heartbeat and responds. m is nil for a new member.
-func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, r groups.Beat) {
+func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, r groups.ConsumerHeartbeat) {
 	con := g.consumer
 	if m != nil && m.id != r.Member {
 		m = c.replaceMember(g, m, r.Member)
@@ -144,8 +144,8 @@ func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, 
 	c.advance(now, g, m, subscribed, newPartitionEpochs(r.Owned, 0), r.Owned != nil)
 	m.rejoinBy = 0
 	m.expires = c.wakeBy(now + c.config.consumerOf(g.id).Session)
-	response := &groups.Beaten{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerOf(g.id).Interval)}
-	full := r.Epoch == groups.EpochJoins || r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil)
+	response := &groups.ConsumerHeartbeatResponse{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerOf(g.id).Interval)}
+	full := r.Epoch == groups.EpochJoin || r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil)
 	if full || !before.assigned.sameKeys(m.assigned) {
 		response.Assigned = topicPartitions(m.assigned.sorted())
 	}
@@ -154,7 +154,7 @@ func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, 
 
 // mergeMemberInfo applies a heartbeat to a member's metadata. Heartbeats omit the fields that have
 // not changed.
-func mergeMemberInfo(m *consumerMember, r groups.Beat) groups.ConsumerMember {
+func mergeMemberInfo(m *consumerMember, r groups.ConsumerHeartbeat) groups.ConsumerMember {
 	info := groups.ConsumerMember{RebalanceMillis: -1}
 	if m != nil {
 		info = m.info
@@ -219,7 +219,7 @@ func (c *Core) advance(now int64, g *group, m *consumerMember, changed bool, own
 			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash}})
 		}
 	}
-	first := len(con.members) == 1 && m.epoch == groups.EpochJoins // The first member skips the assignment interval.
+	first := len(con.members) == 1 && m.epoch == groups.EpochJoin // The first member skips the assignment interval.
 	if con.epoch > con.targetEpoch && (first || now >= con.targetAt+c.config.consumerOf(g.id).Assignment) {
 		c.updateTarget(now, g)
 	}
@@ -270,10 +270,10 @@ func (c *Core) propose(g *group, records ...groups.Record) {
 }
 
 // replyWhenStored responds once all of the group's proposed records are durable.
-func (c *Core) replyWhenStored(g *group, t Ticket, a groups.Answer) {
+func (c *Core) replyWhenStored(g *group, t Ticket, a groups.Response) {
 	c.flush(g)
 	if w := c.inFlight[g.lastFlush]; w != nil {
-		w.replies = append(w.replies, Reply{Ticket: t, Answer: a})
+		w.replies = append(w.replies, Reply{Ticket: t, Response: a})
 		return
 	}
 	c.reply(t, a)

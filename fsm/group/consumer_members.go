@@ -9,7 +9,7 @@ import (
 
 // leaveConsumer handles a heartbeat with a leave epoch. If it returns an error, the caller must
 // send the response.
-func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.Beat) error {
+func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.ConsumerHeartbeat) error {
 	if g == nil || g.consumer == nil {
 		return fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group)
 	}
@@ -23,14 +23,14 @@ func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.Beat) error
 		return fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
 	case m.id != r.Member:
 		return fmt.Errorf("%w: member %s now owns group.instance.id %q", messages.ErrFencedInstance, m.id, r.Instance)
-	case r.Epoch == groups.EpochAway:
-		s := assignmentState{epoch: groups.EpochAway, previous: m.epoch, stage: groups.StageStable, assigned: m.assigned}
+	case r.Epoch == groups.EpochStaticLeave:
+		s := assignmentState{epoch: groups.EpochStaticLeave, previous: m.epoch, stage: groups.StageStable, assigned: m.assigned}
 		m.revokeBy = 0
 		c.propose(g, s.record(g.id, m.id))
 	default:
 		c.removeMembers(now, g, m)
 	}
-	c.replyWhenStored(g, t, &groups.Beaten{Member: r.Member, Epoch: r.Epoch})
+	c.replyWhenStored(g, t, &groups.ConsumerHeartbeatResponse{Member: r.Member, Epoch: r.Epoch})
 	return nil
 }
 
@@ -53,9 +53,9 @@ func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 
 func memberTombstones(group, member string) []groups.Record {
 	return []groups.Record{
-		{Group: group, Member: member, Kind: groups.KindCurrent, Gone: true},
-		{Group: group, Member: member, Kind: groups.KindTarget, Gone: true},
-		{Group: group, Member: member, Kind: groups.KindConsumerMember, Gone: true},
+		{Group: group, Member: member, Kind: groups.KindCurrent, Tombstone: true},
+		{Group: group, Member: member, Kind: groups.KindTarget, Tombstone: true},
+		{Group: group, Member: member, Kind: groups.KindConsumerMember, Tombstone: true},
 	}
 }
 
@@ -66,11 +66,11 @@ func (con *consumer) tombstones(group string) []groups.Record {
 		out = append(out, memberTombstones(group, m.id)...)
 	}
 	for _, pattern := range sortedKeys(con.regexes) {
-		out = append(out, groups.Record{Group: group, Pattern: pattern, Kind: groups.KindRegex, Gone: true})
+		out = append(out, groups.Record{Group: group, Pattern: pattern, Kind: groups.KindRegex, Tombstone: true})
 	}
 	return append(out,
-		groups.Record{Group: group, Kind: groups.KindTargetEpoch, Gone: true},
-		groups.Record{Group: group, Kind: groups.KindConsumer, Gone: true})
+		groups.Record{Group: group, Kind: groups.KindTargetEpoch, Tombstone: true},
+		groups.Record{Group: group, Kind: groups.KindConsumer, Tombstone: true})
 }
 
 // replaceMember transfers a static member's assignment to its new member ID without a rebalance
@@ -156,7 +156,7 @@ func (c *Core) describeConsumer(t Ticket, r groups.DescribeConsumer) {
 // validateConsumerCommit checks that a member may commit offsets. An older member epoch is
 // accepted if the member has owned every committed partition since that epoch (KIP-1251).
 func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
-	w := r.Who
+	w := r.Sender
 	if w.Generation < 0 && w.Member == "" && len(con.members) == 0 {
 		return nil
 	}
@@ -166,7 +166,7 @@ func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
 		return fmt.Errorf("%w: group %q has no member %q", messages.ErrUnknownMember, w.Group, w.Member)
 	case w.Instance != "" && m.info.Instance != "" && con.statics[w.Instance] != m.id:
 		return fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, w.Instance)
-	case r.Old && !m.classic():
+	case r.PreMemberEpoch && !m.classic():
 		return fmt.Errorf("%w: the consumer protocol requires OffsetCommit version 9 or later", messages.ErrUnsupportedVersion)
 	case w.Generation == m.epoch:
 		return nil

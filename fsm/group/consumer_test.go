@@ -69,16 +69,16 @@ func (w *fixture) setTopics(s *fakeTopics) {
 // testConsumer is a well-behaved consumer-protocol client.
 type testConsumer struct {
 	w           *fixture
-	joinRequest groups.Beat
+	joinRequest groups.ConsumerHeartbeat
 	epoch       int32
 	assigned    []groups.TopicPartitions
 }
 
 func (w *fixture) newClient(id string) *testConsumer {
-	return &testConsumer{w: w, joinRequest: groups.Beat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
+	return &testConsumer{w: w, joinRequest: groups.ConsumerHeartbeat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
 }
 
-func (p *testConsumer) join() *groups.Beaten {
+func (p *testConsumer) join() *groups.ConsumerHeartbeatResponse {
 	p.w.t.Helper()
 	r := p.joinRequest
 	r.Owned = []groups.TopicPartitions{}
@@ -87,23 +87,23 @@ func (p *testConsumer) join() *groups.Beaten {
 }
 
 // heartbeat reports the member's epoch and owned partitions.
-func (p *testConsumer) heartbeat() *groups.Beaten {
+func (p *testConsumer) heartbeat() *groups.ConsumerHeartbeatResponse {
 	p.w.t.Helper()
 	owned := p.assigned
 	if owned == nil {
 		owned = []groups.TopicPartitions{}
 	}
-	return p.receive(p.w.send(groups.Beat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: p.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
+	return p.receive(p.w.send(groups.ConsumerHeartbeat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: p.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
 }
 
-func (p *testConsumer) sendEpoch(epoch int32) *groups.Beaten {
+func (p *testConsumer) sendEpoch(epoch int32) *groups.ConsumerHeartbeatResponse {
 	p.w.t.Helper()
-	return responseTo[*groups.Beaten](p.w, p.w.send(groups.Beat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1}))
+	return responseTo[*groups.ConsumerHeartbeatResponse](p.w, p.w.send(groups.ConsumerHeartbeat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1}))
 }
 
-func (p *testConsumer) receive(t Ticket) *groups.Beaten {
+func (p *testConsumer) receive(t Ticket) *groups.ConsumerHeartbeatResponse {
 	p.w.t.Helper()
-	a := responseTo[*groups.Beaten](p.w, t)
+	a := responseTo[*groups.ConsumerHeartbeatResponse](p.w, t)
 	if a.Err == nil {
 		p.epoch = a.Epoch
 		if a.Assigned != nil {
@@ -165,11 +165,11 @@ func TestConsumerReconciles(t *testing.T) {
 	b.heartbeat()
 	require.Equal(t, []int32{2, 3}, b.partitions("t"))
 	require.Equal(t, "Stable", w.described().State)
-	require.Equal(t, int32(-1), b.sendEpoch(groups.EpochLeaves).Epoch)
+	require.Equal(t, int32(-1), b.sendEpoch(groups.EpochLeave).Epoch)
 	require.Equal(t, "Assigning", w.described().State)
 	settle(a)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
-	require.NoError(t, a.sendEpoch(groups.EpochLeaves).Err)
+	require.NoError(t, a.sendEpoch(groups.EpochLeave).Err)
 	require.Equal(t, "Empty", w.described().State)
 	require.Equal(t, w.described().Epoch, w.described().TargetEpoch)
 }
@@ -201,10 +201,10 @@ func TestConsumerAssignmentInterval(t *testing.T) {
 	require.Len(t, b.partitions("t"), 2)
 	require.Equal(t, int32(3), b.epoch)
 	require.Equal(t, "Stable", w.described().State)
-	a.sendEpoch(groups.EpochLeaves)
+	a.sendEpoch(groups.EpochLeave)
 	settle(b)
 	require.Len(t, b.partitions("t"), 2, "the last remaining member also waits")
-	b.sendEpoch(groups.EpochLeaves)
+	b.sendEpoch(groups.EpochLeave)
 	require.NoError(t, a.join().Err)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 }
@@ -251,37 +251,37 @@ func TestConsumerSessionEnds(t *testing.T) {
 
 func TestConsumerRefusals(t *testing.T) {
 	text := func(s string) *string { return &s }
-	join := func(change func(*groups.Beat)) groups.Beat {
-		b := groups.Beat{Group: "g", Member: "x", RebalanceMillis: 1, Topics: []string{"t"}, Owned: []groups.TopicPartitions{}}
+	join := func(change func(*groups.ConsumerHeartbeat)) groups.ConsumerHeartbeat {
+		b := groups.ConsumerHeartbeat{Group: "g", Member: "x", RebalanceMillis: 1, Topics: []string{"t"}, Owned: []groups.TopicPartitions{}}
 		change(&b)
 		return b
 	}
 	for _, row := range []struct {
 		name string
-		req  groups.Beat
+		req  groups.ConsumerHeartbeat
 		want error
 	}{
-		{"no group", join(func(b *groups.Beat) { b.Group = "" }), messages.ErrInvalidRequest},
-		{"no member", join(func(b *groups.Beat) { b.Member, b.Epoch = "", 1 }), messages.ErrInvalidRequest},
-		{"epoch -3", join(func(b *groups.Beat) { b.Epoch = -3 }), messages.ErrInvalidRequest},
-		{"static leave without an instance", join(func(b *groups.Beat) { b.Epoch = groups.EpochAway }), messages.ErrInvalidRequest},
-		{"no rebalance timeout", join(func(b *groups.Beat) { b.RebalanceMillis = -1 }), messages.ErrInvalidRequest},
-		{"owned partitions omitted", join(func(b *groups.Beat) { b.Owned = nil }), messages.ErrInvalidRequest},
-		{"comes with partitions", join(func(b *groups.Beat) { b.Owned = []groups.TopicPartitions{{Topic: topicID("t")}} }), messages.ErrInvalidRequest},
-		{"no subscription", join(func(b *groups.Beat) { b.Topics = nil }), messages.ErrInvalidRequest},
-		{"bad regular expression", join(func(b *groups.Beat) { b.Regex = text("(") }), messages.ErrInvalidRegex},
-		{"not in RE2", join(func(b *groups.Beat) { b.Regex = text(`(?=a)`) }), messages.ErrInvalidRegex},
-		{"assignor", join(func(b *groups.Beat) { b.Assignor = text("none") }), messages.ErrUnsupportedAssignor},
-		{"another group", join(func(b *groups.Beat) { b.Group, b.Epoch = "other", 1 }), messages.ErrUnknownGroup},
-		{"leaves another group", join(func(b *groups.Beat) { b.Group, b.Epoch = "other", -1 }), messages.ErrUnknownGroup},
-		{"unknown member", join(func(b *groups.Beat) { b.Epoch = 1 }), messages.ErrUnknownMember},
-		{"unknown member leaves", join(func(b *groups.Beat) { b.Epoch = -1 }), messages.ErrUnknownMember},
-		{"unknown instance", join(func(b *groups.Beat) { b.Epoch, b.Instance = 1, "j" }), messages.ErrUnknownMember},
-		{"instance of another", join(func(b *groups.Beat) { b.Instance = "i" }), messages.ErrUnreleasedInstance},
-		{"instance of another, later", join(func(b *groups.Beat) { b.Epoch, b.Instance = 1, "i" }), messages.ErrFencedInstance},
-		{"leaves for another", join(func(b *groups.Beat) { b.Epoch, b.Instance = -1, "i" }), messages.ErrFencedInstance},
-		{"epoch too new", join(func(b *groups.Beat) { b.Member, b.Instance, b.Epoch = "a", "i", 9 }), messages.ErrFencedMemberEpoch},
-		{"full", join(func(*groups.Beat) {}), messages.ErrGroupFull},
+		{"no group", join(func(b *groups.ConsumerHeartbeat) { b.Group = "" }), messages.ErrInvalidRequest},
+		{"no member", join(func(b *groups.ConsumerHeartbeat) { b.Member, b.Epoch = "", 1 }), messages.ErrInvalidRequest},
+		{"epoch -3", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = -3 }), messages.ErrInvalidRequest},
+		{"static leave without an instance", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = groups.EpochStaticLeave }), messages.ErrInvalidRequest},
+		{"no rebalance timeout", join(func(b *groups.ConsumerHeartbeat) { b.RebalanceMillis = -1 }), messages.ErrInvalidRequest},
+		{"owned partitions omitted", join(func(b *groups.ConsumerHeartbeat) { b.Owned = nil }), messages.ErrInvalidRequest},
+		{"comes with partitions", join(func(b *groups.ConsumerHeartbeat) { b.Owned = []groups.TopicPartitions{{Topic: topicID("t")}} }), messages.ErrInvalidRequest},
+		{"no subscription", join(func(b *groups.ConsumerHeartbeat) { b.Topics = nil }), messages.ErrInvalidRequest},
+		{"bad regular expression", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text("(") }), messages.ErrInvalidRegex},
+		{"not in RE2", join(func(b *groups.ConsumerHeartbeat) { b.Regex = text(`(?=a)`) }), messages.ErrInvalidRegex},
+		{"assignor", join(func(b *groups.ConsumerHeartbeat) { b.Assignor = text("none") }), messages.ErrUnsupportedAssignor},
+		{"another group", join(func(b *groups.ConsumerHeartbeat) { b.Group, b.Epoch = "other", 1 }), messages.ErrUnknownGroup},
+		{"leaves another group", join(func(b *groups.ConsumerHeartbeat) { b.Group, b.Epoch = "other", -1 }), messages.ErrUnknownGroup},
+		{"unknown member", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = 1 }), messages.ErrUnknownMember},
+		{"unknown member leaves", join(func(b *groups.ConsumerHeartbeat) { b.Epoch = -1 }), messages.ErrUnknownMember},
+		{"unknown instance", join(func(b *groups.ConsumerHeartbeat) { b.Epoch, b.Instance = 1, "j" }), messages.ErrUnknownMember},
+		{"instance of another", join(func(b *groups.ConsumerHeartbeat) { b.Instance = "i" }), messages.ErrUnreleasedInstance},
+		{"instance of another, later", join(func(b *groups.ConsumerHeartbeat) { b.Epoch, b.Instance = 1, "i" }), messages.ErrFencedInstance},
+		{"leaves for another", join(func(b *groups.ConsumerHeartbeat) { b.Epoch, b.Instance = -1, "i" }), messages.ErrFencedInstance},
+		{"epoch too new", join(func(b *groups.ConsumerHeartbeat) { b.Member, b.Instance, b.Epoch = "a", "i", 9 }), messages.ErrFencedMemberEpoch},
+		{"full", join(func(*groups.ConsumerHeartbeat) {}), messages.ErrGroupFull},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := newConsumerFixture(t, 2)
@@ -294,7 +294,7 @@ func TestConsumerRefusals(t *testing.T) {
 				}
 			}
 			before := len(w.log)
-			got := responseTo[*groups.Beaten](w, w.send(row.req))
+			got := responseTo[*groups.ConsumerHeartbeatResponse](w, w.send(row.req))
 			require.ErrorIs(t, got.Err, row.want)
 			require.Len(t, w.log, before, "nothing is stored")
 		})
@@ -331,7 +331,7 @@ func TestConsumerStatic(t *testing.T) {
 	b.join()
 	settle(a, b)
 	epoch := w.described().Epoch
-	require.Equal(t, groups.EpochAway, a.sendEpoch(groups.EpochAway).Epoch)
+	require.Equal(t, groups.EpochStaticLeave, a.sendEpoch(groups.EpochStaticLeave).Epoch)
 	require.Nil(t, b.heartbeat().Assigned)
 	again := w.newClient("a2")
 	again.joinRequest.Instance = "i"
@@ -340,7 +340,7 @@ func TestConsumerStatic(t *testing.T) {
 	require.Equal(t, epoch, w.described().Epoch, "nothing changes for others")
 	require.ErrorIs(t, a.heartbeat().Err, messages.ErrFencedInstance)
 
-	again.sendEpoch(groups.EpochAway)
+	again.sendEpoch(groups.EpochStaticLeave)
 	w.advance(consumerSession - 1)
 	b.heartbeat()
 	w.advance(1)
@@ -383,7 +383,7 @@ func TestConsumerCommits(t *testing.T) {
 	a, b := w.newClient("a"), w.newClient("b")
 	a.join()
 	commit := func(member string, epoch, partition int32) error {
-		c := commitRequest(groups.Who{Group: "g", Member: member, Generation: epoch}, "t", 5)
+		c := commitRequest(groups.Sender{Group: "g", Member: member, Generation: epoch}, "t", 5)
 		c.Positions[0].Partition = partition
 		a := responseTo[*groups.Committed](w, w.send(c))
 		return a.Err
@@ -411,8 +411,8 @@ func TestConsumerCommits(t *testing.T) {
 	del := groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}}
 	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(del)).Positions[0], messages.ErrGroupSubscribed)
 	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
-	a.sendEpoch(groups.EpochLeaves)
-	b.sendEpoch(groups.EpochLeaves)
+	a.sendEpoch(groups.EpochLeave)
+	b.sendEpoch(groups.EpochLeave)
 	require.NoError(t, commit("", -1, 0), "an empty group accepts any commit")
 	require.NoError(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err)
 	require.Zero(t, w.core.Groups())
@@ -428,7 +428,7 @@ func TestConsumerResponsesWaitForWrite(t *testing.T) {
 	ra, rb := a.joinRequest, b.joinRequest
 	ra.Owned, rb.Owned = []groups.TopicPartitions{}, []groups.TopicPartitions{}
 	ta, tb := w.send(ra), w.send(rb)
-	again := groups.Beat{Group: "g", Member: "a", Epoch: 2, RebalanceMillis: -1}
+	again := groups.ConsumerHeartbeat{Group: "g", Member: "a", Epoch: 2, RebalanceMillis: -1}
 	tc, td := w.send(again), w.send(groups.DescribeConsumer{Group: "g"})
 	require.Empty(t, w.responses)
 	w.store()
@@ -445,13 +445,13 @@ func TestConsumerOffsetsExpire(t *testing.T) {
 	a := w.newClient("a")
 	a.join()
 	for _, topic := range []string{"t", "u"} {
-		require.NoError(t, w.commit(groups.Who{Group: "g", Member: "a", Generation: a.epoch}, topic, 1))
+		require.NoError(t, w.commit(groups.Sender{Group: "g", Member: "a", Generation: a.epoch}, topic, 1))
 	}
 	w.now += retention
 	w.perform(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"))
 	require.Equal(t, int64(-1), w.offset("u"))
-	a.sendEpoch(groups.EpochLeaves)
+	a.sendEpoch(groups.EpochLeave)
 	w.perform(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 }

@@ -61,8 +61,8 @@ type Ticket int64
 
 // Reply is the response to the request with the same ticket.
 type Reply struct {
-	Ticket Ticket
-	Answer groups.Answer
+	Ticket   Ticket
+	Response groups.Response
 }
 
 // Write holds records to append atomically. The owner appends writes in order and then calls
@@ -133,7 +133,7 @@ func (c *Core) Apply(r groups.Record) {
 		c.applyShare(r)
 	case r.Kind > groups.KindGroup:
 		c.applyConsumer(r)
-	case r.Kind == groups.KindOffset && r.Gone:
+	case r.Kind == groups.KindOffset && r.Tombstone:
 		if g != nil {
 			delete(g.offsets, offsetKey{r.Topic, r.Partition})
 			g.supersede(offsetKey{r.Topic, r.Partition})
@@ -143,7 +143,7 @@ func (c *Core) Apply(r groups.Record) {
 		g = c.getOrCreate(r.Group)
 		g.offsets[offsetKey{r.Topic, r.Partition}] = *r.Offset
 		g.supersede(offsetKey{r.Topic, r.Partition})
-	case r.Gone:
+	case r.Tombstone:
 		if g != nil {
 			if g.stored = false; g.state == Empty {
 				g.generation, g.protocolType = 0, ""
@@ -158,8 +158,8 @@ func (c *Core) Apply(r groups.Record) {
 func (c *Core) applyConsumer(r groups.Record) {
 	g := c.groups[r.Group]
 	switch {
-	case r.Gone && (g == nil || g.consumer == nil):
-	case r.Gone && r.Kind == groups.KindConsumer:
+	case r.Tombstone && (g == nil || g.consumer == nil):
+	case r.Tombstone && r.Kind == groups.KindConsumer:
 		g.consumer = nil
 		c.removeIfUnused(g)
 	default:
@@ -177,7 +177,7 @@ func (c *Core) ApplyLoaded(r groups.Record) {
 	if r.Kind != groups.KindGroup {
 		return
 	}
-	if r.Gone {
+	if r.Tombstone {
 		if g := c.groups[r.Group]; g != nil {
 			g.load(&groups.State{SinceMillis: -1})
 		}
@@ -238,17 +238,17 @@ func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Requ
 		c.afterWrites(r.Group, func() { c.deleteOffsets(ticket, r) })
 	case groups.Describe:
 		c.reply(ticket, c.describe(r))
-	case groups.Beat:
+	case groups.ConsumerHeartbeat:
 		c.consumerHeartbeat(now, ticket, uniqueID, r)
 	case groups.DescribeConsumer:
 		c.describeConsumer(ticket, r)
 	case groups.EndTxn:
 		c.endTxn(ticket, r)
-	case groups.LookShare:
-		c.reply(ticket, &groups.ShareLooked{Err: c.notShareError(r.Group)})
+	case groups.LookupShare:
+		c.reply(ticket, &groups.LookupShareResponse{Err: c.notShareError(r.Group)})
 	case groups.AlterShare:
 		c.afterWrites(r.Group, func() { c.alterShare(ticket, r) })
-	case groups.Look:
+	case groups.LookupOffsets:
 		c.reply(ticket, c.committed(r))
 	case groups.Clamp:
 		c.clamp(now, ticket, r)
@@ -257,7 +257,7 @@ func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Requ
 	case groups.Delete:
 		c.afterWrites(r.Group, func() { c.deleteGroup(ticket, r) })
 	default:
-		c.reply(ticket, groups.Refusal(req, messages.ErrInvalidRequest))
+		c.reply(ticket, groups.ErrorResponse(req, messages.ErrInvalidRequest))
 	}
 	return c.takeEffects()
 }
@@ -326,9 +326,9 @@ func (c *Core) takeEffects() Effects {
 	return out
 }
 
-func (c *Core) reply(t Ticket, a groups.Answer) {
+func (c *Core) reply(t Ticket, a groups.Response) {
 	if t != 0 {
-		c.out.Replies = append(c.out.Replies, Reply{Ticket: t, Answer: a})
+		c.out.Replies = append(c.out.Replies, Reply{Ticket: t, Response: a})
 	}
 }
 

@@ -16,7 +16,7 @@ type fixture struct {
 	core        *Core
 	now         int64
 	ticket      Ticket
-	responses   map[Ticket]groups.Answer
+	responses   map[Ticket]groups.Response
 	log         []groups.Record
 	out         []Write
 	deferWrites bool
@@ -41,13 +41,13 @@ func testConfig() Config {
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	return &fixture{t: t, core: New(testConfig()), now: 1_000_000, responses: map[Ticket]groups.Answer{}}
+	return &fixture{t: t, core: New(testConfig()), now: 1_000_000, responses: map[Ticket]groups.Response{}}
 }
 
 func (w *fixture) perform(e Effects) {
 	for _, r := range e.Replies {
 		require.NotContains(w.t, w.responses, r.Ticket, "a request must get only one response")
-		w.responses[r.Ticket] = r.Answer
+		w.responses[r.Ticket] = r.Response
 	}
 	w.out = append(w.out, e.Writes...)
 	if !w.deferWrites {
@@ -97,7 +97,7 @@ func (w *fixture) replay() {
 	w.core.Loaded(w.now)
 }
 
-func responseTo[A groups.Answer](w *fixture, t Ticket) A {
+func responseTo[A groups.Response](w *fixture, t Ticket) A {
 	w.t.Helper()
 	require.Contains(w.t, w.responses, t, "no response yet")
 	a, ok := w.responses[t].(A)
@@ -117,7 +117,7 @@ func metadata(topics ...string) []byte {
 func joinRequest(member, instance string, protocols ...string) groups.Join {
 	j := groups.Join{
 		Group: "g", Member: member, Instance: instance, SessionMillis: session, RebalanceMillis: rebalance, ProtocolType: "consumer",
-		ClientID: "c", ClientHost: "/h", MaySkip: true,
+		ClientID: "c", ClientHost: "/h", SupportsSkipAssignment: true,
 	}
 	if len(protocols) == 0 {
 		protocols = []string{"range"}
@@ -128,8 +128,8 @@ func joinRequest(member, instance string, protocols ...string) groups.Join {
 	return j
 }
 
-func who(j *groups.Joined) groups.Who {
-	return groups.Who{Group: "g", Generation: j.Generation, Member: j.Member}
+func who(j *groups.Joined) groups.Sender {
+	return groups.Sender{Group: "g", Generation: j.Generation, Member: j.Member}
 }
 
 // stable creates a Stable group of n members. The first is the leader.
@@ -152,7 +152,7 @@ func (w *fixture) settle(tickets ...Ticket) []*groups.Joined {
 		j := responseTo[*groups.Joined](w, t)
 		require.NoError(w.t, j.Err)
 		joined = append(joined, j)
-		s := groups.Sync{Who: who(j)}
+		s := groups.Sync{Sender: who(j)}
 		if j.Leader == j.Member {
 			s.Assignments = map[string][]byte{}
 			for _, m := range j.Members {
@@ -170,18 +170,18 @@ func (w *fixture) settle(tickets ...Ticket) []*groups.Joined {
 }
 
 func (w *fixture) heartbeat(j *groups.Joined) error {
-	return responseTo[*groups.Done](w, w.send(groups.Heartbeat{Who: who(j)})).Err
+	return responseTo[*groups.Done](w, w.send(groups.Heartbeat{Sender: who(j)})).Err
 }
 
 func (w *fixture) state() string {
 	return responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).State
 }
 
-func commitRequest(by groups.Who, topic string, offset int64) groups.Commit {
-	return groups.Commit{Who: by, RetentionMillis: -1, Positions: []groups.Position{{Topic: topic, Offset: offset, LeaderEpoch: -1}}}
+func commitRequest(by groups.Sender, topic string, offset int64) groups.Commit {
+	return groups.Commit{Sender: by, RetentionMillis: -1, Positions: []groups.Position{{Topic: topic, Offset: offset, LeaderEpoch: -1}}}
 }
 
-func (w *fixture) commit(by groups.Who, topic string, offset int64) error {
+func (w *fixture) commit(by groups.Sender, topic string, offset int64) error {
 	a := responseTo[*groups.Committed](w, w.send(commitRequest(by, topic, offset)))
 	if a.Err != nil {
 		return a.Err
@@ -193,4 +193,4 @@ func (w *fixture) offset(topic string) int64 {
 	return responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}}})).Positions[0].Offset
 }
 
-var nonMember = groups.Who{Group: "g", Generation: -1}
+var nonMember = groups.Sender{Group: "g", Generation: -1}

@@ -48,7 +48,7 @@ func ParseMigration(s string) Migration {
 
 // makeConsumer creates a consumer-protocol group, or converts the classic group that has the same
 // ID.
-func (c *Core) makeConsumer(now int64, r groups.Beat) (*group, error) {
+func (c *Core) makeConsumer(now int64, r groups.ConsumerHeartbeat) (*group, error) {
 	g := c.getOrCreate(r.Group)
 	if len(g.members) > 0 {
 		if err := c.validateUpgrade(g); err != nil {
@@ -58,7 +58,7 @@ func (c *Core) makeConsumer(now int64, r groups.Beat) (*group, error) {
 		return g, nil
 	}
 	if g.stored {
-		c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Gone: true})
+		c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 	}
 	g.resetClassic()
 	g.consumer = newConsumer()
@@ -104,7 +104,7 @@ func (c *Core) upgrade(now int64, g *group) {
 		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress})
 	}
 	assignments := g.decodeAssignments(c.topics)
-	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Gone: true})
+	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 	g.resetClassic()
 	g.consumer = con
 	for _, m := range members {

@@ -24,7 +24,7 @@ func classicPair(w *fixture) []*groups.Joined {
 		assignments[j.Member] = wire.EncodeAssignment(1, []groups.Partitions{{Topic: "t", Partitions: []int32{int32(i * 2), int32(i*2 + 1)}}})
 	}
 	for _, j := range out {
-		require.NoError(w.t, responseTo[*groups.Synced](w, w.send(groups.Sync{Who: who(j), Assignments: assignments})).Err)
+		require.NoError(w.t, responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: who(j), Assignments: assignments})).Err)
 	}
 	return out
 }
@@ -34,7 +34,7 @@ func (w *fixture) rejoin(id string) (*groups.Joined, []groups.Partitions) {
 	w.t.Helper()
 	j := responseTo[*groups.Joined](w, w.send(joinRequest(id, "")))
 	require.NoError(w.t, j.Err)
-	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Who: who(j)}))
+	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: who(j)}))
 	require.NoError(w.t, s.Err)
 	got, ok := wire.DecodeAssignment(s.Assignment)
 	require.True(w.t, ok)
@@ -71,7 +71,7 @@ func TestUpgrade(t *testing.T) {
 	require.Equal(t, "Stable", w.described().State)
 	require.Equal(t, int64(8), w.offset("t"))
 
-	require.NoError(t, n.sendEpoch(groups.EpochLeaves).Err)
+	require.NoError(t, n.sendEpoch(groups.EpochLeave).Err)
 	require.Equal(t, groups.TypeClassic, w.core.List()[0].Type)
 	require.ErrorIs(t, w.heartbeat(m[0]), messages.ErrRebalanceInProgress)
 	w.replay()
@@ -118,7 +118,7 @@ func TestMigrationRespectsPolicyAndProtocolType(t *testing.T) {
 				return
 			}
 			require.NoError(t, n.join().Err)
-			n.sendEpoch(groups.EpochLeaves)
+			n.sendEpoch(groups.EpochLeave)
 			want := groups.TypeConsumer
 			if policy == MigrateBoth {
 				want = groups.TypeClassic
@@ -137,7 +137,7 @@ func TestMigrationRespectsPolicyAndProtocolType(t *testing.T) {
 func TestEmptyGroupSwitchesProtocolAndKeepsOffsets(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	for _, m := range classicPair(w) {
-		w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: m.Member}}})
+		w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m.Member}}})
 	}
 	require.NoError(t, w.commit(nonMember, "t", 7))
 	n := w.newClient("n")
@@ -145,7 +145,7 @@ func TestEmptyGroupSwitchesProtocolAndKeepsOffsets(t *testing.T) {
 	require.Len(t, n.partitions("t"), 4)
 	w.replay()
 	require.NoError(t, n.heartbeat().Err)
-	n.sendEpoch(groups.EpochLeaves)
+	n.sendEpoch(groups.EpochLeave)
 	require.Len(t, classicPair(w), 2)
 	require.Equal(t, groups.TypeClassic, w.core.List()[0].Type)
 	require.Equal(t, int64(7), w.offset("t"))
@@ -159,11 +159,11 @@ func TestClassicMembersLeave(t *testing.T) {
 	n := w.newClient("n")
 	n.joinRequest.Instance = "i"
 	n.join()
-	leave := func(members ...groups.Leaver) []error {
+	leave := func(members ...groups.LeavingMember) []error {
 		return responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: members})).Members
 	}
-	require.ErrorIs(t, leave(groups.Leaver{Member: "x"})[0], messages.ErrUnknownMember)
-	errs := leave(groups.Leaver{Member: m[0].Member}, groups.Leaver{Member: m[0].Member}, groups.Leaver{Member: m[1].Member, Instance: "i"})
+	require.ErrorIs(t, leave(groups.LeavingMember{Member: "x"})[0], messages.ErrUnknownMember)
+	errs := leave(groups.LeavingMember{Member: m[0].Member}, groups.LeavingMember{Member: m[0].Member}, groups.LeavingMember{Member: m[1].Member, Instance: "i"})
 	require.NoError(t, errs[0])
 	require.ErrorIs(t, errs[1], messages.ErrUnknownMember)
 	require.ErrorIs(t, errs[2], messages.ErrFencedInstance)
@@ -176,6 +176,6 @@ func TestClassicMembersLeave(t *testing.T) {
 	settle(n)
 	require.Len(t, w.described().Members, 1, "the session of the classic member is over")
 	n.heartbeat()
-	require.NoError(t, leave(groups.Leaver{Instance: "i"})[0], "by an administrator")
+	require.NoError(t, leave(groups.LeavingMember{Instance: "i"})[0], "by an administrator")
 	require.ErrorIs(t, n.heartbeat().Err, messages.ErrUnknownMember)
 }

@@ -10,8 +10,8 @@ import (
 )
 
 // committed returns a group's state and its offsets for the requested topics.
-func (c *Core) committed(r groups.Look) *groups.Looked {
-	out := &groups.Looked{}
+func (c *Core) committed(r groups.LookupOffsets) *groups.LookupOffsetsResponse {
+	out := &groups.LookupOffsetsResponse{}
 	g := c.groups[r.Group]
 	if g == nil {
 		return out
@@ -81,8 +81,8 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 		return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, p.Topic)
 	case g != nil && g.unstable(at):
 		return messages.ErrUnstableOffset
-	case previous != p.Was:
-		return fmt.Errorf("%w: the committed offset is %d, expected %d", messages.ErrSettingsChanged, previous, p.Was)
+	case previous != p.Expected:
+		return fmt.Errorf("%w: the committed offset is %d, expected %d", messages.ErrSettingsChanged, previous, p.Expected)
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
 		if o != nil && o.Offset > r.End {
 			o = &groups.Offset{Offset: r.End, LeaderEpoch: messages.NoEpoch, CommitMillis: now, ExpireMillis: -1}
 		}
-		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Gone: o == nil})
+		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Tombstone: o == nil})
 		w.groups = append(w.groups, c.getOrCreate(id))
 	}
 	c.store(w)

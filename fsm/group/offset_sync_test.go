@@ -16,7 +16,7 @@ func always(string) bool { return true }
 
 func offsetSyncRequest(topic string, previous, offset int64) groups.Follow {
 	return groups.Follow{Group: "g", Follows: always, Positions: []groups.FollowPosition{{
-		Position: groups.Position{Topic: topic, Offset: offset, LeaderEpoch: 3, Metadata: "m"}, Was: previous,
+		Position: groups.Position{Topic: topic, Offset: offset, LeaderEpoch: 3, Metadata: "m"}, Expected: previous,
 	}}}
 }
 
@@ -31,15 +31,15 @@ func (w *fixture) syncOffsets(r groups.Follow) error {
 
 func TestOffsetSyncComparesAndSets(t *testing.T) {
 	w := newFixture(t)
-	require.Equal(t, &groups.Looked{}, responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g", Topics: map[string]struct{}{"t": {}}})))
+	require.Equal(t, &groups.LookupOffsetsResponse{}, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}})))
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 0)), "offset 0 is a valid offset")
 	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 5)), messages.ErrSettingsChanged)
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 0, 50)))
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), "the offset may move backwards with the source")
-	looked := responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g", Topics: map[string]struct{}{"t": {}}}))
+	looked := responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"t": {}}}))
 	require.Equal(t, "Empty", looked.State)
 	require.Equal(t, []groups.Position{{Topic: "t", Offset: 40, LeaderEpoch: 3, Metadata: "m"}}, looked.Positions)
-	require.Empty(t, responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
+	require.Empty(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g", Topics: map[string]struct{}{"u": {}}})).Positions)
 
 	r := offsetSyncRequest("t", 40, 60)
 	r.Follows = func(string) bool { return false }
@@ -58,7 +58,7 @@ func TestOffsetSyncKeepsLocalProgress(t *testing.T) {
 	m := w.stable(1)[0]
 	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), messages.ErrNonEmptyGroup)
 	require.NoError(t, w.commit(who(m), "t", 120))
-	w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: m.Member}}})
+	w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m.Member}}})
 	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), messages.ErrSettingsChanged)
 	require.Equal(t, int64(120), w.offset("t"))
 }
@@ -137,7 +137,7 @@ func TestOffsetSyncSimulation(t *testing.T) {
 				}
 			case 7:
 				if member != nil {
-					w.send(groups.Leave{Group: "g", Members: []groups.Leaver{{Member: member.Member}}})
+					w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: member.Member}}})
 					member = nil
 				}
 			default:

@@ -42,7 +42,7 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	if err := c.validateTxnCommit(r.Txn); err != nil {
 		return err
 	}
-	g, w := c.groups[r.Group], r.Who
+	g, w := c.groups[r.Group], r.Sender
 	if g != nil && g.consumer != nil {
 		if r.Txn != nil && w.Generation < 0 && w.Member == "" && w.Instance == "" {
 			return nil // Producers older than KIP-447 send no member information.
@@ -54,7 +54,7 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	case g == nil && w.Generation < 0:
 		return nil
 	case g == nil:
-		return fmt.Errorf("%w: %d: %w", messages.ErrIllegalGeneration, w.Generation, groups.ErrNone)
+		return fmt.Errorf("%w: %d: %w", messages.ErrIllegalGeneration, w.Generation, groups.ErrNoSuchGroup)
 	case g.state == Empty && w.Generation < 0:
 		return nil
 	case anonymous && r.Txn != nil: // Producers older than KIP-447 send no member information.
@@ -156,7 +156,7 @@ func (g *group) offsetKeys() []offsetKey {
 }
 
 func (g *group) tombstone(p offsetKey) groups.Record {
-	return groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: p.topic, Partition: p.partition, Gone: true}
+	return groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: p.topic, Partition: p.partition, Tombstone: true}
 }
 
 // deleteOffsets handles OffsetDelete. Offsets of subscribed topics cannot be deleted.
@@ -219,7 +219,7 @@ func (c *Core) erase(g *group, gone []offsetKey, then func(now int64)) {
 	}
 	if g.empty() && len(gone) >= len(g.offsets) {
 		if g.stored {
-			records = append(records, groups.Record{Group: g.id, Kind: groups.KindGroup, Gone: true})
+			records = append(records, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 		}
 		if g.consumer != nil {
 			c.propose(g, g.consumer.tombstones(g.id)...) // Apply now, so that a concurrent join creates a new group.

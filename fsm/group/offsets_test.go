@@ -11,7 +11,7 @@ import (
 
 func TestCommitFencing(t *testing.T) {
 	w := newFixture(t)
-	require.ErrorIs(t, w.commit(groups.Who{Group: "g", Generation: 1, Member: "x"}, "t", 1), messages.ErrIllegalGeneration)
+	require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Generation: 1, Member: "x"}, "t", 1), messages.ErrIllegalGeneration)
 	require.Zero(t, w.core.Groups())
 	require.NoError(t, w.commit(nonMember, "t", 1), "an empty group accepts any commit")
 	m := w.stable(1)[0]
@@ -50,7 +50,7 @@ func TestCommitIsStoredFirst(t *testing.T) {
 
 func TestCommitOfManyPositions(t *testing.T) {
 	w := newFixture(t)
-	got := responseTo[*groups.Committed](w, w.send(groups.Commit{Who: nonMember, RetentionMillis: -1, Positions: []groups.Position{
+	got := responseTo[*groups.Committed](w, w.send(groups.Commit{Sender: nonMember, RetentionMillis: -1, Positions: []groups.Position{
 		{Topic: "a", Offset: 1, Metadata: "0123456789"}, {Topic: "b", Offset: 2, Metadata: "01234567890"},
 	}}))
 	require.NoError(t, got.Positions[0])

@@ -33,7 +33,7 @@ func (s *share) partitions() (n int) {
 
 func (c *Core) applyShare(r groups.Record) {
 	g := c.groups[r.Group]
-	if r.Gone {
+	if r.Tombstone {
 		if g != nil && r.Kind == groups.KindShare {
 			g.share = nil
 			c.removeIfUnused(g)
@@ -60,14 +60,14 @@ func (c *Core) applyShare(r groups.Record) {
 func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
 	other := fmt.Errorf("%w: group %s is a share group", messages.ErrUnknownGroup, g.id)
 	switch r := req.(type) {
-	case groups.LookShare:
-		c.reply(t, &groups.ShareLooked{State: Empty.String(), Epoch: g.share.epoch, Topics: g.share.sorted()})
+	case groups.LookupShare:
+		c.reply(t, &groups.LookupShareResponse{State: Empty.String(), Epoch: g.share.epoch, Topics: g.share.sorted()})
 	case groups.AlterShare:
 		c.afterWrites(g.id, func() { c.alterShare(t, r) })
 	case groups.Delete:
 		c.afterWrites(g.id, func() { c.deleteShare(t, g.id) })
-	case groups.Look:
-		c.reply(t, &groups.Looked{Type: groups.TypeShare, State: Empty.String()})
+	case groups.LookupOffsets:
+		c.reply(t, &groups.LookupOffsetsResponse{Type: groups.TypeShare, State: Empty.String()})
 	case groups.Fetch:
 		c.reply(t, (*group)(nil).fetchOffsets(r)) // Share groups have no committed offsets.
 	case groups.Heartbeat:
@@ -75,9 +75,9 @@ func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
 	case groups.Describe:
 		c.reply(t, &groups.Described{Err: other, State: Dead.String()})
 	case groups.Join:
-		c.reply(t, groups.Refusal(req, fmt.Errorf("%w: group %s is a share group", messages.ErrInconsistentProtocol, g.id)))
+		c.reply(t, groups.ErrorResponse(req, fmt.Errorf("%w: group %s is a share group", messages.ErrInconsistentProtocol, g.id)))
 	default:
-		c.reply(t, groups.Refusal(req, other))
+		c.reply(t, groups.ErrorResponse(req, other))
 	}
 }
 
@@ -142,7 +142,7 @@ func (c *Core) deleteShare(t Ticket, id string) {
 		c.reply(t, &groups.Done{Err: c.notShareError(id)})
 		return
 	}
-	c.storeShare(t, g, []groups.Record{{Group: id, Kind: groups.KindSharePartitions, Gone: true}, {Group: id, Kind: groups.KindShare, Gone: true}})
+	c.storeShare(t, g, []groups.Record{{Group: id, Kind: groups.KindSharePartitions, Tombstone: true}, {Group: id, Kind: groups.KindShare, Tombstone: true}})
 }
 
 // shareTopicsGone removes deleted topics from a share group.

@@ -15,9 +15,9 @@ func (w *fixture) alterShare(r groups.AlterShare) error {
 	return responseTo[*groups.Done](w, w.send(r)).Err
 }
 
-func (w *fixture) share() *groups.ShareLooked {
+func (w *fixture) share() *groups.LookupShareResponse {
 	w.t.Helper()
-	return responseTo[*groups.ShareLooked](w, w.send(groups.LookShare{Group: "g"}))
+	return responseTo[*groups.LookupShareResponse](w, w.send(groups.LookupShare{Group: "g"}))
 }
 
 func TestShareGroup(t *testing.T) {
@@ -30,7 +30,7 @@ func TestShareGroup(t *testing.T) {
 	stored := len(w.log)
 	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}))
 	require.Len(t, w.log, stored, "an unchanged group is not stored again")
-	want := &groups.ShareLooked{State: "Empty", Epoch: 1, Topics: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{0, 1, 2}}, {ID: two, Name: "u", Partitions: []int32{1}}}}
+	want := &groups.LookupShareResponse{State: "Empty", Epoch: 1, Topics: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{0, 1, 2}}, {ID: two, Name: "u", Partitions: []int32{1}}}}
 	require.Equal(t, want, w.share())
 	w.replay()
 	require.Equal(t, want, w.share())
@@ -40,10 +40,10 @@ func TestShareGroup(t *testing.T) {
 	require.ErrorIs(t, responseTo[*groups.Joined](w, w.send(joinRequest("", ""))).Err, messages.ErrInconsistentProtocol)
 	require.ErrorIs(t, w.commit(nonMember, "t", 1), messages.ErrUnknownGroup)
 	require.Equal(t, int64(-1), w.offset("t"))
-	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Heartbeat{Who: groups.Who{Group: "g", Member: "m"}})).Err, messages.ErrUnknownMember)
+	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Heartbeat{Sender: groups.Sender{Group: "g", Member: "m"}})).Err, messages.ErrUnknownMember)
 	require.ErrorIs(t, responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).Err, messages.ErrUnknownGroup)
 	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(offsetSyncRequest("t", messages.NoOffset, 5))).Err, messages.ErrUnknownGroup)
-	require.Equal(t, groups.TypeShare, responseTo[*groups.Looked](w, w.send(groups.Look{Group: "g"})).Type)
+	require.Equal(t, groups.TypeShare, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Type)
 	w.advance(retention * 2)
 	w.perform(w.core.Expire(w.now))
 	require.Equal(t, want, w.share(), "share groups do not expire")

@@ -91,7 +91,7 @@ func (s *sim) sendNext(p *simConsumer) {
 	case p.classic:
 		p.pending = s.send(s.classicRequest(p))
 	default:
-		b := groups.Beat{Group: "g", Member: p.id, Instance: p.instance, Epoch: p.epoch, RebalanceMillis: -1}
+		b := groups.ConsumerHeartbeat{Group: "g", Member: p.id, Instance: p.instance, Epoch: p.epoch, RebalanceMillis: -1}
 		if !p.joined {
 			b.Epoch, b.RebalanceMillis, b.Owned = 0, rebalance, []groups.TopicPartitions{}
 			p.subscribe(&b)
@@ -108,7 +108,7 @@ func (s *sim) sendNext(p *simConsumer) {
 	}
 }
 
-func (p *simConsumer) subscribe(b *groups.Beat) {
+func (p *simConsumer) subscribe(b *groups.ConsumerHeartbeat) {
 	if b.Topics = []string{"t"}; p.regex {
 		pattern := "[tu].*"
 		b.Topics, b.Regex = nil, &pattern
@@ -126,10 +126,10 @@ func (s *sim) applyAssignment(p *simConsumer) {
 }
 
 func (s *sim) classicRequest(p *simConsumer) groups.Request {
-	by := groups.Who{Group: "g", Generation: p.epoch, Member: p.id, Instance: p.instance}
+	by := groups.Sender{Group: "g", Generation: p.epoch, Member: p.id, Instance: p.instance}
 	switch {
 	case p.joinResponse != nil:
-		r := groups.Sync{Who: by, Assignments: map[string][]byte{}}
+		r := groups.Sync{Sender: by, Assignments: map[string][]byte{}}
 		if p.joinResponse.Leader == p.id {
 			sp := assignmentSpec{topics: map[messages.TopicID]int32{topicID("t"): s.topics.counts["t"]}}
 			for _, m := range p.joinResponse.Members {
@@ -150,7 +150,7 @@ func (s *sim) classicRequest(p *simConsumer) groups.Request {
 		j.NeedsID = true
 		return j
 	default:
-		return groups.Heartbeat{Who: by}
+		return groups.Heartbeat{Sender: by}
 	}
 }
 
@@ -171,7 +171,7 @@ func (s *sim) receive() {
 			continue
 		}
 		switch a := a.(type) {
-		case *groups.Beaten:
+		case *groups.ConsumerHeartbeatResponse:
 			s.onHeartbeatResponse(p, a)
 		case *groups.Joined:
 			s.onJoinResponse(p, a)
@@ -219,7 +219,7 @@ func (s *sim) onJoinResponse(p *simConsumer, a *groups.Joined) {
 	}
 }
 
-func (s *sim) onHeartbeatResponse(p *simConsumer, a *groups.Beaten) {
+func (s *sim) onHeartbeatResponse(p *simConsumer, a *groups.ConsumerHeartbeatResponse) {
 	if a.Err != nil {
 		s.fenced(p, a.Err)
 		return
@@ -332,14 +332,14 @@ func (s *sim) step() {
 	case n < 72 && !p.alive && p.pending == 0:
 		s.start(p)
 	case n < 75 && p.alive && !p.classic && p.joined && p.pending == 0:
-		epoch := groups.EpochLeaves
+		epoch := groups.EpochLeave
 		if p.instance != "" && s.rng.IntN(2) == 0 {
-			epoch = groups.EpochAway
+			epoch = groups.EpochStaticLeave
 		}
 		s.tracef("%s leaves with %d", p.name(), epoch)
 		p.reset()
 		p.alive = false
-		s.send(groups.Beat{Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1})
+		s.send(groups.ConsumerHeartbeat{Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1})
 	case n < 77:
 		s.setTopics(s.topics.set([]string{"t", "u", "v"}[s.rng.IntN(3)], int32(2+s.rng.IntN(4))))
 	case n < 79:

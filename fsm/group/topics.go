@@ -115,7 +115,7 @@ func (c *Core) dropRegexes(g *group) (used map[string]struct{}) {
 	}
 	for _, pattern := range sortedKeys(con.regexes) {
 		if _, ok := used[pattern]; !ok {
-			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Gone: true})
+			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Tombstone: true})
 		}
 	}
 	return used

@@ -15,7 +15,7 @@ import (
 
 // ApplyTxn applies a stored record that belongs to a producer's open transaction.
 func (c *Core) ApplyTxn(producer int64, r groups.Record) {
-	if r.Kind != groups.KindOffset || r.Gone {
+	if r.Kind != groups.KindOffset || r.Tombstone {
 		c.Apply(r)
 		return
 	}

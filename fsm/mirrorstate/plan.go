@@ -33,7 +33,7 @@ func (s *Shard) Plan(writes []fsm.Write) Plan {
 		epochs: map[string]map[messages.TopicPartition]int32{}, dirty: map[string]fsm.Write{},
 	}
 	for _, w := range writes {
-		p.plan.Answers = append(p.plan.Answers, p.write(w))
+		p.plan.Results = append(p.plan.Results, p.write(w))
 	}
 	for _, mirror := range p.order {
 		w := p.dirty[mirror]
@@ -59,7 +59,7 @@ func (p *planner) entry(k partitionKey, created int64) entry {
 	return e
 }
 
-func (p *planner) write(w fsm.Write) Answer {
+func (p *planner) write(w fsm.Write) Result {
 	k := partitionKey{w.Mirror, w.Partition}
 	cur := p.entry(k, w.Created)
 	next, changed, drop, err := nextState(cur.state, w)
@@ -67,14 +67,14 @@ func (p *planner) write(w fsm.Write) Answer {
 		err = p.base.checkFence(k, w)
 	}
 	if err != nil {
-		return Answer{Err: fmt.Errorf("write state of %s: %w", w.Partition, err), Previous: cur.state.Previous, Attempt: cur.state.RetryAttempt}
+		return Result{Err: fmt.Errorf("write state of %s: %w", w.Partition, err), Previous: cur.state.Previous, Attempt: cur.state.RetryAttempt}
 	}
 	if changed {
 		created := w.Created
 		if created == messages.NoOffset {
 			created = cur.created
 		}
-		next.LME = messages.NoEpoch
+		next.LastMirrorEpoch = messages.NoEpoch
 		p.states[k] = entry{state: next, created: created}
 		p.plan.Records = append(p.plan.Records, Record{
 			Kind: RecordState, Mirror: w.Mirror, Partition: w.Partition, State: next, Created: created,
@@ -84,10 +84,10 @@ func (p *planner) write(w fsm.Write) Answer {
 			p.dropLME(w.Mirror, w.Partition)
 		}
 	}
-	if w.LME != messages.NoEpoch && !isDuplicate(cur.state, w) {
+	if w.LastMirrorEpoch != messages.NoEpoch && !isDuplicate(cur.state, w) {
 		p.setLME(w)
 	}
-	return Answer{Previous: next.Previous, Attempt: next.RetryAttempt}
+	return Result{Previous: next.Previous, Attempt: next.RetryAttempt}
 }
 
 // dropLME removes a last mirror epoch from the overlay. No record is needed, because applying the
@@ -115,10 +115,10 @@ func (p *planner) setLME(w fsm.Write) {
 		}
 		p.epochs[w.Mirror] = epochs
 	}
-	if old, had := epochs[w.Partition]; had && old == w.LME {
+	if old, had := epochs[w.Partition]; had && old == w.LastMirrorEpoch {
 		return
 	}
-	epochs[w.Partition] = w.LME
+	epochs[w.Partition] = w.LastMirrorEpoch
 	if _, due := p.dirty[w.Mirror]; !due {
 		p.order = append(p.order, w.Mirror)
 	}
@@ -139,12 +139,12 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 
 // TopicLookup returns the metadata offset at which a topic was created, or false if the topic does
 // not exist.
-type Lives func(topic string) (created int64, ok bool)
+type TopicLookup func(topic string) (created int64, ok bool)
 
 // PlanForget discards the data of deleted and recreated topics. States are removed from memory
 // immediately and need no record, because they carry the topic's creation offset and are ignored
 // after a replay. The returned plan removes the last mirror epochs.
-func (s *Shard) PlanForget(lookup Lives, cause string) Plan {
+func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
 	maps.DeleteFunc(s.fences, func(k partitionKey, f fence) bool {
 		created, ok := lookup(k.tp.Topic)
 		return !ok || recreated(f.created, created)

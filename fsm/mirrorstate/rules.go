@@ -8,13 +8,13 @@ import (
 )
 
 // applyDiagnostics returns s updated with the fields that are set in n.
-func applyDiagnostics(s messages.PartitionState, n fsm.Notes) messages.PartitionState {
+func applyDiagnostics(s messages.PartitionState, n fsm.Diagnostics) messages.PartitionState {
 	if n.Error != "" {
 		s.Error = n.Error
 	}
-	s.CutRecords, s.CutBytes = max(s.CutRecords, n.CutRecords), max(s.CutBytes, n.CutBytes)
-	if n.CutFrom != messages.NoOffset {
-		s.CutFrom, s.CutTo = n.CutFrom, n.CutTo
+	s.TruncatedRecords, s.TruncatedBytes = max(s.TruncatedRecords, n.TruncatedRecords), max(s.TruncatedBytes, n.TruncatedBytes)
+	if n.TruncatedFrom != messages.NoOffset {
+		s.TruncatedFrom, s.TruncatedTo = n.TruncatedFrom, n.TruncatedTo
 	}
 	if n.GapFrom != messages.NoOffset {
 		s.GapFrom, s.GapTo, s.GapAtMillis = n.GapFrom, n.GapTo, n.GapAtMillis
@@ -32,13 +32,13 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 	if isDuplicate(cur, w) {
 		return cur, false, false, nil
 	}
-	next = applyDiagnostics(cur, w.Notes)
+	next = applyDiagnostics(cur, w.Diagnostics)
 	// In STOPPING, diagnostics alone produce no record. Such a record would remove the last mirror
 	// epoch, or make the retry of a partly stored write look like a duplicate. The next write
 	// carries the same totals.
 	newDiagnostics := next != cur && cur.State != messages.StateStopping
 	switch {
-	case w.State == messages.StateUnknown && w.LME == messages.NoEpoch && cur.State == messages.StateFailed:
+	case w.State == messages.StateUnknown && w.LastMirrorEpoch == messages.NoEpoch && cur.State == messages.StateFailed:
 		next.RetryAttempt = 0
 		changed = true
 	case w.State == messages.StateUnknown:

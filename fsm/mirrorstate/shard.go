@@ -60,7 +60,7 @@ type Record struct {
 
 // Result is the coordinator's response to one [fsm.Write]. Previous and Attempt are the values
 // stored after the write.
-type Answer struct {
+type Result struct {
 	Err      error
 	Previous messages.State
 	Attempt  int16
@@ -70,7 +70,7 @@ type Answer struct {
 // records are stored.
 type Plan struct {
 	Records []Record
-	Answers []Answer // One per write, in the same order.
+	Results []Result // One per write, in the same order.
 }
 
 // entry is the stored state of one partition.
@@ -215,7 +215,7 @@ func (s *Shard) applyState(r Record) error {
 		return fmt.Errorf("state record of %s in mirror %s has an invalid state code: state %d, previous %d", r.Partition, r.Mirror, int8(st.State), int8(st.Previous))
 	}
 	st.RetryAttempt = max(st.RetryAttempt, 0)
-	st.LME = messages.NoEpoch
+	st.LastMirrorEpoch = messages.NoEpoch
 	if st.State == messages.StateStopping && st.Previous == messages.StateUnknown {
 		m.epochs = without(m.epochs, r.Partition)
 	}
@@ -247,9 +247,9 @@ func (s *Shard) Get(mirror string, tp messages.TopicPartition, created int64) me
 	if ok {
 		out = e.state
 	}
-	out.LME = messages.NoEpoch
+	out.LastMirrorEpoch = messages.NoEpoch
 	if lme, ok := m.epochs[tp]; ok {
-		out.LME = lme
+		out.LastMirrorEpoch = lme
 	}
 	return out
 }

@@ -35,21 +35,21 @@ func write(n int32, s messages.State) fsm.Write {
 
 func lme(n, epoch int32) fsm.Write {
 	w := fsm.NewWrite("m", tp(n))
-	w.LME = epoch
+	w.LastMirrorEpoch = epoch
 	return w
 }
 
 func commitWrites(t *testing.T, s *Shard, writes ...fsm.Write) Plan {
 	t.Helper()
 	p := s.Plan(writes)
-	require.Len(t, p.Answers, len(writes))
+	require.Len(t, p.Results, len(writes))
 	s.Commit(p)
 	return p
 }
 
 func stored(s *Shard, n int32) string {
 	st := s.Get("m", tp(n), messages.NoOffset)
-	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LME)
+	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LastMirrorEpoch)
 }
 
 func TestWritingAState(t *testing.T) {
@@ -111,7 +111,7 @@ func TestWritingAState(t *testing.T) {
 			var last Plan
 			for _, w := range tt.writes {
 				last = commitWrites(t, s, w)
-				require.NoError(t, last.Answers[0].Err)
+				require.NoError(t, last.Results[0].Err)
 			}
 			require.Equal(t, tt.want, stored(s, 0))
 			require.Len(t, last.Records, tt.record)
@@ -166,18 +166,18 @@ func TestFencedWrites(t *testing.T) {
 	t.Run("a duplicate gets the same result", func(t *testing.T) {
 		again := commitWrites(t, s, by(write(0, stateFailed), 5, 3))
 		require.Empty(t, again.Records)
-		require.Equal(t, first.Answers, again.Answers)
+		require.Equal(t, first.Results, again.Results)
 	})
 	t.Run("a late copy of an older write", func(t *testing.T) {
-		require.ErrorIs(t, commitWrites(t, s, by(write(0, stateMirroring), 5, 2)).Answers[0].Err, messages.ErrInvalidMirrorStates)
+		require.ErrorIs(t, commitWrites(t, s, by(write(0, stateMirroring), 5, 2)).Results[0].Err, messages.ErrInvalidMirrorStates)
 	})
 	t.Run("a new leader", func(t *testing.T) {
-		require.NoError(t, commitWrites(t, s, by(write(0, stateStopping), 6, 1)).Answers[0].Err)
+		require.NoError(t, commitWrites(t, s, by(write(0, stateStopping), 6, 1)).Results[0].Err)
 	})
 	t.Run("the old leader wakes up", func(t *testing.T) {
 		p := commitWrites(t, s, by(write(0, stateFailed), 5, 4), by(lme(0, 9), 5, 5))
-		require.ErrorIs(t, p.Answers[0].Err, messages.ErrFencedLeaderEpoch)
-		require.ErrorIs(t, p.Answers[1].Err, messages.ErrFencedLeaderEpoch)
+		require.ErrorIs(t, p.Results[0].Err, messages.ErrFencedLeaderEpoch)
+		require.ErrorIs(t, p.Results[1].Err, messages.ErrFencedLeaderEpoch)
 		require.Empty(t, p.Records)
 		require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", stored(s, 0))
 	})
@@ -191,13 +191,13 @@ func TestFencesAndTickets(t *testing.T) {
 	s := NewShard(7)
 	stored := commitWrites(t, s, by(write(0, stateStopped), 5, 1, 7))
 	require.Equal(t, int64(100), s.Read("m", tp(0), messages.NoOffset, 6, 100).WriteNumber)
-	err := func(w fsm.Write) error { return s.Plan([]fsm.Write{w}).Answers[0].Err }
+	err := func(w fsm.Write) error { return s.Plan([]fsm.Write{w}).Results[0].Err }
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 5, 2, 7)), messages.ErrFencedLeaderEpoch, "the old leader's late write")
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 100, 7)), messages.ErrInvalidMirrorStates, "a write from before the leader restarted")
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 8)), messages.ErrInvalidMirrorStates, "read from another coordinator")
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)))
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 0)), "without a ticket nothing is compared")
-	require.Equal(t, stored.Answers, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Answers, "a duplicate gets its original result")
+	require.Equal(t, stored.Results, s.Plan([]fsm.Write{by(write(0, stateStopped), 5, 1, 3)}).Results, "a duplicate gets its original result")
 	s.Read("m", tp(0), messages.NoOffset, 5, 200)
 	require.NoError(t, err(by(write(0, stateTruncation), 6, 101, 7)), "an older leader's read does not move the fence")
 	behind := s.Read("m", tp(0), messages.NoOffset, 6, 3)
@@ -230,13 +230,13 @@ func TestNewDiagnosticsProduceRecord(t *testing.T) {
 	s := NewShard(1)
 	commitWrites(t, s, write(0, stateTruncation), write(0, stateMirroring))
 	w := fsm.NewWrite("m", tp(0))
-	w.Notes.CutRecords, w.Notes.CutFrom, w.Notes.CutTo = 2, 8, 10
+	w.Diagnostics.TruncatedRecords, w.Diagnostics.TruncatedFrom, w.Diagnostics.TruncatedTo = 2, 8, 10
 	require.Len(t, commitWrites(t, s, w).Records, 1)
 	require.Empty(t, commitWrites(t, s, w).Records, "nothing new")
 	st := s.Get("m", tp(0), messages.NoOffset)
 	require.Equal(t, messages.StateMirroring, st.State)
-	require.Equal(t, int64(8), st.CutFrom)
-	require.Equal(t, int64(2), st.CutRecords)
+	require.Equal(t, int64(8), st.TruncatedFrom)
+	require.Equal(t, int64(2), st.TruncatedRecords)
 }
 
 func TestReplayRejectsCorruptRecords(t *testing.T) {
@@ -273,7 +273,7 @@ func TestDeleteAndForget(t *testing.T) {
 		require.Equal(t, messages.StateStopped, s.Get("m", tp(0), 10).State)
 		w := write(0, stateTruncation)
 		w.Created = 99
-		require.NoError(t, s.Plan([]fsm.Write{w}).Answers[0].Err)
+		require.NoError(t, s.Plan([]fsm.Write{w}).Results[0].Err)
 	})
 	t.Run("topic deleted", func(t *testing.T) {
 		p := s.PlanForget(func(topic string) (int64, bool) { return 11, topic == "u" }, "topic deleted")
@@ -335,14 +335,14 @@ func randomWrite(rng *rand.Rand, s *Shard) fsm.Write {
 		w.State = all[rng.IntN(len(all))]
 	}
 	if rng.IntN(3) == 0 {
-		w.LME = rng.Int32N(10)
+		w.LastMirrorEpoch = rng.Int32N(10)
 	}
 	if rng.IntN(2) == 0 {
 		w.LeaderEpoch, w.Number = rng.Int32N(3), rng.Int64N(5)
 	}
 	if rng.IntN(4) == 0 {
-		w.Notes.Error = "boom"
-		w.Notes.CutRecords = rng.Int64N(5)
+		w.Diagnostics.Error = "boom"
+		w.Diagnostics.TruncatedRecords = rng.Int64N(5)
 	}
 	return w
 }
@@ -365,8 +365,8 @@ func TestPartlyStoredWriteIsRetried(t *testing.T) {
 	state.State, state.LeaderEpoch, state.WriteNumber = messages.StateStopping, 5, 1
 	require.NoError(t, s.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
 	w := fsm.NewWrite("m", tp(0))
-	w.LME, w.LeaderEpoch, w.Number = 7, 5, 2
-	w.Notes.GapFrom, w.Notes.GapTo, w.Notes.GapAtMillis = 1, 3, 1
+	w.LastMirrorEpoch, w.LeaderEpoch, w.Number = 7, 5, 2
+	w.Diagnostics.GapFrom, w.Diagnostics.GapTo, w.Diagnostics.GapAtMillis = 1, 3, 1
 	for stored := range len(s.Plan([]fsm.Write{w}).Records) + 1 {
 		again := NewShard(2)
 		require.NoError(t, again.Apply(Record{Kind: RecordState, Mirror: "m", Partition: tp(0), State: state, Created: messages.NoOffset}))
@@ -374,6 +374,6 @@ func TestPartlyStoredWriteIsRetried(t *testing.T) {
 			require.NoError(t, again.Apply(r))
 		}
 		again.Commit(again.Plan([]fsm.Write{w}))
-		require.Equal(t, int32(7), again.Get("m", tp(0), messages.NoOffset).LME)
+		require.Equal(t, int32(7), again.Get("m", tp(0), messages.NoOffset).LastMirrorEpoch)
 	}
 }

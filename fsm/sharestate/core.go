@@ -21,8 +21,8 @@ type Ticket int64
 
 // Reply is the response to the request with the same ticket.
 type Reply struct {
-	Ticket Ticket
-	Answer *groups.ShareStated
+	Ticket   Ticket
+	Response *groups.ShareStatesResponse
 }
 
 // Write holds records to append atomically. The owner then calls [Core.Stored].
@@ -90,7 +90,7 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 		}
 	}
 	if len(records) == 0 {
-		return Effects{Replies: []Reply{{Ticket: t, Answer: c.read(r.Get)}}}
+		return Effects{Replies: []Reply{{Ticket: t, Response: c.read(r.Get)}}}
 	}
 	return c.store(pendingWrite{records: records, ticket: t, get: r.Get})
 }
@@ -128,11 +128,11 @@ func (c *Core) Stored(id int64) Effects {
 	if o.ticket == 0 {
 		return Effects{}
 	}
-	return Effects{Replies: []Reply{{Ticket: o.ticket, Answer: c.read(o.get)}}}
+	return Effects{Replies: []Reply{{Ticket: o.ticket, Response: c.read(o.get)}}}
 }
 
-func (c *Core) read(keys []groups.ShareKey) *groups.ShareStated {
-	out := &groups.ShareStated{States: make([]groups.ShareState, len(keys))}
+func (c *Core) read(keys []groups.ShareKey) *groups.ShareStatesResponse {
+	out := &groups.ShareStatesResponse{States: make([]groups.ShareState, len(keys))}
 	for i, k := range keys {
 		s, ok := c.states[k]
 		if !ok {

@@ -16,7 +16,7 @@ func keyOf(topic byte, partition int32) groups.ShareKey {
 func TestStatesAreStoredReplayedAndDeleted(t *testing.T) {
 	c := New(3)
 	var log []groups.ShareRecord
-	do := func(now int64, r groups.ShareStates) *groups.ShareStated {
+	do := func(now int64, r groups.ShareStates) *groups.ShareStatesResponse {
 		t.Helper()
 		e := c.Handle(now, 1, r)
 		for _, w := range e.Writes {
@@ -25,7 +25,7 @@ func TestStatesAreStoredReplayedAndDeleted(t *testing.T) {
 			e = c.Stored(w.ID)
 		}
 		require.Len(t, e.Replies, 1)
-		return e.Replies[0].Answer
+		return e.Replies[0].Response
 	}
 	none := do(1, groups.ShareStates{Get: []groups.ShareKey{keyOf(1, 0)}})
 	require.Equal(t, messages.NoOffset, none.States[0].Start)

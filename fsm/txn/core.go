@@ -30,8 +30,8 @@ type Ticket int64
 
 // Reply is the response to the request with the same ticket.
 type Reply struct {
-	Ticket Ticket
-	Answer txns.Answer
+	Ticket   Ticket
+	Response txns.Response
 }
 
 // Write is a record to append. The owner appends writes in order and then calls [Core.Stored] for
@@ -170,7 +170,7 @@ func (c *Core) handle(now int64, ticket Ticket, req txns.Request) {
 	case txns.Describe:
 		c.reply(ticket, c.describe(r))
 	default:
-		c.reply(ticket, txns.Refusal(req, messages.ErrInvalidRequest))
+		c.reply(ticket, txns.ErrorResponse(req, messages.ErrInvalidRequest))
 	}
 }
 
@@ -234,7 +234,7 @@ func (c *Core) NoIDs(now int64, err error) Effects {
 	c.idWaiters = nil
 	for _, w := range waiters {
 		if w.req != nil {
-			c.reply(w.ticket, txns.Refusal(w.req, err))
+			c.reply(w.ticket, txns.ErrorResponse(w.req, err))
 		} else {
 			c.wakeBy(now + timeoutRetry)
 		}
@@ -248,9 +248,9 @@ func (c *Core) takeEffects() Effects {
 	return out
 }
 
-func (c *Core) reply(t Ticket, a txns.Answer) {
+func (c *Core) reply(t Ticket, a txns.Response) {
 	if t != 0 {
-		c.out.Replies = append(c.out.Replies, Reply{Ticket: t, Answer: a})
+		c.out.Replies = append(c.out.Replies, Reply{Ticket: t, Response: a})
 	}
 }
 

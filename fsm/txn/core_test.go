@@ -18,7 +18,7 @@ type fixture struct {
 	now   int64
 	marks []Marking
 	ids   int64
-	last  txns.Answer
+	last  txns.Response
 }
 
 func newFixture(t *testing.T, states ...txns.Record) *fixture {
@@ -33,7 +33,7 @@ func newFixture(t *testing.T, states ...txns.Record) *fixture {
 
 func (d *fixture) perform(e Effects) {
 	for _, r := range e.Replies {
-		d.last = r.Answer
+		d.last = r.Response
 	}
 	d.marks = append(d.marks, e.Markers...)
 	for _, w := range e.Writes {
@@ -52,14 +52,14 @@ func (d *fixture) writeMarkers() {
 	d.marks = nil
 }
 
-func (d *fixture) request(req txns.Request) txns.Answer {
+func (d *fixture) request(req txns.Request) txns.Response {
 	d.last = nil
 	d.perform(d.c.Handle(d.now, 1, req))
 	return d.last
 }
 
-func (d *fixture) init(p txns.Producer) *txns.Inited {
-	return d.request(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Inited)
+func (d *fixture) init(p txns.Producer) *txns.Initialized {
+	return d.request(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Initialized)
 }
 
 func stored(status txns.Status, v txns.Version, epoch int16) txns.Record {
@@ -103,7 +103,7 @@ func TestInitProducerIDInEveryState(t *testing.T) {
 		})
 	}
 	for _, timeout := range []int32{-1, 0, 1001} {
-		got := newFixture(t).request(txns.Init{Txn: "x", TimeoutMillis: timeout, Producer: none}).(*txns.Inited)
+		got := newFixture(t).request(txns.Init{Txn: "x", TimeoutMillis: timeout, Producer: none}).(*txns.Initialized)
 		require.ErrorIs(t, got.Err, messages.ErrInvalidTxnTimeout, timeout)
 	}
 }

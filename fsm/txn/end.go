@@ -26,7 +26,7 @@ func (c *Core) end(now int64, ticket Ticket, r txns.End) {
 	}
 	switch {
 	case err != nil:
-		c.reply(ticket, txns.Refusal(r, err))
+		c.reply(ticket, txns.ErrorResponse(r, err))
 	case done:
 		c.reply(ticket, &txns.Ended{Producer: t.Producer})
 	default:

@@ -13,7 +13,7 @@ func exhausted(epoch int16) bool { return epoch >= 1<<15-2 }
 
 // init handles InitProducerId. It aborts any open transaction and then bumps the epoch.
 func (c *Core) init(now int64, ticket Ticket, r txns.Init) {
-	refuse := func(err error) { c.reply(ticket, txns.Refusal(r, err)) }
+	refuse := func(err error) { c.reply(ticket, txns.ErrorResponse(r, err)) }
 	if r.TimeoutMillis <= 0 || r.TimeoutMillis > c.config.TimeoutMax {
 		refuse(fmt.Errorf("%w: %d ms is not between 1 and %d (transaction.max.timeout.ms)", messages.ErrInvalidTxnTimeout, r.TimeoutMillis, c.config.TimeoutMax))
 		return
@@ -72,12 +72,12 @@ func (c *Core) bumpEpoch(now int64, ticket Ticket, t *txn, r txns.Init, known bo
 	case r.Epoch == t.lastEpoch:
 		last = t.lastEpoch // A retry gets the same epoch again.
 	default:
-		c.reply(ticket, txns.Refusal(r, fencedError(t, r.Producer)))
+		c.reply(ticket, txns.ErrorResponse(r, fencedError(t, r.Producer)))
 		return
 	}
 	c.store(t, &next, func(int64) {
 		t.lastEpoch = last
-		c.reply(ticket, &txns.Inited{Producer: next.Producer})
+		c.reply(ticket, &txns.Initialized{Producer: next.Producer})
 	})
 }
 

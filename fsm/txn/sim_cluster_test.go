@@ -24,7 +24,7 @@ type simCluster struct {
 	writes []Write
 	marks  []Marking // Markers that are retried until acknowledged.
 	late   []Marking // Delayed duplicates that may still arrive.
-	wait   map[Ticket]func(txns.Answer)
+	wait   map[Ticket]func(txns.Response)
 	ticket Ticket
 	nextID int64
 	noIDs  bool
@@ -53,7 +53,7 @@ type producerState struct {
 
 func newSimCluster(t *testing.T, seed uint64) *simCluster {
 	t.Helper()
-	w := &simCluster{t: t, r: rand.New(rand.NewPCG(seed, 1)), now: 1_000_000, wait: map[Ticket]func(txns.Answer){}}
+	w := &simCluster{t: t, r: rand.New(rand.NewPCG(seed, 1)), now: 1_000_000, wait: map[Ticket]func(txns.Response){}}
 	for i := range 4 {
 		w.parts = append(w.parts, &simPartition{tp: messages.TopicPartition{Topic: "t", Partition: int32(i)}, producers: map[int64]*producerState{}, guards: map[int64]int16{}})
 	}
@@ -100,7 +100,7 @@ func (w *simCluster) perform(e Effects) {
 	for _, r := range e.Replies {
 		if f := w.wait[r.Ticket]; f != nil {
 			delete(w.wait, r.Ticket)
-			f(r.Answer)
+			f(r.Response)
 		}
 	}
 	w.writes = append(w.writes, e.Writes...)
@@ -115,7 +115,7 @@ func (w *simCluster) perform(e Effects) {
 	}
 }
 
-func (w *simCluster) request(req txns.Request, f func(txns.Answer)) {
+func (w *simCluster) request(req txns.Request, f func(txns.Response)) {
 	w.ticket++
 	if f != nil {
 		w.wait[w.ticket] = f

@@ -113,9 +113,9 @@ func (s *sim) act(p *producer) {
 
 func (s *sim) init(p *producer) {
 	p.busy = true
-	s.request(txns.Init{Txn: txns.Txn(p.id), TimeoutMillis: 50_000, Producer: txns.None()}, func(a txns.Answer) {
+	s.request(txns.Init{Txn: txns.Txn(p.id), TimeoutMillis: 50_000, Producer: txns.None()}, func(a txns.Response) {
 		p.busy = false
-		in := a.(*txns.Inited)
+		in := a.(*txns.Initialized)
 		if in.Err != nil {
 			return
 		}
@@ -140,7 +140,7 @@ func (s *sim) write(p *producer) {
 	if s.r.IntN(2) == 0 || p.v.Bumps() {
 		to.guards[me.ID] = me.Epoch
 	}
-	s.request(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}}, func(a txns.Answer) {
+	s.request(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}}, func(a txns.Response) {
 		p.busy = false
 		if err := a.(*txns.Added).Err; err != nil {
 			s.failed(p, err)
@@ -169,7 +169,7 @@ func (s *sim) failed(p *producer, err error) {
 func (s *sim) end(p *producer) {
 	txn, commit := p.txn, p.commit
 	p.busy = true
-	s.request(txns.End{Txn: txns.Txn(p.id), Producer: p.p, Version: p.v, Commit: commit}, func(a txns.Answer) {
+	s.request(txns.End{Txn: txns.Txn(p.id), Producer: p.p, Version: p.v, Commit: commit}, func(a txns.Response) {
 		p.busy = false
 		out := a.(*txns.Ended)
 		if out.Err != nil {

@@ -16,8 +16,8 @@ const (
 	DefaultReplicationFactor = "default.replication.factor"
 	ReplicaLagMax            = "replica.lag.time.max.ms"
 
-	QueuedRequestBytes = "queued.max.request.bytes"
-	QueuedAnswerBytes  = "kagami.queued.max.answer.bytes"
+	QueuedRequestBytes  = "queued.max.request.bytes"
+	QueuedResponseBytes = "kagami.queued.max.answer.bytes"
 
 	QuotaWindowNum  = "quota.window.num"
 	QuotaWindowSize = "quota.window.size.seconds"
@@ -64,8 +64,8 @@ const (
 	NATSTLSKey            = "nats.tls.key.file"
 	NATSTLSCA             = "nats.tls.ca.file"
 	NATSReplicas          = "nats.journal.replicas"
-	ClusterBeatMs         = "kagami.cluster.heartbeat.interval.ms"
-	ClusterDeadMs         = "kagami.cluster.node.timeout.ms"
+	ClusterHeartbeatMs    = "kagami.cluster.heartbeat.interval.ms"
+	ClusterNodeTimeoutMs  = "kagami.cluster.node.timeout.ms"
 	JournalSyncMs         = "kagami.journal.sync.interval.ms"
 	JournalBytes          = "kagami.journal.max.bytes"
 	JournalCheckpointMs   = "kagami.journal.checkpoint.interval.ms"
@@ -105,7 +105,7 @@ func brokerNetDefs() []Def {
 	return []Def{
 		{Name: "socket.request.max.bytes", Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum size of a request."},
 		{Name: QueuedRequestBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for in-flight requests larger than 16 KiB, shared by all connections and never less than socket.request.max.bytes. A connection that waits 5 seconds for memory is closed. -1 means no limit."},
-		{Name: QueuedAnswerBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for responses waiting to be sent, shared by all connections. Fetched records do not count, because they are sent directly from disk. -1 means no limit."},
+		{Name: QueuedResponseBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for responses waiting to be sent, shared by all connections. Fetched records do not count, because they are sent directly from disk. -1 means no limit."},
 		{Name: "connections.max.idle.ms", Type: TypeLong, Default: new("600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Time after which an idle client connection is closed."},
 		{Name: "max.connections", Type: TypeInt, Default: new("10000"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of client connections across all listeners."},
 		{Name: "max.connections.per.ip", Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of client connections from one IP address."},
@@ -206,8 +206,8 @@ func brokerClusterDefs() []Def {
 		{Name: NATSTLSKey, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with the private key for nats.tls.certificate.file."},
 		{Name: NATSTLSCA, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with the CA certificates used to verify the external NATS servers. Defaults to the system's trust store."},
 		{Name: NATSReplicas, Type: TypeInt, Default: new("3"), Change: ChangeRestart, check: between(1, 5), Doc: "Number of replicas (1, 3 or 5) of each journal stream on the external NATS cluster. It does not affect existing streams."},
-		{Name: ClusterBeatMs, Type: TypeLong, Default: new("250"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between the heartbeats that a node sends to its peers."},
-		{Name: ClusterDeadMs, Type: TypeLong, Default: new("2500"), Change: ChangeRestart, check: atLeast(100), Doc: "Time without a heartbeat after which a node is considered dead. A node that loses contact with the journal for this long stops leading its partitions."},
+		{Name: ClusterHeartbeatMs, Type: TypeLong, Default: new("250"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between the heartbeats that a node sends to its peers."},
+		{Name: ClusterNodeTimeoutMs, Type: TypeLong, Default: new("2500"), Change: ChangeRestart, check: atLeast(100), Doc: "Time without a heartbeat after which a node is considered dead. A node that loses contact with the journal for this long stops leading its partitions."},
 		{Name: JournalSyncMs, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Interval at which the journal, the replicated log that orders all writes, is synced to disk. 0 syncs every write before it is acknowledged."},
 		{Name: JournalBytes, Type: TypeLong, Default: new("8589934592"), Change: ChangeRestart, check: atLeast(1 << 20), Doc: "Maximum size of one journal shard. A full shard rejects new writes and never drops old ones."},
 		{Name: JournalCheckpointMs, Type: TypeLong, Default: new("5000"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between checkpoints of a node's replicas. The journal retains all writes since the last checkpoint."},

@@ -165,7 +165,7 @@ func AdminValues(static map[string]string) Listener {
 // ForMechanism returns the listener's effective settings for a SASL mechanism, which may be empty.
 // In descending precedence, a key is prefixed with listener and mechanism, listener, mechanism, or
 // nothing.
-func (l Listener) Of(mechanism string) Values {
+func (l Listener) ForMechanism(mechanism string) Values {
 	mechanism = strings.ToLower(mechanism)
 	out := make(map[string]string)
 	prefixes := []string{"", l.prefix}

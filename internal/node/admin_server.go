@@ -52,7 +52,7 @@ type adminSecurity struct {
 // listener's prefixed settings do.
 func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) {
 	scoped := config.AdminValues(static)
-	v := scoped.Of("")
+	v := scoped.ForMechanism("")
 	if v.String(config.AdminProtocol) != "SSL" {
 		for key := range static {
 			if strings.HasPrefix(key, "kagami.admin.ssl.") {

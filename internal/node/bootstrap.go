@@ -18,7 +18,7 @@ import (
 var ErrBootstrapDataMissing = errors.New("this node bootstrapped the cluster from existing data, but its data directory is now empty: restore it, because no other node has a copy yet. If it is lost, empty the data directories of all nodes and start a new cluster")
 
 func (n *Node) checkBootstrapData() error {
-	if n.formed.On != membership.FoundedOnData || n.formed.Founder != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
+	if n.formed.Origin != membership.OriginSingleNode || n.formed.Creator != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
 		n.store.Image().Controller() != messages.NoNode {
 		return nil
 	}
@@ -27,9 +27,9 @@ func (n *Node) checkBootstrapData() error {
 
 // controllerWaitReason explains to the operator why there is no controller yet.
 func (n *Node) controllerWaitReason() string {
-	founder := n.formed.Founder
+	founder := n.formed.Creator
 	switch {
-	case n.formed.On == membership.FoundedOnNothing || founder == n.cfg.NodeID:
+	case n.formed.Origin == membership.OriginEmpty || founder == n.cfg.NodeID:
 		return "no node has initialized the cluster metadata yet"
 	case slices.Contains(n.members.Live(), founder):
 		return fmt.Sprintf("node %d bootstrapped the cluster but has not initialized the metadata yet", founder)
@@ -39,8 +39,8 @@ func (n *Node) controllerWaitReason() string {
 
 // metadataWaitReason explains to the operator why the local metadata log is still incomplete.
 func (n *Node) metadataWaitReason() string {
-	founder := n.formed.Founder
-	if others := n.members.Live(); n.formed.On == membership.FoundedOnData && founder != n.cfg.NodeID && !slices.Contains(others, founder) {
+	founder := n.formed.Creator
+	if others := n.members.Live(); n.formed.Origin == membership.OriginSingleNode && founder != n.cfg.NodeID && !slices.Contains(others, founder) {
 		return fmt.Sprintf("the metadata log must be copied from another node, but only nodes %v are alive: start the others, in particular node %d, which bootstrapped the cluster", others, founder)
 	}
 	return fmt.Sprintf("the metadata log is being replayed, or must be copied from another node; nodes %v are alive", n.members.Live())

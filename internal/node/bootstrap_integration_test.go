@@ -30,7 +30,7 @@ import (
 
 // bootstrapAndCrash simulates a node that crashes after bootstrapping the cluster but before
 // writing any metadata.
-func bootstrapAndCrash(c *nodetest.Cluster, id messages.NodeID) membership.Formation {
+func bootstrapAndCrash(c *nodetest.Cluster, id messages.NodeID) membership.BootstrapResult {
 	c.T.Helper()
 	s, err := node.LoadConfig("", c.Settings(id))
 	require.NoError(c.T, err)
@@ -40,12 +40,12 @@ func bootstrapAndCrash(c *nodetest.Cluster, id messages.NodeID) membership.Forma
 	srv, err := bus.OpenServer(c.T.Context(), bus.ServerOptions{Node: id, Cluster: s.ClusterOptions(), Logger: zap.NewNop()})
 	require.NoError(c.T, err)
 	defer srv.Close()
-	streams, err := stream.OpenStreams(c.T.Context(), srv, stream.StreamsOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
+	streams, err := stream.Connect(c.T.Context(), srv, stream.ClientOptions{BytesMax: s.ClusterOptions().JournalBytesMax, Logger: zap.NewNop()})
 	require.NoError(c.T, err)
-	formed, err := membership.Form(c.T.Context(), membership.FormationOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
+	formed, err := membership.Bootstrap(c.T.Context(), membership.BootstrapOptions{Streams: streams, Stored: meta.ClusterID, Logger: zap.NewNop()})
 	require.NoError(c.T, err)
 	require.NoError(c.T, streams.Close())
-	require.True(c.T, formed.Founded)
+	require.True(c.T, formed.Created)
 	return formed
 }
 

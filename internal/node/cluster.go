@@ -58,14 +58,14 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	n.onStop(n.natsServer.Close)
-	n.streams, err = stream.OpenStreams(ctx, n.natsServer, stream.StreamsOptions{
+	n.streams, err = stream.Connect(ctx, n.natsServer, stream.ClientOptions{
 		BytesMax: n.cfg.cluster.JournalBytesMax, DuplicateWindow: n.cfg.cluster.DuplicateWindow, Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
 	}
 	n.onClose(func(context.Context) error { return n.streams.Close() })
-	formed, err := membership.Form(ctx, membership.FormationOptions{
+	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
 		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
 		OnWait: func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
 	})
@@ -73,7 +73,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	n.clusterID, n.formed = formed.ClusterID, formed
-	stop, err := membership.ServeIdent(n.streams, n.log, n.clusterID, n.isUnregistered)
+	stop, err := membership.ServeProbes(n.streams, n.log, n.clusterID, n.isUnregistered)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if !embedded {
 		return nil
 	}
-	return membership.MarkJournal(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
+	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
 }
 
 // probe checks with the peers that this node may join, before its JetStream server contacts
@@ -89,10 +89,10 @@ func (n *Node) joinCluster(ctx context.Context) error {
 // would vote in Raft elections again.
 func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, expectedID string) error {
 	err := membership.Probe(ctx, server, expectedID)
-	if !errors.Is(err, membership.ErrTakenOut) {
+	if !errors.Is(err, membership.ErrNodeRemoved) {
 		return err
 	}
-	journal, readErr := membership.JournalID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
+	journal, readErr := membership.ReadJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
 	if readErr != nil {
 		return readErr
 	}
@@ -105,16 +105,16 @@ func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, expe
 // isUnregistered reports whether a node was removed from the cluster with UnregisterBroker.
 func (n *Node) isUnregistered(id messages.NodeID) bool {
 	store := n.startedStore.Load()
-	return store != nil && slices.Contains(store.Image().Gone(), id)
+	return store != nil && slices.Contains(store.Image().UnregisteredNodes(), id)
 }
 
 // reconcileJournalPeers starts a loop that keeps the journal's replicas on current cluster
 // members. The loop acts only while this node is the controller.
 func (n *Node) reconcileJournalPeers(ctx context.Context) {
 	n.background(ctx, func(ctx context.Context) {
-		n.journal.KeepPeers(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() shard.PeersView {
+		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() shard.PeersView {
 			img := n.store.Image()
-			v := shard.PeersView{Turn: img.Controller() == n.cfg.NodeID, Live: n.activeNodes(), Gone: img.Gone()}
+			v := shard.PeersView{IsController: img.Controller() == n.cfg.NodeID, Live: n.activeNodes(), Removed: img.UnregisteredNodes()}
 			for _, node := range img.Nodes() {
 				v.Nodes = append(v.Nodes, node.ID)
 			}
@@ -127,7 +127,7 @@ func (n *Node) reconcileJournalPeers(ctx context.Context) {
 // the configuration, or "" if none has one. If they disagree, it returns ErrForeignCluster.
 func (n *Node) expectedClusterID(data string) (string, error) {
 	dir := n.cfg.cluster.StoreDir
-	journal, err := membership.JournalID(persistence.OSFS{}, dir)
+	journal, err := membership.ReadJournalClusterID(persistence.OSFS{}, dir)
 	if err != nil {
 		return "", err
 	}
@@ -160,14 +160,14 @@ func (n *Node) journalReplicas() int {
 // openMembership starts exchanging heartbeats with the other nodes.
 func (n *Node) openMembership(ctx context.Context) error {
 	if n.cfg.cluster == nil {
-		n.members = membership.NewMembership(n.cfg.NodeID)
+		n.members = membership.NewSingleNode(n.cfg.NodeID)
 		return nil
 	}
 	var err error
-	n.members, err = membership.OpenMembership(ctx, membership.MembershipOptions{
-		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.BeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
+	n.members, err = membership.Open(ctx, membership.Options{
+		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.HeartbeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
 		OnNodeIDTaken: n.fail,
-		OnAway: func(d time.Duration) {
+		OnSuspended: func(d time.Duration) {
 			n.log.Warn("process was paused; leadership resumes once the node has caught up with the journal", zap.Duration("duration", d))
 		},
 		Clock: n.clock, Logger: n.log,
@@ -185,14 +185,14 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	n.journal, err = replica.NewJournal(ctx, replica.JournalOptions{
+	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.replicaPeers, n.members.IsLive),
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
 			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalReplicas(),
-			IsolatedAfter: n.cfg.cluster.DeadAfter,
-			BeatInterval:  max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
-			Trim:          n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
+			IsolatedAfter:     n.cfg.cluster.DeadAfter,
+			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
+			Trim:              n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
 		},
 	})
 	if err != nil {
@@ -202,8 +202,8 @@ func (n *Node) openJournal(ctx context.Context) error {
 		n.journal.Close()
 		return n.journal.Finish()
 	})
-	n.members.SetSource(func() membership.Beat {
-		return membership.Beat{Shards: n.journal.Shards(), Extension: n.journal.Behind()}
+	n.members.SetSource(func() membership.Heartbeat {
+		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: n.journal.Behind()}
 	})
 	stop, err := n.journal.ServeCopies(n.bus)
 	if err != nil {
@@ -222,9 +222,9 @@ func (n *Node) trimView() shard.TrimView {
 	}
 	img := store.Image()
 	v := shard.TrimView{
-		Turn: img.Controller() == n.cfg.NodeID, Sole: n.holdsOnlyCopy,
+		IsController: img.Controller() == n.cfg.NodeID, Sole: n.holdsOnlyCopy,
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
-			b, _, ok := n.members.Beat(id)
+			b, _, ok := n.members.LastHeartbeat(id)
 			return b.Shards, n.members.IsLive(id), ok
 		},
 	}
@@ -244,7 +244,7 @@ func (n *Node) trimView() shard.TrimView {
 func (n *Node) holdsOnlyCopy(dead messages.NodeID, shard int32) bool {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
-		if b, _, ok := n.members.Beat(id); ok {
+		if b, _, ok := n.members.LastHeartbeat(id); ok {
 			behind[id] = replica.NewBehindSet(b.Extension, journalShards)
 		}
 	}
@@ -365,7 +365,7 @@ func (n *Node) controllerPeers() *controller.Peers {
 				return response, err
 			}, f)
 		},
-		Duty: n.reconcileLeaders,
+		Reconcile: n.reconcileLeaders,
 	}
 }
 
@@ -374,13 +374,13 @@ func (n *Node) mayBeController() bool {
 	incumbent := n.store.Image().Controller()
 	awaited := incumbent
 	if incumbent == messages.NoNode {
-		awaited = n.formed.Founder
+		awaited = n.formed.Creator
 	}
 	return controller.Candidacy{
-		Node: n.cfg.NodeID, Founder: n.formed.Founder, On: n.formed.On, HasLog: n.metaReplica.Log().End() > 0,
+		Node: n.cfg.NodeID, BootstrapNode: n.formed.Creator, Origin: n.formed.Origin, HasLog: n.metaReplica.Log().End() > 0,
 		Incumbent: incumbent, Isolated: n.journal.Isolated(journal.MetadataShard),
-		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, Left: n.members.Leaving(incumbent), Live: n.activeNodes(),
-	}.Turn()
+		Silence: n.journal.Silence(journal.MetadataShard, awaited), DeadAfter: n.cfg.cluster.DeadAfter, IncumbentLeaving: n.members.Leaving(incumbent), Live: n.activeNodes(),
+	}.Eligible()
 }
 
 // catchUp waits until the image reflects the whole metadata log. Seeing a controller is not
@@ -396,9 +396,9 @@ func (n *Node) catchUp(ctx context.Context) error {
 // waitController waits until a controller has been elected and has initialized the cluster
 // metadata.
 func (n *Node) waitController(ctx context.Context) error {
-	n.members.SetSource(func() membership.Beat { // heartbeats can now report on replicas too
+	n.members.SetSource(func() membership.Heartbeat { // heartbeats can now report on replicas too
 		opened := n.replicas.Opened()
-		return membership.Beat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
+		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
 	})
 	stop, err := n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)
 	if err != nil {
@@ -415,7 +415,7 @@ func (n *Node) waitController(ctx context.Context) error {
 		img := n.store.Image()
 		if img.Controller() != messages.NoNode && img.ClusterID() != "" {
 			if img.ClusterID() != n.clusterID {
-				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignFolder)
+				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignDir)
 			}
 			return n.catchUp(ctx)
 		}

@@ -336,9 +336,9 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	// meta.properties, because the journal directory is stale too.
 	err := c.TryStart(4)
 	require.ErrorIs(t, err, node.ErrUnregistered)
-	require.ErrorIs(t, err, membership.ErrTakenOut)
+	require.ErrorIs(t, err, membership.ErrNodeRemoved)
 	require.NoError(t, os.RemoveAll(filepath.Join(c.DataDir(4), "meta.properties")))
-	require.ErrorIs(t, c.TryStart(4), membership.ErrTakenOut)
+	require.ErrorIs(t, c.TryStart(4), membership.ErrNodeRemoved)
 	require.NoError(t, os.RemoveAll(c.DataDir(4)))
 	c.Start(4)
 	nodetest.Await(t, "node 4's server in the journal", func() error {
@@ -348,7 +348,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 		}
 		return err
 	})
-	require.Empty(t, c.Nodes[4].Store.Image().Gone())
+	require.Empty(t, c.Nodes[4].Store.Image().UnregisteredNodes())
 }
 
 // replaceDir replaces the directory to with a copy of from.

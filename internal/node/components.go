@@ -21,7 +21,7 @@ type Components struct {
 	Mirroring       *mirroring.Node
 	Members         *membership.Membership
 	Bus             *bus.Bus
-	Streams         *stream.Streams
+	Streams         *stream.Client
 	NATS            *bus.Server
 	Admin           *admin.Server
 }

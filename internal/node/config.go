@@ -45,9 +45,9 @@ type Config struct {
 	rack        string
 	unknown     []string // unrecognized keys, logged at startup
 
-	cluster            *bus.Options // nil in a single-node cluster
-	clusterID          string       // empty unless the operator set one
-	natsReplicas       int          // replication factor of the journal on an external NATS cluster
+	cluster            *bus.ClusterOptions // nil in a single-node cluster
+	clusterID          string              // empty unless the operator set one
+	natsReplicas       int                 // replication factor of the journal on an external NATS cluster
 	checkpointInterval time.Duration
 
 	retentionInterval time.Duration
@@ -158,13 +158,13 @@ func (s *Config) parseCluster(v config.Values, invalid func(key, reason string))
 		return nil
 	}
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
-	o := bus.Options{
+	o := bus.ClusterOptions{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
 		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
 		AllowClear: v.Bool(config.ClusterAllowClear),
 		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
 		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
-		BeatInterval: ms(config.ClusterBeatMs), DeadAfter: ms(config.ClusterDeadMs), JournalBytesMax: v.Int64(config.JournalBytes),
+		HeartbeatInterval: ms(config.ClusterHeartbeatMs), DeadAfter: ms(config.ClusterNodeTimeoutMs), JournalBytesMax: v.Int64(config.JournalBytes),
 		ElectionTimeout: ms(config.JournalElectionMs),
 	}
 	if len(external) > 0 {

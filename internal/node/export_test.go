@@ -22,7 +22,7 @@ var (
 
 type Row = row
 
-func (n *Node) Queries() admin.Queries         { return n.queries() }
-func (n *Node) Sample() admin.Sample           { return n.sample(context.Background()) }
-func (n *Node) Secrets() *secrets.Ring         { return n.cfg.secrets }
-func (s *Config) ClusterOptions() *bus.Options { return s.cluster }
+func (n *Node) Queries() admin.Queries                { return n.queries() }
+func (n *Node) Sample() admin.Sample                  { return n.sample(context.Background()) }
+func (n *Node) Secrets() *secrets.Ring                { return n.cfg.secrets }
+func (s *Config) ClusterOptions() *bus.ClusterOptions { return s.cluster }

@@ -27,10 +27,10 @@ func (n *Node) startGroups(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.shares.Close() })
 	unsubscribeConfigs := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers || d.Groups {
-			n.groups.Settle(d.New)
+			n.groups.ApplySettings(d.New)
 		}
 	})
-	n.groups.Settle(n.store.Image())
+	n.groups.ApplySettings(n.store.Image())
 	unsubscribeReplicas := n.replicas.Subscribe(func(a replica.AppliedImage) {
 		n.groups.Apply(a.Image, a.Topics)
 		n.shares.Apply(a.Image, a.Topics)

@@ -36,10 +36,10 @@ func allPartitions(img *metadata.Image) iter.Seq[messages.PartitionKey] {
 // reconcileLeaders returns the command that the controller should run to elect or rebalance
 // leaders, or nil if nothing needs to change.
 func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
-	cmd := messages.PlaceLeaders{Live: n.activeNodes(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.Alone(), Back: rebalanceMovesMax, Max: placementChangesMax}
-	heartbeats := map[messages.NodeID]membership.Beat{}
+	cmd := messages.PlaceLeaders{Live: n.activeNodes(), Behind: map[messages.NodeID][]messages.PartitionKey{}, Alone: n.journal.SingleNodeEnd(), Back: rebalanceMovesMax, Max: placementChangesMax}
+	heartbeats := map[messages.NodeID]membership.Heartbeat{}
 	for _, id := range cmd.Live {
-		if b, _, ok := n.members.Beat(id); ok {
+		if b, _, ok := n.members.LastHeartbeat(id); ok {
 			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), journalShards, allPartitions(img))
 		}
 	}
@@ -70,7 +70,7 @@ type assignmentTracker struct {
 }
 
 // staleNodes returns the nodes whose last heartbeat predates the latest assignment change.
-func (s *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Beat) []messages.NodeID {
+func (s *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
 	if s.image == nil || img != s.image && replicasDiffer(s.image, img) {
 		s.changedAt = img.Offset()
 	}
@@ -118,7 +118,7 @@ type journalProgress struct {
 
 // lagging returns the sorted IDs of the nodes that are still starting or trail the journal by more
 // than leaderLagMax.
-func (e *journalProgress) lagging(now time.Time, heartbeats map[messages.NodeID]membership.Beat) []messages.NodeID {
+func (e *journalProgress) lagging(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
 	ends := shardEndsOf(heartbeats)
 	switch {
 	case e.latest == nil:
@@ -142,7 +142,7 @@ func (e *journalProgress) lagging(now time.Time, heartbeats map[messages.NodeID]
 }
 
 // shardEndsOf returns, for each shard, the highest sequence number that any node has applied.
-func shardEndsOf(heartbeats map[messages.NodeID]membership.Beat) map[int32]uint64 {
+func shardEndsOf(heartbeats map[messages.NodeID]membership.Heartbeat) map[int32]uint64 {
 	ends := map[int32]uint64{}
 	for _, b := range heartbeats {
 		for _, s := range b.Shards {

@@ -17,13 +17,13 @@ import (
 
 func TestLaggingNodes(t *testing.T) {
 	at := time.Unix(1000, 0)
-	heartbeat := func(a, b uint64) membership.Beat {
-		return membership.Beat{Shards: []journal.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
+	heartbeat := func(a, b uint64) membership.Heartbeat {
+		return membership.Heartbeat{Shards: []journal.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
 	}
 	var e journalProgress
 	for i, step := range []struct {
 		after    time.Duration
-		one, two membership.Beat
+		one, two membership.Heartbeat
 		want     []messages.NodeID
 	}{
 		{0, heartbeat(10, 10), heartbeat(10, 10), nil},
@@ -32,10 +32,10 @@ func TestLaggingNodes(t *testing.T) {
 		{1000 * time.Millisecond, heartbeat(100, 100), heartbeat(50, 50), nil},                   // still compared with the first sample
 		{2100 * time.Millisecond, heartbeat(200, 200), heartbeat(50, 150), []messages.NodeID{2}}, // compared with 100, 100
 		{2200 * time.Millisecond, heartbeat(200, 200), heartbeat(199, 199), nil},
-		{2300 * time.Millisecond, heartbeat(200, 200), membership.Beat{}, []messages.NodeID{2}}, // reports no shards yet
-		{2400 * time.Millisecond, heartbeat(200, 200), membership.Beat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
+		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}}, // reports no shards yet
+		{2400 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
-		if got := e.lagging(at.Add(step.after), map[messages.NodeID]membership.Beat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
+		if got := e.lagging(at.Add(step.after), map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
 			t.Errorf("step %d: %v, want %v", i, got, step.want)
 		}
 	}
@@ -61,20 +61,20 @@ func TestHeartbeatOlderThanAssignmentIsStale(t *testing.T) {
 		require.NoError(t, err)
 		return d.New
 	}
-	heartbeat := func(opened int64) membership.Beat {
-		return membership.Beat{Extension: replica.AppendOpened(nil, opened)}
+	heartbeat := func(opened int64) membership.Heartbeat {
+		return membership.Heartbeat{Extension: replica.AppendOpened(nil, opened)}
 	}
 	var s assignmentTracker
 	first := image(part(1, 1))
 	at := first.Offset()
-	require.Equal(t, []messages.NodeID{2}, s.staleNodes(first, map[messages.NodeID]membership.Beat{1: heartbeat(at), 2: heartbeat(at - 1), 3: {}}), "the first image counts as a change")
+	require.Equal(t, []messages.NodeID{2}, s.staleNodes(first, map[messages.NodeID]membership.Heartbeat{1: heartbeat(at), 2: heartbeat(at - 1), 3: {}}), "the first image counts as a change")
 	moved := image(part(1, 1), part(2, 2, 1))
 	more := moved.Offset()
 	require.Greater(t, more, at)
-	require.Equal(t, []messages.NodeID{2}, s.staleNodes(moved, map[messages.NodeID]membership.Beat{1: heartbeat(more), 2: heartbeat(more - 1)}))
-	require.Empty(t, s.staleNodes(moved, map[messages.NodeID]membership.Beat{1: heartbeat(more + 5), 2: heartbeat(more)}))
+	require.Equal(t, []messages.NodeID{2}, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more - 1)}))
+	require.Empty(t, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more + 5), 2: heartbeat(more)}))
 	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // a new partition
-	require.Len(t, s.staleNodes(led, map[messages.NodeID]membership.Beat{1: heartbeat(more), 2: heartbeat(more)}), 2)
+	require.Len(t, s.staleNodes(led, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more)}), 2)
 	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
 	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))
 }

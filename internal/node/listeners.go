@@ -135,11 +135,11 @@ func (x listenerSecurity) configure(l *broker.Listener) error {
 	case broker.ProtocolPlaintext:
 		return nil
 	case broker.ProtocolSSL:
-		return x.tls(l, scoped.Of(""))
+		return x.tls(l, scoped.ForMechanism(""))
 	case broker.ProtocolSASLPlaintext:
 		return x.sasl(l, scoped)
 	case broker.ProtocolSASLSSL:
-		return errors.Join(x.tls(l, scoped.Of("")), x.sasl(l, scoped))
+		return errors.Join(x.tls(l, scoped.ForMechanism("")), x.sasl(l, scoped))
 	default:
 		return fmt.Errorf("the security protocol is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL: set it in listener.security.protocol.map")
 	}
@@ -178,7 +178,7 @@ func tlsSettings(v config.Values) certs.Settings {
 }
 
 func (x listenerSecurity) sasl(l *broker.Listener, scoped config.Listener) error {
-	v := scoped.Of("")
+	v := scoped.ForMechanism("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
 		return fmt.Errorf("%s isn't set: specify at least one of %s", config.SASLMechanisms, strings.Join(config.Mechanisms(), ", "))
@@ -186,7 +186,7 @@ func (x listenerSecurity) sasl(l *broker.Listener, scoped config.Listener) error
 	l.SASL = &broker.SASL{ReceiveBytesMax: v.Int(config.SASLMaxReceive), FailureDelay: time.Duration(v.Int64(config.SASLFailureDelay)) * time.Millisecond}
 	var errs []error
 	for _, name := range names {
-		values := scoped.Of(name)
+		values := scoped.ForMechanism(name)
 		m, err := x.mechanism(name, values)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))

@@ -64,8 +64,8 @@ func (n *Node) sampleTraffic(s *admin.Sample) {
 
 // sampleAuthentication adds authentication counts and certificate expiry times.
 func (n *Node) sampleAuthentication(s *admin.Sample) {
-	count := func(c broker.LoginCount) admin.AuthCount { return admin.AuthCount(c) }
-	for _, l := range n.broker.Logins() {
+	count := func(c broker.AuthCount) admin.AuthCount { return admin.AuthCount(c) }
+	for _, l := range n.broker.AuthStats() {
 		s.Auth = append(s.Auth, admin.AuthSample{
 			Listener: l.Listener, Successful: count(l.Successful), Failed: count(l.Failed), Reauthenticated: count(l.Reauthenticated), FailedReauths: count(l.FailedReauths),
 			ExpiredKilled: l.ExpiredKilled, HandshakeFailures: l.HandshakeFailures,

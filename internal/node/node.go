@@ -45,11 +45,11 @@ type Node struct {
 	level     zap.AtomicLevel
 	clock     clock.Clock
 	clusterID string
-	formed    membership.Formation // zero in a single-node cluster
+	formed    membership.BootstrapResult // zero in a single-node cluster
 
-	natsServer    *bus.Server      // nil in a single-node cluster
-	streams       *stream.Streams  // nil in a single-node cluster
-	journal       *replica.Journal // nil in a single-node cluster
+	natsServer    *bus.Server         // nil in a single-node cluster
+	streams       *stream.Client      // nil in a single-node cluster
+	journal       *replica.Replicator // nil in a single-node cluster
 	manager       *persistence.Manager
 	checkpoints   *replica.Checkpoints
 	quarantine    *quarantine.Store
@@ -220,7 +220,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 
 func (n *Node) openBus(ctx context.Context) error {
 	var err error
-	n.bus, err = bus.OpenBus(ctx, bus.BusOptions{ClusterID: n.clusterID, Node: n.cfg.NodeID, Server: n.natsServer, Clock: n.clock, Logger: n.log})
+	n.bus, err = bus.Open(ctx, bus.Config{ClusterID: n.clusterID, Node: n.cfg.NodeID, Server: n.natsServer, Clock: n.clock, Logger: n.log})
 	if err != nil {
 		return err
 	}
@@ -230,7 +230,7 @@ func (n *Node) openBus(ctx context.Context) error {
 
 func (n *Node) startReplicas(ctx context.Context) error {
 	n.replicas = replica.NewReplicas(ctx, replica.ReplicasOptions{
-		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Journal: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
+		Node: n.cfg.NodeID, Logs: n.manager, Checkpoints: n.checkpoints, Replicator: n.journal, Metadata: n.metaReplica, Static: n.cfg.static,
 		RetentionInterval: n.cfg.retentionInterval, Quarantine: n.quarantine, Clock: n.clock, Logger: n.log,
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
@@ -247,7 +247,7 @@ func (n *Node) startController(ctx context.Context) error {
 	var err error
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
 		Node: n.cfg.NodeID, ClusterID: n.clusterID, Store: n.store, Claim: n.metaReplica.Claim,
-		Live: n.activeNodes, Static: n.cfg.static, Secrets: n.cfg.secrets, Others: n.controllerPeers(), Clock: n.clock, Logger: n.log,
+		Live: n.activeNodes, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(), Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
@@ -295,7 +295,7 @@ func (n *Node) bind(ctx context.Context) error {
 	}
 	n.broker, err = broker.New(broker.Config{
 		NodeID: n.cfg.NodeID, Listeners: listeners, StaticConfigs: n.cfg.static,
-		RequestBytesQueued: v.Int(config.QueuedRequestBytes), AnswerBytesQueued: v.Int(config.QueuedAnswerBytes),
+		RequestBytesQueued: v.Int(config.QueuedRequestBytes), ResponseBytesQueued: v.Int(config.QueuedResponseBytes),
 		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSync(),
@@ -433,10 +433,10 @@ func (n *Node) startCleaner(ctx context.Context) error {
 	n.cleaner = cleaner
 	cancel := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers {
-			cleaner.Settle(d.New)
+			cleaner.ApplySettings(d.New)
 		}
 	})
 	n.onStop(cancel)
-	cleaner.Settle(n.store.Image())
+	cleaner.ApplySettings(n.store.Image())
 	return nil
 }

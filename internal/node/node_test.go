@@ -36,7 +36,7 @@ func TestDataDirectoryOfAnotherNodeIsRejected(t *testing.T) {
 	dir := t.TempDir()
 	nodetest.Stop(t, nodetest.Start(t, dir))
 	_, err := nodetest.TryStart(t, dir, "node.id=2")
-	require.ErrorIs(t, err, persistence.ErrForeignFolder)
+	require.ErrorIs(t, err, persistence.ErrForeignDir)
 	require.ErrorContains(t, err, dir)
 }
 

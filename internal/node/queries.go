@@ -347,7 +347,7 @@ func (q queries) nodes() any {
 	}
 	newest := map[int32]uint64{}
 	for _, id := range q.nodeIDs() {
-		if b, _, ok := q.n.members.Beat(id); ok {
+		if b, _, ok := q.n.members.LastHeartbeat(id); ok {
 			for _, s := range b.Shards {
 				newest[s.Shard] = max(newest[s.Shard], s.Applied)
 			}
@@ -362,7 +362,7 @@ func (q queries) nodes() any {
 		if n := image.Node(id); n != nil {
 			r["rack"], r["endpoints"] = n.Rack, n.Endpoints
 		}
-		b, age, ok := q.n.members.Beat(id)
+		b, age, ok := q.n.members.LastHeartbeat(id)
 		if !ok {
 			continue
 		}

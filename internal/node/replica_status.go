@@ -21,7 +21,7 @@ func (n *Node) replicaReporter() func(messages.NodeID, messages.PartitionKey, in
 		return nil
 	}
 	return func(id messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport {
-		heartbeat, _, ok := n.members.Beat(id)
+		heartbeat, _, ok := n.members.LastHeartbeat(id)
 		if !ok {
 			return partition.ReplicaReport{}
 		}
@@ -29,12 +29,12 @@ func (n *Node) replicaReporter() func(messages.NodeID, messages.PartitionKey, in
 	}
 }
 
-func reportFromHeartbeat(heartbeat membership.Beat, live bool, key messages.PartitionKey, position int64) partition.ReplicaReport {
+func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, position int64) partition.ReplicaReport {
 	r := partition.ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension, journalShards).Has(key)}
 	shard := journal.ShardOf(key, journalShards)
 	for _, s := range heartbeat.Shards {
 		if s.Shard == shard {
-			r.There = s.Applied >= journal.SequenceOf(position)
+			r.Applied = s.Applied >= journal.SequenceOf(position)
 		}
 	}
 	return r
@@ -48,9 +48,9 @@ func (n *Node) inSync() func() func(messages.NodeID, messages.PartitionKey) bool
 		return nil
 	}
 	return func() func(messages.NodeID, messages.PartitionKey) bool {
-		live, heartbeats := map[messages.NodeID]replica.BehindSet{}, map[messages.NodeID]membership.Beat{}
+		live, heartbeats := map[messages.NodeID]replica.BehindSet{}, map[messages.NodeID]membership.Heartbeat{}
 		for _, id := range n.members.Live() {
-			heartbeats[id], _, _ = n.members.Beat(id)
+			heartbeats[id], _, _ = n.members.LastHeartbeat(id)
 			live[id] = replica.NewBehindSet(heartbeats[id].Extension, journalShards)
 		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
@@ -78,7 +78,7 @@ const lagSamples = 8
 
 // record samples the current shard ends. The newest sample that is at least lag old becomes the
 // position required to be in sync.
-func (l *replicaLag) record(now time.Time, lag time.Duration, heartbeats map[messages.NodeID]membership.Beat) {
+func (l *replicaLag) record(now time.Time, lag time.Duration, heartbeats map[messages.NodeID]membership.Heartbeat) {
 	if n := len(l.samples); n == 0 || now.Sub(l.samples[n-1].at) >= lag/lagSamples {
 		l.samples = append(l.samples, lagSample{now, shardEndsOf(heartbeats)})
 	}
@@ -93,7 +93,7 @@ func (l *replicaLag) record(now time.Time, lag time.Duration, heartbeats map[mes
 }
 
 // reached reports whether a heartbeat shows that its node is in sync for a shard.
-func (l *replicaLag) reached(heartbeat membership.Beat, shard int32) bool {
+func (l *replicaLag) reached(heartbeat membership.Heartbeat, shard int32) bool {
 	required := l.required.Load()
 	if required == nil || (*required)[shard] == 0 {
 		return true
@@ -111,9 +111,9 @@ func (n *Node) watchLag(ctx context.Context) {
 	n.background(ctx, func(ctx context.Context) {
 		for {
 			lag := time.Duration(config.BrokerValues(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static).Int64(config.ReplicaLagMax)) * time.Millisecond
-			heartbeats := map[messages.NodeID]membership.Beat{}
+			heartbeats := map[messages.NodeID]membership.Heartbeat{}
 			for _, id := range n.members.Live() {
-				if b, _, ok := n.members.Beat(id); ok {
+				if b, _, ok := n.members.LastHeartbeat(id); ok {
 					heartbeats[id] = b
 				}
 			}

@@ -29,19 +29,19 @@ func TestReportFromHeartbeat(t *testing.T) {
 		return []journal.ShardProgress{{Shard: shard + 1, Applied: 1000}, {Shard: shard, Applied: applied}}
 	}
 	for name, row := range map[string]struct {
-		heartbeat membership.Beat
+		heartbeat membership.Heartbeat
 		live      bool
 		want      partition.ReplicaReport
 	}{
-		"there":                     {membership.Beat{Shards: at(50)}, true, partition.ReplicaReport{Live: true, There: true}},
-		"further":                   {membership.Beat{Shards: at(51)}, true, partition.ReplicaReport{Live: true, There: true}},
-		"before the position":       {membership.Beat{Shards: at(49)}, true, partition.ReplicaReport{Live: true}},
-		"shard is not reported":     {membership.Beat{}, true, partition.ReplicaReport{Live: true}},
-		"another replica is behind": {membership.Beat{Shards: at(50), Extension: named(other)}, true, partition.ReplicaReport{Live: true, There: true}},
-		"replica is behind":         {membership.Beat{Shards: at(50), Extension: named(other, key)}, true, partition.ReplicaReport{Live: true, Behind: true, There: true}},
-		"its shard is behind": {membership.Beat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard})}, true,
-			partition.ReplicaReport{Live: true, Behind: true, There: true}},
-		"dead": {membership.Beat{Shards: at(50)}, false, partition.ReplicaReport{There: true}},
+		"there":                     {membership.Heartbeat{Shards: at(50)}, true, partition.ReplicaReport{Live: true, Applied: true}},
+		"further":                   {membership.Heartbeat{Shards: at(51)}, true, partition.ReplicaReport{Live: true, Applied: true}},
+		"before the position":       {membership.Heartbeat{Shards: at(49)}, true, partition.ReplicaReport{Live: true}},
+		"shard is not reported":     {membership.Heartbeat{}, true, partition.ReplicaReport{Live: true}},
+		"another replica is behind": {membership.Heartbeat{Shards: at(50), Extension: named(other)}, true, partition.ReplicaReport{Live: true, Applied: true}},
+		"replica is behind":         {membership.Heartbeat{Shards: at(50), Extension: named(other, key)}, true, partition.ReplicaReport{Live: true, Behind: true, Applied: true}},
+		"its shard is behind": {membership.Heartbeat{Shards: at(50), Extension: named(messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: shard})}, true,
+			partition.ReplicaReport{Live: true, Behind: true, Applied: true}},
+		"dead": {membership.Heartbeat{Shards: at(50)}, false, partition.ReplicaReport{Applied: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journal.At(50, 3)); got != row.want {
@@ -55,14 +55,14 @@ func TestReportFromHeartbeat(t *testing.T) {
 // replica.lag.time.max.ms ago.
 func TestReplicaLag(t *testing.T) {
 	const lag = 800 * time.Millisecond
-	heartbeat := func(applied uint64) membership.Beat {
-		return membership.Beat{Shards: []journal.ShardProgress{{Shard: 3, Applied: applied}}}
+	heartbeat := func(applied uint64) membership.Heartbeat {
+		return membership.Heartbeat{Shards: []journal.ShardProgress{{Shard: 3, Applied: applied}}}
 	}
 	var l replicaLag
 	now := time.Unix(100, 0)
 	mark := func(after time.Duration, leader, follower uint64) {
 		now = now.Add(after)
-		l.record(now, lag, map[messages.NodeID]membership.Beat{1: heartbeat(leader), 2: heartbeat(follower)})
+		l.record(now, lag, map[messages.NodeID]membership.Heartbeat{1: heartbeat(leader), 2: heartbeat(follower)})
 	}
 	require.True(t, l.reached(heartbeat(0), 3), "nothing is known yet")
 	mark(0, 10, 5)
@@ -72,7 +72,7 @@ func TestReplicaLag(t *testing.T) {
 	}
 	mark(lag/8, 20, 5)
 	require.False(t, l.reached(heartbeat(5), 3))
-	require.False(t, l.reached(membership.Beat{}, 3), "the heartbeat does not report the shard")
+	require.False(t, l.reached(membership.Heartbeat{}, 3), "the heartbeat does not report the shard")
 	require.True(t, l.reached(heartbeat(10), 3), "reached the end of one lag period ago")
 	require.True(t, l.reached(heartbeat(20), 3))
 	require.True(t, l.reached(heartbeat(5), 4), "a shard without messages")

@@ -49,10 +49,10 @@ func (r resources) bufferBytes() int64 { return max(1<<20, min(256<<20, r.memory
 func (r resources) lowerDefaults(static map[string]string) {
 	v := config.BrokerValues(nil, static)
 	for key, most := range map[string]int64{
-		"max.connections":         int64(r.files / 2),
-		config.CleanerMapBytes:    r.bufferBytes(),
-		config.QueuedAnswerBytes:  r.bufferBytes(),
-		config.QueuedRequestBytes: max(r.bufferBytes(), v.Int64("socket.request.max.bytes")),
+		"max.connections":          int64(r.files / 2),
+		config.CleanerMapBytes:     r.bufferBytes(),
+		config.QueuedResponseBytes: r.bufferBytes(),
+		config.QueuedRequestBytes:  max(r.bufferBytes(), v.Int64("socket.request.max.bytes")),
 	} {
 		if _, set := static[key]; !set && v.Int64(key) > most {
 			static[key] = strconv.FormatInt(most, 10)

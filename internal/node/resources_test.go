@@ -33,11 +33,11 @@ func TestMemoryLimit(t *testing.T) {
 }
 
 func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
-	static := map[string]string{config.QueuedAnswerBytes: "999999999"}
+	static := map[string]string{config.QueuedResponseBytes: "999999999"}
 	resources{files: filesUnlimited, memoryBytes: math.MaxInt64}.lowerDefaults(static)
 	require.Len(t, static, 1)
 	resources{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
 	require.Equal(t, map[string]string{
-		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedAnswerBytes: "999999999", config.QueuedRequestBytes: "104857600",
+		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999", config.QueuedRequestBytes: "104857600",
 	}, static)
 }

@@ -82,7 +82,7 @@ const unreadableListedMax = 5
 // checkSecrets fails if the metadata holds secrets that none of this node's keys can decrypt,
 // unless the operator has allowed that.
 func (n *Node) checkSecrets() error {
-	problems := n.store.Image().Unopened(n.cfg.secrets)
+	problems := n.store.Image().Undecryptable(n.cfg.secrets)
 	if len(problems) == 0 || config.BrokerValues(nil, n.cfg.static).Bool(config.SecretsUnreadable) {
 		return nil
 	}
@@ -106,7 +106,7 @@ func (n *Node) watchSecrets(context.Context) error {
 		if !d.Secrets && loggedErrors+loggedCounts != "" {
 			return
 		}
-		problems := d.New.Unopened(n.cfg.secrets)
+		problems := d.New.Undecryptable(n.cfg.secrets)
 		text := fmt.Sprint(errors.Join(problems...))
 		if len(problems) > 0 && text != loggedErrors {
 			n.log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("secrets", problems),

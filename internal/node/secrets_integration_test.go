@@ -39,7 +39,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	require.NoError(t, adm.CreateClusterMirror(t.Context(), "fill", map[string]*string{"bootstrap.servers": new("127.0.0.1:1")}))
 	first, second := newSecretsKey(t), newSecretsKey(t)
 	scanner := secretScanner(t, c.Nodes[1], map[string]string{"first key": first, "second key": second})
-	require.NotEmpty(t, scanner.Folder(t, c.Dir), "the scanner must find unencrypted secrets")
+	require.NotEmpty(t, scanner.ScanDir(t, c.Dir), "the scanner must find unencrypted secrets")
 
 	roll := func(lines ...string) {
 		file := keyFile(t, lines...)
@@ -53,8 +53,8 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 		}
 	}
 	long := os.Getenv(secretsLongEnv) != ""
-	findLeaks := func(scanner *leak.Hunter) map[string][]string {
-		found := scanner.Folder(t, c.Dir)
+	findLeaks := func(scanner *leak.Scanner) map[string][]string {
+		found := scanner.ScanDir(t, c.Dir)
 		if !long {
 			maps.DeleteFunc(found, func(path string, _ []string) bool { return strings.Contains(path, "/"+node.JournalDir+"/") })
 		}
@@ -64,7 +64,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	if long {
 		filling = 8
 	}
-	clean := func(what string, scanner *leak.Hunter, key string) {
+	clean := func(what string, scanner *leak.Scanner, key string) {
 		t.Helper()
 		_, cl, _ := nodetest.Connect(t, c.Nodes[1].Kafka())
 		nodetest.AwaitFor(t, 4*nodetest.ClusterTimeout, what, func() error {
@@ -163,7 +163,7 @@ func TestKeyRotationWhileNodeIsDown(t *testing.T) {
 				return fmt.Errorf("secrets under %v", counts)
 			}
 			dir := c.Nodes[id].Config.DataDir + "/__cluster_metadata-0"
-			if found := scanner.Folder(t, dir); len(found) > 0 {
+			if found := scanner.ScanDir(t, dir); len(found) > 0 {
 				return errors.New(leak.Describe(found))
 			}
 			return nil

@@ -87,7 +87,7 @@ func decryptSecrets(t *testing.T, n *nodetest.Node, mirror string) (map[string]s
 }
 
 // secretScanner returns a scanner for all secrets that writeSecrets stores, plus those in more.
-func secretScanner(t *testing.T, n *nodetest.Node, more map[string]string) *leak.Hunter {
+func secretScanner(t *testing.T, n *nodetest.Node, more map[string]string) *leak.Scanner {
 	t.Helper()
 	values, c := decryptSecrets(t, n, "m")
 	all := map[string]string{
@@ -145,15 +145,15 @@ func TestSecretsAtRest(t *testing.T) {
 	n := nodetest.Start(t, dir, withSCRAMListener()...)
 	writeSecrets(t, n.Kafka(), "m")
 	scanner := secretScanner(t, n, nil)
-	require.NotEmpty(t, scanner.Folder(t, dir), "the scanner must find unencrypted secrets")
+	require.NotEmpty(t, scanner.ScanDir(t, dir), "the scanner must find unencrypted secrets")
 	requireAuthentication(t, n.Addr("SCRAM"), true)
 	nodetest.Stop(t, n)
 
 	first, second := newSecretsKey(t), newSecretsKey(t)
-	awaitClean := func(n *nodetest.Node, scanner *leak.Hunter) {
+	awaitClean := func(n *nodetest.Node, scanner *leak.Scanner) {
 		t.Helper()
 		nodetest.Await(t, "the secrets disappear from disk", func() error {
-			if found := scanner.Folder(t, dir); len(found) > 0 {
+			if found := scanner.ScanDir(t, dir); len(found) > 0 {
 				return errors.New(leak.Describe(found))
 			}
 			return nil
@@ -170,7 +170,7 @@ func TestSecretsAtRest(t *testing.T) {
 	requirePrivate(t, dir)
 	writeSecrets(t, n.Kafka(), "m2")
 	require.Equal(t, map[string]int{secretsID(t, first): 6}, n.Store.Image().SecretCounts())
-	require.Empty(t, scanner.Folder(t, dir))
+	require.Empty(t, scanner.ScanDir(t, dir))
 	_, cl, _ := nodetest.Connect(t, n.Kafka())
 	alter := nodetest.AlterMirror(t, cl, "m2", map[string]*string{"ssl.truststore.password": new("another word 99")})
 	require.Zero(t, alter.ErrorCode, alter.ErrorMessage)
@@ -185,7 +185,7 @@ func TestSecretsAtRest(t *testing.T) {
 
 	// Rotate: the second key encrypts, and the first only decrypts existing secrets.
 	old := leak.New(t, map[string]string{"id of the first key": secretsID(t, first)})
-	require.NotEmpty(t, old.Folder(t, dir))
+	require.NotEmpty(t, old.ScanDir(t, dir))
 	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
 	awaitClean(n, old)
 	awaitClean(n, scanner)
@@ -228,7 +228,7 @@ func TestSecretsKeyLost(t *testing.T) {
 	refused := nodetest.AlterMirror(t, cl, "m", map[string]*string{"ssl.truststore.password": new(storePassword), "sasl.jaas.config": nil, "security.protocol": new("SSL")})
 	require.Equal(t, int16(44), refused.ErrorCode)
 	require.Contains(t, *refused.ErrorMessage, "kagami.secrets.key.file")
-	require.Empty(t, scanner.Folder(t, dir))
+	require.Empty(t, scanner.ScanDir(t, dir))
 	nodetest.Stop(t, n)
 
 	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.unreadable.allow=true", "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)
@@ -245,6 +245,6 @@ func TestSecretsKeyLost(t *testing.T) {
 	res, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), nil, []kadm.UpsertSCRAM{{User: "u", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: userPassword}})
 	require.NoError(t, errors.Join(err, res.Error()))
 	requireAuthentication(t, n.Addr("SCRAM"), true)
-	require.Empty(t, n.Store.Image().Unopened(n.Secrets()))
-	require.Empty(t, secretScanner(t, n, nil).Folder(t, dir))
+	require.Empty(t, n.Store.Image().Undecryptable(n.Secrets()))
+	require.Empty(t, secretScanner(t, n, nil).ScanDir(t, dir))
 }

@@ -41,10 +41,10 @@ func (n *Node) startTxns(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.txns.Close() })
 	unsubscribeConfigs := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers {
-			n.txns.Settle(d.New)
+			n.txns.ApplySettings(d.New)
 		}
 	})
-	n.txns.Settle(n.store.Image())
+	n.txns.ApplySettings(n.store.Image())
 	unsubscribeReplicas := n.replicas.Subscribe(func(a replica.AppliedImage) { n.txns.Apply(a.Image) })
 	n.onStop(unsubscribeReplicas)
 	n.onStop(unsubscribeConfigs)
@@ -131,7 +131,7 @@ func (t brokerTxns) Join(ctx context.Context, req txns.Add) *txns.Added {
 }
 
 func (t brokerTxns) addLocally(ctx context.Context, req txns.Add) *txns.Added {
-	a := t.Ask(ctx, req)
+	a := t.Handle(ctx, req)
 	if out, ok := a.(*txns.Added); ok {
 		return out
 	}

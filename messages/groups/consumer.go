@@ -8,7 +8,7 @@ import (
 
 // ErrNoSuchGroup accompanies the rejection of a commit to a group that does not exist. The Kafka
 // error code for that depends on the request version.
-var ErrNone = errors.New("the group doesn't exist")
+var ErrNoSuchGroup = errors.New("the group doesn't exist")
 
 // TopicPartitions lists partitions of one topic in ascending order.
 type TopicPartitions struct {
@@ -21,7 +21,7 @@ type TopicPartitions struct {
 
 // ConsumerHeartbeat is a ConsumerGroupHeartbeat request (KIP-848). The response is
 // *ConsumerHeartbeatResponse.
-type Beat struct {
+type ConsumerHeartbeat struct {
 	Group  string
 	Member string // in version 0, "" makes the coordinator generate an ID
 	// Epoch is the member epoch, or one of EpochJoin, EpochLeave and EpochStaticLeave.
@@ -43,13 +43,13 @@ type Beat struct {
 
 // Special member epochs in a heartbeat.
 const (
-	EpochJoins  int32 = 0
-	EpochLeaves int32 = -1
-	EpochAway   int32 = -2 // a static member leaves and intends to rejoin
+	EpochJoin        int32 = 0
+	EpochLeave       int32 = -1
+	EpochStaticLeave int32 = -2 // a static member leaves and intends to rejoin
 )
 
 // ConsumerHeartbeatResponse is the response to ConsumerHeartbeat.
-type Beaten struct {
+type ConsumerHeartbeatResponse struct {
 	Err            error
 	Member         string
 	Epoch          int32
@@ -160,10 +160,10 @@ type Regex struct {
 const TypeConsumer = "consumer"
 
 // GroupID implements [Request].
-func (r Beat) GroupID() string { return r.Group }
+func (r ConsumerHeartbeat) GroupID() string { return r.Group }
 
 // GroupID implements [Request].
 func (r DescribeConsumer) GroupID() string { return r.Group }
 
-func (*Beaten) response()            {}
-func (*ConsumerDescribed) response() {}
+func (*ConsumerHeartbeatResponse) response() {}
+func (*ConsumerDescribed) response()         {}

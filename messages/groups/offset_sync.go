@@ -2,14 +2,14 @@ package groups
 
 // LookupOffsets reads a group's committed offsets for the given topics, without member validation.
 // The response is *LookupOffsetsResponse.
-type Look struct {
+type LookupOffsets struct {
 	Group  string
 	Topics map[string]struct{}
 }
 
 // LookupOffsetsResponse is the response to LookupOffsets. Type and State are empty if the group
 // does not exist.
-type Looked struct {
+type LookupOffsetsResponse struct {
 	Err       error
 	Type      string
 	State     string
@@ -31,16 +31,16 @@ type Follow struct {
 // expects (-1 for none).
 type FollowPosition struct {
 	Position
-	Was int64
+	Expected int64
 }
 
 // GroupID implements [Request].
-func (r Look) GroupID() string { return r.Group }
+func (r LookupOffsets) GroupID() string { return r.Group }
 
 // GroupID implements [Request].
 func (r Follow) GroupID() string { return r.Group }
 
-func (*Looked) response() {}
+func (*LookupOffsetsResponse) response() {}
 
 // Clamp lowers the offsets of all groups of a coordinator shard on one partition to at
 // most End, whether or not they have members. The response is *Committed.

@@ -11,7 +11,7 @@ type Record struct {
 	Partition int32
 	Member    string
 	Pattern   string
-	Gone      bool
+	Tombstone bool
 	Offset    *Offset
 	State     *State
 	// The values of the consumer protocol's records.

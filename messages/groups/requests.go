@@ -14,7 +14,7 @@ type Request interface {
 }
 
 // Response is a coordinator's response. Each request documents its response type.
-type Answer interface{ response() }
+type Response interface{ response() }
 
 // Protocol is an assignment protocol that a member supports.
 type Protocol struct {
@@ -36,7 +36,7 @@ type Join struct {
 	// NeedsID makes a new dynamic member rejoin with an assigned member ID (KIP-394).
 	NeedsID bool
 	// SupportsSkipAssignment means that the client understands Joined.SkipAssignment (KIP-814).
-	MaySkip bool
+	SupportsSkipAssignment bool
 }
 
 // Joined is the response to Join. Only the group leader receives Members.
@@ -59,7 +59,7 @@ type JoinedMember struct {
 }
 
 // Sender identifies the member that sent a request, and its generation.
-type Who struct {
+type Sender struct {
 	Group      string
 	Generation int32
 	Member     string
@@ -67,11 +67,11 @@ type Who struct {
 }
 
 // GroupID implements [Request].
-func (w Who) GroupID() string { return w.Group }
+func (w Sender) GroupID() string { return w.Group }
 
 // Sync is a SyncGroup request. The response is *Synced.
 type Sync struct {
-	Who
+	Sender
 	// ProtocolType and Protocol are checked when not nil.
 	ProtocolType *string
 	Protocol     *string
@@ -87,17 +87,17 @@ type Synced struct {
 }
 
 // Heartbeat is a Heartbeat request of the classic protocol. The response is *Done.
-type Heartbeat struct{ Who }
+type Heartbeat struct{ Sender }
 
 // Leave is a LeaveGroup request. The response is *Left.
 type Leave struct {
 	Group   string
-	Members []Leaver
+	Members []LeavingMember
 }
 
 // LeavingMember identifies a member in Leave. An administrator can remove a static member by
 // Instance alone.
-type Leaver struct {
+type LeavingMember struct {
 	Member   string
 	Instance string
 }
@@ -122,17 +122,17 @@ type Position struct {
 // Commit is an OffsetCommit request. A client that is not a member sends generation -1 and no
 // member ID. The response is *Committed.
 type Commit struct {
-	Who
+	Sender
 	// RetentionMillis is the offset retention requested by old clients, or -1 for the broker's
 	// default.
 	RetentionMillis int64
-	Old             bool // the request version predates member epochs
+	PreMemberEpoch  bool // the request version predates member epochs
 	Positions       []Position
 	// Txn is the producer of a TxnOffsetCommit request, and nil otherwise.
 	Txn *txns.Producer
 	// TxnValid is set together with Txn. The coordinator calls it to check that the transaction
 	// has not ended since it was verified.
-	Holds func() bool
+	TxnValid func() bool
 }
 
 // EndTxn writes a transaction marker to the coordinator's partition of __consumer_offsets. The
@@ -251,7 +251,7 @@ func (*Described) response() {}
 func (*Done) response()      {}
 
 // ErrorResponse returns a response of the right type that fails r with err.
-func Refusal(r Request, err error) Answer {
+func ErrorResponse(r Request, err error) Response {
 	switch r := r.(type) {
 	case Join:
 		return &Joined{Err: err, Generation: -1, Member: r.Member}
@@ -265,12 +265,12 @@ func Refusal(r Request, err error) Answer {
 		return &Fetched{Err: err}
 	case Describe:
 		return &Described{Err: err}
-	case LookShare:
-		return &ShareLooked{Err: err}
-	case Look:
-		return &Looked{Err: err}
-	case Beat:
-		return &Beaten{Err: err, Member: r.Member, Epoch: r.Epoch}
+	case LookupShare:
+		return &LookupShareResponse{Err: err}
+	case LookupOffsets:
+		return &LookupOffsetsResponse{Err: err}
+	case ConsumerHeartbeat:
+		return &ConsumerHeartbeatResponse{Err: err, Member: r.Member, Epoch: r.Epoch}
 	case DescribeConsumer:
 		return &ConsumerDescribed{Err: err}
 	default:

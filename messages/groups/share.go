@@ -27,11 +27,11 @@ type ShareTopic struct {
 }
 
 // LookupShare reads a share group. The response is *LookupShareResponse.
-type LookShare struct{ Group string }
+type LookupShare struct{ Group string }
 
 // LookupShareResponse is the response to LookupShare. Err wraps ErrUnknownGroup if the share group
 // does not exist.
-type ShareLooked struct {
+type LookupShareResponse struct {
 	Err    error
 	State  string
 	Epoch  int32
@@ -47,12 +47,12 @@ type AlterShare struct {
 }
 
 // GroupID implements [Request].
-func (r LookShare) GroupID() string { return r.Group }
+func (r LookupShare) GroupID() string { return r.Group }
 
 // GroupID implements [Request].
 func (r AlterShare) GroupID() string { return r.Group }
 
-func (*ShareLooked) response() {}
+func (*LookupShareResponse) response() {}
 
 // ShareKey identifies a share-partition: the state of one share group in one partition.
 type ShareKey struct {
@@ -96,7 +96,7 @@ type ShareSet struct {
 }
 
 // ShareStatesResponse holds one state for each key in ShareStates.Get.
-type ShareStated struct {
+type ShareStatesResponse struct {
 	Err    error
 	States []ShareState
 }

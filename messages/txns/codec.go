@@ -20,7 +20,7 @@ const (
 )
 
 // ErrUnknownRecord means that a record has an unsupported type or version.
-var ErrOtherRecord = errors.New("transaction record of an unknown kind")
+var ErrUnknownRecord = errors.New("transaction record of an unknown kind")
 
 // Encode returns a record's key and value. The value is nil for a tombstone.
 func Encode(r Record) (key, value []byte) {
@@ -58,7 +58,7 @@ func topicsOf(partitions []messages.TopicPartition) []kmsg.TxnMetadataValueTopic
 // Decode decodes a record of __transaction_state. The result shares no memory with the input.
 func Decode(key, value []byte) (Record, error) {
 	if len(key) < 2 || binary.BigEndian.Uint16(key) != keyVersion {
-		return Record{}, fmt.Errorf("%w: key of %d bytes", ErrOtherRecord, len(key))
+		return Record{}, fmt.Errorf("%w: key of %d bytes", ErrUnknownRecord, len(key))
 	}
 	k := kmsg.NewTxnMetadataKey()
 	if err := k.ReadFrom(key); err != nil {
@@ -69,7 +69,7 @@ func Decode(key, value []byte) (Record, error) {
 		return out, nil
 	}
 	if len(value) < 2 || binary.BigEndian.Uint16(value) > valueVersion {
-		return out, fmt.Errorf("%w: value of %d bytes", ErrOtherRecord, len(value))
+		return out, fmt.Errorf("%w: value of %d bytes", ErrUnknownRecord, len(value))
 	}
 	v := kmsg.NewTxnMetadataValue()
 	if err := v.ReadFrom(value); err != nil {
@@ -81,7 +81,7 @@ func Decode(key, value []byte) (Record, error) {
 		Version: Version(v.ClientTransactionVersion),
 	}
 	if s.Status < Empty || s.Status > Dead {
-		return out, fmt.Errorf("%w: transaction %q has status %d", ErrOtherRecord, out.ID, v.State)
+		return out, fmt.Errorf("%w: transaction %q has status %d", ErrUnknownRecord, out.ID, v.State)
 	}
 	for _, t := range v.Topics {
 		for _, p := range t.Partitions {

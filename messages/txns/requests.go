@@ -9,7 +9,7 @@ type Request interface {
 }
 
 // Response is a coordinator's response. Each request documents its response type.
-type Answer interface{ response() }
+type Response interface{ response() }
 
 // Txn is a transactional id, as part of a request.
 type Txn string
@@ -26,7 +26,7 @@ type Init struct {
 }
 
 // Initialized is the response to Init, with the producer ID and epoch to use.
-type Inited struct {
+type Initialized struct {
 	Err error
 	Producer
 }
@@ -80,16 +80,16 @@ type Listed struct {
 	StartedMillis int64 // -1 without a transaction
 }
 
-func (*Inited) response()    {}
-func (*Added) response()     {}
-func (*Ended) response()     {}
-func (*Described) response() {}
+func (*Initialized) response() {}
+func (*Added) response()       {}
+func (*Ended) response()       {}
+func (*Described) response()   {}
 
 // ErrorResponse returns a response of the right type that fails r with err.
-func Refusal(r Request, err error) Answer {
+func ErrorResponse(r Request, err error) Response {
 	switch r.(type) {
 	case Init:
-		return &Inited{Err: err, Producer: None()}
+		return &Initialized{Err: err, Producer: None()}
 	case Add:
 		return &Added{Err: err}
 	case End:

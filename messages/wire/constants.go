@@ -113,10 +113,10 @@ const (
 
 // Header keys of __mirror_state records. They make up the audit trail of a transition.
 const (
-	HeaderCause     = "cause"
-	HeaderPrincipal = "principal"
-	HeaderRequestID = "request-id"
-	HeaderError     = "error"
-	HeaderCut       = "cut" // "records=N bytes=N from=N to=N"
-	HeaderGap       = "gap" // "from=N to=N at=MILLIS"
+	HeaderCause      = "cause"
+	HeaderPrincipal  = "principal"
+	HeaderRequestID  = "request-id"
+	HeaderError      = "error"
+	HeaderTruncation = "cut" // "records=N bytes=N from=N to=N"
+	HeaderGap        = "gap" // "from=N to=N at=MILLIS"
 )

@@ -112,7 +112,7 @@ func encodeCurrent(partitions []groups.TopicPartitions) []ConsumerGroupCurrentMe
 // decodeConsumer reads a record of the consumer protocol; ok is false if the key
 // is of another kind.
 func decodeConsumer(version int16, key, value []byte) (out groups.Record, ok bool, err error) {
-	out.Gone = value == nil
+	out.Tombstone = value == nil
 	switch version {
 	case consumerKeyVersion:
 		k := NewConsumerGroupMetadataKey()
@@ -153,7 +153,7 @@ func decodeConsumer(version int16, key, value []byte) (out groups.Record, ok boo
 
 func decodeConsumerValue(out *groups.Record, value []byte) error {
 	if len(value) < 2 || binary.BigEndian.Uint16(value) > 0 {
-		return fmt.Errorf("%s record: value of %d bytes or of a newer version: %w", out.Kind, len(value), ErrOtherGroupRecord)
+		return fmt.Errorf("%s record: value of %d bytes or of a newer version: %w", out.Kind, len(value), ErrUnknownGroupRecord)
 	}
 	var err error
 	switch out.Kind {

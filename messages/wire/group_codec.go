@@ -24,7 +24,7 @@ const (
 )
 
 // ErrUnknownGroupRecord means that a __consumer_offsets record has an unsupported type or version.
-var ErrOtherGroupRecord = errors.New("record of an unknown kind")
+var ErrUnknownGroupRecord = errors.New("record of an unknown kind")
 
 // EncodeGroupRecord returns the key and value of a __consumer_offsets record. The value is nil for
 // a tombstone.
@@ -32,7 +32,7 @@ func EncodeGroupRecord(r groups.Record) (key, value []byte) {
 	if r.Kind == groups.KindOffset {
 		k := kmsg.OffsetCommitKey{Version: offsetKeyVersion, Group: r.Group, Topic: r.Topic, Partition: r.Partition}
 		key = k.AppendTo(nil)
-		if !r.Gone {
+		if !r.Tombstone {
 			value = encodeOffset(r.Offset)
 		}
 		return key, value
@@ -41,14 +41,14 @@ func EncodeGroupRecord(r groups.Record) (key, value []byte) {
 		return encodeShare(r)
 	}
 	if r.Kind != groups.KindGroup {
-		if key = encodeConsumerKey(r); !r.Gone {
+		if key = encodeConsumerKey(r); !r.Tombstone {
 			value = encodeConsumerValue(r)
 		}
 		return key, value
 	}
 	k := kmsg.GroupMetadataKey{Version: groupKeyVersion, Group: r.Group}
 	key = k.AppendTo(nil)
-	if !r.Gone {
+	if !r.Tombstone {
 		value = encodeGroup(r.State)
 	}
 	return key, value
@@ -95,9 +95,9 @@ func notNull(b []byte) []byte {
 // DecodeGroupRecord decodes a record of __consumer_offsets.
 func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 	if len(key) < 2 {
-		return groups.Record{}, fmt.Errorf("group record: key of %d bytes: %w", len(key), ErrOtherGroupRecord)
+		return groups.Record{}, fmt.Errorf("group record: key of %d bytes: %w", len(key), ErrUnknownGroupRecord)
 	}
-	out := groups.Record{Gone: value == nil}
+	out := groups.Record{Tombstone: value == nil}
 	var err error
 	switch version := int16(binary.BigEndian.Uint16(key)); version {
 	case offsetKeyOld, offsetKeyVersion:
@@ -123,7 +123,7 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 	default:
 		r, known, err := decodeConsumer(version, key, value)
 		if !known {
-			err = fmt.Errorf("group record: key version %d: %w", version, ErrOtherGroupRecord)
+			err = fmt.Errorf("group record: key version %d: %w", version, ErrUnknownGroupRecord)
 		}
 		return r, err
 	}
@@ -175,10 +175,10 @@ func decodeGroup(value []byte) (*groups.State, error) {
 
 func checkValue(value []byte) error {
 	if len(value) < 2 {
-		return fmt.Errorf("group record: value of %d bytes: %w", len(value), ErrOtherGroupRecord)
+		return fmt.Errorf("group record: value of %d bytes: %w", len(value), ErrUnknownGroupRecord)
 	}
 	if v := int16(binary.BigEndian.Uint16(value)); v < 0 || v > groupValueMax {
-		return fmt.Errorf("group record: value version %d: %w", v, ErrOtherGroupRecord)
+		return fmt.Errorf("group record: value version %d: %w", v, ErrUnknownGroupRecord)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ func TestGroupRecords(t *testing.T) {
 			"offset with an expiry", groups.Record{Group: "g", Kind: groups.KindOffset, Topic: "t", Offset: &groups.Offset{Offset: 5, LeaderEpoch: -1, CommitMillis: 7, ExpireMillis: 9}},
 			"0001000167000174" + "00000000", "0001" + "0000000000000005" + "0000" + "0000000000000007" + "0000000000000009",
 		},
-		{"offset tombstone", groups.Record{Group: "g", Kind: groups.KindOffset, Topic: "t", Gone: true}, "000100016700017400000000", ""},
+		{"offset tombstone", groups.Record{Group: "g", Kind: groups.KindOffset, Topic: "t", Tombstone: true}, "000100016700017400000000", ""},
 		{
 			"empty group", groups.Record{Group: "g", Kind: groups.KindGroup, State: &groups.State{ProtocolType: "c", Generation: 4, SinceMillis: 6}},
 			"0002000167", "0003" + "000163" + "00000004" + "ffff" + "ffff" + "0000000000000006" + "00000000",
@@ -43,8 +43,8 @@ func TestGroupRecords(t *testing.T) {
 			"consumer group", groups.Record{Group: "g", Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: 4, Hash: 7}},
 			"0003000167", "0000" + "00000004" + "01" + "00" + "08" + "0000000000000007",
 		},
-		{"consumer group tombstone", groups.Record{Group: "g", Kind: groups.KindConsumer, Gone: true}, "0003000167", ""},
-		{"partition metadata tombstone", groups.Record{Group: "g", Kind: groups.KindConsumerPartitions, Gone: true}, "0004000167", ""},
+		{"consumer group tombstone", groups.Record{Group: "g", Kind: groups.KindConsumer, Tombstone: true}, "0003000167", ""},
+		{"partition metadata tombstone", groups.Record{Group: "g", Kind: groups.KindConsumerPartitions, Tombstone: true}, "0004000167", ""},
 		{
 			"member", groups.Record{Group: "g", Member: "m", Kind: groups.KindConsumerMember, ConsumerMember: &groups.ConsumerMember{
 				Instance: "i", ClientID: "c", ClientHost: "/h", Topics: []string{"t"}, RebalanceMillis: 5, Assignor: "range",
@@ -79,14 +79,14 @@ func TestGroupRecords(t *testing.T) {
 			"regular expression", groups.Record{Group: "g", Pattern: "x", Kind: groups.KindRegex, Regex: &groups.Regex{Topics: []string{"t"}, Version: 2, Millis: 3}},
 			"0010000167000178", "0000" + "02" + "0274" + "0000000000000002" + "0000000000000003" + "00",
 		},
-		{"group tombstone", groups.Record{Group: "g", Kind: groups.KindGroup, Gone: true}, "0002000167", ""},
+		{"group tombstone", groups.Record{Group: "g", Kind: groups.KindGroup, Tombstone: true}, "0002000167", ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			key, value := EncodeGroupRecord(row.record)
 			if hex.EncodeToString(key) != row.key || hex.EncodeToString(value) != row.value {
 				t.Errorf("encoded %x %x, want %s %s", key, value, row.key, row.value)
 			}
-			if row.record.Gone != (value == nil) {
+			if row.record.Tombstone != (value == nil) {
 				t.Error("the value must be null exactly for tombstones")
 			}
 			back, err := DecodeGroupRecord(key, value)
@@ -106,7 +106,7 @@ func TestUnknownGroupRecordsAreRejected(t *testing.T) {
 	} {
 		key, _ := hex.DecodeString(row.key)
 		value, _ := hex.DecodeString(row.value)
-		if _, err := DecodeGroupRecord(key, value); !errors.Is(err, ErrOtherGroupRecord) {
+		if _, err := DecodeGroupRecord(key, value); !errors.Is(err, ErrUnknownGroupRecord) {
 			t.Errorf("%s %s: %v", row.key, row.value, err)
 		}
 	}
@@ -171,12 +171,12 @@ func TestShareRecords(t *testing.T) {
 		key, value string
 	}{
 		{"share group", groups.Record{Group: "g", Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: 4, Hash: 7}}, "000b000167", "0000" + "00000004" + "0000000000000007" + "00"},
-		{"share group tombstone", groups.Record{Group: "g", Kind: groups.KindShare, Gone: true}, "000b000167", ""},
+		{"share group tombstone", groups.Record{Group: "g", Kind: groups.KindShare, Tombstone: true}, "000b000167", ""},
 		{
 			"partitions", groups.Record{Group: "g", Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: []groups.ShareTopic{{ID: id, Name: "t", Partitions: []int32{0, 2}}}}},
 			"000f000167", "0000" + "01" + "02" + "01020000000000000000000000000000" + "0274" + "03" + "00000000" + "00000002" + "00" + "01" + "00",
 		},
-		{"partitions tombstone", groups.Record{Group: "g", Kind: groups.KindSharePartitions, Gone: true}, "000f000167", ""},
+		{"partitions tombstone", groups.Record{Group: "g", Kind: groups.KindSharePartitions, Tombstone: true}, "000f000167", ""},
 	} {
 		key, value := EncodeGroupRecord(row.record)
 		if hex.EncodeToString(key) != row.key || hex.EncodeToString(value) != row.value {
@@ -204,7 +204,7 @@ func TestShareRecords(t *testing.T) {
 			t.Errorf("%v %s", err, d)
 		}
 	}
-	if _, err := DecodeShareRecord([]byte{0, 1, 0, 0}, nil); !errors.Is(err, ErrOtherGroupRecord) {
+	if _, err := DecodeShareRecord([]byte{0, 1, 0, 0}, nil); !errors.Is(err, ErrUnknownGroupRecord) {
 		t.Errorf("ShareUpdate record: %v", err)
 	}
 	if got := state.Key.String(); got != "g:AQIAAAAAAAAAAAAAAAAAAA:2" {

@@ -18,7 +18,7 @@ const (
 func encodeShare(r groups.Record) (key, value []byte) {
 	if r.Kind == groups.KindShare {
 		k := ShareGroupMetadataKey{GroupID: r.Group}
-		if r.Gone {
+		if r.Tombstone {
 			return k.AppendTo(nil), nil
 		}
 		v := NewShareGroupMetadataValue()
@@ -26,7 +26,7 @@ func encodeShare(r groups.Record) (key, value []byte) {
 		return k.AppendTo(nil), v.AppendTo(nil)
 	}
 	k := ShareGroupStatePartitionMetadataKey{GroupID: r.Group}
-	if r.Gone {
+	if r.Tombstone {
 		return k.AppendTo(nil), nil
 	}
 	v := NewShareGroupStatePartitionMetadataValue()
@@ -39,7 +39,7 @@ func encodeShare(r groups.Record) (key, value []byte) {
 }
 
 func decodeShare(version int16, key, value []byte) (groups.Record, error) {
-	out := groups.Record{Gone: value == nil}
+	out := groups.Record{Tombstone: value == nil}
 	if version == shareKeyVersion {
 		k, v := NewShareGroupMetadataKey(), NewShareGroupMetadataValue()
 		err := k.ReadFrom(key)
@@ -88,7 +88,7 @@ func EncodeShareRecord(r groups.ShareRecord) (key, value []byte) {
 // does not serve share consumers.
 func DecodeShareRecord(key, value []byte) (groups.ShareRecord, error) {
 	if len(key) < 2 || binary.BigEndian.Uint16(key) != shareSnapshotKeyVersion {
-		return groups.ShareRecord{}, fmt.Errorf("share state record: %w", ErrOtherGroupRecord)
+		return groups.ShareRecord{}, fmt.Errorf("share state record: %w", ErrUnknownGroupRecord)
 	}
 	k, v := NewShareSnapshotKey(), NewShareSnapshotValue()
 	if err := k.ReadFrom(key); err != nil {

@@ -211,7 +211,7 @@ func testDivergedEpoch(t *testing.T, h Harness) {
 	require.Equal(t, []any{int32(1), int64(20), true}, []any{e, end, ok})
 	truncation, err := b.log.Truncate(min(end, 18))
 	require.NoError(t, err)
-	require.Equal(t, persistence.Cut{From: 18, To: 25, Records: 7, Bytes: truncation.Bytes}, truncation)
+	require.Equal(t, persistence.Truncation{From: 18, To: 25, Records: 7, Bytes: truncation.Bytes}, truncation)
 	for off := int64(18); off < 30; off++ {
 		b.append(Build(Spec{Base: off, Count: 1, Epoch: 3}))
 	}
@@ -265,7 +265,7 @@ func testTruncateEdges(t *testing.T, h Harness) {
 	b := newFixture(t, h, small)
 	b.append(Build(Spec{Base: 0, Count: 2}), Build(Spec{Base: 4, Count: 4}), Build(Spec{Base: 20, Count: 1}))
 	for _, c := range []struct{ to, end int64 }{{21, 21}, {100, 21}, {12, 8}, {6, 2}, {3, 2}, {0, 0}} {
-		plan, err := b.log.PlanCut(c.to)
+		plan, err := b.log.PlanTruncation(c.to)
 		require.NoError(t, err)
 		truncation, err := b.log.Truncate(c.to)
 		require.NoError(t, err)
@@ -277,7 +277,7 @@ func testTruncateEdges(t *testing.T, h Harness) {
 	}
 	b.fill(30)
 	require.NoError(t, b.log.RaiseLogStart(31))
-	plan, err := b.log.PlanCut(7)
+	plan, err := b.log.PlanTruncation(7)
 	require.NoError(t, err)
 	truncation, err := b.log.Truncate(7)
 	require.NoError(t, err)
@@ -292,7 +292,7 @@ func testRestart(t *testing.T, h Harness) {
 	all := b.fill(30)
 	truncation, err := b.log.RestartAt(100)
 	require.NoError(t, err)
-	require.Equal(t, persistence.Cut{From: 100, To: 60, Records: 60, Bytes: int64(len(all))}, truncation)
+	require.Equal(t, persistence.Truncation{From: 100, To: 60, Records: 60, Bytes: int64(len(all))}, truncation)
 	for _, restart := range []func(){func() {}, b.crash, b.reopen} {
 		restart()
 		require.Equal(t, []int64{100, 100, 0}, []int64{b.log.LogStart(), b.log.End(), b.log.SizeBytes()})

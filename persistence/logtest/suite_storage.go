@@ -209,11 +209,11 @@ func testWideGap(t *testing.T, h Harness) {
 // batches that reach the log start or beyond.
 func testTruncationCounts(t *testing.T, h Harness) {
 	t.Helper()
-	truncations := map[string]func(l persistence.Log) (persistence.Cut, error){
-		"restart":              func(l persistence.Log) (persistence.Cut, error) { return l.RestartAt(100) },
-		"restart below":        func(l persistence.Log) (persistence.Cut, error) { return l.RestartAt(3) },
-		"truncate below start": func(l persistence.Log) (persistence.Cut, error) { return l.Truncate(3) },
-		"truncate to start":    func(l persistence.Log) (persistence.Cut, error) { return l.Truncate(25) },
+	truncations := map[string]func(l persistence.Log) (persistence.Truncation, error){
+		"restart":              func(l persistence.Log) (persistence.Truncation, error) { return l.RestartAt(100) },
+		"restart below":        func(l persistence.Log) (persistence.Truncation, error) { return l.RestartAt(3) },
+		"truncate below start": func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(3) },
+		"truncate to start":    func(l persistence.Log) (persistence.Truncation, error) { return l.Truncate(25) },
 	}
 	for _, cfg := range []persistence.Config{small, {}} {
 		for name, do := range truncations {
@@ -223,7 +223,7 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			b.append(gap)
 			require.NoError(t, b.log.RaiseLogStart(23)) // inside the twelfth batch
 			last := Build(Spec{Base: 22, Count: 2, Epoch: 1, Time: 1110, Value: "value"})
-			want := persistence.Cut{To: 43, Records: 5, Bytes: int64(len(last) + len(gap))}
+			want := persistence.Truncation{To: 43, Records: 5, Bytes: int64(len(last) + len(gap))}
 			switch name {
 			case "restart":
 				want.From = 100
@@ -232,7 +232,7 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			default:
 				want.From, want.Records, want.Bytes = 24, 3, int64(len(gap))
 			}
-			plan, err := b.log.PlanCut(want.From)
+			plan, err := b.log.PlanTruncation(want.From)
 			require.NoError(t, err)
 			truncation, err := do(b.log)
 			require.NoError(t, err)

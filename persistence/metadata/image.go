@@ -158,7 +158,7 @@ func (i *Image) Node(id messages.NodeID) *messages.Node {
 
 // UnregisteredNodes returns the nodes that were removed from the cluster and have not registered
 // again.
-func (i *Image) Gone() []messages.NodeID { return i.unregistered }
+func (i *Image) UnregisteredNodes() []messages.NodeID { return i.unregistered }
 
 // Nodes returns the registered nodes, sorted by ID.
 func (i *Image) Nodes() []messages.Node { return i.nodes }

@@ -20,14 +20,14 @@ func TestUnregisteredNodesAreRemembered(t *testing.T) {
 		return d.New
 	}
 	before := apply(EmptyImage(), NodeRecord(messages.Node{ID: 1}), NodeRecord(messages.Node{ID: 4}))
-	require.Empty(t, before.Gone())
+	require.Empty(t, before.UnregisteredNodes())
 	img := apply(before, out, out)
-	require.Empty(t, before.Gone())
-	require.Equal(t, []messages.NodeID{4}, img.Gone())
+	require.Empty(t, before.UnregisteredNodes())
+	require.Equal(t, []messages.NodeID{4}, img.UnregisteredNodes())
 	require.Nil(t, img.Node(4))
 	var records []Record
 	img.records(func(r Record) { records = append(records, r) })
-	require.Equal(t, []messages.NodeID{4}, apply(EmptyImage(), records...).Gone())
-	require.Empty(t, apply(img, NodeRecord(messages.Node{ID: 4})).Gone())
-	require.Equal(t, []messages.NodeID{4}, img.Gone())
+	require.Equal(t, []messages.NodeID{4}, apply(EmptyImage(), records...).UnregisteredNodes())
+	require.Empty(t, apply(img, NodeRecord(messages.Node{ID: 4})).UnregisteredNodes())
+	require.Equal(t, []messages.NodeID{4}, img.UnregisteredNodes())
 }

@@ -20,7 +20,7 @@ import (
 const HiddenValue = "(hidden)"
 
 // SnapshotCursor is a byte Position in the snapshot identified by Offset and Epoch.
-type SnapshotPlace struct {
+type SnapshotCursor struct {
 	Offset   int64 // end offset of the snapshot, or NoOffset for none
 	Epoch    int32
 	Position int64
@@ -28,9 +28,9 @@ type SnapshotPlace struct {
 
 // PageRequest selects a [Page].
 type PageRequest struct {
-	Offset   int64         // first log offset to return
-	Snapshot SnapshotPlace // snapshot to continue; set its Offset to NoOffset to read the log
-	BytesMax int           // size limit, which a single batch may exceed
+	Offset   int64          // first log offset to return
+	Snapshot SnapshotCursor // snapshot to continue; set its Offset to NoOffset to read the log
+	BytesMax int            // size limit, which a single batch may exceed
 }
 
 // Page is a part of the metadata history with secrets redacted, for audits.
@@ -39,9 +39,9 @@ type PageRequest struct {
 // from a snapshot. Pass Snapshot back until its Position is NoOffset, then continue with the log
 // from the snapshot's offset.
 type Page struct {
-	LogStart int64         // first offset that can be read
-	End      int64         // high watermark
-	Snapshot SnapshotPlace // Offset is NoOffset if the batches come from the log
+	LogStart int64          // first offset that can be read
+	End      int64          // high watermark
+	Snapshot SnapshotCursor // Offset is NoOffset if the batches come from the log
 	Batches  []byte
 }
 
@@ -58,7 +58,7 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	}
 	// The first segment may begin below the log start. Include those records, as an offline audit
 	// of the directory does.
-	page := Page{LogStart: log.LogStart(), End: s.opts.Source.State().HighWatermark, Snapshot: SnapshotPlace{Offset: messages.NoOffset}}
+	page := Page{LogStart: log.LogStart(), End: s.opts.Source.State().HighWatermark, Snapshot: SnapshotCursor{Offset: messages.NoOffset}}
 	kept := page.LogStart
 	if len(files) > 0 {
 		page.LogStart = min(page.LogStart, files[0].base)
@@ -69,7 +69,7 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	case req.Offset > page.End:
 		err = fmt.Errorf("read metadata log at %d: %w: it ends at %d", req.Offset, persistence.ErrOffsetOutOfRange, page.End)
 	case req.Offset < page.LogStart:
-		var place SnapshotPlace
+		var place SnapshotCursor
 		if place, err = s.oldestSnapshot(page.LogStart); err == nil {
 			err = s.snapshotPage(place, req.BytesMax, &page)
 		}
@@ -138,10 +138,10 @@ func (s *Store) filePage(files []logFile, req PageRequest, upTo int64, page *Pag
 }
 
 // oldestSnapshot locates the snapshot that [ImageBefore] would load.
-func (s *Store) oldestSnapshot(logStart int64) (SnapshotPlace, error) {
+func (s *Store) oldestSnapshot(logStart int64) (SnapshotCursor, error) {
 	names, err := listSnapshots(s.opts.FS, s.opts.Dir)
 	if err != nil {
-		return SnapshotPlace{}, err
+		return SnapshotCursor{}, err
 	}
 	for _, name := range slices.Backward(names) {
 		offset, epoch, _ := parseSnapshotName(name)
@@ -149,13 +149,13 @@ func (s *Store) oldestSnapshot(logStart int64) (SnapshotPlace, error) {
 			continue
 		}
 		if _, err := readSnapshotFile(s.opts.FS, filepath.Join(s.opts.Dir, name)); err == nil {
-			return SnapshotPlace{Offset: offset, Epoch: epoch}, nil
+			return SnapshotCursor{Offset: offset, Epoch: epoch}, nil
 		}
 	}
-	return SnapshotPlace{}, fmt.Errorf("%w: the metadata log starts at offset %d and no valid snapshot covers the earlier records", persistence.ErrCorrupt, logStart)
+	return SnapshotCursor{}, fmt.Errorf("%w: the metadata log starts at offset %d and no valid snapshot covers the earlier records", persistence.ErrCorrupt, logStart)
 }
 
-func (s *Store) snapshotPage(at SnapshotPlace, bytesMax int, page *Page) error {
+func (s *Store) snapshotPage(at SnapshotCursor, bytesMax int, page *Page) error {
 	name := filepath.Join(s.opts.Dir, snapshotName(at.Offset, at.Epoch))
 	page.Snapshot = at
 	page.Snapshot.Position = messages.NoOffset

@@ -15,7 +15,7 @@ import (
 func readPages(t *testing.T, s *Store, bytesMax int) (img *Image, log, all []byte, pages int) {
 	t.Helper()
 	img = EmptyImage()
-	req := PageRequest{Snapshot: SnapshotPlace{Offset: messages.NoOffset}, BytesMax: bytesMax}
+	req := PageRequest{Snapshot: SnapshotCursor{Offset: messages.NoOffset}, BytesMax: bytesMax}
 	var snapshot []byte
 	for {
 		page, err := s.ReadPage(req)
@@ -83,10 +83,10 @@ func TestReadPageErrors(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
 	mustAppend(t, s, claim(1, 1))
-	none := SnapshotPlace{Offset: messages.NoOffset}
+	none := SnapshotCursor{Offset: messages.NoOffset}
 	_, err := s.ReadPage(PageRequest{Offset: 99, Snapshot: none, BytesMax: 1})
 	require.ErrorIs(t, err, persistence.ErrOffsetOutOfRange)
-	_, err = s.ReadPage(PageRequest{Snapshot: SnapshotPlace{Offset: 5, Epoch: 1}, BytesMax: 1})
+	_, err = s.ReadPage(PageRequest{Snapshot: SnapshotCursor{Offset: 5, Epoch: 1}, BytesMax: 1})
 	require.ErrorIs(t, err, ErrSnapshotGone)
 	page, err := s.ReadPage(PageRequest{Offset: 1, Snapshot: none, BytesMax: 1})
 	require.NoError(t, err)

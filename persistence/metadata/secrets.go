@@ -184,7 +184,7 @@ func (i *Image) SecretCounts() map[string]int {
 }
 
 // Undecryptable returns an error for each mirror and user whose secrets the ring cannot decrypt.
-func (i *Image) Unopened(ring *secrets.Ring) []error {
+func (i *Image) Undecryptable(ring *secrets.Ring) []error {
 	var out []error
 	for _, m := range i.mirrors {
 		if _, err := OpenConfigs(ring, messages.ResourceClusterMirror, m.Name, m.Configs); err != nil {

@@ -52,8 +52,8 @@ func TestSealRecords(t *testing.T) {
 	require.Equal(t, given[1:3], sealed[1:3])
 	img := applied(t, EmptyImage(), sealed).New
 	require.Equal(t, map[string]int{ring.Primary(): 3}, img.SecretCounts())
-	require.Empty(t, img.Unopened(secretstest.Ring(t, 2, 1)))
-	require.Len(t, img.Unopened(nil), 2)
+	require.Empty(t, img.Undecryptable(secretstest.Ring(t, 2, 1)))
+	require.Len(t, img.Undecryptable(nil), 2)
 
 	values, err := OpenConfigs(ring, messages.ResourceClusterMirror, "m", img.Mirror("m").Configs)
 	require.NoError(t, err)
@@ -89,9 +89,9 @@ func TestMovedSecrets(t *testing.T) {
 	} {
 		c, s := config, scram
 		move(&c, &s)
-		errs := applied(t, EmptyImage(), []Record{&c, &s}).New.Unopened(ring)
+		errs := applied(t, EmptyImage(), []Record{&c, &s}).New.Undecryptable(ring)
 		require.Len(t, errs, 1, name)
-		require.ErrorIs(t, errs[0], secrets.ErrDamaged, name)
+		require.ErrorIs(t, errs[0], secrets.ErrCorrupt, name)
 	}
 }
 

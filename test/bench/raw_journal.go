@@ -49,7 +49,7 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 	delivered := make([]chan struct{}, o.Streams)
 	var streams []*stream.Stream
 	for at, srv := range servers {
-		all, err := stream.OpenStreams(ctx, srv, stream.StreamsOptions{Logger: zap.NewNop()})
+		all, err := stream.Connect(ctx, srv, stream.ClientOptions{Logger: zap.NewNop()})
 		if err != nil {
 			return 0, 0, err
 		}
@@ -105,7 +105,7 @@ func rawServers(ctx context.Context, dir string) (servers []*bus.Server, err err
 		if err := os.MkdirAll(store, 0o755); err != nil {
 			return servers, fmt.Errorf("create store directory: %w", err)
 		}
-		s, err := bus.OpenServer(ctx, bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.Options{Listen: peers[id], Peers: peers, StoreDir: store}})
+		s, err := bus.OpenServer(ctx, bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.ClusterOptions{Listen: peers[id], Peers: peers, StoreDir: store}})
 		if err != nil {
 			return servers, err
 		}

@@ -112,7 +112,7 @@ func auditsAgree(ctx context.Context, node *Node, adm *client.Client) error {
 	}
 	var want, got []auditedState
 	for _, p := range live {
-		want = append(want, auditedState{p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.CutRecords})
+		want = append(want, auditedState{p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.TruncatedRecords})
 	}
 	at := strconv.FormatInt(time.Now().UnixMilli(), 10)
 	files, err := Run(ctx, "kagami", "audit", "--mirror", "m", "--data", node.DataDir(), "--at", at, "--json")

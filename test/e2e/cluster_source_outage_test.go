@@ -48,7 +48,7 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 			}
 			for _, p := range ps {
 				if !is(p) {
-					return fmt.Errorf("%s-%d is not %s: %s, attempt %d, %d records truncated (%s)", p.Topic, p.Partition, what, p.State, p.RetryAttempt, p.CutRecords, p.ErrorText)
+					return fmt.Errorf("%s-%d is not %s: %s, attempt %d, %d records truncated (%s)", p.Topic, p.Partition, what, p.State, p.RetryAttempt, p.TruncatedRecords, p.ErrorText)
 				}
 			}
 			if len(ps) != 6 {
@@ -62,7 +62,7 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 	require.NoError(t, source.Restart(w.ctx, 1))
 	w.load("outage", Records{Count: 600, Size: 100, From: 600, Seed: 2})
 	every("mirrored again", func(p client.DescribedPartition) bool {
-		return p.State == "MIRRORING" && p.RetryAttempt == 0 && p.CutRecords == 0
+		return p.State == "MIRRORING" && p.RetryAttempt == 0 && p.TruncatedRecords == 0
 	})
 	w.awaitEqual("outage")
 	w.awaitReplicas(3, "outage")

@@ -440,7 +440,7 @@ func (n *crashNode) auditAgrees() error {
 		}
 		var want, got []row
 		for _, p := range live {
-			want = append(want, row{p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.LeaderEpoch, p.CutRecords, p.CutFrom, p.CutTo, p.GapFrom, p.GapTo})
+			want = append(want, row{p.Topic, p.Partition, p.State, p.LastMirrorEpoch, p.RetryAttempt, p.LeaderEpoch, p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo, p.GapFrom, p.GapTo})
 		}
 		at := strconv.FormatInt(time.Now().UnixMilli()+1, 10)
 		cmd := exec.CommandContext(ctx, n.node.program, "audit", "--mirror", crashMirror, "--data", n.node.DataDir(), "--at", at, "--json")

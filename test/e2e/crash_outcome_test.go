@@ -40,7 +40,7 @@ type crashSnapshot struct {
 // summary formats the fields that must be equal with and without a crash.
 func (l crashSnapshot) summary() string {
 	return fmt.Sprintf("%s: %s, last mirror epoch %d, %d failures, %d open transactions, %d records truncated, last truncation %d to %d, gap %d to %d", l.Name, l.State,
-		l.LastMirrorEpoch, l.RetryAttempt, l.OpenTransactions, l.CutRecords, l.CutFrom, l.CutTo, l.GapFrom, l.GapTo)
+		l.LastMirrorEpoch, l.RetryAttempt, l.OpenTransactions, l.TruncatedRecords, l.TruncatedFrom, l.TruncatedTo, l.GapFrom, l.GapTo)
 }
 
 // read completes the outcome from the stopped node's files.

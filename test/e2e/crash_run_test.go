@@ -120,8 +120,8 @@ func (w *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartiti
 		return p, err
 	}
 	return w.awaitPartition(func(p client.DescribedPartition) error {
-		if p.CutRecords != records || p.GapTo != gapTo {
-			return fmt.Errorf("%d records were truncated and the gap ends at %d, want %d and %d", p.CutRecords, p.GapTo, records, gapTo)
+		if p.TruncatedRecords != records || p.GapTo != gapTo {
+			return fmt.Errorf("%d records were truncated and the gap ends at %d, want %d and %d", p.TruncatedRecords, p.GapTo, records, gapTo)
 		}
 		return nil
 	})

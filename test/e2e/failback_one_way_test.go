@@ -53,7 +53,7 @@ func TestOneWayFromKafka(t *testing.T) {
 	for _, p := range ps {
 		from, to := shared[p.Partition].End, had[p.Partition].End
 		const drillMarker = 1
-		require.Equal(t, []int64{drillMarker + to - from, from, to}, []int64{p.CutRecords, p.CutFrom, p.CutTo}, "partition %d", p.Partition)
+		require.Equal(t, []int64{drillMarker + to - from, from, to}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo}, "partition %d", p.Partition)
 	}
 	require.Equal(t, 1, strings.Count(w.node.Process().Log(), line), "once for the mirror")
 

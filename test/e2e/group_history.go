@@ -218,7 +218,7 @@ func (j *groupChecker) record(r groups.Record) {
 	case groups.KindOffset:
 		at := groupPart{r.Group, r.Partition}
 		switch {
-		case r.Gone:
+		case r.Tombstone:
 			j.violation("%s: the offset of %d is gone", r.Group, r.Partition)
 		case r.Offset.Offset < j.offsets[at]:
 			j.violation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, j.offsets[at], r.Offset.Offset)
@@ -226,12 +226,12 @@ func (j *groupChecker) record(r groups.Record) {
 			j.offsets[at] = r.Offset.Offset
 		}
 	case groups.KindGroup:
-		if !r.Gone {
+		if !r.Tombstone {
 			j.generation(r.Group, r.State)
 		}
 	case groups.KindConsumer:
 		switch {
-		case r.Gone:
+		case r.Tombstone:
 		case r.Consumer.Epoch < j.next[r.Group]:
 			j.violation("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, j.next[r.Group])
 		default:
@@ -273,7 +273,7 @@ func (j *groupChecker) current(r groups.Record) {
 		of = map[string]*groups.Current{}
 		j.owners[r.Group] = of
 	}
-	if r.Gone {
+	if r.Tombstone {
 		delete(of, r.Member)
 		return
 	}

@@ -29,7 +29,7 @@ func TestGroupHistoryDetectsViolations(t *testing.T) {
 			Epoch: n, Assigned: []groups.TopicPartitions{{Partitions: assigned}}, Revoking: []groups.TopicPartitions{{Partitions: revoking}},
 		}}
 	}
-	gone := groups.Record{Group: "n", Kind: groups.KindCurrent, Member: "a", Gone: true}
+	gone := groups.Record{Group: "n", Kind: groups.KindCurrent, Member: "a", Tombstone: true}
 	for _, row := range []struct {
 		name    string
 		records []groups.Record

@@ -191,13 +191,13 @@ func (w *leakFixture) verify() {
 		require.Contains(w.t, string(b), leakMarker, "%s: the marker is missing, so the output was not captured", who)
 		w.t.Logf("%s: %d bytes", who, len(b))
 	}
-	for path, found := range scanner.Folder(w.t, w.dst.DataDir()) {
+	for path, found := range scanner.ScanDir(w.t, w.dst.DataDir()) {
 		w.t.Errorf("%s: %s", path, found)
 	}
-	for path, found := range scanner.Folder(w.t, w.src.DataDir()) {
+	for path, found := range scanner.ScanDir(w.t, w.src.DataDir()) {
 		w.t.Errorf("%s: %s", path, found)
 	}
-	require.NotEmpty(w.t, own.Folder(w.t, w.dir), "the scanner must find the secrets in the config files")
+	require.NotEmpty(w.t, own.ScanDir(w.t, w.dir), "the scanner must find the secrets in the config files")
 }
 
 // authenticate authenticates with valid and invalid credentials for every mechanism.

@@ -59,7 +59,7 @@ func TestCLIPauseResumeStop(t *testing.T) {
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
 	for _, p := range ps {
-		require.Zero(t, p.CutRecords)
+		require.Zero(t, p.TruncatedRecords)
 	}
 
 	// After a stop, pausing fails and another stop succeeds.

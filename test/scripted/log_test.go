@@ -203,8 +203,8 @@ func TestTruncationAfterTwoFastElections(t *testing.T) {
 		require.Equal(t, row.end, end, "epoch %d", row.query)
 	}
 	p := w.describe(topic, 0)
-	require.Equal(t, int64(7), p.CutRecords)
-	require.Equal(t, []int64{18, 25}, []int64{p.CutFrom, p.CutTo})
+	require.Equal(t, int64(7), p.TruncatedRecords)
+	require.Equal(t, []int64{18, 25}, []int64{p.TruncatedFrom, p.TruncatedTo})
 }
 
 // epochEnd sends OffsetForLeaderEpoch to the node.
@@ -349,7 +349,7 @@ func TestHugeBatchesAreMirrored(t *testing.T) {
 			tp.Partitions[0].Put(stub.Build(stub.Spec{Base: int64(i), Records: []stub.Record{{Value: random(n)}}}))
 		}
 	})
-	w.src.Update(func(s *stub.State) { s.CutOffTails = true })
+	w.src.Update(func(s *stub.State) { s.PartialLastBatch = true })
 	w.mirrorAndAwait(topic)
 	require.Equal(t, int64(3), w.end(topic, 0))
 	rs := w.consume(topic, 0, 3, kgo.FetchMaxBytes(1024), kgo.FetchMaxPartitionBytes(1024), kgo.BrokerMaxReadBytes(64<<20))

@@ -69,7 +69,7 @@ func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 	w.requireOK(w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{bad}))
 	w.awaitEqual(bad)
 	w.awaitStored(bad, "MIRRORING/MIRRORING/0")
-	require.Zero(t, w.describe(bad, 0).CutRecords)
+	require.Zero(t, w.describe(bad, 0).TruncatedRecords)
 	require.NotContains(t, states(w.storedStates(bad, 0))[1:], messages.StateLogTruncation)
 	w.awaitEqual(good)
 }
@@ -95,7 +95,7 @@ func TestTransientStorageErrorIsRetried(t *testing.T) {
 	}
 	counts, _ := attempts(w.storedStates(topic, 0))
 	require.Contains(t, counts[1:], int16(1), "the second series begins at 1: %v", counts)
-	require.Zero(t, w.describe(topic, 0).CutRecords)
+	require.Zero(t, w.describe(topic, 0).TruncatedRecords)
 }
 
 func TestStopAndStartAfterPermanentFailure(t *testing.T) {
@@ -255,7 +255,7 @@ func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	w.requireOK(w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	w.awaitEqual(topic)
 	w.awaitStored(topic, "MIRRORING/LOG_TRUNCATION/0")
-	require.Equal(t, int64(2), w.describe(topic, 0).CutRecords, "MIRROR_PID_RESET and the local record")
+	require.Equal(t, int64(2), w.describe(topic, 0).TruncatedRecords, "MIRROR_PID_RESET and the local record")
 }
 
 // While the leader epoch cannot be bumped, a batch with a higher epoch is rejected and the

@@ -48,7 +48,7 @@ func TestPauseResumeStopRequests(t *testing.T) {
 	before := len(w.src.Seen(keyFetch))
 	w.resume(topic)
 	w.awaitEqual(topic)
-	require.Zero(t, w.describe(topic, 0).CutRecords, "no truncation")
+	require.Zero(t, w.describe(topic, 0).TruncatedRecords, "no truncation")
 	for _, s := range w.src.Seen(keyFetch)[before:] {
 		for _, ft := range s.Body.(*kmsg.FetchRequest).Topics {
 			for _, fp := range ft.Partitions {
@@ -409,7 +409,7 @@ func TestRecoverClearsPermanentFailure(t *testing.T) {
 	w.requireOK(res, err)
 	w.awaitEqual(topic)
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.RetryAttempt == 0 })
-	require.Zero(t, p.CutRecords)
+	require.Zero(t, p.TruncatedRecords)
 	require.NotContains(t, w.stateHistory(topic)[2:], "LOG_TRUNCATION")
 	res, err = w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic})
 	w.requireTopicError(messages.ErrInvalidMirrorStates, res, err)
@@ -520,7 +520,7 @@ func TestBootstrapServersCanChange(t *testing.T) {
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(10) })
 	w.awaitEqual(topic)
 	w.awaitState("MIRRORING", topic)
-	require.Zero(t, w.describe(topic, 0).CutRecords)
+	require.Zero(t, w.describe(topic, 0).TruncatedRecords)
 	w.src.Broker(0).Down()
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
@@ -568,6 +568,6 @@ func TestNodeRestartsDuringSourceOutage(t *testing.T) {
 	require.NoError(t, w.src.Broker(0).Up())
 	w.awaitEqual(topic)
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.RetryAttempt == 0 })
-	require.Zero(t, p.CutRecords)
+	require.Zero(t, p.TruncatedRecords)
 	require.NotContains(t, w.stateHistory(topic)[2:], "LOG_TRUNCATION")
 }

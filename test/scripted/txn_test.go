@@ -221,8 +221,8 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	w.awaitState("MIRRORING", topic)
 	require.Equal(t, int64(11), w.end(topic, 0))
 	p := w.describe(topic, 0)
-	require.Equal(t, []int64{8, 11}, []int64{p.CutFrom, p.CutTo}, "the last truncation")
-	require.Equal(t, int64(3), p.CutRecords, "A's own reset record, and 8 and 9")
+	require.Equal(t, []int64{8, 11}, []int64{p.TruncatedFrom, p.TruncatedTo}, "the last truncation")
+	require.Equal(t, int64(3), p.TruncatedRecords, "A's own reset record, and 8 and 9")
 	require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
 
 	// Repeating the failback truncates only the new stop's control record.
@@ -234,5 +234,5 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	w.start(topic)
 	w.awaitEqual(topic)
 	again := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 })
-	require.Equal(t, end-11, again.CutRecords-p.CutRecords, "only what the stop itself wrote")
+	require.Equal(t, end-11, again.TruncatedRecords-p.TruncatedRecords, "only what the stop itself wrote")
 }

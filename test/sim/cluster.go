@@ -117,8 +117,8 @@ func (c *cluster) describe(p int) described {
 	d := described{listed: c.image[p].desired != messages.DesiredNone, lme: messages.NoEpoch}
 	for _, n := range c.nodes {
 		pt := n.parts[p]
-		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LME >= d.lme) {
-			d.known, d.state, d.lme = true, v.State, v.LME
+		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LastMirrorEpoch >= d.lme) {
+			d.known, d.state, d.lme = true, v.State, v.LastMirrorEpoch
 			if v.State == messages.StateStopped && !n.gates[p].open() {
 				d.state = messages.StateStopping // STOPPED is stored, but clients cannot write yet.
 			}

@@ -28,7 +28,7 @@ var externalCommands = map[string]externalCommand{
 	"all":      {"CLUSTER active|paused|stopped: an operator sets the desired state of all topics", onCluster((*cluster).setAllDesired)},
 	"recover":  {"CLUSTER TOPIC: RecoverMirrorTopics", toLeader(fsm.Recover{})},
 	"fault":    {"CLUSTER TOPIC: a refresh finds a topic mismatch", toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"})},
-	"over":     {"CLUSTER TOPIC: a refresh finds the mismatch resolved", toLeader(fsm.FaultOver{})},
+	"over":     {"CLUSTER TOPIC: a refresh finds the mismatch resolved", toLeader(fsm.FaultCleared{})},
 	"policy":   {"CLUSTER TOPIC: the retry limits change", toLeader(fsm.PolicyChanged{})},
 	"refresh":  {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refresh)},
 	"reconn":   {"CLUSTER: connection settings change", onCluster((*cluster).reconnect)},
@@ -319,12 +319,12 @@ func (c *cluster) truncateFollower(p int) {
 }
 
 func (c *cluster) convergence(p int) fsm.Convergence {
-	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncCut: 2, AssignedCut: 2, MinInSync: 1, Unclean: c.uncleanSupport}
+	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: c.uncleanSupport}
 	if c.behind[p] {
-		out.InSyncCut, out.AssignedCut = 1, 1
+		out.InSyncTruncated, out.AssignedTruncated = 1, 1
 	}
 	if c.follower == followerDown {
-		out.InSync, out.InSyncCut = 1, 1
+		out.InSync, out.InSyncTruncated = 1, 1
 	}
 	return out
 }

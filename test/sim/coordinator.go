@@ -15,7 +15,7 @@ type coordinator struct {
 
 type waitingWrite struct {
 	write   fsm.Write
-	respond func(mirrorstate.Answer)
+	respond func(mirrorstate.Result)
 }
 
 func (k *coordinator) crash(c *cluster) {
@@ -76,7 +76,7 @@ func (k *coordinator) store(c *cluster, fault bool) {
 	k.shard.Commit(plan)
 	k.checkReplayMatches(c)
 	for i, g := range group {
-		g.respond(plan.Answers[i])
+		g.respond(plan.Results[i])
 	}
 }
 

@@ -45,7 +45,7 @@ func (v *coverage) history(c *cluster, p int, reached map[string]bool) {
 			stops++
 			reached[fmt.Sprintf("%s stopped %d times", c.name, min(stops, 3))] = true
 		}
-		if r.State.CutRecords > 0 {
+		if r.State.TruncatedRecords > 0 {
 			reached["truncation on "+c.name] = true
 		}
 		if r.State.GapTo > 0 {

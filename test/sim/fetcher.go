@@ -28,7 +28,7 @@ type fetcher struct {
 
 type fetchResponse struct {
 	offset  int
-	reply   fetch.Reply
+	reply   fetch.PartitionResponse
 	records []record
 }
 
@@ -75,7 +75,7 @@ func (n *node) sendFetch(p int) bool {
 // serve handles a fetch request as a source broker would.
 func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetchResponse {
 	rep, t := c.replicas[p], c.image[p]
-	got := fetchResponse{offset: offset, reply: fetch.Reply{
+	got := fetchResponse{offset: offset, reply: fetch.PartitionResponse{
 		HighWatermark: int64(rep.end()), LogStart: int64(rep.start), DivergingEpoch: -1, DivergingEnd: -1, Leader: fetch.Leader{ID: messages.NoNode},
 	}}
 	r := &got.reply
@@ -157,9 +157,9 @@ func (n *node) onFetchResponse(p int, f *fetcher, got fetchResponse, fault bool)
 		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseConnection, Text: "source leader unknown"})
 	case fetch.VerdictTruncate:
 		n.truncate(p, int(d.Offset))
-	case fetch.VerdictAboveDLE:
+	case fetch.VerdictAboveLocalEpoch:
 		n.stopFetcher(p, f, fsm.EpochAhead{Work: f.work, BatchEpoch: d.Scan.MaxEpoch})
-	case fetch.VerdictAboveSLE:
+	case fetch.VerdictAboveSourceEpoch:
 		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseInternal, Text: "batch epoch above the source's"})
 	case fetch.VerdictAppend:
 		f.inFlight = true
@@ -224,7 +224,7 @@ func (n *node) bumpAhead(p int) {
 func (n *node) truncate(p, offset int) {
 	if n.holdsClaim(p) && n.c.replicas[p].mode != messages.ModeWritable {
 		if truncation := n.c.truncate(p, offset); truncation.To > truncation.From {
-			n.notify(p, fsm.Noted{Cut: truncation})
+			n.notify(p, fsm.LossObserved{Truncation: truncation})
 		}
 	}
 }
@@ -245,7 +245,7 @@ func (n *node) onFetchError(p int, f *fetcher, got fetchResponse) {
 		rep.restartAt(src.start)
 		n.c.w.event("%s %s: log restarts at %d", n.c.name, topics[p], src.start)
 		if !fresh {
-			n.notify(p, fsm.Noted{Gap: fsm.Gap{From: int64(got.offset), To: int64(src.start), AtMillis: 1}})
+			n.notify(p, fsm.LossObserved{Gap: fsm.Gap{From: int64(got.offset), To: int64(src.start), AtMillis: 1}})
 			n.c.audits[p].gaps++
 		}
 	case got.offset > src.end():

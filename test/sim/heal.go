@@ -93,7 +93,7 @@ func (w *simulation) runUntil(done func() bool) bool {
 			}
 			for p := range simPartitions {
 				if i%recoverEach == recoverEach-1 {
-					c.notifyLeaders(p, fsm.FaultOver{})
+					c.notifyLeaders(p, fsm.FaultCleared{})
 					c.notifyLeaders(p, fsm.Recover{})
 				}
 			}
@@ -137,8 +137,8 @@ func (c *cluster) unsettled(p int) string {
 		return "no fetcher is running"
 	case want == messages.StateStopped && !c.nodes[c.image[p].leader].gates[p].open():
 		return "clients may not write"
-	case stored.CutRecords != c.audits[p].removed:
-		return fmt.Sprintf("%s: %d records counted, %d removed", invCounted, stored.CutRecords, c.audits[p].removed)
+	case stored.TruncatedRecords != c.audits[p].removed:
+		return fmt.Sprintf("%s: %d records counted, %d removed", invCounted, stored.TruncatedRecords, c.audits[p].removed)
 	case c.audits[p].gaps > 0 && stored.GapTo == 0:
 		return invGap
 	case want == messages.StateMirroring:

@@ -122,10 +122,10 @@ func (n *node) mayWrite(p int, stored messages.State) bool {
 }
 
 // truncate removes the records from offset on, and checks that the state allows it.
-func (c *cluster) truncate(p, offset int) fsm.Cut {
+func (c *cluster) truncate(p, offset int) fsm.Truncation {
 	rep, a := c.replicas[p], &c.audits[p]
 	if offset >= rep.end() {
-		return fsm.Cut{}
+		return fsm.Truncation{}
 	}
 	s := c.stored(p).State
 	if rep.mode == messages.ModeWritable || s == messages.StateStopped || s == messages.StatePaused || s == messages.StateUnknown {
@@ -182,7 +182,7 @@ func (c *cluster) reset(p int, b record) {
 // checkRecord verifies a __mirror_state record as it is stored.
 func (c *cluster) checkRecord(p int, r mirrorstate.Record, before, after messages.PartitionState) {
 	isStateRecord := r.Kind == mirrorstate.RecordState && r.Partition == topicOf(p)
-	if before.LME != after.LME {
+	if before.LastMirrorEpoch != after.LastMirrorEpoch {
 		c.lmeChanged(p, r, isStateRecord, before, after)
 	}
 	if !isStateRecord {
@@ -242,10 +242,10 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 		c.w.fail(invStopped, "%s %s: transactions %v are open", c.name, topics[p], rep.openTransactions())
 	case reset == messages.NoEpoch:
 		c.w.fail(invStopped, "%s %s: no MIRROR_PID_RESET at the end", c.name, topics[p])
-	case reset <= before.LME || a.resets > 0 && reset <= a.stopEpoch:
-		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], reset, before.LME, a.stopEpoch)
-	case before.Previous != messages.StateLogTruncation && before.LME != rep.lastBelow(rep.modeOffset):
-		c.w.fail(invLME, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LME, rep.lastBelow(rep.modeOffset))
+	case reset <= before.LastMirrorEpoch || a.resets > 0 && reset <= a.stopEpoch:
+		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], reset, before.LastMirrorEpoch, a.stopEpoch)
+	case before.Previous != messages.StateLogTruncation && before.LastMirrorEpoch != rep.lastBelow(rep.modeOffset):
+		c.w.fail(invLME, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LastMirrorEpoch, rep.lastBelow(rep.modeOffset))
 	}
 	resets := 0
 	for i := max(rep.modeOffset, rep.start); i < rep.end(); i++ {
@@ -264,20 +264,20 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 
 func (c *cluster) lmeChanged(p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
-	c.w.event("%s %s: LME %d -> %d", c.name, topics[p], before.LME, after.LME)
-	if after.LME == messages.NoEpoch {
+	c.w.event("%s %s: LME %d -> %d", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
+	if after.LastMirrorEpoch == messages.NoEpoch {
 		if !isStateRecord || r.State.State != messages.StateStopping || r.State.Previous != messages.StateUnknown {
-			c.w.fail(invLME, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LME, r.Kind)
+			c.w.fail(invLME, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LastMirrorEpoch, r.Kind)
 		}
 		return
 	}
 	a.lmes++
 	switch {
 	case before.State != messages.StateStopping || before.Previous == messages.StateLogTruncation:
-		c.w.fail(invLME, "%s %s: LME %d is written in %s, previous %s", c.name, topics[p], after.LME, before.State, before.Previous)
+		c.w.fail(invLME, "%s %s: LME %d is written in %s, previous %s", c.name, topics[p], after.LastMirrorEpoch, before.State, before.Previous)
 	case a.lmes > 1:
-		c.w.fail(invLME, "%s %s: LME %d becomes %d in one stop", c.name, topics[p], before.LME, after.LME)
-	case rep.mode != messages.ModeSealed || after.LME != rep.lastBelow(rep.modeOffset):
-		c.w.fail(invLME, "%s %s: LME %d is written, the log says %d, journal %s", c.name, topics[p], after.LME, rep.lastBelow(rep.modeOffset), rep.mode)
+		c.w.fail(invLME, "%s %s: LME %d becomes %d in one stop", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
+	case rep.mode != messages.ModeSealed || after.LastMirrorEpoch != rep.lastBelow(rep.modeOffset):
+		c.w.fail(invLME, "%s %s: LME %d is written, the log says %d, journal %s", c.name, topics[p], after.LastMirrorEpoch, rep.lastBelow(rep.modeOffset), rep.mode)
 	}
 }

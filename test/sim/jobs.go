@@ -99,7 +99,7 @@ func jobName(o fsm.Output) string {
 }
 
 func inputName(in fsm.Input) string {
-	if _, ok := in.(fsm.Noted); ok {
+	if _, ok := in.(fsm.LossObserved); ok {
 		return "loss"
 	}
 	return strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", in), "fsm."))
@@ -185,7 +185,7 @@ func (n *node) align(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 		n.c.w.fail(invLoop, "%s %s: to %d, while %s is %s", n.name, topics[p], offset, src.name, src.stored(p).State)
 	}
 	truncation := n.c.truncate(p, int(offset))
-	return fsm.Truncated{Work: o.Work, Cut: truncation}, false
+	return fsm.Truncated{Work: o.Work, Truncation: truncation}, false
 }
 
 // raise requests the epoch bump of EPOCH_FENCING and waits for it.

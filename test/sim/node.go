@@ -39,8 +39,8 @@ type partitionActor struct {
 	running          *job
 	fetcher          *fetcher
 	opening          uint32
-	priorTruncations fsm.Cut // The journal's truncation totals when this leadership began.
-	term             int     // Counts leaderships, so that results of earlier ones are dropped.
+	priorTruncations fsm.Truncation // The journal's truncation totals when this leadership began.
+	term             int            // Counts leaderships, so that results of earlier ones are dropped.
 }
 
 func newNode(c *cluster, id int) *node {
@@ -212,7 +212,7 @@ func (n *node) sendWrite(p int, w fsm.Write) {
 	incarnation, c := n.incarnation, n.c
 	name := n.name + ":write:" + topics[p] + ":" + strings.ToLower(w.State.String())
 	c.w.later(&action{name: name, net: true, run: func(bool) {
-		c.coord.write(c, waitingWrite{write: w, respond: func(a mirrorstate.Answer) {
+		c.coord.write(c, waitingWrite{write: w, respond: func(a mirrorstate.Result) {
 			c.w.later(&action{name: name + ":response", net: true, run: func(bool) {
 				if n.incarnation == incarnation {
 					n.onWriteResponse(p, w, a)
@@ -222,7 +222,7 @@ func (n *node) sendWrite(p int, w fsm.Write) {
 	}})
 }
 
-func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Answer) {
+func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Result) {
 	if pt := n.parts[p]; pt.write != nil && pt.write.Number == w.Number {
 		pt.write = nil
 	}
@@ -256,8 +256,8 @@ func (n *node) sendRead(p int, r fsm.ReadState) {
 func (n *node) loaded(p int, state messages.PartitionState, ticket int64) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	in := fsm.Loaded{State: state, LogEmpty: rep.end() == 0, Ticket: ticket}
-	if pt.priorTruncations.Records > state.CutRecords {
-		in.Cuts = pt.priorTruncations
+	if pt.priorTruncations.Records > state.TruncatedRecords {
+		in.Truncations = pt.priorTruncations
 	}
 	n.feed(p, in)
 }

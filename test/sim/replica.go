@@ -44,7 +44,7 @@ type replica struct {
 	generation int64
 
 	// truncations holds the totals that the journal stores atomically with each truncation.
-	truncations fsm.Cut
+	truncations fsm.Truncation
 	acked       map[uint32]int // The offsets of acknowledged client records, by record ID.
 	tail        tail
 	dirty       bool // The log changed since the last invariant check.
@@ -114,15 +114,15 @@ func (r *replica) append(b record) int {
 }
 
 // truncate removes the records from offset on and adds them to the totals.
-func (r *replica) truncate(offset int) fsm.Cut {
+func (r *replica) truncate(offset int) fsm.Truncation {
 	offset = max(offset, 0)
-	c := fsm.Cut{From: int64(offset), To: int64(r.end())}
+	c := fsm.Truncation{From: int64(offset), To: int64(r.end())}
 	if offset >= r.end() {
-		return fsm.Cut{}
+		return fsm.Truncation{}
 	}
 	c.Records = int64(r.end() - max(offset, r.start))
 	r.drop(offset)
-	r.truncations = fsm.Cut{From: c.From, To: c.To, Records: r.truncations.Records + c.Records}
+	r.truncations = fsm.Truncation{From: c.From, To: c.To, Records: r.truncations.Records + c.Records}
 	r.generation++
 	return c
 }

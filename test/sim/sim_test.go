@@ -134,11 +134,11 @@ func (c *cluster) show(p int) string {
 		fmt.Fprintf(&b, ", %s, desired %s", s.State, t.desired)
 	}
 	fmt.Fprintf(&b, ", %s, log %s", rep.mode, rep)
-	if s.LME != messages.NoEpoch {
-		fmt.Fprintf(&b, ", LME %d", s.LME)
+	if s.LastMirrorEpoch != messages.NoEpoch {
+		fmt.Fprintf(&b, ", LME %d", s.LastMirrorEpoch)
 	}
-	if s.CutRecords > 0 {
-		fmt.Fprintf(&b, ", truncated %d", s.CutRecords)
+	if s.TruncatedRecords > 0 {
+		fmt.Fprintf(&b, ", truncated %d", s.TruncatedRecords)
 	}
 	if s.GapTo > 0 {
 		fmt.Fprintf(&b, ", gap %d-%d", s.GapFrom, s.GapTo-1)

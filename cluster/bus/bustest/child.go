@@ -23,7 +23,7 @@ const childEnv = "KAGAMI_TEST_CHILD_SERVER"
 
 type childOptions struct {
 	Node    messages.NodeID
-	Cluster bus.Options
+	Cluster bus.ClusterOptions
 }
 
 // runChild is the main function of a child process. It returns when stdin is closed.
@@ -102,7 +102,7 @@ func (p *Child) Kill() {
 }
 
 // ChildFunc starts additional components in a child process, on top of its server.
-type ChildFunc func(*bus.Server, bus.Options) (stop func(), err error)
+type ChildFunc func(*bus.Server, bus.ClusterOptions) (stop func(), err error)
 
 // Main is the TestMain of packages that call StartChild. It also checks for leaked
 // goroutines. inChild may be nil.

@@ -75,9 +75,9 @@ func StartCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluste
 
 // Options returns the options of a node's server.
 func (c *Cluster) Options(id messages.NodeID) bus.ServerOptions {
-	o := bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.Options{
+	o := bus.ServerOptions{Node: id, Logger: zap.NewNop(), Cluster: &bus.ClusterOptions{
 		Listen: c.Peers[id], Peers: c.Peers, StoreDir: c.StoreDir(id), SyncInterval: time.Minute,
-		BeatInterval: 50 * time.Millisecond, DeadAfter: 5 * time.Second, ElectionTimeout: ElectionTimeout(c.tb),
+		HeartbeatInterval: 50 * time.Millisecond, DeadAfter: 5 * time.Second, ElectionTimeout: ElectionTimeout(c.tb),
 	}}
 	if c.change != nil {
 		c.change(&o)
@@ -107,7 +107,7 @@ func (c *Cluster) Stop(id messages.NodeID) {
 
 // Bus opens a bus on a running node. It is closed before the servers.
 func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
-	return Open(c.tb, func(o *bus.BusOptions) { o.Node, o.Server = id, c.Servers[id] })
+	return Open(c.tb, func(o *bus.Config) { o.Node, o.Server = id, c.Servers[id] })
 }
 
 // Eventually polls f until it returns true. f runs in the test's goroutine, so it may fail the
@@ -134,13 +134,13 @@ func Context(tb testing.TB) context.Context {
 const ClusterID = "lBq12jYZRp-9wF3M9MPopg"
 
 // Open opens a bus that is closed with the test. change may adjust its configuration.
-func Open(tb testing.TB, change func(*bus.BusOptions)) *bus.Bus {
+func Open(tb testing.TB, change func(*bus.Config)) *bus.Bus {
 	tb.Helper()
-	o := bus.BusOptions{ClusterID: ClusterID, Node: 1, Logger: zap.NewNop()}
+	o := bus.Config{ClusterID: ClusterID, Node: 1, Logger: zap.NewNop()}
 	if change != nil {
 		change(&o)
 	}
-	b, err := bus.OpenBus(tb.Context(), o)
+	b, err := bus.Open(tb.Context(), o)
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, b.Close()) })
 	return b

@@ -80,13 +80,13 @@ func (s *Shard) skip(ctx context.Context, sequence uint64) error {
 	s.gapEnd = sequence
 	s.covered.Store(math.MaxInt64)
 	s.recordMu.Unlock()
-	record := journal.AfterHole(sequence)
+	record := journal.AfterGap(sequence)
 	repair, err := s.applier.Skip(record)
 	if err != nil {
 		return err
 	}
 	s.mu.Lock()
-	s.proposer.Passed(sequence)
+	s.proposer.Skipped(sequence)
 	// Any undelivered proposal may have been applied within the gap. A resent copy would report
 	// the wrong result, so fail them all.
 	s.failAllLocked(ErrUnknownOutcome)

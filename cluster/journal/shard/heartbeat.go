@@ -54,18 +54,18 @@ func (s *Shard) heartbeatDue(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := len(s.heartbeats)
-	return out == 0 || s.received || now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.BeatInterval)
+	return out == 0 || s.received || now.UnixNano()-s.heartbeats[out-1].at >= silentIntervals*int64(s.set.opts.HeartbeatInterval)
 }
 
 // sendHeartbeat publishes a heartbeat, bypassing the proposal queue.
 func (s *Shard) sendHeartbeat(now time.Time) {
 	s.mu.Lock()
 	s.received = false
-	number, payload := s.proposer.Beat()
+	number, payload := s.proposer.Heartbeat()
 	if len(s.heartbeats) == pendingHeartbeatsMax {
 		s.heartbeats = append(s.heartbeats[:0], s.heartbeats[1:]...)
 	}
-	before := slices.DeleteFunc(s.proposer.Unanswered(), func(message uint64) bool { return message == s.sending })
+	before := slices.DeleteFunc(s.proposer.Unacknowledged(), func(message uint64) bool { return message == s.sending })
 	s.heartbeats = append(s.heartbeats, pendingHeartbeat{number: number, at: now.UnixNano(), before: before})
 	s.mu.Unlock()
 	s.stream.Publish("", payload, func(uint64, error) {})
@@ -100,7 +100,7 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 }
 
 func (set *Set) heartbeatLoop(ctx context.Context) {
-	for set.clock.Sleep(ctx, set.opts.BeatInterval) == nil {
+	for set.clock.Sleep(ctx, set.opts.HeartbeatInterval) == nil {
 		set.Heartbeat()
 	}
 }

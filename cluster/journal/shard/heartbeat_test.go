@@ -42,7 +42,7 @@ func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStr
 	var streams []*droppingStream
 	set, err := Open(t.Context(), emptyNode{}, Options{
 		Node: 1, Incarnation: messages.NewTopicID(), Shards: 1, Logger: zap.NewNop(),
-		BeatInterval: 5 * time.Millisecond, IsolatedAfter: 50 * time.Millisecond, TrimInterval: time.Hour, TrimBytes: 1000,
+		HeartbeatInterval: 5 * time.Millisecond, IsolatedAfter: 50 * time.Millisecond, TrimInterval: time.Hour, TrimBytes: 1000,
 		Trim: func() TrimView {
 			return TrimView{Nodes: []messages.NodeID{1, 2, 3}, Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 				return nil, id == 2 && alive.Load(), true
@@ -95,7 +95,7 @@ func TestIsolatedNodeStepsDown(t *testing.T) {
 // message.
 func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 	st := &droppingStream{Stream: journaltest.NewStream()}
-	set := &Set{opts: Options{BeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
+	set := &Set{opts: Options{HeartbeatInterval: time.Second}.WithDefaults(), log: zap.NewNop()}
 	s := &Shard{set: set, stream: st, log: set.log, proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	at := time.Unix(1000, 0)
 	for _, step := range []struct {

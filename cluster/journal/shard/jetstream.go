@@ -15,10 +15,10 @@ import (
 
 // PeersView is the cluster state that BalanceStreams needs.
 type PeersView struct {
-	Turn   bool // only the controller rebalances
-	Nodes, // all registered nodes
+	IsController bool // only the controller rebalances
+	Nodes,       // all registered nodes
 	Live, // nodes that are alive and not shutting down
-	Gone []messages.NodeID // nodes that were removed from the cluster
+	Removed []messages.NodeID // nodes that were removed from the cluster
 }
 
 // peersAction is one rebalancing step. All but one of its node fields are NoNode.
@@ -37,7 +37,7 @@ func decidePeers(v PeersView, servers []messages.NodeID, streams map[int32]journ
 	none := peersAction{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
 	copies, leads := map[messages.NodeID]int{}, map[messages.NodeID]int{}
 	for _, id := range servers {
-		if slices.Contains(v.Gone, id) && !slices.Contains(v.Live, id) {
+		if slices.Contains(v.Removed, id) && !slices.Contains(v.Live, id) {
 			none.remove = id
 			return none, true
 		}
@@ -81,13 +81,13 @@ func decidePeers(v PeersView, servers []messages.NodeID, streams map[int32]journ
 
 // BalanceStreams keeps the streams' replicas and leaders evenly spread over the nodes until ctx is
 // cancelled. It does nothing with external NATS.
-func (set *Set) KeepPeers(ctx context.Context, every time.Duration, view func() PeersView) {
+func (set *Set) BalanceStreams(ctx context.Context, every time.Duration, view func() PeersView) {
 	if set.opts.Streams == nil || !set.opts.Streams.Server().Embedded() {
 		return
 	}
 	for set.clock.Sleep(ctx, every) == nil {
 		v := view()
-		if !v.Turn {
+		if !v.IsController {
 			continue
 		}
 		if err := set.balanceOnce(ctx, v); err != nil && ctx.Err() == nil {
@@ -101,8 +101,8 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 	defer cancel()
 	// A rejoining node connects before its first heartbeat and must not be removed again.
 	connected := set.opts.Streams.Server().Connected()
-	v.Gone = slices.DeleteFunc(slices.Clone(v.Gone), func(id messages.NodeID) bool { return slices.Contains(connected, id) })
-	known := slices.Concat(v.Nodes, v.Live, v.Gone)
+	v.Removed = slices.DeleteFunc(slices.Clone(v.Removed), func(id messages.NodeID) bool { return slices.Contains(connected, id) })
+	known := slices.Concat(v.Nodes, v.Live, v.Removed)
 	slices.Sort(known)
 	servers, err := set.opts.Streams.Server().JournalServers(slices.Compact(known))
 	if err != nil {

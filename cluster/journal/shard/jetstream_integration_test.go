@@ -27,7 +27,7 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 		require.NoError(t, err)
 		set.shards[id] = &Shard{id: id, stream: st}
 	}
-	v := PeersView{Turn: true}
+	v := PeersView{IsController: true}
 	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
 		t.Helper()
 		v.Nodes, v.Live = nodes, nodes
@@ -63,14 +63,14 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 	copies, leads = settle(1, 2, 3, 4, 5)
 	t.Log(copies, leads)
 	c.Stop(4)
-	v.Gone = []messages.NodeID{4}
+	v.Removed = []messages.NodeID{4}
 	copies, leads = settle(1, 2, 3, 5)
 	t.Log(copies, leads)
 }
 
-func connectStreams(tb testing.TB, srv *bus.Server) *stream.Streams {
+func connectStreams(tb testing.TB, srv *bus.Server) *stream.Client {
 	tb.Helper()
-	s, err := stream.OpenStreams(tb.Context(), srv, stream.StreamsOptions{Logger: zap.NewNop()})
+	s, err := stream.Connect(tb.Context(), srv, stream.ClientOptions{Logger: zap.NewNop()})
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
 	return s

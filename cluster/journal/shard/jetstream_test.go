@@ -26,10 +26,10 @@ func TestDecidePeers(t *testing.T) {
 		want    *peersAction
 	}{
 		"even":                               {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), even, nil},
-		"removed node":                       {PeersView{Live: nodes(1, 2), Gone: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
-		"removed node while another is down": {PeersView{Live: nodes(1), Gone: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
-		"removed node is still alive":        {PeersView{Live: nodes(1, 2, 3), Gone: nodes(3)}, nodes(1, 2, 3), even, nil},
-		"server is already removed":          {PeersView{Live: nodes(1, 2, 3), Gone: nodes(9)}, nodes(1, 2, 3), even, nil},
+		"removed node":                       {PeersView{Live: nodes(1, 2), Removed: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
+		"removed node while another is down": {PeersView{Live: nodes(1), Removed: nodes(3)}, nodes(1, 2, 3), even, act(func(a *peersAction) { a.remove = 3 })},
+		"removed node is still alive":        {PeersView{Live: nodes(1, 2, 3), Removed: nodes(3)}, nodes(1, 2, 3), even, nil},
+		"server is already removed":          {PeersView{Live: nodes(1, 2, 3), Removed: nodes(9)}, nodes(1, 2, 3), even, nil},
 		"a fourth":                           {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), even, act(func(a *peersAction) { a.shard, a.evacuate = 0, 2 })},
 		"fourth node while another is down":  {PeersView{Live: nodes(1, 2, 4)}, nodes(1, 2, 3, 4), even, nil},
 		"fourth node during a move":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: moving}, nil},

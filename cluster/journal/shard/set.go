@@ -52,12 +52,12 @@ type Options struct {
 	Incarnation messages.TopicID // random ID of this process
 	Shards      int32            // number of data shards; equal on all nodes and never changed
 	// Streams is the JetStream client, and Replicas is the replication factor of its streams.
-	Streams  *stream.Streams
+	Streams  *stream.Client
 	Replicas int
 	// OpenStream replaces JetStream with another stream implementation.
 	OpenStream func(ctx context.Context, shard int32) (journal.OrderedStream, error)
-	// BeatInterval is the time between heartbeats through each shard. Default 1 s.
-	BeatInterval time.Duration
+	// HeartbeatInterval is the time between heartbeats through each shard. Default 1 s.
+	HeartbeatInterval time.Duration
 	// IsolatedAfter is how long a heartbeat may take to return. Default 3 s.
 	IsolatedAfter time.Duration
 	// FollowRetry is the wait after reading a stream has failed. Default 1 s.
@@ -80,7 +80,7 @@ const (
 
 // WithDefaults returns a copy in which unset fields have their defaults.
 func (o Options) WithDefaults() Options {
-	o.BeatInterval = cmp.Or(o.BeatInterval, time.Second)
+	o.HeartbeatInterval = cmp.Or(o.HeartbeatInterval, time.Second)
 	o.IsolatedAfter = cmp.Or(o.IsolatedAfter, 3*time.Second)
 	o.FollowRetry = cmp.Or(o.FollowRetry, time.Second)
 	o.TrimInterval = cmp.Or(o.TrimInterval, 10*time.Second)

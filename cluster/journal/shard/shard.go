@@ -74,7 +74,7 @@ func (s *Shard) follow(ctx context.Context) {
 		s.recordMu.Lock()
 		last := s.last
 		s.recordMu.Unlock()
-		known := last.Print != 0
+		known := last.Fingerprint != 0
 		err := s.stream.Follow(ctx, last.Needs(), func(sequence uint64, payload []byte) error {
 			if known && sequence == last.Sequence {
 				if last.Compare(sequence, sequence, payload) == journal.StartRewound {
@@ -131,7 +131,7 @@ func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) erro
 			return err // the message is delivered again
 		}
 	}
-	s.advance(journal.ShardRecord{Sequence: sequence, Print: journal.Fingerprint(payload)})
+	s.advance(journal.ShardRecord{Sequence: sequence, Fingerprint: journal.Fingerprint(payload)})
 	if own != nil {
 		s.windowFreed()
 	}

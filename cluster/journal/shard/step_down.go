@@ -28,7 +28,7 @@ func (set *Set) stepDownWhenIsolated(ctx context.Context) {
 			return
 		case <-set.stepDownWake:
 		}
-		for again := true; again; again = set.clock.Sleep(ctx, set.opts.BeatInterval) == nil {
+		for again := true; again; again = set.clock.Sleep(ctx, set.opts.HeartbeatInterval) == nil {
 			left := set.awaitingStepDown()
 			if len(left) == 0 {
 				break

@@ -14,7 +14,7 @@ import (
 // TrimView is the cluster state that trimming needs.
 type TrimView struct {
 	// IsController selects the node that trims. It is harmless if two nodes do.
-	Turn bool
+	IsController bool
 	// Nodes lists all nodes, including this one.
 	Nodes []messages.NodeID
 	// Progress returns the positions in a node's last membership heartbeat and whether the node is
@@ -27,7 +27,7 @@ type TrimView struct {
 
 func (set *Set) trimLoop(ctx context.Context) {
 	for set.clock.Sleep(ctx, set.opts.TrimInterval) == nil {
-		if v := set.opts.Trim(); v.Turn {
+		if v := set.opts.Trim(); v.IsController {
 			for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 				if err := set.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
 					set.log.Warn("trimming a journal shard failed; will retry", zap.Int32("shard", id), zap.Error(err))

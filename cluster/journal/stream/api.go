@@ -59,7 +59,7 @@ const (
 
 // retry calls f until it succeeds or fails permanently. If ctx is cancelled, the error wraps both
 // its cause and the last failure.
-func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) error {
+func (s *Client) retry(ctx context.Context, f func(ctx context.Context) error) error {
 	began, warned := s.opts.Clock.Now(), false
 	for wait := retryWaitMin; ; wait = min(2*wait, retryWaitMax) {
 		err := f(ctx)
@@ -77,11 +77,11 @@ func (s *Streams) retry(ctx context.Context, f func(ctx context.Context) error) 
 }
 
 // api calls the JetStream API with retries. response may be nil.
-func (s *Streams) api(ctx context.Context, subject string, request, response any) error {
+func (s *Client) api(ctx context.Context, subject string, request, response any) error {
 	return s.retry(ctx, func(ctx context.Context) error { return s.tryAPI(ctx, subject, request, response) })
 }
 
-func (s *Streams) tryAPI(ctx context.Context, subject string, request, response any) error {
+func (s *Client) tryAPI(ctx context.Context, subject string, request, response any) error {
 	var payload []byte
 	if request != nil {
 		var err error
@@ -112,7 +112,7 @@ func (s *Streams) tryAPI(ctx context.Context, subject string, request, response 
 }
 
 // request makes a single attempt, bounded by RequestTimeout.
-func (s *Streams) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
+func (s *Client) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
 	try, cancel := context.WithTimeoutCause(ctx, s.opts.RequestTimeout, errAttemptTimedOut)
 	defer cancel()
 	reply, err := s.read.RequestMsgWithContext(try, m)

@@ -85,7 +85,7 @@ func BenchmarkStreamsIdle(b *testing.B) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
 	var following sync.WaitGroup
 	for _, srv := range c.Servers {
-		s := openTestStreams(b, srv, func(o *StreamsOptions) { o.CheckInterval = 2 * time.Second })
+		s := openTestStreams(b, srv, func(o *ClientOptions) { o.CheckInterval = 2 * time.Second })
 		for i := range 17 {
 			st, err := s.Open(bustest.Context(b), fmt.Sprint(i), 3)
 			require.NoError(b, err)

@@ -228,7 +228,7 @@ func replaceDir(tb testing.TB, from, to string) {
 func TestStreamSurvivesKills(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
 	srv, second, third := c.Start(1), c.StartChild(2), c.StartChild(3)
-	s := openTestStreams(t, srv, func(o *StreamsOptions) { o.PublishTimeout = 3 * time.Second })
+	s := openTestStreams(t, srv, func(o *ClientOptions) { o.PublishTimeout = 3 * time.Second })
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
 	f := follow(t, st, 1, false)
@@ -353,7 +353,7 @@ func TestStreamLosesNothingWithShortElections(t *testing.T) {
 
 func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
-	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.BytesMax = 64 << 10 })
+	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.BytesMax = 64 << 10 })
 	st, err := s.Open(bustest.Context(t), "wide", 1)
 	require.NoError(t, err)
 	fill := func() (err error) {

@@ -70,7 +70,7 @@ func (st *Stream) followError(ctx context.Context, err error) error {
 // follower holds the state of one Follow call.
 type follower struct {
 	stream  *Stream
-	streams *Streams
+	streams *Client
 	sub     *nats.Subscription
 	apply   func(uint64, []byte) error
 	next    uint64 // next sequence to deliver

@@ -81,7 +81,7 @@ func withStreamName(st *Stream, done func(uint64, error)) func(uint64, error) {
 	}
 }
 
-func (s *Streams) register(done func(uint64, error)) (number uint64, ok bool) {
+func (s *Client) register(done func(uint64, error)) (number uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -92,7 +92,7 @@ func (s *Streams) register(done func(uint64, error)) (number uint64, ok bool) {
 	return s.last, true
 }
 
-func (s *Streams) take(number uint64) *publish {
+func (s *Client) take(number uint64) *publish {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.waiting[number]
@@ -100,7 +100,7 @@ func (s *Streams) take(number uint64) *publish {
 	return p
 }
 
-func (s *Streams) receiveAcks() error {
+func (s *Client) receiveAcks() error {
 	s.acks = s.send.NewRespInbox() + "."
 	sub, err := s.send.Subscribe(s.acks+"*", s.acknowledged)
 	if err == nil {
@@ -115,7 +115,7 @@ func (s *Streams) receiveAcks() error {
 	return nil
 }
 
-func (s *Streams) acknowledged(m *nats.Msg) {
+func (s *Client) acknowledged(m *nats.Msg) {
 	number, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, s.acks), 10, 64)
 	if err != nil {
 		s.log.Warn("ignoring a JetStream acknowledgement with a malformed subject", zap.String("subject", m.Subject))
@@ -155,7 +155,7 @@ func parseAck(m *nats.Msg) (uint64, error) {
 	}
 }
 
-func (s *Streams) disconnected(err error) {
+func (s *Client) disconnected(err error) {
 	s.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool { return true })
 }
 
@@ -167,7 +167,7 @@ func orClosed(err error) error {
 }
 
 // expire fails publishes that exceed PublishTimeout.
-func (s *Streams) expire(ctx context.Context) {
+func (s *Client) expire(ctx context.Context) {
 	for s.opts.Clock.Sleep(ctx, s.opts.PublishTimeout/8) == nil {
 		now := s.opts.Clock.Now()
 		s.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, s.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })
@@ -175,7 +175,7 @@ func (s *Streams) expire(ctx context.Context) {
 }
 
 // failWaiting fails the selected publishes in the order they were sent.
-func (s *Streams) failWaiting(err error, which func(*publish) bool) {
+func (s *Client) failWaiting(err error, which func(*publish) bool) {
 	var failed []*publish
 	s.mu.Lock()
 	if len(s.waiting) > 0 {
@@ -194,13 +194,13 @@ func (s *Streams) failWaiting(err error, which func(*publish) bool) {
 
 // messageBytesMax is the size of the largest journal message. Only half of a stream is
 // certain to become free: the other half may be retained for a node that is down.
-func (s *Streams) messageBytesMax() int {
+func (s *Client) messageBytesMax() int {
 	return int(min(int64(s.server.JournalMessageBytesMax()), s.opts.BytesMax/2))
 }
 
 // AppendBytesMax is the size at which a sequence of batches should be split into
 // several appends. A single batch may be larger.
-func (s *Streams) AppendBytesMax() int { return min(appendBytesMax, s.messageBytesMax()/2) }
+func (s *Client) AppendBytesMax() int { return min(appendBytesMax, s.messageBytesMax()/2) }
 
 // appendBytesMax keeps bulk appends small, because heartbeats and the operations of a
 // failover queue behind them in the same stream.

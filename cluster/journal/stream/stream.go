@@ -22,7 +22,7 @@ import (
 )
 
 // ClientOptions configures a Client. Logger is required.
-type StreamsOptions struct {
+type ClientOptions struct {
 	// BytesMax limits the size of each stream. Beyond it, publishes fail with
 	// journal.ErrJournalFull. Default 8 GiB.
 	BytesMax int64
@@ -44,7 +44,7 @@ type StreamsOptions struct {
 	Logger         *zap.Logger
 }
 
-func (o StreamsOptions) withDefaults() StreamsOptions {
+func (o ClientOptions) withDefaults() ClientOptions {
 	o.BytesMax = cmp.Or(o.BytesMax, 8<<30)
 	o.DuplicateWindow = cmp.Or(o.DuplicateWindow, 2*time.Minute)
 	o.PublishTimeout = cmp.Or(o.PublishTimeout, 3*time.Second)
@@ -59,8 +59,8 @@ func (o StreamsOptions) withDefaults() StreamsOptions {
 
 // Client gives access to the journal's streams on JetStream. It uses two connections, so that
 // publishes never queue behind reads. It is safe for concurrent use.
-type Streams struct {
-	opts   StreamsOptions
+type Client struct {
+	opts   ClientOptions
 	log    *zap.Logger
 	server *bus.Server
 	send   *nats.Conn // for publishes and their acknowledgements
@@ -81,12 +81,12 @@ type Streams struct {
 
 // Connect returns a Client for a clustered server. It runs until Close, even if ctx is cancelled.
 // Close it before the server.
-func OpenStreams(ctx context.Context, srv *bus.Server, o StreamsOptions) (*Streams, error) {
+func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, error) {
 	o = o.withDefaults()
 	if !srv.Clustered() {
 		return nil, errors.New("open journal streams: a single-node server has no JetStream")
 	}
-	s := &Streams{opts: o, log: o.Logger.Named("streams"), server: srv, waiting: make(map[uint64]*publish)}
+	s := &Client{opts: o, log: o.Logger.Named("streams"), server: srv, waiting: make(map[uint64]*publish)}
 	s.opts.FollowBytesMax = max(o.FollowBytesMax, srv.PayloadBytesMax())
 	var err error
 	s.send, err = srv.Connect("journal-send", s.log, nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { s.disconnected(err) }))
@@ -110,7 +110,7 @@ func OpenStreams(ctx context.Context, srv *bus.Server, o StreamsOptions) (*Strea
 
 // Close fails the publishes in flight with cluster.ErrClosed. Cancel all Follow calls first. It is
 // idempotent.
-func (s *Streams) Close() error {
+func (s *Client) Close() error {
 	s.closing.Do(func() {
 		s.mu.Lock()
 		s.closed = true
@@ -140,7 +140,7 @@ type Options struct {
 // Stream implements journal.OrderedStream. It holds the messages that a quorum has stored,
 // numbered from 1.
 type Stream struct {
-	streams *Streams
+	streams *Client
 	name    string // shard name
 	stream  string // JetStream stream name
 	subject string // subject to publish to
@@ -154,20 +154,20 @@ const (
 	followPrefix  = "kagami.follow."
 )
 
-func (s *Streams) stream(name string) *Stream {
+func (s *Client) stream(name string) *Stream {
 	token := bus.SubjectToken(name)
 	return &Stream{streams: s, name: name, stream: streamPrefix + token, subject: journalPrefix + token, follow: followPrefix + token}
 }
 
 // Open returns the named stream and creates it if necessary. It retries until ctx is cancelled,
 // because JetStream may still lack a leader or enough servers.
-func (s *Streams) Open(ctx context.Context, name string, replicas int) (*Stream, error) {
+func (s *Client) Open(ctx context.Context, name string, replicas int) (*Stream, error) {
 	return s.OpenStream(ctx, Options{Name: name, Replicas: replicas})
 }
 
 // OpenStream is like Open with more options. An existing stream gets the client's limits but keeps
 // its replication factor.
-func (s *Streams) OpenStream(ctx context.Context, o Options) (*Stream, error) {
+func (s *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	st := s.stream(o.Name)
 	info, err := st.info(ctx)
 	if isAPIError(err, codeStreamNotFound) {
@@ -183,7 +183,7 @@ func (s *Streams) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 }
 
 // Lookup returns an existing stream, or ErrNoStream.
-func (s *Streams) Lookup(ctx context.Context, name string) (*Stream, error) {
+func (s *Client) Lookup(ctx context.Context, name string) (*Stream, error) {
 	st := s.stream(name)
 	if _, err := st.info(ctx); isAPIError(err, codeStreamNotFound) {
 		return nil, fmt.Errorf("look up journal %s: %w", name, ErrNoStream)
@@ -294,15 +294,15 @@ func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 }
 
 // Server returns the server that the client is connected to.
-func (s *Streams) Server() *bus.Server { return s.server }
+func (s *Client) Server() *bus.Server { return s.server }
 
 // Conn returns the connection used for reads. Bootstrap shares it, because the bus cannot
 // be opened until the cluster ID is known.
-func (s *Streams) Conn() *nats.Conn { return s.read }
+func (s *Client) Conn() *nats.Conn { return s.read }
 
 // TryMetadata makes one attempt to read the metadata stored with a stream. It returns
 // ErrNoStream if the stream does not exist. See Retriable for other errors.
-func (s *Streams) TryMetadata(ctx context.Context, name string) (map[string]string, error) {
+func (s *Client) TryMetadata(ctx context.Context, name string) (map[string]string, error) {
 	var info jetstream.StreamInfo
 	err := s.tryAPI(ctx, "STREAM.INFO."+s.stream(name).stream, nil, &info)
 	if isAPIError(err, codeStreamNotFound) {
@@ -313,7 +313,7 @@ func (s *Streams) TryMetadata(ctx context.Context, name string) (map[string]stri
 
 // TryCreate makes one attempt to create a stream and returns its stored metadata. It can
 // fail with ErrExists or ErrTooFewServers. See Retriable for other errors.
-func (s *Streams) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
+func (s *Client) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
 	st := s.stream(o.Name)
 	var info jetstream.StreamInfo
 	err := s.tryAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)

@@ -20,13 +20,13 @@ import (
 	"kagami/messages"
 )
 
-func openTestStreams(tb testing.TB, srv *bus.Server, change func(*StreamsOptions)) *Streams {
+func openTestStreams(tb testing.TB, srv *bus.Server, change func(*ClientOptions)) *Client {
 	tb.Helper()
-	o := StreamsOptions{CheckInterval: 200 * time.Millisecond, Logger: zap.NewNop()}
+	o := ClientOptions{CheckInterval: 200 * time.Millisecond, Logger: zap.NewNop()}
 	if change != nil {
 		change(&o)
 	}
-	s, err := OpenStreams(tb.Context(), srv, o)
+	s, err := Connect(tb.Context(), srv, o)
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, s.Close()) })
 	return s
@@ -158,7 +158,7 @@ func (f *following) result(tb testing.TB) error {
 
 func TestStreamPublishAndFollow(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	streams := map[messages.NodeID]*Streams{}
+	streams := map[messages.NodeID]*Client{}
 	for id, srv := range c.Servers {
 		streams[id] = openTestStreams(t, srv, nil)
 	}
@@ -239,7 +239,7 @@ func TestStreamReportsGaps(t *testing.T) {
 // Messages that overflow a follower's buffer are fetched again.
 func TestStreamSlowFollower(t *testing.T) {
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) { o.MessageBytesMax = 64 << 10 })
-	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.FollowBytesMax, o.CheckInterval = 1, time.Hour })
+	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.FollowBytesMax, o.CheckInterval = 1, time.Hour })
 	require.Equal(t, 128<<10, s.opts.FollowBytesMax)
 	st, err := s.Open(bustest.Context(t), "slow", 3)
 	require.NoError(t, err)
@@ -273,7 +273,7 @@ func TestStreamSlowFollower(t *testing.T) {
 // A full stream rejects messages until it is purged.
 func TestStreamFull(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
-	s := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.BytesMax = 64 << 10 })
+	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.BytesMax = 64 << 10 })
 	st, err := s.Open(bustest.Context(t), "full", 3)
 	require.NoError(t, err)
 	big := strings.Repeat("x", 10<<10)
@@ -292,7 +292,7 @@ func TestStreamFull(t *testing.T) {
 	require.NoError(t, st.Purge(bustest.Context(t), stored))
 	require.Equal(t, published{stored + 1, nil}, publishAll(st, "small")[0])
 
-	wider := openTestStreams(t, c.Servers[2], func(o *StreamsOptions) { o.BytesMax = 1 << 20 })
+	wider := openTestStreams(t, c.Servers[2], func(o *ClientOptions) { o.BytesMax = 1 << 20 })
 	again, err := wider.Open(bustest.Context(t), "full", 3)
 	require.NoError(t, err)
 	info, err := again.info(bustest.Context(t))
@@ -317,7 +317,7 @@ func TestStreamPublishErrors(t *testing.T) {
 	_, err = listener.SubscribeSync(none.subject)
 	require.NoError(t, err)
 	require.NoError(t, listener.Flush())
-	hasty := openTestStreams(t, c.Servers[1], func(o *StreamsOptions) { o.PublishTimeout = 50 * time.Millisecond })
+	hasty := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.PublishTimeout = 50 * time.Millisecond })
 	p = publishAll(hasty.stream("none"), "x")[0]
 	require.ErrorIs(t, p.err, ErrOutcomeUnknown)
 	require.NotErrorIs(t, p.err, bus.ErrNoResponders)

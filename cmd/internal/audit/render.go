@@ -199,7 +199,7 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 		table := make([]kafkacli.StateRow, len(rows))
 		for i, r := range rows {
 			table[i] = kafkacli.StateRow{
-				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LastMirrorEpoch: r.LME,
+				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch,
 				Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error,
 			}
 		}
@@ -209,7 +209,7 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 	for _, r := range rows {
 		j := rowJSON{
 			Time: timeText(millis), Mirror: mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: -1, DestinationOffset: -1, Lag: -1,
-			State: r.State.String(), LastMirrorEpoch: r.LME, Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
+			State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch, Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
 			Stop: r.StopRecord(),
 		}
 		if r.Previous != messages.StateUnknown {
@@ -218,8 +218,8 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 		if r.Desired != messages.DesiredNone {
 			j.Desired = r.Desired.String()
 		}
-		if r.CutRecords > 0 || r.CutBytes > 0 || r.CutFrom >= 0 {
-			j.TruncatedRecords, j.TruncatedBytes, j.TruncatedFrom, j.TruncatedTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo
+		if r.TruncatedRecords > 0 || r.TruncatedBytes > 0 || r.TruncatedFrom >= 0 {
+			j.TruncatedRecords, j.TruncatedBytes, j.TruncatedFrom, j.TruncatedTo = &r.TruncatedRecords, &r.TruncatedBytes, &r.TruncatedFrom, &r.TruncatedTo
 		}
 		if r.GapFrom >= 0 {
 			j.GapFrom, j.GapTo = &r.GapFrom, &r.GapTo

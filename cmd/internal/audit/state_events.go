@@ -111,10 +111,10 @@ func (s *stateReplay) state(r mirrorstate.Record, e Event) Event {
 	if now.State == messages.StateFailed || now.Error != before.Error {
 		e.Error = now.Error
 	}
-	if truncated := now.CutRecords > 0 || now.CutFrom != messages.NoOffset; truncated && (now.CutRecords != before.CutRecords || now.CutFrom != before.CutFrom || now.CutTo != before.CutTo) {
+	if truncated := now.TruncatedRecords > 0 || now.TruncatedFrom != messages.NoOffset; truncated && (now.TruncatedRecords != before.TruncatedRecords || now.TruncatedFrom != before.TruncatedFrom || now.TruncatedTo != before.TruncatedTo) {
 		e.Truncation = &Truncation{
-			Records: now.CutRecords - before.CutRecords, Bytes: now.CutBytes - before.CutBytes, From: now.CutFrom, To: now.CutTo,
-			TotalRecords: now.CutRecords, TotalBytes: now.CutBytes,
+			Records: now.TruncatedRecords - before.TruncatedRecords, Bytes: now.TruncatedBytes - before.TruncatedBytes, From: now.TruncatedFrom, To: now.TruncatedTo,
+			TotalRecords: now.TruncatedRecords, TotalBytes: now.TruncatedBytes,
 		}
 	}
 	if now.GapFrom != messages.NoOffset && (now.GapFrom != before.GapFrom || now.GapTo != before.GapTo) {
@@ -131,14 +131,14 @@ func (s *stateReplay) state(r mirrorstate.Record, e Event) Event {
 func (s *stateReplay) epochs(r mirrorstate.Record, at Event) []Event {
 	before := map[messages.TopicPartition]int32{}
 	for _, tp := range s.shard.Partitions(s.mirror) {
-		before[tp] = s.shard.Get(s.mirror, tp, messages.NoOffset).LME
+		before[tp] = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
 	}
 	_ = s.shard.Apply(r) // Applying a decoded epochs record cannot fail.
 	var out []Event
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		e := at
 		e.Kind, e.Topic, e.Partition = KindLastEpoch, tp.Topic, tp.Partition
-		e.LastMirrorEpoch = s.shard.Get(s.mirror, tp, messages.NoOffset).LME
+		e.LastMirrorEpoch = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
 		old, known := before[tp]
 		delete(before, tp)
 		switch {

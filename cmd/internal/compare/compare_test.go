@@ -166,7 +166,7 @@ func TestUnreadableClusterIsAnError(t *testing.T) {
 func TestPartialBatches(t *testing.T) {
 	partial := func(s *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(50)
-		s.CutOffTails = true
+		s.PartialLastBatch = true
 	}
 	complete := func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(50) }
 	rows, err := Run(t.Context(), startSide(t, "source", partial), startSide(t, "destination", complete), []Topic{{Name: "t", Partitions: 1}}, Options{Deep: true})

@@ -265,7 +265,7 @@ func (d *demo) failback(ctx context.Context) error {
 	}
 	var truncated int64
 	for _, p := range desc.Mirrors[mirrorName].Partitions {
-		truncated += p.CutRecords
+		truncated += p.TruncatedRecords
 	}
 	d.logf("   A caught up after %d ms. It truncated %d records that never reached B and copied only the difference.", time.Since(began).Milliseconds(), truncated)
 	return nil

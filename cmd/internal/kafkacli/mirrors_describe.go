@@ -47,8 +47,8 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, n := range d.Unanswered {
-		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are shown with state %s.\n", n.Node, n.Addr, n.Err, client.StateNotAnswered)
+	for _, n := range d.Unreachable {
+		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are shown with state %s.\n", n.Node, n.Addr, n.Err, client.StateUnavailable)
 	}
 	if *t.mirror != "" && d.Mirrors[*t.mirror] != nil && d.Mirrors[*t.mirror].Err != nil {
 		return t.withMirrorName(d.Mirrors[*t.mirror].Err)
@@ -146,8 +146,8 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 		if p.healthJSON = r.health(); r.Stale || r.Stalled {
 			p.Error = &r.ErrorText
 		}
-		if r.CutRecords > 0 || r.CutBytes > 0 || r.CutFrom >= 0 {
-			p.TruncatedRecords, p.TruncatedBytes, p.TruncatedFrom, p.TruncatedTo = &r.CutRecords, &r.CutBytes, &r.CutFrom, &r.CutTo
+		if r.TruncatedRecords > 0 || r.TruncatedBytes > 0 || r.TruncatedFrom >= 0 {
+			p.TruncatedRecords, p.TruncatedBytes, p.TruncatedFrom, p.TruncatedTo = &r.TruncatedRecords, &r.TruncatedBytes, &r.TruncatedFrom, &r.TruncatedTo
 		}
 		if r.GapFrom >= 0 {
 			p.GapFrom, p.GapTo = &r.GapFrom, &r.GapTo

@@ -116,10 +116,10 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 	if err != nil {
 		return t.withMirrorName(err)
 	}
-	for _, n := range plan.Unanswered {
+	for _, n := range plan.Unreachable {
 		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are missing.\n", n.Node, n.Addr, n.Err)
 	}
-	if len(plan.Partitions) == 0 && len(plan.Unanswered) == 0 {
+	if len(plan.Partitions) == 0 && len(plan.Unreachable) == 0 {
 		t.outf("No matching topics found yet.\n%s\n", dryRunEnd)
 		return nil
 	}
@@ -143,10 +143,10 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		case p.Refused:
 			reason = "refused: " + reason
 		}
-		printRow(t.Out, columns, p.Topic, number(p.Partition), number(p.LogEnd), number(p.CutTo), number(p.Records), number(p.Bytes), oneLine(reason))
+		printRow(t.Out, columns, p.Topic, number(p.Partition), number(p.LogEnd), number(p.TruncateTo), number(p.Records), number(p.Bytes), oneLine(reason))
 	}
 	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)
-	return sum.failure(len(plan.Unanswered))
+	return sum.failure(len(plan.Unreachable))
 }
 
 // planTotals sums the partitions of a start plan.

@@ -14,10 +14,10 @@ type Versions struct {
 }
 
 // SettingError describes an invalid TLS setting.
-type Fault struct{ Setting, Why string }
+type SettingError struct{ Setting, Reason string }
 
 // Error returns the setting's name and the problem.
-func (f Fault) Error() string { return f.Setting + ": " + f.Why }
+func (f SettingError) Error() string { return f.Setting + ": " + f.Reason }
 
 var versionNames = map[string]uint16{"TLSv1.2": tls.VersionTLS12, "TLSv1.3": tls.VersionTLS13}
 
@@ -26,10 +26,10 @@ var versionNames = map[string]uint16{"TLSv1.2": tls.VersionTLS12, "TLSv1.3": tls
 //
 // A suite list disables any TLS version for which it has no suite. crypto/tls cannot restrict TLS
 // 1.3 suites, so listing only some of them is an error.
-func ParseVersions(newest string, protocols, suites []string) (Versions, []Fault) {
-	var errs []Fault
+func ParseVersions(newest string, protocols, suites []string) (Versions, []SettingError) {
+	var errs []SettingError
 	bad := func(setting, format string, args ...any) {
-		errs = append(errs, Fault{setting, fmt.Sprintf(format, args...)})
+		errs = append(errs, SettingError{setting, fmt.Sprintf(format, args...)})
 	}
 	out := Versions{Min: tls.VersionTLS12, Max: tls.VersionTLS13}
 	if len(protocols) > 0 {
@@ -56,7 +56,7 @@ func ParseVersions(newest string, protocols, suites []string) (Versions, []Fault
 	return out, append(errs, out.chooseSuites(suites)...)
 }
 
-func (v *Versions) chooseSuites(names []string) (errs []Fault) {
+func (v *Versions) chooseSuites(names []string) (errs []SettingError) {
 	if len(names) == 0 {
 		return nil
 	}
@@ -67,7 +67,7 @@ func (v *Versions) chooseSuites(names []string) (errs []Fault) {
 		}
 	}
 	bad := func(format string, args ...any) {
-		errs = append(errs, Fault{"ssl.cipher.suites", fmt.Sprintf(format, args...)})
+		errs = append(errs, SettingError{"ssl.cipher.suites", fmt.Sprintf(format, args...)})
 	}
 	for _, name := range names {
 		i := slices.IndexFunc(tls.CipherSuites(), func(c *tls.CipherSuite) bool { return c.Name == name })

@@ -35,7 +35,7 @@ const clearWord = "clear"
 // Errors returned by [Ring.Open] and [Parse].
 var (
 	ErrNoKey   = errors.New("this node does not have the key")
-	ErrDamaged = errors.New("decryption failed; the value was modified or copied from another setting")
+	ErrCorrupt = errors.New("decryption failed; the value was modified or copied from another setting")
 	ErrKeys    = errors.New("secrets keys")
 )
 
@@ -182,7 +182,7 @@ func (r *Ring) Open(value string, at Binding) (string, error) {
 	}
 	id, text, ok := strings.Cut(strings.TrimPrefix(value, prefix+version), ":")
 	if !ok || !strings.HasPrefix(value, prefix+version) {
-		return "", fmt.Errorf("open a secret: %w", ErrDamaged)
+		return "", fmt.Errorf("open a secret: %w", ErrCorrupt)
 	}
 	k := r.find(id)
 	if k == nil {
@@ -190,11 +190,11 @@ func (r *Ring) Open(value string, at Binding) (string, error) {
 	}
 	b, err := base64.RawStdEncoding.Strict().DecodeString(text)
 	if err != nil || len(b) < k.aead.NonceSize() || strings.ContainsAny(text, "\r\n") {
-		return "", fmt.Errorf("a secret is encrypted with key %s: %w", id, ErrDamaged)
+		return "", fmt.Errorf("a secret is encrypted with key %s: %w", id, ErrCorrupt)
 	}
 	opened, err := k.aead.Open(nil, b[:k.aead.NonceSize()], b[k.aead.NonceSize():], at.bytes())
 	if err != nil {
-		return "", fmt.Errorf("a secret is encrypted with key %s: %w", id, ErrDamaged)
+		return "", fmt.Errorf("a secret is encrypted with key %s: %w", id, ErrCorrupt)
 	}
 	return string(opened), nil
 }

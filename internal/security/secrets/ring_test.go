@@ -64,7 +64,7 @@ func TestOpenRejectsTampering(t *testing.T) {
 		"parts moved": {"config8", "", "m", "sasl.jaas.config"}, "missing part": {"config", "8", "m"}, "none": nil,
 	} {
 		_, err := r.Open(sealed, other)
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 	_, err = ring(t, 2).Open(sealed, at)
 	require.ErrorIs(t, err, ErrNoKey)
@@ -77,7 +77,7 @@ func TestOpenRejectsTampering(t *testing.T) {
 		got, err := r.Open(string(b), at)
 		require.Truef(t, err != nil || got == string(b), "byte %d: %q", i, got)
 		if i >= len(prefix) {
-			require.Truef(t, errors.Is(err, ErrDamaged) || errors.Is(err, ErrNoKey), "byte %d: %v", i, err)
+			require.Truef(t, errors.Is(err, ErrCorrupt) || errors.Is(err, ErrNoKey), "byte %d: %v", i, err)
 		}
 	}
 	for i := range len(sealed) - len(prefix) {

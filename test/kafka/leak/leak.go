@@ -25,13 +25,13 @@ import (
 // bytesMin is the minimum length of a secret. Shorter ones would match by chance.
 const bytesMin = 10
 
-// Hunter searches data for a fixed set of secrets.
-type Hunter struct{ forms map[string][]byte }
+// Scanner searches data for a fixed set of secrets.
+type Scanner struct{ forms map[string][]byte }
 
 // New returns a Scanner. The keys of secrets are the labels used to report matches.
-func New(tb testing.TB, secrets map[string]string) *Hunter {
+func New(tb testing.TB, secrets map[string]string) *Scanner {
 	tb.Helper()
-	h := &Hunter{forms: make(map[string][]byte)}
+	h := &Scanner{forms: make(map[string][]byte)}
 	for name, secret := range secrets {
 		if len(secret) < bytesMin {
 			tb.Fatalf("secret %s is too short to search for", name)
@@ -75,7 +75,7 @@ func encodings(secret string) map[string][]byte {
 }
 
 // Find returns the sorted labels of the secrets that occur in b.
-func (h *Hunter) Find(b []byte) []string {
+func (h *Scanner) Find(b []byte) []string {
 	var out []string
 	for name, form := range h.forms {
 		if bytes.Contains(b, form) {
@@ -86,9 +86,9 @@ func (h *Hunter) Find(b []byte) []string {
 	return out
 }
 
-// Folder searches the names and contents of all files under dir and returns the matches by
+// ScanDir searches the names and contents of all files under dir and returns the matches by
 // path. It skips files that are deleted during the scan.
-func (h *Hunter) Folder(tb testing.TB, dir string) map[string][]string {
+func (h *Scanner) ScanDir(tb testing.TB, dir string) map[string][]string {
 	tb.Helper()
 	out := make(map[string][]string)
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {

@@ -29,5 +29,5 @@ func TestFind(t *testing.T) {
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "a", "b"), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "a", "b", "c"), []byte("x"+secret), 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "d"), []byte("x"), 0o600))
-	require.Len(t, h.Folder(t, dir), 1)
+	require.Len(t, h.ScanDir(t, dir), 1)
 }

@@ -262,7 +262,7 @@ func (b *Broker) partitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.
 			return kp, true
 		}
 	}
-	kp.RecordBatches = p.read(req.FetchOffset, min(int(req.PartitionMaxBytes), room), first, b.c.state.CutOffTails)
+	kp.RecordBatches = p.read(req.FetchOffset, min(int(req.PartitionMaxBytes), room), first, b.c.state.PartialLastBatch)
 	return kp, false
 }
 

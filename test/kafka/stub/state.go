@@ -25,9 +25,9 @@ type State struct {
 	// StickySessions simulates a faulty broker that ignores updates to partitions already in a
 	// fetch session.
 	StickySessions bool
-	// CutOffTails ends a Fetch response with a partial batch when more data is available, as Kafka
+	// PartialLastBatch ends a Fetch response with a partial batch when more data is available, as Kafka
 	// does.
-	CutOffTails bool
+	PartialLastBatch bool
 
 	ids map[messages.TopicID]*Topic // lazily built index of Topics
 }

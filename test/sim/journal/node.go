@@ -231,7 +231,7 @@ func (n *node) skip(shard int, sequence uint64, rewound bool) {
 			n.disk.checkpoints[key] = cp
 		}
 	}
-	record := journal.AfterHole(sequence)
+	record := journal.AfterGap(sequence)
 	n.unreported = true
 	n.later("reports", func() { n.w.report(n) })
 	n.disk.records[shard], sh.applied = record, record
@@ -240,7 +240,7 @@ func (n *node) skip(shard int, sequence uint64, rewound bool) {
 	}
 	sh.skipHeartbeat = n.heartbeat + 1
 	sh.follower.Resume(sequence + 1)
-	n.settleAll(shard, sh.proposer.Passed(sequence), unknown)
+	n.settleAll(shard, sh.proposer.Skipped(sequence), unknown)
 	for _, r := range n.list { // The outcome of pending proposals can no longer be determined.
 		if shardOf(r.key) == shard && r.pending != nil {
 			n.settle(r.pending, unknown)
@@ -323,7 +323,7 @@ func (n *node) apply(shard int) {
 			n.w.fail("node %d applies something else as %d of shard %d", n.id, sequence, shard)
 		}
 		n.execute(shard, sequence, payload)
-		sh.applied.Sequence, sh.applied.Print = sequence, journal.Fingerprint(payload)
+		sh.applied.Sequence, sh.applied.Fingerprint = sequence, journal.Fingerprint(payload)
 		n.maybeCrash()
 		if n.w.chance(4) {
 			return
@@ -405,7 +405,7 @@ func (n *node) needsHeartbeat() bool {
 }
 
 func (n *node) sendHeartbeat() {
-	number, payload := n.shards[metaShard].proposer.Beat()
+	number, payload := n.shards[metaShard].proposer.Heartbeat()
 	n.heartbeat = number
 	n.w.send(n, metaShard, 0, payload)
 }
@@ -485,6 +485,6 @@ func (n *node) writeCheckpoint(key messages.PartitionKey, cp checkpoint) {
 	shard := shardOf(key)
 	n.disk.checkpoints[key] = cp
 	if at := journal.SequenceOf(cp.state.Sequence); at > n.disk.highest[shard].Sequence && at <= n.w.streams[shard].last() {
-		n.disk.highest[shard] = journal.ShardRecord{Sequence: at, Print: journal.Fingerprint(n.w.streams[shard].history[at-1])}
+		n.disk.highest[shard] = journal.ShardRecord{Sequence: at, Fingerprint: journal.Fingerprint(n.w.streams[shard].history[at-1])}
 	}
 }

@@ -73,7 +73,7 @@ func (n *node) isNewPartition(key messages.PartitionKey) bool {
 	sh := n.shards[shardOf(key)]
 	_, known := n.disk.checkpoints[key]
 	_, skipped := sh.skipped[key]
-	return journal.Newborn(key, sh.applied.Covered, known || skipped)
+	return journal.StartsEmpty(key, sh.applied.Covered, known || skipped)
 }
 
 // restore brings the log in line with its checkpoint.
@@ -338,16 +338,16 @@ func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) 
 // buffered operations.
 func (r *replica) applyChunk(p chunk) {
 	c, w := r.copy, r.n.w
-	if !c.begun || p.state.CutAt != c.truncatedAt || r.log.end < p.state.LogStart {
+	if !c.begun || p.state.TruncatedAt != c.truncatedAt || r.log.end < p.state.LogStart {
 		theirs := p.state
 		theirs.Sequence = max(theirs.Sequence, p.position)
 		if !journal.Extends(r.state, r.log.end, theirs) {
 			r.log.restartAt(p.state.LogStart)
-			r.state.Sequence, p.batches = p.state.CutAt, nil
+			r.state.Sequence, p.batches = p.state.TruncatedAt, nil
 		} else {
 			r.log.raise(p.state.LogStart)
 		}
-		c.begun, c.truncatedAt = true, p.state.CutAt
+		c.begun, c.truncatedAt = true, p.state.TruncatedAt
 		r.n.writeCheckpoint(r.key, r.checkpoint())
 		r.n.maybeCrash()
 	}
