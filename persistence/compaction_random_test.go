@@ -246,16 +246,21 @@ func runCompactCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again
 	return effects, h.removed
 }
 
-// TestCompactionCrashAtEveryEffect crashes at every file system operation, with each kind of data
-// loss. The recovered log must hold every live record once and in order.
-func TestCompactionCrashAtEveryEffect(t *testing.T) {
+func TestCompactionCrashAtSampledEffects(t *testing.T) {
 	t.Parallel()
+	sweepCompactionCrashes(t, 7)
+}
+
+// sweepCompactionCrashes crashes at every stride-th file system operation, with each kind of
+// data loss. The recovered log must hold every live record once and in order.
+func sweepCompactionCrashes(t *testing.T, stride int) {
+	t.Helper()
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 		t.Run(loss.String(), func(t *testing.T) {
 			for seed := range *compactSeeds {
 				total, removed := runCompactCrash(t, seed, 0, loss, 0)
 				require.Positive(t, removed)
-				for at := 1; at <= total; at++ {
+				for at := 1; at <= total; at += stride {
 					ok := t.Run(fmt.Sprintf("seed=%d/at=%d", seed, at), func(t *testing.T) {
 						runCompactCrash(t, seed, at, loss, 0)
 						if at%3 == 0 { // also crash during recovery

@@ -37,13 +37,6 @@ func TestLogOnOS(t *testing.T) {
 	logtest.Run(t, onOS(options(nil)))
 }
 
-func TestLogOnOSWithFewFiles(t *testing.T) {
-	t.Parallel()
-	o := options(nil)
-	o.OpenFilesMax, o.VerifyReads = 1, true
-	logtest.Run(t, onOS(o))
-}
-
 func TestLogOnFaultFS(t *testing.T) {
 	t.Parallel()
 	logtest.Run(t, func(*testing.T) logtest.Harness {

@@ -1,0 +1,21 @@
+//go:build integration
+
+package persistence_test
+
+import (
+	"testing"
+
+	"kagami/persistence/logtest"
+)
+
+func TestCompactionCrashAtEveryEffect(t *testing.T) {
+	t.Parallel()
+	sweepCompactionCrashes(t, 1)
+}
+
+func TestLogOnOSWithFewFiles(t *testing.T) {
+	t.Parallel()
+	o := options(nil)
+	o.OpenFilesMax, o.VerifyReads = 1, true
+	logtest.Run(t, onOS(o))
+}
