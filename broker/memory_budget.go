@@ -63,9 +63,9 @@ func (b *memoryBudget) acquire(ctx context.Context, n int) (taken int64, err err
 // caller now holds, also on error.
 func (b *memoryBudget) swap(ctx context.Context, held int64, n int) (int64, error) {
 	if b.sem != nil && held+int64(n) > b.limit {
-		// Both reservations can never fit together, so the request would wait for itself.
-		b.release(held)
-		held = 0
+		// Both reservations can never fit together, so extend the existing one.
+		more, err := b.acquire(ctx, int(min(int64(n), b.limit)-held))
+		return held + more, err
 	}
 	taken, err := b.acquire(ctx, n)
 	if err != nil {
