@@ -40,7 +40,7 @@ test-race:
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integration' .)
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|' -)
 
-## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven and kcat.
+## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat and npm.
 ##                   test/e2e takes longest, so it starts first.
 test-integration:
 	@$(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 -p 2 -parallel 4 -timeout 60m \
@@ -58,7 +58,7 @@ vet:
 lint:
 	$(GO) run $(LINT) run
 
-## generate: wire codecs, protobuf code, docs, diagrams
+## generate: wire codecs, protobuf code and the configuration reference
 generate:
 	$(GO) generate ./...
 

@@ -52,6 +52,7 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	n.await("s", func() error {
 		return errors.Join(n.startsAt("s", actortest.TP("t", 0), 7), n.startsAt("s", actortest.TP("t", 1), 0), n.startsAt("s", actortest.TP("t", 2), 20))
 	})
+	n.await("the second group", func() error { return n.startsAt("other-kind-here", actortest.TP("t", 0), 7) })
 	listed, err := n.groups.List(t.Context())
 	require.NoError(t, err)
 	for _, l := range listed {
