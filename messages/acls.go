@@ -172,7 +172,7 @@ func (a ACL) Check() error {
 	case len(a.Name) > aclTextMax || len(a.Principal) > aclTextMax || len(a.Host) > aclTextMax:
 		return bad("resource name, principal or host is longer than %d bytes", aclTextMax)
 	case !utf8.ValidString(a.Name) || !utf8.ValidString(a.Principal) || !utf8.ValidString(a.Host):
-		return bad("resource name, principal or host isn't UTF-8") // JSON encoding between nodes would alter it
+		return bad("resource name, principal or host isn't UTF-8") // JSON encoding between nodes would alter invalid UTF-8
 	}
 	return nil
 }
@@ -244,7 +244,8 @@ type DeleteACLs struct{ Filters []ACLFilter }
 type FollowACLs struct {
 	Mirror  string
 	Changes []ACLChange
-	// Expect rejects changes read from a previous source; see [AlterConfigs].
+	// Expect holds the mirror's connection settings at the time the ACLs were read from the
+	// source. The command is rejected if the settings have changed since.
 	Expect map[string]string
 }
 

@@ -59,8 +59,8 @@ type DeleteTopics struct {
 	IDs   []TopicID
 }
 
-// CreatePartitions increases partition counts. Mirror marks a request that follows the source.
-// Only such a request may add partitions to a read-only mirror topic.
+// CreatePartitions increases partition counts. Mirror is true if the request copies the partition
+// count of the source topic. Only such a request may add partitions to a read-only mirror topic.
 type CreatePartitions struct {
 	Topics       []PartitionCount
 	ValidateOnly bool
@@ -106,8 +106,9 @@ type DeleteMirror struct {
 	LastEpochs map[string]Epochs // last mirror epochs by topic, preserved for a later [StartCheck]
 }
 
-// MirrorTopic identifies a topic in a mirror request. Only a start uses NumPartitions, the
-// source's partition count. If it is not positive, a missing topic is not created.
+// MirrorTopic identifies a topic in a mirror request. NumPartitions is the source's partition
+// count and is used only by StartMirrorTopics, which creates a missing topic only if the count is
+// positive.
 type MirrorTopic struct {
 	Name          string
 	ID            TopicID
@@ -121,13 +122,16 @@ type StartMirrorTopics struct {
 	Topics  []MirrorTopic
 	Include []string
 	Exclude []string
-	// CreateOnly refuses topics that already exist. Discovery sets it.
+	// CreateOnly rejects topics that already exist locally. It is set when topic discovery, rather
+	// than an operator, starts the topics.
 	CreateOnly bool
 	// Force allows LOG_TRUNCATION to remove local records that the source lacks.
 	Force bool
-	// Principal is recorded with the records that the start removes.
+	// Principal is the user who requested the start. It is stored with any records that the start
+	// truncates.
 	Principal string
-	// LastEpochs are the results of [StartCheck], by topic.
+	// LastEpochs holds this cluster's last mirror epochs by topic, taken from each topic's
+	// [StartCheck].
 	LastEpochs map[string]Epochs
 }
 
@@ -190,8 +194,8 @@ type PlaceLeaders struct {
 	// Lagging lists live nodes that are catching up or not serving yet. They keep their
 	// leaderships, but gain new ones only as a last resort.
 	Lagging []NodeID
-	// Alone is the metadata offset up to which the cluster had a single node. Topics created
-	// before it could have only one replica, so they gain replicas too.
+	// Alone is the metadata offset up to which the cluster had a single node. Topics created below
+	// that offset could have only one replica, so the controller adds replicas to them too.
 	Alone int64
 	Back  int
 	// Max limits the number of changes. The remaining ones need another command.
@@ -246,7 +250,7 @@ type Item struct {
 	Err             error // wraps a sentinel of errors.go
 	Partitions      int32
 	Replication     int16
-	RemovedRecords  int64 // see [StartCheck]
+	RemovedRecords  int64 // data records that starting the topic removes; -1 if unknown
 	FirstProducerID int64
 	Count           int32
 	ACLs            []ACL // the ACLs deleted by one DeleteACLs filter

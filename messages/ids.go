@@ -16,10 +16,10 @@ func (id TopicID) IsZero() bool { return id == TopicID{} }
 // String returns unpadded URL-safe base64, as Kafka's tools print it.
 func (id TopicID) String() string { return base64.RawURLEncoding.EncodeToString(id[:]) }
 
-// MarshalText makes JSON show what String prints.
+// MarshalText encodes the ID in the base64 form of [TopicID.String].
 func (id TopicID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
 
-// UnmarshalText reads what MarshalText wrote.
+// UnmarshalText decodes the base64 form of [TopicID.String].
 func (id *TopicID) UnmarshalText(text []byte) error {
 	parsed, err := ParseTopicID(string(text))
 	if err == nil {
@@ -28,7 +28,7 @@ func (id *TopicID) UnmarshalText(text []byte) error {
 	return err
 }
 
-// ParseTopicID reads the form that String prints.
+// ParseTopicID parses a topic ID in unpadded URL-safe base64.
 func ParseTopicID(s string) (TopicID, error) {
 	var id TopicID
 	b, err := base64.RawURLEncoding.DecodeString(s)

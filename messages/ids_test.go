@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTopicIDAsText(t *testing.T) {
+func TestTopicIDRoundTripsThroughJSON(t *testing.T) {
 	id := TopicID{0: 0xfb, 15: 1}
 	b, err := json.Marshal(map[TopicID]TopicID{id: id})
 	if want := `{"-wAAAAAAAAAAAAAAAAAAAQ":"-wAAAAAAAAAAAAAAAAAAAQ"}`; err != nil || string(b) != want {

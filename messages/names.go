@@ -50,8 +50,8 @@ func CheckTopicName(name string) error {
 	return nil
 }
 
-// CheckMirrorName validates a mirror name. The rules are those for topic names, and it must not
-// end in a state suffix. The error wraps [ErrInvalidMirrorName].
+// CheckMirrorName validates a mirror name. The name must be a legal topic name and must not end in
+// ".stopped" or ".paused". The error wraps [ErrInvalidMirrorName].
 func CheckMirrorName(name string) error {
 	why := nameProblem(name)
 	if why == "" && (strings.HasSuffix(name, StoppedSuffix) || strings.HasSuffix(name, PausedSuffix)) {

@@ -30,7 +30,7 @@ func TestCoordinatorShardMatchesKafka(t *testing.T) {
 	}
 }
 
-func TestJavaHashBeyondASCII(t *testing.T) {
+func TestJavaHashUsesUTF16CodeUnits(t *testing.T) {
 	// "é" is one UTF-16 unit, the clef is two (a surrogate pair).
 	if got, want := JavaHash("é"), int32(233); got != want {
 		t.Errorf("JavaHash = %d, want %d", got, want)

@@ -2,7 +2,8 @@ package messages
 
 import "time"
 
-// OffsetSync says how fresh a topic's copied group offsets were when it was stopped.
+// OffsetSync describes how current the consumer group offsets copied from the source were when
+// mirroring of a topic was stopped.
 type OffsetSync struct {
 	// Final is true if the offsets were read from the source after the stop was requested.
 	Final bool

@@ -110,9 +110,9 @@ func (p *Patterns) Items() []string {
 type TopicPatterns struct {
 	Include []string
 	Exclude []string
-	// History lists, oldest first, the exclude patterns added by stops ("-pattern") and the
-	// include patterns of later starts ("+pattern"). A stop's pattern only blocks discovery, and a
-	// later start overrides it for the topics that it selects.
+	// History lists, oldest first, the patterns of stop requests ("-pattern") and of the start
+	// requests that followed them ("+pattern"). A stop request's pattern only prevents automatic
+	// discovery. If several entries match a topic, the newest one decides.
 	History []string
 }
 
@@ -125,17 +125,17 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 	}
 	return TopicPatterns{
 		Include: ParseList(configs[MirrorTopicsIncludeConfig]), Exclude: ParseList(exclude), History: ParseList(configs[MirrorTopicsHistoryConfig]),
-	}.pruned()
+	}.withPrunedHistory()
 }
 
 // Start returns the lists after a start request. It moves the include patterns to Include, and
 // then the exclude patterns to Exclude.
 func (l TopicPatterns) Start(include, exclude []string) TopicPatterns {
-	out := l.move(include, true).move(exclude, false)
+	out := l.movePatterns(include, true).movePatterns(exclude, false)
 	for _, p := range include {
 		out.History = append(out.History, "+"+p)
 	}
-	return out.pruned()
+	return out.withPrunedHistory()
 }
 
 // StartSelector returns the selector for the topics of a start request with these patterns.
@@ -146,22 +146,23 @@ func (l TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, 
 // Stop returns the lists after a stop request. It moves the patterns to Exclude, so that discovery
 // does not select those topics again.
 func (l TopicPatterns) Stop(patterns []string) TopicPatterns {
-	out, configured := l.move(patterns, false), l.configuredExcludes()
+	out, configured := l.movePatterns(patterns, false), l.configuredExcludes()
 	for _, p := range patterns {
 		if !slices.Contains(configured, p) {
 			out.History = append(out.History, "-"+p)
 		}
 	}
-	return out.pruned()
+	return out.withPrunedHistory()
 }
 
-// configuredExcludes returns the exclude patterns that no stop added.
+// configuredExcludes returns the exclude patterns other than those added by stop requests.
 func (l TopicPatterns) configuredExcludes() []string {
 	return slices.DeleteFunc(slices.Clone(l.Exclude), func(p string) bool { return slices.Contains(l.History, "-"+p) })
 }
 
-// pruned drops history entries whose pattern has left its list, and starts that follow no stop.
-func (l TopicPatterns) pruned() TopicPatterns {
+// withPrunedHistory returns l without the History entries that have no effect: those whose pattern
+// is no longer in Include or Exclude, and start entries that no stop entry precedes.
+func (l TopicPatterns) withPrunedHistory() TopicPatterns {
 	history := l.History
 	l.History = nil
 	for _, entry := range history {
@@ -173,7 +174,7 @@ func (l TopicPatterns) pruned() TopicPatterns {
 	return l
 }
 
-func (l TopicPatterns) move(patterns []string, toInclude bool) TopicPatterns {
+func (l TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatterns {
 	out := TopicPatterns{Include: slices.Clone(l.Include), Exclude: slices.Clone(l.Exclude)}
 	out.History = slices.DeleteFunc(slices.Clone(l.History), func(entry string) bool { return slices.Contains(patterns, entry[1:]) })
 	to, from := &out.Exclude, &out.Include

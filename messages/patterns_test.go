@@ -34,7 +34,7 @@ func TestPatternsMatchWholeNames(t *testing.T) {
 	}
 }
 
-func TestPatternsRefused(t *testing.T) {
+func TestInvalidPatternsAreRejected(t *testing.T) {
 	for _, item := range []string{"[", "a)(b", "a,b", "", " a", `(?=a)`, "*"} {
 		if _, err := CompilePatterns([]string{"ok", item}); !errors.Is(err, ErrInvalidRegex) {
 			t.Errorf("%q: %v", item, err)
@@ -42,7 +42,7 @@ func TestPatternsRefused(t *testing.T) {
 	}
 }
 
-func TestTopicPatternsEditing(t *testing.T) {
+func TestStartAndStopMovePatternsBetweenLists(t *testing.T) {
 	type lists = TopicPatterns
 	tests := []struct {
 		name  string
@@ -73,7 +73,7 @@ func TestTopicPatternsEditing(t *testing.T) {
 	}
 }
 
-func TestTopicSelectorDiscovers(t *testing.T) {
+func TestDiscoverySkipsExcludedAndInternalTopics(t *testing.T) {
 	s, err := TopicPatterns{Include: []string{".*"}, Exclude: []string{"b"}}.Compile()
 	if err != nil {
 		t.Fatal(err)

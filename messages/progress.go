@@ -8,19 +8,23 @@ import (
 // Progress is what a mirror partition last knew about its source. It survives restarts
 // and leader changes. Times are milliseconds since 1970, and 0 means never.
 type Progress struct {
-	// Version orders the values of one partition. It is 0 if nothing is known.
+	// Version is higher for a newer Progress of the same partition. It is 0 if no progress has
+	// been recorded.
 	Version int64
 	// SourceOffset is the source's high watermark at SeenAt.
 	SourceOffset, SeenAt int64
 	// End is the offset after the last mirrored record.
 	End int64
-	// CompleteAt is the latest time at which the source had nothing above End.
+	// CompleteAt is the latest time at which the source is known to have had no records beyond
+	// End.
 	CompleteAt int64
 	// CopyStartedAt is when the copy began from an empty log. It is 0 once that copy has caught up.
 	CopyStartedAt int64
-	// CompactionRiskAt is when CompactionRiskWarning became true. Only a new copy clears it.
+	// CompactionRiskAt is when the initial copy was found to have taken longer than the source's
+	// delete.retention.ms. It is cleared only when the partition is copied again from the start.
 	CompactionRiskAt int64
-	// StoppedAt and LocalWritesFrom are set by a stop and cleared when mirroring resumes.
+	// StoppedAt is when the partition was stopped, and LocalWritesFrom is the first offset
+	// available to local producers after that. Both are cleared when mirroring resumes.
 	StoppedAt, LocalWritesFrom int64
 }
 
@@ -41,11 +45,13 @@ type StopRecord struct {
 	// the stop. Both are -1 if the source never responded.
 	Lag          int64 `json:"lag"`
 	LagAgeMillis int64 `json:"lagAgeMs"`
-	// LocalWritesFrom is the offset of the first record that a client writes here.
+	// LocalWritesFrom is the offset of the first record produced to this cluster after the
+	// failover.
 	LocalWritesFrom int64 `json:"localWritesFrom"`
 }
 
-// StopRecord returns the record of a STOPPED partition, and nil if there is none.
+// StopRecord returns the failover details of a STOPPED partition. It returns nil in any other
+// state, or if no stop time was recorded.
 func (s PartitionState) StopRecord() *StopRecord {
 	p := s.Progress
 	if s.State != StateStopped || p.StoppedAt == 0 {

@@ -20,9 +20,10 @@ type QuarantineEntry struct {
 	Detail    string        `json:"detail"`
 }
 
-// QuarantineStats counts the quarantined data of one reason on one node.
+// QuarantineStats counts the data that one node has quarantined for one [RemovalReason].
 type QuarantineStats struct {
 	Entries, Bytes int64
-	// EvictedBytes were deleted before they expired, since the node started.
+	// EvictedBytes counts the bytes deleted ahead of their expiry to free space, since the node
+	// started.
 	EvictedBytes int64
 }

@@ -9,22 +9,27 @@ type RemovalReason string
 
 // The reasons for a truncation, a log restart or a log start advance.
 const (
-	// RemovalFailback is the tail that the other cluster had not mirrored when it took over.
+	// RemovalFailback removes, at failback, the local records that the other cluster had not yet
+	// mirrored when it took over.
 	RemovalFailback RemovalReason = "failback"
-	// RemovalStopMarkers is the ABORT and MIRROR_PID_RESET markers of this cluster's own stop.
+	// RemovalStopMarkers removes the ABORT and MIRROR_PID_RESET markers that this cluster wrote
+	// when it stopped mirroring.
 	RemovalStopMarkers RemovalReason = "stop-markers"
-	// RemovalLocalRecords is any other local records that the source lacks at a start.
+	// RemovalLocalRecords removes local records that the source lacks when mirroring starts, if
+	// neither of the reasons above applies.
 	RemovalLocalRecords RemovalReason = "local-records"
-	// RemovalSourceDiverged is mirrored records that the source has since lost or replaced.
+	// RemovalSourceDiverged removes mirrored records that the source has since lost or replaced.
 	RemovalSourceDiverged RemovalReason = "source-diverged"
-	// RemovalSourceGap is the whole log, because the source's log start passed the local log end.
+	// RemovalSourceGap removes the whole log, because the source's log start passed the local log
+	// end.
 	RemovalSourceGap RemovalReason = "source-gap"
-	// RemovalSourceDeleted is records below the source's log start.
+	// RemovalSourceDeleted removes the records below the source's log start.
 	RemovalSourceDeleted RemovalReason = "source-deleted"
-	// RemovalMissedCompaction is the whole log, because the source may have compacted away
+	// RemovalMissedCompaction removes the whole log, because the source may have compacted away
 	// tombstones or transaction markers before they were mirrored.
 	RemovalMissedCompaction RemovalReason = "missed-compaction"
-	// RemovalRecopy is the whole log, because a truncation reached into a compacted range.
+	// RemovalRecopy removes the whole log so that it is copied again, because a truncation reached
+	// into a compacted range.
 	RemovalRecopy RemovalReason = "recopy"
 )
 
@@ -39,8 +44,9 @@ type Removal struct {
 	Principal string
 	// Detail is one sentence for operators, with the offsets involved.
 	Detail string
-	// SourceEnd is the source's high watermark, or 0 if unknown. While the copy lags, it is needed
-	// to distinguish retention by size from an early deletion. It is not stored.
+	// SourceEnd is the source's high watermark, or 0 if unknown. When the mirror lags, the
+	// quarantine uses it to estimate the size of the source's log and decide whether
+	// retention.bytes explains a deletion. SourceEnd is not stored.
 	SourceEnd int64
 }
 
@@ -62,11 +68,13 @@ const (
 	HoldLocalRecords Hold = "local-records"
 	// HoldTopicMissing means that the source no longer lists the topic.
 	HoldTopicMissing Hold = "topic-missing"
-	// HoldTopicMismatch means that the source's topic has another id or fewer partitions.
+	// HoldTopicMismatch means that the source topic has a different ID or fewer partitions than
+	// the local topic.
 	HoldTopicMismatch Hold = "topic-mismatch"
 	// HoldMirrorLoop means that the source is itself mirroring the topic.
 	HoldMirrorLoop Hold = "mirror-loop"
-	// HoldSourceChanged means that the source has another cluster id than the remembered one.
+	// HoldSourceChanged means that the source reports a different cluster ID than the one recorded
+	// for the mirror.
 	HoldSourceChanged Hold = "source-changed"
 )
 

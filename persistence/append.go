@@ -17,7 +17,7 @@ type segmentWrite struct {
 	seg      *segment
 	created  bool
 	from, to int // byte range within the appended batches
-	h0, h1   int // index range within their headers
+	h0, h1   int // index range within the headers of the appended batches
 }
 
 // pendingIndexBytes is how many bytes of index entries are buffered before they are written.
@@ -26,26 +26,27 @@ const pendingIndexBytes = 4096
 func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return AppendInfo{}, err
 	}
 	if err := l.ensureLoadedLocked(); err != nil {
 		return AppendInfo{}, err
 	}
-	info, err := l.parse(batches, opts)
+	info, err := l.parseAppend(batches, opts)
 	if err != nil {
 		return AppendInfo{}, fmt.Errorf("append to %s: %w", l.info.TopicPartition, err)
 	}
 	if info.Batches == 0 {
-		return emptyAppend(l.End()), nil
+		return emptyAppendInfo(l.End()), nil
 	}
-	// Indexes store 32-bit relative offsets, so a gap of 2^31 offsets needs a durable roll.
-	// Splitting the append there gives up atomicity, but a mirror must be able to copy such a log.
+	// Indexes store 32-bit relative offsets, so a batch that is 2^31 or more offsets above the
+	// previous one needs a new, synced segment. The append is split at such a batch. It is then no
+	// longer atomic, but a mirror must be able to copy such a log.
 	all := l.headers
 	from, n := 0, 0
 	for i, h := range all {
 		if i > n && h.LastOffset()-all[i-1].LastOffset() > math.MaxInt32 {
-			to := from + sizeOf(all[n:i])
+			to := from + totalBatchBytes(all[n:i])
 			if err := l.appendParsed(batches[from:to], all[n:i]); err != nil {
 				return AppendInfo{}, err
 			}
@@ -58,7 +59,7 @@ func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, err
 	return info, nil
 }
 
-func sizeOf(hs []batch.Header) (n int) {
+func totalBatchBytes(hs []batch.Header) (n int) {
 	for _, h := range hs {
 		n += h.Size()
 	}
@@ -68,20 +69,20 @@ func sizeOf(hs []batch.Header) (n int) {
 // appendParsed writes validated batches and makes them visible to readers. hs holds their headers.
 func (l *segmentLog) appendParsed(batches []byte, hs []batch.Header) error {
 	cfg := l.config()
-	runs, err := l.plan(hs, len(batches), cfg)
+	runs, err := l.planSegmentWrites(hs, len(batches), cfg)
 	if err != nil {
 		return err
 	}
-	if err := l.write(batches, runs, cfg.FlushAlways); err != nil {
+	if err := l.writeBatches(batches, runs, cfg.FlushAlways); err != nil {
 		return err
 	}
 	l.modified.Store(true)
-	for _, s := range l.publish(batches, hs, runs, cfg) {
+	for _, s := range l.publishBatches(batches, hs, runs, cfg) {
 		if err := writeFileAtomic(l.m.fs, l.snapshotName(s.offset), s.data, false); err != nil {
-			l.logger().Warn("cannot write producer snapshot", zap.Int64("offset", s.offset), zap.Error(err))
+			l.logger().Warn("cannot write the producer snapshot of a new segment; the append is not affected", zap.Int64("offset", s.offset), zap.Error(err))
 		}
 	}
-	if err := l.writeIndexes(l.activeNow(), pendingIndexBytes); err != nil {
+	if err := l.writeIndexes(l.lockAndGetActiveSegment(), pendingIndexBytes); err != nil {
 		l.logger().Warn("cannot write index entries; keeping them in memory", zap.Error(err))
 	}
 	l.m.markDirty(l)
@@ -97,8 +98,8 @@ func (l *segmentLog) config() Config {
 	return l.cfg
 }
 
-// parse validates the batches and stores their headers in l.headers.
-func (l *segmentLog) parse(b []byte, opts AppendOptions) (AppendInfo, error) {
+// parseAppend validates the batches and stores their headers in l.headers.
+func (l *segmentLog) parseAppend(b []byte, opts AppendOptions) (AppendInfo, error) {
 	if cap(l.headers) > 1024 {
 		l.headers = nil // release the buffer of an unusually large append
 	}
@@ -107,10 +108,10 @@ func (l *segmentLog) parse(b []byte, opts AppendOptions) (AppendInfo, error) {
 	return info, err
 }
 
-// parseBatches checks that b consists of complete batches with increasing offsets at or above end.
-// It appends their headers to hs.
-func parseBatches(hs []batch.Header, b []byte, end int64, opts AppendOptions) ([]batch.Header, AppendInfo, error) {
-	info := AppendInfo{End: end, MaxTimestamp: noTimestamp, MaxEpoch: -1, Bytes: len(b)}
+// parseBatches checks that b consists of complete batches whose offsets increase and are at least
+// logEnd. It appends their headers to hs.
+func parseBatches(hs []batch.Header, b []byte, logEnd int64, opts AppendOptions) ([]batch.Header, AppendInfo, error) {
+	info := AppendInfo{End: logEnd, MaxTimestamp: noTimestamp, MaxEpoch: -1, Bytes: len(b)}
 	for pos := 0; pos < len(b); {
 		h, err := batch.ParseHeader(b[pos:])
 		switch {
@@ -121,7 +122,7 @@ func parseBatches(hs []batch.Header, b []byte, end int64, opts AppendOptions) ([
 		case h.LastOffset() < h.BaseOffset || h.LastOffset() == math.MaxInt64:
 			return hs, info, fmt.Errorf("%w: batch at offset %d ends beyond the largest offset", ErrCorrupt, h.BaseOffset)
 		case h.BaseOffset < info.End && len(hs) == 0:
-			return hs, info, fmt.Errorf("%w: batch at offset %d below the log end %d", ErrOffsetOutOfRange, h.BaseOffset, end)
+			return hs, info, fmt.Errorf("%w: batch at offset %d below the log end %d", ErrOffsetOutOfRange, h.BaseOffset, logEnd)
 		case h.BaseOffset < info.End:
 			return hs, info, fmt.Errorf("%w: batch at offset %d after one that ends at %d", ErrCorrupt, h.BaseOffset, info.End)
 		}
@@ -143,12 +144,12 @@ func parseBatches(hs []batch.Header, b []byte, end int64, opts AppendOptions) ([
 	return hs, info, nil
 }
 
-// plan distributes the batches over the active segment and any new ones. A new segment's base
-// offset is the previous log end rather than the offset of its first batch. That lets recovery
-// distinguish a lost segment from a gap in the offsets.
-func (l *segmentLog) plan(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
+// planSegmentWrites distributes the batches over the active segment and any new ones. A new
+// segment's base offset is the previous log end rather than the offset of its first batch. That
+// lets recovery distinguish a lost segment from a gap in the offsets.
+func (l *segmentLog) planSegmentWrites(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	l.mu.RLock()
-	seg := l.active()
+	seg := l.activeSegment()
 	size, firstTS, full := seg.size, seg.firstTS, seg.indexFull(cfg)
 	l.mu.RUnlock()
 	limit := min(cfg.SegmentBytes, math.MaxInt32)
@@ -162,7 +163,7 @@ func (l *segmentLog) plan(hs []batch.Header, total int, cfg Config) ([]segmentWr
 		if h.LastOffset()-runs[len(runs)-1].seg.base > math.MaxInt32 {
 			if h.LastOffset()-end > math.MaxInt32 {
 				// the relative offset would overflow even in a new segment
-				return l.rollOverGap(hs, total, cfg)
+				return l.rollOverOffsetGap(hs, total, cfg)
 			}
 			roll = true
 		}
@@ -186,51 +187,51 @@ func (l *segmentLog) plan(hs []batch.Header, total int, cfg Config) ([]segmentWr
 	return runs, nil
 }
 
-// rollOverGap starts a segment for hs[0], which is more than 2^31 offsets above the log end. It
+// rollOverOffsetGap starts a segment for hs[0], which is more than 2^31 offsets above the log end. It
 // flushes the log and moves the recovery point past the gap, so that recovery does not mistake the
 // gap for a lost segment.
-func (l *segmentLog) rollOverGap(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
+func (l *segmentLog) rollOverOffsetGap(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	if err := l.flush(nil); err != nil {
 		return nil, err
 	}
 	if err := l.rollTo(hs[0].BaseOffset); err != nil {
 		return nil, err
 	}
-	return l.plan(hs, total, cfg)
+	return l.planSegmentWrites(hs, total, cfg)
 }
 
 // rollTo durably starts an empty active segment at base, which must be at least the log end. The
 // caller holds writeMu.
 func (l *segmentLog) rollTo(base int64) error {
 	seg := newEmptySegment(l.dir, base)
-	if err := l.createLog(seg); err != nil {
-		return l.fail(err)
+	if err := l.createSegmentFile(seg); err != nil {
+		return l.markFailed(err)
 	}
 	l.mu.Lock()
-	l.active().indexMaxTimestamp()
+	l.activeSegment().indexMaxTimestamp()
 	l.segs = append(slices.Clip(l.segs), seg)
 	snap := l.producers.encode()
 	l.mu.Unlock()
 	if err := writeFileAtomic(l.m.fs, l.snapshotName(base), snap, true); err != nil {
-		return l.fail(storageError("write", l.snapshotName(base), err))
+		return l.markFailed(storageError("write", l.snapshotName(base), err))
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	l.state.recoveryPoint = base
 	l.recoveryPoint.Store(base)
 	if err := writeState(l.m.fs, l.dir, &l.state, true); err != nil {
-		return l.fail(err)
+		return l.markFailed(err)
 	}
 	l.savedRecoveryPoint = base
 	return nil
 }
 
 func (s *segment) indexFull(cfg Config) bool {
-	return s.off.entries() >= int64(cfg.IndexBytesMax/offsetEntrySize) ||
-		s.time.entries() >= int64(cfg.IndexBytesMax/timeEntrySize)-1
+	return s.off.entryCount() >= int64(cfg.IndexBytesMax/offsetEntrySize) ||
+		s.time.entryCount() >= int64(cfg.IndexBytesMax/timeEntrySize)-1
 }
 
-func (l *segmentLog) createLog(s *segment) error {
+func (l *segmentLog) createSegmentFile(s *segment) error {
 	f, err := l.m.cache.acquire(s.log, true)
 	if err != nil {
 		return storageError("create", s.log.path(), err)
@@ -246,23 +247,23 @@ func (l *segmentLog) createLog(s *segment) error {
 	return nil
 }
 
-// write writes the batches to their segment files, and rolls back if any write fails.
-func (l *segmentLog) write(b []byte, runs []segmentWrite, sync bool) error {
+// writeBatches writes the batches to their segment files, and rolls back if any write fails.
+func (l *segmentLog) writeBatches(b []byte, runs []segmentWrite, sync bool) error {
 	for i, r := range runs {
-		err := l.writeRun(b, r, sync)
+		err := l.writeToSegment(b, r, sync)
 		if err != nil {
-			return l.undo(runs[:i+1], err)
+			return l.rollBackWrite(runs[:i+1], err)
 		}
 	}
 	return nil
 }
 
-func (l *segmentLog) writeRun(b []byte, r segmentWrite, sync bool) error {
+func (l *segmentLog) writeToSegment(b []byte, r segmentWrite, sync bool) error {
 	if r.created {
-		if err := l.ensureIdentity(); err != nil {
+		if err := l.ensureIdentitySynced(); err != nil {
 			return err
 		}
-		if err := l.createLog(r.seg); err != nil {
+		if err := l.createSegmentFile(r.seg); err != nil {
 			return err
 		}
 	}
@@ -272,8 +273,8 @@ func (l *segmentLog) writeRun(b []byte, r segmentWrite, sync bool) error {
 	}
 	_, err = f.WriteAt(b[r.from:r.to], r.seg.size)
 	if err == nil && sync {
-		if err = l.m.cache.syncHeld(r.seg.log, f); err != nil {
-			_ = l.fail(storageError("sync", r.seg.log.path(), err))
+		if err = l.m.cache.syncAcquired(r.seg.log, f); err != nil {
+			_ = l.markFailed(storageError("sync", r.seg.log.path(), err))
 		}
 	}
 	l.m.cache.release(r.seg.log, true)
@@ -283,9 +284,9 @@ func (l *segmentLog) writeRun(b []byte, r segmentWrite, sync bool) error {
 	return nil
 }
 
-// undo rolls back a failed write. If the rollback succeeds, the log stays writable, because a full
-// disk may have space again later. Otherwise the log is marked as failed.
-func (l *segmentLog) undo(runs []segmentWrite, cause error) error {
+// rollBackWrite rolls back a failed write. If the rollback succeeds, the log stays writable,
+// because a full disk may have space again later. Otherwise the log is marked as failed.
+func (l *segmentLog) rollBackWrite(runs []segmentWrite, cause error) error {
 	var errs error
 	for _, r := range runs {
 		if r.created {
@@ -300,7 +301,7 @@ func (l *segmentLog) undo(runs []segmentWrite, cause error) error {
 		errs = errors.Join(errs, err)
 	}
 	if errs != nil {
-		return l.fail(errors.Join(cause, errs))
+		return l.markFailed(errors.Join(cause, errs))
 	}
 	return cause
 }
@@ -310,22 +311,22 @@ type snapshotBytes struct {
 	data   []byte
 }
 
-// publish makes written batches visible to readers. It returns a producer snapshot for the base
+// publishBatches makes written batches visible to readers. It returns a producer snapshot for the base
 // offset of each new segment.
-func (l *segmentLog) publish(b []byte, hs []batch.Header, runs []segmentWrite, cfg Config) []snapshotBytes {
+func (l *segmentLog) publishBatches(b []byte, hs []batch.Header, runs []segmentWrite, cfg Config) []snapshotBytes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var snaps []snapshotBytes
 	for _, r := range runs {
 		if r.created {
-			l.active().indexMaxTimestamp()
+			l.activeSegment().indexMaxTimestamp()
 			snaps = append(snaps, snapshotBytes{r.seg.base, l.producers.encode()})
 			l.segs = append(slices.Clip(l.segs), r.seg)
 			l.dirDirty = true
 		}
 		pos := r.from
 		for _, h := range hs[r.h0:r.h1] {
-			r.seg.add(h, cfg.IndexIntervalBytes)
+			r.seg.trackBatch(h, cfg.IndexIntervalBytes)
 			l.epochsDirty = l.epochs.assign(h.LeaderEpoch, h.BaseOffset) || l.epochsDirty
 			for _, t := range l.producers.apply(h, b[pos:pos+h.Size()]) {
 				r.seg.txn.pending = appendTxnEntry(r.seg.txn.pending, t)
@@ -339,13 +340,13 @@ func (l *segmentLog) publish(b []byte, hs []batch.Header, runs []segmentWrite, c
 	return snaps
 }
 
-// writeIndexes writes each index of s that has atLeast bytes or more buffered. The caller holds
-// writeMu for the active segment and flushMu for any other.
-func (l *segmentLog) writeIndexes(s *segment, atLeast int) error {
+// writeIndexes writes the buffered entries of each index of s that has buffered at least minBytes.
+// The caller holds writeMu if s is the active segment, and flushMu otherwise.
+func (l *segmentLog) writeIndexes(s *segment, minBytes int) error {
 	l.mu.RLock()
 	v := s.view(l.m.cache)
 	l.mu.RUnlock()
-	if len(v.time.pending) > 0 && v.off.n() == 0 && v.time.count == 0 {
+	if len(v.time.pending) > 0 && v.off.entryCount() == 0 && v.time.count == 0 {
 		// kafka-dump-log needs an offset index next to a time index, even an empty one.
 		if _, err := l.m.cache.acquire(&s.off.cf, true); err != nil {
 			return storageError("create", s.off.cf.path(), err)
@@ -353,7 +354,7 @@ func (l *segmentLog) writeIndexes(s *segment, atLeast int) error {
 		l.m.cache.release(&s.off.cf, false)
 	}
 	for _, iv := range []indexView{v.off, v.time, v.txn} {
-		if len(iv.pending) == 0 || len(iv.pending) < atLeast {
+		if len(iv.pending) == 0 || len(iv.pending) < minBytes {
 			continue
 		}
 		if err := iv.writePending(); err != nil {
@@ -363,13 +364,13 @@ func (l *segmentLog) writeIndexes(s *segment, atLeast int) error {
 		if iv.count == 0 {
 			l.dirDirty = true // the write may have created the file
 		}
-		iv.ix.count = iv.n()
+		iv.ix.count = iv.entryCount()
 		iv.ix.pending = nil
 		l.mu.Unlock()
 	}
 	return nil
 }
 
-func emptyAppend(end int64) AppendInfo {
+func emptyAppendInfo(end int64) AppendInfo {
 	return AppendInfo{FirstOffset: end, LastOffset: end - 1, End: end, MaxTimestamp: noTimestamp, MaxEpoch: messages.NoEpoch}
 }

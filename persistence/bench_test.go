@@ -88,7 +88,7 @@ func BenchmarkAppendFlushed(b *testing.B) {
 	b.ReportMetric(float64(late)/float64(b.Elapsed()), "late-share")
 }
 
-func filled(b *testing.B, size int) persistence.Log {
+func newFilledLog(b *testing.B, size int) persistence.Log {
 	b.Helper()
 	l := benchLog(b, benchManager(b, b.TempDir()), 0, persistence.Config{SegmentBytes: 64 << 20})
 	x := logtest.Build(logtest.Spec{Count: 1, Value: strings.Repeat("x", size-100)})
@@ -104,7 +104,7 @@ func filled(b *testing.B, size int) persistence.Log {
 // BenchmarkRead measures locating up to 1 MiB of batches, sequentially and at random offsets.
 func BenchmarkRead(b *testing.B) {
 	for _, c := range batchSizes {
-		l := filled(b, c.size)
+		l := newFilledLog(b, c.size)
 		b.Run("sequential/"+c.name, func(b *testing.B) {
 			b.ReportAllocs()
 			off := int64(0)
@@ -158,12 +158,12 @@ func BenchmarkReopen(b *testing.B) {
 				if c.crash {
 					require.NoError(b, os.Remove(filepath.Join(dir, "kagami.manifest")))
 				}
-				before := heap()
+				before := liveHeapBytes()
 				start := time.Now()
 				m := benchManager(b, dir)
 				openAll(b, m, c.read)
 				b.ReportMetric(float64(time.Since(start).Milliseconds()), "open-ms")
-				b.ReportMetric(float64(heap()-before)/float64(logs), "heap-B/log")
+				b.ReportMetric(float64(liveHeapBytes()-before)/float64(logs), "heap-B/log")
 				b.ReportMetric(float64(m.Stats().OpenFiles), "open-files")
 				require.NoError(b, m.Close())
 			}
@@ -184,7 +184,7 @@ func openAll(b *testing.B, m *persistence.Manager, read bool) {
 	}
 }
 
-func heap() int64 {
+func liveHeapBytes() int64 {
 	runtime.GC()
 	runtime.GC()
 	var s runtime.MemStats
@@ -215,7 +215,7 @@ func BenchmarkCompact(b *testing.B) {
 			require.NoError(b, err)
 		}
 		b.StartTimer()
-		c, err := l.Compact(b.Context(), forced(l))
+		c, err := l.Compact(b.Context(), forcedCompactionPolicy(l))
 		require.NoError(b, err)
 		require.Less(b, c.Stats.RecordsKept, c.Stats.Records/4)
 		b.StopTimer()

@@ -7,12 +7,12 @@ func (l *segmentLog) Close() error {
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if l.readable() != nil {
+	if l.checkOpen() != nil {
 		return nil
 	}
 	encoded, err := l.closeLocked()
 	l.closeFiles()
-	l.m.logClosed(l, encoded)
+	l.m.recordClosedLog(l, encoded)
 	if err != nil {
 		return fmt.Errorf("close %s: %w", l.info.TopicPartition, err)
 	}
@@ -33,7 +33,7 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 	}
 	if l.modified.Load() {
 		l.mu.Lock()
-		l.active().indexMaxTimestamp()
+		l.activeSegment().indexMaxTimestamp()
 		l.mu.Unlock()
 		at, err := l.prepareCheckpoint()
 		if err != nil {
@@ -60,8 +60,8 @@ func (l *segmentLog) closeFiles() {
 	}
 }
 
-// abandon closes a log that is about to be deleted, without flushing it.
-func (l *segmentLog) abandon() {
+// closeWithoutFlush closes a log that is about to be deleted, without flushing it.
+func (l *segmentLog) closeWithoutFlush() {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()

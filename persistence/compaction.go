@@ -23,14 +23,14 @@ type CompactionPolicy struct {
 	// Force ignores MinDirtyRatio. With Rule.FromStart, it also compacts a log that has no dirty
 	// segment.
 	Force bool
-	// HighWatermark is the offset at which compaction stops at the latest.
+	// HighWatermark limits compaction: records at or above it are never compacted.
 	HighWatermark int64
 	MapBytes      int // memory limit of the offset map; default 128 MiB
 	// Pace, if set, throttles compaction. It receives the bytes read or written since the previous
 	// call and may block. An error aborts the compaction.
 	Pace func(ctx context.Context, bytes int) error
-	// Durable, if set, is called before each pass. When it returns, the caller's own state for the
-	// records below offset must survive a crash.
+	// Durable, if set, is called before each pass with the offset up to which the pass may remove
+	// records. It must make durable any state that the caller derives from those records.
 	Durable func(offset int64) error
 }
 
@@ -114,14 +114,14 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 			return plan.result, false, err
 		}
 	}
-	if err := l.removeCleaned(); err != nil {
+	if err := l.removeCleanedFiles(); err != nil {
 		return plan.result, false, err
 	}
 	pass := compact.NewPass(compact.Options{
 		Rule: p.Rule, NowMillis: p.NowMillis, DeleteRetentionMillis: p.DeleteRetentionMillis,
 		Producers: l.activeProducers(p.NowMillis), MapBytes: p.MapBytes,
 	})
-	full, err := l.collect(ctx, p, plan, pass)
+	full, err := l.buildOffsetMap(ctx, p, plan, pass)
 	end := plan.bound
 	if full {
 		end = pass.End()
@@ -135,7 +135,7 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 	out := plan.result
 	out.Passes = 1
 	pass.StartFiltering()
-	out.Segments, err = l.rewrite(ctx, p, plan, pass)
+	out.Segments, err = l.rewriteSegments(ctx, p, plan, pass)
 	out.Stats = pass.Stats()
 	if due := pass.NextDue(); due > 0 && (out.NextDue == 0 || due < out.NextDue) {
 		out.NextDue = due
@@ -147,8 +147,8 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 	if err := l.recordPassEnd(plan.truncations, end); err != nil {
 		return out, false, err
 	}
-	l.logger().Info("log compacted", zap.Int64("to", end), zap.Int("segments", out.Segments), zap.Int64("records", out.Stats.Records),
-		zap.Int64("kept", out.Stats.RecordsKept), zap.Int64("bytes", out.Stats.Bytes), zap.Int64("bytes_kept", out.Stats.BytesKept))
+	l.logger().Info("log compacted", zap.Int64("compacted_to_offset", end), zap.Int("segments_replaced", out.Segments), zap.Int64("records_read", out.Stats.Records),
+		zap.Int64("records_kept", out.Stats.RecordsKept), zap.Int64("bytes_read", out.Stats.Bytes), zap.Int64("bytes_kept", out.Stats.BytesKept))
 	return out, full, nil
 }
 
@@ -157,7 +157,7 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 func (l *segmentLog) flushForCompaction() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	if err := l.flushLocked(flushAll, nil); err != nil {
@@ -181,7 +181,7 @@ func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) 
 	l.flushMu.Unlock()
 	l.mu.RLock()
 	plan := compactionPlan{truncations: l.truncations, earliest: noTimestamp}
-	segs, active := l.segs[:len(l.segs)-1], l.active().base
+	segs, active := l.segs[:len(l.segs)-1], l.activeSegment().base
 	bound := min(active, p.HighWatermark)
 	if unstable, ok := l.producers.firstUnstable(l.start.Load()); ok {
 		bound = min(bound, unstable)
@@ -214,7 +214,7 @@ func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) 
 				break
 			}
 			if plan.earliest == noTimestamp && p.MaxLagMillis > 0 && p.MaxLagMillis < math.MaxInt64 {
-				if plan.earliest, err = l.firstTime(v); err != nil {
+				if plan.earliest, err = l.firstBatchTimestamp(v); err != nil {
 					return plan, err
 				}
 			}
@@ -223,7 +223,7 @@ func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) 
 		plan.segs, plan.bound = segs[:i+1], next
 		plan.summaries = append(plan.summaries, segmentSummary{base: v.base, next: next, size: v.size})
 	}
-	plan.decide(p, clean, dirty)
+	plan.decideIfDue(p, clean, dirty)
 	if p.Rule.FromStart {
 		plan.due = plan.due || p.Force && clean > 0
 		plan.from, plan.dirty = start, 0
@@ -231,7 +231,7 @@ func (l *segmentLog) planCompaction(p CompactionPolicy) (compactionPlan, error) 
 	return plan, nil
 }
 
-func (plan *compactionPlan) decide(p CompactionPolicy, clean, dirty int64) {
+func (plan *compactionPlan) decideIfDue(p CompactionPolicy, clean, dirty int64) {
 	r := &plan.result
 	r.DirtyBytes = dirty
 	if clean+dirty > 0 {
@@ -247,8 +247,8 @@ func (plan *compactionPlan) decide(p CompactionPolicy, clean, dirty int64) {
 	}
 }
 
-// firstTime returns the max timestamp of a segment's first batch.
-func (l *segmentLog) firstTime(v segView) (int64, error) {
+// firstBatchTimestamp returns the max timestamp of a segment's first batch.
+func (l *segmentLog) firstBatchTimestamp(v segView) (int64, error) {
 	if v.size == 0 {
 		return noTimestamp, nil
 	}
@@ -269,10 +269,10 @@ func (l *segmentLog) activeProducers(now int64) map[int64]compact.Active {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.producers.expire(now - l.cfg.ProducerExpiryMs)
-	return l.producers.active()
+	return l.producers.activeProducers()
 }
 
-func (s *producerState) active() map[int64]compact.Active {
+func (s *producerState) activeProducers() map[int64]compact.Active {
 	out := make(map[int64]compact.Active, len(s.entries))
 	for id, e := range s.entries {
 		a := compact.Active{LastOffset: messages.NoOffset, Epoch: e.epoch}
@@ -285,24 +285,24 @@ func (s *producerState) active() map[int64]compact.Active {
 }
 
 // recordPassStart durably records the end offset of a pass before the pass removes any record.
-func (l *segmentLog) recordPassStart(truncations uint64, to int64) error {
+func (l *segmentLog) recordPassStart(truncations uint64, endOffset int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if err := l.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	l.state.cleaningTo = max(l.state.cleaningTo, to)
+	l.state.cleaningTo = max(l.state.cleaningTo, endOffset)
 	return l.trySaveState(true)
 }
 
 // recordPassEnd advances the first dirty offset, unless the log was truncated during the pass.
-func (l *segmentLog) recordPassEnd(truncations uint64, to int64) error {
+func (l *segmentLog) recordPassEnd(truncations uint64, endOffset int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if err := l.checkNotTruncated(truncations); err != nil {
 		return err
 	}
-	if l.state.cleanedTo = max(l.state.cleanedTo, to); l.state.cleaningTo <= to {
+	if l.state.cleanedTo = max(l.state.cleanedTo, endOffset); l.state.cleaningTo <= endOffset {
 		l.state.cleaningTo = 0
 	}
 	return l.trySaveState(false)
@@ -311,7 +311,7 @@ func (l *segmentLog) recordPassEnd(truncations uint64, to int64) error {
 // checkNotTruncated fails if the log is not writable or its truncation count has changed. The
 // caller holds flushMu.
 func (l *segmentLog) checkNotTruncated(truncations uint64) error {
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	l.mu.RLock()
@@ -344,20 +344,20 @@ func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
 		if err != nil {
 			return producerState{}, err
 		}
-		return l.producersAt(snapshot, offset)
+		return l.producerStateAt(snapshot, offset)
 	})
 }
 
-// cleanerDependsOn implements [Log.CleanerDependsOn] for a log [start, end) whose first dirty
-// offset is cleaned. producers returns the producer state at offset.
-func cleanerDependsOn(offset, start, cleaned, end int64, producers func() (producerState, error)) (bool, error) {
-	if offset <= start || offset >= end || cleaned <= start {
+// cleanerDependsOn implements [Log.CleanerDependsOn] for a log that holds the offsets [start,
+// end). The producers function returns the producer state as of offset.
+func cleanerDependsOn(offset, start, firstDirtyOffset, end int64, producers func() (producerState, error)) (bool, error) {
+	if offset <= start || offset >= end || firstDirtyOffset <= start {
 		return false, nil
 	}
-	if offset < cleaned {
+	if offset < firstDirtyOffset {
 		return true, nil
 	}
 	state, err := producers()
 	first, open := state.firstUnstable(start)
-	return open && first < cleaned, err
+	return open && first < firstDirtyOffset, err
 }

@@ -110,13 +110,13 @@ func (h *compactHistory) check(strict bool) {
 	logtest.Compacted{Cleaned: h.cleaned, Strict: strict}.Check(h.t, h.model(got.End(), got.LogStart()), got)
 }
 
-// TestCompactionRandom compares a compacted log with an uncompacted model across clean and unclean
-// restarts.
-func TestCompactionRandom(t *testing.T) {
+// TestCompactedLogMatchesModel compares a compacted log with an uncompacted model across clean and
+// unclean restarts.
+func TestCompactedLogMatchesModel(t *testing.T) {
 	for seed := range 8 * *compactSeeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			fsys := faultfs.New()
-			m, l, err := openCompact(t, fsys)
+			m, l, err := openCompactionTestLog(t, fsys)
 			require.NoError(t, err)
 			rng := rand.New(rand.NewPCG(seed, 3))
 			h := newCompactHistory(t, rng, l)
@@ -128,10 +128,10 @@ func TestCompactionRandom(t *testing.T) {
 				switch i % 40 {
 				case 19:
 					require.NoError(t, m.Close())
-					m, h.log, err = openCompact(t, fsys)
+					m, h.log, err = openCompactionTestLog(t, fsys)
 				case 39:
 					fsys = fsys.Restart(faultfs.LoseNothing, nil)
-					m, h.log, err = openCompact(t, fsys)
+					m, h.log, err = openCompactionTestLog(t, fsys)
 				}
 				require.NoError(t, err)
 			}
@@ -165,12 +165,12 @@ func (h *compactHistory) finish() {
 		h.cleaned = c.CleanedTo
 		h.check(true)
 	}
-	h.sameProducers()
+	h.checkProducersAfterReplay()
 }
 
-// sameProducers checks that replaying the compacted log, as recovery or a new replica would,
-// yields the same last sequence for every producer.
-func (h *compactHistory) sameProducers() {
+// checkProducersAfterReplay checks that replaying the compacted log, as recovery or a new replica
+// would, yields the same last sequence for every producer.
+func (h *compactHistory) checkProducersAfterReplay() {
 	h.t.Helper()
 	fresh := persistence.NewModelLog(compactConfig)
 	_, err := fresh.Append(logtest.Contents(h.t, h.log, 1<<20), persistence.AppendOptions{CheckCRC: true})
@@ -190,20 +190,21 @@ func (h *compactHistory) sameProducers() {
 	}
 }
 
-func openCompact(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, persistence.Log, error) {
+func openCompactionTestLog(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, persistence.Log, error) {
 	tb.Helper()
 	return openOrCreate(tb, fsys, compactConfig)
 }
 
-// runCompactCrash runs a history that crashes at file system operation at, then verifies the
-// recovered log. If again is positive, the first recovery also crashes, at that operation.
-func runCompactCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (effects int, removed int64) {
+// runCompactCrash applies random appends and compactions, crashes at file system operation number
+// crashAt, and verifies the recovered log. If recoveryCrashAt is positive, the first recovery also
+// crashes, at the operation with that number.
+func runCompactCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recoveryCrashAt int) (effects int, removed int64) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 5))
-	chance := rand.New(rand.NewPCG(seed, uint64(at)))
+	chance := rand.New(rand.NewPCG(seed, uint64(crashAt)))
 	fsys := faultfs.New()
-	fsys.CrashAt = at
-	_, l, err := openCompact(t, fsys)
+	fsys.CrashAt = crashAt
+	_, l, err := openCompactionTestLog(t, fsys)
 	h := newCompactHistory(t, rng, l)
 	for i := 0; i < 60 && err == nil; i++ {
 		kind := 9
@@ -216,13 +217,13 @@ func runCompactCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again
 		require.ErrorIs(t, err, faultfs.ErrCrashed, h.what)
 	}
 	effects = fsys.Effects()
-	if again > 0 {
+	if recoveryCrashAt > 0 {
 		fsys = fsys.Restart(loss, chance)
-		fsys.CrashAt = again
-		_, _, _ = openCompact(t, fsys)
+		fsys.CrashAt = recoveryCrashAt
+		_, _, _ = openCompactionTestLog(t, fsys)
 	}
 	fsys = fsys.Restart(loss, chance)
-	_, l, err = openCompact(t, fsys)
+	_, l, err = openCompactionTestLog(t, fsys)
 	require.NoError(t, err, "after %s", h.what)
 	floor := h.durable
 	if loss == faultfs.LoseNothing {
@@ -246,7 +247,7 @@ func runCompactCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again
 	return effects, h.removed
 }
 
-func TestCompactionCrashAtSampledEffects(t *testing.T) {
+func TestCompactionSurvivesCrashAtSampledFileOperations(t *testing.T) {
 	t.Parallel()
 	sweepCompactionCrashes(t, 7)
 }

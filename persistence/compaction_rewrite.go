@@ -20,9 +20,9 @@ type segmentGroup struct {
 	base, next int64
 }
 
-// groups combines adjacent segments up to the segment size limit, so that small compacted segments
-// do not accumulate. Kafka's equivalent is groupSegmentsBySize.
-func (plan *compactionPlan) groups(cfg Config) (out []segmentGroup) {
+// groupSegments combines adjacent segments up to the segment size limit, so that small compacted
+// segments do not accumulate. Kafka's equivalent is groupSegmentsBySize.
+func (plan *compactionPlan) groupSegments(cfg Config) (out []segmentGroup) {
 	limit := min(int64(cfg.SegmentBytes), math.MaxInt32)
 	size := int64(0)
 	for i, sum := range plan.summaries {
@@ -38,12 +38,12 @@ func (plan *compactionPlan) groups(cfg Config) (out []segmentGroup) {
 	return out
 }
 
-// collect builds the offset map from the dirty segments. full reports that the map filled up
-// before their end.
-func (l *segmentLog) collect(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (full bool, err error) {
+// buildOffsetMap builds the offset map from the dirty segments. It returns true if the map filled up
+// before all dirty records were read.
+func (l *segmentLog) buildOffsetMap(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (full bool, err error) {
 	r := cleanReader{l: l, ctx: ctx, pace: p.Pace}
 	for i := plan.dirty; i < len(plan.segs) && !full; i++ {
-		err = r.each(plan, i, pass, func(h batch.Header, b []byte, _ int64) error {
+		err = r.forEachBatch(plan, i, pass, func(h batch.Header, b []byte, _ int64) error {
 			fits := true
 			if h.LastOffset() < plan.from {
 				return nil
@@ -57,7 +57,7 @@ func (l *segmentLog) collect(ctx context.Context, p CompactionPolicy, plan compa
 			return false, err
 		}
 	}
-	return full, r.finish()
+	return full, r.pacePendingBytes()
 }
 
 var errMapFull = errors.New("the offset map is full")
@@ -71,7 +71,7 @@ type cleanReader struct {
 	unpacedBytes int
 }
 
-func (r *cleanReader) each(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
+func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pass, visit func(h batch.Header, b []byte, pos int64) error) error {
 	s, sum := plan.segs[i], plan.summaries[i]
 	if err := context.Cause(r.ctx); err != nil {
 		return err
@@ -84,7 +84,7 @@ func (r *cleanReader) each(plan compactionPlan, i int, pass *compact.Pass, visit
 	for k, t := range list {
 		aborted[k] = compact.Aborted(t)
 	}
-	pass.Aborted(sum.base, aborted)
+	pass.AddAbortedTxns(sum.base, aborted)
 	return r.l.scan(s, 0, sum.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		if cap(r.buf) < h.Size() {
 			r.buf = make([]byte, max(h.Size(), scanBufferBytes))
@@ -108,10 +108,10 @@ func (r *cleanReader) throttle(bytes int) error {
 	if r.unpacedBytes += bytes; r.unpacedBytes < cleanBufferBytes {
 		return nil
 	}
-	return r.finish()
+	return r.pacePendingBytes()
 }
 
-func (r *cleanReader) finish() error {
+func (r *cleanReader) pacePendingBytes() error {
 	n := r.unpacedBytes
 	r.unpacedBytes = 0
 	if r.pace == nil || n == 0 {
@@ -120,27 +120,27 @@ func (r *cleanReader) finish() error {
 	return r.pace(r.ctx, n)
 }
 
-// rewrite replaces each group of segments with its compacted version. It returns the number of
+// rewriteSegments replaces each group of segments with its compacted version. It returns the number of
 // segments replaced.
-func (l *segmentLog) rewrite(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (int, error) {
+func (l *segmentLog) rewriteSegments(ctx context.Context, p CompactionPolicy, plan compactionPlan, pass *compact.Pass) (int, error) {
 	cfg := l.config()
 	r := &cleanReader{l: l, ctx: ctx, pace: p.Pace}
 	replaced := 0
-	for _, g := range plan.groups(cfg) {
+	for _, g := range plan.groupSegments(cfg) {
 		g.segs = plan.segs[g.first : g.first+g.n]
 		w := &cleanWriter{l: l, reader: r, group: g, interval: cfg.IndexIntervalBytes}
-		err := w.fill(plan, pass)
+		err := w.writeRetainedBatches(plan, pass)
 		if err == nil && w.fresh != nil {
-			if err = w.seal(pass); err == nil {
-				err = l.swap(plan.truncations, w, pass.Purged())
+			if err = w.syncCleanedFiles(pass); err == nil {
+				err = l.swapSegments(plan.truncations, w, pass.PurgedTo())
 			}
 			replaced += len(g.segs)
 		}
 		if err != nil {
-			return replaced, errors.Join(err, w.abandon())
+			return replaced, errors.Join(err, w.discardCleanedFiles())
 		}
 	}
-	return replaced, r.finish()
+	return replaced, r.pacePendingBytes()
 }
 
 // cleanWriter writes the retained batches of a segment group to .cleaned files. For a group of one
@@ -151,17 +151,17 @@ type cleanWriter struct {
 	group    segmentGroup
 	interval int
 
-	fresh *segment // nil until the first change
+	fresh *segment // the compacted segment; nil until createCleanedFile is called
 	file  File
 	buf   []byte
 	at    int64 // bytes written to file
 }
 
-// fill filters the group's batches into the new segment.
-func (w *cleanWriter) fill(plan compactionPlan, pass *compact.Pass) error {
+// writeRetainedBatches filters the group's batches into the new segment.
+func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pass) error {
 	first := w.group.first
 	if len(w.group.segs) > 1 {
-		if err := w.begin(0); err != nil {
+		if err := w.createCleanedFile(0); err != nil {
 			return err
 		}
 	}
@@ -170,19 +170,19 @@ func (w *cleanWriter) fill(plan compactionPlan, pass *compact.Pass) error {
 		// The group's last batch is kept even if it becomes empty. The segment then keeps its end
 		// offset, which matters if all later segments are truncated.
 		last := i == len(w.group.segs)-1
-		err := w.reader.each(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
+		err := w.reader.forEachBatch(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
 			out, err := pass.Filter(h, b, last && pos+int64(h.Size()) == size)
 			if err != nil {
 				return err
 			}
 			same := len(out) == len(b) && &out[0] == &b[0]
 			if w.fresh == nil && !same {
-				err = w.begin(pos)
+				err = w.createCleanedFile(pos)
 			}
 			if err != nil || w.fresh == nil || out == nil {
 				return err
 			}
-			return w.add(out)
+			return w.appendBatch(out)
 		})
 		if err != nil {
 			return err
@@ -191,8 +191,9 @@ func (w *cleanWriter) fill(plan compactionPlan, pass *compact.Pass) error {
 	return nil
 }
 
-// begin creates the .cleaned file and copies the first upTo bytes of the group into it unchanged.
-func (w *cleanWriter) begin(upTo int64) (err error) {
+// createCleanedFile creates the .cleaned file and copies the first upTo bytes of the group into it
+// unchanged.
+func (w *cleanWriter) createCleanedFile(upTo int64) (err error) {
 	base := w.group.segs[0].base
 	w.fresh = newEmptySegment(w.l.dir, base)
 	if w.file, err = w.l.m.fs.OpenFile(w.l.cleanedName(base, logSuffix), true); err != nil {
@@ -202,27 +203,27 @@ func (w *cleanWriter) begin(upTo int64) (err error) {
 		return storageError("create", w.l.cleanedName(base, logSuffix), err)
 	}
 	return w.l.scan(w.group.segs[0], 0, upTo, false, func(h batch.Header, pos int64, sc *scanner) error {
-		b, err := sc.body(pos, h.Size())
+		b, err := sc.readBatch(pos, h.Size())
 		if err != nil {
 			return err
 		}
-		return w.add(b)
+		return w.appendBatch(b)
 	})
 }
 
-func (w *cleanWriter) add(b []byte) error {
+func (w *cleanWriter) appendBatch(b []byte) error {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return err
 	}
-	w.fresh.add(h, w.interval)
+	w.fresh.trackBatch(h, w.interval)
 	if w.buf = append(w.buf, b...); len(w.buf) < cleanBufferBytes {
 		return nil
 	}
-	return w.write()
+	return w.flushBuffer()
 }
 
-func (w *cleanWriter) write() error {
+func (w *cleanWriter) flushBuffer() error {
 	n := len(w.buf)
 	if n == 0 {
 		return nil
@@ -235,9 +236,9 @@ func (w *cleanWriter) write() error {
 	return w.reader.throttle(n)
 }
 
-// seal makes the new files durable under their temporary names.
-func (w *cleanWriter) seal(pass *compact.Pass) error {
-	if err := w.write(); err != nil {
+// syncCleanedFiles makes the new files durable under their temporary names.
+func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
+	if err := w.flushBuffer(); err != nil {
 		return err
 	}
 	s, l := w.fresh, w.l
@@ -272,13 +273,13 @@ func (l *segmentLog) writeSynced(name string, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// abandon closes and removes the files of an unfinished group. Any that remain are removed by the
-// next compaction or by recovery.
-func (w *cleanWriter) abandon() error {
+// discardCleanedFiles closes and removes the files of an unfinished group. Any that remain are
+// removed by the next compaction or by recovery.
+func (w *cleanWriter) discardCleanedFiles() error {
 	if w.file == nil {
 		return nil
 	}
 	err := w.file.Close()
 	w.file = nil
-	return errors.Join(err, w.l.removeCleaned())
+	return errors.Join(err, w.l.removeCleanedFiles())
 }

@@ -39,8 +39,8 @@ func parseSwapName(name string) (base, next int64, ok bool) {
 	return base, next, ok1 && ok2 && next > base
 }
 
-// removeCleaned deletes the .cleaned files of an interrupted compaction.
-func (l *segmentLog) removeCleaned() error {
+// removeCleanedFiles deletes the .cleaned files of an interrupted compaction.
+func (l *segmentLog) removeCleanedFiles() error {
 	list, err := l.m.fs.ReadDir(l.dir)
 	if err != nil {
 		return storageError("list", l.dir, err)
@@ -57,9 +57,9 @@ func (l *segmentLog) removeCleaned() error {
 	return nil
 }
 
-// swap replaces the segment group of w with its compacted segment. A disk error after the commit
-// point makes the log read-only.
-func (l *segmentLog) swap(truncations uint64, w *cleanWriter, purged int64) error {
+// swapSegments replaces the segment group of w with its compacted segment. A disk error after the
+// commit point makes the log read-only.
+func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	g, fresh := w.group, w.fresh
@@ -73,7 +73,7 @@ func (l *segmentLog) swap(truncations uint64, w *cleanWriter, purged int64) erro
 	if gone {
 		return errSegmentsChanged
 	}
-	if purged > l.state.purgedTo { // must be durable before the tombstones disappear
+	if purged > l.state.purgedTo { // purgedTo must be durable before the swap removes the tombstones
 		l.state.purgedTo = purged
 		if err := l.trySaveState(true); err != nil {
 			return err
@@ -81,17 +81,17 @@ func (l *segmentLog) swap(truncations uint64, w *cleanWriter, purged int64) erro
 	}
 	swapped := l.swapName(fresh.base, g.next)
 	if err := l.m.fs.Rename(l.cleanedName(fresh.base, logSuffix), swapped); err != nil {
-		return l.fail(storageError("rename", swapped, err))
+		return l.markFailed(storageError("rename", swapped, err))
 	}
 	if err := l.syncDir(); err != nil {
-		return l.fail(err)
+		return l.markFailed(err)
 	}
 	fresh.next, fresh.synced = g.next, true
 	l.m.cache.adopt(fresh.log, w.file)
 	w.file = nil
 	l.publishCompacted(at, g, fresh)
 	if err := l.installCompacted(g, fresh, swapped); err != nil {
-		return l.fail(err) // keep the adopted file open: readers cannot open it by name yet
+		return l.markFailed(err) // keep the adopted file open: readers cannot open it by name yet
 	}
 	l.m.cache.release(fresh.log, false)
 	return nil
@@ -139,7 +139,7 @@ func (l *segmentLog) installCompacted(g segmentGroup, fresh *segment, swapped st
 	}
 	l.mu.Lock()
 	for _, ix := range fresh.indexes() {
-		ix.count, ix.pending = ix.entries(), nil
+		ix.count, ix.pending = ix.entryCount(), nil
 	}
 	l.mu.Unlock()
 	return nil
@@ -152,7 +152,7 @@ func (r *recovery) finishSwaps(list []FileInfo) error {
 		if !ok {
 			continue
 		}
-		r.l.logger().Info("completing interrupted segment swap", zap.Int64("base", base), zap.Int64("next", next))
+		r.l.logger().Info("finishing an interrupted replacement of segments with their compacted version", zap.Int64("start_offset", base), zap.Int64("end_offset", next))
 		if err := r.finishSwap(e.Name, base, next, list); err != nil {
 			return fmt.Errorf("finish %s: %w", e.Name, err)
 		}

@@ -41,7 +41,7 @@ func fillKeyed(tb testing.TB, l persistence.Log, n, keys, size int) {
 	}
 }
 
-func forced(l persistence.Log) persistence.CompactionPolicy {
+func forcedCompactionPolicy(l persistence.Log) persistence.CompactionPolicy {
 	return persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: l.End()}
 }
 
@@ -55,7 +55,7 @@ func newDiskLog(t *testing.T, cfg persistence.Config) persistence.Log {
 	return l
 }
 
-func recordsIn(tb testing.TB, l persistence.Log) (n int) {
+func countRecords(tb testing.TB, l persistence.Log) (n int) {
 	tb.Helper()
 	for _, b := range logtest.Split(logtest.Contents(tb, l, 1<<20)) {
 		h, err := batch.ParseHeader(b)
@@ -67,20 +67,20 @@ func recordsIn(tb testing.TB, l persistence.Log) (n int) {
 
 // Truncating to the first dirty offset must leave the log end exactly there, although compaction
 // has removed records.
-func TestCompactionKeepsEnd(t *testing.T) {
+func TestCompactionPreservesSegmentEndOffset(t *testing.T) {
 	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
 	fillKeyed(t, l, 40, 3, 10)
-	c, err := l.Compact(t.Context(), forced(l))
+	c, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
 	require.NoError(t, err)
 	require.Equal(t, 1, c.Passes)
 	result, err := l.Truncate(c.CleanedTo)
 	require.NoError(t, err)
 	require.Equal(t, c.CleanedTo, result.From)
 	require.Equal(t, c.CleanedTo, l.End())
-	require.Equal(t, 3, recordsIn(t, l))
+	require.Equal(t, 3, countRecords(t, l))
 }
 
-func TestCompactionTriggers(t *testing.T) {
+func TestDirtyRatioAndLagDecideWhenCompactionRuns(t *testing.T) {
 	const first, end = 1000, 1039 // timestamps of the first and last record
 	for _, c := range []struct {
 		name string
@@ -106,7 +106,7 @@ func TestCompactionTriggers(t *testing.T) {
 				require.InDelta(t, c.next, got.NextDue, 6) // a segment spans about 6 ms
 			}
 			if !c.due {
-				require.Equal(t, 40, recordsIn(t, l))
+				require.Equal(t, 40, countRecords(t, l))
 				return
 			}
 			again, err := l.Compact(t.Context(), persistence.CompactionPolicy{NowMillis: 1 << 40, Force: true, HighWatermark: got.CleanedTo})
@@ -116,36 +116,34 @@ func TestCompactionTriggers(t *testing.T) {
 	}
 }
 
-// Compaction must stop at the high watermark and at the first open transaction.
-func TestCompactionBounds(t *testing.T) {
+func TestCompactionStopsAtHighWatermarkAndOpenTransaction(t *testing.T) {
 	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
 	fillKeyed(t, l, 40, 1, 10)
-	p := forced(l)
+	p := forcedCompactionPolicy(l)
 	p.HighWatermark = 20
 	c, err := l.Compact(t.Context(), p)
 	require.NoError(t, err)
 	require.LessOrEqual(t, c.CleanedTo, int64(20))
 	require.Greater(t, c.CleanedTo, int64(10))
-	require.Equal(t, 40-int(c.CleanedTo)+1, recordsIn(t, l))
+	require.Equal(t, 40-int(c.CleanedTo)+1, countRecords(t, l))
 	txn := logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Time: 2000, Producer: 5, Txn: true})
 	open := l.End()
 	_, err = l.Append(txn, persistence.AppendOptions{})
 	require.NoError(t, err)
 	fillKeyed(t, l, 40, 1, 10)
-	c, err = l.Compact(t.Context(), forced(l))
+	c, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
 	require.NoError(t, err)
 	require.LessOrEqual(t, c.CleanedTo, open)
 }
 
-// A log with more keys than the offset map can hold is compacted in several passes.
-func TestCompactionInPasses(t *testing.T) {
+func TestCompactionTakesSeveralPassesWhenOffsetMapIsFull(t *testing.T) {
 	m, err := persistence.Open(t.Context(), t.TempDir(), options(nil))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, m.Close()) }()
 	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 20_000})
 	require.NoError(t, err)
 	fillKeyed(t, l, 6000, 2500, 1)
-	p := forced(l)
+	p := forcedCompactionPolicy(l)
 	p.MapBytes = 1
 	c, err := l.Compact(t.Context(), p)
 	require.NoError(t, err)
@@ -161,7 +159,7 @@ func TestCompactionInPasses(t *testing.T) {
 }
 
 // Compaction must not disturb concurrent reads, concurrent appends or an unreleased chunk.
-func TestCompactionUnderReaders(t *testing.T) {
+func TestCompactionDoesNotDisturbReadsAndAppends(t *testing.T) {
 	o := options(nil)
 	o.OpenFilesMax = 1
 	m, err := persistence.Open(t.Context(), t.TempDir(), o)
@@ -198,7 +196,7 @@ func TestCompactionUnderReaders(t *testing.T) {
 	}()
 	for range cap(more) {
 		more <- struct{}{}
-		_, err := l.Compact(t.Context(), forced(l))
+		_, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
 		require.NoError(t, err)
 	}
 	stop()
@@ -246,7 +244,7 @@ func readRepeatedly(ctx context.Context, l persistence.Log) error {
 
 func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
 	fsys := faultfs.New()
-	m, l, err := openCompact(t, fsys)
+	m, l, err := openCompactionTestLog(t, fsys)
 	require.NoError(t, err)
 	fillKeyed(t, l, 59, 40, 10)
 	before := logtest.Contents(t, l, 1<<20)
@@ -257,13 +255,13 @@ func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
 		}
 		return nil
 	}
-	_, err = l.Compact(t.Context(), forced(l))
+	_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
 	require.ErrorIs(t, err, persistence.ErrStorage)
 	require.ErrorIs(t, err, syscall.ENOSPC)
 	require.True(t, bytes.Equal(before, logtest.Contents(t, l, 1<<20)))
 	fillKeyed(t, l, 1, 40, 10)
 	fsys.Fault = nil
-	c, err := l.Compact(t.Context(), forced(l))
+	c, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
 	require.NoError(t, err)
 	require.Positive(t, c.Segments)
 	require.Less(t, len(logtest.Contents(t, l, 1<<20)), len(before))
@@ -271,15 +269,15 @@ func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
 }
 
 // A disk error after the swap is committed makes the log read-only. Recovery completes the swap.
-func TestCompactionFailsInTheSwap(t *testing.T) {
+func TestRecoveryCompletesFailedSegmentSwap(t *testing.T) {
 	for _, kind := range []string{"remove", "rename"} {
 		t.Run(kind, func(t *testing.T) {
 			fsys := faultfs.New()
-			_, l, err := openCompact(t, fsys)
+			_, l, err := openCompactionTestLog(t, fsys)
 			require.NoError(t, err)
 			fillKeyed(t, l, 60, 3, 10)
 			if kind == "remove" { // the second compaction merges small segments, which removes files
-				_, err := l.Compact(t.Context(), forced(l))
+				_, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
 				require.NoError(t, err)
 				fillKeyed(t, l, 20, 3, 10)
 			}
@@ -292,12 +290,12 @@ func TestCompactionFailsInTheSwap(t *testing.T) {
 				committed = committed || strings.Contains(op.Name, ".swap")
 				return nil
 			}
-			_, err = l.Compact(t.Context(), forced(l))
+			_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
 			require.ErrorIs(t, err, persistence.ErrStorage)
 			want := logtest.Contents(t, l, 300)
 			_, err = l.Append(keyedBatch(l.End(), 1, "k", "v"), persistence.AppendOptions{})
 			require.ErrorIs(t, err, persistence.ErrStorage)
-			_, l, err = openCompact(t, fsys.Restart(faultfs.LoseUnsynced, nil))
+			_, l, err = openCompactionTestLog(t, fsys.Restart(faultfs.LoseUnsynced, nil))
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(want, logtest.Contents(t, l, 1<<20)))
 		})
@@ -326,7 +324,7 @@ func TestCompactionDoesNotRewriteCorruptBatch(t *testing.T) {
 		return b
 	}
 	before := content()
-	_, err = l.Compact(t.Context(), forced(l))
+	_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
 	require.ErrorIs(t, err, persistence.ErrCorrupt)
 	require.True(t, bytes.Equal(before, content()))
 	left, err := filepath.Glob(filepath.Join(dir, "t-0", "*.cleaned"))
@@ -336,15 +334,15 @@ func TestCompactionDoesNotRewriteCorruptBatch(t *testing.T) {
 
 // The cleaned and purged offsets survive a clean restart and a crash, and a truncation lowers
 // them.
-func TestCompactionSurvivesRestart(t *testing.T) {
+func TestCompactionProgressSurvivesRestart(t *testing.T) {
 	fsys := faultfs.New()
-	m, l, err := openCompact(t, fsys)
+	m, l, err := openCompactionTestLog(t, fsys)
 	require.NoError(t, err)
 	fillKeyed(t, l, 20, 3, 10)
 	_, err = l.Append(keyedBatch(l.End(), 1000, "key 1", ""), persistence.AppendOptions{})
 	require.NoError(t, err)
 	fillKeyed(t, l, 21, 1, 10)
-	p := forced(l)
+	p := forcedCompactionPolicy(l)
 	_, err = l.Compact(t.Context(), p)
 	require.NoError(t, err)
 	require.Zero(t, l.PurgedTo())
@@ -355,7 +353,7 @@ func TestCompactionSurvivesRestart(t *testing.T) {
 	require.Equal(t, int64(21), l.PurgedTo())
 	require.NoError(t, m.Close())
 	for range 2 {
-		_, l, err = openCompact(t, fsys)
+		_, l, err = openCompactionTestLog(t, fsys)
 		require.NoError(t, err)
 		require.Equal(t, int64(21), l.PurgedTo())
 		p.HighWatermark = c.CleanedTo
@@ -367,7 +365,7 @@ func TestCompactionSurvivesRestart(t *testing.T) {
 		require.NoError(t, l.Flush())
 		fsys = fsys.Restart(faultfs.LoseNothing, nil)
 	}
-	_, l, err = openCompact(t, fsys)
+	_, l, err = openCompactionTestLog(t, fsys)
 	require.NoError(t, err)
 	_, err = l.Truncate(15)
 	require.NoError(t, err)

@@ -21,7 +21,7 @@ func openStore(tb testing.TB, dir string, o persistence.Options) *persistence.Ma
 	return m
 }
 
-func onOS(o persistence.Options) func(t *testing.T) logtest.Harness {
+func diskHarness(o persistence.Options) func(t *testing.T) logtest.Harness {
 	return func(t *testing.T) logtest.Harness {
 		t.Helper()
 		dir := t.TempDir()
@@ -32,12 +32,12 @@ func onOS(o persistence.Options) func(t *testing.T) logtest.Harness {
 	}
 }
 
-func TestLogOnOS(t *testing.T) {
+func TestLogConformanceOnDisk(t *testing.T) {
 	t.Parallel()
-	logtest.Run(t, onOS(options(nil)))
+	logtest.Run(t, diskHarness(options(nil)))
 }
 
-func TestLogOnFaultFS(t *testing.T) {
+func TestLogConformanceInMemory(t *testing.T) {
 	t.Parallel()
 	logtest.Run(t, func(*testing.T) logtest.Harness {
 		fsys := faultfs.New()

@@ -201,7 +201,7 @@ func (l expectedLog) matches(got persistence.Log, content []byte, floor int64) e
 	return nil
 }
 
-func openCrash(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, persistence.Log, error) {
+func openCrashTestLog(tb testing.TB, fsys *faultfs.FS) (*persistence.Manager, persistence.Log, error) {
 	tb.Helper()
 	return openOrCreate(tb, fsys, crashConfig)
 }
@@ -220,23 +220,24 @@ func openOrCreate(tb testing.TB, fsys *faultfs.FS, cfg persistence.Config) (*per
 	return m, l, err
 }
 
-// nextKind picks an operation for step. Most values select an append.
-func nextKind(rng *rand.Rand) int { return rng.IntN(14) }
+// randomOperation picks an operation for step. Most values select an append.
+func randomOperation(rng *rand.Rand) int { return rng.IntN(14) }
 
-// runCrash runs a history that crashes at file system operation at, then verifies the recovered
-// log. If again is positive, the first recovery also crashes, at that operation.
-func runCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (effects int) {
+// runCrash applies random log operations, crashes at file system operation number crashAt, and
+// verifies the recovered log. If recoveryCrashAt is positive, the first recovery also crashes, at
+// the operation with that number.
+func runCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recoveryCrashAt int) (effects int) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 7))
-	chance := rand.New(rand.NewPCG(seed, uint64(at)))
+	chance := rand.New(rand.NewPCG(seed, uint64(crashAt)))
 	fsys := faultfs.New()
-	fsys.CrashAt = at
+	fsys.CrashAt = crashAt
 	h := &history{t: t, rng: rng, script: logtest.NewScript(rng)}
-	m, l, err := openCrash(t, fsys)
+	m, l, err := openCrashTestLog(t, fsys)
 	if err == nil {
 		h.log = l
 		for range 20 {
-			if !h.step(nextKind(rng)) {
+			if !h.step(randomOperation(rng)) {
 				break
 			}
 		}
@@ -251,13 +252,13 @@ func runCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (
 		require.ErrorIs(t, err, faultfs.ErrCrashed)
 	}
 	effects = fsys.Effects()
-	if again > 0 {
+	if recoveryCrashAt > 0 {
 		fsys = fsys.Restart(loss, chance)
-		fsys.CrashAt = again
-		_, _, _ = openCrash(t, fsys)
+		fsys.CrashAt = recoveryCrashAt
+		_, _, _ = openCrashTestLog(t, fsys)
 	}
 	fsys = fsys.Restart(loss, chance)
-	_, l, err = openCrash(t, fsys)
+	_, l, err = openCrashTestLog(t, fsys)
 	require.NoError(t, err, "after %s", h.what)
 	if h.check(l, loss); h.lost {
 		return effects
@@ -271,16 +272,16 @@ func runCrash(t *testing.T, seed uint64, at int, loss faultfs.Loss, again int) (
 	h.durable, h.written, h.before = h.now.end(), h.now.end(), h.now
 	h.what = "six appends and a flush"
 	fsys = fsys.Restart(faultfs.LoseUnsynced, nil)
-	_, l, err = openCrash(t, fsys)
+	_, l, err = openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	h.check(l, faultfs.LoseUnsynced)
 	return effects
 }
 
-// TestCrashAtEveryEffect crashes at every file system operation, with each kind of data loss. The
-// recovered log must be a prefix of what was appended, contain all flushed and no truncated
-// records, and agree with its indexes.
-func TestCrashAtEveryEffect(t *testing.T) {
+// TestLogRecoversFromCrashAtEveryFileOperation crashes at every file system operation, with each
+// kind of data loss. The recovered log must be a prefix of what was appended, contain all flushed
+// and no truncated records, and agree with its indexes.
+func TestLogRecoversFromCrashAtEveryFileOperation(t *testing.T) {
 	t.Parallel()
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 		t.Run(loss.String(), func(t *testing.T) {

@@ -160,8 +160,9 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 	return m, true, nil
 }
 
-// checkMeta verifies that the directory belongs to want, or writes meta.properties if it is
-// missing. An empty cluster ID is neither compared nor written.
+// checkMeta verifies that meta.properties names the expected cluster and node, or writes the file
+// if it is missing. If want.ClusterID is empty, only the node ID is compared and no file is
+// written.
 func checkMeta(fsys FS, dir string, want Meta) error {
 	have, ok, err := ReadMeta(fsys, dir)
 	if err != nil {

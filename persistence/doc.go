@@ -11,7 +11,7 @@
 //
 // # Recovery
 //
-// Each log records two offsets in its state file (state.go):
+// Each log records two offsets in its state file (state_file.go):
 //
 //	recovery point    batches below it are synced
 //	index checkpoint  indexes, epochs and a producer snapshot are synced up to it

@@ -71,15 +71,15 @@ func (c *epochCache) truncateEnd(offset int64) bool {
 	return changed
 }
 
-// truncateStart drops the epochs that end at or before start, and moves the start offset of the
-// epoch that contains start up to it.
-func (c *epochCache) truncateStart(start int64) bool {
-	i := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].StartOffset > start })
-	if i == 0 || (i == 1 && c.entries[0].StartOffset == start) {
+// truncateStart drops the epochs that end at or before logStart. The epoch that contains logStart
+// then begins at logStart. The result reports whether the cache changed.
+func (c *epochCache) truncateStart(logStart int64) bool {
+	i := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].StartOffset > logStart })
+	if i == 0 || (i == 1 && c.entries[0].StartOffset == logStart) {
 		return false
 	}
 	e := c.entries[i-1]
-	e.StartOffset = start
+	e.StartOffset = logStart
 	c.entries = append([]EpochEntry{e}, c.entries[i:]...)
 	return true
 }

@@ -21,20 +21,21 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	from, to = max(from, l.LogStart()), min(to, l.End())
 	var extents []Extent
-	for i := segAt(l.segs, from); from < to; i++ {
+	for i := segmentIndexFor(l.segs, from); from < to; i++ {
 		s, next := l.segs[i], l.End()
 		if i+1 < len(l.segs) {
 			next = l.segs[i+1].base
 		}
 		e := Extent{Path: s.log.path(), Size: s.size, From: from, To: min(to, next)}
 		if e.From > s.base || e.To < next {
-			// Corruption must not block a removal, so fall back to the entire segment.
-			if err := l.narrow(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
+			// If the segment is corrupt, the extent covers all of it. An error here would prevent
+			// the caller from quarantining and then removing the records.
+			if err := l.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
 				return err
 			}
 		}
@@ -43,8 +44,8 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 	return use(extents)
 }
 
-// narrow reduces an extent from the whole segment to the batches in its offset range.
-func (l *segmentLog) narrow(s *segment, e *Extent) error {
+// narrowExtent reduces an extent from the whole segment to the batches in its offset range.
+func (l *segmentLog) narrowExtent(s *segment, e *Extent) error {
 	v, err := l.view(s)
 	if err != nil {
 		return err
@@ -54,11 +55,11 @@ func (l *segmentLog) narrow(s *segment, e *Extent) error {
 		return storageError("open", e.Path, err)
 	}
 	defer l.m.cache.release(v.log, false)
-	_, start, err := v.locate(f, e.From)
+	_, start, err := v.findBatch(f, e.From)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	last, end, err := v.locate(f, e.To)
+	last, end, err := v.findBatch(f, e.To)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}

@@ -9,10 +9,10 @@ import (
 	"kagami/messages"
 )
 
-// reachedFile triggers the fault point "file.<scope>.<kind>.<op>.<place>", for example
+// triggerFileFaultPoint triggers the fault point "file.<scope>.<kind>.<op>.<place>", for example
 // "file.data.log.write.half". Deriving the name from the file puts a fault point between any two
 // file operations without listing them all.
-func reachedFile(op, name, place string) {
+func triggerFileFaultPoint(op, name, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("file." + fileScope(name) + "." + fileKind(name) + "." + op + "." + place)
 	}
@@ -21,15 +21,15 @@ func reachedFile(op, name, place string) {
 // writeInHalves is WriteAt with fault points before, halfway through and after the write. The
 // middle one simulates a torn write.
 func writeInHalves(f *os.File, b []byte, at int64) (int, error) {
-	reachedFile("write", f.Name(), "before")
+	triggerFileFaultPoint("write", f.Name(), "before")
 	half := len(b) / 2
 	n, err := f.WriteAt(b[:half], at)
 	if err != nil {
 		return n, err
 	}
-	reachedFile("write", f.Name(), "half")
+	triggerFileFaultPoint("write", f.Name(), "half")
 	m, err := f.WriteAt(b[half:], at+int64(half))
-	reachedFile("write", f.Name(), "after")
+	triggerFileFaultPoint("write", f.Name(), "after")
 	return n + m, err
 }
 

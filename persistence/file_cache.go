@@ -8,10 +8,10 @@ import (
 
 // fileCache limits the number of open files by closing the least recently used idle ones.
 //
-// Once a file with unsynced writes is closed, a later fsync may miss its write-back errors. Such a
-// file is therefore covered by a later syncfs, which does report them. Only where syncfs is
-// unavailable is it synced before closing, because with thousands of partitions that adds an fsync
-// to almost every append.
+// If a file is closed with unsynced writes, an fsync after reopening it may miss write-back
+// errors. The cache therefore makes such a file durable with a later syncfs, which does report
+// them. Without syncfs, the cache calls fsync before closing the file. That is only the fallback
+// because, with thousands of partitions, it adds an fsync to almost every append.
 type fileCache struct {
 	fs    FS
 	max   int
@@ -81,9 +81,9 @@ func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
 	}
 	cf.f, cf.refs = f, 1
 	c.open++
-	victims := c.victimsLocked()
+	victims := c.evictExcessLocked()
 	c.mu.Unlock()
-	c.closeAll(victims)
+	c.closeEvicted(victims)
 	return f, nil
 }
 
@@ -117,22 +117,23 @@ func (c *fileCache) release(cf *cachedFile, wrote bool) {
 		} else {
 			cf.prev, cf.nextIdle = &c.idle, c.idle.nextIdle
 			cf.prev.nextIdle, cf.nextIdle.prev = cf, cf
-			victims = c.victimsLocked()
+			victims = c.evictExcessLocked()
 		}
 	}
 	c.mu.Unlock()
-	c.closeAll(victims)
+	c.closeEvicted(victims)
 }
 
-// acquireChunk takes a reference for a chunk that ends at byte end.
-func (c *fileCache) acquireChunk(cf *cachedFile, end int64) (File, error) {
+// acquireChunk is like acquire, but also records that a Chunk refers to the file up to byte
+// endPos, so that a truncation leaves those bytes intact.
+func (c *fileCache) acquireChunk(cf *cachedFile, endPos int64) (File, error) {
 	f, err := c.acquire(cf, false)
 	if err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
 	cf.readers++
-	cf.readEnd = max(cf.readEnd, end)
+	cf.readEnd = max(cf.readEnd, endPos)
 	c.mu.Unlock()
 	return f, nil
 }
@@ -169,7 +170,7 @@ func (c *fileCache) drop(cf *cachedFile) {
 		c.open--
 	}
 	c.mu.Unlock()
-	c.closeAll(victims)
+	c.closeEvicted(victims)
 }
 
 // sync makes the file durable. It also fails if a sync during an earlier eviction failed.
@@ -179,11 +180,11 @@ func (c *fileCache) sync(cf *cachedFile) error {
 		return err
 	}
 	defer c.release(cf, false)
-	return c.syncHeld(cf, f)
+	return c.syncAcquired(cf, f)
 }
 
-// syncHeld is like sync for a file that the caller has already acquired.
-func (c *fileCache) syncHeld(cf *cachedFile, f File) error {
+// syncAcquired is like sync for a file that the caller has already acquired.
+func (c *fileCache) syncAcquired(cf *cachedFile, f File) error {
 	c.mu.Lock()
 	late := cf.syncRound
 	cf.dirty, cf.syncRound = false, 0
@@ -209,11 +210,11 @@ type victim struct {
 	wrote bool // the file has unsynced writes
 }
 
-func (c *fileCache) takeLocked(cf *cachedFile) victim {
+func (c *fileCache) evictLocked(cf *cachedFile) victim {
 	unlinkIdle(cf)
 	v := victim{cf: cf, f: cf.f, wrote: cf.dirty, sync: cf.dirty}
 	if cf.dirty {
-		if number, ok := c.group.covers(cf.path()); ok {
+		if number, ok := c.group.canDeferSync(cf.path()); ok {
 			v.sync, cf.syncRound = false, number
 		}
 	}
@@ -222,15 +223,15 @@ func (c *fileCache) takeLocked(cf *cachedFile) victim {
 	return v
 }
 
-func (c *fileCache) victimsLocked() []victim {
+func (c *fileCache) evictExcessLocked() []victim {
 	var out []victim
 	for c.open > c.max && c.idle.prev != &c.idle {
-		out = append(out, c.takeLocked(c.idle.prev))
+		out = append(out, c.evictLocked(c.idle.prev))
 	}
 	return out
 }
 
-func (c *fileCache) closeAll(victims []victim) {
+func (c *fileCache) closeEvicted(victims []victim) {
 	for _, v := range victims {
 		var err error
 		if v.sync {

@@ -24,7 +24,7 @@ const (
 
 func (l *segmentLog) Flush() error {
 	if !l.loaded.Load() {
-		return l.readable()
+		return l.checkOpen()
 	}
 	if err := l.flush(nil); err != nil {
 		return fmt.Errorf("flush %s: %w", l.info.TopicPartition, err)
@@ -36,11 +36,11 @@ func (l *segmentLog) Flush() error {
 // derive both from the batches.
 func (l *segmentLog) Sync() error {
 	if !l.loaded.Load() {
-		return l.readable()
+		return l.checkOpen()
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	err := l.writable()
+	err := l.checkWritable()
 	if err == nil {
 		err = l.syncLocked()
 	}
@@ -63,7 +63,7 @@ func (l *segmentLog) syncLocked() error {
 		return nil
 	}
 	if err := l.m.cache.sync(active.log); err != nil {
-		return l.fail(storageError("sync", active.log.path(), err))
+		return l.markFailed(storageError("sync", active.log.path(), err))
 	}
 	return nil
 }
@@ -79,11 +79,11 @@ type indexCheckpoint struct {
 // prepareCheckpoint writes the buffered index entries and captures the producer state. The caller
 // holds writeMu, but may release it before the flush.
 func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
 	l.mu.RLock()
-	active := l.active()
+	active := l.activeSegment()
 	l.mu.RUnlock()
 	if err := l.writeIndexes(active, 0); err != nil {
 		return nil, l.failUnlessRetriable(err)
@@ -93,43 +93,43 @@ func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
 	return &indexCheckpoint{seg: active, end: l.end.Load(), size: active.size, version: l.version, producers: l.producers.encode()}, nil
 }
 
-// flush syncs segments, directory entries and epochs before it writes the state file, so the state
-// file never claims more than is durable. If at is not nil, flush also writes that index
-// checkpoint, unless the log has since been truncated or rolled.
-func (l *segmentLog) flush(at *indexCheckpoint) error {
+// flush syncs segments, directory entries and leader epochs before it writes the state file, so
+// the state file never claims more than is durable. If checkpoint is not nil, flush writes it too,
+// unless the log was truncated or rolled after the checkpoint was captured.
+func (l *segmentLog) flush(checkpoint *indexCheckpoint) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	return l.flushLocked(flushAll, at)
+	return l.flushLocked(flushAll, checkpoint)
 }
 
 // flushLocked is like flush, but the caller holds flushMu.
-func (l *segmentLog) flushLocked(kind flushKind, at *indexCheckpoint) error {
+func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) error {
 	l.mu.RLock()
 	segs, end, version := l.segs, l.end.Load(), l.version
 	active := segs[len(segs)-1]
 	size := active.size
 	l.mu.RUnlock()
 	rp := l.recoveryPoint.Load()
-	if at != nil && (at.version != version || at.seg != active || at.end < l.start.Load()) {
-		at = nil
+	if checkpoint != nil && (checkpoint.version != version || checkpoint.seg != active || checkpoint.end < l.start.Load()) {
+		checkpoint = nil
 	}
 	if err := l.syncIdentity(); err != nil {
-		return l.fail(err)
+		return l.markFailed(err)
 	}
-	sealed, err := l.syncSealed(segs[:len(segs)-1])
+	sealed, err := l.syncInactiveSegments(segs[:len(segs)-1])
 	if err != nil {
 		return l.failUnlessRetriable(err)
 	}
 	if kind != flushData && (end > rp || sealed) && size > 0 {
 		if err := l.m.cache.sync(active.log); err != nil {
-			return l.fail(storageError("sync", active.log.path(), err))
+			return l.markFailed(storageError("sync", active.log.path(), err))
 		}
 	}
-	if at != nil {
-		if err := l.syncCheckpoint(at); err != nil {
+	if checkpoint != nil {
+		if err := l.syncCheckpoint(checkpoint); err != nil {
 			return l.failUnlessRetriable(err)
 		}
 	}
@@ -152,11 +152,11 @@ func (l *segmentLog) flushLocked(kind flushKind, at *indexCheckpoint) error {
 	if old := l.state.indexCheckpoint; sealed && old < active.base {
 		l.state.indexCheckpoint = active.base
 		if err := l.dropSnapshot(old); err != nil {
-			return l.fail(err)
+			return l.markFailed(err)
 		}
 	}
-	if at != nil {
-		l.state.indexCheckpoint, l.checkpointPos = at.end, at.size
+	if checkpoint != nil {
+		l.state.indexCheckpoint, l.checkpointPos = checkpoint.end, checkpoint.size
 	}
 	if kind == flushData && !sealed && end-l.savedRecoveryPoint < 1<<16 && l.size.Load()-l.savedSize < stateEveryBytes {
 		return nil
@@ -169,17 +169,17 @@ func (l *segmentLog) flushLocked(kind flushKind, at *indexCheckpoint) error {
 func (l *segmentLog) saveState(sync bool) error {
 	err := l.trySaveState(sync)
 	if err != nil {
-		return l.fail(err)
+		return l.markFailed(err)
 	}
 	return nil
 }
 
 // trySaveState is like saveState, but a retriable error such as a full disk leaves the log
 // writable.
-func (l *segmentLog) trySaveState(sync bool) error { return l.trySaveStart(l.start.Load(), sync) }
+func (l *segmentLog) trySaveState(sync bool) error { return l.trySaveLogStart(l.start.Load(), sync) }
 
-// trySaveStart is like trySaveState, but records start as the log start offset.
-func (l *segmentLog) trySaveStart(start int64, sync bool) error {
+// trySaveLogStart is like trySaveState, but records start as the log start offset.
+func (l *segmentLog) trySaveLogStart(start int64, sync bool) error {
 	before := l.state.logStart
 	l.state.logStart = start
 	if err := writeState(l.m.fs, l.dir, &l.state, sync); err != nil {
@@ -193,8 +193,9 @@ func (l *segmentLog) trySaveStart(start int64, sync bool) error {
 	return nil
 }
 
-// syncIdentity syncs the log's directory, partition.metadata and state file on its first call. No
-// batch counts as durable before that.
+// syncIdentity makes the log's directory, partition.metadata and state file durable, unless an
+// earlier call has done so. Until then, a power loss could remove the whole log, including synced
+// batches.
 func (l *segmentLog) syncIdentity() error {
 	if l.identitySynced {
 		return nil
@@ -214,13 +215,14 @@ func (l *segmentLog) syncIdentity() error {
 	return nil
 }
 
-// ensureIdentity must run before the second segment is created. In an unsynced directory, a crash
-// could keep the second segment and lose the first.
-func (l *segmentLog) ensureIdentity() error {
+// ensureIdentitySynced takes flushMu and calls syncIdentity. It must run before the log's second
+// segment is created, because in an unsynced directory a crash could keep the second segment and
+// lose the first.
+func (l *segmentLog) ensureIdentitySynced() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if err := l.syncIdentity(); err != nil {
-		return l.fail(err)
+		return l.markFailed(err)
 	}
 	return nil
 }
@@ -237,9 +239,9 @@ func syncFile(fsys FS, name string) error {
 	return err
 }
 
-// syncSealed syncs the unsynced inactive segments with their indexes and producer snapshots. It
-// reports whether there were any.
-func (l *segmentLog) syncSealed(segs []*segment) (bool, error) {
+// syncInactiveSegments syncs the unsynced inactive segments with their indexes and producer
+// snapshots. It reports whether there were any.
+func (l *segmentLog) syncInactiveSegments(segs []*segment) (bool, error) {
 	n := len(segs)
 	for n > 0 && !segs[n-1].synced {
 		n--
@@ -299,15 +301,15 @@ func (l *segmentLog) syncSnapshot(offset int64) error {
 // syncCheckpoint makes the indexes and the captured producer state durable. The batches must
 // already be synced. Index entries from concurrent appends are harmless, because recovery rebuilds
 // everything after the checkpoint.
-func (l *segmentLog) syncCheckpoint(at *indexCheckpoint) error {
-	if err := l.syncIndexes(at.seg); err != nil {
+func (l *segmentLog) syncCheckpoint(checkpoint *indexCheckpoint) error {
+	if err := l.syncIndexes(checkpoint.seg); err != nil {
 		return err
 	}
-	name := l.snapshotName(at.end)
-	if err := writeFileAtomic(l.m.fs, name, at.producers, true); err != nil {
+	name := l.snapshotName(checkpoint.end)
+	if err := writeFileAtomic(l.m.fs, name, checkpoint.producers, true); err != nil {
 		return storageError("write", name, err)
 	}
-	if l.state.indexCheckpoint != at.end {
+	if l.state.indexCheckpoint != checkpoint.end {
 		return l.dropSnapshot(l.state.indexCheckpoint)
 	}
 	return nil
@@ -317,7 +319,7 @@ func (l *segmentLog) syncCheckpoint(at *indexCheckpoint) error {
 // base offset is kept as long as the segment.
 func (l *segmentLog) dropSnapshot(offset int64) error {
 	l.mu.RLock()
-	keep := l.startsAt(offset)
+	keep := l.hasSegmentStartingAt(offset)
 	l.mu.RUnlock()
 	if keep {
 		return nil
@@ -328,13 +330,13 @@ func (l *segmentLog) dropSnapshot(offset int64) error {
 	return nil
 }
 
-// syncDirAndEpochs makes the directory entries and the epochs that start below end durable. Later
-// epochs may belong to unsynced batches.
-func (l *segmentLog) syncDirAndEpochs(end int64) error {
+// syncDirAndEpochs makes the directory entries and the leader epochs that start below endOffset
+// durable. It leaves out later epochs, because their batches may be unsynced.
+func (l *segmentLog) syncDirAndEpochs(endOffset int64) error {
 	l.mu.Lock()
 	dirDirty, dirty, c := l.dirDirty, l.epochsDirty, epochCache{entries: l.epochs.clone()}
 	l.dirDirty = false
-	l.epochsDirty = c.truncateEnd(max(end, l.start.Load()+1))
+	l.epochsDirty = c.truncateEnd(max(endOffset, l.start.Load()+1))
 	l.mu.Unlock()
 	if dirty {
 		name := l.dir + "/" + epochFile
@@ -358,7 +360,7 @@ func (l *segmentLog) syncDirAndEpochs(end int64) error {
 func (l *segmentLog) flushAppended() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	err := l.flushLocked(flushData, nil)
@@ -371,7 +373,7 @@ func (l *segmentLog) flushAppended() error {
 	l.mu.Unlock()
 	if dirDirty {
 		if err := l.syncDir(); err != nil {
-			return l.fail(err)
+			return l.markFailed(err)
 		}
 	}
 	return nil
@@ -396,7 +398,7 @@ func (l *segmentLog) flushAndCheckpoint() error {
 func (l *segmentLog) backgroundFlush() {
 	l.dirty.Store(false)
 	err := l.flushAndCheckpoint()
-	if l.readable() != nil {
+	if l.checkOpen() != nil {
 		return
 	}
 	l.flushMu.Lock()
@@ -405,7 +407,7 @@ func (l *segmentLog) backgroundFlush() {
 	switch {
 	case retry && !l.flushDeferred:
 		l.logger().Warn("cannot flush log, the disk may be full; will retry", zap.Error(err))
-	case err != nil && !retry && l.writable() != nil:
+	case err != nil && !retry && l.checkWritable() != nil:
 		l.logger().Error("flush failed; the log rejects writes until it is recovered", zap.Error(err))
 	case err == nil && l.flushDeferred:
 		l.logger().Info("flush succeeded after earlier failures")
@@ -421,7 +423,7 @@ func (l *segmentLog) checkpointDue() bool {
 	defer l.flushMu.Unlock()
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	a := l.active()
+	a := l.activeSegment()
 	from := int64(0)
 	if l.state.indexCheckpoint > a.base {
 		from = l.checkpointPos

@@ -8,8 +8,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// idempotent builds a batch of one record of producer 9.
-func idempotent(base int64) []byte {
+// idempotentBatch builds a batch of one record of producer 9.
+func idempotentBatch(base int64) []byte {
 	p := batch.Props{BaseOffset: base, ProducerID: 9, BaseSequence: int32(base)}
 	return batch.Append(nil, p, batch.Record{Timestamp: 1000 + base, Value: make([]byte, 300)})
 }
@@ -17,7 +17,7 @@ func idempotent(base int64) []byte {
 // The log changes between capturing and syncing an index checkpoint, and then the process crashes.
 // A checkpoint that became stale must be discarded, and recovery must restore all batches and
 // producers.
-func TestIndexCheckpointWithConcurrentChanges(t *testing.T) {
+func TestFlushDiscardsStaleIndexCheckpoint(t *testing.T) {
 	cfg := Config{SegmentBytes: 4000, IndexIntervalBytes: 500}
 	for _, row := range []struct {
 		name   string
@@ -52,7 +52,7 @@ func TestIndexCheckpointWithConcurrentChanges(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			dir := t.TempDir()
-			m := openTest(t, dir, nil)
+			m := openTestManager(t, dir, nil)
 			opened, err := m.Create(t.Context(), Info{TopicPartition: testTP}, cfg)
 			require.NoError(t, err)
 			l := opened.(*segmentLog)
@@ -69,7 +69,7 @@ func TestIndexCheckpointWithConcurrentChanges(t *testing.T) {
 			start, end, want, producers := l.LogStart(), l.End(), readAll(t, l), producersWithLastBatch(l)
 			require.NoError(t, m.lock.Close()) // simulate a process crash
 
-			m = openTest(t, dir, nil)
+			m = openTestManager(t, dir, nil)
 			again, err := m.Open(t.Context(), testTP, cfg)
 			require.NoError(t, err)
 			require.Equal(t, start, again.LogStart())
@@ -83,7 +83,7 @@ func TestIndexCheckpointWithConcurrentChanges(t *testing.T) {
 func appendNext(t *testing.T, l *segmentLog, n int) {
 	t.Helper()
 	for range n {
-		_, err := l.Append(idempotent(l.End()), AppendOptions{CheckCRC: true})
+		_, err := l.Append(idempotentBatch(l.End()), AppendOptions{CheckCRC: true})
 		require.NoError(t, err)
 	}
 }

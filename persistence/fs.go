@@ -80,14 +80,14 @@ func (f osFile) WriteAt(b []byte, at int64) (int, error) {
 }
 
 func (f osFile) Truncate(size int64) error {
-	reachedFile("truncate", f.Name(), "before")
+	triggerFileFaultPoint("truncate", f.Name(), "before")
 	err := f.File.Truncate(size)
-	reachedFile("truncate", f.Name(), "after")
+	triggerFileFaultPoint("truncate", f.Name(), "after")
 	return err
 }
 
 func (f osFile) Sync() error {
-	reachedFile("sync", f.Name(), "before")
+	triggerFileFaultPoint("sync", f.Name(), "before")
 	return f.File.Sync()
 }
 
@@ -102,7 +102,7 @@ func (OSFS) OpenFile(name string, create bool) (File, error) {
 		return nil, err
 	}
 	if create {
-		reachedFile("open", name, "after")
+		triggerFileFaultPoint("open", name, "after")
 	}
 	return osFile{f}, nil
 }
@@ -140,15 +140,15 @@ func (OSFS) ReadDir(dir string) ([]FileInfo, error) {
 // MkdirAll calls os.MkdirAll.
 func (OSFS) MkdirAll(dir string) error {
 	err := os.MkdirAll(dir, 0o700)
-	reachedFile("mkdir", dir, "after")
+	triggerFileFaultPoint("mkdir", dir, "after")
 	return err
 }
 
 // Rename calls os.Rename.
 func (OSFS) Rename(from, to string) error {
-	reachedFile("rename", to, "before")
+	triggerFileFaultPoint("rename", to, "before")
 	err := os.Rename(from, to)
-	reachedFile("rename", to, "after")
+	triggerFileFaultPoint("rename", to, "after")
 	return err
 }
 
@@ -164,9 +164,9 @@ func (OSFS) SameFile(a, b string) bool {
 
 // Remove calls os.Remove.
 func (OSFS) Remove(name string) error {
-	reachedFile("remove", name, "before")
+	triggerFileFaultPoint("remove", name, "before")
 	err := os.Remove(name)
-	reachedFile("remove", name, "after")
+	triggerFileFaultPoint("remove", name, "after")
 	return err
 }
 

@@ -19,7 +19,7 @@ import (
 func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batches [][]byte, flushed int64) {
 	t.Helper()
 	fsys = faultfs.New()
-	m, l, err := openCrash(t, fsys)
+	m, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	for i := range int64(40) {
 		x := logtest.Build(logtest.Spec{Base: 2 * i, Count: 2, Epoch: int32(i / 9), Time: 1000 + i, Producer: 1 + i%3, Seq: int32(i/3) * 2, Txn: true})
@@ -67,7 +67,7 @@ func FuzzStoreRecover(f *testing.F) {
 			} else {
 				require.NoError(t, fsys.Flip(name, pos, script[3]))
 			}
-			if base, ok := logBase(name); ok {
+			if base, ok := parseSegmentBase(name); ok {
 				damaged = min(damaged, offsetAt(batches, base, pos))
 			}
 		}
@@ -77,7 +77,7 @@ func FuzzStoreRecover(f *testing.F) {
 		require.NoError(t, err)
 		l, err := m.Open(t.Context(), crashTP, crashConfig)
 		require.NoError(t, err)
-		checkServed(t, l, batches, min(damaged, flushed))
+		checkReadableBatches(t, l, batches, min(damaged, flushed))
 		_, _ = l.AbortedTxns(l.LogStart(), l.End())
 		_, _, _ = l.OffsetForTimestamp(1010)
 		_, _, _ = l.MaxTimestamp()
@@ -87,7 +87,7 @@ func FuzzStoreRecover(f *testing.F) {
 	})
 }
 
-func checkServed(t *testing.T, l persistence.Log, batches [][]byte, must int64) {
+func checkReadableBatches(t *testing.T, l persistence.Log, batches [][]byte, must int64) {
 	t.Helper()
 	next := l.LogStart()
 	for next < l.End() {
@@ -123,7 +123,7 @@ func wasAppended(batches [][]byte, got []byte) bool {
 	return false
 }
 
-func logBase(name string) (int64, bool) {
+func parseSegmentBase(name string) (int64, bool) {
 	var base int64
 	if len(name) < 4 || name[len(name)-4:] != ".log" {
 		return 0, false
@@ -157,7 +157,7 @@ func FuzzRecordBatch(f *testing.F) {
 	f.Add(batch.AbortMarker(5, 1, 2, 3))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fsys := faultfs.New()
-		_, l, err := openCrash(t, fsys)
+		_, l, err := openCrashTestLog(t, fsys)
 		require.NoError(t, err)
 		model := persistence.NewModelLog(crashConfig)
 		_, err = model.Append(b, persistence.AppendOptions{CheckCRC: true})
@@ -171,7 +171,7 @@ func FuzzRecordBatch(f *testing.F) {
 		if l.End() > 1<<31 {
 			return
 		}
-		_, l, err = openCrash(t, fsys.Restart(faultfs.LoseNothing, nil))
+		_, l, err = openCrashTestLog(t, fsys.Restart(faultfs.LoseNothing, nil))
 		require.NoError(t, err)
 		require.Equal(t, b, append([]byte{}, logtest.Contents(t, l, 1<<20)...))
 	})

@@ -12,16 +12,16 @@ import (
 	"kagami/messages"
 )
 
-// TestGoldenFormats pins the on-disk formats. The state slot and the manifest are Kagami's; the
-// others are Kafka's.
-func TestGoldenFormats(t *testing.T) {
+// TestDiskFormatsMatchGoldenBytes pins the on-disk formats. The state slot and the manifest are
+// Kagami's; the others are Kafka's.
+func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 	hexOf := func(b []byte) string { return hex.EncodeToString(b) }
 	id := messages.TopicID{0x75, 0x98, 0xd2, 0x4e, 0x6f, 0x8b, 0x45, 0x4a, 0x93, 0x1c, 0x88, 0x67, 0x9c, 0x4c, 0xab, 0x37}
 	var prod producerState
-	p := prod.get(7)
+	p := prod.getOrCreate(7)
 	p.epoch, p.coordEpoch, p.lastTimestamp, p.txnFirst = 2, 3, 0x0102030405, 40
 	p.batches = []ProducerBatch{{FirstSequence: 5, LastSequence: 9, FirstOffset: 41, LastOffset: 45, Timestamp: 0x0102030405}}
-	prod.get(8)
+	prod.getOrCreate(8)
 	st := newLogState(messages.PartitionKey{TopicID: id, CreatedAt: 9, Partition: 3}, 4)
 	st.sequence, st.cleanedTo, st.purgedTo = 6, 7, 5
 	line := (&manifestLog{
@@ -60,7 +60,7 @@ func TestGoldenFormats(t *testing.T) {
 	}
 }
 
-func TestNextVersionsAreRefused(t *testing.T) {
+func TestNewerFileVersionsAreRejected(t *testing.T) {
 	_, err := decodeEpochs("f", []byte("1\n0\n"))
 	require.ErrorIs(t, err, ErrCorrupt)
 	snap := (&producerState{}).encode()
@@ -75,10 +75,10 @@ func TestNextVersionsAreRefused(t *testing.T) {
 	require.Nil(t, decodeManifest(nil))
 }
 
-func TestRoundTrips(t *testing.T) {
+func TestStateFileAndManifestRoundTrip(t *testing.T) {
 	st := newLogState(messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1 << 50, Partition: 9}, 1<<40)
 	st.truncateTo, st.restartAt, st.sequence = 5, 6, 7
-	got, ok := decodeSlot(st.encode())
+	got, ok := decodeStateSlot(st.encode())
 	require.True(t, ok)
 	require.Equal(t, st, got)
 	e := &manifestLog{topic: "a", dirName: "b", segs: []manifestSegment{{1, 2, 3, -1, 1, 4}, {5, 6, 7, 8, 9, 0}}, firstTS: -1, lastIndexedTS: -1}
@@ -89,7 +89,7 @@ func TestRoundTrips(t *testing.T) {
 	require.Equal(t, int32(2), sequenceBefore(5, 3))
 }
 
-func TestLogDirNames(t *testing.T) {
+func TestLogDirNamesParseAndFitFileNameLimit(t *testing.T) {
 	long := strings.Repeat("n", 249)
 	for _, tp := range []messages.TopicPartition{
 		{Topic: "a-0", Partition: 1}, {Topic: "a.b_c", Partition: 2147483647}, {Topic: long, Partition: 99999}, {Topic: long, Partition: 100000},

@@ -34,7 +34,7 @@ type groupSync struct {
 	requested      uint64        // total number of grouped sync requests
 	synced         uint64        // number of those requests that are complete
 	running        bool          // a syncfs is in flight
-	startedRound   uint64        // last syncfs round that was started
+	startedRound   uint64        // number of the last syncfs call that was started; each call is one round
 	succeededRound uint64        // last syncfs round that succeeded
 	ended          chan struct{} // closed when the current round ends
 	broken         bool          // a syncfs failed
@@ -59,7 +59,7 @@ func newGroupFS(dir string) *groupFS {
 	return &groupFS{g: &groupSync{root: root, syncfs: syncAll, sameFS: same, ended: make(chan struct{})}}
 }
 
-// close does nothing if g is nil.
+// close closes the handle of the data directory. g may be nil.
 func (g *groupSync) close() {
 	if g != nil {
 		_ = g.root.Close()
@@ -111,9 +111,10 @@ func (g *groupSync) sync(name string, fsync func() error) error {
 	return nil
 }
 
-// covers reports whether a dirty file may be closed without fsync. If so, passing the returned
-// round to waitForRound makes it durable. g may be nil.
-func (g *groupSync) covers(name string) (round uint64, ok bool) {
+// canDeferSync reports whether a file with unsynced writes may be closed without fsync. If so, the
+// caller can make the file durable later by passing the returned round to waitForRound. g may be
+// nil.
+func (g *groupSync) canDeferSync(name string) (round uint64, ok bool) {
 	if g == nil {
 		return 0, false
 	}
@@ -123,10 +124,10 @@ func (g *groupSync) covers(name string) (round uint64, ok bool) {
 	return next, !broken && g.sameFS(name)
 }
 
-// waitForRound waits until the given syncfs round or a later one has succeeded. now reports that
-// this round started after the call, and so covers the latest writes too. An error may stem from
-// any file on the file system.
-func (g *groupSync) waitForRound(round uint64) (now bool, err error) {
+// waitForRound waits until the syncfs call with the given number, or a later one, has succeeded.
+// coversLatestWrites is true if that syncfs started after waitForRound was called. An error may
+// stem from any file on the file system.
+func (g *groupSync) waitForRound(round uint64) (coversLatestWrites bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {

@@ -44,7 +44,7 @@ func (b *groupSyncFixture) sync(n int) {
 }
 
 // Syncs beyond directSyncsMax share a syncfs, which must start after they were requested.
-func TestGroupSync(t *testing.T) {
+func TestConcurrentSyncsShareOneSyncfs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newGroupSyncFixture()
 		b.sync(directSyncsMax)
@@ -93,8 +93,9 @@ func TestOtherFileSystemUsesFsync(t *testing.T) {
 	})
 }
 
-// TestGroupFS exercises the real syncfs with more than directSyncsMax concurrent syncs.
-func TestGroupFS(t *testing.T) {
+// TestConcurrentSyncsSucceedOnRealDisk exercises the real syncfs with more than directSyncsMax
+// concurrent syncs.
+func TestConcurrentSyncsSucceedOnRealDisk(t *testing.T) {
 	dir := t.TempDir()
 	fs := newGroupFS(dir)
 	if fs == nil {

@@ -24,10 +24,10 @@ const (
 // memory. It is guarded by segmentLog.mu. The bytes of pending are never overwritten, so existing
 // views stay valid.
 type indexFile struct {
-	cf      cachedFile
-	entry   int
-	count   int64 // entries on disk; -1 until stat has run
-	pending []byte
+	cf        cachedFile
+	entrySize int
+	count     int64 // entries on disk; -1 until stat has run
+	pending   []byte
 }
 
 // indexView is a snapshot of an index that can be read without the log's lock.
@@ -39,11 +39,11 @@ type indexView struct {
 }
 
 func newIndexFile(dir string, base int64, suffix string, entry int) *indexFile {
-	return &indexFile{cf: cachedFile{dir: dir, base: base, suffix: suffix}, entry: entry, count: -1}
+	return &indexFile{cf: cachedFile{dir: dir, base: base, suffix: suffix}, entrySize: entry, count: -1}
 }
 
-// stat counts the entries in the file. A missing file has none.
-func (ix *indexFile) stat(c *fileCache) error {
+// loadEntryCount counts the entries in the file. A missing file has none.
+func (ix *indexFile) loadEntryCount(c *fileCache) error {
 	if ix.count >= 0 {
 		return nil
 	}
@@ -54,12 +54,14 @@ func (ix *indexFile) stat(c *fileCache) error {
 	case err != nil:
 		return storageError("stat", ix.cf.path(), err)
 	default:
-		ix.count = st.Size / int64(ix.entry)
+		ix.count = st.Size / int64(ix.entrySize)
 	}
 	return nil
 }
 
-func (ix *indexFile) entries() int64 { return max(ix.count, 0) + int64(len(ix.pending)/ix.entry) }
+func (ix *indexFile) entryCount() int64 {
+	return max(ix.count, 0) + int64(len(ix.pending)/ix.entrySize)
+}
 
 // writePending writes the pending entries to the file. The caller then updates the indexFile under
 // the log's lock.
@@ -71,7 +73,7 @@ func (v indexView) writePending() error {
 	if err != nil {
 		return storageError("open", v.ix.cf.path(), &retriableWriteError{err})
 	}
-	_, err = f.WriteAt(v.pending, v.count*int64(v.ix.entry))
+	_, err = f.WriteAt(v.pending, v.count*int64(v.ix.entrySize))
 	v.cache.release(&v.ix.cf, true)
 	if err != nil {
 		return storageError("write", v.ix.cf.path(), &retriableWriteError{err})
@@ -79,11 +81,11 @@ func (v indexView) writePending() error {
 	return nil
 }
 
-func (v indexView) n() int64 { return v.count + int64(len(v.pending)/v.ix.entry) }
+func (v indexView) entryCount() int64 { return v.count + int64(len(v.pending)/v.ix.entrySize) }
 
 // read returns entries [from, to), which must exist.
 func (v indexView) read(from, to int64) ([]byte, error) {
-	size := int64(v.ix.entry)
+	size := int64(v.ix.entrySize)
 	if from >= v.count {
 		return v.pending[(from-v.count)*size : (to-v.count)*size], nil
 	}
@@ -110,8 +112,8 @@ const indexBlock = 512
 
 // search returns the number of leading entries for which less is true, using binary search.
 func (v indexView) search(less func(entry []byte) bool) (int64, error) {
-	size := v.ix.entry
-	lo, hi := int64(0), v.n()
+	size := v.ix.entrySize
+	lo, hi := int64(0), v.entryCount()
 	if k := v.count; k < hi && len(v.pending) > 0 {
 		if less(v.pending[:size]) {
 			lo = k

@@ -58,8 +58,9 @@ type Log interface {
 	// caller serializes it with writes.
 	PlanTruncation(offset int64) (Truncation, error)
 
-	// WithExtents calls use with the byte ranges of the segment files that hold the offsets [from,
-	// to). No file changes during the call, and use must not call the log.
+	// WithExtents calls the given function with the byte ranges of the segment files that hold the
+	// offsets [from, to). The files do not change until the function returns. The function must
+	// not call methods of the log.
 	WithExtents(from, to int64, use func([]Extent) error) error
 
 	// RestartAt empties the log and sets both LogStart and End to offset, like Kafka's
@@ -84,8 +85,9 @@ type Log interface {
 
 	// LatestEpoch is the newest epoch in the epoch cache, NoEpoch if empty.
 	LatestEpoch() int32
-	// EpochEndOffset returns the largest cached epoch that is at most epoch, and its end offset:
-	// the start of the next epoch, or End. If there is none, it returns -1, -1 and false.
+	// EpochEndOffset returns the largest cached leader epoch that does not exceed the requested
+	// one, and the offset at which that epoch ends: the start of the next epoch, or the log end.
+	// If there is no such epoch, it returns -1, -1 and false.
 	EpochEndOffset(epoch int32) (e int32, end int64, found bool)
 	// EpochForOffset returns the leader epoch that contains offset, or NoEpoch if it is unknown.
 	EpochForOffset(offset int64) int32
@@ -136,12 +138,12 @@ type Log interface {
 	// full disk or a corrupt batch leaves the affected segments unchanged.
 	Compact(ctx context.Context, p CompactionPolicy) (Compaction, error)
 	// PurgedTo returns the offset below which Compact may have removed tombstones or transaction
-	// markers. A replica whose log ends below it would miss them, so it must copy the log from the
-	// start.
+	// markers. A replica whose log ends below that offset can no longer fetch those records, so
+	// the replica must copy the whole log again.
 	PurgedTo() int64
-	// CleanerDependsOn reports whether Compact may have removed records below offset because
-	// of a newer value or a transaction marker at or above it. A truncation to offset would
-	// then leave a log that lacks records.
+	// CleanerDependsOn reports whether Compact may have removed records below offset because of a
+	// newer value or a transaction marker at or above offset. If so, truncating to offset would
+	// remove the newer record without bringing the older ones back.
 	CleanerDependsOn(offset int64) (bool, error)
 
 	// Flush makes everything appended so far durable and moves RecoveryPoint.

@@ -8,14 +8,14 @@ import (
 	"kagami/persistence/logtest"
 )
 
-func TestCompactionCrashAtEveryEffect(t *testing.T) {
+func TestCompactionSurvivesCrashAtEveryFileOperation(t *testing.T) {
 	t.Parallel()
 	sweepCompactionCrashes(t, 1)
 }
 
-func TestLogOnOSWithFewFiles(t *testing.T) {
+func TestLogConformanceWithOneCachedFile(t *testing.T) {
 	t.Parallel()
 	o := options(nil)
 	o.OpenFilesMax, o.VerifyReads = 1, true
-	logtest.Run(t, onOS(o))
+	logtest.Run(t, diskHarness(o))
 }

@@ -199,7 +199,7 @@ func (m *Manager) readManifest(dirs map[string]bool) error {
 	for _, encoded := range decodeManifest(b) {
 		e, err := decodeManifestLog(encoded)
 		if err != nil {
-			continue // this log will be recovered
+			continue // a log without a valid manifest entry goes through crash recovery
 		}
 		if e.topic == topic {
 			e.topic = topic // share one string among the partitions of a topic
@@ -276,7 +276,7 @@ func (m *Manager) Infos() []Info {
 
 // Stats counts the logs and open files of a data directory.
 type Stats struct {
-	Logs      int // open or not
+	Logs      int // all logs in the directory, including those that are not open
 	OpenLogs  int
 	OpenFiles int
 }
@@ -294,8 +294,8 @@ func (m *Manager) Stats() Stats {
 	return s
 }
 
-// claim marks the entry of tp as busy. With create, it adds the entry, which must not exist yet.
-func (m *Manager) claim(tp messages.TopicPartition, create bool) (*entry, error) {
+// markBusy marks the entry of tp as busy. With create, it adds the entry, which must not exist yet.
+func (m *Manager) markBusy(tp messages.TopicPartition, create bool) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e := m.entries[tp]
@@ -322,7 +322,7 @@ func (m *Manager) Create(ctx context.Context, info Info, cfg Config) (Log, error
 	if err := errors.Join(context.Cause(ctx), messages.CheckTopicName(tp.Topic)); err != nil {
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
-	e, err := m.claim(tp, true)
+	e, err := m.markBusy(tp, true)
 	if err != nil {
 		return nil, fmt.Errorf("create log %s: %w", tp, err)
 	}
@@ -359,7 +359,7 @@ func (l *segmentLog) create() error {
 	}
 	l.state = newLogState(l.info.Key, 0)
 	s := newEmptySegment(l.dir, 0)
-	err := l.createLog(s)
+	err := l.createSegmentFile(s)
 	m.cache.drop(s.log)
 	if err == nil {
 		err = m.createFile(filepath.Join(l.dir, partitionFile), encodePartitionMetadata(l.info.Key.TopicID))
@@ -401,12 +401,13 @@ func (m *Manager) createFile(name string, data []byte) error {
 	return nil
 }
 
-// syncDataDir makes the directories of the first number created logs durable. Concurrent creations
-// share one sync.
-func (m *Manager) syncDataDir(number uint64) error {
+// syncDataDir syncs the data directory so that the directory of a new log is durable. Logs are
+// numbered in order of creation, and the sync is skipped if an earlier one already covered the log
+// with the given creationNumber.
+func (m *Manager) syncDataDir(creationNumber uint64) error {
 	m.dirSyncMu.Lock()
 	defer m.dirSyncMu.Unlock()
-	if m.synced >= number && number > 0 {
+	if m.synced >= creationNumber && creationNumber > 0 {
 		return nil
 	}
 	m.mu.Lock()
@@ -425,7 +426,7 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 	if err := context.Cause(ctx); err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
-	e, err := m.claim(tp, false)
+	e, err := m.markBusy(tp, false)
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)
 	}
@@ -496,7 +497,7 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 	if err := context.Cause(ctx); err != nil {
 		return fmt.Errorf("delete log %s: %w", tp, err)
 	}
-	e, err := m.claim(tp, false)
+	e, err := m.markBusy(tp, false)
 	if err != nil {
 		return fmt.Errorf("delete log %s: %w", tp, err)
 	}
@@ -507,7 +508,7 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 		logDir = tp.String()
 	}
 	if l != nil {
-		l.abandon()
+		l.closeWithoutFlush()
 	}
 	deletedDir := filepath.Join(m.dir, scratchName(logDir, deleteSuffix))
 	err = m.fs.Rename(filepath.Join(m.dir, logDir), deletedDir)
@@ -532,7 +533,7 @@ func (m *Manager) removeLater(dir string) {
 		m.sem <- struct{}{}
 		defer func() { <-m.sem }()
 		if err := m.fs.RemoveAll(dir); err != nil {
-			m.log.Warn("cannot remove log directory; will retry at the next startup", zap.String("directory", dir), zap.Error(err))
+			m.log.Warn("cannot remove the directory of a deleted or half-created log; will retry at the next startup", zap.String("directory", dir), zap.Error(err))
 		}
 	})
 }
@@ -552,7 +553,7 @@ func (m *Manager) flushLoop(ctx context.Context) {
 	}
 }
 
-// flushDirty flushes every log that was appended to since the last time.
+// flushDirty flushes every log that has changed since the previous background flush.
 func (m *Manager) flushDirty() {
 	m.dirtyMu.Lock()
 	logs := m.dirtyLogs
@@ -636,8 +637,9 @@ func (m *Manager) writeManifest() error {
 	return nil
 }
 
-// logClosed stores the manifest entry of a closed log. The entry is nil if the log needs recovery.
-func (m *Manager) logClosed(l *segmentLog, encoded []byte) {
+// recordClosedLog stores the manifest entry of a closed log. The entry is nil if the log needs
+// recovery.
+func (m *Manager) recordClosedLog(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e := m.entries[l.info.TopicPartition]; e != nil && e.log == l {

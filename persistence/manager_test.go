@@ -24,7 +24,7 @@ import (
 	"kagami/persistence/logtest"
 )
 
-func TestDataDirIsLockedAndOwned(t *testing.T) {
+func TestOpenRejectsLockedOrForeignDataDir(t *testing.T) {
 	dir := t.TempDir()
 	m, err := persistence.Open(t.Context(), dir, options(nil))
 	require.NoError(t, err)
@@ -48,7 +48,7 @@ func TestDataDirIsLockedAndOwned(t *testing.T) {
 	require.Equal(t, persistence.Meta{ClusterID: "c", NodeID: 1}, meta)
 }
 
-func TestBackgroundFlush(t *testing.T) {
+func TestBackgroundFlushAdvancesRecoveryPoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, err := persistence.Open(t.Context(), "/data", persistence.Options{NodeID: 1, FS: faultfs.New()})
 		require.NoError(t, err)
@@ -64,11 +64,11 @@ func TestBackgroundFlush(t *testing.T) {
 	})
 }
 
-func TestFlushAlways(t *testing.T) {
+func TestFlushAlwaysMakesEveryAppendDurable(t *testing.T) {
 	fsys := faultfs.New()
 	cfg := crashConfig
 	cfg.FlushAlways = true
-	m, l, err := openCrash(t, fsys)
+	m, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	l.SetConfig(cfg)
 	for i := range int64(50) {
@@ -77,7 +77,7 @@ func TestFlushAlways(t *testing.T) {
 		require.Equal(t, i+1, l.RecoveryPoint())
 	}
 	_ = m
-	_, l, err = openCrash(t, fsys.Restart(faultfs.LoseUnsynced, nil))
+	_, l, err = openCrashTestLog(t, fsys.Restart(faultfs.LoseUnsynced, nil))
 	require.NoError(t, err)
 	require.EqualValues(t, 50, l.End())
 	require.Len(t, l.Epochs(), 3)
@@ -85,7 +85,7 @@ func TestFlushAlways(t *testing.T) {
 
 func TestAppendRollsBackOnFullDisk(t *testing.T) {
 	fsys := faultfs.New()
-	_, l, err := openCrash(t, fsys)
+	_, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	x := logtest.Build(logtest.Spec{Count: 1, Value: strings.Repeat("v", 300)})
 	y := logtest.Build(logtest.Spec{Base: 1, Count: 1, Value: strings.Repeat("v", 300)})
@@ -107,7 +107,7 @@ func TestAppendRollsBackOnFullDisk(t *testing.T) {
 
 func TestFailedSyncRejectsWritesUntilReopen(t *testing.T) {
 	fsys := faultfs.New()
-	m, l, err := openCrash(t, fsys)
+	m, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	put := func() error {
 		_, err := l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 1}), persistence.AppendOptions{})
@@ -147,7 +147,7 @@ func TestCorruptAuxiliaryFilesAreRebuilt(t *testing.T) {
 				t.Run(fmt.Sprintf("clean=%t/%s/%s", clean, how, filepath.Base(name)), func(t *testing.T) {
 					fsys, model := transactionalLog(t, clean)
 					corruptFile(t, fsys, name, how)
-					_, l, err := openCrash(t, fsys)
+					_, l, err := openCrashTestLog(t, fsys)
 					require.NoError(t, err)
 					if strings.HasSuffix(name, ".txnindex") && !clean && how != "flip" {
 						// As in Kafka, entries missing from a transaction index below the
@@ -199,7 +199,7 @@ func auxiliaryFiles(t *testing.T, clean bool) (names []string) {
 func transactionalLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
 	t.Helper()
 	fsys := faultfs.New()
-	m, l, err := openCrash(t, fsys)
+	m, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	model := persistence.NewModelLog(crashConfig)
 	for i := range int64(60) {
@@ -222,7 +222,7 @@ func transactionalLog(t *testing.T, clean bool) (*faultfs.FS, persistence.Log) {
 }
 
 // Reads that race with appends and truncations must return intact batches or ErrOffsetOutOfRange.
-func TestReadersDuringChanges(t *testing.T) {
+func TestReadsStayIntactDuringAppendsAndTruncations(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	m, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{NodeID: 1, OpenFilesMax: 4, FlushInterval: time.Millisecond})
 	require.NoError(t, err)
@@ -325,7 +325,7 @@ func TestOpenRemovesScratchDirs(t *testing.T) {
 
 // The disk fills up while an index, snapshot, epoch or state file is written. The log must work
 // again once there is space, and lose nothing in a crash at that point.
-func TestDiskFullWhileWritingAuxiliaryFiles(t *testing.T) {
+func TestLogSurvivesFullDiskWhileWritingAuxiliaryFiles(t *testing.T) {
 	put := func(l persistence.Log, epoch int32, count int) error {
 		for range count {
 			b := logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Epoch: epoch, Value: strings.Repeat("v", 40)})
@@ -357,7 +357,7 @@ func TestDiskFullWhileWritingAuxiliaryFiles(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for left := int64(0); left <= row.most; left += 7 {
 				fsys := faultfs.New()
-				m, l, err := openCrash(t, fsys)
+				m, l, err := openCrashTestLog(t, fsys)
 				require.NoError(t, err)
 				l.SetConfig(row.config)
 				require.NoError(t, put(l, 2, 15))
@@ -377,11 +377,11 @@ func TestDiskFullWhileWritingAuxiliaryFiles(t *testing.T) {
 				}
 				if left%3 == 0 {
 					require.NoError(t, m.Close())
-					m, l, err = openCrash(t, fsys)
+					m, l, err = openCrashTestLog(t, fsys)
 				} else {
 					fsys.Crash()
 					_ = m.Close()
-					m, l, err = openCrash(t, fsys.Restart(row.loss, rand.New(rand.NewPCG(1, 1))))
+					m, l, err = openCrashTestLog(t, fsys.Restart(row.loss, rand.New(rand.NewPCG(1, 1))))
 				}
 				require.NoError(t, err, "left %d", left)
 				require.Equal(t, end, l.End(), "left %d", left)
@@ -395,18 +395,18 @@ func TestDiskFullWhileWritingAuxiliaryFiles(t *testing.T) {
 
 func TestRecoveredOnlyAfterUncleanShutdown(t *testing.T) {
 	fsys := faultfs.New()
-	m, _, err := openCrash(t, fsys)
+	m, _, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	require.False(t, m.Recovered(crashTP), "newly created")
 	fsys.Crash()
 	_ = m.Close()
 	fsys = fsys.Restart(faultfs.LoseNothing, rand.New(rand.NewPCG(1, 1)))
-	m, _, err = openCrash(t, fsys)
+	m, _, err = openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	require.True(t, m.Recovered(crashTP), "after a crash")
 	require.False(t, m.Recovered(messages.TopicPartition{Topic: "other"}))
 	require.NoError(t, m.Close())
-	m, _, err = openCrash(t, fsys)
+	m, _, err = openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	require.False(t, m.Recovered(crashTP), "closed cleanly")
 	require.NoError(t, m.Close())

@@ -84,7 +84,7 @@ type entryReader struct {
 	bad bool
 }
 
-func (r *entryReader) num() int64 {
+func (r *entryReader) readVarint() int64 {
 	v, n := binary.Varint(r.b)
 	if n <= 0 {
 		r.bad, r.b = true, nil
@@ -94,7 +94,7 @@ func (r *entryReader) num() int64 {
 	return v
 }
 
-func (r *entryReader) bytes(n uint64) []byte {
+func (r *entryReader) readBytes(n uint64) []byte {
 	if n > uint64(len(r.b)) {
 		r.bad, r.b = true, nil
 		return nil
@@ -104,37 +104,37 @@ func (r *entryReader) bytes(n uint64) []byte {
 	return out
 }
 
-func (r *entryReader) str() string {
+func (r *entryReader) readString() string {
 	v, n := binary.Uvarint(r.b)
 	if n <= 0 {
 		r.bad, r.b = true, nil
 		return ""
 	}
 	r.b = r.b[n:]
-	return string(r.bytes(v))
+	return string(r.readBytes(v))
 }
 
 func decodeManifestLog(encoded []byte) (*manifestLog, error) {
 	r := entryReader{b: encoded}
-	e := &manifestLog{topic: r.str(), dirName: r.str()}
-	copy(e.topicID[:], r.bytes(uint64(len(e.topicID))))
-	e.partition, e.createdAt, e.sequence = int32(r.num()), r.num(), uint64(r.num())
-	e.start, e.end, e.hasProducers = r.num(), r.num(), r.num() == 1
-	e.firstTS, e.lastIndexedTS = r.num(), r.num()
-	for n := r.num(); n > 0 && !r.bad; n-- {
-		e.epochs = append(e.epochs, EpochEntry{int32(r.num()), r.num()})
+	e := &manifestLog{topic: r.readString(), dirName: r.readString()}
+	copy(e.topicID[:], r.readBytes(uint64(len(e.topicID))))
+	e.partition, e.createdAt, e.sequence = int32(r.readVarint()), r.readVarint(), uint64(r.readVarint())
+	e.start, e.end, e.hasProducers = r.readVarint(), r.readVarint(), r.readVarint() == 1
+	e.firstTS, e.lastIndexedTS = r.readVarint(), r.readVarint()
+	for n := r.readVarint(); n > 0 && !r.bad; n-- {
+		e.epochs = append(e.epochs, EpochEntry{int32(r.readVarint()), r.readVarint()})
 	}
-	for n := r.num(); n > 0 && !r.bad; n-- {
-		s := manifestSegment{base: r.num(), size: r.num(), next: r.num(), maxTS: r.num(), maxTSOffset: r.num(), txns: r.num()}
+	for n := r.readVarint(); n > 0 && !r.bad; n-- {
+		s := manifestSegment{base: r.readVarint(), size: r.readVarint(), next: r.readVarint(), maxTS: r.readVarint(), maxTSOffset: r.readVarint(), txns: r.readVarint()}
 		s.next += s.base
 		s.maxTSOffset += s.base
 		e.segs = append(e.segs, s)
 	}
 	if len(r.b) > 0 {
-		e.cleanedTo, e.purgedTo = r.num(), r.num()
+		e.cleanedTo, e.purgedTo = r.readVarint(), r.readVarint()
 	}
 	if len(r.b) > 0 {
-		e.cleaningTo = r.num()
+		e.cleaningTo = r.readVarint()
 	}
 	if r.bad || len(e.segs) == 0 {
 		return nil, &CorruptError{File: manifestFile, Pos: -1, Offset: -1, Reason: "malformed entry"}
@@ -193,7 +193,7 @@ func (l *segmentLog) encodeManifestEntry() ([]byte, error) {
 		}
 		e.segs = append(e.segs, manifestSegment{s.base, s.size, s.next, s.maxTS, s.maxTSOffset, s.txn.count})
 	}
-	a := l.active()
+	a := l.activeSegment()
 	e.firstTS, e.lastIndexedTS = a.firstTS, a.lastIndexedTS
 	return e.encode(), nil
 }

@@ -33,7 +33,7 @@ func (l *modelLog) Append(b []byte, opts AppendOptions) (AppendInfo, error) {
 		return AppendInfo{}, err
 	}
 	if len(hs) == 0 {
-		return emptyAppend(l.end), nil
+		return emptyAppendInfo(l.end), nil
 	}
 	pos := 0
 	for i, h := range hs {
@@ -178,11 +178,11 @@ func (l *modelLog) RaiseLogStart(offset int64) error {
 	if offset > l.end {
 		return ErrOffsetOutOfRange
 	}
-	l.raise(offset)
+	l.advanceLogStart(offset)
 	return nil
 }
 
-func (l *modelLog) raise(offset int64) int {
+func (l *modelLog) advanceLogStart(offset int64) int {
 	if offset <= l.start {
 		return 0
 	}
@@ -199,11 +199,11 @@ func (l *modelLog) raise(offset int64) int {
 func (l *modelLog) ApplyRetention(_ context.Context, p RetentionPolicy) (int, error) {
 	l.prod.expire(p.NowMillis - l.cfg.ProducerExpiryMs)
 	segs := l.summaries()
-	start := expiredStart(segs, l.start, l.end, p)
+	start := logStartAfterRetention(segs, l.start, l.end, p)
 	if start > segs[len(segs)-1].base && start == l.end {
 		l.segBases = append(l.segBases, l.end)
 	}
-	return l.raise(start), nil
+	return l.advanceLogStart(start), nil
 }
 
 func (l *modelLog) Flush() error { return nil }
@@ -217,7 +217,7 @@ func (l *modelLog) Producers() []ProducerEntry {
 }
 
 func (l *modelLog) OpenTransactions() []OpenTransaction {
-	return l.prod.openList()
+	return l.prod.openTransactions()
 }
 
 func (l *modelLog) EpochEndOffset(epoch int32) (int32, int64, bool) {

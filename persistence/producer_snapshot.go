@@ -62,7 +62,7 @@ func decodeProducers(name string, b []byte) (producerState, error) {
 	}
 	var s producerState
 	for b = b[snapshotHeader:]; len(b) > 0; b = b[snapshotEntrySize:] {
-		p := s.get(int64(be.Uint64(b)))
+		p := s.getOrCreate(int64(be.Uint64(b)))
 		p.epoch = int16(be.Uint16(b[8:]))
 		lastSeq, lastOffset := int32(be.Uint32(b[10:])), int64(be.Uint64(b[14:]))
 		delta := int32(be.Uint32(b[22:]))
@@ -76,7 +76,7 @@ func decodeProducers(name string, b []byte) (producerState, error) {
 			}}
 		}
 	}
-	s.reopen()
+	s.rebuildOpenTransactions()
 	return s, nil
 }
 
@@ -87,13 +87,13 @@ func sequenceBefore(seq, by int32) int32 {
 	return seq - by
 }
 
-// reopen rebuilds the list of open transactions from the entries.
-func (s *producerState) reopen() {
+// rebuildOpenTransactions rebuilds the list of open transactions from the entries.
+func (s *producerState) rebuildOpenTransactions() {
 	s.open = nil
 	for id, p := range s.entries {
 		if p.txnFirst >= 0 {
 			s.open = append(s.open, OpenTransaction{ProducerID: id, ProducerEpoch: p.epoch, FirstOffset: p.txnFirst})
 		}
 	}
-	sortOpen(s.open)
+	sortOpenTransactions(s.open)
 }

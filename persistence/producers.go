@@ -50,13 +50,13 @@ func (s *producerState) apply(h batch.Header, body []byte) []AbortedTxn {
 		}
 		return s.endTxn(h, c)
 	case batch.ControlMirrorPIDReset:
-		return s.reset(h)
+		return s.applyPIDReset(h)
 	default:
 		return nil
 	}
 }
 
-func (s *producerState) get(id int64) *producer {
+func (s *producerState) getOrCreate(id int64) *producer {
 	if s.entries == nil {
 		s.entries = make(map[int64]*producer)
 	}
@@ -69,7 +69,7 @@ func (s *producerState) get(id int64) *producer {
 }
 
 func (s *producerState) applyData(h batch.Header) {
-	p := s.get(h.ProducerID)
+	p := s.getOrCreate(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
 	if len(p.batches) == producerBatchesMax {
 		copy(p.batches, p.batches[1:])
@@ -93,7 +93,7 @@ func (p *producer) setEpoch(epoch int16) {
 }
 
 func (s *producerState) endTxn(h batch.Header, c batch.Control) []AbortedTxn {
-	p := s.get(h.ProducerID)
+	p := s.getOrCreate(h.ProducerID)
 	p.setEpoch(h.ProducerEpoch)
 	p.coordEpoch, p.lastTimestamp = c.CoordinatorEpoch, h.MaxTimestamp
 	if p.txnFirst < 0 {
@@ -107,25 +107,25 @@ func (s *producerState) endTxn(h batch.Header, c batch.Control) []AbortedTxn {
 	}
 	return []AbortedTxn{{
 		ProducerID: h.ProducerID, FirstOffset: first, LastOffset: h.LastOffset(),
-		LastStableOffset: s.stableAfter(h.LastOffset()),
+		LastStableOffset: s.lastStableOffsetAfter(h.LastOffset()),
 	}}
 }
 
-func (s *producerState) stableAfter(last int64) int64 {
+func (s *producerState) lastStableOffsetAfter(last int64) int64 {
 	if len(s.open) > 0 {
 		return s.open[0].FirstOffset
 	}
 	return last + 1
 }
 
-// reset handles MIRROR_PID_RESET by removing all producers. A failover aborts open transactions
+// applyPIDReset handles MIRROR_PID_RESET by removing all producers. A failover aborts open transactions
 // first. Any that is still open is aborted here, because a later marker could belong to a new
 // producer with the same ID.
-func (s *producerState) reset(h batch.Header) []AbortedTxn {
+func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {
 		stable := h.LastOffset() + 1
-		if i+1 < len(s.open) { // abort them in order, because abortedIn stops at the last stable offset
+		if i+1 < len(s.open) { // each entry's last stable offset must not pass the next open transaction, or a lookup would miss that one
 			stable = s.open[i+1].FirstOffset
 		}
 		aborted = append(aborted, AbortedTxn{
@@ -136,8 +136,8 @@ func (s *producerState) reset(h batch.Header) []AbortedTxn {
 	return aborted
 }
 
-// check validates a client's batch, like Kafka's ProducerAppendInfo.
-func (s *producerState) check(h batch.Header) error {
+// validateBatch validates a client's batch, like Kafka's ProducerAppendInfo.
+func (s *producerState) validateBatch(h batch.Header) error {
 	if h.ProducerID < 0 || h.IsControl() {
 		return nil
 	}
@@ -218,12 +218,12 @@ func (s *producerState) firstUnstable(logStart int64) (int64, bool) {
 	return max(s.open[0].FirstOffset, logStart), true
 }
 
-func sortOpen(open []OpenTransaction) {
+func sortOpenTransactions(open []OpenTransaction) {
 	slices.SortFunc(open, func(a, b OpenTransaction) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 }
 
-// openList returns a copy of the open transactions, with each producer's current epoch.
-func (s *producerState) openList() []OpenTransaction {
+// openTransactions returns a copy of the open transactions, with each producer's current epoch.
+func (s *producerState) openTransactions() []OpenTransaction {
 	out := slices.Clone(s.open)
 	for i := range out {
 		if p := s.entries[out[i].ProducerID]; p != nil {

@@ -51,7 +51,7 @@ func (l *segmentLog) readOnce(offset int64, maxBytes int, upTo int64, minOne boo
 	case offset == end || offset >= upTo:
 		return empty, version, nil, nil
 	}
-	for _, s := range segs[segAt(segs, offset):] {
+	for _, s := range segs[segmentIndexFor(segs, offset):] {
 		v, err := l.view(s)
 		if err != nil {
 			return Chunk{}, version, s, err
@@ -76,13 +76,13 @@ func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int
 	}
 	defer l.m.cache.release(v.log, false)
 	var first batch.Header
-	pos, hit := l.hint(v, offset)
+	pos, hit := l.cachedReadPosition(v, offset)
 	if hit {
 		first, err = headerAt(f, v.log.path(), pos, v.size)
 		hit = err == nil && first.BaseOffset >= offset
 	}
 	if !hit {
-		if first, pos, err = v.locate(f, offset); err != nil {
+		if first, pos, err = v.findBatch(f, offset); err != nil {
 			return Chunk{}, err
 		}
 	}
@@ -92,55 +92,56 @@ func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int
 	}
 	endPos, next := pos+int64(first.Size()), first.LastOffset()+1
 	if limit := min(pos+int64(maxBytes), v.size); limit > endPos {
-		if endPos, next, err = v.rangeEnd(f, endPos, next, limit, upTo); err != nil {
+		if endPos, next, err = v.extendRead(f, endPos, next, limit, upTo); err != nil {
 			return Chunk{}, err
 		}
 	}
-	l.setHint(v, next, endPos)
+	l.cacheReadPosition(v, next, endPos)
 	c := Chunk{Pos: pos, Len: int(endPos - pos), FirstOffset: first.BaseOffset, NextOffset: next}
-	return l.finishChunk(v, c)
+	return l.attachChunkData(v, c)
 }
 
-// rangeEnd extends a read that ends at byte pos and offset next. It returns the position and
-// offset after the last batch that ends within byte limit and below offset upTo.
-func (v segView) rangeEnd(f File, pos, next, limit, upTo int64) (int64, int64, error) {
-	if limit == v.size && upTo >= v.next {
+// extendRead extends a read that so far ends at byte endPos, before nextOffset. It adds every batch
+// that ends at or before byte maxPos and below offsetLimit, and returns the new endPos and
+// nextOffset.
+func (v segView) extendRead(f File, endPos, nextOffset, maxPos, offsetLimit int64) (int64, int64, error) {
+	if maxPos == v.size && offsetLimit >= v.next {
 		return v.size, v.next, nil
 	}
 	n, err := v.off.search(func(b []byte) bool {
 		e := decodeOffsetEntry(v.base, b)
-		return e.pos <= limit && e.offset < upTo
+		return e.pos <= maxPos && e.offset < offsetLimit
 	})
 	if err != nil {
 		return 0, 0, err
 	}
-	from := pos
+	from := endPos
 	if n >= 2 { // start one entry earlier, because the last entry's batch may not fit
-		e, err := v.entryPos(f, n-2)
+		e, err := v.readOffsetEntry(f, n-2)
 		if err != nil {
 			return 0, 0, err
 		}
-		if e.pos > limit || e.offset >= upTo {
+		if e.pos > maxPos || e.offset >= offsetLimit {
 			return 0, 0, errBadIndex
 		}
 		from = max(from, e.pos)
 	}
-	sc := newProbe(f, v.log.path(), from, v.size)
+	sc := newLookupScanner(f, v.log.path(), from, v.size)
 	defer sc.close()
 	for {
 		h, _, err := sc.next(false)
 		if err != nil && !errors.Is(err, io.EOF) {
 			return 0, 0, err
 		}
-		if err != nil || sc.pos > limit || h.LastOffset() >= upTo {
-			return pos, next, nil
+		if err != nil || sc.pos > maxPos || h.LastOffset() >= offsetLimit {
+			return endPos, nextOffset, nil
 		}
-		pos, next = sc.pos, h.LastOffset()+1
+		endPos, nextOffset = sc.pos, h.LastOffset()+1
 	}
 }
 
-// finishChunk attaches the segment file to the chunk, or reads the batches into memory.
-func (l *segmentLog) finishChunk(v segView, c Chunk) (Chunk, error) {
+// attachChunkData attaches the segment file to the chunk, or reads the batches into memory.
+func (l *segmentLog) attachChunkData(v segView, c Chunk) (Chunk, error) {
 	f, err := l.m.cache.acquireChunk(v.log, c.Pos+int64(c.Len))
 	if err != nil {
 		return Chunk{}, storageError("open", v.log.path(), err)
@@ -184,7 +185,7 @@ type hint struct {
 
 const hintSlots = 4
 
-func (l *segmentLog) hint(v segView, offset int64) (int64, bool) {
+func (l *segmentLog) cachedReadPosition(v segView, offset int64) (int64, bool) {
 	h := l.hints[offset%hintSlots].Load()
 	if h == nil || h.seg != v.seg || h.version != v.version || h.offset != offset {
 		return 0, false
@@ -192,7 +193,7 @@ func (l *segmentLog) hint(v segView, offset int64) (int64, bool) {
 	return h.pos, true
 }
 
-func (l *segmentLog) setHint(v segView, offset, pos int64) {
+func (l *segmentLog) cacheReadPosition(v segView, offset, pos int64) {
 	l.hints[offset%hintSlots].Store(&hint{v.seg, v.version, offset, pos})
 }
 
@@ -202,7 +203,7 @@ func (l *segmentLog) rebuildIndexes(s *segment) error {
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if !l.has(s) {
+	if !l.hasSegment(s) {
 		return nil // the segment was removed, and a new one may be using its file name
 	}
 	l.logger().Warn("rebuilding missing or corrupt offset and time indexes", zap.String("file", s.log.path()))
@@ -225,9 +226,9 @@ func (l *segmentLog) rebuildIndexes(s *segment) error {
 		if err != nil {
 			return err
 		}
-		fresh.add(h, interval)
+		fresh.trackBatch(h, interval)
 	}
-	if s != l.active() {
+	if s != l.activeSegment() {
 		fresh.indexMaxTimestamp()
 	}
 	if err := l.replaceIndexes(s, fresh); err != nil {
@@ -236,18 +237,19 @@ func (l *segmentLog) rebuildIndexes(s *segment) error {
 	return nil
 }
 
-// replaceIndexes writes the indexes of fresh over those of s.
-func (l *segmentLog) replaceIndexes(s, fresh *segment) error {
-	for _, ix := range []*indexFile{fresh.off, fresh.time} {
+// replaceIndexes replaces the offset and time indexes of s with the rebuilt ones, on disk and in
+// memory.
+func (l *segmentLog) replaceIndexes(s, rebuilt *segment) error {
+	for _, ix := range []*indexFile{rebuilt.off, rebuilt.time} {
 		if err := writeFileAtomic(l.m.fs, ix.cf.path(), ix.pending, true); err != nil {
 			return storageError("write", ix.cf.path(), err)
 		}
-		ix.count, ix.pending = ix.entries(), nil
+		ix.count, ix.pending = ix.entryCount(), nil
 	}
 	l.mu.Lock()
 	old := [2]*indexFile{s.off, s.time}
-	s.off, s.time, s.sinceIndex, s.lastIndexedTS = fresh.off, fresh.time, fresh.sinceIndex, fresh.lastIndexedTS
-	s.maxTS, s.maxTSOffset, s.firstTS, s.tsKnown = fresh.maxTS, fresh.maxTSOffset, fresh.firstTS, true
+	s.off, s.time, s.sinceIndex, s.lastIndexedTS = rebuilt.off, rebuilt.time, rebuilt.sinceIndex, rebuilt.lastIndexedTS
+	s.maxTS, s.maxTSOffset, s.firstTS, s.tsKnown = rebuilt.maxTS, rebuilt.maxTSOffset, rebuilt.firstTS, true
 	l.mu.Unlock()
 	for _, ix := range old {
 		l.m.cache.drop(&ix.cf)

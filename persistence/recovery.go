@@ -23,26 +23,26 @@ const (
 // writeMu and flushMu.
 func (l *segmentLog) load() error {
 	if l.manifestEntry != nil {
-		err := l.loadClean()
+		err := l.loadFromManifest()
 		if err == nil {
 			l.manifestEntry = nil
 			return nil
 		}
-		l.logger().Warn("clean-shutdown manifest does not match the files; recovering log", zap.Error(err))
+		l.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it", zap.Error(err))
 		l.manifestEntry = nil
 	}
 	return l.recover()
 }
 
-// loadClean loads the log from its manifest entry and its last producer snapshot.
-func (l *segmentLog) loadClean() error {
+// loadFromManifest loads the log from its manifest entry and its last producer snapshot.
+func (l *segmentLog) loadFromManifest() error {
 	e, err := decodeManifestLog(l.manifestEntry)
 	if err != nil {
 		return err
 	}
 	segs := e.segments(l.dir)
 	for _, ix := range segs[len(segs)-1].indexes() {
-		if err := ix.stat(l.m.cache); err != nil {
+		if err := ix.loadEntryCount(l.m.cache); err != nil {
 			return err
 		}
 	}
@@ -109,7 +109,7 @@ func (r *recovery) run() error {
 	start := max(r.state.logStart, l.segs[0].base)
 	l.start.Store(start)
 	l.mu.Unlock()
-	from, at, err := r.replayStart()
+	from, at, err := r.findReplayStart()
 	if err != nil {
 		return err
 	}
@@ -136,9 +136,9 @@ type boundary struct {
 	badIndex bool
 }
 
-// replayStart returns the offset and position at which replay begins. It picks the newest producer
+// findReplayStart returns the offset and position at which replay begins. It picks the newest producer
 // snapshot that is neither above the index checkpoint nor beyond the surviving batches.
-func (r *recovery) replayStart() (int64, boundary, error) {
+func (r *recovery) findReplayStart() (int64, boundary, error) {
 	l := r.l
 	limit := min(r.state.indexCheckpoint, r.truncateTo)
 	for {
@@ -146,8 +146,8 @@ func (r *recovery) replayStart() (int64, boundary, error) {
 		if err != nil {
 			return 0, boundary{}, err
 		}
-		s := l.segs[segAt(l.segs, from)]
-		at, err := l.boundary(s, from)
+		s := l.segs[segmentIndexFor(l.segs, from)]
+		at, err := l.findBatchBoundary(s, from)
 		if _, damaged := asCorrupt(err); err != nil && !damaged {
 			return 0, at, err
 		}
@@ -158,8 +158,8 @@ func (r *recovery) replayStart() (int64, boundary, error) {
 	}
 }
 
-// boundary finds the first batch in s whose last offset is at or above offset.
-func (l *segmentLog) boundary(s *segment, offset int64) (boundary, error) {
+// findBatchBoundary finds the first batch in s whose last offset is at or above offset.
+func (l *segmentLog) findBatchBoundary(s *segment, offset int64) (boundary, error) {
 	b := boundary{next: s.base}
 	if offset <= s.base || s.size == 0 {
 		return b, nil
@@ -175,8 +175,8 @@ func (l *segmentLog) boundary(s *segment, offset int64) (boundary, error) {
 	l.mu.RLock()
 	v := s.view(l.m.cache)
 	l.mu.RUnlock()
-	b.pos, err = v.floor(f, offset-1)
-	if errors.Is(err, errBadIndex) || (v.off.n() == 0 && s.size > scanBufferBytes) {
+	b.pos, err = v.floorPosition(f, offset-1)
+	if errors.Is(err, errBadIndex) || (v.off.entryCount() == 0 && s.size > scanBufferBytes) {
 		b.pos, b.badIndex, err = 0, true, nil
 	}
 	if err != nil {
@@ -200,7 +200,7 @@ func (l *segmentLog) statIndexes(s *segment) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, ix := range s.indexes() {
-		if err := ix.stat(l.m.cache); err != nil {
+		if err := ix.loadEntryCount(l.m.cache); err != nil {
 			return err
 		}
 	}
@@ -216,7 +216,7 @@ func (r *recovery) readDir() error {
 	}
 	if !ok {
 		st = newLogState(l.info.Key, 0)
-		l.logger().Warn("log has no valid state file; scanning all segments")
+		l.logger().Warn("log has no valid state file; recovery will scan all its segments")
 	}
 	r.state, r.hasState = st, ok
 	list, err := l.m.fs.ReadDir(l.dir)
@@ -239,7 +239,7 @@ func (r *recovery) readDir() error {
 			return err
 		}
 	}
-	if err := l.removeCleaned(); err != nil {
+	if err := l.removeCleanedFiles(); err != nil {
 		return err
 	}
 	slices.Sort(r.bases)
@@ -295,7 +295,8 @@ func (r *recovery) openSegments() error {
 		r.bases = r.bases[1:]
 	}
 	if r.hasState && len(r.bases) > 0 && r.bases[0] > max(r.state.logStart, r.state.recoveryPoint) {
-		// The crash lost the unsynced first segment, so the later ones would follow a gap.
+		// The crash lost the unsynced first segment. Delete the later segments too, because the
+		// log would otherwise silently skip the lost records.
 		for _, base := range r.bases {
 			if err := r.dropSegment(base); err != nil {
 				return err
@@ -318,7 +319,7 @@ func (r *recovery) openSegments() error {
 	}
 	if len(segs) == 0 {
 		s := newEmptySegment(l.dir, r.state.logStart)
-		if err := l.createLog(s); err != nil {
+		if err := l.createSegmentFile(s); err != nil {
 			return err
 		}
 		r.dirDirty = true
@@ -339,9 +340,9 @@ func (r *recovery) dropSegment(base int64) error {
 	return nil
 }
 
-// loadEpochs loads the epochs below from out of the checkpoint file. If the file is missing or
-// contradicts the batches, it rebuilds them from the batch headers.
-func (r *recovery) loadEpochs(from int64) error {
+// loadEpochs reads the leader epochs that start below replayOffset from the checkpoint file. If
+// the file is missing or contradicts the batches, it rebuilds the epochs from the batch headers.
+func (r *recovery) loadEpochs(replayOffset int64) error {
 	l := r.l
 	name := filepath.Join(l.dir, epochFile)
 	b, err := l.m.fs.ReadFile(name)
@@ -356,13 +357,13 @@ func (r *recovery) loadEpochs(from int64) error {
 	c := epochCache{entries: slices.Clone(entries)}
 	// Keep an entry at the log start: its batches may be deleted, so replay cannot restore it.
 	c.truncateStart(l.start.Load())
-	c.truncateEnd(max(from, l.start.Load()+1))
+	c.truncateEnd(max(replayOffset, l.start.Load()+1))
 	if err == nil {
-		err = r.checkEpochs(c.entries, from)
+		err = r.checkEpochs(c.entries, replayOffset)
 	}
-	if err != nil && from > l.segs[0].base {
+	if err != nil && replayOffset > l.segs[0].base {
 		l.logger().Warn("rebuilding missing or corrupt leader epoch checkpoint", zap.Error(err))
-		if c, err = r.epochsFromBatches(from); err != nil {
+		if c, err = r.epochsFromBatches(replayOffset); err != nil {
 			return err
 		}
 	} else if err != nil {
@@ -376,15 +377,15 @@ func (r *recovery) loadEpochs(from int64) error {
 }
 
 // checkEpochs verifies each entry against the batches on both sides of its start offset.
-func (r *recovery) checkEpochs(entries []EpochEntry, from int64) error {
+func (r *recovery) checkEpochs(entries []EpochEntry, replayOffset int64) error {
 	l := r.l
 	bad := func(e EpochEntry) error {
 		return &CorruptError{File: epochFile, Pos: -1, Offset: e.StartOffset, Reason: fmt.Sprintf("epoch %d does not start at this offset", e.Epoch)}
 	}
 	first := l.segs[0].base
 	if len(entries) == 0 {
-		if from > first {
-			if h, ok, err := l.batchAt(first); err == nil && ok && h.BaseOffset < from && h.LeaderEpoch >= 0 {
+		if replayOffset > first {
+			if h, ok, err := l.batchAt(first); err == nil && ok && h.BaseOffset < replayOffset && h.LeaderEpoch >= 0 {
 				return bad(EpochEntry{h.LeaderEpoch, first})
 			}
 		}
@@ -405,7 +406,7 @@ func (r *recovery) checkEpochs(entries []EpochEntry, from int64) error {
 			return err
 		}
 		inside := i == 0 && e.StartOffset <= l.start.Load()
-		next := from
+		next := replayOffset
 		if i+1 < len(entries) {
 			next = entries[i+1].StartOffset
 		}
@@ -433,11 +434,11 @@ func (r *recovery) checkEpochs(entries []EpochEntry, from int64) error {
 
 // batchAt returns the header of the first batch with a last offset at or above offset.
 func (l *segmentLog) batchAt(offset int64) (batch.Header, bool, error) {
-	for _, s := range l.segs[segAt(l.segs, offset):] {
+	for _, s := range l.segs[segmentIndexFor(l.segs, offset):] {
 		if s.size == 0 {
 			continue
 		}
-		h, err := l.headerIn(s, offset)
+		h, err := l.findBatchHeader(s, offset)
 		if errors.Is(err, io.EOF) {
 			continue
 		}
@@ -446,7 +447,7 @@ func (l *segmentLog) batchAt(offset int64) (batch.Header, bool, error) {
 	return batch.Header{}, false, nil
 }
 
-func (l *segmentLog) headerIn(s *segment, offset int64) (batch.Header, error) {
+func (l *segmentLog) findBatchHeader(s *segment, offset int64) (batch.Header, error) {
 	v, err := l.view(s)
 	if err != nil {
 		return batch.Header{}, err
@@ -456,10 +457,10 @@ func (l *segmentLog) headerIn(s *segment, offset int64) (batch.Header, error) {
 		return batch.Header{}, storageError("open", s.log.path(), err)
 	}
 	defer l.m.cache.release(s.log, false)
-	h, _, err := v.locate(f, offset)
+	h, _, err := v.findBatch(f, offset)
 	if errors.Is(err, errBadIndex) {
 		v.off.count, v.off.pending = 0, nil // retry without the index
-		h, _, err = v.locate(f, offset)
+		h, _, err = v.findBatch(f, offset)
 	}
 	return h, err
 }

@@ -12,15 +12,15 @@ import (
 	"kagami/messages/batch"
 )
 
-// pickSnapshot returns the offset of the newest valid producer snapshot in [first, limit], or
-// first if there is none.
-func (l *segmentLog) pickSnapshot(limit, first int64) (int64, error) {
-	list, err := l.snapshots()
+// pickSnapshot returns the offset of the newest valid producer snapshot in [minOffset, maxOffset],
+// or minOffset if there is none.
+func (l *segmentLog) pickSnapshot(maxOffset, minOffset int64) (int64, error) {
+	list, err := l.listSnapshotOffsets()
 	if err != nil {
 		return 0, err
 	}
 	for _, offset := range slices.Backward(list) {
-		if offset > limit || offset < first {
+		if offset > maxOffset || offset < minOffset {
 			continue
 		}
 		name := l.snapshotName(offset)
@@ -31,13 +31,14 @@ func (l *segmentLog) pickSnapshot(limit, first int64) (int64, error) {
 		if _, err := decodeProducers(name, b); err == nil {
 			return offset, nil
 		}
-		l.logger().Warn("ignoring corrupt producer snapshot", zap.String("file", name))
+		l.logger().Warn("ignoring corrupt producer snapshot; producer state will be rebuilt from the log", zap.String("file", name))
 	}
-	return first, nil
+	return minOffset, nil
 }
 
-// readSnapshot reads the snapshot that pickSnapshot chose. It can be missing or corrupt only at
-// the start of the first segment, where the producer state then begins empty.
+// readSnapshot reads the producer snapshot at an offset that pickSnapshot returned. If
+// pickSnapshot found no valid snapshot, the file is missing or corrupt, and the result is an empty
+// producer state.
 func (l *segmentLog) readSnapshot(offset int64) (producerState, error) {
 	name := l.snapshotName(offset)
 	b, err := l.m.fs.ReadFile(name)
@@ -55,26 +56,26 @@ func (l *segmentLog) readSnapshot(offset int64) (producerState, error) {
 	return prod, nil
 }
 
-// producersAt returns the producer state at offset end by replaying batches onto the snapshot at
-// from.
-func (l *segmentLog) producersAt(from, end int64) (producerState, error) {
-	prod, err := l.readSnapshot(from)
+// producerStateAt returns the producer state as of endOffset. It loads the producer snapshot taken at
+// snapshotOffset and applies the batches between the two offsets.
+func (l *segmentLog) producerStateAt(snapshotOffset, endOffset int64) (producerState, error) {
+	prod, err := l.readSnapshot(snapshotOffset)
 	if err != nil {
 		return prod, err
 	}
-	for _, s := range l.segs[segAt(l.segs, from):] {
-		if s.base >= end {
+	for _, s := range l.segs[segmentIndexFor(l.segs, snapshotOffset):] {
+		if s.base >= endOffset {
 			break
 		}
-		at, err := l.boundary(s, from)
+		at, err := l.findBatchBoundary(s, snapshotOffset)
 		if err != nil {
 			return prod, err
 		}
 		err = l.scan(s, at.pos, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
-			if h.BaseOffset >= end {
+			if h.BaseOffset >= endOffset {
 				return nil
 			}
-			body, err := controlBody(h, pos, sc)
+			body, err := readIfControlBatch(h, pos, sc)
 			if err != nil {
 				return err
 			}
@@ -106,7 +107,7 @@ func (l *segmentLog) ensureDurableSnapshot(offset int64) error {
 	if err != nil {
 		return err
 	}
-	prod, err := l.producersAt(from, offset)
+	prod, err := l.producerStateAt(from, offset)
 	if err != nil {
 		return err
 	}
@@ -116,43 +117,45 @@ func (l *segmentLog) ensureDurableSnapshot(offset int64) error {
 	return nil
 }
 
-// controlBody reads the batch if it is a control batch.
-func controlBody(h batch.Header, at int64, sc *scanner) ([]byte, error) {
+// readIfControlBatch returns the bytes of a control batch. It returns nil for a data batch, whose
+// header is enough to update the producer state.
+func readIfControlBatch(h batch.Header, at int64, sc *scanner) ([]byte, error) {
 	if !h.IsControl() {
 		return nil, nil
 	}
-	return sc.body(at, h.Size())
+	return sc.readBatch(at, h.Size())
 }
 
-// replay rebuilds the log's state from the batches at or after offset from, whose position is at.
-// It truncates the log at the first invalid batch.
-func (r *recovery) replay(from int64, at boundary) error {
+// replay rebuilds the log's state from the batches at or above replayOffset. startPos locates the
+// first of those batches in its segment. The log is truncated at the first invalid batch.
+func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 	l := r.l
-	first := segAt(l.segs, from)
-	end := at.next
+	first := segmentIndexFor(l.segs, replayOffset)
+	end := startPos.next
 	for i := first; i < len(l.segs); i++ {
 		s := l.segs[i]
-		// Above the recovery point, each segment starts where the previous one ends (see plan). A
-		// gap therefore means that the crash lost a segment.
+		// Above the recovery point, each segment starts where the previous one ends (see
+		// planSegmentWrites). Missing offsets between two segments therefore mean that the crash
+		// lost data.
 		if i > first && s.base > end && s.base > r.state.recoveryPoint {
-			return r.dropFrom(i, "a segment is missing before this one")
+			return r.dropSegmentsFrom(i, "a segment is missing before this one")
 		}
 		if i > first {
 			if s.base > r.truncateTo {
-				return r.dropFrom(i, reasonTruncation)
+				return r.dropSegmentsFrom(i, reasonTruncation)
 			}
-			if err := r.seal(l.segs[i-1], s.base); err != nil {
+			if err := r.sealSegment(l.segs[i-1], s.base); err != nil {
 				return err
 			}
-			at = boundary{next: s.base}
+			startPos = boundary{next: s.base}
 		}
-		reason, err := r.replaySegment(s, from, at)
+		reason, err := r.replaySegment(s, replayOffset, startPos)
 		if err != nil {
 			return err
 		}
 		end = s.next
 		if reason != "" {
-			return r.dropFrom(i+1, reason)
+			return r.dropSegmentsFrom(i+1, reason)
 		}
 	}
 	return nil
@@ -160,20 +163,20 @@ func (r *recovery) replay(from int64, at boundary) error {
 
 const reasonTruncation = "truncation finished"
 
-// seal writes the indexes of a replayed segment, and the producer snapshot for the following
-// segment at next.
-func (r *recovery) seal(s *segment, next int64) error {
+// sealSegment writes the indexes of a replayed segment, and the producer snapshot at nextBase, the base
+// offset of the following segment.
+func (r *recovery) sealSegment(s *segment, nextBase int64) error {
 	l := r.l
 	l.mu.Lock()
 	s.indexMaxTimestamp()
 	data := l.producers.encode()
-	s.next = next
+	s.next = nextBase
 	l.mu.Unlock()
 	if err := l.writeIndexes(s, 0); err != nil {
 		return err
 	}
-	if err := writeFileAtomic(l.m.fs, l.snapshotName(next), data, false); err != nil {
-		return storageError("write", l.snapshotName(next), err)
+	if err := writeFileAtomic(l.m.fs, l.snapshotName(nextBase), data, false); err != nil {
+		return storageError("write", l.snapshotName(nextBase), err)
 	}
 	return nil
 }
@@ -202,16 +205,16 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (reason st
 			err = &CorruptError{File: s.log.path(), Pos: pos, Offset: h.BaseOffset, Reason: "offsets out of order"}
 		}
 		if c, damaged := asCorrupt(err); damaged {
-			l.logger().Warn("truncating log at the first corrupt batch", zap.Error(c), zap.Int64("bytes", size-pos))
-			return c.Reason, l.shorten(s.log, pos)
+			l.logger().Warn("recovery found an incomplete or corrupt batch; truncating the log at that batch", zap.Error(c), zap.Int64("removed_segment_bytes", size-pos))
+			return c.Reason, l.truncateAndSync(s.log, pos)
 		}
 		if err != nil {
 			return "", err
 		}
 		if h.LastOffset() >= r.truncateTo {
-			return reasonTruncation, l.shorten(s.log, pos)
+			return reasonTruncation, l.truncateAndSync(s.log, pos)
 		}
-		body, err := controlBody(h, pos, sc)
+		body, err := readIfControlBatch(h, pos, sc)
 		if err == nil {
 			err = r.rewriteBatch(sc, f, h.LastOffset(), pos, h.Size())
 		}
@@ -231,12 +234,13 @@ func asCorrupt(err error) (*CorruptError, bool) {
 	return c, ok
 }
 
-// restoreEpochsInGap restores the epochs that start between offset from and batch h. Compaction
-// removed their first batches, so only the checkpoint file has their start offsets.
-func (r *recovery) restoreEpochsInGap(from int64, h batch.Header) {
+// restoreEpochsInGap restores the leader epochs that start between previousEnd, the offset after
+// the previous batch, and batch h. Compaction removed the first batches of those epochs, so only
+// the checkpoint file has their start offsets.
+func (r *recovery) restoreEpochsInGap(previousEnd int64, h batch.Header) {
 	for len(r.storedEpochs) > 0 && r.storedEpochs[0].StartOffset < h.BaseOffset {
 		e := r.storedEpochs[0]
-		if r.storedEpochs = r.storedEpochs[1:]; e.StartOffset >= from && e.Epoch <= h.LeaderEpoch && e.Epoch >= r.l.epochs.latest() {
+		if r.storedEpochs = r.storedEpochs[1:]; e.StartOffset >= previousEnd && e.Epoch <= h.LeaderEpoch && e.Epoch >= r.l.epochs.latest() {
 			r.l.epochs.assign(e.Epoch, e.StartOffset)
 		}
 	}
@@ -247,7 +251,7 @@ func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r.restoreEpochsInGap(s.next, h)
-	s.add(h, l.cfg.IndexIntervalBytes)
+	s.trackBatch(h, l.cfg.IndexIntervalBytes)
 	l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
 	for _, t := range l.producers.apply(h, body) {
 		s.txn.pending = appendTxnEntry(s.txn.pending, t)
@@ -268,7 +272,7 @@ func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 		s.lastIndexedTS, s.sinceIndex = noTimestamp, 0
 		l.mu.Unlock()
 		for _, ix := range []*indexFile{s.off, s.time} {
-			if err := l.emptyIndex(ix); err != nil {
+			if err := l.clearIndex(ix); err != nil {
 				return err
 			}
 		}
@@ -277,7 +281,7 @@ func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 		}
 		return l.scan(s, 0, at.pos, false, func(h batch.Header, _ int64, _ *scanner) error {
 			l.mu.Lock()
-			s.add(h, l.cfg.IndexIntervalBytes)
+			s.trackBatch(h, l.cfg.IndexIntervalBytes)
 			l.mu.Unlock()
 			return l.writeIndexes(s, pendingIndexBytes)
 		})
@@ -288,8 +292,8 @@ func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 	return l.truncateIndexes(s, truncationPoint{pos: at.pos, end: at.next})
 }
 
-// emptyIndex truncates an index file to zero length if it exists.
-func (l *segmentLog) emptyIndex(ix *indexFile) error {
+// clearIndex truncates an index file to zero length if it exists.
+func (l *segmentLog) clearIndex(ix *indexFile) error {
 	if _, err := l.m.fs.Stat(ix.cf.path()); isNotExist(err) {
 		ix.count = 0
 		return nil
@@ -310,17 +314,17 @@ func (l *segmentLog) emptyIndex(ix *indexFile) error {
 func (l *segmentLog) truncateTxnIndex(s *segment, offset int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.truncateIndex(s.txn, txnBelow(offset))
+	return l.truncateIndex(s.txn, txnEndsBelow(offset))
 }
 
-// dropFrom removes the segments from index i on.
-func (r *recovery) dropFrom(i int, reason string) error {
+// dropSegmentsFrom removes the segments from index i on.
+func (r *recovery) dropSegmentsFrom(i int, reason string) error {
 	l := r.l
 	if i >= len(l.segs) {
 		return nil
 	}
 	if reason != reasonTruncation {
-		l.logger().Warn("deleting segments that follow lost or corrupt data", zap.Int("count", len(l.segs)-i), zap.Int64("first", l.segs[i].base), zap.String("reason", reason))
+		l.logger().Warn("deleting segments that follow lost or corrupt data", zap.Int("segments", len(l.segs)-i), zap.Int64("first_base_offset", l.segs[i].base), zap.String("reason", reason))
 	}
 	for _, s := range l.segs[i:] {
 		for _, cf := range s.files() {
@@ -340,7 +344,7 @@ func (r *recovery) dropFrom(i int, reason string) error {
 func (r *recovery) finish(from int64) error {
 	l := r.l
 	l.mu.Lock()
-	a := l.active()
+	a := l.activeSegment()
 	start := l.start.Load()
 	if a.size == 0 {
 		a.next = max(a.next, a.base)
@@ -353,18 +357,18 @@ func (r *recovery) finish(from int64) error {
 	l.dirDirty = true // a segment's directory entry may be visible but not yet durable
 	l.updateTotals()
 	l.mu.Unlock()
-	snaps, err := l.snapshots()
+	snaps, err := l.listSnapshotOffsets()
 	if err != nil {
 		return err
 	}
 	for _, off := range snaps {
-		if off > end || (off > from && !l.startsAt(off)) {
+		if off > end || (off > from && !l.hasSegmentStartingAt(off)) {
 			if err := r.remove(segmentName(off, snapshotSuffix)); err != nil {
 				return err
 			}
 		}
 	}
-	if err := l.loadActive(); err != nil {
+	if err := l.loadActiveSegment(); err != nil {
 		return err
 	}
 	if r.dirDirty || r.truncateTo != math.MaxInt64 {
@@ -378,13 +382,14 @@ func (r *recovery) finish(from int64) error {
 	l.state.truncateTo, l.state.restartAt = messages.NoOffset, messages.NoOffset
 	l.state.cleanedTo, l.state.purgedTo = min(l.state.cleanedTo, end), min(l.state.purgedTo, end)
 	l.checkpointPos = 0
-	// The newest state slot may be unsynced, and the older one may still hold the intent of a
-	// completed truncation. Make the first flush sync the state file, so that a power loss cannot
-	// repeat that truncation.
+	// The state file has two slots that are written alternately. The newer slot may be unsynced,
+	// while the older one may still mark a completed truncation as in progress. Make the first
+	// flush sync the state file, so that recovery after a power loss cannot repeat that
+	// truncation.
 	l.startUnsynced = true
 	if r.hasState && from == end && rp == end && !r.dirDirty && r.state.truncateTo < 0 && !r.epochsChanged {
 		// The log was idle and fully checkpointed, so there is nothing to write.
-		l.savedRecoveryPoint, l.savedSize, l.checkpointPos = rp, l.size.Load(), l.active().size
+		l.savedRecoveryPoint, l.savedSize, l.checkpointPos = rp, l.size.Load(), l.activeSegment().size
 		return nil
 	}
 	l.mu.Lock()
@@ -395,7 +400,7 @@ func (r *recovery) finish(from int64) error {
 	return l.saveState(r.state.truncateTo >= 0 || r.dirDirty)
 }
 
-func (l *segmentLog) startsAt(offset int64) bool {
+func (l *segmentLog) hasSegmentStartingAt(offset int64) bool {
 	for _, s := range l.segs {
 		if s.base == offset {
 			return true
@@ -404,18 +409,18 @@ func (l *segmentLog) startsAt(offset int64) bool {
 	return false
 }
 
-// loadActive loads the index sizes and timestamps that appends to the active segment need.
-func (l *segmentLog) loadActive() error {
+// loadActiveSegment loads the index sizes and timestamps that appends to the active segment need.
+func (l *segmentLog) loadActiveSegment() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	a := l.active()
+	a := l.activeSegment()
 	for _, ix := range a.indexes() {
-		if err := ix.stat(l.m.cache); err != nil {
+		if err := ix.loadEntryCount(l.m.cache); err != nil {
 			return err
 		}
 	}
 	if a.tsKnown {
 		return nil
 	}
-	return l.reloadTimes(a)
+	return l.reloadTimestamps(a)
 }

@@ -8,7 +8,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// errCleaning is temporary, because compaction stops soon on a failed log.
+// errCleaning means that Renew found a compaction running. A retry will get past it, because
+// compaction stops soon after the log has failed.
 var errCleaning = errors.New("the log is being compacted")
 
 // Renew runs crash recovery on a failed log and rewrites its unsynced batches. The rewrite is
@@ -29,7 +30,7 @@ func (l *segmentLog) Renew() error {
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if l.readable() != nil || l.unfinished != nil { // the caller completes a pending truncation by repeating it
+	if l.checkOpen() != nil || l.unfinished != nil { // the caller completes a pending truncation by repeating it
 		return nil
 	}
 	if err := l.renewLocked(); err != nil {
@@ -49,7 +50,7 @@ func (l *segmentLog) renewLocked() error {
 		}
 	}
 	fresh := &segmentLog{m: l.m, dir: l.dir, info: l.info, cfg: l.config()}
-	fresh.dirty.Store(true) // keep it out of the background flush
+	fresh.dirty.Store(true) // markDirty skips dirty logs, so this keeps the temporary log out of the background flush
 	r := &recovery{l: fresh, truncateTo: math.MaxInt64, renew: true, endMax: before}
 	for _, s := range old {
 		for _, cf := range s.files() {
@@ -60,18 +61,19 @@ func (l *segmentLog) renewLocked() error {
 		fresh.closeFiles()
 		return err
 	}
-	l.adopt(fresh)
+	l.adoptRecoveredState(fresh)
 	if err := l.flushLocked(flushAll, nil); err != nil {
 		return err
 	}
 	l.m.markDirty(l)
 	end := l.end.Load()
-	l.logger().Warn("log recovered after disk failure", zap.NamedError("failure", failure), zap.Int64("end", end), zap.Int64("previous_end", before))
+	l.logger().Warn("log recovered from a disk failure and accepts writes again", zap.NamedError("failure", failure), zap.Int64("old_end", before), zap.Int64("new_end", end))
 	return nil
 }
 
-// adopt replaces the log's state with the recovered one. The caller holds writeMu and flushMu.
-func (l *segmentLog) adopt(fresh *segmentLog) {
+// adoptRecoveredState replaces the log's state with the recovered one. The caller holds writeMu
+// and flushMu.
+func (l *segmentLog) adoptRecoveredState(fresh *segmentLog) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state, l.savedRecoveryPoint, l.startUnsynced, l.savedSize = fresh.state, fresh.savedRecoveryPoint, true, fresh.savedSize
@@ -95,7 +97,7 @@ func (r *recovery) rewriteBatch(sc *scanner, f File, last, pos int64, size int) 
 	if !r.renew || last < r.state.recoveryPoint {
 		return nil
 	}
-	b, err := sc.body(pos, size)
+	b, err := sc.readBatch(pos, size)
 	if err != nil {
 		return err
 	}

@@ -13,26 +13,26 @@ import (
 	"kagami/persistence/logtest"
 )
 
-// runRenew runs a history in which failures consecutive file system operations fail, starting with
-// number at. It renews the log, continues, and checks that all flushed batches survive a power
-// loss.
-func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool) {
+// runRenew applies random log operations while failureCount consecutive file system operations
+// fail, starting with number firstFailure. It renews the log, continues, and checks that all
+// flushed batches survive a power loss.
+func runRenew(t *testing.T, seed uint64, firstFailure, failureCount int) (effects int, failed bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 11))
 	fsys := faultfs.New()
 	h := &history{t: t, rng: rng, script: logtest.NewScript(rng), stop: syscall.EIO}
-	_, l, err := openCrash(t, fsys)
+	_, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	h.log = l
 	opened := fsys.Effects()
 	fsys.Fault = func(op faultfs.Op) error {
-		if op.Number >= opened+at && op.Number < opened+at+many {
+		if op.Number >= opened+firstFailure && op.Number < opened+firstFailure+failureCount {
 			return syscall.EIO
 		}
 		return nil
 	}
 	for range 20 {
-		if h.step(nextKind(rng)) {
+		if h.step(randomOperation(rng)) {
 			continue
 		}
 		failed = true
@@ -40,7 +40,7 @@ func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool
 			if err := l.Renew(); err == nil {
 				break
 			}
-			require.Less(t, try, many, "Renew must succeed once the disk works again")
+			require.Less(t, try, failureCount, "Renew must succeed once the disk works again")
 		}
 		fsys.Fault = nil
 		if h.redo != nil {
@@ -59,15 +59,15 @@ func runRenew(t *testing.T, seed uint64, at, many int) (effects int, failed bool
 	h.durable, h.written, h.before = h.now.end(), h.now.end(), h.now
 	h.what = "a flush"
 	effects = fsys.Effects() - opened
-	_, l, err = openCrash(t, fsys.Restart(faultfs.LoseUnsynced, nil))
+	_, l, err = openCrashTestLog(t, fsys.Restart(faultfs.LoseUnsynced, nil))
 	require.NoError(t, err)
 	h.check(l, faultfs.LoseUnsynced)
 	return effects, failed
 }
 
-// TestRenewAfterEveryFailure fails each file system operation in turn. Renew must keep all
+// TestRenewKeepsBatchesAfterAnyDiskError fails each file system operation in turn. Renew must keep all
 // acknowledged batches and make them durable, although a failed sync drops its writes.
-func TestRenewAfterEveryFailure(t *testing.T) {
+func TestRenewKeepsBatchesAfterAnyDiskError(t *testing.T) {
 	failures := 0
 	for seed := range *crashSeeds {
 		total, _ := runRenew(t, seed, 1<<30, 0)
@@ -91,7 +91,7 @@ func TestRenewTruncatesCorruptUnsyncedBatch(t *testing.T) {
 	fsys := faultfs.New()
 	h := &history{t: t, rng: rand.New(rand.NewPCG(1, 1)), stop: syscall.EIO}
 	h.script = logtest.NewScript(h.rng)
-	_, l, err := openCrash(t, fsys)
+	_, l, err := openCrashTestLog(t, fsys)
 	require.NoError(t, err)
 	h.log = l
 	require.True(t, h.step(5))

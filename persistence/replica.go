@@ -8,7 +8,7 @@ import (
 // ReplicaState is a snapshot of a replica as its leader sees it.
 type ReplicaState struct {
 	LeaderEpoch   int32 // leader epoch in this cluster, not the source's
-	Generation    int64 // changes on a new leader, truncation or mode; fences appends prepared before that
+	Generation    int64 // changes with each leader change, truncation or mode change; appends prepared under an older value are rejected
 	Mode          messages.Mode
 	LogStart      int64
 	HighWatermark int64

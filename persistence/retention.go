@@ -16,7 +16,7 @@ func (l *segmentLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int
 	l.producers.expire(p.NowMillis - l.cfg.ProducerExpiryMs)
 	segs := l.segs
 	l.mu.Unlock()
-	start, err := l.retentionStart(ctx, segs, p)
+	start, err := l.planRetentionLogStart(ctx, segs, p)
 	if err != nil {
 		return 0, fmt.Errorf("apply retention to %s: %w", l.info.TopicPartition, err)
 	}
@@ -33,7 +33,7 @@ func (l *segmentLog) ApplyRetention(ctx context.Context, p RetentionPolicy) (int
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	return l.raiseLocked(start)
+	return l.raiseLogStartLocked(start)
 }
 
 func (l *segmentLog) PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error) {
@@ -44,7 +44,7 @@ func (l *segmentLog) PlanRetention(ctx context.Context, p RetentionPolicy) (int6
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	return l.retentionStart(ctx, l.segs, p)
+	return l.planRetentionLogStart(ctx, l.segs, p)
 }
 
 func (l *segmentLog) ExpireProducers(nowMillis int64) {
@@ -65,8 +65,8 @@ type segmentSummary struct {
 	firstTS          int64
 }
 
-// retentionStart returns the log start offset that the policy calls for.
-func (l *segmentLog) retentionStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
+// planRetentionLogStart returns the log start offset that the policy calls for.
+func (l *segmentLog) planRetentionLogStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
 	list := make([]segmentSummary, 0, len(segs))
 	for i, s := range segs {
 		if err := context.Cause(ctx); err != nil {
@@ -81,20 +81,20 @@ func (l *segmentLog) retentionStart(ctx context.Context, segs []*segment, p Rete
 			sum.next = segs[i+1].base
 		}
 		if sum.maxTS < 0 {
-			sum.maxTS = l.fileTime(v)
+			sum.maxTS = l.segmentModTime(v)
 		}
 		list = append(list, sum)
 		if p.Bytes < 0 && sum.maxTS >= p.NowMillis-p.Millis {
 			break // without a size limit, later segments cannot be deleted either
 		}
 	}
-	return expiredStart(list, l.LogStart(), l.End(), p), nil
+	return logStartAfterRetention(list, l.LogStart(), l.End(), p), nil
 }
 
-// expiredStart returns the offset after the leading segments that retention deletes. A segment is
-// deleted if it is too old, or if at least p.Bytes remain without it. The last segment is deleted
-// only by age.
-func expiredStart(segs []segmentSummary, start, end int64, p RetentionPolicy) int64 {
+// logStartAfterRetention returns the log start offset that remains after retention has deleted the
+// oldest segments. A segment is deleted if it is too old, or if at least p.Bytes remain without
+// it. The last segment is deleted only by age.
+func logStartAfterRetention(segs []segmentSummary, start, end int64, p RetentionPolicy) int64 {
 	excess := -p.Bytes
 	for _, s := range segs {
 		excess += s.size
@@ -112,9 +112,9 @@ func expiredStart(segs []segmentSummary, start, end int64, p RetentionPolicy) in
 	return start
 }
 
-// fileTime returns the segment's modification time, or -1 if it is unknown. As in Kafka, retention
-// uses it for records without timestamps.
-func (l *segmentLog) fileTime(v segView) int64 {
+// segmentModTime returns the segment's modification time, or -1 if it is unknown. As in Kafka,
+// retention uses it for records without timestamps.
+func (l *segmentLog) segmentModTime(v segView) int64 {
 	st, err := l.m.fs.Stat(v.log.path())
 	if err != nil || st.ModMillis <= 0 {
 		return -1
@@ -126,15 +126,15 @@ func (l *segmentLog) fileTime(v segView) int64 {
 // isn't empty. The caller holds writeMu and flushMu.
 func (l *segmentLog) rollLocked() error {
 	end := l.End()
-	if l.active().size == 0 {
+	if l.activeSegment().size == 0 {
 		return nil
 	}
 	seg := newEmptySegment(l.dir, end)
-	if err := l.createLog(seg); err != nil {
+	if err := l.createSegmentFile(seg); err != nil {
 		return err
 	}
 	l.mu.Lock()
-	l.active().indexMaxTimestamp()
+	l.activeSegment().indexMaxTimestamp()
 	l.segs = append(slices.Clip(l.segs), seg)
 	l.dirDirty = true
 	snap := l.producers.encode()
@@ -172,11 +172,11 @@ func (l *segmentLog) RaiseLogStart(offset int64) error {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	_, err := l.raiseLocked(offset)
+	_, err := l.raiseLogStartLocked(offset)
 	return err
 }
 
-func (l *segmentLog) raiseLocked(offset int64) (int, error) {
+func (l *segmentLog) raiseLogStartLocked(offset int64) (int, error) {
 	n := 0
 	for n < len(l.segs)-1 && l.segs[n+1].base <= offset {
 		n++
@@ -192,7 +192,7 @@ func (l *segmentLog) raiseLocked(offset int64) (int, error) {
 		}
 	}
 	// Write the state file first, so that a full disk leaves the log unchanged.
-	if err := l.trySaveStart(offset, n > 0); err != nil {
+	if err := l.trySaveLogStart(offset, n > 0); err != nil {
 		return 0, err
 	}
 	l.mu.Lock()
@@ -211,10 +211,10 @@ func (l *segmentLog) raiseLocked(offset int64) (int, error) {
 		return 0, nil
 	}
 	if err := l.removeSegments(gone); err != nil {
-		return 0, l.fail(err)
+		return 0, l.markFailed(err)
 	}
 	if err := l.removeSnapshots(func(off int64) bool { return off < l.segs[0].base }); err != nil {
-		return 0, l.fail(err)
+		return 0, l.markFailed(err)
 	}
 	return n, nil
 }

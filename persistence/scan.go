@@ -24,9 +24,9 @@ type scanner struct {
 }
 
 const (
-	scanBufferBytes = 64 << 10
-	probeBytes      = 8 << 10 // read-ahead for lookups: twice the default index interval
-	scanHopBytes    = 4 << 10 // read-ahead when skipping over batches that exceed the buffer
+	scanBufferBytes      = 64 << 10
+	lookupReadAheadBytes = 8 << 10 // read-ahead for lookups: twice the default index interval
+	scanHopBytes         = 4 << 10 // read-ahead when skipping over batches that exceed the buffer
 )
 
 var scanBuffers = sync.Pool{New: func() any { return new([scanBufferBytes]byte) }}
@@ -36,9 +36,9 @@ func newScanner(f io.ReaderAt, name string, pos, end int64) *scanner {
 	return &scanner{f: f, name: name, pos: pos, end: end, ahead: scanBufferBytes}
 }
 
-// newProbe returns a scanner with a small read-ahead, for lookups.
-func newProbe(f io.ReaderAt, name string, pos, end int64) *scanner {
-	return &scanner{f: f, name: name, pos: pos, end: end, ahead: probeBytes}
+// newLookupScanner returns a scanner with a small read-ahead, for lookups.
+func newLookupScanner(f io.ReaderAt, name string, pos, end int64) *scanner {
+	return &scanner{f: f, name: name, pos: pos, end: end, ahead: lookupReadAheadBytes}
 }
 
 func (s *scanner) close() {
@@ -48,7 +48,7 @@ func (s *scanner) close() {
 	}
 }
 
-func (s *scanner) corrupt(offset int64, reason string) error {
+func (s *scanner) corruptError(offset int64, reason string) error {
 	return &CorruptError{File: s.name, Pos: s.pos, Offset: offset, Reason: reason}
 }
 
@@ -59,7 +59,7 @@ func (s *scanner) next(crc bool) (batch.Header, int64, error) {
 		return batch.Header{}, s.pos, io.EOF
 	}
 	if s.end-s.pos < batch.HeaderSize {
-		return batch.Header{}, s.pos, s.corrupt(-1, "the file ends inside a batch header")
+		return batch.Header{}, s.pos, s.corruptError(-1, "the file ends inside a batch header")
 	}
 	b, err := s.peek(s.pos, batch.HeaderSize)
 	if err != nil {
@@ -67,10 +67,10 @@ func (s *scanner) next(crc bool) (batch.Header, int64, error) {
 	}
 	h, err := batch.ParseHeader(b)
 	if err != nil {
-		return h, s.pos, s.corrupt(h.BaseOffset, err.Error())
+		return h, s.pos, s.corruptError(h.BaseOffset, err.Error())
 	}
 	if s.pos+int64(h.Size()) > s.end {
-		return h, s.pos, s.corrupt(h.BaseOffset, "the file ends inside the batch")
+		return h, s.pos, s.corruptError(h.BaseOffset, "the file ends inside the batch")
 	}
 	if crc {
 		if err := s.checkCRC(h); err != nil {
@@ -83,7 +83,8 @@ func (s *scanner) next(crc bool) (batch.Header, int64, error) {
 	return h, at, nil
 }
 
-// peek returns n bytes at pos, n at most scanBufferBytes.
+// peek returns n bytes at file position pos without advancing the scanner. n must not exceed
+// scanBufferBytes.
 func (s *scanner) peek(pos int64, n int) ([]byte, error) {
 	if off := pos - s.bufPos; off >= 0 && off+int64(n) <= int64(len(s.buf)) {
 		return s.buf[off : off+int64(n)], nil
@@ -101,7 +102,7 @@ func (s *scanner) peek(pos int64, n int) ([]byte, error) {
 	if m < n {
 		s.buf = nil
 		if err == nil || errors.Is(err, io.EOF) {
-			return nil, s.corrupt(-1, "the file is shorter than expected")
+			return nil, s.corruptError(-1, "the file is shorter than expected")
 		}
 		return nil, storageError("read", s.name, err)
 	}
@@ -124,12 +125,12 @@ func (s *scanner) checkCRC(h batch.Header) error {
 		pos, left = pos+n, left-n
 	}
 	if sum != h.CRC {
-		return s.corrupt(h.BaseOffset, "CRC mismatch")
+		return s.corruptError(h.BaseOffset, "CRC mismatch")
 	}
 	return nil
 }
 
-func (s *scanner) body(pos int64, size int) ([]byte, error) {
+func (s *scanner) readBatch(pos int64, size int) ([]byte, error) {
 	b := make([]byte, size)
 	if _, err := s.f.ReadAt(b, pos); err != nil {
 		return nil, storageError("read", s.name, err)
@@ -146,14 +147,15 @@ func headerAt(f io.ReaderAt, name string, pos, end int64) (batch.Header, error) 
 	return h, err
 }
 
-// scan walks the batches of s from byte from to byte to.
-func (l *segmentLog) scan(s *segment, from, to int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
+// scan calls visit with the header and file position of each batch in the byte range [startPos,
+// endPos) of s.
+func (l *segmentLog) scan(s *segment, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
 	f, err := l.m.cache.acquire(s.log, false)
 	if err != nil {
 		return storageError("open", s.log.path(), err)
 	}
 	defer l.m.cache.release(s.log, false)
-	sc := newScanner(f, s.log.path(), from, to)
+	sc := newScanner(f, s.log.path(), startPos, endPos)
 	defer sc.close()
 	for {
 		h, at, err := sc.next(crc)

@@ -61,9 +61,9 @@ func (s *segment) files() [4]*cachedFile {
 
 func (s *segment) indexes() [3]*indexFile { return [3]*indexFile{s.off, s.time, s.txn} }
 
-// add updates the size, timestamps and indexes for a batch at the segment's end, like Kafka's
+// trackBatch updates the size, timestamps and indexes for a batch at the segment's end, like Kafka's
 // LogSegment.append.
-func (s *segment) add(h batch.Header, interval int) {
+func (s *segment) trackBatch(h batch.Header, interval int) {
 	if s.size == 0 {
 		s.firstTS = h.MaxTimestamp
 	}
@@ -116,7 +116,7 @@ func (s *segment) statsLoaded() bool {
 // lock.
 func (s *segment) loadStats(c *fileCache) error {
 	for _, ix := range s.indexes() {
-		if err := ix.stat(c); err != nil {
+		if err := ix.loadEntryCount(c); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (s *segment) loadStats(c *fileCache) error {
 	v := s.view(c)
 	from := int64(0)
 	// Only batches after the last time index entry can have a larger timestamp.
-	if n := v.time.n(); n > 0 {
+	if n := v.time.entryCount(); n > 0 {
 		if e, pos, ok := v.timeEntryAt(f, n-1); ok {
 			s.maxTS, s.maxTSOffset, from = e.ts, e.offset, pos
 		}
@@ -164,16 +164,16 @@ func (v segView) timeEntryAt(f File, i int64) (e timeEntry, pos int64, ok bool) 
 		return e, 0, false
 	}
 	e = decodeTimeEntry(v.base, b)
-	h, pos, err := v.locate(f, e.offset)
+	h, pos, err := v.findBatch(f, e.offset)
 	if err != nil || h.LastOffset() != e.offset || h.MaxTimestamp != e.ts {
 		return e, 0, false
 	}
 	return e, pos, true
 }
 
-// floor returns the position of the last indexed batch that ends at or below offset, or 0 if there
-// is none. It verifies the index entry against the batch.
-func (v segView) floor(f File, offset int64) (int64, error) {
+// floorPosition returns the position of the last indexed batch that ends at or below offset, or 0
+// if there is none. It verifies the index entry against the batch.
+func (v segView) floorPosition(f File, offset int64) (int64, error) {
 	i, err := v.off.search(func(b []byte) bool { return decodeOffsetEntry(v.base, b).offset <= offset })
 	if err != nil {
 		return 0, err
@@ -181,15 +181,15 @@ func (v segView) floor(f File, offset int64) (int64, error) {
 	if i == 0 {
 		return 0, nil
 	}
-	e, err := v.entryPos(f, i-1)
+	e, err := v.readOffsetEntry(f, i-1)
 	if err == nil && e.offset > offset {
 		err = errBadIndex
 	}
 	return e.pos, err
 }
 
-// entryPos reads offset index entry i and checks it against its batch.
-func (v segView) entryPos(f File, i int64) (offsetEntry, error) {
+// readOffsetEntry reads offset index entry i and checks it against its batch.
+func (v segView) readOffsetEntry(f File, i int64) (offsetEntry, error) {
 	b, err := v.off.read(i, i+1)
 	if err != nil {
 		return offsetEntry{}, err
@@ -202,14 +202,14 @@ func (v segView) entryPos(f File, i int64) (offsetEntry, error) {
 	return e, nil
 }
 
-// locate finds the first batch whose last offset is at or above offset; io.EOF
+// findBatch finds the first batch whose last offset is at or above offset; io.EOF
 // if the segment has none.
-func (v segView) locate(f File, offset int64) (batch.Header, int64, error) {
-	pos, err := v.floor(f, offset)
+func (v segView) findBatch(f File, offset int64) (batch.Header, int64, error) {
+	pos, err := v.floorPosition(f, offset)
 	if err != nil {
 		return batch.Header{}, 0, err
 	}
-	sc := newProbe(f, v.log.path(), pos, v.size)
+	sc := newLookupScanner(f, v.log.path(), pos, v.size)
 	defer sc.close()
 	for {
 		h, at, err := sc.next(false)

@@ -42,10 +42,11 @@ type segmentLog struct {
 	savedSize          int64 // log size when the state file was last written
 	flushDeferred      bool  // the last background flush failed with a retriable error
 	checkpointPos      int64 // position of the index checkpoint, if it is in the active segment
-	identitySynced     bool  // see syncIdentity
-	// unfinished is a truncation that ran out of disk space. failure is set as well.
+	identitySynced     bool  // the log's directory, partition.metadata and state file are durable
+	// unfinished is a truncation that ran out of disk space. While it is set, l.failure is set
+	// too, so the log rejects writes.
 	unfinished     *pendingTruncation
-	creationNumber uint64 // see Manager.syncDataDir
+	creationNumber uint64 // position in the order in which the manager created logs; 0 for a reopened log
 
 	mu            sync.RWMutex
 	cfg           Config
@@ -55,7 +56,7 @@ type segmentLog struct {
 	dirDirty      bool // files were created or removed since the last directory sync
 	producers     producerState
 	version       uint64 // incremented when batches are removed, so that concurrent reads retry
-	truncations   uint64 // incremented by truncation only
+	truncations   uint64 // counts truncations, so that a concurrent compaction can detect one
 	failure       error
 	closed        bool
 	manifestEntry []byte // set until the log is loaded
@@ -76,8 +77,8 @@ func (l *segmentLog) logger() *zap.Logger {
 	return l.m.log.With(zap.String("topic", l.info.TopicPartition.Topic), zap.Int32("partition", l.info.TopicPartition.Partition))
 }
 
-// fail records a disk failure, after which the log rejects writes. It returns err.
-func (l *segmentLog) fail(err error) error {
+// markFailed records a disk failure, after which the log rejects writes. It returns err.
+func (l *segmentLog) markFailed(err error) error {
 	l.mu.Lock()
 	if l.failure == nil {
 		l.failure = err
@@ -86,17 +87,17 @@ func (l *segmentLog) fail(err error) error {
 	return err
 }
 
-// failUnlessRetriable is like fail, but a retriableWriteError leaves the log writable.
+// failUnlessRetriable is like markFailed, but a retriableWriteError leaves the log writable.
 func (l *segmentLog) failUnlessRetriable(err error) error {
 	if isRetriableWrite(err) {
 		return err
 	}
-	return l.fail(err)
+	return l.markFailed(err)
 }
 
-// writable returns an error if the log is closed or has failed. The caller holds writeMu or
+// checkWritable returns an error if the log is closed or has failed. The caller holds writeMu or
 // flushMu.
-func (l *segmentLog) writable() error {
+func (l *segmentLog) checkWritable() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	switch {
@@ -108,7 +109,7 @@ func (l *segmentLog) writable() error {
 	return nil
 }
 
-func (l *segmentLog) readable() error {
+func (l *segmentLog) checkOpen() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if l.closed {
@@ -132,7 +133,7 @@ func (l *segmentLog) ensureLoadedLocked() error {
 	if l.loaded.Load() {
 		return nil
 	}
-	if err := l.readable(); err != nil {
+	if err := l.checkOpen(); err != nil {
 		return err
 	}
 	l.flushMu.Lock()
@@ -214,7 +215,7 @@ func (l *segmentLog) OpenTransactions() []OpenTransaction {
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.producers.openList()
+	return l.producers.openTransactions()
 }
 
 func (l *segmentLog) Producers() []ProducerEntry {
@@ -244,7 +245,7 @@ func (l *segmentLog) CheckProducer(h batch.Header) error {
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.producers.check(h)
+	return l.producers.validateBatch(h)
 }
 
 func (l *segmentLog) SetConfig(c Config) {
@@ -253,8 +254,9 @@ func (l *segmentLog) SetConfig(c Config) {
 	l.mu.Unlock()
 }
 
-// segAt returns the index of the last segment that starts at or below offset, or 0 if none does.
-func segAt(segs []*segment, offset int64) int {
+// segmentIndexFor returns the index of the last segment that starts at or below offset, or 0 if
+// none does.
+func segmentIndexFor(segs []*segment, offset int64) int {
 	i := sort.Search(len(segs), func(i int) bool { return segs[i].base > offset })
 	return max(i-1, 0)
 }
@@ -284,12 +286,12 @@ func (l *segmentLog) view(s *segment) (segView, error) {
 	return v, nil
 }
 
-// activeNow is like active for callers that hold only writeMu. It takes mu because compaction may
-// replace the segment list.
-func (l *segmentLog) activeNow() *segment {
+// lockAndGetActiveSegment is like activeSegment for callers that hold only writeMu. It takes mu
+// because compaction may replace the segment list.
+func (l *segmentLog) lockAndGetActiveSegment() *segment {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.active()
+	return l.activeSegment()
 }
 
 // updateTotals recomputes the log size and the latest epoch. The caller holds mu.
@@ -302,15 +304,15 @@ func (l *segmentLog) updateTotals() {
 	l.latestEpoch.Store(l.epochs.latest())
 }
 
-// has reports whether s is one of the log's segments now.
-func (l *segmentLog) has(s *segment) bool {
+// hasSegment reports whether s is one of the log's segments now.
+func (l *segmentLog) hasSegment(s *segment) bool {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return slices.Contains(l.segs, s)
 }
 
-// active returns the last segment; the caller holds mu, or writeMu and flushMu.
-func (l *segmentLog) active() *segment { return l.segs[len(l.segs)-1] }
+// activeSegment returns the last segment; the caller holds mu, or writeMu and flushMu.
+func (l *segmentLog) activeSegment() *segment { return l.segs[len(l.segs)-1] }
 
 // removeSegments deletes the files and producer snapshots of segments that are no longer in
 // l.segs.
@@ -329,8 +331,8 @@ func (l *segmentLog) removeSegments(segs []*segment) error {
 	return nil
 }
 
-// snapshots returns the offsets of the producer snapshots on disk, in ascending order.
-func (l *segmentLog) snapshots() ([]int64, error) {
+// listSnapshotOffsets returns the offsets of the producer snapshots on disk, in ascending order.
+func (l *segmentLog) listSnapshotOffsets() ([]int64, error) {
 	list, err := l.m.fs.ReadDir(l.dir)
 	if err != nil {
 		return nil, storageError("list", l.dir, err)
@@ -346,7 +348,7 @@ func (l *segmentLog) snapshots() ([]int64, error) {
 }
 
 func (l *segmentLog) removeSnapshots(which func(offset int64) bool) error {
-	list, err := l.snapshots()
+	list, err := l.listSnapshotOffsets()
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func buildBatch(base int64, n int, epoch int32, ts int64, value string) []byte {
 
 var testTP = messages.TopicPartition{Topic: "a.b", Partition: 3}
 
-func openTest(t *testing.T, dir string, fsys FS) *Manager {
+func openTestManager(t *testing.T, dir string, fsys FS) *Manager {
 	t.Helper()
 	m, err := Open(t.Context(), dir, Options{ClusterID: "c", NodeID: 1, FS: fsys, FlushInterval: -1})
 	require.NoError(t, err)
@@ -50,10 +50,10 @@ func readAll(t *testing.T, l Log) []byte {
 	return out
 }
 
-func TestAppendReadTruncateReopen(t *testing.T) {
+func TestTruncatedLogSurvivesReopen(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		dir := t.TempDir()
-		m := openTest(t, dir, nil)
+		m := openTestManager(t, dir, nil)
 		info := Info{TopicPartition: testTP, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), CreatedAt: 7}}
 		l, err := m.Create(t.Context(), info, Config{SegmentBytes: 2000, IndexIntervalBytes: 200})
 		require.NoError(t, err)
@@ -76,7 +76,7 @@ func TestAppendReadTruncateReopen(t *testing.T) {
 		} else {
 			require.NoError(t, m.lock.Close()) // simulate a process crash
 		}
-		m = openTest(t, dir, nil)
+		m = openTestManager(t, dir, nil)
 		require.Len(t, m.Infos(), 1)
 		require.Equal(t, info.Key.CreatedAt, m.Infos()[0].Key.CreatedAt)
 		require.Equal(t, info.Key.TopicID, m.Infos()[0].Key.TopicID)
@@ -108,7 +108,7 @@ func (f *hookFS) OpenFile(name string, create bool) (File, error) {
 
 func TestReadOfConcurrentlyDeletedSegmentIsOutOfRange(t *testing.T) {
 	fsys := &hookFS{}
-	m := openTest(t, t.TempDir(), fsys)
+	m := openTestManager(t, t.TempDir(), fsys)
 	m.cache.max = 1 // make the read reopen its segment
 	l, err := m.Create(t.Context(), Info{TopicPartition: testTP}, Config{SegmentBytes: 100})
 	require.NoError(t, err)

@@ -16,7 +16,7 @@ func (l *segmentLog) OffsetForTimestamp(ts int64) (TimestampOffset, bool, error)
 		if v.maxTS < ts {
 			return TimestampOffset{}, false, nil
 		}
-		return l.firstAt(v, ts, start)
+		return l.findRecordByTimestamp(v, ts, start)
 	})
 }
 
@@ -27,7 +27,7 @@ func (l *segmentLog) MaxTimestamp() (TimestampOffset, bool, error) {
 		if v.size == 0 || (found && v.maxTS <= best.Timestamp) {
 			return TimestampOffset{}, false, nil
 		}
-		t, ok, err := l.maxIn(v, start)
+		t, ok, err := l.findMaxTimestampRecord(v, start)
 		if ok && (!found || t.Timestamp > best.Timestamp) {
 			best, found = t, true
 		}
@@ -42,7 +42,7 @@ func (l *segmentLog) searchSegments(visit func(v segView, start int64) (Timestam
 	if err := l.ensureLoaded(); err != nil {
 		return TimestampOffset{}, false, err
 	}
-	if err := l.readable(); err != nil {
+	if err := l.checkOpen(); err != nil {
 		return TimestampOffset{}, false, err
 	}
 	for range readAttempts {
@@ -81,9 +81,9 @@ func (l *segmentLog) visitSegments(segs []*segment, start int64, visit func(segV
 	return TimestampOffset{}, false, nil, nil
 }
 
-// firstAt returns the segment's first record with a timestamp of at least ts. It uses the time
-// index to skip older batches.
-func (l *segmentLog) firstAt(v segView, ts, start int64) (TimestampOffset, bool, error) {
+// findRecordByTimestamp returns the segment's first record with a timestamp of at least ts. It
+// uses the time index to skip older batches.
+func (l *segmentLog) findRecordByTimestamp(v segView, ts, start int64) (TimestampOffset, bool, error) {
 	f, err := l.m.cache.acquire(v.log, false)
 	if err != nil {
 		return TimestampOffset{}, false, storageError("open", v.log.path(), err)
@@ -103,11 +103,11 @@ func (l *segmentLog) firstAt(v segView, ts, start int64) (TimestampOffset, bool,
 		func(r batch.Record) bool { return r.Timestamp >= ts })
 }
 
-// firstRecord scans from byte from to the first record at or above offset start that satisfies
-// both predicates. A matching batch that cannot be decompressed yields its first offset instead of
-// an error.
-func (v segView) firstRecord(f File, from, start int64, wantBatch func(batch.Header) bool, want func(batch.Record) bool) (TimestampOffset, bool, error) {
-	sc := newScanner(f, v.log.path(), from, v.size)
+// firstRecord scans the segment from byte startPos and returns the first record at or above
+// logStart that satisfies both predicates. If a matching batch cannot be decompressed, the result
+// is the batch's first offset instead of an error.
+func (v segView) firstRecord(f File, startPos, logStart int64, wantBatch func(batch.Header) bool, want func(batch.Record) bool) (TimestampOffset, bool, error) {
+	sc := newScanner(f, v.log.path(), startPos, v.size)
 	defer sc.close()
 	for {
 		h, at, err := sc.next(false)
@@ -117,11 +117,11 @@ func (v segView) firstRecord(f File, from, start int64, wantBatch func(batch.Hea
 		if err != nil {
 			return TimestampOffset{}, false, err
 		}
-		if h.LastOffset() < start || !wantBatch(h) {
+		if h.LastOffset() < logStart || !wantBatch(h) {
 			continue
 		}
-		fallback := TimestampOffset{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, start), Epoch: h.LeaderEpoch}
-		body, err := sc.body(at, h.Size())
+		fallback := TimestampOffset{Timestamp: h.MaxTimestamp, Offset: max(h.BaseOffset, logStart), Epoch: h.LeaderEpoch}
+		body, err := sc.readBatch(at, h.Size())
 		if err != nil {
 			return TimestampOffset{}, false, err
 		}
@@ -129,34 +129,35 @@ func (v segView) firstRecord(f File, from, start int64, wantBatch func(batch.Hea
 			if err != nil {
 				return fallback, true, nil
 			}
-			if r.Offset >= start && want(r) {
+			if r.Offset >= logStart && want(r) {
 				return TimestampOffset{Timestamp: r.Timestamp, Offset: r.Offset, Epoch: h.LeaderEpoch}, true, nil
 			}
 		}
 	}
 }
 
-// maxIn finds the first record with the segment's largest timestamp at or above start.
-func (l *segmentLog) maxIn(v segView, start int64) (TimestampOffset, bool, error) {
+// findMaxTimestampRecord returns the segment's first record with the largest timestamp, ignoring
+// records below logStart.
+func (l *segmentLog) findMaxTimestampRecord(v segView, logStart int64) (TimestampOffset, bool, error) {
 	f, err := l.m.cache.acquire(v.log, false)
 	if err != nil {
 		return TimestampOffset{}, false, storageError("open", v.log.path(), err)
 	}
 	defer l.m.cache.release(v.log, false)
 	best, from := v.maxTS, int64(0)
-	if v.maxTS < 0 || v.maxTSOff < start {
+	if v.maxTS < 0 || v.maxTSOff < logStart {
 		// The largest timestamp is below the log start, or no batch has a timestamp.
-		if best, err = v.maxAbove(f, start); err != nil {
+		if best, err = v.scanMaxTimestamp(f, logStart); err != nil {
 			return TimestampOffset{}, false, err
 		}
-	} else if _, from, err = v.locate(f, v.maxTSOff); err != nil {
+	} else if _, from, err = v.findBatch(f, v.maxTSOff); err != nil {
 		return TimestampOffset{}, false, err
 	}
-	return v.firstRecord(f, from, start, func(h batch.Header) bool { return h.MaxTimestamp == best },
+	return v.firstRecord(f, from, logStart, func(h batch.Header) bool { return h.MaxTimestamp == best },
 		func(r batch.Record) bool { return r.Timestamp >= best })
 }
 
-func (v segView) maxAbove(f File, start int64) (int64, error) {
+func (v segView) scanMaxTimestamp(f File, start int64) (int64, error) {
 	best := int64(noTimestamp)
 	sc := newScanner(f, v.log.path(), 0, v.size)
 	defer sc.close()

@@ -37,12 +37,12 @@ func (l *segmentLog) Truncate(offset int64) (Truncation, error) {
 	if err != nil {
 		return Truncation{}, fmt.Errorf("truncate %s to %d: %w", l.info.TopicPartition, offset, err)
 	}
-	l.logger().Info("log truncated", zap.Int64("from", result.To), zap.Int64("to", result.From), zap.Int64("records", result.Records))
+	l.logger().Info("log truncated", zap.Int64("old_end", result.To), zap.Int64("new_end", result.From), zap.Int64("removed_records", result.Records))
 	return result, nil
 }
 
 func (l *segmentLog) beginChange() error {
-	if err := l.writable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	if err := l.ensureLoadedLocked(); err != nil {
@@ -80,27 +80,27 @@ func (l *segmentLog) truncateLocked(offset int64) (Truncation, error) {
 	l.state.indexCheckpoint = min(l.state.indexCheckpoint, snap)
 	l.state.cleanedTo, l.state.purgedTo = min(l.state.cleanedTo, p.end), min(l.state.purgedTo, p.end)
 	l.state.cleaningTo = min(l.state.cleaningTo, p.end)
-	if err := l.saveIntent(before); err != nil {
+	if err := l.saveTruncationIntent(before); err != nil {
 		return Truncation{}, err
 	}
-	removed := l.hideAbove(p)
+	removed := l.hideTruncatedBatches(p)
 	u := &pendingTruncation{
 		offset: offset, result: Truncation{From: p.end, To: to, Records: p.records, Bytes: p.bytes},
 		finish: func() error { return l.completeTruncation(offset, p, snap, removed) },
 	}
-	if err := l.finishLocked(u); err != nil {
+	if err := l.finishTruncationLocked(u); err != nil {
 		return Truncation{}, err
 	}
 	return u.result, nil
 }
 
-// completeTruncation deletes the data that hideAbove hid, rebuilds the producer state and clears
-// the intent. It is idempotent.
+// completeTruncation deletes the truncated data from disk, rebuilds the producer state and marks
+// the truncation as finished in the state file. It is idempotent.
 func (l *segmentLog) completeTruncation(offset int64, p truncationPoint, snap int64, removed []*segment) error {
 	if err := l.truncateFiles(p, removed); err != nil {
 		return err
 	}
-	prod, err := l.producersAt(snap, p.end)
+	prod, err := l.producerStateAt(snap, p.end)
 	if err != nil {
 		return err
 	}
@@ -120,9 +120,9 @@ func (l *segmentLog) completeTruncation(offset int64, p truncationPoint, snap in
 	return nil
 }
 
-// saveIntent syncs the state file before a truncation. If the disk is full, it restores the
-// previous in-memory state.
-func (l *segmentLog) saveIntent(before logState) error {
+// saveTruncationIntent syncs the state file, in which the caller has marked a truncation as in
+// progress. If the disk is full, it restores the previous in-memory state.
+func (l *segmentLog) saveTruncationIntent(before logState) error {
 	err := l.trySaveState(true)
 	if isRetriableWrite(err) {
 		l.state = before
@@ -133,7 +133,7 @@ func (l *segmentLog) saveIntent(before logState) error {
 // findTruncationPoint locates the first batch whose last offset is at or above offset, and counts
 // what would be removed.
 func (l *segmentLog) findTruncationPoint(offset int64) (truncationPoint, error) {
-	i := segAt(l.segs, offset)
+	i := segmentIndexFor(l.segs, offset)
 	p := truncationPoint{keep: i + 1, end: l.segs[i].base}
 	v, err := l.view(l.segs[i])
 	if err != nil {
@@ -144,7 +144,7 @@ func (l *segmentLog) findTruncationPoint(offset int64) (truncationPoint, error) 
 		return p, storageError("open", v.log.path(), err)
 	}
 	defer l.m.cache.release(v.log, false)
-	from, err := v.floor(f, offset-1)
+	from, err := v.floorPosition(f, offset-1)
 	if errors.Is(err, errBadIndex) {
 		from, err = 0, nil
 	}
@@ -195,16 +195,16 @@ func (l *segmentLog) countRemoved(p truncationPoint) (truncationPoint, error) {
 	return p, nil
 }
 
-// hideAbove hides the batches after p from readers. It returns the segments that it took out of
-// the log.
-func (l *segmentLog) hideAbove(p truncationPoint) (removed []*segment) {
+// hideTruncatedBatches hides the batches after p from readers. It returns the segments that it
+// took out of the log.
+func (l *segmentLog) hideTruncatedBatches(p truncationPoint) (removed []*segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.version++
 	l.truncations++
 	removed = l.segs[p.keep:]
 	l.segs = slices.Clone(l.segs[:p.keep])
-	s := l.active()
+	s := l.activeSegment()
 	s.size, s.next = p.pos, p.end
 	if p.pos == 0 {
 		s.next = max(s.base, p.end)
@@ -221,12 +221,12 @@ func (l *segmentLog) truncateFiles(p truncationPoint, removed []*segment) error 
 	if err := l.removeSegments(removed); err != nil {
 		return err
 	}
-	s := l.active()
+	s := l.activeSegment()
 	if l.m.cache.hasReaderAbove(s.log, p.pos) {
 		if err := l.copyPrefix(s, p.pos); err != nil {
 			return err
 		}
-	} else if err := l.shorten(s.log, p.pos); err != nil {
+	} else if err := l.truncateAndSync(s.log, p.pos); err != nil {
 		return err
 	}
 	if err := l.truncateIndexes(s, p); err != nil {
@@ -246,7 +246,7 @@ func (l *segmentLog) syncDir() error {
 	return nil
 }
 
-func (l *segmentLog) shorten(cf *cachedFile, size int64) error {
+func (l *segmentLog) truncateAndSync(cf *cachedFile, size int64) error {
 	f, err := l.m.cache.acquire(cf, false)
 	if err != nil {
 		return storageError("open", cf.path(), err)
@@ -255,7 +255,7 @@ func (l *segmentLog) shorten(cf *cachedFile, size int64) error {
 	if err := f.Truncate(size); err != nil {
 		return storageError("truncate", cf.path(), err)
 	}
-	if err := l.m.cache.syncHeld(cf, f); err != nil {
+	if err := l.m.cache.syncAcquired(cf, f); err != nil {
 		return storageError("sync", cf.path(), err)
 	}
 	return nil
@@ -311,7 +311,7 @@ func (l *segmentLog) truncateIndexes(s *segment, p truncationPoint) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, ix := range s.indexes() {
-		if err := ix.stat(l.m.cache); err != nil {
+		if err := ix.loadEntryCount(l.m.cache); err != nil {
 			return err
 		}
 	}
@@ -321,7 +321,7 @@ func (l *segmentLog) truncateIndexes(s *segment, p truncationPoint) error {
 			return e.pos < p.pos && e.offset < p.end
 		},
 		func(b []byte) bool { return decodeTimeEntry(s.base, b).offset < p.end },
-		txnBelow(p.end),
+		txnEndsBelow(p.end),
 	}
 	for i, ix := range s.indexes() {
 		if err := l.truncateIndex(ix, below[i]); err != nil {
@@ -329,43 +329,44 @@ func (l *segmentLog) truncateIndexes(s *segment, p truncationPoint) error {
 		}
 	}
 	s.sinceIndex = 0
-	return l.reloadTimes(s)
+	return l.reloadTimestamps(s)
 }
 
-func txnBelow(offset int64) func(b []byte) bool {
+func txnEndsBelow(offset int64) func(b []byte) bool {
 	return func(b []byte) bool {
 		t, err := decodeTxnEntry(b)
 		return err == nil && t.LastOffset < offset
 	}
 }
 
-// truncateIndex keeps the leading entries for which below is true. The caller holds mu.
-func (l *segmentLog) truncateIndex(ix *indexFile, below func(b []byte) bool) error {
-	n, err := indexView{l.m.cache, ix, ix.count, ix.pending}.search(below)
+// truncateIndex drops the index entries starting with the first one for which keep returns false.
+// The caller holds mu.
+func (l *segmentLog) truncateIndex(ix *indexFile, keep func(b []byte) bool) error {
+	n, err := indexView{l.m.cache, ix, ix.count, ix.pending}.search(keep)
 	if err != nil {
 		return err
 	}
 	if n >= ix.count {
-		ix.pending = slices.Clip(ix.pending[:(n-ix.count)*int64(ix.entry)])
+		ix.pending = slices.Clip(ix.pending[:(n-ix.count)*int64(ix.entrySize)])
 		return nil
 	}
 	ix.pending = nil
-	if err := l.shorten(&ix.cf, n*int64(ix.entry)); err != nil {
+	if err := l.truncateAndSync(&ix.cf, n*int64(ix.entrySize)); err != nil {
 		return err
 	}
 	ix.count = n
 	return nil
 }
 
-// reloadTimes recomputes the timestamp fields of the active segment from disk. The caller holds
+// reloadTimestamps recomputes the timestamp fields of the active segment from disk. The caller holds
 // mu.
-func (l *segmentLog) reloadTimes(s *segment) error {
+func (l *segmentLog) reloadTimestamps(s *segment) error {
 	s.maxTS, s.maxTSOffset, s.firstTS, s.lastIndexedTS, s.tsKnown = noTimestamp, s.base, noTimestamp, noTimestamp, false
 	if err := s.loadStats(l.m.cache); err != nil {
 		return err
 	}
 	tv := s.view(l.m.cache).time
-	if n := tv.n(); n > 0 {
+	if n := tv.entryCount(); n > 0 {
 		b, err := tv.read(n-1, n)
 		if err != nil {
 			return err
@@ -408,12 +409,12 @@ func (l *segmentLog) restartLocked(restart bool, offset int64) (Truncation, erro
 		return Truncation{}, err
 	}
 	if err := l.syncIdentity(); err != nil {
-		return Truncation{}, l.fail(err)
+		return Truncation{}, l.markFailed(err)
 	}
 	result := Truncation{From: offset, To: l.End(), Records: p.records, Bytes: p.bytes}
 	before := l.state
 	l.state.restartAt = offset
-	if err := l.saveIntent(before); err != nil {
+	if err := l.saveTruncationIntent(before); err != nil {
 		return Truncation{}, err
 	}
 	fresh := newEmptySegment(l.dir, offset)
@@ -429,17 +430,17 @@ func (l *segmentLog) restartLocked(restart bool, offset int64) (Truncation, erro
 	l.updateTotals()
 	l.mu.Unlock()
 	u := &pendingTruncation{restart: restart, offset: offset, result: result, finish: func() error { return l.completeRestart(old, fresh) }}
-	if err := l.finishLocked(u); err != nil {
+	if err := l.finishTruncationLocked(u); err != nil {
 		return Truncation{}, err
 	}
-	l.logger().Info("log emptied and restarted at a new offset", zap.Int64("offset", offset), zap.Int64("previous_end", result.To))
+	l.logger().Info("log emptied and restarted at a new offset", zap.Int64("new_start", offset), zap.Int64("old_end", result.To))
 	return result, nil
 }
 
-// completeRestart deletes the old segments, creates the new one and clears the intent. It is
-// idempotent.
+// completeRestart deletes the old segments, creates the new one and marks the RestartAt call as
+// finished in the state file. It is idempotent.
 func (l *segmentLog) completeRestart(old []*segment, fresh *segment) error {
-	if err := l.restartFiles(old, fresh); err != nil {
+	if err := l.replaceAllSegmentFiles(old, fresh); err != nil {
 		return err
 	}
 	before := l.state
@@ -452,14 +453,14 @@ func (l *segmentLog) completeRestart(old []*segment, fresh *segment) error {
 	return nil
 }
 
-func (l *segmentLog) restartFiles(old []*segment, fresh *segment) error {
+func (l *segmentLog) replaceAllSegmentFiles(old []*segment, fresh *segment) error {
 	if err := l.removeSegments(old); err != nil {
 		return err
 	}
 	if err := l.removeSnapshots(func(int64) bool { return true }); err != nil {
 		return err
 	}
-	if err := l.createLog(fresh); err != nil {
+	if err := l.createSegmentFile(fresh); err != nil {
 		return &retriableWriteError{err} // creating an empty file is safe to retry
 	}
 	if err := l.m.cache.sync(fresh.log); err != nil {

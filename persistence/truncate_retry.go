@@ -12,9 +12,9 @@ type pendingTruncation struct {
 	finish  func() error // idempotent
 }
 
-// finishLocked completes u, or keeps it for a retry if the disk is full. The caller holds writeMu
-// and flushMu.
-func (l *segmentLog) finishLocked(u *pendingTruncation) error {
+// finishTruncationLocked completes u, or keeps it for a retry if the disk is full. The caller
+// holds writeMu and flushMu.
+func (l *segmentLog) finishTruncationLocked(u *pendingTruncation) error {
 	l.mu.Lock()
 	l.failure = nil
 	l.mu.Unlock()
@@ -26,19 +26,20 @@ func (l *segmentLog) finishLocked(u *pendingTruncation) error {
 	if isRetriableWrite(err) {
 		l.unfinished = u
 	}
-	return l.fail(fmt.Errorf("truncation to offset %d is incomplete: %w", u.offset, err))
+	return l.markFailed(fmt.Errorf("truncation to offset %d is incomplete: %w", u.offset, err))
 }
 
-// resumeTruncation completes a pending truncation, if there is one. same reports that it had the
-// given arguments, in which case its result is returned. The caller holds writeMu.
-func (l *segmentLog) resumeTruncation(restart bool, offset int64) (result Truncation, same bool, err error) {
+// resumeTruncation completes a truncation that ran out of disk space, if there is one. If that
+// truncation had the given arguments, isRetry is true and its result is returned. The caller holds
+// writeMu.
+func (l *segmentLog) resumeTruncation(restart bool, offset int64) (result Truncation, isRetry bool, err error) {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	u := l.unfinished
-	if u == nil || l.readable() != nil {
+	if u == nil || l.checkOpen() != nil {
 		return Truncation{}, false, nil
 	}
-	if err := l.finishLocked(u); err != nil {
+	if err := l.finishTruncationLocked(u); err != nil {
 		return Truncation{}, false, fmt.Errorf("%s: %w", l.info.TopicPartition, err)
 	}
 	if u.restart != restart || u.offset != offset {

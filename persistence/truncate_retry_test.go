@@ -27,11 +27,11 @@ func newTruncationFixture(t *testing.T, batches int) *truncationFixture {
 	t.Helper()
 	g := &truncationFixture{fsys: faultfs.New(), model: persistence.NewModelLog(crashConfig)}
 	var err error
-	g.m, g.log, err = openCrash(t, g.fsys)
+	g.m, g.log, err = openCrashTestLog(t, g.fsys)
 	require.NoError(t, err)
 	for _, l := range []persistence.Log{g.log, g.model} {
 		for i := range batches {
-			g.put(t, l, int32(i/10))
+			g.appendBatch(t, l, int32(i/10))
 		}
 		require.NoError(t, l.RaiseLogStart(12))
 		require.NoError(t, l.Flush())
@@ -39,7 +39,7 @@ func newTruncationFixture(t *testing.T, batches int) *truncationFixture {
 	return g
 }
 
-func (g *truncationFixture) put(t *testing.T, l persistence.Log, epoch int32) {
+func (g *truncationFixture) appendBatch(t *testing.T, l persistence.Log, epoch int32) {
 	t.Helper()
 	b := logtest.Build(logtest.Spec{Base: l.End(), Count: 2, Epoch: epoch, Value: strings.Repeat("v", 40)})
 	_, err := l.Append(b, persistence.AppendOptions{})
@@ -82,9 +82,9 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 				refused, unfinished := 0, 0
 				for writes := 0; ; writes++ { // number of writes that succeed
 					g := newTruncationFixture(t, 24)
-					failed, hidden := g.change(t, c, writes, reopen)
-					g.put(t, g.log, 7)
-					g.put(t, g.model, 7)
+					failed, hidden := g.runWithWriteLimit(t, c, writes, reopen)
+					g.appendBatch(t, g.log, 7)
+					g.appendBatch(t, g.model, 7)
 					g.reopen(t, writes%2 == 0)
 					g.requireMatchesModel(t)
 					require.NoError(t, g.m.Close())
@@ -103,9 +103,9 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 	}
 }
 
-// change runs c with disk space for the given number of writes, and retries without a limit if it
-// fails.
-func (g *truncationFixture) change(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
+// runWithWriteLimit runs c with disk space for the given number of writes, and retries without a
+// limit if it fails.
+func (g *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
 	t.Helper()
 	end := g.log.End()
 	g.limitWrites(writes)
@@ -212,6 +212,6 @@ func (g *truncationFixture) reopen(t *testing.T, clean bool) {
 		g.fsys = g.fsys.Restart(faultfs.LoseNothing, rand.New(rand.NewPCG(1, 1)))
 	}
 	var err error
-	g.m, g.log, err = openCrash(t, g.fsys)
+	g.m, g.log, err = openCrashTestLog(t, g.fsys)
 	require.NoError(t, err)
 }

@@ -13,14 +13,14 @@ func (l *segmentLog) AbortedTxns(from, to int64) ([]AbortedTxn, error) {
 	if err := l.ensureLoaded(); err != nil {
 		return nil, err
 	}
-	if err := l.readable(); err != nil {
+	if err := l.checkOpen(); err != nil {
 		return nil, err
 	}
 	for range readAttempts {
 		l.mu.RLock()
 		segs, version := l.segs, l.version
 		l.mu.RUnlock()
-		out, bad, err := l.abortedIn(segs[segAt(segs, from):], from, to)
+		out, bad, err := l.findAbortedTxns(segs[segmentIndexFor(segs, from):], from, to)
 		l.mu.RLock()
 		changed := l.version != version
 		l.mu.RUnlock()
@@ -37,16 +37,17 @@ func (l *segmentLog) AbortedTxns(from, to int64) ([]AbortedTxn, error) {
 	return nil, storageError("read transaction index in", l.dir, errBadIndex)
 }
 
-// abortedIn searches the transaction indexes of segs. It can stop early because all later entries
-// start at or above the last stable offset of the current one.
-func (l *segmentLog) abortedIn(segs []*segment, from, to int64) ([]AbortedTxn, *segment, error) {
+// findAbortedTxns returns the aborted transactions in segs that overlap the offsets [from, to). It
+// stops at the first index entry whose last stable offset is past that range, because no
+// transaction aborted later can start below that offset.
+func (l *segmentLog) findAbortedTxns(segs []*segment, from, to int64) ([]AbortedTxn, *segment, error) {
 	var out []AbortedTxn
 	for _, s := range segs {
 		v, err := l.view(s)
 		if err != nil {
 			return nil, s, err
 		}
-		list, err := v.aborted()
+		list, err := v.readAbortedTxns()
 		if err != nil {
 			return nil, s, err
 		}
@@ -62,16 +63,16 @@ func (l *segmentLog) abortedIn(segs []*segment, from, to int64) ([]AbortedTxn, *
 	return sortAborted(out), nil, nil
 }
 
-// aborted reads and validates the segment's transaction index.
-func (v segView) aborted() ([]AbortedTxn, error) {
-	if v.txn.n() == 0 {
+// readAbortedTxns reads and validates the segment's transaction index.
+func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
+	if v.txn.entryCount() == 0 {
 		return nil, nil
 	}
-	b, err := v.txn.read(0, v.txn.n())
+	b, err := v.txn.read(0, v.txn.entryCount())
 	if err != nil {
-		return nil, errBadIndex // the rebuild will report a real disk error
+		return nil, errBadIndex // if the disk has failed, the index rebuild that this triggers reports it
 	}
-	out := make([]AbortedTxn, 0, v.txn.n())
+	out := make([]AbortedTxn, 0, v.txn.entryCount())
 	last := v.base
 	for ; len(b) > 0; b = b[txnEntrySize:] {
 		t, err := decodeTxnEntry(b[:txnEntrySize])
@@ -92,7 +93,7 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if !l.has(s) {
+	if !l.hasSegment(s) {
 		return nil // the segment was removed, and a new one may be using its file name
 	}
 	l.logger().Warn("rebuilding missing or corrupt transaction index", zap.String("file", s.log.path()))
@@ -100,13 +101,13 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	if err != nil {
 		return err
 	}
-	prod, err := l.producersAt(from, s.base)
+	prod, err := l.producerStateAt(from, s.base)
 	if err != nil {
 		return err
 	}
 	fresh := newIndexFile(l.dir, s.base, txnSuffix, txnEntrySize)
 	err = l.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
-		body, err := controlBody(h, pos, sc)
+		body, err := readIfControlBatch(h, pos, sc)
 		if err != nil {
 			return err
 		}
@@ -121,7 +122,7 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	if err := writeFileAtomic(l.m.fs, fresh.cf.path(), fresh.pending, true); err != nil {
 		return l.failUnlessRetriable(storageError("write", fresh.cf.path(), err))
 	}
-	fresh.count, fresh.pending = fresh.entries(), nil
+	fresh.count, fresh.pending = fresh.entryCount(), nil
 	l.mu.Lock()
 	old := s.txn
 	s.txn = fresh

@@ -272,7 +272,7 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		c.AwaitEqualReplicas(name, 3, 1, slow)
 	}
 	require.Len(t, n.Failed(), 0)
-	require.Len(t, c.Logs.FilterMessage("metadata log has a gap; loading a snapshot from another node").All(), 1)
+	require.Len(t, c.Logs.FilterMessage("metadata records that this node has not applied are no longer in the log; loading a snapshot from another node").All(), 1)
 }
 
 // UnregisterBroker removes a dead node and moves its replicas to the others. The node can rejoin

@@ -15,7 +15,7 @@ type Props struct {
 	Attributes    int16 // must not include a compression codec
 	ProducerID    int64 // NoProducer if there is none
 	ProducerEpoch int16 // -1 without a producer
-	BaseSequence  int32 // -1 without sequences
+	BaseSequence  int32 // -1 if the producer is not idempotent
 }
 
 // Plain returns the properties of a batch without a producer, at offset 0 and leader epoch 0.

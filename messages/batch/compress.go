@@ -34,11 +34,11 @@ func Recompress(b []byte, h Header, codec Codec, level, limit int) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	return pack(b[:HeaderSize], plain, codec, level)
+	return assembleBatch(b[:HeaderSize], plain, codec, level)
 }
 
-// pack compresses the encoded records, prepends header, and sets the length, codec and CRC.
-func pack(header, plain []byte, codec Codec, level int) ([]byte, error) {
+// assembleBatch compresses the encoded records, prepends header, and sets the length, codec and CRC.
+func assembleBatch(header, plain []byte, codec Codec, level int) ([]byte, error) {
 	out := bytes.NewBuffer(make([]byte, 0, HeaderSize+len(plain)/2))
 	out.Write(header)
 	if err := compressInto(out, plain, codec, level); err != nil {
@@ -88,8 +88,7 @@ func lz4Level(level int) lz4.CompressionLevel {
 	return levels[max(0, min((level-1)/2, len(levels)-1))]
 }
 
-// compressSnappy writes the frame that Java's snappy streams have, in blocks of
-// 32 KiB as they do:
+// compressSnappy compresses in blocks of 32 KiB with the xerial framing that Java clients use:
 //
 //	0x82 "SNAPPY" 0x00 | version int32 = 1 | compatible int32 = 1 | (length int32 | block)*
 func compressSnappy(dst *bytes.Buffer, plain []byte) {

@@ -62,7 +62,7 @@ func DecompressRecords(b []byte, limit int) iter.Seq2[Record, error] {
 				return
 			}
 		}
-		walk(h, payload, yield)
+		yieldRecords(h, payload, yield)
 	}
 }
 
@@ -80,7 +80,7 @@ func Decompress(codec Codec, payload []byte, limit int) ([]byte, error) {
 			out, err = readLimited(r, limit)
 		}
 	case CodecSnappy:
-		out, err = unsnappy(payload, limit)
+		out, err = decompressSnappy(payload, limit)
 	case CodecLZ4:
 		out, err = readLimited(lz4.NewReader(bytes.NewReader(payload)), limit)
 	case CodecZstd:
@@ -103,12 +103,12 @@ func Decompress(codec Codec, payload []byte, limit int) ([]byte, error) {
 func readLimited(r io.Reader, limit int) ([]byte, error) {
 	out, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
 	if err == nil && len(out) > limit {
-		return nil, tooLarge(limit)
+		return nil, tooLargeError(limit)
 	}
 	return out, err
 }
 
-func tooLarge(limit int) error { return fmt.Errorf("more than %d bytes", limit) }
+func tooLargeError(limit int) error { return fmt.Errorf("more than %d bytes", limit) }
 
 // Java clients frame snappy as the xerial library does:
 //
@@ -117,9 +117,9 @@ var xerialMagic = []byte{0x82, 'S', 'N', 'A', 'P', 'P', 'Y', 0}
 
 const xerialHeader = 16
 
-func unsnappy(payload []byte, limit int) ([]byte, error) {
+func decompressSnappy(payload []byte, limit int) ([]byte, error) {
 	if len(payload) < xerialHeader || !bytes.HasPrefix(payload, xerialMagic) {
-		return snappyBlock(nil, payload, limit)
+		return decompressSnappyBlock(nil, payload, limit)
 	}
 	var out []byte
 	for rest := payload[xerialHeader:]; len(rest) > 0; {
@@ -131,7 +131,7 @@ func unsnappy(payload []byte, limit int) ([]byte, error) {
 			return nil, io.ErrUnexpectedEOF
 		}
 		var err error
-		if out, err = snappyBlock(out, rest[4:4+size], limit); err != nil {
+		if out, err = decompressSnappyBlock(out, rest[4:4+size], limit); err != nil {
 			return nil, err
 		}
 		rest = rest[4+size:]
@@ -139,13 +139,13 @@ func unsnappy(payload []byte, limit int) ([]byte, error) {
 	return out, nil
 }
 
-func snappyBlock(dst, block []byte, limit int) ([]byte, error) {
+func decompressSnappyBlock(dst, block []byte, limit int) ([]byte, error) {
 	n, err := s2.DecodedLen(block)
 	if err != nil {
 		return nil, err
 	}
 	if n > limit-len(dst) {
-		return nil, tooLarge(limit)
+		return nil, tooLargeError(limit)
 	}
 	if int64(n) > 64*int64(len(block))+64 {
 		// snappy cannot expand this much, so do not allocate the claimed size

@@ -41,7 +41,7 @@ func Rebuild(h Header, records []Record, horizon int64) ([]byte, error) {
 		h.Attributes |= AttrDeleteHorizon
 	}
 	h.BaseTimestamp, h.MaxTimestamp, h.Records = base, latest, int32(len(records))
-	return pack(h.encode(), plain, h.Codec(), DefaultLevel(h.Codec()))
+	return assembleBatch(h.encode(), plain, h.Codec(), DefaultLevel(h.Codec()))
 }
 
 // Emptied returns a batch without records that preserves the offset range, producer fields and max

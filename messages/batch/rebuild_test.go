@@ -10,12 +10,12 @@ import (
 
 // Rebuild preserves the retained records and the batch's offset range for every codec, with and
 // without a delete horizon.
-func TestRebuild(t *testing.T) {
+func TestRebuildPreservesRecordsAndOffsetRange(t *testing.T) {
 	props := Plain()
 	props.BaseOffset, props.LeaderEpoch, props.Attributes = 100, 7, AttrTransactional
 	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 40
-	plain := Append(nil, props, sample()...)
-	all := collect(t, plain)
+	plain := Append(nil, props, sampleRecords()...)
+	all := decodeAllRecords(t, plain)
 	for name, codec := range map[string]Codec{"none": CodecNone, "gzip": CodecGzip, "snappy": CodecSnappy, "lz4": CodecLZ4, "zstd": CodecZstd} {
 		t.Run(name, func(t *testing.T) {
 			h, err := ParseHeader(plain)
@@ -23,7 +23,7 @@ func TestRebuild(t *testing.T) {
 			b, err := Recompress(plain, h, codec, DefaultLevel(codec), 1<<20)
 			require.NoError(t, err)
 			require.NoError(t, CheckCRC(b))
-			require.Empty(t, cmp.Diff(all, collect(t, b)))
+			require.Empty(t, cmp.Diff(all, decodeAllRecords(t, b)))
 			h, err = ParseHeader(b)
 			require.NoError(t, err)
 			require.Equal(t, codec, h.Codec())
@@ -31,7 +31,7 @@ func TestRebuild(t *testing.T) {
 				got, err := Rebuild(h, all[1:2], horizon)
 				require.NoError(t, err)
 				require.NoError(t, CheckCRC(got))
-				require.Empty(t, cmp.Diff(all[1:2], collect(t, got)))
+				require.Empty(t, cmp.Diff(all[1:2], decodeAllRecords(t, got)))
 				g, err := ParseHeader(got)
 				require.NoError(t, err)
 				at, ok := g.DeleteHorizon()
@@ -48,14 +48,14 @@ func TestRebuild(t *testing.T) {
 	}
 }
 
-func TestRebuildKeepsBrokerTime(t *testing.T) {
-	b := Append(nil, Plain(), sample()...)
+func TestRebuildKeepsLogAppendTime(t *testing.T) {
+	b := Append(nil, Plain(), sampleRecords()...)
 	SetLogAppendTime(b, 77)
 	h, err := ParseHeader(b)
 	require.NoError(t, err)
-	got, err := Rebuild(h, collect(t, b)[:1], 500)
+	got, err := Rebuild(h, decodeAllRecords(t, b)[:1], 500)
 	require.NoError(t, err)
-	rs := collect(t, got)
+	rs := decodeAllRecords(t, got)
 	require.Len(t, rs, 1)
 	require.Equal(t, int64(77), rs[0].Timestamp)
 }
@@ -64,12 +64,12 @@ func TestEmptiedKeepsOffsetsAndSequence(t *testing.T) {
 	props := Plain()
 	props.BaseOffset, props.LeaderEpoch = 100, 7
 	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 40
-	h, err := ParseHeader(Append(nil, props, sample()...))
+	h, err := ParseHeader(Append(nil, props, sampleRecords()...))
 	require.NoError(t, err)
 	h.Attributes |= int16(CodecZstd) | AttrDeleteHorizon
 	b := Emptied(h)
 	require.NoError(t, CheckCRC(b))
-	require.Empty(t, collect(t, b))
+	require.Empty(t, decodeAllRecords(t, b))
 	g, err := ParseHeader(b)
 	require.NoError(t, err)
 	require.Equal(t, []int64{100, 102, 9000, 9000}, []int64{g.BaseOffset, g.LastOffset(), g.MaxTimestamp, g.BaseTimestamp})

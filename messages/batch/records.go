@@ -10,8 +10,8 @@ import (
 // null, and point into the batch (or into the decompressed bytes).
 type Record struct {
 	Offset    int64
-	Timestamp int64 // ms; the batch's max timestamp with LogAppendTime
-	Sequence  int32 // -1 without sequences
+	Timestamp int64 // Unix milliseconds; with LogAppendTime, the batch's max timestamp
+	Sequence  int32 // -1 if the batch has no sequence numbers
 	Key       []byte
 	Value     []byte
 	Headers   []RecordHeader
@@ -60,14 +60,14 @@ func Records(b []byte) iter.Seq2[Record, error] {
 			yield(Record{}, err)
 			return
 		}
-		walk(h, first[HeaderSize:], yield)
+		yieldRecords(h, first[HeaderSize:], yield)
 	}
 }
 
-func walk(h Header, payload []byte, yield func(Record, error) bool) {
+func yieldRecords(h Header, payload []byte, yield func(Record, error) bool) {
 	p := parser{src: payload}
 	for i := range h.Records {
-		r := p.record(h)
+		r := p.readRecord(h)
 		if p.bad {
 			yield(Record{}, fmt.Errorf("%w: record %d of %d in batch at offset %d", ErrCorrupt, i, h.Records, h.BaseOffset))
 			return
@@ -91,7 +91,7 @@ type parser struct {
 	bad bool
 }
 
-func (p *parser) varint() int64 {
+func (p *parser) readVarint() int64 {
 	v, n := binary.Varint(p.src)
 	if n <= 0 {
 		p.bad = true
@@ -102,7 +102,7 @@ func (p *parser) varint() int64 {
 	return v
 }
 
-func (p *parser) span(n int64) []byte {
+func (p *parser) readBytes(n int64) []byte {
 	if n < 0 || n > int64(len(p.src)) {
 		p.bad = true
 		p.src = nil
@@ -113,39 +113,39 @@ func (p *parser) span(n int64) []byte {
 	return b
 }
 
-// nullable reads length-prefixed bytes. A length of -1 yields nil.
-func (p *parser) nullable() []byte {
-	n := p.varint()
+// readNullableBytes reads length-prefixed bytes. A length of -1 yields nil.
+func (p *parser) readNullableBytes() []byte {
+	n := p.readVarint()
 	if n == -1 {
 		return nil
 	}
-	return p.span(n)
+	return p.readBytes(n)
 }
 
-func (p *parser) record(h Header) Record {
-	body := parser{src: p.span(p.varint())}
+func (p *parser) readRecord(h Header) Record {
+	body := parser{src: p.readBytes(p.readVarint())}
 	if p.bad {
 		return Record{}
 	}
 	r := Record{Size: len(body.src), Sequence: -1}
-	body.span(1) // attributes: none are defined
-	r.Timestamp = h.BaseTimestamp + body.varint()
+	body.readBytes(1) // attributes: none are defined
+	r.Timestamp = h.BaseTimestamp + body.readVarint()
 	if h.Attributes&AttrLogAppendTime != 0 {
 		r.Timestamp = h.MaxTimestamp
 	}
-	delta := body.varint()
+	delta := body.readVarint()
 	r.Offset = h.BaseOffset + delta
 	if h.BaseSequence >= 0 {
 		r.Sequence = int32((int64(h.BaseSequence) + delta) % (1 << 31))
 	}
-	r.Key, r.Value = body.nullable(), body.nullable()
-	count := body.varint()
+	r.Key, r.Value = body.readNullableBytes(), body.readNullableBytes()
+	count := body.readVarint()
 	if count < 0 || count > int64(len(body.src))/2 { // a header takes two bytes at least
 		body.bad = true
 	} else if count > 0 {
 		r.Headers = make([]RecordHeader, 0, count)
 		for range count {
-			r.Headers = append(r.Headers, RecordHeader{Key: string(body.span(body.varint())), Value: body.nullable()})
+			r.Headers = append(r.Headers, RecordHeader{Key: string(body.readBytes(body.readVarint())), Value: body.readNullableBytes()})
 		}
 	}
 	p.bad = body.bad || len(body.src) > 0 || delta < 0 || delta > int64(h.LastOffsetDelta)

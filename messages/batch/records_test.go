@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func collect(tb testing.TB, b []byte) []Record {
+func decodeAllRecords(tb testing.TB, b []byte) []Record {
 	tb.Helper()
 	var out []Record
 	for r, err := range DecompressRecords(b, 1<<20) {
@@ -28,7 +28,7 @@ func collect(tb testing.TB, b []byte) []Record {
 	return out
 }
 
-func sample() []Record {
+func sampleRecords() []Record {
 	return []Record{
 		{Offset: 100, Timestamp: 5000, Sequence: -1, Key: []byte("k"), Value: []byte("v"), Headers: []RecordHeader{{"h", []byte("x")}, {"null", nil}}},
 		{Offset: 101, Timestamp: 4000, Sequence: -1, Key: nil, Value: []byte{}},
@@ -36,10 +36,10 @@ func sample() []Record {
 	}
 }
 
-func TestAppendAndRecords(t *testing.T) {
+func TestRecordsRoundTrip(t *testing.T) {
 	props := Plain()
 	props.BaseOffset, props.LeaderEpoch = 100, 7
-	b := Append([]byte("before"), props, sample()...)[6:]
+	b := Append([]byte("before"), props, sampleRecords()...)[6:]
 	require.NoError(t, CheckCRC(b))
 	h, first, rest, err := Next(append(b, 1, 2))
 	require.NoError(t, err)
@@ -49,7 +49,7 @@ func TestAppendAndRecords(t *testing.T) {
 	require.Equal(t, int64(5000), h.BaseTimestamp)
 	require.Equal(t, int64(9000), h.MaxTimestamp)
 	require.Equal(t, int32(-1), h.LastSequence())
-	require.Empty(t, cmp.Diff(sample(), collect(t, b)))
+	require.Empty(t, cmp.Diff(sampleRecords(), decodeAllRecords(t, b)))
 
 	var k kmsg.RecordBatch // cross-check with an independent decoder
 	require.NoError(t, k.ReadFrom(b))
@@ -57,12 +57,12 @@ func TestAppendAndRecords(t *testing.T) {
 	require.Equal(t, int32(7), k.PartitionLeaderEpoch)
 }
 
-func TestLogAppendTimeAndSequences(t *testing.T) {
+func TestRecordsGetLogAppendTimeAndWrappedSequences(t *testing.T) {
 	props := Plain()
 	props.ProducerID, props.ProducerEpoch, props.BaseSequence = 9, 1, 1<<31-2
-	b := Append(nil, props, sample()...)
+	b := Append(nil, props, sampleRecords()...)
 	SetLogAppendTime(b, 77)
-	rs := collect(t, b)
+	rs := decodeAllRecords(t, b)
 	require.Equal(t, int64(77), rs[0].Timestamp)
 	require.Equal(t, []int32{1<<31 - 2, 1<<31 - 1, 0}, []int32{rs[0].Sequence, rs[1].Sequence, rs[2].Sequence})
 	v, ok := rs[0].Header("h")
@@ -121,15 +121,15 @@ func codecs(tb testing.TB) map[string]struct {
 	}
 }
 
-func TestDecompressRecords(t *testing.T) {
+func TestEveryCodecDecompressesUpToSizeLimit(t *testing.T) {
 	props := Plain()
 	props.BaseOffset = 100
-	plain := Append(nil, props, sample()...)
+	plain := Append(nil, props, sampleRecords()...)
 	for name, c := range codecs(t) {
 		t.Run(name, func(t *testing.T) {
 			b := compress(t, plain, c.codec, c.pack)
 			require.NoError(t, CheckCRC(b))
-			require.Empty(t, cmp.Diff(sample(), collect(t, b)))
+			require.Empty(t, cmp.Diff(sampleRecords(), decodeAllRecords(t, b)))
 			for _, err := range Records(b) {
 				require.ErrorIs(t, err, ErrCompressed)
 			}
@@ -156,7 +156,7 @@ func TestMirrorPIDResetEncoding(t *testing.T) {
 	require.Equal(t, CodecNone, h.Codec())
 	require.Equal(t, []any{int64(-1), int16(-1), int32(-1), int32(12), int64(4711), int64(4711), int32(1)},
 		[]any{h.ProducerID, h.ProducerEpoch, h.BaseSequence, h.LeaderEpoch, h.BaseTimestamp, h.MaxTimestamp, h.Records})
-	rs := collect(t, b)
+	rs := decodeAllRecords(t, b)
 	require.Equal(t, "00000007", hex.EncodeToString(rs[0].Key))
 	require.Equal(t, strings.ReplaceAll("00 00 17 6c 42 71 31 32 6a 59 5a 52 70 2d 39 77 46 33 4d 39 4d 50 6f 70 67 00", " ", ""), hex.EncodeToString(rs[0].Value))
 	c, err := ParseControl(b)
@@ -165,7 +165,7 @@ func TestMirrorPIDResetEncoding(t *testing.T) {
 	require.Equal(t, int32(-1), c.CoordinatorEpoch)
 }
 
-func TestMarkers(t *testing.T) {
+func TestTransactionMarkersRoundTrip(t *testing.T) {
 	for want, b := range map[ControlType][]byte{
 		ControlAbort:  AbortMarker(5, 3, 8, 1),
 		ControlCommit: CommitMarker(5, 3, 8, 1),
@@ -187,7 +187,7 @@ func TestMarkers(t *testing.T) {
 // FuzzRecordBatch checks that decoding never panics, and that decoded records agree with the
 // header's offset range and count.
 func FuzzRecordBatch(f *testing.F) {
-	plain := Append(nil, Plain(), sample()...)
+	plain := Append(nil, Plain(), sampleRecords()...)
 	f.Add(plain)
 	f.Add(MirrorPIDReset(1, 2, "x"))
 	f.Add(AbortMarker(1, 2, 3, 4))

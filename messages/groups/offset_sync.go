@@ -42,13 +42,15 @@ func (r Follow) GroupID() string { return r.Group }
 
 func (*LookupOffsetsResponse) response() {}
 
-// Clamp lowers the offsets of all groups of a coordinator shard on one partition to at
-// most End, whether or not they have members. The response is *Committed.
+// Clamp lowers committed offsets on one topic partition to at most End. It applies to all groups
+// in one partition of __consumer_offsets, whether or not they have members. The response is
+// *Committed.
 type Clamp struct {
 	Topic     string
 	Partition int32
 	End       int64
 }
 
-// GroupID is empty: the request addresses a shard.
+// GroupID returns "", because the request addresses a partition of __consumer_offsets rather than
+// one group.
 func (Clamp) GroupID() string { return "" }

@@ -51,7 +51,7 @@ type Joined struct {
 	Members        []JoinedMember
 }
 
-// JoinedMember is a member as its leader sees it.
+// JoinedMember describes a member in the JoinGroup response to the group leader.
 type JoinedMember struct {
 	Member   string
 	Instance string
@@ -72,7 +72,7 @@ func (w Sender) GroupID() string { return w.Group }
 // Sync is a SyncGroup request. The response is *Synced.
 type Sync struct {
 	Sender
-	// ProtocolType and Protocol are checked when not nil.
+	// ProtocolType and Protocol must match those of the group, unless they are nil.
 	ProtocolType *string
 	Protocol     *string
 	Assignments  map[string][]byte // by member ID; sent only by the leader
@@ -139,7 +139,8 @@ type Commit struct {
 // response is *Done.
 type EndTxn struct{ Marker txns.Marker }
 
-// GroupID is empty, because the request addresses a shard.
+// GroupID returns "", because the request addresses a partition of __consumer_offsets rather than
+// one group.
 func (r EndTxn) GroupID() string { return "" }
 
 // Committed is the response to Commit. Err fails the entire request; otherwise Positions has one
@@ -162,7 +163,8 @@ type Fetch struct {
 	// sends "" and -1.
 	Member string
 	Epoch  int32
-	// RequireStable fails positions that have a pending transactional commit.
+	// RequireStable requests an error for each partition whose offset an open transaction is
+	// committing.
 	RequireStable bool
 	All           bool // return all committed offsets instead of Topics
 	Topics        []Partitions
@@ -218,7 +220,7 @@ type Listed struct {
 	Type         string
 	Members      int
 	Offsets      int   // partitions with a committed offset
-	Epoch        int32 // generation, or group epoch
+	Epoch        int32 // generation of a classic group, or group epoch of any other
 }
 
 // TypeClassic is the type of groups that use JoinGroup and SyncGroup.

@@ -35,13 +35,13 @@ func Encode(r Record) (key, value []byte) {
 	v.State, v.LastUpdateTimestamp, v.StartTimestamp = kmsg.TransactionState(s.Status), s.UpdatedMillis, s.StartedMillis
 	v.PreviousProducerID, v.NextProducerID, v.ClientTransactionVersion = s.PreviousID, s.NextID, int16(s.Version)
 	if s.Status != Empty {
-		v.Topics = topicsOf(s.Partitions)
+		v.Topics = groupByTopic(s.Partitions)
 	}
 	return key, v.AppendTo(nil)
 }
 
-// topicsOf groups sorted partitions by topic.
-func topicsOf(partitions []messages.TopicPartition) []kmsg.TxnMetadataValueTopic {
+// groupByTopic groups sorted partitions by topic.
+func groupByTopic(partitions []messages.TopicPartition) []kmsg.TxnMetadataValueTopic {
 	out := []kmsg.TxnMetadataValueTopic{}
 	for _, p := range partitions {
 		if n := len(out); n == 0 || out[n-1].Topic != p.Topic {

@@ -9,8 +9,9 @@ import (
 	"kagami/messages"
 )
 
-// TestCodec pins the encoding of Kafka's TransactionLogKey v0 and TransactionLogValue v1.
-func TestCodec(t *testing.T) {
+// TestRecordsMatchKafkaEncoding pins the encoding of Kafka's TransactionLogKey v0 and
+// TransactionLogValue v1.
+func TestRecordsMatchKafkaEncoding(t *testing.T) {
 	rows := []struct {
 		name, key, value string
 		r                Record

@@ -72,7 +72,7 @@ type Described struct {
 	State
 }
 
-// Listed is an id in ListTransactions.
+// Listed describes one transactional ID in a ListTransactions response.
 type Listed struct {
 	ID            string
 	ProducerID    int64

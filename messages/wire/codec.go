@@ -62,7 +62,7 @@ func (r *reader) recordType(want int16) {
 	}
 }
 
-func (r *reader) span(n int) []byte {
+func (r *reader) readN(n int) []byte {
 	if n < 0 || n > len(r.src) {
 		r.fail("need %d bytes, have %d", n, len(r.src))
 		return nil
@@ -75,7 +75,7 @@ func (r *reader) span(n int) []byte {
 func (r *reader) bool() bool { return r.int8() != 0 }
 
 func (r *reader) int8() int8 {
-	if b := r.span(1); b != nil {
+	if b := r.readN(1); b != nil {
 		return int8(b[0])
 	}
 	return 0
@@ -84,21 +84,21 @@ func (r *reader) int8() int8 {
 func (r *reader) int16() int16 { return int16(r.uint16()) }
 
 func (r *reader) uint16() uint16 {
-	if b := r.span(2); b != nil {
+	if b := r.readN(2); b != nil {
 		return binary.BigEndian.Uint16(b)
 	}
 	return 0
 }
 
 func (r *reader) int32() int32 {
-	if b := r.span(4); b != nil {
+	if b := r.readN(4); b != nil {
 		return int32(binary.BigEndian.Uint32(b))
 	}
 	return 0
 }
 
 func (r *reader) int64() int64 {
-	if b := r.span(8); b != nil {
+	if b := r.readN(8); b != nil {
 		return int64(binary.BigEndian.Uint64(b))
 	}
 	return 0
@@ -107,7 +107,7 @@ func (r *reader) int64() int64 {
 func (r *reader) float64() float64 { return math.Float64frombits(uint64(r.int64())) }
 
 func (r *reader) uuid() (id messages.TopicID) {
-	copy(id[:], r.span(len(id)))
+	copy(id[:], r.readN(len(id)))
 	return id
 }
 
@@ -121,9 +121,9 @@ func (r *reader) uvarint() uint32 {
 	return v
 }
 
-// length reads the length of a string, bytes or array; -1 is null. width is
-// the size of the field where the version isn't flexible.
-func (r *reader) length(width int, flex bool) int {
+// readLength reads the length prefix of a string, byte slice or array, and returns -1 for null.
+// Flexible versions use a varint, and other versions an integer of width bytes.
+func (r *reader) readLength(width int, flex bool) int {
 	switch {
 	case flex:
 		return int(int64(r.uvarint()) - 1)
@@ -134,22 +134,22 @@ func (r *reader) length(width int, flex bool) int {
 	}
 }
 
-// payload reads what follows a length; ok is false for null.
-func (r *reader) payload(width int, null, flex bool) (b []byte, ok bool) {
-	n := r.length(width, flex)
+// readLengthPrefixed reads a length prefix and that many bytes. ok is false for a null value.
+func (r *reader) readLengthPrefixed(width int, null, flex bool) (b []byte, ok bool) {
+	n := r.readLength(width, flex)
 	if n == -1 && null {
 		return nil, false
 	}
-	return r.span(n), true
+	return r.readN(n), true
 }
 
 func (r *reader) string(flex bool) string {
-	b, _ := r.payload(2, r.nullIsEmpty, flex)
+	b, _ := r.readLengthPrefixed(2, r.nullIsEmpty, flex)
 	return string(b)
 }
 
 func (r *reader) nullableString(null, flex bool) *string {
-	b, ok := r.payload(2, null, flex)
+	b, ok := r.readLengthPrefixed(2, null, flex)
 	if !ok || r.err != nil {
 		return nil
 	}
@@ -158,12 +158,12 @@ func (r *reader) nullableString(null, flex bool) *string {
 }
 
 func (r *reader) bytes(flex bool) []byte {
-	b, _ := r.payload(4, false, flex)
+	b, _ := r.readLengthPrefixed(4, false, flex)
 	return append([]byte{}, b...)
 }
 
 func (r *reader) nullableBytes(null, flex bool) []byte {
-	b, ok := r.payload(4, null, flex)
+	b, ok := r.readLengthPrefixed(4, null, flex)
 	if !ok || r.err != nil {
 		return nil
 	}
@@ -177,7 +177,7 @@ func (r *reader) arrayLen(size int, flex bool) int {
 }
 
 func (r *reader) nullableArrayLen(size int, null, flex bool) int {
-	n := r.length(4, flex)
+	n := r.readLength(4, flex)
 	switch {
 	case r.err != nil || n == -1 && null:
 		return -1
@@ -205,7 +205,7 @@ func (it *tagIter) next(r *reader) bool {
 	it.left--
 	it.tag = r.uvarint()
 	if size := r.uvarint(); r.err == nil {
-		it.value = reader{src: r.span(int(size))}
+		it.value = reader{src: r.readN(int(size))}
 	}
 	if r.err == nil && int64(it.tag) <= it.last {
 		r.fail("tag %d after tag %d", it.tag, it.last)
@@ -249,8 +249,8 @@ type taggedValue struct {
 
 func (t *tagWriter) end(tag uint32) { t.tags = append(t.tags, taggedValue{tag, len(t.buf)}) }
 
-// append writes the tag section: known and unknown tags merged by number. An
-// unknown tag with a known number is dropped.
+// append writes the tagged fields section, with known and unknown fields merged in tag order. If
+// both have the same tag, only the known field is written.
 func (t *tagWriter) append(dst []byte, unknown *kmsg.Tags) []byte {
 	if unknown.Len() == 0 {
 		dst = kbin.AppendUvarint(dst, uint32(len(t.tags)))

@@ -70,7 +70,7 @@ func encodeConsumerValue(r groups.Record) []byte {
 	case r.Current != nil:
 		v := NewConsumerGroupCurrentMemberAssignmentValue()
 		v.MemberEpoch, v.PreviousMemberEpoch, v.State = r.Current.Epoch, r.Current.Previous, int8(r.Current.State)
-		v.AssignedPartitions, v.PartitionsPendingRevocation = encodeCurrent(r.Current.Assigned), encodeCurrent(r.Current.Revoking)
+		v.AssignedPartitions, v.PartitionsPendingRevocation = encodeCurrentAssignment(r.Current.Assigned), encodeCurrentAssignment(r.Current.Revoking)
 		return v.AppendTo(nil)
 	case r.Regex != nil:
 		v := NewConsumerGroupRegularExpressionValue()
@@ -83,9 +83,9 @@ func encodeConsumerValue(r groups.Record) []byte {
 
 func encodeConsumerMember(m *groups.ConsumerMember) []byte {
 	v := NewConsumerGroupMemberMetadataValue()
-	v.InstanceID, v.RackID, v.ClientID, v.ClientHost = orNull(m.Instance), orNull(m.Rack), m.ClientID, m.ClientHost
-	v.SubscribedTopicNames, v.SubscribedTopicRegex = m.Topics, orNull(m.Regex)
-	v.RebalanceTimeoutMs, v.ServerAssignor = m.RebalanceMillis, orNull(m.Assignor)
+	v.InstanceID, v.RackID, v.ClientID, v.ClientHost = nilIfEmpty(m.Instance), nilIfEmpty(m.Rack), m.ClientID, m.ClientHost
+	v.SubscribedTopicNames, v.SubscribedTopicRegex = m.Topics, nilIfEmpty(m.Regex)
+	v.RebalanceTimeoutMs, v.ServerAssignor = m.RebalanceMillis, nilIfEmpty(m.Assignor)
 	if m.Classic != nil {
 		c := NewConsumerGroupMemberMetadataValueClassicMemberMetadata()
 		c.SessionTimeoutMs = m.Classic.SessionMillis
@@ -99,7 +99,7 @@ func encodeConsumerMember(m *groups.ConsumerMember) []byte {
 	return v.AppendTo(nil)
 }
 
-func encodeCurrent(partitions []groups.TopicPartitions) []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions {
+func encodeCurrentAssignment(partitions []groups.TopicPartitions) []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions {
 	var out []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions
 	for _, t := range partitions {
 		vt := NewConsumerGroupCurrentMemberAssignmentValueTopicPartitions()
@@ -109,9 +109,9 @@ func encodeCurrent(partitions []groups.TopicPartitions) []ConsumerGroupCurrentMe
 	return out
 }
 
-// decodeConsumer reads a record of the consumer protocol; ok is false if the key
+// decodeConsumerRecord reads a record of the consumer protocol; ok is false if the key
 // is of another kind.
-func decodeConsumer(version int16, key, value []byte) (out groups.Record, ok bool, err error) {
+func decodeConsumerRecord(version int16, key, value []byte) (out groups.Record, ok bool, err error) {
 	out.Tombstone = value == nil
 	switch version {
 	case consumerKeyVersion:
@@ -181,7 +181,7 @@ func decodeConsumerValue(out *groups.Record, value []byte) error {
 		err = v.ReadFrom(value)
 		out.Current = &groups.Current{
 			Epoch: v.MemberEpoch, Previous: v.PreviousMemberEpoch, State: groups.MemberStage(v.State),
-			Assigned: decodeCurrent(v.AssignedPartitions), Revoking: decodeCurrent(v.PartitionsPendingRevocation),
+			Assigned: decodeCurrentAssignment(v.AssignedPartitions), Revoking: decodeCurrentAssignment(v.PartitionsPendingRevocation),
 		}
 	case groups.KindRegex:
 		v := NewConsumerGroupRegularExpressionValue()
@@ -206,7 +206,7 @@ func decodeConsumerMember(v *ConsumerGroupMemberMetadataValue) *groups.ConsumerM
 	return m
 }
 
-func decodeCurrent(partitions []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions) []groups.TopicPartitions {
+func decodeCurrentAssignment(partitions []ConsumerGroupCurrentMemberAssignmentValueTopicPartitions) []groups.TopicPartitions {
 	var out []groups.TopicPartitions
 	for _, t := range partitions {
 		p := groups.TopicPartitions{Topic: t.TopicID, Partitions: t.Partitions}
@@ -218,7 +218,7 @@ func decodeCurrent(partitions []ConsumerGroupCurrentMemberAssignmentValueTopicPa
 	return out
 }
 
-func orNull(s string) *string {
+func nilIfEmpty(s string) *string {
 	if s == "" {
 		return nil
 	}

@@ -38,7 +38,7 @@ func EncodeGroupRecord(r groups.Record) (key, value []byte) {
 		return key, value
 	}
 	if r.Kind == groups.KindShare || r.Kind == groups.KindSharePartitions {
-		return encodeShare(r)
+		return encodeShareGroupRecord(r)
 	}
 	if r.Kind != groups.KindGroup {
 		if key = encodeConsumerKey(r); !r.Tombstone {
@@ -76,7 +76,7 @@ func encodeGroup(s *groups.State) []byte {
 		vm := kmsg.NewGroupMetadataValueMember()
 		vm.MemberID, vm.ClientID, vm.ClientHost = m.Member, m.ClientID, m.ClientHost
 		vm.RebalanceTimeoutMillis, vm.SessionTimeoutMillis = m.RebalanceMillis, m.SessionMillis
-		vm.Subscription, vm.Assignment = notNull(m.Metadata), notNull(m.Assignment)
+		vm.Subscription, vm.Assignment = emptyIfNil(m.Metadata), emptyIfNil(m.Assignment)
 		if m.Instance != "" {
 			vm.InstanceID = &m.Instance
 		}
@@ -85,7 +85,7 @@ func encodeGroup(s *groups.State) []byte {
 	return v.AppendTo(nil)
 }
 
-func notNull(b []byte) []byte {
+func emptyIfNil(b []byte) []byte {
 	if b == nil {
 		return []byte{}
 	}
@@ -119,9 +119,9 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 			out.State, err = decodeGroup(value)
 		}
 	case shareKeyVersion, sharePartitionsKeyVersion:
-		return decodeShare(version, key, value)
+		return decodeShareGroupRecord(version, key, value)
 	default:
-		r, known, err := decodeConsumer(version, key, value)
+		r, known, err := decodeConsumerRecord(version, key, value)
 		if !known {
 			err = fmt.Errorf("group record: key version %d: %w", version, ErrUnknownGroupRecord)
 		}
@@ -132,7 +132,7 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 
 func decodeOffset(value []byte) (*groups.Offset, error) {
 	v := kmsg.NewOffsetCommitValue()
-	if err := checkValue(value); err != nil {
+	if err := checkValueVersion(value); err != nil {
 		return nil, err
 	}
 	if err := v.ReadFrom(value); err != nil {
@@ -150,7 +150,7 @@ func decodeOffset(value []byte) (*groups.Offset, error) {
 
 func decodeGroup(value []byte) (*groups.State, error) {
 	v := kmsg.NewGroupMetadataValue()
-	if err := checkValue(value); err != nil {
+	if err := checkValueVersion(value); err != nil {
 		return nil, err
 	}
 	if err := v.ReadFrom(value); err != nil {
@@ -173,7 +173,7 @@ func decodeGroup(value []byte) (*groups.State, error) {
 	return s, nil
 }
 
-func checkValue(value []byte) error {
+func checkValueVersion(value []byte) error {
 	if len(value) < 2 {
 		return fmt.Errorf("group record: value of %d bytes: %w", len(value), ErrUnknownGroupRecord)
 	}

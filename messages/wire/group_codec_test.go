@@ -12,8 +12,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// TestGroupRecords compares the encoding with Kafka's bytes and decodes it again.
-func TestGroupRecords(t *testing.T) {
+func TestGroupRecordsMatchKafkaEncoding(t *testing.T) {
 	for _, row := range []struct {
 		name       string
 		record     groups.Record
@@ -116,7 +115,7 @@ func TestUnknownGroupRecordsAreRejected(t *testing.T) {
 	}
 }
 
-func TestSubscribedTopics(t *testing.T) {
+func TestSubscribedTopicsIgnoresLaterFields(t *testing.T) {
 	b, _ := hex.DecodeString("0003" + "00000002" + "000161" + "000162" + "ffffffff")
 	if got, ok := SubscribedTopics(b); !ok || !cmp.Equal(got, []string{"a", "b"}) {
 		t.Errorf("%v %v", got, ok)
@@ -126,7 +125,7 @@ func TestSubscribedTopics(t *testing.T) {
 	}
 }
 
-func TestSubscriptions(t *testing.T) {
+func TestSubscriptionsAndAssignmentsDecodeInEveryVersion(t *testing.T) {
 	rack := "r"
 	for version := int16(0); version <= subscriptionMax; version++ {
 		m := kmsg.NewConsumerMemberMetadata()
@@ -162,8 +161,7 @@ func TestSubscriptions(t *testing.T) {
 	}
 }
 
-// TestShareRecords compares the encoding with Kafka's bytes and decodes it again.
-func TestShareRecords(t *testing.T) {
+func TestShareRecordsMatchKafkaEncoding(t *testing.T) {
 	id := messages.TopicID{1, 2}
 	for _, row := range []struct {
 		name       string

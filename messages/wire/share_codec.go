@@ -15,7 +15,7 @@ const (
 	shareSnapshotKeyVersion   = 0
 )
 
-func encodeShare(r groups.Record) (key, value []byte) {
+func encodeShareGroupRecord(r groups.Record) (key, value []byte) {
 	if r.Kind == groups.KindShare {
 		k := ShareGroupMetadataKey{GroupID: r.Group}
 		if r.Tombstone {
@@ -38,7 +38,7 @@ func encodeShare(r groups.Record) (key, value []byte) {
 	return k.AppendTo(nil), v.AppendTo(nil)
 }
 
-func decodeShare(version int16, key, value []byte) (groups.Record, error) {
+func decodeShareGroupRecord(version int16, key, value []byte) (groups.Record, error) {
 	out := groups.Record{Tombstone: value == nil}
 	if version == shareKeyVersion {
 		k, v := NewShareGroupMetadataKey(), NewShareGroupMetadataValue()

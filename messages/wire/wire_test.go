@@ -37,7 +37,7 @@ var equalTags = cmp.Comparer(func(a, b kmsg.Tags) bool {
 	return string((&a).AppendEach(nil)) == string((&b).AppendEach(nil))
 })
 
-func names() []string {
+func messageNames() []string {
 	var out []string
 	for name := range allMessages() {
 		out = append(out, name)
@@ -46,8 +46,8 @@ func names() []string {
 	return out
 }
 
-// fill sets every field to a distinct, non-default value.
-func fill(v reflect.Value, n *int) {
+// fillFields sets every field to a distinct, non-default value.
+func fillFields(v reflect.Value, n *int) {
 	switch v.Kind() {
 	case reflect.Struct:
 		for i := range v.NumField() {
@@ -55,12 +55,12 @@ func fill(v reflect.Value, n *int) {
 			if f.Name == "UnknownTags" || f.Tag.Get("json") == "-" {
 				continue
 			}
-			fill(v.Field(i), n)
+			fillFields(v.Field(i), n)
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
-		fill(v.Index(0), n)
-		fill(v.Index(1), n)
+		fillFields(v.Index(0), n)
+		fillFields(v.Index(1), n)
 	case reflect.Array:
 		for i := range v.Len() {
 			v.Index(i).SetUint(uint64(*n%100 + i))
@@ -68,7 +68,7 @@ func fill(v reflect.Value, n *int) {
 		*n++
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		fill(v.Elem(), n)
+		fillFields(v.Elem(), n)
 	case reflect.String:
 		v.SetString(fmt.Sprintf("s%d", *n))
 		*n++
@@ -106,11 +106,11 @@ func setVersion(c codec, v int16) {
 	}
 }
 
-func filled(name string, version int16) codec {
+func filledMessage(name string, version int16) codec {
 	c := allMessages()[name]
 	setVersion(c, version)
 	n := 1
-	fill(reflect.ValueOf(c).Elem(), &n)
+	fillFields(reflect.ValueOf(c).Elem(), &n)
 	return c
 }
 
@@ -127,12 +127,12 @@ func readGolden(tb testing.TB, name string, version int16) []byte {
 	return b
 }
 
-// TestGolden pins the encoding of every message version and decodes it again.
-func TestGolden(t *testing.T) {
-	for _, name := range names() {
+// TestMessagesMatchGoldenBytes pins the encoding of every message version and decodes it again.
+func TestMessagesMatchGoldenBytes(t *testing.T) {
+	for _, name := range messageNames() {
 		for _, version := range versionsOf(allMessages()[name]) {
 			t.Run(fmt.Sprintf("%s/v%d", name, version), func(t *testing.T) {
-				want := filled(name, version)
+				want := filledMessage(name, version)
 				b := want.AppendTo(nil)
 				if *update {
 					var text strings.Builder
@@ -157,7 +157,7 @@ func TestGolden(t *testing.T) {
 
 // Every decoder rejects truncated input, trailing bytes and the next version.
 func TestDecodersRejectMalformedInput(t *testing.T) {
-	for _, name := range names() {
+	for _, name := range messageNames() {
 		t.Run(name, func(t *testing.T) {
 			c := allMessages()[name]
 			b := c.AppendTo(nil)
@@ -165,7 +165,7 @@ func TestDecodersRejectMalformedInput(t *testing.T) {
 
 			versions := versionsOf(c)
 			newest := versions[len(versions)-1]
-			full := filled(name, newest).AppendTo(nil)
+			full := filledMessage(name, newest).AppendTo(nil)
 			for n := range full {
 				got := allMessages()[name]
 				setVersion(got, newest)
@@ -187,8 +187,7 @@ func TestDecodersRejectMalformedInput(t *testing.T) {
 	}
 }
 
-// A length field can't make a decoder allocate much more than it was given.
-func TestHostileLengths(t *testing.T) {
+func TestForgedLengthsCannotForceLargeAllocations(t *testing.T) {
 	huge := [][]byte{
 		{0xff, 0xff, 0xff, 0xff, 0x0f}, // compact length 2^32-2
 		{0x7f, 0xff, 0xff, 0xff},
@@ -196,9 +195,9 @@ func TestHostileLengths(t *testing.T) {
 		{0x80, 0x80, 0x80, 0x80, 0x80, 0x01},
 	}
 	var before, after runtime.MemStats
-	for _, name := range names() {
+	for _, name := range messageNames() {
 		for _, version := range versionsOf(allMessages()[name]) {
-			full := filled(name, version).AppendTo(nil)
+			full := filledMessage(name, version).AppendTo(nil)
 			for pos := range full {
 				for _, h := range huge {
 					b := append(append(append([]byte{}, full[:pos]...), h...), full[pos:]...)
@@ -221,7 +220,7 @@ func TestHostileLengths(t *testing.T) {
 	}
 }
 
-func TestBytesFields(t *testing.T) {
+func TestBytesFieldsDistinguishNullFromEmpty(t *testing.T) {
 	for _, flex := range []bool{true, false} {
 		b := appendBytes(nil, []byte("ab"), flex)
 		b = appendNullableBytes(b, nil, true, flex)
@@ -312,8 +311,9 @@ func TestShortPartitionStateIsDecoded(t *testing.T) {
 	require.Error(t, got.ReadFrom(short[:16]))
 }
 
-// TestBytesByHand compares with hand-written encodings, which are independent of the generator.
-func TestBytesByHand(t *testing.T) {
+// TestMessagesMatchHandWrittenBytes compares with hand-written encodings, which are independent of
+// the generator.
+func TestMessagesMatchHandWrittenBytes(t *testing.T) {
 	start := NewPtrStartMirrorTopicsRequest()
 	start.MirrorName = "m"
 	start.Topics = []StartMirrorTopicsRequestTopicData{{TopicID: messages.TopicID{15: 9}, TopicName: "t", NumPartitions: 3}}
@@ -344,7 +344,7 @@ func TestMetadataRecordFraming(t *testing.T) {
 			continue
 		}
 		name := MetadataRecordName(key)
-		rec = filled(name, rec.MaxVersion()).(MetadataRecord)
+		rec = filledMessage(name, rec.MaxVersion()).(MetadataRecord)
 		b := AppendMetadataRecord(nil, rec)
 		got, err := ReadMetadataRecord(b)
 		require.NoError(t, err, name)
@@ -372,7 +372,7 @@ type maxVersions map[int16]int16
 
 func (m maxVersions) SetMaxKeyVersion(k, v int16) { m[k] = v }
 
-func TestKeys(t *testing.T) {
+func TestEveryAPIKeyIsRegisteredAndUnusedByKafka(t *testing.T) {
 	table := maxVersions{}
 	RaiseMaxVersions(table)
 	require.Len(t, table, 17)
@@ -391,7 +391,7 @@ func TestKeys(t *testing.T) {
 	require.Empty(t, KeyName(0))
 }
 
-func TestErrorForCode(t *testing.T) {
+func TestErrorCodesMapToNamesAndSentinels(t *testing.T) {
 	require.NoError(t, ErrorForCode(0, "x"))
 	for code := CodeReadOnlyTopic; code <= CodeInvalidClusterMirrorStates; code++ {
 		err := ErrorForCode(code, "")
@@ -412,7 +412,7 @@ func TestErrorForCode(t *testing.T) {
 
 // FuzzRequest checks that decoders never panic, and that accepted input has a stable re-encoding.
 func FuzzRequest(f *testing.F) {
-	all := names()
+	all := messageNames()
 	for i, name := range all {
 		for _, version := range versionsOf(allMessages()[name]) {
 			f.Add(uint8(i), uint8(version), readGolden(f, name, version))

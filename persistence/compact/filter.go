@@ -30,10 +30,10 @@ type Options struct {
 type Pass struct {
 	o    Options
 	keys *Map
-	txns *transactions // reset between the two phases
+	txns *transactions // replaced by StartFiltering, because filtering reads the batches again
 
 	kept    []Aborted
-	parents map[string]struct{} // parent identities that still have a retained record
+	parents map[string]struct{} // parent identities (see Rule.Identity) of the records retained so far
 	nextDue int64
 	purged  int64
 	stats   Stats
@@ -62,16 +62,16 @@ func NewPass(o Options) *Pass {
 	return &Pass{o: o, keys: NewMap(o.MapBytes), txns: newTransactions(func(Aborted) {}), parents: map[string]struct{}{}, purged: messages.NoOffset}
 }
 
-// Aborted supplies the aborted transactions that overlap the next segment, whose base offset is
-// base.
-func (p *Pass) Aborted(base int64, list []Aborted) {
+// AddAbortedTxns registers the aborted transactions that overlap the segment that the caller reads
+// next. base is the base offset of that segment.
+func (p *Pass) AddAbortedTxns(base int64, list []Aborted) {
 	p.txns.forgetBelow(base)
 	p.txns.add(list)
 }
 
-// Collect adds the batch's records at or above offset from to the offset map. It returns false if
-// the map is full, in which case the pass cleans only up to [Pass.End].
-func (p *Pass) Collect(h batch.Header, b []byte, from int64) (bool, error) {
+// Collect adds the batch's records at or above firstDirtyOffset to the offset map. It returns
+// false if the map is full, in which case the pass cleans only up to [Pass.End].
+func (p *Pass) Collect(h batch.Header, b []byte, firstDirtyOffset int64) (bool, error) {
 	if h.IsControl() {
 		p.txns.onControl(h, b)
 	} else if !p.txns.onData(h) {
@@ -79,7 +79,7 @@ func (p *Pass) Collect(h batch.Header, b []byte, from int64) (bool, error) {
 			if err != nil {
 				return false, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
 			}
-			if r.Offset < from {
+			if r.Offset < firstDirtyOffset {
 				continue
 			}
 			if id, _ := p.o.Rule.Identity(r); id != nil && !p.keys.Put(id, r.Offset) {
@@ -116,21 +116,21 @@ func (p *Pass) TakeAborted() []Aborted {
 // Stats counts what Filter has seen.
 func (p *Pass) Stats() Stats { return p.stats }
 
-// Purged returns the offset after the last tombstone or marker that the pass removed, or NoOffset
+// PurgedTo returns the offset after the last tombstone or marker that the pass removed, or NoOffset
 // if it removed none.
-func (p *Pass) Purged() int64 { return p.purged }
+func (p *Pass) PurgedTo() int64 { return p.purged }
 
 // NextDue returns the earliest Unix time in milliseconds at which a record kept by
 // Rule.SupersededMillis becomes removable, or 0 if there is none.
 func (p *Pass) NextDue() int64 { return p.nextDue }
 
-// Filter returns b, a rewritten batch, or nil if the batch is dropped. If last is set, at least
-// the header is retained, so that the segment keeps its end offset.
-func (p *Pass) Filter(h batch.Header, b []byte, last bool) ([]byte, error) {
+// Filter returns b unchanged, a rewritten batch, or nil if the batch is dropped. If lastInSegment
+// is true, at least the batch header is retained, so that the segment keeps its end offset.
+func (p *Pass) Filter(h batch.Header, b []byte, lastInSegment bool) ([]byte, error) {
 	p.stats.Batches++
 	p.stats.Bytes += int64(len(b))
 	p.stats.Records += int64(h.Records)
-	out, err := p.filter(h, b, last)
+	out, err := p.filter(h, b, lastInSegment)
 	if err != nil {
 		return nil, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
 	}
@@ -141,57 +141,57 @@ func (p *Pass) Filter(h batch.Header, b []byte, last bool) ([]byte, error) {
 	return out, nil
 }
 
-func (p *Pass) filter(h batch.Header, b []byte, last bool) ([]byte, error) {
-	horizon, marked := h.DeleteHorizon()
-	horizonPassed := marked && p.o.NowMillis >= horizon
-	done, discard := false, false // done: the marker's transaction has no records left
+func (p *Pass) filter(h batch.Header, b []byte, lastInSegment bool) ([]byte, error) {
+	horizon, hasHorizon := h.DeleteHorizon()
+	horizonPassed := hasHorizon && p.o.NowMillis >= horizon
+	txnIsEmpty, discard := false, false
 	if h.IsControl() {
-		done = p.txns.onControl(h, b)
-		if discard = done && (horizonPassed || h.Records == 0); discard && h.Records > 0 {
-			p.purge(h.LastOffset())
+		txnIsEmpty = p.txns.onControl(h, b)
+		if discard = txnIsEmpty && (horizonPassed || h.Records == 0); discard && h.Records > 0 {
+			p.recordPurge(h.LastOffset())
 		}
 	} else {
 		discard = p.txns.onData(h)
 	}
-	retain := last
+	retain := lastInSegment
 	if a, ok := p.o.Producers[h.ProducerID]; ok && h.ProducerID >= 0 {
-		retain = retain || a.holds(h)
+		retain = retain || a.isLastBatch(h)
 	}
-	mark := done && h.IsControl() && h.Records > 0
+	setHorizon := txnIsEmpty && h.IsControl() && h.Records > 0
 	p.records = p.records[:0]
 	if !discard {
 		for r, err := range batch.DecompressRecords(b, BatchBytesMax) {
 			if err != nil {
 				return nil, err
 			}
-			if !h.IsControl() && !p.retains(r, horizonPassed) {
+			if !h.IsControl() && !p.retainsRecord(r, horizonPassed) {
 				continue
 			}
-			mark = mark || !h.IsControl() && r.Value == nil && r.Offset <= p.keys.newest
+			setHorizon = setHorizon || !h.IsControl() && r.Value == nil && r.Offset <= p.keys.newest
 			p.records = append(p.records, r)
 		}
 	}
 	p.stats.RecordsKept += int64(len(p.records))
-	switch mark = mark && !marked; {
+	switch setHorizon = setHorizon && !hasHorizon; {
 	case len(p.records) == 0 && !retain:
 		return nil, nil
 	case len(p.records) == 0 && h.Records == 0:
 		return b, nil
 	case len(p.records) == 0:
 		return batch.Emptied(h), nil
-	case len(p.records) == int(h.Records) && !mark:
+	case len(p.records) == int(h.Records) && !setHorizon:
 		return b, nil
-	case mark:
+	case setHorizon:
 		horizon = p.o.NowMillis + p.o.DeleteRetentionMillis
 	}
 	return batch.Rebuild(h, p.records, horizon)
 }
 
-func (p *Pass) purge(offset int64) { p.purged = max(p.purged, offset+1) }
+func (p *Pass) recordPurge(offset int64) { p.purged = max(p.purged, offset+1) }
 
-// retains reports whether a record is kept. horizonPassed refers to the delete horizon of its
-// batch.
-func (p *Pass) retains(r batch.Record, horizonPassed bool) bool {
+// retainsRecord reports whether compaction keeps r. horizonPassed is true if the delete horizon of the
+// batch that contains r has passed.
+func (p *Pass) retainsRecord(r batch.Record, horizonPassed bool) bool {
 	if r.Offset > p.keys.newest {
 		return true
 	}
@@ -211,10 +211,10 @@ func (p *Pass) retains(r batch.Record, horizonPassed bool) bool {
 	keep := true
 	switch _, needed := p.parents[string(id)]; {
 	case superseded:
-		keep = p.tooRecent(r)
+		keep = p.tooRecentToRemove(r)
 	case r.Value == nil && horizonPassed && !needed:
-		if keep = p.tooRecent(r); !keep {
-			p.purge(r.Offset)
+		if keep = p.tooRecentToRemove(r); !keep {
+			p.recordPurge(r.Offset)
 		}
 	}
 	if keep && parent != nil {
@@ -223,8 +223,9 @@ func (p *Pass) retains(r batch.Record, horizonPassed bool) bool {
 	return keep
 }
 
-// tooRecent reports whether Rule.SupersededMillis still protects the record, and updates nextDue.
-func (p *Pass) tooRecent(r batch.Record) bool {
+// tooRecentToRemove reports whether Rule.SupersededMillis still protects the record, and updates
+// nextDue.
+func (p *Pass) tooRecentToRemove(r batch.Record) bool {
 	age := p.o.Rule.SupersededMillis
 	if age <= 0 {
 		return age < 0

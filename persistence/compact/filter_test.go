@@ -27,10 +27,10 @@ func (l *testLog) add(p batch.Props, records ...batch.Record) *testLog {
 			records[i].Timestamp = l.now
 		}
 	}
-	return l.raw(batch.Append(nil, p, records...))
+	return l.addEncoded(batch.Append(nil, p, records...))
 }
 
-func (l *testLog) raw(b []byte) *testLog {
+func (l *testLog) addEncoded(b []byte) *testLog {
 	batch.SetOffsetAndEpoch(b, l.end, 0)
 	h, err := batch.ParseHeader(b)
 	if err != nil {
@@ -57,14 +57,14 @@ func producer(id int64, seq int32, txn bool) batch.Props {
 	return p
 }
 
-// run cleans the log in one pass, in place.
-func (l *testLog) run(tb testing.TB, o Options) *Pass {
+// runPass cleans the log in one pass, in place.
+func (l *testLog) runPass(tb testing.TB, o Options) *Pass {
 	tb.Helper()
 	if o.Rule.Identity == nil {
 		o.Rule = ByKey()
 	}
 	p := NewPass(o)
-	p.Aborted(0, l.aborted)
+	p.AddAbortedTxns(0, l.aborted)
 	for _, b := range l.batches {
 		h, err := batch.ParseHeader(b)
 		require.NoError(tb, err)
@@ -74,7 +74,7 @@ func (l *testLog) run(tb testing.TB, o Options) *Pass {
 	}
 	require.Equal(tb, l.end, p.End())
 	p.StartFiltering()
-	p.Aborted(0, l.aborted)
+	p.AddAbortedTxns(0, l.aborted)
 	var kept [][]byte
 	for i, b := range l.batches {
 		h, err := batch.ParseHeader(b)
@@ -90,8 +90,8 @@ func (l *testLog) run(tb testing.TB, o Options) *Pass {
 	return p
 }
 
-// show formats each batch as its offset range, delete horizon and records.
-func (l *testLog) show(tb testing.TB) string {
+// formatBatches formats each batch as its offset range, delete horizon and records.
+func (l *testLog) formatBatches(tb testing.TB) string {
 	tb.Helper()
 	var out []string
 	for _, b := range l.batches {
@@ -115,17 +115,17 @@ func (l *testLog) show(tb testing.TB) string {
 }
 
 // A tombstone is retained for delete.retention.ms after the first pass that sees it (KIP-534).
-func TestTombstones(t *testing.T) {
+func TestTombstoneIsKeptUntilDeleteHorizon(t *testing.T) {
 	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "1"), rec("b", "1")).add(batch.Plain(), rec("a", ""), rec("c", "1")).add(batch.Plain(), rec("end", "1"))
-	p := l.run(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
-	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.show(t))
-	require.Equal(t, messages.NoOffset, p.Purged())
-	p = l.run(t, Options{NowMillis: 1099, DeleteRetentionMillis: 100})
-	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.show(t), "the horizon is set once")
-	require.Equal(t, messages.NoOffset, p.Purged())
-	p = l.run(t, Options{NowMillis: 1100, DeleteRetentionMillis: 100})
-	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 3:c=1 | 4-4 4:end=1", l.show(t))
-	require.Equal(t, int64(3), p.Purged())
+	p := l.runPass(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
+	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.formatBatches(t))
+	require.Equal(t, messages.NoOffset, p.PurgedTo())
+	p = l.runPass(t, Options{NowMillis: 1099, DeleteRetentionMillis: 100})
+	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 2:a= 3:c=1 | 4-4 4:end=1", l.formatBatches(t), "the horizon is set once")
+	require.Equal(t, messages.NoOffset, p.PurgedTo())
+	p = l.runPass(t, Options{NowMillis: 1100, DeleteRetentionMillis: 100})
+	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 3:c=1 | 4-4 4:end=1", l.formatBatches(t))
+	require.Equal(t, int64(3), p.PurgedTo())
 	for _, b := range l.batches { // the delete horizon must not change record timestamps
 		for r := range batch.Records(b) {
 			require.Equal(t, int64(5), r.Timestamp)
@@ -134,38 +134,38 @@ func TestTombstones(t *testing.T) {
 }
 
 // A marker is retained while its transaction has records, and then until its delete horizon.
-func TestMarkers(t *testing.T) {
+func TestMarkerOutlivesRecordsOfItsTransaction(t *testing.T) {
 	l := &testLog{now: 5}
-	l.add(producer(7, 0, true), rec("a", "aborted")).raw(batch.AbortMarker(7, 0, 1, 5))
+	l.add(producer(7, 0, true), rec("a", "aborted")).addEncoded(batch.AbortMarker(7, 0, 1, 5))
 	l.aborted = []Aborted{{ProducerID: 7, FirstOffset: 0, LastOffset: 1, LastStableOffset: 2}}
-	l.add(producer(8, 0, true), rec("a", "1")).raw(batch.CommitMarker(8, 0, 1, 5))
+	l.add(producer(8, 0, true), rec("a", "1")).addEncoded(batch.CommitMarker(8, 0, 1, 5))
 	l.add(batch.Plain(), rec("end", "1"))
-	l.run(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
-	require.Equal(t, "1-1 ABORT | 2-2 2:a=1 | 3-3 COMMIT | 4-4 4:end=1", l.show(t))
+	l.runPass(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
+	require.Equal(t, "1-1 ABORT | 2-2 2:a=1 | 3-3 COMMIT | 4-4 4:end=1", l.formatBatches(t))
 	require.Len(t, l.aborted, 1, "the index entry is kept because this pass saw the transaction's records")
 	l.add(batch.Plain(), rec("a", "2"))
-	l.run(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
-	require.Equal(t, "1-1 until 1100 ABORT | 3-3 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.show(t))
+	l.runPass(t, Options{NowMillis: 1000, DeleteRetentionMillis: 100})
+	require.Equal(t, "1-1 until 1100 ABORT | 3-3 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.formatBatches(t))
 	require.Empty(t, l.aborted)
-	l.run(t, Options{NowMillis: 1050, DeleteRetentionMillis: 100})
-	require.Equal(t, "1-1 until 1100 ABORT | 3-3 until 1150 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.show(t))
-	p := l.run(t, Options{NowMillis: 1149, DeleteRetentionMillis: 100})
-	require.Equal(t, "3-3 until 1150 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.show(t))
-	require.Equal(t, int64(2), p.Purged())
-	l.run(t, Options{NowMillis: 1150, DeleteRetentionMillis: 100})
-	require.Equal(t, "4-4 4:end=1 | 5-5 5:a=2", l.show(t))
+	l.runPass(t, Options{NowMillis: 1050, DeleteRetentionMillis: 100})
+	require.Equal(t, "1-1 until 1100 ABORT | 3-3 until 1150 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.formatBatches(t))
+	p := l.runPass(t, Options{NowMillis: 1149, DeleteRetentionMillis: 100})
+	require.Equal(t, "3-3 until 1150 COMMIT | 4-4 4:end=1 | 5-5 5:a=2", l.formatBatches(t))
+	require.Equal(t, int64(2), p.PurgedTo())
+	l.runPass(t, Options{NowMillis: 1150, DeleteRetentionMillis: 100})
+	require.Equal(t, "4-4 4:end=1 | 5-5 5:a=2", l.formatBatches(t))
 }
 
 // An active producer's last batch is retained as an empty batch. If the producer has no data
 // batch, its last marker is retained instead.
-func TestLastSequences(t *testing.T) {
+func TestActiveProducerKeepsItsLastSequence(t *testing.T) {
 	l := &testLog{now: 5}
 	l.add(producer(7, 0, false), rec("a", "1")).add(producer(7, 1, false), rec("a", "2")).add(producer(8, 4, false), rec("a", "3"))
-	l.raw(batch.CommitMarker(9, 0, 1, 5)).add(batch.Plain(), rec("a", "4"))
+	l.addEncoded(batch.CommitMarker(9, 0, 1, 5)).add(batch.Plain(), rec("a", "4"))
 	active := map[int64]Active{7: {LastOffset: 1}, 9: {LastOffset: messages.NoOffset, Epoch: 0}}
-	l.run(t, Options{NowMillis: 1000, Producers: active})
-	l.run(t, Options{NowMillis: 1000, Producers: active})
-	require.Equal(t, "1-1 | 3-3 | 4-4 4:a=4", l.show(t))
+	l.runPass(t, Options{NowMillis: 1000, Producers: active})
+	l.runPass(t, Options{NowMillis: 1000, Producers: active})
+	require.Equal(t, "1-1 | 3-3 | 4-4 4:a=4", l.formatBatches(t))
 	h, err := batch.ParseHeader(l.batches[0])
 	require.NoError(t, err)
 	require.Equal(t, []int64{7, 1}, []int64{h.ProducerID, int64(h.LastSequence())})
@@ -174,32 +174,30 @@ func TestLastSequences(t *testing.T) {
 // The last cleaned batch is retained even if empty, so that the segment keeps its end offset.
 func TestLastBatchIsRetained(t *testing.T) {
 	l := (&testLog{now: 5}).add(batch.Plain(), rec("a", "1")).add(batch.Plain(), rec("b", ""))
-	l.run(t, Options{NowMillis: 1000})
-	l.run(t, Options{NowMillis: 1000})
-	require.Equal(t, "0-0 0:a=1 | 1-1", l.show(t))
+	l.runPass(t, Options{NowMillis: 1000})
+	l.runPass(t, Options{NowMillis: 1000})
+	require.Equal(t, "0-0 0:a=1 | 1-1", l.formatBatches(t))
 }
 
-// Records without a key are dropped, but MIRROR_PID_RESET is always retained.
-func TestKeyless(t *testing.T) {
-	l := (&testLog{now: 5}).add(batch.Plain(), batch.Record{Value: []byte("x")}, rec("a", "1")).raw(batch.MirrorPIDReset(0, 5, "source")).add(batch.Plain(), rec("b", "1"))
+func TestKeylessRecordsAreDroppedButPIDResetIsKept(t *testing.T) {
+	l := (&testLog{now: 5}).add(batch.Plain(), batch.Record{Value: []byte("x")}, rec("a", "1")).addEncoded(batch.MirrorPIDReset(0, 5, "source")).add(batch.Plain(), rec("b", "1"))
 	for range 3 {
-		l.run(t, Options{NowMillis: 1000})
+		l.runPass(t, Options{NowMillis: 1000})
 	}
-	require.Equal(t, "0-1 1:a=1 | 2-2 MIRROR_PID_RESET | 3-3 3:b=1", l.show(t))
+	require.Equal(t, "0-1 1:a=1 | 2-2 MIRROR_PID_RESET | 3-3 3:b=1", l.formatBatches(t))
 }
 
 func TestPIDResetAbortsOpenTransactions(t *testing.T) {
 	l := &testLog{now: 5}
-	l.add(producer(7, 0, true), rec("a", "open")).raw(batch.MirrorPIDReset(0, 5, "source"))
+	l.add(producer(7, 0, true), rec("a", "open")).addEncoded(batch.MirrorPIDReset(0, 5, "source"))
 	l.aborted = []Aborted{{ProducerID: 7, FirstOffset: 0, LastOffset: 1, LastStableOffset: 2}}
-	l.add(producer(7, 0, true), rec("a", "new")).raw(batch.CommitMarker(7, 0, 1, 5)).add(batch.Plain(), rec("end", "1"))
-	l.run(t, Options{NowMillis: 1000})
-	require.Equal(t, "1-1 MIRROR_PID_RESET | 2-2 2:a=new | 3-3 COMMIT | 4-4 4:end=1", l.show(t))
+	l.add(producer(7, 0, true), rec("a", "new")).addEncoded(batch.CommitMarker(7, 0, 1, 5)).add(batch.Plain(), rec("end", "1"))
+	l.runPass(t, Options{NowMillis: 1000})
+	require.Equal(t, "1-1 MIRROR_PID_RESET | 2-2 2:a=new | 3-3 COMMIT | 4-4 4:end=1", l.formatBatches(t))
 	require.Len(t, l.aborted, 1)
 }
 
-// A full offset map ends the pass early, and all later records are retained.
-func TestMapLimit(t *testing.T) {
+func TestFullOffsetMapEndsPassAndKeepsLaterRecords(t *testing.T) {
 	l := &testLog{now: 5}
 	const keys = 2000
 	for i := range keys {
@@ -257,7 +255,7 @@ func mirrorState(topic string, partition int32, state int8) []byte {
 
 // States are compacted per mirror, topic and partition. A tombstone deletes all states of its
 // mirror. Superseded records are kept for the audit retention.
-func TestMirrorStateRule(t *testing.T) {
+func TestMirrorStatesAreCompactedAfterAuditRetention(t *testing.T) {
 	l := &testLog{}
 	state := func(at int64, mirror, topic string, partition int32, s int8) {
 		l.add(batch.Plain(), batch.Record{Timestamp: at, Key: mirrorKey(2, mirror), Value: mirrorState(topic, partition, s)})
@@ -279,7 +277,7 @@ func TestMirrorStateRule(t *testing.T) {
 		}
 		return out
 	}
-	run := func(audit, now int64) *Pass { return l.run(t, Options{Rule: MirrorState(audit), NowMillis: now}) }
+	run := func(audit, now int64) *Pass { return l.runPass(t, Options{Rule: MirrorState(audit), NowMillis: now}) }
 	require.Zero(t, run(-1, 1000).NextDue())
 	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7, 8}, offsets(), "-1 keeps everything")
 	require.Equal(t, int64(1030), run(1000, 1029).NextDue())
@@ -292,14 +290,13 @@ func TestMirrorStateRule(t *testing.T) {
 	require.Equal(t, []int64{1, 5, 7, 8}, offsets(), "all states that the tombstone deletes are gone")
 }
 
-// A tombstone must outlive the states that it deletes, whatever their timestamps.
-func TestMirrorStateTombstoneWaits(t *testing.T) {
+func TestMirrorTombstoneOutlivesStatesWithNewerTimestamps(t *testing.T) {
 	l := &testLog{}
 	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)}) // written by a node whose clock was ahead
 	l.add(batch.Plain(), batch.Record{Timestamp: 70, Key: mirrorKey(2, "m")}).add(batch.Plain(), batch.Record{Timestamp: 71, Key: mirrorKey(1, "x"), Value: []byte("x")})
-	l.run(t, Options{Rule: MirrorState(100), NowMillis: 500})
-	l.run(t, Options{Rule: MirrorState(100), NowMillis: 600})
+	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 500})
+	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 600})
 	require.Equal(t, 3, len(l.batches))
-	l.run(t, Options{Rule: MirrorState(100), NowMillis: 1000})
+	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 1000})
 	require.Equal(t, 1, len(l.batches))
 }

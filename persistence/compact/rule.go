@@ -8,9 +8,9 @@ import (
 
 // Rule defines which records supersede each other.
 type Rule struct {
-	// Identity returns a record's compaction key, or nil if it has none. A record is superseded by
-	// a later one with the same id. It is also superseded by a later tombstone whose id equals its
-	// optional parent.
+	// Identity returns a record's compaction key as id, or nil if the record has none. A later
+	// record with the same id supersedes the record. If parent is not nil, so does a later
+	// tombstone whose id equals parent. One tombstone can thus delete many keys.
 	Identity func(r batch.Record) (id, parent []byte)
 	// KeepUnidentified retains records without an identity. Otherwise they are dropped, as in
 	// Kafka.

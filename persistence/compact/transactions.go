@@ -22,7 +22,7 @@ type Aborted struct {
 // batches left.
 type transactions struct {
 	known     map[[2]int64]struct{} // producer ID and marker offset of every transaction added
-	aborted   []Aborted             // not reached yet, ordered by first offset
+	aborted   []Aborted             // aborted transactions that start after the current batch, ordered by first offset
 	ongoing   map[int64]*ongoing    // aborted transactions at the current offset, by producer ID
 	committed map[int64]struct{}    // producers that have a non-aborted batch awaiting its marker
 	keep      func(Aborted)         // receives the entries for the new transaction index
@@ -49,7 +49,7 @@ func (t *transactions) add(list []Aborted) {
 	slices.SortStableFunc(t.aborted, func(a, b Aborted) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 }
 
-// forgetBelow frees the duplicate tracking of transactions that end below offset.
+// forgetBelow removes the transactions that end below offset from t.known, to limit memory use.
 func (t *transactions) forgetBelow(offset int64) {
 	for k := range t.known {
 		if k[1] < offset {
@@ -58,7 +58,8 @@ func (t *transactions) forgetBelow(offset int64) {
 	}
 }
 
-// advanceTo starts the aborted transactions that begin at or below offset.
+// advanceTo moves the aborted transactions that begin at or below offset from t.aborted to
+// t.ongoing.
 func (t *transactions) advanceTo(offset int64) {
 	n := 0
 	for n < len(t.aborted) && t.aborted[n].FirstOffset <= offset {
@@ -95,7 +96,7 @@ func (t *transactions) onControl(h batch.Header, b []byte) bool {
 	}
 	switch c.Type {
 	case batch.ControlAbort:
-		return !t.end(h.ProducerID, h.LastOffset())
+		return !t.endAbortedTxn(h.ProducerID, h.LastOffset())
 	case batch.ControlCommit:
 		_, seen := t.committed[h.ProducerID]
 		delete(t.committed, h.ProducerID)
@@ -103,7 +104,7 @@ func (t *transactions) onControl(h batch.Header, b []byte) bool {
 	case batch.ControlMirrorPIDReset: // ends all open transactions and is never removed
 		for _, id := range t.openProducers() {
 			if t.ongoing[id].LastOffset <= h.LastOffset() {
-				t.end(id, h.LastOffset())
+				t.endAbortedTxn(id, h.LastOffset())
 			}
 		}
 		clear(t.committed)
@@ -111,8 +112,8 @@ func (t *transactions) onControl(h batch.Header, b []byte) bool {
 	return false
 }
 
-// end closes an aborted transaction and reports whether any of its batches was read.
-func (t *transactions) end(producer, marker int64) (seen bool) {
+// endAbortedTxn closes an aborted transaction and reports whether any of its batches was read.
+func (t *transactions) endAbortedTxn(producer, marker int64) (seen bool) {
 	o := t.ongoing[producer]
 	delete(t.ongoing, producer)
 	if o == nil || !o.seen {
@@ -139,8 +140,9 @@ type Active struct {
 	Epoch      int16
 }
 
-// holds reports whether a batch holds the last sequence or epoch of its producer.
-func (a Active) holds(h batch.Header) bool {
+// isLastBatch reports whether h is the producer's last data batch or, if the producer has none, a
+// marker with its current epoch. Compaction keeps that batch to preserve the producer state.
+func (a Active) isLastBatch(h batch.Header) bool {
 	if a.LastOffset != messages.NoOffset {
 		return h.LastOffset() == a.LastOffset
 	}

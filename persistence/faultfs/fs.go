@@ -30,7 +30,8 @@ func (o Op) String() string { return fmt.Sprintf("%d %s %s", o.Number, o.Kind, o
 
 // FS is an in-memory file system. Set its exported fields only while no call is running.
 type FS struct {
-	// CrashAt is the number of the first effect that fails with ErrCrashed. Zero means never.
+	// CrashAt is the Op.Number of the first mutating call that fails with ErrCrashed. Zero means
+	// that the file system never crashes.
 	CrashAt int
 	// Fault, if set, is called before each effect. If it returns an error, the call fails with
 	// that error. It must not call the FS.
@@ -79,7 +80,7 @@ func newDir() *node {
 	return &node{dir: true, names: make(map[string]*node), durableName: make(map[string]*node)}
 }
 
-// Effects returns the number of effects so far.
+// Effects returns how many calls that change the file system have been made.
 func (f *FS) Effects() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,8 +101,8 @@ func (f *FS) Crash() {
 	f.crashed = true
 }
 
-// effect counts a mutating call and returns the error to inject, if any.
-func (f *FS) effect(kind, name string) error {
+// countAndInjectFault counts a mutating call and returns the error to inject, if any.
+func (f *FS) countAndInjectFault(kind, name string) error {
 	if f.crashed {
 		return ErrCrashed
 	}
@@ -117,7 +118,7 @@ func (f *FS) effect(kind, name string) error {
 	return nil
 }
 
-func split(name string) []string {
+func splitPath(name string) []string {
 	return strings.FieldsFunc(filepath.Clean(name), func(r rune) bool { return r == filepath.Separator })
 }
 
@@ -126,7 +127,7 @@ func (f *FS) find(name string) (*node, error) {
 		return nil, ErrCrashed
 	}
 	n := f.root
-	for _, part := range split(name) {
+	for _, part := range splitPath(name) {
 		next := n.names[part]
 		if next == nil {
 			return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
@@ -141,7 +142,7 @@ func (f *FS) parent(name string) (*node, string, error) {
 	return n, filepath.Base(name), err
 }
 
-func (n *node) set(name string, to *node) {
+func (n *node) setEntry(name string, to *node) {
 	if to == nil {
 		delete(n.names, name)
 	} else {
@@ -160,11 +161,11 @@ func (f *FS) OpenFile(name string, create bool) (persistence.File, error) {
 		if derr != nil {
 			return nil, derr
 		}
-		if err := f.effect("create", name); err != nil {
+		if err := f.countAndInjectFault("create", name); err != nil {
 			return nil, err
 		}
 		n, err = &node{}, nil
-		dir.set(base, n)
+		dir.setEntry(base, n)
 	}
 	if err != nil {
 		return nil, err
@@ -214,14 +215,14 @@ func (f *FS) MkdirAll(dir string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.root
-	for _, part := range split(dir) {
+	for _, part := range splitPath(dir) {
 		next := n.names[part]
 		if next == nil {
-			if err := f.effect("mkdir", dir); err != nil {
+			if err := f.countAndInjectFault("mkdir", dir); err != nil {
 				return err
 			}
 			next = newDir()
-			n.set(part, next)
+			n.setEntry(part, next)
 		}
 		n = next
 	}
@@ -247,11 +248,11 @@ func (f *FS) Rename(from, to string) error {
 	if old := dst.names[target]; old != nil && old.dir && len(old.names) > 0 {
 		return &fs.PathError{Op: "rename", Path: to, Err: syscall.ENOTEMPTY}
 	}
-	if err := f.effect("rename", from+" "+filepath.Base(to)); err != nil {
+	if err := f.countAndInjectFault("rename", from+" "+filepath.Base(to)); err != nil {
 		return err
 	}
-	dst.set(target, n)
-	src.set(base, nil)
+	dst.setEntry(target, n)
+	src.setEntry(base, nil)
 	return nil
 }
 
@@ -267,10 +268,10 @@ func (f *FS) Link(from, to string) error {
 	if err != nil {
 		return err
 	}
-	if err := f.effect("link", to); err != nil {
+	if err := f.countAndInjectFault("link", to); err != nil {
 		return err
 	}
-	dir.set(base, n)
+	dir.setEntry(base, n)
 	return nil
 }
 
@@ -294,10 +295,10 @@ func (f *FS) Remove(name string) error {
 	if err != nil {
 		return err
 	}
-	if err := f.effect("remove", name); err != nil {
+	if err := f.countAndInjectFault("remove", name); err != nil {
 		return err
 	}
-	dir.set(base, nil)
+	dir.setEntry(base, nil)
 	return nil
 }
 
@@ -318,7 +319,7 @@ func (f *FS) SyncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	if err := f.effect("syncdir", dir); err != nil {
+	if err := f.countAndInjectFault("syncdir", dir); err != nil {
 		return err
 	}
 	n.syncNames(len(n.changes))
@@ -404,7 +405,7 @@ func (f *file) ReadAt(b []byte, pos int64) (int, error) {
 func (f *file) WriteAt(b []byte, pos int64) (int, error) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.fs.effect("write", f.name); err != nil {
+	if err := f.fs.countAndInjectFault("write", f.name); err != nil {
 		return 0, err
 	}
 	var short error
@@ -439,7 +440,7 @@ func (c change) apply(data []byte) []byte {
 func (f *file) Truncate(size int64) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.fs.effect("truncate", f.name); err != nil {
+	if err := f.fs.countAndInjectFault("truncate", f.name); err != nil {
 		return err
 	}
 	c := change{pos: size}
@@ -456,7 +457,7 @@ func (f *file) Sync() error {
 	}
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.fs.effect("sync", f.name); err != nil {
+	if err := f.fs.countAndInjectFault("sync", f.name); err != nil {
 		if !errors.Is(err, ErrCrashed) {
 			f.n.writes = nil
 		}

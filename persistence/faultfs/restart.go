@@ -43,26 +43,26 @@ func (f *FS) Restart(loss Loss, rng *rand.Rand) *FS {
 	f.crashed = true
 	out := New()
 	seen := make(map[*node]*node)
-	out.root = survive(f.root, loss, rng, seen)
+	out.root = copyAfterCrash(f.root, loss, rng, seen)
 	return out
 }
 
-// survive copies the part of a node that survives the crash. It preserves hard links.
-func survive(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *node {
+// copyAfterCrash copies the part of a node that survives the crash. It preserves hard links.
+func copyAfterCrash(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *node {
 	if c := seen[n]; c != nil {
 		return c
 	}
 	c := &node{dir: n.dir}
 	seen[n] = c
 	if n.dir {
-		names := n.survivors(loss, rng)
+		names := n.survivingEntries(loss, rng)
 		c.names, c.durableName = make(map[string]*node), make(map[string]*node)
 		for _, name := range sortedNames(names) {
-			s := survive(names[name], loss, rng, seen)
+			s := copyAfterCrash(names[name], loss, rng, seen)
 			c.names[name], c.durableName[name] = s, s
 		}
 		if loss == LoseNothing {
-			c.keepPending(n, seen)
+			c.copyUnsyncedEntries(n, seen)
 		}
 		return c
 	}
@@ -76,27 +76,27 @@ func survive(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *node {
 	case LoseUnsynced:
 		c.data = append([]byte(nil), n.durable...)
 	case LoseSome:
-		c.data = n.someWrites(rng)
+		c.data = n.applyRandomWrites(rng)
 	}
 	c.durable = append([]byte(nil), c.data...)
 	return c
 }
 
-// keepPending copies the unsynced directory changes of old.
-func (n *node) keepPending(old *node, seen map[*node]*node) {
+// copyUnsyncedEntries copies the unsynced directory changes of old.
+func (n *node) copyUnsyncedEntries(old *node, seen map[*node]*node) {
 	clear(n.durableName)
 	for name, o := range old.durableName {
-		n.durableName[name] = survive(o, LoseNothing, nil, seen)
+		n.durableName[name] = copyAfterCrash(o, LoseNothing, nil, seen)
 	}
 	for _, c := range old.changes {
 		if c.to != nil {
-			c.to = survive(c.to, LoseNothing, nil, seen)
+			c.to = copyAfterCrash(c.to, LoseNothing, nil, seen)
 		}
 		n.changes = append(n.changes, c)
 	}
 }
 
-func (n *node) survivors(loss Loss, rng *rand.Rand) map[string]*node {
+func (n *node) survivingEntries(loss Loss, rng *rand.Rand) map[string]*node {
 	switch loss {
 	case LoseNothing:
 		return n.names
@@ -105,7 +105,7 @@ func (n *node) survivors(loss Loss, rng *rand.Rand) map[string]*node {
 	case LoseSome:
 	}
 	names := maps.Clone(n.durableName)
-	// Each entry independently keeps a prefix of its changes.
+	// For each directory entry, the unsynced changes survive up to a random point.
 	stop := make(map[string]bool)
 	for _, c := range n.changes {
 		if !stop[c.name] && rng.IntN(4) == 0 {
@@ -123,9 +123,9 @@ func (n *node) survivors(loss Loss, rng *rand.Rand) map[string]*node {
 	return names
 }
 
-// someWrites applies either a random subset of the unsynced writes, or a prefix that ends in a
+// applyRandomWrites applies either a random subset of the unsynced writes, or a prefix that ends in a
 // torn write.
-func (n *node) someWrites(rng *rand.Rand) []byte {
+func (n *node) applyRandomWrites(rng *rand.Rand) []byte {
 	data := append([]byte(nil), n.durable...)
 	scattered := rng.IntN(3) == 0
 	keep := rng.IntN(len(n.writes) + 1)
@@ -155,7 +155,7 @@ func sortedNames(m map[string]*node) []string {
 
 // Flip durably XORs one byte of a file with mask. It ignores a position outside the file.
 func (f *FS) Flip(name string, pos int64, mask byte) error {
-	return f.change(name, func(n *node) {
+	return f.modifyDurably(name, func(n *node) {
 		if pos >= 0 && pos < int64(len(n.data)) {
 			n.data[pos] ^= mask
 		}
@@ -164,14 +164,14 @@ func (f *FS) Flip(name string, pos int64, mask byte) error {
 
 // Shorten durably truncates a file if it is longer than size.
 func (f *FS) Shorten(name string, size int64) error {
-	return f.change(name, func(n *node) {
+	return f.modifyDurably(name, func(n *node) {
 		if size >= 0 && size < int64(len(n.data)) {
 			n.data = n.data[:size:size]
 		}
 	})
 }
 
-func (f *FS) change(name string, do func(*node)) error {
+func (f *FS) modifyDurably(name string, do func(*node)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n, err := f.find(name)

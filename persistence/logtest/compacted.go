@@ -19,8 +19,8 @@ type view struct {
 	last    map[string]batch.Record
 }
 
-// viewOf classifies the records of batches, given the aborted and open transactions.
-func viewOf(tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, open []persistence.OpenTransaction) view {
+// readCommittedView classifies the records of batches, given the aborted and open transactions.
+func readCommittedView(tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, open []persistence.OpenTransaction) view {
 	tb.Helper()
 	v := view{last: map[string]batch.Record{}}
 	for _, b := range batches {
@@ -51,9 +51,10 @@ func viewOf(tb testing.TB, batches [][]byte, aborted []persistence.AbortedTxn, o
 	return v
 }
 
-// Compacted compares a compacted log with an uncompacted one that has the same history. Below
-// offset Cleaned, superseded records, aborted records and tombstones may be missing. With Strict,
-// the first two must be missing. From Cleaned on, the logs must be identical.
+// Compacted compares a compacted log with an uncompacted log that received the same batches.
+// Cleaned is the offset up to which the log was compacted. Below it, superseded records, aborted
+// records and tombstones may be missing; with Strict, superseded and aborted records must be
+// missing. The rest of the two logs must be identical.
 type Compacted struct {
 	Cleaned int64
 	Strict  bool
@@ -64,23 +65,23 @@ func (c Compacted) Check(tb testing.TB, want, got persistence.Log) {
 	tb.Helper()
 	require.Equal(tb, want.End(), got.End(), "end")
 	require.Equal(tb, want.LogStart(), got.LogStart(), "log start")
-	same(tb, "epochs", want.Epochs(), got.Epochs())
-	same(tb, "open transactions", want.OpenTransactions(), got.OpenTransactions())
+	requireEqualSlices(tb, "epochs", want.Epochs(), got.Epochs())
+	requireEqualSlices(tb, "open transactions", want.OpenTransactions(), got.OpenTransactions())
 	all, left := Split(Contents(tb, want, 1<<20)), Split(Contents(tb, got, 300))
-	c.sameAbove(tb, all, left)
+	c.checkUncompactedTail(tb, all, left)
 	start, end := want.LogStart(), want.End()
 	wa, err := want.AbortedTxns(start, end)
 	require.NoError(tb, err)
 	ga, err := got.AbortedTxns(start, end)
 	require.NoError(tb, err)
-	w, g := viewOf(tb, all, wa, want.OpenTransactions()), viewOf(tb, left, ga, got.OpenTransactions())
-	c.sameRecords(tb, w, g)
-	c.sameState(tb, w, g)
-	c.strict(tb, g)
+	w, g := readCommittedView(tb, all, wa, want.OpenTransactions()), readCommittedView(tb, left, ga, got.OpenTransactions())
+	c.checkRecordsUnchanged(tb, w, g)
+	c.checkLatestRecordPerKey(tb, w, g)
+	c.checkFullyCompacted(tb, g)
 	checkTimestampLookups(tb, left, got)
 }
 
-func (c Compacted) sameAbove(tb testing.TB, want, got [][]byte) {
+func (c Compacted) checkUncompactedTail(tb testing.TB, want, got [][]byte) {
 	tb.Helper()
 	above := func(all [][]byte) (out []byte) {
 		for _, b := range all {
@@ -93,8 +94,8 @@ func (c Compacted) sameAbove(tb testing.TB, want, got [][]byte) {
 	require.True(tb, bytes.Equal(above(want), above(got)), "batches from %d on", c.Cleaned)
 }
 
-// sameRecords checks that every retained record is unchanged and has its original offset.
-func (c Compacted) sameRecords(tb testing.TB, want, got view) {
+// checkRecordsUnchanged checks that every retained record is unchanged and has its original offset.
+func (c Compacted) checkRecordsUnchanged(tb testing.TB, want, got view) {
 	tb.Helper()
 	was := map[int64]batch.Record{}
 	for _, r := range want.records {
@@ -107,8 +108,9 @@ func (c Compacted) sameRecords(tb testing.TB, want, got view) {
 	}
 }
 
-// sameState checks that every key has the same latest record, unless that is a purged tombstone.
-func (c Compacted) sameState(tb testing.TB, want, got view) {
+// checkLatestRecordPerKey checks that every key has the same latest record, unless that is a
+// purged tombstone.
+func (c Compacted) checkLatestRecordPerKey(tb testing.TB, want, got view) {
 	tb.Helper()
 	for key, r := range want.last {
 		g, ok := got.last[key]
@@ -121,7 +123,7 @@ func (c Compacted) sameState(tb testing.TB, want, got view) {
 	require.LessOrEqual(tb, len(got.last), len(want.last))
 }
 
-func (c Compacted) strict(tb testing.TB, got view) {
+func (c Compacted) checkFullyCompacted(tb testing.TB, got view) {
 	tb.Helper()
 	if !c.Strict {
 		return

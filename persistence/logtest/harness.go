@@ -59,7 +59,7 @@ func newFixture(tb testing.TB, h Harness, cfg persistence.Config) *fixture {
 	return b
 }
 
-// reopen closes cleanly and opens again.
+// reopen shuts the manager down cleanly and opens the log again.
 func (b *fixture) reopen() {
 	b.t.Helper()
 	require.NoError(b.t, b.s.Close())
@@ -190,9 +190,9 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	require.Equal(tb, want.LogStart(), got.LogStart(), "log start")
 	require.Equal(tb, want.End(), got.End(), "end")
 	require.Equal(tb, want.LatestEpoch(), got.LatestEpoch(), "latest epoch")
-	same(tb, "epochs", want.Epochs(), got.Epochs())
-	same(tb, "producers", lastBatches(want), lastBatches(got))
-	same(tb, "open transactions", want.OpenTransactions(), got.OpenTransactions())
+	requireEqualSlices(tb, "epochs", want.Epochs(), got.Epochs())
+	requireEqualSlices(tb, "producers", lastBatches(want), lastBatches(got))
+	requireEqualSlices(tb, "open transactions", want.OpenTransactions(), got.OpenTransactions())
 	wu, wok := want.FirstUnstable()
 	gu, gok := got.FirstUnstable()
 	require.Equal(tb, wok, gok)
@@ -201,7 +201,7 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	step := max((end-start)/40, 1)
 	for off := start; off <= end; off += step {
 		for _, limit := range []int{1, 400, 1 << 20} {
-			err := errors.Join(sameRead(want, got, off, limit, end, true), sameRead(want, got, off, limit, off+(end-off)/2, limit > 1))
+			err := errors.Join(compareReads(want, got, off, limit, end, true), compareReads(want, got, off, limit, off+(end-off)/2, limit > 1))
 			if err != nil {
 				tb.Fatalf("read at %d: %v", off, err)
 			}
@@ -213,13 +213,13 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 		require.NoError(tb, err)
 		ga, err := got.AbortedTxns(off, end)
 		require.NoError(tb, err)
-		same(tb, "aborted transactions", wa, ga)
+		requireEqualSlices(tb, "aborted transactions", wa, ga)
 	}
-	compareTimes(tb, want, got)
+	compareTimestampLookups(tb, want, got)
 }
 
-// compareTimes compares lookups by timestamp.
-func compareTimes(tb testing.TB, want, got persistence.Log) {
+// compareTimestampLookups compares lookups by timestamp.
+func compareTimestampLookups(tb testing.TB, want, got persistence.Log) {
 	tb.Helper()
 	wm, wok, err := want.MaxTimestamp()
 	require.NoError(tb, err)
@@ -235,8 +235,8 @@ func compareTimes(tb testing.TB, want, got persistence.Log) {
 	}
 }
 
-// sameRead compares the common prefix of two reads, because a read may stop at a segment boundary.
-func sameRead(want, got persistence.Log, off int64, limit int, upTo int64, minOne bool) error {
+// compareReads compares the common prefix of two reads, because a read may stop at a segment boundary.
+func compareReads(want, got persistence.Log, off int64, limit int, upTo int64, minOne bool) error {
 	w, _, wantErr := checkedRead(want, off, limit, upTo, minOne)
 	g, _, gotErr := checkedRead(got, off, limit, upTo, minOne)
 	if err := errors.Join(wantErr, gotErr); err != nil {
@@ -248,7 +248,7 @@ func sameRead(want, got persistence.Log, off int64, limit int, upTo int64, minOn
 	return nil
 }
 
-func same[T any](tb testing.TB, what string, want, got []T) {
+func requireEqualSlices[T any](tb testing.TB, what string, want, got []T) {
 	tb.Helper()
 	if len(want) == 0 && len(got) == 0 || reflect.DeepEqual(want, got) {
 		return

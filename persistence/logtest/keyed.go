@@ -24,34 +24,34 @@ func NewKeyed(rng *rand.Rand) *Keyed {
 	return &Keyed{Now: 1000, rng: rng, seq: map[int64]int32{}, open: map[int64]bool{}}
 }
 
-// Batch returns a batch whose base offset is at or above end.
-func (s *Keyed) Batch(end int64) []byte {
+// Batch returns a random batch whose base offset is at least logEnd.
+func (s *Keyed) Batch(logEnd int64) []byte {
 	if s.rng.IntN(15) == 0 {
 		s.epoch++
 	}
 	if s.rng.IntN(12) == 0 {
-		end += int64(s.rng.IntN(5))
+		logEnd += int64(s.rng.IntN(5))
 	}
 	s.Now += int64(s.rng.IntN(20))
 	pid := int64(1 + s.rng.IntN(3))
 	if kind := s.rng.IntN(12); kind < 4 && s.open[pid] {
-		return s.end(pid, kind > 1, end)
+		return s.endTransaction(pid, kind > 1, logEnd)
 	} else if kind == 4 && s.rng.IntN(8) == 0 {
 		clear(s.seq)
 		clear(s.open)
-		return marker(batch.MirrorPIDReset(s.epoch, s.Now, "source"), end, s.epoch)
+		return withOffsetAndEpoch(batch.MirrorPIDReset(s.epoch, s.Now, "source"), logEnd, s.epoch)
 	}
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch = end, s.epoch
+	p.BaseOffset, p.LeaderEpoch = logEnd, s.epoch
 	n := 1 + s.rng.IntN(4)
 	switch s.rng.IntN(3) {
 	case 0:
 		p.Attributes |= batch.AttrTransactional
 		s.open[pid] = true
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, s.sequence(pid, n)
+		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, s.reserveSequences(pid, n)
 	case 1:
 		pid += 10
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, s.sequence(pid, n)
+		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, s.reserveSequences(pid, n)
 	}
 	recs := make([]batch.Record, n)
 	for i := range recs {
@@ -71,22 +71,22 @@ func (s *Keyed) Batch(end int64) []byte {
 func (s *Keyed) EndAll(end int64) (out []byte) {
 	for pid := int64(1); pid < 4; pid++ {
 		if s.open[pid] {
-			out = append(out, s.end(pid, s.rng.IntN(2) == 0, end)...)
+			out = append(out, s.endTransaction(pid, s.rng.IntN(2) == 0, end)...)
 			end++
 		}
 	}
 	return out
 }
 
-func (s *Keyed) end(pid int64, commit bool, end int64) []byte {
+func (s *Keyed) endTransaction(pid int64, commit bool, end int64) []byte {
 	s.open[pid] = false
 	if commit {
-		return marker(batch.CommitMarker(pid, 0, 1, s.Now), end, s.epoch)
+		return withOffsetAndEpoch(batch.CommitMarker(pid, 0, 1, s.Now), end, s.epoch)
 	}
-	return marker(batch.AbortMarker(pid, 0, 1, s.Now), end, s.epoch)
+	return withOffsetAndEpoch(batch.AbortMarker(pid, 0, 1, s.Now), end, s.epoch)
 }
 
-func (s *Keyed) sequence(pid int64, n int) int32 {
+func (s *Keyed) reserveSequences(pid int64, n int) int32 {
 	at := s.seq[pid]
 	s.seq[pid] += int32(n)
 	return at

@@ -25,21 +25,21 @@ func NewScript(rng *rand.Rand) *Script {
 	return &Script{rng: rng, seq: make(map[int64]int32), open: make(map[int64]bool), now: 1000}
 }
 
-// Batches returns one to four batches that start at or above end.
-func (s *Script) Batches(end int64) []byte {
+// Batches returns one to four random batches whose offsets are at least logEnd.
+func (s *Script) Batches(logEnd int64) []byte {
 	var out []byte
 	for range 1 + s.rng.IntN(4) {
-		b := s.batch(end)
+		b := s.randomBatch(logEnd)
 		h, err := batch.ParseHeader(b)
 		if err != nil {
 			panic(err)
 		}
-		out, end = append(out, b...), h.LastOffset()+1
+		out, logEnd = append(out, b...), h.LastOffset()+1
 	}
 	return out
 }
 
-func (s *Script) batch(end int64) []byte {
+func (s *Script) randomBatch(end int64) []byte {
 	if s.rng.IntN(12) == 0 {
 		s.epoch++
 	}
@@ -52,13 +52,13 @@ func (s *Script) batch(end int64) []byte {
 	case k == 0:
 		clear(s.seq)
 		clear(s.open)
-		return marker(batch.MirrorPIDReset(s.epoch, s.now, "source"), end, s.epoch)
+		return withOffsetAndEpoch(batch.MirrorPIDReset(s.epoch, s.now, "source"), end, s.epoch)
 	case k < 4 && s.open[pid]:
 		s.open[pid] = false
 		if k == 1 {
-			return marker(batch.CommitMarker(pid, 0, 1, s.now), end, s.epoch)
+			return withOffsetAndEpoch(batch.CommitMarker(pid, 0, 1, s.now), end, s.epoch)
 		}
-		return marker(batch.AbortMarker(pid, 0, 1, s.now), end, s.epoch)
+		return withOffsetAndEpoch(batch.AbortMarker(pid, 0, 1, s.now), end, s.epoch)
 	}
 	spec := Spec{Base: end, Count: 1 + s.rng.IntN(5), Epoch: s.epoch, Time: s.now, Value: fmt.Sprint(s.rng.Int64())}
 	switch s.rng.IntN(3) {
@@ -83,14 +83,14 @@ func (s *Script) Step(tb testing.TB, logs ...persistence.Log) string {
 	l := logs[0]
 	start, end := l.LogStart(), l.End()
 	within := start + s.rng.Int64N(end-start+1)
-	what, do := s.pick(tb, start, end, within)
+	what, do := s.pickOperation(tb, start, end, within)
 	for _, l := range logs {
 		require.NoError(tb, do(l), what)
 	}
 	return what
 }
 
-func (s *Script) pick(tb testing.TB, start, end, within int64) (string, func(persistence.Log) error) {
+func (s *Script) pickOperation(tb testing.TB, start, end, within int64) (string, func(persistence.Log) error) {
 	tb.Helper()
 	switch s.rng.IntN(25) {
 	case 0:
@@ -123,9 +123,9 @@ func (s *Script) pick(tb testing.TB, start, end, within int64) (string, func(per
 	}
 }
 
-// testRandom compares a log with the model through random operations and clean and unclean
+// testLogMatchesModel compares a log with the model through random operations and clean and unclean
 // restarts.
-func testRandom(t *testing.T, h Harness) {
+func testLogMatchesModel(t *testing.T, h Harness) {
 	t.Helper()
 	for seed := range uint64(3) {
 		b := newFixture(t, h, persistence.Config{SegmentBytes: 1500, IndexIntervalBytes: 150, SegmentMillis: 2000})

@@ -35,22 +35,22 @@ func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
 		{"DivergedEpoch", testDivergedEpoch},
 		{"TruncateAndRefill", testTruncateAndRefill},
 		{"TruncateInGapAndBatch", testTruncateEdges},
-		{"RestartAt", testRestart},
+		{"RestartAt", testRestartAtEmptiesLog},
 		{"TruncationCounts", testTruncationCounts},
-		{"EpochsTrimmed", testEpochs},
+		{"EpochsTrimmed", testEpochCacheIsTrimmed},
 		{"AbortedTxns", testAbortedTxns},
-		{"Producers", testProducers},
+		{"Producers", testProducerSequenceValidation},
 		{"PIDReset", testPIDReset},
-		{"Timestamps", testTimestamps},
+		{"Timestamps", testTimestampLookups},
 		{"LargeBatches", testLargeBatches},
 		{"Names", testTopicNames},
-		{"Codecs", testCodecs},
+		{"Codecs", testCompressedBatchesAreStoredUnchanged},
 		{"RetentionBySize", testRetentionSize},
 		{"RetentionByTime", testRetentionTime},
-		{"WideGap", testWideGap},
-		{"Closed", testClosed},
-		{"ChunkOutlivesTruncation", testChunk},
-		{"Random", testRandom},
+		{"WideGap", testOffsetGapBeyondInt32},
+		{"Closed", testClosedLogRejectsCalls},
+		{"ChunkOutlivesTruncation", testChunkOutlivesItsRecords},
+		{"Random", testLogMatchesModel},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(t, newHarness(t)) })
 	}
@@ -86,7 +86,7 @@ func testAppend(t *testing.T, h Harness) {
 		"incomplete header": Build(Spec{Base: 93, Count: 1})[:60],
 		"half":              many[:len(many)-1],
 		"order":             append(Build(Spec{Base: 99, Count: 2}), Build(Spec{Base: 100, Count: 1})...),
-		"wrong crc":         flipped(Build(Spec{Base: 93, Count: 1, Value: "x"})),
+		"wrong crc":         corruptLastByte(Build(Spec{Base: 93, Count: 1, Value: "x"})),
 		"bad header":        make([]byte, 100),
 	} {
 		_, err := b.log.Append(bad, persistence.AppendOptions{CheckCRC: true})
@@ -101,7 +101,7 @@ func testAppend(t *testing.T, h Harness) {
 	}
 }
 
-func flipped(b []byte) []byte {
+func corruptLastByte(b []byte) []byte {
 	b[len(b)-1] ^= 1
 	return b
 }
@@ -286,7 +286,7 @@ func testTruncateEdges(t *testing.T, h Harness) {
 	b.append(Build(Spec{Base: 7, Count: 1}))
 }
 
-func testRestart(t *testing.T, h Harness) {
+func testRestartAtEmptiesLog(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
 	all := b.fill(30)
@@ -308,7 +308,7 @@ func testRestart(t *testing.T, h Harness) {
 	require.ErrorIs(t, err, persistence.ErrOffsetOutOfRange)
 }
 
-func testEpochs(t *testing.T, h Harness) {
+func testEpochCacheIsTrimmed(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
 	b.fill(40) // epochs 0 to 3 start at offsets 0, 20, 40 and 60

@@ -15,7 +15,7 @@ import (
 	"kagami/persistence"
 )
 
-func testTimestamps(t *testing.T, h Harness) {
+func testTimestampLookups(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, persistence.Config{IndexIntervalBytes: 1, SegmentMillis: math.MaxInt64 / 2})
 	broker := Build(Spec{Base: 0, Count: 3, Time: 1000})
@@ -108,9 +108,9 @@ func testTopicNames(t *testing.T, h Harness) {
 	require.NoError(t, s.Close())
 }
 
-// testCodecs checks that batches are stored unchanged and stay searchable even if they cannot be
-// decompressed.
-func testCodecs(t *testing.T, h Harness) {
+// testCompressedBatchesAreStoredUnchanged checks that batches are stored unchanged and stay
+// searchable even if they cannot be decompressed.
+func testCompressedBatchesAreStoredUnchanged(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
 	var want []byte
@@ -189,7 +189,7 @@ func testRetentionTime(t *testing.T, h Harness) {
 	require.EqualValues(t, 121, b.log.End())
 }
 
-func testWideGap(t *testing.T, h Harness) {
+func testOffsetGapBeyondInt32(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
 	base := int64(0)
@@ -205,8 +205,8 @@ func testWideGap(t *testing.T, h Harness) {
 	}
 }
 
-// testTruncationCounts checks that planned and actual truncations count exactly the removed
-// batches that reach the log start or beyond.
+// testTruncationCounts checks the record and byte counts that planned and actual truncations
+// report. Batches entirely below the log start must not be counted.
 func testTruncationCounts(t *testing.T, h Harness) {
 	t.Helper()
 	truncations := map[string]func(l persistence.Log) (persistence.Truncation, error){
@@ -247,7 +247,7 @@ func testTruncationCounts(t *testing.T, h Harness) {
 	}
 }
 
-func testClosed(t *testing.T, h Harness) {
+func testClosedLogRejectsCalls(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
 	b.fill(3)
@@ -277,9 +277,9 @@ func testClosed(t *testing.T, h Harness) {
 	require.ErrorIs(t, err, persistence.ErrClosed)
 }
 
-// testChunk checks that an unreleased chunk stays readable after its records are removed or the
-// log is closed.
-func testChunk(t *testing.T, h Harness) {
+// testChunkOutlivesItsRecords checks that an unreleased chunk stays readable after its records are
+// removed or the log is closed.
+func testChunkOutlivesItsRecords(t *testing.T, h Harness) {
 	t.Helper()
 	for _, c := range []struct {
 		name string

@@ -10,12 +10,12 @@ import (
 	"kagami/persistence"
 )
 
-func marker(b []byte, base int64, epoch int32) []byte {
+func withOffsetAndEpoch(b []byte, base int64, epoch int32) []byte {
 	batch.SetOffsetAndEpoch(b, base, epoch)
 	return b
 }
 
-func header(tb testing.TB, s Spec) batch.Header {
+func buildHeader(tb testing.TB, s Spec) batch.Header {
 	tb.Helper()
 	h, err := batch.ParseHeader(Build(s))
 	require.NoError(tb, err)
@@ -29,8 +29,8 @@ func testAbortedTxns(t *testing.T, h Harness) {
 		Build(Spec{Base: 0, Count: 1, Producer: 1, Txn: true}),
 		Build(Spec{Base: 1, Count: 1}),
 		Build(Spec{Base: 2, Count: 1, Producer: 2, Txn: true}),
-		marker(batch.AbortMarker(1, 0, 3, 9), 3, 0),
-		marker(batch.CommitMarker(2, 0, 3, 9), 4, 0),
+		withOffsetAndEpoch(batch.AbortMarker(1, 0, 3, 9), 3, 0),
+		withOffsetAndEpoch(batch.CommitMarker(2, 0, 3, 9), 4, 0),
 		Build(Spec{Base: 5, Count: 1, Producer: 3, Txn: true, ProducerEpoch: 4}),
 	)
 	want := []persistence.AbortedTxn{{ProducerID: 1, FirstOffset: 0, LastOffset: 3, LastStableOffset: 2}}
@@ -67,7 +67,7 @@ func testAbortedTxns(t *testing.T, h Harness) {
 	require.Empty(t, got)
 }
 
-func testProducers(t *testing.T, h Harness) {
+func testProducerSequenceValidation(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
 	for i := range int32(7) {
@@ -98,7 +98,7 @@ func testProducers(t *testing.T, h Harness) {
 		{"outside its transaction", Spec{Count: 1, Producer: 8, Seq: 1}, persistence.ErrInvalidTxnState, -1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			err := b.log.CheckProducer(header(t, c.spec))
+			err := b.log.CheckProducer(buildHeader(t, c.spec))
 			switch {
 			case c.dup >= 0:
 				require.ErrorAs(t, err, &dup)
@@ -112,8 +112,8 @@ func testProducers(t *testing.T, h Harness) {
 	}
 	for _, restart := range []func(){b.crash, b.reopen} {
 		restart()
-		require.ErrorAs(t, b.log.CheckProducer(header(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 12})), &dup)
-		require.NoError(t, b.log.CheckProducer(header(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 14})))
+		require.ErrorAs(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 12})), &dup)
+		require.NoError(t, b.log.CheckProducer(buildHeader(t, Spec{Count: 2, Producer: 5, ProducerEpoch: 1, Seq: 14})))
 	}
 }
 
@@ -123,8 +123,8 @@ func testPIDReset(t *testing.T, h Harness) {
 	for i := range int64(4) {
 		b.append(Build(Spec{Base: i, Count: 1, Producer: 10, Seq: int32(i)}))
 	}
-	b.append(marker(batch.MirrorPIDReset(7, 1, "src"), 4, 7))
-	first := header(t, Spec{Count: 1, Producer: 10})
+	b.append(withOffsetAndEpoch(batch.MirrorPIDReset(7, 1, "src"), 4, 7))
+	first := buildHeader(t, Spec{Count: 1, Producer: 10})
 	for _, restart := range []func(){func() {}, b.crash, b.reopen} {
 		restart()
 		require.EqualValues(t, 5, b.log.End())
@@ -136,7 +136,7 @@ func testPIDReset(t *testing.T, h Harness) {
 	require.NoError(t, err)
 	require.Len(t, b.log.Producers(), 1, "truncating the reset restores the producers")
 	b.append(Build(Spec{Base: 4, Count: 1, Producer: 11, Txn: true}))
-	b.append(marker(batch.MirrorPIDReset(7, 1, "src"), 5, 7))
+	b.append(withOffsetAndEpoch(batch.MirrorPIDReset(7, 1, "src"), 5, 7))
 	b.crash()
 	require.Empty(t, b.log.OpenTransactions(), "a reset aborts open transactions")
 	got, err := b.log.AbortedTxns(0, 6)

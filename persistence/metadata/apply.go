@@ -127,7 +127,7 @@ func (b *builder) createTopic(offset int64, r *wire.TopicRecord) error {
 }
 
 func (b *builder) setPartition(r *wire.PartitionRecord) error {
-	t, err := b.topic(r.TopicID, true)
+	t, err := b.mutableTopic(r.TopicID, true)
 	if err != nil {
 		return fmt.Errorf("partition record: %w", err)
 	}
@@ -147,7 +147,7 @@ func (b *builder) setPartition(r *wire.PartitionRecord) error {
 }
 
 func (b *builder) changePartition(r *wire.PartitionChangeRecord) error {
-	t, err := b.topic(r.TopicID, true)
+	t, err := b.mutableTopic(r.TopicID, true)
 	if err != nil {
 		return fmt.Errorf("partition change: %w", err)
 	}
@@ -182,7 +182,7 @@ func (b *builder) removeTopic(r *wire.RemoveTopicRecord) error {
 	b.copyTopicMaps()
 	delete(b.img.topics, t.Name)
 	delete(b.img.byID, t.ID)
-	b.touch(t.Name)
+	b.markTopicChanged(t.Name)
 	return nil
 }
 
@@ -211,7 +211,7 @@ func (b *builder) setTopicConfig(r *wire.ConfigRecord) error {
 	if old == nil {
 		return fmt.Errorf("%w: config of topic %s, which does not exist", ErrBadRecord, r.ResourceName)
 	}
-	t, err := b.topic(old.ID, false)
+	t, err := b.mutableTopic(old.ID, false)
 	if err != nil {
 		return err
 	}
@@ -220,7 +220,7 @@ func (b *builder) setTopicConfig(r *wire.ConfigRecord) error {
 		own.configs = true
 		b.copiedTopics[t] = own
 	}
-	t.Configs = put(t.Configs, r.Name, r.Value)
+	t.Configs = setOrDelete(t.Configs, r.Name, r.Value)
 	if r.Name == messages.MirrorNameConfig {
 		t.Mirror, t.Desired = messages.ParseMirrorName(t.Configs[r.Name])
 	}
@@ -230,8 +230,9 @@ func (b *builder) setTopicConfig(r *wire.ConfigRecord) error {
 // copiedConfigs records the resources whose config maps a builder has cloned.
 type copiedConfigs map[string]bool
 
-// apply applies r to the configs by resource name, cloning each map before its first change.
-// It drops a resource that has no configs left.
+// apply applies r to configs, which holds one config map per resource name, and returns the
+// result. It clones each map before changing it for the first time, and drops a resource that has
+// no configs left.
 func (c *copiedConfigs) apply(configs map[string]map[string]string, r *wire.ConfigRecord) map[string]map[string]string {
 	if *c == nil {
 		*c, configs = copiedConfigs{}, maps.Collect(maps.All(configs))
@@ -240,7 +241,7 @@ func (c *copiedConfigs) apply(configs map[string]map[string]string, r *wire.Conf
 	if !(*c)[r.ResourceName] {
 		m, (*c)[r.ResourceName] = maps.Clone(m), true
 	}
-	if m = put(m, r.Name, r.Value); len(m) == 0 {
+	if m = setOrDelete(m, r.Name, r.Value); len(m) == 0 {
 		delete(configs, r.ResourceName)
 	} else {
 		configs[r.ResourceName] = m
@@ -260,11 +261,11 @@ func (b *builder) setMirrorConfig(r *wire.ConfigRecord) {
 		}
 		b.copiedMirrors[r.ResourceName] = m
 	}
-	if secretConfig(messages.ResourceClusterMirror, r.Name) {
+	if isSecretConfig(messages.ResourceClusterMirror, r.Name) {
 		old, had := m.Configs[r.Name]
-		b.noteSecret(old, had, recordSecrets(r))
+		b.markSecretChanged(old, had, secretsInRecord(r))
 	}
-	m.Configs = put(m.Configs, r.Name, r.Value)
+	m.Configs = setOrDelete(m.Configs, r.Name, r.Value)
 	b.delta.Mirrors[r.ResourceName] = struct{}{}
 }
 
@@ -304,9 +305,9 @@ func (b *builder) unregisterNode(id messages.NodeID) {
 	b.delta.Brokers = true
 }
 
-// topic returns a mutable copy of a topic. If partitions is set, its partition slice is mutable
+// mutableTopic returns a mutable copy of a topic. If partitions is set, its partition slice is mutable
 // too.
-func (b *builder) topic(id messages.TopicID, partitions bool) (*Topic, error) {
+func (b *builder) mutableTopic(id messages.TopicID, partitions bool) (*Topic, error) {
 	t := b.img.byID[id]
 	if t == nil {
 		return nil, fmt.Errorf("%w: topic id %s does not exist", ErrBadRecord, id)
@@ -342,10 +343,10 @@ func (b *builder) copyTopicMaps() {
 
 func (b *builder) putTopic(t *Topic) {
 	b.img.topics[t.Name], b.img.byID[t.ID] = t, t
-	b.touch(t.Name)
+	b.markTopicChanged(t.Name)
 }
 
-func (b *builder) touch(topic string) { b.delta.Topics[topic] = struct{}{} }
+func (b *builder) markTopicChanged(topic string) { b.delta.Topics[topic] = struct{}{} }
 
 // finish sorts what changed and returns the delta. The builder must not be used
 // afterwards.
@@ -368,9 +369,9 @@ func (b *builder) finish(offset int64) Delta {
 	return b.delta
 }
 
-// mergeSorted returns old (sorted by name) with the touched names replaced by
-// their current value, or left out where that is nil.
-func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) string, now func(string) *T) []*T {
+// mergeSorted returns an updated copy of a list that is sorted by name. Each name in touched gets
+// the element that lookup returns, or is left out if lookup returns nil.
+func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) string, lookup func(string) *T) []*T {
 	out := make([]*T, 0, len(old)+len(touched))
 	for _, o := range old {
 		if _, ok := touched[name(o)]; !ok {
@@ -379,7 +380,7 @@ func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) str
 	}
 	kept := len(out)
 	for n := range touched {
-		if t := now(n); t != nil {
+		if t := lookup(n); t != nil {
 			out = append(out, t)
 		}
 	}
@@ -397,7 +398,7 @@ func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) str
 	return out
 }
 
-func put(m map[string]string, key string, value *string) map[string]string {
+func setOrDelete(m map[string]string, key string, value *string) map[string]string {
 	if value == nil {
 		delete(m, key)
 		return m

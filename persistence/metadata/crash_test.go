@@ -10,9 +10,9 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// TestStoreSnapshotCrashes crashes at every file system operation of writing snapshots. The
+// TestImageSurvivesCrashDuringSnapshot crashes at every file system operation of writing snapshots. The
 // reloaded image must always match the log.
-func TestStoreSnapshotCrashes(t *testing.T) {
+func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 		for crashAt := 1; ; crashAt++ {
 			fsys := faultfs.New()
@@ -32,13 +32,13 @@ func TestStoreSnapshotCrashes(t *testing.T) {
 					break
 				}
 				mustAppend(t, s, append(topicRecords(string(rune('a'+round)), byte(round+1), 5), topicConfig(string(rune('a'+round)), "k", "v"))...)
-				want = dump(t, s.Image())
+				want = encodeImage(t, s.Image())
 				s.Close()
 			}
 			done := !fsys.Crashed()
 			after := fsys.Restart(loss, rand.New(rand.NewPCG(uint64(crashAt), 1)))
 			s := openStore(t, p, func(o *Options) { o.FS, o.Dir = after, "/d" })
-			if !bytes.Equal(dump(t, s.Image()), want) {
+			if !bytes.Equal(encodeImage(t, s.Image()), want) {
 				t.Fatalf("loss %v, crash at effect %d: the reloaded image differs", loss, crashAt)
 			}
 			s.Close()
@@ -56,7 +56,7 @@ func TestStoreSnapshotCrashes(t *testing.T) {
 // image.
 func FuzzSnapshot(f *testing.F) {
 	var good bytes.Buffer
-	img, err := EmptyImage().Apply(0, append(topicRecords("a", 1, 3), claim(1, 1)))
+	img, err := EmptyImage().Apply(0, append(topicRecords("a", 1, 3), controllerClaimRecord(1, 1)))
 	if err != nil {
 		f.Fatal(err)
 	}

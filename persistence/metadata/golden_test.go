@@ -20,7 +20,7 @@ func goldenImage(t *testing.T) *Image {
 	t.Helper()
 	records := topicRecords("orders", 7, 2)
 	value := "m.paused"
-	records = append(records, bump(7, 1, 4), ConfigRecord(messages.ResourceTopic, "orders", "mirror.name", &value), claim(1, 3),
+	records = append(records, epochBumpRecord(7, 1, 4), ConfigRecord(messages.ResourceTopic, "orders", "mirror.name", &value), controllerClaimRecord(1, 3),
 		NodeRecord(messages.Node{ID: 1, Rack: "r", Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094}}}))
 	bootstrap := "h:9092"
 	records = append(records, ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", &bootstrap),
@@ -32,10 +32,10 @@ func goldenImage(t *testing.T) *Image {
 	return d.New
 }
 
-// TestGoldenBytes pins the on-disk format of a change and of a snapshot.
-func TestGoldenBytes(t *testing.T) {
+// TestChangeAndSnapshotMatchGoldenBytes pins the on-disk format of a change and of a snapshot.
+func TestChangeAndSnapshotMatchGoldenBytes(t *testing.T) {
 	change, err := appendBatch(nil, Change{
-		Records: append(topicRecords("orders", 7, 1), bump(7, 0, 4)), Claim: 3,
+		Records: append(topicRecords("orders", 7, 1), epochBumpRecord(7, 0, 4)), Claim: 3,
 		Requester: messages.Requester{Principal: "User:a", ClientID: "c", Host: "1.2.3.4", RequestID: "r"},
 	}, 1700000000000)
 	if err != nil {

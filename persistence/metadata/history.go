@@ -41,10 +41,10 @@ func (i *Image) Replay(b []byte) (Step, error) {
 		return Step{}, err
 	}
 	var s Step
-	if s.Change, err = changeOf(raw); err != nil {
+	if s.Change, err = decodeChange(raw); err != nil {
 		return Step{}, fmt.Errorf("replay metadata batch at offset %d: %w", h.BaseOffset, err)
 	}
-	s.Stale = claimOf(raw, s.Records) < i.ControllerEpoch()
+	s.Stale = batchControllerEpoch(raw, s.Records) < i.ControllerEpoch()
 	if !s.Stale {
 		for n, r := range s.Records {
 			if err := bld.apply(h.BaseOffset+int64(n), r); err != nil {

@@ -12,8 +12,8 @@ import (
 	"kagami/persistence"
 )
 
-// replayed applies the batches in log to base.
-func replayed(t *testing.T, base *Image, log []byte) *Image {
+// replayBatches applies the batches in log to base.
+func replayBatches(t *testing.T, base *Image, log []byte) *Image {
 	t.Helper()
 	for len(log) > 0 {
 		_, content, rest, err := batch.Next(log)
@@ -29,16 +29,16 @@ func replayed(t *testing.T, base *Image, log []byte) *Image {
 func TestReplayMatchesStore(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
-	mustAppend(t, s, claim(1, 1))
+	mustAppend(t, s, controllerClaimRecord(1, 1))
 	mustAppend(t, s, topicRecords("t", 1, 2)...)
-	mustAppend(t, s, claim(2, 2))
+	mustAppend(t, s, controllerClaimRecord(2, 2))
 	_, err := s.AppendAll(t.Context(), []Change{{Records: []Record{topicConfig("t", "retention.ms", "1")}, Claim: 1}})
 	require.ErrorIs(t, err, ErrStale)
-	mustAppend(t, s, topicConfig("t", "retention.ms", "2"), bump(1, 0, 7))
-	got := replayed(t, EmptyImage(), p.bytes)
-	require.Equal(t, dump(t, s.Image()), dump(t, got))
+	mustAppend(t, s, topicConfig("t", "retention.ms", "2"), epochBumpRecord(1, 0, 7))
+	got := replayBatches(t, EmptyImage(), p.bytes)
+	require.Equal(t, encodeImage(t, s.Image()), encodeImage(t, got))
 	require.Equal(t, s.Image().Offset(), got.Offset())
-	require.Equal(t, dump(t, got), dump(t, replayed(t, got, p.bytes)), "replaying applied batches changes nothing")
+	require.Equal(t, encodeImage(t, got), encodeImage(t, replayBatches(t, got, p.bytes)), "replaying applied batches changes nothing")
 }
 
 func TestReplayReportsRequester(t *testing.T) {
@@ -56,7 +56,7 @@ func TestReplayReportsRequester(t *testing.T) {
 	require.ErrorIs(t, err, batch.ErrCorrupt)
 }
 
-func TestImageBefore(t *testing.T) {
+func TestImageBeforePicksOldestValidSnapshot(t *testing.T) {
 	dir := t.TempDir()
 	p := newFakePartition()
 	s := openStore(t, p, func(o *Options) { o.Dir = dir })
@@ -72,7 +72,7 @@ func TestImageBefore(t *testing.T) {
 	got, err := ImageBefore(persistence.OSFS{}, dir, 1)
 	require.NoError(t, err)
 	require.Equal(t, first.Offset(), got.Offset(), "the oldest snapshot leaves the most history to replay")
-	require.Equal(t, dump(t, first), dump(t, got))
+	require.Equal(t, encodeImage(t, first), encodeImage(t, got))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, snapshotName(first.Offset()+1, 1)), []byte("x"), 0o600))
 	got, err = ImageBefore(persistence.OSFS{}, dir, 1)
 	require.NoError(t, err)

@@ -85,7 +85,7 @@ func EmptyImage() *Image {
 // Offset returns the offset of the last applied record, or -1 if there is none.
 func (i *Image) Offset() int64 { return i.offset }
 
-// ClusterID returns "" until the first record of the log is written.
+// ClusterID returns the cluster's ID, or "" if the metadata log is still empty.
 func (i *Image) ClusterID() string { return i.clusterID }
 
 // Controller returns the current controller, or NoNode if there has never been one.

@@ -8,8 +8,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// records calls add with the records that rebuild the image, in a deterministic order.
-func (i *Image) records(add func(Record)) {
+// emitRecords calls add with the records that rebuild the image, in a deterministic order.
+func (i *Image) emitRecords(add func(Record)) {
 	if i.clusterID != "" {
 		r := wire.NewPtrClusterRecord()
 		r.ClusterID = i.clusterID
@@ -39,14 +39,14 @@ func (i *Image) records(add func(Record)) {
 		add(r)
 	}
 	for _, t := range i.sorted {
-		t.records(add)
+		t.emitRecords(add)
 	}
-	i.mirrorAndBrokerRecords(add)
+	i.emitMirrorAndBrokerRecords(add)
 	for _, name := range slices.Sorted(maps.Keys(i.groups)) {
-		configRecords(add, messages.ResourceGroup, name, i.groups[name])
+		emitConfigRecords(add, messages.ResourceGroup, name, i.groups[name])
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.metrics)) {
-		configRecords(add, messages.ResourceClientMetrics, name, i.metrics[name])
+		emitConfigRecords(add, messages.ResourceClientMetrics, name, i.metrics[name])
 	}
 	for _, q := range i.quotas {
 		for _, key := range slices.Sorted(maps.Keys(q.Limits)) {
@@ -54,29 +54,29 @@ func (i *Image) records(add func(Record)) {
 			add(QuotaRecord(q.Entity, key, &limit))
 		}
 	}
-	i.securityRecords(add)
+	i.emitSecurityRecords(add)
 }
 
-func (i *Image) mirrorAndBrokerRecords(add func(Record)) {
+func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {
 	for _, m := range i.mirrors {
-		configRecords(add, messages.ResourceClusterMirror, m.Name, m.Configs)
+		emitConfigRecords(add, messages.ResourceClusterMirror, m.Name, m.Configs)
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.brokers)) {
-		configRecords(add, messages.ResourceBroker, name, i.brokers[name])
+		emitConfigRecords(add, messages.ResourceBroker, name, i.brokers[name])
 	}
 }
 
-func (t *Topic) records(add func(Record)) {
+func (t *Topic) emitRecords(add func(Record)) {
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID, r.CreatedAt = t.Name, t.ID, t.CreatedAt
 	add(r)
 	for n, p := range t.Partitions {
 		add(PartitionRecord(t.ID, int32(n), p))
 	}
-	configRecords(add, messages.ResourceTopic, t.Name, t.Configs)
+	emitConfigRecords(add, messages.ResourceTopic, t.Name, t.Configs)
 }
 
-func configRecords(add func(Record), typ messages.ResourceType, name string, configs map[string]string) {
+func emitConfigRecords(add func(Record), typ messages.ResourceType, name string, configs map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(configs)) {
 		value := configs[key]
 		add(ConfigRecord(typ, name, key, &value))

@@ -26,7 +26,7 @@ func TestUnregisteredNodesAreRemembered(t *testing.T) {
 	require.Equal(t, []messages.NodeID{4}, img.UnregisteredNodes())
 	require.Nil(t, img.Node(4))
 	var records []Record
-	img.records(func(r Record) { records = append(records, r) })
+	img.emitRecords(func(r Record) { records = append(records, r) })
 	require.Equal(t, []messages.NodeID{4}, apply(EmptyImage(), records...).UnregisteredNodes())
 	require.Empty(t, apply(img, NodeRecord(messages.Node{ID: 4})).UnregisteredNodes())
 	require.Equal(t, []messages.NodeID{4}, img.UnregisteredNodes())

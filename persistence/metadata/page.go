@@ -56,8 +56,8 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	if err != nil {
 		return Page{}, err
 	}
-	// The first segment may begin below the log start. Include those records, as an offline audit
-	// of the directory does.
+	// The first segment file may still hold records below the log start. Pages include them, so
+	// that an audit over the network sees the same history as one that reads the files directly.
 	page := Page{LogStart: log.LogStart(), End: s.opts.Source.State().HighWatermark, Snapshot: SnapshotCursor{Offset: messages.NoOffset}}
 	kept := page.LogStart
 	if len(files) > 0 {
@@ -65,27 +65,27 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	}
 	switch {
 	case req.Snapshot.Offset >= 0:
-		err = s.snapshotPage(req.Snapshot, req.BytesMax, &page)
+		err = s.readSnapshotPage(req.Snapshot, req.BytesMax, &page)
 	case req.Offset > page.End:
 		err = fmt.Errorf("read metadata log at %d: %w: it ends at %d", req.Offset, persistence.ErrOffsetOutOfRange, page.End)
 	case req.Offset < page.LogStart:
 		var place SnapshotCursor
 		if place, err = s.oldestSnapshot(page.LogStart); err == nil {
-			err = s.snapshotPage(place, req.BytesMax, &page)
+			err = s.readSnapshotPage(place, req.BytesMax, &page)
 		}
 	case req.Offset < kept:
-		err = s.filePage(files, req, kept, &page)
+		err = s.readSegmentFilePage(files, req, kept, &page)
 	default:
-		err = logPage(log, req, &page)
+		err = readLogPage(log, req, &page)
 	}
 	if err != nil {
 		return Page{}, err
 	}
-	page.Batches, err = hideSecrets(page.Batches)
+	page.Batches, err = redactSecrets(page.Batches)
 	return page, err
 }
 
-func logPage(log persistence.Log, req PageRequest, page *Page) error {
+func readLogPage(log persistence.Log, req PageRequest, page *Page) error {
 	chunk, err := log.Read(req.Offset, req.BytesMax, page.End, true)
 	if err != nil {
 		return fmt.Errorf("read metadata log: %w", err)
@@ -118,8 +118,8 @@ func (s *Store) logFiles() ([]logFile, error) {
 	return out, nil
 }
 
-// filePage reads batches that are below the log start but still present in a segment file.
-func (s *Store) filePage(files []logFile, req PageRequest, upTo int64, page *Page) error {
+// readSegmentFilePage reads batches that are below the log start but still present in a segment file.
+func (s *Store) readSegmentFilePage(files []logFile, req PageRequest, upTo int64, page *Page) error {
 	i := len(files) - 1
 	for i > 0 && files[i].base > req.Offset {
 		i--
@@ -155,7 +155,7 @@ func (s *Store) oldestSnapshot(logStart int64) (SnapshotCursor, error) {
 	return SnapshotCursor{}, fmt.Errorf("%w: the metadata log starts at offset %d and no valid snapshot covers the earlier records", persistence.ErrCorrupt, logStart)
 }
 
-func (s *Store) snapshotPage(at SnapshotCursor, bytesMax int, page *Page) error {
+func (s *Store) readSnapshotPage(at SnapshotCursor, bytesMax int, page *Page) error {
 	name := filepath.Join(s.opts.Dir, snapshotName(at.Offset, at.Epoch))
 	page.Snapshot = at
 	page.Snapshot.Position = messages.NoOffset
@@ -210,15 +210,15 @@ func (s *Store) eachBatch(name string, pos int64, visit func(h batch.Header, con
 	return nil
 }
 
-// hideSecrets redacts secret configs and SCRAM credentials. Other batches are copied unchanged.
-func hideSecrets(b []byte) ([]byte, error) {
+// redactSecrets redacts secret configs and SCRAM credentials. Other batches are copied unchanged.
+func redactSecrets(b []byte) ([]byte, error) {
 	var out []byte
 	for len(b) > 0 {
 		h, content, rest, err := batch.Next(b)
 		if err != nil {
 			return nil, fmt.Errorf("hide secrets: %w", err)
 		}
-		if content, err = hideInBatch(h, content); err != nil {
+		if content, err = redactSecretsInBatch(h, content); err != nil {
 			return nil, fmt.Errorf("hide secrets of the batch at offset %d: %w", h.BaseOffset, err)
 		}
 		out, b = append(out, content...), rest
@@ -226,7 +226,7 @@ func hideSecrets(b []byte) ([]byte, error) {
 	return out, nil
 }
 
-func hideInBatch(h batch.Header, content []byte) ([]byte, error) {
+func redactSecretsInBatch(h batch.Header, content []byte) ([]byte, error) {
 	if h.IsControl() {
 		return content, nil
 	}

@@ -29,7 +29,7 @@ func readPages(t *testing.T, s *Store, bytesMax int) (img *Image, log, all []byt
 				return img, log, all, pages
 			}
 			log = append(log, page.Batches...)
-			img = replayed(t, img, page.Batches)
+			img = replayBatches(t, img, page.Batches)
 			req.Offset = img.Offset() + 1
 		default:
 			snapshot = append(snapshot, page.Batches...)
@@ -50,7 +50,7 @@ func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 			p := newFakePartition()
 			s := openStore(t, p, func(o *Options) { o.SnapshotRecords = every })
 			secret, plain := "password=\"s3cret\"", "h:1"
-			mustAppend(t, s, claim(1, 1))
+			mustAppend(t, s, controllerClaimRecord(1, 1))
 			for i := range byte(30) {
 				mustAppend(t, s, topicRecords(fmt.Sprintf("t%d", i), i+1, 2)...)
 				mustAppend(t, s, ConfigRecord(messages.ResourceClusterMirror, "m", "sasl.jaas.config", &secret),
@@ -79,10 +79,10 @@ func TestPagesReproduceImageWithoutSecrets(t *testing.T) {
 	}
 }
 
-func TestReadPageErrors(t *testing.T) {
+func TestReadPageRejectsUnavailableOffsetsAndSnapshots(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
-	mustAppend(t, s, claim(1, 1))
+	mustAppend(t, s, controllerClaimRecord(1, 1))
 	none := SnapshotCursor{Offset: messages.NoOffset}
 	_, err := s.ReadPage(PageRequest{Offset: 99, Snapshot: none, BytesMax: 1})
 	require.ErrorIs(t, err, persistence.ErrOffsetOutOfRange)

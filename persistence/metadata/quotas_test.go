@@ -8,7 +8,7 @@ import (
 	"kagami/messages"
 )
 
-func TestQuotasAndResourcesInSnapshots(t *testing.T) {
+func TestQuotasAndClientMetricsSurviveSnapshot(t *testing.T) {
 	e := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}, ClientID: messages.QuotaPart{Set: true, Name: "c"}}
 	u := messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: "u"}}
 	value := "50000"
@@ -34,7 +34,7 @@ func TestQuotasAndResourcesInSnapshots(t *testing.T) {
 			t.Fatalf("client metrics: %v", got)
 		}
 		var records []Record
-		img.records(func(r Record) { records = append(records, r) })
+		img.emitRecords(func(r Record) { records = append(records, r) })
 		again, err := EmptyImage().Apply(0, records)
 		if err != nil {
 			t.Fatal(err)

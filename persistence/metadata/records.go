@@ -106,10 +106,10 @@ func ReadChange(b []byte) (Change, error) {
 	if err != nil {
 		return Change{}, err
 	}
-	return changeOf(raw)
+	return decodeChange(raw)
 }
 
-func changeOf(raw []batch.Record) (c Change, err error) {
+func decodeChange(raw []batch.Record) (c Change, err error) {
 	if c.Records, err = decodeRecords(raw); err != nil || len(raw) == 0 {
 		return Change{}, err
 	}

@@ -20,7 +20,7 @@ const readBytes = 1 << 20
 // load builds the initial image from the newest valid snapshot and the log after it.
 func (s *Store) load(ctx context.Context) error {
 	log := s.opts.Source.Log()
-	if err := s.removeParts(); err != nil {
+	if err := s.removePartialSnapshots(); err != nil {
 		return err
 	}
 	img, err := s.loadSnapshot()
@@ -39,7 +39,7 @@ func (s *Store) load(ctx context.Context) error {
 	s.image.Store(img)
 	s.applied = img.Offset()
 	for {
-		more, err := s.step(ctx)
+		more, err := s.applyNextChunk(ctx)
 		if err != nil {
 			return err
 		}
@@ -67,7 +67,7 @@ func (s *Store) run(ctx context.Context) {
 		}
 		s.sendInitial()
 		for {
-			more, err := s.step(ctx)
+			more, err := s.applyNextChunk(ctx)
 			if err != nil {
 				s.fail(err)
 				if ctx.Err() == nil {
@@ -84,8 +84,8 @@ func (s *Store) run(ctx context.Context) {
 	}
 }
 
-// step reads and applies the next chunk of the log. more is false at the high watermark.
-func (s *Store) step(ctx context.Context) (more bool, err error) {
+// applyNextChunk reads and applies the next chunk of the log. more is false at the high watermark.
+func (s *Store) applyNextChunk(ctx context.Context) (more bool, err error) {
 	if ctx.Err() != nil {
 		return false, context.Cause(ctx)
 	}
@@ -133,7 +133,7 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	if s.opts.Missed == nil {
 		return missed
 	}
-	s.log.Warn("metadata log has a gap; loading a snapshot from another node", zap.Error(missed))
+	s.log.Warn("metadata records that this node has not applied are no longer in the log; loading a snapshot from another node", zap.Error(missed))
 	if err := s.opts.Missed(ctx); err != nil {
 		return fmt.Errorf("%w: %w", missed, err)
 	}
@@ -154,8 +154,8 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	return nil
 }
 
-// skipped reports whether skipToSnapshot skipped the given offset.
-func (s *Store) skipped(offset int64) bool {
+// wasSkipped reports whether skipToSnapshot skipped the given offset.
+func (s *Store) wasSkipped(offset int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return offset > s.skippedFrom && offset <= s.skippedTo
@@ -197,8 +197,8 @@ func (s *Store) applyBatch(h batch.Header, b []byte) error {
 		if records, err = decodeRecords(raw); err != nil {
 			return err
 		}
-		if claim := claimOf(raw, records); claim < old.ControllerEpoch() {
-			s.noteStale(h.LastOffset())
+		if claim := batchControllerEpoch(raw, records); claim < old.ControllerEpoch() {
+			s.recordStaleBatch(h.LastOffset())
 			s.log.Warn("ignoring metadata batch from a fenced controller", zap.Int64(messages.FieldOffset, h.BaseOffset),
 				zap.Int32("batch_controller_epoch", claim), zap.Int32("controller_epoch", old.ControllerEpoch()))
 			records = nil
@@ -233,10 +233,10 @@ func decodeRecords(raw []batch.Record) ([]Record, error) {
 	return out, nil
 }
 
-// claimOf returns the controller epoch under which a batch was written, or MaxInt32 if it has
-// none. A controller claim counts as written under the previous epoch, so the second of two
-// competing claims is ignored.
-func claimOf(raw []batch.Record, records []Record) int32 {
+// batchControllerEpoch returns the controller epoch under which a batch was written, or MaxInt32
+// if the batch does not record one. A ControllerClaimRecord for epoch N counts as written under
+// N-1. If two nodes claim the same epoch, the second claim is therefore ignored as stale.
+func batchControllerEpoch(raw []batch.Record, records []Record) int32 {
 	for _, r := range records {
 		if c, ok := r.(*wire.ControllerClaimRecord); ok {
 			return c.Epoch - 1
@@ -309,9 +309,10 @@ func (s *Store) fail(err error) {
 	s.changed = make(chan struct{})
 }
 
-// noteStale records that the batch ending at offset was ignored, so that a waiting Append can
-// return ErrStale. The set is bounded, because batches from other nodes have no waiter.
-func (s *Store) noteStale(offset int64) {
+// recordStaleBatch records that the batch ending at offset came from a fenced controller and was
+// ignored, so that a waiting Append can return ErrStale. The set is cleared when it is full,
+// because no Append removes the entries for other nodes' batches.
+func (s *Store) recordStaleBatch(offset int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	const keep = 1024
@@ -321,7 +322,7 @@ func (s *Store) noteStale(offset int64) {
 	s.stale[offset] = struct{}{}
 }
 
-func (s *Store) takeStale(offset int64) bool {
+func (s *Store) takeStaleBatch(offset int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_, ok := s.stale[offset]

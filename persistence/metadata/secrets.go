@@ -38,7 +38,7 @@ func configSet(kind messages.ResourceType) *config.Set {
 	}
 }
 
-func secretConfig(kind messages.ResourceType, name string) bool {
+func isSecretConfig(kind messages.ResourceType, name string) bool {
 	set := configSet(kind)
 	if set == nil {
 		return false
@@ -72,7 +72,7 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 		var err error
 		switch r := r.(type) {
 		case *wire.ConfigRecord:
-			if r.Value != nil && secretConfig(messages.ResourceType(r.ResourceType), r.Name) {
+			if r.Value != nil && isSecretConfig(messages.ResourceType(r.ResourceType), r.Name) {
 				c := *r
 				var sealed string
 				sealed, err = ring.Seal(*r.Value, configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
@@ -97,14 +97,14 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 
 // HasSecrets reports whether one of the records sets a secret.
 func HasSecrets(records []Record) bool {
-	return slices.ContainsFunc(records, func(r Record) bool { return len(recordSecrets(r)) > 0 })
+	return slices.ContainsFunc(records, func(r Record) bool { return len(secretsInRecord(r)) > 0 })
 }
 
-// recordSecrets returns a record's secrets in their stored form.
-func recordSecrets(r Record) []string {
+// secretsInRecord returns a record's secrets in their stored form.
+func secretsInRecord(r Record) []string {
 	switch r := r.(type) {
 	case *wire.ConfigRecord:
-		if r.Value != nil && secretConfig(messages.ResourceType(r.ResourceType), r.Name) {
+		if r.Value != nil && isSecretConfig(messages.ResourceType(r.ResourceType), r.Name) {
 			return []string{*r.Value}
 		}
 	case *wire.UserScramCredentialRecord:
@@ -120,7 +120,7 @@ func OpenConfigs(ring *secrets.Ring, kind messages.ResourceType, resource string
 	out, own := values, false
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		if _, sealed := secrets.Sealed(values[name]); !sealed || !secretConfig(kind, name) {
+		if _, sealed := secrets.Sealed(values[name]); !sealed || !isSecretConfig(kind, name) {
 			continue
 		}
 		if !own {
@@ -153,14 +153,14 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 
 // secretRecords calls add for all mirror configs, broker configs and SCRAM credentials.
 func (i *Image) secretRecords(add func(Record)) {
-	i.mirrorAndBrokerRecords(add)
+	i.emitMirrorAndBrokerRecords(add)
 	for _, u := range i.ScramUsers() {
 		add(ScramRecord(u, i.scram[u]))
 	}
 }
 
-// noteSecret sets the delta's Secrets and Rekeyed flags.
-func (b *builder) noteSecret(old string, had bool, now []string) {
+// markSecretChanged sets the delta's Secrets and Rekeyed flags.
+func (b *builder) markSecretChanged(old string, had bool, now []string) {
 	b.delta.Secrets = true
 	if !had || len(now) == 0 {
 		return
@@ -175,7 +175,7 @@ func (b *builder) noteSecret(old string, had bool, now []string) {
 func (i *Image) SecretCounts() map[string]int {
 	out := make(map[string]int)
 	i.secretRecords(func(r Record) {
-		for _, s := range recordSecrets(r) {
+		for _, s := range secretsInRecord(r) {
 			id, _ := secrets.Sealed(s)
 			out[id]++
 		}
@@ -218,13 +218,13 @@ func (i *Image) Reseal(ring *secrets.Ring) []Record {
 	size := 0
 	take := func(now, then Record) {
 		out = append(out, then)
-		for _, s := range recordSecrets(now) {
+		for _, s := range secretsInRecord(now) {
 			size += len(s)
 		}
 		size += resealRecordOverhead
 	}
 	i.secretRecords(func(r Record) {
-		due := size < resealBytes && slices.ContainsFunc(recordSecrets(r), func(s string) bool {
+		due := size < resealBytes && slices.ContainsFunc(secretsInRecord(r), func(s string) bool {
 			id, _ := secrets.Sealed(s)
 			return id != ring.Primary()
 		})

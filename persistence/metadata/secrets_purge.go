@@ -19,9 +19,9 @@ import (
 // newer than the snapshot.
 var errPurgeIncomplete = errors.New("the metadata log still contains outdated secrets; the next metadata change will purge them")
 
-// verifyPurge checks that no outdated secret is left on disk and logs the success. end is the end
-// offset of the snapshot that was just written.
-func (s *Store) verifyPurge(end int64) error {
+// verifyPurge checks that no outdated secret is left on disk, and logs a message if the purge is
+// complete. snapshotEnd is the end offset of the snapshot that was just written.
+func (s *Store) verifyPurge(snapshotEnd int64) error {
 	left, err := s.hasOutdatedSecrets()
 	switch {
 	case err != nil:
@@ -29,7 +29,7 @@ func (s *Store) verifyPurge(end int64) error {
 	case left:
 		return errPurgeIncomplete
 	}
-	s.snap.purgedTo.Store(end)
+	s.snap.purgedTo.Store(snapshotEnd)
 	if s.opts.SecretsKey != "" && s.Image().SecretCounts()[""] > 0 {
 		return nil // Image.Reseal works in batches, and some secrets are still plaintext
 	}
@@ -37,15 +37,15 @@ func (s *Store) verifyPurge(end int64) error {
 	return nil
 }
 
-// hasOutdatedSecrets reports whether a segment or snapshot contains a secret under a key that is
-// no longer in use. Plaintext counts as a key. It returns false if there is neither a configured
-// key nor a current secret.
+// hasOutdatedSecrets reports whether a segment or snapshot contains a secret that is encrypted
+// with a key that is no longer in use, or a plaintext secret although no current secret is
+// plaintext. It returns false if no key is configured and the image has no secrets.
 func (s *Store) hasOutdatedSecrets() (bool, error) {
-	now := s.Image().SecretCounts()
+	keysInUse := s.Image().SecretCounts()
 	if s.opts.SecretsKey != "" {
-		now[s.opts.SecretsKey]++ // deleted secrets under the current key need no purge
+		keysInUse[s.opts.SecretsKey]++ // deleted secrets under the current key need no purge
 	}
-	if len(now) == 0 {
+	if len(keysInUse) == 0 {
 		return false, nil
 	}
 	files, err := s.logFiles()
@@ -64,14 +64,14 @@ func (s *Store) hasOutdatedSecrets() (bool, error) {
 		paths = append(paths, filepath.Join(s.opts.Dir, n))
 	}
 	for _, path := range paths {
-		if old, err := s.fileHasOutdatedSecrets(path, now); old || err != nil {
+		if old, err := s.fileHasOutdatedSecrets(path, keysInUse); old || err != nil {
 			return old, err
 		}
 	}
 	return false, nil
 }
 
-func (s *Store) fileHasOutdatedSecrets(path string, now map[string]int) (old bool, _ error) {
+func (s *Store) fileHasOutdatedSecrets(path string, keysInUse map[string]int) (old bool, _ error) {
 	err := s.eachBatch(path, 0, func(h batch.Header, content func() ([]byte, error)) (bool, error) {
 		if h.IsControl() {
 			return true, nil
@@ -89,9 +89,9 @@ func (s *Store) fileHasOutdatedSecrets(path string, now map[string]int) (old boo
 			if err != nil {
 				continue
 			}
-			for _, secret := range recordSecrets(rec) {
+			for _, secret := range secretsInRecord(rec) {
 				id, _ := secrets.Sealed(secret)
-				old = old || now[id] == 0
+				old = old || keysInUse[id] == 0
 			}
 		}
 		return !old, nil

@@ -36,21 +36,20 @@ func secretRecords() []Record {
 	}
 }
 
-func applied(t *testing.T, img *Image, records []Record) Delta {
+func mustApply(t *testing.T, img *Image, records []Record) Delta {
 	t.Helper()
 	d, err := img.Apply(img.Offset()+1, records)
 	require.NoError(t, err)
 	return d
 }
 
-// Seal encrypts only secrets, and does not modify its input.
-func TestSealRecords(t *testing.T) {
+func TestSealEncryptsOnlySecretsAndKeepsItsInput(t *testing.T) {
 	ring, given := secretstest.Ring(t, 1, 2), secretRecords()
 	sealed, err := Seal(ring, given)
 	require.NoError(t, err)
 	require.Equal(t, secretRecords(), given)
 	require.Equal(t, given[1:3], sealed[1:3])
-	img := applied(t, EmptyImage(), sealed).New
+	img := mustApply(t, EmptyImage(), sealed).New
 	require.Equal(t, map[string]int{ring.Primary(): 3}, img.SecretCounts())
 	require.Empty(t, img.Undecryptable(secretstest.Ring(t, 2, 1)))
 	require.Len(t, img.Undecryptable(nil), 2)
@@ -71,7 +70,7 @@ func TestSealRecords(t *testing.T) {
 }
 
 // A ciphertext cannot be decrypted after it is moved to another mirror, config or credential.
-func TestMovedSecrets(t *testing.T) {
+func TestMovedCiphertextCannotBeDecrypted(t *testing.T) {
 	ring := secretstest.Ring(t, 1)
 	sealed, err := Seal(ring, secretRecords())
 	require.NoError(t, err)
@@ -89,15 +88,15 @@ func TestMovedSecrets(t *testing.T) {
 	} {
 		c, s := config, scram
 		move(&c, &s)
-		errs := applied(t, EmptyImage(), []Record{&c, &s}).New.Undecryptable(ring)
+		errs := mustApply(t, EmptyImage(), []Record{&c, &s}).New.Undecryptable(ring)
 		require.Len(t, errs, 1, name)
 		require.ErrorIs(t, errs[0], secrets.ErrCorrupt, name)
 	}
 }
 
 // Reseal moves plaintext secrets and those under older keys to the primary key, exactly once.
-func TestReseal(t *testing.T) {
-	img := applied(t, EmptyImage(), secretRecords()).New
+func TestResealEncryptsSecretsWithPrimaryKey(t *testing.T) {
+	img := mustApply(t, EmptyImage(), secretRecords()).New
 	require.Equal(t, map[string]int{"": 3}, img.SecretCounts())
 	require.Empty(t, img.Reseal(nil))
 	for _, ring := range []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)} {
@@ -105,12 +104,12 @@ func TestReseal(t *testing.T) {
 		require.Len(t, records, 2)
 		records, err := Seal(ring, records)
 		require.NoError(t, err)
-		d := applied(t, img, records)
+		d := mustApply(t, img, records)
 		require.True(t, d.Rekeyed)
 		require.Equal(t, map[string]int{ring.Primary(): 3}, d.New.SecretCounts())
 		require.Empty(t, d.New.Reseal(ring))
 		img = d.New
-		again := applied(t, img, records)
+		again := mustApply(t, img, records)
 		require.False(t, again.Rekeyed)
 		require.True(t, again.Secrets)
 	}
@@ -142,11 +141,11 @@ func TestOutdatedSecretsArePurged(t *testing.T) {
 	require.False(t, old)
 
 	// Simulate a crash before the older snapshot was deleted.
-	clear := applied(t, EmptyImage(), secretRecords()).New
+	clear := mustApply(t, EmptyImage(), secretRecords()).New
 	require.NoError(t, writeSnapshotFile(s.opts.FS, dir+"/"+snapshotName(clear.Offset()+1, 1), clear, 1, 1))
 	require.NoError(t, s.Close())
 	again := openStore(t, p, func(o *Options) { o.Dir, o.SecretsKey, o.Logger = dir, ring.Primary(), zap.New(core) })
-	mustAppend(t, again, claim(1, 1))
+	mustAppend(t, again, controllerClaimRecord(1, 1))
 	waitPurged(2)
 }
 
@@ -154,7 +153,7 @@ const purgedMessage = "purged outdated secrets from this node's metadata log and
 
 // Keys are rotated during a purge and again just as it finishes. The last purge must run although
 // no further change triggers it.
-func TestKeyRotationDuringPurge(t *testing.T) {
+func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 	rings := []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1), secretstest.Ring(t, 3, 2)}
 	p := newFakePartition()
 	var s *Store

@@ -81,7 +81,7 @@ func RemoveScramRecord(u ScramUser) *wire.RemoveUserScramCredentialRecord {
 	return r
 }
 
-func (i *Image) securityRecords(add func(Record)) {
+func (i *Image) emitSecurityRecords(add func(Record)) {
 	for _, s := range i.acls {
 		add(ACLRecord(s))
 	}
@@ -137,7 +137,7 @@ func (b *builder) copyScram() {
 func (b *builder) setScram(r *wire.UserScramCredentialRecord) {
 	b.copyScram()
 	old, had := b.img.scram[ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}]
-	b.noteSecret(string(old.StoredKey), had, recordSecrets(r))
+	b.markSecretChanged(string(old.StoredKey), had, secretsInRecord(r))
 	b.img.scram[ScramUser{r.Name, messages.ScramMechanism(r.Mechanism)}] = messages.ScramCredential{
 		Salt: r.Salt, StoredKey: r.StoredKey, ServerKey: r.ServerKey, Iterations: r.Iterations,
 	}

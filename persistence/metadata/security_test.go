@@ -11,7 +11,7 @@ import (
 )
 
 // ACLs and SCRAM credentials survive a snapshot, and inconsistent records are rejected.
-func TestSecurityInSnapshots(t *testing.T) {
+func TestACLsAndCredentialsSurviveSnapshot(t *testing.T) {
 	a := StoredACL{ID: messages.TopicID{1}, Mirrors: []string{"m"}, ACL: messages.ACL{
 		Type: messages.ACLClusterMirror, Pattern: messages.ACLPrefixed, Name: "m", Principal: "User:a", Host: "::1", Operation: messages.ACLAll, Permission: messages.ACLDeny,
 	}}
@@ -36,7 +36,7 @@ func TestSecurityInSnapshots(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, c, got)
 
-	hidden, err := hideSecrets(snapshot.Bytes())
+	hidden, err := redactSecrets(snapshot.Bytes())
 	require.NoError(t, err)
 	require.NotContains(t, string(hidden), "s3cret")
 	require.Contains(t, snapshot.String(), "s3cret")

@@ -51,14 +51,16 @@ type snapshotter struct {
 	running chan struct{} // closed when the last snapshot writer exits; nil before the first
 	// purge is set while files may contain outdated secrets; see secrets_purge.go.
 	purge bool
-	// rekeyed is the end offset of the latest key change. purgedTo is set by the writer to the end
-	// offset of a snapshot whose purge succeeded.
+	// rekeyed is the offset after the latest batch that changed a secret's encryption key.
+	// purgedTo is the end offset of the snapshot that completed a purge; the snapshot goroutine
+	// sets it.
 	rekeyed  int64
 	purgedTo atomic.Int64
 }
 
-// requestPurge schedules a purge of the outdated secrets below offset end.
-func (s *snapshotter) requestPurge(end int64) { s.purge, s.rekeyed = true, end }
+// requestPurge schedules the deletion of the snapshots and segments below endOffset, which may
+// contain secrets in plaintext or under an old key.
+func (s *snapshotter) requestPurge(endOffset int64) { s.purge, s.rekeyed = true, endOffset }
 
 // wait blocks until no snapshot is being written.
 func (s *snapshotter) wait() {
@@ -110,7 +112,7 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 			return // check again, because records that arrived meanwhile may need another purge
 		}
 		if err != nil {
-			s.log.Warn("cannot complete metadata snapshot; keeping older log segments", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
+			s.log.Warn("cannot write a metadata snapshot or delete the files that it replaces; a later snapshot will try again", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
 		}
 	}()
 }
@@ -182,10 +184,10 @@ func encodeSnapshot(w io.Writer, img *Image, epoch int32, nowMillis int64) error
 	enc := snapshotEncoder{w: w, epoch: epoch, millis: nowMillis}
 	// SnapshotHeaderRecord v0: version int16, last contained timestamp int64, tags.
 	head := binary.BigEndian.AppendUint64([]byte{0, 0}, uint64(nowMillis))
-	enc.control(controlSnapshotHeader, append(head, 0))
-	img.records(enc.add)
+	enc.writeControlBatch(controlSnapshotHeader, append(head, 0))
+	img.emitRecords(enc.add)
 	enc.flush()
-	enc.control(controlSnapshotFooter, []byte{0, 0, 0}) // version int16, tags
+	enc.writeControlBatch(controlSnapshotFooter, []byte{0, 0, 0}) // version int16, tags
 	return enc.err
 }
 
@@ -213,7 +215,7 @@ func (e *snapshotEncoder) flush() {
 	e.pending = e.pending[:0]
 }
 
-func (e *snapshotEncoder) control(kind byte, value []byte) {
+func (e *snapshotEncoder) writeControlBatch(kind byte, value []byte) {
 	e.write(batch.AttrControl, batch.Record{Timestamp: e.millis, Key: []byte{0, 0, 0, kind}, Value: value})
 }
 
@@ -225,9 +227,9 @@ func (e *snapshotEncoder) write(attributes int16, records ...batch.Record) {
 	e.base += int64(len(records))
 }
 
-// removeParts deletes partial snapshots left by a crash, which may contain plaintext secrets. It
-// must not run while a snapshot is being written.
-func (s *Store) removeParts() error {
+// removePartialSnapshots deletes partial snapshots left by a crash, which may contain plaintext
+// secrets. It must not run while a snapshot is being written.
+func (s *Store) removePartialSnapshots() error {
 	entries, err := s.opts.FS.ReadDir(s.opts.Dir)
 	if err != nil {
 		return fmt.Errorf("list snapshots: %w", err)
@@ -299,7 +301,7 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 		case h.IsControl() || last != controlSnapshotHeader:
 			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: "batches out of order"}
 		default:
-			if err := applyRaw(bld, raw); err != nil {
+			if err := decodeAndApply(bld, raw); err != nil {
 				return nil, fmt.Errorf("replay snapshot %s: %w", path, err)
 			}
 		}
@@ -311,7 +313,7 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 	return bld.finish(offset - 1).New, nil
 }
 
-func applyRaw(bld *builder, raw []batch.Record) error {
+func decodeAndApply(bld *builder, raw []batch.Record) error {
 	records, err := decodeRecords(raw)
 	if err != nil {
 		return err

@@ -30,7 +30,7 @@ type Source interface {
 	Log() persistence.Log
 	// State provides the high watermark, up to which the store applies records.
 	State() persistence.ReplicaState
-	// Watch calls f, which never blocks, after the high watermark moved.
+	// Watch registers f to be called whenever the high watermark advances. f must not block.
 	Watch(f func()) (cancel func())
 }
 
@@ -62,9 +62,9 @@ type Options struct {
 	// SecretsKey is the id of the key that secrets are encrypted with, "" for none.
 	SecretsKey string
 
-	// Missed is called from the replay goroutine when the log starts after the image (see
-	// ErrMissed). It must place a snapshot that covers the gap in Dir. If it is nil or fails,
-	// replay stops permanently.
+	// Missed is called from the replay goroutine when records that the store has not applied are
+	// no longer in the log (see ErrMissed). It must place a snapshot that covers those records in
+	// Dir. If Missed is nil or fails, replay stops permanently.
 	Missed func(ctx context.Context) error
 	// Failed is called with the error that permanently stopped replay. It must not block.
 	Failed func(error)
@@ -123,7 +123,7 @@ type Store struct {
 	mu      sync.Mutex
 	applied int64           // offset of the newest image that every subscriber has seen
 	failed  error           // the error that stopped replay, if any
-	changed chan struct{}   // closed and replaced whenever applied moved or failed is set
+	changed chan struct{}   // closed and replaced to wake WaitFor whenever s.applied or s.failed changes
 	subs    []*subscription // in order of subscription
 	stale   map[int64]struct{}
 	// The offsets (skippedFrom, skippedTo] were loaded from a peer's snapshot instead of being
@@ -208,10 +208,10 @@ func (s *Store) AppendAll(ctx context.Context, changes []Change) ([]int64, error
 		return nil, err
 	}
 	for _, o := range offsets {
-		if s.skipped(o) {
+		if s.wasSkipped(o) {
 			return nil, fmt.Errorf("append to the metadata log at offset %d: outcome unknown: %w", o, ErrMissed)
 		}
-		if s.takeStale(o) {
+		if s.takeStaleBatch(o) {
 			return nil, fmt.Errorf("append to the metadata log at offset %d: %w", o, ErrStale)
 		}
 	}

@@ -35,13 +35,13 @@ func topicConfig(name, key, value string) Record {
 	return ConfigRecord(messages.ResourceTopic, name, key, &value)
 }
 
-func bump(id byte, partition, minEpoch int32) Record {
+func epochBumpRecord(id byte, partition, minEpoch int32) Record {
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.MinLeaderEpoch = messages.TopicID{id}, partition, minEpoch
 	return r
 }
 
-func claim(node messages.NodeID, epoch int32) Record {
+func controllerClaimRecord(node messages.NodeID, epoch int32) Record {
 	r := wire.NewPtrControllerClaimRecord()
 	r.NodeID, r.Epoch = int32(node), epoch
 	return r
@@ -56,8 +56,8 @@ func mustAppend(t *testing.T, s *Store, records ...Record) int64 {
 	return o
 }
 
-// dump encodes an image deterministically, for comparisons.
-func dump(t *testing.T, i *Image) []byte {
+// encodeImage encodes an image deterministically, for comparisons.
+func encodeImage(t *testing.T, i *Image) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	if err := encodeSnapshot(&b, i, 0, 0); err != nil {
@@ -70,7 +70,7 @@ func TestStoreAppendsAndReplays(t *testing.T) {
 	p, dir := newFakePartition(), t.TempDir()
 	s := openStore(t, p, func(o *Options) { o.Dir = dir })
 	mustAppend(t, s, append(topicRecords("a", 1, 3), topicConfig("a", "mirror.name", "m.paused"))...)
-	last := mustAppend(t, s, bump(1, 2, 7), bump(1, 0, -1+1))
+	last := mustAppend(t, s, epochBumpRecord(1, 2, 7), epochBumpRecord(1, 0, -1+1))
 	img := s.Image()
 	if img.Offset() != last || last != 6 {
 		t.Fatalf("offset %d, appended up to %d, want 6", img.Offset(), last)
@@ -89,7 +89,7 @@ func TestStoreAppendsAndReplays(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := openStore(t, p, func(o *Options) { o.Dir = dir })
-	if !bytes.Equal(dump(t, again.Image()), dump(t, img)) {
+	if !bytes.Equal(encodeImage(t, again.Image()), encodeImage(t, img)) {
 		t.Fatal("the replayed image differs")
 	}
 	if err := s.WaitFor(t.Context(), 100); !errors.Is(err, ErrClosed) {
@@ -102,14 +102,14 @@ func TestStoreImagesNeverChange(t *testing.T) {
 	mustAppend(t, s, append(topicRecords("a", 1, 2), topicConfig("a", "retention.ms", "1"))...)
 	mustAppend(t, s, topicRecords("b", 2, 1)...)
 	img := s.Image()
-	before := dump(t, img)
-	mustAppend(t, s, bump(1, 1, 5), topicConfig("a", "retention.ms", "2"), topicConfig("b", "x", "y"))
+	before := encodeImage(t, img)
+	mustAppend(t, s, epochBumpRecord(1, 1, 5), topicConfig("a", "retention.ms", "2"), topicConfig("b", "x", "y"))
 	rm := wire.NewPtrRemoveTopicRecord()
 	rm.TopicID = messages.TopicID{2}
 	value := "h:1"
 	mustAppend(t, s, rm, ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", &value),
 		ConfigRecord(messages.ResourceBroker, "", "k", &value))
-	if !bytes.Equal(before, dump(t, img)) {
+	if !bytes.Equal(before, encodeImage(t, img)) {
 		t.Fatal("an old image changed")
 	}
 	now := s.Image()
@@ -128,7 +128,7 @@ func TestStoreImagesNeverChange(t *testing.T) {
 	}
 }
 
-func TestStoreGroupConfigs(t *testing.T) {
+func TestStoreSetsAndDeletesGroupConfigs(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
 	var observed []bool // Delta.Groups of each delta that adds or removes a group
 	cancel := s.Subscribe(func(d Delta) {
@@ -142,7 +142,7 @@ func TestStoreGroupConfigs(t *testing.T) {
 	if img.GroupConfigs()["g"]["consumer.session.timeout.ms"] != value {
 		t.Fatalf("%v", img.GroupConfigs())
 	}
-	if !bytes.Contains(dump(t, img), []byte("consumer.session.timeout.ms")) {
+	if !bytes.Contains(encodeImage(t, img), []byte("consumer.session.timeout.ms")) {
 		t.Fatal("not in a snapshot")
 	}
 	mustAppend(t, s, ConfigRecord(messages.ResourceGroup, "g", "consumer.session.timeout.ms", nil))
@@ -210,14 +210,14 @@ func TestStoreAppliesOnlyBelowHighWatermark(t *testing.T) {
 	}
 }
 
-func TestStoreIgnoresOlderClaims(t *testing.T) {
+func TestStoreIgnoresFencedControllers(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
-	mustAppend(t, s, claim(1, 1))
-	mustAppend(t, s, claim(2, 2))
+	mustAppend(t, s, controllerClaimRecord(1, 1))
+	mustAppend(t, s, controllerClaimRecord(2, 2))
 	for name, c := range map[string]Change{
 		"records of an older claim":   {Records: topicRecords("a", 1, 1), Claim: 1},
-		"second claim of equal epoch": {Records: []Record{claim(3, 2)}, Claim: 2},
-		"older claim":                 {Records: []Record{claim(3, 1)}, Claim: 2},
+		"second claim of equal epoch": {Records: []Record{controllerClaimRecord(3, 2)}, Claim: 2},
+		"older claim":                 {Records: []Record{controllerClaimRecord(3, 1)}, Claim: 2},
 	} {
 		if _, err := s.AppendAll(t.Context(), []Change{c}); !errors.Is(err, ErrStale) {
 			t.Fatalf("%s: %v", name, err)
@@ -231,7 +231,7 @@ func TestStoreIgnoresOlderClaims(t *testing.T) {
 	}
 }
 
-func TestStoreAppendFailure(t *testing.T) {
+func TestStoreStaysUsableAfterFailedAppend(t *testing.T) {
 	p := newFakePartition()
 	s := openStore(t, p, nil)
 	p.mu.Lock()
@@ -248,35 +248,35 @@ func TestStoreAppendFailure(t *testing.T) {
 
 func TestStoreStopsAtInconsistentRecord(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
-	if _, err := s.Append(t.Context(), []Record{bump(9, 0, 0)}, messages.Requester{}); !errors.Is(err, ErrBadRecord) {
+	if _, err := s.Append(t.Context(), []Record{epochBumpRecord(9, 0, 0)}, messages.Requester{}); !errors.Is(err, ErrBadRecord) {
 		t.Fatalf("got %v", err)
 	}
 }
 
-func fill(t *testing.T, s *Store, from, to int) {
+func appendTopics(t *testing.T, s *Store, from, to int) {
 	t.Helper()
 	for n := from; n < to; n++ {
 		mustAppend(t, s, append(topicRecords(fmt.Sprint("t", n), byte(n), 3), topicConfig(fmt.Sprint("t", n), "k", "v"))...)
 	}
 }
 
-func waitSnapshots(t *testing.T, s *Store) {
+func closeAndAwaitSnapshot(t *testing.T, s *Store) {
 	t.Helper()
-	s.Close() // waits for the writer
+	s.Close() // Close waits for the snapshot that is being written
 }
 
-func TestStoreSnapshots(t *testing.T) {
+func TestStoreTrimsLogAndFallsBackToOlderSnapshot(t *testing.T) {
 	p, dir := newFakePartition(), t.TempDir()
 	opt := func(o *Options) { o.Dir, o.SnapshotRecords = dir, 10 }
 	var want []byte
 	for round := range 5 { // each round opens a store and writes at least one snapshot
 		s := openStore(t, p, opt)
-		if round > 0 && !bytes.Equal(dump(t, s.Image()), want) {
+		if round > 0 && !bytes.Equal(encodeImage(t, s.Image()), want) {
 			t.Fatalf("round %d: the replayed image differs", round)
 		}
-		fill(t, s, round*4, round*4+4)
-		want = dump(t, s.Image())
-		waitSnapshots(t, s)
+		appendTopics(t, s, round*4, round*4+4)
+		want = encodeImage(t, s.Image())
+		closeAndAwaitSnapshot(t, s)
 	}
 	names, err := listSnapshots(persistence.OSFS{}, dir)
 	if err != nil || len(names) != snapshotKeep {
@@ -307,7 +307,7 @@ func TestStoreSnapshots(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := openStore(t, p, func(o *Options) { opt(o); o.SnapshotRecords = -1 })
-			if !bytes.Equal(dump(t, s.Image()), want) {
+			if !bytes.Equal(encodeImage(t, s.Image()), want) {
 				t.Fatal("the image from the older snapshot and the log differs")
 			}
 		})
@@ -324,13 +324,13 @@ func TestStoreSnapshots(t *testing.T) {
 func TestStoreIgnoresPartialSnapshots(t *testing.T) {
 	p, dir := newFakePartition(), t.TempDir()
 	s := openStore(t, p, func(o *Options) { o.Dir = dir })
-	fill(t, s, 0, 2)
-	want := dump(t, s.Image())
+	appendTopics(t, s, 0, 2)
+	want := encodeImage(t, s.Image())
 	s.Close()
 	if err := os.WriteFile(filepath.Join(dir, snapshotName(3, 1)+".part"), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if again := openStore(t, p, func(o *Options) { o.Dir = dir }); !bytes.Equal(dump(t, again.Image()), want) {
+	if again := openStore(t, p, func(o *Options) { o.Dir = dir }); !bytes.Equal(encodeImage(t, again.Image()), want) {
 		t.Fatal("the reloaded image differs")
 	}
 }
@@ -352,7 +352,7 @@ func BenchmarkStoreChangeTopic(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := img.Apply(img.Offset()+1, []Record{bump(5, 7, 3)}); err != nil {
+		if _, err := img.Apply(img.Offset()+1, []Record{epochBumpRecord(5, 7, 3)}); err != nil {
 			b.Fatal(err)
 		}
 	}

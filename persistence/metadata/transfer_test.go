@@ -15,20 +15,20 @@ import (
 
 // Without Options.Missed, a gap in the log stops replay and leaves the image unchanged. The store
 // can be reopened with a peer's snapshot.
-func TestStoreMissedChanges(t *testing.T) {
+func TestReplayStopsWhenUnappliedRecordsAreGone(t *testing.T) {
 	from := newFakePartition()
 	dir := t.TempDir()
 	p := newFakePartition()
 	failed := make(chan error, 2)
 	own := t.TempDir()
 	s := openStore(t, p, func(o *Options) { o.Dir, o.Failed = own, func(err error) { failed <- err } })
-	fill(t, s, 0, 2)
+	appendTopics(t, s, 0, 2)
 	at := s.Image().Offset()
 	var other *Store
 	for i := range 4 {
 		other = openStore(t, from, func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
-		fill(t, other, 10*i, 10*i+10)
-		waitSnapshots(t, other)
+		appendTopics(t, other, 10*i, 10*i+10)
+		closeAndAwaitSnapshot(t, other)
 	}
 
 	from.mu.Lock()
@@ -58,7 +58,7 @@ func TestStoreMissedChanges(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, ok)
 	again := openStore(t, p, func(o *Options) { o.Dir = own })
-	require.Equal(t, dump(t, other.Image()), dump(t, again.Image()))
+	require.Equal(t, encodeImage(t, other.Image()), encodeImage(t, again.Image()))
 	require.Empty(t, failed)
 }
 
@@ -78,7 +78,7 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 			return err
 		}
 	})
-	fill(t, s, 100, 102) // these topics are not in the peer's snapshot
+	appendTopics(t, s, 100, 102) // these topics are not in the peer's snapshot
 	at := s.Image().Offset()
 	deltas := make(chan Delta, 100)
 	defer s.Subscribe(func(d Delta) { deltas <- d })()
@@ -86,13 +86,13 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	var other *Store
 	for i := range 4 {
 		other = openStore(t, from, func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
-		fill(t, other, 10*i, 10*i+10)
-		waitSnapshots(t, other)
+		appendTopics(t, other, 10*i, 10*i+10)
+		closeAndAwaitSnapshot(t, other)
 	}
 	copyPartition(from, p)
 	require.Greater(t, p.start, at)
 	require.NoError(t, s.WaitFor(t.Context(), p.end-1))
-	require.Equal(t, dump(t, other.Image()), dump(t, s.Image()))
+	require.Equal(t, encodeImage(t, other.Image()), encodeImage(t, s.Image()))
 	d := <-deltas
 	require.Equal(t, at, d.Old.Offset())
 	require.GreaterOrEqual(t, d.New.Offset()+1, p.start)
@@ -101,21 +101,21 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 			require.Contains(t, d.Topics, topic.Name)
 		}
 	}
-	require.True(t, s.skipped(at+1))
-	require.False(t, s.skipped(at))
-	require.False(t, s.skipped(d.New.Offset()+1))
-	fill(t, s, 200, 202)
+	require.True(t, s.wasSkipped(at+1))
+	require.False(t, s.wasSkipped(at))
+	require.False(t, s.wasSkipped(d.New.Offset()+1))
+	appendTopics(t, s, 200, 202)
 	require.NotNil(t, s.Image())
 }
 
-// copyPartition puts a copy of one log over another.
-func copyPartition(from, to *fakePartition) {
-	from.mu.Lock()
-	to.mu.Lock()
-	to.bytes, to.start, to.end = bytes.Clone(from.bytes), from.start, from.end
-	watchers := to.watchers
-	to.mu.Unlock()
-	from.mu.Unlock()
+// copyPartition replaces the log of dst with that of src and notifies the watchers of dst.
+func copyPartition(src, dst *fakePartition) {
+	src.mu.Lock()
+	dst.mu.Lock()
+	dst.bytes, dst.start, dst.end = bytes.Clone(src.bytes), src.start, src.end
+	watchers := dst.watchers
+	dst.mu.Unlock()
+	src.mu.Unlock()
 	for _, f := range watchers {
 		f()
 	}
@@ -124,8 +124,8 @@ func copyPartition(from, to *fakePartition) {
 func TestPutSnapshotRejectsInvalidSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	s := openStore(t, newFakePartition(), func(o *Options) { o.Dir, o.SnapshotRecords = dir, 5 })
-	fill(t, s, 0, 10)
-	waitSnapshots(t, s)
+	appendTopics(t, s, 0, 10)
+	closeAndAwaitSnapshot(t, s)
 	fsys := persistence.OSFS{}
 	name, content, err := NewestSnapshot(fsys, dir)
 	require.NoError(t, err)

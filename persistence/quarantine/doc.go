@@ -7,7 +7,7 @@
 //	    manifest.json      written last; a directory without it is deleted at startup
 //	    <offset>.log       record batches in Kafka's segment format
 //
-// A [Store] owns the directory. A [Request] adds a range of a log to it. Segments are
-// hard-linked, and the log unlinks them afterwards. That is a rename in which the file has
-// at least one name after a crash at any point. The package never changes a log's records.
+// A [Store] owns the directory, and [Store.Keep] adds a range of a log to it. The store
+// hard-links the segment files before the log deletes them, so a crash at any point leaves each
+// file in at least one of the two places. The package never changes a log's records.
 package quarantine

@@ -20,30 +20,31 @@ type Request struct {
 	persistence.Info
 	From, To int64
 	Removal  messages.Removal
-	// Lineage changes with every truncation of the log. Within one lineage an offset
-	// always names the same record.
+	// Lineage identifies the log's history and changes with every truncation. As long as it stays
+	// the same, an offset always refers to the same record.
 	Lineage int64
-	// Scope groups requests: those of one partition, lineage and scope share an entry.
+	// Scope is a label chosen by the caller. Requests with the same partition, Lineage and Scope
+	// add their records to the same quarantine entry.
 	Scope string
-	// InPlace means that the segment containing From will be truncated, so a link to it
-	// would not keep the records.
+	// InPlace means that the first segment file of the range will be truncated rather than
+	// deleted. Its records must be copied, because a hard link would be truncated too.
 	InPlace bool
 }
 
-func (r Request) id() string {
+func (r Request) entryID() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %d %d %s", r.Key.TopicID, r.Key.CreatedAt, r.Key.Partition, r.Lineage, r.Scope))
 	return hex.EncodeToString(sum[:8])
 }
 
-// Keep durably quarantines a range of log. It skips offsets that the entry already covers,
-// so it can be repeated after a crash. Errors wrap persistence.ErrStorage.
+// Keep durably adds the requested records to a quarantine entry. It skips offsets that the entry
+// already covers, so it can be repeated after a crash. Errors wrap persistence.ErrStorage.
 func (s *Store) Keep(log persistence.Log, r Request) error {
 	if s.limits.Load().RetentionMillis == 0 {
 		return nil
 	}
-	id := r.id()
-	defer s.lock(id)()
-	m, existed := s.get(id)
+	id := r.entryID()
+	defer s.lockEntry(id)()
+	m, existed := s.getEntry(id)
 	if !existed {
 		m = manifest{Version: formatVersion, Key: r.Key, Lineage: r.Lineage, QuarantineEntry: messages.QuarantineEntry{
 			ID: id, Topic: r.TopicPartition.Topic, Partition: r.TopicPartition.Partition,
@@ -55,7 +56,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	var err error
 	switch {
 	case r.From < r.To:
-		err = s.extend(&m, log, r)
+		err = s.extendEntry(&m, log, r)
 	case existed: // the previous process may have died before its last sync
 		err = s.opts.FS.SyncDir(dir)
 	}
@@ -64,7 +65,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	case err != nil || len(m.Segments) == 0:
 		err = errors.Join(err, s.opts.FS.RemoveAll(dir))
 	default:
-		s.logger(m).Warn("records quarantined; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
+		s.logger(m).Warn("quarantined records that are about to be removed from the log; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
 	}
 	if err != nil {
 		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w", r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
@@ -72,14 +73,14 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	return nil
 }
 
-func (s *Store) extend(m *manifest, log persistence.Log, r Request) error {
+func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 	dir := filepath.Join(s.dir, m.ID)
 	if len(m.Segments) == 0 {
 		if err := s.makeDir(dir); err != nil {
 			return err
 		}
 	}
-	if err := log.Flush(); err != nil { // a link is only as durable as its file
+	if err := log.Flush(); err != nil { // a hard link does not make the segment's unsynced writes durable
 		return err
 	}
 	if err := m.addTransactions(log, r.From, r.To); err != nil {
@@ -105,17 +106,18 @@ func (s *Store) extend(m *manifest, log persistence.Log, r Request) error {
 	if err := s.opts.FS.SyncDir(dir); err != nil {
 		return err
 	}
-	return s.save(m)
+	return s.saveManifest(m)
 }
 
-// growLastSegment adds e to the last segment if that is a link to the same file. A log
-// start that advances in small steps then needs no file per step.
+// growLastSegment extends the entry's last segment by e and returns true if both are adjacent
+// ranges of the same file. This avoids one hard link per step when the log start advances in small
+// steps.
 func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 	if len(m.Segments) == 0 {
 		return false
 	}
 	last := &m.Segments[len(m.Segments)-1]
-	if last.To != e.From || !s.opts.FS.SameFile(e.Path, s.path(m.ID, *last)) {
+	if last.To != e.From || !s.opts.FS.SameFile(e.Path, s.segmentPath(m.ID, *last)) {
 		return false
 	}
 	last.To, last.Size = e.To, e.Pos+e.Size-last.Pos
@@ -126,7 +128,7 @@ func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 // or the file system has no hard links.
 func (s *Store) addSegment(id string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
 	fsys, seg := s.opts.FS, segment{From: e.From, To: e.To, Size: e.Size}
-	path := s.path(id, seg)
+	path := s.segmentPath(id, seg)
 	// An interrupted attempt may have left a link. Writing through it would damage the log.
 	if err := fsys.RemoveAll(path); err != nil {
 		return seg, err

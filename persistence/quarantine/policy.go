@@ -13,11 +13,12 @@ import (
 
 const policiesFile = "policies.json"
 
-// The source applies retention by its own clock. Records within a hundredth of their
-// retention time, and within this many milliseconds, of expiring count as expired.
+// The source applies retention by its own clock, which may be ahead of ours. Records therefore
+// count as expired slightly early: by 1% of retention.ms, but by at most clockSkewMillisMax.
 const clockSkewMillisMax = 60_000
 
-// purgeRetentionMillis is the retention below which a setting is treated as a purge or a mistake.
+// A retention.ms below purgeRetentionMillis is taken as an attempt to empty the topic, or as a
+// mistake, rather than as the topic's normal retention.
 const purgeRetentionMillis = 1000
 
 // Policy is the cleanup settings of a topic. A limit of -1 means none.
@@ -32,14 +33,15 @@ func (p Policy) keepsMoreThan(o Policy) bool {
 	return uint64(p.RetentionMillis) > uint64(o.RetentionMillis) || uint64(p.RetentionBytes) > uint64(o.RetentionBytes) || !p.Compacts && o.Compacts
 }
 
-// FirstKept returns the first offset below to that p would keep in log, or to if there is
-// none. sourceEnd is the source's log end, which is above the local one if the copy lags.
-func (p Policy) FirstKept(log persistence.Log, to, sourceEnd int64, now time.Time) (int64, error) {
+// FirstKept returns the first offset below newLogStart that retention under p would not have
+// deleted yet, or newLogStart if there is none. sourceEnd is the source's log end, which is above
+// the local log end while the mirror lags.
+func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now time.Time) (int64, error) {
 	if p.RetentionBytes >= 0 {
 		// Retention by size leaves at least retention.bytes behind.
-		left, err := bytesFrom(log, to, sourceEnd)
+		left, err := estimateSourceBytesFrom(log, newLogStart, sourceEnd)
 		if err != nil || left >= p.RetentionBytes {
-			return to, err
+			return newLogStart, err
 		}
 	}
 	if p.RetentionMillis < 0 {
@@ -48,17 +50,17 @@ func (p Policy) FirstKept(log persistence.Log, to, sourceEnd int64, now time.Tim
 	oldest := now.UnixMilli() - p.RetentionMillis + min(p.RetentionMillis/100, clockSkewMillisMax)
 	first, found, err := log.OffsetForTimestamp(max(oldest, 0))
 	if found || err != nil {
-		return min(first.Offset, to), err
+		return min(first.Offset, newLogStart), err
 	}
 	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 { // records without timestamps cannot be shown to have expired
 		return log.LogStart(), err
 	}
-	return to, nil
+	return newLogStart, nil
 }
 
-// bytesFrom returns the size of the source's log from an offset on. The part that is not
+// estimateSourceBytesFrom returns the size of the source's log from an offset on. The part that is not
 // mirrored yet is estimated from the average record size.
-func bytesFrom(log persistence.Log, from, sourceEnd int64) (int64, error) {
+func estimateSourceBytesFrom(log persistence.Log, from, sourceEnd int64) (int64, error) {
 	start, end := log.LogStart(), log.End()
 	size := func(from int64) (bytes int64, err error) {
 		err = log.WithExtents(from, end, func(extents []persistence.Extent) error {
@@ -77,8 +79,10 @@ func bytesFrom(log persistence.Log, from, sourceEnd int64) (int64, error) {
 	return local + int64(float64(all)/float64(end-start)*float64(sourceEnd-end)), err
 }
 
-// policyHistory exists because config sync often copies a shorter retention before the
-// source acts on it. By the current settings alone, that removal would look ordinary.
+// policyHistory holds a topic's current cleanup settings and recently replaced ones that kept more
+// data. Config sync often copies a shortened retention before the source deletes anything. Judged
+// by the current settings alone, the deletion would look like ordinary retention and would not be
+// quarantined.
 type policyHistory struct {
 	Key      messages.PartitionKey `json:"key"`
 	Current  Policy                `json:"current"`
@@ -90,8 +94,9 @@ type replacedPolicy struct {
 	At time.Time `json:"at"`
 }
 
-// ObservePolicy notes the current settings of a mirror topic. key is that of its partition
-// 0. SavePolicies makes them durable.
+// ObservePolicy records the current cleanup settings of a mirror topic in memory; SavePolicies
+// makes them durable. key is the key of the topic's partition 0, and reveals whether the topic was
+// recreated.
 func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,7 +104,9 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 	switch {
 	case !known || h.Key != key:
 		h = policyHistory{Key: key}
-		// The source may not have acted yet on a purge that was requested before the start.
+		// The retention may have been lowered to empty the topic just before mirroring started.
+		// Assume that it was unlimited before, so that the records that the source deletes are
+		// quarantined.
 		if p.RetentionMillis >= 0 && p.RetentionMillis < purgeRetentionMillis {
 			h.Replaced = []replacedPolicy{{Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now()}}
 		}
@@ -113,8 +120,9 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 	s.policies[topic], s.policiesDirty = h, true
 }
 
-// Policies returns a topic's last observed settings, and the more generous ones that were
-// replaced within the quarantine's retention time. Unknown settings keep everything.
+// Policies returns a topic's last observed cleanup settings. It also returns earlier settings that
+// kept more data, if they were replaced within the quarantine's retention time. For an unknown
+// topic, it returns unlimited retention.
 func (s *Store) Policies(topic string) (current Policy, replaced []Policy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

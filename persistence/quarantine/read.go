@@ -11,11 +11,12 @@ import (
 	"kagami/persistence"
 )
 
-// pageBytes is how much one Read scans, not counting the rest of its last batch.
+// pageBytes is the number of scanned bytes after which Read ends a page at the next batch
+// boundary.
 const pageBytes = 1 << 20
 
-// Cursor is a place in one node's copy of an entry. Reading starts at any of its offsets,
-// with position zero.
+// Cursor is a read position in one node's copy of a quarantine entry. To start reading, set Offset
+// to any offset of the entry and leave Position zero.
 type Cursor struct {
 	Offset   int64 // selects the segment
 	Position int64 // bytes of that segment already read
@@ -32,8 +33,8 @@ type Page struct {
 // batches and aborted or open transactions, so a page may be empty. If the entry or that
 // part of it is gone, the error wraps messages.ErrResourceNotFound.
 func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, err error) {
-	defer s.lock(id)()
-	m, ok := s.get(id)
+	defer s.lockEntry(id)()
+	m, ok := s.getEntry(id)
 	if !ok || m.Topic != topic || at.Offset < m.StartOffset || at.Offset >= m.EndOffset {
 		return Page{}, fmt.Errorf("%w: offset %d of quarantine entry %q; it may have expired or been evicted", messages.ErrResourceNotFound, at.Offset, id)
 	}
@@ -41,7 +42,7 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 	if at.Position < 0 || at.Position >= seg.Size {
 		return Page{}, fmt.Errorf("%w: position %d is outside the segment", messages.ErrInvalidRequest, at.Position)
 	}
-	f, err := s.opts.FS.OpenFile(s.path(id, seg), false)
+	f, err := s.opts.FS.OpenFile(s.segmentPath(id, seg), false)
 	if err != nil {
 		return Page{}, fmt.Errorf("read quarantine entry %s: %w: %w", id, persistence.ErrStorage, err)
 	}
@@ -52,7 +53,7 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 		if err != nil {
 			return Page{}, fmt.Errorf("read quarantine entry %s at byte %d of segment %d: %w: %w", id, page.Next.Position, seg.From, persistence.ErrStorage, err)
 		}
-		if h.LastOffset() >= page.From && h.BaseOffset < page.To && (!committedOnly || m.committed(h)) {
+		if h.LastOffset() >= page.From && h.BaseOffset < page.To && (!committedOnly || m.isCommittedData(h)) {
 			page.Batches = append(page.Batches, b...)
 		}
 		page.Next.Position += int64(len(b))

@@ -35,11 +35,12 @@ type Options struct {
 	Logger *zap.Logger
 }
 
-// Limits bounds a Store.
+// Limits defines how long and how much data a Store keeps.
 type Limits struct {
 	// RetentionMillis is the lifetime of an entry. Zero disables the quarantine.
 	RetentionMillis int64
-	// DeletedBytesMax bounds the records that the source deleted; -1 means no bound.
+	// DeletedBytesMax limits the total size of the records that are quarantined because the source
+	// deleted them. -1 means no limit.
 	DeletedBytesMax int64
 }
 
@@ -48,7 +49,8 @@ type Store struct {
 	opts   Options
 	dir    string
 	limits atomic.Pointer[Limits]
-	// stripes serialize the file operations of an entry. Take them before mu.
+	// stripes are locks, selected by a hash of the entry ID, that serialize the file operations on
+	// an entry. Lock a stripe before mu.
 	stripes [64]sync.Mutex
 	saving  sync.Mutex // serializes SavePolicies
 
@@ -78,7 +80,7 @@ type segment struct {
 	Size int64 `json:"bytes"`
 }
 
-// Open loads the quarantine of a data directory. Nothing expires before SetLimits.
+// Open loads the quarantine of a data directory. No entry expires until SetLimits is called.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
 		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{},
@@ -92,7 +94,7 @@ func Open(opts Options) (*Store, error) {
 	for _, f := range files {
 		var err error
 		if f.Dir {
-			err = s.load(f.Name)
+			err = s.loadEntry(f.Name)
 		} else if f.Name == policiesFile {
 			err = s.readJSON(filepath.Join(s.dir, f.Name), &s.policies)
 		}
@@ -103,7 +105,7 @@ func Open(opts Options) (*Store, error) {
 	return s, nil
 }
 
-func (s *Store) load(id string) error {
+func (s *Store) loadEntry(id string) error {
 	var m manifest
 	switch err := s.readJSON(filepath.Join(s.dir, id, manifestFile), &m); {
 	case errors.Is(err, fs.ErrNotExist):
@@ -114,7 +116,7 @@ func (s *Store) load(id string) error {
 		return fmt.Errorf("not a manifest of version %d for this directory", formatVersion)
 	}
 	for len(m.Segments) > 0 { // a crash may have interrupted an eviction
-		if _, err := s.opts.FS.Stat(s.path(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) {
+		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) {
 			s.entries[id] = m.withTotals()
 			return nil
 		}
@@ -130,21 +132,21 @@ func (s *Store) expired(since time.Time) bool {
 	return s.opts.Clock.Now().Sub(since).Milliseconds() >= s.limits.Load().RetentionMillis
 }
 
-func (s *Store) lock(name string) (unlock func()) {
+func (s *Store) lockEntry(name string) (unlock func()) {
 	stripe := &s.stripes[crc32.ChecksumIEEE([]byte(name))%uint32(len(s.stripes))]
 	stripe.Lock()
 	return stripe.Unlock
 }
 
-func (s *Store) get(id string) (manifest, bool) {
+func (s *Store) getEntry(id string) (manifest, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m, ok := s.entries[id]
 	return m, ok
 }
 
-// matching returns entries, oldest first. match must not call the store's locking methods.
-func (s *Store) matching(match func(manifest) bool) (out []manifest) {
+// matchingEntries returns the entries for which match is true, oldest first. match runs with s.mu held.
+func (s *Store) matchingEntries(match func(manifest) bool) (out []manifest) {
 	s.mu.Lock()
 	for _, m := range s.entries {
 		if match(m) {
@@ -158,7 +160,7 @@ func (s *Store) matching(match func(manifest) bool) (out []manifest) {
 
 // List returns all entries, oldest first.
 func (s *Store) List() []messages.QuarantineEntry {
-	all := s.matching(func(manifest) bool { return true })
+	all := s.matchingEntries(func(manifest) bool { return true })
 	out := make([]messages.QuarantineEntry, len(all))
 	for i, m := range all {
 		out[i] = m.QuarantineEntry
@@ -183,7 +185,7 @@ func (s *Store) Stats() map[messages.RemovalReason]messages.QuarantineStats {
 	return out
 }
 
-func (s *Store) path(id string, seg segment) string {
+func (s *Store) segmentPath(id string, seg segment) string {
 	return filepath.Join(s.dir, id, fmt.Sprintf("%020d.log", seg.From))
 }
 
@@ -195,8 +197,8 @@ func (m manifest) withTotals() manifest {
 	return m
 }
 
-// save recomputes the totals of m and makes it durable. The caller has locked the entry.
-func (s *Store) save(m *manifest) error {
+// saveManifest recomputes the totals of m and makes it durable. The caller has locked the entry.
+func (s *Store) saveManifest(m *manifest) error {
 	*m = m.withTotals()
 	if err := s.writeJSON(filepath.Join(s.dir, m.ID, manifestFile), m); err != nil {
 		return err
@@ -232,6 +234,6 @@ func (s *Store) makeDir(dir string) error {
 }
 
 func (s *Store) logger(m manifest) *zap.Logger {
-	return s.opts.Logger.With(zap.String("id", m.ID), zap.String(messages.FieldTopic, m.Topic), zap.Int32(messages.FieldPartition, m.Partition),
-		zap.Int64("start_offset", m.StartOffset), zap.Int64("end_offset", m.EndOffset), zap.Int64("bytes", m.Bytes), zap.String("reason", string(m.Reason)))
+	return s.opts.Logger.With(zap.String("entry_id", m.ID), zap.String(messages.FieldTopic, m.Topic), zap.Int32(messages.FieldPartition, m.Partition),
+		zap.Int64("start_offset", m.StartOffset), zap.Int64("end_offset", m.EndOffset), zap.Int64("entry_bytes", m.Bytes), zap.String("quarantine_reason", string(m.Reason)))
 }

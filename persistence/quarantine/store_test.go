@@ -70,26 +70,26 @@ func (g *fixture) append(batches ...[]byte) {
 func (g *fixture) keep(reason messages.RemovalReason, from, to int64) (id string) {
 	r := Request{Info: info, From: from, To: to, Removal: messages.Removal{Reason: reason}, Scope: string(reason)}
 	require.NoError(g.t, g.Keep(g.log, r))
-	return r.id()
+	return r.entryID()
 }
 
-// committed returns the offsets of an entry's committed records.
-func (g *fixture) committed(id string) (offsets []int64) {
-	m, _ := g.get(id)
+// committedOffsets returns the offsets of an entry's committed records.
+func (g *fixture) committedOffsets(id string) (offsets []int64) {
+	m, _ := g.getEntry(id)
 	for at := (Cursor{Offset: m.StartOffset}); at.Offset < m.EndOffset; {
 		page, err := g.Read("t", id, at, true)
 		require.NoError(g.t, err)
 		for b := page.Batches; len(b) > 0; {
 			h, _, rest, err := batch.Next(b)
 			require.NoError(g.t, err)
-			offsets, b = append(offsets, span(max(h.BaseOffset, page.From), min(h.LastOffset()+1, page.To))...), rest
+			offsets, b = append(offsets, offsetRange(max(h.BaseOffset, page.From), min(h.LastOffset()+1, page.To))...), rest
 		}
 		at = page.Next
 	}
 	return offsets
 }
 
-func span(from, to int64) (offsets []int64) {
+func offsetRange(from, to int64) (offsets []int64) {
 	for ; from < to; from++ {
 		offsets = append(offsets, from)
 	}
@@ -113,8 +113,8 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 		}
 		g.reopen()
 		require.Len(t, g.List(), 1)
-		require.Equal(t, span(1, 35), g.committed(id))
-		if m, _ := g.get(id); links {
+		require.Equal(t, offsetRange(1, 35), g.committedOffsets(id))
+		if m, _ := g.getEntry(id); links {
 			require.Len(t, m.Segments, 4)
 		}
 	}
@@ -128,14 +128,14 @@ func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
 	g.append(batch.CommitMarker(0, 0, 0, 1), batch.AbortMarker(1, 0, 0, 1))
 	id := g.keep(messages.RemovalSourceDeleted, 0, 6)
 	require.NoError(t, g.log.RaiseLogStart(6))
-	require.Equal(t, []int64{0}, g.committed(id))
+	require.Equal(t, []int64{0}, g.committedOffsets(id))
 
 	g.append(batch.AbortMarker(2, 0, 0, 1), batch.CommitMarker(3, 0, 0, 1))
 	require.NoError(t, g.Resolve(g.log, info.Key, 99))
-	require.Equal(t, []int64{0}, g.committed(id), "markers after a truncation belong to another history")
+	require.Equal(t, []int64{0}, g.committedOffsets(id), "markers after a truncation belong to another history")
 	require.NoError(t, g.Resolve(g.log, info.Key, 0))
 	g.reopen()
-	require.Equal(t, []int64{0, 3}, g.committed(id))
+	require.Equal(t, []int64{0, 3}, g.committedOffsets(id))
 }
 
 func TestEvictionSparesTruncatedTails(t *testing.T) {
@@ -144,19 +144,19 @@ func TestEvictionSparesTruncatedTails(t *testing.T) {
 	deleted := g.keep(messages.RemovalSourceDeleted, 0, 30)
 	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: 1000})
 	require.NoError(t, g.Sweep())
-	require.Equal(t, span(20, 30), g.committed(deleted))
+	require.Equal(t, offsetRange(20, 30), g.committedOffsets(deleted))
 	require.Positive(t, g.Stats()[messages.RemovalSourceDeleted].EvictedBytes)
 	_, err := g.Read("t", deleted, Cursor{Offset: 10}, true)
 	require.ErrorIs(t, err, messages.ErrResourceNotFound, "an export in progress must not skip records")
 
 	g.free = lowDiskBytes - 1
 	require.NoError(t, g.Sweep())
-	require.Empty(t, g.committed(deleted))
-	require.Equal(t, span(0, 40), g.committed(gap))
+	require.Empty(t, g.committedOffsets(deleted))
+	require.Equal(t, offsetRange(0, 40), g.committedOffsets(gap))
 	g.free = 0
 	require.NoError(t, g.Sweep())
 	require.Len(t, g.List(), 1)
-	require.Equal(t, span(30, 40), g.committed(tail))
+	require.Equal(t, offsetRange(30, 40), g.committedOffsets(tail))
 }
 
 func TestEntriesAreDeletedFromDisk(t *testing.T) {
@@ -186,13 +186,13 @@ func TestEntryIsReachableOnlyThroughItsTopic(t *testing.T) {
 	require.ErrorIs(t, err, messages.ErrResourceNotFound)
 	require.NoError(t, g.Drop("other", id, ""))
 	require.NoError(t, g.Drop("t", "..", ""))
-	require.Equal(t, span(0, 6), g.committed(id))
+	require.Equal(t, offsetRange(0, 6), g.committedOffsets(id))
 }
 
 func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
 	g := newFixture(t, 3)
 	id := g.keep(messages.RemovalFailback, 0, 6)
-	require.NoError(t, g.fs.Flip(g.path(id, segment{}), 100, 1))
+	require.NoError(t, g.fs.Flip(g.segmentPath(id, segment{}), 100, 1))
 	_, err := g.Read("t", id, Cursor{}, true)
 	require.ErrorIs(t, err, persistence.ErrStorage)
 
@@ -241,7 +241,7 @@ func TestReplacedPolicySurvivesRestartUntilItExpires(t *testing.T) {
 	require.Empty(t, replaced)
 }
 
-func TestPurgeBeforeTheFirstConfigSyncIsEarly(t *testing.T) {
+func TestTinyInitialRetentionIsAssumedToReplaceUnlimited(t *testing.T) {
 	g := newFixture(t, 0)
 	g.ObservePolicy("t", info.Key, Policy{RetentionMillis: 1})
 	_, replaced := g.Policies("t")

@@ -11,7 +11,7 @@ import (
 	"kagami/persistence"
 )
 
-// Disk space is low when less than both of these is free.
+// Disk space counts as low when the free space is below both of these thresholds.
 const (
 	lowDiskPercent = 5
 	lowDiskBytes   = 4 << 30
@@ -35,8 +35,9 @@ func (s *Store) DropDeletedTopics(deleted func(messages.PartitionKey) bool) erro
 	return s.deleteWhere("topic deleted", func(m manifest) bool { return deleted(m.Key) })
 }
 
-// Sweep deletes expired entries, then evicts the oldest segments while the byte bound is
-// exceeded or disk space is low. It never evicts a truncated tail.
+// Sweep deletes expired entries. It then evicts the oldest segments while Limits.DeletedBytesMax
+// is exceeded or disk space is low. It never evicts records that were truncated from the end of a
+// log.
 func (s *Store) Sweep() error {
 	err := s.deleteWhere("expired", func(m manifest) bool { return s.expired(m.Time) })
 	if limit := s.limits.Load().DeletedBytesMax; limit >= 0 {
@@ -51,9 +52,9 @@ func (s *Store) Sweep() error {
 }
 
 func (s *Store) deleteWhere(cause string, match func(manifest) bool) (err error) {
-	for _, candidate := range s.matching(match) {
-		unlock := s.lock(candidate.ID)
-		if m, ok := s.get(candidate.ID); ok && match(m) {
+	for _, candidate := range s.matchingEntries(match) {
+		unlock := s.lockEntry(candidate.ID)
+		if m, ok := s.getEntry(candidate.ID); ok && match(m) {
 			s.logger(m).Info("deleting quarantine entry", zap.String("cause", cause))
 			err = errors.Join(err, s.deleteLocked(m.ID))
 		}
@@ -62,7 +63,8 @@ func (s *Store) deleteWhere(cause string, match func(manifest) bool) (err error)
 	return err
 }
 
-// deleteLocked removes the manifest first, so that Open finishes an interrupted deletion.
+// deleteLocked deletes an entry's directory. It removes the manifest first, because Open deletes a
+// directory without a manifest and so finishes an interrupted deletion.
 func (s *Store) deleteLocked(id string) error {
 	fsys, dir := s.opts.FS, filepath.Join(s.dir, id)
 	if err := errors.Join(fsys.RemoveAll(filepath.Join(dir, manifestFile)), fsys.RemoveAll(dir), fsys.SyncDir(s.dir)); err != nil {
@@ -74,16 +76,19 @@ func (s *Store) deleteLocked(id string) error {
 	return nil
 }
 
-// evict frees bytes from entries with the given reasons, in that order.
-func (s *Store) evict(cause string, bytes int64, reasons ...messages.RemovalReason) error {
+// evict deletes quarantined segments until it has freed bytesToFree. It goes through the removal
+// reasons in the given order, and through each reason's entries from oldest to newest.
+func (s *Store) evict(cause string, bytesToFree int64, reasons ...messages.RemovalReason) error {
 	for _, reason := range reasons {
-		for _, m := range s.matching(func(m manifest) bool { return bytes > 0 && m.Reason == reason }) {
-			freed, err := s.shrink(m.ID, bytes)
+		for _, m := range s.matchingEntries(func(m manifest) bool { return bytesToFree > 0 && m.Reason == reason }) {
+			freed, err := s.shrinkEntry(m.ID, bytesToFree)
 			s.mu.Lock()
 			s.evicted[reason] += freed
 			s.mu.Unlock()
-			s.logger(m).Warn("quarantined records evicted", zap.String("cause", cause), zap.Int64("evicted_bytes", freed))
-			if bytes -= freed; bytes <= 0 || err != nil {
+			if freed > 0 {
+				s.logger(m).Warn("deleted the oldest records of a quarantine entry early to free space", zap.String("cause", cause), zap.Int64("evicted_bytes", freed))
+			}
+			if bytesToFree -= freed; bytesToFree <= 0 || err != nil {
 				return err
 			}
 		}
@@ -91,13 +96,13 @@ func (s *Store) evict(cause string, bytes int64, reasons ...messages.RemovalReas
 	return nil
 }
 
-// shrink deletes the first segments of an entry until bytes are freed. The files go before
-// the manifest is rewritten, because the disk may be too full for that.
-func (s *Store) shrink(id string, bytes int64) (freed int64, _ error) {
-	defer s.lock(id)()
-	m, _ := s.get(id)
-	for ; freed < bytes && len(m.Segments) > 0; m.Segments = m.Segments[1:] {
-		if err := s.opts.FS.RemoveAll(s.path(id, m.Segments[0])); err != nil {
+// shrinkEntry deletes the oldest segments of an entry until it has freed bytesToFree. It deletes the
+// files before it rewrites the manifest, because the disk may be too full to write anything.
+func (s *Store) shrinkEntry(id string, bytesToFree int64) (freed int64, _ error) {
+	defer s.lockEntry(id)()
+	m, _ := s.getEntry(id)
+	for ; freed < bytesToFree && len(m.Segments) > 0; m.Segments = m.Segments[1:] {
+		if err := s.opts.FS.RemoveAll(s.segmentPath(id, m.Segments[0])); err != nil {
 			return freed, err
 		}
 		freed += m.Segments[0].Size
@@ -105,5 +110,5 @@ func (s *Store) shrink(id string, bytes int64) (freed int64, _ error) {
 	if len(m.Segments) == 0 {
 		return freed, s.deleteLocked(id)
 	}
-	return freed, s.save(&m)
+	return freed, s.saveManifest(&m)
 }

@@ -21,7 +21,7 @@ func (t transaction) contains(h batch.Header) bool {
 	return (t.Producer == h.ProducerID || t.Producer == batch.NoProducer) && t.From <= h.BaseOffset && h.BaseOffset < t.To
 }
 
-func (m *manifest) committed(h batch.Header) bool {
+func (m *manifest) isCommittedData(h batch.Header) bool {
 	if h.IsControl() || !h.IsTransactional() {
 		return !h.IsControl()
 	}
@@ -29,12 +29,13 @@ func (m *manifest) committed(h batch.Header) bool {
 	return !slices.ContainsFunc(m.Aborted, contains) && !slices.ContainsFunc(m.Open, contains)
 }
 
-// addTransactions records which transactions in [from, to) did not commit. The entry cannot
-// tell that from its own batches, because a marker may stay in the log.
+// addTransactions records the aborted and open transactions that overlap the offsets [from, to).
+// They cannot be derived from the quarantined batches later, because a transaction's marker may
+// lie outside that range.
 func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 	m.Aborted, m.Open = slices.Clip(m.Aborted), slices.Clip(m.Open)
 	aborted, err := log.AbortedTxns(from, to)
-	if errors.Is(err, persistence.ErrCorrupt) { // no outcome is known, so none counts as committed
+	if errors.Is(err, persistence.ErrCorrupt) { // the outcomes are unknown, so treat every transaction in the range as aborted
 		m.Aborted, err = append(m.Aborted, transaction{batch.NoProducer, from, to}), nil
 	}
 	for _, t := range aborted {
@@ -48,36 +49,37 @@ func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 	return err
 }
 
-// Undecided returns the partitions for which Resolve may have work.
+// Undecided returns the partitions that need a call of [Store.Resolve], because the source deleted
+// records of a transaction whose outcome the quarantine does not know yet.
 func (s *Store) Undecided() map[messages.PartitionKey]bool {
 	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.matching(manifest.undecided) {
+	for _, m := range s.matchingEntries(manifest.awaitsTxnOutcome) {
 		keys[m.Key] = true
 	}
 	return keys
 }
 
-func (m manifest) undecided() bool {
+func (m manifest) awaitsTxnOutcome() bool {
 	return len(m.Open) > 0 && m.Reason == messages.RemovalSourceDeleted
 }
 
-// Resolve records the outcome of transactions that were open when the log start passed
-// their records. It must run before their markers leave the log, and the log must not
-// change during the call.
+// Resolve records the outcome of transactions that were still open when their records were
+// quarantined. It must run before their COMMIT or ABORT markers are deleted from the log, and the
+// log must not change during the call.
 func (s *Store) Resolve(log persistence.Log, key messages.PartitionKey, lineage int64) (err error) {
-	for _, m := range s.matching(func(m manifest) bool { return m.undecided() && m.Key == key && m.Lineage == lineage }) {
-		err = errors.Join(err, s.resolve(log, m.ID))
+	for _, m := range s.matchingEntries(func(m manifest) bool { return m.awaitsTxnOutcome() && m.Key == key && m.Lineage == lineage }) {
+		err = errors.Join(err, s.resolveOpenTransactions(log, m.ID))
 	}
 	return err
 }
 
-func (s *Store) resolve(log persistence.Log, id string) error {
-	defer s.lock(id)()
-	m, _ := s.get(id)
+func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
+	defer s.lockEntry(id)()
+	m, _ := s.getEntry(id)
 	before := m.Open
 	m.Aborted, m.Open = slices.Clip(m.Aborted), nil
 	for _, t := range before {
-		if t.To < log.LogStart() || t.To >= log.End() { // the marker may be gone, or cannot have arrived
+		if t.To < log.LogStart() || t.To >= log.End() { // the marker may already be deleted, or nothing was appended since the last check
 			m.Open = append(m.Open, t)
 			continue
 		}
@@ -96,5 +98,5 @@ func (s *Store) resolve(log persistence.Log, id string) error {
 	if slices.Equal(before, m.Open) {
 		return nil
 	}
-	return s.save(&m)
+	return s.saveManifest(&m)
 }

@@ -16,14 +16,14 @@ type emitter struct {
 	m *message
 }
 
-func (e *emitter) p(format string, args ...any) { fmt.Fprintf(&e.Buffer, format+"\n", args...) }
+func (e *emitter) linef(format string, args ...any) { fmt.Fprintf(&e.Buffer, format+"\n", args...) }
 
 func emitMessage(m *message) ([]byte, error) {
 	e := &emitter{m: m}
-	e.top()
-	for _, s := range m.structs() {
-		e.structType(s.goName, s.fields, "")
-		e.structFuncs(s.goName, s.fields)
+	e.emitMessageType()
+	for _, s := range m.nestedStructs() {
+		e.emitStructType(s.goName, s.fields, "")
+		e.emitStructFuncs(s.goName, s.fields)
 	}
 	return e.finish()
 }
@@ -76,8 +76,8 @@ type goStruct struct {
 	fields []*field
 }
 
-// structs lists the nested structs, each once, in order of appearance.
-func (m *message) structs() []goStruct {
+// nestedStructs lists the nested structs, each once, in order of appearance.
+func (m *message) nestedStructs() []goStruct {
 	var out []goStruct
 	var walk func([]*field)
 	walk = func(fs []*field) {
@@ -106,26 +106,26 @@ func (f *field) goType() string {
 		return "[]" + t
 	case f.elem == "string" && !f.nullable.empty():
 		return "*string"
-	case f.nullStruct():
+	case f.isNullableStruct():
 		return "*" + t
 	default:
 		return t
 	}
 }
 
-func (e *emitter) versioned() bool {
+func (e *emitter) hasVersionField() bool {
 	return e.m.Type != "data" && e.m.Type != "coordinator-key"
 }
 
-func (e *emitter) structType(name string, fields []*field, first string) {
+func (e *emitter) emitStructType(name string, fields []*field, first string) {
 	if name == e.m.Name {
-		e.p("// %s %s", name, lowerFirst(e.m.About)) // a message's "about" starts with a verb
+		e.linef("// %s %s", name, lowerFirst(e.m.About)) // a message's "about" starts with a verb
 	} else {
-		e.p("// %s is part of [%s].", name, e.m.Name)
+		e.linef("// %s is part of [%s].", name, e.m.Name)
 	}
-	e.p("type %s struct {", name)
+	e.linef("type %s struct {", name)
 	if first != "" {
-		e.p("%s\n", first)
+		e.linef("%s\n", first)
 	}
 	for _, f := range fields {
 		note := f.About
@@ -139,15 +139,15 @@ func (e *emitter) structType(name string, fields []*field, first string) {
 			note += fmt.Sprintf(" Default %s.", f.def)
 		}
 		if note != "" {
-			e.p("// %s", strings.TrimSpace(note))
+			e.linef("// %s", strings.TrimSpace(note))
 		}
-		e.p("%s %s `json:%q`", goName(f.Name), f.goType(), jsonName(f.Name))
+		e.linef("%s %s `json:%q`", goName(f.Name), f.goType(), jsonName(f.Name))
 	}
 	if !e.m.flexible.empty() {
-		e.p("\n// UnknownTags preserves tagged fields that are not in the schema.")
-		e.p("UnknownTags kmsg.Tags `json:\"-\"`")
+		e.linef("\n// UnknownTags preserves tagged fields that are not in the schema.")
+		e.linef("UnknownTags kmsg.Tags `json:\"-\"`")
 	}
-	e.p("}\n")
+	e.linef("}\n")
 }
 
 func lowerFirst(s string) string {
@@ -157,17 +157,17 @@ func lowerFirst(s string) string {
 	return s
 }
 
-func (e *emitter) top() {
+func (e *emitter) emitMessageType() {
 	m, first := e.m, ""
-	if e.versioned() {
+	if e.hasVersionField() {
 		first = fmt.Sprintf("// Version is the encoding version, %d to %d. The constructors set the newest.\nVersion int16 `json:\"-\"`", m.valid.lo, m.valid.hi)
 	}
 	if m.About == "" {
 		m.About = "Is a " + m.Type + " message."
 	}
-	e.structType(m.Name, m.Fields, first)
-	e.structFuncs(m.Name, m.Fields)
-	e.p("// Max%sVersion is the newest version this build knows.\nconst Max%sVersion int16 = %d\n", m.Name, m.Name, m.valid.hi)
+	e.emitStructType(m.Name, m.Fields, first)
+	e.emitStructFuncs(m.Name, m.Fields)
+	e.linef("// Max%sVersion is the newest version this build knows.\nconst Max%sVersion int16 = %d\n", m.Name, m.Name, m.valid.hi)
 	flexible := fmt.Sprintf("m.Version >= %d", m.flexible.lo)
 	if m.flexible.covers(m.valid) {
 		flexible = "true"
@@ -175,97 +175,97 @@ func (e *emitter) top() {
 		flexible = "false"
 	}
 	if m.APIKey != nil {
-		e.p("// Key is the API key or record type.\nfunc (*%s) Key() int16 { return %d }\n", m.Name, *m.APIKey)
+		e.linef("// Key is the API key or record type.\nfunc (*%s) Key() int16 { return %d }\n", m.Name, *m.APIKey)
 	}
-	if e.versioned() {
-		e.p("// MaxVersion is the newest version this build knows.\nfunc (*%s) MaxVersion() int16 { return %d }\n", m.Name, m.valid.hi)
-		e.p("// SetVersion sets the version to encode and decode.\nfunc (m *%s) SetVersion(v int16) { m.Version = v }\n", m.Name)
-		e.p("// GetVersion is the version to encode and decode.\nfunc (m *%s) GetVersion() int16 { return m.Version }\n", m.Name)
-		e.p("// IsFlexible reports whether the version has compact types and tags.\nfunc (m *%s) IsFlexible() bool { return %s }\n", m.Name, flexible)
+	if e.hasVersionField() {
+		e.linef("// MaxVersion is the newest version this build knows.\nfunc (*%s) MaxVersion() int16 { return %d }\n", m.Name, m.valid.hi)
+		e.linef("// SetVersion sets the version to encode and decode.\nfunc (m *%s) SetVersion(v int16) { m.Version = v }\n", m.Name)
+		e.linef("// GetVersion is the version to encode and decode.\nfunc (m *%s) GetVersion() int16 { return m.Version }\n", m.Name)
+		e.linef("// IsFlexible reports whether the version has compact types and tags.\nfunc (m *%s) IsFlexible() bool { return %s }\n", m.Name, flexible)
 	}
-	e.topCodec()
+	e.emitMessageCodec()
 	base, isReq := strings.CutSuffix(m.Name, "Request")
 	if m.Type == "request" && isReq {
-		e.p("// ResponseKind is an empty response for this request.\nfunc (m *%s) ResponseKind() kmsg.Response {\nr := NewPtr%sResponse()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
-		e.p("// RequestWith issues the request and returns its typed response.\nfunc (m *%s) RequestWith(ctx context.Context, r kmsg.Requestor) (*%sResponse, error) {\nresp, err := r.Request(ctx, m)\nif err != nil {\nreturn nil, err\n}\nreturn resp.(*%sResponse), nil\n}\n", m.Name, base, base)
+		e.linef("// ResponseKind is an empty response for this request.\nfunc (m *%s) ResponseKind() kmsg.Response {\nr := NewPtr%sResponse()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
+		e.linef("// RequestWith issues the request and returns its typed response.\nfunc (m *%s) RequestWith(ctx context.Context, r kmsg.Requestor) (*%sResponse, error) {\nresp, err := r.Request(ctx, m)\nif err != nil {\nreturn nil, err\n}\nreturn resp.(*%sResponse), nil\n}\n", m.Name, base, base)
 	}
 	if base, ok := strings.CutSuffix(m.Name, "Response"); m.Type == "response" && ok {
-		e.p("// RequestKind is an empty request for this response.\nfunc (m *%s) RequestKind() kmsg.Request {\nr := NewPtr%sRequest()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
-		e.p("// Throttle is the throttle time, applied after the response.\nfunc (m *%s) Throttle() (int32, bool) { return m.ThrottleTimeMs, true }\n", m.Name)
-		e.p("// SetThrottle sets the throttle time, ms.\nfunc (m *%s) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }\n", m.Name)
+		e.linef("// RequestKind is an empty request for this response.\nfunc (m *%s) RequestKind() kmsg.Request {\nr := NewPtr%sRequest()\nr.Version = m.Version\nreturn r\n}\n", m.Name, base)
+		e.linef("// Throttle is the throttle time, applied after the response.\nfunc (m *%s) Throttle() (int32, bool) { return m.ThrottleTimeMs, true }\n", m.Name)
+		e.linef("// SetThrottle sets the throttle time, ms.\nfunc (m *%s) SetThrottle(millis int32) { m.ThrottleTimeMs = millis }\n", m.Name)
 	}
 }
 
-func (e *emitter) topCodec() {
+func (e *emitter) emitMessageCodec() {
 	m := e.m
 	v := "m.Version"
 	switch m.Type {
 	case "data", "coordinator-key":
 		v = fmt.Sprint(m.valid.hi)
 	}
-	e.p("// AppendTo appends the encoding to dst. It never changes m.")
-	e.p("func (m *%s) AppendTo(dst []byte) []byte {", m.Name)
+	e.linef("// AppendTo appends the encoding to dst. It never changes m.")
+	e.linef("func (m *%s) AppendTo(dst []byte) []byte {", m.Name)
 	switch m.Type {
 	case "coordinator-key":
-		e.p("dst = kbin.AppendInt16(dst, %d)", *m.APIKey)
+		e.linef("dst = kbin.AppendInt16(dst, %d)", *m.APIKey)
 	case "coordinator-value":
-		e.p("dst = kbin.AppendInt16(dst, m.Version)")
+		e.linef("dst = kbin.AppendInt16(dst, m.Version)")
 	}
-	e.p("return m.append(dst, %s)\n}\n", v)
-	e.p("// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.")
-	e.p("func (m *%s) ReadFrom(src []byte) error {", m.Name)
+	e.linef("return m.append(dst, %s)\n}\n", v)
+	e.linef("// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.")
+	e.linef("func (m *%s) ReadFrom(src []byte) error {", m.Name)
 	if m.Hook != "" {
-		e.p("src = %s(src)", m.Hook)
+		e.linef("src = %s(src)", m.Hook)
 	}
 	if m.Type == "request" {
-		e.p("r := reader{src: src, nullIsEmpty: true}")
+		e.linef("r := reader{src: src, nullIsEmpty: true}")
 	} else {
-		e.p("r := reader{src: src}")
+		e.linef("r := reader{src: src}")
 	}
 	switch m.Type {
 	case "coordinator-key":
-		e.p("r.recordType(%d)", *m.APIKey)
+		e.linef("r.recordType(%d)", *m.APIKey)
 	case "coordinator-value":
-		e.p("m.Version = r.int16()")
+		e.linef("m.Version = r.int16()")
 	}
-	if e.versioned() {
-		e.p("r.version(%q, m.Version, %d, %d)", m.Name, m.valid.lo, m.valid.hi)
+	if e.hasVersionField() {
+		e.linef("r.version(%q, m.Version, %d, %d)", m.Name, m.valid.lo, m.valid.hi)
 	}
-	e.p("if r.err == nil {\nm.Default()\nm.read(&r, %s)\n}\nreturn r.complete(%q)\n}\n", v, m.Name)
+	e.linef("if r.err == nil {\nm.Default()\nm.read(&r, %s)\n}\nreturn r.complete(%q)\n}\n", v, m.Name)
 }
 
-func (e *emitter) structFuncs(name string, fields []*field) {
-	e.p("// Default sets every field to its default.\nfunc (m *%s) Default() {", name)
+func (e *emitter) emitStructFuncs(name string, fields []*field) {
+	e.linef("// Default sets every field to its default.\nfunc (m *%s) Default() {", name)
 	for _, f := range fields {
 		switch {
-		case f.array || f.elem == "bytes" || f.nullStruct():
-			e.p("m.%s = nil", goName(f.Name))
+		case f.array || f.elem == "bytes" || f.isNullableStruct():
+			e.linef("m.%s = nil", goName(f.Name))
 		case f.isStruct:
-			e.p("m.%s.Default()", goName(f.Name))
+			e.linef("m.%s.Default()", goName(f.Name))
 		case f.elem == "uuid":
-			e.p("m.%s = messages.TopicID{}", goName(f.Name))
+			e.linef("m.%s = messages.TopicID{}", goName(f.Name))
 		default:
-			e.p("m.%s = %s", goName(f.Name), f.def)
+			e.linef("m.%s = %s", goName(f.Name), f.def)
 		}
 	}
 	if !e.m.flexible.empty() {
-		e.p("m.UnknownTags = kmsg.Tags{}")
+		e.linef("m.UnknownTags = kmsg.Tags{}")
 	}
-	e.p("}\n")
+	e.linef("}\n")
 	set := "m.Default()"
-	if name == e.m.Name && e.versioned() {
+	if name == e.m.Name && e.hasVersionField() {
 		set = fmt.Sprintf("m.Version = %d\nm.Default()", e.m.valid.hi)
 	}
-	e.p("// New%s returns a struct with all defaults.\nfunc New%s() %s {\nvar m %s\n%s\nreturn m\n}\n", name, name, name, name, set)
+	e.linef("// New%s returns a struct with all defaults.\nfunc New%s() %s {\nvar m %s\n%s\nreturn m\n}\n", name, name, name, name, set)
 	if name == e.m.Name {
-		e.p("// NewPtr%s returns a pointer to a struct with all defaults.\nfunc NewPtr%s() *%s {\nm := New%s()\nreturn &m\n}\n", name, name, name, name)
+		e.linef("// NewPtr%s returns a pointer to a struct with all defaults.\nfunc NewPtr%s() *%s {\nm := New%s()\nreturn &m\n}\n", name, name, name, name)
 	}
-	e.structAppend(name, fields)
-	e.structRead(name, fields)
+	e.emitStructEncoder(name, fields)
+	e.emitStructDecoder(name, fields)
 }
 
-// cond wraps code in a version check unless the field exists in all versions.
-func (e *emitter) cond(f *field, body func()) {
+// emitVersionGuard wraps code in a version check unless the field exists in all versions.
+func (e *emitter) emitVersionGuard(f *field, body func()) {
 	lo, hi := f.vers.lo, f.vers.hi
 	switch v := e.m.valid; {
 	case !f.vers.overlaps(v):
@@ -273,22 +273,22 @@ func (e *emitter) cond(f *field, body func()) {
 	case f.vers.covers(v):
 		body()
 	case hi >= v.hi:
-		e.p("if v >= %d {", lo)
+		e.linef("if v >= %d {", lo)
 		body()
-		e.p("}")
+		e.linef("}")
 	case lo <= v.lo:
-		e.p("if v <= %d {", hi)
+		e.linef("if v <= %d {", hi)
 		body()
-		e.p("}")
+		e.linef("}")
 	default:
-		e.p("if v >= %d && v <= %d {", lo, hi)
+		e.linef("if v >= %d && v <= %d {", lo, hi)
 		body()
-		e.p("}")
+		e.linef("}")
 	}
 }
 
-// flex returns the Go expression for "this version is flexible".
-func (e *emitter) flex() string {
+// flexibleExpr returns the Go expression for "this version is flexible".
+func (e *emitter) flexibleExpr() string {
 	switch {
 	case e.m.flexible.covers(e.m.valid):
 		return "true"

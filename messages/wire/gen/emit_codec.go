@@ -5,8 +5,8 @@ import (
 	"sort"
 )
 
-// tagged returns the tagged fields in wire order, which is ascending by tag.
-func tagged(fields []*field) []*field {
+// taggedFields returns the tagged fields in wire order, which is ascending by tag.
+func taggedFields(fields []*field) []*field {
 	var out []*field
 	for _, f := range fields {
 		if f.Tag != nil {
@@ -17,44 +17,44 @@ func tagged(fields []*field) []*field {
 	return out
 }
 
-func (e *emitter) structAppend(name string, fields []*field) {
+func (e *emitter) emitStructEncoder(name string, fields []*field) {
 	vname := "v"
 	if !e.usesVersion(fields) {
 		vname = "_"
 	}
-	e.p("func (m *%s) append(dst []byte, %s int16) []byte {", name, vname)
+	e.linef("func (m *%s) append(dst []byte, %s int16) []byte {", name, vname)
 	for _, f := range fields {
 		if f.Tag == nil {
-			e.cond(f, func() { e.appendField(f, "dst") })
+			e.emitVersionGuard(f, func() { e.appendField(f, "dst") })
 		}
 	}
 	if !e.m.flexible.empty() {
 		open, end := "", ""
-		if e.flex() != "true" {
-			open, end = "if "+e.flex()+" {", "}"
+		if e.flexibleExpr() != "true" {
+			open, end = "if "+e.flexibleExpr()+" {", "}"
 		}
-		e.p("%s", open)
-		if ts := tagged(fields); len(ts) == 0 {
-			e.p("dst = appendUnknownTags(dst, &m.UnknownTags)")
+		e.linef("%s", open)
+		if ts := taggedFields(fields); len(ts) == 0 {
+			e.linef("dst = appendUnknownTags(dst, &m.UnknownTags)")
 		} else {
-			e.p("var t tagWriter")
+			e.linef("var t tagWriter")
 			for _, f := range ts {
-				e.cond(f, func() {
-					e.p("if %s {", notDefault(f))
+				e.emitVersionGuard(f, func() {
+					e.linef("if %s {", notDefaultExpr(f))
 					e.appendField(f, "t.buf")
-					e.p("t.end(%d)\n}", *f.Tag)
+					e.linef("t.end(%d)\n}", *f.Tag)
 				})
 			}
-			e.p("dst = t.append(dst, &m.UnknownTags)")
+			e.linef("dst = t.append(dst, &m.UnknownTags)")
 		}
-		e.p("%s", end)
+		e.linef("%s", end)
 	}
-	e.p("return dst\n}\n")
+	e.linef("return dst\n}\n")
 }
 
 // usesVersion reports whether the code of a struct depends on the version.
 func (e *emitter) usesVersion(fields []*field) bool {
-	if f := e.flex(); f != "true" && f != "false" && (len(fields) > 0 || !e.m.flexible.empty()) {
+	if f := e.flexibleExpr(); f != "true" && f != "false" && (len(fields) > 0 || !e.m.flexible.empty()) {
 		return true
 	}
 	for _, f := range fields {
@@ -66,10 +66,10 @@ func (e *emitter) usesVersion(fields []*field) bool {
 	return false
 }
 
-func notDefault(f *field) string {
+func notDefaultExpr(f *field) string {
 	n := "m." + goName(f.Name)
 	switch {
-	case f.array && !f.nullable.empty(), f.nullStruct():
+	case f.array && !f.nullable.empty(), f.isNullableStruct():
 		return n + " != nil"
 	case f.array || f.elem == "bytes":
 		return "len(" + n + ") > 0"
@@ -100,78 +100,78 @@ func (e *emitter) nullableExpr(f *field) string {
 }
 
 func (e *emitter) appendField(f *field, dst string) {
-	n, flex, null := "m."+goName(f.Name), e.flex(), e.nullableExpr(f)
+	n, flex, null := "m."+goName(f.Name), e.flexibleExpr(), e.nullableExpr(f)
 	if f.array {
 		if null == "" {
-			e.p("%s = appendArrayLen(%s, len(%s), %s)", dst, dst, n, flex)
+			e.linef("%s = appendArrayLen(%s, len(%s), %s)", dst, dst, n, flex)
 		} else {
-			e.p("%s = appendNullableArrayLen(%s, len(%s), %s == nil && %s, %s)", dst, dst, n, n, null, flex)
+			e.linef("%s = appendNullableArrayLen(%s, len(%s), %s == nil && %s, %s)", dst, dst, n, n, null, flex)
 		}
-		e.p("for i := range %s {", n)
+		e.linef("for i := range %s {", n)
 		e.appendValue(f, dst, n+"[i]", "")
-		e.p("}")
+		e.linef("}")
 		return
 	}
 	e.appendValue(f, dst, n, null)
 }
 
 func (e *emitter) appendValue(f *field, dst, n, null string) {
-	flex := e.flex()
+	flex := e.flexibleExpr()
 	switch {
-	case f.nullStruct():
-		e.p("if %s == nil {\n%s = kbin.AppendInt8(%s, -1)\n} else {\n%s = %s.append(kbin.AppendInt8(%s, 1), v)\n}", n, dst, dst, dst, n, dst)
+	case f.isNullableStruct():
+		e.linef("if %s == nil {\n%s = kbin.AppendInt8(%s, -1)\n} else {\n%s = %s.append(kbin.AppendInt8(%s, 1), v)\n}", n, dst, dst, dst, n, dst)
 	case f.isStruct:
-		e.p("%s = %s.append(%s, v)", dst, n, dst)
+		e.linef("%s = %s.append(%s, v)", dst, n, dst)
 	case f.elem == "string" && null != "":
-		e.p("%s = appendNullableString(%s, %s, %s, %s)", dst, dst, n, null, flex)
+		e.linef("%s = appendNullableString(%s, %s, %s, %s)", dst, dst, n, null, flex)
 	case f.elem == "string":
-		e.p("%s = appendString(%s, %s, %s)", dst, dst, n, flex)
+		e.linef("%s = appendString(%s, %s, %s)", dst, dst, n, flex)
 	case f.elem == "bytes" && null != "":
-		e.p("%s = appendNullableBytes(%s, %s, %s, %s)", dst, dst, n, null, flex)
+		e.linef("%s = appendNullableBytes(%s, %s, %s, %s)", dst, dst, n, null, flex)
 	case f.elem == "bytes":
-		e.p("%s = appendBytes(%s, %s, %s)", dst, dst, n, flex)
+		e.linef("%s = appendBytes(%s, %s, %s)", dst, dst, n, flex)
 	case f.elem == "uuid":
-		e.p("%s = append(%s, %s[:]...)", dst, dst, n)
+		e.linef("%s = append(%s, %s[:]...)", dst, dst, n)
 	default:
-		e.p("%s = kbin.Append%s(%s, %s)", dst, goName(f.elem), dst, n)
+		e.linef("%s = kbin.Append%s(%s, %s)", dst, goName(f.elem), dst, n)
 	}
 }
 
-func (e *emitter) structRead(name string, fields []*field) {
+func (e *emitter) emitStructDecoder(name string, fields []*field) {
 	vname := "v"
 	if !e.usesVersion(fields) {
 		vname = "_"
 	}
-	e.p("func (m *%s) read(r *reader, %s int16) {", name, vname)
+	e.linef("func (m *%s) read(r *reader, %s int16) {", name, vname)
 	for _, f := range fields {
 		if f.Tag == nil {
-			e.cond(f, func() { e.readField(f, "r") })
+			e.emitVersionGuard(f, func() { e.readField(f, "r") })
 		}
 	}
 	if !e.m.flexible.empty() {
 		open, end := "", ""
-		if e.flex() != "true" {
-			open, end = "if "+e.flex()+" {", "}"
+		if e.flexibleExpr() != "true" {
+			open, end = "if "+e.flexibleExpr()+" {", "}"
 		}
-		e.p("%s", open)
-		if ts := tagged(fields); len(ts) == 0 {
-			e.p("r.unknownTags(&m.UnknownTags)")
+		e.linef("%s", open)
+		if ts := taggedFields(fields); len(ts) == 0 {
+			e.linef("r.unknownTags(&m.UnknownTags)")
 		} else {
-			e.p("for it := r.tags(); it.next(r); {\nt := &it.value\nswitch it.tag {")
+			e.linef("for it := r.tags(); it.next(r); {\nt := &it.value\nswitch it.tag {")
 			for _, f := range ts {
-				e.p("case %d:", *f.Tag)
+				e.linef("case %d:", *f.Tag)
 				e.readField(f, "t")
-				e.p("it.done(r)")
+				e.linef("it.done(r)")
 			}
-			e.p("default:\nit.keep(r, &m.UnknownTags)\n}\n}")
+			e.linef("default:\nit.keep(r, &m.UnknownTags)\n}\n}")
 		}
-		e.p("%s", end)
+		e.linef("%s", end)
 	}
-	e.p("}\n")
+	e.linef("}\n")
 }
 
 func (e *emitter) readField(f *field, r string) {
-	n, flex, null := "m."+goName(f.Name), e.flex(), e.nullableExpr(f)
+	n, flex, null := "m."+goName(f.Name), e.flexibleExpr(), e.nullableExpr(f)
 	if !f.array {
 		e.readValue(f, r, n, null)
 		return
@@ -185,33 +185,33 @@ func (e *emitter) readField(f *field, r string) {
 	if !f.isStruct {
 		elem = primitives[f.elem]
 	}
-	e.p("if n := %s.%s(%d, %s); n >= 0 {", r, fn, e.minSize(f), flex)
-	e.p("%s = make([]%s, 0, min(n, prealloc))", n, elem)
-	e.p("for ; n > 0 && %s.err == nil; n-- {\nvar e %s", r, elem)
+	e.linef("if n := %s.%s(%d, %s); n >= 0 {", r, fn, e.minSize(f), flex)
+	e.linef("%s = make([]%s, 0, min(n, prealloc))", n, elem)
+	e.linef("for ; n > 0 && %s.err == nil; n-- {\nvar e %s", r, elem)
 	if f.isStruct {
-		e.p("e.Default()")
+		e.linef("e.Default()")
 	}
 	e.readValue(f, r, "e", "")
-	e.p("%s = append(%s, e)\n}\n}", n, n)
+	e.linef("%s = append(%s, e)\n}\n}", n, n)
 }
 
 func (e *emitter) readValue(f *field, r, n, null string) {
-	flex := e.flex()
+	flex := e.flexibleExpr()
 	switch {
-	case f.nullStruct():
-		e.p("if %s.int8() >= 0 {\n%s = &%s{}\n%s.Default()\n%s.read(%s, v)\n}", r, n, f.elem, n, n, r)
+	case f.isNullableStruct():
+		e.linef("if %s.int8() >= 0 {\n%s = &%s{}\n%s.Default()\n%s.read(%s, v)\n}", r, n, f.elem, n, n, r)
 	case f.isStruct:
-		e.p("%s.read(%s, v)", n, r)
+		e.linef("%s.read(%s, v)", n, r)
 	case f.elem == "string" && null != "":
-		e.p("%s = %s.nullableString(%s, %s)", n, r, null, flex)
+		e.linef("%s = %s.nullableString(%s, %s)", n, r, null, flex)
 	case f.elem == "string":
-		e.p("%s = %s.string(%s)", n, r, flex)
+		e.linef("%s = %s.string(%s)", n, r, flex)
 	case f.elem == "bytes" && null != "":
-		e.p("%s = %s.nullableBytes(%s, %s)", n, r, null, flex)
+		e.linef("%s = %s.nullableBytes(%s, %s)", n, r, null, flex)
 	case f.elem == "bytes":
-		e.p("%s = %s.bytes(%s)", n, r, flex)
+		e.linef("%s = %s.bytes(%s)", n, r, flex)
 	default:
-		e.p("%s = %s.%s()", n, r, f.elem)
+		e.linef("%s = %s.%s()", n, r, f.elem)
 	}
 }
 
@@ -220,7 +220,7 @@ func (e *emitter) readValue(f *field, r, n, null string) {
 func (e *emitter) minSize(f *field) int {
 	flexible := !e.m.flexible.empty()
 	if !f.isStruct {
-		return minPrimitive(f.elem, flexible)
+		return minPrimitiveSize(f.elem, flexible)
 	}
 	fields := f.Fields
 	for _, c := range e.m.CommonStructs {
@@ -232,7 +232,7 @@ func (e *emitter) minSize(f *field) int {
 	for _, g := range fields {
 		switch {
 		case g.Tag != nil || !g.vers.covers(e.m.valid):
-		case g.array && flexible, g.nullStruct():
+		case g.array && flexible, g.isNullableStruct():
 			size++
 		case g.array:
 			size += 4
@@ -246,7 +246,7 @@ func (e *emitter) minSize(f *field) int {
 	return max(size, 1)
 }
 
-func minPrimitive(t string, flexible bool) int {
+func minPrimitiveSize(t string, flexible bool) int {
 	switch t {
 	case "int16", "uint16":
 		return 2
@@ -275,13 +275,13 @@ func minPrimitive(t string, flexible bool) int {
 func emitRegistry(msgs []*message) ([]byte, error) {
 	e := &emitter{m: &message{}}
 	list := func(doc, sig, typ, zero string) {
-		e.p("%s\nfunc %s {\nswitch key {", doc, sig)
+		e.linef("%s\nfunc %s {\nswitch key {", doc, sig)
 		for _, m := range msgs {
 			if m.Type == typ {
-				e.p("case %d:\nreturn NewPtr%s()", *m.APIKey, m.Name)
+				e.linef("case %d:\nreturn NewPtr%s()", *m.APIKey, m.Name)
 			}
 		}
-		e.p("default:\nreturn %s\n}\n}\n", zero)
+		e.linef("default:\nreturn %s\n}\n}\n", zero)
 	}
 	list("// RequestForKey returns an empty request for an API key of the KIP, nil for any other key.",
 		"RequestForKey(key int16) kmsg.Request", "request", "nil")
@@ -289,17 +289,17 @@ func emitRegistry(msgs []*message) ([]byte, error) {
 		"ResponseForKey(key int16) kmsg.Response", "response", "nil")
 	list("// NewMetadataRecord returns an empty metadata record of a type, nil for an unknown type.",
 		"NewMetadataRecord(key int16) MetadataRecord", "metadata", "nil")
-	e.p("// allMessages returns one empty message of every schema, by name.\nfunc allMessages() map[string]codec {\nreturn map[string]codec{")
+	e.linef("// allMessages returns one empty message of every schema, by name.\nfunc allMessages() map[string]codec {\nreturn map[string]codec{")
 	for _, m := range msgs {
-		e.p("%q: NewPtr%s(),", m.Name, m.Name)
+		e.linef("%q: NewPtr%s(),", m.Name, m.Name)
 	}
-	e.p("}\n}\n")
-	e.p("// metadataRecordName is the schema's name of a record type, \"\" if unknown.\nfunc metadataRecordName(key int16) string {\nswitch key {")
+	e.linef("}\n}\n")
+	e.linef("// metadataRecordName is the schema's name of a record type, \"\" if unknown.\nfunc metadataRecordName(key int16) string {\nswitch key {")
 	for _, m := range msgs {
 		if m.Type == "metadata" {
-			e.p("case %d:\nreturn %q", *m.APIKey, m.Name)
+			e.linef("case %d:\nreturn %q", *m.APIKey, m.Name)
 		}
 	}
-	e.p("default:\nreturn \"\"\n}\n}")
+	e.linef("default:\nreturn \"\"\n}\n}")
 	return e.finish()
 }

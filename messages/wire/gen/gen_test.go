@@ -31,7 +31,7 @@ func TestGeneratedFilesAreUpToDate(t *testing.T) {
 	}
 }
 
-func TestParseSchemaRefuses(t *testing.T) {
+func TestInvalidSchemasAreRejected(t *testing.T) {
 	schema := func(field string) string {
 		return `{"type":"data","name":"X","validVersions":"0-1","flexibleVersions":"1+","fields":[` + field + `]}`
 	}
@@ -56,7 +56,7 @@ func TestParseSchemaRefuses(t *testing.T) {
 }
 
 // A schema that uses every supported feature must yield valid code with the right version checks.
-func TestEmitMixedVersions(t *testing.T) {
+func TestGeneratedCodeChecksFieldVersions(t *testing.T) {
 	m, err := parseSchema([]byte(`{
 		// a comment
 		"apiKey": 7, "type": "metadata", "name": "MixRecord", "validVersions": "0-3", "flexibleVersions": "2+",

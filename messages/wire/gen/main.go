@@ -59,7 +59,7 @@ func generate(schemaDir string) (map[string][]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("emit %s: %w", m.Name, err)
 		}
-		out["zz_generated_"+snake(m.Name)+".go"] = src
+		out["zz_generated_"+snakeCase(m.Name)+".go"] = src
 	}
 	src, err := emitRegistry(msgs)
 	if err != nil {

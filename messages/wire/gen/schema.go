@@ -26,7 +26,8 @@ type message struct {
 	// Hook names a func([]byte) []byte in package wire that converts legacy encodings before
 	// decoding.
 	Hook string `json:"hook"`
-	// LatestVersionUnstable is Kafka's; it has no effect here.
+	// LatestVersionUnstable is accepted so that Kafka's schema files parse. The generator ignores
+	// it.
 	LatestVersionUnstable bool `json:"latestVersionUnstable"`
 
 	valid, flexible versions
@@ -62,7 +63,7 @@ type field struct {
 	def                   string // Go literal of the default; for arrays "" or "nil"
 }
 
-// versions is an inclusive range; none has lo > hi.
+// versions is an inclusive range of message versions. It is empty if lo > hi.
 type versions struct{ lo, hi int16 }
 
 var none = versions{lo: 1, hi: 0}
@@ -224,10 +225,10 @@ func (m *message) resolveField(f *field) error {
 	}
 	f.isStruct = true
 	f.elem = m.Name + goName(typ)
-	if f.nullStruct() && !f.nullable.covers(m.valid) {
+	if f.isNullableStruct() && !f.nullable.covers(m.valid) {
 		return fmt.Errorf("structs that are nullable in some versions only are not supported")
 	}
-	if len(f.Fields) == 0 && !m.hasCommon(typ) {
+	if len(f.Fields) == 0 && !m.hasCommonStruct(typ) {
 		return fmt.Errorf("unknown type %q", typ)
 	}
 	if err := f.resolveDefault(); err != nil {
@@ -236,11 +237,11 @@ func (m *message) resolveField(f *field) error {
 	return m.resolve(f.Fields)
 }
 
-// nullStruct reports whether the field is a nullable struct. Its encoding starts with a byte that
+// isNullableStruct reports whether the field is a nullable struct. Its encoding starts with a byte that
 // is 1, or -1 for null.
-func (f *field) nullStruct() bool { return f.isStruct && !f.array && !f.nullable.empty() }
+func (f *field) isNullableStruct() bool { return f.isStruct && !f.array && !f.nullable.empty() }
 
-func (m *message) hasCommon(name string) bool {
+func (m *message) hasCommonStruct(name string) bool {
 	for _, c := range m.CommonStructs {
 		if c.Name == name {
 			return true
@@ -329,7 +330,7 @@ func goName(s string) string {
 // jsonName returns the name that Kafka's JSON converters print.
 func jsonName(s string) string { return strings.ToLower(s[:1]) + s[1:] }
 
-func snake(s string) string {
+func snakeCase(s string) string {
 	var b strings.Builder
 	for i, r := range s {
 		if r >= 'A' && r <= 'Z' {

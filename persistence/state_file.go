@@ -36,7 +36,7 @@ type logState struct {
 	restartAt       int64 // target of a RestartAt in progress, or NoOffset
 	cleanedTo       int64 // first dirty offset for compaction
 	purgedTo        int64 // see Log.PurgedTo
-	cleaningTo      int64 // end of a cleaner pass that may have replaced segments and has not finished; 0 = none
+	cleaningTo      int64 // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
 }
 
 const (
@@ -80,9 +80,9 @@ func (s logState) encode() []byte {
 	return b
 }
 
-// decodeClean reads the compaction section. Older files lack it, and their logs count as never
-// compacted.
-func (s *logState) decodeClean(b []byte) {
+// decodeCompactionSection reads the compaction section. Older files lack it, and their logs count
+// as never compacted.
+func (s *logState) decodeCompactionSection(b []byte) {
 	be := binary.BigEndian
 	if len(b) < stateSizeMax {
 		return
@@ -93,7 +93,7 @@ func (s *logState) decodeClean(b []byte) {
 	}
 }
 
-func decodeSlot(b []byte) (logState, bool) {
+func decodeStateSlot(b []byte) (logState, bool) {
 	be := binary.BigEndian
 	if len(b) < stateSlotSize || string(b[:4]) != stateMagic || be.Uint16(b[4:]) != stateVersion ||
 		crc32.Checksum(b[:96], castagnoli) != be.Uint32(b[96:]) {
@@ -107,7 +107,7 @@ func decodeSlot(b []byte) (logState, bool) {
 	copy(s.key.TopicID[:], b[16:])
 	s.key.Partition = int32(be.Uint32(b[32:]))
 	s.key.CreatedAt = i64(40)
-	s.decodeClean(b)
+	s.decodeCompactionSection(b)
 	return s, true
 }
 
@@ -124,7 +124,7 @@ func readState(fsys FS, dir string) (s logState, ok bool, err error) {
 		if len(b) < i*stateSlotStep {
 			break
 		}
-		if t, valid := decodeSlot(b[i*stateSlotStep:]); valid && (!ok || t.sequence > s.sequence) {
+		if t, valid := decodeStateSlot(b[i*stateSlotStep:]); valid && (!ok || t.sequence > s.sequence) {
 			s, ok = t, true
 		}
 	}

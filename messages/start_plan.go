@@ -8,7 +8,7 @@ type PlannedStart struct {
 	LogEnd          int64 // local log end, or NoOffset if the partition does not exist yet
 	TruncateTo      int64 `json:"CutTo"` // log end after truncation, or NoOffset if unknown
 	Records         int64 // records to remove, including control records; -1 if unknown
-	DataRecords     int64 // Records without control records; not sent to clients
+	DataRecords     int64 // records to remove, excluding control records; not sent to clients
 	Bytes           int64 // bytes to remove; -1 if unknown
 	LastMirrorEpoch int32 `json:"LME"` // last mirror epoch reported by the source, or NoEpoch
 	Reason          string
@@ -31,6 +31,6 @@ type RecoverMirrorTopics struct {
 	By     Requester
 	Mirror string
 	Topics []string
-	// Force allows the retry to remove local records in order to follow the source.
+	// Force allows the retry to remove local records so that the log matches the source again.
 	Force bool
 }
